@@ -3,7 +3,7 @@
 pub use crate::config::{Config, PROFILES, warn_of_other_names};
 pub use crate::handle::{Handle, Pending, Required};
 pub use crate::keyspace::{Sizes, Stored};
-pub use crate::replica::{Edit, Entries, Op, OpError, Restored};
+pub use crate::replica::{DraftStep, Edit, Entries, Op, OpError, Restored};
 pub use crate::status::NotReady;
 pub use crate::supervisor::{Shutdown, Supervisor};
 

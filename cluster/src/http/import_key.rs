@@ -1,9 +1,11 @@
 //! `POST /import/key`: replaces one hash, set or sorted set of any size by the entries of all lines in the body.
 //!
 //! The key does not change until the whole body has arrived and is known to fit. Until then the entries wait in the memory
-//! that the store has free. A task then writes them, even if the client disconnects.
+//! that the store has free. A task then writes them, even if the client disconnects: in one transaction, or as a draft
+//! that expires unless it is completed. The body can also be the two additions of a counter with a window.
 
 use std::collections::VecDeque;
+use std::hash::{BuildHasher as _, RandomState};
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
@@ -23,7 +25,7 @@ use super::problem::Problem;
 use super::request::{reject_unsupported_headers, reject_write_parameters};
 use super::{App, REQUEST_TIMEOUT, Reply, Request, RequestBody};
 use crate::pool::{Direction, Reservation};
-use crate::replica::{Entries, Op, OpError, Restored};
+use crate::replica::{DraftStep, Entries, Op, OpError, Restored, WriteResult};
 
 pub(super) const PATH: &str = "/import/key";
 
@@ -35,8 +37,10 @@ const TRANSACTION_ENTRIES_MAX: usize = 100_000;
 const TRANSACTION_ENTRY_BYTES: usize = 70;
 /// The collection must leave one in this many parts of the store free, for concurrent writes.
 const MARGIN: usize = 64;
-/// How long a refused write is retried once the old value is gone.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The entries that one read compares with an upload.
+const COMPARED_ENTRIES: usize = 256;
+/// How long a refused step of a draft is retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The entries of one line, in less memory than the store needs for them. Each name and value follows its length.
@@ -106,6 +110,11 @@ impl<B: RequestBody> Lines<'_, B> {
         timeout(REQUEST_TIMEOUT, read).await.map_err(|_| "timed out reading a line of the request body")?
     }
 
+    async fn next_op(&mut self, app: &App) -> Result<Option<Op>, String> {
+        let Some(line) = self.next(app.body_limit(PATH)).await? else { return Ok(None) };
+        parse_lines(&line).map_err(|problem| problem.detail)?.pop().ok_or(MIXED)?.map(Some)
+    }
+
     /// Waits for unread bytes. Returns false at the end of the body.
     async fn fill(&mut self) -> Result<bool, String> {
         while self.unread.is_empty() && !self.has_ended {
@@ -129,12 +138,26 @@ impl<B: RequestBody> Lines<'_, B> {
     }
 }
 
-/// Why a collection was not written.
+/// Why a key was not written.
 enum Failure {
     Unchanged(String),
-    /// The old value is gone.
-    Partial(String),
+    /// The key is unchanged or complete.
+    Unknown,
 }
+
+impl From<OpError> for Failure {
+    fn from(error: OpError) -> Self {
+        match error {
+            OpError::Unanswered => Self::Unknown,
+            OpError::Type(..) => Self::Unchanged(
+                "a collection of this size cannot replace a key of another type; delete the key first".into(),
+            ),
+            _ => Self::Unchanged(error.to_string()),
+        }
+    }
+}
+
+const MIXED: &str = "all lines must belong to the same hash, set or sorted set";
 
 /// A collection that has not been written yet.
 struct Upload {
@@ -150,57 +173,87 @@ struct Upload {
     memory: Reservation,
     /// What the store will charge: entries, bytes of strings, and memory.
     charges: [usize; 3],
+    draft: Option<u64>,
     _turn: OwnedMutexGuard<()>,
 }
 
-impl Upload {
-    /// Reads and checks the whole body. Returns `None` if it is empty.
-    async fn receive(app: &App, lines: &mut Lines<'_, impl RequestBody>) -> Result<Option<Self>, String> {
-        const MIXED: &str = "all lines must belong to the same hash, set or sorted set";
-        let (started, mut upload) = (Instant::now(), None::<Self>);
-        if !timeout(REQUEST_TIMEOUT, lines.fill()).await.map_err(|_| "timed out reading the request body")?? {
-            return Ok(None);
-        }
-        let turn = timeout(QUEUE_TIMEOUT, app.import_turn.clone().lock_owned()).await;
-        let mut turn = Some(turn.map_err(|_| "another large collection is being imported; retry later")?);
-        while let Some(line) = lines.next(app.body_limit(PATH)).await? {
-            let op = parse_lines(&line).map_err(|problem| problem.detail)?.pop().ok_or(MIXED)??;
-            drop(line);
-            let Op::Restore { key, value: Restored::Collection { entries, .. }, ttl_ms } = op else {
-                return Err(MIXED.into());
-            };
-            let kind = entries.kind();
-            if let Some(turn) = turn.take() {
-                let memory = Reservation::new(&app.handle.status().pools.upload, Direction::Input);
-                let (app, key, parts) = (app.clone(), key.clone(), VecDeque::new());
-                upload = Some(Self {
-                    app,
-                    key,
-                    kind,
-                    ttl_ms,
-                    started,
-                    parts,
-                    entries: 0,
-                    memory,
-                    charges: [0; 3],
-                    _turn: turn,
-                });
-            }
-            upload.as_mut().filter(|it| it.key == key && it.kind == kind).ok_or(MIXED)?.add(entries).await?;
-        }
-        if let Some(upload) = &upload {
-            upload.require_space(upload.charges, true).await?;
-        }
-        Ok(upload)
-    }
+/// A request whose body has been read and checked.
+enum Received {
+    Nothing,
+    Single(Op),
+    Collection(Upload),
+}
 
+async fn receive(app: &App, lines: &mut Lines<'_, impl RequestBody>) -> Result<Received, String> {
+    let started = Instant::now();
+    if !timeout(REQUEST_TIMEOUT, lines.fill()).await.map_err(|_| "timed out reading the request body")?? {
+        return Ok(Received::Nothing);
+    }
+    let turn = timeout(QUEUE_TIMEOUT, app.import_turn.clone().lock_owned()).await;
+    let turn = turn.map_err(|_| "another large collection is being imported; retry later")?;
+    let (key, entries, ttl_ms) = match lines.next_op(app).await? {
+        Some(Op::Restore { key, value: Restored::Collection { entries, .. }, ttl_ms }) => (key, entries, ttl_ms),
+        Some(Op::CounterAdd { name, delta: lasting }) => {
+            return match (lines.next_op(app).await?, lines.next_op(app).await?) {
+                (Some(Op::CounterAddWithTtl { name: same, delta: expiring, ttl_ms }), None) if same == name => {
+                    Ok(Received::Single(Op::RestoreCounter { name, lasting, expiring, ttl_ms }))
+                }
+                _ => Err("a counter takes one line without ttl_ms, and then one with it".into()),
+            };
+        }
+        _ => return Err(MIXED.into()),
+    };
+    let mut upload = Upload {
+        app: app.clone(),
+        key,
+        kind: entries.kind(),
+        ttl_ms,
+        started,
+        parts: VecDeque::new(),
+        entries: 0,
+        memory: Reservation::new(&app.handle.status().pools.upload, Direction::Input),
+        charges: [0; 3],
+        draft: None,
+        _turn: turn,
+    };
+    upload.add(entries).await?;
+    while let Some(op) = lines.next_op(app).await? {
+        match op {
+            Op::Restore { key, value: Restored::Collection { entries, .. }, .. }
+                if key == upload.key && entries.kind() == upload.kind =>
+            {
+                upload.add(entries).await?;
+            }
+            _ => return Err(MIXED.into()),
+        }
+    }
+    // Importing again must succeed even if the store has no space for a second copy.
+    if upload.full_table(upload.charges).await.is_ok_and(|full| full.is_some()) && upload.is_stored().await {
+        return Ok(Received::Single(Op::Expire { ttl_ms: upload.remaining_ms(), key: upload.key }));
+    }
+    upload.require_space(upload.charges).await?;
+    Ok(Received::Collection(upload))
+}
+
+/// Executes a write without a timeout, so that its outcome is known.
+async fn execute(app: &App, op: Op) -> WriteResult {
+    app.handle.try_submit(op)?.committed().await
+}
+
+/// The id of the draft, if a step has found it.
+fn draft_of(step: WriteResult) -> Result<u64, Failure> {
+    let receipt = Some(step?).filter(|receipt| receipt.stamp_us > 0);
+    receipt.map(|it| it.counter as u64).ok_or(Failure::Unchanged("the key has expired or was replaced".into()))
+}
+
+impl Upload {
     async fn add(&mut self, entries: Entries) -> Result<(), String> {
         let (part, key, kind) = (Part::pack(&entries), self.key.clone(), self.kind);
         self.entries += part.pairs().count();
         self.memory.set(self.memory.bytes() + part.memory());
         self.parts.push_back(part.clone());
         let check = Op::CheckRestore { key: key.clone(), value: Restored::Collection { entries, appends: false } };
-        self.execute(check).await.map_err(|error| error.to_string())?;
+        execute(&self.app, check).await.map_err(|error| error.to_string())?;
         let charges = self.app.handle.read(move |member, now| match kind {
             Kind::SortedSet => {
                 member.keys(now).charges_of_scores(&key, part.pairs().map(|(name, it)| (name, score(it))))
@@ -212,102 +265,124 @@ impl Upload {
         // As much as a page of a list is allowed beyond the store. Without a budget, the limit for strings applies.
         let Some(bytes) = self.memory.bytes().checked_sub(self.app.page_bytes()) else { return Ok(()) };
         let text_bytes = if self.app.handle.status().memory.is_some() { 0 } else { bytes };
-        self.require_space([0, text_bytes, bytes], false).await
+        self.require_space([0, text_bytes, bytes]).await
     }
 
-    /// Checks that the store has this much free, after evicting if that is allowed. With `replaces`, the old value counts
-    /// as free.
-    async fn require_space(&self, needed: [usize; 3], replaces: bool) -> Result<(), String> {
+    /// Whether the key already has exactly these entries. Compares sums of keyed hashes, page by page.
+    async fn is_stored(&self) -> bool {
+        let (hasher, kind, mut sum, mut next) = (RandomState::new(), self.kind, 0, Some(0));
+        for part in &self.parts {
+            sum = part.pairs().map(|pair| hasher.hash_one(pair)).fold(sum, u64::wrapping_add);
+            tokio::task::yield_now().await;
+        }
+        while let Some(cursor) = next {
+            let (key, hasher) = (self.key.clone(), hasher.clone());
+            let page = self.app.handle.read(move |member, now| {
+                let found = member.keys(now).get(&key).filter(|found| found.kind() == kind)?;
+                let (page, cursor) = found.scan_bytes(cursor, COMPARED_ENTRIES);
+                let hashes = page.iter().map(|[name, value]| {
+                    let score = found.score(name).filter(|_| kind == Kind::SortedSet).map(f64::to_le_bytes);
+                    hasher.hash_one((&name[..], score.as_ref().map_or(&value[..], |score| &score[..])))
+                });
+                Some((hashes.fold(sum, u64::wrapping_sub), (cursor > 0).then_some(cursor)))
+            });
+            let Ok(Some(page)) = page.await else { return false };
+            (sum, next) = page;
+        }
+        sum == 0
+    }
+
+    /// Checks that the store has this much free, after evicting if that is allowed.
+    async fn require_space(&self, needed: [usize; 3]) -> Result<(), String> {
         let check = async {
-            if self.full_table(needed, replaces).await?.is_none() {
+            if self.full_table(needed).await?.is_none() {
                 return Ok(None);
             }
-            self.execute(Op::MakeSpace { bytes: needed[2] }).await?;
-            self.full_table(needed, replaces).await
+            execute(&self.app, Op::MakeSpace { bytes: needed[2] }).await?;
+            self.full_table(needed).await
         };
         check.await.map_err(|error| error.to_string())?.map_or(Ok(()), |full| {
             Err(format!(
-                "store full: the collection does not fit into the free space{}",
+                "store full: the collection does not fit into the free space, beside any value that it replaces{}",
                 self.app.handle.status().advice(full)
             ))
         })
     }
 
-    async fn full_table(&self, needed: [usize; 3], replaces: bool) -> Result<Option<Bound>, OpError> {
-        let key = self.key.clone();
-        let usage = self.app.handle.read(move |member, now| {
-            let old = member.keys(now).get(&key).filter(|_| replaces).map(|found| found.charges());
-            (member.store().map.live_use(), old.unwrap_or_default())
-        });
-        let (tables, freed) = usage.await?;
+    async fn full_table(&self, needed: [usize; 3]) -> Result<Option<Bound>, OpError> {
+        let tables = self.app.handle.read(|member, _| member.store().map.live_use()).await?;
         Ok((0..tables.len()).find_map(|at| {
             let (used, limit) = tables[at].filter(|_| needed[at] > 0)?;
-            let is_full = used.saturating_sub(freed[at]) + needed[at] > limit - limit / MARGIN;
+            let is_full = used + needed[at] > limit - limit / MARGIN;
             is_full.then_some(if at == 0 { Bound::Keys(limit) } else { Bound::StoreText(limit) })
         }))
     }
 
-    /// Executes a write without a timeout, so that its outcome is known. Returns whether it found its key.
-    async fn execute(&self, op: Op) -> Result<bool, OpError> {
-        Ok(self.app.handle.try_submit(op)?.committed().await?.stamp_us > 0)
+    fn remaining_ms(&self) -> Option<u64> {
+        self.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(self.started.elapsed().as_millis() as u64).max(1))
     }
 
-    fn restore<'a>(&self, pairs: impl Iterator<Item = Pair<'a>>, appends: bool) -> Op {
+    fn restore(&self) -> Op {
+        let pairs = self.parts.iter().flat_map(Part::pairs);
         let entries = match self.kind {
             Kind::Set => Entries::Members(pairs.map(|(name, _)| name.into()).collect()),
             Kind::SortedSet => Entries::Scores(pairs.map(|(name, value)| (name.into(), score(value))).collect()),
             _ => Entries::Fields(pairs.map(|(name, value)| (name.into(), value.into())).collect()),
         };
-        let ttl_ms = self.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(self.started.elapsed().as_millis() as u64).max(1));
-        Op::Restore { key: self.key.clone(), value: Restored::Collection { entries, appends }, ttl_ms }
+        let value = Restored::Collection { entries, appends: false };
+        Op::Restore { key: self.key.clone(), value, ttl_ms: self.remaining_ms() }
     }
 
     async fn write(mut self) -> Result<(), Failure> {
         let bytes = self.memory.bytes() + self.entries * (self.key.as_str().len() + TRANSACTION_ENTRY_BYTES);
         if self.entries <= TRANSACTION_ENTRIES_MAX && bytes <= self.app.handle.status().value_bytes_max() / 2 {
-            let op = self.restore(self.parts.iter().flat_map(Part::pairs), false);
-            match self.execute(op).await {
-                // A transaction needs space for the old value and the new one.
+            match execute(&self.app, self.restore()).await {
+                // Entries that wait for the disk are charged more than stored ones, so fewer at a time may fit.
                 Err(OpError::Full(..)) => {}
-                Err(error @ OpError::Unanswered) => return Err(Failure::Partial(error.to_string())),
-                result => return result.map(drop).map_err(|error| Failure::Unchanged(error.to_string())),
+                result => return Ok(result.map(drop)?),
             }
         }
-        let op = self.restore(self.parts.iter().flat_map(Part::pairs).take(1), false);
-        self.execute(op).await.map_err(|error| match error {
-            OpError::Unanswered => Failure::Partial(error.to_string()),
-            _ => Failure::Unchanged(error.to_string()),
-        })?;
-        let mut written = 1;
-        while let Some(part) = self.parts.pop_front() {
-            let pairs: Vec<_> = part.pairs().skip(std::mem::take(&mut written)).collect();
-            self.append(&pairs).await.map_err(Failure::Partial)?;
-            self.memory.set(self.memory.bytes() - part.memory());
+        let result = self.write_draft().await;
+        if let (Err(Failure::Unchanged(_)), Some(id)) = (&result, self.draft) {
+            // Otherwise it expires.
+            let _ = self.step(DraftStep::Discard { id }).await;
         }
-        Ok(())
+        result
     }
 
-    async fn append(&self, mut pairs: &[Pair<'_>]) -> Result<(), String> {
+    async fn step(&self, step: DraftStep) -> WriteResult {
+        execute(&self.app, Op::Draft { key: self.key.clone(), step }).await
+    }
+
+    async fn write_draft(&mut self) -> Result<(), Failure> {
+        while let Some(part) = self.parts.pop_front() {
+            self.append(&Vec::from_iter(part.pairs())).await?;
+            self.memory.set(self.memory.bytes() - part.memory());
+        }
+        let Some(id) = self.draft else { return Ok(()) };
+        draft_of(self.step(DraftStep::Publish { id, ttl_ms: self.remaining_ms() }).await).map(drop)
+    }
+
+    async fn append(&mut self, mut pairs: &[Pair<'_>]) -> Result<(), Failure> {
         let (mut count, deadline) = (pairs.len(), Instant::now() + RETRY_TIMEOUT);
         while !pairs.is_empty() {
             let (first, rest) = pairs.split_at(count.min(pairs.len()));
-            let op = self.restore(first.iter().copied(), true);
-            match self.execute(op).await {
-                Ok(true) => pairs = rest,
-                Ok(false) => return Err("the key has expired or was replaced".into()),
-                Err(error) if Instant::now() > deadline || error == OpError::Stopping => return Err(error.to_string()),
-                // Entries that wait for the disk are charged more than stored ones, so fewer may fit.
-                Err(_) => {
+            let fields = first.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
+            match self.step(DraftStep::Write { id: self.draft, kind: self.kind, fields }).await {
+                Err(OpError::Full(..) | OpError::QueueFull | OpError::DiskBacklog(_) | OpError::Rejected(_))
+                    if Instant::now() < deadline =>
+                {
                     count = count.div_ceil(2);
                     sleep(RETRY_INTERVAL).await;
                 }
+                result => (self.draft, pairs) = (Some(draft_of(result)?), rest),
             }
         }
         Ok(())
     }
 }
 
-/// Answers with one line: `{}`, or an `error`. With `partial`, the key may have only some of the new entries.
+/// Answers with one line: `{}`, or an `error`. With `unknown`, the key may have been written nevertheless.
 pub(super) async fn import_key(app: &App, request: Request<impl RequestBody>) -> Reply {
     if request.method() != Method::POST {
         return Err(Problem::method_not_allowed());
@@ -315,12 +390,12 @@ pub(super) async fn import_key(app: &App, request: Request<impl RequestBody>) ->
     reject_unsupported_headers(request.method(), request.headers())?;
     reject_write_parameters(request.method(), request.uri())?;
     let mut lines = Lines { body: pin!(request.into_body()), unread: Bytes::new(), has_ended: false };
-    let result = match Upload::receive(app, &mut lines).await {
-        Ok(Some(upload)) => {
-            let written = app.handle.0.runtime.spawn(upload.write()).await;
-            written.unwrap_or_else(|_| Err(Failure::Partial(OpError::Stopping.to_string())))
+    let result = match receive(app, &mut lines).await {
+        Ok(Received::Collection(upload)) => {
+            app.handle.0.runtime.spawn(upload.write()).await.unwrap_or(Err(Failure::Unknown))
         }
-        Ok(None) => Ok(()),
+        Ok(Received::Single(op)) => execute(app, op).await.map(drop).map_err(Failure::from),
+        Ok(Received::Nothing) => Ok(()),
         Err(why) => {
             lines.discard_rest().await;
             Err(Failure::Unchanged(why))
@@ -329,7 +404,7 @@ pub(super) async fn import_key(app: &App, request: Request<impl RequestBody>) ->
     let reply = match result {
         Ok(()) => json!({}),
         Err(Failure::Unchanged(why)) => json!({"error": why}),
-        Err(Failure::Partial(why)) => json!({"error": why, "partial": true}),
+        Err(Failure::Unknown) => json!({"error": OpError::Unanswered.to_string(), "unknown": true}),
     };
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], format!("{reply}\n")).into_response())
 }

@@ -37,6 +37,8 @@ pub enum Op {
     Restore { key: Key<'static>, value: Restored, ttl_ms: Option<u64> },
     CheckRestore { key: Key<'static>, value: Restored },
     MakeSpace { bytes: usize },
+    Draft { key: Key<'static>, step: DraftStep },
+    RestoreCounter { name: Arc<str>, lasting: i64, expiring: i64, ttl_ms: u64 },
     CounterAdd { name: Arc<str>, delta: i64 },
     CounterAddWithTtl { name: Arc<str>, delta: i64, ttl_ms: u64 },
     CounterDelete { name: Arc<str> },
@@ -63,12 +65,17 @@ impl Op {
             Self::Restore { value: Restored::Collection { entries, .. }, .. } => {
                 Some(entries.lengths().map(|(name, value)| name + value).sum())
             }
+            Self::Draft { step: DraftStep::Write { fields, .. }, .. } => {
+                Some(fields.iter().map(|(name, value)| name.len() + value.len()).sum())
+            }
             Self::MakeSpace { bytes } => Some(*bytes),
             Self::Edit { edit: Edit::Remove { .. }, .. } => None,
             Self::Edit { edit, .. } => Some(edit.lengths()).map(|(name, value)| name + value),
             Self::SetInteger { .. }
             | Self::Expire { .. }
             | Self::CounterAdd { .. }
+            | Self::RestoreCounter { .. }
+            | Self::Draft { .. }
             | Self::CounterAddWithTtl { .. }
             | Self::SetAdd { .. } => Some(0),
             Self::Delete { .. }
@@ -86,6 +93,15 @@ impl Op {
             | Self::Leave => None,
         }
     }
+}
+
+/// A step in replacing a large collection. The receipt has the draft's id as its counter, and the timestamp 0 if the
+/// draft is gone.
+#[derive(Clone, Debug, PartialEq)]
+pub enum DraftStep {
+    Write { id: Option<u64>, kind: Kind, fields: Vec<(Vec<u8>, Vec<u8>)> },
+    Publish { id: u64, ttl_ms: Option<u64> },
+    Discard { id: u64 },
 }
 
 /// The value of a key from a backup.

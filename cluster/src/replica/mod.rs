@@ -47,7 +47,7 @@ use crate::quorum::Quorum;
 use crate::status::{CatchUp, Phase, ReplicaStatus, Status};
 
 pub(crate) use command::{Command, NetworkEvent, Queue, WriteResult};
-pub use command::{Entries, Op, OpError, Restored};
+pub use command::{DraftStep, Entries, Op, OpError, Restored};
 #[cfg(feature = "redis")]
 pub(crate) use command::{Job, JobContext};
 pub(crate) use counters::{BatchResult, OPEN_BATCHES_MAX, OpenBatches};

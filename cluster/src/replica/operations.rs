@@ -8,7 +8,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, Kind, Transaction};
 use rumormill_core::{Call, Member, Now, Operation, Value};
 
-use super::command::{Entries, Op, OpError, Restored, WriteResult};
+use super::command::{DraftStep, Entries, Op, OpError, Restored, WriteResult};
 use super::edit::{Edit, NAME_BYTES_MAX};
 use super::level::{require_level_1, require_level_2};
 use crate::keyspace::{RESERVED, plain_name};
@@ -17,6 +17,8 @@ use crate::status::{LEVEL_1_VALUE_BYTES_MAX, Status};
 
 /// An upper bound on what a TTL adds to a stored value.
 const TTL_BYTES_MAX: usize = 20;
+/// A draft expires this long after its last step.
+const DRAFT_TTL_MS: u64 = 10_000;
 
 /// Executes writes on the core, which validates them.
 pub(super) struct Executor<'a> {
@@ -56,6 +58,10 @@ impl Executor<'_> {
                 return self.check_restore(key, value).and_then(|()| self.transact(|_| ()));
             }
             Op::MakeSpace { .. } => return self.transact(|_| ()),
+            Op::Draft { key, step } => return self.draft(key, step),
+            Op::RestoreCounter { name, lasting, expiring, ttl_ms } => {
+                return self.restore_counter(name, *lasting, *expiring, *ttl_ms);
+            }
             Op::CounterAdd { name, delta } => Operation::CounterAdd { name, delta: *delta },
             Op::CounterAddWithTtl { name, delta, ttl_ms } => {
                 require_level_1(self.member, self.status, self.now)?;
@@ -140,6 +146,32 @@ impl Executor<'_> {
         let mut receipt = receipt.map_err(OpError::Rejected)?;
         receipt.counter = outcome.map_err(|error| OpError::Type(error, receipt))?.0;
         Ok(receipt)
+    }
+
+    fn draft(&mut self, key: &Key<'_>, step: &DraftStep) -> WriteResult {
+        let mut written = Ok(None);
+        let mut receipt = self.transact(|keys| match step {
+            DraftStep::Write { id, kind, fields } => {
+                let fields = fields.iter().map(|(name, value)| (&name[..], &value[..]));
+                written = keys.write_draft(key, (*kind, *id), fields, keys.now_ms().saturating_add(DRAFT_TTL_MS));
+            }
+            DraftStep::Publish { id, ttl_ms } => keys.publish_draft(key, *id, deadline_ms(keys, *ttl_ms)),
+            DraftStep::Discard { id } => keys.discard_draft(key, *id),
+        })?;
+        receipt.counter = written.map_err(|error| OpError::Type(error, receipt))?.unwrap_or(0).into();
+        Ok(receipt)
+    }
+
+    /// Adds to a counter and opens its window in one step, and thus in one batch of the log.
+    fn restore_counter(&mut self, name: &str, lasting: i64, expiring: i64, ttl_ms: u64) -> WriteResult {
+        require_level_1(self.member, self.status, self.now)?;
+        let existed = self.member.counter(name).is_some();
+        let is_new = self.plain(Operation::CounterAdd { name, delta: lasting })?.counter == lasting.into() && !existed;
+        self.plain(Operation::CounterAddWithTtl { name, delta: expiring, ttl_ms }).inspect_err(|_| {
+            // This overwrites the entry that was just accepted, so it needs no space.
+            let _ = self.plain(Operation::CounterAdd { name, delta: lasting.saturating_neg() });
+            let _ = is_new.then(|| self.plain(Operation::CounterDelete { name }));
+        })
     }
 
     fn check_restore(&mut self, key: &Key<'_>, value: &Restored) -> Result<(), OpError> {

@@ -25,6 +25,7 @@
 mod charges;
 mod counters;
 mod decimal;
+mod draft;
 mod encoding;
 mod error;
 mod fields;

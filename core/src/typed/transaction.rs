@@ -308,7 +308,7 @@ impl<'a, S: Product> Transaction<'a, S> {
     }
 
     #[inline(always)]
-    fn generations(&self, key: &OpenKey<'_>, with_root: bool) -> Vec<GenerationId> {
+    pub(super) fn generations(&self, key: &OpenKey<'_>, with_root: bool) -> Vec<GenerationId> {
         let mut ids = self.view().select(key, with_root, Class::EmptyHead, |_| true);
         // Another member may have renewed a head that this node has evicted.
         if let Some(holes) = self.replica.store.map.holes() {
@@ -320,7 +320,7 @@ impl<'a, S: Product> Transaction<'a, S> {
 
     /// A head is replaced by a value that has already expired. Unlike a tombstone, that is freed while a member is down.
     /// No tombstone is needed, because no older write of a head exists.
-    fn end_generation(&mut self, key: &OpenKey<'_>, id: GenerationId) {
+    pub(super) fn end_generation(&mut self, key: &OpenKey<'_>, id: GenerationId) {
         if id.is_root() {
             self.push(key, ROOT, None, id.stamp_us, NO_DEADLINE);
         } else {
@@ -328,7 +328,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         }
     }
 
-    fn renew(&mut self, key: &OpenKey<'_>, id: GenerationId, deadline_ms: Option<u64>) {
+    pub(super) fn renew(&mut self, key: &OpenKey<'_>, id: GenerationId, deadline_ms: Option<u64>) {
         let (deadline_us, distant_ms) = (self.clock.deadline_us(deadline_ms), self.clock.distant(deadline_ms));
         let anchor = if id.is_root() { ROOT } else { (id, HEAD) };
         // A generation of this transaction gets the deadline itself, so that no peer sees it without one.

@@ -117,13 +117,9 @@ impl<'a> Writer<'a> {
             return;
         }
         self.flush().await;
-        let is_counter = matches!(&first, Some(Ok(line)) if line["type"] == "counter");
         let lines = first.into_iter().chain(lines).map(|line| Ok(format!("{}\n", line?).into_bytes()));
         let outcome = match &self.failure {
             Some(why) => Outcome::NotWritten(why.clone()),
-            None if is_counter => {
-                parts::write_each(self.node, lines).await.unwrap_or_else(|failure| self.stop(failure))
-            }
             None => parts::write(self.node, lines).await.unwrap_or_else(|failure| self.stop(failure)),
         };
         self.outcomes.record(number, outcome);
@@ -177,7 +173,6 @@ pub(super) fn import_outcomes(replies: &str) -> impl Iterator<Item = Outcome> {
     let replies = replies.lines().map_while(|line| serde_json::from_str::<Value>(line).ok());
     replies.map(|reply| match reply["error"].as_str() {
         None => Outcome::Written,
-        Some(why) if reply["partial"] == true => Outcome::Partial(why.into()),
         Some(why) if reply["unknown"] == true => Outcome::Unknown(why.into()),
         Some(why) => Outcome::NotWritten(why.into()),
     })

@@ -11,7 +11,7 @@ use super::progress::warn;
 
 const PATH: &str = "/import/key";
 
-/// Replaces a key by `lines`, which have `append` from the second on. The node changes nothing until it has them all.
+/// Writes the lines of a collection, or of a counter with a window. The node changes nothing until it has them all.
 pub(super) async fn write(
     node: &Node<'_>,
     lines: impl Iterator<Item = Result<Vec<u8>, String>>,
@@ -21,21 +21,14 @@ pub(super) async fn write(
         return match node.post_stream(PATH, lines).await {
             Ok(reply) => Ok(outcome(&reply)),
             // The node may have exited while it was writing.
-            Err(Failure { why, was_done: Done::Maybe }) => Ok(Outcome::Partial(why)),
+            Err(Failure { why, was_done: Done::Maybe }) => Ok(Outcome::Unknown(why)),
             Err(failure) => Err(failure),
         };
     }
     WARNING.call_once(|| {
-        warn("before version 0.1.4, a node writes large collections in parts; do not interrupt the import");
+        warn("before version 0.1.4, a node writes some keys in parts; do not interrupt the import");
     });
-    write_each(node, lines).await
-}
 
-/// Sends the lines in turn until one fails.
-pub(super) async fn write_each(
-    node: &Node<'_>,
-    lines: impl Iterator<Item = Result<Vec<u8>, String>>,
-) -> Result<Outcome, Failure> {
     for (at, line) in lines.enumerate() {
         let result = async { Ok(outcome(&node.change(Method::POST, "/import", line?).await?)) }.await;
         match result {

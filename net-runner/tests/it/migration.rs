@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::secrets::certificate;
-use crate::support::{Folder, Node, binary, output};
+use crate::support::{Folder, Node, binary, output, until};
 
 /// Returns the exit code and all output.
 fn import(target: &Node, url: &str, variables: &[(&str, &str)]) -> (i32, String) {
@@ -205,6 +205,40 @@ fn an_upload_that_is_interrupted_or_refused_changes_nothing() {
         target.resp().expect(&[("HLEN key", ":5"), ("HSTRLEN key 0", ":500000"), ("DBSIZE", ":1")]);
     }
     target.resp().expect(&[("PERSIST key", ":1")]);
+}
+
+#[test]
+fn a_node_that_crashes_while_it_writes_an_upload_keeps_the_old_value() {
+    let folder = Folder::new("draft");
+    let start = || Node::with_redis("n1", &["--max-memory", "32MiB", "--data-dir", &folder.at("data")]);
+    let body = |count| (0..count).map(|at| part("key", at, &"v".repeat(2_000_000 / count))).collect::<String>();
+    let target = start();
+    let (mut client, mut stream, slow) = (target.resp(), target.connect(), body(2_000));
+    client.expect(&[("SET key text", "+OK")]);
+    assert!(target.ask("POST", "/import/key", &body(5)).1.contains("another type"));
+    client.expect(&[("GET key", "text"), ("DEL key", ":1"), ("HSET key 0 old other old", ":2")]);
+    write!(stream, "POST /import/key HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{slow}", slow.len())
+        .unwrap();
+    until("the node writes", || client.ask("HEXISTS key 1") == ":1");
+    drop(target);
+    let target = start();
+    until("the key is as it was, or complete", || [":2", ":2000"].contains(&&*target.resp().ask("HLEN key")));
+    let state = target.resp().pipeline(["HLEN key", "HGET key 0", "HGET key other", "TTL key"]);
+    assert!(state == [":2", "old", "old", ":-1"] || state[0] == ":2000", "{state:?}");
+    target.answers(&[("POST", "/import/key", &body(5), 200, "{}")]);
+    target.resp().expect(&[("HLEN key", ":5"), ("EXPIRE key 4000 GT", ":0")]);
+}
+
+#[test]
+fn a_counter_whose_window_is_refused_does_not_keep_its_lasting_part() {
+    let target = Node::with_redis("n1", &[]);
+    let line =
+        |value: i64, ttl| format!("{{\"type\":\"counter\",\"name\":\"c\",\"value\":{value},\"ttl_ms\":{ttl}}}\n");
+    target.answers(&[("POST", "/import/key", &(line(7, "null") + &line(3, "900000")), 200, "{}")]);
+    for rest in [String::new(), line(i64::MAX, "900000")] {
+        assert!(target.ask("POST", "/import/key", &(line(1, "null") + &rest)).1.contains("error"));
+        target.answers(&[("GET", "/counters/c", "", 200, "10")]);
+    }
 }
 
 #[test]

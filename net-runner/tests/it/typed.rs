@@ -80,10 +80,13 @@ fn long_names_at_the_end_of_a_page_do_not_break_an_export() {
 #[test]
 fn a_hash_that_does_not_fit_leaves_the_key_as_it_was() {
     let node = Node::start("n1", &["--max-keys", "1500"]);
-    // A replacement may use the space of the old key.
+    // Importing again needs no space.
     for _ in 0..2 {
         assert_eq!(ctl_with(&node, &["import"], &lines(&[hash("wide", 1_200)])), "ok: 1 lines\n");
     }
+    let mut changed = hash("wide", 1_200);
+    changed["entries"][0]["value"] = "changed".into();
+    assert!(ctl_with(&node, &["import"], &lines(&[changed])).contains("beside any value that it replaces"));
     let bad = json!({"type": "string", "name": "a", "value_base64": "!"});
     let said = ctl_with(&node, &["import"], &lines(&[bad, hash("wide", 2_000), json!({"key": "b", "value": 1})]));
     for part in ["1 of 3 lines", "line 1: not written: value_base64", "line 2: not written: store full"] {
