@@ -198,6 +198,11 @@ impl Requests {
         (self.next..).map_while(|index| self.commands.get(index))
     }
 
+    /// How many of the parsed commands have been executed.
+    pub(super) fn executed(&self) -> usize {
+        self.next
+    }
+
     pub(super) fn advance(&mut self) {
         self.next += 1;
     }

@@ -155,7 +155,7 @@ impl Session {
             };
             let (start, row) = (self.replies.len(), command.as_ref().ok().copied());
             let class = row.map_or(Class::Open, |command| command.class);
-            if (reads + writes + others).is_multiple_of(PREFETCH_KEYS_MAX as u64) && class >= Class::Read {
+            if requests.executed().is_multiple_of(PREFETCH_KEYS_MAX) && class >= Class::Read {
                 self.prefetch(requests, class, node);
             }
             // A queued command is counted when it runs.
