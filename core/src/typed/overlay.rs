@@ -67,7 +67,7 @@ pub(crate) struct Pending<'a> {
 }
 
 impl<'a> Pending<'a> {
-    /// Gives the value its TTL prefix, which the map expects. `buffer` takes the bytes that change.
+    /// Adds the TTL prefix, which the map expects. `buffer` takes the bytes that change.
     #[inline(always)]
     pub(crate) fn add_ttl(&mut self, now_us: u64, buffer: &'a mut Vec<u8>) {
         if let Some(value) = self.edit.value.as_mut().filter(|_| self.deadline_us != NO_DEADLINE) {

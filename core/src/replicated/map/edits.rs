@@ -206,6 +206,7 @@ impl<S: Storage> LwwMap<S> {
         self.index_changed();
     }
 
+    #[cfg_attr(feature = "fast", inline(always))]
     fn make_room(&mut self, bytes: usize, freed: usize) -> Result<(), Refused> {
         if self.accounting.is_some() {
             self.trim();
@@ -222,6 +223,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Stores a value. The caller must have called `make_room`.
+    #[cfg_attr(feature = "fast", inline(always))]
     fn keep(&mut self, value: Option<impl Content>, owner: u32) -> Result<Stored<Handle<S>>, Refused> {
         let measure = self.measure();
         let kept = value.map_or(Some(Stored::NOTHING), |value| value.keep(&mut self.texts, owner, measure));

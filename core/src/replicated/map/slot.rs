@@ -95,6 +95,7 @@ impl<H> Stored<H> {
     }
 
     /// See [`Value::hash`].
+    #[cfg_attr(feature = "fast", inline(always))]
     pub(super) fn hash(&self, texts: &impl Texts<Handle = H>) -> Option<u64> {
         match self {
             Self::Int(int) => Some(Value::Int(*int).hash()),
