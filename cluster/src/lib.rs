@@ -141,6 +141,9 @@
 #[warn(missing_docs)]
 mod error;
 
+#[cfg(test)]
+mod test_log;
+
 mod clock;
 
 mod duration;

@@ -11,7 +11,6 @@ mod failover;
 mod joining;
 mod large_entries;
 mod load;
-pub(crate) mod log;
 mod lossy;
 #[cfg(feature = "redis")]
 mod messages;

@@ -316,7 +316,7 @@ mod tests {
 
     use super::super::seed_list::BOOTSTRAP_TIMEOUT;
     use super::*;
-    use crate::tests::log::Log;
+    use crate::test_log::Log;
 
     #[tokio::test(start_paused = true)]
     async fn the_first_seed_starts_a_cluster_only_after_each_dial_has_ended() {

@@ -2,12 +2,12 @@
 
 use rumormill_core::typed::Key;
 
-use super::log::Log;
 use super::world::{NAMES, STEPS_PER_SECOND, World, seeds};
 use super::{Cluster, key, until};
 use crate::ballot::PrimaryMode;
 use crate::counts::Count;
 use crate::replica::Op;
+use crate::test_log::Log;
 
 impl World {
     fn fault(&mut self) {

@@ -7,12 +7,12 @@ use futures_util::FutureExt as _;
 use rumormill_core::typed::Key;
 use tokio::task::JoinHandle;
 
-use super::log::Log;
 use super::world::{NAMES, STEPS_PER_SECOND, World, seeds};
 use crate::address::Seed;
 use crate::replica::{Op, Restored};
 use crate::status::NotReady;
 use crate::supervisor::Shutdown;
+use crate::test_log::Log;
 
 impl World {
     /// Starts `size` of five nodes. The first three are the seeds, and unreachable members are evicted.

@@ -3,8 +3,8 @@
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState};
 
 use super::cache::{Cache, split_shebang};
+use super::guard::{CHECK_INTERVAL, Limits, OUT_OF_MEMORY};
 use super::host::{self, SCRIPT_NAME, sha1_hex};
-use super::limits::{CHECK_INTERVAL, Limits, OUT_OF_MEMORY};
 use super::values::{Converter, excerpt, from_reply, text_field, to_command};
 use crate::redis::context::{Context, TimeLimit};
 use crate::redis::error::{Cause, Error, Result};

@@ -6,7 +6,7 @@
 use mlua::chunk::ChunkMode;
 use mlua::{FromLuaMulti, Function, IntoLuaMulti, Lua, LuaString, Table, Value};
 
-use super::limits::{Buffer, Limits, OUT_OF_MEMORY};
+use super::guard::{Buffer, Limits, OUT_OF_MEMORY};
 use super::packing::{self, Item, PackError};
 use super::values::excerpt;
 use super::{json, msgpack, strings};

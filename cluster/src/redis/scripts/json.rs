@@ -2,7 +2,7 @@
 
 use mlua::{Lua, LuaString, Table, Value};
 
-use super::limits::{Buffer, DEPTH_MAX, Limits, OUT_OF_MEMORY};
+use super::guard::{Buffer, DEPTH_MAX, Limits, OUT_OF_MEMORY};
 use super::values::{format_number, number, type_name};
 
 /// A number from the table of settings in `libraries.lua`, which is absent until a script changes one.

@@ -7,9 +7,9 @@
 
 mod cache;
 mod engine;
+mod guard;
 mod host;
 mod json;
-mod limits;
 mod msgpack;
 mod packing;
 mod pattern;

@@ -2,7 +2,7 @@
 
 use mlua::{Lua, LuaString, Table, Value};
 
-use super::limits::{Buffer, DEPTH_MAX, Limits};
+use super::guard::{Buffer, DEPTH_MAX, Limits};
 use super::packing::RESULTS_MAX;
 use super::values::number;
 

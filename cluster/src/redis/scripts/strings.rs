@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use mlua::{Lua, LuaString, MultiValue, Value};
 
-use super::limits::{Buffer, Limits};
+use super::guard::{Buffer, Limits};
 use super::pattern::{Capture, Matcher, PatternError, STEPS_BETWEEN_CHECKS, significant, split_anchor};
 use crate::redis::error::Error;
 

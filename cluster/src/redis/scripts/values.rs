@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use mlua::{BorrowedBytes, Lua, LuaString, Table, Value};
 use rumormill_core::typed::parse_integer;
 
-use super::limits::{DEPTH_MAX, Limits};
+use super::guard::{DEPTH_MAX, Limits};
 use crate::redis::error::{Error, Result};
 use crate::redis::parser::{ARGUMENT_BYTES_MAX, Args, Commands};
 use crate::redis::reply::Replies;
