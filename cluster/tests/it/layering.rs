@@ -56,9 +56,9 @@ fn a_module_uses_only_modules_declared_before_it() {
 fn files_of_a_module_have_no_import_cycles() {
     let sources = sources();
     let siblings = |path: &Path, code| -> BTreeSet<PathBuf> {
-        let imports =
-            imports(code, "super::").into_iter().chain(imports(code, &format!("crate::{}::", top_module(path))));
-        imports.map(|name| path.with_file_name(format!("{name}.rs"))).collect()
+        let (top, relative) = (top_module(path), imports(code, "super::").into_iter());
+        let absolute = imports(code, &format!("crate::{top}::")).into_iter().map(|name| Path::new(top).join(name));
+        relative.map(|name| path.with_file_name(name)).chain(absolute).map(|file| file.with_extension("rs")).collect()
     };
     let mut remaining: BTreeMap<_, _> = sources.iter().map(|(path, code)| (path, siblings(path, code))).collect();
     // Remove files without remaining dependencies until only cycles are left.
