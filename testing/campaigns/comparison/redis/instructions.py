@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Counts the user-space instructions per pipelined command beside Valkey. The machine need not be quiet.
+"""Counts the user-space instructions per pipelined command beside Valkey. Other load raises the counts of both.
 
     apt-get install valgrind
     cargo build --release -p rumormill-net
