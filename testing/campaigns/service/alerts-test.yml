@@ -1,6 +1,30 @@
 # Unit tests of the alerting rules: promtool test rules testing/campaigns/service/alerts-test.yml
 rule_files: [../../../net-runner/alerts.yml]
 tests:
+  # Node a fails from the second minute on. Node b fails for a single scrape, and c belongs to another service.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="rumormill",instance="a"}', values: 1 1 0 0}
+      - {series: 'up{job="rumormill",instance="b"}', values: 1 1 0 1}
+      - {series: 'up{job="web",instance="c"}', values: 0x3}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: RumormillDown}
+      - eval_time: 3m
+        alertname: RumormillDown
+        exp_alerts:
+          - exp_labels: {job: rumormill, instance: a}
+            exp_annotations: {summary: a is not responding}
+  - interval: 1m
+    input_series:
+      - {series: 'rumormill_healthy{instance="a"}', values: 1 1 0 0}
+      - {series: 'rumormill_healthy{instance="b"}', values: 1 1 0 1}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: RumormillUnhealthy}
+      - eval_time: 3m
+        alertname: RumormillUnhealthy
+        exp_alerts:
+          - exp_labels: {instance: a}
+            exp_annotations: {summary: "a is unhealthy: see its /health"}
   - interval: 1m
     input_series:
       - {series: 'rumormill_capacity{instance="a",table="store_keys"}', values: 100x20}
