@@ -16,7 +16,7 @@ use rumormill_core::storage::{Heap, Storage as _};
 use rumormill_core::wire::gossip::{
     Compact, Form, Header, Inbound, Json, Lists, Name, ReadChunks as _, Received, Room, Writer,
 };
-use rumormill_core::wire::{Item, Kind, Message, Out, Predictor};
+use rumormill_core::wire::{Item, Kind, Message, Out, Parser};
 use serde::{Deserialize, Serialize};
 
 const ROWS: u32 = 25;
@@ -108,8 +108,8 @@ fn read_compact(message: &[u8]) -> u64 {
     Compact::decode(message).map_or(0, |(_, received)| read(&received))
 }
 
-fn read_line<'l>(line: &'l [u8], predictor: &mut Predictor, message: &mut Message<'l>) -> u64 {
-    predictor.decode(line, message).expect("the benchmark encoded this message");
+fn read_line<'l>(line: &'l [u8], parser: &mut Parser, message: &mut Message<'l>) -> u64 {
+    parser.decode(line, message).expect("the benchmark encoded this message");
     match Inbound::decode(Kind::Gossip, message) {
         Inbound::Ours(received) => read(&received),
         Inbound::Foreign(_) | Inbound::Unreadable => 0,
@@ -145,14 +145,14 @@ fn decode(c: &mut Criterion) {
     write::<Json>(&plain, &ids, &mut line);
     let line = line.trim_ascii_end();
     let postcard = postcard::to_stdvec(&plain).expect("plain data always serializes");
-    let mut predictor = Predictor::default();
+    let mut parser = Parser::default();
     let expected = read_postcard(&postcard);
-    assert_eq!((read_compact(&compact), read_line(line, &mut predictor, &mut Message::new())), (expected, expected));
+    assert_eq!((read_compact(&compact), read_line(line, &mut parser, &mut Message::new())), (expected, expected));
     println!("bytes: compact {}, JSON {}, postcard {}", compact.len(), line.len() + 1, postcard.len());
     let mut group = c.benchmark_group("forms/decode");
     group.bench_function("compact", |b| b.iter(|| read_compact(black_box(&compact))));
     group.bench_function("JSON", |b| {
-        b.iter(|| read_line(black_box(line), &mut predictor, &mut Message::new()));
+        b.iter(|| read_line(black_box(line), &mut parser, &mut Message::new()));
     });
     group.bench_function("postcard", |b| b.iter(|| read_postcard(black_box(&postcard))));
 }

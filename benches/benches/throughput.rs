@@ -23,7 +23,7 @@ use rumormill_core::causality::{Arg, Causality, Dot, Entry, RowId};
 use rumormill_core::gossip::Sampler;
 use rumormill_core::replicated::{BroadcastSet, Replicated};
 use rumormill_core::storage::{Heap, Limits, Storage};
-use rumormill_core::wire::{Item, Key, Message, Predictor, Scratch, Token};
+use rumormill_core::wire::{Item, Key, Message, Parser, Scratch, Token};
 use rumormill_core::{Config, Node, NodeIndex, Now, Transmit, Value};
 use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 use serde::{Deserialize as DeriveDeserialize, Serialize};
@@ -51,9 +51,9 @@ fn decode(c: &mut Criterion) {
         let lines = kind.lines(LINES);
         for line in &lines {
             let expected = ours(&mut |line, message| message.decode(line).is_ok(), line);
-            let mut predictor = Predictor::default();
+            let mut parser = Parser::default();
             for _ in 0..2 {
-                let predicted = ours(&mut |line, message| predictor.decode(line, message).is_ok(), line);
+                let predicted = ours(&mut |line, message| parser.decode(line, message).is_ok(), line);
                 assert_eq!(predicted, expected);
             }
             assert_eq!(with_serde_json(line), expected);
@@ -62,9 +62,9 @@ fn decode(c: &mut Criterion) {
 
         let mut group = c.benchmark_group(format!("throughput/decode/{}", kind.name()));
         group.throughput(Throughput::Bytes(lines[0].len() as u64));
-        let mut predictor = Predictor::default();
+        let mut parser = Parser::default();
         bench_lines(&mut group, "predicted", &lines, |line| {
-            ours(&mut |line, message| predictor.decode(line, message).is_ok(), line)
+            ours(&mut |line, message| parser.decode(line, message).is_ok(), line)
         });
         bench_lines(&mut group, "general", &lines, |line| {
             ours(&mut |line, message| message.decode(line).is_ok(), line)

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use rumormill_core::wire::json::{DEPTH_MAX, Malformed};
-use rumormill_core::wire::{Body, Chunks, Duplicate, Items, Key, Kind, Message, Pairs, Predictor, Str, Token};
+use rumormill_core::wire::{Body, Chunks, Duplicate, Items, Key, Kind, Message, Pairs, Parser, Str, Token};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -22,7 +22,7 @@ const LINES_MAX: usize = 64;
 /// # Panics
 /// If an invariant is violated.
 pub fn check(data: &[u8]) {
-    let mut predictor = Predictor::default();
+    let mut predictor = Parser::default();
     let lines = data.split(|byte| *byte == b'\n').take(LINES_MAX);
     for line in lines.clone() {
         check_line(line);
@@ -46,7 +46,7 @@ pub fn check(data: &[u8]) {
 }
 
 /// Checks that the predictor agrees with the decoder.
-fn check_predicted(predictor: &mut Predictor, line: &[u8]) {
+fn check_predicted(predictor: &mut Parser, line: &[u8]) {
     let (mut predicted, mut decoded) = (Message::new(), Message::new());
     let outcome = predictor.decode(line, &mut predicted);
     assert_eq!(outcome, decoded.decode(line), "outcome of {}", line.escape_ascii());

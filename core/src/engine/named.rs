@@ -17,13 +17,13 @@ use crate::time::Instant;
 const SMALL_SET: usize = 64;
 
 /// A copy of an entry of a counter or set.
-struct Seen {
+struct EntryCopy {
     key: KeyText,
     value: i64,
     stamp_us: u64,
 }
 
-impl Seen {
+impl EntryCopy {
     fn of((key, value, stamp_us): (Value<'_>, Option<Value<'_>>, u64)) -> Option<Self> {
         let Value::Text(key) = key else { return None };
         Some(Self { key: key.try_into().ok()?, value: integer(value?), stamp_us })
@@ -79,7 +79,7 @@ impl<S: Product> Engine<S> {
         let map = &self.replica.store.map;
         let open = map.open_part(name, self.replica.causality.members.id(self.me()));
         let is_from_this_epoch = open.and_then(|at| map.dot(at)).map(|dot| dot.row) == self.replica.own_row();
-        match open.and_then(|at| Seen::of(map.slot(at)?)) {
+        match open.and_then(|at| EntryCopy::of(map.slot(at)?)) {
             Some(part) if is_from_this_epoch || self.may_adopt_parts(now) => Ok(part.key),
             Some(_) | None => self.own_key(&Named::Counter(name), self.replica.store.map.part_generation()),
         }
@@ -152,11 +152,11 @@ impl<S: Product> Engine<S> {
     pub(crate) fn delete_named(&mut self, named: &Named<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let mut staged = self.replica.staged_cursor();
         let mut last = self.remove_stored(named, now, |_, _| true)?;
-        let mut pending: Option<Seen> = None;
+        let mut pending: Option<EntryCopy> = None;
         // Bounded by the changes that were staged before this call.
         loop {
             let next = core::iter::from_fn(|| self.replica.next_staged_key(&mut staged));
-            let next = next.filter(|(key, ..)| named.matches(*key)).find_map(Seen::of);
+            let next = next.filter(|(key, ..)| named.matches(*key)).find_map(EntryCopy::of);
             // Of consecutive writes of one key only the last matters.
             if let Some(seen) = pending.filter(|seen| next.as_ref().is_none_or(|next| next.key != seen.key)) {
                 last = self.remove_seen(&seen, now)?.or(last);
@@ -181,7 +181,8 @@ impl<S: Product> Engine<S> {
         let (mut next, mut last) = (self.replica.store.map.next_named(named, None), None);
         while let Some(at) = next {
             next = self.replica.store.map.next_named(named, Some(at));
-            if let Some(seen) = self.replica.store.map.slot(at).filter(|_| is_chosen(self, at)).and_then(Seen::of) {
+            if let Some(seen) = self.replica.store.map.slot(at).filter(|_| is_chosen(self, at)).and_then(EntryCopy::of)
+            {
                 last = self.remove_seen(&seen, now)?.or(last);
             }
         }
@@ -189,7 +190,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Cancels one write, and no later write of its key.
-    fn remove_seen(&mut self, seen: &Seen, now: Instant) -> Result<Option<Accepted>, WriteError> {
+    fn remove_seen(&mut self, seen: &EntryCopy, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let key = Value::Text(&seen.key);
         if let Some(offset) = self.is_level_1().then(|| counterpart(key)).flatten() {
             let entry = LwwMap::<S>::write(Value::Text(&offset), Value::Int(seen.value), seen.stamp_us);

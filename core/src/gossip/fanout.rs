@@ -1,9 +1,41 @@
-//! Random sampling of peers without replacement, in O(1) per draw.
+//! Fanout selection: the K random peers that get a push.
 
 use rand_core::Rng;
 
 use crate::id::NodeIndex;
 use crate::storage::{PeerTable as _, Storage};
+
+/// A round draws at most this many peers beyond its fanout, which keeps it at O(K) if few peers are eligible.
+const SPARE_DRAWS: usize = 32;
+
+/// Chooses the receivers of a gossip round.
+#[derive(Clone)]
+pub(super) struct Fanout<S: Storage> {
+    /// K, the number of peers per round.
+    pub(super) size: u8,
+    /// The number of peers to choose from.
+    pub(super) peers: u32,
+    pub(super) sampler: Sampler<S>,
+}
+
+impl<S: Storage> Fanout<S> {
+    /// Offers distinct random peers to `accept` until it has accepted K of them. Returns how many it has accepted.
+    pub(super) fn choose(&mut self, rng: &mut impl Rng, mut accept: impl FnMut(NodeIndex) -> bool) -> u8 {
+        let (mut drawn, mut chosen) = (Draw::default(), 0);
+        while chosen < self.size
+            && drawn.0 < usize::from(self.size) + SPARE_DRAWS
+            && let Some(peer) = self.draw(&mut drawn, rng)
+        {
+            chosen += u8::from(accept(peer));
+        }
+        chosen
+    }
+
+    /// Draws a random peer that this pass has not drawn yet. O(1).
+    pub(super) fn draw(&mut self, drawn: &mut Draw, rng: &mut impl Rng) -> Option<NodeIndex> {
+        self.sampler.draw(drawn, self.peers as usize, rng)
+    }
+}
 
 /// A permutation of all peers, shuffled incrementally as peers are drawn (Fisher-Yates, as given by Durstenfeld, 1964).
 #[derive(Clone)]
@@ -65,6 +97,21 @@ mod tests {
     use crate::storage::Small;
     use rand_core::SeedableRng;
     use rand_xorshift::XorShiftRng;
+
+    #[test]
+    fn a_round_chooses_k_eligible_peers_in_a_bounded_number_of_draws() {
+        crate::fixed_storage! {
+            struct Many { nodes: 65, rows: 70, ..crate::storage::Tiny::LIMITS }
+        }
+        let mut rng = XorShiftRng::seed_from_u64(3);
+        let mut fanout = Fanout { size: 3, peers: 64, sampler: Sampler::<Many>::unfilled(65) };
+        fanout.sampler.fill(65, NodeIndex(0));
+        for (one_in, expected) in [(1, (3, 3)), (4, (3, 12)), (20, (1, 3 + SPARE_DRAWS))] {
+            let mut offered = std::collections::BTreeSet::new();
+            let chosen = fanout.choose(&mut rng, |peer| offered.insert(peer) && offered.len() % one_in == 0);
+            assert_eq!((chosen, offered.len()), expected);
+        }
+    }
 
     #[test]
     fn a_pass_draws_every_peer_once_and_never_this_node() {

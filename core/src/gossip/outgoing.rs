@@ -8,7 +8,7 @@ mod selection;
 
 use super::policy::Assumed;
 use super::send_window::Goal;
-use super::{Agreement, Control, DotRange, Gossip, Offer, Reasons, Resume, Rule, Sent, Want};
+use super::{Agreement, Control, DotRange, Gossip, Offer, Reasons, Resume, Sent, Want};
 use crate::causality::{Row, RowId, Rows};
 use crate::id::{NodeIndex, Value};
 use crate::replicated::{Lane, Product, Replica, Status};
@@ -139,7 +139,7 @@ impl<S: Product> Gossip<S> {
         self.shared.refresh(sum);
         let Sending { burst, bytes, .. } = self.sending;
         let window = self.shared.peers.window(to).saturating_sub(bytes);
-        let may_follow = self.shared.peers.may_burst(to, now) || !self.keeps(Rule::Window);
+        let may_follow = self.shared.peers.may_burst(to, now) || !self.shared.has_flow_control();
         let last = burst + 1 >= reasons.burst.max(1) || window <= most || (burst == 0 && !may_follow);
         let is_member = !S::MEMBERS_CHANGE || self.shared.ranks.contains(to);
         let notice = self.notice(to, is_member, replica, now);
@@ -179,7 +179,7 @@ impl<S: Product> Gossip<S> {
         let fresh = self.shared.peers.is_fresh(peer, now, RECENTLY_HEARD_MS);
         let resume = self.shared.peers.resume(peer);
         let assumed = offer.assumed;
-        let bounded = self.keeps(Rule::Window);
+        let bounded = self.shared.has_flow_control();
         let on_top = assumed.as_ref().is_some_and(|assumed| assumed.at.is_some());
         let bounded = bounded && !assumed.as_ref().is_some_and(Assumed::is_stuck);
         // A strategy that assumes delivery (`relay`) decides for itself when to answer a peer that is far behind.

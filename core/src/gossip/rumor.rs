@@ -11,13 +11,14 @@
 //! - *Quiescence*: no timer runs once all members are known to have this digest and view. A quiescent node still
 //!   responds to its peers.
 
+mod anti_entropy;
+
 use super::NEVER;
 use super::fanout::Draw;
-use super::outgoing::{MAX_UNREQUESTED_CHANGES, count_missing_changes};
 use super::peers::Reasons;
 use super::policy::{Counts, DotRange, Observed, Offer, Policy, Sent, StartReason};
 use super::rule::Rule;
-use super::shared::{SOURCE_TIMEOUT_MS, Shared};
+use super::shared::Shared;
 use crate::causality::Rows;
 use crate::header::Want;
 use crate::id::NodeIndex;
@@ -30,29 +31,13 @@ use crate::time::Instant;
 const TIMERS: [Timer; 3] = [Timer::Push, Timer::Tick, Timer::AntiEntropy];
 /// The maximum number of messages sent back to back if a response does not fit into one.
 const MAX_BURST: u8 = 6;
-/// Under load, digests are exchanged once per this many intervals. The load has ended after as many without a change;
-/// shorter gaps are common at a few changes per second.
-const BUSY_INTERVALS: u64 = 5;
-/// How many pushes in a row may postpone a digest exchange. None may on a node that is far behind, because it catches
-/// up only through exchanges.
-const MAX_POSTPONEMENTS: u8 = 12;
-/// When idle, the interval between digest exchanges is the time since the last change divided by this.
-const IDLE_BACKOFF_DIVISOR: u64 = 8;
 /// The maximum interval between digest exchanges.
 const MAX_RETRY_INTERVAL_MS: u64 = 30_000;
-/// After this long without a change, peers that already agree are polled too. See [`Rumor::ask_agreeing_peer`].
-const POLL_AGREEING_AFTER_MS: u64 = 2_000;
-/// After [`MAX_RETRY_INTERVAL_MS`] without a change, agreeing peers are polled only in one of this many rounds, because
-/// a member may be permanently down.
-const POLL_AGREEING_ONE_IN: u32 = 4;
 /// The delay before a tick rechecks a peer that was already sent this digest. Equal to `DIGEST_RETRY_INTERVAL_MS` in
 /// `peers.rs`.
 const TICK_RETRY_INTERVAL_MS: u64 = 500;
 /// A message that has had no visible effect within this time counts as lost.
 const LOSS_TIMEOUT_US: u64 = 500_000;
-/// A push samples at most `fanout + SPARE_DRAWS` peers while looking for those that are missing a rumor. The limit
-/// keeps a round at O(fanout).
-const SPARE_DRAWS: usize = 32;
 
 /// The state of strategy `rumor`.
 #[derive(Clone)]
@@ -88,6 +73,37 @@ impl<S: Storage> Rumor<S> {
             postponements_left: 0,
             started: false,
         }
+    }
+
+    /// Pushes all pending rumors to K random peers that may be missing some of them.
+    fn push(&mut self, shared: &mut Shared<S>, now: Instant) {
+        if self.rumors.is_empty() {
+            return;
+        }
+        self.begin_round(now);
+        let Shared { fanout, rng, peers, agreement, .. } = shared;
+        fanout.choose(rng, |peer| {
+            let vector = peers.vector(peer).unwrap_or(&[]);
+            let is_eligible = peers.next_push(peer, self.last_change) <= now
+                && !agreement.contains(peer)
+                && self.rumors.iter().any(|rumor| rumor.is_news_to(peer, vector));
+            if is_eligible {
+                let want = if peers.unanswered_count(peer) >= 2 { Want::Reply } else { Want::Nothing };
+                let why = Reasons { lane: Some(Lane::Push), rumors: true, delta: false, want, burst: MAX_BURST };
+                peers.enqueue(peer, why);
+            }
+            is_eligible
+        });
+        if peers.first().is_none() {
+            self.all_sent();
+        }
+    }
+
+    /// Assigns the pending rumors to a new push.
+    fn begin_round(&mut self, now: Instant) {
+        self.rounds += 1;
+        self.last_push = Some(now);
+        self.sealed = self.rumors.len();
     }
 }
 
@@ -167,8 +183,8 @@ impl<S: Storage> Policy<S> for Rumor<S> {
     }
 
     fn received(&mut self, shared: &mut Shared<S>, observed: Observed, rows: &Rows<S>, now: Instant) {
-        let Observed { from, lane, equal, same_view, peer_settled, can_pull, want, .. } = observed;
-        if observed.news && observed.truncated && shared.record_transfer_from(from, now) && shared.keeps(Rule::Window) {
+        let Observed { from, lane, equal, same_view, peer_settled, want, .. } = observed;
+        if observed.news && observed.truncated && shared.record_transfer_from(from, now) && shared.has_flow_control() {
             self.drop_transferred_rumors(from);
         }
         if observed.far_behind {
@@ -187,26 +203,7 @@ impl<S: Storage> Policy<S> for Rumor<S> {
             return;
         }
         if want != Want::Nothing {
-            let elsewhere = shared.source(now).is_some_and(|source| source != from) && shared.keeps(Rule::Window);
-            // Two nodes with full stores miss each other's entries forever. If each answered a request with another
-            // request, they would exchange messages nonstop. So do not answer a gap request with a request unless it
-            // brought new entries.
-            let gains = want == Want::Reply || observed.news;
-            let want = if can_pull && gains && !elsewhere { Want::Gap } else { Want::Nothing };
-            if want == Want::Gap && observed.far_behind && shared.keeps(Rule::Window) {
-                shared.record_transfer_request(from, now);
-            }
-            // A peer that is far behind may already be receiving the data from another node, so offer it first. Offer
-            // only once per state, or two nodes with full stores would keep offering to each other forever.
-            let vector = shared.peers.vector(from).unwrap_or(&[]);
-            let offers = observed.want == Want::Reply
-                && want == Want::Nothing
-                && shared.keeps(Rule::Window)
-                && !shared.peers.was_sent(from, shared.key())
-                && count_missing_changes(rows, vector, shared.peers.is_missing_dormant(from)) > MAX_UNREQUESTED_CHANGES;
-            let answer =
-                if offers { Reasons { delta: false, want: Want::Reply, ..answer } } else { Reasons { want, ..answer } };
-            shared.peers.enqueue(from, answer);
+            Self::answer_digest(shared, &observed, answer, rows, now);
         }
         if !equal && lane == Lane::Tick {
             self.arm_tick(shared, now);
@@ -264,22 +261,17 @@ impl<S: Storage> Policy<S> for Rumor<S> {
     }
 
     fn round_now(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) -> (u64, u64) {
-        self.rounds += 1;
-        self.last_push = Some(now);
-        self.sealed = self.rumors.len();
+        self.begin_round(now);
         self.set(Timer::Push, NEVER);
-        let mut draw = Draw::default();
-        let (mut chosen, mut sent) = (0, 0_u8);
-        while chosen < shared.fanout
-            && let Some(peer) = shared.draw(&mut draw)
-        {
-            chosen += 1;
-            if shared.is_missing_data(peer, rows) {
+        let mut sent = 0_u8;
+        let chosen = shared.fanout.choose(&mut shared.rng, |peer| {
+            if !shared.agreement.contains(peer) && shared.peers.is_missing_data(peer, rows) {
                 let why = Reasons { lane: None, rumors: true, delta: true, want: Want::Nothing, burst: 0 };
                 shared.peers.enqueue(peer, why);
                 sent += 1;
             }
-        }
+            true
+        });
         if shared.peers.first().is_none() {
             self.all_sent();
         }
@@ -361,78 +353,6 @@ impl<S: Storage> Rumor<S> {
         }
     }
 
-    /// Keeps anti-entropy running on a node that has not converged.
-    fn keep_polling(&mut self, shared: &mut Shared<S>, now: Instant) {
-        if self.started && shared.keeps(Rule::Asking) {
-            self.arm_anti_entropy(shared, now);
-        } else {
-            self.set(Timer::AntiEntropy, NEVER);
-        }
-    }
-
-    /// Schedules a digest exchange unless an earlier one is scheduled. See [`Rumor::pause_ms`].
-    fn arm_anti_entropy(&mut self, shared: &mut Shared<S>, now: Instant) {
-        if !shared.has_peers() {
-            return;
-        }
-        let pause = self.pause_ms(shared, Lane::Push, now);
-        let at = now.plus_ms(shared.jittered(pause));
-        self.advance(Timer::AntiEntropy, at);
-    }
-
-    /// The interval between digest exchanges.
-    ///
-    /// While changes arrive, it is [`BUSY_INTERVALS`] intervals because pushes deliver most of them. It then drops to
-    /// one interval and grows with the time since the last change, because a peer that still differs is either
-    /// unreachable or unable to store the missing data.
-    fn pause_ms(&self, shared: &Shared<S>, lane: Lane, now: Instant) -> u64 {
-        let interval = shared.interval(lane);
-        let quiet = now.ms_since(self.last_change);
-        if lane == Lane::Push && quiet < BUSY_INTERVALS * interval {
-            return interval.max(BUSY_INTERVALS * interval - quiet);
-        }
-        interval.max((quiet / IDLE_BACKOFF_DIVISOR).min(MAX_RETRY_INTERVAL_MS))
-    }
-
-    /// Pushes all pending rumors to `fanout` random peers that may be missing some of them.
-    fn push(&mut self, shared: &mut Shared<S>, now: Instant) {
-        if self.rumors.is_empty() {
-            return;
-        }
-        self.rounds += 1;
-        self.last_push = Some(now);
-        self.sealed = self.rumors.len();
-        let mut chosen = 0;
-        let mut draw = Draw::default();
-        for _ in 0..usize::from(shared.fanout) + SPARE_DRAWS {
-            let Some(peer) = shared.draw(&mut draw) else {
-                break;
-            };
-            if shared.peers.next_push(peer, self.last_change) <= now && self.is_missing_rumors(shared, peer) {
-                let want = if shared.peers.unanswered_count(peer) >= 2 { Want::Reply } else { Want::Nothing };
-                let why = Reasons { lane: Some(Lane::Push), rumors: true, delta: false, want, burst: MAX_BURST };
-                shared.peers.enqueue(peer, why);
-                chosen += 1;
-                if chosen == shared.fanout {
-                    break;
-                }
-            }
-        }
-        if shared.peers.first().is_none() {
-            self.all_sent();
-        }
-    }
-
-    /// Whether a peer may be missing a rumor of the push in progress.
-    #[must_use]
-    fn is_missing_rumors(&self, shared: &Shared<S>, peer: NodeIndex) -> bool {
-        if shared.agreement.contains(peer) {
-            return false;
-        }
-        let vector = shared.peers.vector(peer).unwrap_or(&[]);
-        self.rumors[..self.sealed].iter().any(|range| range.is_news_to(peer, vector))
-    }
-
     /// Sends this node's counter to `fanout` random peers that are not known to have it.
     fn tick(&mut self, shared: &mut Shared<S>, now: Instant) {
         if self.settle(shared) {
@@ -457,7 +377,7 @@ impl<S: Storage> Rumor<S> {
                 next = next.min(at);
                 continue;
             }
-            if chosen == shared.fanout {
+            if chosen == shared.fanout.size {
                 next = now;
                 break;
             }
@@ -468,68 +388,6 @@ impl<S: Storage> Rumor<S> {
             chosen += 1;
         }
         self.set(Timer::Tick, next.max(now.plus_ms(pause)));
-    }
-
-    /// Starts a digest exchange with one peer that is not known to have this node's state.
-    fn anti_entropy(&mut self, shared: &mut Shared<S>, now: Instant) {
-        if self.settle(shared) {
-            return;
-        }
-        self.postponements_left = MAX_POSTPONEMENTS;
-        let mut earliest = now.plus_ms(MAX_RETRY_INTERVAL_MS);
-        let mut draw = Draw::default();
-        let mut asked = false;
-        if let Some(source) = shared.source(now).filter(|_| shared.keeps(Rule::Window)) {
-            self.ask(shared, source);
-            let next = now.plus_ms(shared.jittered(SOURCE_TIMEOUT_MS / 4));
-            self.set(Timer::AntiEntropy, next);
-            return;
-        }
-        while let Some(peer) = shared.draw(&mut draw) {
-            if shared.agreement.contains(peer) {
-                continue;
-            }
-            let at = shared.peers.next_digest(peer, shared.key(), self.last_change);
-            if at <= now {
-                self.ask(shared, peer);
-                asked = true;
-                break;
-            }
-            earliest = earliest.min(at);
-        }
-        let pause = self.pause_ms(shared, Lane::Push, now);
-        asked |= self.ask_agreeing_peer(shared, now);
-        let next = now.plus_ms(shared.jittered(pause));
-        self.set(Timer::AntiEntropy, if asked { next } else { next.max(earliest) });
-    }
-
-    /// Polls a peer that agrees if all peers that do not are silent, because it may know that the cluster has
-    /// converged. Otherwise a node with no direct link to some members, such as a sensor behind a gateway, would poll
-    /// them forever. Returns true if the next poll should follow after the normal interval.
-    fn ask_agreeing_peer(&mut self, shared: &mut Shared<S>, now: Instant) -> bool {
-        let answers = |peer| !shared.agreement.contains(peer) && !shared.peers.is_silent(peer);
-        let quiet = now.ms_since(self.last_change);
-        let is_rare = quiet >= MAX_RETRY_INTERVAL_MS;
-        if quiet < POLL_AGREEING_AFTER_MS
-            || shared.peers_by_rank().any(answers)
-            || is_rare && !shared.once_in(POLL_AGREEING_ONE_IN)
-        {
-            return false;
-        }
-        let mut draw = Draw::default();
-        while let Some(peer) = shared.draw(&mut draw) {
-            if shared.agreement.contains(peer) && !shared.peers.is_silent(peer) {
-                self.ask(shared, peer);
-                return !is_rare;
-            }
-        }
-        false
-    }
-
-    fn ask(&mut self, shared: &mut Shared<S>, peer: NodeIndex) {
-        self.rounds += 1;
-        let why = Reasons { lane: Some(Lane::Push), rumors: false, delta: false, want: Want::Reply, burst: 0 };
-        shared.peers.enqueue(peer, why);
     }
 
     fn set(&mut self, timer: Timer, at: Instant) {

@@ -3,13 +3,13 @@
 use rand_xorshift::XorShiftRng;
 
 use super::agreement::Agreement;
-use super::fanout::{Draw, Sampler, below};
+use super::fanout::{Draw, Fanout, Sampler, below};
 use super::level0::TombstoneGc;
 use super::peers::{Peers, Session};
 use super::rule::{Rule, Rules};
 use super::session::OwnIncarnation;
 use super::view::View;
-use crate::causality::{RowId, Rows};
+use crate::causality::Rows;
 use crate::id::{Members, NodeIndex, Ranks, mix2};
 use crate::rare::{Rare, reached};
 use crate::replicated::Lane;
@@ -53,16 +53,14 @@ pub(super) struct Shared<S: Storage> {
     /// The peer that is sending this node a bulk transfer, and when that role expires.
     pub(super) source: Option<(NodeIndex, Instant)>,
     pub(super) rules: Rules,
-    /// The number of peers per gossip round.
-    pub fanout: u8,
+    pub(super) fanout: Fanout<S>,
     interval_ms: Option<u32>,
     /// Whether the interval adapts to the network when none is configured. Only strategy `relay` measures the network.
     pub(super) adaptive_interval: bool,
     /// Present if a bulk transfer continues as soon as the previous part is acknowledged.
     pub(super) fast_transfers: Option<S::Chosen<()>>,
     me: NodeIndex,
-    sampler: Sampler<S>,
-    rng: XorShiftRng,
+    pub(super) rng: XorShiftRng,
 }
 
 impl<S: Storage> Shared<S> {
@@ -81,12 +79,15 @@ impl<S: Storage> Shared<S> {
             peers: Peers::unfilled(node_capacity, limits),
             agreement: Agreement::unfilled(nodes, 0),
             gc: S::Keyed::new(TombstoneGc::unfilled(nodes)),
-            fanout: 2,
+            fanout: Fanout {
+                size: 2,
+                peers: nodes.saturating_sub(1) as u32,
+                sampler: Sampler::unfilled(node_capacity),
+            },
             interval_ms: None,
             adaptive_interval: false,
             fast_transfers: None,
             me,
-            sampler: Sampler::unfilled(node_capacity),
             rng,
         }
     }
@@ -101,7 +102,7 @@ impl<S: Storage> Shared<S> {
         if let Some(gc) = self.gc.as_deref_mut() {
             gc.fill(self.me);
         }
-        self.sampler.fill(nodes, self.me);
+        self.fanout.sampler.fill(nodes, self.me);
     }
 
     /// Applies an updated member list. `changed` is false if more nodes are known but the membership is the same.
@@ -109,7 +110,8 @@ impl<S: Storage> Shared<S> {
     pub(super) fn set_members(&mut self, members: &Members<S>, changed: bool) {
         self.peers.set_members(members.known(), members.len());
         self.ranks = members.ranks().clone();
-        self.sampler.set(self.ranks.iter().filter(|node| *node != self.me));
+        self.fanout.peers = self.ranks.len().saturating_sub(1) as u32;
+        self.fanout.sampler.set(self.ranks.iter().filter(|node| *node != self.me));
         self.view.set_members(members);
         if changed {
             self.agreement.set_members(&self.ranks, self.me);
@@ -125,7 +127,7 @@ impl<S: Storage> Shared<S> {
     }
 
     pub(super) fn configure(&mut self, fanout: u8, interval_ms: Option<u32>) {
-        (self.fanout, self.interval_ms) = (fanout, interval_ms);
+        (self.fanout.size, self.interval_ms) = (fanout, interval_ms);
     }
 
     /// Records this node's short digest. Resets the agreement set if the digest or the view has changed.
@@ -143,6 +145,16 @@ impl<S: Storage> Shared<S> {
     #[must_use]
     pub(super) fn keeps(&self, rule: Rule) -> bool {
         self.rules.keeps(rule)
+    }
+
+    /// Whether transfers are limited by a window and come from one peer at a time. Only simulations disable this.
+    pub(super) fn has_flow_control(&self) -> bool {
+        self.keeps(Rule::Window)
+    }
+
+    /// The only peer that may be asked for data, while it is sending a bulk transfer.
+    pub(super) fn exclusive_source(&self, now: Instant) -> Option<NodeIndex> {
+        self.source(now).filter(|_| self.has_flow_control())
     }
 
     /// Records a peer's incarnation listed in a message. Returns true if it is newer than the known one.
@@ -248,7 +260,7 @@ impl<S: Storage> Shared<S> {
 
     /// Draws the next random peer.
     pub(super) fn draw(&mut self, drawn: &mut Draw) -> Option<NodeIndex> {
-        self.sampler.draw(drawn, self.ranks.len().saturating_sub(1), &mut self.rng)
+        self.fanout.draw(drawn, &mut self.rng)
     }
 
     /// The configured interval between rounds in milliseconds, if any.
@@ -282,10 +294,7 @@ impl<S: Storage> Shared<S> {
     /// Whether a peer may be missing any of this node's data.
     #[must_use]
     pub(super) fn is_missing_data(&self, peer: NodeIndex, rows: &Rows<S>) -> bool {
-        let vector = self.peers.vector(peer).unwrap_or(&[]);
-        let known = |row: RowId| vector.get(row.at()).copied().unwrap_or(0);
-        let all = self.peers.is_missing_dormant(peer);
-        !self.agreement.contains(peer) && rows.awake(all).any(|(id, row)| row.highest() > known(id))
+        !self.agreement.contains(peer) && self.peers.is_missing_data(peer, rows)
     }
 
     /// Periodically marks past-epoch rows as dormant if there are many. `version` is the row table's version.

@@ -35,7 +35,7 @@ macro_rules! member {
     ($($fields:tt)+) => {
         Member {
             $($fields)+,
-            predictor: Default::default(),
+            parser: Default::default(),
             reply: Reply::default(),
             reply_waits: false,
             init_waits: false,

@@ -18,6 +18,7 @@ mod product;
 pub(crate) mod raw;
 mod replica;
 mod reserved;
+mod seen;
 mod set;
 mod staged;
 mod store;

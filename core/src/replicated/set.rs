@@ -7,10 +7,11 @@
 //! This matters because the cost of a set with a million values is dominated by touching new memory.
 
 use super::chain::{Ends, Link, Linked};
+use super::seen::SeenSet;
 use super::{Applied, At, Bound, Lane, Merged, Refused, Replicated, Waiting};
 use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
 use crate::id::{Value, json_len, mix};
-use crate::storage::{Buf, Index, Limits, Storage, TEXT_BYTES_MAX};
+use crate::storage::{Buf, Limits, Storage, TEXT_BYTES_MAX};
 
 /// Values of one row and one kind (integer or string) that arrived consecutively with consecutive dots. A run ends
 /// where the next run starts. The link has the dot of the first value.
@@ -74,7 +75,7 @@ pub struct BroadcastSet<S: Storage> {
     runs: S::PerValue<Run>,
     open: Open,
     text: S::SetText,
-    seen: Seen<S>,
+    seen: SeenSet<S>,
     ends: S::PerRow<Ends>,
     fingerprint: u64,
     text_bytes: usize,
@@ -118,15 +119,9 @@ impl<S: Storage> BroadcastSet<S> {
 
     /// Whether the value is in the set.
     #[must_use]
+    #[cfg_attr(feature = "fast", inline(always))]
     pub fn contains(&self, value: Value<'_>) -> bool {
-        match self.seen.dense_bit(value) {
-            Some(bit) => self.seen.dense.get(bit / 64).is_some_and(|word| word >> (bit % 64) & 1 == 1),
-            None => self
-                .seen
-                .sparse
-                .find(value.keyed_hash(self.seen.key), |place| self.value(Place(place)) == value)
-                .is_some(),
-        }
+        self.seen.contains(value, |place| value_at(&self.log, &self.text, Place(place)))
     }
 
     /// All values in the order in which they arrived.
@@ -150,10 +145,6 @@ impl<S: Storage> BroadcastSet<S> {
         self.fingerprint
     }
 
-    fn value(&self, place: Place) -> Value<'_> {
-        read(self.word(place.at()), place.is_text(), &self.text)
-    }
-
     fn word(&self, at: usize) -> i64 {
         let word = self.log.get(at).copied();
         debug_assert!(word.is_some(), "a run is as long as its part of the log");
@@ -173,67 +164,56 @@ impl<S: Storage> BroadcastSet<S> {
 
     #[cfg_attr(feature = "fast", inline(always))]
     fn insert(&mut self, dot: Dot, value: Value<'_>) -> Result<Merged, Refused> {
-        match (value, self.seen.dense_bit(value)) {
-            (Value::Int(int), Some(bit)) => self.insert_dense(dot, int, bit),
-            _ => self.insert_sparse(dot, value),
+        // Only the common case is inlined into the caller.
+        if cfg!(feature = "fast") && self.seen.is_dense(value) {
+            self.insert_if_unseen(dot, value)
+        } else {
+            self.insert_out_of_line(dot, value)
         }
-    }
-
-    /// Inserts an integer within the range of the bitmap, which is the common case.
-    #[cfg_attr(feature = "fast", inline(always))]
-    fn insert_dense(&mut self, dot: Dot, int: i64, bit: usize) -> Result<Merged, Refused> {
-        let (Some(word), mask) = (self.seen.dense.get_mut(bit / 64), 1 << (bit % 64)) else {
-            return self.insert_sparse(dot, Value::Int(int));
-        };
-        if *word & mask != 0 {
-            return Ok(Merged::Superseded);
-        }
-        if self.log.room() == 0 {
-            return Err(Refused::Full(Bound::Values(self.log.limit())));
-        }
-        *word |= mask;
-        self.append(dot, int, false);
-        self.fingerprint = self.fingerprint.wrapping_add(Value::Int(int).hash());
-        Ok(Merged::Applied)
     }
 
     #[inline(never)]
-    fn insert_sparse(&mut self, dot: Dot, value: Value<'_>) -> Result<Merged, Refused> {
+    fn insert_out_of_line(&mut self, dot: Dot, value: Value<'_>) -> Result<Merged, Refused> {
+        self.insert_if_unseen(dot, value)
+    }
+
+    #[inline(always)]
+    fn insert_if_unseen(&mut self, dot: Dot, value: Value<'_>) -> Result<Merged, Refused> {
         if self.contains(value) {
             return Ok(Merged::Superseded);
         }
-        if self.log.room() == 0 {
-            return Err(Refused::Full(Bound::Values(self.log.limit())));
+        self.check_space(value, Waiting::default())?;
+        let Self { log, text, seen, .. } = self;
+        let place = Place::new(log.len(), matches!(value, Value::Text(_)));
+        if !seen.insert(value, place.0, |other| value_at(log, text, Place(other))) {
+            return Err(Refused::Full(Bound::Values(log.limit())));
         }
-        let (word, is_text) = match value {
-            Value::Int(int) => (int, false),
-            Value::Text(text) if json_len(text) > self.text_bytes => return Err(Refused::Unreadable),
-            Value::Text(text) => (((self.text.len() as u64) << LEN_BITS | text.len() as u64).cast_signed(), true),
+        let word = match value {
+            Value::Int(int) => int,
+            Value::Text(string) => {
+                let start = text.len() as u64;
+                text.extend_all(string.as_bytes());
+                (start << LEN_BITS | string.len() as u64).cast_signed()
+            }
         };
-        self.index(Place::new(self.log.len(), is_text), value)?;
-        self.append(dot, word, is_text);
+        self.append(dot, word, place.is_text());
         self.fingerprint = self.fingerprint.wrapping_add(value.hash());
         Ok(Merged::Applied)
     }
 
-    /// Adds a value to the hash index, and stores its string if it has one.
-    fn index(&mut self, place: Place, value: Value<'_>) -> Result<(), Refused> {
-        let Self { log, text, seen, .. } = self;
-        if let Value::Text(string) = value
-            && string.len() > text.room()
-        {
-            return Err(Refused::Full(Bound::SetText(text.limit())));
+    /// Checks that a new value fits in addition to the staged changes.
+    #[inline(always)]
+    fn check_space(&self, value: Value<'_>, waiting: Waiting) -> Result<(), Refused> {
+        if self.log.room() <= waiting.entries {
+            return Err(Refused::Full(Bound::Values(self.log.limit())));
         }
-        let word = |place: Place| log.get(place.at()).copied().unwrap_or(0);
-        let key = seen.key;
-        let hash_of = |other| read(word(Place(other)), Place(other).is_text(), text).keyed_hash(key);
-        if !seen.sparse.insert(value.keyed_hash(key), place.0, hash_of) {
-            return Err(Refused::Full(Bound::Values(log.limit())));
+        match value {
+            Value::Text(text) if json_len(text) > self.text_bytes => Err(Refused::Unreadable),
+            Value::Text(text) if text.len() + waiting.bytes > self.text.room() => {
+                Err(Refused::Full(Bound::SetText(self.text.limit())))
+            }
+            Value::Text(_) | Value::Int(_) => Ok(()),
         }
-        if let Value::Text(string) = value {
-            text.extend_all(string.as_bytes());
-        }
-        Ok(())
     }
 
     /// Appends a value to the log, and extends the last run or starts a new one. The log must not be full.
@@ -294,6 +274,10 @@ impl<S: Storage> BroadcastSet<S> {
     }
 }
 
+fn value_at<'t>(log: &[i64], text: &'t [u8], place: Place) -> Value<'t> {
+    read(log.get(place.at()).copied().unwrap_or(0), place.is_text(), text)
+}
+
 fn read(word: i64, is_text: bool, text: &[u8]) -> Value<'_> {
     if !is_text {
         return Value::Int(word);
@@ -303,24 +287,6 @@ fn read(word: i64, is_text: bool, text: &[u8]) -> Value<'_> {
     let text = bytes.and_then(|bytes| core::str::from_utf8(bytes).ok());
     debug_assert!(text.is_some(), "the word of a string says where its bytes are");
     Value::Text(text.unwrap_or(""))
-}
-
-/// An exact, bounded index of the values in the set.
-#[derive(Clone)]
-struct Seen<S: Storage> {
-    dense: S::DenseBits,
-    sparse: S::ValueIndex,
-    /// The secret key of the hashes in `sparse`.
-    key: u64,
-}
-
-impl<S: Storage> Seen<S> {
-    fn dense_bit(&self, value: Value<'_>) -> Option<usize> {
-        match value {
-            Value::Int(int) => usize::try_from(int).ok().filter(|bit| *bit < self.dense.len() * 64),
-            Value::Text(_) => None,
-        }
-    }
 }
 
 impl<S: Storage> Replicated<S> for BroadcastSet<S> {
@@ -334,11 +300,7 @@ impl<S: Storage> Replicated<S> for BroadcastSet<S> {
             runs: S::PerValue::with_limit(limits.values),
             open: Open { row: None, seq: 0, is_text: false },
             text: S::SetText::with_limit(limits.set_text_bytes),
-            seen: Seen {
-                dense: S::DenseBits::with_limit(limits.dense_values.div_ceil(64)),
-                sparse: S::ValueIndex::with_limit(limits.values),
-                key: 0,
-            },
+            seen: SeenSet::unfilled(limits),
             ends: S::PerRow::with_limit(limits.rows),
             fingerprint: 0,
             text_bytes: limits.text_bytes,
@@ -346,8 +308,7 @@ impl<S: Storage> Replicated<S> for BroadcastSet<S> {
     }
 
     fn fill(&mut self, limits: &Limits, key: u64) {
-        self.seen.key = key;
-        self.seen.dense.fill_to(limits.dense_values.div_ceil(64), 0);
+        self.seen.fill(limits, key);
     }
 
     fn owns(tag: Tag) -> bool {
@@ -373,16 +334,7 @@ impl<S: Storage> Replicated<S> for BroadcastSet<S> {
         if self.contains(value) {
             return Ok(Merged::Superseded);
         }
-        if self.log.room() <= waiting.entries {
-            return Err(Refused::Full(Bound::Values(self.log.limit())));
-        }
-        match value {
-            Value::Text(text) if json_len(text) > self.text_bytes => Err(Refused::Unreadable),
-            Value::Text(text) if text.len() + waiting.bytes > self.text.room() => {
-                Err(Refused::Full(Bound::SetText(self.text.limit())))
-            }
-            Value::Text(_) | Value::Int(_) => Ok(Merged::Applied),
-        }
+        self.check_space(value, waiting).map(|()| Merged::Applied)
     }
 
     fn seek(&self, row: RowId, after: u64) -> Option<At> {

@@ -1,9 +1,7 @@
 //! Encoding and decoding of messages. Every input, valid or not, has a defined result, and decoding does not touch node
 //! state.
 //!
-//! A strict scanner that neither recurses nor copies ([`json`]) reads each line once. The result is a [`Message`]: the
-//! envelope and the body fields, borrowed from the line. Lines of one type look alike, so the [`Predictor`] first tries
-//! the layout of an earlier line. The predictor and all other pure optimizations are in the module `fast`, which is
+//! Start at [`Parser`], which turns a line into a [`Message`]. Pure optimizations are in the module `fast`, which is
 //! compiled only with the feature `fast`. `docs/internals/wire.md` specifies the gossip messages.
 
 mod body;
@@ -17,16 +15,21 @@ mod iter;
 pub mod json;
 mod message;
 mod names;
+mod parser;
 mod short;
 
 pub use body::{Body, Duplicate};
 pub use chunks::{Chunk, Chunks, Item, RawEntry, SEQ_MAX, Scratch};
 pub use encode::{Count, Out, length};
 pub(crate) use fast::same;
-pub use fast::{Block, Predictor, Serial};
+pub use fast::{Block, Serial};
 pub use field::{BadField, Scalar, Why, integer};
 pub use iter::{Items, Pairs};
 pub use json::{Malformed, Str, Token};
 pub use message::Message;
 pub use names::{Key, Kind};
+pub use parser::Parser;
 pub use short::Short;
+
+/// An earlier name of [`Parser`].
+pub type Predictor = Parser;

@@ -7,7 +7,7 @@ use rumormill_core::gossip::{DotRange, Gossip};
 use rumormill_core::replicated::{Replica, Store};
 use rumormill_core::service::{Reply, Service};
 use rumormill_core::storage::{Small, Tiny};
-use rumormill_core::wire::{Message, Out, Predictor, Token};
+use rumormill_core::wire::{Message, Out, Parser, Token};
 use rumormill_core::{Config, Event, Node, Stats};
 
 /// The bytes that the feature `fast` adds to a node: the layouts of earlier lines, and the digits of a number.
@@ -47,7 +47,7 @@ fn node_component_sizes_are_stable() {
         Causality<Small>: 8_144,
         Gossip<Small>: 53_192,
         Service<Small>: 4_440,
-        Predictor: if cfg!(feature = "fast") { 760 } else { 0 },
+        Parser: if cfg!(feature = "fast") { 760 } else { 0 },
         Config: 48,
         Stats: 296,
         Reply: 288,

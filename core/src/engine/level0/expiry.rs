@@ -26,7 +26,7 @@ pub(super) const NEVER: Instant = Instant::from_micros(u64::MAX);
 
 /// A slot of the store as of the last scan.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct ScannedSlot {
     stamp_us: u64,
     /// When to delete the key.
     due: Instant,
@@ -36,7 +36,7 @@ struct Seen {
 /// of the storage. A member on the heap tracks deadlines itself.
 #[derive(Clone)]
 pub struct Expiry<S: Storage> {
-    seen: S::PerKey<Seen>,
+    seen: S::PerKey<ScannedSlot>,
     /// The earliest deadline.
     due: Instant,
     /// When the next scan is due; `None` if there are no new writes.
@@ -75,7 +75,7 @@ impl<S: Product> Expiry<S> {
         self.due = NEVER;
         for at in 0..replica.store.map.slots() {
             let Some((row, stamp_us)) = replica.store.map.written(at) else { continue };
-            if self.seen.len() <= at as usize && self.seen.push(Seen { stamp_us: 0, due: NEVER }).is_err() {
+            if self.seen.len() <= at as usize && self.seen.push(ScannedSlot { stamp_us: 0, due: NEVER }).is_err() {
                 return;
             }
             let Some(seen) = self.seen.get_mut(at as usize) else { return };
@@ -85,7 +85,7 @@ impl<S: Product> Expiry<S> {
                     let node = replica.causality.rows.get(row).node;
                     now.plus_ms(u64::from(expiring.ttl_s) * 1_000 + delete_delay_ms(replica, node))
                 });
-                *seen = Seen { stamp_us, due };
+                *seen = ScannedSlot { stamp_us, due };
             }
             self.due = self.due.min(seen.due);
         }

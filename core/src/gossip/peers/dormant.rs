@@ -13,6 +13,13 @@ impl<S: Storage> Peers<S> {
         S::MEMBERS_CHANGE && !self.peers.get(peer).holds_dormant
     }
 
+    /// Whether a peer has not reported some dot of `rows`.
+    pub(in crate::gossip) fn is_missing_data(&self, peer: NodeIndex, rows: &Rows<S>) -> bool {
+        let vector = self.vector(peer).unwrap_or(&[]);
+        let mut rows = rows.awake(self.is_missing_dormant(peer));
+        rows.any(|(id, row)| row.highest() > vector.get(id.at()).copied().unwrap_or(0))
+    }
+
     /// Discards a peer's recorded version vector, because the peer is missing data that it seemed to have.
     pub(in crate::gossip) fn reset_vector(&mut self, peer: NodeIndex) {
         let record = self.peers.get_mut(peer);

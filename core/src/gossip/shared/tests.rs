@@ -4,6 +4,7 @@ use rand_core::SeedableRng as _;
 
 use super::*;
 use crate::causality::Dot;
+use crate::causality::RowId;
 use crate::gossip::bench::{SESSION, rows, shared};
 use crate::gossip::policy::{Assumed, DotRange, SNAPSHOTS};
 use crate::storage::{Heap, Small};

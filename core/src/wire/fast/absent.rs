@@ -9,18 +9,16 @@ use super::super::message::Message;
 use super::super::short::Short;
 use crate::output::Sink;
 
-/// A predictor that always falls back to the scanner.
+/// A cache of layouts that stays empty.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Predictor(());
+pub(crate) struct Layouts;
 
-impl Predictor {
-    /// Reads a line into `message`. O(length of the line).
-    ///
-    /// # Errors
-    /// As [`Message::decode`].
-    pub fn decode<'a>(&mut self, line: &'a [u8], message: &mut Message<'a>) -> Result<(), Malformed> {
-        message.decode(line)
+impl Layouts {
+    pub(crate) fn read(&mut self, _: &[u8], _: &mut Message<'_>) -> bool {
+        false
     }
+
+    pub(crate) fn learn(&mut self, _: &[u8], _: &Message<'_>) {}
 }
 
 /// A tape that caches nothing.

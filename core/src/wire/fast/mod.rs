@@ -9,7 +9,7 @@
 //!
 //! | name | how it saves time |
 //! |---|---|
-//! | [`Predictor`] | a line that looks like an earlier one is compared with it, not scanned |
+//! | [`Layouts`] | a line that looks like an earlier one is compared with it, not scanned |
 //! | [`Tape`], [`Kept`] | integers among the entries of a gossip message are parsed once instead of twice |
 //! | [`Block`] | a plain acknowledgement is written with a few fixed-size moves |
 //! | [`Serial`] | the message id is stored preformatted, because the next id usually differs in one digit |
@@ -34,15 +34,16 @@ mod shape;
 mod tape;
 
 #[cfg(not(feature = "fast"))]
-pub use absent::{Block, Predictor, Serial};
+pub use absent::{Block, Serial};
 #[cfg(not(feature = "fast"))]
-pub(crate) use absent::{Kept, Tape, copy, digits, same, short_integer};
+pub(crate) use absent::{Kept, Layouts, Tape, copy, digits, same, short_integer};
 
 #[cfg(feature = "fast")]
-pub use {block::Block, predict::Predictor, serial::Serial};
+pub use {block::Block, serial::Serial};
 #[cfg(feature = "fast")]
 pub(crate) use {
     bytes::{copy, same},
     integer::{digits, short_integer},
+    predict::Layouts,
     tape::{Kept, Tape},
 };

@@ -5,7 +5,7 @@
 //! the holes. A line that does not match goes to the scanner. Both paths produce the same message, which the fuzz
 //! target `decode` verifies.
 
-use super::super::json::{Malformed, Scanner, Str, Token};
+use super::super::json::{Scanner, Str, Token};
 use super::super::message::Message;
 use super::super::names::{Key, Kind};
 use super::bytes::same;
@@ -13,47 +13,44 @@ use super::shape::{LINE, Place, Shape, integer_len, is_plain};
 
 /// Caches the two most recent line layouts.
 #[derive(Clone, Debug, Default)]
-pub struct Predictor {
+pub(crate) struct Layouts {
     layouts: [Layout; 2],
     last: usize,
 }
 
-impl Predictor {
-    /// Decodes a line into `message`, using a cached layout if one matches and the scanner otherwise. O(length of the
-    /// line).
-    ///
-    /// # Errors
-    /// As [`Message::decode`].
+impl Layouts {
+    /// Reads a line into `message`. Returns false if no cached layout matches. O(length of the line).
     #[inline]
-    pub fn decode<'a>(&mut self, line: &'a [u8], message: &mut Message<'a>) -> Result<(), Malformed> {
-        if self.layouts[self.last].read_by_shape(line, message) {
-            return Ok(());
-        }
-        self.decode_slow(line, message)
+    pub(crate) fn read<'a>(&mut self, line: &'a [u8], message: &mut Message<'a>) -> bool {
+        self.layouts[self.last].read_by_shape(line, message) || self.read_slow(line, message)
     }
 
-    /// Decodes a line that does not match the shape of the previous line.
+    /// Reads a line that does not match the shape of the previous line.
     #[inline(never)]
-    fn decode_slow<'a>(&mut self, line: &'a [u8], message: &mut Message<'a>) -> Result<(), Malformed> {
+    fn read_slow<'a>(&mut self, line: &'a [u8], message: &mut Message<'a>) -> bool {
         let other = 1 - self.last;
         if self.layouts[other].read_by_shape(line, message) {
             self.last = other;
-            return Ok(());
+            return true;
         }
         for at in [self.last, other] {
             if self.layouts[at].read(line, message) {
                 self.last = at;
-                return Ok(());
+                return true;
             }
         }
-        message.decode(line)?;
+        false
+    }
+
+    /// Caches the layout of a scanned line in place of the older layout.
+    #[inline(never)]
+    pub(crate) fn learn<'a>(&mut self, line: &'a [u8], message: &Message<'a>) {
         if message.is_predictable()
             && let Some(layout) = Layout::learn(line, message)
         {
-            self.layouts[other] = layout;
-            self.last = other;
+            self.last = 1 - self.last;
+            self.layouts[self.last] = layout;
         }
-        Ok(())
     }
 }
 
@@ -351,6 +348,7 @@ impl Lexer<'_, '_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::Parser;
     use proptest::prelude::*;
 
     proptest! {
@@ -360,7 +358,7 @@ mod tests {
             numbers in prop::collection::vec((any::<i64>(), any::<u32>(), any::<i16>()), 1..5),
             spaced: bool,
         ) {
-            let mut predictor = Predictor::default();
+            let mut parser = Parser::default();
             for (message, msg_id, id) in numbers {
                 let mut line = std::format!(
                     r#"{{"id":{id},"src":"{src}","dest":"n1","body":{{"type":"broadcast","message":{message},"msg_id":{msg_id}}}}}"#
@@ -369,7 +367,7 @@ mod tests {
                     line = line.replace(':', ": ").replace(',', " , ");
                 }
                 let (mut predicted, mut scanned) = (Message::new(), Message::new());
-                prop_assert!(predictor.decode(line.as_bytes(), &mut predicted).is_ok());
+                prop_assert!(parser.decode(line.as_bytes(), &mut predicted).is_ok());
                 prop_assert!(scanned.decode(line.as_bytes()).is_ok());
                 prop_assert_eq!(predicted, scanned);
             }
@@ -379,7 +377,7 @@ mod tests {
         fn optional_parts_are_distinguished(
             parts in prop::collection::vec((0_u8..3, any::<bool>(), any::<bool>(), 0_u8..20), 1..12),
         ) {
-            let mut predictor = Predictor::default();
+            let mut parser = Parser::default();
             for (src, msg_id, field, int) in parts {
                 let src = ["", r#""src":"","#, r#""src":"c1","#][usize::from(src)];
                 let msg_id = if msg_id { std::format!(r#","msg_id":{int}"#) } else { std::string::String::new() };
@@ -387,7 +385,7 @@ mod tests {
                 let line = std::format!(r#"{{{src}"dest":"n1","body":{{"type":"broadcast"{field}{msg_id}}}}}"#);
                 for _ in 0..3 {
                     let (mut predicted, mut scanned) = (Message::new(), Message::new());
-                    prop_assert_eq!(predictor.decode(line.as_bytes(), &mut predicted), Ok(()));
+                    prop_assert_eq!(parser.decode(line.as_bytes(), &mut predicted), Ok(()));
                     prop_assert_eq!(scanned.decode(line.as_bytes()), Ok(()));
                     prop_assert_eq!(predicted, scanned);
                 }
@@ -400,7 +398,7 @@ mod tests {
             msg_id in 0_u32..2_000_000,
             changes in prop::collection::vec((any::<prop::sample::Index>(), prop::sample::select(&b"0129-.e\"\\c{}[],: \0\x7f\x80"[..])), 1..20),
         ) {
-            let mut predictor = Predictor::default();
+            let mut parser = Parser::default();
             let line = std::format!(
                 r#"{{"id":{msg_id},"src":"c1","dest":"n1","body":{{"type":"broadcast","message":{message},"msg_id":{msg_id}}}}}"#
             );
@@ -410,7 +408,7 @@ mod tests {
                 // Send the line three times, so that it is learned and then matched by shape.
                 for line in [line.as_bytes(), line.as_bytes(), line.as_bytes(), &changed] {
                     let (mut predicted, mut scanned) = (Message::new(), Message::new());
-                    let outcome = predictor.decode(line, &mut predicted);
+                    let outcome = parser.decode(line, &mut predicted);
                     prop_assert_eq!(outcome, scanned.decode(line));
                     if outcome.is_ok() {
                         prop_assert_eq!(predicted, scanned);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::wire::field::{BadField, Why};
-use crate::wire::json::DEPTH_MAX;
+use crate::wire::json::{DEPTH_MAX, Malformed};
 use std::format;
 use std::string::String;
 

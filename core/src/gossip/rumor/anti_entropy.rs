@@ -1,0 +1,159 @@
+//! The digest exchanges of strategy `rumor`, which repair what the pushes missed.
+
+use super::{MAX_RETRY_INTERVAL_MS, Rumor};
+use crate::causality::Rows;
+use crate::gossip::NEVER;
+use crate::gossip::fanout::Draw;
+use crate::gossip::outgoing::{MAX_UNREQUESTED_CHANGES, count_missing_changes};
+use crate::gossip::peers::Reasons;
+use crate::gossip::policy::{Observed, Policy as _};
+use crate::gossip::rule::Rule;
+use crate::gossip::shared::{SOURCE_TIMEOUT_MS, Shared};
+use crate::header::Want;
+use crate::id::NodeIndex;
+use crate::output::Timer;
+use crate::replicated::Lane;
+use crate::storage::Storage;
+use crate::time::Instant;
+
+/// Under load, digests are exchanged once per this many intervals. The load has ended after as many without a change;
+/// shorter gaps are common at a few changes per second.
+const BUSY_INTERVALS: u64 = 5;
+/// How many pushes in a row may postpone a digest exchange. None may on a node that is far behind, because it catches
+/// up only through exchanges.
+const MAX_POSTPONEMENTS: u8 = 12;
+/// When idle, the interval between digest exchanges is the time since the last change divided by this.
+const IDLE_BACKOFF_DIVISOR: u64 = 8;
+/// After this long without a change, peers that already agree are polled too. See [`Rumor::ask_agreeing_peer`].
+const POLL_AGREEING_AFTER_MS: u64 = 2_000;
+/// After [`MAX_RETRY_INTERVAL_MS`] without a change, agreeing peers are polled only in one of this many rounds, because
+/// a member may be permanently down.
+const POLL_AGREEING_ONE_IN: u32 = 4;
+
+impl<S: Storage> Rumor<S> {
+    /// Starts a digest exchange with one peer that is not known to have this node's state.
+    pub(super) fn anti_entropy(&mut self, shared: &mut Shared<S>, now: Instant) {
+        if self.settle(shared) {
+            return;
+        }
+        self.postponements_left = MAX_POSTPONEMENTS;
+        let mut earliest = now.plus_ms(MAX_RETRY_INTERVAL_MS);
+        let mut draw = Draw::default();
+        let mut asked = false;
+        if let Some(source) = shared.exclusive_source(now) {
+            self.ask(shared, source);
+            let next = now.plus_ms(shared.jittered(SOURCE_TIMEOUT_MS / 4));
+            self.set(Timer::AntiEntropy, next);
+            return;
+        }
+        while let Some(peer) = shared.draw(&mut draw) {
+            if shared.agreement.contains(peer) {
+                continue;
+            }
+            let at = shared.peers.next_digest(peer, shared.key(), self.last_change);
+            if at <= now {
+                self.ask(shared, peer);
+                asked = true;
+                break;
+            }
+            earliest = earliest.min(at);
+        }
+        let pause = self.pause_ms(shared, Lane::Push, now);
+        asked |= self.ask_agreeing_peer(shared, now);
+        let next = now.plus_ms(shared.jittered(pause));
+        self.set(Timer::AntiEntropy, if asked { next } else { next.max(earliest) });
+    }
+
+    /// Polls a peer that agrees if all peers that do not are silent, because it may know that the cluster has
+    /// converged. Otherwise a node with no direct link to some members, such as a sensor behind a gateway, would poll
+    /// them forever. Returns true if the next poll should follow after the normal interval.
+    fn ask_agreeing_peer(&mut self, shared: &mut Shared<S>, now: Instant) -> bool {
+        let answers = |peer| !shared.agreement.contains(peer) && !shared.peers.is_silent(peer);
+        let quiet = now.ms_since(self.last_change);
+        let is_rare = quiet >= MAX_RETRY_INTERVAL_MS;
+        if quiet < POLL_AGREEING_AFTER_MS
+            || shared.peers_by_rank().any(answers)
+            || is_rare && !shared.once_in(POLL_AGREEING_ONE_IN)
+        {
+            return false;
+        }
+        let mut draw = Draw::default();
+        while let Some(peer) = shared.draw(&mut draw) {
+            if shared.agreement.contains(peer) && !shared.peers.is_silent(peer) {
+                self.ask(shared, peer);
+                return !is_rare;
+            }
+        }
+        false
+    }
+
+    fn ask(&mut self, shared: &mut Shared<S>, peer: NodeIndex) {
+        self.rounds += 1;
+        let why = Reasons { lane: Some(Lane::Push), rumors: false, delta: false, want: Want::Reply, burst: 0 };
+        shared.peers.enqueue(peer, why);
+    }
+
+    /// Answers a request from a peer whose state or view differs.
+    pub(super) fn answer_digest(
+        shared: &mut Shared<S>,
+        observed: &Observed,
+        answer: Reasons,
+        rows: &Rows<S>,
+        now: Instant,
+    ) {
+        let Observed { from, can_pull, want, .. } = *observed;
+        let elsewhere = shared.exclusive_source(now).is_some_and(|source| source != from);
+        // Two nodes with full stores miss each other's entries forever. If each answered a request with another
+        // request, they would exchange messages nonstop. So do not answer a gap request with a request unless it
+        // brought new entries.
+        let gains = want == Want::Reply || observed.news;
+        let want = if can_pull && gains && !elsewhere { Want::Gap } else { Want::Nothing };
+        if want == Want::Gap && observed.far_behind && shared.has_flow_control() {
+            shared.record_transfer_request(from, now);
+        }
+        // A peer that is far behind may already be receiving the data from another node, so offer it first. Offer
+        // only once per state, or two nodes with full stores would keep offering to each other forever.
+        let vector = shared.peers.vector(from).unwrap_or(&[]);
+        let offers = observed.want == Want::Reply
+            && want == Want::Nothing
+            && shared.has_flow_control()
+            && !shared.peers.was_sent(from, shared.key())
+            && count_missing_changes(rows, vector, shared.peers.is_missing_dormant(from)) > MAX_UNREQUESTED_CHANGES;
+        let answer =
+            if offers { Reasons { delta: false, want: Want::Reply, ..answer } } else { Reasons { want, ..answer } };
+        shared.peers.enqueue(from, answer);
+    }
+
+    /// Keeps anti-entropy running on a node that has not converged.
+    pub(super) fn keep_polling(&mut self, shared: &mut Shared<S>, now: Instant) {
+        if self.started && shared.keeps(Rule::Asking) {
+            self.arm_anti_entropy(shared, now);
+        } else {
+            self.set(Timer::AntiEntropy, NEVER);
+        }
+    }
+
+    /// Schedules a digest exchange unless an earlier one is scheduled. See [`Rumor::pause_ms`].
+    pub(super) fn arm_anti_entropy(&mut self, shared: &mut Shared<S>, now: Instant) {
+        if !shared.has_peers() {
+            return;
+        }
+        let pause = self.pause_ms(shared, Lane::Push, now);
+        let at = now.plus_ms(shared.jittered(pause));
+        self.advance(Timer::AntiEntropy, at);
+    }
+
+    /// The interval between digest exchanges.
+    ///
+    /// While changes arrive, it is [`BUSY_INTERVALS`] intervals because pushes deliver most of them. It then drops to
+    /// one interval and grows with the time since the last change, because a peer that still differs is either
+    /// unreachable or unable to store the missing data.
+    pub(super) fn pause_ms(&self, shared: &Shared<S>, lane: Lane, now: Instant) -> u64 {
+        let interval = shared.interval(lane);
+        let quiet = now.ms_since(self.last_change);
+        if lane == Lane::Push && quiet < BUSY_INTERVALS * interval {
+            return interval.max(BUSY_INTERVALS * interval - quiet);
+        }
+        interval.max((quiet / IDLE_BACKOFF_DIVISOR).min(MAX_RETRY_INTERVAL_MS))
+    }
+}
