@@ -41,7 +41,7 @@ impl<S: Product> Engine<S> {
             let (mut horizon, mut is_hole) = (0, false);
             while let Some(item) = chunks.item() {
                 if let Item::Entry(raw) = &item
-                    && let Some(note) = self.is_level_1().then(|| Note::of(raw)).flatten()
+                    && let Some(note) = reading.has_causal_deletion::<S>().then(|| Note::of(raw)).flatten()
                 {
                     match note {
                         Note::Remaining(ms) => reading.remaining_ms = Some(ms),
@@ -102,7 +102,7 @@ impl<S: Product> Engine<S> {
         let outcome = self.replica.skip(row, after, last, bound);
         self.count_skipped_dots(row, &before);
         let range = DotRange { row, from: after, to: last.min(bound).max(after), source: Some(from) };
-        if self.is_level_1() && outcome.is_news() {
+        if reading.has_causal_deletion::<S>() && outcome.is_news() {
             reading.has_new_skip = true;
             self.note_skip(&before, Range { row, after, last: range.to }, is_hole, reading.now.at);
             if after.max(before.frontier) < horizon {
@@ -187,7 +187,7 @@ impl<S: Product> Engine<S> {
     #[cfg_attr(feature = "fast", inline(always))]
     #[cfg_attr(not(feature = "fast"), inline)]
     fn merge<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>, dot: Dot, entry: &Entry<'_>) -> Outcome {
-        if !self.is_level_1() {
+        if !reading.has_causal_deletion::<S>() {
             return self.merge_at_level_0(reading, dot, entry);
         }
         let only_moves = reading.may_only_move && self.replica.store.map.holds(entry);

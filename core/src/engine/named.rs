@@ -42,25 +42,27 @@ impl<S: Product> Engine<S> {
         delta: i64,
         now: Instant,
     ) -> Result<(Option<Accepted>, i128), WriteError> {
-        #[cfg(feature = "alloc")]
-        if self.is_level_1()
-            && let Some(added) = self.add_to_window(name, delta, None, now)?
-        {
-            return Ok(added);
-        }
-        self.add_to_part(name, delta, delta != 0 || self.counter(name).is_none(), now)
+        let key = if self.is_level_1() {
+            #[cfg(feature = "alloc")]
+            if let Some(added) = self.add_to_window(name, delta, None, now)? {
+                return Ok(added);
+            }
+            self.open_part_key(name, now)?
+        } else {
+            self.own_key(&Named::Counter(name), 0)?
+        };
+        self.add_to_part(&key, delta, delta != 0 || self.counter(name).is_none(), now)
     }
 
-    /// [`Engine::add_to_counter`] for a counter without a window. Changes nothing unless `writes` is set.
+    /// Adds to the counter part with this key. Changes nothing unless `writes` is set.
     pub(super) fn add_to_part(
         &mut self,
-        name: &str,
+        key: &str,
         delta: i64,
         writes: bool,
         now: Instant,
     ) -> Result<(Option<Accepted>, i128), WriteError> {
-        let key = self.part_key(name, now)?;
-        let key = Value::Text(&key);
+        let key = Value::Text(key);
         let total = self.replica.counted(key).checked_add(delta).ok_or(WriteError::Overflow)?;
         let mut accepted = None;
         if writes {
@@ -71,11 +73,8 @@ impl<S: Product> Engine<S> {
         Ok((accepted, i128::from(total) - i128::from(part)))
     }
 
-    /// The key of the part that this node adds to.
-    fn part_key(&mut self, name: &str, now: Instant) -> Result<KeyText, WriteError> {
-        if !self.is_level_1() {
-            return self.own_key(&Named::Counter(name), 0);
-        }
+    /// The key of the part that this node adds to from feature level 1 on.
+    fn open_part_key(&mut self, name: &str, now: Instant) -> Result<KeyText, WriteError> {
         let map = &self.replica.store.map;
         let open = map.open_part(name, self.replica.causality.members.id(self.me()));
         let is_from_this_epoch = open.and_then(|at| map.dot(at)).map(|dot| dot.row) == self.replica.own_row();
@@ -98,7 +97,8 @@ impl<S: Product> Engine<S> {
     fn standing_total(&self, name: &str) -> Option<i128> {
         let map = &self.replica.store.map;
         let value = |at| map.shown(at).map_or(0, |(_, value, _)| i128::from(integer(value)));
-        let net = |at| value(at) - if self.is_level_1() { map.counterpart(at).map_or(0, value) } else { 0 };
+        let has_offsets = self.is_level_1();
+        let net = |at| value(at) - if has_offsets { map.counterpart(at).map_or(0, value) } else { 0 };
         match map.total(name) {
             Known::Sum(sum) => Some(sum),
             Known::Absent => None,
@@ -120,7 +120,7 @@ impl<S: Product> Engine<S> {
             let row = engine.replica.store.map.dot(at).map(|dot| causality.rows.get(dot.row));
             row.is_some_and(|row| !row.is_newest() || !causality.members.ranks().contains(row.node))
         };
-        Ok(self.remove_stored(&named, now, is_ended).ok().flatten().or(accepted))
+        Ok(self.remove_stored(&named, false, now, is_ended).ok().flatten().or(accepted))
     }
 
     /// Whether an element is in a set.
@@ -151,7 +151,8 @@ impl<S: Product> Engine<S> {
     /// the disk. Returns the last change; `None` if there was nothing to remove.
     pub(crate) fn delete_named(&mut self, named: &Named<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let mut staged = self.replica.staged_cursor();
-        let mut last = self.remove_stored(named, now, |_, _| true)?;
+        let has_offsets = self.is_level_1();
+        let mut last = self.remove_stored(named, has_offsets, now, |_, _| true)?;
         let mut pending: Option<EntryCopy> = None;
         // Bounded by the changes that were staged before this call.
         loop {
@@ -159,7 +160,7 @@ impl<S: Product> Engine<S> {
             let next = next.filter(|(key, ..)| named.matches(*key)).find_map(EntryCopy::of);
             // Of consecutive writes of one key only the last matters.
             if let Some(seen) = pending.filter(|seen| next.as_ref().is_none_or(|next| next.key != seen.key)) {
-                last = self.remove_seen(&seen, now)?.or(last);
+                last = self.remove_seen(&seen, has_offsets, now)?.or(last);
             }
             pending = next;
             if pending.is_none() {
@@ -175,6 +176,7 @@ impl<S: Product> Engine<S> {
     fn remove_stored(
         &mut self,
         named: &Named<'_>,
+        has_offsets: bool,
         now: Instant,
         is_chosen: impl Fn(&Self, u32) -> bool,
     ) -> Result<Option<Accepted>, WriteError> {
@@ -183,16 +185,21 @@ impl<S: Product> Engine<S> {
             next = self.replica.store.map.next_named(named, Some(at));
             if let Some(seen) = self.replica.store.map.slot(at).filter(|_| is_chosen(self, at)).and_then(EntryCopy::of)
             {
-                last = self.remove_seen(&seen, now)?.or(last);
+                last = self.remove_seen(&seen, has_offsets, now)?.or(last);
             }
         }
         Ok(last)
     }
 
     /// Cancels one write, and no later write of its key.
-    fn remove_seen(&mut self, seen: &EntryCopy, now: Instant) -> Result<Option<Accepted>, WriteError> {
+    fn remove_seen(
+        &mut self,
+        seen: &EntryCopy,
+        has_offsets: bool,
+        now: Instant,
+    ) -> Result<Option<Accepted>, WriteError> {
         let key = Value::Text(&seen.key);
-        if let Some(offset) = self.is_level_1().then(|| counterpart(key)).flatten() {
+        if let Some(offset) = (S::ADJUSTABLE && has_offsets).then(|| counterpart(key)).flatten() {
             let entry = LwwMap::<S>::write(Value::Text(&offset), Value::Int(seen.value), seen.stamp_us);
             match self.change(&Change::Entry(entry), now) {
                 // A tombstone needs no additional space.
@@ -206,7 +213,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// The key that this node writes in its present epoch.
-    fn own_key(&mut self, named: &Named<'_>, generation: u64) -> Result<KeyText, WriteError> {
+    pub(super) fn own_key(&mut self, named: &Named<'_>, generation: u64) -> Result<KeyText, WriteError> {
         self.named_rewriter = Some(Self::rewrite_named);
         let (node, epoch) =
             self.replica.causality.name(self.replica.own_row().ok_or(WriteError::Row(RowRefused::Stranger))?);

@@ -40,10 +40,18 @@ pub(super) struct Reading<'r, 'm, L: Lists<'m>> {
     pub(super) remaining_ms: Option<u64>,
     /// Whether a skip has covered new dots, at feature level 1.
     pub(super) has_new_skip: bool,
+    /// The feature level changes only between messages.
+    is_level_1: bool,
 }
 
 impl<'r, 'm, L: Lists<'m>> Reading<'r, 'm, L> {
-    fn new(now: Now, message: &'r Received<'m, L>, view: Option<PastView>, incoming: Incoming) -> Self {
+    fn new(
+        now: Now,
+        message: &'r Received<'m, L>,
+        view: Option<PastView>,
+        incoming: Incoming,
+        is_level_1: bool,
+    ) -> Self {
         let search = message.lists.search();
         Self {
             now,
@@ -57,7 +65,14 @@ impl<'r, 'm, L: Lists<'m>> Reading<'r, 'm, L> {
             may_only_move: false,
             remaining_ms: None,
             has_new_skip: false,
+            is_level_1,
         }
+    }
+
+    /// Whether a dot that was seen and is not stored counts as deleted. The message can then contain notes.
+    #[inline(always)]
+    pub(super) const fn has_causal_deletion<S: Product>(&self) -> bool {
+        S::ADJUSTABLE && self.is_level_1
     }
 }
 
@@ -155,7 +170,7 @@ impl<S: Product> Engine<S> {
             return;
         }
         let incoming = self.gossip.meet(from, session, now.at);
-        let mut reading = Reading::new(now, message, Some(view), incoming);
+        let mut reading = Reading::new(now, message, Some(view), incoming, self.is_level_1());
         let vector = self.replica.causality.rows.vector_hash();
         reading.same_vector = !reading.incoming.is_old() && message.header.sum.is_some_and(|sum| sum.vector == vector);
         if self.merge_entries(&mut reading) {
@@ -181,7 +196,7 @@ impl<S: Product> Engine<S> {
         }
         let header = Header { control: self.control(now, message), ..message.header };
         let has_data = message.lists.data().is_some();
-        if self.is_level_1() {
+        if reading.has_causal_deletion::<S>() {
             if !reading.incoming.is_behind() {
                 self.trust_skips(from, now.at);
             } else if reading.has_new_skip {
@@ -206,7 +221,7 @@ impl<S: Product> Engine<S> {
     fn read_own_changes<'m, L: Lists<'m>>(&mut self, now: Now, from: NodeIndex, message: &Received<'m, L>) {
         self.stats.other_views += 1;
         let incoming = self.gossip.begin_other_view(from, now.at);
-        self.merge_entries(&mut Reading::new(now, message, None, incoming));
+        self.merge_entries(&mut Reading::new(now, message, None, incoming, self.is_level_1()));
         self.gossip.unread(from, now.at);
     }
 

@@ -3,13 +3,13 @@
 use core::marker::PhantomData;
 
 use super::Engine;
-use super::level1::{Transactions, announcements};
+use super::level1::announcements;
 use crate::causality::{Causality, Dot, Entry, Range, RowId};
-use crate::gossip::{Ended, Named, Outgoing, Page, RESTARTING};
+use crate::gossip::{Ended, Named, Outgoing, Page, Plan, RESTARTING};
 use crate::header::{Control, Digits, GcRound, Header, Holders, LevelHeader, Refuses};
 use crate::id::NodeIndex;
 use crate::output::{Sink, SinkFull};
-use crate::replicated::{Lane, Product, Replica};
+use crate::replicated::{Lane, Product};
 use crate::storage::{Limits, Part as _};
 use crate::time::Now;
 use crate::wire::gossip::{Data, Form, Name, Note, Room, RowName, Writer};
@@ -43,73 +43,60 @@ impl<S: Product> Engine<S> {
         number: u64,
         sink: &mut W,
     ) -> Result<Option<NodeIndex>, SinkFull> {
-        // The state can contain longer strings than clients may currently write.
-        let limits = Limits { text_bytes: self.configured_text_bytes(), ..*self.limits };
-        let room = Room::<F>::new(most, &limits, self.config.strategy.sends_control());
-        let room = if self.is_level_1() { room.with_level() } else { room };
+        let level = self.level_header(None, now);
+        let room = self.size_limit::<F>(most, level.is_some());
         if self.next_probe().is_some() {
             return self.write_probe(now, room, head, number, sink);
         }
-        let (is_large, huge_bytes) = (self.has_large_entries(), self.huge_entry_bytes());
-        let room = if is_large { room.with_large_entry().with_entry_bytes(huge_bytes) } else { room };
-        let (level, announced) = (self.level_header(None, now), (self.feature_level(), self.allowed_level()));
         let Some(mut plan) = self.gossip.plan(&self.replica, most, now.at) else { return Ok(None) };
-        let (to, lane) = (plan.to(), plan.lane());
+        let to = plan.to();
         if self.is_in_outage(to) {
             plan.withhold_entries();
         }
-        let kind = match lane {
-            Lane::Push => Kind::Gossip,
-            Lane::Tick => Kind::Replicate,
-        };
         let mut out = Out::new(sink);
-        let mut writer = Writer::new(&mut out, room, head, self.replica.causality.members.id(to), kind);
-        let outgoing = self.gossip.outgoing(&plan, &self.replica);
-        let is_unsaved = S::MEMBERS_CHANGE && self.journal.is_some() && self.replica.store.members.is_unsaved();
-        // While a membership entry is not durable, the header advertises a different view, so ranks cannot be used.
-        let ranked = !F::IS_LINE && !is_unsaved && outgoing.shares_view();
-        let (session, form) = (self.gossip.session(), PhantomData::<F>);
-        let replica = &self.replica;
-        let entries_max = self.fast_transfers.as_ref().and_then(|_| S::Chosen::new(MESSAGE_ENTRIES_MAX));
-        let draft = Draft {
-            replica,
-            outgoing,
-            lane,
-            session,
-            level,
-            announced,
-            transactions: self.transactions(),
-            entries_max,
-            large_entry: S::Chosen::new(huge_bytes).filter(|_| is_large),
-            is_unsaved,
-            ranked,
-            form,
-        };
-        if F::IS_LINE && !self.gossip.is_restarting() {
-            draft.for_other_implementations(&mut writer);
-        }
-        let (named, ended) = draft.write(writer, number);
+        let (named, ended) = self.draft(&plan, level).write(&mut out, room, head, number);
         let done = out.finish();
         self.stats.gossip_messages_sent += 1;
         self.gossip.written(plan, named, ended, *done.as_ref().unwrap_or(&0), &mut self.replica);
         done.map(|_| Some(to))
     }
+
+    /// Divides `most` bytes among the parts of a message.
+    #[inline(always)]
+    fn size_limit<F: Form>(&self, most: usize, has_level_header: bool) -> Room<F> {
+        // The state can contain longer strings than clients may currently write.
+        let limits = Limits { text_bytes: self.configured_text_bytes(), ..*self.limits };
+        let room = Room::new(most, &limits, self.config.strategy.sends_control());
+        if has_level_header { room.with_level() } else { room }
+    }
+
+    /// Selects the contents of a planned message.
+    #[inline(always)]
+    fn draft<'t, F: Form>(&'t self, plan: &'t Plan, level: Option<LevelHeader>) -> Draft<'t, S, F> {
+        let outgoing = self.gossip.outgoing(plan, &self.replica);
+        let is_unsaved = S::MEMBERS_CHANGE && self.journal.is_some() && self.replica.store.members.is_unsaved();
+        Draft {
+            // While a membership entry is not durable, the header advertises a different view, so ranks cannot be used.
+            ranked: !F::IS_LINE && !is_unsaved && outgoing.shares_view(),
+            engine: self,
+            outgoing,
+            to: plan.to(),
+            lane: plan.lane(),
+            level,
+            is_unsaved,
+            form: PhantomData,
+        }
+    }
 }
 
 /// A message that is about to be written: its contents, and how it names members and rows.
-#[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct Draft<'t, S: Product, F: Form> {
-    pub(super) replica: &'t Replica<S>,
+    pub(super) engine: &'t Engine<S>,
     pub(super) outgoing: Outgoing<'t, S>,
+    to: NodeIndex,
     pub(super) lane: Lane,
-    session: u64,
+    /// Present from feature level 1 on.
     level: Option<LevelHeader>,
-    /// The feature level in force and the highest allowed one. The digest announces the levels between them.
-    announced: (u8, u8),
-    transactions: Option<&'t Transactions<S>>,
-    entries_max: Option<S::Chosen<usize>>,
-    /// Present if the message has extra space for a large entry: the bytes that it has beyond that for a huge value.
-    large_entry: Option<S::Chosen<usize>>,
     /// Whether some membership entry is not durable yet.
     is_unsaved: bool,
     /// Whether members are named by their ranks.
@@ -119,9 +106,21 @@ pub(super) struct Draft<'t, S: Product, F: Form> {
 
 impl<S: Product, F: Form> Draft<'_, S, F> {
     /// Writes the message, in the order of docs/internals/wire.md.
-    fn write<W: Sink>(&self, mut writer: Writer<'_, '_, W, F>, number: u64) -> (Named, Ended) {
-        let Self { replica, outgoing, .. } = self;
-        let causality = &replica.causality;
+    fn write<W: Sink>(&self, out: &mut Out<'_, W>, room: Room<F>, head: &[u8], number: u64) -> (Named, Ended) {
+        let Self { engine, outgoing, .. } = self;
+        let causality = &engine.replica.causality;
+        let kind = match self.lane {
+            Lane::Push => Kind::Gossip,
+            Lane::Tick => Kind::Replicate,
+        };
+        let room = match self.large_entry() {
+            Some(huge_bytes) => room.with_large_entry().with_entry_bytes(huge_bytes),
+            None => room,
+        };
+        let mut writer = Writer::new(out, room, head, causality.members.id(self.to), kind);
+        if F::IS_LINE && !engine.gossip.is_restarting() {
+            self.for_other_implementations(&mut writer);
+        }
         let mut header = self.header();
         writer.header(&header, outgoing.control().and_then(|control| self.relay(control.relay?)));
         let mut list = writer.sessions();
@@ -131,29 +130,26 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         let listed =
             outgoing.digest(|row, number| Some(row) == outgoing.tentative_row() || list.row(self.name(row), number));
         if S::ADJUSTABLE {
-            announcements(self.announced).all(|name| list.row(name, 0));
+            announcements((engine.feature_level(), engine.allowed_level())).all(|name| list.row(name, 0));
         }
         list.end();
         if outgoing.control().is_some_and(|control| control.random) {
             writer.random();
         }
-        let entries_left = self.entries_max.clone();
-        let mut page = EntryWriter {
-            draft: self,
-            data: writer.data(),
-            entries_left,
-            row: RowId(0),
-            seq: 0,
-            horizon: 0,
-            reserved_to: 0,
-        };
-        if let Some(huge_bytes) = self.large_entry.as_deref() {
-            page.data.reserve_huge_entry(*huge_bytes);
-        }
-        let ended = outgoing.entries(listed, &mut page);
+        let ended = outgoing.entries(listed, &mut EntryWriter::new(self, writer.data()));
         (header.full, header.want, header.number) = (ended.full, ended.want, Some(number.cast_signed()));
         writer.finish(&header);
         (named, ended)
+    }
+
+    /// Present if the message has extra space for a large entry: the bytes that it has beyond that for a huge value.
+    fn large_entry(&self) -> Option<usize> {
+        self.engine.has_large_entries().then(|| self.engine.huge_entry_bytes())
+    }
+
+    /// Whether entries and skips carry notes, and transactions stay together.
+    const fn has_notes(&self) -> bool {
+        S::ADJUSTABLE && self.level.is_some()
     }
 
     /// JSON lines always name nodes by id.
@@ -164,7 +160,7 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
     /// The name of a row in this message.
     #[inline]
     pub(super) fn name(&self, row: RowId) -> Name<'_> {
-        let Causality { rows, members, .. } = &self.replica.causality;
+        let Causality { rows, members, .. } = &self.engine.replica.causality;
         let row = rows.get(row);
         let rank = if self.is_ranked() { self.outgoing.rank(row) } else { None };
         let is_own = self.is_ranked() && row.node == members.me();
@@ -199,24 +195,24 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
             |control: Control| Control { echoed: control.echoed.filter(|_| receiver.is_some()), ..control };
         Header {
             ranked: self.is_ranked(),
-            session: self.session,
+            session: self.engine.gossip.session(),
             level: self.level.filter(|_| S::ADJUSTABLE),
             control: self.outgoing.control().map(acknowledged),
             echoed_session: receiver.unwrap_or(0),
-            sum: Some(if self.outgoing.tentative_row().is_some() { RESTARTING } else { self.replica.sum() }),
+            sum: Some(if self.outgoing.tentative_row().is_some() { RESTARTING } else { self.engine.replica.sum() }),
             // After a crash this node would lose unsaved membership entries, so it advertises a different view and does
             // not count as agreeing yet.
             view: Some(agreement.view() ^ u64::from(self.is_unsaved)),
             holders,
             refuses,
-            floor_us: self.replica.store.map.watermark().stamp_us,
+            floor_us: self.engine.replica.store.map.watermark().stamp_us,
             gc_round,
             ..Header::default()
         }
     }
 
     fn relay(&self, relay: NodeIndex) -> Option<RowName<'_>> {
-        let members = &self.replica.causality.members;
+        let members = &self.engine.replica.causality.members;
         if self.is_ranked() {
             return members.ranks().rank(relay).map(|rank| RowName::Rank(rank, None));
         }
@@ -239,10 +235,19 @@ struct EntryWriter<'o, 'w, 'n, S: Product, W: Sink, F: Form> {
     horizon: u64,
 }
 
-impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
+impl<'o, 'w, 'n, S: Product, W: Sink, F: Form> EntryWriter<'o, 'w, 'n, S, W, F> {
+    #[inline(always)]
+    fn new(draft: &'n Draft<'n, S, F>, mut data: Data<'o, 'w, 'n, W, F>) -> Self {
+        if let Some(huge_bytes) = draft.large_entry() {
+            data.reserve_huge_entry(huge_bytes);
+        }
+        let entries_left = draft.engine.fast_transfers.as_ref().and_then(|_| S::Chosen::new(MESSAGE_ENTRIES_MAX));
+        Self { draft, data, entries_left, row: RowId(0), seq: 0, horizon: 0, reserved_to: 0 }
+    }
+
     /// Writes a skip and an entry with the notes of feature level 1.
     fn annotated(&mut self, superseded: u64, entry: Option<&Entry<'_>>, deadline_us: Option<u64>) -> bool {
-        let map = &self.draft.replica.store.map;
+        let map = &self.draft.engine.replica.store.map;
         let horizon = (superseded > 0 && self.seq < self.horizon).then_some(Note::Horizon(self.horizon));
         let note = match entry {
             Some(_) => deadline_us.map(|deadline_us| Note::Remaining(map.remaining_ms(deadline_us))),
@@ -259,16 +264,18 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
     /// unless it starts this one.
     fn may_start(&mut self, seq: u64) -> bool {
         let row = self.row;
-        let Some(transactions) = self.draft.transactions.filter(|_| seq > self.reserved_to) else { return true };
+        let Some(transactions) = self.draft.engine.transactions().filter(|_| seq > self.reserved_to) else {
+            return true;
+        };
         self.reserved_to = transactions.end_of(Dot { row, seq }, MESSAGE_ENTRIES_MAX);
         if self.reserved_to == seq {
             return true;
         }
         let last = self.reserved_to;
-        let mut entries = self.draft.replica.entries(Range { row, after: seq - 1, last });
+        let mut entries = self.draft.engine.replica.entries(Range { row, after: seq - 1, last });
         let lengths = core::iter::from_fn(|| entries.next().map(|(_, entry, _)| F::entry_len(&entry)));
         let has_count = self.entries_left.as_deref().is_none_or(|left| last - seq < *left as u64);
-        let huge_bytes = self.draft.large_entry.as_deref().copied().unwrap_or(0);
+        let huge_bytes = self.draft.large_entry().unwrap_or(0);
         has_count && self.data.reserve(lengths, huge_bytes) || !self.data.has_data()
     }
 }
@@ -280,7 +287,7 @@ impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
 
     fn begin(&mut self, row: RowId, from: u64) {
         (self.row, self.reserved_to) = (row, 0);
-        (self.seq, self.horizon) = (from, self.draft.replica.store.map.horizon(row));
+        (self.seq, self.horizon) = (from, self.draft.engine.replica.store.map.horizon(row));
         self.data.begin(self.draft.name(row), from);
     }
 
@@ -290,7 +297,7 @@ impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
 
     #[inline]
     fn entry_until(&mut self, superseded: u64, entry: &Entry<'_>, deadline_us: Option<u64>) -> bool {
-        if self.draft.replica.store.map.is_level_1() && !self.may_start(self.seq + superseded + 1) {
+        if self.draft.has_notes() && !self.may_start(self.seq + superseded + 1) {
             return false;
         }
         match self.entries_left.as_deref_mut() {
@@ -298,7 +305,7 @@ impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
             Some(left) => *left -= 1,
             None => {}
         }
-        if self.draft.replica.store.map.is_level_1() {
+        if self.draft.has_notes() {
             self.annotated(superseded, Some(entry), deadline_us)
         } else {
             self.data.entry(superseded, entry)
@@ -306,11 +313,7 @@ impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
     }
 
     fn skip(&mut self, superseded: u64) -> bool {
-        if self.draft.replica.store.map.is_level_1() {
-            self.annotated(superseded, None, None)
-        } else {
-            self.data.skip(superseded)
-        }
+        if self.draft.has_notes() { self.annotated(superseded, None, None) } else { self.data.skip(superseded) }
     }
 
     fn end(&mut self) -> bool {

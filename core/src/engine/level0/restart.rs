@@ -8,7 +8,7 @@ use crate::causality::{Dot, RowId, WINDOW};
 use crate::engine::Engine;
 use crate::gossip::{DotRange, Reached};
 use crate::id::Value;
-use crate::replicated::{Bound, KeyText, Lane, LwwMap, Product, Replicated, ReservedKey, WriteError};
+use crate::replicated::{Bound, KeyText, Lane, LwwMap, Named, Product, Replicated, ReservedKey, WriteError};
 use crate::time::Instant;
 
 /// The range of the offset that is added to timestamps in a continued row.
@@ -115,7 +115,9 @@ impl<S: Product> Engine<S> {
         };
         let Ok(key) = KeyText::try_from(key) else { return false };
         let is_rewritten = match ReservedKey::of(Value::Text(&key)) {
-            Some(ReservedKey::Counter { name, .. }) => self.add_to_part(name, delta, true, now).is_ok(),
+            Some(ReservedKey::Counter { name, .. }) => self
+                .own_key(&Named::Counter(name), 0)
+                .is_ok_and(|part| self.add_to_part(&part, delta, true, now).is_ok()),
             Some(ReservedKey::Element { set, element, .. }) => self.insert(set, element, now).is_ok(),
             Some(ReservedKey::CounterOffset { .. } | ReservedKey::Unknown) | None => false,
         };
