@@ -2,9 +2,11 @@
 //!
 //! There is no async runtime. One thread waits for input or the next timer; a second one, started on demand, writes the
 //! log. With a data directory, two threads alternate between input and disk. All protocol logic is in `rumormill-core`;
-//! this crate only does the I/O.
+//! this crate only does the I/O. The main loop is `Threads::main_loop` in `threads.rs`, and its body is
+//! `Process::handle_input` in `process.rs`.
 
 mod backlog;
+mod backpressure;
 mod first_line;
 pub mod input;
 pub mod log;
@@ -15,7 +17,9 @@ pub mod platform;
 mod process;
 pub mod report;
 pub mod standstill;
+mod stdio;
 pub mod threads;
+mod warnings;
 
 pub use rumormill_store::node as disk;
 

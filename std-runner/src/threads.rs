@@ -111,7 +111,7 @@ impl<S: Application> Threads<S> {
         }
     }
 
-    /// The main loop of each thread.
+    /// Alternates between the roles of leader and writer.
     fn work(&self) -> io::Result<()> {
         let _end = ExitGuard(self);
         let mut shared = self.lock();
@@ -123,13 +123,13 @@ impl<S: Application> Threads<S> {
                 return Ok(());
             }
             shared.has_leader = true;
-            let Some(write) = self.lead(shared)? else { return Ok(()) };
+            let Some(write) = self.main_loop(shared)? else { return Ok(()) };
             shared = self.write(write)?;
         }
     }
 
     /// Handles input until a batch is due, then gives up the leader role and returns the batch. Returns `None` on exit.
-    fn lead<'a>(&'a self, mut shared: Guard<'a, S>) -> io::Result<Option<Write>> {
+    fn main_loop<'a>(&'a self, mut shared: Guard<'a, S>) -> io::Result<Option<Write>> {
         loop {
             if !shared.process.is_paused() {
                 let mut is_ready = true;
