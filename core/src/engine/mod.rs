@@ -272,10 +272,17 @@ impl<S: Product> Engine<S> {
         now: Instant,
     ) -> Result<(Option<Accepted>, u64), WriteError> {
         #[cfg(feature = "alloc")]
-        if matches!(key, Value::Text(key) if self.may_have_heads(key)) {
+        if self.is_level_1() {
             return self.write_over_heads(key, value, stamp_us, now);
         }
-        self.write_entry(key, value, stamp_us, now)
+        let Some(stamp_us) = stamp_us else {
+            return self.write_with(now, |replica| match value {
+                Some(value) => replica.write(key, value),
+                None => replica.delete(key),
+            });
+        };
+        let entry = LwwMap::<S>::entry_of(key, value, stamp_us);
+        self.write_with(now, |replica| Ok((replica.apply(&entry)?, stamp_us)))
     }
 
     /// [`Engine::write_key`] with a new timestamp, which it returns. Its callers share one copy of the code.
@@ -287,25 +294,6 @@ impl<S: Product> Engine<S> {
         now: Instant,
     ) -> Result<u64, WriteError> {
         Ok(self.write_key(key, value, None, now)?.1)
-    }
-
-    /// Writes or deletes one entry of the map, and leaves the heads of its key alone.
-    #[inline(always)]
-    fn write_entry(
-        &mut self,
-        key: Value<'_>,
-        value: Option<Value<'_>>,
-        stamp_us: Option<u64>,
-        now: Instant,
-    ) -> Result<(Option<Accepted>, u64), WriteError> {
-        let Some(stamp_us) = stamp_us else {
-            return self.write_with(now, |replica| match value {
-                Some(value) => replica.write(key, value),
-                None => replica.delete(key),
-            });
-        };
-        let entry = LwwMap::<S>::entry_of(key, value, stamp_us);
-        self.write_with(now, |replica| Ok((replica.apply(&entry)?, stamp_us)))
     }
 
     /// Every local write of the map ends here. Evicts dead entries until `write` succeeds, and announces its change.

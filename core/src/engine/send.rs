@@ -272,9 +272,13 @@ impl<'o, 'w, 'n, S: Product, W: Sink, F: Form> EntryWriter<'o, 'w, 'n, S, W, F> 
             return true;
         }
         let last = self.reserved_to;
+        let has_count = self.entries_left.as_deref().is_none_or(|left| last - seq < *left as u64);
+        let has_space = |bytes| self.data.has_space((last - seq) as usize + 1, bytes);
+        if has_count && transactions.bytes_max(seq).is_some_and(has_space) {
+            return true;
+        }
         let mut entries = self.draft.engine.replica.entries(Range { row, after: seq - 1, last });
         let lengths = core::iter::from_fn(|| entries.next().map(|(_, entry, _)| F::entry_len(&entry)));
-        let has_count = self.entries_left.as_deref().is_none_or(|left| last - seq < *left as u64);
         let huge_bytes = self.draft.large_entry().unwrap_or(0);
         has_count && self.data.reserve(lengths, huge_bytes) || !self.data.has_data()
     }

@@ -11,7 +11,9 @@ use crate::causality::Dot;
 use crate::id::Value;
 use crate::replicated::raw::Raw;
 use crate::replicated::typed_entry::{BASE64_PREFIX, Class, database_of};
-use crate::replicated::{Accepted, Bound, Edit, Lane, NO_DEADLINE, Needs, Product, Upkeep, WriteError};
+use crate::replicated::{
+    Accepted, Bound, Edit, Lane, NO_DEADLINE, Needs, OpenKey, Product, Replica, Upkeep, WriteError,
+};
 use crate::time::{Instant, Now};
 use crate::typed::{Clock, Overlay, Pending, Transaction, View, counter_key, spelled};
 
@@ -33,6 +35,10 @@ pub(crate) struct Transacted {
 #[inline]
 fn is_deletion(edit: &Edit<'_>) -> bool {
     edit.value.is_none_or(|value| edit.id.is_head() && matches!(value, Raw::Text([])))
+}
+
+const fn pushed(dot: Dot) -> Accepted {
+    Accepted { dot, lane: Lane::Push }
 }
 
 fn is_full(error: WriteError) -> bool {
@@ -122,8 +128,8 @@ impl<S: Product> Engine<S> {
             done => done,
         };
         if done.is_ok() {
+            self.end_transaction(before, || staged_bytes(overlay));
             overlay.committed(&self.replica);
-            self.end_transaction(before);
         } else {
             self.replica.unstage(mark);
             overlay.truncate_deadlines(self.replica.staged_index());
@@ -168,8 +174,7 @@ impl<S: Product> Engine<S> {
     }
 
     fn put(&mut self, edit: &mut Edit<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
-        let accept = |dot| Accepted { dot, lane: Lane::Push };
-        Ok(self.write_with(now, |replica| Ok((replica.put(edit)?.map(accept), 0)))?.0)
+        Ok(self.write_with(now, |replica| Ok((replica.put(edit)?.map(pushed), 0)))?.0)
     }
 
     /// Applies a deletion that a full store has refused. A head gets a tombstone, which needs no space.
@@ -216,29 +221,25 @@ impl<S: Product> Engine<S> {
 
     /// Whether a key may have a head, in the state or staged.
     #[inline]
-    pub(super) fn may_have_heads(&self, key: &str) -> bool {
-        if !self.is_level_1() {
-            return false;
-        }
-        let map = &self.replica.store.map;
-        map.has_generations() && map.has_heads(&map.open(key), Class::EmptyHead)
+    fn may_have_heads(&self, key: &OpenKey<'_>) -> bool {
+        self.replica.store.map.has_heads(key, Class::EmptyHead)
             || self.overlay().is_some_and(|overlay| overlay.last_head_index > self.replica.commit_index())
-                && database_of(key).is_some()
+                && database_of(key.text).is_some()
     }
 
     /// When a counter, hash or set was created under a key. That also counts if it is still staged.
     #[inline]
     pub(crate) fn created_us(&mut self, key: Value<'_>, now: Now) -> Option<u64> {
         match key {
-            Value::Text(key) if self.may_have_heads(key) => {
+            Value::Text(key) if self.is_level_1() && self.may_have_heads(&self.replica.store.map.open(key)) => {
                 self.transact(now, |transaction| transaction.view().found(key).map(|found| found.stamp_us())).0
             }
             Value::Text(_) | Value::Int(_) => None,
         }
     }
 
-    /// [`Engine::write_key`] for a key that may have heads.
-    #[cold]
+    /// [`Engine::write_key`] from feature level 1 on, where a key may have heads.
+    #[inline(never)]
     pub(super) fn write_over_heads(
         &mut self,
         key: Value<'_>,
@@ -246,26 +247,28 @@ impl<S: Product> Engine<S> {
         stamp_us: Option<u64>,
         now: Instant,
     ) -> Result<(Option<Accepted>, u64), WriteError> {
-        let mark = self.replica.staged_mark();
-        let written = self.write_entry(key, value, stamp_us, now)?;
-        // Only the deletion of a head that is still staged needs space, so the root can be taken back.
-        self.end_heads(key, now).inspect_err(|_| self.replica.unstage(mark))?;
+        let (mark, mut buffer) = (self.replica.staged_mark(), Vec::new());
+        let edit = self.replica.store.map.edit_of(key, value, 0, &mut buffer);
+        let put = |replica: &mut Replica<S>, stamp_us| Ok(replica.put(&mut Edit { stamp_us, ..edit })?.map(pushed));
+        let has_heads = |text| edit.id.is_root() && self.may_have_heads(&OpenKey { text, location: edit.cursor.key });
+        let has_heads = matches!(key, Value::Text(text) if has_heads(text));
+        let written = self.write_with(now, |replica| match stamp_us {
+            Some(stamp_us) => Ok((put(replica, stamp_us)?, stamp_us)),
+            None => replica.stamped(key, put),
+        })?;
+        if has_heads {
+            // Only the deletion of a head that is still staged needs space, so the root can be taken back.
+            self.end_heads(edit.id.typed_key(), now).inspect_err(|_| self.replica.unstage(mark))?;
+        }
         Ok(written)
     }
 
     /// Deletes the heads of a key outside a transaction.
-    #[inline]
-    fn end_heads(&mut self, key: Value<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
-        match key {
-            Value::Text(key) if self.may_have_heads(key) => {
-                let now = Now { at: now, wall_us: None };
-                Ok(self
-                    .transact(now, |transaction| transaction.end_generations(&transaction.view().open(key), false))
-                    .1?
-                    .accepted)
-            }
-            Value::Text(_) | Value::Int(_) => Ok(None),
-        }
+    #[cold]
+    fn end_heads(&mut self, key: &str, now: Instant) -> Result<Option<Accepted>, WriteError> {
+        let end =
+            |transaction: &mut Transaction<'_, S>| transaction.end_generations(&transaction.view().open(key), false);
+        Ok(self.transact(Now { at: now, wall_us: None }, end).1?.accepted)
     }
 
     /// The value of a plain key for interfaces without types: see [`Untyped`].
@@ -299,7 +302,9 @@ impl<S: Product> Engine<S> {
         ttl_ms: Option<u64>,
         now: Instant,
     ) -> Result<Option<(Option<Accepted>, i128)>, WriteError> {
-        let Some(text) = counter_key(name).filter(|key| ttl_ms.is_some() || self.may_have_heads(key)) else {
+        let Some(text) =
+            counter_key(name).filter(|key| ttl_ms.is_some() || self.may_have_heads(&self.replica.store.map.open(key)))
+        else {
             return Ok(None);
         };
         let key = spelled(&text);
@@ -319,7 +324,8 @@ impl<S: Product> Engine<S> {
 
     /// Deletes the windows of a named counter.
     pub(super) fn end_windows(&mut self, name: &str, now: Instant) -> Result<Option<Accepted>, WriteError> {
-        counter_key(name).map_or(Ok(None), |key| self.end_heads(Value::Text(&key), now))
+        let key = counter_key(name).filter(|key| self.may_have_heads(&self.replica.store.map.open(key)));
+        key.map_or(Ok(None), |key| self.end_heads(&key, now))
     }
 }
 

@@ -70,7 +70,7 @@ impl<S: Product> Replica<S> {
     /// # Errors
     /// As [`Replica::change`].
     pub fn write(&mut self, key: Value<'_>, value: Value<'_>) -> Result<(Option<Accepted>, u64), WriteError> {
-        self.stamped(key, |stamp_us| LwwMap::<S>::write(key, value, stamp_us))
+        self.stamped(key, |replica, stamp_us| replica.apply(&LwwMap::<S>::write(key, value, stamp_us)))
     }
 
     /// Deletes a key with a new timestamp. Also returns that timestamp in microseconds.
@@ -78,19 +78,19 @@ impl<S: Product> Replica<S> {
     /// # Errors
     /// As [`Replica::change`].
     pub fn delete(&mut self, key: Value<'_>) -> Result<(Option<Accepted>, u64), WriteError> {
-        self.stamped(key, |stamp_us| LwwMap::<S>::delete(key, stamp_us))
+        self.stamped(key, |replica, stamp_us| replica.apply(&LwwMap::<S>::delete(key, stamp_us)))
     }
 
     /// Applies a local change to a key with a new timestamp. Restores the clock if the change is rejected.
-    fn stamped<'a>(
+    pub(crate) fn stamped(
         &mut self,
         key: Value<'_>,
-        entry: impl FnOnce(u64) -> Entry<'a>,
+        apply: impl FnOnce(&mut Self, u64) -> Result<Option<Accepted>, WriteError>,
     ) -> Result<(Option<Accepted>, u64), WriteError> {
         let before = self.causality.clock.clone();
         let replaced_us = || self.store.map.before_us(key);
         let stamp_us = self.causality.clock.tick_after(replaced_us).ok_or(WriteError::EndOfTime)?;
-        match self.apply(&entry(stamp_us)) {
+        match apply(self, stamp_us) {
             Ok(accepted) => Ok((accepted, stamp_us)),
             Err(refused) => {
                 self.causality.clock = before;

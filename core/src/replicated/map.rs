@@ -453,7 +453,8 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
         let decoded = Decoded::of(entry).ok_or(Refused::Unreadable)?;
         #[cfg(feature = "alloc")]
         if S::ADJUSTABLE {
-            return self.put(causality, dot, &self.edit_of(decoded, &mut Default::default()), true);
+            let Decoded { key, value, stamp_us } = decoded;
+            return self.put(causality, dot, &self.edit_of(key, value, stamp_us, &mut Default::default()), true);
         }
         let written = self.put_slot(causality, dot, decoded, self.find_slot(decoded.key))?;
         Ok(if written.is_some() { Merged::Applied } else { Merged::Superseded })

@@ -349,7 +349,7 @@ impl<S: Application> Service<S> {
                 let new = value(&new, Key::Txn, &cx.engine.limits, for_value)?;
                 cx.write(&LwwMap::<S>::write(key, new, stamp_us), Key::Txn)?;
             }
-            cx.engine.end_transaction(before);
+            cx.engine.end_transaction(before, || usize::MAX);
         }
         Ok(Answer::Txn.into())
     }

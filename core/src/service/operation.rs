@@ -173,15 +173,14 @@ impl OperationError {
     #[cold]
     pub(crate) fn refused<S: Product>(error: WriteError, field: &'static str, engine: &Engine<S>) -> Self {
         match error.as_released() {
-            Refused::Full(bound) => {
-                let kind = match error {
-                    WriteError::Removed => OperationErrorKind::Removed,
-                    #[cfg(feature = "alloc")]
-                    WriteError::NeedsLevel1 => OperationErrorKind::FeatureLevel,
-                    _ => OperationErrorKind::Full(bound),
-                };
-                Self { kind, problem: Problem::Full(bound) }
+            Refused::Full(bound) if matches!(error, WriteError::Removed) => {
+                Self { kind: OperationErrorKind::Removed, ..Self::full(bound) }
             }
+            #[cfg(feature = "alloc")]
+            Refused::Full(bound) if matches!(error, WriteError::NeedsLevel1) => {
+                Self { kind: OperationErrorKind::FeatureLevel, ..Self::full(bound) }
+            }
+            Refused::Full(bound) => Self::full(bound),
             Refused::ClockAhead | Refused::EndOfTime => {
                 Self { kind: OperationErrorKind::EndOfTime, problem: Problem::EndOfTime }
             }

@@ -112,8 +112,6 @@ pub(crate) struct Overlay {
     field_parts: HashedList<u32>,
     /// How often items were discarded.
     pub(super) clears: u64,
-    /// How often an item has added a member that did not exist.
-    pub(super) new_members: u64,
     /// The items that the open transaction has written, in order.
     pending: Vec<u32>,
     /// The commit index and the state for which the items were indexed. `None` forces a rebuild.
@@ -351,13 +349,14 @@ impl Overlay {
         item.filter(|item| item.is_pending && item.stamp_us == stamp_us).map(|item| item.deadline_us = to_us).is_some()
     }
 
-    /// Adds an entry with a current cursor to the open transaction.
+    /// Adds an entry with a current cursor to the open transaction. Returns whether it adds a new member.
     #[inline(always)]
-    pub(super) fn write<S: Storage>(&mut self, map: &LwwMap<S>, entry: &Pending<'_>) {
-        let at = self.insert(map, entry);
+    pub(super) fn write<S: Storage>(&mut self, map: &LwwMap<S>, entry: &Pending<'_>) -> bool {
+        let (at, is_new_member) = self.insert(map, entry);
         if !core::mem::replace(&mut self.items[at].is_pending, true) {
             self.pending.push(at);
         }
+        is_new_member
     }
 
     #[inline(always)]
@@ -376,7 +375,7 @@ impl Overlay {
     }
 
     #[inline(always)]
-    fn insert<S: Storage>(&mut self, map: &LwwMap<S>, entry: &Pending<'_>) -> u32 {
+    fn insert<S: Storage>(&mut self, map: &LwwMap<S>, entry: &Pending<'_>) -> (u32, bool) {
         let Pending { edit: Edit { ref id, ref cursor, value, stamp_us }, deadline_us } = *entry;
         let hash = item_hash(&cursor.key, (id.generation, id.name));
         let found = self.items.find(hash, |item| self.id(item) == *id);
@@ -407,7 +406,7 @@ impl Overlay {
         if let Some(added) = added {
             self.count_member(&entry.edit, added);
         }
-        at
+        (at, added == Some(1))
     }
 
     /// Whether an entry adds its member (1), removes it (-1) or does neither, if it replaces the item `found`.
@@ -436,7 +435,6 @@ impl Overlay {
 
     fn count_member(&mut self, Edit { id, cursor, .. }: &Edit<'_>, added: isize) {
         self.has_members = true;
-        self.new_members += u64::from(added > 0);
         let group = self.group_mut(group_hash(&cursor.key, id.generation, Class::Member));
         group.members += added;
         // A transaction may stage the removal of the last member before the addition of another.

@@ -397,10 +397,9 @@ impl<'a, S: Product> Transaction<'a, S> {
             let id = *id.get_or_insert_with(|| self.create(key, kind.head(), deadline_ms));
             let name = Name::of(name);
             let was_older = resolved.as_ref().is_some_and(|resolved| self.remove_member(key, resolved, 1, &name));
-            let before = self.overlay.new_members;
             // An existing member is written again, so that it survives a concurrent removal.
-            self.write(key, (id, &name), encode_value(value.as_ref()), NO_DEADLINE);
-            added += usize::from(!was_older && self.overlay.new_members != before);
+            let is_new = self.write(key, (id, &name), encode_value(value.as_ref()), NO_DEADLINE);
+            added += usize::from(!was_older && is_new);
         }
         Ok(added)
     }
@@ -438,12 +437,12 @@ impl<'a, S: Product> Transaction<'a, S> {
     }
 
     #[inline]
-    pub(super) fn write(&mut self, key: &OpenKey<'_>, part: Part<'_>, value: Raw<'_>, deadline_us: u64) {
+    pub(super) fn write(&mut self, key: &OpenKey<'_>, part: Part<'_>, value: Raw<'_>, deadline_us: u64) -> bool {
         let stamp_us = self.stamp(key, part);
-        self.push(key, part, Some(value), stamp_us, deadline_us);
+        self.push(key, part, Some(value), stamp_us, deadline_us)
     }
 
-    /// Adds a write or a deletion to the transaction.
+    /// Adds a write or a deletion to the transaction. Returns whether it adds a new member.
     pub(super) fn push(
         &mut self,
         key: &OpenKey<'_>,
@@ -451,17 +450,18 @@ impl<'a, S: Product> Transaction<'a, S> {
         value: Option<Raw<'_>>,
         stamp_us: u64,
         deadline_us: u64,
-    ) {
+    ) -> bool {
         let id = key.entry(part);
         let cursor = self.replica.store.map.cursor(key.location, &id);
         let entry = Pending { edit: Edit { id, cursor, value, stamp_us }, deadline_us };
         if self.memory() + value.map_or(0, Raw::len) > UNCHECKED_BYTES && self.failure.is_none() {
             self.failure = self.check_size(key, &entry.edit).err();
         }
-        if self.failure.is_none() {
-            self.replica.store.map.note_member(&entry.edit.id);
-            self.overlay.write(&self.replica.store.map, &entry);
+        if self.failure.is_some() {
+            return false;
         }
+        self.replica.store.map.note_member(&entry.edit.id);
+        self.overlay.write(&self.replica.store.map, &entry)
     }
 
     /// See [`Overlay::memory`].

@@ -177,7 +177,7 @@ impl<'a, S: Storage> View<'a, S> {
         Self { map, overlay: overlay.filter(|(overlay, _)| !overlay.is_empty()), last_key: None, clock }
     }
 
-    /// Looks up a key, unless the transaction has just found it. The map does not change during a transaction.
+    /// Looks up a key, unless the transaction has just done so. The map does not change during a transaction.
     #[inline(always)]
     pub(crate) fn open<'k>(&self, text: &'k str) -> OpenKey<'k> {
         OpenKey { text, location: Self::locate(self.map, self.last_key, text) }

@@ -8,6 +8,8 @@ use crate::storage::{Buf, Storage};
 
 /// How many of the latest changes are remembered.
 const WINDOW: u64 = 1 << 20;
+/// Up to this size, a transaction is measured only near the end of a message.
+const SMALL_BYTES: usize = 4 << 10;
 
 /// One bit per change of this node, set if it continues the transaction of the previous change.
 #[derive(Clone)]
@@ -15,18 +17,20 @@ pub(in crate::engine) struct Transactions<S: Storage> {
     bits: S::PerKey<u64>,
     /// The last change whose bit was written.
     last: Dot,
+    /// All transactions after this change have at most [`SMALL_BYTES`].
+    last_large: u64,
 }
 
 impl<S: Storage> Transactions<S> {
     pub(super) fn new() -> Self {
-        Self { bits: S::PerKey::with_limit((WINDOW / 64) as usize), last: Dot { row: RowId(0), seq: 0 } }
+        Self { bits: S::PerKey::with_limit((WINDOW / 64) as usize), last: Dot { row: RowId(0), seq: 0 }, last_large: 0 }
     }
 
     /// Records that the changes after `after` up to `last` are one transaction. Amortized O(1) per change.
-    fn record(&mut self, after: u64, last: Dot) {
+    fn record(&mut self, after: u64, last: Dot, bytes: usize) {
         if last.row != self.last.row {
             self.bits.clear();
-            self.last.seq = 0;
+            (self.last.seq, self.last_large) = (0, 0);
         }
         for seq in self.last.seq.min(after).max(last.seq.saturating_sub(WINDOW)) + 1..=last.seq {
             if let Some(word) = self.bits.grown_to((seq % WINDOW / 64) as usize, 0) {
@@ -34,6 +38,14 @@ impl<S: Storage> Transactions<S> {
             }
         }
         self.last = last;
+        if bytes > SMALL_BYTES {
+            self.last_large = self.last_large.max(last.seq);
+        }
+    }
+
+    /// An upper bound on the size of the transaction that includes this change, if one is known.
+    pub(in crate::engine) fn bytes_max(&self, seq: u64) -> Option<usize> {
+        (seq > self.last_large).then_some(SMALL_BYTES)
     }
 
     fn continues(&self, row: RowId, seq: u64) -> bool {
@@ -55,13 +67,13 @@ impl<S: Product> Engine<S> {
     }
 
     /// Records that the changes made since [`Replica::last_seq`](crate::replicated::Replica::last_seq) was `after` are
-    /// one transaction.
+    /// one transaction. `bytes` returns an upper bound on its size in the log.
     #[inline]
-    pub(crate) fn end_transaction(&mut self, after: u64) {
+    pub(crate) fn end_transaction(&mut self, after: u64, bytes: impl FnOnce() -> usize) {
         if let Some(state) = self.level1.as_deref_mut()
             && let Some(row) = self.replica.own_row().filter(|_| self.replica.last_seq() > after + 1)
         {
-            state.transactions.record(after, Dot { row, seq: self.replica.last_seq() });
+            state.transactions.record(after, Dot { row, seq: self.replica.last_seq() }, bytes());
         }
     }
 }

@@ -80,12 +80,13 @@ impl<S: Storage> LwwMap<S> {
         Location { hash, root: self.find_hashed(key, hash), listed, version }
     }
 
-    /// Whether a current location has a slot or a generation of this key.
+    /// Whether a current location is that of this key. A missing key is recognized by its secret hash.
     #[inline]
     pub(crate) fn is_at(&self, location: &Location, key: &str) -> bool {
-        match location.root.and_then(|at| self.slots.get(at as usize)) {
-            Some(slot) => slot.key.is(Value::Text(key), &self.texts),
-            None => self.packed().zip(location.listed).is_some_and(|(reader, it)| reader.is_listed(it, key.as_bytes())),
+        match (location.root.and_then(|at| self.slots.get(at as usize)), self.packed().zip(location.listed)) {
+            (Some(slot), _) => slot.key.is(Value::Text(key), &self.texts),
+            (None, Some((reader, listed))) => reader.is_listed(listed, key.as_bytes()),
+            (None, None) => location.hash == self.secret_hash_bytes(key.as_bytes()),
         }
     }
 

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use super::cursor::EntryCursor;
 use super::{Decoded, LwwMap, Needs};
 use crate::causality::{Causality, Dot};
+use crate::id::Value;
 use crate::replicated::raw::Raw;
 use crate::replicated::typed_entry::EntryId;
 use crate::replicated::{Merged, Refused, Waiting};
@@ -55,10 +56,16 @@ impl<S: Storage> LwwMap<S> {
 
     /// Converts an entry of the wire, the log or the text API. `buffer` takes the bytes of a binary value.
     #[inline(always)]
-    pub(super) fn edit_of<'a>(&self, decoded: Decoded<'a>, buffer: &'a mut Vec<u8>) -> Edit<'a> {
-        let id = self.entry_id(decoded.key);
-        let value = decoded.value.map(|it| if self.is_level_1() { Raw::decode(it, buffer) } else { it.into() });
-        Edit { id, cursor: self.locate(&id), value, stamp_us: decoded.stamp_us }
+    pub(crate) fn edit_of<'a>(
+        &self,
+        key: Value<'a>,
+        value: Option<Value<'a>>,
+        stamp_us: u64,
+        buffer: &'a mut Vec<u8>,
+    ) -> Edit<'a> {
+        let id = self.entry_id(key);
+        let value = value.map(|it| if self.is_level_1() { Raw::decode(it, buffer) } else { it.into() });
+        Edit { id, cursor: self.locate(&id), value, stamp_us }
     }
 
     /// Whether the key and the value of an edit are within the string limit.

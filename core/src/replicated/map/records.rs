@@ -91,12 +91,6 @@ impl<S: Storage> LwwMap<S> {
         has_heads
     }
 
-    /// Whether any key has a head or a part.
-    #[inline]
-    pub(crate) fn has_generations(&self) -> bool {
-        self.packed().is_some_and(|reader| !reader.packed.is_empty())
-    }
-
     /// The parts of a generation in one class that have a value, even if they are hidden.
     #[inline(always)]
     pub(crate) fn parts(&self, key: &OpenKey<'_>, id: GenerationId, class: Class) -> Option<Parts<'_, S::Texts>> {

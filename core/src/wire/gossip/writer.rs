@@ -254,6 +254,14 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
         fits
     }
 
+    /// Whether [`Data::reserve`] would certainly succeed for `entries` entries that take `log_bytes` in the log.
+    pub(crate) fn has_space(&self, entries: usize, log_bytes: usize) -> bool {
+        // JSON needs at most 6 bytes for each byte. The compact form differs from the log only in its numbers.
+        let bytes = log_bytes * if F::IS_LINE { 6 } else { 2 };
+        let framing = self.head_len() + entries * (F::FRAMING.entry + F::FRAMING.skip + F::LEVEL.notes);
+        self.out.written() + bytes + framing <= self.end
+    }
+
     /// Whether any entry or skip was written.
     pub(crate) fn has_data(&self) -> bool {
         *self.has_data

@@ -293,19 +293,22 @@ fn a_budget_evicts_tombstones_before_expired_sessions() {
 
 #[test]
 fn a_transaction_arrives_whole_if_it_fits_into_a_message() {
-    for strategy in Strategy::ALL {
-        let mut options = options(strategy, 2_000);
-        options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap()) + 1_000;
+    let sizes = [(1_000, 7, 1), (12_000, 7, 90), (50_000, 170, 90)];
+    for (strategy, (message_bytes, keys, len)) in Strategy::ALL.into_iter().flat_map(|it| sizes.map(|size| (it, size)))
+    {
+        let mut options = options(strategy, 600 * keys);
+        options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap()) + message_bytes;
         let mut sim = Sim::start_with(vec![options; 2], LAN, 1, true);
         sim.wait_for_switch();
         sim.partition(&[0]);
-        fill(&mut sim, 0, 100, &["a", "b", "c", "d", "e", "f", "g"].map(|name| format!("set PAGE{name} x")).join("&"));
+        let lines: Vec<_> = (0..keys).map(|key| format!("set PAGE-{key} {}", "x".repeat(len))).collect();
+        fill(&mut sim, 0, 100, &lines.join("&"));
         sim.heal();
         let mut counts = std::collections::BTreeSet::new();
-        while counts.last() != Some(&700) {
+        while counts.last() != Some(&(100 * keys)) {
             sim.step(u64::MAX);
             counts.insert(sim.member(1).store().map.len());
         }
-        assert!(counts.len() > 5 && counts.iter().all(|count| count % 7 == 0), "{strategy:?}: {counts:?}");
+        assert!(counts.len() > 5 && counts.iter().all(|count| count % keys == 0), "{strategy:?}: {counts:?}");
     }
 }
