@@ -17,8 +17,6 @@ use crate::status::{LEVEL_1_VALUE_BYTES_MAX, Status};
 
 /// An upper bound on what a TTL adds to a stored value.
 const TTL_BYTES_MAX: usize = 20;
-/// A draft expires this long after its last step.
-const DRAFT_TTL_MS: u64 = 10_000;
 
 /// Executes writes on the core, which validates them.
 pub(super) struct Executor<'a> {
@@ -153,7 +151,7 @@ impl Executor<'_> {
         let mut receipt = self.transact(|keys| match step {
             DraftStep::Write { id, kind, fields } => {
                 let fields = fields.iter().map(|(name, value)| (&name[..], &value[..]));
-                written = keys.write_draft(key, (*kind, *id), fields, keys.now_ms().saturating_add(DRAFT_TTL_MS));
+                written = keys.write_draft(key, (*kind, *id), fields);
             }
             DraftStep::Publish { id, ttl_ms } => keys.publish_draft(key, *id, deadline_ms(keys, *ttl_ms)),
             DraftStep::Discard { id } => keys.discard_draft(key, *id),

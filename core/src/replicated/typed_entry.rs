@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | root | the key itself | the string, with its TTL |
 //! | head | `¦g` timestamp writer length key | the first increment, `h`, `s` or `z`, with its TTL |
-//! | deadline override | the head's key and `t` | 0 with the new TTL, or a deadline beyond the longest TTL |
+//! | deadline override | the head's key and `t` | 0 (-1 for a draft) with the new TTL, or a deadline beyond the longest TTL |
 //! | counter part | the head's key, `n` and its writer | that writer's total |
 //! | field or member | the head's key, then `s` and its name or `b` and base64 | the string; empty in a set; a score |
 //! | head of a field | the head's key, `f` timestamp writer 0, and the name as above | the first increment |

@@ -1,37 +1,39 @@
 //! Replaces a collection that is too large for one transaction, all or nothing.
 //!
-//! A *draft* is a generation with a short deadline, which its writer keeps renewing. It leaves the older generations
-//! untouched, so readers see their union. If the writer fails, the draft expires on every node.
+//! A *draft* is a generation with a short deadline, which its writer keeps renewing with a marked override. Reads and
+//! other writes ignore it until an ordinary override publishes it. If the writer fails, it expires on every node.
 
-use super::encoding::{Key, Name, encode_value};
+use super::encoding::{Key, Name, OVERRIDE, encode_value};
 use super::error::TypeError;
 use super::score::spell_score;
 use super::transaction::Transaction;
-use crate::replicated::typed_entry::{GenerationId, Kind};
-use crate::replicated::{NO_DEADLINE, Product};
+use super::view::{DRAFT_MARK, DRAFT_TTL_MS};
+use crate::replicated::raw::Raw;
+use crate::replicated::typed_entry::{Class, GenerationId, Kind};
+use crate::replicated::{NO_DEADLINE, OpenKey, Product};
 
 #[doc(hidden)]
 impl<S: Product> Transaction<'_, S> {
-    /// Adds fields to a draft, or to a new one, and sets its deadline. A score is the bytes of a little-endian `f64`.
+    /// Adds fields to a draft, or to a new one, and renews it. A score is the bytes of a little-endian `f64`.
     /// Returns the draft's id, or `None` if it has expired or was replaced.
     ///
     /// # Errors
-    /// The key has another type, so a draft would end it.
+    /// The key has another type, so a node that does not know the mark would end it.
     pub fn write_draft<'f>(
         &mut self,
         key: &Key<'_>,
         (kind, draft): (Kind, Option<u64>),
         fields: impl Iterator<Item = (&'f [u8], &'f [u8])>,
-        deadline_ms: u64,
     ) -> Result<Option<u64>, TypeError> {
         let key = &self.open(key);
-        let resolved = self.resolve(key, kind)?;
+        self.resolve(key, kind)?;
+        let deadline_ms = self.now_ms().saturating_add(DRAFT_TTL_MS);
         let id = match draft.map(|stamp_us| GenerationId::head(stamp_us, self.writer())) {
             None => self.create(key, kind.head(), Some(deadline_ms)),
-            Some(id) if resolved.is_some_and(|it| it.newest.id == id) => id,
+            Some(id) if self.has_draft(key, id) => id,
             Some(_) => return Ok(None),
         };
-        self.renew(key, id, Some(deadline_ms));
+        self.write(key, (id, OVERRIDE), Raw::Int(DRAFT_MARK), self.clock.deadline_us(Some(deadline_ms)));
         for (name, value) in fields {
             let score =
                 value.try_into().ok().filter(|_| kind == Kind::SortedSet).map(|it| spell_score(f64::from_le_bytes(it)));
@@ -48,10 +50,15 @@ impl<S: Product> Transaction<'_, S> {
     /// Makes a draft the key's only value. Does nothing if it has expired or was replaced.
     pub fn publish_draft(&mut self, key: &Key<'_>, draft: u64, deadline_ms: Option<u64>) {
         let (key, id) = (&self.open(key), GenerationId::head(draft, self.writer()));
-        if self.view().resolve(key).is_some_and(|it| it.newest.id == id) {
+        if self.has_draft(key, id) {
             self.renew(key, id, deadline_ms);
             self.generations(key, true).into_iter().filter(|it| *it != id).for_each(|it| self.end_generation(key, it));
         }
+    }
+
+    fn has_draft(&self, key: &OpenKey<'_>, id: GenerationId) -> bool {
+        let view = self.view();
+        view.select(key, false, Class::ExpiredHead, |it| !view.is_expired(it)).contains(&id)
     }
 
     /// Deletes a draft before its deadline.

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use core::cell::Cell;
 
 use super::decimal::Decimal;
-use super::encoding::{Bytes, HEAD, Key, Part, ROOT, decode_name};
+use super::encoding::{Bytes, HEAD, Key, OVERRIDE, Part, ROOT, decode_name};
 use super::overlay::{Overlay, Pending};
 use crate::causality::RowId;
 use crate::id::Value;
@@ -21,6 +21,10 @@ use crate::storage::Storage;
 const OVERDUE_KEYS_MAX: usize = 512;
 /// A string is parsed as a number only if this many bytes at its start could belong to one.
 const NUMBER_CHECK_BYTES: usize = 44;
+/// A [draft](super::draft) expires this long after its last step.
+pub(super) const DRAFT_TTL_MS: u64 = 10_000;
+/// The value of a draft's override.
+pub(super) const DRAFT_MARK: i64 = -1;
 
 /// Converts between the uptime clock, on which deadlines are kept, and Unix time.
 #[derive(Clone, Copy, Debug)]
@@ -456,6 +460,13 @@ impl<'a, S: Storage> View<'a, S> {
         generation.deadline_us <= self.map.expired_us()
     }
 
+    #[inline]
+    fn is_draft(&self, key: &OpenKey<'_>, generation: &Generation) -> bool {
+        // Most collections are ruled out without a lookup.
+        generation.deadline_us.saturating_sub(self.map.now_us()) <= 2 * DRAFT_TTL_MS * 1_000
+            && self.live(key, (generation.id, OVERRIDE)).is_some_and(|it| matches!(it.value, Raw::Int(DRAFT_MARK)))
+    }
+
     /// The generations of a key that pass a filter, visible or not. Those that are empty need `Class::EmptyHead`.
     #[inline]
     pub(super) fn select(
@@ -474,7 +485,8 @@ impl<'a, S: Storage> View<'a, S> {
         let (mut first, mut older) = (None, Vec::new());
         // A renewal in the overlay can bring back a head that has expired in the state.
         self.for_each_generation(key, true, Class::ExpiredHead, |generation| {
-            if !self.is_expired(&generation) && (generation.kind == Kind::String || generation.members > 0) {
+            let has_members = || generation.members > 0 && !self.is_draft(key, &generation);
+            if !self.is_expired(&generation) && (generation.kind == Kind::String || has_members()) {
                 if first.is_none() { first = Some(generation) } else { older.push(generation) }
             }
         });

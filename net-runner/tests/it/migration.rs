@@ -217,12 +217,17 @@ fn a_node_that_crashes_while_it_writes_an_upload_keeps_the_old_value() {
     client.expect(&[("SET key text", "+OK")]);
     assert!(target.ask("POST", "/import/key", &body(5)).1.contains("another type"));
     client.expect(&[("GET key", "text"), ("DEL key", ":1"), ("HSET key 0 old other old", ":2")]);
+    let mut used_bytes = || -> usize {
+        let info = client.ask("INFO memory");
+        let digits = info.split("used_memory:").nth(1).unwrap().chars().take_while(char::is_ascii_digit);
+        digits.collect::<String>().parse().unwrap()
+    };
+    let before = used_bytes();
     write!(stream, "POST /import/key HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{slow}", slow.len())
         .unwrap();
-    until("the node writes", || client.ask("HEXISTS key 1") == ":1");
+    until("the node writes", || used_bytes() > before + 10_000);
     drop(target);
     let target = start();
-    until("the key is as it was, or complete", || [":2", ":2000"].contains(&&*target.resp().ask("HLEN key")));
     let state = target.resp().pipeline(["HLEN key", "HGET key 0", "HGET key other", "TTL key"]);
     assert!(state == [":2", "old", "old", ":-1"] || state[0] == ":2000", "{state:?}");
     target.answers(&[("POST", "/import/key", &body(5), 200, "{}")]);

@@ -83,6 +83,14 @@ fn command(transaction: &mut Transaction<'_, Heap>, line: &str) -> String {
             ranking.for_each(0..ranking.count_up_to(score(2)), |name, _| names.push(name.to_vec()));
             format!("{:?}", transaction.remove(&key, Kind::SortedSet, names.iter().map(Vec::as_slice)))
         }
+        "draft" => {
+            let (id, fields) = (words.get(3).map(|id| id.parse().unwrap()), [(name, &b"new"[..])].into_iter());
+            transaction.write_draft(&key, (Kind::Hash, id), fields).unwrap().unwrap_or(0).to_string()
+        }
+        "publish" => {
+            transaction.publish_draft(&key, words[2].parse().unwrap(), deadline(3));
+            "ok".into()
+        }
         "rename" => transaction.rename(&key, &self::key(words[2])).to_string(),
         other => panic!("no command {other}"),
     }

@@ -53,6 +53,32 @@ fn a_large_set_vanishes_immediately_and_is_freed_in_bounded_steps() {
 }
 
 #[test]
+fn a_draft_affects_neither_reads_nor_writes_until_it_is_published() {
+    for (old, value) in [("del k", "{b=client}"), ("hset k a old", "{a=old,b=client}")] {
+        for is_published in [false, true] {
+            let mut sim = start(2, 100);
+            let id = sim.send(0, &format!("{old};draft k a"));
+            assert!(!sim.send(0, "get k").contains("new"));
+            sim.run_for_ms(6_000);
+            assert_eq!(sim.send(0, &format!("draft k c {id}")), id);
+            sim.run_for_ms(1_000);
+            sim.send(1, "hset k b client;expire k 60000;persist k");
+            sim.run_for_ms(6_000);
+            sim.assert_shown("k", value, "during the import");
+            if is_published {
+                sim.send(0, &format!("publish k {id}"));
+            } else {
+                sim.restart(0);
+            }
+            for ms in [1_000, 20_000] {
+                sim.run_for_ms(ms);
+                sim.assert_shown("k", if is_published { "{a=new,c=new}" } else { value }, "after the import");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_renewal_restores_a_set_that_is_hidden() {
     let mut sim = start(1, 8_000);
     sim.send(0, &sadd(0..5_000));
