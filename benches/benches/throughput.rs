@@ -20,7 +20,7 @@ use rand_core::SeedableRng;
 use rand_xorshift::XorShiftRng;
 use rumormill_benches::{GOSSIP_VALUES, KEYS, Kind, init};
 use rumormill_core::causality::{Arg, Causality, Dot, Entry, RowId};
-use rumormill_core::gossip::Sampler;
+use rumormill_core::gossip::Fanout;
 use rumormill_core::replicated::{BroadcastSet, Replicated};
 use rumormill_core::storage::{Heap, Limits, Storage};
 use rumormill_core::wire::{Item, Key, Message, Parser, Scratch, Token};
@@ -432,7 +432,7 @@ fn fanout(c: &mut Criterion) {
     let mut group = c.benchmark_group("throughput/fanout");
     for peers in [25, 10_000] {
         for fanout in [2, 5] {
-            let mut sampler = Sampler::<Heap>::unfilled(peers + 1);
+            let mut sampler = Fanout::<Heap>::unfilled(peers + 1);
             sampler.fill(peers + 1, NodeIndex(0));
             let mut rng = XorShiftRng::seed_from_u64(1);
             group.throughput(Throughput::Elements(fanout));

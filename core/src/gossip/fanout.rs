@@ -1,4 +1,4 @@
-//! Fanout selection: the K random peers that get a push.
+//! Fanout selection: the K random peers that get a push. `Rumor::push` in `rumor.rs` decides which are eligible.
 
 use rand_core::Rng;
 
@@ -8,49 +8,49 @@ use crate::storage::{PeerTable as _, Storage};
 /// A round draws at most this many peers beyond its fanout, which keeps it at O(K) if few peers are eligible.
 const SPARE_DRAWS: usize = 32;
 
-/// Chooses the receivers of a gossip round.
+/// A permutation of all peers, shuffled incrementally as peers are drawn (Fisher-Yates, as given by Durstenfeld, 1964).
 #[derive(Clone)]
-pub(super) struct Fanout<S: Storage> {
-    /// K, the number of peers per round.
-    pub(super) size: u8,
-    /// The number of peers to choose from.
-    pub(super) peers: u32,
-    pub(super) sampler: Sampler<S>,
+pub struct Fanout<S: Storage> {
+    order: S::PerPeer<u32>,
 }
 
+names_itself!(impl[S: Storage] Fanout<S>, "Fanout");
+
+/// The state of one sampling pass: the number of peers drawn so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Draw(usize);
+
 impl<S: Storage> Fanout<S> {
-    /// Offers distinct random peers to `accept` until it has accepted K of them. Returns how many it has accepted.
-    pub(super) fn choose(&mut self, rng: &mut impl Rng, mut accept: impl FnMut(NodeIndex) -> bool) -> u8 {
+    /// Offers distinct random peers, out of `peers`, to `accept` until it has accepted `k`. Returns how many it has.
+    pub(super) fn choose(
+        &mut self,
+        k: u8,
+        peers: usize,
+        rng: &mut impl Rng,
+        mut accept: impl FnMut(NodeIndex) -> bool,
+    ) -> u8 {
         let (mut drawn, mut chosen) = (Draw::default(), 0);
-        while chosen < self.size
-            && drawn.0 < usize::from(self.size) + SPARE_DRAWS
-            && let Some(peer) = self.draw(&mut drawn, rng)
+        while chosen < k
+            && drawn.0 < usize::from(k) + SPARE_DRAWS
+            && let Some(peer) = self.draw(&mut drawn, peers, rng)
         {
             chosen += u8::from(accept(peer));
         }
         chosen
     }
 
-    /// Draws a random peer that this pass has not drawn yet. O(1).
-    pub(super) fn draw(&mut self, drawn: &mut Draw, rng: &mut impl Rng) -> Option<NodeIndex> {
-        self.sampler.draw(drawn, self.peers as usize, rng)
+    /// Draws uniformly from those of the `peers` peers that this pass has not drawn yet. Returns `None` when none is
+    /// left.
+    pub fn draw(&mut self, drawn: &mut Draw, peers: usize, rng: &mut impl Rng) -> Option<NodeIndex> {
+        let left = peers.checked_sub(drawn.0).filter(|left| *left > 0)?;
+        let pick = drawn.0 + below(rng, left as u32) as usize;
+        let peer = self.order.item(pick)?;
+        self.order.swap_items(drawn.0, pick);
+        drawn.0 += 1;
+        Some(NodeIndex(peer))
     }
-}
 
-/// A permutation of all peers, shuffled incrementally as peers are drawn (Fisher-Yates, as given by Durstenfeld, 1964).
-#[derive(Clone)]
-pub struct Sampler<S: Storage> {
-    order: S::PerPeer<u32>,
-}
-
-names_itself!(impl[S: Storage] Sampler<S>, "Sampler");
-
-/// The state of one sampling pass: the number of peers drawn so far.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Draw(usize);
-
-impl<S: Storage> Sampler<S> {
-    /// Creates an empty sampler with capacity for `nodes`.
+    /// Creates an empty permutation with capacity for `nodes`.
     #[must_use]
     #[inline(always)]
     pub fn unfilled(nodes: usize) -> Self {
@@ -71,17 +71,6 @@ impl<S: Storage> Sampler<S> {
                 self.order.grow(peer.0);
             }
         }
-    }
-
-    /// Draws uniformly from those of the `peers` peers that this pass has not drawn yet. Returns `None` when none is
-    /// left.
-    pub fn draw(&mut self, drawn: &mut Draw, peers: usize, rng: &mut impl Rng) -> Option<NodeIndex> {
-        let left = peers.checked_sub(drawn.0).filter(|left| *left > 0)?;
-        let pick = drawn.0 + below(rng, left as u32) as usize;
-        let peer = self.order.item(pick)?;
-        self.order.swap_items(drawn.0, pick);
-        drawn.0 += 1;
-        Some(NodeIndex(peer))
     }
 }
 
@@ -104,11 +93,11 @@ mod tests {
             struct Many { nodes: 65, rows: 70, ..crate::storage::Tiny::LIMITS }
         }
         let mut rng = XorShiftRng::seed_from_u64(3);
-        let mut fanout = Fanout { size: 3, peers: 64, sampler: Sampler::<Many>::unfilled(65) };
-        fanout.sampler.fill(65, NodeIndex(0));
+        let mut fanout = Fanout::<Many>::unfilled(65);
+        fanout.fill(65, NodeIndex(0));
         for (one_in, expected) in [(1, (3, 3)), (4, (3, 12)), (20, (1, 3 + SPARE_DRAWS))] {
             let mut offered = std::collections::BTreeSet::new();
-            let chosen = fanout.choose(&mut rng, |peer| offered.insert(peer) && offered.len() % one_in == 0);
+            let chosen = fanout.choose(3, 64, &mut rng, |peer| offered.insert(peer) && offered.len() % one_in == 0);
             assert_eq!((chosen, offered.len()), expected);
         }
     }
@@ -116,12 +105,12 @@ mod tests {
     #[test]
     fn a_pass_draws_every_peer_once_and_never_this_node() {
         let mut rng = XorShiftRng::seed_from_u64(1);
-        let mut sampler = Sampler::<Small>::unfilled(25);
-        sampler.fill(25, NodeIndex(7));
+        let mut fanout = Fanout::<Small>::unfilled(25);
+        fanout.fill(25, NodeIndex(7));
         for _ in 0..50 {
             let mut draw = Draw::default();
             let mut drawn: std::vec::Vec<u32> =
-                core::iter::from_fn(|| sampler.draw(&mut draw, 24, &mut rng)).map(|peer| peer.0).collect();
+                core::iter::from_fn(|| fanout.draw(&mut draw, 24, &mut rng)).map(|peer| peer.0).collect();
             drawn.sort_unstable();
             assert_eq!(drawn, (0..25).filter(|peer| *peer != 7).collect::<std::vec::Vec<_>>());
         }
@@ -130,13 +119,13 @@ mod tests {
     #[test]
     fn the_first_two_drawn_are_uniform_over_all_pairs() {
         let mut rng = XorShiftRng::seed_from_u64(2);
-        let mut sampler = Sampler::<Small>::unfilled(5);
-        sampler.fill(5, NodeIndex(0));
+        let mut fanout = Fanout::<Small>::unfilled(5);
+        fanout.fill(5, NodeIndex(0));
         let mut counts = [[0_u32; 5]; 5];
         for _ in 0..12_000 {
             let mut draw = Draw::default();
-            let first = sampler.draw(&mut draw, 4, &mut rng).unwrap();
-            let second = sampler.draw(&mut draw, 4, &mut rng).unwrap();
+            let first = fanout.draw(&mut draw, 4, &mut rng).unwrap();
+            let second = fanout.draw(&mut draw, 4, &mut rng).unwrap();
             counts[first.at()][second.at()] += 1;
         }
         for (first, row) in counts.iter().enumerate().skip(1) {

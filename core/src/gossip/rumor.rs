@@ -81,8 +81,9 @@ impl<S: Storage> Rumor<S> {
             return;
         }
         self.begin_round(now);
+        let (k, count) = (shared.round_size, shared.peer_count());
         let Shared { fanout, rng, peers, agreement, .. } = shared;
-        fanout.choose(rng, |peer| {
+        fanout.choose(k, count, rng, |peer| {
             let vector = peers.vector(peer).unwrap_or(&[]);
             let is_eligible = peers.next_push(peer, self.last_change) <= now
                 && !agreement.contains(peer)
@@ -264,7 +265,7 @@ impl<S: Storage> Policy<S> for Rumor<S> {
         self.begin_round(now);
         self.set(Timer::Push, NEVER);
         let mut sent = 0_u8;
-        let chosen = shared.fanout.choose(&mut shared.rng, |peer| {
+        let chosen = shared.fanout.choose(shared.round_size, shared.peer_count(), &mut shared.rng, |peer| {
             if !shared.agreement.contains(peer) && shared.peers.is_missing_data(peer, rows) {
                 let why = Reasons { lane: None, rumors: true, delta: true, want: Want::Nothing, burst: 0 };
                 shared.peers.enqueue(peer, why);
@@ -377,7 +378,7 @@ impl<S: Storage> Rumor<S> {
                 next = next.min(at);
                 continue;
             }
-            if chosen == shared.fanout.size {
+            if chosen == shared.round_size {
                 next = now;
                 break;
             }

@@ -3,7 +3,7 @@
 use rand_xorshift::XorShiftRng;
 
 use super::agreement::Agreement;
-use super::fanout::{Draw, Fanout, Sampler, below};
+use super::fanout::{Draw, Fanout, below};
 use super::level0::TombstoneGc;
 use super::peers::{Peers, Session};
 use super::rule::{Rule, Rules};
@@ -53,6 +53,8 @@ pub(super) struct Shared<S: Storage> {
     /// The peer that is sending this node a bulk transfer, and when that role expires.
     pub(super) source: Option<(NodeIndex, Instant)>,
     pub(super) rules: Rules,
+    /// K, the number of peers per gossip round.
+    pub(super) round_size: u8,
     pub(super) fanout: Fanout<S>,
     interval_ms: Option<u32>,
     /// Whether the interval adapts to the network when none is configured. Only strategy `relay` measures the network.
@@ -79,11 +81,8 @@ impl<S: Storage> Shared<S> {
             peers: Peers::unfilled(node_capacity, limits),
             agreement: Agreement::unfilled(nodes, 0),
             gc: S::Keyed::new(TombstoneGc::unfilled(nodes)),
-            fanout: Fanout {
-                size: 2,
-                peers: nodes.saturating_sub(1) as u32,
-                sampler: Sampler::unfilled(node_capacity),
-            },
+            round_size: 2,
+            fanout: Fanout::unfilled(node_capacity),
             interval_ms: None,
             adaptive_interval: false,
             fast_transfers: None,
@@ -102,7 +101,7 @@ impl<S: Storage> Shared<S> {
         if let Some(gc) = self.gc.as_deref_mut() {
             gc.fill(self.me);
         }
-        self.fanout.sampler.fill(nodes, self.me);
+        self.fanout.fill(nodes, self.me);
     }
 
     /// Applies an updated member list. `changed` is false if more nodes are known but the membership is the same.
@@ -110,8 +109,7 @@ impl<S: Storage> Shared<S> {
     pub(super) fn set_members(&mut self, members: &Members<S>, changed: bool) {
         self.peers.set_members(members.known(), members.len());
         self.ranks = members.ranks().clone();
-        self.fanout.peers = self.ranks.len().saturating_sub(1) as u32;
-        self.fanout.sampler.set(self.ranks.iter().filter(|node| *node != self.me));
+        self.fanout.set(self.ranks.iter().filter(|node| *node != self.me));
         self.view.set_members(members);
         if changed {
             self.agreement.set_members(&self.ranks, self.me);
@@ -127,7 +125,7 @@ impl<S: Storage> Shared<S> {
     }
 
     pub(super) fn configure(&mut self, fanout: u8, interval_ms: Option<u32>) {
-        (self.fanout.size, self.interval_ms) = (fanout, interval_ms);
+        (self.round_size, self.interval_ms) = (fanout, interval_ms);
     }
 
     /// Records this node's short digest. Resets the agreement set if the digest or the view has changed.
@@ -258,9 +256,13 @@ impl<S: Storage> Shared<S> {
         self.agreement.nodes() > 1
     }
 
+    pub(super) fn peer_count(&self) -> usize {
+        self.ranks.len().saturating_sub(1)
+    }
+
     /// Draws the next random peer.
     pub(super) fn draw(&mut self, drawn: &mut Draw) -> Option<NodeIndex> {
-        self.fanout.draw(drawn, &mut self.rng)
+        self.fanout.draw(drawn, self.peer_count(), &mut self.rng)
     }
 
     /// The configured interval between rounds in milliseconds, if any.
