@@ -1,5 +1,23 @@
 //! A gossip node as a state machine: no I/O, no clock, no threads, no allocator.
 //!
+//! # The design
+//!
+//! | part | source | what it does |
+//! |---|---|---|
+//! | bounded parser | `Parser` in `wire/parser.rs` | reads a line in one pass, without copying it |
+//! | seen set | `SeenSet` in `replicated/seen.rs` | recognizes duplicates exactly, up to a fixed capacity |
+//! | fanout selection | `Fanout::choose` in `gossip/fanout.rs` | chooses K random peers in O(K) |
+//!
+//! A `broadcast` takes these steps:
+//!
+//! 1. The driver reads a line from stdin and calls [`Node::handle_line`]. The **parser** turns it into a message.
+//! 2. The [`BroadcastSet`] asks its **seen set**. A duplicate is only acknowledged. A new value is stored, and becomes a
+//!    *rumor*.
+//! 3. When the push timer is due, which on an idle node is immediately, **fanout selection** chooses K peers that may be
+//!    missing a rumor.
+//! 4. [`Node::poll_transmit`] encodes the reply and one message for each of these peers, and the driver writes them to
+//!    stdout. Each peer continues at step 1.
+//!
 //! # The model in three minutes
 //!
 //! A cluster is a list of nodes, which can change while it runs. Each node has a full copy of three data types: a
@@ -76,7 +94,7 @@
 //! The example `service.rs` in the repository is a complete program: three nodes that gossip over UDP.
 //!
 //! Messages may be lost, duplicated and reordered: the node does not need a reliable transport. A message is one line
-//! of JSON of at most [`Config::max_message_bytes`]. [`Member::poll_compact`] encodes the same message in a sixth of
+//! of JSON of at most [`Config::max_message_bytes`]. [`Member::poll_compact`] encodes the same message in a fraction of
 //! the bytes, for radio links. Each process start needs a larger [`Config::incarnation`] than all earlier starts;
 //! otherwise its changes can be lost.
 //!
