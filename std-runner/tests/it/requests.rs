@@ -246,7 +246,7 @@ fn generated_ids_are_unique_across_nodes_and_restarts() {
         (&["--incarnation", "2"][..], "n1", "n1"),
     ] {
         let mut node = Node::spawn(args);
-        node.allow_source(dest);
+        node.expect_source(dest);
         let ask = |node: &mut Node, fields: &str, msg_id: u32| {
             node.send(&format!(r#"{{"src":"c1","dest":"{dest}","body":{{{fields},"msg_id":{msg_id}}}}}"#));
             node.reply()

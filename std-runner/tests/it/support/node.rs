@@ -77,6 +77,11 @@ impl Node {
         self.child.id()
     }
 
+    /// Expects `id` as the only name of the process, so that the default name can be that of a peer.
+    pub(crate) fn expect_source(&mut self, id: &str) {
+        self.check.sources = [id.to_owned()].into();
+    }
+
     /// Allows the process to use the name `id`, as it must before `init` when replying to a request for `id`.
     pub(crate) fn allow_source(&mut self, id: &str) {
         self.check.sources.insert(id.to_owned());
