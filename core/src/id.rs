@@ -48,6 +48,7 @@ pub enum Value<'a> {
 impl Value<'_> {
     /// A hash that is the same on every platform and in every version that shares the wire format.
     #[must_use]
+    #[cfg_attr(feature = "fast", inline(always))]
     pub fn hash(&self) -> u64 {
         match self {
             Self::Int(int) => mix(int.cast_unsigned() ^ 0x9e6c_63d0_876a_3f6b),

@@ -31,10 +31,10 @@ pub(crate) fn read(mut config: Config) -> Result<Config, UsageError> {
                 let ms = number(value, INTERVAL_MS).ok_or("--gossip-interval-ms must be from 1 to 60000")?;
                 config.gossip_interval_ms = Some(ms);
             }
-            "--seed" => seed = Some(value.parse().map_err(|_| "--seed must be a 64-bit integer")?),
+            "--seed" => seed = Some(unsigned(value).ok_or("--seed must be a 64-bit integer")?),
             "--incarnation" => {
                 let error = "--incarnation must be from 0 to 9007199254740991";
-                incarnation = Some(value.parse().ok().filter(|number| *number <= INCARNATION_MAX).ok_or(error)?);
+                incarnation = Some(unsigned(value).filter(|number| *number <= INCARNATION_MAX).ok_or(error)?);
             }
             #[cfg(feature = "sabotage")]
             "--sabotage" => host::sabotage(value),
@@ -47,8 +47,14 @@ pub(crate) fn read(mut config: Config) -> Result<Config, UsageError> {
     Ok(config)
 }
 
+/// Like `str::parse`, which would add a second copy of its code.
+fn unsigned(text: &str) -> Option<u64> {
+    let digits = Some(text.strip_prefix('+').unwrap_or(text)).filter(|digits| !digits.is_empty())?;
+    digits.bytes().try_fold(0_u64, |sum, byte| sum.checked_mul(10)?.checked_add(char::from(byte).to_digit(10)?.into()))
+}
+
 fn number<T: TryFrom<u64>>(text: &str, (min, max): (u32, u32)) -> Option<T> {
-    let number = text.parse::<u64>().ok().filter(|number| (min.into()..=max.into()).contains(number))?;
+    let number = unsigned(text).filter(|number| (min.into()..=max.into()).contains(number))?;
     T::try_from(number).ok()
 }
 

@@ -172,7 +172,7 @@ impl<S: Storage> BroadcastSet<S> {
         }
     }
 
-    #[inline(never)]
+    #[cfg_attr(feature = "fast", inline(never))]
     fn insert_out_of_line(&mut self, dot: Dot, value: Value<'_>) -> Result<Merged, Refused> {
         self.insert_if_unseen(dot, value)
     }
