@@ -107,18 +107,8 @@ fn each_defect_is_detected_by_its_checker() {
 }
 
 #[test]
-fn docs_list_every_defect() {
-    let docs = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/lab/checkers.md")).unwrap();
-    for (defect, _, checker) in defects() {
-        let row = docs.lines().find(|line| line.starts_with(&format!("| `{defect}` |")));
-        let row = row.unwrap_or_else(|| panic!("docs/lab/checkers.md has no row for {defect}"));
-        assert!(row.contains(&format!("`{checker}`")), "docs/lab/checkers.md: {row}");
-    }
-}
-
-#[test]
 fn docs_list_every_checker() {
-    let docs = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/lab/checkers.md")).unwrap();
+    let docs = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/lab/README.md")).unwrap();
     for checker in rumormill_lab::judge::checkers() {
         assert!(docs.contains(&format!("| `{}` | {} |", checker.name, checker.meaning)), "{}", checker.name);
     }

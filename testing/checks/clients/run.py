@@ -7,7 +7,8 @@
 RUMORMILL names another binary than target/debug/rumormill.
 
 It compares the blocks marked `client` and the tables of errors. It also checks that the page has every request that the
-node knows and every count of `stats`, that each request has an example, and that the table of errors has every error. Times of the clock are compared by
+node knows and every error code, that each request has an example, that `Stats` documents every counter of `stats`, and
+that the table of errors in `cases` has every error. Times of the clock are compared by
 their order of appearance: equal times in the page have to be equal times in the answers.
 """
 import json
@@ -116,7 +117,7 @@ def known_requests():
 def main():
     if not pathlib.Path(BINARY).exists():
         sys.exit(f"no binary at {BINARY}: cargo build --release")
-    page = PAGE.read_text()
+    page, cases = PAGE.read_text(), CASES.read_text()
     write = sys.argv[1:] == ["--write"]
     wrong, asked, problems, examples = [], set(), [], 0
 
@@ -165,14 +166,15 @@ def main():
     listed = set(re.findall(r"^\| `(\w+)`", "".join(tables), re.M)) | {"stats", "gossip", "replicate"}
     if listed != known_requests():
         wrong.append(f"listed or known, not both: {', '.join(sorted(listed ^ known_requests()))}")
-    stats = re.search(r'"stats": (\{.*?\})', page)
+    stats = re.search(r'"stats": (\{.*?\})', cases)
     counters = set(json.loads(stats[1])) if stats else set()
-    described = set(re.findall(r"^\| `(\w+)` \|", page[page.find("### `stats`") :], re.M))
+    described = set(re.findall(r"///.*\n +pub (\w+):", (ROOT / "core/src/stats.rs").read_text()))
     if counters - described or not counters:
-        wrong.append(f"counters without a row: {', '.join(sorted(counters - described))}")
+        wrong.append(f"undocumented counters: {', '.join(sorted(counters - described))}")
     # Words in capitals stand for parts that differ from case to case; FIELD is one name.
-    all_errors = ALL_ERRORS.search(page)
+    all_errors = ALL_ERRORS.search(cases)
     rows = [cells(row) for row in all_errors[1].splitlines()] if all_errors else []
+    wrong += [f"the page has no error {number}" for number in {row[0] for row in rows} if f"\n| {number} |" not in page]
     anything = lambda word: r"\w+" if word[0] == "FIELD" else ".*"
     patterns = [(row[0], re.sub(r"\b[A-Z]{2,}\b", anything, re.escape(code(row[1]))), row) for row in rows]
     fits = lambda body, pattern: str(body["code"]) == pattern[0] and re.fullmatch(pattern[1], body["text"])
