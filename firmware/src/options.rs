@@ -49,8 +49,9 @@ pub(crate) fn read(mut config: Config) -> Result<Config, UsageError> {
 
 /// Like `str::parse`, which would add a second copy of its code.
 fn unsigned(text: &str) -> Option<u64> {
-    let digits = Some(text.strip_prefix('+').unwrap_or(text)).filter(|digits| !digits.is_empty())?;
-    digits.bytes().try_fold(0_u64, |sum, byte| sum.checked_mul(10)?.checked_add(char::from(byte).to_digit(10)?.into()))
+    let ([b'+', digits @ ..] | digits) = text.as_bytes();
+    digits.first()?;
+    digits.iter().try_fold(0_u64, |sum, byte| sum.checked_mul(10)?.checked_add(char::from(*byte).to_digit(10)?.into()))
 }
 
 fn number<T: TryFrom<u64>>(text: &str, (min, max): (u32, u32)) -> Option<T> {
