@@ -31,6 +31,7 @@ mod sentinel;
 mod server;
 mod session;
 mod slices;
+mod spec;
 mod stats;
 mod table;
 #[cfg(test)]

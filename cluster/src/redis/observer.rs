@@ -7,8 +7,9 @@ use super::error::{Cause, Error, Result, quoted};
 use super::limits::COLLECTION_KEY_BYTES_MAX;
 use super::parser::Args;
 use super::refusals::listed;
+use super::spec::{Class, Command, Handler};
 use super::stats::{SLOW_COMMAND, Timer};
-use super::table::{Class, Command, Handler, lookup};
+use super::table::lookup;
 use crate::counts::{Count, OTHER_COMMAND};
 use crate::memory::name_bytes_max;
 

@@ -18,7 +18,7 @@ use super::parser::{Args, Requests, Skip};
 use super::pubsub::Scope;
 use super::reply::Replies;
 use super::slices::Progress;
-use super::table::{Action, Class, Command, Sliced, admit};
+use super::spec::{Action, Class, Command, Sliced, admit};
 use super::transaction::Queue;
 use super::watch::Watched;
 use crate::counts::Count;

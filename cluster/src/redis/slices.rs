@@ -12,7 +12,7 @@ use super::error::{Error, Result};
 use super::glob::Pattern;
 use super::parser::Args;
 use super::reply::Replies;
-use super::table::Sliced;
+use super::spec::Sliced;
 use crate::replica::JobContext;
 
 /// The number of slots whose keys one step deletes.

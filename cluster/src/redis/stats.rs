@@ -42,6 +42,7 @@ impl Tally {
 
 #[derive(Debug, Default)]
 pub(super) struct CommandStats {
+    pub(super) name: &'static str,
     pub(super) calls: Tally,
     pub(super) failures: Tally,
     pub(super) nanos: Tally,
@@ -83,7 +84,7 @@ pub(super) type Timer = Option<(Instant, u32)>;
 
 impl Stats {
     pub(super) fn new(commands: impl Iterator<Item = &'static str>) -> Self {
-        let of = |name| CommandStats { is_sampled: SAMPLED_COMMANDS.contains(&name), ..Default::default() };
+        let of = |name| CommandStats { name, is_sampled: SAMPLED_COMMANDS.contains(&name), ..Default::default() };
         Self {
             commands: commands.map(of).collect(),
             expired: Tally::default(),

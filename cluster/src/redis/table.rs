@@ -1,123 +1,25 @@
-//! The command table, and the checks that precede every command.
+//! The command table, and the lookup by name.
 
 use std::sync::LazyLock;
 
-use rumormill_core::typed::{Kind, parse_integer};
+use rumormill_core::typed::Kind;
 
 use super::commands::algebra::Operation::{Difference, Intersection, Union};
 use super::commands::algebra::{self, Output};
 use super::commands::collections::{self, Contents};
+use super::commands::describe::{self, Table};
 use super::commands::expiry::{self, Unit};
 use super::commands::ranges::{self, By};
-use super::commands::{channels, client, describe, info, keys, listing, monitoring, random, sorted, strings};
-use super::context::{Client, Context, Restrictions};
+use super::commands::{channels, client, info, keys, listing, monitoring, random, sorted, strings};
+use super::context::Context;
 use super::error::{Cause, Error, Result};
 use super::parser::Args;
 use super::pubsub::Scope;
 use super::refusals::unknown_command;
+use super::spec::Class::{Connection, Grow, Open, Probe, Read, Script, Write};
+use super::spec::Names::{All, First, KeyAndMembers, KeyAndPairs, NoKeys, Pairs, Two};
+use super::spec::{Action, Class, Command, Group, Handler, Names, Sliced};
 use crate::http::access::Role;
-use Class::{Connection, Grow, Open, Probe, Read, Script, Write};
-use Names::{All, First, KeyAndMembers, KeyAndPairs, NoKeys, Pairs, Two};
-
-/// Runs a command and appends its reply.
-pub(super) type Handler = fn(&mut Context<'_, '_>, Args<'_>) -> Result;
-
-/// What a command needs. Each class needs more than those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Class {
-    /// Nothing, not even a token.
-    Open,
-    /// Any token.
-    Connection,
-    /// A node that has caught up, so that a load balancer can probe with `PING`.
-    Probe,
-    Read,
-    Write,
-    /// A script, whose commands are checked one by one.
-    Script,
-    /// A write that can add data, and so needs free capacity.
-    Grow,
-}
-
-/// Which arguments are keys, and which are fields or members. All of them have a size limit.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Names {
-    NoKeys,
-    /// The first argument is a key.
-    First,
-    /// The first two arguments are keys, and any others are members or options.
-    Two,
-    /// All arguments are keys.
-    All,
-    /// Keys alternate with values.
-    Pairs,
-    /// A key, and then fields, members, scores or options.
-    KeyAndMembers,
-    /// A key, and then fields that alternate with values.
-    KeyAndPairs,
-    /// The keys follow their number, which is at index `at`. A destination is the first argument.
-    Counted {
-        at: usize,
-        has_destination: bool,
-    },
-}
-
-/// A command that takes several steps unless it is in a transaction or script.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sliced {
-    Keys,
-    Scan,
-    Flush,
-}
-
-/// How a command runs.
-#[derive(Clone, Copy)]
-pub(super) enum Action {
-    Run(Handler),
-    /// The handler is for transactions and scripts.
-    Sliced(Sliced, Handler),
-    /// Changes the subscriptions. It has a reply for each name, so it cannot be in a transaction or script.
-    Subscribe(Handler),
-    /// Blocks the connection, unless it is in a transaction or script.
-    Wait,
-    Watch,
-    Multi,
-    Exec,
-    Discard,
-    Quit,
-    Reset,
-    /// The start of an HTTP request, with which a web page may try to reach this port.
-    Http,
-}
-
-/// A row of the command table.
-#[derive(Clone, Copy)]
-pub(super) struct Command {
-    /// The position in [`commands`].
-    pub(super) id: usize,
-    /// In lower case.
-    pub(super) name: &'static str,
-    pub(super) class: Class,
-    pub(super) action: Action,
-    /// The number of arguments, including the name. A negative number is a minimum.
-    pub(super) arity: i8,
-    pub(super) names: Names,
-    /// The supported subcommands, separated by spaces.
-    pub(super) subcommands: &'static str,
-    /// Whether the handler always calls [`Context::allow_local_check`].
-    #[cfg_attr(not(test), allow(dead_code, reason = "a test writes the documentation"))]
-    pub(super) is_local: bool,
-}
-
-/// Commands that belong together.
-pub(super) struct Group {
-    /// The heading in the documentation.
-    #[cfg_attr(not(test), allow(dead_code, reason = "a test writes the documentation"))]
-    pub(super) title: &'static str,
-    /// The group in `COMMAND DOCS` of Redis.
-    pub(super) name: &'static str,
-    pub(super) commands: &'static [Command],
-}
 
 /// The command table. `COMMAND` and the list in `docs/reference/redis.md` are derived from it. After a change, update that list:
 ///
@@ -307,7 +209,8 @@ const CONNECTION: &[Command] = &[
 const SERVER: &[Command] = &[
     run("info", Connection, -1, NoKeys, info::info),
     run("config", Connection, -2, NoKeys, info::config).subcommands("GET"),
-    run("command", Connection, -1, NoKeys, describe::command).subcommands("COUNT INFO LIST GETKEYS DOCS"),
+    run("command", Connection, -1, NoKeys, |cx, args| describe::command(cx, args, Table { groups: GROUPS, lookup }))
+        .subcommands("COUNT INFO LIST GETKEYS DOCS"),
     run("time", Connection, 1, NoKeys, info::time),
     run("role", Connection, 1, NoKeys, monitoring::role),
     run("slowlog", Connection, -2, NoKeys, monitoring::slowlog).subcommands("GET LEN RESET"),
@@ -397,102 +300,5 @@ impl Command {
             return Err(Error::arity(args.get(0)));
         }
         Ok(command)
-    }
-
-    /// Whether the command takes this many arguments, including its name.
-    #[inline]
-    pub(super) fn accepts(&self, arguments: usize) -> bool {
-        let arity = usize::from(self.arity.unsigned_abs());
-        arguments == arity || self.arity < 0 && arguments > arity
-    }
-
-    pub(super) fn is_name(&self, index: usize) -> bool {
-        match self.names {
-            NoKeys => false,
-            First => index == 1,
-            Two | All | KeyAndMembers => true,
-            Pairs => index % 2 == 1,
-            KeyAndPairs => index == 1 || index.is_multiple_of(2),
-            // The commands of a script are checked one by one.
-            Names::Counted { .. } => !self.is_scripting(),
-        }
-    }
-
-    pub(super) fn has_one_key(&self) -> bool {
-        matches!(self.names, First | KeyAndMembers | KeyAndPairs)
-    }
-
-    pub(super) fn is_scripting(&self) -> bool {
-        matches!(self.name, "eval" | "evalsha" | "eval_ro" | "evalsha_ro" | "script")
-    }
-
-    /// The keys among the arguments of this command.
-    pub(super) fn keys<'a>(&self, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let (has_destination, first, count, step) = match self.names {
-            NoKeys => (false, 1, 0, 1),
-            First | KeyAndMembers | KeyAndPairs => (false, 1, 1, 1),
-            Two => (false, 1, 2, 1),
-            All => (false, 1, usize::MAX, 1),
-            Pairs => (false, 1, usize::MAX, 2),
-            Names::Counted { at, has_destination } => {
-                (has_destination, at + 1, parse_integer(args.get(at)).map_or(0, |count| count.max(0) as usize), 1)
-            }
-        };
-        has_destination.then(|| args.get(1)).into_iter().chain(args.skip(first).step_by(step).take(count))
-    }
-
-    /// Notes for LRU eviction that the command uses its keys.
-    #[inline]
-    pub(super) fn touch(&self, cx: &Context<'_, '_>, args: Args<'_>) {
-        // A new value has its timestamp. As in Redis, inspecting a key does not count as using it.
-        let is_exempt = || {
-            let replaces = matches!(self.name, "set" | "setex" | "psetex" | "mset" | "del" | "unlink");
-            replaces || matches!(self.name, "exists" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime")
-        };
-        if cx.shared.handle.0.eviction.is_lru() && self.class >= Class::Read && !is_exempt() {
-            self.keys(args).for_each(|name| cx.shared.handle.touch(cx.key(name).as_str()));
-        }
-    }
-
-    /// Checks that a subscribed RESP2 client may run the command.
-    pub(super) fn allow_while_subscribed(&self, args: Args<'_>) -> Result {
-        if matches!(self.action, Action::Subscribe(_) | Action::Quit | Action::Reset) || self.name == "ping" {
-            return Ok(());
-        }
-        Err(channels::not_while_subscribed(args, !self.subcommands.is_empty()))
-    }
-
-    /// Checks that the client may run the command, and that the node has the data for it.
-    #[inline]
-    pub(super) fn authorize(&self, args: Args<'_>, client: &Client, restrictions: &Restrictions) -> Result {
-        let role = match self.class {
-            Class::Open => return Ok(()),
-            Class::Connection | Class::Probe => Role::Metrics,
-            Class::Read => Role::Read,
-            Class::Write | Class::Script | Class::Grow => Role::Write,
-        };
-        client.require(role, args.get(0))?;
-        if let Some(error) = restrictions.reads.as_ref().filter(|_| self.class == Class::Read) {
-            return Err(error.clone());
-        }
-        if restrictions.is_loading && self.class >= Class::Probe {
-            return Err(Error::fixed("LOADING this node has not caught up with its cluster; retry, or use another")
-                .caused_by(Cause::Unavailable));
-        }
-        Ok(())
-    }
-}
-
-/// Checks that the node accepts the writes of a class.
-#[inline]
-pub(super) fn admit(class: Class, restrictions: &Restrictions) -> Result {
-    match &restrictions.writes {
-        Some(error) if class >= Class::Write => Err(error.clone()),
-        _ if class == Class::Grow
-            && let Some(policy) = restrictions.full =>
-        {
-            Err(Error::store_full(policy))
-        }
-        _ => Ok(()),
     }
 }

@@ -5,7 +5,7 @@ use super::context::Context;
 use super::error::{Error, Result};
 use super::observer::{observe, record_call};
 use super::parser::{Args, Commands};
-use super::table::{Action, Class, Command, admit};
+use super::spec::{Action, Class, Command, admit};
 use super::watch::Watched;
 
 /// The commands since `MULTI`.

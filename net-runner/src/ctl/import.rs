@@ -8,7 +8,7 @@ use std::ops::Range;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::batch::{BATCH_BYTES, BATCH_SIZE, Outcome, Outcomes, Writer};
+use super::batch::{BATCH_BYTES, BATCH_SIZE, Writer};
 use super::call::Node;
 use super::catch_up::Wait;
 use super::export::now_ms;
@@ -16,6 +16,7 @@ use super::failure::Failure;
 use super::formats::{self, Backup, Entry, total};
 use super::import_lock::Lock;
 use super::many::{Pages, has_list};
+use super::outcome::{Outcome, Outcomes};
 use super::progress::warn;
 use super::show::plain;
 use super::spool::Spool;

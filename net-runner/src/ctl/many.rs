@@ -5,10 +5,11 @@ use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::batch::{Outcome, Writer};
+use super::batch::Writer;
 use super::call::Node;
 use super::catch_up::{self, State};
 use super::failure::{Done, Failure};
+use super::outcome::Outcome;
 use super::progress::warn;
 use super::show::plain;
 

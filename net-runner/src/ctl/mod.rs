@@ -12,6 +12,7 @@ mod import_lock;
 mod many;
 mod named;
 mod options;
+mod outcome;
 mod output;
 mod parts;
 mod progress;

@@ -4,9 +4,9 @@ use std::sync::Once;
 
 use hyper::Method;
 
-use super::batch::{Outcome, import_outcomes};
 use super::call::Node;
 use super::failure::{Done, Failure};
+use super::outcome::{Outcome, import_outcomes};
 use super::progress::warn;
 
 const PATH: &str = "/import/key";

@@ -6,45 +6,52 @@ use crate::redis::error::{Error, Result};
 use crate::redis::glob;
 use crate::redis::parser::Args;
 use crate::redis::reply::Replies;
-use crate::redis::table::{Action, Class, Command, GROUPS, Group, Names, lookup};
+use crate::redis::spec::{Action, Class, Command, Group, Names};
 
 type Row = (&'static Group, &'static Command);
 
+/// The command table. It is passed in, because it contains this module's handler.
+#[derive(Clone, Copy)]
+pub(in crate::redis) struct Table {
+    pub(in crate::redis) groups: &'static [Group],
+    pub(in crate::redis) lookup: fn(&[u8]) -> Option<&'static Command>,
+}
+
 /// The commands that clients may send.
-pub(in crate::redis) fn rows() -> impl Iterator<Item = Row> {
-    let all = GROUPS.iter().flat_map(|group| group.commands.iter().map(move |command| (group, command)));
+pub(in crate::redis) fn rows(groups: &'static [Group]) -> impl Iterator<Item = Row> {
+    let all = groups.iter().flat_map(|group| group.commands.iter().map(move |command| (group, command)));
     all.filter(|(_, command)| !matches!(command.action, Action::Http))
 }
 
-fn row(name: &[u8]) -> Option<Row> {
-    let name = lookup(name)?.name;
-    rows().find(|(_, command)| command.name == name)
+fn row(table: Table, name: &[u8]) -> Option<Row> {
+    let name = (table.lookup)(name)?.name;
+    rows(table.groups).find(|(_, command)| command.name == name)
 }
 
-pub(in crate::redis) fn command(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+pub(in crate::redis) fn command(cx: &mut Context<'_, '_>, args: Args<'_>, table: Table) -> Result {
     let out = &mut *cx.out;
     match (Keyword::new(args.get(1)).bytes(), args.len()) {
         (_, 1) | (b"info", 2) => {
-            out.array(rows().count());
-            rows().for_each(|row| describe(row, out));
+            out.array(rows(table.groups).count());
+            rows(table.groups).for_each(|row| describe(row, out));
         }
         (b"info", _) => {
             out.array(args.len() - 2);
             for name in args.skip(2) {
-                match row(name) {
+                match row(table, name) {
                     Some(row) => describe(row, out),
                     None => out.null(),
                 }
                 out.check_size()?;
             }
         }
-        (b"count", 2) => out.count(rows().count()),
-        (b"list", _) => list(args, out)?,
-        (b"getkeys", 3..) => keys(args.tail(2), out)?,
+        (b"count", 2) => out.count(rows(table.groups).count()),
+        (b"list", _) => list(table, args, out)?,
+        (b"getkeys", 3..) => keys(table, args.tail(2), out)?,
         // If this succeeded, `redis-cli` would replace its built-in help by the reply.
         (b"docs", 2) => return Err(Error::fixed("ERR COMMAND DOCS needs the names of commands; see COMMAND LIST")),
         (b"docs", _) => {
-            let known: Vec<_> = args.skip(2).filter_map(row).collect();
+            let known: Vec<_> = args.skip(2).filter_map(|name| row(table, name)).collect();
             out.map(known.len());
             for (group, command) in known {
                 out.bulk(command.name.as_bytes());
@@ -108,8 +115,8 @@ fn describe(row @ (_, command): Row, out: &mut Replies) {
     (0..3).for_each(|_| out.set(0));
 }
 
-fn list(args: Args<'_>, out: &mut Replies) -> Result {
-    let (mut rows, value): (Vec<_>, _) = (rows().collect(), args.get(4).to_ascii_lowercase());
+fn list(table: Table, args: Args<'_>, out: &mut Replies) -> Result {
+    let (mut rows, value): (Vec<_>, _) = (rows(table.groups).collect(), args.get(4).to_ascii_lowercase());
     match (Keyword::new(args.get(2)).bytes(), Keyword::new(args.get(3)).bytes(), args.len()) {
         (_, _, 2) => {}
         (b"filterby", b"module", 5) => rows.clear(),
@@ -122,8 +129,8 @@ fn list(args: Args<'_>, out: &mut Replies) -> Result {
     Ok(())
 }
 
-fn keys(args: Args<'_>, out: &mut Replies) -> Result {
-    let command = lookup(args.get(0)).ok_or(Error::fixed("ERR Invalid command specified"))?;
+fn keys(table: Table, args: Args<'_>, out: &mut Replies) -> Result {
+    let command = (table.lookup)(args.get(0)).ok_or(Error::fixed("ERR Invalid command specified"))?;
     if matches!(command.names, Names::NoKeys) {
         return Err(Error::fixed("ERR The command has no key arguments"));
     }

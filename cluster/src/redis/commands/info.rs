@@ -15,7 +15,6 @@ use crate::redis::parser::Args;
 use crate::redis::pubsub::Scope;
 use crate::redis::refusals::KEYSPACE_NOTIFICATIONS;
 use crate::redis::stats::{SLOW_COMMAND, SLOW_ENTRIES_MAX};
-use crate::redis::table::commands;
 
 const SECTIONS: [&str; 10] = [
     "Server",
@@ -166,13 +165,13 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
             }
         }
         "Commandstats" => {
-            for (command, stats) in commands().iter().zip(&stats.commands).filter(|(_, it)| it.calls.get() > 0) {
+            for stats in stats.commands.iter().filter(|it| it.calls.get() > 0) {
                 let (calls, micros, failures) = (stats.calls.get(), stats.nanos.get() / 1_000, stats.failures.get());
                 let mean = micros as f64 / calls as f64;
                 let value = format!(
                     "calls={calls},usec={micros},usec_per_call={mean:.2},rejected_calls=0,failed_calls={failures}"
                 );
-                field(&format!("cmdstat_{}", command.name), &value);
+                field(&format!("cmdstat_{}", stats.name), &value);
             }
         }
         "Cluster" => field("cluster_enabled", &0),

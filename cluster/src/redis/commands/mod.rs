@@ -1,4 +1,4 @@
-//! The commands, by group. Each is a [`Handler`](super::table::Handler) whose arity and role have been checked.
+//! The commands, by group. Each is a [`Handler`](super::spec::Handler) whose arity and role have been checked.
 
 pub(super) mod algebra;
 pub(super) mod channels;

@@ -12,7 +12,8 @@ use crate::redis::limits::{SCRIPT_BYTES_MAX, script_cache_bytes};
 use crate::redis::observer::record_refusal;
 use crate::redis::parser::{Args, Commands};
 use crate::redis::reply::Replies;
-use crate::redis::table::{Action, Class, Command, lookup};
+use crate::redis::spec::{Action, Class, Command};
+use crate::redis::table::lookup;
 use crate::redis::transaction::run_atomically;
 
 /// The garbage that may stay between scripts, unless the cached scripts take more.

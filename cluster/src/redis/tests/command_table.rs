@@ -2,7 +2,8 @@
 
 use super::Server;
 use crate::redis::commands::describe::rows;
-use crate::redis::table::{Command, GROUPS, commands, lookup};
+use crate::redis::spec::Command;
+use crate::redis::table::{GROUPS, commands, lookup};
 
 const HEADER: &str = "| group | commands |\n|---|---|\n";
 
@@ -18,10 +19,11 @@ fn documented_row(title: &str, members: impl Iterator<Item = &'static Command>) 
 fn the_documented_commands_are_those_of_the_table() {
     let mut table = String::new();
     for title in GROUPS.iter().map(|group| group.title) {
-        let members = rows().filter(|(group, command)| group.title == title && !command.is_local);
+        let members = rows(GROUPS).filter(|(group, command)| group.title == title && !command.is_local);
         table += &documented_row(title, members.map(|(_, command)| command));
     }
-    table += &documented_row("with `--redis-local-nx`", rows().map(|(_, it)| it).filter(|command| command.is_local));
+    table +=
+        &documented_row("with `--redis-local-nx`", rows(GROUPS).map(|(_, it)| it).filter(|command| command.is_local));
 
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/redis.md");
     let page = std::fs::read_to_string(path).unwrap();
@@ -58,7 +60,7 @@ async fn command_describes_the_table() {
         COMMAND GETKEYS GET => -ERR Invalid number of arguments...
         COMMAND GETKEYS PING => -ERR The command has no key arguments
         COMMAND DOCS get post => *2 get *2 group string",
-        count = rows().count()
+        count = rows(GROUPS).count()
     );
     Server::with_defaults().await.connect().expect(&cases).await;
 }

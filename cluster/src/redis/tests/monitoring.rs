@@ -8,8 +8,8 @@ use super::{Client, Server};
 use crate::redis::context;
 use crate::redis::observer::record_call;
 use crate::redis::parser::Commands;
+use crate::redis::spec::Command;
 use crate::redis::stats::SLOW_ENTRIES_MAX;
-use crate::redis::table::Command;
 
 async fn expect_info(client: &mut Client, lines: &[&str]) {
     let info = client.ask(&[b"INFO", b"ALL"]).await;

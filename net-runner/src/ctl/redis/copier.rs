@@ -16,7 +16,8 @@ use super::connection::{Connection, Refusal, Reply, integer};
 use super::line::{Key, Kind, Line};
 use super::source::Database;
 use super::target::{Batch, Target};
-use crate::ctl::batch::{BATCH_BYTES, BATCH_SIZE, Outcome};
+use crate::ctl::batch::{BATCH_BYTES, BATCH_SIZE};
+use crate::ctl::outcome::Outcome;
 use crate::ctl::spool::Spool;
 
 /// The `COUNT` of a scan.

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 
 use super::line::Key;
-use crate::ctl::batch::Outcome;
+use crate::ctl::outcome::Outcome;
 use crate::ctl::progress::{Progress, warn};
 
 const BAR_COLUMNS: u64 = 30;

@@ -10,9 +10,10 @@ use tokio::sync::mpsc;
 
 use super::line::{Key, Line};
 use super::report::Report;
-use crate::ctl::batch::{BATCH_BYTES, Outcome, import_outcomes};
+use crate::ctl::batch::BATCH_BYTES;
 use crate::ctl::call::Node;
 use crate::ctl::failure::{Done, Failure};
+use crate::ctl::outcome::{Outcome, import_outcomes};
 use crate::ctl::parts;
 use crate::ctl::spool::Spool;
 
