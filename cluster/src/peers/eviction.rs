@@ -73,7 +73,9 @@ impl Eviction {
         Self { evict_after, initial_members, connected, unreachable, reported, last_tick, proposed_at, votes }
     }
 
-    pub(super) fn note_members(&mut self, members: &Names) {
+    /// Takes a new membership. A newly admitted member may crash before the next tick, so its connection is recorded now.
+    pub(super) fn note_members(&mut self, members: &Names, is_connected: impl Fn(&str) -> bool) {
+        members.iter().filter(|name| is_connected(name)).for_each(|name| self.on_connected(name));
         if self.initial_members.is_none() && !members.is_empty() {
             self.initial_members = Some(Arc::clone(members));
         }
@@ -264,7 +266,7 @@ mod tests {
         let members: BTreeSet<Arc<str>> = (0..count).map(|at| format!("n{at}").into()).collect();
         let node = |name: &Arc<str>| {
             let mut eviction = Eviction::new(Some(AFTER), 0);
-            eviction.note_members(&Arc::new([Arc::clone(name)].into()));
+            eviction.note_members(&Arc::new([Arc::clone(name)].into()), |_| false);
             Node { name: Arc::clone(name), eviction, members: members.clone(), side: Some(0) }
         };
         members.iter().map(node).collect()
@@ -399,6 +401,21 @@ mod tests {
         assert_eq!(eviction.departed().collect::<Vec<_>>(), [&name]);
         eviction.tick([].into_iter(), 0);
         assert_eq!(eviction.departed().count(), 0, "only members are remembered");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_that_crashes_right_after_its_admission_is_suspected() {
+        let (mut eviction, [me, name]) = (Eviction::new(Some(AFTER), 0), ["n1", "n2"].map(Arc::<str>::from));
+        eviction.note_members(&Arc::new([Arc::clone(&me)].into()), |_| false);
+        eviction.on_connected(&name);
+        // The node is connected, but not a member yet.
+        eviction.tick([].into_iter(), 0);
+        eviction.note_members(&Arc::new([me, Arc::clone(&name)].into()), |member| member == "n2");
+        for _ in 0..2 * AFTER.as_secs() {
+            advance(SECOND).await;
+            eviction.tick([(&name, false)].into_iter(), 0);
+            assert_eq!(eviction.propose("n1"), None, "one of two members is no majority");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -281,7 +281,7 @@ impl<T: Transport> PeerManager<T> {
         let replica = self.wiring.status.replica().clone();
         let before = std::mem::replace(&mut self.members, Arc::clone(&replica.members));
         if !Arc::ptr_eq(&before, &self.members) {
-            self.eviction.note_members(&replica.members);
+            self.eviction.note_members(&replica.members, |name| self.connections.contains_key(name));
             // A connected node may not know yet that it is no longer a member.
             for name in before.difference(&self.members) {
                 self.send(name, &ControlMessage::NotAMember);
