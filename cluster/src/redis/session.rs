@@ -25,7 +25,7 @@ use crate::counts::Count;
 use crate::eviction::Policy;
 use crate::http::access::Role;
 use crate::quorum::Permit;
-use crate::replica::{Capacity, JobContext, may_reach_level, require_level_1, require_level_2};
+use crate::replica::{Capacity, JobContext, LevelWait, require_level_1, require_level_2};
 
 /// A batch ends when its replies have this size.
 const BATCH_OUTPUT_BYTES: usize = 256 << 10;
@@ -37,8 +37,6 @@ const BATCH_TIME_US: u64 = 1_000;
 const LOGGED_BATCH_TIME_US: u64 = 20_000;
 /// A longer argument, such as a script, is not prefetched.
 const PREFETCH_NAME_BYTES_MAX: usize = 256;
-/// How often a connection pauses for a cluster that is about to switch its feature level.
-const LEVEL_PAUSES_MAX: u8 = 100;
 
 /// What the connection must wait for before its next batch.
 #[derive(Clone, Copy, Debug)]
@@ -83,8 +81,7 @@ pub(super) struct Session {
     /// A change that the next batch waits for, although no reply depends on it.
     barrier: Option<Receipt>,
     last_write: Option<Receipt>,
-    /// The pauses for the feature level that are left.
-    level_pauses: u8,
+    level_wait: LevelWait,
     /// Whether no command of this batch has run yet.
     is_batch_start: bool,
     /// The name of the current or latest command, if it is known.
@@ -115,7 +112,7 @@ impl Session {
             uncommitted: Vec::new(),
             barrier: None,
             last_write: None,
-            level_pauses: LEVEL_PAUSES_MAX,
+            level_wait: LevelWait::default(),
             is_batch_start: true,
             command: None,
         }
@@ -478,15 +475,11 @@ impl Session {
 
     #[cold]
     fn await_level_1(&mut self, node: &JobContext<'_>) -> Option<Step> {
-        self.may_await_level(1, node).then(|| self.pause_for_level())
+        self.level_wait.should_wait(1, node.member, node.status).then(|| self.pause_for_level(node))
     }
 
-    fn may_await_level(&self, level: u8, node: &JobContext<'_>) -> bool {
-        self.level_pauses > 0 && may_reach_level(level, node.member, node.status)
-    }
-
-    fn pause_for_level(&mut self) -> Step {
-        self.level_pauses -= 1;
+    fn pause_for_level(&mut self, node: &JobContext<'_>) -> Step {
+        self.level_wait.start(node.member);
         self.pause = Some(Pause::FeatureLevel);
         Step::Yield
     }
@@ -504,7 +497,7 @@ impl Session {
             self.pause = Some(Pause::Memory(delay));
             return Ok(Step::Yield);
         }
-        let mut awaits_level = node.member.feature_level() < 2 && self.may_await_level(2, node);
+        let mut awaits_level = self.level_wait.should_wait(2, node.member, node.status);
         let Self { shared, client, restrictions, replies, .. } = self;
         let (start, may_write) = (replies.len(), node.may_write);
         let ((workspace, scratch_bytes), policy, mut needed_space) = (workspace(node), shared.handle.0.eviction, 0);
@@ -539,7 +532,7 @@ impl Session {
         if awaits_level || has_writes && !may_write {
             self.replies.truncate(start);
             if awaits_level && require_level_2(node.member, node.status, node.now).is_err() {
-                return Ok(self.pause_for_level());
+                return Ok(self.pause_for_level(node));
             }
             self.pause = Some(Pause::Write);
             return Ok(Step::Yield);

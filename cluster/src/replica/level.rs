@@ -1,4 +1,4 @@
-//! Decides when this node must not initiate a switch of the feature level.
+//! Decides when this node must not initiate a switch of the feature level, and when writes wait for one.
 //!
 //! The core switches when all members support the level, which is trivially true for a node that is alone. If that node
 //! then found a cluster with older members, it could not join them.
@@ -8,6 +8,7 @@ use std::time::Duration;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::TypeError;
 use rumormill_core::{FEATURE_LEVEL_MAX, Member, Now};
+use tokio::time::Instant;
 
 use super::Replica;
 use super::command::OpError;
@@ -15,6 +16,8 @@ use crate::status::Status;
 
 /// A diskless node that has restarted does not know its cluster until a member dials it. This covers two dial backoffs.
 const REDIAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long writes wait for each switch.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Prepares for a write that needs feature level 1. A node that is alone switches once it serves, even if its seeds
 /// are still down. Otherwise it would be ready, but refuse every typed write.
@@ -34,10 +37,30 @@ pub(crate) fn require_level_2(member: &mut Member<Heap>, status: &Status, now: N
     Err(OpError::FeatureLevel(TypeError::FeatureLevel.to_string()))
 }
 
-/// Whether the cluster may be about to switch to a level: no member is known to be too old. A new cluster is ready
-/// slightly before it has switched, so a write that needs the level waits briefly in that case.
-pub(crate) fn may_reach_level(level: u8, member: &Member<Heap>, status: &Status) -> bool {
-    member.members().all(|name| status.level_allowed_by(name).is_none_or(|allowed| allowed >= level))
+/// Limits how long a queue of writes waits for a switch. A new cluster is ready slightly before it has switched.
+#[derive(Debug, Default)]
+pub(crate) struct LevelWait {
+    /// The level at which a write has last waited, and when the first write did so at that level.
+    since: Option<(u8, Instant)>,
+}
+
+impl LevelWait {
+    /// Whether a write that needs `level` should wait: the node is below it, no member is known to be too old, and
+    /// time is left.
+    #[inline]
+    pub(crate) fn should_wait(&self, level: u8, member: &Member<Heap>, status: &Status) -> bool {
+        let current = member.feature_level();
+        current < level
+            && self.since.is_none_or(|(at, since)| at < current || since.elapsed() < LEVEL_TIMEOUT)
+            && member.members().all(|name| status.level_allowed_by(name).is_none_or(|allowed| allowed >= level))
+    }
+
+    /// Starts the timer, unless a write has already waited at the current level.
+    pub(crate) fn start(&mut self, member: &Member<Heap>) {
+        if self.since.is_none_or(|(at, _)| at < member.feature_level()) {
+            self.since = Some((member.feature_level(), Instant::now()));
+        }
+    }
 }
 
 impl Replica {

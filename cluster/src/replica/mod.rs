@@ -54,7 +54,7 @@ pub(crate) use counters::{BatchResult, OPEN_BATCHES_MAX, OpenBatches};
 pub use edit::Edit;
 pub(crate) use edit::Outcome;
 pub(crate) use evictor::Evictor;
-pub(crate) use level::{may_reach_level, require_level_1, require_level_2};
+pub(crate) use level::{LevelWait, require_level_1, require_level_2};
 #[cfg(feature = "redis")]
 pub(crate) use {edit::NAME_BYTES_MAX, evictor::Capacity, held::own_position};
 
@@ -111,8 +111,7 @@ pub(crate) struct Replica {
     evictor: Evictor,
     deferred: Option<writes::Deferred>,
     balance: balance::Balance,
-    /// When a write first waited for the cluster to switch its feature level.
-    awaits_level_since: Option<Instant>,
+    level_wait: level::LevelWait,
     jobs: jobs::Jobs,
     quorum: Quorum,
     pending_copies: pending::PendingCopies,
@@ -164,7 +163,7 @@ impl Replica {
             evictor: wiring.evictor,
             deferred: None,
             balance: balance::Balance::new(config.allocated_bytes),
-            awaits_level_since: None,
+            level_wait: level::LevelWait::default(),
             jobs: jobs::Jobs::default(),
             pending_copies: pending::PendingCopies::default(),
             counter_batches: VecDeque::new(),

@@ -12,14 +12,11 @@ use super::balance::{WRITE_COPIES, Workspace};
 use super::command::{Op, OpError, WriteResult};
 use super::counters::{Batch, OPEN_BATCHES_MAX};
 use super::evictor::Capacity;
-use super::level::{may_reach_level, require_level_1};
+use super::level::require_level_1;
 use super::operations::Executor;
 use crate::counts::Count;
 use crate::error::Error;
 use crate::status::Status;
-
-/// How long edits wait for a switch of the feature level, in total over the life of the process.
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a large write waits for memory. All later writes wait with it.
 const WORKSPACE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -116,10 +113,12 @@ impl Replica {
 
     /// Whether an edit that needs this feature level should wait for the switch.
     fn awaits_level(&mut self, level: u8) -> bool {
-        let Some(member) = self.node.member().filter(|member| member.feature_level() < level) else { return false };
-        member.members().nth(1).is_some()
-            && may_reach_level(level, member, &self.status)
-            && self.awaits_level_since.get_or_insert_with(Instant::now).elapsed() < LEVEL_TIMEOUT
+        let Some(member) = self.node.member() else { return false };
+        let awaits = self.level_wait.should_wait(level, member, &self.status) && member.members().nth(1).is_some();
+        if awaits {
+            self.level_wait.start(member);
+        }
+        awaits
     }
 
     /// Evicts keys for a write of this size. Returns the receipt of a change that the disk has to commit first.
