@@ -104,21 +104,25 @@ impl Executor<'_> {
     /// Writes a string. Without `is_limited`, it may be as long as the store allows.
     fn set(&mut self, key: &Key<'_>, value: &[u8], ttl_ms: Option<u64>, is_limited: bool) -> WriteResult {
         let max_bytes = self.member.limits().text_bytes;
-        if let Some((name, text)) = plain_name(key).zip(str::from_utf8(value).ok()) {
+        let texts = plain_name(key).zip(str::from_utf8(value).ok());
+        let put = |(name, text)| Operation::Put { key: Value::Text(name), value: Value::Text(text), ttl_ms };
+        if let Some((name, text)) = texts {
             let fits = |text: &str| json_len(text) + ttl_ms.map_or(0, |_| TTL_BYTES_MAX) <= max_bytes;
             // Binary data can happen to be UTF-8. Its limit must not depend on JSON escaping.
             let is_binary = || text.bytes().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
-            let is_plain = !text.starts_with(RESERVED) && (fits(name) && fits(text) || is_limited && !is_binary());
-            if is_plain || require_level_1(self.member, self.status, self.now).is_err() {
-                return self.plain(Operation::Put { key: Value::Text(name), value: Value::Text(text), ttl_ms });
+            if !text.starts_with(RESERVED) && (fits(name) && fits(text) || is_limited && !is_binary()) {
+                return self.plain(put((name, text)));
             }
         }
+        // Before the length, because at level 0 the limit may be an older member's, and the level is the obstacle.
+        if let Err(error) = require_level_1(self.member, self.status, self.now) {
+            return self.plain(put(texts.ok_or(error)?));
+        }
         if is_limited && value.len().max(key.name().to_bytes().len()) > max_bytes {
-            // At level 0 the limit may be an older member's, and the level is the actual obstacle.
-            require_level_1(self.member, self.status, self.now)?;
             return Err(OpError::TooLong { max_bytes });
         }
-        self.transact(|keys| keys.set(key, value, deadline_ms(keys, ttl_ms)))
+        let ((), receipt) = self.member.transact(self.now, |keys| keys.set(key, value, deadline_ms(keys, ttl_ms)));
+        receipt.map_err(OpError::Rejected)
     }
 
     fn edit(&mut self, key: &Key<'_>, edit: &Edit, ttl_ms: Option<u64>) -> WriteResult {
@@ -186,12 +190,11 @@ impl Executor<'_> {
         if value_bytes > self.status.value_bytes_max() {
             return Err(OpError::TooLong { max_bytes: self.status.value_bytes_max() });
         }
-        if value_bytes > LEVEL_1_VALUE_BYTES_MAX {
-            // At level 1, the store refuses a value that is too long.
-            let _ = require_level_2(self.member, self.status, self.now);
-        }
         if matches!(value, Restored::Collection { entries, .. } if entries.kind() == Kind::SortedSet) {
             require_level_2(self.member, self.status, self.now)?;
+        } else if value_bytes > LEVEL_1_VALUE_BYTES_MAX {
+            // At level 1, the store refuses a value that is too long.
+            let _ = require_level_2(self.member, self.status, self.now);
         }
         Ok(())
     }
