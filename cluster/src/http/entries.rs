@@ -1,13 +1,12 @@
 //! Requests within a key: increments, and single fields, set members and scores.
 
 use axum::http::{Method, StatusCode, Uri};
-use percent_encoding::percent_decode_str;
 use rumormill_core::typed::{Key, Kind, parse_integer};
 use serde_json::json;
 
 use super::buffers::Output;
 use super::problem::Problem;
-use super::request::{body_bytes, required_copies, ttl_ms};
+use super::request::{Pairs, body_bytes, raw_query, required_copies, ttl_ms};
 use super::response::{confirmed, json, stored};
 use super::{App, Reply, Request, RequestBody};
 use crate::handle::Access;
@@ -15,30 +14,31 @@ use crate::keyspace::json::score;
 use crate::keyspace::type_name;
 use crate::replica::{Edit, Op, OpError, Outcome};
 
-/// The parameters that select one entry of a key.
-pub(super) const SELECTORS: &[&str; 3] = &["field", "element", "score_of"];
-/// The type that each of [`SELECTORS`] implies.
-const SELECTED_KINDS: [Kind; 3] = [Kind::Hash, Kind::Set, Kind::SortedSet];
+/// The parameters that select one entry of a key, each with the type that it implies.
+const SELECTORS: [(&str, Kind); 3] = [("field", Kind::Hash), ("element", Kind::Set), ("score_of", Kind::SortedSet)];
 
 /// The type of a key, and the name of one of its entries.
 pub(super) type Selector = (Kind, Vec<u8>);
 
-/// Finds the selector in a query. Unlike other parameters, its value need not be UTF-8.
-pub(super) fn selector(uri: &Uri) -> Result<Option<Selector>, Problem> {
-    let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).collect::<Vec<u8>>();
-    let mut selectors = uri.query().into_iter().flat_map(|query| query.split('&')).filter_map(|pair| {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let name = decode(name);
-        SELECTORS
-            .iter()
-            .zip(SELECTED_KINDS)
-            .find(|(known, _)| known.as_bytes() == name)
-            .map(|(_, kind)| (kind, decode(value)))
-    });
-    match (selectors.next(), selectors.next()) {
-        (selector, None) => Ok(selector),
-        _ => Err(Problem::bad("a request may have only one field, element or score_of")),
+/// The selectors that a method accepts. `POST` increments, which a member of a set does not support.
+pub(super) fn selectors(method: &Method) -> impl Iterator<Item = &'static str> + Clone + use<> {
+    let increments = method == Method::POST;
+    SELECTORS.iter().filter(move |(_, kind)| !increments || *kind != Kind::Set).map(|(name, _)| *name)
+}
+
+/// Parses a query, and finds its selector. Unlike other parameters, the selector's value need not be UTF-8.
+pub(super) fn query(uri: &Uri) -> Result<(Pairs, Option<Selector>), Problem> {
+    let (mut pairs, mut selector) = (Vec::new(), None);
+    for (name, value) in raw_query(uri) {
+        let text = String::from_utf8_lossy(&value).into_owned();
+        if let Some((_, kind)) = SELECTORS.iter().find(|(known, _)| *known == name)
+            && selector.replace((*kind, value)).is_some()
+        {
+            return Err(Problem::bad("a request may have only one field, element or score_of"));
+        }
+        pairs.push((name, text));
     }
+    Ok((pairs, selector))
 }
 
 /// `GET` with a selector: the value of a field, the score of a member, or nothing for a member of a set.

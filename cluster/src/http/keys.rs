@@ -9,10 +9,10 @@ use rumormill_core::typed::{COUNTER_DATABASE, Key};
 use rumormill_core::{Member, Now, OperationErrorKind as Kind, Value};
 
 use super::buffers::Output;
-use super::entries::{self, SELECTORS, Selector};
+use super::entries::{self, Selector};
 use super::problem::{Problem, too_long};
 use super::request::{
-    Parameters, body_bytes, decoded, flag, number, parameters, parameters_besides, query, required_copies, ttl_ms,
+    Parameters, body_bytes, decoded, flag, number, parameters, parameters_besides, required_copies, ttl_ms,
 };
 use super::response::{json, method_not_allowed, stored, written};
 use super::scan::{Detail, read_entry};
@@ -54,18 +54,18 @@ fn key_of(path: &str, db: Option<&str>, base64: Option<&str>) -> Result<Key<'sta
 
 /// `/keys/KEY`
 pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply {
-    let (path, query) = (request.uri().path(), query(request.uri())?);
-    let selector = entries::selector(request.uri())?;
+    let (path, selectors) = (request.uri().path(), entries::selectors(request.method()));
+    let (query, selector) = entries::query(request.uri())?;
     match *request.method() {
         Method::GET | Method::HEAD if let Some(selector) = selector => {
-            let [db, base64] = parameters_besides(&query, ["db", "key_base64"], SELECTORS)?;
+            let [db, base64] = parameters_besides(&query, ["db", "key_base64"], selectors)?;
             entries::get(app, key_of(path, db, base64)?, selector).await
         }
         Method::GET => {
             let [watch, info, entries, from, limit, db, base64] = parameters_besides(
                 &query,
                 ["watch", "info", "entries", "from", "limit", "db", "key_base64"],
-                SELECTORS,
+                selectors,
             )?;
             let key = key_of(path, db, base64)?;
             let of = || (List::Keys(key.database()), Name::of_bytes(&key.name().to_bytes()));
@@ -85,14 +85,14 @@ pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply 
             }
         }
         Method::HEAD => {
-            let [db, base64] = parameters_besides(&query, ["db", "key_base64"], SELECTORS)?;
+            let [db, base64] = parameters_besides(&query, ["db", "key_base64"], selectors)?;
             get(app, key_of(path, db, base64)?).await
         }
         Method::PUT | Method::POST if path == PREFIX => Err(Problem::bad("the key after /keys/ is missing")),
         Method::PUT => put(app, &query, selector, request).await,
         Method::POST => {
             let [ttl, members, db, base64] =
-                parameters_besides(&query, ["ttl", "members", "db", "key_base64"], &["field", "score_of"])?;
+                parameters_besides(&query, ["ttl", "members", "db", "key_base64"], selectors)?;
             entries::edit(app, key_of(path, db, base64)?, selector, [ttl, members], request).await
         }
         Method::PATCH => {
@@ -110,7 +110,7 @@ pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply 
             if receipt.stamp_us == 0 { Err(Problem::key_not_found()) } else { written(app, receipt, copies).await }
         }
         Method::DELETE => {
-            let [members, db, base64] = parameters_besides(&query, ["members", "db", "key_base64"], SELECTORS)?;
+            let [members, db, base64] = parameters_besides(&query, ["members", "db", "key_base64"], selectors)?;
             let key = key_of(path, db, base64)?;
             if selector.is_some() {
                 return entries::edit(app, key, selector, [None, members], request).await;
@@ -172,8 +172,9 @@ async fn put(
     selector: Option<Selector>,
     request: Request<impl RequestBody>,
 ) -> Reply {
+    let selectors = entries::selectors(request.method());
     let [members, integer, ttl, db, base64] =
-        parameters_besides(query, ["members", "integer_value", "ttl", "db", "key_base64"], SELECTORS)?;
+        parameters_besides(query, ["members", "integer_value", "ttl", "db", "key_base64"], selectors)?;
     let (key, is_integer) = (key_of(request.uri().path(), db, base64)?, flag("integer_value", integer)?);
     match (&selector, is_integer) {
         (Some(_), true) => return Err(Problem::bad("integer_value applies only to a whole key")),

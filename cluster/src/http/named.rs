@@ -40,7 +40,7 @@ async fn write(app: &App, op: Op, copies: Option<Required>) -> Reply {
 /// `/counters/NAME`
 pub(super) async fn counter(app: &App, request: Request<impl RequestBody>) -> Reply {
     let name: Arc<str> = decoded(request.uri().path().strip_prefix(COUNTER_PREFIX).unwrap_or_default())?.into();
-    let query = query(request.uri())?;
+    let query = query(request.uri());
     if *request.method() == Method::GET {
         let [watch] = parameters(&query, ["watch"])?;
         if flag("watch", watch)? {
@@ -77,7 +77,7 @@ pub(super) async fn counter(app: &App, request: Request<impl RequestBody>) -> Re
 /// `/sets/NAME` and `/sets/NAME/ELEMENT`
 pub(super) async fn set(app: &App, request: Request<impl RequestBody>) -> Reply {
     let (request, _) = request.into_parts();
-    let (method, headers, query) = (&request.method, &request.headers, query(&request.uri)?);
+    let (method, headers, query) = (&request.method, &request.headers, query(&request.uri));
     let path = request.uri.path().strip_prefix(SET_PREFIX).unwrap_or_default();
     let segments = path.split('/').map(decoded).collect::<Result<Vec<_>, _>>()?;
     // The line protocol can create a set with the empty name, so `/sets/` can list and delete it.

@@ -20,13 +20,21 @@ use crate::handle::Required;
 pub(super) const PAGE: usize = 1_000;
 pub(super) const PAGE_MAX: usize = 100_000;
 
-pub(super) type Parameters = Query<Vec<(String, String)>>;
+/// The names and values of a query.
+pub(super) type Pairs = Vec<(String, String)>;
+pub(super) type Parameters = Query<Pairs>;
 
-pub(super) fn query(uri: &Uri) -> Result<Vec<(String, String)>, Problem> {
-    match uri.query() {
-        None => Ok(Vec::new()),
-        Some(_) => Ok(Parameters::try_from_uri(uri).map_err(|error| Problem::bad(error.body_text()))?.0),
-    }
+pub(super) fn query(uri: &Uri) -> Pairs {
+    raw_query(uri).map(|(name, value)| (name, String::from_utf8_lossy(&value).into_owned())).collect()
+}
+
+/// Like [`query`], with the values as bytes.
+pub(super) fn raw_query(uri: &Uri) -> impl Iterator<Item = (String, Vec<u8>)> {
+    let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).collect::<Vec<u8>>();
+    uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).map(move |pair| {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        (String::from_utf8_lossy(&decode(name)).into_owned(), decode(value))
+    })
 }
 
 /// Percent-decodes a name in the path.
@@ -39,19 +47,23 @@ pub(super) fn parameters<'a, const N: usize>(
     query: &'a [(String, String)],
     allowed: [&str; N],
 ) -> Result<[Option<&'a str>; N], Problem> {
-    parameters_besides(query, allowed, &[])
+    parameters_besides(query, allowed, std::iter::empty())
 }
 
 /// Like [`parameters`], and also accepts the `others`, which the caller reads itself.
 pub(super) fn parameters_besides<'a, const N: usize>(
     query: &'a [(String, String)],
     allowed: [&str; N],
-    others: &[&str],
+    others: impl Iterator<Item = &'static str> + Clone,
 ) -> Result<[Option<&'a str>; N], Problem> {
     let mut values = [None; N];
-    for (name, value) in query.iter().filter(|(name, _)| !others.contains(&name.as_str())) {
+    for (name, value) in query {
+        if others.clone().any(|other| other == name) {
+            continue;
+        }
         let Some(at) = allowed.iter().position(|allowed| allowed == name) else {
-            let allowed = if N == 0 { "none".into() } else { [&allowed, others].concat().join(", ") };
+            let others: Vec<_> = others.collect();
+            let allowed = if N == 0 { "none".into() } else { [&allowed, &others[..]].concat().join(", ") };
             return Err(Problem::bad(format!("unknown parameter `{name}`. Allowed: {allowed}")));
         };
         if values[at].replace(value.as_str()).is_some() {
@@ -135,7 +147,7 @@ pub(super) fn reject_write_parameters(method: &Method, uri: &Uri) -> Result<(), 
     if method.is_safe() {
         return Ok(());
     }
-    for (name, _) in query(uri)? {
+    for (name, _) in raw_query(uri) {
         if ["ttl", "members", "integer_value"].iter().any(|known| known.eq_ignore_ascii_case(&name)) {
             let detail = format!("this endpoint does not support `{name}`; /keys/KEY does. Nothing was written");
             return Err(Problem::bad(detail));

@@ -47,7 +47,7 @@ async fn scan(handle: &Handle, below: &str, limit: usize) -> Result<Usage, OpErr
 }
 
 pub(super) async fn usage(State(app): State<App>, uri: Uri) -> Reply {
-    let query = query(&uri)?;
+    let query = query(&uri);
     let [prefix, limit] = parameters(&query, ["prefix", "limit"])?;
     let limit = number("limit", limit, PREFIXES, 0..=PREFIXES_MAX)?;
     let _exclusive = app.scans.requested.lock().await;

@@ -165,10 +165,10 @@ impl<'a> Node<'a> {
                 | StatusCode::BAD_GATEWAY
                 | StatusCode::GATEWAY_TIMEOUT
         );
+        let Problem { message, code } = problem(status, &text);
         // Error 22 is a conflict with the key's type or value.
-        let is_refused = serde_json::from_str::<Value>(&text).is_ok_and(|problem| problem["code"] == 22);
-        let was_done = if is_late && !is_refused { Done::Maybe } else { Done::Not };
-        Err(Failure { why: problem(status, &text), was_done })
+        let was_done = if is_late && code != Some(22) { Done::Maybe } else { Done::Not };
+        Err(Failure { why: message, was_done })
     }
 
     /// Posts an addition.
@@ -299,7 +299,7 @@ impl<'a> Node<'a> {
             }
             drop(rest.drain(..=end));
         }
-        let why = || problem(status, &String::from_utf8_lossy(&rest));
+        let why = || problem(status, &String::from_utf8_lossy(&rest)).message;
         match status.as_u16() {
             200..300 => Ok(None),
             // A proxy answers with these while its node restarts.
@@ -334,15 +334,21 @@ pub(super) fn found(status: StatusCode, body: Vec<u8>) -> Result<Vec<u8>, Failur
         return Ok(body);
     }
     let was_done = if status == StatusCode::NOT_FOUND { Done::No } else { Done::Not };
-    Err(Failure { why: problem(status, &String::from_utf8_lossy(&body)), was_done })
+    Err(Failure { why: problem(status, &String::from_utf8_lossy(&body)).message, was_done })
 }
 
-/// The message of an error response.
-fn problem(status: StatusCode, text: &str) -> String {
-    let detail =
-        serde_json::from_str::<Value>(text).ok().and_then(|problem| Some(problem["detail"].as_str()?.to_owned()));
-    let detail = detail.unwrap_or_else(|| format!("the node answers {status}: {text}"));
-    if status == StatusCode::UNAUTHORIZED { format!("{detail}; set the token in {TOKEN}") } else { detail }
+/// An error response.
+struct Problem {
+    message: String,
+    code: Option<u64>,
+}
+
+fn problem(status: StatusCode, text: &str) -> Problem {
+    let body: Value = serde_json::from_str(text).unwrap_or_default();
+    let detail = body["detail"].as_str().map_or_else(|| format!("the node answers {status}: {text}"), str::to_owned);
+    let message =
+        if status == StatusCode::UNAUTHORIZED { format!("{detail}; set the token in {TOKEN}") } else { detail };
+    Problem { message, code: body["code"].as_u64() }
 }
 
 #[cfg(test)]
