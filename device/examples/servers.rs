@@ -8,7 +8,7 @@
 
 use std::error::Error;
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant as Clock, SystemTime, UNIX_EPOCH};
 
 use rumormill_core::storage::Heap;
@@ -25,8 +25,8 @@ const DATAGRAM: usize = 1_024;
 const SHARE: i64 = 100;
 const PULSES: i128 = 5;
 
-/// By index in `IDS`. A server that is done keeps serving, because the other may still need its acknowledgement.
-static IS_DONE: [AtomicBool; 3] = [const { AtomicBool::new(false) }; 3];
+/// The servers that are not done. One that is done keeps serving, because the other may need its acknowledgement.
+static UNFINISHED: AtomicUsize = AtomicUsize::new(IDS.len() - 1);
 
 fn main() {
     std::thread::scope(|threads| {
@@ -53,7 +53,8 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
 
     let (mut message, mut datagram) = (Vec::new(), [0; DATAGRAM]);
     let all = 2 * i128::from(SHARE) + PULSES;
-    while !IS_DONE[1..].iter().all(|is_done| is_done.load(Relaxed)) {
+    let mut is_done = false;
+    while UNFINISHED.load(Relaxed) > 0 {
         while let Some(to) = node.next_peer() {
             let address = to.at() as u16;
             node.poll_compact(now(), DATAGRAM - seal.overhead(address), &mut message)?;
@@ -74,8 +75,10 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
             node.handle_compact(now(), from, message).unwrap_or_else(|why| eprintln!("{}: {why}", IDS[me]));
         }
         node.handle_timeout(now());
-        let is_done = node.store().counter.value() >= all && node.copies(node.latest_change()) == IDS.len();
-        IS_DONE[me].fetch_or(is_done, Relaxed);
+        if !is_done && node.store().counter.value() >= all && node.copies(node.latest_change()) == IDS.len() {
+            is_done = true;
+            UNFINISHED.fetch_sub(1, Relaxed);
+        }
     }
     println!("{}: the cluster counts {}", IDS[me], node.store().counter.value());
     Ok(())

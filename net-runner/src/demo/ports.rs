@@ -34,12 +34,16 @@ impl Ports {
     /// Claims the first free block.
     pub(super) fn claim() -> Result<Self, String> {
         let end = FIRST_PORT + BLOCKS * BLOCK_SIZE;
-        (FIRST_PORT + BLOCK_SIZE..end)
-            .step_by(BLOCK_SIZE.into())
-            .fold(Self::claim_block(FIRST_PORT), |found, first| found.or_else(|_| Self::claim_block(first)))
-            .map_err(|error| {
-                format!("127.0.0.1 has no {BLOCK_SIZE} consecutive free ports between {FIRST_PORT} and {end}: {error}")
-            })
+        let mut last_error = String::new();
+        for first in (FIRST_PORT..end).step_by(BLOCK_SIZE.into()) {
+            match Self::claim_block(first) {
+                Ok(ports) => return Ok(ports),
+                Err(error) => last_error = error.to_string(),
+            }
+        }
+        Err(format!(
+            "127.0.0.1 has no {BLOCK_SIZE} consecutive free ports between {FIRST_PORT} and {end}: {last_error}"
+        ))
     }
 
     fn claim_block(first: u16) -> io::Result<Self> {
