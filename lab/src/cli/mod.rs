@@ -14,6 +14,7 @@ mod output;
 mod replay;
 mod shrink;
 mod sim;
+mod summary;
 mod sweep;
 mod test;
 mod units;

@@ -1,0 +1,236 @@
+//! Summarizes the runs of `rumormill-lab sim --seeds`.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use rumormill_core::rare::Rare;
+
+use super::this_command;
+use crate::judgement::{Judgement, Validity};
+use crate::sim::Simulated;
+use crate::trace::FaultChange;
+
+/// The summary of one of many runs.
+pub(super) struct RunSummary {
+    pub(super) seed: u64,
+    pub(super) validity: Validity,
+    reason: Option<(String, String)>,
+    /// The checkers that found a violation.
+    wrong: Vec<&'static str>,
+    figures: [f64; FIGURES.len()],
+    ops: usize,
+    /// The number of processes that were killed or exited after a disk failure.
+    kills: usize,
+    steps: u64,
+    /// Whether the cluster ended split into groups that no longer know each other.
+    is_split: bool,
+}
+
+const FIGURES: [&str; 13] = [
+    "messages per operation",
+    "stable latency, median, ms",
+    "stable latency, max, ms",
+    "true latency, median, ms",
+    "true latency, max, ms",
+    "converged after load and faults, ms",
+    "last message after load and faults, ms",
+    "slowest catch-up after a heal, ms",
+    "peak messages per second of a node",
+    "peak messages per second to one peer",
+    "most kB delivered to one node",
+    "the same, per byte of state",
+    "share of the busiest node",
+];
+
+impl RunSummary {
+    /// Whether the final states differed.
+    fn differs(&self) -> bool {
+        self.wrong.iter().any(|name| ["final-state", "convergence"].contains(name))
+    }
+
+    /// Whether nodes kept sending for too long.
+    fn kept_sending(&self) -> bool {
+        self.wrong.contains(&"silence")
+    }
+
+    /// Whether a node flooded another.
+    fn storms(&self) -> bool {
+        self.wrong.contains(&"storm")
+    }
+
+    pub(super) fn of(done: &Simulated, judgement: &Judgement) -> Self {
+        let set = judgement.set.as_ref();
+        let worst = judgement.findings.iter().find(|finding| finding.validity == judgement.validity);
+        Self {
+            seed: done.settings.seed,
+            validity: judgement.validity,
+            is_split: judgement.members.as_ref().is_some_and(|members| members.parts > 1),
+            reason: worst.map(|finding| (finding.checker.to_owned(), finding.message.clone())),
+            wrong: judgement
+                .findings
+                .iter()
+                .filter(|finding| {
+                    finding.validity == Validity::Invalid
+                        && !done.settings.ignore.iter().any(|name| name == finding.checker)
+                })
+                .map(|finding| finding.checker)
+                .collect(),
+            figures: [
+                judgement.messages_per_op,
+                set.map_or(f64::NAN, |set| set.stable_latency_ms.median),
+                set.map_or(f64::NAN, |set| set.stable_latency_ms.max),
+                set.map_or(f64::NAN, |set| set.true_latency_ms.median),
+                set.map_or(f64::NAN, |set| set.true_latency_ms.max),
+                judgement.converged_ms.unwrap_or(f64::NAN),
+                judgement.last_message_ms.unwrap_or(f64::NAN),
+                judgement.catch_up_ms.iter().copied().reduce(f64::max).unwrap_or(f64::NAN),
+                judgement.worst_second as f64,
+                judgement.worst_link_second as f64,
+                judgement.delivered_bytes_max as f64 / 1e3,
+                match judgement.state_bytes {
+                    0 => f64::NAN,
+                    bytes => judgement.delivered_bytes_max as f64 / bytes as f64,
+                },
+                judgement.busiest_node_share,
+            ],
+            ops: judgement.invocations,
+            kills: done.trace.faults.iter().filter(|event| matches!(event.what, FaultChange::Kill { .. })).count(),
+            steps: done.steps,
+        }
+    }
+}
+
+/// Whether a run is counted.
+type Counted = fn(&RunSummary) -> bool;
+
+/// Writes the counts for campaigns: each kind of failure, with its first seed.
+pub(super) fn write_counts(path: &Path, summaries: &[RunSummary], took: f64) -> Result<(), String> {
+    let rows: [(&str, Counted); 7] = [
+        ("invalid", |run| run.validity == Validity::Invalid),
+        ("unknown", |run| run.validity == Validity::Unknown),
+        ("apart", |run| run.validity == Validity::Invalid && run.is_split),
+        ("differ", RunSummary::differs),
+        ("talk", RunSummary::kept_sending),
+        ("storm", RunSummary::storms),
+        ("other", |run| !run.wrong.is_empty() && !run.differs() && !run.kept_sending() && !run.storms()),
+    ];
+    let kills: usize = summaries.iter().map(|run| run.kills).sum();
+    let mut text = format!("runs {}\nkills {kills}\nseconds {took:.2}\n", summaries.len());
+    for (name, predicate) in rows {
+        // Writing to a string cannot fail.
+        let _ = writeln!(text, "{name} {}", summaries.iter().filter(|run| predicate(run)).count());
+        if let Some(first) = summaries.iter().find(|run| predicate(run)) {
+            let _ = writeln!(text, "seed-{name} {}", first.seed);
+        }
+    }
+    for place in Rare::ALL {
+        let _ = writeln!(text, "rare-{} {}", name_of(place), place.count());
+    }
+    std::fs::write(path, text).map_err(|error| format!("--summary {}: {error}", path.display()))
+}
+
+/// The maximum number of failing seeds listed.
+const MAX_SEEDS_LISTED: usize = 10;
+
+/// A campaign of at least this many runs should reach every rare code path of the node.
+const MIN_RUNS_FOR_COVERAGE: usize = 100;
+
+/// Lists the rare code paths that no run reached. Empty if there were few runs.
+fn never_reached(runs: usize) -> String {
+    let never: Vec<String> = Rare::ALL.iter().filter(|place| place.count() == 0).map(|place| name_of(*place)).collect();
+    match runs < MIN_RUNS_FOR_COVERAGE || never.is_empty() {
+        true => String::new(),
+        false => format!("Not covered, because no node reached these code paths: {}\n", never.join(", ")),
+    }
+}
+
+/// `WindowFull` as `window-full`.
+fn name_of(place: Rare) -> String {
+    let mut name = String::new();
+    for letter in format!("{place:?}").chars() {
+        if letter.is_uppercase() && !name.is_empty() {
+            name.push('-');
+        }
+        name.extend(letter.to_lowercase());
+    }
+    name
+}
+
+pub(super) fn summary(summaries: &[RunSummary], took: f64) -> String {
+    let invalid: Vec<&RunSummary> = summaries.iter().filter(|run| run.validity == Validity::Invalid).collect();
+    let unknown: Vec<&RunSummary> = summaries.iter().filter(|run| run.validity == Validity::Unknown).collect();
+    let ops: usize = summaries.iter().map(|run| run.ops).sum();
+    let kills: usize = summaries.iter().map(|run| run.kills).sum();
+    let steps: u64 = summaries.iter().map(|run| run.steps).sum();
+    let mut text = format!(
+        "{} runs: {} valid, {} invalid, {} could not be judged\n{ops} operations, {kills} kills, {steps} steps in {took:.1} s: {:.0} runs/s, {:.0} steps/s\n",
+        summaries.len(),
+        summaries.len() - invalid.len() - unknown.len(),
+        invalid.len(),
+        unknown.len(),
+        summaries.len() as f64 / took,
+        steps as f64 / took,
+    );
+    let split = invalid.iter().filter(|run| run.is_split).count();
+    if split > 0 {
+        // Writing to a string cannot fail.
+        let _ = writeln!(text, "{split} of the invalid runs ended in groups that no longer know each other");
+    }
+    let mut table = comfy_table::Table::new();
+    table.load_style(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
+    table.set_header(["", "median", "mean", "95 %", "worst", "seed of the worst"]);
+    for (at, name) in FIGURES.iter().enumerate() {
+        let mut found: Vec<(f64, u64)> =
+            summaries.iter().map(|run| (run.figures[at], run.seed)).filter(|(figure, _)| !figure.is_nan()).collect();
+        found.sort_by(|a, b| a.0.total_cmp(&b.0));
+        let Some(worst) = found.last() else { continue };
+        let digits = if at == 0 || at + 3 > FIGURES.len() { 3 } else { 0 };
+        let show = |value: f64| format!("{value:.digits$}");
+        let at_share = |share: f64| found[((found.len() as f64 * share) as usize).min(found.len() - 1)].0;
+        let mean = found.iter().map(|(figure, _)| figure).sum::<f64>() / found.len() as f64;
+        table.add_row([
+            (*name).to_owned(),
+            show(at_share(0.5)),
+            show(mean),
+            show(at_share(0.95)),
+            show(worst.0),
+            worst.1.to_string(),
+        ]);
+    }
+    // Writing to a string cannot fail.
+    let _ = writeln!(text, "{table}");
+    text.push_str(&never_reached(summaries.len()));
+    for failing in invalid.iter().chain(&unknown).take(MAX_SEEDS_LISTED) {
+        let (checker, message) = failing.reason.clone().unwrap_or_default();
+        let _ = writeln!(text, "seed {}: {checker}: {message}\n  {}", failing.seed, command_of(failing.seed));
+    }
+    let more = (invalid.len() + unknown.len()).saturating_sub(MAX_SEEDS_LISTED);
+    if more > 0 {
+        let _ = writeln!(text, "… and {more} more");
+    }
+    text
+}
+
+/// The command that repeats this one for a single seed.
+fn command_of(seed: u64) -> String {
+    let mut words: Vec<String> = Vec::new();
+    let command = this_command();
+    let mut given = command.split(' ');
+    while let Some(word) = given.next() {
+        match word {
+            "--seeds" | "--seed" | "--jobs" | "--summary" => drop(given.next()),
+            "--shrink" => {}
+            _ if ["--seeds=", "--seed=", "--jobs=", "--summary=", "--shrink="]
+                .iter()
+                .any(|prefix| word.starts_with(prefix)) => {}
+            "--" => {
+                words.extend([format!("--seed {seed}"), word.to_owned()]);
+                words.extend(given.map(str::to_owned));
+                return words.join(" ");
+            }
+            _ => words.push(word.to_owned()),
+        }
+    }
+    words.push(format!("--seed {seed}"));
+    words.join(" ")
+}
