@@ -1,7 +1,6 @@
 //! Typed keys, as Redis and HTTP clients see them.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Debug, Formatter};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +10,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{self, Found, Kind, TypeError, parse_integer};
 use tokio::sync::Notify;
 
+use super::snapshot::Value;
 use super::watch::{Source, Watch};
 use super::write::{PendingWrite, ttl_ms};
 use crate::clock::deadline_after;
@@ -56,37 +56,6 @@ pub struct Key {
     ttl_ms: Option<u64>,
 }
 
-/// The whole value of a [`Key`].
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub enum Value {
-    /// A string, or a counter as decimal digits.
-    String(Vec<u8>),
-    /// The fields of a hash with their values.
-    Hash(BTreeMap<Vec<u8>, Vec<u8>>),
-    /// The members of a set.
-    Set(BTreeSet<Vec<u8>>),
-    /// The members of a sorted set with their scores, ordered by score and then by name.
-    SortedSet(Vec<(Vec<u8>, f64)>),
-}
-
-impl Value {
-    fn of(found: &Found<'_, '_, Heap>) -> Self {
-        let fields = || found.fields_bytes().into_iter().map(|field| field.map(Cow::into_owned));
-        match found.kind() {
-            Kind::Hash => Self::Hash(fields().map(Into::into).collect()),
-            Kind::Set => Self::Set(fields().map(|[name, _]| name).collect()),
-            Kind::SortedSet => {
-                let scores = found.scores().into_iter().map(|(name, score)| (name.to_bytes().into_owned(), score));
-                let mut scores: Vec<_> = scores.collect();
-                scores.sort_unstable_by(|one, other| one.1.total_cmp(&other.1).then_with(|| one.0.cmp(&other.0)));
-                Self::SortedSet(scores)
-            }
-            _ => Self::String(found.string_bytes().unwrap_or_default().into_owned()),
-        }
-    }
-}
-
 /// Reads a key in the replica task. Returns `None` if the key does not exist.
 async fn read<T: Send + 'static>(
     handle: &Handle,
@@ -95,7 +64,11 @@ async fn read<T: Send + 'static>(
 ) -> Result<Option<T>, Error> {
     let key = key.clone();
     let found = handle.read(move |member, now| member.keys(now).get(&key).map(|found| read(&found))).await;
-    found.map_err(|_| if handle.status().has_stopped() { handle.status().stop_error() } else { Error::Busy })
+    found.map_err(|_| unanswered(handle))
+}
+
+fn unanswered(handle: &Handle) -> Error {
+    if handle.status().has_stopped() { handle.status().stop_error() } else { Error::Busy }
 }
 
 fn bytes(name: impl AsRef<[u8]>) -> Vec<u8> {
@@ -123,13 +96,14 @@ impl Key {
         Self { ttl_ms: Some(ttl_ms(ttl)), ..self }
     }
 
-    /// The whole value, or `None` if the key does not exist. The node pauses other requests while it copies the value.
+    /// The whole value as of one moment, or `None` if the key does not exist. A large collection is copied in steps. If
+    /// it changes meanwhile, the node pauses other requests and copies it again.
     ///
     /// # Errors
     /// The node has stopped, or [does not answer](Error::Busy). This applies to all reads.
     pub async fn value(&self) -> Result<Option<Value>, Error> {
         self.node.handle().touch(self.key.as_str());
-        read(self.node.handle(), &self.key, Value::of).await
+        Value::read(self.node.handle(), &self.key).await.map_err(|_| unanswered(self.node.handle()))
     }
 
     /// Reports the current [`value`](Self::value), and then each new one. It starts once the node has joined.
@@ -333,7 +307,7 @@ impl Source<Option<Value>> for Values {
                     _ = self.handle.status().stopped() => return Err(self.handle.status().stop_error()),
                 }
             }
-            match read(&self.handle, &self.key, Value::of).await {
+            match Value::read(&self.handle, &self.key).await.map_err(|_| unanswered(&self.handle)) {
                 Ok(value) if self.reported.as_ref() == Some(&value) => {}
                 Ok(value) => return Ok(self.reported.insert(value).clone()),
                 Err(Error::Busy) => {

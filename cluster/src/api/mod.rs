@@ -11,6 +11,7 @@ pub(crate) mod map;
 pub(crate) mod node;
 pub(crate) mod set;
 mod settings;
+pub(crate) mod snapshot;
 mod value;
 pub(crate) mod watch;
 pub(crate) mod write;

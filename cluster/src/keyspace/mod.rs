@@ -21,7 +21,6 @@ mod subject;
 #[cfg(test)]
 mod tests;
 mod usage;
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end has WATCH"))]
 pub(crate) mod versions;
 mod watch;
 mod windows;

@@ -1,4 +1,4 @@
-//! Counts the changes of the keys that Redis clients have named in `WATCH`.
+//! Counts the changes of the keys that Redis clients have named in `WATCH`, or that are being copied in steps.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -134,3 +134,24 @@ async fn the_first_edit_of_a_new_cluster_waits_for_the_feature_level() {
     while members.next().await.unwrap().len() < 2 {}
     assert_eq!(a.key("k").increment_field("a", 1).await.unwrap(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_large_collection_is_read_in_steps_and_as_of_one_moment() {
+    let network = Network::new();
+    let node = joined(network.builder("a")).await;
+    let key = node.key("scores");
+    let scores: Vec<_> = (0..2_000).map(|at| (format!("m{at}").into_bytes(), f64::from(at))).collect();
+    for (name, score) in &scores {
+        key.set_score(name, *score).await.unwrap();
+    }
+    assert!(key.value().await.unwrap() == Some(Value::SortedSet(scores.clone())));
+
+    // The first step precedes `ttl`, and the read is not polled again until the members are removed.
+    let mut read = std::pin::pin!(key.value());
+    assert!(futures_util::FutureExt::now_or_never(&mut read).is_none());
+    key.ttl().await.unwrap();
+    for (name, _) in &scores[..100] {
+        key.remove_score(name).await.unwrap();
+    }
+    assert!(read.await.unwrap() == Some(Value::SortedSet(scores[100..].to_vec())));
+}
