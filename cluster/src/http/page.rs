@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_evicts_needs_attention_only_when_eviction_does_not_keep_up() {
+    fn an_evicting_store_needs_attention_only_if_eviction_lags() {
         let mut node = snapshot(vec![row("n1", true)]);
         for (evicts_keys, free, expected) in [(false, 100_000, 1), (true, 100_000, 0), (true, 50_000, 1)] {
             (node.evicts_keys, node.tables[0].free) = (evicts_keys, free);

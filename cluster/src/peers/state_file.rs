@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn changes_during_a_write_survive_a_shutdown_and_a_damaged_file_is_ignored() {
+    async fn late_changes_survive_a_shutdown_and_a_damaged_file_is_ignored() {
         let folder = std::env::temp_dir().join(format!("rumormill-state-files-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         let [announced, observed] = [2, 5].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));

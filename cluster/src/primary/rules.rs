@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_withdraws_once_its_followers_store_its_changes_and_does_not_return() {
+    fn a_primary_withdraws_permanently_once_its_changes_are_replicated() {
         let mut trio = Trio::new();
         assert_eq!(trio.run(1).0, [0]);
         (trio.lags, trio.views[0].is_ready) = (true, false);
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_torn_transfer_the_member_with_the_latest_confirmation_succeeds() {
+    fn after_a_torn_transfer_the_latest_confirmation_wins() {
         for (is_incomplete, successor) in [(false, 1), (true, 2)] {
             let mut trio = Trio::new();
             assert_eq!(trio.run(1).0, [0]);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_neighbour_elects_nobody_while_the_primary_may_count_on_its_previous_process() {
+    fn a_restarted_neighbour_waits_out_the_lease_of_its_previous_process() {
         let mut trio = Trio::new();
         trio.run(1);
         (trio.nodes[1], trio.views[1].uptime) = (node(1), Duration::ZERO);

@@ -137,7 +137,7 @@ mod tests {
     use crate::clock::Clock;
 
     #[test]
-    fn after_a_relayed_gap_a_member_confirms_only_a_round_that_has_started_later() {
+    fn after_a_relayed_gap_only_a_later_round_is_confirmed() {
         let now = Clock::system().now();
         let mut member = Member::<Heap>::join(rumormill_core::Config::default(), "n1", ["n1"], now).unwrap();
         let (mut follower, mut record, mut answer) = (Follower::default(), Record::default(), Answer::default());
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_votes_once_per_term_answers_only_what_is_saved_and_confirms_no_earlier_term() {
+    fn votes_are_unique_per_term_saved_first_and_fence_earlier_terms() {
         let now = Clock::system().now();
         let mut member = Member::<Heap>::join(rumormill_core::Config::default(), "n1", ["n1"], now).unwrap();
         let (mut follower, mut record) = (Follower::default(), Record::default());

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_survives_a_torn_write_and_a_restored_directory_loses_its_storage_id() {
+    fn a_record_survives_a_torn_write_and_a_restore_drops_its_storage_id() {
         let folder = std::env::temp_dir().join(format!("rumormill-voter-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("records"), "log").unwrap();

@@ -74,7 +74,7 @@ impl World {
 }
 
 #[test]
-fn a_minority_never_starts_to_serve_and_a_connected_cluster_has_one_primary_within_ten_seconds() {
+fn a_minority_never_starts_to_serve_and_one_primary_is_elected() {
     for seed in seeds(3) {
         let mut world = World::new(3 + (seed / 3 % 3) as usize, false, seed);
         world.mode = if seed % 3 == 0 { PrimaryMode::Any } else { PrimaryMode::Majority };
@@ -91,7 +91,7 @@ fn a_minority_never_starts_to_serve_and_a_connected_cluster_has_one_primary_with
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_primary_that_confirms_nothing_warns_without_a_hand_over_only_if_it_has_executed_a_write() {
+async fn an_unconfirmed_primary_warns_of_no_hand_over_only_after_a_write() {
     const WARNING: &str = "without a complete hand-over";
     let log = Log::capture();
     for (mode, writes, warnings) in [(PrimaryMode::Any, 0, 0), (PrimaryMode::Majority, 1, 0), (PrimaryMode::Any, 1, 1)]

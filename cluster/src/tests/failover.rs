@@ -253,7 +253,7 @@ fn other_writers_that_saturate_the_network_do_not_starve_confirmations() {
 }
 
 #[test]
-fn a_torn_candidate_fetches_an_acknowledged_write_from_a_holder_that_has_restarted() {
+fn a_torn_candidate_fetches_a_write_from_a_restarted_holder() {
     let (_log, mut world) = (Log::capture(), World::new(5, true, 0).start(3));
     assert_eq!((world.ask(0, "SET lock first"), world.primaries()), ("+OK".into(), vec![0]));
     world.run(1);
@@ -391,7 +391,7 @@ fn a_primary_whose_disk_makes_no_progress_is_replaced_and_not_ready() {
 }
 
 #[test]
-fn stores_that_are_too_full_to_converge_elect_a_primary_that_only_deletes() {
+fn overfull_stores_elect_a_primary_that_only_deletes() {
     let (_log, mut world) = (Log::capture(), World::new(3, false, 0));
     world.configure = |config| config.core.limits.iter_mut().for_each(|limits| limits.keys = 100);
     world.restart(0..3);

@@ -312,7 +312,7 @@ async fn a_new_clock_sample_replaces_that_of_the_handshake() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_node_counts_while_its_seeds_are_down_and_merges_when_it_reaches_them() {
+async fn the_first_node_counts_without_its_seeds_and_merges_later() {
     let (cluster, clock) = (Cluster::default(), Clock::simulated(in_seconds(0)));
     let start = |name| {
         cluster.start_with(name, &["n1", "n2"], |config| {

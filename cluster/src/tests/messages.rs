@@ -43,7 +43,7 @@ async fn publish(node: &Node, future_changes: u64, body: &'static [u8]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_follows_the_writes_before_it_without_waiting_for_a_gossip_round() {
+async fn a_message_follows_earlier_writes_without_a_gossip_round() {
     let (one, two) = pair(&Cluster::default()).await;
     let (received, started) = (listen(&two), Instant::now());
     for value in 1..=5 {
@@ -56,7 +56,7 @@ async fn a_message_follows_the_writes_before_it_without_waiting_for_a_gossip_rou
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_whose_write_never_arrives_is_delivered_after_a_second_and_is_not_overtaken() {
+async fn a_message_without_its_write_arrives_in_order_after_a_second() {
     let (one, two) = pair(&Cluster::default()).await;
     let received = listen(&two);
     publish(&one, 1_000, b"first").await;

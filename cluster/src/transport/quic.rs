@@ -547,7 +547,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn streams_that_nobody_reads_take_a_bounded_amount_and_delay_neither_other_streams_nor_messages() {
+    async fn unread_streams_are_bounded_and_delay_no_other_traffic() {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
         let ((one, _), (two, key)) = (node(1, &LISTEN[..1]), node(2, &LISTEN[..1]));

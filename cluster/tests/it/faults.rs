@@ -16,7 +16,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 async fn joined(builder: Builder) -> Node {
     let node = builder.start().await.expect("it starts");
-    node.joined(2 * MINUTE).await.expect("it joins");
+    node.joined(2 * MINUTE).await.expect("the node joins");
     node
 }
 
@@ -73,7 +73,7 @@ async fn writes_succeed_after_an_evicted_durable_member_returns() {
 #[tokio::test(start_paused = true)]
 async fn additions_rejected_out_of_order_all_fail() {
     let node = joined(Network::new().builder("one").max_keys(1)).await;
-    node.map::<u8>("map").insert("the only key", &1).await.expect("there is room for one");
+    node.map::<u8>("map").insert("the only key", &1).await.expect("one key fits");
     let counter = node.counter("counter");
     let first = counter.add(1);
     sleep(SECOND).await;

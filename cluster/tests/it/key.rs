@@ -10,7 +10,7 @@ use super::MINUTE;
 use super::typed::{http, joined};
 
 #[tokio::test(start_paused = true)]
-async fn increments_on_both_sides_of_a_partition_add_up_and_expire_with_the_first_ttl() {
+async fn partitioned_increments_add_up_and_expire_with_the_first_ttl() {
     let network = Network::new();
     let (a, b) = (joined(network.builder("a")).await, joined(network.builder("b")).await);
     let (here, there) = (a.key("hits").with_ttl(MINUTE), b.key("hits").with_ttl(MINUTE));

@@ -132,7 +132,7 @@ async fn an_unjoined_node_rejects_writes_and_lists_its_seeds() {
     let why = two.map::<u64>("numbers").insert("a", &1).await.unwrap_err();
     assert!(matches!(why, Error::NotJoined(_)) && why.nothing_changed(), "{why}");
     let why = two.joined(Duration::from_secs(5)).await.unwrap_err().to_string();
-    assert!(why.contains("it asks one"), "{why}");
+    assert!(why.contains("the node asks one"), "{why}");
     assert!(!two.is_ready());
     network.heal(&one);
     two.joined(MINUTE).await.unwrap();
@@ -222,7 +222,7 @@ async fn stop_reports_whether_writes_may_be_lost() {
     assert_eq!(two.members().len(), 1);
     two.map::<u64>("numbers").insert("c", &3).await.unwrap();
     assert!(matches!(two.stop().await, Err(Error::Unconfirmed { .. })), "nobody else has it");
-    assert!(matches!(two.stop().await, Err(Error::Unconfirmed { .. })), "each caller is told");
+    assert!(matches!(two.stop().await, Err(Error::Unconfirmed { .. })), "each caller gets the error");
 }
 
 #[tokio::test(start_paused = true)]
@@ -315,7 +315,7 @@ async fn counters_and_sets_replicate_without_losing_additions() {
     there.add(0).await.unwrap();
     network.settled().await;
     assert_eq!((here.get(), there.get()), (3_005, 3_005));
-    while timeout(MINUTE, totals.next()).await.expect("the last value is told").unwrap() != 3_005 {}
+    while timeout(MINUTE, totals.next()).await.expect("the last value is reported").unwrap() != 3_005 {}
     // Additions made before the node has joined wait in memory.
     network.cut_off(&one);
     network.cut_off(&two);

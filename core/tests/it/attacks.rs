@@ -102,7 +102,7 @@ fn a_forged_incarnation_delays_its_node_but_loses_nothing() {
         let took_ms = sim.converge(60_000);
         assert!(took_ms <= 5_000, "{strategy:?}: {took_ms} ms");
         sim.fall_silent(60_000);
-        assert_eq!(sim.node(1).session(), 5_000_001, "{strategy:?}: it was told, and took a session above that");
+        assert_eq!(sim.node(1).session(), 5_000_001, "{strategy:?}: the node was notified, and chose a higher session");
     }
 }
 
@@ -131,7 +131,7 @@ fn an_impossible_incarnation_is_rejected() {
 fn the_maximum_incarnation_exhausts_a_clockless_devices_name() {
     let mut one = joined(100, Strategy::Rumor);
     one.hear("n2", &format!(r#""inc":1,"lives":{{"n0":{INCARNATION_MAX}}}"#));
-    assert!(one.node().is_name_used_up(), "the driver ends it and says so");
+    assert!(one.node().is_name_used_up(), "the driver stops the node and reports why");
     assert_eq!(one.session(), 100);
 }
 
@@ -289,13 +289,13 @@ fn a_false_convergence_claim_lasts_until_the_next_change() {
         sim.run_for_ms(50);
         let (sum, name) = (hex_sum(&sim, 0), hex_view(&sim, 0));
         forge(&mut sim, 2, 0, &format!(r#""inc":1000002,"sum":"{sum}","agree":"{name}:all","msg_id":99999"#));
-        assert!(sim.node(0).is_settled(), "{strategy:?}: it has no reason to doubt that");
+        assert!(sim.node(0).is_settled(), "{strategy:?}: the node has no reason to doubt the claim");
         sim.run_for_ms(60_000);
         // Even then n1 gets the value only if another node sends it. Authentication does not help against a lying
         // member.
         sim.heal();
         let lacks = |sim: &Sim| !State::of(sim.node(1)).set.contains("Int(42)");
-        eprintln!("{strategy:?}: a minute later n1 lacks it: {}", lacks(&sim));
+        eprintln!("{strategy:?}: a minute later n1 is missing the value: {}", lacks(&sim));
         broadcast(&mut sim, 1, 43);
         sim.converge(60_000);
         assert!(!lacks(&sim));
@@ -390,7 +390,7 @@ fn impossible_timestamps_are_deferred_without_blocking_others() {
     let ahead = WALL_US + CENTURIES_US;
     one.hear("n2", &format!(r#""inc":1,"digest":{{"n2@1":2}},"data":[["n2@1",0,["w","k","late",{ahead}],7]]"#));
     assert_eq!(one.node().stats().refused_clock_ahead, 1);
-    assert_eq!(one.frontier("n2", 1), 0, "it is offered again");
+    assert_eq!(one.frontier("n2", 1), 0, "the change is offered again");
     assert_eq!(one.ask(r#""type":"kv_read","key":"k""#)["code"], 20);
     // Values in the same row, other rows and this node's own writes still work, with current timestamps.
     one.hear("n1", &format!(r#""inc":1,"digest":{{"n1@1":1}},"data":[["n1@1",0,["w","k","now",{WALL_US}]]]"#));
@@ -424,7 +424,7 @@ fn the_maximum_timestamp_stops_a_clockless_devices_writes() {
     let mut one = joined(100, Strategy::Rumor);
     one.hear("n2", &format!(r#""inc":1,"digest":{{"n2@1":1}},"data":[["n2@1",0,["w","k","end",{}]]]"#, i64::MAX - 1));
     let reply = one.ask(r#""type":"write","key":"k","value":1"#);
-    assert_eq!(reply["type"], "error", "{reply}: nothing is acknowledged that nobody would take");
+    assert_eq!(reply["type"], "error", "{reply}: a write that no peer would accept is not acknowledged");
     // The set and the counter still work.
     assert_eq!(one.ask(r#""type":"broadcast","message":1"#)["type"], "broadcast_ok");
 }
@@ -523,7 +523,7 @@ fn a_flush_announced_in_fifty_days_is_not_waited_for() {
         // than that.
         let begun_ms = one.now_us / 1_000;
         while one.sent_to("n0").len() == before {
-            assert!(one.now_us / 1_000 < begun_ms + 120_000, "value {value} waits for ever");
+            assert!(one.now_us / 1_000 < begun_ms + 120_000, "value {value} waits forever");
             one.run_for_ms(1);
         }
         (one.now_us / 1_000 - begun_ms, one.sent_to("n0").last().unwrap().body["ord"].as_u64().unwrap())
@@ -543,7 +543,7 @@ fn a_flush_announced_in_fifty_days_is_not_waited_for() {
             ),
         );
     }
-    assert!(waited_ms[5..].iter().all(|ms| (200..460).contains(ms)), "it waits for the flush: {waited_ms:?}");
+    assert!(waited_ms[5..].iter().all(|ms| (200..460).contains(ms)), "the node waits for the flush: {waited_ms:?}");
     let (ms, _) = send(&mut one, 99);
     assert!(ms < 4 * 460, "{ms} ms");
 }

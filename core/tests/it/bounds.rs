@@ -86,9 +86,9 @@ fn a_peer_entry_for_a_full_table_is_counted_and_offered_again() {
     net.add::<Tiny>("small", CONFIG);
     net.add::<Small>("too", CONFIG);
     for value in 0..140 {
-        net.update("roomy", Change::Broadcast(Value::Int(value))).expect("room for thousands");
+        net.update("roomy", Change::Broadcast(Value::Int(value))).expect("capacity for thousands");
     }
-    net.update("small", Change::Add(7)).expect("a counter has room");
+    net.update("small", Change::Add(7)).expect("the counter has capacity");
     net.run_for(5_000);
     let of_roomy = |net: &Net, at: &str| net.get(at).frontier("roomy@1");
     assert_eq!((of_roomy(&net, "small"), of_roomy(&net, "too")), (128, 140));
@@ -97,7 +97,7 @@ fn a_peer_entry_for_a_full_table_is_counted_and_offered_again() {
     let refused = net.get("small").stats().refused_full;
     assert!(refused >= 12, "{refused} were counted");
     // Changes that need no additional space still replicate in both directions.
-    net.update("roomy", Change::Add(5)).expect("a counter has room");
+    net.update("roomy", Change::Add(5)).expect("the counter has capacity");
     net.run_for(5_000);
     assert!(ids.iter().all(|id| net.get(id).count() == 12));
     // The value is offered repeatedly, and no node considers the cluster converged.
@@ -123,7 +123,7 @@ fn anti_entropy_delivers_a_rumor_dropped_from_a_full_queue() {
         net.run_for(2);
     }
     let forgotten = net.get("n1").stats().rumors_forgotten;
-    assert!(forgotten >= 80 - 2 * 16, "{forgotten} were forgotten");
+    assert!(forgotten >= 80 - 2 * 16, "{forgotten} rumors were dropped");
     assert_eq!((net.get("n1").values().len(), net.get("n3").values().len()), (80, 0));
     net.isolate("n2");
     net.heal("n1", "n3");

@@ -35,7 +35,7 @@ fn nothing_is_acknowledged_or_sent_before_the_disk_confirms() {
 }
 
 #[test]
-fn a_change_of_a_peer_is_saved_on_demand_by_one_batch_even_during_a_checkpoint() {
+fn one_batch_saves_a_remote_change_on_demand_during_a_checkpoint() {
     let (mut disk, ids) = (Disk::default(), r#"["n1","n2"]"#);
     let limits = Limits { staged_bytes: 40, ..limits() };
     let (mut node, mut checkpoints) = (begun(limits, &mut disk, ids), BTreeSet::new());
@@ -153,7 +153,7 @@ fn a_log_with_many_deleted_keys_fits_a_small_node() {
         sync(&mut node, &mut disk, at(life * 100));
         let found = node.member().unwrap().store().map.iter().map(|(key, value, _)| (key, value));
         let expected = held.iter().map(|(key, value)| (Value::Int(*key), Value::Int(*value)));
-        assert!(found.collect::<std::collections::HashMap<_, _>>() == expected.collect(), "life {life}: {held:?}");
+        assert!(found.collect::<std::collections::HashMap<_, _>>() == expected.collect(), "epoch {life}: {held:?}");
         for turn in 0..30 {
             let (key, now) = (rng.below(1_000) as i64, at(life * 100 + turn));
             let change = if held.len() >= 7 || rng.chance(300) {
@@ -198,7 +198,7 @@ fn a_disk_that_fills_during_a_checkpoint_keeps_the_old_log() {
     sync(&mut node, &mut disk, at(now));
     for turn in 0..2_000 {
         let change = Change::Write { key: Value::Int(turn % 60), value: Value::Int(turn) };
-        node.member_mut().unwrap().update(at(now), change).expect("there is room");
+        node.member_mut().unwrap().update(at(now), change).expect("the table has capacity");
         // The disk rejects, once, each batch that would let it drop earlier ones.
         let (mut bytes, mut was_refused) = (Vec::new(), false);
         while let Some(batch) = node.poll_persist(at(now), &mut bytes).unwrap() {
@@ -266,7 +266,7 @@ fn a_restored_backup_starts_a_new_epoch_before_reusing_a_dot() {
     sync(&mut restored, &mut disk, at(5_000));
     assert!(said(&mut restored, at(5_000))[0].contains("init_ok"));
     let refused = ask(&mut restored, at(5_001), r#""type":"add","delta":5"#);
-    assert!(refused.is_empty(), "it waits for a peer: {refused:?}");
+    assert!(refused.is_empty(), "the node waits for a peer: {refused:?}");
     assert_eq!(write(&mut restored, &mut disk, at(5_002)), None);
     for ms in 5_002..8_000 {
         talk_once(&mut restored, &mut peer, ms);
@@ -518,6 +518,6 @@ fn a_crash_at_any_step_loses_no_acknowledged_write() {
         let last = run.come_back(99);
         let rows = &last.member().unwrap().replica().causality;
         let lives = rows.rows.iter().filter(|(row, _)| rows.name(*row).0 == "n1").count();
-        assert!(lives <= 1 + run.shown, "seed {seed}: a crash begins no other life, and there are {lives}");
+        assert!(lives <= 1 + run.shown, "seed {seed}: a crash must not start an epoch, but there are {lives}");
     });
 }

@@ -134,7 +134,7 @@ fn arbitrary_numbers_in_a_log_cause_no_panic() {
         ("changes from 0 without an entry", record(CHANGES, &[0, 5, 0], &[0xff])),
         ("changes from 0", record(CHANGES, &[0, 5, 0], &entry)),
         ("the largest session", record(SESSION, &[max, 5, 0, 0], &[])),
-        ("the largest life", record(SESSION, &[7, max, 0, 0], &[])),
+        ("the largest epoch", record(SESSION, &[7, max, 0, 0], &[])),
         ("the largest stamps", record(SESSION, &[7, 5, max, max], &[])),
         ("the largest frontier", record(COVERED, &[0, 5, max], &[])),
         ("two of them", [record(COVERED, &[0, 5, max], &[]), record(COVERED, &[1, 5, max], &[])].concat()),
@@ -145,7 +145,7 @@ fn arbitrary_numbers_in_a_log_cause_no_panic() {
         ("a checkpoint from batch 0", record(WHOLE, &[0, 5], &[])),
         ("state at the end of all dots", record(STATE, &[0, 5, max - 1], &entry)),
         ("a skip to the end of all dots", record(STATE, &[1, 7, 3], &skip)),
-        ("more rows than there is room for", [rows(70), record(SESSION, &[7, 99, 0, 0], &[])].concat()),
+        ("more rows than fit", [rows(70), record(SESSION, &[7, 99, 0, 0], &[])].concat()),
     ];
     let panics = |(_, log): &&(&str, Vec<u8>)| std::panic::catch_unwind(|| live_on(log)).is_err();
     let failed: Vec<_> = logs.iter().filter(panics).map(|(what, _)| what).collect();
@@ -248,11 +248,11 @@ fn a_checkpoint_resumes_after_a_full_disk() {
         let capacity = disk.size() + 1_000;
         let made = fill(&mut node, &mut disk, capacity, &mut ms);
         if *disk.0.keys().next().unwrap() > first {
-            assert!(made > 0, "the log before the checkpoint is gone, and there is room");
+            assert!(made > 0, "the log before the checkpoint is gone, so space is free");
             return;
         }
     }
-    panic!("16,000 bytes became free, and the state is still not written anew");
+    panic!("16,000 bytes became free, and the state is still not rewritten");
 }
 
 #[test]

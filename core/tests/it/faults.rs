@@ -47,9 +47,9 @@ fn an_uncontacted_node_starts_sending_after_12_s() {
         let mut one = node(2, strategy, &[], init);
         let begun_ms = one.now_us / 1_000;
         one.run_for_ms(40_000);
-        let first = one.sent.first().expect("it is silent for ever");
+        let first = one.sent.first().expect("the node stays silent");
         assert_eq!(first.at_ms, begun_ms + 12_000, "{strategy:?}");
-        assert!(first.body["want"].as_u64() > Some(0), "it asks: {first:?}");
+        assert!(first.body["want"].as_u64() > Some(0), "the node asks: {first:?}");
         assert!(!one.sent_to("n2").is_empty() && !one.sent_to("n3").is_empty(), "{strategy:?}: {:?}", one.sent);
     }
 }
@@ -112,7 +112,7 @@ fn a_peer_that_reports_an_empty_state_is_sent_everything() {
     };
     assert_eq!(answer(1, &[]), (true, false));
     assert_eq!(answer(2, &[]), (true, false));
-    assert_eq!(answer(2, &[Rule::ShowsAnother]), (false, true), "n1 asks for ever, and is told that all is well");
+    assert_eq!(answer(2, &[Rule::ShowsAnother]), (false, true), "n1 keeps asking, and each reply claims agreement");
     assert_eq!(answer(1, &[Rule::Views, Rule::ShowsAnother]), (false, true));
 }
 
@@ -259,7 +259,7 @@ fn entries_merged_beyond_the_window_are_forwarded() {
         };
         let (with, without) = (told(&[]), told(&[Rule::EveryChange]));
         eprintln!("{strategy:?}: {with:?}, without {without:?}");
-        assert!(with.0, "{strategy:?}: nobody else ever sees 42");
+        assert!(with.0, "{strategy:?}: no other node receives 42");
         assert!(!without.0, "{strategy:?}: {without:?}");
     }
 }
@@ -407,6 +407,6 @@ fn equal_vectors_with_unequal_counter_cells_are_repaired() {
         assert_eq!(one.node().stats().repairs, u64::from(peer_shows >= 2));
         repaired
     };
-    assert_eq!(told(1), 0, "once may be chance: a message that was under way");
+    assert_eq!(told(1), 0, "once may be chance: a message that was in flight");
     assert_eq!(told(2), 1);
 }

@@ -144,7 +144,7 @@ fn a_node_killed_64_times_loses_nothing_it_had_sent() {
             }
             let before = (0..20).map(|value| line(&mut fresh, 20_000 + value)).max().unwrap();
             eprintln!(
-                "{strategy:?}, {nodes} nodes, n{victim} killed: lines of {killed} bytes, {before} where nobody was"
+                "{strategy:?}, {nodes} nodes, n{victim} killed: lines of {killed} bytes, {before} without a crash"
             );
             // The digest rotates through the rows of past epochs, four at a time.
             assert!(
@@ -153,7 +153,7 @@ fn a_node_killed_64_times_loses_nothing_it_had_sent() {
             );
             // A restarted node is sent everything. With each epoch, that line grows by a value, a row and a digest row.
             let grown = (longest[63] - longest[0]) / 63;
-            assert!(grown <= 60, "{strategy:?}, {nodes}: {grown} bytes for each life");
+            assert!(grown <= 60, "{strategy:?}, {nodes}: {grown} bytes per epoch");
         }
     }
 }

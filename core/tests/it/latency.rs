@@ -131,7 +131,7 @@ impl Load {
         while !marks.is_empty() {
             sim.run_for_ms(5);
             lag_us = lag_us.max(look(&sim, &mut marks, whole_since_us));
-            assert!(sim.now_us() < end_us + 60_000_000, "{} changes are missing for ever", marks.len());
+            assert!(sim.now_us() < end_us + 60_000_000, "{} changes are permanently missing", marks.len());
         }
         sim.converge(5_000);
         let sent: u64 = sim.traffic().iter().map(|traffic| traffic.addressed_bytes).sum();

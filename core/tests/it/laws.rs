@@ -434,13 +434,13 @@ fn replica_of<S: Product>(me: &str, life: u64) -> Replica<S> {
     let limits = if S::ADJUSTABLE { Tiny::LIMITS } else { S::LIMITS };
     let mut replica = Replica::new(&limits, 0);
     replica.causality.members.set(me, NODES.into_iter()).expect("a cluster");
-    replica.begin(life).expect("there is room for one row");
+    replica.begin(life).expect("one row fits");
     replica
 }
 
 fn row<S: Product>(replica: &mut Replica<S>, node: usize, life: u64) -> RowId {
     let rows = &mut replica.causality.rows;
-    rows.find_or_add(NodeIndex(node as u32), life, NODES[node]).expect("room for every life")
+    rows.find_or_add(NodeIndex(node as u32), life, NODES[node]).expect("every epoch fits")
 }
 
 fn deliver<S: Product>(replica: &mut Replica<S>, dotted: &Dotted) -> Outcome {
@@ -464,7 +464,7 @@ fn transfer<S: Product>(from: &Replica<S>, to: &mut Replica<S>, since: Since) {
     for (id, row) in from.causality.rows.iter() {
         let node = NODES[row.node.at()];
         let theirs = to.causality.rows.find_or_add(row.node, row.epoch, node);
-        let theirs = theirs.expect("room for every life");
+        let theirs = theirs.expect("every epoch fits");
         let known = match since {
             Since::TheBeginning => 0,
             Since::TheDigest => to.causality.rows.get(theirs).frontier,

@@ -211,7 +211,7 @@ fn a_leaving_node_hands_over_all_data_first() {
             assert_eq!(ask(&mut cluster, 2, json!({"type": "leave"}))["type"], "leave_ok");
             assert_eq!(ask(&mut cluster, 2, json!({"type": "broadcast", "message": 8}))["code"], 11);
             cluster.run_for_ms(seed * 250);
-            assert_eq!(members(&cluster, 0).len(), 4, "it cannot have left");
+            assert_eq!(members(&cluster, 0).len(), 4, "the node cannot have left");
             cluster.heal();
             cluster.run_for_ms(40_000);
             assert_eq!(members(&cluster, 2), ["n2"], "{strategy:?} seed {seed}");
@@ -344,7 +344,7 @@ fn a_node_restarted_alone_can_rejoin_a_quiet_cluster() {
         cluster.crash(3);
         start_alone(&mut cluster, 3, with(strategy));
         cluster.run_for_ms(10_000);
-        assert_eq!(members(&cluster, 3), ["n3"], "{strategy:?}: nobody has a reason to write to it");
+        assert_eq!(members(&cluster, 3), ["n3"], "{strategy:?}: no member has a reason to contact the node");
         assert_eq!(ask(&mut cluster, 2, json!({"type": "join", "node_id": "n3"}))["type"], "join_ok");
         cluster.run_for_ms(3_000);
         assert_eq!((members(&cluster, 3).len(), values(&cluster, 3)), (4, 1), "{strategy:?}");

@@ -278,7 +278,7 @@ fn a_renewed_key_stays_and_an_abandoned_one_expires() {
             let since_us = sim.now_us();
             while sim.node(node).store().map.get(key).is_some() {
                 sim.run_for_ms(50);
-                assert!(sim.now_us() < since_us + 60_000_000, "it never goes");
+                assert!(sim.now_us() < since_us + 60_000_000, "the key never expires");
             }
             (sim.now_us() - since_us) / 1_000
         };
@@ -289,7 +289,10 @@ fn a_renewed_key_stays_and_an_abandoned_one_expires() {
             sim.with(0, |member, now| member.write_with_ttl(now, key, Value::Int(1), 3)).unwrap();
             for _ in 0..10 {
                 sim.run_for_ms(100);
-                assert!(sim.node(0).store().map.get(key).is_some(), "{strategy:?}: it went while it was renewed");
+                assert!(
+                    sim.node(0).store().map.get(key).is_some(),
+                    "{strategy:?}: the key expired although it was renewed"
+                );
             }
         }
         assert!(sim.nodes().all(|node| node.store().map.get(key).is_some()), "{strategy:?}");

@@ -193,7 +193,7 @@ fn converges<S: Storage>(strategy: Strategy, seed: u64) {
     for turn in 0..40 {
         let (name, score) = (["ann", "b\"ob\n", "cé"][turn % 3], (turn * 7 % 11) as i64);
         let change = |node: &mut Member<Own<S>>, now| node.update(now, Scores::<S>::change(name, score));
-        cluster.with(turn % 4, change).expect("there is room");
+        cluster.with(turn % 4, change).expect("the table has capacity");
         cluster.with(turn % 4, |node, now| node.update(now, Change::Add(1))).expect("no overflow");
         cluster.run_for_ms(100);
     }
@@ -219,7 +219,7 @@ fn a_custom_table_converges_with_any_storage_and_strategy() {
 }
 
 #[test]
-fn a_restarted_device_refuses_a_change_until_it_has_a_row_that_its_peers_accept() {
+fn a_restarted_device_refuses_changes_until_peers_accept_its_row() {
     let make = |seat: Seat<'_>| seat.member(config(Strategy::Rumor));
     let (mut cluster, mut refusals) = (Cluster::<Member<Own<Tiny>>>::new(3, crate::support::CALM, 0, make), 0);
     cluster.partition(&[1]);
@@ -321,7 +321,7 @@ fn a_full_custom_table_has_its_own_error_and_one_event() {
 fn an_entry_too_large_for_any_message_is_rejected_locally() {
     let mut alone = Alone::new();
     let now = alone.now;
-    let member = alone.node.member_mut().expect("it was told of its cluster");
+    let member = alone.node.member_mut().expect("the node is initialized");
     let long = "x".repeat(25);
     let three = Entry::three(SCORE, [Arg::Text(&long[1..]); 3]);
     for entry in [entry(&long, 1), three, Entry::one(Tag(b'"'), Arg::Int(1)), Entry::one(SCORE, Arg::Int(1))] {
@@ -343,7 +343,7 @@ fn an_entry_too_large_to_forward_is_rejected_from_a_peer() {
         let body = format!(r#"{{"type":"gossip","inc":9,"data":{data},"digest":{{"n2@9":{seq}}}}}"#);
         let line = format!(r#"{{"src":"n2","dest":"n1","body":{body}}}"#);
         alone.node.handle_line(alone.now, line.as_bytes()).expect("a message of a peer");
-        let member = alone.node.member().expect("it was told of its cluster");
+        let member = alone.node.member().expect("the node is initialized");
         (member.store().own.best().len(), member.stats().refused_unreadable)
     };
     assert_eq!(arrive(1, &"x".repeat(25)), (0, 1), "longer than a string may be here");
@@ -362,10 +362,10 @@ fn a_custom_table_is_recovered_and_validates_before_writing() {
             recovery.read(at as u64 + 1, batch).expect("what the node has written");
         }
         recovery.finish(now).expect("all of it");
-        let member = node.member_mut().expect("it has joined");
+        let member = node.member_mut().expect("the node has joined");
         let names: Vec<String> = (0..NAMES_MAX).map(|at| format!("name {at}")).collect();
         for name in &names {
-            member.update(now, Scores::<Own<Heap>>::change(name, life as i64)).expect("there is room");
+            member.update(now, Scores::<Own<Heap>>::change(name, life as i64)).expect("the table has capacity");
         }
         let further = member.update(now, Scores::<Own<Heap>>::change("one more", 1));
         assert_eq!(further, Err(UpdateError::Full(FULL)));

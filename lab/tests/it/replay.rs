@@ -105,7 +105,7 @@ fn failure_of_real_processes_is_replayed_and_shrunk() {
 }
 
 #[test]
-fn a_replay_that_wakes_up_after_its_time_limit_runs_and_records_its_last_operation() {
+fn a_late_replay_runs_and_records_its_last_operation() {
     let settings = Settings { nodes: 1, concurrency: 1, latency_us: 0, time_limit_us: SECOND, ..Settings::default() };
     let last = Request { at_us: SECOND - 1, client: 0, node: 0, call: Call::Add(7) };
     let mut bench = Bench::repeating(settings, vec![last]);

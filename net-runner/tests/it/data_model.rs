@@ -340,7 +340,7 @@ fn ctl_reports_a_refused_increment_as_a_failure_that_changed_nothing() {
 }
 
 #[test]
-fn the_help_of_ctl_starts_with_keys_and_ends_with_the_maelstrom_interface() {
+fn the_help_of_ctl_starts_with_keys_and_ends_with_maelstrom() {
     let help = text(&output(&["ctl", "--help"]).stdout);
     let groups: Vec<_> = help.split("\n\n").filter(|group| group.starts_with("Commands")).collect();
     assert_eq!(groups.len(), 5, "{help}");

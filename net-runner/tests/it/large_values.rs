@@ -41,7 +41,7 @@ fn a_large_value_is_replicated_recovered_exported_and_imported() {
 }
 
 #[test]
-fn names_that_differ_only_beyond_the_length_of_a_url_are_listed_page_by_page() {
+fn names_with_a_common_prefix_longer_than_a_url_are_paged() {
     let (node, start) = (Node::with_redis("n1", &[]), "n".repeat(60_000));
     let writes = (0..3).flat_map(|end| [format!("SET {start}{end} v"), format!("SADD s {start}{end}")]);
     assert_eq!(node.resp().pipeline(writes).concat(), "+OK:1".repeat(3));

@@ -72,7 +72,7 @@ fn all_databases_are_copied_with_their_types_and_ttls() {
 }
 
 #[test]
-fn a_source_with_tls_and_a_password_is_copied_and_no_error_shows_the_password() {
+fn a_tls_source_is_copied_and_no_error_shows_its_password() {
     let folder = Folder::new("migration-tls");
     let (chain, key) = certificate(&folder, "source");
     let (tokens, password) = (folder.at("tokens"), "p@ss/word%41:0123456789");

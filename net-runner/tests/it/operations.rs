@@ -53,7 +53,7 @@ fn has_ipv6() -> bool {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
-fn a_node_without_cluster_options_accepts_writes_on_loopback_and_has_no_peer_port() {
+fn a_standalone_node_accepts_local_writes_and_has_no_peer_port() {
     let folder = Folder::new("standalone");
     let mut command = binary(&["--redis=0", "--http=off"]);
     // Templates set variables that have no value.

@@ -388,7 +388,7 @@ fn systemd_is_notified_of_readiness_liveness_and_shutdown() {
     let said = |what: &str| {
         let mut text = [0; 100];
         loop {
-            let len = socket.recv(&mut text).expect("systemd is told");
+            let len = socket.recv(&mut text).expect("systemd is notified");
             if str::from_utf8(&text[..len]).unwrap().lines().any(|line| line == what) {
                 return;
             }

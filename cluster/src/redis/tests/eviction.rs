@@ -140,7 +140,7 @@ async fn volatile_ttl_spares_the_window_of_a_rate_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn volatile_lru_keeps_keys_without_a_ttl_and_says_so_when_they_fill_the_store() {
+async fn volatile_lru_keeps_keys_without_a_ttl_and_reports_a_full_store() {
     let server = start(&Network::default(), 1, Policy::VolatileLru).await;
     let (mut client, mut stored) = (server.connect(), 0);
     write_pages(&mut client, "cold", 100).await;

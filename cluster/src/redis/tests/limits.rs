@@ -51,7 +51,7 @@ async fn names_can_be_long_and_the_first_refusal_for_each_limit_is_logged() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stalled_request_is_cut_off_but_a_slow_one_and_an_idle_connection_are_not() {
+async fn stalled_requests_time_out_but_slow_and_idle_clients_do_not() {
     let server = Server::with_defaults().await;
     let (mut idle, mut slow) = (server.connect(), server.connect());
     idle.expect("PING => +PONG").await;

@@ -199,7 +199,7 @@ async fn an_unheard_primary_executes_a_pipeline_but_answers_no_write() {
 
 /// Gossip sends only the counter's latest value, which comes after all the large values.
 #[tokio::test(start_paused = true)]
-async fn a_crash_during_a_transfer_loses_no_acknowledged_value_that_a_later_write_has_superseded() {
+async fn a_crash_in_a_transfer_loses_no_superseded_acknowledged_value() {
     // Either both followers are torn, or only the one with the lowest name.
     for slow in [0, 1] {
         let (network, nodes) = cluster().await;
@@ -226,7 +226,7 @@ async fn a_crash_during_a_transfer_loses_no_acknowledged_value_that_a_later_writ
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_some_forwarded_clients_may_leave_a_long_pipeline_unread_behind_a_wait() {
+async fn forwarded_clients_with_unread_pipelines_behind_a_wait_are_limited() {
     let (network, [one, two, three]) = cluster().await;
     network.kill(three.key);
     let mut waiting: Vec<_> = (0..70).map(|_| two.connect()).collect();
@@ -252,7 +252,7 @@ async fn an_edit_stays_local_and_available_without_a_primary() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_primary_that_was_suspended_executes_nothing_before_it_has_checked_its_followers() {
+async fn a_resumed_primary_checks_its_followers_before_it_executes() {
     let (network, [one, _two, _three]) = cluster().await;
     let mut client = one.connect();
     client.expect("PING => +PONG").await;

@@ -68,7 +68,7 @@ async fn no_message_follows_the_end_of_its_subscription() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn subscribers_on_all_nodes_receive_messages_in_order_and_after_their_writes() {
+async fn all_subscribers_receive_messages_in_order_and_after_their_writes() {
     let (network, mut servers) = (Network::default(), Vec::new());
     for number in 1..=3 {
         let slow_gossip = |config: &mut crate::config::Config| config.core.config.gossip_interval_ms = Some(1_650);
@@ -126,7 +126,7 @@ async fn a_message_waits_for_the_disk_with_the_writes_before_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_subscriber_is_disconnected_within_its_limit_and_others_miss_nothing() {
+async fn a_slow_subscriber_is_disconnected_and_others_miss_nothing() {
     let server = Server::start(RedisConfig::default(), POOL_BYTES).await;
     let (_slow, mut fast) = (subscriber(&server, "a").await, subscriber(&server, "a").await);
     let (mut publisher, mut receivers) = (server.connect(), Vec::new());

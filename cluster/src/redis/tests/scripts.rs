@@ -192,7 +192,7 @@ async fn neither_garbage_nor_the_number_of_instructions_limits_a_script() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn scan_returns_pages_of_stored_keys_and_of_those_that_the_script_has_written() {
+async fn scan_pages_through_stored_keys_and_those_of_the_script() {
     let (_server, mut client) = start().await;
     let write = |from, to| format!("for i = {from}, {to} do redis.call('SET', i, 1) end");
     let clear = "local cursor, seen = '0', 0 repeat local page = redis.call('SCAN', cursor, 'COUNT', 20) \

@@ -12,7 +12,7 @@ async fn start() -> Server {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_alone_switches_to_level_2_and_runs_the_transaction_once() {
+async fn a_lone_node_switches_to_level_2_and_runs_the_transaction_once() {
     let cases = "MULTI => +OK
         INCR hits => +QUEUED
         ZADD z 1.5 a 2 b => +QUEUED

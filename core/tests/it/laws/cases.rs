@@ -171,7 +171,7 @@ fn full<T: Subject>(changes: &mut dyn Iterator<Item = Change>, fitting: u64, bou
 #[test]
 fn only_the_current_epoch_creates_own_dots() {
     let mut replica = observer::<Tiny>();
-    let own = replica.own_row().expect("its life has begun");
+    let own = replica.own_row().expect("the epoch has started");
     replica.update(&Entry::bare(Arg::Int(1))).expect("the replica has capacity");
     let before = whole(&replica, Together::content);
     let forged = Entry::bare(Arg::Int(2));
@@ -185,7 +185,7 @@ fn only_the_current_epoch_creates_own_dots() {
 #[test]
 fn a_superseded_own_change_is_told_apart_from_a_forgery() {
     let mut replica = observer::<Tiny>();
-    let own = replica.own_row().expect("its life has begun");
+    let own = replica.own_row().expect("the epoch has started");
     let write = |value, stamp_us| Entry::three(WRITE, [Arg::Text("k"), Arg::Int(value), Arg::Int(stamp_us)]);
     for entry in
         [write(1, 10), write(2, 20), Entry::one(Sign::P.tag(), Arg::Int(3)), Entry::one(Sign::P.tag(), Arg::Int(5))]
@@ -210,7 +210,7 @@ fn a_superseded_own_change_is_told_apart_from_a_forgery() {
 #[test]
 fn own_counter_cells_change_only_locally_under_any_name() {
     let mut replica = replica_of::<Tiny>("b", 5);
-    let first = replica.own_row().expect("its life has begun");
+    let first = replica.own_row().expect("the epoch has started");
     let cell = |args: &[Arg<'static>]| Entry::new(Sign::P.tag(), args).expect("two arguments at most");
     replica.update(&cell(&[Arg::Int(7)])).expect("the replica has capacity");
     let second = replica.take_epoch(9).expect("the replica has capacity");
@@ -223,7 +223,7 @@ fn own_counter_cells_change_only_locally_under_any_name() {
         for args in [[Arg::Text(name), Arg::Int(8)], [Arg::Text(name), Arg::Big(u64::MAX)]] {
             assert_eq!(replica.merge(Dot { row: other, seq }, &cell(&args)), Outcome::Impostor);
         }
-        let (node, incarnation) = (&name[..1], name[2..].parse().expect("a life"));
+        let (node, incarnation) = (&name[..1], name[2..].parse().expect("an epoch"));
         let structured = cell(&[Arg::Row { node, incarnation }, Arg::Int(8)]);
         assert_eq!(replica.merge(Dot { row: other, seq }, &structured), Outcome::Impostor);
         assert_eq!(replica.update(&structured), Err(WriteError::Impostor));
@@ -248,7 +248,7 @@ fn own_counter_cells_change_only_locally_under_any_name() {
 #[test]
 fn a_counter_saturates_at_64_bits_and_recovers() {
     let mut replica = replica_of::<Tiny>("b", 5);
-    let own = replica.own_row().expect("its life has begun");
+    let own = replica.own_row().expect("the epoch has started");
     let other = row(&mut replica, 1, 7);
     let cell = |sign: Sign, number| Entry::new(sign.tag(), &[Arg::unsigned(number)]).expect("one argument");
     let after = |replica: &Replica<Tiny>, delta| replica.store.counter.after(own, delta);
@@ -284,7 +284,7 @@ fn a_counter_saturates_at_64_bits_and_recovers() {
 #[test]
 fn strings_are_limited_by_wire_size_and_unknown_tags_ignored() {
     let mut replica = replica_of::<Tiny>("b", 5);
-    let own = replica.own_row().expect("its life has begun");
+    let own = replica.own_row().expect("the epoch has started");
     let (fits, long) = ("\"".repeat(12), "\"".repeat(13));
     assert!(replica.store.set.is_empty());
     let before = whole(&replica, Together::content);
@@ -343,7 +343,7 @@ fn every_pooled_row_has_both_counter_cells_in_its_vectors() {
             rows.extend(row);
         }
         assert_eq!(replica.causality.rows.len(), 32);
-        let own = replica.own_row().expect("its life has begun");
+        let own = replica.own_row().expect("the epoch has started");
         for row in rows.iter().copied().filter(|row| *row != own) {
             for (seq, sign) in [(1, Sign::P), (2, Sign::N)] {
                 let number = 10 * u64::from(row.0) + seq;

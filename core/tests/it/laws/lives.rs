@@ -42,7 +42,7 @@ proptest! {
         for (life, deltas) in (1..).zip(&deltas) {
             let mut node = replica_of::<Tiny>("b", life);
             for delta in deltas {
-                let row = node.own_row().expect("its life has begun");
+                let row = node.own_row().expect("the epoch has started");
                 let (sign, number) = node.store.counter.after(row, *delta).expect("small numbers");
                 let cell = Entry::new(sign.tag(), &[Arg::unsigned(number)]).expect("one argument");
                 node.update(&cell).expect("the replica has capacity");

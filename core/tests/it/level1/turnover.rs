@@ -30,7 +30,7 @@ fn a_crash_loop_rejects_nothing() {
         for start in 1..=starts {
             let restart = |sim: &mut Sim| {
                 sim.restart(2);
-                sim.run_until_true(10_000, "it is ready", |sim| sim.is_ready(2, 0) && sim.is_ready(2, 1))
+                sim.run_until_true(10_000, "the node is ready", |sim| sim.is_ready(2, 0) && sim.is_ready(2, 1))
             };
             if start == 1 || start == starts {
                 report(&mut sim, &format!("{strategy:?}, start {start}"), restart);
@@ -64,7 +64,9 @@ impl Sim {
         self.start_alone(at);
         let id = self.ids()[at].clone();
         self.with(through, |watched, now| watched.node.member_mut().unwrap().add_member(now, &id)).unwrap();
-        self.run_until_true(30_000, "it joins", |sim| sim.member(at).members().count() > 1 && sim.is_ready(at, through))
+        self.run_until_true(30_000, "the node joins", |sim| {
+            sim.member(at).members().count() > 1 && sim.is_ready(at, through)
+        })
     }
 }
 

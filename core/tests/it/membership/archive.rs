@@ -143,7 +143,7 @@ impl Turnover {
             for (key, seq) in &self.once {
                 let row = causality.find_row(&format!("n{key}@1"));
                 let is_applied = row.is_some_and(|row| causality.rows.get(row).contains(*seq));
-                assert!(!is_applied || member.store().map.get(Value::Int(*key)).is_some(), "n{at} lacks {key}");
+                assert!(!is_applied || member.store().map.get(Value::Int(*key)).is_some(), "n{at} is missing {key}");
             }
         }
         self.cluster.run_until(until_us);

@@ -123,7 +123,7 @@ fn a_reordered_message_implies_nothing_about_its_sender() {
     assert!(!gossip.is_missing_view(n2), "it has the view");
     one.hear("n2", &other(6));
     assert!(!one.node().is_settled() && one.node().gossip().is_missing_view(n2));
-    assert_eq!(one.ask(r#""type":"add","delta":1"#)["code"], 11, "it has no room for this node's row");
+    assert_eq!(one.ask(r#""type":"add","delta":1"#)["code"], 11, "the table has no capacity for this node's row");
     one.hear("n2", r#""inc":1,"msg_id":5"#);
     assert_eq!(one.ask(r#""type":"add","delta":1"#)["code"], 11, "nor now");
 }

@@ -33,7 +33,7 @@ fn overflow_is_sent_immediately_and_then_on_request() {
                 .unwrap_or_else(|| panic!("{strategy:?}: question {questions} with {held} is not answered"))
                 .body;
             let complete = held == 1_000;
-            assert_eq!(last["want"] == 1, !complete, "{strategy:?}: whoever was not sent all is asked what it holds");
+            assert_eq!(last["want"] == 1, !complete, "{strategy:?}: an incomplete transfer requests the peer's digest");
             assert_eq!(last["full"] == true, complete && strategy == Strategy::Relay, "{strategy:?}");
             assert!(complete || answers.len() == BURST, "{strategy:?}: {} messages from {first}", answers.len());
             questions += 1;
@@ -77,7 +77,7 @@ fn a_truncated_message_carries_the_stronger_request() {
     one.run_for_ms(10_000);
     let before = one.sent.len();
     one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n2@1":5}},"want":1"#));
-    assert_eq!(one.sent[before..].last().unwrap().body["want"], 2, "n1 lacks something itself");
+    assert_eq!(one.sent[before..].last().unwrap().body["want"], 2, "n1 is missing changes itself");
 }
 
 #[test]
@@ -362,7 +362,7 @@ fn the_first_change_reaches_the_relay_immediately() {
 fn a_new_incarnation_has_no_contacts() {
     let mut one = joined(Strategy::Relay, &["n2", "n1", "n3"]);
     one.run_for_ms(1_500);
-    assert!(one.sent.iter().any(|sent| sent.body["want"] == 2), "it asks after a second: {:?}", one.sent);
+    assert!(one.sent.iter().any(|sent| sent.body["want"] == 2), "the node asks after a second: {:?}", one.sent);
 }
 
 #[test]
@@ -511,7 +511,7 @@ fn agreeing_members_are_listed_or_abbreviated_as_all() {
     one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","want":1"#));
     one.ask(r#""type":"add","delta":1"#);
     one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","want":1"#));
-    assert_eq!(one.sent_to("n2").last().unwrap().body["agree"].as_str().unwrap().len(), 16, "nobody else");
+    assert_eq!(one.sent_to("n2").last().unwrap().body["agree"].as_str().unwrap().len(), 16, "no other node");
     assert_eq!([agrees(&mut one, "n2"), agrees(&mut one, "n3")], [":3", ":all"]);
 }
 
@@ -528,7 +528,7 @@ fn a_change_has_arrived_once_every_peer_has_reported_it() {
     one.ask(r#""type":"broadcast","message":1"#);
     one.run_for_ms(100);
     let so_far = |one: &mut One| one.ask(r#""type":"gossip_status""#)["convergence_ms"].as_u64().unwrap();
-    assert!(so_far(&mut one) < so_far(&mut one), "it goes on");
+    assert!(so_far(&mut one) < so_far(&mut one), "the transfer continues");
     one.hear("n3", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":1}}"#));
     let took = so_far(&mut one);
     one.run_for_ms(100);

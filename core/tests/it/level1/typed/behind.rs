@@ -51,11 +51,11 @@ fn after_maintenance(strategy: Strategy, nodes: usize) -> Sim {
 }
 
 #[test]
-fn a_returning_node_is_ready_only_when_it_has_got_back_the_sessions_that_it_evicted() {
+fn a_returning_node_is_ready_only_with_its_evicted_sessions() {
     for (strategy, nodes) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 3), (strategy, 5)]) {
         let (mut sim, last) = (after_maintenance(strategy, nodes), nodes - 1);
         sim.restart(last);
-        sim.run_until_true(30_000, "it is ready", |sim| (0..last).any(|peer| sim.is_ready(last, peer)));
+        sim.run_until_true(30_000, "the node is ready", |sim| (0..last).any(|peer| sim.is_ready(last, peer)));
         assert_eq!(sessions(&sim, last), USERS, "{strategy:?}: {}", sim.summary());
         assert!(sim.member(last).deletion_stats().restored > 0, "the store was not full");
         sim.run_for_ms(60_000);
@@ -111,7 +111,7 @@ fn the_members_of_an_evicted_key_take_no_records_of_their_own() {
 }
 
 #[test]
-fn a_node_whose_holes_have_overflowed_repairs_itself_also_after_a_restart() {
+fn overflowed_holes_are_repaired_also_after_a_restart() {
     for (restarts, checkpoints) in [(false, false), (true, false), (true, true)] {
         let mut sim = after_evicting_sets(Some(0));
         assert!(sim.member(2).deletion_stats().hole_overflows > 0);
@@ -130,7 +130,7 @@ fn a_node_whose_holes_have_overflowed_repairs_itself_also_after_a_restart() {
 }
 
 #[test]
-fn a_logout_on_a_node_that_has_evicted_the_session_outlasts_its_tombstone_and_a_restart() {
+fn a_logout_of_an_evicted_session_outlasts_tombstone_and_restart() {
     for logs_out in [false, true] {
         let mut sim = Sim::three(Strategy::Relay, 200);
         log_in(&mut sim, 0, 3_000);
@@ -153,7 +153,7 @@ fn a_logout_on_a_node_that_has_evicted_the_session_outlasts_its_tombstone_and_a_
 }
 
 #[test]
-fn updates_on_one_side_of_a_partition_survive_the_expiry_of_their_key_there() {
+fn partitioned_updates_survive_the_local_expiry_of_their_key() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::start_with(vec![options(strategy, 200); 4], LAN, 1, true);
         sim.wait_for_switch();
@@ -197,7 +197,7 @@ fn a_renewal_survives_on_a_node_that_got_the_session_through_a_third_one() {
 }
 
 #[test]
-fn a_value_survives_if_its_successor_is_lost_while_another_node_catches_up() {
+fn a_value_survives_if_its_successor_is_lost_during_a_catch_up() {
     let mut options = options(Strategy::Relay, 1_000);
     options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap());
     let mut sim = Sim::start_with(vec![options; 3], LAN, 1, true);
@@ -224,7 +224,7 @@ fn a_value_survives_if_its_successor_is_lost_while_another_node_catches_up() {
 }
 
 #[test]
-fn a_repair_fetches_the_writes_and_deletions_that_a_relayed_half_of_a_transfer_has_skipped() {
+fn a_repair_fetches_what_a_relayed_partial_transfer_has_skipped() {
     for restarts in [false, true] {
         let mut options = options(Strategy::Relay, 1_000);
         options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap());

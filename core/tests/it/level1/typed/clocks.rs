@@ -19,7 +19,7 @@ fn assert_later_write_wins(sim: &mut Sim) {
 }
 
 #[test]
-fn a_clock_that_is_a_day_ahead_does_not_move_the_timestamps_of_the_others() {
+fn a_clock_a_day_ahead_does_not_move_the_timestamps_of_others() {
     for command in ["incr other 1", "del other", "set other x 100"] {
         let mut sim = Sim::start_with(vec![options(Strategy::Relay, 100); 5], LAN, 1, false);
         sim.wait_for_switch();
@@ -34,7 +34,7 @@ fn a_clock_that_is_a_day_ahead_does_not_move_the_timestamps_of_the_others() {
 }
 
 #[test]
-fn later_writes_still_win_after_a_node_that_knew_no_other_clock_has_written_a_day_ahead() {
+fn later_writes_win_after_a_lone_node_has_written_a_day_ahead() {
     for command in ["incr other 1", "del other"] {
         let mut sim = Sim::three(Strategy::Relay, 100);
         sim.partition(&[2]);
@@ -73,7 +73,7 @@ fn a_restarting_node_counts_its_downtime_whichever_clock_is_wrong() {
 }
 
 #[test]
-fn a_paused_node_cannot_renew_a_session_that_expired_or_was_written_meanwhile() {
+fn a_paused_node_cannot_renew_an_expired_or_rewritten_session() {
     let mut sim = Sim::three(Strategy::Relay, 100);
     sim.send(0, "set before x 3000");
     sim.run_for_ms(100);

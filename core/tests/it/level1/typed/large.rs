@@ -126,7 +126,7 @@ fn a_scan_returns_each_member_once_across_nodes_generations_and_writes() {
 }
 
 #[test]
-fn a_small_set_is_listed_in_the_order_of_its_additions_and_a_large_one_is_renamed_whole() {
+fn a_small_set_keeps_its_order_and_a_large_one_is_renamed_whole() {
     let mut sim = start(1, 12_000);
     sim.send(0, &sadd(0..20));
     sim.run_for_ms(100);
@@ -142,7 +142,7 @@ fn a_small_set_is_listed_in_the_order_of_its_additions_and_a_large_one_is_rename
 }
 
 #[test]
-fn a_transaction_that_exceeds_the_log_or_the_budget_is_refused_with_that_reason() {
+fn a_transaction_beyond_the_log_or_budget_is_refused_with_the_reason() {
     let mut sim = start(1, 100_000);
     for members in [25_000, 60_000] {
         let error = sim.try_run(0, &sadd(0..members)).unwrap_err().to_string();
@@ -184,7 +184,7 @@ fn the_tables_shrink_after_most_keys_are_gone() {
 }
 
 #[test]
-fn packed_sizes_let_a_node_store_and_recover_more_fields_than_it_has_slots() {
+fn packing_stores_and_recovers_more_fields_than_there_are_slots() {
     let mut sim = start(1, 100);
     assert!(sim.try_run(0, &sadd(0..1_000)).unwrap_err().to_string().contains("store full"));
     sim.options[0].packed_sizes = true;

@@ -152,6 +152,6 @@ fn run(seed: u64, strategy: Strategy) {
 }
 
 #[test]
-fn nodes_converge_no_logout_is_undone_counts_leave_with_their_window_and_no_space_leaks() {
+fn nodes_converge_logouts_last_counts_expire_and_no_space_leaks() {
     run_seeds(15, run);
 }

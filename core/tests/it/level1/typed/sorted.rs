@@ -139,7 +139,10 @@ fn a_sliding_window_limiter_on_three_nodes_loses_no_hit() {
             for at in 0..3 {
                 let shown = sim.show(at, "z");
                 for (hit, _) in hits.iter().enumerate().filter(|(_, deadline_ms)| **deadline_ms > now_ms + 1) {
-                    assert!(shown.contains(&format!("h{hit}=")), "seed {seed}, round {round}: n{at} lacks hit {hit}");
+                    assert!(
+                        shown.contains(&format!("h{hit}=")),
+                        "seed {seed}, round {round}: n{at} is missing hit {hit}"
+                    );
                 }
             }
         }
