@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-from collections.abc import Callable
 from pathlib import Path
 
 from nodes import PATIENCE_S, Failed
@@ -78,33 +77,17 @@ def packages(names):
     return [argument for name in names for argument in ("-p", name)]
 
 
-def build_api(version: str) -> subprocess.CompletedProcess[bytes]:
-    package = HERE / version / "api"
-    # The versions of other crates are those of the checkout, which are there already.
-    shutil.copyfile(ROOT / "Cargo.lock", package / "Cargo.lock")
-    return subprocess.run(["cargo", "build", "--quiet"], cwd=package, env=ENVIRONMENT)
+def frozen(version: str) -> list[str]:
+    """The folders of the version's frozen programs."""
+    return [kind for kind in ["api", "library"] if (HERE / version / kind).exists()]
 
 
-def output_of_api(version):
-    """What the program against the API of a released version prints with the crates of this checkout."""
-    return output(build_api(version), KEPT / "build/debug/released-api")
-
-
-def output_of_library(version: str) -> str:
-    """What the program against `rumormill-cluster` of a released version prints with the crates of this checkout."""
-    name = f"released-library-{version.replace('.', '-')}"
+def output(version: str, kind: str) -> str:
+    """What a frozen program prints with the crates of this checkout."""
+    name = f"released-{kind}-{version.replace('.', '-')}"
+    program = ROOT / "target/debug/examples" / name
     # `--workspace` selects the same features as `cargo test`, so only the program itself is compiled.
     built = subprocess.run(["cargo", "build", "--quiet", "--workspace", "--example", name], cwd=ROOT)
-    return output(built, ROOT / "target/debug/examples" / name)
-
-
-def frozen(version: str) -> dict[str, Callable[[str], str]]:
-    """The folders of the version's frozen programs, each with the function that builds and runs the program."""
-    kinds = {"api": output_of_api, "library": output_of_library}
-    return {kind: run for kind, run in kinds.items() if (HERE / version / kind).exists()}
-
-
-def output(built: subprocess.CompletedProcess[bytes], program: Path) -> str:
     if built.returncode != 0:
         raise Failed("it does not compile any more. The errors above name what has changed in the API")
     done = subprocess.run([program], capture_output=True, text=True, timeout=PATIENCE_S * 2)
