@@ -1,6 +1,6 @@
 """Machines for tests: network namespaces, and between them a switch that delays what it carries.
 
-The switch is a process of its own, because the kernel may lack `netem`. It can lose packets. Cuts are rules of nftables on the machines.
+The switch is a process of its own, because the kernel may lack `netem`. Cuts are rules of nftables on the machines.
 """
 import heapq
 import os
@@ -12,8 +12,6 @@ import time
 
 # Packets of all protocols, and the kind of those that this machine sent itself.
 ALL, OUTGOING = 0x0003, 4
-# The type of packets that can get lost. The others find out where an address is.
-IPV4 = b"\x08\x00"
 # Switches off checksums by the device: nobody would compute them on the way. With them, the device cuts no long packets.
 PLAIN = """
 import array, fcntl, socket, struct
@@ -70,13 +68,13 @@ table inet faults {{
 
 
 class Switch:
-    """Connects machines. Each packet takes between `least` and `most` milliseconds, so packets overtake each other. `loss` percent get lost."""
+    """Connects machines. Each packet takes between `least` and `most` milliseconds, so packets overtake each other."""
 
-    def __init__(self, machines, least, most, loss=0):
+    def __init__(self, machines, least, most):
         self.process = os.fork()
         if self.process == 0:
             try:
-                carry([machine.port for machine in machines], least / 1000, most / 1000, loss / 100)
+                carry([machine.port for machine in machines], least / 1000, most / 1000)
             finally:
                 os._exit(1)
 
@@ -85,7 +83,7 @@ class Switch:
         os.waitpid(self.process, 0)
 
 
-def carry(names, least, most, loss):
+def carry(names, least, most):
     """Carries packets between the ports for ever."""
     ports = []
     for name in names:
@@ -101,8 +99,6 @@ def carry(names, least, most, loss):
             if source[2] == OUTGOING:
                 continue
             known[packet[6:12]] = port
-            if packet[12:14] == IPV4 and random.random() < loss:
-                continue
             count += 1
             heapq.heappush(waiting, (time.monotonic() + random.uniform(least, most), count, port, packet))
         while waiting and waiting[0][0] <= time.monotonic():
