@@ -7,7 +7,7 @@ use rumormill_core::{Applied, Change, Config, Event, Instant, Member, Now, Optio
 use rumormill_sim::{Cluster, Delay, Links};
 
 use crate::support::disk::limits;
-use crate::support::for_seeds;
+use crate::support::{for_seeds, sample};
 
 type Keys = BTreeMap<i64, i64>;
 
@@ -33,7 +33,7 @@ fn stored(member: &Member<Heap>) -> Keys {
 #[test]
 fn events_report_every_change_despite_a_lost_message() {
     for strategy in Strategy::ALL {
-        for_seeds(4, |seed| {
+        for_seeds(sample(4), |seed| {
             let links =
                 Links { delay: Delay::Uniform { least_us: 1_000, most_us: 60_000 }, loss: 0.2, ..Links::default() };
             let ids = ["n0", "n1", "n2"];

@@ -5,7 +5,7 @@ use rumormill_core::storage::Limits;
 use rumormill_core::{Config, Strategy};
 use rumormill_sim::{Delay, Links, State};
 
-use crate::support::{CALM, HOSTILE, Rng, Sim, abuse, for_seeds, limits, operate};
+use crate::support::{CALM, HOSTILE, Rng, Sim, abuse, for_seeds, limits, operate, sample};
 
 const RELAY: Config = Config {
     workload: None,
@@ -38,28 +38,28 @@ fn survive(nodes: usize, seed: u64, links: Links, config: Config, ops: u64) {
 
 #[test]
 fn five_nodes_survive_network_faults() {
-    for_seeds(200, |seed| survive(5, seed, HOSTILE, RELAY, 120));
+    for_seeds(sample(200), |seed| survive(5, seed, HOSTILE, RELAY, 120));
 }
 
 #[test]
 fn twenty_five_nodes_survive_network_faults() {
-    for_seeds(20, |seed| survive(25, seed, HOSTILE, RELAY, 300));
+    for_seeds(sample(20), |seed| survive(25, seed, HOSTILE, RELAY, 300));
 }
 
 #[test]
 fn five_nodes_with_small_messages_survive_network_faults() {
     let max_message_bytes = 512 + control_bytes(&limits(5));
-    for_seeds(100, |seed| survive(5, seed, HOSTILE, Config { max_message_bytes, ..RELAY }, 120));
+    for_seeds(sample(100), |seed| survive(5, seed, HOSTILE, Config { max_message_bytes, ..RELAY }, 120));
 }
 
 #[test]
 fn twenty_five_nodes_with_small_messages_survive_faults() {
-    for_seeds(20, |seed| survive(25, seed, HOSTILE, Config { max_message_bytes: 1_300, ..RELAY }, 300));
+    for_seeds(sample(20), |seed| survive(25, seed, HOSTILE, Config { max_message_bytes: 1_300, ..RELAY }, 300));
 }
 
 #[test]
 fn nodes_with_one_known_peer_survive_network_faults() {
-    for_seeds(50, |seed| {
+    for_seeds(sample(50), |seed| {
         let tight = Limits { known_peers: 1, rumors: 2, ..limits(5) };
         survive_with(Sim::with_limits(5, seed, HOSTILE, RELAY, tight), seed, 100);
     });
@@ -67,7 +67,7 @@ fn nodes_with_one_known_peer_survive_network_faults() {
 
 #[test]
 fn mixed_strategies_survive_network_faults() {
-    for_seeds(100, |seed| {
+    for_seeds(sample(100), |seed| {
         let mut sim = Sim::new(5, seed, HOSTILE, RELAY);
         for at in (0..5).filter(|at| seed >> at & 1 == 1) {
             sim.ask(at, r#""type":"configure","strategy":"rumor""#);
@@ -78,7 +78,7 @@ fn mixed_strategies_survive_network_faults() {
 
 #[test]
 fn switching_strategy_at_runtime_loses_nothing() {
-    for_seeds(50, |seed| {
+    for_seeds(sample(50), |seed| {
         let mut sim = Sim::new(5, seed, HOSTILE, RELAY);
         let mut rng = Rng(seed);
         let mut total = 0;
@@ -158,7 +158,7 @@ fn twenty_five_nodes_at_rate_100_meet_the_targets() {
 
 #[test]
 fn two_consecutive_restarts_lose_no_sent_data() {
-    for_seeds(50, |seed| {
+    for_seeds(sample(50), |seed| {
         let mut sim = Sim::new(5, seed, CALM, RELAY);
         let mut rng = Rng(seed);
         for op in 0..60 {
@@ -185,7 +185,7 @@ fn two_consecutive_restarts_lose_no_sent_data() {
 
 #[test]
 fn a_restart_in_a_quiet_cluster_catches_up_despite_loss() {
-    for_seeds(50, |seed| {
+    for_seeds(sample(50), |seed| {
         let mut sim = Sim::new(5, seed, CALM, RELAY);
         (0..20).for_each(|value| drop(sim.ask(value % 5, &format!(r#""type":"broadcast","message":{value}"#))));
         sim.converge(20_000);

@@ -4,7 +4,7 @@ use rumormill_core::config::min_message_bytes;
 use rumormill_core::{Config, Instant, Now, Strategy};
 use rumormill_sim::{Delay, Links, State};
 
-use crate::support::{CALM, HOSTILE, Rng, Sim, abuse, for_seeds, limits};
+use crate::support::{CALM, HOSTILE, Rng, Sim, abuse, for_seeds, limits, sample};
 
 /// Runs operations under faults and heals the network. Then checks convergence under continued message loss, equal
 /// states, and quiescence.
@@ -24,30 +24,30 @@ fn survive(nodes: usize, seed: u64, links: Links, config: Config, ops: u64) {
 
 #[test]
 fn five_nodes_survive_network_faults() {
-    for_seeds(200, |seed| survive(5, seed, HOSTILE, Config::default(), 120));
+    for_seeds(sample(200), |seed| survive(5, seed, HOSTILE, Config::default(), 120));
 }
 
 #[test]
 fn five_nodes_survive_faults_with_512_byte_messages() {
     let config = Config { max_message_bytes: 512, ..Config::default() };
     assert!(min_message_bytes(&limits(5)) <= 512);
-    for_seeds(100, |seed| survive(5, seed, HOSTILE, config, 120));
+    for_seeds(sample(100), |seed| survive(5, seed, HOSTILE, config, 120));
 }
 
 #[test]
 fn twenty_five_nodes_survive_faults_with_1100_byte_messages() {
     let config = Config { max_message_bytes: 1_100, ..Config::default() };
-    for_seeds(20, |seed| survive(25, seed, HOSTILE, config, 300));
+    for_seeds(sample(20), |seed| survive(25, seed, HOSTILE, config, 300));
 }
 
 #[test]
 fn twenty_five_nodes_survive_network_faults() {
-    for_seeds(20, |seed| survive(25, seed, HOSTILE, Config::default(), 300));
+    for_seeds(sample(20), |seed| survive(25, seed, HOSTILE, Config::default(), 300));
 }
 
 #[test]
 fn two_nodes_with_one_known_peer_survive_network_faults() {
-    for_seeds(50, |seed| {
+    for_seeds(sample(50), |seed| {
         let tight = rumormill_core::storage::Limits { known_peers: 1, rumors: 2, ..limits(4) };
         let mut sim = Sim::with_limits(4, seed, HOSTILE, Config::default(), tight);
         let total = abuse(&mut sim, 100, 40_000, |rng| u64::from(rng.chance(600)));
@@ -73,7 +73,7 @@ fn the_same_seed_produces_the_same_bytes() {
 
 #[test]
 fn a_counter_converges_within_1_s_of_the_last_increment() {
-    for_seeds(50, |seed| {
+    for_seeds(sample(50), |seed| {
         let mut sim = Sim::new(5, seed, CALM, Config::default());
         for op in 0..1_000 {
             sim.ask(op % 5, r#""type":"add","delta":1"#);
@@ -136,7 +136,7 @@ fn a_dead_member_is_probed_at_most_twice_a_second() {
 
 #[test]
 fn a_restart_loses_no_sent_data() {
-    for_seeds(50, |seed| {
+    for_seeds(sample(50), |seed| {
         let mut sim = Sim::new(5, seed, CALM, Config::default());
         let mut rng = Rng(seed);
         for op in 0..60 {
@@ -159,7 +159,7 @@ fn a_restart_loses_no_sent_data() {
 
 #[test]
 fn a_restart_in_a_quiet_cluster_catches_up_despite_loss() {
-    for_seeds(50, |seed| {
+    for_seeds(sample(50), |seed| {
         let mut sim = Sim::new(5, seed, CALM, Config::default());
         (0..20).for_each(|value| drop(sim.ask(value % 5, &format!(r#""type":"broadcast","message":{value}"#))));
         sim.converge(20_000);
@@ -195,7 +195,7 @@ fn a_reused_incarnation_is_detected_and_loses_nothing() {
 #[test]
 fn twenty_five_nodes_at_rate_100_meet_the_rumor_targets() {
     let mut worst = (0.0_f64, 0, 0);
-    (0..10).for_each(|seed| {
+    (0..sample(10)).for_each(|seed| {
         let mut sim = Sim::new(25, seed, CALM, Config::default());
         let mut rng = Rng(seed);
         let mut delays = Vec::new();

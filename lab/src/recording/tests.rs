@@ -100,8 +100,10 @@ fn events_that_conflict_with_the_settings_are_rejected() {
 #[test]
 fn replay_reproduces_every_reply() {
     use FaultKind::{DiskFail, DiskFull, DiskSlow, DiskStall, Duplicate, Kill, KillDisk, Loss, Partition, Pause};
+    // Four seeds cover each value of each setting below, and twelve their combinations.
+    let seeds = if std::env::var_os("RUMORMILL_FULL").is_some() { 12 } else { 4 };
     for workload in Workload::value_variants() {
-        for seed in 0..12 {
+        for seed in 0..seeds {
             let has_disks = seed % 3 == 0;
             let kinds = match has_disks {
                 true => vec![Partition, KillDisk, DiskFail, DiskFull, DiskSlow, DiskStall, Kill],

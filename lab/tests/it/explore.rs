@@ -11,6 +11,8 @@ use rumormill_lab::explore::{
     Clocks, Ended, Found, Kind, Options, Reach, Report, Step, Strategies, Trail, Violation, replay, run,
 };
 
+use crate::scale::is_full;
+
 /// Two writes and no faults.
 fn calm() -> Options {
     Options { crashes: 0, reach: Reach::Depth(5), ..Options::default() }
@@ -71,9 +73,10 @@ fn small_spaces_with_a_crash_have_no_violation() {
 #[test]
 fn small_spaces_with_loss_have_no_violation() {
     let writes = Kind::ALL.to_vec();
-    let two = Options { nodes: 2, writes, losses: 1, duplicates: 1, reach: Reach::Depth(5), ..calm() };
+    let depth = if is_full() { 5 } else { 4 };
+    let two = Options { nodes: 2, writes, losses: 1, duplicates: 1, reach: Reach::Depth(depth), ..calm() };
     assert_complete(&two);
-    assert_complete(&Options { clocks: Clocks::Shared, reach: Reach::Depth(6), ..two });
+    assert_complete(&Options { clocks: Clocks::Shared, reach: Reach::Depth(depth + 1), ..two });
     assert_complete(&Options { nodes: 4, fanout: 1, reach: Reach::Depth(4), ..calm() });
     assert_complete(&Options { losses: 1, duplicates: 1, reach: Reach::Detours(2), ..calm() });
 }

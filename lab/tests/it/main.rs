@@ -13,5 +13,6 @@ mod layering;
 mod learners;
 mod members;
 mod replay;
+mod scale;
 mod sim;
 mod templates;

@@ -13,6 +13,8 @@ use rumormill_lab::settings::{
 use rumormill_lab::sim::{self, Program, Simulated};
 use rumormill_lab::trace::{End, FaultChange, NEVER};
 
+use crate::scale::seeds;
+
 /// Five nodes, 50 operations per second for 6 s, 50 ms.
 fn settings(workload: Workload, seed: u64) -> Settings {
     let recovery_us = 32 * SECOND;
@@ -59,7 +61,7 @@ fn every_workload_is_valid_under_each_fault() {
     ];
     for workload in Workload::value_variants().iter().copied() {
         for plan in &plans {
-            for seed in 0..10 {
+            for seed in seeds(10) {
                 // A log must not lose acknowledged data in a crash.
                 let has_disks = workload == Workload::Kafka && plan.kinds.contains(&FaultKind::Kill);
                 assert_valid(Settings { faults: plan.clone(), has_disks, ..settings(workload, seed) });
@@ -71,7 +73,7 @@ fn every_workload_is_valid_under_each_fault() {
 #[test]
 fn reordering_and_the_precise_network_are_valid() {
     for workload in Workload::value_variants().iter().copied() {
-        for seed in 0..10 {
+        for seed in seeds(10) {
             assert_valid(Settings {
                 latency_dist: LatencyDist::Exponential,
                 network: NetworkMode::Precise,
@@ -87,7 +89,7 @@ fn reordering_and_the_precise_network_are_valid() {
 #[test]
 fn entries_beyond_a_gap_survive_their_author() {
     let plan = faults(&[FaultKind::Kill, FaultKind::Partition, FaultKind::Loss], 700_000, 0.5);
-    for seed in (0..100).chain([116, 131, 235]) {
+    for seed in seeds(100).chain([116, 131, 235]) {
         assert_valid(Settings {
             faults: plan.clone(),
             time_limit_us: 8 * SECOND,

@@ -262,7 +262,7 @@ impl Churn {
 fn churn(durable: bool) {
     let number = |name: &str, usual: u64| std::env::var(name).map_or(usual, |number| number.parse().unwrap());
     let first = number("RUMORMILL_SEED", 0);
-    for seed in first..first + number("RUMORMILL_SEEDS", 100) {
+    for seed in first..first + number("RUMORMILL_SEEDS", crate::support::sample(100)) {
         for strategy in Strategy::ALL {
             println!("seed {seed}, {strategy:?}");
             let mut churn = Churn::new(seed, Config { durable, ..with(strategy) });

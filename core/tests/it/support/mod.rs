@@ -214,6 +214,11 @@ pub(crate) fn operate(sim: &mut Sim, rng: &mut Rng, op: u64) -> i128 {
     0
 }
 
+/// How many of a test's `count` seeds to run: a fifth, or all if `RUMORMILL_FULL` is set.
+pub(crate) fn sample(count: u64) -> u64 {
+    if std::env::var_os("RUMORMILL_FULL").is_some() { count } else { count.div_ceil(5) }
+}
+
 /// Runs a test for `count` seeds from 0, and reports the one that fails.
 pub(crate) fn for_seeds(count: u64, run: impl Fn(u64) + std::panic::RefUnwindSafe) {
     for seed in 0..count {
