@@ -34,6 +34,7 @@ jobs:
           path: |
             ~/.cargo/registry
             firmware/target
+            fuzz/target
             target/debug
             target/platforms
             target/released
