@@ -47,6 +47,10 @@ impl<S: Product> Context<'_, S> {
     fn expire_next(&mut self) -> bool {
         let Some(dot) = self.replica.store.map.expire_next(&self.replica.causality) else { return false };
         self.state.stats.expired += 1;
+        // A batch records the uptime. Without one, a restart with a clock that has gone back would revive the value.
+        if let Some(journal) = &mut self.journal {
+            journal.touched(dot.row, u64::MAX, self.now);
+        }
         if let Some(events) = &mut self.events {
             events.push_applied(dot);
         }

@@ -73,6 +73,20 @@ fn a_restarting_node_counts_its_downtime_whichever_clock_is_wrong() {
 }
 
 #[test]
+fn an_expired_key_does_not_return_after_a_restart_with_an_earlier_clock() {
+    let mut sim = Sim::three(Strategy::Relay, 100);
+    sim.send(0, "set s x 3000");
+    sim.run_for_ms(500);
+    sim.partition(&[2]);
+    sim.run_for_ms(3_000);
+    sim.crash(2);
+    sim.set_clock(2, Some(-DAY_US));
+    sim.restart(2);
+    sim.run_for_ms(10);
+    assert_eq!(sim.show(2, "s"), "-");
+}
+
+#[test]
 fn a_paused_node_cannot_renew_an_expired_or_rewritten_session() {
     let mut sim = Sim::three(Strategy::Relay, 100);
     sim.send(0, "set before x 3000");
