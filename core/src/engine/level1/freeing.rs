@@ -16,6 +16,11 @@ use crate::time::Instant;
 const WAITING_TIMEOUT_US: u64 = 60_000_000;
 /// The same if the eviction leaves a hole, and so loses nothing. The rest may never arrive, because it was evicted.
 const WAITING_WITH_HOLES_TIMEOUT_US: u64 = 1_000_000;
+/// Each freed entry takes space in the next log batch, so one write should not have to evict more than this many. Any
+/// further dead entries are evicted in advance, until one part in `RESERVE_PARTS` of the budget is free. That is enough
+/// for the service's largest value.
+const EVICTIONS_PER_WRITE_MAX: usize = 8_192;
+const RESERVE_PARTS: usize = 24;
 
 /// Whether an entry that is hidden here can be visible elsewhere. Deletions and counter resets are final.
 pub(super) fn may_be_renewed(key: Value<'_>, value: Option<Value<'_>>) -> bool {
@@ -116,6 +121,8 @@ impl<S: Product> Context<'_, S> {
             reads.freed(at);
         }
         self.replica.store.map.free_dead(&self.replica.causality, at);
+        #[cfg(feature = "alloc")]
+        self.replica.store.map.drop_lent();
         if let Some(((range, anchor), holes)) = hole.zip(self.replica.store.map.holes_mut()) {
             holes.open(range, anchor);
         }
@@ -180,13 +187,31 @@ impl<S: Product> Context<'_, S> {
         }
     }
 
+    /// See [`EVICTIONS_PER_WRITE_MAX`].
+    fn needs_reserve(&self) -> bool {
+        let map = &self.replica.store.map;
+        self.journal.is_some()
+            && map.tombstones() + map.hidden() > EVICTIONS_PER_WRITE_MAX
+            && map.tombstones() + map.queued(Stage::Hidden) + map.queued(Stage::Parked) > 0
+            && map.budget().is_some_and(|(budget, used)| used > budget.bytes - budget.bytes / RESERVE_PARTS)
+    }
+
+    /// Evicts a batch of dead entries from a store that is nearly full.
+    pub(super) fn free_reserve(&mut self) {
+        for _ in 0..BATCH_SIZE {
+            if !(self.needs_reserve() && !self.is_log_full() && self.evict(false)) {
+                break;
+            }
+        }
+    }
+
     /// Freed entries have to be logged. While that is not possible, the end of the next batch schedules the timer.
     pub(super) fn is_log_full(&self) -> bool {
         self.journal.as_ref().is_some_and(|journal| journal.is_crowded())
     }
 
     pub(super) fn next_purge(&self) -> Instant {
-        let has_work = self.state.check_in.confirmed.is_some() || self.unconfirmed().is_some();
+        let has_work = self.state.check_in.confirmed.is_some() || self.unconfirmed().is_some() || self.needs_reserve();
         let map = &self.replica.store.map;
         if has_work && !self.is_log_full() || map.has_contested() { self.now } else { NEVER }
     }

@@ -194,6 +194,7 @@ impl<S: Product> Context<'_, S> {
             self.advance_inquiry();
             self.close_dead_holes();
             self.purge();
+            self.free_reserve();
             if self.replica.sum() != before {
                 self.gossip.state_changed(self.now);
             }

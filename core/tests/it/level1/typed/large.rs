@@ -161,6 +161,25 @@ fn a_transaction_beyond_the_log_or_budget_is_refused_with_the_reason() {
 }
 
 #[test]
+fn a_nearly_full_store_evicts_a_deleted_set_before_a_write_needs_its_space() {
+    let mut sim = start(2, 20_000);
+    sim.send(0, &sadd(0..12_000));
+    sim.run_for_ms(10_000);
+    sim.crash(1);
+    sim.send(0, "del big");
+    for (bytes, kept) in [(24_000, 12_000..12_003), (12_000, 11_498..11_501), (8_000, 8_190..8_193)] {
+        let budget = StoreBudget { bytes, headroom: 0, entry_bytes: 1, key_copies: 0, value_copies: 0 };
+        sim.with(0, |watched, _| watched.node.member_mut().unwrap().set_store_budget(budget));
+        sim.run_for_ms(20_000);
+        let hidden = sim.member(0).store().map.hidden();
+        assert!(kept.contains(&hidden), "{hidden} hidden entries in a budget of {bytes}");
+    }
+    sim.restart(1);
+    sim.run_for_ms(20_000);
+    sim.assert_shown("big", "-", "after the return");
+}
+
+#[test]
 fn the_tables_shrink_after_most_keys_are_gone() {
     let budget = StoreBudget { bytes: 1 << 30, headroom: 0, entry_bytes: 160, key_copies: 1, value_copies: 1 };
     let slots = |sim: &Sim| sim.member(0).keys(Now::monotonic_ms(0)).slots();
