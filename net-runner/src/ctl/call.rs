@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::failure::{Done, Failure};
 use super::tls::{self, Trust};
@@ -23,9 +23,9 @@ use rumormill_cluster::runner::address::with_port;
 
 /// Longer than the node's own timeouts.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Each request for a page of a list waits 5 s for memory, or continues to sort the list. Together they outlast several
-/// clients that have stopped reading.
-const PAGE_ATTEMPTS: usize = 12;
+/// Each request for a page of a list waits 5 s for memory, or continues to sort the list. It is repeated for this
+/// long, which outlasts several clients that have stopped reading.
+const PAGE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A connection that is silent for this long is dead: a node sends a heartbeat on every stream each 15 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -50,6 +50,7 @@ pub(super) struct Node<'a> {
     address: Cow<'a, str>,
     has_tls: bool,
     idle_timeout: Duration,
+    busy_timeout: Option<Duration>,
 }
 
 impl<'a> Node<'a> {
@@ -68,7 +69,13 @@ impl<'a> Node<'a> {
             address: with_port(rest, usual).map_or(Cow::Borrowed(rest), Cow::Owned),
             has_tls,
             idle_timeout: IDLE_TIMEOUT,
+            busy_timeout: None,
         }
+    }
+
+    /// Returns a client that repeats each read for up to `limit` while the node is short of memory or time.
+    pub(super) fn with_busy_timeout(&self, limit: Duration) -> Self {
+        Self { address: self.address.clone(), busy_timeout: Some(limit), ..*self }
     }
 
     async fn send(
@@ -232,21 +239,17 @@ impl<'a> Node<'a> {
     }
 
     async fn answer(&self, method: Method, path: &str, body: Vec<u8>) -> Result<(StatusCode, Vec<u8>), Failure> {
-        let is_page = method == Method::GET && path.split(['?', '&']).any(|parameter| parameter.starts_with("limit="));
-        let (body, mut retries) = (Full::<Bytes>::from(body), 1..if is_page { PAGE_ATTEMPTS } else { 1 });
+        let is_page = path.split(['?', '&']).any(|parameter| parameter.starts_with("limit="));
+        let busy_timeout = self.busy_timeout.or(is_page.then_some(PAGE_TIMEOUT)).filter(|_| method == Method::GET);
+        let (body, deadline) = (Full::<Bytes>::from(body), Instant::now() + busy_timeout.unwrap_or_default());
+        let limit = if busy_timeout.is_some() { PAGE_TIMEOUT } else { TIMEOUT };
         loop {
-            let (status, reply) = self
-                .read_all(
-                    self.send(method.clone(), path, body.clone(), "", if is_page { 3 * TIMEOUT } else { TIMEOUT })
-                        .await?,
-                )
-                .await?;
-            let is_busy = status == StatusCode::REQUEST_TIMEOUT
-                || status == StatusCode::SERVICE_UNAVAILABLE
-                    && String::from_utf8_lossy(&reply).contains("buffers for clients are full");
-            if !is_busy || retries.next().is_none() {
-                return Ok((status, reply));
+            let answer = self.read_all(self.send(method.clone(), path, body.clone(), "", limit).await?).await;
+            // A node aborts a response when data needs its memory.
+            if answer.as_ref().is_ok_and(|(status, body)| !is_busy(*status, body)) || Instant::now() >= deadline {
+                return answer;
             }
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -328,6 +331,13 @@ pub(super) struct Message {
     pub(super) data: String,
 }
 
+/// Whether a read has failed only because of the node's load.
+fn is_busy(status: StatusCode, body: &[u8]) -> bool {
+    matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::GATEWAY_TIMEOUT)
+        || status == StatusCode::SERVICE_UNAVAILABLE
+            && String::from_utf8_lossy(body).contains("buffers for clients are full")
+}
+
 /// The body of a successful response. Status 404 is a negative answer rather than a failure.
 pub(super) fn found(status: StatusCode, body: Vec<u8>) -> Result<Vec<u8>, Failure> {
     if status.is_success() {
@@ -379,6 +389,28 @@ mod tests {
             let (_still_open, ended) = tokio::join!(serve, node.follow("/keys?watch", "", |_| Ok(())));
             assert!(if is_final { ended.is_err() } else { matches!(ended, Ok(Some(_))) }, "{response}: {ended:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_read_waits_for_a_busy_node_and_a_write_is_not_repeated() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            for response in [
+                "504 Gateway Timeout\r\n\r\n",
+                "504 Gateway Timeout\r\n\r\n",
+                "503 Service Unavailable\r\n\r\nthe buffers for clients are full",
+                "200 OK\r\ncontent-length: 9\r\n\r\n1",
+                "200 OK\r\n\r\n7",
+            ] {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                assert!(stream.read(&mut [0; 1_000]).await.unwrap() > 0);
+                stream.write_all(format!("HTTP/1.1 {response}").as_bytes()).await.unwrap();
+            }
+        });
+        let node = Node::new(&address).with_busy_timeout(PAGE_TIMEOUT);
+        assert!(node.add("/counter", "").await.is_err());
+        assert_eq!(node.json("/counter").await, Ok(7.into()));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `ctl export`.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -22,6 +22,8 @@ use super::spool::Spool;
 /// How often a large hash or set is read if it keeps being replaced meanwhile.
 const READ_ATTEMPTS: usize = 3;
 const BUFFER_BYTES: usize = 64 << 10;
+/// How long one read waits for an overloaded node. A failure would waste all earlier reads.
+const BUSY_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The wall clock in Unix milliseconds.
 pub(super) fn now_ms() -> u64 {
@@ -193,6 +195,7 @@ async fn export_database(node: &Node<'_>, path: &str, database: u8, output: &mut
 /// Prints all data as JSON lines, one page at a time. The last line is completed only after all data was read.
 pub(super) async fn export(node: &Node<'_>, wait: Wait) -> Result<(), Failure> {
     wait.until_caught_up(node).await?;
+    let node = &node.with_busy_timeout(BUSY_TIMEOUT);
     let mut output = Output { buffer: String::new(), lines: 0, progress: Progress::new() };
     let counter = node.json("/counter").await?["value"].clone();
     output.line(&json!({"counter": null, "value": counter, FORMAT: FORMAT_VERSION}))?;
