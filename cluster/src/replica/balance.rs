@@ -6,6 +6,9 @@
 //!
 //! A full store leaves less than the sum of these minimums. Messages and changes on their way to the disk return their
 //! memory soon, so the other uses then take turns with them.
+//!
+//! The allocator keeps the memory of small objects, and the store cannot reuse it. Scripts, indexes, lists and the
+//! history of watches therefore share one allowance that fits beside a full store, even while the store is empty.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -27,6 +30,8 @@ const MEASURE_INTERVAL: Duration = Duration::from_millis(50);
 const MEASURE_STEP_BYTES: usize = 2 * MIB;
 /// The copies of a staged change besides that in the batch: in the staging buffer, and in the index of uncommitted changes.
 const STAGED_COPIES: usize = 2;
+/// What that index takes for each change, besides its key and value.
+const STAGED_ITEM_BYTES: usize = 128;
 /// The copies that merging, logging or rendering an entry makes. They cannot be refused.
 const TRANSIENT_COPIES: usize = 2;
 /// The copies that a write with a disk makes of a binary value, rounded up.
@@ -43,8 +48,10 @@ struct Usage {
     data: usize,
     /// What the process has allocated beyond the other figures, such as freed memory that the allocator keeps.
     unexplained: usize,
-    /// The part of `data` that is the history of watches, which consists of small objects.
+    /// The parts of `data` that consist of small objects: the history of watches, and the names for lists.
     changelog: usize,
+    lists: usize,
+    indexes: usize,
     largest_entry: usize,
     staged: usize,
     clients: usize,
@@ -57,8 +64,7 @@ struct Usage {
 #[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end has jobs"))]
 pub(crate) struct Workspace {
     pub(crate) bytes: usize,
-    /// How much of it may consist of small objects. The allocator keeps their memory, and the store cannot reuse it, so
-    /// they have to fit beside a full store even while the store is empty.
+    /// How much of it may consist of small objects.
     pub(crate) object_bytes: usize,
     /// Whether messages or the disk currently occupy a part of the minimum.
     pub(crate) is_reduced: bool,
@@ -98,7 +104,11 @@ impl Shares {
         // Ordinary traffic is part of the fixed memory.
         let excess = |bytes: usize| bytes.saturating_sub(2 * MIB);
         let floor = workspace_min.saturating_sub(excess(in_flight)).max(2 * MIB);
-        let (workspace, object_bytes) = (idle.max(floor), (memory.bytes / 4).min(OBJECT_BYTES).max(memory.bytes / 8));
+        let (workspace, allowance) = (idle.max(floor), (memory.bytes / 4).min(OBJECT_BYTES).max(memory.bytes / 8));
+        let objects_beside = |others: usize| allowance - (usage.changelog + usage.lists + others).min(allowance / 2);
+        // The clients' pool includes subscriptions.
+        let object_bytes = objects_beside(excess(usage.clients));
+        let history = memory.buffer_bytes();
         Self {
             // An import has its value in base64.
             clients: (clients, (clients / 5).clamp(value, base64_len(value)) + MIB / 4),
@@ -107,17 +117,15 @@ impl Shares {
                 clients.saturating_sub(usage.clients + free.max(MIB)).min(excess(in_flight)),
                 peers.saturating_sub(usage.peers + free.max(2 * MIB)).min(excess(usage.staged)),
             ),
-            workspace: Workspace {
-                bytes: workspace,
-                object_bytes: object_bytes.saturating_sub(usage.changelog),
-                is_reduced: workspace < workspace_min,
-            },
+            workspace: Workspace { bytes: workspace, object_bytes, is_reduced: workspace < workspace_min },
             // A write that is not a Redis command cannot wait for indexes to be dropped.
             indexes: idle
                 .saturating_sub(WRITE_COPIES * entry)
                 .max((floor / 4 * 3).saturating_sub(transient))
-                .min(memory.bytes / 4),
-            changelog: (rest / 4).clamp(memory.buffer_bytes() / 4, memory.buffer_bytes()),
+                .min(objects_beside(0)),
+            changelog: (rest / 4)
+                .min((allowance / 2).saturating_sub(usage.indexes + usage.lists))
+                .clamp(history / 4, history),
         }
     }
 }
@@ -131,6 +139,7 @@ pub(super) struct Balance {
     pub(super) has_lent: bool,
     /// What is measured only once per tick.
     measured_bytes: usize,
+    list_bytes: usize,
     /// Whether the clients exceeded their pool at the last tick.
     had_excess: bool,
     allocated_bytes: fn() -> Option<usize>,
@@ -146,6 +155,7 @@ impl Balance {
             awaited_since: None,
             has_lent: false,
             measured_bytes: 0,
+            list_bytes: 0,
             had_excess: false,
             allocated_bytes,
             measurement: (Instant::now(), 0, 0),
@@ -175,14 +185,17 @@ impl Replica {
                 + pools.upload.used(),
             unexplained: 0,
             changelog: self.keyspace.changelog().bytes(),
+            lists: self.balance.list_bytes,
+            indexes: member.store().map.order_bytes(),
             largest_entry,
             staged: STAGED_COPIES * member.replica().staged_bytes().len()
+                + STAGED_ITEM_BYTES * member.replica().staged() as usize
                 + self.disk.bytes_in_flight().max(member.replica().staged_bytes().len()),
             clients: pools.clients.used(),
             peers: pools.peers.used(),
             has_peers: self.outbox.peers().len() > 0,
         };
-        let known = usage.data + usage.staged + usage.clients + usage.peers + member.store().map.order_bytes();
+        let known = usage.data + usage.staged + usage.clients + usage.peers + usage.indexes;
         usage.unexplained = self.balance.unexplained(known);
         let Shares { clients, peers, withheld, workspace, indexes, changelog } = Shares::of(memory, usage);
         pools.clients.resize(clients.0, clients.1);
@@ -200,8 +213,8 @@ impl Replica {
 
     /// Disconnects the clients that keep memory which data has needed since the last tick.
     pub(super) fn reclaim_memory(&mut self) {
-        self.balance.measured_bytes =
-            self.keyspace.lists().memory() + self.evictor.memory() + self.messenger.queued_bytes();
+        self.balance.list_bytes = self.keyspace.lists().memory();
+        self.balance.measured_bytes = self.balance.list_bytes + self.evictor.memory() + self.messenger.queued_bytes();
         let pool = &self.status.pools.clients;
         let has_excess = pool.has_excess();
         if std::mem::replace(&mut self.balance.had_excess, has_excess)
@@ -222,6 +235,18 @@ mod tests {
 
     use super::*;
     use crate::memory::MemoryOptions;
+
+    #[test]
+    fn small_objects_share_one_allowance_on_an_empty_node() {
+        let memory = Memory::derive(MemoryOptions::default(), &mut { Heap::LIMITS });
+        let limits = |usage| {
+            let Shares { workspace, indexes, changelog, .. } = Shares::of(&memory, usage);
+            [workspace.object_bytes, indexes, changelog].map(|bytes| bytes / MIB)
+        };
+        assert_eq!(limits(Usage::default()), [128, 128, 64]);
+        assert_eq!(limits(Usage { indexes: 100 * MIB, changelog: 16 * MIB, ..Usage::default() }), [112, 112, 16]);
+        assert_eq!(limits(Usage { lists: 10 * MIB, clients: 22 * MIB, ..Usage::default() }), [98, 118, 54]);
+    }
 
     #[test]
     fn a_full_node_hands_out_no_memory_that_is_in_flight_or_kept_by_the_allocator() {

@@ -293,7 +293,11 @@ impl Replica {
                 Some(member) if member.members().count() < members => drop(reply.send(member.copies_of(&receipt))),
                 _ => self.pending_copies.add(receipt, members, reply),
             },
-            Command::Query(query) => query(&mut self.node, &mut self.keyspace, now),
+            Command::Query(query) => {
+                query(&mut self.node, &mut self.keyspace, now);
+                // This frees the base64 copies of the values that were read, which would add up over a batch.
+                self.apply_events();
+            }
             Command::Election(step) => {
                 if let Some(member) = self.node.member_mut() {
                     step(&mut self.quorum, member);
