@@ -259,8 +259,8 @@ fn a_torn_candidate_fetches_a_write_from_a_restarted_holder() {
     world.run(1);
     world.block(|from, to| from == 1 || to == 1);
     world.run(5);
-    // These values make the repair slow.
-    let keys = || 'a'..='h';
+    // Each of these values takes longer to repair than an inquiry waits at first.
+    let keys = || 'a'..='b';
     keys().for_each(|key| drop(world.ask(0, &format!("SETRANGE {key} 200000 x"))));
     assert_eq!([world.ask(0, "SET name ada"), world.ask(0, "DEL lock")], ["+OK", ":1"]);
     world.cluster.network.set_bandwidth(super::key("n3"), 0);
@@ -276,10 +276,7 @@ fn a_torn_candidate_fetches_a_write_from_a_restarted_holder() {
     world.crash(0);
     world.revive(2);
     world.node(2).supervisor.drain();
-    for step in 0..120 * STEPS_PER_SECOND {
-        if step == 25 * STEPS_PER_SECOND {
-            NAMES.iter().for_each(|name| world.cluster.network.set_bandwidth(super::key(name), u64::MAX));
-        }
+    for _ in 0..240 * STEPS_PER_SECOND {
         if let [primary] = world.primaries()[..] {
             return assert_eq!((primary, world.ask(primary, "MGET name lock")), (1, "*2 ada $-1".into()));
         }

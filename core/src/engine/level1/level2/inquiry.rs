@@ -34,6 +34,9 @@ const HOLES_PER_MS: u64 = 10;
 const LAPS_MAX: u8 = 3;
 /// Size limit of a response, apart from its first entry.
 const RESPONSE_BYTES: usize = 256 << 10;
+/// Each late response doubles the retry interval, up to this many times. Otherwise a slow link would carry nothing but
+/// copies of the first response.
+const BACKOFFS_MAX: u8 = 6;
 
 const FIRST: Dot = Dot { row: RowId(0), seq: 0 };
 
@@ -221,8 +224,10 @@ impl<S: Product> Context<'_, S> {
         let inquiry = &mut self.state.inquiry;
         let phase = match run.phase {
             Phase::Idle => return self.choose_request(run),
-            Phase::Asking { attempts, silent, .. } if silent >= SILENT_ATTEMPTS || attempts >= ATTEMPTS_MAX => {
-                self.state.peers.get_mut(run.member).into_iter().for_each(|peer| peer.is_asked = false);
+            Phase::Asking { id, attempts, silent } if silent >= SILENT_ATTEMPTS || attempts >= ATTEMPTS_MAX => {
+                if let Some(peer) = self.state.peers.get_mut(run.member) {
+                    (peer.is_asked, peer.abandoned_request) = (false, Some(id));
+                }
                 return Some(Run { verdict: None, phase: Phase::Idle, ..run });
             }
             Phase::Asking { id, attempts, silent } => self.ask_about_holes(run.member, id, attempts, silent),
@@ -242,7 +247,8 @@ impl<S: Product> Context<'_, S> {
 
     fn ask_about_holes(&mut self, member: NodeIndex, id: u32, attempts: u8, silent: u8) -> Phase {
         self.state.outbox.push(member, ProbeKind::Holes, id);
-        self.state.inquiry.wake_at = self.now.plus_ms(RETRY_INTERVAL_MS * u64::from(attempts + 1));
+        let interval_ms = RETRY_INTERVAL_MS << self.state.peers.get(member).map_or(0, |peer| peer.late_responses);
+        self.state.inquiry.wake_at = self.now.plus_ms(interval_ms * u64::from(attempts + 1));
         Phase::Asking { id, attempts: attempts + 1, silent: silent + 1 }
     }
 
@@ -313,7 +319,7 @@ impl<S: Product> Context<'_, S> {
         inquiry.listed.take();
         inquiry.completed += 1;
         for peer in self.state.peers.all_mut().iter_mut().filter(|peer| peer.is_asked && run.is_exhaustive) {
-            peer.answered_inquiry = inquiry.completed;
+            (peer.answered_inquiry, peer.late_responses) = (inquiry.completed, 0);
         }
         self.state.check_in.confirmed = run.verdict;
         None
@@ -422,7 +428,11 @@ impl<S: Product> Engine<S> {
         lists: &impl Lists<'m>,
         now: Instant,
     ) {
-        let Some(inquiry) = self.level1.as_deref_mut().map(|state| &mut state.inquiry) else { return };
+        let Some(state) = self.level1.as_deref_mut() else { return };
+        if let Some(peer) = state.peers.get_mut(from).filter(|peer| peer.abandoned_request == Some(id)) {
+            peer.late_responses = BACKOFFS_MAX.min(peer.late_responses + 1);
+        }
+        let inquiry = &mut state.inquiry;
         let Some((mut run, mut chunks)) = inquiry.asking(id).filter(|run| run.member == from).zip(lists.data()) else {
             return;
         };
