@@ -13,21 +13,32 @@ use tokio::time::Instant;
 use super::{Access, Handle, REQUEST_TIMEOUT};
 use crate::replica::{Command, Queue};
 
-#[cfg(feature = "http")]
-const DATA_REQUESTS: &str = "read broadcast add gossip_sync digest digest_sync write txn kv_read kv_write kv_delete \
-    kv_merge counter_add counter_read counter_delete set_add set_remove set_read set_delete";
+/// What a request does. This decides its queue, and when and from whom it is accepted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    /// Changes nothing, and is answered before the node has joined its cluster.
+    Probe,
+    ReadsStatus,
+    ReadsData,
+    /// Changes the broadcast set or the counter.
+    WritesData,
+    /// Changes keys, named counters or named sets.
+    WritesKeys,
+    Other,
+}
 
-/// The requests that change keys, named counters or named sets.
-const KEY_WRITES: &str =
-    "write txn kv_write kv_delete kv_merge counter_add counter_delete set_add set_remove set_delete";
-
-/// The requests that only read data.
-const READS: &str = "read kv_read counter_read set_read digest gossip_status gossip_stats bench_report bench_stats";
-/// The requests that change nothing, and that a node answers before it has joined its cluster.
-const PROBES: &str = "members stats echo";
-
-fn is_one_of(kinds: &str, kind: &str) -> bool {
-    kinds.split(' ').any(|known| known == kind)
+fn effect(kind: &str) -> Option<Effect> {
+    Some(match kind {
+        "members" | "stats" | "echo" => Effect::Probe,
+        "gossip_status" | "gossip_stats" | "bench_report" | "bench_stats" => Effect::ReadsStatus,
+        "read" | "digest" | "kv_read" | "counter_read" | "set_read" => Effect::ReadsData,
+        "broadcast" | "add" | "gossip_sync" | "digest_sync" => Effect::WritesData,
+        "write" | "txn" | "kv_write" | "kv_delete" | "kv_merge" | "counter_add" | "counter_delete" | "set_add"
+        | "set_remove" | "set_delete" => Effect::WritesKeys,
+        "init" | "topology" | "join" | "leave" | "remove" | "configure" | "generate" | "gossip" | "replicate"
+        | "gossip_round" | "bench_write" => Effect::Other,
+        _ => return None,
+    })
 }
 
 /// The fields of a request that the admission check needs.
@@ -55,14 +66,14 @@ impl Body<'_> {
         };
         let is_read = match self.kind.as_deref().unwrap_or_default() {
             "txn" => self.txn.is_some_and(has_only_reads),
-            kind => is_one_of(READS, kind) || is_one_of(PROBES, kind),
+            kind => matches!(effect(kind), Some(Effect::Probe | Effect::ReadsStatus | Effect::ReadsData)),
         };
         if is_read { Queue::Reads } else { Queue::Writes }
     }
 
     /// The core ignores unknown fields, as Maelstrom requires. A client of the service would rely on these two.
     fn reject_ignored_fields(&self) -> Result<(), (u64, String)> {
-        let is_key_write = |kind| is_one_of(KEY_WRITES, kind);
+        let is_key_write = |kind| effect(kind) == Some(Effect::WritesKeys);
         match self.kind.as_deref() {
             Some(kind) if self.ttl.is_some() && kind != "kv_write" && is_key_write(kind) => {
                 Err((12, format!("{kind} does not take a ttl; use kv_write for a key that expires")))
@@ -151,8 +162,8 @@ impl Handle {
                 let why = "is not supported here: the node is already initialized; use `join` to add members";
                 return Err((10, format!("{kind} {why}")));
             }
-            _ if is_one_of(PROBES, kind) => return Ok(()),
-            _ if is_one_of(READS, kind) => Access::Read,
+            _ if effect(kind) == Some(Effect::Probe) => return Ok(()),
+            _ if matches!(effect(kind), Some(Effect::ReadsStatus | Effect::ReadsData)) => Access::Read,
             _ => Access::Write,
         };
         self.admit(access).map_err(|error| (error.code().unwrap_or_default(), error.to_string()))
@@ -181,9 +192,20 @@ fn body_of(line: &[u8]) -> Option<Body<'_>> {
 /// Whether a line is a well-formed request that only reads or changes data, as opposed to members or settings.
 #[cfg(feature = "http")]
 pub(crate) fn is_data_request(line: &[u8]) -> bool {
-    body_of(line).and_then(|body| body.kind).is_some_and(|kind| is_one_of(DATA_REQUESTS, &kind))
+    let effect = body_of(line).and_then(|body| effect(&body.kind?));
+    matches!(effect, Some(Effect::ReadsData | Effect::WritesData | Effect::WritesKeys))
 }
 
 fn is_client_id(json: &str) -> bool {
     json.starts_with('"') && (3..=ID_BYTES_MAX + 2).contains(&json.len())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_request_of_the_core_has_an_effect() {
+        for kind in rumormill_core::wire::Kind::ALL {
+            assert!(super::effect(kind.name()).is_some(), "add `{}` to `effect`", kind.name());
+        }
+    }
 }
