@@ -2,7 +2,7 @@
 //!
 //! It is exact and has a fixed capacity: a full set refuses new values, and never drops old ones. An integer from 0 to
 //! [`Limits::dense_values`] takes one bit. Any other value takes a slot in a hash table, which stores only the value's
-//! *position* in the caller's list of values.
+//! *position* in the list of a `BroadcastSet` (`set.rs`). That list also has the number of values.
 
 use crate::id::Value;
 use crate::storage::{Buf, Index, Limits, Storage};
