@@ -132,6 +132,12 @@ impl<S: Product> Gossip<S> {
         self.shared.peers.is_waiting()
     }
 
+    /// Reopens the window of a peer that is reachable again. Otherwise its downtime would count as the latency of the
+    /// link, and it could wait up to 30 s for the entries that it has missed.
+    pub(crate) fn reset_window(&mut self, peer: NodeIndex, now: Instant) {
+        self.shared.peers.reset_window(peer, now);
+    }
+
     /// Plans the next queued message, if there is one. `most` is the maximum message size in bytes.
     pub fn plan(&mut self, replica: &Replica<S>, most: usize, now: Instant) -> Option<Plan> {
         let (to, reasons) = self.shared.peers.first()?;

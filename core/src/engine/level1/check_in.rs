@@ -227,6 +227,7 @@ impl<S: Product> Context<'_, S> {
         let Some(attendance) = self.state.peers.get_mut(from).map(|peer| &mut peer.attendance) else { return };
         attendance.unanswered = 0;
         if attendance.unreachable_since.take().is_some() {
+            self.gossip.reset_window(from, self.now);
             self.restart_check_in();
         }
     }

@@ -1,7 +1,7 @@
 //! Flow control: what is in flight to each peer.
 
 use super::{Peer, Peers};
-use crate::gossip::send_window::Goal;
+use crate::gossip::send_window::{Goal, SendWindow};
 use crate::id::NodeIndex;
 use crate::storage::Storage;
 use crate::time::Instant;
@@ -83,6 +83,13 @@ impl<S: Storage> Peers<S> {
     /// Whether the transport is still transmitting entries to a peer.
     pub(in crate::gossip) fn is_transmitting(&self, peer: NodeIndex, now: Instant) -> bool {
         self.peers.get(peer).flow.is_transmitting(now)
+    }
+
+    /// Starts flow control again, unless the transport is still transmitting.
+    pub(in crate::gossip) fn reset_window(&mut self, peer: NodeIndex, now: Instant) {
+        if !self.is_transmitting(peer, now) {
+            self.peers.get_mut(peer).flow = SendWindow::NEW;
+        }
     }
 
     /// Treats the entries in flight to a peer as lost.

@@ -502,6 +502,11 @@ fn a_store_with_free_space_takes_back_a_field_with_a_long_key() {
 }
 
 #[test]
+fn a_node_catches_up_after_a_pause_that_follows_a_partition() {
+    assert_eq!(run(3_112, 2, Scenario::OverlappingFaults).err(), None);
+}
+
+#[test]
 fn sessions_vanish_at_level_1() {
     let vanishes =
         |seed| run(seed, 1, Scenario::OverlappingFaults).is_err_and(|problem| problem.contains("has vanished"));
