@@ -2,7 +2,8 @@
 //!
 //! While the process runs, the uptime follows the monotonic clock. Only the downtime before a restart is measured with
 //! wall clocks, first with this node's own. If the peers' clocks then show a shorter downtime, the uptime is set back,
-//! so that a wrong clock lets values expire late rather than early.
+//! so that a wrong clock lets values expire late rather than early. It is set forward only if this node's clock has gone
+//! back, and two peers agree.
 
 use super::wall_clocks::{CLOCK_TOLERANCE_US, wall_at};
 use super::{Context, Engine, NEVER};
@@ -32,6 +33,11 @@ pub(super) struct Uptime {
     base_us: u64,
     /// The clocks from the log, kept until the downtime has been checked against the peers' wall clocks.
     unverified: Option<Clocks>,
+    /// Whether this node's clock could not measure the downtime, because it has gone back.
+    is_unmeasured: bool,
+    /// The cluster's clock from the log, if both this node and a peer have confirmed it. It stays in the log until a
+    /// second peer is heard, because the median of two clocks can be the wrong one.
+    confirmed: Option<Clock>,
     /// When the first peer's clock decides, if no other peer is heard.
     disputed_until: Option<Instant>,
     resumed_at: Option<Instant>,
@@ -81,8 +87,14 @@ impl<S: Product> Context<'_, S> {
         let by_wall = wall_us.and_then(|wall_us| uptime_by_wall(clocks.own, wall_us));
         let base_us = by_wall.unwrap_or(0).max(clocks.own.uptime_us);
         let unverified = self.gossip.has_peers().then_some(clocks);
-        self.state.uptime =
-            Uptime { base_at: self.now, base_us, unverified, advanced_at: self.now, ..Uptime::default() };
+        self.state.uptime = Uptime {
+            base_at: self.now,
+            base_us,
+            unverified,
+            is_unmeasured: by_wall.is_none(),
+            advanced_at: self.now,
+            ..Uptime::default()
+        };
         self.set_map_time();
         self.replica.store.map.rewind(&self.replica.causality, |_| {});
     }
@@ -90,20 +102,29 @@ impl<S: Product> Context<'_, S> {
     /// Checks the downtime against the peers' wall clocks. If it was overestimated, sets the uptime back, which can
     /// make expired values visible again. Returns false while it is disputed, because no deadline can be set meanwhile.
     pub(super) fn verify_downtime(&mut self) -> bool {
+        let needs_second_opinion = self.state.needs_second_opinion();
         let (uptime, offsets) = (&mut self.state.uptime, self.state.wall_clocks.offsets());
         let Some((Clocks { cluster, .. }, latest)) = uptime.unverified.zip(offsets.last()) else { return true };
         let running_us = self.now.as_micros().saturating_sub(uptime.base_at.as_micros());
-        let by_peers = uptime_by_wall(cluster, wall_at(*latest, self.now));
-        let by_peers = by_peers.map(|by_peers| by_peers.max(cluster.anchor_uptime_us.saturating_add(running_us)));
-        let is_confirmed = by_peers.is_some_and(|it| uptime.at(self.now) <= it.saturating_add(CLOCK_TOLERANCE_US));
-        if !is_confirmed
-            && offsets.len() < self.state.peers.all().len().min(2)
+        let estimate = |offset: &i64| {
+            let by_peer = uptime_by_wall(cluster, wall_at(*offset, self.now))?;
+            Some(by_peer.max(cluster.anchor_uptime_us.saturating_add(running_us)))
+        };
+        let (by_peers, now_us) = (estimate(latest), uptime.at(self.now));
+        let is_confirmed = by_peers.is_some_and(|it| now_us <= it.saturating_add(CLOCK_TOLERANCE_US));
+        let later_us = offsets.first().and_then(estimate).filter(|it| uptime.is_unmeasured && *it > now_us);
+        if (!is_confirmed || later_us.is_some())
+            && needs_second_opinion
             && self.now < *uptime.disputed_until.get_or_insert(self.now.plus_ms(SECOND_OPINION_TIMEOUT_MS))
         {
             return false;
         }
         (uptime.unverified, uptime.disputed_until) = (None, None);
-        if let Some(base_us) = by_peers.filter(|_| !is_confirmed) {
+        uptime.confirmed = by_peers.is_some_and(|it| it.abs_diff(now_us) <= CLOCK_TOLERANCE_US).then_some(cluster);
+        if let Some(base_us) = later_us.filter(|_| offsets.len() > 1) {
+            (uptime.base_at, uptime.base_us) = (self.now, base_us);
+            self.set_map_time();
+        } else if let Some(base_us) = by_peers.filter(|_| !is_confirmed) {
             *uptime = Uptime { base_at: self.now, base_us, durable_us: 0, staged: (0, 0), ..*uptime };
             self.set_map_time();
             self.restart_check_in();
@@ -217,7 +238,8 @@ impl<S: Product> Engine<S> {
             anchor_uptime_us: uptime_us,
             anchor_wall_us: wall_us.unwrap_or(0),
         });
-        Some(Clocks { own, cluster })
+        let confirmed = state.uptime.confirmed.filter(|_| state.needs_second_opinion());
+        Some(Clocks { own, cluster: Clock { uptime_us, ..confirmed.unwrap_or(cluster) } })
     }
 
     /// The uptime in microseconds. At level 0 it is the monotonic clock, which the uptime continues after the switch.

@@ -1,6 +1,6 @@
 //! The wall clocks of the members. Their median is the cluster's time, which one wrong clock does not affect.
 
-use super::Context;
+use super::{Context, Level1};
 use crate::id::NodeIndex;
 use crate::replicated::Product;
 use crate::storage::{Buf, Limits, Storage};
@@ -54,6 +54,13 @@ impl<S: Storage> WallClocks<S> {
     }
 }
 
+impl<S: Storage> Level1<S> {
+    /// Whether too few peers have reported their clocks to outvote a wrong one, although more could.
+    pub(super) fn needs_second_opinion(&self) -> bool {
+        self.wall_clocks.offsets.len() < self.peers.all().len().min(2)
+    }
+}
+
 impl<S: Product> Context<'_, S> {
     /// O(peers · log peers).
     pub(super) fn sort_walls(&mut self) {
@@ -95,7 +102,7 @@ impl<S: Product> Context<'_, S> {
             return;
         }
         // A node may rarely hear any member but its relay, so it has to ask for a current second opinion.
-        let has_too_few = wall_clocks.offsets.len() < self.state.peers.all().len().min(2);
+        let (has_too_few, wall_clocks) = (self.state.needs_second_opinion(), &mut self.state.wall_clocks);
         if (!was_ahead || has_too_few) && wall_clocks.ask_at <= self.now {
             wall_clocks.ask_at = self.now.plus_ms(ASK_INTERVAL_MS);
             self.gossip.ask_all();

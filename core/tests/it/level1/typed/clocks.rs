@@ -73,6 +73,46 @@ fn a_restarting_node_counts_its_downtime_whichever_clock_is_wrong() {
 }
 
 #[test]
+fn two_peers_measure_the_downtime_of_a_node_whose_clock_has_gone_back() {
+    for (ahead_us, is_peer_down) in [(0, false), (DAY_US, false), (DAY_US, true)] {
+        let mut sim = Sim::three(Strategy::Relay, 100);
+        sim.send(0, "set s x 100000; del other");
+        sim.run_for_ms(4_000);
+        sim.crash(2);
+        sim.set_clock(2, Some(-DAY_US));
+        sim.set_clock(0, Some(ahead_us));
+        if is_peer_down {
+            sim.crash(1);
+        }
+        sim.run_for_ms(50_000);
+        sim.restart(2);
+        sim.run_for_ms(45_000);
+        assert_eq!(sim.show(2, "s"), "x expires", "one wrong peer does not shorten a TTL");
+        sim.run_for_ms(1_100);
+        assert_eq!(sim.show(2, "s"), if is_peer_down { "x expires" } else { "-" });
+    }
+}
+
+#[test]
+fn a_node_that_is_ahead_counts_its_downtime_after_a_run_with_only_one_peer() {
+    let mut sim = Sim::three(Strategy::Relay, 100);
+    sim.set_clock(2, Some(20_000_000));
+    sim.send(0, "set s x 100000; del other");
+    for (node, ms) in [(1, 0), (2, 10_000), (2, 30_000)] {
+        sim.run_for_ms(9_000);
+        sim.send(2, "set saved x");
+        sim.run_for_ms(1_000);
+        sim.crash(node);
+        sim.run_for_ms(ms);
+        sim.restart(2);
+    }
+    sim.run_for_ms(29_000);
+    assert_eq!(sim.show(2, "s"), "x expires");
+    sim.run_for_ms(1_100);
+    assert_eq!(sim.show(2, "s"), "-");
+}
+
+#[test]
 fn an_expired_key_does_not_return_after_a_restart_with_an_earlier_clock() {
     let mut sim = Sim::three(Strategy::Relay, 100);
     sim.send(0, "set s x 3000");
