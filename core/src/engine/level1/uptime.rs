@@ -33,8 +33,9 @@ pub(super) struct Uptime {
     base_us: u64,
     /// The clocks from the log, kept until the downtime has been checked against the peers' wall clocks.
     unverified: Option<Clocks>,
-    /// Whether this node's clock could not measure the downtime, because it has gone back.
-    is_unmeasured: bool,
+    /// Present if this node's clock has gone back, and so could not measure the downtime: the hash of the version vector
+    /// when the clocks were saved. The uptime may jump ahead only while that is unchanged, or new values would expire.
+    unmeasured: Option<u64>,
     /// The cluster's clock from the log, if both this node and a peer have confirmed it. It stays in the log until a
     /// second peer is heard, because the median of two clocks can be the wrong one.
     confirmed: Option<Clock>,
@@ -87,14 +88,10 @@ impl<S: Product> Context<'_, S> {
         let by_wall = wall_us.and_then(|wall_us| uptime_by_wall(clocks.own, wall_us));
         let base_us = by_wall.unwrap_or(0).max(clocks.own.uptime_us);
         let unverified = self.gossip.has_peers().then_some(clocks);
-        self.state.uptime = Uptime {
-            base_at: self.now,
-            base_us,
-            unverified,
-            is_unmeasured: by_wall.is_none(),
-            advanced_at: self.now,
-            ..Uptime::default()
-        };
+        let is_unmeasured = by_wall.is_none() && clocks.cluster.anchor_uptime_us == clocks.cluster.uptime_us;
+        let unmeasured = is_unmeasured.then(|| self.replica.sum().vector);
+        self.state.uptime =
+            Uptime { base_at: self.now, base_us, unverified, unmeasured, advanced_at: self.now, ..Uptime::default() };
         self.set_map_time();
         self.replica.store.map.rewind(&self.replica.causality, |_| {});
     }
@@ -112,7 +109,8 @@ impl<S: Product> Context<'_, S> {
         };
         let (by_peers, now_us) = (estimate(latest), uptime.at(self.now));
         let is_confirmed = by_peers.is_some_and(|it| now_us <= it.saturating_add(CLOCK_TOLERANCE_US));
-        let later_us = offsets.first().and_then(estimate).filter(|it| uptime.is_unmeasured && *it > now_us);
+        let may_jump = uptime.unmeasured == Some(self.replica.sum().vector) && self.replica.staged() == 0;
+        let later_us = offsets.first().and_then(estimate).filter(|it| may_jump && *it > now_us);
         if (!is_confirmed || later_us.is_some())
             && needs_second_opinion
             && self.now < *uptime.disputed_until.get_or_insert(self.now.plus_ms(SECOND_OPINION_TIMEOUT_MS))

@@ -94,6 +94,27 @@ fn two_peers_measure_the_downtime_of_a_node_whose_clock_has_gone_back() {
 }
 
 #[test]
+fn a_downtime_does_not_shorten_the_ttl_of_a_later_write() {
+    for restarts_again in [false, true] {
+        let mut sim = Sim::three(Strategy::Relay, 100);
+        sim.crash(2);
+        sim.set_clock(2, Some(-DAY_US));
+        sim.run_for_ms(100_000);
+        sim.partition(&[2]);
+        sim.restart(2);
+        sim.run_for_ms(2_000);
+        sim.send(2, "set s x 60000");
+        sim.run_for_ms(1_000);
+        if restarts_again {
+            sim.restart(2);
+        }
+        sim.heal();
+        sim.run_for_ms(40_000);
+        sim.assert_shown("s", "x expires", "after the heal");
+    }
+}
+
+#[test]
 fn a_node_that_is_ahead_counts_its_downtime_after_a_run_with_only_one_peer() {
     let mut sim = Sim::three(Strategy::Relay, 100);
     sim.set_clock(2, Some(20_000_000));
