@@ -7,7 +7,7 @@ use super::encoding::{Key, Name, OVERRIDE, encode_value};
 use super::error::TypeError;
 use super::score::spell_score;
 use super::transaction::Transaction;
-use super::view::{DRAFT_MARK, DRAFT_TTL_MS};
+use super::view::{DRAFT_MARK, DRAFT_TTL_MS, Generation};
 use crate::replicated::raw::Raw;
 use crate::replicated::typed_entry::{Class, GenerationId, Kind};
 use crate::replicated::{NO_DEADLINE, OpenKey, Product};
@@ -56,9 +56,11 @@ impl<S: Product> Transaction<'_, S> {
         }
     }
 
+    /// Only the newest draft continues. Two that were published concurrently would end each other.
     fn has_draft(&self, key: &OpenKey<'_>, id: GenerationId) -> bool {
         let view = self.view();
-        view.select(key, false, Class::ExpiredHead, |it| !view.is_expired(it)).contains(&id)
+        let is_draft = |it: &Generation| !view.is_expired(it) && view.is_draft(key, it.id, it.deadline_us);
+        view.select(key, false, Class::ExpiredHead, is_draft).into_iter().max() == Some(id)
     }
 
     /// Deletes a draft before its deadline.

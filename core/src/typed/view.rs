@@ -261,7 +261,8 @@ impl<'a, S: Storage> View<'a, S> {
     pub fn slot_of(&self, key: &Key<'_>) -> Option<u32> {
         let (key, mut oldest) = (self.open(key.as_str()), None);
         self.map.for_each_head(&key, Class::Head, |head| {
-            if self.map.is_shown(head.at) && oldest.is_none_or(|(id, _)| head.id < id) {
+            let is_shown = self.map.is_shown(head.at) && !self.is_draft(&key, head.id, head.deadline_us);
+            if is_shown && oldest.is_none_or(|(id, _)| head.id < id) {
                 oldest = Some((head.id, head.at));
             }
         });
@@ -461,10 +462,10 @@ impl<'a, S: Storage> View<'a, S> {
     }
 
     #[inline]
-    fn is_draft(&self, key: &OpenKey<'_>, generation: &Generation) -> bool {
+    pub(super) fn is_draft(&self, key: &OpenKey<'_>, id: GenerationId, deadline_us: u64) -> bool {
         // Most collections are ruled out without a lookup.
-        generation.deadline_us.saturating_sub(self.map.now_us()) <= 2 * DRAFT_TTL_MS * 1_000
-            && self.live(key, (generation.id, OVERRIDE)).is_some_and(|it| matches!(it.value, Raw::Int(DRAFT_MARK)))
+        deadline_us.saturating_sub(self.map.now_us()) <= 2 * DRAFT_TTL_MS * 1_000
+            && self.live(key, (id, OVERRIDE)).is_some_and(|it| matches!(it.value, Raw::Int(DRAFT_MARK)))
     }
 
     /// The generations of a key that pass a filter, visible or not. Those that are empty need `Class::EmptyHead`.
@@ -485,7 +486,7 @@ impl<'a, S: Storage> View<'a, S> {
         let (mut first, mut older) = (None, Vec::new());
         // A renewal in the overlay can bring back a head that has expired in the state.
         self.for_each_generation(key, true, Class::ExpiredHead, |generation| {
-            let has_members = || generation.members > 0 && !self.is_draft(key, &generation);
+            let has_members = || generation.members > 0 && !self.is_draft(key, generation.id, generation.deadline_us);
             if !self.is_expired(&generation) && (generation.kind == Kind::String || has_members()) {
                 if first.is_none() { first = Some(generation) } else { older.push(generation) }
             }

@@ -62,6 +62,7 @@ fn a_draft_affects_neither_reads_nor_writes_until_it_is_published() {
             sim.run_for_ms(6_000);
             assert_eq!(sim.send(0, &format!("draft k c {id}")), id);
             sim.run_for_ms(1_000);
+            assert_eq!(sim.snapshot(1).contains_key("0:k"), old != "del k");
             sim.send(1, "hset k b client;expire k 60000;persist k");
             sim.run_for_ms(6_000);
             sim.assert_shown("k", value, "during the import");
@@ -76,6 +77,19 @@ fn a_draft_affects_neither_reads_nor_writes_until_it_is_published() {
             }
         }
     }
+}
+
+#[test]
+fn of_two_concurrent_drafts_the_newer_one_replaces_the_key() {
+    let mut sim = start(2, 100);
+    let ids = [(0, "draft k a"), (1, "draft k b")].map(|(at, line)| {
+        let id = sim.send(at, line);
+        sim.run_for_ms(1_000);
+        id
+    });
+    (0..2).for_each(|at| _ = sim.send(at, &format!("publish k {}", ids[at])));
+    sim.run_for_ms(20_000);
+    sim.assert_shown("k", "{b=new}", "after both imports");
 }
 
 #[test]
