@@ -1,4 +1,4 @@
-//! A service in 60 lines: three nodes that gossip over UDP on loopback. `docs/guides/devices.md` explains it.
+//! A service in 60 lines: three nodes that gossip over UDP on loopback.
 
 use std::error::Error;
 use std::net::{SocketAddr, UdpSocket};
