@@ -132,7 +132,7 @@ async fn an_unjoined_node_rejects_writes_and_lists_its_seeds() {
     let why = two.map::<u64>("numbers").insert("a", &1).await.unwrap_err();
     assert!(matches!(why, Error::NotJoined(_)) && why.nothing_changed(), "{why}");
     let why = two.joined(Duration::from_secs(5)).await.unwrap_err().to_string();
-    assert!(why.contains("the node asks one"), "{why}");
+    assert!(why.contains("it asks one"), "{why}");
     assert!(!two.is_ready());
     network.heal(&one);
     two.joined(MINUTE).await.unwrap();
