@@ -7,10 +7,8 @@ use std::env;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-/// See mallopt(3). A buffer of 128 KiB or more never extends the heap. It can use the padding at the top, so ordinary
-/// traffic needs no new mappings.
-const SETTINGS: [(&str, &str); 3] =
-    [("MALLOC_MMAP_THRESHOLD_", "131072"), ("MALLOC_TOP_PAD_", "1048576"), ("MALLOC_TRIM_THRESHOLD_", "4194304")];
+/// See mallopt(3).
+const SETTINGS: [(&str, &str); 2] = [("MALLOC_MMAP_THRESHOLD_", "1048576"), ("MALLOC_TRIM_THRESHOLD_", "4194304")];
 /// Prevents a loop, because glibc removes its own variables from the environment of a privileged program.
 const MARKER: &str = "_RUMORMILL_ALLOCATOR";
 
