@@ -167,6 +167,11 @@ impl<S: Product> Context<'_, S> {
         self.state.peers.all().iter().any(|peer| self.state.resync.is_owed(&peer.debt))
     }
 
+    /// The latest debt that an equal digest pays. A digest omits hidden values, which a renewal can make visible again.
+    fn paid_by_digest(&self) -> u64 {
+        if self.replica.store.map.hidden() == 0 { self.state.resync.latest } else { 0 }
+    }
+
     /// Marks a peer as reachable after a level 1 message from it.
     pub(super) fn note_heard(&mut self, from: NodeIndex) {
         self.note_attendance(from);
@@ -185,13 +190,13 @@ impl<S: Product> Context<'_, S> {
     /// Compares a peer's digest with this node's after its entries were merged. Returns whether a repair may start.
     pub(super) fn compare(&mut self, from: NodeIndex, theirs: Sum, is_behind: bool) -> bool {
         let (ours, scrub_ms, now) = (self.replica.sum(), self.interval_ms(SCRUB_AFTER_MS), self.now);
-        let resync = &mut self.state.resync;
+        let (paid, resync) = (self.paid_by_digest(), &mut self.state.resync);
         let Some(debt) = self.state.peers.get_mut(from).map(|peer| &mut peer.debt) else { return false };
         if !is_behind {
             debt.full_pass_at = None;
         }
         if theirs == ours {
-            (debt.paid, debt.differs_since, debt.stuck) = (resync.latest, None, None);
+            (debt.paid, debt.differs_since, debt.stuck) = (debt.paid.max(paid), None, None);
             return false;
         }
         // A node that has evicted a tombstone can accept an older concurrent write that other nodes reject. No message
@@ -241,16 +246,16 @@ impl<S: Product> Context<'_, S> {
 
     /// Starts the most urgent pass that is due, or sets the timer for it.
     fn start_pass(&mut self) {
-        let is_settled = self.is_settled();
+        let (is_settled, paid) = (self.is_settled(), self.paid_by_digest());
         for at in 0..self.state.peers.all().len() {
             if self.agrees(self.state.peers.all()[at].node) {
                 let debt = &mut self.state.peers.all_mut()[at].debt;
-                (debt.paid, debt.full_pass_at) = (self.state.resync.latest, None);
+                (debt.paid, debt.full_pass_at) = (debt.paid.max(paid), None);
             }
         }
         let (resync, peers) = (&mut self.state.resync, self.state.peers.all_mut());
         if is_settled {
-            resync.paid = resync.latest;
+            resync.paid = resync.paid.max(paid);
         }
         let due_at = |peer: &Peer| {
             let is_urgent = peer.debt.required.is_some() && !resync.is_synced(peer);

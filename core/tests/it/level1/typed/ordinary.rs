@@ -507,6 +507,11 @@ fn a_node_catches_up_after_a_pause_that_follows_a_partition() {
 }
 
 #[test]
+fn a_member_stays_deleted_if_its_set_is_hidden_and_then_renewed() {
+    assert_eq!(run(9_948, 2, Scenario::OverlappingFaults).err(), None);
+}
+
+#[test]
 fn sessions_vanish_at_level_1() {
     let vanishes =
         |seed| run(seed, 1, Scenario::OverlappingFaults).is_err_and(|problem| problem.contains("has vanished"));
