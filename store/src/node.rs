@@ -11,8 +11,8 @@ use rumormill_core::{Batch, Node, Now, RecoveryError};
 
 use crate::{AppendError, Directory, ReadError};
 
-/// The buffer for a batch returns its memory beyond this size, which only a huge value needs.
-const KEPT_BYTES: usize = 2 << 20;
+/// The buffer for a batch returns its memory beyond this size, which only large values need.
+const KEPT_BYTES: usize = 512 << 10;
 
 /// A data directory whose data the node has refused.
 #[derive(Debug)]

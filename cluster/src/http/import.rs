@@ -2,6 +2,7 @@
 //!
 //! A parsed line takes about as much memory as its text: no JSON tree is built, and surplus entries are skipped.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use axum::body::Bytes;
@@ -44,10 +45,12 @@ struct Line<'a> {
     #[serde(default)]
     db: u8,
     name: Option<String>,
-    name_base64: Option<String>,
+    #[serde(borrow)]
+    name_base64: Option<Base64<'a>>,
     #[serde(borrow)]
     value: Option<&'a RawValue>,
-    value_base64: Option<String>,
+    #[serde(borrow)]
+    value_base64: Option<Base64<'a>>,
     #[serde(default, borrow, deserialize_with = "first_entries")]
     entries: Vec<Entry<'a>>,
     /// The entries continue a key that an earlier line has written.
@@ -60,13 +63,20 @@ struct Line<'a> {
 #[serde(deny_unknown_fields)]
 struct Entry<'a> {
     field: Option<String>,
-    field_base64: Option<String>,
+    #[serde(borrow)]
+    field_base64: Option<Base64<'a>>,
     value: Option<String>,
-    value_base64: Option<String>,
+    #[serde(borrow)]
+    value_base64: Option<Base64<'a>>,
     /// A number, or a string that is one.
     #[serde(borrow)]
     score: Option<&'a RawValue>,
 }
+
+/// Borrows from the body, which serde does not do for a `Cow` in an `Option`.
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct Base64<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// Keeps at most one entry more than a request may have.
 fn first_entries<'de: 'a, 'a, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Entry<'a>>, D::Error> {
@@ -92,10 +102,12 @@ fn text(json: &RawValue) -> Option<String> {
     serde_json::from_str(json.get()).ok()
 }
 
-fn bytes(label: &str, text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, String> {
+fn bytes(label: &str, text: Option<String>, base64: Option<Base64<'_>>) -> Result<Vec<u8>, String> {
     match (text, base64) {
         (Some(text), None) => Ok(text.into_bytes()),
-        (None, Some(text)) => BASE64_STANDARD.decode(text).map_err(|_| format!("{label}_base64 is not base64")),
+        (None, Some(Base64(text))) => {
+            BASE64_STANDARD.decode(&*text).map_err(|_| format!("{label}_base64 is not base64"))
+        }
         _ => Err(format!("exactly one of {label} and {label}_base64 is required")),
     }
 }

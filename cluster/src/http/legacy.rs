@@ -21,8 +21,11 @@ use crate::keyspace::json::{size, total, value};
 use crate::keyspace::{Budget, STEP_BYTES, Stored, plain_entry, slot_count};
 use crate::replica::{Op, OpError};
 
-/// From this value on, `from` is a slot of the store rather than a number of keys to skip. `next` returns such values.
+/// From this value on, `from` is a position in the store rather than a number of keys to skip. `next` returns such values.
+/// The remainder is a slot, and the quotient identifies the arrangement of the slots.
 const SLOT_BASE: usize = 1 << 30;
+/// Keeps a position exact in JavaScript, and within a `usize`.
+const ARRANGEMENTS: u64 = if usize::BITS < 64 { 3 } else { (1 << 23) - 1 };
 
 struct Page {
     from: usize,
@@ -132,21 +135,27 @@ pub(super) async fn add_to_counter(State(app): State<App>, body: String) -> Repl
 pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<String, String>>) -> Reply {
     app.handle.admit(Access::Read)?;
     let page = Page::read(&query)?;
-    // A key keeps its slot when others are deleted, so paging by slot misses none.
-    let mut first = page.from.checked_sub(SLOT_BASE).map_or(0, |slot| u32::try_from(slot).unwrap_or(u32::MAX));
-    let (mut skipped, mut entries, mut len) = (if page.from < SLOT_BASE { page.from } else { 0 }, String::new(), 0);
+    // A key keeps its slot when others are deleted, so paging by slot misses none. After a compaction it starts again.
+    let mut position = page.from;
+    let offset = if page.from < SLOT_BASE { page.from } else { 0 };
+    let (mut skipped, mut entries, mut len) = (offset, String::new(), 0);
     let mut output = Output::new(&app);
     output.extend(&app, 0, STEP_BYTES).await?;
     loop {
         // One entry more than the page needs shows whether there is another page.
-        let wanted = if page.limit > 0 { skipped + page.limit + 1 - len } else { 0 };
+        let wanted = if page.limit > 0 { offset + page.limit + 1 } else { 0 };
         let step = app.handle.read_step(move |member, _, now| {
             let entry = |slot| plain_entry(member, now, slot, |key, new, stamp_us| (slot, entry(key, new, stamp_us)));
-            let slots = Budget::slots(member, first, true);
-            let next = Some(slots.end).filter(|end| *end < slot_count(member));
-            (slots.filter_map(entry).take(wanted).collect::<Vec<_>>(), next, member.keys(now).len(0))
+            let base = SLOT_BASE * (1 + member.store().map.moved_keys() % ARRANGEMENTS) as usize;
+            let first = position.checked_sub(base).filter(|slot| *slot < SLOT_BASE).unwrap_or(0);
+            let slots = Budget::slots(member, first as u32, true);
+            let next = (slots.end < slot_count(member)).then_some(base + slots.end as usize);
+            (slots.filter_map(entry).take(wanted).collect::<Vec<_>>(), base, next, member.keys(now).len(0))
         });
-        let (found, next, count) = step.await?;
+        let (found, base, next, count) = step.await?;
+        if position / SLOT_BASE != base / SLOT_BASE {
+            (skipped, entries, len) = (offset, String::new(), 0);
+        }
         for (slot, entry) in found {
             if skipped > 0 {
                 skipped -= 1;
@@ -154,14 +163,14 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
                 push_entry(&mut entries, &entry.to_string());
                 len += 1;
             } else {
-                return Ok(response::page(entries, count, Some((SLOT_BASE + slot as usize).into())));
+                return Ok(response::page(entries, count, Some((base + slot as usize).into())));
             }
         }
         let Some(next) = next.filter(|_| page.limit > 0) else { return Ok(response::page(entries, count, None)) };
         if !output.extend(&app, entries.len(), STEP_BYTES).await? {
-            return Ok(response::page(entries, count, Some((SLOT_BASE + next as usize).into())));
+            return Ok(response::page(entries, count, Some(next.into())));
         }
-        first = next;
+        position = next;
     }
 }
 

@@ -75,7 +75,13 @@ impl Census {
 
     pub(super) fn release_if_idle(&mut self) {
         self.latest.take_if(|(_, at)| at.elapsed() >= AGE_MAX);
-        if let Some((scan, _)) = self.scan.take_if(|(_, at)| at.elapsed() >= AGE_MAX) {
+        if self.scan.as_ref().is_some_and(|(_, at)| at.elapsed() >= AGE_MAX) {
+            self.restart();
+        }
+    }
+
+    pub(super) fn restart(&mut self) {
+        if let Some((scan, _)) = self.scan.take() {
             release(scan.counters.len() + scan.sets.len(), scan);
         }
     }

@@ -158,6 +158,10 @@ impl Lists {
         self.release_if(|_| true);
     }
 
+    pub(super) fn restart(&mut self) {
+        self.release_if(|section| section.next.is_some());
+    }
+
     pub(super) fn release_if_idle(&mut self) {
         self.fields.release_if_idle();
         self.release_if(|section| section.used_at.elapsed() >= IDLE_TIMEOUT);

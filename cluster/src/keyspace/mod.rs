@@ -213,6 +213,16 @@ impl Keyspace {
         has_lagged
     }
 
+    /// Called when keys have moved to slots that a scan may have passed.
+    pub(crate) fn restart_scans(&mut self) {
+        self.lists.restart();
+        self.scan_index.clear();
+        self.census.restart();
+        if let Some((Resync::Copying { next_slot }, _)) = &mut self.resync {
+            *next_slot = 0;
+        }
+    }
+
     fn missed_events(&mut self) {
         self.changelog.reset();
         self.lists.note_missed_events();

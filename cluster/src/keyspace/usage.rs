@@ -84,6 +84,8 @@ pub(crate) struct UsageScan {
     /// Only names that start with this are counted.
     below: String,
     next_slot: u32,
+    /// The scan starts again when this count of the store changes.
+    moved_keys: u64,
     kinds: BTreeMap<&'static str, Share>,
     prefixes: HashMap<(&'static str, String), Share>,
     usage: Usage,
@@ -96,6 +98,10 @@ impl UsageScan {
 
     /// Scans the next batch, and returns whether the scan is complete.
     pub(crate) fn step(&mut self, member: &Member<Heap>, now: Now) -> bool {
+        let moved_keys = member.store().map.moved_keys();
+        if self.moved_keys != moved_keys {
+            *self = Self { moved_keys, ..Self::new(&self.below) };
+        }
         let (map, slots) = (&member.store().map, Budget::slots(member, self.next_slot, false));
         self.next_slot = slots.end;
         for it in slots.filter_map(|slot| map.occupant(slot)) {

@@ -22,6 +22,8 @@ const FLUSH_BATCH_SIZE: u32 = 1_024;
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     next_slot: u32,
+    /// The scan starts again when this count of the store changes.
+    moved_keys: u64,
     /// The names that `KEYS` has found, already encoded, and their number.
     names: Replies,
     count: usize,
@@ -42,6 +44,10 @@ impl Progress {
         (client, out): (&Client, &mut Replies),
         node: &mut JobContext<'_>,
     ) -> Result<bool> {
+        let moved_keys = node.member.store().map.moved_keys();
+        if self.moved_keys != moved_keys {
+            *self = Self { moved_keys, receipt: self.receipt, ..Self::default() };
+        }
         match command {
             Sliced::Keys => self.keys(args, client, out, node.member.keys(node.now)),
             Sliced::Scan => scan(args, client, out, node),

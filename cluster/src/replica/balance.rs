@@ -197,6 +197,8 @@ impl Replica {
         };
         let known = usage.data + usage.staged + usage.clients + usage.peers + usage.indexes;
         usage.unexplained = self.balance.unexplained(known);
+        // Most of this is not allocated yet. It makes the next large write wait until dead entries have been evicted.
+        usage.staged += STAGED_COPIES * member.purge_backlog();
         let Shares { clients, peers, withheld, workspace, indexes, changelog } = Shares::of(memory, usage);
         pools.clients.resize(clients.0, clients.1);
         pools.peers.resize(peers.0, peers.1);

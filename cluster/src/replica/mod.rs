@@ -8,6 +8,7 @@ mod backpressure;
 mod balance;
 mod catch_up;
 mod command;
+mod compaction;
 mod compat;
 mod counters;
 mod edit;
@@ -111,6 +112,8 @@ pub(crate) struct Replica {
     evictor: Evictor,
     deferred: Option<writes::Deferred>,
     balance: balance::Balance,
+    /// When the running compaction continues.
+    compact_at: Option<Instant>,
     level_wait: level::LevelWait,
     jobs: jobs::Jobs,
     quorum: Quorum,
@@ -163,6 +166,7 @@ impl Replica {
             evictor: wiring.evictor,
             deferred: None,
             balance: balance::Balance::new(config.allocated_bytes),
+            compact_at: None,
             level_wait: level::LevelWait::default(),
             jobs: jobs::Jobs::default(),
             pending_copies: pending::PendingCopies::default(),
@@ -353,6 +357,7 @@ impl Replica {
         self.transmit(now);
         self.start_disk_write(now);
         self.apply_events();
+        self.compact();
         self.keyspace.note_next_timer(&self.node);
         self.publish_status(is_tick);
         self.continue_readmissions(now);
@@ -422,7 +427,7 @@ impl Replica {
         [core, self.keyspace.resync_due(), self.pending_copies.next_retry(), self.throttle.paused_until()]
             .into_iter()
             .chain([self.held.next_deadline(), self.evictor.next_deadline(), self.outbox.next_deadline()])
-            .chain([self.node.member().and_then(|member| self.quorum.next_deadline(member))])
+            .chain([self.compact_at, self.node.member().and_then(|member| self.quorum.next_deadline(member))])
             .flatten()
             .fold(self.next_tick, Instant::min)
     }

@@ -279,6 +279,13 @@ impl<S: Storage> Journal<S> {
         self.purged.len() > (self.purged.limit() / 2).min(PURGED_BYTES_MAX)
     }
 
+    /// The bytes of freed entries, beyond the usual amount, that the next batches will log. Nothing more is freed while the
+    /// disk is full.
+    #[cfg(feature = "alloc")]
+    pub(crate) fn purge_backlog(&self, expected_bytes: usize) -> usize {
+        self.purged.len().saturating_sub(PURGED_BYTES_MAX) + if self.retry_at.is_none() { expected_bytes } else { 0 }
+    }
+
     fn is_due_now(&self, changes: bool, session: u64, now: Instant) -> bool {
         if let Some(retry_at) = self.retry_at {
             return retry_at <= now;

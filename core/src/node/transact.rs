@@ -71,6 +71,20 @@ impl<S: Application> Member<S> {
         self.engine.replica.store.map.limit_orders(bytes);
     }
 
+    #[doc(hidden)]
+    /// Removes about `count` free slots by moving other keys into them, and returns whether there were any. Needs feature
+    /// level 2. No reply may be waiting for [`Member::poll_transmit`].
+    pub fn compact_slots(&mut self, count: usize) -> bool {
+        self.engine.compact_slots(count)
+    }
+
+    #[doc(hidden)]
+    /// The bytes that the log needs for the entries that were freed, or have to be freed before the next large write.
+    #[must_use]
+    pub fn purge_backlog(&self) -> usize {
+        self.engine.purge_backlog()
+    }
+
     /// Like [`Member::require_level_1`], for feature level 2.
     pub fn require_level_2(&mut self, now: Now) -> bool {
         self.engine.switch_if_alone(2, now)

@@ -268,6 +268,15 @@ impl Ends {
         self.has_shrunk(items, shrunk, side);
     }
 
+    /// Gives the item at `to` the link and the position of the entry at `from`. O(log entries).
+    #[cfg(feature = "alloc")]
+    pub(super) fn move_entry<T: Linked>(&mut self, items: &mut [T], from: u32, to: u32) {
+        let moved = *link_of(items, from);
+        relink(items, to, |link| *link = moved);
+        self.insert_after(items, Some(from), to);
+        self.remove(items, from);
+    }
+
     /// The last entry up to `limit` and the first one above it. O(log entries).
     fn split<T: Linked>(&self, items: &[T], limit: u64) -> [u32; 2] {
         let mut around = [NONE; 2];

@@ -29,6 +29,8 @@ macro_rules! if_packed {
 }
 
 mod budget;
+#[cfg(feature = "alloc")]
+mod compaction;
 mod content;
 #[cfg(feature = "alloc")]
 mod cursor;
@@ -286,7 +288,8 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// The slots of all keys from slot `first` on, excluding reserved keys. A key keeps its slot until it is deleted.
+    /// The slots of all keys from slot `first` on, excluding reserved keys. A key keeps its slot until it is deleted,
+    /// or the driver compacts the slots.
     pub fn places_from(&self, first: u32) -> impl Iterator<Item = u32> {
         let slots = self.slots.get(first as usize..).unwrap_or(&[]);
         let is_shown =

@@ -263,6 +263,10 @@ impl Texts for Arena {
         Some(span)
     }
 
+    fn set_owner(&mut self, handle: &Span, owner: u32) {
+        self.memory[handle.start as usize..][..HEADER].copy_from_slice(&header(owner, handle.len as usize));
+    }
+
     fn release_bytes(&mut self, handle: &Span) {
         self.release(handle);
         self.charge(0, handle.len as usize);

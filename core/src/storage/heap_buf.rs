@@ -33,7 +33,8 @@ impl<T, const RESERVED: usize> GrowingBuf<T, RESERVED> {
 
     /// Returns the memory beyond the last item to the allocator.
     pub(super) fn shrink(&mut self) {
-        self.items.shrink_to_fit();
+        // A buffer that is never freed keeps its own mapping, and so does not grow into the heap of small objects.
+        self.items.shrink_to(1);
     }
 }
 

@@ -95,7 +95,7 @@ pub trait Texts: Clone {
     }
     #[doc(hidden)]
     /// Like [`Texts::append`], for the concatenation of `pieces`. They need not be UTF-8, and are not
-    /// [charged](Texts::charge). Only the heap supports that and the four methods below.
+    /// [charged](Texts::charge). Only the heap supports that and the five methods below.
     fn append_bytes(&mut self, pieces: &[&[u8]], owner: u32) -> Option<Self::Handle> {
         let [text] = pieces else { return None };
         self.append(core::str::from_utf8(text).ok()?, owner)
@@ -103,6 +103,9 @@ pub trait Texts: Clone {
     #[doc(hidden)]
     /// Like [`Texts::release`], but leaves the charge.
     fn release_bytes(&mut self, _handle: &Self::Handle) {}
+    #[doc(hidden)]
+    /// Records that a handle has moved to another owner.
+    fn set_owner(&mut self, _handle: &Self::Handle, _owner: u32) {}
     #[doc(hidden)]
     /// Returns the bytes of a handle's string for modification.
     fn bytes_mut(&mut self, _handle: &Self::Handle) -> &mut [u8] {

@@ -22,7 +22,7 @@ use crate::replicated::{
 use crate::storage::Storage;
 
 /// Buffers that are emptied keep this capacity.
-const KEPT_BYTES: usize = 1 << 20;
+const KEPT_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Debug)]
 enum Held {

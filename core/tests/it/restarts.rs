@@ -202,3 +202,25 @@ fn a_reset_at_any_moment_loses_no_addition_that_a_peer_has_confirmed() {
         assert!(cluster.node(0).stats().rows <= 2 + DEVICE_ROWS);
     });
 }
+
+#[test]
+fn restarts_during_one_outage_at_a_time_lose_no_addition() {
+    for_seeds(seeds(), |seed| {
+        let links = Links { loss: 0.0, ..LOSSY };
+        let (mut cluster, mut rng, mut total) = (devices(Strategy::ALL[seed as usize % 2], links, seed), Rng(seed), 0);
+        for _ in 0..12 {
+            let (peer, starts) = (rng.below(2) as usize, [rng.below(3), 1 + rng.below(3)]);
+            // The outage can begin while this peer alone has the last addition.
+            cycle(&mut cluster, starts[0]);
+            match rng.below(3) {
+                0 => cluster.partition(&[peer]),
+                1 => cluster.cuts_mut().add(DEVICE, peer),
+                _ => cluster.cuts_mut().add(peer, DEVICE),
+            }
+            cycle(&mut cluster, starts[1]);
+            cluster.heal();
+            total += starts[0] + starts[1];
+            assert_total(&mut cluster, total);
+        }
+    });
+}

@@ -130,3 +130,19 @@ fn replies_to_lines_are_bounded_and_their_memory_is_returned() {
         assert_eq!((status, &bodies[reads]["type"], bodies[reads - 1]["code"] != 11), (200, &json!("write_ok"), fits));
     }
 }
+
+#[test]
+fn paging_through_the_store_finds_a_key_that_has_moved() {
+    let node = Node::with_redis("n1", &["--max-memory", "32MiB"]);
+    let (mut client, keys) = (node.resp(), Vec::from_iter((0..20_000).map(|at| at.to_string())));
+    client.expect(&[("ZADD level-2 1 a", ":1"), ("SET first x", "+OK")]);
+    client.pipeline(keys.chunks(1_000).map(|keys| format!("MSET {} x", keys.join(" x "))));
+    client.expect(&[("SET last x", "+OK")]);
+    client.pipeline(keys.chunks(1_000).map(|keys| format!("DEL {}", keys.join(" "))));
+    until("the slots are free", || !node.ask("GET", "/usage", "").1.contains("deleted"));
+    let next = node.json("/store?limit=1")["next"].take();
+    client.expect(&[("SELECT 1", "+OK")]);
+    client.pipeline((0..265).map(|at| format!("SET {at} {}", "x".repeat(60_000))));
+    until("the keys have moved", || node.json("/store?limit=1")["next"] != next);
+    assert!(node.ask("GET", &format!("/store?from={next}"), "").1.contains("last"));
+}

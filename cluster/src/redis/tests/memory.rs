@@ -194,3 +194,35 @@ async fn a_failed_transaction_leaves_the_connection_as_it_was() {
         client.expect(&cases).await;
     }
 }
+
+/// Leaves one key behind this many free slots.
+async fn strand_key(client: &mut Client, free_slots: usize) {
+    let keys: Vec<_> = (0..free_slots).map(|at| at.to_string()).collect();
+    for keys in keys.chunks(1_000) {
+        client.expect(&format!("MSET {} x => +OK", keys.join(" x "))).await;
+    }
+    client.expect("SET last x => +OK").await;
+    for keys in keys.chunks(1_000) {
+        client.expect(&format!("DEL {} => :1000", keys.join(" "))).await;
+    }
+    sleep(Duration::from_secs(5)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scan_finds_a_key_that_moves_behind_it() {
+    let scan = "SCAN 0 MATCH la* COUNT 1000";
+    for (command, reply, left) in [("KEYS la*", "*1 last", "*1 last"), ("FLUSHDB", "+OK", "*0")] {
+        let (server, mut client) = start(32, Policy::NoEviction).await;
+        strand_key(&mut client, 20_000).await;
+        let mut writer = server.connect();
+        writer.expect(&format!("{scan} => *2 0 *1 last\nSELECT 1 => +OK")).await;
+        write_pages(&mut writer, 150).await;
+        writer.expect("MULTI => +OK").await;
+        assert_eq!(writer.ask(&[b"SET", b"large", &vec![b'x'; 800_000]]).await, "+QUEUED");
+        let case = format!("{command} => {reply}");
+        tokio::join!(biased; client.expect(&case), writer.expect("EXEC => *1 +OK"));
+        client.expect(&format!("{scan} => *2 0 {left}")).await;
+        sleep(Duration::from_millis(50)).await;
+        assert!(server.node.handle().read(|member, now| member.keys(now).slots()).await.unwrap() < 400, "{command}");
+    }
+}

@@ -40,6 +40,11 @@ impl<S: Storage> Level0<S> {
         self.expiry = S::Chosen::new(Expiry::new(limits));
     }
 
+    /// Whether a scan is still converting the values from level 0.
+    pub(super) fn is_migrating(&self) -> bool {
+        self.migration.is_some()
+    }
+
     /// Called when recovery finds a log of a higher level, whose values need no migration.
     pub(super) fn drop_expiry(&mut self) {
         self.expiry = None;
@@ -51,7 +56,7 @@ impl<S: Product> Engine<S> {
     #[inline]
     pub(super) fn run_level_0_timers(&mut self, now: Now) {
         self.delete_expired_keys(now);
-        if self.level0.migration.is_some() {
+        if self.level0.is_migrating() {
             self.migrate(now.at);
             // The batch may contain the earliest deadline.
             self.end_input(now);

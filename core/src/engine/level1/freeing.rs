@@ -30,6 +30,14 @@ pub(super) fn may_be_renewed(key: Value<'_>, value: Option<Value<'_>>) -> bool {
     value.is_some_and(|value| !is_counter && (!is_head || Kind::of_head(value).is_some()))
 }
 
+/// The bytes of dead entries to evict in advance: see [`EVICTIONS_PER_WRITE_MAX`].
+fn missing_reserve<S: Product>(map: &LwwMap<S>) -> usize {
+    let has_many = map.tombstones() + map.hidden() > EVICTIONS_PER_WRITE_MAX
+        && map.tombstones() + map.queued(Stage::Hidden) + map.queued(Stage::Parked) > 0;
+    let budget = if has_many { map.budget() } else { None };
+    budget.map_or(0, |(budget, used)| used.saturating_sub(budget.bytes - budget.bytes / RESERVE_PARTS))
+}
+
 impl<S: Product> Context<'_, S> {
     /// Hides a batch of values whose deadline has passed.
     pub(super) fn expire(&mut self) {
@@ -187,13 +195,8 @@ impl<S: Product> Context<'_, S> {
         }
     }
 
-    /// See [`EVICTIONS_PER_WRITE_MAX`].
     fn needs_reserve(&self) -> bool {
-        let map = &self.replica.store.map;
-        self.journal.is_some()
-            && map.tombstones() + map.hidden() > EVICTIONS_PER_WRITE_MAX
-            && map.tombstones() + map.queued(Stage::Hidden) + map.queued(Stage::Parked) > 0
-            && map.budget().is_some_and(|(budget, used)| used > budget.bytes - budget.bytes / RESERVE_PARTS)
+        self.journal.is_some() && missing_reserve(&self.replica.store.map) > 0
     }
 
     /// Evicts a batch of dead entries from a store that is nearly full.
@@ -253,6 +256,22 @@ impl<S: Product> Context<'_, S> {
 }
 
 impl<S: Product> Engine<S> {
+    /// See [`Member::compact_slots`](crate::Member::compact_slots).
+    #[cfg(feature = "alloc")]
+    pub(crate) fn compact_slots(&mut self, count: usize) -> bool {
+        let map = &mut self.replica.store.map;
+        map.is_level_2()
+            && !self.level0.is_migrating()
+            && map.compact(count, |at| self.reads.iter_mut().for_each(|reads| reads.freed(at)))
+    }
+
+    /// See [`Member::purge_backlog`](crate::Member::purge_backlog). The record of a small member repeats its key, and so has
+    /// about twice its size.
+    #[cfg(feature = "alloc")]
+    pub(crate) fn purge_backlog(&self) -> usize {
+        self.journal.as_deref().map_or(0, |journal| journal.purge_backlog(2 * missing_reserve(&self.replica.store.map)))
+    }
+
     /// Evicts up to 2^`attempt` dead entries, at most `BATCH_SIZE`, because a table is full. The number grows with each
     /// attempt because a long string may need the space of many entries. Returns false if nothing was evicted.
     #[cold]

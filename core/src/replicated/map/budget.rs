@@ -102,15 +102,31 @@ impl<S: Storage> LwwMap<S> {
             if (self.free.len as usize) < last / 4 || !self.slots[last].is_free() || !self.is_level_2() {
                 return;
             }
-            self.free.take(&mut self.slots, last as u32);
-            self.slots.truncate(last);
-            if last.is_multiple_of(SHRINK_STEP) {
-                self.slots.shrink_to(last);
-                self.index.shrink_to(last);
-                self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.truncate(last));
-                self.reserved.iter_mut().for_each(|reserved| reserved.names.truncate(last));
-            }
+            self.drop_last_slot();
         }
+    }
+
+    /// That slot must be free.
+    pub(super) fn drop_last_slot(&mut self) {
+        let last = self.slots.len() - 1;
+        self.free.take(&mut self.slots, last as u32);
+        self.slots.truncate(last);
+        if last.is_multiple_of(SHRINK_STEP) {
+            self.slots.shrink_to(last);
+            self.index.shrink_to(last);
+            self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.truncate(last));
+            self.reserved.iter_mut().for_each(|reserved| reserved.names.truncate(last));
+        }
+    }
+
+    #[doc(hidden)]
+    /// The number of free slots in the tables of keys. They are not charged, but take memory.
+    #[must_use]
+    pub fn free_slots(&self) -> usize {
+        let slots = self.free.len as usize;
+        #[cfg(feature = "alloc")]
+        let slots = slots + self.packed().map_or(0, |reader| reader.packed.free_generations());
+        slots
     }
 
     pub(crate) fn set_local_limits(&mut self, limits: Option<(usize, usize)>) {
@@ -150,7 +166,7 @@ impl<S: Storage> LwwMap<S> {
     /// charges, the estimate includes garbage, holes and free slots. It is 0 without a budget. O(1).
     #[must_use]
     pub fn footprint(&self) -> (usize, usize) {
-        let ((garbage, longest), free_slots) = (self.texts.garbage_and_longest(), self.free.len as usize);
+        let ((garbage, longest), free_slots) = (self.texts.garbage_and_longest(), self.free_slots());
         (
             self.budget()
                 .map_or(0, |(budget, used)| used + garbage + self.hole_bytes() + free_slots * budget.entry_bytes),

@@ -56,6 +56,14 @@ impl<S: Storage> Lifetimes<S> {
         self.links[at as usize] = UNQUEUED;
     }
 
+    /// An entry has moved to a lower slot.
+    #[cfg(feature = "alloc")]
+    pub(super) fn move_slot(&mut self, from: u32, to: u32) {
+        let Some((stage, _)) = self.stage(from) else { return };
+        self.queues[stage as usize].move_entry(&mut self.links, from, to);
+        self.links[from as usize] = UNQUEUED;
+    }
+
     /// Drops the records of the slots from `len` on, which are free.
     pub(super) fn truncate(&mut self, len: usize) {
         self.links.shrink_to(len);

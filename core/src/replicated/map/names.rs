@@ -36,6 +36,14 @@ impl<S: Storage> NameIndex<S> {
         self.links.shrink_to(len);
     }
 
+    /// A key with a value has moved to a lower slot.
+    #[cfg(feature = "alloc")]
+    pub(super) fn move_slot(&mut self, key: Value<'_>, from: u32, to: u32) {
+        if matches!(ReservedKey::of(key), Some(ReservedKey::Counter { .. } | ReservedKey::Element { .. })) {
+            self.tree.move_entry(&mut self.links, from, to);
+        }
+    }
+
     /// The key in slot `at` got a value, or lost it.
     #[inline]
     pub(super) fn update(&mut self, at: u32, key: Value<'_>, secret: u64, has_value: bool) {

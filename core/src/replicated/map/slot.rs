@@ -223,6 +223,14 @@ impl SlotQueue {
         self.len += 1;
     }
 
+    /// Links the neighbours of a queued slot to its new number.
+    #[cfg(feature = "alloc")]
+    pub(super) fn note_moved<H>(&mut self, slots: &mut [Slot<H>], at: u32) {
+        let Some(Place { before, after, .. }) = slots[at as usize].place_mut().copied() else { return };
+        *slots.get_mut(before as usize).and_then(Slot::place_mut).map_or(&mut self.first, |it| &mut it.after) = at;
+        *slots.get_mut(after as usize).and_then(Slot::place_mut).map_or(&mut self.last, |it| &mut it.before) = at;
+    }
+
     /// Removes a slot from the queue.
     pub(super) fn take<H>(&mut self, slots: &mut [Slot<H>], at: u32) {
         let Some(Place { before, after, .. }) = slots.get_mut(at as usize).and_then(Slot::place_mut).copied() else {

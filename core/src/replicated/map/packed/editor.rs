@@ -124,6 +124,47 @@ impl<T: Texts> Editor<'_, T> {
         is_unused
     }
 
+    /// Removes about `count` released generations from their table.
+    pub(crate) fn compact(&mut self, count: usize) {
+        let target = self.packed.free_generations().saturating_sub(count);
+        // Each iteration shortens the table. The engine's next timer empties `contested`, which has the old numbers.
+        while self.packed.free_generations() > target && self.packed.contested.is_empty() {
+            self.move_down(self.packed.generations() - 1);
+            self.packed.trim();
+        }
+    }
+
+    /// Gives a generation the lowest free number, unless it was released. O(pages · log pages).
+    fn move_down(&mut self, from: u32) {
+        let Some(moved) = self.packed.generation(from).cloned() else { return };
+        let (id, stage) = (moved.id(), moved.stage);
+        let places: Vec<_> =
+            self.reader().frames(first_page(from)).map(|it| Place::of(&it.decode(first_page(from), id))).collect();
+        self.list(from, false);
+        let to = self.packed.generations.insert(moved);
+        self.list(to, true);
+        for place in places {
+            self.link(Place { at: first_page(to) | place.at & TAG_MASK, ..place });
+            self.unlink(place);
+        }
+        let Packed { generations, pages, directory, queues, .. } = self.packed;
+        while let Some((&(_, order), &page)) = directory.range((from, 0)..=(from, u64::MAX)).next() {
+            directory.remove(&(from, order));
+            directory.insert((to, order), page);
+            pages.items[index_of(page)].generation = to;
+        }
+        if let Some(stage) = stage {
+            queues[stage as usize].move_entry(&mut generations.items, from, to);
+        }
+        if let Some(handle) = generations.items[from as usize].page.take() {
+            self.texts.set_owner(&handle, first_page(to));
+        }
+        generations.items[from as usize] = Generation::new(id, 0);
+        generations.release(from);
+        self.packed.page_version += 1;
+        self.packed.moved_keys += 1;
+    }
+
     /// Adds a generation to the index, or removes it.
     fn list(&mut self, generation: u32, adds: bool) {
         let Some(it) = self.reader().generation(generation) else { return };

@@ -90,6 +90,8 @@ pub(super) struct Packed<H> {
     pub(super) index_version: u64,
     /// Changes when records move, or are added or removed.
     pub(super) page_version: u64,
+    /// How often a slot or a generation has changed its number.
+    pub(super) moved_keys: u64,
     /// Space for building a page or a key.
     pub(super) scratch: Vec<u8>,
     pub(super) measure: Measure,
@@ -117,6 +119,7 @@ impl<H> Packed<H> {
             secret,
             index_version: 1,
             page_version: 0,
+            moved_keys: 0,
             scratch: Vec::new(),
             measure: Measure::Spelled,
             totals: PackedTotals::NONE,
@@ -140,6 +143,10 @@ impl<H> Packed<H> {
     /// An upper bound on the numbers of the generations.
     pub(super) fn generations(&self) -> u32 {
         self.generations.items.len() as u32
+    }
+
+    pub(super) fn free_generations(&self) -> usize {
+        self.generations.items.len() - self.generations.used()
     }
 
     /// `None` if the generation was released.

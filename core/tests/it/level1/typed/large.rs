@@ -184,6 +184,7 @@ fn a_nearly_full_store_evicts_a_deleted_set_before_a_write_needs_its_space() {
     for (bytes, kept) in [(24_000, 12_000..12_003), (12_000, 11_498..11_501), (8_000, 8_190..8_193)] {
         let budget = StoreBudget { bytes, headroom: 0, entry_bytes: 1, key_copies: 0, value_copies: 0 };
         sim.with(0, |watched, _| watched.node.member_mut().unwrap().set_store_budget(budget));
+        assert!(sim.member(0).purge_backlog() >= 2 * 12_000_usize.saturating_sub(bytes));
         sim.run_for_ms(20_000);
         let hidden = sim.member(0).store().map.hidden();
         assert!(kept.contains(&hidden), "{hidden} hidden entries in a budget of {bytes}");
@@ -247,4 +248,40 @@ fn kv_merge_and_txn_treat_a_key_of_any_type_alike() {
     assert_eq!(([sim.show(0, "n"), sim.show(0, "h")], sim.used(0)), (["1".into(), "2".into()], 3));
     let put = Operation::Put { key: Value::Text("k"), value: Value::Text("\u{fdd0}bQUJD"), ttl_ms: Some(1_000) };
     assert_eq!(sim.execute(0, put).unwrap_err().kind(), rumormill_core::OperationErrorKind::Reserved);
+}
+
+#[test]
+fn keys_of_every_kind_move_into_free_slots() {
+    let mut sim = start(2, 5_000);
+    let for_each = |command: &str| Vec::from_iter((0..300).map(|at| command.replace('#', &at.to_string()))).join(" & ");
+    sim.send(0, &for_each("set s# x 3000 & incr c# 1 & expire c# 3000"));
+    sim.send(
+        0,
+        &format!("{} & set text x & set short x 60000 & hset h f x & expire h 60000 & set gone x", sadd(0..900)),
+    );
+    (0..2).for_each(|at| sim.add(at, "named", 2));
+    sim.run_for_ms(20_000);
+    sim.crash(1);
+    sim.send(0, "del gone & srem big 5");
+    sim.run_for_ms(100);
+    let state = |sim: &Sim| (sim.snapshot(0), sim.member(0).digest(), sim.member(0).counter("named"));
+    let before = state(&sim);
+    while sim.with(0, |watched, _| watched.node.member_mut().unwrap().compact_slots(7)) {}
+    assert!(state(&sim) == before && sim.member(0).keys(Now::monotonic_ms(0)).slots() <= 12);
+
+    // This garbage makes the arena move the strings of the new owners.
+    for len in 1..20 {
+        sim.send(0, &for_each(&format!("set s# {} 3000", "x".repeat(40 + len))));
+        sim.run_for_ms(100);
+    }
+    sim.execute(0, Operation::CounterDelete { name: "named" }).unwrap();
+    sim.restart(1);
+    sim.run_for_ms(70_000);
+    for at in 0..2 {
+        assert!(
+            sim.snapshot(at).keys().eq(["0:big", "0:other", "0:text"])
+                && sim.snapshot(at)["0:big"] == before.0["0:big"]
+        );
+        assert_eq!((sim.member(at).counter("named"), sim.member(at).store().map.tombstones()), (None, 0));
+    }
 }

@@ -432,6 +432,7 @@ impl Run {
             }
         }
         self.with(0, |member, now, model| {
+            member.compact_slots(usize::from(step[3] % 3));
             let _ = member.transact(now, |tx| {
                 compare(tx.view(), model);
                 compare_rankings(tx, model);

@@ -374,6 +374,10 @@ impl World {
         for at in running.iter().filter(|_| self.scenario == Scenario::OverflowingHoles) {
             self.sim.with(*at, |watched, _| watched.node.member_mut().unwrap().limit_holes(at % 3 * 100));
         }
+        // The other nodes show that moving keys changes nothing.
+        if let Some(at) = running.first() {
+            self.sim.with(*at, |watched, _| watched.node.member_mut().unwrap().compact_slots(8));
+        }
         self.sim.run_for_ms(ms);
         running.into_iter().for_each(|at| self.note_overflows(at));
     }

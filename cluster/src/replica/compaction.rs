@@ -1,0 +1,35 @@
+//! Shrinks the tables of keys when larger values need the memory of their free slots.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Replica;
+
+/// A compaction starts when free slots make the store exceed its share by one part in this many, which is more than
+/// the largest value. It then removes nearly all. Both keep compactions rare, because they restart the running scans.
+const EXCESS_PARTS: usize = 24;
+/// The slots that a step removes, unless writes are faster.
+const BATCH_SIZE: usize = 2_048;
+const STEP_INTERVAL: Duration = Duration::from_millis(1);
+
+impl Replica {
+    /// Takes one step of a compaction, if one is running or needed. No reply of the core may be pending.
+    pub(super) fn compact(&mut self) {
+        let Some(member) = self.node.member_mut() else { return };
+        let map = &member.store().map;
+        let Some((budget, used)) = map.budget() else { return };
+        let excess = map.free_slots().saturating_sub(budget.bytes.saturating_sub(used) / budget.entry_bytes);
+        let overdue = excess.saturating_sub(budget.bytes / EXCESS_PARTS / budget.entry_bytes);
+        if overdue == 0 && self.compact_at.is_none_or(|at| Instant::now() < at) {
+            return;
+        }
+        let moved_keys = map.moved_keys();
+        // Under steady deletions, a few slots are always free.
+        let continues = member.compact_slots(BATCH_SIZE + overdue) && member.store().map.free_slots() >= BATCH_SIZE;
+        self.compact_at = continues.then(|| Instant::now() + STEP_INTERVAL);
+        if member.store().map.moved_keys() != moved_keys {
+            self.keyspace.restart_scans();
+        }
+    }
+}
