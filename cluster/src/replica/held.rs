@@ -17,7 +17,7 @@ use crate::messages::{OVERHEAD_BYTES, Position, parse_frame};
 const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 /// A push can be lost, and the core sends no entries to a peer that has not answered recently.
 const PUSH_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Beyond this total, messages are delivered early.
+/// Beyond this total, or two values of the largest size, messages are delivered early.
 const HELD_BYTES_MAX: usize = 8 << 20;
 
 struct HeldMessage {
@@ -90,10 +90,11 @@ impl Replica {
     /// Delivers the messages that no longer have to wait. Events must have been applied first.
     pub(super) fn release_messages(&mut self) {
         let (Held { queues, bytes, .. }, Some(member)) = (&mut self.held, self.node.member()) else { return };
+        let max_bytes = HELD_BYTES_MAX.min(2 * self.status.value_bytes_max());
         queues.retain(|peer, queue| {
             let now = Instant::now();
             while let Some(message) = queue.pop_front_if(|message| {
-                *bytes > HELD_BYTES_MAX || message.deadline <= now || has_applied(member, peer, message.after)
+                *bytes > max_bytes || message.deadline <= now || has_applied(member, peer, message.after)
             }) {
                 *bytes -= message.body.len() + OVERHEAD_BYTES;
                 self.messenger.deliver(peer, message.topic, &message.body);

@@ -92,6 +92,7 @@ pub(crate) use stage::NO_DEADLINE;
 pub(crate) use stage::Stage;
 pub use tombstones::GcWatermark;
 pub(crate) use totals::Known;
+pub(super) use usage::Usage;
 use usage::{Measure, PackedTotals};
 
 /// Tag of a write.

@@ -145,6 +145,8 @@ impl<'a> Raw<'a> {
     #[inline]
     pub(crate) fn spell_into(self, text: &'a mut String) -> Option<Value<'a>> {
         let Self::Binary { .. } = self else { return self.as_value() };
+        // The previous value may be large too.
+        drop(core::mem::take(text));
         *text = self.spell();
         Some(Value::Text(text))
     }

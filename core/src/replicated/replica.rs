@@ -243,7 +243,7 @@ impl<S: Product> Replica<S> {
             return Ok(self.update_staged(row, entry)?);
         }
         let dot = Dot { row, seq: self.causality.rows.get(row).frontier + 1 };
-        self.store.map.admit(&self.causality, dot, entry, super::Waiting::default)?;
+        self.store.map.admit(&self.causality, dot, entry, Default::default)?;
         match self.store.merge(&mut self.causality, dot, entry)? {
             Merged::Applied => {
                 self.check_law(dot, entry);

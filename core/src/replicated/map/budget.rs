@@ -7,7 +7,7 @@ use super::slot::text_len;
 use super::usage::Usage;
 use super::{Decoded, LwwMap, Needs};
 use crate::causality::{Causality, Dot, Entry};
-use crate::replicated::{Bound, Refused, Replicated as _, Waiting};
+use crate::replicated::{Bound, Refused, Replicated as _};
 use crate::storage::{Buf as _, Index as _, Part as _, Storage, Texts as _};
 
 /// An index of names is assumed to fit into [`StoreBudget::entry_bytes`] while keys are no longer than this on average.
@@ -220,22 +220,22 @@ impl<S: Storage> LwwMap<S> {
         causality: &Causality<S>,
         dot: Dot,
         entry: &Entry<'_>,
-        waiting: impl FnOnce() -> Waiting,
+        staged: impl FnOnce() -> Usage,
     ) -> Result<(), Refused> {
         if S::ADJUSTABLE && Self::owns(entry.tag) && self.accounting.is_some() {
-            return self.admit_own(causality, dot, entry, waiting()).map_err(Refused::Full);
+            return self.admit_own(causality, dot, entry, staged()).map_err(Refused::Full);
         }
         Ok(())
     }
 
     #[inline(never)]
-    fn admit_own(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>, waiting: Waiting) -> Result<(), Bound> {
+    fn admit_own(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>, staged: Usage) -> Result<(), Bound> {
         let Some(decoded @ Decoded { key, value, .. }) = Decoded::of(entry) else { return Ok(()) };
         let (size, is_local) = (self.size_of(value), causality.rows.is_immune(dot.row));
         // Assuming a new key saves a lookup unless the store is nearly full.
         let key_bytes = text_len(Some(key));
         let new_key = Needs { keys: 1, key_bytes, peak_bytes: key_bytes + size, ..Needs::default() };
-        if self.admit_needs(&new_key, waiting, is_local).is_ok() || self.includes(causality, dot, &decoded) {
+        if self.admit_needs(&new_key, staged, is_local).is_ok() || self.includes(causality, dot, &decoded) {
             return Ok(());
         }
         // The merge reports a string that is too long, which is the more useful error.
@@ -244,18 +244,17 @@ impl<S: Storage> LwwMap<S> {
         }
         let mut needs = Needs::default();
         self.count_sized(&mut needs, key, size, true);
-        self.admit_needs(&needs, waiting, is_local)
+        self.admit_needs(&needs, staged, is_local)
     }
 
     /// Checks that one entry fits into the budget, in addition to the staged changes.
     #[inline(always)]
-    pub(super) fn admit_needs(&self, needs: &Needs, waiting: Waiting, is_local: bool) -> Result<(), Bound> {
+    pub(super) fn admit_needs(&self, needs: &Needs, staged: Usage, is_local: bool) -> Result<(), Bound> {
         if needs.keys + needs.peak_bytes == 0 {
             return Ok(());
         }
-        // Any staged byte may belong to a key.
-        let (key_bytes, peak_bytes) = (needs.key_bytes + waiting.bytes, needs.peak_bytes + waiting.bytes);
-        self.check_budget(&Needs { keys: needs.keys + waiting.entries, key_bytes, peak_bytes, ..*needs }, is_local)
+        let (key_bytes, peak_bytes) = (needs.key_bytes + staged.key_bytes, needs.peak_bytes + staged.bytes);
+        self.check_budget(&Needs { keys: needs.keys + staged.entries, key_bytes, peak_bytes, ..*needs }, is_local)
     }
 
     /// Whether only strings can free the space that a change was refused for. The budget is reported as a limit on

@@ -19,7 +19,7 @@ use crate::causality::{Causality, Dot};
 use crate::id::{Value, fast_hash_bytes, hash_bytes, mix2};
 use crate::replicated::raw::{Raw, spell_key_into};
 use crate::replicated::typed_entry::{Class, EntryId, Kind, is_member};
-use crate::replicated::{Merged, Refused, Waiting};
+use crate::replicated::{Merged, Refused};
 use crate::storage::{Storage, Texts as _};
 
 /// What an entry contributes to its generation and to the totals.
@@ -102,7 +102,7 @@ impl<S: Storage> LwwMap<S> {
             let mut needs = Needs::default();
             self.count_part(&mut needs, id, cursor, self.size_of(edit.value), true);
             if !is_admitted {
-                self.admit_needs(&needs, Waiting::default(), true).map_err(Refused::Full)?;
+                self.admit_needs(&needs, Usage::NONE, true).map_err(Refused::Full)?;
             }
             self.check_capacity(&needs).map_err(Refused::Full)?;
         }

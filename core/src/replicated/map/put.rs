@@ -5,11 +5,12 @@ extern crate alloc;
 use alloc::vec::Vec;
 
 use super::cursor::EntryCursor;
-use super::{Decoded, LwwMap, Needs};
+use super::slot::text_len;
+use super::{Decoded, LwwMap, Needs, Usage};
 use crate::causality::{Causality, Dot};
 use crate::id::Value;
 use crate::replicated::raw::Raw;
-use crate::replicated::typed_entry::EntryId;
+use crate::replicated::typed_entry::{EntryId, GenerationId};
 use crate::replicated::{Merged, Refused, Waiting};
 use crate::storage::Storage;
 
@@ -97,11 +98,27 @@ impl<S: Storage> LwwMap<S> {
     fn admit_root(&self, causality: &Causality<S>, dot: Dot, edit: &Edit<'_>) -> Result<(), Refused> {
         let mut needs = Needs::default();
         self.count_edit(&mut needs, edit);
-        match self.admit_needs(&needs, Waiting::default(), true) {
+        match self.admit_needs(&needs, Usage::NONE, true) {
             Err(full) if self.fits_edit(&edit.id, edit.value) && !self.includes_edit(causality, dot, edit) => {
                 Err(Refused::Full(full))
             }
             Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// The most that a staged edit will be charged, whatever is freed until its merge. `previous` is the hash of the key
+    /// and the generation of an earlier part in the same batch, which has paid for that generation.
+    pub(crate) fn staged_charge(&self, edit: &Edit<'_>, previous: &mut Option<(u64, GenerationId)>) -> Usage {
+        let (Edit { id, cursor, .. }, size) = (edit, self.size_of(edit.value));
+        if id.is_root() {
+            return Usage::entry(text_len(Some(id.key)), size);
+        }
+        let (key_len, generation) = (id.typed_key().len(), (cursor.key.hash, id.generation));
+        let part = self.measure().part(key_len, id.name.len(), size);
+        if previous.replace(generation) == Some(generation) {
+            part
+        } else {
+            part.plus(self.measure().generation(key_len))
         }
     }
 
@@ -111,7 +128,7 @@ impl<S: Storage> LwwMap<S> {
         causality: &Causality<S>,
         dot: Dot,
         edit: &Edit<'_>,
-        waiting: Waiting,
+        (waiting, staged): (Waiting, Usage),
     ) -> Result<Merged, Refused> {
         if !self.fits_edit(&edit.id, None) {
             return Err(Refused::Unreadable);
@@ -122,7 +139,7 @@ impl<S: Storage> LwwMap<S> {
         if self.includes_edit(causality, dot, edit) {
             return Ok(Merged::Superseded);
         }
-        self.admit_needs(&needs, waiting, true).map_err(Refused::Full)?;
+        self.admit_needs(&needs, staged, true).map_err(Refused::Full)?;
         self.check_staged(needs, edit.value.is_some(), waiting)
     }
 }

@@ -13,7 +13,7 @@ const FREE_KEY_BYTES: usize = 128;
 
 /// A number of entries, and the bytes of their strings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Usage {
+pub(crate) struct Usage {
     pub(super) entries: usize,
     /// The share of `bytes` that is in keys.
     pub(super) key_bytes: usize,
@@ -21,16 +21,16 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    pub(super) const NONE: Self = Self { entries: 0, key_bytes: 0, bytes: 0 };
+    pub(crate) const NONE: Self = Self { entries: 0, key_bytes: 0, bytes: 0 };
 
     /// One entry with a key and a value of these sizes.
     #[inline]
-    pub(super) const fn entry(key_bytes: usize, value_bytes: usize) -> Self {
+    pub(crate) const fn entry(key_bytes: usize, value_bytes: usize) -> Self {
         Self { entries: 1, key_bytes, bytes: key_bytes + value_bytes }
     }
 
     #[inline]
-    pub(super) const fn plus(self, other: Self) -> Self {
+    pub(crate) const fn plus(self, other: Self) -> Self {
         Self {
             entries: self.entries + other.entries,
             key_bytes: self.key_bytes + other.key_bytes,

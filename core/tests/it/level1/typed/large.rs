@@ -175,6 +175,24 @@ fn a_transaction_beyond_the_log_or_budget_is_refused_with_the_reason() {
 }
 
 #[test]
+fn staged_members_reserve_only_what_they_will_be_charged() {
+    let mut options = options(Strategy::Rumor, 10_000);
+    (options.feature_level, options.packed_sizes) = (2, true);
+    let mut sim = Sim::start_with(vec![options; 2], LAN, 1, false);
+    sim.budget = Some(StoreBudget { bytes: 60_000, headroom: 0, entry_bytes: 112, key_copies: 1, value_copies: 1 });
+    sim.restart(0);
+    sim.wait_for_switch();
+    let accepted = sim.with(0, |watched, now| {
+        let member = watched.node.member_mut().unwrap();
+        // The second write is rolled back, and returns its share to the third.
+        [0..1_000, 1_000..2_500, 1_000..2_000].map(|it| member.transact(now, |tx| command(tx, &sadd(it))).1.is_ok())
+    });
+    assert_eq!(accepted, [true, false, true]);
+    sim.run_for_ms(1_000);
+    sim.send(0, &sadd(2_000..2_100));
+}
+
+#[test]
 fn a_nearly_full_store_evicts_a_deleted_set_before_a_write_needs_its_space() {
     let mut sim = start(2, 20_000);
     sim.send(0, &sadd(0..12_000));
