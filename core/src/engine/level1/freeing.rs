@@ -248,7 +248,10 @@ impl<S: Product> Context<'_, S> {
             self.replica.store.map.park(at, Stage::Unreplicated);
             return true;
         }
-        let chosen = chosen.or_else(|| map.first_queued(Stage::Unreplicated).map(|(at, _)| at));
+        // A returned entry is known to be visible, and its key is incomplete without it. A waiting one is usually dead.
+        let gives_way = |(_, since_us): &(u32, u64)| *since_us < self.state.inquiry.displaces_before_us;
+        let last = || map.first_queued(Stage::Unreplicated).or(map.first_queued(Stage::Waiting).filter(gives_way));
+        let chosen = chosen.or_else(|| last().map(|(at, _)| at));
         let is_evicted = chosen.is_some_and(|at| self.forget(self.first_of_generation(at)));
         self.state.stats.evicted += u64::from(is_evicted);
         is_evicted

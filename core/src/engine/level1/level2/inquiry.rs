@@ -74,6 +74,8 @@ struct Run {
     /// Whether a member has returned an entry in this lap, which is one pass over the holes.
     has_restored: bool,
     lap: u8,
+    /// The uptime at the start of the first lap.
+    started_us: u64,
     /// Whether all holes were listed, and all returned entries stored.
     is_exhaustive: bool,
 }
@@ -88,6 +90,8 @@ pub(in super::super) struct Inquiry<S: Storage> {
     dead: S::PerKey<Range>,
     target: Target<S>,
     completed: u64,
+    /// While a response is being stored, entries that have waited since before this uptime may be evicted. Otherwise 0.
+    pub(in super::super) displaces_before_us: u64,
     /// When an inquiry starts even without a verdict.
     overdue_at: Instant,
     pub(super) relist_at: Instant,
@@ -103,6 +107,7 @@ impl<S: Storage> Inquiry<S> {
             dead: S::PerKey::with_limit(PAGE_RANGES),
             target: Target::new(limits),
             completed: 0,
+            displaces_before_us: 0,
             overdue_at: NEVER,
             relist_at: Instant::ZERO,
             wake_at: NEVER,
@@ -187,6 +192,7 @@ impl<S: Product> Context<'_, S> {
             phase: Phase::Idle,
             has_restored: false,
             lap: 1,
+            started_us: self.replica.store.map.now_us(),
             is_exhaustive: lists_all,
         });
         (inquiry.wake_at, inquiry.overdue_at) = (self.now, NEVER);
@@ -318,8 +324,10 @@ impl<S: Product> Context<'_, S> {
         }
         inquiry.listed.take();
         inquiry.completed += 1;
-        for peer in self.state.peers.all_mut().iter_mut().filter(|peer| peer.is_asked && run.is_exhaustive) {
-            (peer.answered_inquiry, peer.late_responses) = (inquiry.completed, 0);
+        let has_displaced = run.has_restored && self.has_unlisted_holes();
+        let is_exhaustive = run.is_exhaustive && !has_displaced;
+        for peer in self.state.peers.all_mut().iter_mut().filter(|peer| peer.is_asked && is_exhaustive) {
+            (peer.answered_inquiry, peer.late_responses) = (self.state.inquiry.completed, 0);
         }
         self.state.check_in.confirmed = run.verdict;
         None
@@ -437,6 +445,8 @@ impl<S: Product> Engine<S> {
             return;
         };
         inquiry.dead.clear();
+        // Otherwise the entries of a key that does not fit would displace each other in every lap.
+        inquiry.displaces_before_us = run.started_us;
         let (start, mut scratch) = (run.cursor, self.scratch.lend());
         // Bounded by the length of the message.
         while let Some((name, mut seq)) = chunks.chunk() {
@@ -475,6 +485,7 @@ impl<S: Product> Engine<S> {
         }
         self.scratch.give_back(scratch);
         let Some(inquiry) = self.level1.as_deref_mut().map(|state| &mut state.inquiry) else { return };
+        inquiry.displaces_before_us = 0;
         if run.cursor != start {
             inquiry.target.clear();
             let has_dead = !inquiry.dead.is_empty() && inquiry.target.extend(&self.replica.causality, lists);

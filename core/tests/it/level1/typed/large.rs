@@ -202,7 +202,7 @@ fn a_nearly_full_store_evicts_a_deleted_set_before_a_write_needs_its_space() {
     for (bytes, kept) in [(24_000, 12_000..12_003), (12_000, 11_498..11_501), (8_000, 8_190..8_193)] {
         let budget = StoreBudget { bytes, headroom: 0, entry_bytes: 1, key_copies: 0, value_copies: 0 };
         sim.with(0, |watched, _| watched.node.member_mut().unwrap().set_store_budget(budget));
-        assert!(sim.member(0).purge_backlog() >= 2 * 12_000_usize.saturating_sub(bytes));
+        assert!(sim.member(0).purge_backlog() >= 2 * sim.member(0).store().map.hidden().saturating_sub(bytes));
         sim.run_for_ms(20_000);
         let hidden = sim.member(0).store().map.hidden();
         assert!(kept.contains(&hidden), "{hidden} hidden entries in a budget of {bytes}");

@@ -516,6 +516,11 @@ fn a_member_stays_deleted_if_its_set_is_hidden_and_then_renewed() {
 }
 
 #[test]
+fn the_remains_of_expired_keys_give_way_to_a_returned_field() {
+    assert_eq!([5_210, 8_430].map(|seed| run(seed, 2, Scenario::SingleFaults).err()), [None, None]);
+}
+
+#[test]
 fn sessions_vanish_at_level_1() {
     let vanishes =
         |seed| run(seed, 1, Scenario::OverlappingFaults).is_err_and(|problem| problem.contains("has vanished"));
