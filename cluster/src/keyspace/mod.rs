@@ -260,9 +260,8 @@ impl Keyspace {
             self.changelog.record(subject.list_and_name(), value, large.as_ref().map(Found::stamp_us));
         }
         // Binary values are not published, and reading them as text would copy them.
-        let is_binary =
-            || large.and_then(|found| found.string_bytes()).is_some_and(|bytes| str::from_utf8(&bytes).is_err());
-        if let Some(key) = subject.plain_key().filter(|_| self.events.receiver_count() > 0 && !is_binary()) {
+        let is_binary = large.is_some_and(|found| found.is_binary());
+        if let Some(key) = subject.plain_key().filter(|_| self.events.receiver_count() > 0 && !is_binary) {
             match subject.key_info(member, now).map(|info| info.content.plain()) {
                 None => self.publish(&Event::Changed { by, change: Applied::Deleted { key } }),
                 Some(Some(value)) => self.publish(&Event::Changed { by, change: Applied::Written { key, value } }),

@@ -149,8 +149,8 @@ impl<'a> KeyInfo<'a> {
     pub(crate) fn read(member: &'a Member<Heap>, now: Now, key: &'a Key<'_>, reads_value: bool) -> Option<Self> {
         let found = member.keys(now).get(key)?;
         let (stamp_us, remaining_ms) = (found.stamp_us(), found.remaining_ms());
-        let string =
-            if reads_value { found.string() } else { (found.kind() == Kind::String).then_some(Bytes::Text("")) };
+        let empty = || if found.is_binary() { Bytes::Base64("") } else { Bytes::Text("") };
+        let string = if reads_value { found.string() } else { (found.kind() == Kind::String).then(empty) };
         let content = string.map_or(Content::Collection(found), Content::String);
         Some(Self { content, stamp_us, remaining_ms }.with_elapsed_time(member, now))
     }

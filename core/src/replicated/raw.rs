@@ -210,6 +210,15 @@ impl<'a> Raw<'a> {
         }
     }
 
+    /// Whether a value without a TTL is spelled in base64.
+    pub(crate) fn is_base64(self) -> bool {
+        match self {
+            Self::Int(_) => false,
+            Self::Text(bytes) => bytes.starts_with(BASE64_PREFIX.as_bytes()),
+            Self::Binary { .. } => true,
+        }
+    }
+
     /// What a client reads from a value without a TTL.
     #[inline]
     pub(crate) fn to_bytes(self) -> Cow<'a, [u8]> {
@@ -287,6 +296,7 @@ mod tests {
             let raw = Raw::decode(value, &mut buffer);
             prop_assert_eq!((raw.spelled_len(), raw.hash()), (text.len(), value.hash()));
             prop_assert_eq!(raw.plain().to_bytes(), Raw::from(plain(value)).to_bytes());
+            prop_assert_eq!(raw.plain().is_base64(), split_base64(value).is_some());
             let ttl_ms = |value| Expiring::of(value).map(|expiring| expiring.ttl_ms);
             prop_assert_eq!(ttl_ms(raw.start()), ttl_ms(value));
             prop_assert_eq!(raw.ttl_us(), ttl_ms(value).map(|ttl_ms| ttl_ms * 1_000));

@@ -116,6 +116,13 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         view.live(key, ROOT).map(|root| root.value)
     }
 
+    #[doc(hidden)]
+    /// Whether [`Found::string`] would return base64. Does not read a long value.
+    #[must_use]
+    pub fn is_binary(&self) -> bool {
+        self.raw_string().is_some_and(Raw::is_base64)
+    }
+
     /// The length in bytes of [`Found::string`], or 0 for other types. Does not read a long value.
     #[must_use]
     pub fn string_len(&self) -> usize {
