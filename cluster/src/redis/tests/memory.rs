@@ -223,6 +223,8 @@ async fn a_scan_finds_a_key_that_moves_behind_it() {
         tokio::join!(biased; client.expect(&case), writer.expect("EXEC => *1 +OK"));
         client.expect(&format!("{scan} => *2 0 {left}")).await;
         sleep(Duration::from_millis(50)).await;
-        assert!(server.node.handle().read(|member, now| member.keys(now).slots()).await.unwrap() < 400, "{command}");
+        // A compaction ends when less than one batch of slots is free.
+        let free_slots = server.node.handle().read(|member, _| member.store().map.free_slots()).await.unwrap();
+        assert!(free_slots < 2_048, "{command}: {free_slots}");
     }
 }
