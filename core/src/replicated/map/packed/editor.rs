@@ -208,8 +208,9 @@ impl<T: Texts> Editor<'_, T> {
     }
 
     fn relink(&mut self, record: &Record<'_>, at: u32) {
-        self.link(Place { at, ..Place::of(record) });
+        // In the other order, full chunks would split.
         self.unlink(Place::of(record));
+        self.link(Place { at, ..Place::of(record) });
     }
 
     fn with_scratch<R>(&mut self, body: impl FnOnce(&mut Self, &mut Vec<u8>) -> R) -> R {

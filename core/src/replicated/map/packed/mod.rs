@@ -13,6 +13,7 @@
 
 extern crate alloc;
 
+mod chunks;
 mod editor;
 mod generation;
 mod ordered;

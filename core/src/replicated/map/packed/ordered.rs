@@ -4,11 +4,10 @@ extern crate alloc;
 
 use alloc::vec::Vec;
 
-const CHUNK_ITEMS: usize = 128;
+use super::chunks::{CHUNK_ITEMS, Chunk, Chunks, STEP};
+
 /// A section with more chunks is split.
 const SECTION_CHUNKS: usize = if cfg!(test) { 8 } else { 512 };
-/// The capacity of a chunk changes in steps of this many items.
-const STEP: usize = 16;
 /// The items in a cache line.
 const LINE_ITEMS: usize = 8;
 
@@ -17,138 +16,169 @@ fn position(list: u32, number: u64, at: u32) -> u128 {
     u128::from(list) << 96 | u128::from(number) << 32 | u128::from(at)
 }
 
-/// Sorted contents, none of which is below `start`. It is never empty.
+/// Neither a section nor a chunk is ever empty.
 #[derive(Clone)]
-struct Node<T> {
+struct Section {
+    /// The start of the first chunk.
     start: u128,
-    contents: Vec<T>,
+    chunks: Vec<Chunk>,
 }
 
-/// Items of the group of its start.
-type Chunk = Node<u64>;
-/// Has the start of its first chunk.
-type Section = Node<Chunk>;
+/// A section, and the index of a chunk in it.
+type Path = (usize, usize);
 
-/// The last node that starts at or before a position.
+/// The last node that satisfies `is_before`.
 #[inline(always)]
-fn floor<T>(nodes: &[Node<T>], position: u128) -> Option<usize> {
+fn floor<T>(nodes: &[T], is_before: impl Fn(&T) -> bool) -> Option<usize> {
     // New dots mostly go to the end.
-    let after =
-        if nodes.last()?.start <= position { nodes.len() } else { nodes.partition_point(|it| it.start <= position) };
+    let after = if is_before(nodes.last()?) { nodes.len() } else { nodes.partition_point(is_before) };
     after.checked_sub(1)
 }
 
 /// A B-tree of three levels. Binary searches of its arrays take a third of the instructions of a `BTreeMap` range query.
 /// Only a split of the root's children moves more than a section, once in thousands of insertions.
 #[derive(Clone, Default)]
-pub(super) struct Ordered(Vec<Section>);
+pub(super) struct Ordered {
+    sections: Vec<Section>,
+    memory: Chunks,
+}
 
 impl Ordered {
-    /// The section and the index of the last chunk that starts at or before a position.
+    /// The last chunk that starts at or before a position.
     #[inline(always)]
-    fn find(&self, position: u128) -> Option<(usize, usize)> {
-        let section = floor(&self.0, position)?;
-        Some((section, floor(&self.0[section].contents, position)?))
+    fn find(&self, position: u128) -> Option<Path> {
+        let section = floor(&self.sections, |it| it.start <= position)?;
+        Some((section, floor(&self.sections[section].chunks, |it| it.start <= position)?))
     }
 
     pub(super) fn insert(&mut self, list: u32, number: u64, at: u32) {
         let position = position(list, number, at);
         let (found, group, item) = (self.find(position), position >> 64, position as u64);
-        let chunk = found.map(|(section, index)| &mut self.0[section].contents[index]);
-        let Some(Chunk { contents: chunk, .. }) = chunk.filter(|chunk| chunk.start >> 64 == group) else {
-            return self.add_chunk(found, Chunk { start: group << 64, contents: [item].into() });
+        let chunk = found.map(|path| (path, &mut self.sections[path.0].chunks[path.1]));
+        let Some((path, chunk)) = chunk.filter(|(_, chunk)| chunk.start >> 64 == group) else {
+            return self.add_chunk(found, group << 64, &[item]);
         };
-        let is_last = chunk.last().is_none_or(|last| *last < item);
-        let index = if is_last { chunk.len() } else { chunk.partition_point(|other| *other < item) };
-        if chunk.len() < CHUNK_ITEMS {
-            chunk.reserve_exact(if chunk.len() == chunk.capacity() { STEP } else { 0 });
-            return chunk.insert(index, item);
+        let items = self.memory.items(chunk);
+        let is_last = items.last().is_none_or(|last| *last < item);
+        let index = if is_last { items.len() } else { items.partition_point(|other| *other < item) };
+        if chunk.len() < chunk.capacity() {
+            return self.memory.insert(chunk, index, item);
+        }
+        let items = [&items[..index], &[item], &items[index..]].concat();
+        if items.len() <= CHUNK_ITEMS {
+            return self.rewrite(path, &items);
         }
         // Appending leaves full chunks behind.
-        let mut upper = chunk.split_off(if is_last { CHUNK_ITEMS } else { CHUNK_ITEMS / 2 });
-        match index.checked_sub(chunk.len()) {
-            Some(index) => upper.insert(index, item),
-            None => chunk.insert(index, item),
+        let (lower, upper) = items.split_at(if is_last { CHUNK_ITEMS } else { CHUNK_ITEMS / 2 });
+        self.rewrite(path, lower);
+        self.add_chunk(found, group << 64 | u128::from(lower[lower.len() - 1] + 1), upper);
+    }
+
+    /// Replaces the items of a chunk, and adapts its capacity.
+    fn rewrite(&mut self, (section, index): Path, items: &[u64]) {
+        let old = self.sections[section].chunks[index];
+        self.release(old);
+        self.sections[section].chunks[index] = self.memory.add(old.start, items);
+    }
+
+    fn release(&mut self, chunk: Chunk) {
+        if let Some((section, index)) = self.memory.release(chunk).and_then(|moved| self.find(moved)) {
+            self.sections[section].chunks[index].offset = chunk.offset;
         }
-        let start = group << 64 | u128::from(chunk.last().map_or(0, |last| last + 1));
-        chunk.shrink_to_fit();
-        upper.shrink_to(upper.len() + STEP);
-        self.add_chunk(found, Chunk { start, contents: upper });
     }
 
     /// Adds a chunk after another one, or as the first.
     #[cold]
-    fn add_chunk(&mut self, after: Option<(usize, usize)>, chunk: Chunk) {
+    fn add_chunk(&mut self, after: Option<Path>, start: u128, items: &[u64]) {
         let (section, index) = after.map_or((0, 0), |(section, index)| (section, index + 1));
-        let Some(Section { start, contents: chunks }) = self.0.get_mut(section) else {
-            return self.0.push(Section { start: chunk.start, contents: [chunk].into() });
+        let chunk = self.memory.add(start, items);
+        let Some(Section { start, chunks }) = self.sections.get_mut(section) else {
+            return self.sections.push(Section { start, chunks: [chunk].into() });
         };
         chunks.insert(index, chunk);
         *start = chunks[0].start;
         if chunks.len() >= SECTION_CHUNKS {
-            let contents = chunks.split_off(SECTION_CHUNKS / 2);
+            let upper = chunks.split_off(SECTION_CHUNKS / 2);
             chunks.shrink_to_fit();
-            self.0.insert(section + 1, Section { start: contents[0].start, contents });
+            self.sections.insert(section + 1, Section { start: upper[0].start, chunks: upper });
         }
     }
 
     pub(super) fn remove(&mut self, list: u32, number: u64, at: u32) {
         let position = position(list, number, at);
-        let Some((section, index)) = self.find(position) else { return };
-        let (Chunk { start, contents: chunk }, item) = (&mut self.0[section].contents[index], position as u64);
+        let Some(path) = self.find(position) else { return };
+        let (chunk, item) = (&mut self.sections[path.0].chunks[path.1], position as u64);
+        let items = self.memory.items(chunk);
         // Unlike the loads of a binary search, these do not depend on each other, so their cache misses overlap.
-        let lines = chunk.as_chunks::<LINE_ITEMS>().0.iter().filter(|[.., last]| *last < item).count();
-        let found = chunk[lines * LINE_ITEMS..].iter().position(|other| *other == item);
-        let Some(found) = found.filter(|_| *start >> 64 == position >> 64) else { return };
-        chunk.remove(lines * LINE_ITEMS + found);
-        if chunk.capacity() >= chunk.len() + 2 * STEP {
-            chunk.shrink_to(chunk.len() + STEP / 2);
+        let lines = items.as_chunks::<LINE_ITEMS>().0.iter().filter(|[.., last]| *last < item).count();
+        let found = items[lines * LINE_ITEMS..].iter().position(|other| *other == item);
+        let Some(found) = found.filter(|_| chunk.start >> 64 == position >> 64) else { return };
+        self.memory.remove(chunk, lines * LINE_ITEMS + found);
+        let len = chunk.len();
+        if chunk.capacity() >= len + 2 * STEP && len > 0 {
+            let items = self.memory.items(chunk).to_vec();
+            self.rewrite(path, &items);
         }
-        if chunk.is_empty() || chunk.len() <= 2 * STEP && chunk.len().is_power_of_two() {
-            self.compact(section, index);
+        if len == 0 {
+            self.remove_chunk(path);
+        } else if len <= 2 * STEP && len.is_power_of_two() {
+            self.join_chunks(path);
+        } else {
+            return;
+        }
+        self.compact_section(path.0);
+    }
+
+    fn remove_chunk(&mut self, (section, index): Path) {
+        self.release(self.sections[section].chunks[index]);
+        self.sections[section].chunks.remove(index);
+    }
+
+    /// Joins a small chunk with its neighbours.
+    #[cold]
+    fn join_chunks(&mut self, (section, index): Path) {
+        for later in [index + 1, index] {
+            if let Some([.., previous, chunk]) = self.sections[section].chunks.get(..=later)
+                && previous.len() + chunk.len() <= CHUNK_ITEMS - 2 * STEP
+                && previous.start >> 64 == chunk.start >> 64
+            {
+                let items = [previous, chunk].map(|it| self.memory.items(it)).concat();
+                self.remove_chunk((section, later));
+                self.rewrite((section, later - 1), &items);
+            }
         }
     }
 
-    /// Joins a small chunk with its neighbours, and then its section.
+    /// Removes a section if it is empty, or joins a small one with its neighbours.
     #[cold]
-    fn compact(&mut self, section: usize, index: usize) {
-        let Section { start, contents: chunks } = &mut self.0[section];
-        join(chunks, index, CHUNK_ITEMS - 2 * STEP, |one, other| one >> 64 == other >> 64);
+    fn compact_section(&mut self, index: usize) {
+        let Section { start, chunks } = &mut self.sections[index];
+        let Some(first) = chunks.first() else { return drop(self.sections.remove(index)) };
+        *start = first.start;
         if chunks.capacity() > 4 * chunks.len() {
             chunks.shrink_to(2 * chunks.len());
         }
-        *start = chunks.first().map_or(*start, |first| first.start);
-        join(&mut self.0, section, SECTION_CHUNKS / 2, |_, _| true);
+        for later in [index + 1, index] {
+            if let Some([.., previous, section]) = self.sections.get_mut(..=later)
+                && previous.chunks.len() + section.chunks.len() <= SECTION_CHUNKS / 2
+            {
+                previous.chunks.reserve_exact(section.chunks.len());
+                previous.chunks.append(&mut section.chunks);
+                self.sections.remove(later);
+            }
+        }
     }
 
     /// The numbers and entries of a list that are not below the given ones.
     pub(super) fn items_from(&self, list: u32, number: u64, at: u32) -> ListItems<'_> {
-        let position = position(list, number, at);
+        let (position, Self { sections, memory }) = (position(list, number, at), self);
         let Some((section, index)) = self.find(position) else {
-            return ListItems { list, group: 0, items: &[], chunks: &[], sections: &self.0 };
+            return ListItems { list, group: 0, items: &[], chunks: &[], sections, memory };
         };
-        let chunks = &self.0[section].contents;
-        let (group, items) = (chunks[index].start >> 64, &chunks[index].contents);
+        let (chunks, sections) = (&sections[section].chunks, &sections[section + 1..]);
+        let (group, items) = (chunks[index].start >> 64, memory.items(&chunks[index]));
         let items = &items[items.partition_point(|item| group << 64 | u128::from(*item) < position)..];
-        ListItems { list, group: group as u64, items, chunks: &chunks[index + 1..], sections: &self.0[section + 1..] }
-    }
-}
-
-/// Removes a node if it is empty. Otherwise joins it with the neighbours whose starts allow that, up to a length.
-fn join<T>(nodes: &mut Vec<Node<T>>, index: usize, len_max: usize, may_join: impl Fn(u128, u128) -> bool) {
-    if nodes[index].contents.is_empty() {
-        nodes.remove(index);
-        return;
-    }
-    for later in [index + 1, index] {
-        if let Some([.., previous, node]) = nodes.get_mut(..=later)
-            && previous.contents.len() + node.contents.len() <= len_max
-            && may_join(previous.start, node.start)
-        {
-            previous.contents.reserve_exact(node.contents.len());
-            previous.contents.append(&mut node.contents);
-            nodes.remove(later);
-        }
+        ListItems { list, group: group as u64, items, chunks: &chunks[index + 1..], sections, memory }
     }
 }
 
@@ -159,6 +189,7 @@ pub(crate) struct ListItems<'a> {
     items: &'a [u64],
     chunks: &'a [Chunk],
     sections: &'a [Section],
+    memory: &'a Chunks,
 }
 
 impl Iterator for ListItems<'_> {
@@ -168,10 +199,10 @@ impl Iterator for ListItems<'_> {
     fn next(&mut self) -> Option<Self::Item> {
         if self.items.is_empty() {
             if self.chunks.is_empty() {
-                self.chunks = &self.sections.split_off_first()?.contents;
+                self.chunks = &self.sections.split_off_first()?.chunks;
             }
             let chunk = self.chunks.split_off_first()?;
-            (self.group, self.items) = ((chunk.start >> 64) as u64, &chunk.contents);
+            (self.group, self.items) = ((chunk.start >> 64) as u64, self.memory.items(chunk));
         }
         let item = *self.items.split_off_first()?;
         (self.group >> 32 == u64::from(self.list)).then_some((self.group << 32 | item >> 32, item as u32))
@@ -203,7 +234,7 @@ mod tests {
                 model.remove(&next);
                 lists.remove(next.0, next.1, next.2);
             }
-            let chunks: usize = lists.0.iter().map(|section| section.contents.len()).sum();
+            let chunks: usize = lists.sections.iter().map(|section| section.chunks.len()).sum();
             assert!(chunks <= 8 + model.len() / STEP, "{chunks} chunks for {} items", model.len());
         }
     }
