@@ -16,7 +16,7 @@ x-node: &node
     RUMORMILL_MAX_MEMORY: 256MiB
     RUMORMILL_HAND_OVER_SECONDS: "20"
   secrets: [secret, tokens]
-  # Resident memory can reach 1.25 times RUMORMILL_MAX_MEMORY.
+  # Resident memory can reach 1.25 times RUMORMILL_MAX_MEMORY, plus 32 MiB.
   mem_limit: 448m
   read_only: true
   cap_drop: [ALL]

@@ -15,6 +15,8 @@ pub const DEFAULT_BYTES: usize = 1 << 30;
 const MIN_BYTES: usize = 32 << 20;
 /// Code, stacks, and the buffers for the network and the disk.
 const PROCESS_BYTES: usize = 24 << 20;
+/// With less than the default budget, the largest requests can exceed the [ceiling](Memory::ceiling) of a full node.
+const SMALL_BUDGET_MARGIN_BYTES: usize = 32 << 20;
 /// The memory of one entry besides its strings: its slot, deadline and read tracking in the core, and all indexes.
 const ENTRY_BYTES: usize = 320;
 /// What replaces these two in the service at feature level 2. Unlike the library, it has no index of all values.
@@ -113,7 +115,7 @@ impl Memory {
         Self { options, bytes, store, level_2_store, charges_packed_sizes, older_limits }
     }
 
-    /// The resident memory that the node stays within.
+    /// The resident memory that the node divides among its uses.
     pub(crate) fn ceiling(&self) -> usize {
         self.bytes.saturating_add(self.bytes / 4)
     }
@@ -144,11 +146,13 @@ impl Memory {
             let (keys, text) = (self.option("max-keys"), self.option("max-store-text-bytes"));
             format!("{keys} or {text} overrides {option} {}: the node may use {budget}", format_size(bytes))
         });
-        let confined = cgroup_limit.filter(|limit| *limit < self.ceiling() as u64).map(|limit| {
+        let needed = self.ceiling() + if self.bytes < DEFAULT_BYTES { SMALL_BUDGET_MARGIN_BYTES } else { 0 };
+        let confined = cgroup_limit.filter(|limit| *limit < needed as u64).map(|limit| {
             format!(
                 "the cgroup allows {} of memory, but the budget is {budget}, so the node may be throttled or killed \
-                 before it is full; set {option} to at most 80 % of the cgroup's limit",
-                format_size(limit as usize)
+                 before it is full; lower {option}, or raise the cgroup's limit to {} MiB",
+                format_size(limit as usize),
+                needed.div_ceil(1 << 20)
             )
         });
         overridden.into_iter().chain(confined)
@@ -267,5 +271,7 @@ mod tests {
         assert_eq!([1_280, 1_279].map(|mib| memory.warnings(Some(mib << 20)).count()), [0, 1]);
         let warning = memory.warnings(Some(256 << 20)).next().unwrap();
         assert!(warning.contains("allows 256 MiB") && warning.contains("--max-memory"), "{warning}");
+        let (small, _) = derive(MemoryOptions { max_memory: Some(64 << 20), ..Default::default() }, Heap::LIMITS);
+        assert_eq!([112, 111].map(|mib| small.warnings(Some(mib << 20)).count()), [0, 1]);
     }
 }

@@ -62,7 +62,7 @@ spec:
               cpu: 100m
               memory: 256Mi
             limits:
-              # 1.25 times RUMORMILL_MAX_MEMORY, plus what the rest of the program needs.
+              # 1.25 times RUMORMILL_MAX_MEMORY, plus 32 MiB and what the rest of the program needs.
               memory: 256Mi
           ports:
             - name: peers

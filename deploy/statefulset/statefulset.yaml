@@ -86,7 +86,7 @@ spec:
               cpu: 100m
               memory: 448Mi
             limits:
-              # Resident memory can reach 1.25 times RUMORMILL_MAX_MEMORY. Change both together.
+              # Resident memory can reach 1.25 times RUMORMILL_MAX_MEMORY, plus 32 MiB. Change both together.
               memory: 448Mi
           ports:
             - name: peers
