@@ -146,7 +146,7 @@ impl Memory {
             let (keys, text) = (self.option("max-keys"), self.option("max-store-text-bytes"));
             format!("{keys} or {text} overrides {option} {}: the node may use {budget}", format_size(bytes))
         });
-        let needed = self.ceiling() + if self.bytes < DEFAULT_BYTES { SMALL_BUDGET_MARGIN_BYTES } else { 0 };
+        let needed = self.ceiling() + DEFAULT_BYTES.saturating_sub(self.bytes).min(SMALL_BUDGET_MARGIN_BYTES);
         let confined = cgroup_limit.filter(|limit| *limit < needed as u64).map(|limit| {
             format!(
                 "the cgroup allows {} of memory, but the budget is {budget}, so the node may be throttled or killed \
