@@ -134,21 +134,25 @@ async fn get(app: &App, key: Key<'static>) -> Reply {
     app.handle.admit(Access::Read)?;
     app.handle.touch(key.as_str());
     let output = Output::new(app);
-    let found = app.handle.read(move |member, now| {
-        let remaining_ms = find_string(member, now, &key)?;
-        let value = member.keys(now).get(&key).and_then(|found| found.string_bytes()).unwrap_or_default();
-        output.reserve(value.len()).map(|output| (value.into_owned(), remaining_ms, output))
-    });
-    let (value, remaining_ms, _output) = found.await??;
+    let (value, remaining_ms, _output) = app.handle.read(move |member, now| read(member, now, &key, output)).await??;
     Ok(stored(value, remaining_ms))
 }
 
-/// Checks that a key is a string or counter, and returns the time until it expires.
-fn find_string(member: &mut Member<Heap>, now: Now, key: &Key<'_>) -> Result<Option<u64>, Problem> {
+/// The value of a string or counter, the time until it expires, and the reservation of its memory.
+fn read(
+    member: &mut Member<Heap>,
+    now: Now,
+    key: &Key<'_>,
+    output: Output,
+) -> Result<(Vec<u8>, Option<u64>, Output), Problem> {
     let info = KeyInfo::read(member, now, key, false);
     let is_plain = info.as_ref().is_none_or(|info| info.content.plain().is_some());
     let found = info.map(|info| match info.content {
-        Content::String(_) => Ok(info.remaining_ms),
+        Content::String(_) => {
+            let value =
+                member.keys(now).get(key).and_then(|found| found.string_bytes()).ok_or_else(Problem::key_not_found)?;
+            output.reserve(value.len()).map(|output| (value.into_owned(), info.remaining_ms, output))
+        }
         Content::Collection(found) => {
             Err(Problem::wrong_type(format!("the key is a {}; ?entries lists its contents", type_name(found.kind()))))
         }
