@@ -144,8 +144,7 @@ impl<T: Texts> Editor<'_, T> {
         let to = self.packed.generations.insert(moved);
         self.list(to, true);
         for place in places {
-            self.link(Place { at: first_page(to) | place.at & TAG_MASK, ..place });
-            self.unlink(place);
+            self.relink(place, first_page(to) | place.at & TAG_MASK);
         }
         let Packed { generations, pages, directory, queues, .. } = self.packed;
         while let Some((&(_, order), &page)) = directory.range((from, 0)..=(from, u64::MAX)).next() {
@@ -207,10 +206,10 @@ impl<T: Texts> Editor<'_, T> {
         burial.into_iter().for_each(|number| self.packed.lists.remove(TOMBSTONES, number, at));
     }
 
-    fn relink(&mut self, record: &Record<'_>, at: u32) {
+    fn relink(&mut self, place: Place, at: u32) {
         // In the other order, full chunks would split.
-        self.unlink(Place::of(record));
-        self.link(Place { at, ..Place::of(record) });
+        self.unlink(place);
+        self.link(Place { at, ..place });
     }
 
     fn with_scratch<R>(&mut self, body: impl FnOnce(&mut Self, &mut Vec<u8>) -> R) -> R {
@@ -311,7 +310,7 @@ impl<T: Texts> Editor<'_, T> {
                 self.packed.edit(generation, |it| it.set(Flag::Paged, true));
             }
             if target != page {
-                self.relink(&frame.decode(page, id), target | frame.tag());
+                self.relink(Place::of(&frame.decode(page, id)), target | frame.tag());
             }
             (records, bytes, previous) = (records + 1, bytes + frame.range.len(), order);
             piece.extend_from_slice(&contents[frame.range]);
@@ -354,7 +353,7 @@ impl<T: Texts> Editor<'_, T> {
             for record in frames(contents, 0).map(|frame| frame.decode(page, id)) {
                 let tag = if record.name.is_empty() { 0 } else { tags.trailing_ones() };
                 tags |= 1 << tag;
-                self.relink(&record, previous | tag);
+                self.relink(Place::of(&record), previous | tag);
                 Record { at: tag, ..record }.encode(&mut joined);
             }
             self.store(previous, &joined);
