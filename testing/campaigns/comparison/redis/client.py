@@ -3,7 +3,7 @@
 import socket
 from typing import Any
 
-TIMEOUT_S = 300
+TIMEOUT_S = 120
 
 
 class Failure(Exception):
