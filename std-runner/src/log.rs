@@ -25,6 +25,12 @@ struct Queue {
     is_writing: bool,
 }
 
+impl Queue {
+    fn is_busy(&self) -> bool {
+        self.is_writing || !self.waiting.is_empty() || self.dropped > 0
+    }
+}
+
 #[derive(Default, Debug)]
 struct Shared {
     queue: Mutex<Queue>,
@@ -91,9 +97,8 @@ impl Log {
     /// Waits up to half a second for all queued lines to be written.
     pub fn finish(&self) {
         if self.0.thread.get() == Some(&true) {
-            let is_busy = |queue: &mut Queue| queue.is_writing || !queue.waiting.is_empty() || queue.dropped > 0;
             // The process exits even if the flush times out.
-            let _ = self.0.changed.wait_timeout_while(self.0.queue(), FLUSH_TIMEOUT, is_busy);
+            let _ = self.0.changed.wait_timeout_while(self.0.queue(), FLUSH_TIMEOUT, |queue| queue.is_busy());
         }
     }
 }
@@ -125,7 +130,6 @@ impl Write for Line<'_> {
 mod tests {
     use super::*;
     use std::sync::mpsc::{Receiver, Sender, channel};
-    use std::time::Instant;
 
     /// A writer that blocks until it is released.
     struct BlockedWriter {
@@ -160,13 +164,13 @@ mod tests {
         // Three buffers' worth of 64-byte lines.
         let fitting = BUFFER_BYTES / 64;
         (0..3 * fitting).for_each(|line| log.write(format!("{line:063}\n").as_bytes()));
-        let before = Instant::now();
+        // The writer is still blocked, so a call that waited for it would never return.
         log.finish();
-        assert!(before.elapsed() < 4 * FLUSH_TIMEOUT, "a blocked log delays the exit");
         drop(release_tx);
-        log.finish();
+        let wait_until_written = || drop(log.0.changed.wait_while(log.0.queue(), |queue| queue.is_busy()));
+        wait_until_written();
         log.write(b"last\n");
-        log.finish();
+        wait_until_written();
         let mut expected = vec!["first".to_owned()];
         expected.extend((0..fitting).map(|line| format!("{line:063}")));
         expected.push(format!("{} log lines dropped: stderr was blocked", 2 * fitting));

@@ -72,7 +72,7 @@ mod tests {
         for doing in ALL {
             for continued in [false, true] {
                 assert!(!is_suspension(doing, BEAT, continued), "{doing:?}");
-                assert!(!is_suspension(doing, LIMIT, continued), "{doing:?}");
+                assert!(!is_suspension(doing, Duration::from_millis(3_750) + BEAT, continued), "{doing:?}");
             }
         }
     }

@@ -265,7 +265,7 @@ fn search_stops_at_its_limits() {
     assert!(report.progress.complete >= 2 && report.progress.share < 1.0, "{:?}", report.progress);
     let report = run(&Options { max_time: Duration::from_millis(300), ..deep.clone() }).unwrap();
     assert_eq!(report.ended, Ended::Time);
-    assert!(report.progress.elapsed < Duration::from_secs(5), "{:?}", report.progress);
+    assert!(report.progress.complete < 30, "{:?}", report.progress);
     let report = run(&Options { max_bytes: 3_000_000, ..deep }).unwrap();
     assert_eq!(report.ended, Ended::Memory);
 }

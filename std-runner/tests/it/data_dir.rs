@@ -215,13 +215,11 @@ fn a_corrupt_byte_is_rejected_or_harmless() {
 }
 
 #[test]
+#[ignore = "needs permission to mount a file system; the gate runs it"]
 fn a_full_disk_rejects_writes_until_space_is_freed() {
     let folder = Folder::new("full");
     let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=1m", "tmpfs", folder.path()]).output();
-    if !mounted.is_ok_and(|mounted| mounted.status.success()) {
-        eprintln!("not tested: this user cannot mount a small file system");
-        return;
-    }
+    assert!(mounted.as_ref().is_ok_and(|mounted| mounted.status.success()), "{mounted:?}");
     let mut node = start(&folder, 1);
     write_everything(&mut node);
     // Another file fills the rest of the disk.

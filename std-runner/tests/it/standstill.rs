@@ -4,22 +4,30 @@
 #![cfg(unix)]
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::{Line, Node, command};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+
+use crate::support::{Log, Node, TIMEOUT, command};
 
 /// A suspension long enough for queued requests to be dropped.
 const LONG_STOP: Duration = Duration::from_millis(5_200);
-/// A suspension too short for that.
-const SHORT_STOP: Duration = Duration::from_millis(2_500);
+/// A suspension too short for that. The unit tests of `standstill` check the exact threshold.
+const SHORT_STOP: Duration = Duration::from_secs(1);
+/// The node logs this after it has dropped its queued input.
+const DROPPED: &str = "was suspended";
 
-fn signal(pid: u32, name: &str) {
-    let sent = Command::new("kill").args([name, &pid.to_string()]).status().unwrap();
-    assert!(sent.success());
+/// Sends a signal, and after `SIGSTOP` waits until the process has stopped.
+fn signal(pid: u32, signal: Signal) {
+    let pid = Pid::from_raw(pid.cast_signed()).unwrap();
+    kill_process(pid, signal).unwrap();
+    if signal == Signal::STOP {
+        assert!(waitpid(Some(pid), WaitOptions::UNTRACED).unwrap().unwrap().1.stopped());
+    }
 }
 
 /// Runs the test for all cases concurrently, since it mostly waits.
@@ -29,11 +37,11 @@ fn for_each_concurrently<T: Send>(cases: impl IntoIterator<Item = T>, test: impl
 
 /// Suspends the process for a while. `meanwhile` runs right after it has stopped.
 fn stop(node: &mut Node, how_long: Duration, meanwhile: impl FnOnce(&mut Node)) {
-    signal(node.pid(), "-STOP");
+    signal(node.pid(), Signal::STOP);
     let until = Instant::now() + how_long;
     meanwhile(node);
     thread::sleep(until.saturating_duration_since(Instant::now()));
-    signal(node.pid(), "-CONT");
+    signal(node.pid(), Signal::CONT);
 }
 
 /// Broadcasts a value without waiting for the reply.
@@ -53,15 +61,11 @@ fn stale(node: &mut Node) -> u64 {
     node.ask(r#""type":"stats""#).field("stats")["lines_stale"].as_u64().unwrap()
 }
 
-/// Returns the node's output until it is quiet for a second.
-fn replies_until_silence(node: &mut Node) -> Vec<Line> {
-    let mut replies = Vec::new();
-    while let Some(line) = node.next_line(Duration::from_secs(1)) {
-        if line.in_reply_to().is_some() {
-            replies.push(line);
-        }
-    }
-    replies
+/// Returns the requests that the node answers before a new one.
+fn answered(node: &mut Node) -> Vec<u64> {
+    let (line, last) = node.request(r#""type":"echo","echo":0"#);
+    node.send(&line);
+    std::iter::from_fn(|| node.reply().in_reply_to().filter(|msg_id| *msg_id != last)).collect()
 }
 
 #[test]
@@ -69,12 +73,12 @@ fn a_node_without_timers_drops_only_stale_requests() {
     let mut node = Node::start(1, &[]);
     node.still_answers();
     stop(&mut node, LONG_STOP, broadcast_three);
-    thread::sleep(Duration::from_millis(300));
+    node.log.wait_for(DROPPED);
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": []"#);
     assert_eq!(stale(&mut node), 3);
     let finished = node.finish();
     assert!(finished.status.success() && finished.rest.is_empty(), "{finished:?}");
-    assert_eq!(finished.stderr.matches("was suspended").count(), 1, "{}", finished.stderr);
+    assert_eq!(finished.stderr.matches(DROPPED).count(), 1, "{}", finished.stderr);
 }
 
 #[test]
@@ -87,7 +91,7 @@ fn a_node_with_timers_drops_only_stale_requests() {
             node.send(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","value":8}}"#);
             broadcast_three(node);
         });
-        thread::sleep(Duration::from_millis(300));
+        node.log.wait_for(DROPPED);
         node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": [7]"#);
         assert_eq!(stale(&mut node), 4);
         node.finish_cleanly();
@@ -113,17 +117,20 @@ fn a_short_stop_drops_nothing() {
 
 #[test]
 fn a_long_idle_node_answers_immediately() {
-    let mut node = Node::start(1, &[]);
-    node.still_answers();
-    thread::sleep(Duration::from_secs(9));
-    node.still_answers();
-    // The signal alone is not a suspension.
-    signal(node.pid(), "-CONT");
-    thread::sleep(Duration::from_secs(5));
-    signal(node.pid(), "-CONT");
-    node.still_answers();
-    assert_eq!(stale(&mut node), 0);
-    node.finish_cleanly();
+    for_each_concurrently([false, true], |is_signalled| {
+        let mut node = Node::start(1, &[]);
+        node.still_answers();
+        for _ in 0..2 {
+            thread::sleep(LONG_STOP);
+            // The signal alone is not a suspension.
+            if is_signalled {
+                signal(node.pid(), Signal::CONT);
+            }
+        }
+        node.still_answers();
+        assert_eq!(stale(&mut node), 0);
+        node.finish_cleanly();
+    });
 }
 
 #[test]
@@ -141,8 +148,7 @@ fn under_load_no_request_from_before_a_resume_is_answered() {
             before.extend(load(&mut node, 5));
             thread::sleep(Duration::from_millis(10));
         }
-        let answered = replies_until_silence(&mut node).len();
-        assert_eq!(answered, before.len());
+        assert_eq!(answered(&mut node), before);
         let mut during = Vec::new();
         stop(&mut node, LONG_STOP, |node| {
             for _ in 0..40 {
@@ -150,10 +156,9 @@ fn under_load_no_request_from_before_a_resume_is_answered() {
                 thread::sleep(Duration::from_millis(50));
             }
         });
-        thread::sleep(Duration::from_millis(300));
+        node.log.wait_for(DROPPED);
         let after = load(&mut node, 50);
-        let answered: Vec<u64> = replies_until_silence(&mut node).iter().filter_map(Line::in_reply_to).collect();
-        assert_eq!(answered, after, "{nodes} nodes");
+        assert_eq!(answered(&mut node), after, "{nodes} nodes");
         assert_eq!(stale(&mut node), during.len() as u64);
         node.finish_cleanly();
     });
@@ -163,25 +168,24 @@ fn under_load_no_request_from_before_a_resume_is_answered() {
 fn a_backlog_beyond_the_pipe_is_dropped_without_gaps() {
     let mut node = Node::start(1, &[]);
     node.still_answers();
-    signal(node.pid(), "-STOP");
-    let pid = node.pid();
-    let resume = thread::spawn(move || {
-        thread::sleep(LONG_STOP);
-        signal(pid, "-CONT");
-    });
     // A pipe holds 64 KiB. The rest waits in the writer, which is this test.
     let lines = 5_000_u32;
     // Use one write: the node drops input for a limited time, and a slow machine needs longer to generate the lines.
     let line = |value| node.request(&format!(r#""type":"broadcast","message":{value}"#));
     let (all, ids): (String, Vec<u64>) = (0..lines).map(line).map(|(line, msg_id)| (line + "\n", msg_id)).unzip();
+    let pid = node.pid();
+    signal(pid, Signal::STOP);
+    let resume = thread::spawn(move || {
+        thread::sleep(LONG_STOP);
+        signal(pid, Signal::CONT);
+    });
     node.send_bytes(all.as_bytes());
     resume.join().unwrap();
-    thread::sleep(Duration::from_millis(300));
-    let (answered, dropped) = (replies_until_silence(&mut node), stale(&mut node));
+    node.log.wait_for(DROPPED);
+    let (answered, dropped) = (answered(&mut node), stale(&mut node));
     // How much of the rest is dropped depends on when the writer is scheduled; `backlog` tests that in virtual time.
     let in_the_pipe = all[..60 << 10].matches('\n').count() as u64;
     assert!(dropped >= in_the_pipe, "{dropped} of {in_the_pipe}");
-    let answered: Vec<u64> = answered.iter().filter_map(Line::in_reply_to).collect();
     assert_eq!(answered, ids[dropped as usize..]);
     node.finish_cleanly();
 }
@@ -194,7 +198,7 @@ fn a_line_split_by_a_suspension_is_dropped_whole() {
     node.send_bytes(first.as_bytes());
     thread::sleep(Duration::from_millis(100));
     stop(&mut node, LONG_STOP, |_| {});
-    thread::sleep(Duration::from_millis(300));
+    node.log.wait_for(DROPPED);
     node.send_bytes(second.as_bytes());
     node.send_bytes(b"\n");
     node.expect(r#""type":"read""#, r#""type": "read_ok", "messages": []"#);
@@ -205,7 +209,9 @@ fn a_line_split_by_a_suspension_is_dropped_whole() {
 #[test]
 fn a_queued_init_is_answered() {
     let mut node = Node::spawn(&[]);
-    thread::sleep(Duration::from_millis(300));
+    // The warning about this line shows that the event loop is running.
+    node.send("not JSON");
+    node.log.wait_for("WARN");
     let (line, _) = node.request(r#""type":"init","node_id":"n1","node_ids":["n1"]"#);
     stop(&mut node, LONG_STOP, |node| node.send(&line));
     assert_eq!(node.reply().kind(), "init_ok");
@@ -219,7 +225,8 @@ const REQUESTS: u64 = 3_000;
 /// Sends more requests than can be answered while stdout is not read, for longer than the suspension threshold. Then
 /// reads, and sends one more. Returns the answered requests, and the last request that was in the pipe during the wait.
 fn answered_to_a_slow_reader(is_stopped: bool) -> (Vec<u64>, u64) {
-    let mut child = command().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut child = command().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut log = Log::of(&mut child);
     let (mut stdin, stdout, pid) = (child.stdin.take().unwrap(), child.stdout.take().unwrap(), child.id());
     let init = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":0,"node_id":"n1","node_ids":["n1"]}}"#;
     let echo = |msg_id: u64| {
@@ -236,16 +243,19 @@ fn answered_to_a_slow_reader(is_stopped: bool) -> (Vec<u64>, u64) {
         }
         stdin
     });
-    // This is long enough for the node to block in its write.
-    thread::sleep(Duration::from_millis(500));
+    // The node is about to block in its write once half of the pipe is full.
+    let deadline = Instant::now() + TIMEOUT;
+    while rustix::io::ioctl_fionread(&stdout).unwrap() < 32 << 10 {
+        assert!(Instant::now() < deadline, "the node should fill its stdout");
+        thread::sleep(Duration::from_millis(50));
+    }
     if is_stopped {
-        signal(pid, "-STOP");
+        signal(pid, Signal::STOP);
     }
     thread::sleep(LONG_STOP);
     let waited = written.load(Ordering::Relaxed);
     if is_stopped {
-        signal(pid, "-CONT");
-        thread::sleep(Duration::from_millis(300));
+        signal(pid, Signal::CONT);
     }
     let reading = thread::spawn(move || {
         let mut answered = Vec::new();
@@ -256,7 +266,9 @@ fn answered_to_a_slow_reader(is_stopped: bool) -> (Vec<u64>, u64) {
         answered
     });
     let mut stdin = asking.join().unwrap();
-    thread::sleep(Duration::from_millis(500));
+    if is_stopped {
+        log.wait_for(DROPPED);
+    }
     stdin.write_all(echo(REQUESTS + 1).as_bytes()).unwrap();
     drop(stdin);
     let answered = reading.join().unwrap();

@@ -147,16 +147,14 @@ fn creation_is_retried_but_an_empty_log_is_corrupt() {
     assert_eq!(fs::metadata(folder.join("records")).unwrap().len(), 0);
 }
 
-/// Uses a small tmpfs, which needs permission to mount. `full.rs` has the same test on a simulated disk.
+/// Uses a small tmpfs. `full.rs` has the same test on a simulated disk.
 #[test]
+#[ignore = "needs permission to mount a file system; the gate runs it"]
 fn a_full_file_system_rejects_records_until_space_is_freed() {
     let parent = Folder::new("full");
     fs::create_dir_all(&parent.0).unwrap();
     let mount = Command::new("mount").args(["-t", "tmpfs", "-o", "size=4m", "tmpfs"]).arg(&parent.0).output();
-    if !mount.is_ok_and(|output| output.status.success()) {
-        println!("not run: no permission to mount a file system");
-        return;
-    }
+    assert!(mount.as_ref().is_ok_and(|output| output.status.success()), "{mount:?}");
     let result = std::panic::catch_unwind(|| {
         fs::write(parent.0.join("other"), vec![1; 2 << 20]).unwrap();
         let mut directory = Directory::open(&parent.0, "n1").unwrap();

@@ -6,19 +6,19 @@ use std::process::{Child, ChildStdin, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use rumormill_sim::{Delay, Links, Micros, Network};
 
-use super::{Check, Line, TIMEOUT, all_of, command, for_each_line, node_ids, wait_for_exit};
+use super::{Check, Line, Log, TIMEOUT, command, for_each_line, node_ids, wait_for_exit};
 
 /// Initialized nodes `n1` … `n<count>`, a router between them, and one client `c1`.
 pub(crate) struct Cluster {
     ids: Vec<String>,
     children: Vec<Child>,
     stdins: Vec<Stdin>,
-    stderrs: Vec<JoinHandle<String>>,
+    stderrs: Vec<Log>,
     shared: Arc<Shared>,
     next_request: AtomicU64,
     started: Instant,
@@ -66,7 +66,7 @@ impl Cluster {
                 .spawn()
                 .expect("the program starts");
             stdins.push(Arc::new(Mutex::new(child.stdin.take())));
-            stderrs.push(all_of(child.stderr.take().expect("stderr is a pipe")));
+            stderrs.push(Log::of(&mut child));
             let stdout = child.stdout.take().expect("stdout is a pipe");
             let to_router = to_router.clone();
             thread::spawn(move || {
@@ -178,8 +178,8 @@ impl Cluster {
             let status = wait_for_exit(child, TIMEOUT).unwrap_or_else(|| panic!("{id} did not exit at end of input"));
             assert!(status.success(), "{id}: {status:?}");
         }
-        for (stderr, id) in self.stderrs.drain(..).zip(&self.ids) {
-            let stderr = stderr.join().expect("stderr can be read");
+        for (stderr, id) in self.stderrs.iter_mut().zip(&self.ids) {
+            let stderr = stderr.read_to_end();
             assert!(!stderr.contains("panicked"), "{id}: {stderr}");
         }
         let seen = self.seen();

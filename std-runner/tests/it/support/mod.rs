@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, ExitStatus};
 use std::sync::mpsc::{self, Receiver};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value};
@@ -206,13 +206,31 @@ fn for_each_line(pipe: impl Read, mut wanted: impl FnMut(Vec<u8>) -> bool) {
     }
 }
 
-/// All bytes of a pipe until it is closed.
-fn all_of(mut pipe: impl Read + Send + 'static) -> JoinHandle<String> {
-    thread::spawn(move || {
-        let mut bytes = Vec::new();
-        let _ = pipe.read_to_end(&mut bytes);
-        String::from_utf8_lossy(&bytes).into_owned()
-    })
+/// The stderr of a process.
+pub(crate) struct Log {
+    lines: Receiver<Vec<u8>>,
+    text: String,
+}
+
+impl Log {
+    pub(crate) fn of(child: &mut Child) -> Self {
+        Self { lines: lines_of(child.stderr.take().expect("stderr is a pipe")), text: String::new() }
+    }
+
+    /// Waits until the log contains `needle`.
+    #[track_caller]
+    pub(crate) fn wait_for(&mut self, needle: &str) {
+        while !self.text.contains(needle) {
+            let Ok(line) = self.lines.recv_timeout(TIMEOUT) else { panic!("expected `{needle}` in: {}", self.text) };
+            self.text += &String::from_utf8_lossy(&line);
+        }
+    }
+
+    /// Waits until the process closes stderr, and returns the whole log.
+    fn read_to_end(&mut self) -> String {
+        self.lines.iter().for_each(|line| self.text += &String::from_utf8_lossy(&line));
+        std::mem::take(&mut self.text)
+    }
 }
 
 /// Returns the exit status, or `None` if the process is still running after `timeout`.

@@ -4,17 +4,16 @@ use std::ffi::OsStr;
 use std::io::Write;
 use std::process::{Child, ChildStdin, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::{Check, Line, TIMEOUT, all_of, command, lines_of, wait_for_exit};
+use super::{Check, Line, Log, TIMEOUT, command, lines_of, wait_for_exit};
 
 /// A running node `n1`.
 pub(crate) struct Node {
     child: Child,
     stdin: Option<ChildStdin>,
     stdout: Receiver<Vec<u8>>,
-    stderr: Option<JoinHandle<String>>,
+    pub(crate) log: Log,
     check: Check,
     next_request: u64,
     printed: Vec<u8>,
@@ -50,7 +49,7 @@ impl Node {
         Self {
             stdin: child.stdin.take(),
             stdout: lines_of(child.stdout.take().expect("stdout is a pipe")),
-            stderr: child.stderr.take().map(all_of),
+            log: Log::of(&mut child),
             child,
             check: Check::new("n1"),
             next_request: 1,
@@ -107,7 +106,7 @@ impl Node {
         if let Err(why) = stdin.write_all(bytes) {
             self.stdin = None;
             let ended = wait_for_exit(&mut self.child, Duration::from_secs(2));
-            panic!("the node has stopped reading ({why}, {ended:?}): {}", self.take_stderr());
+            panic!("the node has stopped reading ({why}, {ended:?}): {}", self.log.read_to_end());
         }
     }
 
@@ -131,7 +130,7 @@ impl Node {
             let Some(line) = self.next_line(deadline.saturating_duration_since(Instant::now())) else {
                 let ended = self.child.try_wait();
                 if matches!(ended, Ok(Some(_))) {
-                    panic!("no reply, the node has stopped: {ended:?}, {}", self.take_stderr());
+                    panic!("no reply, the node has stopped: {ended:?}, {}", self.log.read_to_end());
                 }
                 panic!("no reply");
             };
@@ -217,7 +216,7 @@ impl Node {
         }
         let status = wait_for_exit(&mut self.child, deadline.saturating_duration_since(Instant::now()));
         let status = status.expect("the node exits at end of input");
-        Finished { status, rest, stdout: std::mem::take(&mut self.printed), stderr: self.take_stderr() }
+        Finished { status, rest, stdout: std::mem::take(&mut self.printed), stderr: self.log.read_to_end() }
     }
 
     /// Like [`finish`](Self::finish), and asserts a clean exit without leftover output.
@@ -229,10 +228,6 @@ impl Node {
         if let Some(reply) = finished.rest.iter().find(|line| line.in_reply_to().is_some()) {
             panic!("an unexpected reply: {}", reply.text);
         }
-    }
-
-    fn take_stderr(&mut self) -> String {
-        self.stderr.take().and_then(|thread| thread.join().ok()).unwrap_or_default()
     }
 }
 
