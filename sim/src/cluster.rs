@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use rumormill_core::id::{hash_bytes, mix2};
 use rumormill_core::{Now, Rejected, Transmit};
 
 use crate::Micros;
@@ -452,9 +453,7 @@ impl<N: Machine> Cluster<N> {
         assert!(bytes <= limit, "{bytes} bytes, {limit} are allowed: {}", String::from_utf8_lossy(line));
         self.longest = self.longest.max(bytes);
         self.last_sent_us = self.now_us;
-        self.fingerprint = line.iter().fold(self.fingerprint ^ from as u64, |hash, byte| {
-            (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
-        });
+        self.fingerprint = mix2(self.fingerprint ^ from as u64, hash_bytes(line));
         if let Some(log) = &mut self.log {
             log.push(Sent { at_us: self.now_us, from, to, bytes });
         }

@@ -3,16 +3,14 @@
 //! Messages of the built-in node are parsed entry by entry. In any other message, every integer in the body counts as a
 //! value, except `msg_id` and `in_reply_to`. Only values that a client added are used later.
 
-use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-
 use rumormill_core::causality::{Arg, Tag};
+use rumormill_core::id::{hash_bytes, mix2};
 use rumormill_core::wire::gossip::{Inbound, Note, Received};
 use rumormill_core::wire::{Chunks, Item, Key, Kind, Message, Pairs, RawEntry, Scratch, Str, Token};
 
 use crate::settings::value_of;
 
-use super::id::number;
+use super::id::split_number;
 
 /// The tags of map entries, which end with a timestamp.
 const WRITE: Tag = Tag(b'w');
@@ -107,13 +105,13 @@ pub(super) fn inspect_message(line: &[u8], values: bool, two_cells: bool) -> Obs
 }
 
 fn own_rows(message: &Message<'_>) -> Vec<(u64, u64)> {
-    let me = message.src.and_then(|src| number(std::str::from_utf8(src.raw()).ok()?, 'n'));
-    let (Some(me), Some(Token::Object(digest))) = (me, message.get(Key::Digest)) else { return Vec::new() };
+    let (Some(src), Some(Token::Object(digest))) = (message.src, message.get(Key::Digest)) else { return Vec::new() };
+    let me = row(src.raw()).map(|(node, _)| node);
     let own = |(name, frontier): (Str<'_>, Token<'_>)| match (row(name.raw()), frontier) {
-        (Some((node, epoch)), Token::Int(frontier)) if node == me => Some((epoch, u64::try_from(frontier).ok()?)),
+        (Some((node, epoch)), Token::Int(frontier)) if Some(node) == me => Some((epoch, u64::try_from(frontier).ok()?)),
         _ => None,
     };
-    Pairs::new(digest).filter_map(own).collect()
+    Pairs::new(digest).filter(|(name, _)| name.raw().starts_with(src.raw())).filter_map(own).collect()
 }
 
 fn ours(data: &str, values: bool, two_cells: bool) -> Observed {
@@ -124,7 +122,7 @@ fn ours(data: &str, values: bool, two_cells: bool) -> Observed {
     while let Some(chunk) = chunks.chunk() {
         let (mut to, mut shown) = (chunk.from, chunk.from);
         let row = row(chunk.row.raw());
-        let (mut before_skip, mut cells) = (None, BTreeSet::new());
+        let (mut before_skip, mut first_tag, mut has_two_tags) = (None, None, false);
         while let Some(item) = chunks.item() {
             if matches!(&item, Item::Entry(raw) if Note::of(raw).is_some()) {
                 continue;
@@ -137,7 +135,7 @@ fn ours(data: &str, values: bool, two_cells: bool) -> Observed {
                 // A membership entry proves nothing about the client changes before it.
                 if let Some(tag) = tag(&item, &mut scratch).filter(|tag| *tag != MEMBER) {
                     shown = to;
-                    cells.insert(tag.0);
+                    has_two_tags |= *first_tag.get_or_insert(tag.0) != tag.0;
                 }
                 if let (Some((node, epoch)), Some((content, stamp_us))) = (row, content(&item, &mut scratch)) {
                     seen.changes.push(Change { node, epoch, seq: to, content, stamp_us });
@@ -150,7 +148,7 @@ fn ours(data: &str, values: bool, two_cells: bool) -> Observed {
             }
         }
         // An omitted total may have changed after `to`, in which case the message carries none of it.
-        if let Some(before_skip) = before_skip.filter(|_| two_cells && cells.len() < 2) {
+        if let Some(before_skip) = before_skip.filter(|_| two_cells && !has_two_tags) {
             shown = before_skip;
         }
         if let Some((node, incarnation)) = row {
@@ -173,33 +171,21 @@ fn tag(item: &Item<'_>, scratch: &mut Scratch) -> Option<Tag> {
 /// Returns a hash of an entry's content, and its timestamp if any. A repeated deletion replaces the write and keeps its
 /// timestamp, so the written value is not hashed.
 fn content(item: &Item<'_>, scratch: &mut Scratch) -> Option<(u64, Option<u64>)> {
-    let mut hasher = DefaultHasher::new();
-    let mut hash = |arg: &Arg<'_>| match arg {
-        Arg::Int(int) => int.hash(&mut hasher),
-        Arg::Big(big) => big.hash(&mut hasher),
-        Arg::Text(text) => text.hash(&mut hasher),
-        Arg::Row { node, incarnation } => (node, incarnation).hash(&mut hasher),
+    let hash = |before, arg: &Arg<'_>| match *arg {
+        Arg::Int(int) => mix2(before, int as u64),
+        Arg::Big(big) => mix2(before, big),
+        Arg::Text(text) => mix2(before, hash_bytes(text.as_bytes())),
+        Arg::Row { node, incarnation } => mix2(mix2(before, hash_bytes(node.as_bytes())), incarnation),
     };
     let entry = match item {
-        Item::Int(int) => {
-            hash(&Arg::Int(*int));
-            return Some((hasher.finish(), None));
-        }
+        Item::Int(int) => return Some((*int as u64, None)),
         Item::Entry(raw) => raw.resolve(scratch)?,
         Item::Skip(_) => return None,
     };
-    let mut stamp_us = None;
-    match (entry.tag, entry.args()) {
-        (WRITE, [key, _, stamp]) | (DELETE, [key, stamp]) => {
-            [key, stamp].into_iter().for_each(&mut hash);
-            stamp_us = stamp.as_unsigned();
-        }
-        (tag, args) => {
-            hash(&Arg::Int(tag.0.into()));
-            args.iter().for_each(hash);
-        }
-    }
-    Some((hasher.finish(), stamp_us))
+    Some(match (entry.tag, entry.args()) {
+        (WRITE, [key, _, stamp]) | (DELETE, [key, stamp]) => (hash(hash(0, key), stamp), stamp.as_unsigned()),
+        (tag, args) => (args.iter().fold(tag.0.into(), hash), None),
+    })
 }
 
 /// The value of a set entry, if it is an integer or a string that the lab generated.
@@ -215,9 +201,10 @@ fn value(raw: &RawEntry<'_>, scratch: &mut Scratch) -> Option<i64> {
 
 /// Parses a row name into node and epoch: `n1@7` is node 1 in epoch 7, and `n1` is node 1 in epoch 0.
 fn row(name: &[u8]) -> Option<(usize, u64)> {
-    let name = std::str::from_utf8(name).ok()?;
-    let (id, incarnation) = name.split_once('@').unwrap_or((name, "0"));
-    Some((number(id, 'n')?, incarnation.parse().ok()?))
+    let [b'n', name @ ..] = name else { return None };
+    let (node, rest) = split_number(name)?;
+    let (epoch, rest) = if let [b'@', epoch @ ..] = rest { split_number(epoch)? } else { (0, rest) };
+    rest.is_empty().then_some((usize::try_from(node).ok()?, epoch))
 }
 
 /// Collects all integers in a value. The depth of recursion is bounded by serde_json.

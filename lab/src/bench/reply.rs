@@ -30,7 +30,9 @@ pub(super) fn envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
     if line.iter().all(u8::is_ascii_whitespace) {
         return Err((Misdeed::MalformedLine, "a blank line".to_owned()));
     }
-    serde_json::from_slice(line).map_err(|error| match serde_json::from_slice::<Fields<'_>>(line) {
+    // In a debug build, only the parser for `str` is optimized. The other one reports invalid UTF-8.
+    let parsed = str::from_utf8(line).map_or_else(|_| serde_json::from_slice(line), serde_json::from_str);
+    parsed.map_err(|error| match serde_json::from_slice::<Fields<'_>>(line) {
         Ok(Fields(fields)) => {
             let known = ["id", "src", "dest", "body"];
             match fields.iter().find(|(key, _)| !known.contains(&key.as_ref())) {

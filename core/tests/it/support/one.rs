@@ -130,9 +130,9 @@ impl One {
         let (mut reply, mut line) = (None, Vec::new());
         while let Some(sent) = self.nodes.poll_transmit(self.now_us, 0, &mut line) {
             match sent {
-                Transmit::Reply => reply = Some(serde_json::from_slice(&line).unwrap()),
+                Transmit::Reply => reply = Some(serde_json::from_str(str::from_utf8(&line).unwrap()).unwrap()),
                 Transmit::Gossip(_) => {
-                    let message: Json = serde_json::from_slice(&line).unwrap();
+                    let message: Json = serde_json::from_str(str::from_utf8(&line).unwrap()).unwrap();
                     self.sent.push(Sent {
                         at_ms: self.now_us / 1_000,
                         to: message["dest"].as_str().unwrap().to_owned(),
