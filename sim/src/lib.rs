@@ -50,9 +50,6 @@ mod joined;
 mod machine;
 mod network;
 mod nodes;
-#[cfg(all(debug_assertions, not(test)))]
-#[doc(hidden)]
-pub mod once;
 mod rewrite;
 mod seat;
 mod speaker;

@@ -31,6 +31,7 @@ use rumormill_core::storage::Heap;
 
 /// Runs a node with these options until stdin ends or stdout is closed.
 #[must_use]
+#[inline] // Only a crate that calls this function compiles a node for it.
 pub fn main(options: &options::Options) -> ExitCode {
     run::<Heap>(options)
 }

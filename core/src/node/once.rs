@@ -9,29 +9,12 @@ use alloc::vec::Vec;
 use super::{Member, Node};
 use crate::config::Config;
 use crate::replicated::Change;
-use crate::service::Application;
 use crate::storage::{Heap, Limits};
 use crate::time::Now;
 
 /// References the methods that programs use, to force their instantiation. Never called.
 pub fn compile(node: &mut Node<Heap>, config: Config, limits: Limits, now: Now, line: &[u8], sink: &mut Vec<u8>) {
-    calls(node, config, limits, now, line, sink);
-    // Many tests and examples use this storage.
-    #[cfg(feature = "ablation")]
-    if let Ok(mut node) = Node::<crate::storage::Tiny>::new(config) {
-        calls(&mut node, config, limits, now, line, sink);
-    }
-}
-
-fn calls<S: Application>(
-    node: &mut Node<S>,
-    config: Config,
-    limits: Limits,
-    now: Now,
-    line: &[u8],
-    sink: &mut Vec<u8>,
-) {
-    let _ = Node::<S>::with_limits(config, limits).map(|mut node| {
+    let _ = Node::<Heap>::with_limits(config, limits).map(|mut node| {
         let _ = node.join("", [""], now);
         if let Ok(mut recovery) = node.recover("", [""]) {
             let _ = recovery.read(0, line);
@@ -48,7 +31,7 @@ fn calls<S: Application>(
     let _ = node.poll_event().is_some() || node.poll_refusal().is_some();
     let _ = (node.poll_timeout(), node.stats(), node.is_settled());
     let Some(member) = node.member_mut() else { return };
-    let _ = Member::<S>::join_with_limits(config, limits, "", [""], now);
+    let _ = Member::<Heap>::join_with_limits(config, limits, "", [""], now);
     let _ = member.handle_line(now, line);
     let _ = member.handle_gossip(now, line);
     member.handle_timeout(now);

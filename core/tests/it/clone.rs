@@ -1,8 +1,6 @@
 //! A cloned node is independent of the original: the same inputs give the same outputs, and inputs of one do not change
 //! the other.
 
-#![cfg(feature = "alloc")]
-
 use rumormill_core::data_type::Application;
 use rumormill_core::storage::{Heap, Small, Tiny};
 use rumormill_core::{Change, Config, Node, Now, Strategy, Value};

@@ -94,7 +94,6 @@ laws! {
     counter: Counter on Tiny;
     map: LwwMap on Tiny;
     product: Together on Tiny;
-    #[cfg(feature = "alloc")]
     product_on_the_heap: Together on rumormill_core::storage::Heap;
 }
 

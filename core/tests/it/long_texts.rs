@@ -1,6 +1,5 @@
 //! Strings of up to 65,536 bytes, which only heap storage supports: with both strategies, with escapes, repeatedly
 //! overwritten, and with a full store.
-#![cfg(feature = "alloc")]
 
 use rumormill_core::storage::{Heap, Limits, Storage as _, TEXT_BYTES_MAX};
 use rumormill_core::{Change, Config, Member, Strategy, UpdateError, Value};

@@ -11,9 +11,9 @@ const NAMES: usize = 4_000;
 /// This process's resident memory in bytes, excluding file-backed pages such as the program itself. A node reserves
 /// more, and touches it on demand.
 fn resident() -> usize {
-    let text = std::fs::read_to_string("/proc/self/statm").unwrap();
-    let pages: Vec<usize> = text.split_whitespace().map(|number| number.parse().unwrap()).collect();
-    (pages[1] - pages[2]) * 4_096
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let row = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+    row.trim_end_matches("kB").trim().parse::<usize>().unwrap() << 10
 }
 
 fn member(strategy: Strategy) -> Member<Heap> {
@@ -35,6 +35,8 @@ fn a_former_member_takes_130_bytes_or_190_with_writes() {
         assert!(output.status.success() && said.contains("1 passed"), "{}", String::from_utf8_lossy(&output.stderr));
         return;
     }
+    // One huge page would exceed the whole allowance.
+    rustix::thread::disable_transparent_huge_pages(true).unwrap();
     for strategy in Strategy::ALL {
         let mut node = member(strategy);
         let before = resident();

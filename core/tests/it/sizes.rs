@@ -68,7 +68,6 @@ fn record_and_stack_type_sizes_are_stable() {
     }
 }
 
-#[cfg(feature = "alloc")]
 #[test]
 fn minimum_message_limits_match_the_documentation() {
     use rumormill_core::Strategy;

@@ -372,7 +372,6 @@ fn every_pooled_row_has_both_counter_cells_in_its_vectors() {
         replica.store.vectors(Lane::Push, |name, _| panic!("{name}"));
     }
     check::<Tiny>();
-    #[cfg(feature = "alloc")]
     check::<rumormill_core::storage::Heap>();
 }
 

@@ -15,7 +15,7 @@ use rumormill_sim::{Cluster, Delay, Delivery, Links, Seat, State};
 
 /// The root of the repository.
 pub(crate) fn repository() -> &'static Path {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
 }
 
 /// The limits of a simulated node. They are small, so that thousands of nodes fit into memory.
