@@ -1,7 +1,7 @@
 //! The key-value store: a last-writer-wins map.
 //!
 //! An entry consists of a key, a value and a timestamp. The entry with the larger (timestamp, node id, epoch) wins.
-//! This order is total, so all replicas choose the same winner.
+//! Only a faulty member produces two values that tie, and then their hashes decide, so all replicas choose the same winner.
 //!
 //! A deletion leaves a *tombstone*, which has a timestamp and a dot like a write. On equal timestamps, a deletion wins
 //! over a write. Tombstones are invisible to readers and do not affect the fingerprint. A tombstone is purged once no
@@ -374,39 +374,59 @@ pub(super) fn order<S: Storage>(causality: &Causality<S>, one: RowId, other: Row
 }
 
 impl<S: Storage> LwwMap<S> {
-    /// Whether `decoded` does not replace a stored entry with this timestamp and row, which may be a tombstone.
+    /// Whether `decoded` does not replace a stored entry, given its timestamp, whether it is a tombstone, its dot and
+    /// the hash of its value.
     #[inline(always)]
-    fn is_older<V>(
+    fn is_older(
         causality: &Causality<S>,
         dot: Dot,
-        decoded: &Decoded<'_, V>,
+        decoded: &Decoded<'_, impl Content>,
         stored: (u64, bool),
-        row: RowId,
+        stored_dot: Dot,
+        stored_hash: impl FnOnce() -> Option<u64>,
     ) -> bool {
+        let values = || match decoded.value.map(Content::hash).cmp(&stored_hash()) {
+            Ordering::Equal => Ordering::Equal,
+            // A node's second write with one timestamp must lose, because released versions ignore it.
+            hashes => stored_dot.seq.cmp(&dot.seq).then(hashes),
+        };
         let stamps = (decoded.stamp_us, decoded.value.is_none()).cmp(&stored);
-        stamps.then_with(|| order(causality, dot.row, row)).is_le()
+        stamps.then_with(|| order(causality, dot.row, stored_dot.row).then_with(values)).is_le()
     }
 
     /// Whether the slot's entry is at least as new as `decoded`.
-    fn is_superseded<V>(causality: &Causality<S>, dot: Dot, decoded: &Decoded<'_, V>, slot: &Slot<Handle<S>>) -> bool {
-        Self::is_older(causality, dot, decoded, (slot.stamp_us, slot.is_tombstone()), slot.row())
+    fn is_superseded(
+        &self,
+        causality: &Causality<S>,
+        dot: Dot,
+        decoded: &Decoded<'_, impl Content>,
+        slot: &Slot<Handle<S>>,
+    ) -> bool {
+        let (stored, stored_dot) = ((slot.stamp_us, slot.is_tombstone()), Dot { row: slot.row(), seq: slot.link.seq });
+        Self::is_older(causality, dot, decoded, stored, stored_dot, || slot.value.hash(&self.texts))
     }
 
     #[cfg(feature = "alloc")]
     #[inline(always)]
-    fn is_older_than<V>(causality: &Causality<S>, dot: Dot, decoded: &Decoded<'_, V>, stored: &Record<'_>) -> bool {
-        Self::is_older(causality, dot, decoded, (stored.stamp_us, stored.value.is_none()), stored.dot.row)
+    fn is_older_than(
+        causality: &Causality<S>,
+        dot: Dot,
+        decoded: &Decoded<'_, impl Content>,
+        stored: &Record<'_>,
+    ) -> bool {
+        let Record { stamp_us, value, .. } = *stored;
+        Self::is_older(causality, dot, decoded, (stamp_us, value.is_none()), stored.dot, || value.map(Content::hash))
     }
 
     /// Whether the map has an entry that is at least as new as `decoded`.
     #[inline(always)]
-    fn includes<V>(&self, causality: &Causality<S>, dot: Dot, decoded: &Decoded<'_, V>) -> bool {
+    fn includes(&self, causality: &Causality<S>, dot: Dot, decoded: &Decoded<'_, impl Content>) -> bool {
         #[cfg(feature = "alloc")]
         if self.is_level_1() && is_reserved(decoded.key) {
             return self.record_of(decoded.key).is_some_and(|it| Self::is_older_than(causality, dot, decoded, &it));
         }
         let slot = self.find_slot(decoded.key).and_then(|at| self.slots.get(at as usize));
-        slot.is_some_and(|slot| Self::is_superseded(causality, dot, decoded, slot))
+        slot.is_some_and(|slot| self.is_superseded(causality, dot, decoded, slot))
     }
 
     /// Checks the length of an entry's value, and its timestamp.

@@ -636,6 +636,23 @@ fn a_conflicting_entry_under_a_used_dot_still_converges() {
 }
 
 #[test]
+fn two_values_under_one_dot_and_timestamp_converge() {
+    for (strategy, forged) in Strategy::ALL.into_iter().flat_map(|it| (0..8).map(move |forged| (it, forged))) {
+        let mut sim = cluster(strategy, 3);
+        sim.partition(&[0]);
+        sim.ask(0, r#""type":"write","key":"k","value":9"#);
+        let (_, stamp) = sim.node(0).store().map.get(rumormill_core::Value::Text("k")).unwrap();
+        let data = format!(r#"[["n0@1000000",0,["w","k",{forged},{stamp}]]]"#);
+        forge(&mut sim, 2, 1, &format!(r#""inc":1000002,"digest":{{"n0@1000000":1}},"data":{data}"#));
+        assert_eq!(sim.node(1).store().map.len(), 1);
+        sim.heal();
+        sim.converge(120_000);
+        sim.fall_silent(120_000);
+        sim.assert_equal_states();
+    }
+}
+
+#[test]
 fn changes_reach_a_member_falsely_reported_to_have_them() {
     for strategy in Strategy::ALL {
         let reaches = |nodes: usize| {

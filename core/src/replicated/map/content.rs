@@ -11,6 +11,8 @@ use crate::storage::{Storage, Texts};
 pub(crate) trait Content: Copy {
     /// The bytes that it is charged.
     fn size(self, measure: Measure) -> usize;
+    /// See [`Value::hash`].
+    fn hash(self) -> u64;
     /// Whether its spelling has at most `limit` bytes as JSON.
     fn is_within<S: Storage>(self, limit: usize) -> bool;
     /// Overwrites a stored value in place if that is possible, and returns whether it did.
@@ -20,6 +22,10 @@ pub(crate) trait Content: Copy {
 }
 
 impl Content for Value<'_> {
+    fn hash(self) -> u64 {
+        Value::hash(&self)
+    }
+
     #[inline(always)]
     fn size(self, measure: Measure) -> usize {
         match measure {
@@ -54,6 +60,10 @@ impl Content for Value<'_> {
 
 #[cfg(feature = "alloc")]
 impl Content for Raw<'_> {
+    fn hash(self) -> u64 {
+        Raw::hash(self)
+    }
+
     #[inline]
     fn size(self, measure: Measure) -> usize {
         if measure == Measure::Packed { self.len() } else { self.spelled_len() }

@@ -38,7 +38,7 @@ impl<S: Storage> LwwMap<S> {
         let Decoded { key, value, stamp_us } = decoded;
         let (at, before) = match found.and_then(|at| Some((at, self.slots.get(at as usize)?))) {
             Some((at, slot)) => {
-                if Self::is_superseded(causality, dot, &decoded, slot) {
+                if self.is_superseded(causality, dot, &decoded, slot) {
                     let _ = causality.clock.observe(stamp_us);
                     self.close_holes(dot, key, stamp_us);
                     return Ok(None);

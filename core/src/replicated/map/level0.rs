@@ -47,7 +47,7 @@ impl<S: Storage> LwwMap<S> {
         // wrote: it must have been stored once, and then removed.
         let proves = |slot: &Slot<_>| slot.is_tombstone() || causality.rows.is_immune(dot.row);
         let slot = self.find(decoded.key).and_then(|at| self.slots.get(at as usize));
-        slot.is_none_or(|slot| proves(slot) && !Self::is_superseded(causality, dot, &decoded, slot))
+        slot.is_none_or(|slot| proves(slot) && !self.is_superseded(causality, dot, &decoded, slot))
     }
 
     #[doc(hidden)]
