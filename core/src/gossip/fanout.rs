@@ -74,6 +74,18 @@ impl<S: Storage> Fanout<S> {
     }
 }
 
+/// The first ranks that follow `rank` on a cycle through all `count` ranks. Nodes with the same `seed` draw the same
+/// cycle. O(√count).
+///
+/// The stride is random, and taken modulo a prime, so that every stride is possible and visits all ranks.
+pub(super) fn cycle(rank: u32, count: u32, seed: u64) -> impl Iterator<Item = u32> {
+    let is_prime = |n: &u32| (2..*n).take_while(|it| it * it <= *n).all(|it| !n.is_multiple_of(it));
+    let prime = (count.max(2)..u32::MAX).find(is_prime).unwrap_or(count);
+    let stride = 1 + (((seed >> 32) * u64::from(prime - 1)) >> 32) as u32;
+    let step = move |at: &u32| (at + stride).checked_rem(prime).filter(|next| *next != rank);
+    core::iter::successors(step(&rank), step).filter(move |at| *at < count).take(SPARE_DRAWS)
+}
+
 /// Returns a random number below `bound`, using Lemire's multiplication method (2019). The rejection step is omitted
 /// because the bias is below 2^-12 for supported cluster sizes.
 pub(super) fn below(rng: &mut impl Rng, bound: u32) -> u32 {
@@ -134,5 +146,15 @@ mod tests {
                 assert!(if first == second { *count == 0 } else { (850..1_150).contains(count) }, "{counts:?}");
             }
         }
+    }
+
+    #[test]
+    fn successors_form_one_cycle_through_all_ranks() {
+        for (count, seed) in (2..130).flat_map(|count| (0..8).map(move |seed| (count, crate::id::mix(seed)))) {
+            let next = |rank: &u32| cycle(*rank, count, seed).next().filter(|next| *next != 0);
+            let visited = core::iter::successors(Some(0), next).take(200).count();
+            assert_eq!(visited, count as usize, "seed {seed}");
+        }
+        assert_eq!(cycle(0, 1, 7).next(), None);
     }
 }

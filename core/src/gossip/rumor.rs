@@ -1,21 +1,24 @@
 //! Strategy `rumor`: changes are pushed to a few random peers, digest exchanges repair what the pushes missed, and then
 //! traffic stops.
 //!
-//! - *Push* (rumor mongering): each new dot is sent once to `fanout` random peers. The first push after an idle
-//!   interval is sent immediately. Under load, rumors are batched into one push per interval.
+//! - *Push* (rumor mongering): each new dot is sent once to `fanout` random peers. One of them is the next member on a
+//!   random cycle that all nodes derive from the dot, so the pushes miss nobody. The first push after an idle interval
+//!   is sent immediately. Under load, rumors are batched into one push per interval.
 //! - *Tick*: while some peers are not known to have this node's counter, it is sent to `fanout` of them per interval.
 //! - *Anti-entropy*: while some peers are not known to have this node's state and view, this node exchanges digests
 //!   with one of them, and each side sends what the other is missing. This happens every fifth interval under load,
-//!   less often if changes are sparse, and in every interval once they stop. A new incarnation thus keeps polling until
-//!   it has converged, whichever peers it has heard.
+//!   and in every interval once changes stop. A new incarnation thus keeps polling until it has converged, whichever
+//!   peers it has heard.
+//! - *Patience*: a node with no sign that the pushes have missed anything starts these exchanges only some seconds
+//!   after the last change, because each further change would make them start again.
 //! - *Quiescence*: no timer runs once all members are known to have this digest and view. A quiescent node still
 //!   responds to its peers.
 
 mod anti_entropy;
 
 use super::NEVER;
-use super::fanout::Draw;
-use super::peers::Reasons;
+use super::fanout::{Draw, cycle};
+use super::peers::{DIGEST_RETRY_INTERVAL_MS, Peers, Reasons};
 use super::policy::{Counts, DotRange, Observed, Offer, Policy, Sent, StartReason};
 use super::rule::Rule;
 use super::shared::Shared;
@@ -33,9 +36,6 @@ const TIMERS: [Timer; 3] = [Timer::Push, Timer::Tick, Timer::AntiEntropy];
 const MAX_BURST: u8 = 6;
 /// The maximum interval between digest exchanges.
 const MAX_RETRY_INTERVAL_MS: u64 = 30_000;
-/// The delay before a tick rechecks a peer that was already sent this digest. Equal to `DIGEST_RETRY_INTERVAL_MS` in
-/// `peers.rs`.
-const TICK_RETRY_INTERVAL_MS: u64 = 500;
 /// A message that has had no visible effect within this time counts as lost.
 const LOSS_TIMEOUT_US: u64 = 500_000;
 
@@ -52,8 +52,10 @@ pub(super) struct Rumor<S: Storage> {
     last_push: Option<Instant>,
     last_tick: Option<Instant>,
     last_change: Instant,
-    /// How many more pushes may postpone the next digest exchange.
-    postponements_left: u8,
+    /// The sequence number of this node's latest change while no peer is known to have it; otherwise 0.
+    unacknowledged: u64,
+    /// Since the latest batch of rumors began, nothing has suggested that its pushes will leave a member behind.
+    is_patient: bool,
     started: bool,
 }
 
@@ -70,22 +72,27 @@ impl<S: Storage> Rumor<S> {
             last_push: None,
             last_tick: None,
             last_change: Instant::ZERO,
-            postponements_left: 0,
+            unacknowledged: 0,
+            is_patient: false,
             started: false,
         }
     }
 
     /// Pushes all pending rumors to K random peers that may be missing some of them.
-    fn push(&mut self, shared: &mut Shared<S>, now: Instant) {
+    fn push(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
         if self.rumors.is_empty() {
             return;
         }
         self.begin_round(now);
-        let (k, count) = (shared.round_size, shared.peer_count());
-        let Shared { fanout, rng, peers, agreement, .. } = shared;
-        fanout.choose(k, count, rng, |peer| {
+        let (mut k, count, me) = (shared.round_size, shared.peer_count(), shared.me());
+        // Up to K rumors follow their cycles. With a fanout of 1, that would take one hop per member.
+        let cycles = if k > 1 && shared.keeps(Rule::Cycle) { usize::from(k) } else { 0 };
+        self.is_patient &= self.rumors.len() <= cycles.max(1);
+        let Shared { fanout, rng, peers, agreement, ranks, .. } = shared;
+        let offer = |peers: &mut Peers<S>, peer| {
             let vector = peers.vector(peer).unwrap_or(&[]);
             let is_eligible = peers.next_push(peer, self.last_change) <= now
+                && !peers.has_queued_rumors(peer)
                 && !agreement.contains(peer)
                 && self.rumors.iter().any(|rumor| rumor.is_news_to(peer, vector));
             if is_eligible {
@@ -94,7 +101,13 @@ impl<S: Storage> Rumor<S> {
                 peers.enqueue(peer, why);
             }
             is_eligible
-        });
+        };
+        for rumor in self.rumors.iter().take(cycles) {
+            let cycle = cycle(ranks.rank(me).unwrap_or(0), count as u32 + 1, rows.get(rumor.row).term(rumor.to));
+            let next = cycle.filter_map(|rank| ranks.node(rank)).find(|peer| !peers.is_silent(*peer));
+            k -= u8::from(next.is_some_and(|next| offer(peers, next)));
+        }
+        fanout.choose(k, count, rng, |peer| offer(peers, peer));
         if peers.first().is_none() {
             self.all_sent();
         }
@@ -121,6 +134,7 @@ impl<S: Storage> Policy<S> for Rumor<S> {
     fn start(&mut self, shared: &mut Shared<S>, reason: StartReason, now: Instant) {
         self.last_change = now;
         self.started = true;
+        self.is_patient = false;
         self.arm_anti_entropy(shared, now);
         match reason {
             StartReason::Heard => {}
@@ -154,6 +168,9 @@ impl<S: Storage> Policy<S> for Rumor<S> {
             return;
         }
         self.last_change = now;
+        if range.source.is_none() {
+            self.unacknowledged = range.to;
+        }
         match lane {
             Lane::Push => {
                 if !self.extends_rumor(range) {
@@ -163,14 +180,12 @@ impl<S: Storage> Policy<S> for Rumor<S> {
                     let interval = shared.interval(Lane::Push);
                     let at = self.last_push.map_or(now, |last| last.plus_ms(interval).max(now));
                     self.set(Timer::Push, at);
-                    if at == now && self.postponements_left > 0 {
-                        // Sparse changes each get their own wave of pushes, which also repairs the previous waves.
-                        self.postponements_left -= 1;
-                        self.set(Timer::AntiEntropy, NEVER);
-                    }
+                    // Pushes carry all that a peer is missing, so this wave also repairs the previous ones.
+                    self.is_patient = true;
                 }
             }
             Lane::Tick => {
+                self.is_patient = false;
                 // The next tick is one interval after the last, and never coincides with a change.
                 let interval = shared.interval(Lane::Tick);
                 let at = self.last_tick.map(|last| last.plus_ms(interval)).filter(|at| *at > now);
@@ -188,8 +203,11 @@ impl<S: Storage> Policy<S> for Rumor<S> {
         if observed.news && observed.truncated && shared.record_transfer_from(from, now) && shared.has_flow_control() {
             self.drop_transferred_rumors(from);
         }
-        if observed.far_behind {
-            self.postponements_left = 0;
+        if equal || shared.peers.own_acked(from) >= self.unacknowledged {
+            self.unacknowledged = 0;
+        }
+        if observed.behind || !same_view {
+            self.is_patient = false;
         }
         let answer = Reasons { lane: Some(lane), rumors: false, delta: true, want: Want::Nothing, burst: MAX_BURST };
         if equal && same_view {
@@ -216,6 +234,7 @@ impl<S: Storage> Policy<S> for Rumor<S> {
 
     fn view_changed(&mut self, shared: &mut Shared<S>, member: NodeIndex, now: Instant) {
         self.last_change = now;
+        self.is_patient = false;
         if member == shared.me() {
             self.arm_anti_entropy(shared, now);
         } else {
@@ -245,14 +264,14 @@ impl<S: Storage> Policy<S> for Rumor<S> {
         self.timers.iter().any(|at| *at <= now)
     }
 
-    fn timeout(&mut self, shared: &mut Shared<S>, _: &Rows<S>, now: Instant) {
+    fn timeout(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
         for (slot, timer) in TIMERS.into_iter().enumerate() {
             if self.timers[slot] > now {
                 continue;
             }
             self.timers[slot] = NEVER;
             match timer {
-                Timer::Push => self.push(shared, now),
+                Timer::Push => self.push(shared, rows, now),
                 Timer::Tick => self.tick(shared, now),
                 Timer::AntiEntropy => self.anti_entropy(shared, now),
                 // This strategy never arms these timers.
@@ -279,10 +298,10 @@ impl<S: Storage> Policy<S> for Rumor<S> {
         (chosen.into(), sent.into())
     }
 
-    fn finish(&mut self, shared: &mut Shared<S>, _: &Rows<S>, now: Instant) {
+    fn finish(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
         let tick = self.is_armed(Timer::Tick);
         if self.is_armed(Timer::Push) {
-            self.push(shared, now);
+            self.push(shared, rows, now);
         }
         if tick {
             self.tick(shared, now);
@@ -385,8 +404,11 @@ impl<S: Storage> Rumor<S> {
             let want = if shared.peers.unanswered_count(peer) >= 1 { Want::Reply } else { Want::Nothing };
             let why = Reasons { lane: Some(Lane::Tick), rumors: false, delta: false, want, burst: 0 };
             shared.peers.enqueue(peer, why);
-            next = next.min(now.plus_ms(TICK_RETRY_INTERVAL_MS));
+            next = next.min(now.plus_ms(DIGEST_RETRY_INTERVAL_MS));
             chosen += 1;
+        }
+        if chosen > 0 {
+            self.ask_agreeing_peer(shared, now);
         }
         self.set(Timer::Tick, next.max(now.plus_ms(pause)));
     }

@@ -275,7 +275,7 @@ fn message_sizes_are_stable() {
         calm.fall_silent();
     }
     calm.change(3, Change::Broadcast(Value::Int(99)));
-    assert_eq!(calm.lengths(3), (502, 90), "25 nodes, one value and the whole digest");
+    assert_eq!(calm.lengths(3), (497, 86), "25 nodes, one value and the whole digest");
     calm.pass();
     // The first value is sent immediately, and the others an interval later.
     for value in 100..150 {

@@ -30,6 +30,7 @@ mod memory;
 mod named;
 mod own_table;
 mod parts;
+mod rare_changes;
 mod records;
 mod relay;
 mod relay_rules;

@@ -225,7 +225,11 @@ fn a_restarted_device_refuses_changes_until_peers_accept_its_row() {
     cluster.partition(&[1]);
     for start in 1..30 {
         cluster.start(2, make);
-        cluster.run_for_ms(1_000);
+        // The guide asks a device to wait for this before it changes a custom data type.
+        assert!((0..50).any(|_| {
+            cluster.run_for_ms(100);
+            cluster.node(2).has_caught_up_with(rumormill_core::NodeIndex(0))
+        }));
         let update = |node: &mut Member<Own<Tiny>>, now| node.update(now, Scores::<Tiny>::change("ann", start));
         if cluster.with(2, update).is_err() {
             refusals += 1;

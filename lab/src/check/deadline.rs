@@ -1,8 +1,8 @@
 //! Bounds how long nodes may keep sending and diverging after the clients stop and all faults are healed. If a run's
 //! recovery time is shorter, its final state cannot be judged, and the findings say so.
 //!
-//! The bounds are those of the protocol for 25 nodes, a 460 ms gossip interval and a 100 ms delay. They grow with the
-//! interval and the delay. Beyond 25 nodes they grow with the logarithm of the node count, because an update needs that
+//! The bounds are those of the protocol for up to 25 nodes, a 460 ms gossip interval and a 100 ms delay. They grow with
+//! the interval and the delay. Beyond 25 nodes they grow with the logarithm of the node count, because an update needs that
 //! many rounds to reach every node.
 
 use super::words::seconds;
@@ -10,11 +10,14 @@ use crate::history::{History, Phase};
 use crate::settings::{LatencyDist, Micros, SECOND, Settings};
 use crate::trace::{FaultChange, Trace};
 
-/// The bound without faults, measured from the last operation. With 25 nodes, the median run needs 2.2 s and the 99th
-/// percentile just over 3 s.
+/// The bound without faults, measured from the last operation.
 const NO_FAULT_BOUND_US: Micros = 4 * SECOND;
 /// The bound after a partition, measured from the last operation.
 const PARTITION_BOUND_US: Micros = 6 * SECOND;
+/// Between [`IMPATIENT_NODES`] and [`NODES`] nodes, these two bounds rise to this one, because a larger cluster waits
+/// longer before it exchanges digests.
+const PATIENT_BOUND_US: Micros = 10 * SECOND;
+const IMPATIENT_NODES: usize = 5;
 /// The bound after message loss or a pause, measured from the last operation; a paused process may drop its queued
 /// input. The same bound applies after the first message of the last new session.
 const LOSS_BOUND_US: Micros = 15 * SECOND;
@@ -177,6 +180,8 @@ fn scaled_for(bound: Micros, settings: &Settings, interval_us: Micros) -> Micros
             // One message in 3,000 takes longer.
             LatencyDist::Exponential => 8,
         };
+    let size = (settings.nodes.clamp(IMPATIENT_NODES, NODES) - IMPATIENT_NODES) as Micros;
+    let bound = bound + PATIENT_BOUND_US.saturating_sub(bound) * size / (NODES - IMPATIENT_NODES) as Micros;
     let rounds = (settings.nodes.max(NODES) as f64).ln() / (NODES as f64).ln();
     let longest = (bound as f64 * rounds) as Micros;
     longest * (interval + ACK_DELAY_US) / (INTERVAL_US + ACK_DELAY_US) + MAX_HOPS * slowest.saturating_sub(DELAY_US)

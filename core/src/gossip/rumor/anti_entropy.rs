@@ -19,9 +19,9 @@ use crate::time::Instant;
 /// Under load, digests are exchanged once per this many intervals. The load has ended after as many without a change;
 /// shorter gaps are common at a few changes per second.
 const BUSY_INTERVALS: u64 = 5;
-/// How many pushes in a row may postpone a digest exchange. None may on a node that is far behind, because it catches
-/// up only through exchanges.
-const MAX_POSTPONEMENTS: u8 = 12;
+/// The limit of [`patience_ms`]. A repair after a partition may have to wait twice, and Maelstrom's final reads come
+/// after 10 s.
+const MAX_PATIENCE_MS: u64 = 3_600;
 /// When idle, the interval between digest exchanges is the time since the last change divided by this.
 const IDLE_BACKOFF_DIVISOR: u64 = 8;
 /// After this long without a change, peers that already agree are polled too. See [`Rumor::ask_agreeing_peer`].
@@ -36,7 +36,15 @@ impl<S: Storage> Rumor<S> {
         if self.settle(shared) {
             return;
         }
-        self.postponements_left = MAX_POSTPONEMENTS;
+        // The only holder of a change does not wait: it may be cut off, or about to power down.
+        let left_ms = patience_ms(shared).saturating_sub(now.ms_since(self.last_change));
+        if self.is_patient && self.unacknowledged == 0 && left_ms > 0 {
+            // The timer keeps running, so that a node that loses its patience polls as soon as one under load would.
+            let interval = shared.interval(Lane::Push);
+            let delay_ms = left_ms.min((BUSY_INTERVALS - 1) * interval) + shared.jittered(interval);
+            self.set(Timer::AntiEntropy, now.plus_ms(delay_ms));
+            return;
+        }
         let mut earliest = now.plus_ms(MAX_RETRY_INTERVAL_MS);
         let mut draw = Draw::default();
         let mut asked = false;
@@ -59,15 +67,17 @@ impl<S: Storage> Rumor<S> {
             earliest = earliest.min(at);
         }
         let pause = self.pause_ms(shared, Lane::Push, now);
-        asked |= self.ask_agreeing_peer(shared, now);
+        if asked {
+            self.ask_agreeing_peer(shared, now);
+        }
         let next = now.plus_ms(shared.jittered(pause));
         self.set(Timer::AntiEntropy, if asked { next } else { next.max(earliest) });
     }
 
     /// Polls a peer that agrees if all peers that do not are silent, because it may know that the cluster has
     /// converged. Otherwise a node with no direct link to some members, such as a sensor behind a gateway, would poll
-    /// them forever. Returns true if the next poll should follow after the normal interval.
-    fn ask_agreeing_peer(&mut self, shared: &mut Shared<S>, now: Instant) -> bool {
+    /// them forever. It accompanies a message to a silent peer, and so shares that peer's backoff.
+    pub(super) fn ask_agreeing_peer(&mut self, shared: &mut Shared<S>, now: Instant) {
         let answers = |peer| !shared.agreement.contains(peer) && !shared.peers.is_silent(peer);
         let quiet = now.ms_since(self.last_change);
         let is_rare = quiet >= MAX_RETRY_INTERVAL_MS;
@@ -75,16 +85,15 @@ impl<S: Storage> Rumor<S> {
             || shared.peers_by_rank().any(answers)
             || is_rare && !shared.once_in(POLL_AGREEING_ONE_IN)
         {
-            return false;
+            return;
         }
         let mut draw = Draw::default();
         while let Some(peer) = shared.draw(&mut draw) {
             if shared.agreement.contains(peer) && !shared.peers.is_silent(peer) {
                 self.ask(shared, peer);
-                return !is_rare;
+                return;
             }
         }
-        false
     }
 
     fn ask(&mut self, shared: &mut Shared<S>, peer: NodeIndex) {
@@ -156,4 +165,12 @@ impl<S: Storage> Rumor<S> {
         }
         interval.max((quiet / IDLE_BACKOFF_DIVISOR).min(MAX_RETRY_INTERVAL_MS))
     }
+}
+
+/// How long after the last change a patient node starts to exchange digests. Agreement costs more in a larger cluster,
+/// so that one waits longer. With a fanout of 1, most members depend on the exchanges.
+fn patience_ms<S: Storage>(shared: &Shared<S>) -> u64 {
+    let interval = shared.interval(Lane::Push);
+    let intervals = if shared.round_size > 1 { shared.ranks.len() as u64 * 3 / 4 } else { 0 };
+    (intervals * interval).min(MAX_PATIENCE_MS).max((BUSY_INTERVALS - 1) * interval)
 }

@@ -3,6 +3,7 @@
 
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
+use rumormill_core::gossip::Rule;
 use rumormill_core::storage::Limits;
 use rumormill_core::{Config, Member};
 use rumormill_sim::{Crowd, EPOCH_US};
@@ -75,6 +76,10 @@ impl Cluster {
             origin: rng.random_range(0..case.nodes),
             events: case.nodes as u64,
         })
+    }
+
+    pub(super) fn switch_off(&mut self, rule: Rule) {
+        (0..self.nodes.len()).for_each(|at| self.nodes.with(at, |node, _| node.switch_off(rule)));
     }
 
     /// Broadcasts the value at the origin node, and returns the time.

@@ -1,12 +1,12 @@
 //! Measures how one value spreads through a large idle cluster, and compares the result with the theory of rumor
 //! mongering.
 //!
-//! Every node that receives the value pushes it once, to K random peers. Pushes alone reach a fraction of the nodes
-//! that depends only on K; anti-entropy reaches the rest. The study measures both on the unmodified node:
+//! Every node that receives the value pushes it once, to K random peers. Independently drawn receivers reach a
+//! fraction of the nodes that depends only on K. The study measures that, and the unmodified node:
 //!
-//! - *push alone*: the gossip interval is so long ([`PUSH_INTERVAL_MS`]) that anti-entropy starts well after the last
-//!   push. An idle node sends its first push immediately, so each round takes one network delay.
-//! - *with anti-entropy*: the same with the requested interval, until every node has the value and all are silent.
+//! - *push alone*: [`Rule::Cycle`] is off, and the gossip interval is so long ([`PUSH_INTERVAL_MS`]) that anti-entropy
+//!   starts well after the last push. An idle node sends its first push immediately, so each round takes one delay.
+//! - *with anti-entropy*: with all rules and the requested interval, until every node has the value and all are silent.
 //!
 //! Each cluster has its own seed and carries a single value, so anti-entropy for an earlier value cannot be mistaken
 //! for a push.
@@ -26,6 +26,7 @@ mod tests;
 pub mod theory;
 
 use rumormill_core::Strategy;
+use rumormill_core::gossip::Rule;
 use serde::{Deserialize, Serialize};
 
 pub use output::{csv, is_as_expected, json, screen, write_folder};
@@ -163,6 +164,7 @@ fn until_silent(case: Case, program: &Program, events: &mut u64) -> Result<Whole
 
 fn push_alone(case: Case, program: &Program, events: &mut u64) -> Result<Pushed, String> {
     let mut cluster = Cluster::new(case, Some(PUSH_INTERVAL_MS), program)?;
+    cluster.switch_off(Rule::Cycle);
     cluster.run_until(QUIET_US);
     let from = cluster.broadcast();
     let before = cluster.messages();

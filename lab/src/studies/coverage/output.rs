@@ -26,7 +26,8 @@ const COLUMNS: [&str; 8] = [
     "s: all/\nworst/silent",
 ];
 
-const LEGEND: &str = "push alone: fraction of nodes reached by pushes, as mean and range of the runs (> if pushes were still in \
+const LEGEND: &str = "push alone: fraction of nodes reached by pushes to \
+     independently drawn peers, as mean and range of the runs (> if pushes were still in \
      flight when anti-entropy would start). theory: the solution of p = 1 − e^(−Kp), ± one standard deviation of a \
      run. rounds: until pushes had reached that part of their final coverage; a round is one network delay. \
      msgs/node: messages for push alone; with anti-entropy until the last node had the value; until all were \

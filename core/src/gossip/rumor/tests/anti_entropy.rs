@@ -17,17 +17,43 @@ fn under_load_digests_are_exchanged_every_fifth_interval() {
 }
 
 #[test]
-fn sparse_changes_postpone_digest_exchanges_up_to_a_limit() {
-    let mut bench = bench(9, &[]);
+fn sparse_changes_postpone_digest_exchanges_until_they_stop() {
+    let mut bench = bench(25, &[]);
     bench.start();
-    let mut asked = Vec::new();
-    for _ in 0..100 {
-        bench.write();
-        asked.extend(questions(bench.run(400)));
-        (1..9).for_each(|peer| bench.shared.peers.hear(NodeIndex(peer), bench.now));
+    for _ in 0..20 {
+        bench.change(1, Some(1), Lane::Push);
+        assert_eq!(questions(bench.run(3_500)).len(), 0);
     }
-    // Twelve pushes and five intervals take under 6 s.
-    assert!((6..=9).contains(&asked.len()), "{}", asked.len());
+    assert!(!questions(bench.run(350)).is_empty());
+}
+
+#[test]
+fn each_sign_of_a_missed_change_ends_the_patience() {
+    let signs: [fn(&mut Bench<Rumor<Small>>); 6] = [
+        |bench| drop(bench.hear(Observed { behind: true, ..message(2) })),
+        |bench| drop(bench.hear(Observed { same_view: false, ..message(2) })),
+        |bench| bench.policy.view_changed(&mut bench.shared, NodeIndex(2), bench.now),
+        |bench| (2..5).for_each(|peer| bench.change(peer, Some(peer), Lane::Push)),
+        |bench| bench.change(2, Some(2), Lane::Tick),
+        Bench::write,
+    ];
+    for (at, sign) in signs.iter().enumerate() {
+        let mut bench = bench(25, &[]);
+        bench.start();
+        bench.change(1, Some(1), Lane::Push);
+        assert_eq!(questions(bench.run(1_300)).len(), 0);
+        sign(&mut bench);
+        assert!(questions(bench.run(1_050)).iter().any(|poll| poll.lane == Some(Lane::Push)), "sign {at}");
+    }
+}
+
+#[test]
+fn a_writer_is_patient_once_a_peer_has_its_change() {
+    let mut bench = bench(25, &[]);
+    bench.write();
+    bench.shared.peers.learn_own(NodeIndex(2), 1);
+    bench.hear(message(2));
+    assert_eq!(questions(bench.run(3_500)).len(), 0);
 }
 
 #[test]
@@ -126,7 +152,7 @@ fn a_bulk_transfer_does_not_affect_the_push_in_progress() {
     assert_eq!(bench.policy.rumors().len(), 1);
     bench.hear(Observed { news: true, truncated: true, data: true, ..message(3) });
     bench.change(5, Some(5), Lane::Push);
-    assert_eq!(pushes(bench.run(200)).len(), 2, "what waits is pushed in its turn");
+    assert_eq!(pushes(bench.run(200)).len(), 2, "the pending rumor should go out with the next push");
 }
 
 #[test]

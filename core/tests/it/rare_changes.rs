@@ -1,0 +1,105 @@
+//! The default strategy on 25 nodes, 100 ms apart, when changes are too rare to share messages.
+
+use rumormill_core::gossip::Rule;
+use rumormill_core::{Change, Config, Value};
+use rumormill_sim::Cuts;
+
+use crate::support::{CALM, Sim, for_seeds, sample};
+
+const NODES: usize = 25;
+
+fn quiet_cluster(seed: u64) -> Sim {
+    let mut sim = Sim::new(NODES, seed, CALM, Config::default());
+    sim.run_for_ms(20_000);
+    assert!(sim.is_silent());
+    sim
+}
+
+fn broadcast(sim: &mut Sim, at: usize, value: usize) {
+    sim.with(at, |node, now| node.update(now, Change::Broadcast(Value::Int(value as i64)))).unwrap();
+}
+
+#[test]
+fn an_isolated_value_reaches_every_node_within_1500_ms() {
+    for_seeds(sample(4), |seed| {
+        for without in [&[][..], &[Rule::Cycle]] {
+            let mut sim = quiet_cluster(seed);
+            sim.switch_off(without);
+            let is_late = |value: &usize| {
+                broadcast(&mut sim, *value, *value);
+                sim.run_for_ms(1_500);
+                !sim.is_converged()
+            };
+            assert_eq!((0..NODES).filter(is_late).count() == 0, without.is_empty(), "without {without:?}");
+        }
+    });
+}
+
+#[test]
+fn all_nodes_catch_up_within_7_s_of_a_heal() {
+    let seeds = std::env::var("RUMORMILL_SEEDS").map_or(5, |seeds| seeds.parse().unwrap());
+    for_seeds(seeds, |seed| {
+        let mut sim = quiet_cluster(seed);
+        let mut order: Vec<usize> = (0..NODES).collect();
+        order.sort_by_cached_key(|_| sim.rng.next());
+        let (apart, writers) = [(1, 1), (1, NODES), (12, NODES), (0, NODES)][seed as usize % 4];
+        *sim.cuts_mut() =
+            if apart > 0 { Cuts::sides(NODES, &order[..apart], false) } else { Cuts::ring(&order, 6, None) };
+        let max_gap_ms = [8_000, 4_000, 2_000, 800, 200][seed as usize % 5];
+        let heal_us = sim.now_us() + 1 + sim.rng.below(15_000_000);
+        let mut values = 0;
+        while sim.now_us() < heal_us {
+            let at = order[sim.rng.below(writers as u64) as usize];
+            broadcast(&mut sim, at, values);
+            values += 1;
+            let next_us = sim.now_us() + 1_000 * sim.rng.below(max_gap_ms);
+            sim.run_until(next_us.min(heal_us));
+        }
+        sim.heal();
+        println!("seed {seed}: {} ms", sim.converge(7_000));
+        assert!(sim.nodes().all(|node| node.store().set.len() == values));
+    });
+}
+
+#[test]
+fn a_node_that_waits_for_copies_does_not_wait_out_the_patience() {
+    for_seeds(sample(20), |seed| {
+        let mut sim = quiet_cluster(seed);
+        // Before it powers down, even if its pushes are lost.
+        sim.partition(&[3]);
+        broadcast(&mut sim, 3, 1);
+        sim.run_for_ms(150);
+        sim.heal();
+        sim.run_for_ms(2_500);
+        assert_eq!(sim.node(3).changes_only_here(), 0);
+
+        broadcast(&mut sim, 4, 2);
+        sim.with(4, |node, _| node.copy_now(NODES));
+        sim.run_for_ms(250);
+        assert_eq!(sim.with(4, |node, _| node.copies(node.latest_change())), NODES);
+
+        broadcast(&mut sim, 5, 3);
+        let since = sim.with(5, |_, now| now.at);
+        let is_handed_over = |_| {
+            sim.run_for_ms(100);
+            sim.with(5, |node, now| node.is_handed_over(now, since))
+        };
+        assert!((0..6).any(is_handed_over));
+    });
+}
+
+#[test]
+fn a_dead_member_of_eight_costs_at_most_six_times_the_bytes() {
+    let [all, one_dead] = [8, 7].map(|alive| {
+        let mut sim = Sim::new(8, 1, rumormill_sim::Links { loss: 0.2, ..CALM }, Config::default());
+        sim.run_for_ms(60_000);
+        (alive..8).for_each(|at| sim.crash(at));
+        for value in 0..30 {
+            broadcast(&mut sim, value % alive, value);
+            sim.run_for_ms(60_000);
+            assert!(sim.is_converged());
+        }
+        sim.traffic().iter().map(|traffic| traffic.addressed_bytes).sum::<u64>()
+    });
+    assert!(one_dead <= 6 * all, "{one_dead} bytes against {all}");
+}
