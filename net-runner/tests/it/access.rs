@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::{Folder, Node, binary, until};
+use crate::support::{Folder, Node, Signal, binary, until};
 
 #[test]
 fn a_token_grants_its_role_until_the_file_changes() {
@@ -58,7 +58,7 @@ fn a_token_grants_its_role_until_the_file_changes() {
     until("the old token is refused", || ask(read, "GET", "/set", "") == 401);
     assert_eq!(ask("read-read-read-2", "GET", "/set", ""), 200);
     fs::write(&file, "reed x").unwrap();
-    node.signal("-HUP");
+    node.signal(Signal::HUP);
     until("the mistake was seen", || ask(admin, "GET", "/set", "") == 200);
     fs::remove_file(&file).unwrap();
     assert_eq!(ask("read-read-read-2", "GET", "/set", ""), 200);

@@ -1,13 +1,13 @@
 //! Export, import and watches on nodes that are behind, full or guarded by tokens.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, Command, Stdio};
+use std::io::{BufRead as _, BufReader, Seek as _, Write as _};
+use std::process::{Child, Stdio};
 
 use serde_json::{Value, json};
 
 use crate::keys::{ctl, ctl_with};
-use crate::support::{Folder, Node, binary, until};
+use crate::support::{Folder, Node, Signal, binary, limited, until};
 
 /// Starts `ctl` with its standard input still open.
 fn spawn(node: &Node, args: &[&str], token: &str) -> Child {
@@ -59,14 +59,13 @@ fn a_backup_restores_edge_cases_and_rejects_truncation() {
     assert_eq!(other.json("/sets")["count"], 0);
 }
 
-/// Runs a shell command in which `ctl` has 20 MiB of data memory, and no temporary directory except a data directory.
-fn with_little_memory(node: &Node, folder: &Folder, script: &str) -> String {
-    let script = format!(r#"ulimit -d 20480 && ctl() {{ "$0" ctl "$@"; }} && {script}"#);
-    let mut command = Command::new("sh");
-    command.args(["-c", &script, env!("CARGO_BIN_EXE_rumormill-net")]).current_dir(folder.at(""));
-    command.env("RUMORMILL_CTL", node.http.to_string()).env_remove("RUMORMILL_TOKEN");
-    let done = command.env("TMPDIR", folder.at("missing")).env("RUMORMILL_DATA_DIR", folder.at("")).output().unwrap();
-    assert!(done.status.success() && done.stderr.is_empty(), "{script}: {done:?}");
+/// Runs `ctl` with 20 MiB of data memory, and no temporary directory except a data directory.
+fn with_little_memory(node: &Node, folder: &Folder, args: &[&str], input: impl Into<Stdio>) -> String {
+    let mut command = binary(&["ctl", "--node", &node.http.to_string()]);
+    command.args(args).env("TMPDIR", folder.at("missing")).env("RUMORMILL_DATA_DIR", folder.at(""));
+    let mut command = limited("setrlimit(RLIMIT_DATA, (20 << 20, 20 << 20))", &command);
+    let done = command.current_dir(folder.at("")).stdin(input).output().unwrap();
+    assert!(done.status.success() && done.stderr.is_empty(), "{args:?}: {done:?}");
     String::from_utf8(done.stdout).unwrap()
 }
 
@@ -81,10 +80,11 @@ fn a_backup_may_exceed_the_memory_of_ctl() {
     lines.push(json!({"type": "hash", "db": 0, "name": "wide", "entries": entries, "export_lines": 22_002}));
     let backup: String = lines.iter().map(|line| format!("{line}\n")).collect();
     assert!(backup.len() > 20 << 20);
-    fs::write(folder.at("backup"), &backup).unwrap();
-    assert_eq!(with_little_memory(&node, &folder, "cat backup | ctl import"), "ok: 22002 lines\n");
-    assert!(with_little_memory(&node, &folder, "ctl export") == backup);
-    assert_eq!(fs::read_dir(folder.at("")).unwrap().count(), 1, "no temporary file remains");
+    let ((pipe, mut writer), bytes) = (std::io::pipe().unwrap(), backup.clone().into_bytes());
+    std::thread::spawn(move || writer.write_all(&bytes));
+    assert_eq!(with_little_memory(&node, &folder, &["import"], pipe), "ok: 22002 lines\n");
+    assert!(with_little_memory(&node, &folder, &["export"], Stdio::null()) == backup);
+    assert_eq!(fs::read_dir(folder.at("")).unwrap().count(), 0, "no temporary file remains");
 }
 
 #[test]
@@ -95,7 +95,9 @@ fn a_counter_that_a_file_repeats_much_later_counts_once() {
     // Expired windows fill the first group of counters without a request each.
     let filler = "{\"counter\":\"b\",\"value\":1,\"expiring_value\":1,\"expires_at_ms\":1}\n".repeat(20_000);
     fs::write(folder.at("backup"), format!("skipped\n{counter}{filler}{counter}")).unwrap();
-    let said = with_little_memory(&node, &folder, "{ read -r line && ctl import --no-verify; } < backup");
+    let mut file = fs::File::open(folder.at("backup")).unwrap();
+    file.seek_relative("skipped\n".len() as i64).unwrap();
+    let said = with_little_memory(&node, &folder, &["import", "--no-verify"], file);
     assert_eq!(said, "ok: 2 lines; expired keys skipped: 20000\n");
     assert_eq!(node.ask("GET", "/counters/a", "").1, "7");
 }
@@ -158,7 +160,7 @@ fn a_full_node_that_is_draining_serves_exports_and_deletions() {
     let stored = (0..5).filter(|key| node.ask("PUT", &format!("/keys/a/{key}"), "1").0 == 200).count();
     assert!(stored < 5);
     until("it is ready", || node.ask("GET", "/ready", "").0 == 200);
-    node.signal("-TERM");
+    node.signal(Signal::TERM);
     until("it drains", || node.ask("GET", "/ready", "").0 == 503);
     assert_eq!(ctl(&node, &["export", "--wait", "0"]).lines().count(), 1 + stored);
     assert_eq!(ctl(&node, &["delete", "--prefix", "a/"]), format!("ok: {stored} keys deleted\n"));

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
-use crate::support::{Folder, binary, until};
+use crate::support::{Folder, Signal, binary, kill, limited, until};
 
 /// The number of processes with this directory in their command line.
 fn processes(folder: &Folder) -> usize {
@@ -78,8 +78,8 @@ fn a_failed_demo_reports_the_cause_and_the_node_log() {
     assert!(nowhere.contains("No such file") && nowhere.contains("TMPDIR"), "{nowhere}");
 
     // The demo's own files fit this limit, and a node's data does not.
-    let limited = ["-c", "trap '' XFSZ && ulimit -f 2 && exec \"$0\" demo", env!("CARGO_BIN_EXE_rumormill-net")];
-    let full = error(Command::new("sh").args(limited).env("TMPDIR", folder.at("")));
+    let limit = "signal(SIGXFSZ, SIG_IGN); setrlimit(RLIMIT_FSIZE, (1024, 1024))";
+    let full = error(&mut limited(limit, binary(&["demo"]).env("TMPDIR", folder.at(""))));
     assert!(full.contains("n1 has exited (exit status: 1)") && full.contains("data/n1 cannot be used: "), "{full}");
     assert!(is_empty(&folder) && processes(&folder) == 0);
 }
@@ -87,10 +87,10 @@ fn a_failed_demo_reports_the_cause_and_the_node_log() {
 #[test]
 fn a_stopped_or_killed_demo_leaves_no_process() {
     for (signal, last_line, code) in [
-        ("-INT", "They formed a cluster", Some(1)),
-        ("-INT", "  n3  http://", Some(0)),
-        ("-HUP", "  n3  http://", Some(0)),
-        ("-KILL", "  n3  http://", None),
+        (Signal::INT, "They formed a cluster", Some(1)),
+        (Signal::INT, "  n3  http://", Some(0)),
+        (Signal::HUP, "  n3  http://", Some(0)),
+        (Signal::KILL, "  n3  http://", None),
     ] {
         let folder = Folder::new("demo-stopped");
         let mut command = binary(&["demo", "--keep-running"]);
@@ -98,12 +98,12 @@ fn a_stopped_or_killed_demo_leaves_no_process() {
         let mut lines = BufReader::new(demo.stdout.take().unwrap()).lines().map_while(Result::ok);
         assert!(lines.any(|line| line.starts_with(last_line)));
         assert_eq!(processes(&folder), 3);
-        assert!(Command::new("kill").args([signal, &demo.id().to_string()]).status().unwrap().success());
+        kill(&demo, signal);
         assert_eq!(demo.wait().unwrap().code(), code);
-        if signal == "-KILL" {
+        if signal == Signal::KILL {
             until("the nodes end by themselves", || processes(&folder) == 0);
         } else {
-            assert!(is_empty(&folder) && processes(&folder) == 0, "{signal}");
+            assert!(is_empty(&folder) && processes(&folder) == 0, "{signal:?}");
         }
     }
 }

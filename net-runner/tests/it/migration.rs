@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::secrets::certificate;
-use crate::support::{Folder, Node, binary, output, until};
+use crate::support::{Folder, Node, Signal, binary, output, until};
 
 /// Returns the exit code and all output.
 fn import(target: &Node, url: &str, variables: &[(&str, &str)]) -> (i32, String) {
@@ -74,7 +74,7 @@ fn all_databases_are_copied_with_their_types_and_ttls() {
 #[test]
 fn a_tls_source_is_copied_and_no_error_shows_its_password() {
     let folder = Folder::new("migration-tls");
-    let (chain, key) = certificate(&folder, "source");
+    let (chain, key) = certificate(&folder, "first");
     let (tokens, password) = (folder.at("tokens"), "p@ss/word%41:0123456789");
     fs::write(&tokens, format!("read {password}")).unwrap();
     let options = ["--redis-tls", "--tls-cert-file", &chain, "--tls-key-file", &key, "--tokens-file", &tokens];
@@ -302,10 +302,10 @@ fn a_late_reply_or_a_suspended_target_does_not_lengthen_a_ttl() {
                 ["TYPE" | "GET", _] => "+string".into(),
                 ["PTTL", _] => {
                     let node = node.upgrade()?;
-                    node.signal("-STOP");
+                    node.signal(Signal::STOP);
                     let resumed = thread::spawn(move || {
                         thread::sleep(DELAY);
-                        node.signal("-CONT");
+                        node.signal(Signal::CONT);
                     });
                     if !suspends_target {
                         resumed.join().ok()?;
@@ -344,10 +344,10 @@ fn no_usage_error_repeats_a_password() {
 }
 
 #[test]
+#[ignore = "needs Debian, as the image's build does; the gate runs it"]
 fn the_image_has_the_root_certificates_of_its_build_system() {
     const ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
-    // The script is written for the Debian image that builds the program.
-    let Ok(roots) = fs::metadata("/etc/debian_version").and_then(|_| fs::read(ROOTS)) else { return };
+    let roots = fs::read(ROOTS).unwrap();
     let (folder, script) = (Folder::new("image"), concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/image-files"));
     assert!(std::process::Command::new(script).args(["/bin/sh", &folder.at("out")]).status().unwrap().success());
     assert!(fs::read(folder.at(&format!("out/system{ROOTS}"))).unwrap() == roots);

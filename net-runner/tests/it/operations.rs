@@ -8,7 +8,7 @@ use std::process::{Child, Command};
 
 use crate::keys::ctl;
 use crate::support::resp::Resp;
-use crate::support::{Folder, Node, SECRET, binary, exists, until};
+use crate::support::{Folder, Node, SECRET, Signal, binary, exists, kill, limited, until};
 
 /// A node that logs to a file.
 struct Logged {
@@ -92,16 +92,15 @@ fn redis_clients_are_served_on_every_address_and_on_a_unix_socket() {
     let counts: Vec<_> = node.redis().into_iter().map(|address| connect(address).ask("INCR n")).collect();
     assert_eq!(counts, [":1", ":2"]);
     assert_eq!(Resp(BufReader::new(UnixStream::connect(&socket).unwrap())).ask("INCR n"), ":3");
-    assert!(Command::new("kill").arg(node.process.id().to_string()).status().unwrap().success());
+    kill(&node.process, Signal::TERM);
     assert!(node.process.wait().unwrap().success() && !exists(&socket));
 }
 
 #[test]
 fn the_soft_limit_of_open_files_is_raised_and_a_low_hard_limit_is_logged() {
     let folder = Folder::new("open-files");
-    let script = r#"ulimit -Sn 256 && ulimit -Hn 1024 && exec "$0" --redis=0 --http=off"#;
-    let mut shell = Command::new("/bin/sh");
-    let node = Logged::start(&folder, shell.args(["-c", script, env!("CARGO_BIN_EXE_rumormill-net")]).env_clear());
+    let command = binary(&["--redis=0", "--http=off"]);
+    let node = Logged::start(&folder, &mut limited("setrlimit(RLIMIT_NOFILE, (256, 1024))", &command));
     assert_eq!(connect(node.redis()[0]).ask("CONFIG GET maxclients"), "[maxclients 448]");
     node.after("allows only 448 Redis clients");
 }
@@ -132,7 +131,7 @@ fn ping_fails_while_a_node_drains_and_reads_fail_once_it_has_left() {
     ctl(&two, &["leave", "--wait=60"]);
     left.expect(&[("PING", "-MASTERDOWN ..."), ("GET session", "-MASTERDOWN ..."), ("SET a 1", "-READONLY ...")]);
     assert_eq!(draining.ask("PING"), "+PONG");
-    one.signal("-TERM");
+    one.signal(Signal::TERM);
     until("the node drains", || one.ask("GET", "/ready", "").0 == 503);
     draining.expect(&[("PING", "-READONLY ..."), ("GET session", "ada"), ("SET a 1", "+OK")]);
 }
@@ -140,10 +139,8 @@ fn ping_fails_while_a_node_drains_and_reads_fail_once_it_has_left() {
 #[test]
 fn ping_and_writes_report_a_full_disk_as_redis_does() {
     let folder = Folder::new("full-disk");
-    let script = r#"ulimit -f 4096 && exec "$0" --redis=0 --http=off --data-dir "$1""#;
-    let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", script, env!("CARGO_BIN_EXE_rumormill-net"), &folder.at("data")]).env_clear();
-    let node = Logged::start(&folder, &mut shell);
+    let command = binary(&["--redis=0", "--http=off", "--data-dir", &folder.at("data")]);
+    let node = Logged::start(&folder, &mut limited("setrlimit(RLIMIT_FSIZE, (2 << 20, 2 << 20))", &command));
     let (mut client, value) = (connect(node.redis()[0]), "v".repeat(50_000));
     let mut replies = (0..200).map(|key| client.ask(&format!("SET {key} {value}")));
     assert!(replies.any(|reply| reply.starts_with("-MISCONF")));

@@ -164,7 +164,7 @@ fn a_token_is_the_password_and_every_command_checks_its_role() {
 #[test]
 fn tls_uses_the_certificate_of_https() {
     let folder = Folder::new("redis-tls");
-    let (chain, key) = certificate(&folder, "node");
+    let (chain, key) = certificate(&folder, "first");
     fs::write(folder.at("node.toml"), format!("redis-tls = true\ntls-cert-file = '{chain}'\ntls-key-file = '{key}'"))
         .unwrap();
     let node = Node::with_redis("n1", &["--config", &folder.at("node.toml")]);

@@ -1,7 +1,5 @@
 //! Redis clients of a store that is nearly full, and of a full disk.
 
-use std::process::Command;
-
 use crate::support::{Folder, Node, until};
 
 /// Runs a check on a node without a disk and on one with a disk. Each can store 200 keys.
@@ -73,17 +71,18 @@ fn eviction_deletes_the_keys_nearest_their_deadlines() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs prlimit")]
+#[cfg(target_os = "linux")]
 fn replies_that_depend_on_a_failed_disk_write_become_errors() {
+    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+
     let folder = Folder::new("redis-full-disk");
     let node = Node::with_redis("n1", &["--data-dir", &folder.at("data")]);
-    let limit_files = |bytes: &str| {
-        let options = [format!("--pid={}", node.process.id()), format!("--fsize={bytes}:")];
-        assert!(Command::new("prlimit").args(options).status().unwrap().success());
-    };
+    let usual = getrlimit(Resource::Fsize);
+    let limit_files =
+        |current| prlimit(Some(Pid::from_child(&node.process)), Resource::Fsize, Rlimit { current, ..usual }).unwrap();
     let mut client = node.resp();
     client.expect(&[("MSET a 1 b 1", "+OK")]);
-    limit_files("0");
+    limit_files(Some(0));
     client.expect(&[
         ("GET a", "1"),
         ("INCR a", "-MISCONF ..."),
@@ -92,9 +91,9 @@ fn replies_that_depend_on_a_failed_disk_write_become_errors() {
         ("PING", "+PONG"),
     ]);
     client.expect(&[("GET a", "1"), ("SET b 2", "-MISCONF ...")]);
-    limit_files("unlimited");
+    limit_files(usual.current);
     until("the disk accepts writes again", || client.ask("INCR a") == ":2");
-    limit_files("0");
+    limit_files(Some(0));
     client.expect(&[
         ("MULTI", "+OK"),
         ("SELECT 1", "+QUEUED"),

@@ -2,11 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::{Command, Stdio};
 
 use rumormill_net::identity::new_secret;
 
-use crate::support::{Folder, Node, binary, output, until};
+use crate::support::{Folder, Node, Signal, binary, output, until};
 
 /// The index of each member's secret in this node's list.
 fn secrets(node: &Node, members: &[&str]) -> Vec<u64> {
@@ -49,30 +48,26 @@ fn the_secret_can_be_rotated_in_a_running_cluster() {
     ] {
         for (name, node) in ["n2", "n3", "n1"].iter().zip(&nodes) {
             write(name, &text);
-            node.signal("-HUP");
+            node.signal(Signal::HUP);
             all_hold(&format!("{step} {name}"));
         }
         until(step, || nodes.iter().all(|node| secrets(node, &names) == [line; 3]));
     }
     // An invalid file changes nothing.
     write("n1", "short");
-    nodes[2].signal("-HUP");
+    nodes[2].signal(Signal::HUP);
     all_hold("after");
     let late = Node::start_with_secret("n4", &old, &joins.iter().map(String::as_str).collect::<Vec<_>>());
     until("the old secret opens nothing", || late.ask("GET", "/ready", "").1.contains("secret"));
 }
 
-/// A self-signed certificate for 127.0.0.1, and its key.
+/// Copies a self-signed certificate for 127.0.0.1 and its key, and returns their paths. It is valid until 2119.
 pub(crate) fn certificate(folder: &Folder, name: &str) -> (String, String) {
-    let (chain, key) = (folder.at(&format!("{name}.pem")), folder.at(&format!("{name}.key")));
-    let made = Command::new("openssl")
-        .args(["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "30"])
-        .args(["-subj", &format!("/CN={name}"), "-addext", "subjectAltName=IP:127.0.0.1"])
-        .args(["-addext", "basicConstraints=critical,CA:FALSE", "-out", &chain, "-keyout", &key])
-        .stderr(Stdio::null())
-        .status();
-    assert!(made.unwrap().success());
-    (chain, key)
+    let copy = |file: String| {
+        fs::copy(format!("{}/tests/certificates/{file}", env!("CARGO_MANIFEST_DIR")), folder.at(&file)).unwrap();
+        folder.at(&file)
+    };
+    (copy(format!("{name}.pem")), copy(format!("{name}.key")))
 }
 
 #[test]

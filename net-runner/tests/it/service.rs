@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::support::{Folder, Node, SECRET, TIMEOUT, binary, exists, output, until};
+use crate::support::{Folder, Node, SECRET, Signal, TIMEOUT, binary, exists, kill, output, until};
 
 #[test]
 fn invalid_options_are_reported_with_advice() {
@@ -157,7 +157,7 @@ fn client_input_cannot_split_a_log_line() {
         client.write_all("no request\r2026-01-01 ERROR forged \x1b[2J \u{85} \u{2028}\n".as_bytes()).unwrap();
         client.shutdown(std::net::Shutdown::Write).unwrap();
         client.read_to_end(&mut Vec::new()).unwrap();
-        assert!(Command::new("kill").arg(node.id().to_string()).status().unwrap().success());
+        kill(&node, Signal::TERM);
         let log = String::from_utf8(node.wait_with_output().unwrap().stderr).unwrap();
         assert!(log.lines().any(|line| line.contains("no request") && line.contains("forged")), "{log}");
         assert!(!log.contains(['\r', '\x1b', '\u{85}', '\u{2028}']), "{log:?}");
@@ -262,12 +262,13 @@ fn a_full_table_is_reported_and_the_node_keeps_running() {
     let mode = fs::metadata(folder.at("data")).unwrap().permissions().mode();
     assert_eq!(mode & 0o077, 0, "others cannot read the data");
     // The signal that exceeding `ulimit -f` raises.
-    node.signal("-XFSZ");
-    node.signal("-HUP");
+    node.signal(Signal::XFSZ);
+    node.signal(Signal::HUP);
     assert_eq!(node.ask("PUT", "/keys/a", "1").0, 200);
 }
 
 #[test]
+#[ignore = "needs bash; the gate runs it"]
 fn bash_completes_commands_and_their_options() {
     let script = String::from_utf8(output(&["completion", "bash"]).stdout).unwrap();
     for (words, last, expected) in
@@ -322,15 +323,12 @@ fn a_draining_node_serves_but_reports_not_ready() {
     let one = Node::start("n1", &[]);
     let mut two = Node::start("n2", &[&one.join("n1"), "--drain-seconds", "3600"]);
     until("both are ready", || [&one, &two].iter().all(|node| node.ask("GET", "/ready", "").0 == 200));
-    let terminate = |node: &Node| {
-        assert!(Command::new("kill").arg(node.process.id().to_string()).status().unwrap().success());
-    };
-    terminate(&two);
+    two.signal(Signal::TERM);
     until("it is not ready", || two.ask("GET", "/ready", "").0 == 503);
     assert_eq!(two.ask("GET", "/live", "").0, 200);
     assert_eq!(two.ask("POST", "/set", "7").0, 200, "it still serves");
     // A second signal skips the drain.
-    terminate(&two);
+    two.signal(Signal::TERM);
     assert!(two.process.wait().unwrap().success());
     assert_eq!(one.json("/set")["values"], json!([7]), "it has handed over");
 }
@@ -403,7 +401,7 @@ fn systemd_is_notified_of_readiness_liveness_and_shutdown() {
     said("READY=1");
     said("WATCHDOG=1");
     said("WATCHDOG=1");
-    assert!(Command::new("kill").arg(process.id().to_string()).status().unwrap().success());
+    kill(&process, Signal::TERM);
     said("STOPPING=1");
     assert!(process.wait().unwrap().success());
 }

@@ -10,6 +10,8 @@ use std::sync::{Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+pub(crate) use rustix::process::Signal;
+use rustix::process::{Pid, kill_process};
 use serde_json::Value;
 
 pub(crate) const SECRET: &str = "a secret that only a test uses";
@@ -43,6 +45,24 @@ pub(crate) fn binary(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rumormill-net"));
     command.args(args).env_clear().stdin(Stdio::null());
     command
+}
+
+/// Wraps a command of [`binary`], so that its process first runs Python statements that set limits or signal actions.
+/// Rust would need `unsafe` for that.
+pub(crate) fn limited(statements: &str, command: &Command) -> Command {
+    let variables = command.get_envs().map(|(name, value)| (name.to_str().unwrap(), value.unwrap().to_str()));
+    let script = format!(
+        "import json, os, sys; from resource import *; from signal import *; signal(SIGXFSZ, SIG_DFL); {statements}; \
+         os.execve(sys.argv[2], sys.argv[2:], json.loads(sys.argv[1]))"
+    );
+    let mut python = Command::new("python3");
+    python.args(["-c", &script, &Value::from_iter(variables).to_string()]);
+    python.arg(command.get_program()).args(command.get_args()).stdin(Stdio::null());
+    python
+}
+
+pub(crate) fn kill(process: &Child, signal: Signal) {
+    kill_process(Pid::from_child(process), signal).unwrap();
 }
 
 /// Runs a command to completion.
@@ -172,13 +192,13 @@ impl Node {
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1_024
     }
 
-    pub(crate) fn signal(&self, signal: &str) {
-        assert!(Command::new("kill").args([signal, &self.process.id().to_string()]).status().unwrap().success());
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill(&self.process, signal);
     }
 
     /// Sends SIGTERM and waits for the exit.
     pub(crate) fn stop(mut self) -> ExitStatus {
-        self.signal("-TERM");
+        self.signal(Signal::TERM);
         self.process.wait().unwrap()
     }
 }
