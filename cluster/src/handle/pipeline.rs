@@ -15,6 +15,9 @@ use crate::replica::Queue;
 
 /// Requests of one client that may be in flight at once.
 pub(crate) const PIPELINE_DEPTH: usize = 64;
+/// Their replies may take one part in this many of the clients' free memory. The allocator keeps what they have used,
+/// and that reduces the pool for later requests.
+const REPLY_PARTS: usize = 16;
 
 /// The lines in flight.
 struct InFlight {
@@ -57,7 +60,7 @@ impl Handle {
         });
         // Each reply in flight can have the largest entry.
         let pools = &self.status().pools;
-        let depth = pools.clients.free() / 2 / pools.entry_bytes.load(Relaxed).max(1);
+        let depth = pools.clients.free() / REPLY_PARTS / pools.entry_bytes.load(Relaxed).max(1);
         replies.buffered(depth.clamp(1, PIPELINE_DEPTH)).filter_map(std::future::ready)
     }
 }
