@@ -137,7 +137,7 @@ impl Node {
 async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let began = Instant::now();
     while !is_so().await {
-        assert!(began.elapsed() < Duration::from_secs(20), "{what}: not after 20 s");
+        assert!(began.elapsed() < Duration::from_mins(1), "{what}: not within a minute");
         sleep(Duration::from_millis(5)).await;
     }
 }

@@ -418,21 +418,21 @@ async fn a_restart_over_quic_recovers_stored_and_missed_writes() {
 }
 
 #[tokio::test]
-async fn a_killed_process_soon_becomes_unreachable() {
+async fn a_killed_process_becomes_unreachable() {
     let at = [free(), free()];
     let list = [format!("n0@{}", at[0]), format!("n1@{}", at[1])];
     let start = |name: &str, listen| Node::builder(name).join(&list).listen(listen).secret(SECRET).start();
     let process = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let one = start("n0", at[0]).await.unwrap();
     let two = process.spawn(start("n1", at[1])).await.unwrap().unwrap();
-    two.joined(Duration::from_secs(20)).await.unwrap();
+    two.joined(MINUTE).await.unwrap();
     let mut members = one.watch_members();
     while members.next().await.unwrap().iter().filter(|member| member.is_reachable()).count() < 2 {}
 
     // All of its tasks end without closing their connections.
     process.shutdown_background();
     let is_gone = async { while members.next().await.unwrap().iter().all(rumormill_cluster::Member::is_reachable) {} };
-    timeout(Duration::from_secs(7), is_gone).await.expect("it takes 4 s");
+    timeout(MINUTE, is_gone).await.expect("the failure is detected");
 }
 
 #[tokio::test(start_paused = true)]

@@ -70,3 +70,37 @@ async fn the_service_mounts_the_routes_of_the_node() {
     assert!(metrics.contains(r#"rumormill_node_info{name="one",label_zone="\"a\""} 1"#), "{metrics}");
     assert!(metrics.contains("\nrumormill_members 1\n") && !metrics.contains("# EOF"), "{metrics}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_key_with_a_ttl_expires_unless_renewed() {
+    use serde_json::{Value, json};
+    use tokio::time::{Duration, sleep};
+
+    let network = Network::new();
+    let [node] = network.start(["one"]).await;
+    let service = Router::new().fallback_service(node.admin_service());
+    let ask = async |method: &str, path: &str| {
+        let body = Body::from(if method == "PUT" { "7" } else { "" });
+        let request = Request::builder().method(method).uri(path).body(body).unwrap();
+        let response = service.clone().oneshot(request).await.unwrap();
+        let status = response.status().as_u16();
+        let body = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
+        (status, serde_json::from_slice::<Value>(&body).unwrap())
+    };
+    for path in ["/keys/renewed?ttl=2", "/keys/kept?ttl=1", "/keys/kept", "/keys/gone?ttl=1&integer_value"] {
+        assert_eq!(ask("PUT", path).await.0, 200, "{path}");
+    }
+    let entry = &ask("GET", "/keys?prefix=gone").await.1["entries"][0];
+    assert_eq!((&entry["value"], &entry["integer_value"], &entry["ttl"]), (&json!("7"), &json!(true), &json!(1)));
+    let store = ask("GET", "/store").await.1;
+    let values: Vec<_> = store["entries"].as_array().unwrap().iter().map(|entry| entry["value"].clone()).collect();
+    assert_eq!((values, &store["count"]), (vec![json!("7"), json!("7"), json!(7)], &json!(3)));
+    for _ in 0..4 {
+        sleep(Duration::from_millis(700)).await;
+        assert_eq!([ask("GET", "/keys/renewed").await.0, ask("PUT", "/keys/renewed?ttl=2").await.0], [200; 2]);
+    }
+    assert_eq!(ask("GET", "/keys/gone").await.0, 404);
+    assert_eq!(ask("GET", "/keys?keys_only").await.1["entries"], json!([{"key": "kept"}, {"key": "renewed"}]));
+    sleep(Duration::from_millis(2_100)).await;
+    assert_eq!((ask("GET", "/keys/renewed").await.0, ask("GET", "/keys/kept").await), (404, (200, json!(7))));
+}

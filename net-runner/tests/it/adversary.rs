@@ -5,7 +5,6 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
-use std::time::Duration;
 
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Endpoint};
@@ -13,7 +12,7 @@ use rumormill_cluster::runner::transport::tls;
 use rumormill_net::identity::Identity;
 use serde_json::json;
 
-use crate::support::{Node, SECRET, until};
+use crate::support::{Node, SECRET, TIMEOUT, until};
 
 /// The most memory that an attack may cost, in bytes.
 const MEMORY: u64 = 40_000_000;
@@ -97,7 +96,7 @@ fn silent_connections_are_dropped_and_members_still_connect() {
     until("all of them were dismissed", || refused("no_hello") + refused("flood") >= 200);
     // None of them received any data.
     for guest in guests {
-        let told = runtime.block_on(async { tokio::time::timeout(Duration::from_secs(10), guest.accept_uni()).await });
+        let told = runtime.block_on(async { tokio::time::timeout(TIMEOUT, guest.accept_uni()).await });
         assert!(told.unwrap().is_err());
     }
     assert!(one.memory() < before + MEMORY, "{} bytes before, and {} now", before, one.memory());
