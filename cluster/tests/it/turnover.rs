@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use rumormill_cluster::runner::memory::allocated_bytes;
 use rumormill_cluster::test_util::Network;
 use rumormill_cluster::{Node, PendingWrite};
 use tokio::time::sleep;
@@ -27,13 +28,6 @@ struct Cost {
     /// Memory of all members together.
     bytes: usize,
     members: usize,
-}
-
-/// This process's resident memory, excluding file-backed pages.
-fn resident() -> usize {
-    let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages: Vec<usize> = text.split_whitespace().filter_map(|number| number.parse().ok()).collect();
-    if let [_, resident, shared, ..] = pages[..] { (resident - shared) * 4_096 } else { 0 }
 }
 
 /// The number of rows in a node's version vector.
@@ -67,7 +61,7 @@ async fn cost(network: &Network, nodes: &[Node], number: u64, joins: &[Duration]
     let counter = timed(nodes, |node, write| node.counter("requests").add(if write % 2 == 0 { 1 } else { -1 })).await;
     let set = timed(nodes, |node, _| node.set_of::<String>("states").insert("on")).await;
     let join = median_ms(joins.iter().rev().take(9).copied().collect());
-    let (bytes, members) = (resident(), nodes[0].members().len());
+    let (bytes, members) = (allocated_bytes().unwrap_or(0), nodes[0].members().len());
     println!(
         "{number:5} instances: ms until all have a change of a map {map:.2}, counter {counter:.2}, set {set:.2}; to join {join:.1}; \
          {} KiB, {members} members, {} rows",
@@ -120,7 +114,7 @@ async fn turnover_loses_nothing_and_keeps_the_cluster_small() {
     );
     sleep(3 * MINUTE).await;
     let last = cost(&network, &nodes, count, &joins).await;
-    assert_eq!(last.members, CONCURRENT, "those who have gone are forgotten");
+    assert_eq!(last.members, CONCURRENT, "departed instances are evicted");
     for node in &nodes {
         let map = node.map::<u64>("orders");
         let missing: Vec<u64> = (0..orders).filter(|order| map.get(&order.to_string()).unwrap().is_none()).collect();
