@@ -16,6 +16,7 @@ pub mod output;
 pub mod platform;
 mod process;
 pub mod report;
+mod restart;
 pub mod standstill;
 mod stdio;
 pub mod threads;

@@ -4,12 +4,13 @@ use std::io;
 use std::time::{Duration, Instant as Clock, SystemTime, UNIX_EPOCH};
 
 use rumormill_core::data_type::Application;
-use rumormill_core::{Instant, Node, Now};
+use rumormill_core::{Instant, Node, Now, Skipped};
 use rumormill_store::clock::since_boot;
 
 use crate::backpressure::Backpressure;
 use crate::disk::{Disk, Write, Written};
 use crate::input::{Lines, Next};
+use crate::restart::OldRequests;
 use crate::stdio::Stdio;
 use crate::warnings::Warnings;
 
@@ -24,6 +25,7 @@ pub(crate) struct Process<S: Application> {
     node: Node<S>,
     stdio: Stdio,
     warnings: Warnings,
+    old_requests: OldRequests,
     /// The [time since boot](since_boot) at the start.
     started: Duration,
     disk: Disk,
@@ -36,6 +38,7 @@ impl<S: Application> Process<S> {
     pub(crate) fn new(node: Node<S>, max_line: usize, disk: Disk) -> Self {
         Self {
             warnings: Warnings::new(node.session()),
+            old_requests: OldRequests::default(),
             node,
             stdio: Stdio::new(max_line),
             started: since_boot(),
@@ -64,6 +67,7 @@ impl<S: Application> Process<S> {
     #[inline(always)]
     fn handle_line(&mut self, now: Now, next: impl FnOnce(&mut Lines) -> Next<'_>) -> io::Result<bool> {
         match next(&mut self.stdio.lines) {
+            Next::Line(line) if self.old_requests.is_old(line) => self.node.skipped(Skipped::Stale, 1),
             Next::Line(line) => {
                 if let Err(why) = self.node.handle_line(now, line) {
                     self.warnings.rejected(&mut self.node, now, why, line);

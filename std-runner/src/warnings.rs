@@ -34,6 +34,10 @@ impl Warnings {
                     Err(other) => (why, line) = (other, rest),
                 }
             }
+            // This is normal after a restart, and anti-entropy recovers the data.
+            if why == Rejected::Stranger {
+                return tracing::info!("dropped a peer's message that arrived before init");
+            }
             if !std::mem::replace(&mut self.has_logged_hint, true) {
                 tracing::warn!("{}. Example: {EXAMPLE}", explain(&why, line));
             }

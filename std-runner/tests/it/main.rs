@@ -8,6 +8,7 @@ mod data_dir;
 mod faults;
 mod hostile;
 mod requests;
+mod restart;
 mod standstill;
 mod support;
 mod twin;
