@@ -1,8 +1,11 @@
 #!/usr/bin/env python3
 """Challenge 4: a grow-only counter. Each node keeps its own sum under its name in `seq-kv`, and reads those of all.
 
-Reads of `seq-kv` may be old, so a read first writes: then the node is shown the newest state.
+Reads of `seq-kv` may be old, so a read first writes a new value, which advances the node to the newest state. Writing
+the same value again would not.
 """
+import uuid
+
 from node import Node
 
 node, own = Node(), [0]
@@ -26,7 +29,7 @@ def store():
 
 @node.on("read")
 def read(_, __):
-    while node.ask("seq-kv", {"type": "write", "key": "read by " + node.id, "value": 0}) is None:
+    while node.ask("seq-kv", {"type": "write", "key": "read by " + node.id, "value": uuid.uuid4().hex}) is None:
         pass
     total = 0
     for other in node.ids:

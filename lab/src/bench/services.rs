@@ -12,8 +12,11 @@ use serde_json::{Map, Value, json};
 
 use crate::settings::Service;
 
-/// A read of `seq-kv` may see any of this many most recent states.
+/// A request to `seq-kv` that changes nothing may see any of this many most recent states.
 const SEQUENTIAL_STATES: u64 = 32;
+/// This many of a node's requests to `seq-kv` during the final reads see the oldest state allowed. That covers a write
+/// and a read of each node's key in challenge 4. In Maelstrom it happens by chance, so a wrong node often passes there.
+const STALE_FINAL_REQUESTS: u8 = 4;
 /// The number of replicas of `lww-kv`.
 const REPLICAS: usize = 5;
 /// The maximum number of keys in a service. Writes of further keys get error 11.
@@ -40,6 +43,7 @@ pub(super) struct Services {
     rng: XorShiftRng,
 }
 
+#[derive(Clone)]
 enum KvRequest {
     Read,
     Write(Value),
@@ -59,12 +63,16 @@ impl Services {
         }
     }
 
+    pub(super) fn begin_final_reads(&mut self, nodes: usize) {
+        self.sequential.stale_requests = vec![STALE_FINAL_REQUESTS; nodes];
+    }
+
     /// Returns the body of the reply to a node's request, or `None` if `body` is itself a reply.
     pub(super) fn handle(&mut self, service: Service, node: usize, body: &str) -> Option<Value> {
         let Ok(Value::Object(body)) = serde_json::from_str(body) else {
             return Some(error((MALFORMED, "the body is not an object".to_owned()), None));
         };
-        if body.contains_key("in_reply_to") {
+        if body.get("in_reply_to").is_some_and(|id| !id.is_null()) {
             return None;
         }
         let msg_id = body.get("msg_id").cloned();
@@ -94,15 +102,22 @@ impl Services {
     fn kv_request(&mut self, service: Service, node: usize, key: &str, kv_request: KvRequest) -> Answer {
         let Self { sequential, linear, replicas, writes, rng, .. } = self;
         match service {
-            Service::SeqKv => match kv_request {
-                KvRequest::Read => read(sequential.read(node, key, rng.next_u64()).cloned(), key),
-                change => {
-                    let (value, reply) = changed(sequential.newest(key), key, change)?;
-                    check_capacity(sequential.keys.len(), sequential.keys.contains_key(key))?;
-                    sequential.write(node, key, value);
-                    Ok(reply)
+            Service::SeqKv => {
+                // A request takes effect in an old state, unless it would change that state.
+                let old = sequential.read(node, key, rng.next_u64());
+                if matches!(kv_request, KvRequest::Read) {
+                    return read(old.cloned(), key);
                 }
-            },
+                let (value, reply) = changed(old, key, kv_request.clone())?;
+                if old == Some(&value) {
+                    return Ok(reply);
+                }
+                sequential.seen.insert(node, sequential.state);
+                let (value, reply) = changed(sequential.newest(key), key, kv_request)?;
+                check_capacity(sequential.keys.len(), sequential.keys.contains_key(key))?;
+                sequential.write(node, key, value);
+                Ok(reply)
+            }
             Service::LwwKv => {
                 // One replica answers without consulting the others, but may first sync with one of them.
                 let [at, other] = [rng.next_u64(), rng.next_u64()].map(|random| (random % REPLICAS as u64) as usize);
@@ -152,6 +167,8 @@ struct Sequential {
     state: u64,
     /// The newest state that each node has seen or made.
     seen: HashMap<usize, u64>,
+    /// How many more of each node's requests see the oldest state allowed.
+    stale_requests: Vec<u8>,
 }
 
 impl Sequential {
@@ -173,7 +190,13 @@ impl Sequential {
     /// Reads the value in a random state that the node may see next.
     fn read(&mut self, node: usize, key: &str, random: u64) -> Option<&Value> {
         let from = self.seen.get(&node).copied().unwrap_or(0).max(self.oldest());
-        let state = from + random % (self.state - from + 1);
+        let state = match self.stale_requests.get_mut(node) {
+            Some(left @ 1..) => {
+                *left -= 1;
+                from
+            }
+            Some(0) | None => from + random % (self.state - from + 1),
+        };
         self.seen.insert(node, state);
         self.keys.get(key)?.iter().rev().find(|(since, _)| *since <= state).map(|(_, value)| value)
     }
@@ -245,7 +268,7 @@ mod tests {
         services.handle(service, node, body).unwrap()
     }
 
-    const READ: &str = r#"{"type":"read","key":"k","msg_id":1}"#;
+    const READ: &str = r#"{"type":"read","key":"k","msg_id":1,"in_reply_to":null}"#;
 
     fn write(value: u64) -> String {
         format!(r#"{{"type":"write","key":"k","value":{value},"msg_id":2}}"#)
@@ -330,5 +353,31 @@ mod tests {
             assert_eq!(ask(&mut services, service, 0, body)["code"], code, "{body}");
         }
         assert_eq!(services.handle(Service::LinKv, 0, r#"{"type":"error","in_reply_to":1}"#), None);
+    }
+
+    #[test]
+    fn only_a_change_advances_a_node_to_the_newest_state_of_seq_kv() {
+        for (request, is_change) in [
+            (r#"{"type":"write","key":"x","value":0}"#, false),
+            (r#"{"type":"cas","key":"x","from":0,"to":0,"create_if_not_exists":true}"#, false),
+            (r#"{"type":"write","key":"x","value":NEW}"#, true),
+        ] {
+            let mut services = Services::new(7);
+            let is_fresh = (1..100).all(|value| {
+                ask(&mut services, Service::SeqKv, 0, &write(value));
+                ask(&mut services, Service::SeqKv, 1, &request.replace("NEW", &value.to_string()));
+                ask(&mut services, Service::SeqKv, 1, READ)["value"] == value
+            });
+            assert_eq!(is_fresh, is_change, "{request}");
+        }
+    }
+
+    #[test]
+    fn the_first_final_reads_of_seq_kv_are_stale() {
+        let mut services = Services::new(7);
+        (0..20).for_each(|value| drop(ask(&mut services, Service::SeqKv, 0, &write(value))));
+        services.begin_final_reads(2);
+        let first_hit = (0..99).position(|_| ask(&mut services, Service::SeqKv, 1, READ)["type"] == "read_ok");
+        assert!(first_hit >= Some(STALE_FINAL_REQUESTS.into()), "{first_hit:?}");
     }
 }

@@ -101,6 +101,7 @@ impl Bench {
 
     /// Each client reads once, as in Maelstrom. These reads count in the statistics.
     fn final_reads(&mut self) {
+        self.services.begin_final_reads(self.settings.seats());
         let Some(read) = self.settings.workload.data_type().final_read() else {
             self.clients.begin_final_reads(self.now);
             return self.run_final_reads();
