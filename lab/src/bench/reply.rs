@@ -40,7 +40,9 @@ pub(super) fn envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
                 None => (Misdeed::MalformedLine, format!("not an envelope: {error}")),
             }
         }
-        Err(_) if line.trim_ascii_start().first() != Some(&b'{') => (Misdeed::MalformedLine, "not JSON".to_owned()),
+        Err(_) if line.trim_ascii_start().first() != Some(&b'{') => {
+            (Misdeed::MalformedLine, "not JSON (logs belong on stderr)".to_owned())
+        }
         Err(_) => (Misdeed::MalformedLine, format!("not JSON: {error}")),
     })
 }
@@ -55,17 +57,26 @@ fn bad<T>(detail: impl Into<String>) -> Read<T> {
 pub(super) fn error(fields: &Fields<'_>) -> Read<Outcome> {
     let Some(code) = fields.int("code") else { return bad("an error without an integer \"code\"") };
     let text = fields.text("text").unwrap_or_default().into_owned();
-    // Code 0 is a timeout and 13 a crash. The operation may still have taken effect.
-    let is_definite = !matches!(code, 0 | 13);
+    // After a timeout (0), a crash (13) or a code that Maelstrom does not define, the operation may have taken effect.
+    let is_definite = matches!(code, 1 | 10..=12 | 14 | 20..=22 | 30);
     let outcome =
         if is_definite { Outcome::Fail { code, text } } else { Outcome::Info { why: format!("error {code}: {text}") } };
     Ok(outcome)
 }
 
-/// Parses the reply to an operation. It must have the expected type and exactly the expected keys.
+/// Parses the reply to an operation.
 pub(super) fn answer(call: &Call, settings: &Settings, fields: &Fields<'_>) -> Read<Answer> {
     let data_type = settings.workload.data_type();
-    let (request, keys) = (data_type.request(call), data_type.keys(call));
+    let request = data_type.request(call);
+    check_keys(request, data_type.keys(call), fields)?;
+    data_type.answer(call, fields, settings).or_else(|Wrong { key, wanted }| {
+        let shown: String = fields.raw(key).chars().take(80).collect();
+        bad(format!("\"{key}\" of {request}_ok is not {wanted}: {shown}"))
+    })
+}
+
+/// Checks that the reply to `request` has the expected type and exactly the expected keys.
+pub(super) fn check_keys(request: &str, keys: &[&str], fields: &Fields<'_>) -> Read<()> {
     let Some(kind) = fields.text("type") else { return bad("a reply without a \"type\"") };
     if kind.strip_suffix("_ok") != Some(request) {
         return bad(format!("a reply of type \"{kind}\" instead of \"{request}_ok\""));
@@ -87,13 +98,10 @@ pub(super) fn answer(call: &Call, settings: &Settings, fields: &Fields<'_>) -> R
     if fields.get("msg_id").is_some() && fields.int("msg_id").is_none() {
         return bad(format!("{kind} has a \"msg_id\" that is not an integer"));
     }
-    data_type.answer(call, fields, settings).or_else(|Wrong { key, wanted }| {
-        let shown: String = fields.raw(key).chars().take(80).collect();
-        bad(format!("\"{key}\" of {kind} is not {wanted}: {shown}"))
-    })
+    Ok(())
 }
 
-/// Whether a body has this type. A body of `init_ok` or `topology_ok` may have any other keys.
+/// Whether a body has this type, whatever its other keys.
 pub(super) fn is_kind(fields: &Fields<'_>, kind: &str) -> bool {
     fields.text("type").is_some_and(|found| found == kind)
 }
@@ -176,5 +184,16 @@ mod tests {
         {
             assert!(done(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn null_lists_any_ids_and_custom_errors_are_read_as_in_maelstrom() {
+        let empty = read(&Call::Read, Workload::Broadcast, r#"{"type":"read_ok","messages":null}"#);
+        assert_eq!(empty, Ok(Answer::Elements(vec![].into())));
+        let empty = read(&Call::Poll(vec![]), Workload::Kafka, r#"{"type":"poll_ok","msgs":{"1":null}}"#);
+        assert_eq!(empty, Ok(Answer::Messages(vec![(1, vec![])])));
+        let id = |id| read(&Call::Generate, Workload::UniqueIds, &format!(r#"{{"type":"generate_ok","id":{id}}}"#));
+        assert_ne!(id("[0,1]").unwrap(), id("18446744073709551615").unwrap());
+        assert!(matches!(error(&serde_json::from_str(r#"{"code":1000}"#).unwrap()), Ok(Outcome::Info { .. })));
     }
 }

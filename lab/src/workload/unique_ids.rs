@@ -11,6 +11,9 @@ use crate::check::{Checker, Found};
 use crate::history::{Answer, Call, Op, Scalar};
 use crate::settings::{Settings, ValueKind};
 
+/// An id may be any JSON. One that is neither a string nor an `i64` is recorded as its text with this prefix.
+const JSON: &str = "json:";
+
 /// The unique-ids workload. Nodes replicate nothing.
 #[derive(Debug)]
 pub(crate) struct UniqueIds;
@@ -55,7 +58,7 @@ impl DataType for UniqueIds {
     fn answer(&self, _: &Call, reply: &Fields<'_>, _: &Settings) -> Result<Answer, Wrong> {
         let text = reply.text("id").map(|text| Scalar::Text(text.into_owned()));
         let id = text.or_else(|| reply.int("id").map(Scalar::Int));
-        id.map(Answer::Id).ok_or(Wrong { key: "id", wanted: "a string or an integer" })
+        Ok(Answer::Id(id.unwrap_or_else(|| Scalar::Text(format!("{JSON}{}", reply.raw("id"))))))
     }
 
     fn checkers(&self) -> &'static [Checker] {
@@ -104,7 +107,7 @@ fn check(view: &View<'_>) -> Found {
         found.invalid(format!("{} issued twice: {}.", were(same.len(), "id"), examples(same)));
     }
     let number = ids.iter().find(|(id, _)| matches!(id, Scalar::Int(_)));
-    let text = ids.iter().find(|(id, _)| matches!(id, Scalar::Text(_)));
+    let text = ids.iter().find(|(id, _)| matches!(id, Scalar::Text(text) if !text.starts_with(JSON)));
     if let (Some((a, first)), Some((b, second))) = (number, text) {
         found.invalid(format!(
             "Ids are of two types, integers and strings: {} by {} and {} by {}.",
@@ -120,7 +123,7 @@ fn check(view: &View<'_>) -> Found {
 fn show(id: &Scalar) -> String {
     match id {
         Scalar::Int(id) => id.to_string(),
-        Scalar::Text(id) => format!("{id:?}"),
+        Scalar::Text(id) => id.strip_prefix(JSON).map_or_else(|| format!("{id:?}"), str::to_owned),
     }
 }
 

@@ -102,7 +102,8 @@ impl DataType for Kafka {
             }
             Call::Poll(_) => {
                 let wanted = "an object of keys, each with a list of [offset, message]";
-                by_key(reply.raw("msgs")).map(Answer::Messages).ok_or(Wrong { key: "msgs", wanted })
+                let lists: Vec<(u64, Option<_>)> = by_key(reply.raw("msgs")).ok_or(Wrong { key: "msgs", wanted })?;
+                Ok(Answer::Messages(lists.into_iter().map(|(key, list)| (key, list.unwrap_or_default())).collect()))
             }
             Call::Committed(_) => {
                 let wanted = "an object of keys, each with an integer";

@@ -171,6 +171,8 @@ impl DataType for Set {
 
 /// Parses a list of values, omitting the preloaded ones.
 fn elements(raw: &str, settings: &Settings) -> Option<Vec<i64>> {
+    // Go encodes a nil slice as `null`, which Maelstrom accepts as an empty list.
+    let raw = if raw == "null" { "[]" } else { raw };
     let mut elements: Vec<i64> = if settings.values == ValueKind::Int {
         serde_json::from_str(raw).ok()?
     } else {
