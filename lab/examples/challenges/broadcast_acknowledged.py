@@ -27,8 +27,9 @@ def broadcast(sender, body):
     with node.lock:
         is_new = body["message"] not in values
         values.add(body["message"])
-    for neighbour in neighbours if is_new else []:
-        if neighbour != sender:
+    # A restarted node receives no topology.
+    for neighbour in (neighbours or node.ids) if is_new else []:
+        if neighbour not in (sender, node.id):
             threading.Thread(target=deliver, args=(neighbour, body["message"]), daemon=True).start()
 
 

@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
-"""Challenge 3d: as the flood, in a tree. Each node has up to four children, so a value needs one message per node."""
+"""Challenges 3d and 3e: a tree with the first node as the parent of all others, so a value needs two hops.
+
+Every 100 ms, a node sends each neighbour the values that the neighbour has not acknowledged.
+"""
 from node import Node
 
-CHILDREN = 4
-node, values = Node(), set()
+node, values, known = Node(), set(), {}
 
 
 @node.on("read")
@@ -12,16 +14,27 @@ def read(_, __):
 
 
 @node.on("broadcast")
-def broadcast(sender, body):
-    with node.lock:
-        is_new = body["message"] not in values
-        values.add(body["message"])
-    at = node.ids.index(node.id)
-    others = [(at - 1) // CHILDREN] if at > 0 else []
-    others += range(CHILDREN * at + 1, CHILDREN * at + CHILDREN + 1)
-    for other in others if is_new else []:
-        if other < len(node.ids) and node.ids[other] != sender:
-            node.send(node.ids[other], {"type": "broadcast", "message": body["message"]})
+def broadcast(_, body):
+    values.add(body["message"])
 
 
+@node.on("stored")
+def stored(sender, body):
+    known.setdefault(sender, set()).update(body["values"])
+
+
+@node.on("batch")
+def batch(sender, body):
+    stored(sender, body)
+    values.update(body["values"])
+    node.send(sender, {"type": "stored", "values": body["values"]})
+
+
+def send_batches():
+    for neighbour in node.ids[1:] if node.id == node.ids[0] else node.ids[:1]:
+        if missing := values - known.get(neighbour, set()):
+            node.send(neighbour, {"type": "batch", "values": list(missing)})
+
+
+node.every(0.1, send_batches)
 node.run()
