@@ -8,6 +8,8 @@ use crate::ctl::tls::Trust;
 const PORT: u16 = 6379;
 const FORM: &str = "--from must have the form redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], with rediss:// for TLS, \
                     or unix:///PATH";
+const UNCLEAR_HOST: &str = "--from has an @ after a ?, so its host is unclear; write an @ in the query as %40, and a ? in \
+                            the password as %3F";
 const UNCLEAR_TLS: &str = "--from has TLS parameters, but does not select TLS; use rediss://, or remove them";
 
 #[derive(Debug, PartialEq, Eq)]
@@ -37,10 +39,25 @@ fn decode(text: &str) -> Vec<u8> {
 
 /// Generated passwords contain @, /, ? and #, and are rarely percent-encoded, so the credentials end at the last @. That
 /// excludes one in a socket's path or in the credentials of the query, whose rest would be taken for the host.
-fn split_credentials(text: &str, is_socket: bool) -> (&str, &str) {
+///
+/// Any other @ after a ? can belong to the query. The URL is refused if it also names a host in that reading.
+fn split_credentials(text: &str, is_socket: bool) -> Result<(&str, &str), &'static str> {
     let in_query = ["?password=", "&password=", "?username=", "&username="].into_iter().filter_map(|it| text.find(it));
     let end = if is_socket && text.starts_with('/') { 0 } else { in_query.min().unwrap_or(text.len()) };
-    text[..end].rfind('@').map_or(("", text), |at| (&text[..at], &text[at + 1..]))
+    let Some(at) = text[..end].rfind('@') else { return Ok(("", text)) };
+    let ends_with_host = |before: &str| {
+        let location = before.rsplit('@').next().unwrap_or_default();
+        // A mistyped address must not send the password to the query's host either.
+        let has_parameter = before.contains('@') && text[before.len()..at].contains('=');
+        has_parameter
+            || is_socket && location.starts_with('/')
+            || with_port(location.split('/').next().unwrap_or_default(), PORT).is_ok()
+    };
+    let is_query = |rest: &str| !rest.starts_with("?#");
+    if text[..at].match_indices('?').any(|(query, _)| is_query(&text[query..]) && ends_with_host(&text[..query])) {
+        return Err(UNCLEAR_HOST);
+    }
+    Ok((&text[..at], &text[at + 1..]))
 }
 
 impl Url {
@@ -50,7 +67,7 @@ impl Url {
         let is_scheme =
             |(scheme, _): &(&str, &str)| scheme.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'+');
         let (scheme, rest) = text.split_once("://").filter(is_scheme).unwrap_or(("redis", text));
-        let (credentials, rest) = split_credentials(rest, scheme.to_ascii_lowercase().ends_with("unix"));
+        let (credentials, rest) = split_credentials(rest, scheme.to_ascii_lowercase().ends_with("unix"))?;
         // redis-rs has this spelling, redis-py `ssl_cert_reqs`, and go-redis `skip_verify`.
         let (rest, mut trust) = rest.strip_suffix("#insecure").map_or((rest, Trust::System), |rest| (rest, Trust::Any));
         let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -140,6 +157,19 @@ mod tests {
         for text in ["redis://cache?useSsl=true", "redis://cache?ssl_cert_reqs=none"] {
             assert_eq!(Url::parse(text, None), Err(UNCLEAR_TLS), "{text}");
         }
+    }
+
+    #[test]
+    fn an_at_sign_in_the_query_never_selects_the_host() {
+        for start in ["redis://:pw@cache/0", "cache", "redis://[::1]:7", "redis://:p?w@cache", "unix://:pw@/socket"] {
+            for query in ["client_name=worker@web1", "worker@web1", "a=b@web1&password=pw", "PASSWORD=p@web1"] {
+                let text = format!("{start}?{query}");
+                assert_eq!(Url::parse(&text, Some("pw")), Err(UNCLEAR_HOST), "{text}");
+                let address = |text: &str| Url::parse(text, None).unwrap().address;
+                assert_eq!(address(&format!("{start}?{}", query.replace('@', "%40"))), address(start));
+            }
+        }
+        assert_eq!(Url::parse("redis://:pw@cache:port?client_name=worker@web1", None), Err(UNCLEAR_HOST));
     }
 
     #[test]
