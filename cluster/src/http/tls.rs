@@ -33,16 +33,28 @@ fn read(chain: &[u8], key: &[u8]) -> Result<Arc<ServerConfig>, String> {
     let config = builder.and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
     let mut config = config.map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => "the key does not match the certificate".into(),
-        rustls::Error::InvalidCertificate(why) => format!(
-            "the certificate is invalid ({why}). It must be X.509 version 3: with `openssl x509 -req`, pass -extfile"
+        rustls::Error::InvalidCertificate(why) => format!("the certificate is invalid ({why}){}", advice(&why)),
+        rustls::Error::General(why) => format!(
+            "{why}. Supported keys: RSA with 2048 to 4096 bits, Ed25519, and ECDSA with P-256 or P-384 as a named curve \
+             (with `openssl`, pass -pkeyopt ec_param_enc:named_curve)"
         ),
-        rustls::Error::General(why) => {
-            format!("{why}. Supported keys: RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, and Ed25519")
-        }
         error => error.to_string(),
     })?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config.into())
+}
+
+/// The usual cause of an invalid certificate. Rustls exposes these errors of its parser only as text.
+fn advice(why: &rustls::CertificateError) -> &'static str {
+    let why = format!("{why:?}");
+    if why.contains("UnsupportedCertVersion") {
+        ". It must be X.509 version 3: with `openssl x509 -req`, pass -extfile"
+    } else if why.contains("ExtensionValueInvalid") {
+        ". An extension is repeated or malformed: OpenSSL 1.1.1 adds -addext to the extensions of its configuration, so \
+         pass -config with a file that has none"
+    } else {
+        ""
+    }
 }
 
 /// Loads both files, and reloads them when they change.

@@ -90,10 +90,15 @@ fn https_reloads_its_certificate() {
     fs::copy(&second_key, &key).unwrap();
     until("the second certificate is in force", || ask(&second) == "0\n");
 
+    let [repeated, old, explicit] =
+        ["repeated-extension", "version-1", "explicit-curve"].map(|it| certificate(&folder, it));
     for (chain, key, why) in [
         (&*second, &*folder.at("first.pem"), "no private key"),
         (&second_key, &second_key, "no certificate"),
         ("/no/such/file", &second_key, "No such file"),
+        (&repeated.0, &repeated.1, "An extension is repeated"),
+        (&old.0, &old.1, "must be X.509 version 3"),
+        (&explicit.0, &explicit.1, "named curve"),
     ] {
         let options = ["--name", "n2", "--http", "127.0.0.1:0", "--listen", "127.0.0.1:0"];
         let mut command = binary(&options);
