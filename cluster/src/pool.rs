@@ -2,22 +2,27 @@
 //!
 //! A node has one [`Pool`] for its clients and one for its peers. The replica task sizes both from what the data leaves of
 //! the memory budget (`replica/balance.rs`).
+//!
+//! Memory that is not in use can always be taken back, and a request that will fit waits its turn. Owners return idle
+//! memory by themselves, at the latest when the pool [is tight](Pool::is_tight).
 
 use std::collections::HashMap;
 use std::fmt::{self, Debug, Formatter};
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::sync::{self as sync, Notify};
+use tokio::time::{Instant, sleep};
 
-/// How long a task waits for others to return memory.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// A task that has waited this long goes first.
-const CLAIM_DELAY: Duration = Duration::from_millis(200);
+/// How long a task waits while the queue does not move.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the first task of a queue tries again, and how often the others do.
+const RETRY_INTERVAL: Duration = Duration::from_millis(2);
+const QUEUED_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A smaller reservation is never revoked.
 const REVOCABLE_BYTES_MIN: usize = 256 << 10;
 
@@ -50,6 +55,17 @@ pub(crate) enum Direction {
 /// Makes the owner of a reservation drop it, and returns false if it declines.
 type Revoke = Arc<dyn Fn() -> bool + Send + Sync>;
 
+/// The tasks that wait for memory in one direction.
+#[derive(Default)]
+struct Queue {
+    /// The first task has this lock, and the others get it in order.
+    turn: AssertUnwindSafe<sync::Mutex<()>>,
+    /// What the first task needs. New reservations leave that much, so that they cannot starve it.
+    claimed: AtomicUsize,
+    /// How often the first task has got its memory.
+    served: AtomicUsize,
+}
+
 /// See the [module](self).
 #[derive(Default)]
 pub(crate) struct Pool {
@@ -57,8 +73,7 @@ pub(crate) struct Pool {
     guaranteed: AtomicUsize,
     /// By [`Direction`].
     used: [AtomicUsize; 2],
-    /// What one waiting task needs for input. New reservations leave that much, so that they cannot starve it.
-    claimed: AtomicUsize,
+    queues: [Queue; 2],
     /// The free bytes that other work occupies for a short time. Reservations wait for them.
     withheld: AtomicUsize,
     /// The free bytes that caches occupy.
@@ -124,9 +139,14 @@ impl Pool {
         self.free().saturating_sub(self.withheld()).min(self.capacity().saturating_sub(self.used_for(direction)))
     }
 
+    /// The free bytes that are kept for the first waiting task.
+    pub(crate) fn claimed(&self, direction: Direction) -> usize {
+        self.queues[direction as usize].claimed.load(Relaxed)
+    }
+
     /// Whether connections should stop using memory that only makes them faster.
     pub(crate) fn is_tight(&self) -> bool {
-        self.used() > self.capacity() / 2
+        self.used() + self.claimed(Direction::Input) + self.claimed(Direction::Output) > self.capacity() / 2
     }
 
     /// By how much the reservations exceed a pool that has shrunk.
@@ -219,8 +239,7 @@ impl Reservation {
     /// Changes the size, unless it grows by more than is free.
     pub(crate) fn try_set(&mut self, bytes: usize) -> bool {
         // The owner of a reservation may have to grow it before it can return it.
-        let is_new_input = self.bytes == 0 && matches!(self.direction, Direction::Input);
-        self.try_set_leaving(bytes, if is_new_input { self.pool.claimed.load(Relaxed) } else { 0 })
+        self.try_set_leaving(bytes, if self.bytes == 0 { self.pool.claimed(self.direction) } else { 0 })
     }
 
     fn try_set_leaving(&mut self, bytes: usize, left: usize) -> bool {
@@ -231,26 +250,40 @@ impl Reservation {
         fits
     }
 
-    /// Like [`Reservation::try_set`], but waits a few seconds for a size that the pool can provide.
-    pub(crate) async fn wait_for(&mut self, bytes: usize) -> bool {
-        let (mut waited, mut claim) = (Duration::ZERO, None);
+    /// Like [`Reservation::try_set`], but waits its turn for a size that the pool can provide. It gives up when the
+    /// queue has not moved for `timeout`.
+    pub(crate) async fn wait_for(&mut self, bytes: usize, timeout: Duration) -> bool {
+        if self.try_set(bytes) {
+            return true;
+        }
+        let pool = Arc::clone(&self.pool);
+        let queue = &pool.queues[self.direction as usize];
+        let (mut turn, mut claim) = (pin!(queue.turn.lock()), None);
+        let (mut served, mut moved_at) = (queue.served.load(Relaxed), Instant::now());
         while !(self.try_set(bytes) || claim.is_some() && self.try_set_leaving(bytes, 0)) {
-            if waited >= WAIT_TIMEOUT || bytes > self.pool.capacity() {
+            if std::mem::replace(&mut served, queue.served.load(Relaxed)) != served {
+                moved_at = Instant::now();
+            }
+            if moved_at.elapsed() >= timeout || bytes > pool.capacity() {
                 return false;
             }
-            if claim.is_none() && matches!(self.direction, Direction::Input) && waited >= CLAIM_DELAY {
-                let claimed = self.pool.claimed.compare_exchange(0, bytes - self.bytes, Relaxed, Relaxed);
-                claim = claimed.ok().map(|_| Claim(Arc::clone(&self.pool)));
+            tokio::select! {
+                turn = &mut turn, if claim.is_none() => {
+                    // A reply that needs the whole pool must not hold up all others while it waits for a slow client.
+                    let max = if matches!(self.direction, Direction::Output) { pool.capacity() / 2 } else { bytes };
+                    queue.claimed.store((bytes - self.bytes).min(max), Relaxed);
+                    claim = Some(Claim { queue, _turn: turn });
+                }
+                () = sleep(if claim.is_some() { RETRY_INTERVAL } else { QUEUED_RETRY_INTERVAL }) => {}
             }
-            sleep(RETRY_INTERVAL).await;
-            waited += RETRY_INTERVAL;
         }
+        queue.served.fetch_add(claim.is_some().into(), Relaxed);
         true
     }
 
     /// Like [`Reservation::wait_for`], for work that must be possible with any pool: it settles for the whole capacity.
     pub(crate) async fn wait_for_up_to(&mut self, bytes: usize) -> bool {
-        self.wait_for(bytes.min(self.pool.capacity())).await
+        self.wait_for(bytes.min(self.pool.capacity()), WAIT_TIMEOUT).await
     }
 
     /// Keeps the size of `buffer` reserved until its last clone is dropped.
@@ -266,12 +299,15 @@ impl Drop for Reservation {
     }
 }
 
-/// Resets [`Pool::claimed`] on drop.
-struct Claim(Arc<Pool>);
+/// The first place in a queue, until it is dropped.
+struct Claim<'a> {
+    queue: &'a Queue,
+    _turn: sync::MutexGuard<'a, ()>,
+}
 
-impl Drop for Claim {
+impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        self.0.claimed.store(0, Relaxed);
+        self.queue.claimed.store(0, Relaxed);
     }
 }
 
@@ -295,14 +331,26 @@ mod tests {
         let pool = Pool::new(10);
         for mut small in (0..10).map(|_| Reservation::new(&pool, Direction::Input)) {
             tokio::spawn(async move {
-                while small.wait_for(1).await {
+                while small.wait_for(1, WAIT_TIMEOUT).await {
                     sleep(RETRY_INTERVAL).await;
                     small.set(0);
                 }
             });
         }
         sleep(RETRY_INTERVAL).await;
-        assert!(Reservation::new(&pool, Direction::Input).wait_for(9).await);
-        assert_eq!(pool.claimed.load(Relaxed), 0);
+        assert!(Reservation::new(&pool, Direction::Input).wait_for(9, WAIT_TIMEOUT).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn tasks_are_served_in_order_for_as_long_as_the_queue_moves() {
+        let (pool, order) = (Pool::new(10), Mutex::new(Vec::new()));
+        let work = async |number| {
+            let mut reservation = Reservation::new(&pool, Direction::Output);
+            assert!(reservation.wait_for(6, WAIT_TIMEOUT).await);
+            order.lock().unwrap().push(number);
+            sleep(WAIT_TIMEOUT / 2).await;
+        };
+        futures_util::future::join_all((0..8).map(work)).await;
+        assert_eq!((order.into_inner().unwrap(), pool.claimed(Direction::Output)), ((0..8).collect(), 0));
     }
 }

@@ -9,11 +9,13 @@ use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{Response, StatusCode};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt as _, Either, Full};
+use rumormill_core::storage::Heap;
+use rumormill_core::{Member, Now};
 use tokio::time::timeout;
 
 use super::problem::Problem;
 use super::{App, REQUEST_TIMEOUT, Request, RequestBody};
-use crate::pool::{Direction, Reservation};
+use crate::pool::{Direction, Reservation, WAIT_TIMEOUT};
 
 /// A body up to this size needs no reservation, so small requests work while the pool is exhausted.
 pub(super) const OWN_BYTES: usize = 32 << 10;
@@ -25,25 +27,52 @@ fn exhausted() -> Problem {
 
 /// The memory of a response that is being built.
 #[derive(Debug)]
-pub(super) struct Output(Reservation);
+pub(super) struct Output {
+    reservation: Reservation,
+    /// The size that [`Output::reserve`] has refused.
+    refused: Option<usize>,
+}
 
 impl Output {
     pub(super) fn new(app: &App) -> Self {
-        Self(Reservation::new(&app.handle.status().pools.clients, Direction::Output))
+        Self { reservation: Reservation::new(&app.handle.status().pools.clients, Direction::Output), refused: None }
     }
 
     /// Records the size of what is already allocated.
     pub(super) fn set(&mut self, bytes: usize) {
-        self.0.set(bytes.saturating_sub(OWN_BYTES));
+        self.reservation.set(bytes.saturating_sub(OWN_BYTES));
     }
 
     pub(super) fn try_set(&mut self, bytes: usize) -> bool {
-        self.0.try_set(bytes.saturating_sub(OWN_BYTES))
+        self.reservation.try_set(bytes.saturating_sub(OWN_BYTES))
+    }
+
+    pub(super) async fn wait_for(&mut self, bytes: usize) -> bool {
+        self.reservation.wait_for(bytes.saturating_sub(OWN_BYTES), WAIT_TIMEOUT).await
     }
 
     /// For the replica task, which cannot wait.
-    pub(super) fn reserve(mut self, bytes: usize) -> Result<Self, Problem> {
-        if self.try_set(bytes) { Ok(self) } else { Err(exhausted()) }
+    pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), Problem> {
+        self.refused = (!self.try_set(bytes)).then_some(bytes);
+        if self.refused.is_none() { Ok(()) } else { Err(exhausted()) }
+    }
+
+    /// Runs `read` in the replica task. If it cannot [reserve](Output::reserve) its result, it runs again in its turn.
+    pub(super) async fn read<T: Send + 'static>(
+        app: &App,
+        mut read: impl Fn(&mut Member<Heap>, Now, &mut Self) -> Result<T, Problem> + Send + 'static,
+    ) -> Result<(T, Self), Problem> {
+        let mut output = Self::new(app);
+        // The request's timeout bounds the loop.
+        loop {
+            let result;
+            (result, read, output) =
+                app.handle.read(move |member, now| (read(member, now, &mut output), read, output)).await?;
+            match output.refused.take() {
+                Some(bytes) if output.wait_for(bytes).await => {}
+                _ => return Ok((result?, output)),
+            }
+        }
     }
 
     /// Reserves memory for reading `bytes` bytes and one entry of any size, and returns whether there is some. A page
@@ -51,8 +80,8 @@ impl Output {
     pub(super) async fn extend(&mut self, app: &App, has: usize, bytes: usize) -> Result<bool, Problem> {
         let bytes = (has + bytes + app.handle.status().pools.entry_bytes.load(Relaxed)).saturating_sub(OWN_BYTES);
         match has {
-            0 => self.0.wait_for_up_to(bytes).await.then_some(true).ok_or_else(exhausted),
-            _ => Ok(self.0.try_set(bytes)),
+            0 => self.reservation.wait_for_up_to(bytes).await.then_some(true).ok_or_else(exhausted),
+            _ => Ok(self.reservation.try_set(bytes)),
         }
     }
 }

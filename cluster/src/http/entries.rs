@@ -45,8 +45,7 @@ pub(super) fn query(uri: &Uri) -> Result<(Pairs, Option<Selector>), Problem> {
 pub(super) async fn get(app: &App, key: Key<'static>, (kind, name): Selector) -> Reply {
     app.handle.admit(Access::Read)?;
     app.handle.touch(key.as_str());
-    let output = Output::new(app);
-    let found = app.handle.read(move |member, now| {
+    let found = Output::read(app, move |member, now, output| {
         let found = member.keys(now).get(&key).ok_or_else(Problem::key_not_found)?;
         if found.kind() != kind {
             let (actual, expected) = (type_name(found.kind()), type_name(kind));
@@ -54,9 +53,9 @@ pub(super) async fn get(app: &App, key: Key<'static>, (kind, name): Selector) ->
         }
         let value = found.field_bytes(&name);
         let value = value.ok_or_else(|| Problem::coded(20, "the key has no such field or member"))?;
-        output.reserve(value.len()).map(|output| (value.into_owned(), found.remaining_ms(), output))
+        output.reserve(value.len()).map(|()| (value.into_owned(), found.remaining_ms()))
     });
-    let (value, remaining_ms, _output) = found.await??;
+    let ((value, remaining_ms), _output) = found.await?;
     Ok(stored(value, remaining_ms))
 }
 

@@ -133,25 +133,25 @@ async fn read_info(app: &App, (list, name): (List, Name)) -> Result<serde_json::
 async fn get(app: &App, key: Key<'static>) -> Reply {
     app.handle.admit(Access::Read)?;
     app.handle.touch(key.as_str());
-    let output = Output::new(app);
-    let (value, remaining_ms, _output) = app.handle.read(move |member, now| read(member, now, &key, output)).await??;
+    let ((value, remaining_ms), _output) =
+        Output::read(app, move |member, now, output| read(member, now, &key, output)).await?;
     Ok(stored(value, remaining_ms))
 }
 
-/// The value of a string or counter, the time until it expires, and the reservation of its memory.
+/// The value of a string or counter, and the time until it expires.
 fn read(
     member: &mut Member<Heap>,
     now: Now,
     key: &Key<'_>,
-    output: Output,
-) -> Result<(Vec<u8>, Option<u64>, Output), Problem> {
+    output: &mut Output,
+) -> Result<(Vec<u8>, Option<u64>), Problem> {
     let info = KeyInfo::read(member, now, key, false);
     let is_plain = info.as_ref().is_none_or(|info| info.content.plain().is_some());
     let found = info.map(|info| match info.content {
         Content::String(_) => {
             let value =
                 member.keys(now).get(key).and_then(|found| found.string_bytes()).ok_or_else(Problem::key_not_found)?;
-            output.reserve(value.len()).map(|output| (value.into_owned(), info.remaining_ms, output))
+            output.reserve(value.len()).map(|()| (value.into_owned(), info.remaining_ms))
         }
         Content::Collection(found) => {
             Err(Problem::wrong_type(format!("the key is a {}; ?entries lists its contents", type_name(found.kind()))))

@@ -104,14 +104,13 @@ fn entry(key: Value<'_>, stored: Value<'_>, stamp_us: u64) -> Json {
 pub(super) async fn set(State(app): State<App>, Query(query): Query<HashMap<String, String>>) -> Reply {
     app.handle.admit(Access::Read)?;
     let page = Page::read(&query)?;
-    let output = Output::new(&app);
-    let answer = app.handle.read(move |member, _| {
+    let answer = Output::read(&app, move |member, _, output| {
         let set = &member.store().set;
         let values: Vec<_> = set.values_from(page.from).take(page.limit).map(value).collect();
         let answer = page.answer("values", &values, set.len());
-        output.reserve(size(&answer).1 + size_of_val(&*values)).map(|output| (answer, output))
+        output.reserve(size(&answer).1 + size_of_val(&*values)).map(|()| answer)
     });
-    Ok(json(&answer.await??.0))
+    Ok(json(&answer.await?.0))
 }
 
 pub(super) async fn add_to_set(State(app): State<App>, body: String) -> Reply {
@@ -207,14 +206,13 @@ pub(super) async fn delete((State(app), Path(name), Query(query)): KeyRequest) -
 
 async fn read_key(app: &App, key: Stored) -> Reply {
     app.handle.admit(Access::Read)?;
-    let output = Output::new(app);
-    let found = app.handle.read(move |member, now| {
+    let found = Output::read(app, move |member, now, output| {
         let found = member.read_key_with_stamp(now, key.as_value());
         let (stored, stamp_us) = found.map_err(|error| problem(OpError::Rejected(error)))?;
         let entry = entry(key.as_value(), stored, stamp_us);
-        output.reserve(size(&entry).1).map(|output| (entry, output))
+        output.reserve(size(&entry).1).map(|()| entry)
     });
-    Ok(json(&found.await??.0))
+    Ok(json(&found.await?.0))
 }
 
 async fn write_key(app: &App, key: Stored, value: Option<Stored>) -> Reply {

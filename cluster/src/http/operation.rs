@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::extract::State;
@@ -15,6 +16,7 @@ use futures_util::stream::{self, StreamExt as _};
 use serde_json::json;
 use serde_json::value::RawValue;
 use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::time::timeout;
 
 use super::access::tokens_changed;
 use super::buffers::Output;
@@ -30,6 +32,8 @@ use crate::{keyspace, metrics};
 const LINES_MAX: usize = 10_000;
 /// A reply up to this size is never omitted.
 const SMALL_REPLY_BYTES: usize = 512;
+/// How long a reply to a line waits for memory.
+const LINES_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Events queued per subscriber of `/changes`.
 const QUEUED_EVENTS_MAX: usize = 1_024;
 
@@ -116,12 +120,18 @@ pub(super) async fn lines(State(app): State<App>, headers: HeaderMap, body: Byte
     }
     let (mut pending, mut replies, mut output) =
         (pin!(app.handle.lines(stream::iter(lines))), Vec::new(), Output::new(&app));
+    let mut may_wait = true;
     while let Some(mut reply) = pending.next().await {
         // The reply to a `txn` repeats its writes, which unread replies of other clients must not block.
         let is_small =
             reply.len() <= SMALL_REPLY_BYTES || replies.len() + reply.len() <= 2 * body.len().min(STEP_BYTES);
         if !is_small && !output.try_set(replies.len() + reply.len()) {
-            reply = omitted(&reply).unwrap_or(reply);
+            // The lines in flight have deadlines, and other requests may be waiting for the memory of this one.
+            may_wait =
+                may_wait && timeout(LINES_WAIT_TIMEOUT, output.wait_for(replies.len() + reply.len())).await == Ok(true);
+            if !may_wait {
+                reply = omitted(&reply).unwrap_or(reply);
+            }
         }
         output.set(replies.len() + reply.len());
         replies.extend(reply);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use rumormill_core::Member;
 use rumormill_core::storage::Heap;
@@ -21,7 +22,7 @@ const INPUT_BYTES_MIN: usize = 4 << 10;
 pub(super) const READ_AHEAD_BYTES: usize = 64 << 10;
 /// The largest step by which the input buffer grows.
 const INPUT_GROWTH_BYTES_MAX: usize = 1 << 20;
-/// A connection between requests keeps buffers up to this size, unless the pool is tight.
+/// A busy connection keeps buffers up to this size, unless the pool is tight.
 const RETAINED_BYTES_MAX: usize = 512 << 10;
 /// The output that needs nothing from the pool.
 const OWN_OUTPUT_BYTES: usize = CONNECTION_BYTES / 2;
@@ -38,6 +39,8 @@ pub(super) struct Batch {
     /// For the replies, and for everything else.
     output: Reservation,
     reservation: Reservation,
+    /// What the next command has waited for.
+    pub(super) grant: Option<Reservation>,
     /// In primary mode, becomes true when the term in which the client has connected ends.
     stops: watch::Receiver<bool>,
     /// The way back to the connection. The channel closes if the replica task drops the batch.
@@ -54,7 +57,20 @@ impl Batch {
         let (session, reservation) = (Session::new(shared), profile.reservation(&shared.pool, Direction::Input));
         let output = Reservation::new(&shared.pool, Direction::Output);
         let (requests, confirmation, copies) = (Requests::default(), None, None);
-        (Box::new(Self { requests, session, confirmation, copies, output, reservation, stops, connection }), returns)
+        (
+            Box::new(Self {
+                requests,
+                session,
+                confirmation,
+                copies,
+                output,
+                reservation,
+                grant: None,
+                stops,
+                connection,
+            }),
+            returns,
+        )
     }
 
     fn memory(&self) -> usize {
@@ -81,20 +97,33 @@ impl Batch {
     }
 
     /// Like [`Batch::reserve_input`] after it has failed, but waits for other clients to return memory.
-    pub(super) async fn await_input_memory(&mut self) -> bool {
+    pub(super) async fn await_input_memory(&mut self, timeout: Duration) -> bool {
+        self.session.shrink();
+        self.account();
         let growth = self.input_growth();
         self.reserve_input(false)
-            || self.reservation.wait_for(self.reserved_with(growth)).await && self.reserve_input(false)
+            || self.reservation.wait_for(self.reserved_with(growth), timeout).await && self.reserve_input(false)
     }
 
     /// Releases large buffers between two requests.
     pub(super) fn trim(&mut self) {
         let memory = self.memory();
         if memory > RETAINED_BYTES_MAX || memory > CONNECTION_BYTES && self.reservation.pool().is_tight() {
-            self.requests.shrink();
-            self.session.shrink();
+            return self.release();
         }
         self.account();
+    }
+
+    /// Releases all memory that is not in use.
+    pub(super) fn release(&mut self) {
+        self.requests.shrink();
+        self.session.shrink();
+        self.account();
+    }
+
+    /// The bytes that the buffers take from the pool.
+    pub(super) fn reserved(&self) -> usize {
+        self.output.bytes() + self.reservation.bytes()
     }
 
     /// Makes sure that the input buffer has free space. Returns false if the pool is exhausted. `is_busy` means that
@@ -128,10 +157,14 @@ impl Job for Batch {
         }
         // Batches run one at a time, so two of them never count on the same free memory.
         let reserved = self.session.unfinished_memory().min(self.reservation.bytes());
-        let available = |direction| OWN_OUTPUT_BYTES + reserved + self.reservation.pool().free_for(direction);
-        self.session.replies.limit = available(Direction::Output) + self.output.bytes();
-        self.session.queue_limit = available(Direction::Input) + self.reservation.pool().withheld();
+        let (pool, granted) = (self.reservation.pool(), self.grant.as_ref().map_or(0, Reservation::bytes));
+        let free = pool.free_for(Direction::Output).saturating_sub(pool.claimed(Direction::Output));
+        let own = OWN_OUTPUT_BYTES + reserved + granted;
+        self.session.replies.limit = own + free + self.output.bytes();
+        self.session.queue_limit = own + pool.free_for(Direction::Input) + pool.withheld();
+        self.session.input_bytes = self.reservation.bytes();
         self.session.run_batch(&mut self.requests, node);
+        self.grant.take_if(|_| self.session.attempts.awaited_bytes == 0);
         self.confirmation = node.quorum.end_batch(!self.session.replies.bytes.is_empty(), node.member);
         self.copies = self.session.pause.and_then(|_| node.quorum.copies());
         let replies = &mut self.session.replies.bytes;

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use super::error::{Cause, Error};
 use crate::eviction::Policy;
-use crate::pool::{Direction, Pool};
+use crate::pool::Pool;
 use crate::replica::JobContext;
 
 /// The buffer memory that a connection may use without the pool.
 pub(super) const CONNECTION_BYTES: usize = 16 << 10;
+/// A connection returns its spare buffers after this long without a command.
+pub(super) const IDLE_TIME: Duration = Duration::from_millis(100);
 const ATTEMPTS_MAX: u32 = 8;
-/// For a reply, it doubles with each attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How often a command checks whether messages and the disk have returned its memory, which takes 5 s.
@@ -39,6 +40,9 @@ pub(super) struct Attempts {
     needs_scan_index: bool,
     awaits_workspace: bool,
     polls: u32,
+    has_awaited_idle: bool,
+    /// The buffer memory for which the command has waited last, or `usize::MAX` if that was in vain.
+    pub(super) awaited_bytes: usize,
     /// What eviction has to free before the next attempt.
     pub(super) needed_space: usize,
 }
@@ -55,6 +59,17 @@ impl Attempts {
             return Some(RETRY_INTERVAL);
         }
         (self.needs_scan_index && !node.scan_index.build(node.member.keys(node.now))).then_some(Duration::ZERO)
+    }
+
+    /// The buffer memory to wait for, after a command has found that it needs at least `needed` bytes. `None` if it
+    /// would not fit into the `attainable` bytes either.
+    pub(super) fn next_wait(&mut self, needed: usize, attainable: usize) -> Option<usize> {
+        // Most commands stop at the limit, so their size is a guess. Other clients always use a little.
+        let guess_max = attainable - attainable / 16;
+        (needed <= attainable && self.awaited_bytes < guess_max).then(|| {
+            self.awaited_bytes = needed.max((2 * self.awaited_bytes).min(guess_max));
+            self.awaited_bytes
+        })
     }
 
     /// Makes memory for a command that was rolled back with `error`. If its commit has failed, the writes need
@@ -89,8 +104,8 @@ impl Attempts {
                 node.member.limit_indexes(0);
                 Some(Duration::ZERO)
             }
-            Cause::BuffersFull if pool.used_for(Direction::Output) + pool.withheld() > pool.capacity() / 4 => {
-                Some(RETRY_INTERVAL * (1 << (self.count - 1)))
+            Cause::WorkspaceFull if pool.used() > 0 && !std::mem::replace(&mut self.has_awaited_idle, true) => {
+                Some(2 * IDLE_TIME)
             }
             _ => None,
         }

@@ -14,6 +14,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::batch::{Batch, READ_AHEAD_BYTES};
+use super::budget::IDLE_TIME;
 use super::clients::{Addresses, Profile};
 use super::context::{Client, Restrictions, Settings, Shared};
 use super::error::{Cause, Error};
@@ -25,12 +26,14 @@ use crate::clock::deadline_after;
 use crate::counts::Count;
 use crate::handle::Access;
 use crate::http::access;
-use crate::pool::Direction;
+use crate::pool::{Direction, Reservation, WAIT_TIMEOUT};
 use crate::replica::Queue;
 
-/// How long a client may take to authenticate, and how long a request or the output may stall. There is no idle
-/// timeout, because clients keep pools of connections.
+/// How long a client may take to authenticate, how long a request may stall, and how long a client may keep memory that
+/// others need without using it. There is no idle timeout, because clients keep pools of connections.
 pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a command waits for memory while the queue does not move. It outlasts a client that has stalled.
+const TURN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a closing connection discards input. Closing with unread input would reset it, and lose the last reply.
 pub(super) const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A client that accepts no output for this long may be waiting to send the rest of its pipeline.
@@ -67,6 +70,8 @@ pub(super) async fn serve(
         has_ended: false,
         is_busy: false,
         request_deadline: None,
+        release_at: None,
+        is_released: false,
     };
     tokio::select! {
         biased;
@@ -91,6 +96,9 @@ struct Connection<'s, S> {
     is_busy: bool,
     /// When the client must have continued its request, or have authenticated.
     request_deadline: Option<Instant>,
+    /// When the spare buffers of the latest batch are released, and whether that has happened.
+    release_at: Option<Instant>,
+    is_released: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
@@ -99,7 +107,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let mut stopped = pin!(async { drop(stops.wait_for(|stops| *stops).await) });
         let mut queue = Queue::Reads;
         while !batch.session.client.is_closing {
-            if self.outbox.is_full() {
+            if self.outbox.is_full() && batch.grant.is_none() {
                 self.await_output(&mut batch).await?;
                 continue;
             }
@@ -122,7 +130,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
             // The replica task drops a batch when the node stops.
             let Some(executed) = self.execute(queue, batch).await else { return Ok(()) };
-            batch = executed;
+            (batch, self.release_at, self.is_released) = (executed, None, false);
             self.send(&mut batch).await?;
             queue = Queue::Reads;
             match batch.session.pause.take() {
@@ -133,6 +141,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 Some(Pause::FeatureLevel) => sleep(LEVEL_RETRY_INTERVAL).await,
                 Some(Pause::Memory(Duration::ZERO)) => tokio::task::yield_now().await,
                 Some(Pause::Memory(delay)) => sleep(delay).await,
+                Some(Pause::Buffers(direction, bytes)) => tokio::select! {
+                    result = Box::pin(self.await_turn(&mut batch, direction, bytes)) => result?,
+                    () = &mut stopped => return Ok(()),
+                },
                 Some(Pause::Copies { receipt, other_members, timeout_ms }) => {
                     self.wait(&mut batch, receipt, other_members, timeout_ms).await?;
                 }
@@ -175,7 +187,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         } else {
             batch.trim();
         }
-        if !batch.reserve_input(self.is_busy) && !batch.await_input_memory().await {
+        if !batch.reserve_input(self.is_busy) && !Box::pin(batch.await_input_memory(self.input_timeout(batch))).await {
             if is_authenticated && batch.requests.skip_request() {
                 return Ok(());
             }
@@ -185,14 +197,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         if batch.requests.input().capacity() > READ_AHEAD_BYTES && is_incomplete {
             batch.session.client.profile.activity().receiving_since.get_or_insert_with(Instant::now);
         }
-        // While output is waiting, only the client's reading is timed.
+        // While output is waiting, the request is not timed.
         let is_blocked = !self.outbox.is_empty();
         let is_timed = !is_authenticated || is_incomplete && !is_blocked;
         self.request_deadline =
             is_timed.then(|| self.request_deadline.unwrap_or_else(|| deadline_after(CLIENT_TIMEOUT)));
-        let Some(deadline) = self.request_deadline.or_else(|| is_blocked.then(|| deadline_after(CLIENT_TIMEOUT)))
-        else {
-            return self.transfer(batch, true).await;
+        let Some(deadline) = self.request_deadline else {
+            if batch.reserved() == 0 && self.outbox.is_empty() {
+                return self.transfer(batch, true).await;
+            }
+            if batch.reserved() == 0 || self.is_released || is_incomplete {
+                return self.transfer_or_give_way(batch, true).await;
+            }
+            let release_at = *self.release_at.get_or_insert_with(|| deadline_after(IDLE_TIME));
+            return timeout_at(release_at, self.transfer(batch, true)).await.unwrap_or_else(|_| {
+                self.is_released = true;
+                batch.release();
+                Ok(())
+            });
         };
         tokio::select! {
             biased;
@@ -207,6 +229,51 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
     }
 
+    /// Like [`Connection::transfer`], but fails if others need the memory of output that the client does not read, or
+    /// of a transaction that it does not continue.
+    async fn transfer_or_give_way(&mut self, batch: &mut Batch, reads: bool) -> io::Result<()> {
+        let mut delay = CLIENT_TIMEOUT;
+        loop {
+            if let Ok(result) = timeout(std::mem::replace(&mut delay, STALL_TIME), self.transfer(batch, reads)).await {
+                return result;
+            }
+            let client = &batch.session.client;
+            let has_transaction = batch.reserved() > 0 && client.profile.activity().queued.is_some();
+            if (has_transaction || !self.outbox.is_written()) && self.shared.pool.is_tight() {
+                tracing::warn!(
+                    "disconnecting Redis client {}, which has stalled for 15 s while others need its memory; read \
+                     replies and finish transactions sooner, or raise --max-memory",
+                    client.id
+                );
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        }
+    }
+
+    /// Clients that each have a part of their requests, or of a tunnel's window, may be waiting for each other.
+    fn input_timeout(&self, batch: &Batch) -> Duration {
+        if batch.reserved() > 2 * READ_AHEAD_BYTES || self.stalled.is_some() { WAIT_TIMEOUT } else { TURN_TIMEOUT }
+    }
+
+    /// Waits for the memory that the next command needs. Earlier replies are written meanwhile, which returns theirs.
+    async fn await_turn(&mut self, batch: &mut Batch, direction: Direction, bytes: usize) -> io::Result<()> {
+        batch.grant = None;
+        batch.release();
+        let limit = if matches!(direction, Direction::Input) { self.input_timeout(batch) } else { TURN_TIMEOUT };
+        let mut grant = Reservation::new(&self.shared.pool, direction);
+        let mut turn = pin!(async move { grant.wait_for(bytes, limit).await.then_some(grant) });
+        batch.grant = loop {
+            tokio::select! {
+                grant = &mut turn => break grant,
+                result = self.write(), if !self.outbox.is_empty() => result?,
+            }
+        };
+        if batch.grant.is_none() {
+            batch.session.attempts.awaited_bytes = usize::MAX;
+        }
+        Ok(())
+    }
+
     /// Waits until a client whose outbox is full accepts some output. Many clients read only after they have sent a
     /// whole pipeline, so their input is buffered meanwhile, as far as the pool allows.
     async fn await_output(&mut self, batch: &mut Batch) -> io::Result<()> {
@@ -219,9 +286,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             return result;
         }
         while Instant::now() < deadline {
+            // Other clients may have returned memory.
+            if !self.outbox.is_full() {
+                return Ok(());
+            }
             let reads = !self.has_ended && !self.shared.pool.is_tight() && batch.reserve_input(true);
             let before = (batch.requests.input().len(), self.has_ended);
-            let Ok(result) = timeout_at(deadline, self.transfer(batch, reads)).await else { break };
+            let Ok(result) = timeout(STALL_TIMEOUT, self.transfer(batch, reads)).await else { continue };
             if result.is_err() || (batch.requests.input().len(), self.has_ended) == before {
                 return result;
             }
@@ -332,15 +403,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             count(&confirmed.borrow())
         });
         let mut permit = None;
+        if batch.reserved() > 0 {
+            batch.release();
+        }
         let copies = loop {
-            let is_blocked = !self.outbox.is_empty();
             let reads =
                 !self.has_ended && batch.requests.input().len() < READ_AHEAD_BYTES && batch.reserve_input(false);
             tokio::select! {
                 biased;
                 copies = &mut copies => break copies,
-                result = self.transfer(batch, reads) => result?,
-                () = sleep(CLIENT_TIMEOUT), if is_blocked => return Err(io::ErrorKind::TimedOut.into()),
+                result = self.transfer_or_give_way(batch, reads) => result?,
                 () = sleep(STALL_TIME), if !reads && !self.has_ended && permit.is_none() => {
                     let acquired = self.stalled.map(Semaphore::try_acquire).transpose();
                     permit = Some(acquired.map_err(|_| io::Error::other("too many stalled clients"))?);

@@ -235,7 +235,8 @@ impl Router {
     }
 }
 
-/// Copies until `from` ends. With `stalled`, a writer that blocks needs one of its permits, and times out.
+/// Copies until `from` ends. With `stalled`, a writer that blocks needs one of its permits, and times out if
+/// they run out.
 async fn copy(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
@@ -255,7 +256,17 @@ async fn copy(
                     Err(_) => {
                         let _permit =
                             stalled.try_acquire().map_err(|_| io::Error::other("too many stalled clients"))?;
-                        timeout(CLIENT_TIMEOUT - STALL_TIME, write).await??;
+                        let deadline = Instant::now() + CLIENT_TIMEOUT - STALL_TIME;
+                        let is_needed = async {
+                            while stalled.available_permits() > 0 {
+                                sleep(STALL_TIME).await;
+                            }
+                            sleep_until(deadline).await;
+                        };
+                        tokio::select! {
+                            written = write => written?,
+                            () = is_needed => return Err(io::ErrorKind::TimedOut.into()),
+                        }
                     }
                 },
             }

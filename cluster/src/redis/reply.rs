@@ -7,6 +7,7 @@ use super::error::{Error, Result};
 const LARGE_VALUE_BYTES: usize = 16 << 10;
 /// An upper bound on the header and the line break of a string.
 const FRAMING_BYTES: usize = 16;
+const EMPTY_STRING_BYTES: usize = 6;
 
 /// Encoded replies.
 #[derive(Debug, Default)]
@@ -15,7 +16,8 @@ pub(super) struct Replies {
     pub(super) is_resp3: bool,
     /// Strings that would make `bytes` longer than this are dropped, and [`Replies::check_size`] fails.
     pub(super) limit: usize,
-    has_dropped: bool,
+    /// The size of the strings that the current reply has dropped.
+    dropped: usize,
 }
 
 impl Replies {
@@ -30,13 +32,18 @@ impl Replies {
     /// # Errors
     /// The current reply has exceeded the limit, and must be replaced.
     pub(super) fn check_size(&self) -> Result {
-        if self.has_dropped || self.len() > self.limit { Err(Error::BUFFERS_FULL) } else { Ok(()) }
+        if self.dropped > 0 || self.len() > self.limit { Err(Error::BUFFERS_FULL) } else { Ok(()) }
+    }
+
+    /// A lower bound on the size of the reply from `start` on, which has exceeded the limit.
+    pub(super) fn needed(&self, start: usize) -> usize {
+        self.len().saturating_add(self.dropped).max(self.limit + 1).saturating_sub(start)
     }
 
     /// Discards everything from `start` on.
     pub(super) fn truncate(&mut self, start: usize) {
         self.bytes.truncate(start);
-        self.has_dropped = false;
+        self.dropped = 0;
     }
 
     /// Replaces everything from `start` on by an error.
@@ -80,8 +87,9 @@ impl Replies {
 
     #[inline]
     pub(super) fn bulk(&mut self, bytes: &[u8]) {
-        self.has_dropped |= self.len() + bytes.len() > self.limit;
-        if !self.has_dropped {
+        if self.dropped > 0 || self.len() + bytes.len() > self.limit {
+            self.dropped = self.dropped.saturating_add(bytes.len() + EMPTY_STRING_BYTES);
+        } else {
             // Doubling a buffer for one large value, and shrinking it afterwards, would fragment the heap.
             if bytes.len() > LARGE_VALUE_BYTES.max(self.len()) {
                 self.bytes.reserve_exact(bytes.len() + FRAMING_BYTES);
@@ -110,7 +118,6 @@ impl Replies {
     pub(super) fn value(&mut self, value: Option<Cow<'_, [u8]>>) {
         match value {
             None => self.null(),
-            Some(_) if self.has_dropped => {}
             Some(bytes) => self.bulk(&bytes),
         }
     }

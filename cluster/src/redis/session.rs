@@ -24,6 +24,7 @@ use super::watch::Watched;
 use crate::counts::Count;
 use crate::eviction::Policy;
 use crate::http::access::Role;
+use crate::pool::Direction;
 use crate::quorum::Permit;
 use crate::replica::{Capacity, JobContext, LevelWait, require_level_1, require_level_2};
 
@@ -47,6 +48,8 @@ pub(super) enum Pause {
     FeatureLevel,
     /// Memory to become free, after which the same command is tried again.
     Memory(Duration),
+    /// Its turn for this much of the pool, after which the same command is tried again.
+    Buffers(Direction, usize),
     /// `WAIT`, to which the connection replies. A timeout of 0 means none.
     Copies { receipt: Receipt, other_members: usize, timeout_ms: u64 },
 }
@@ -70,7 +73,9 @@ pub(super) struct Session {
     queue: Option<Queue>,
     /// The memory that `queue` may have.
     pub(super) queue_limit: usize,
-    attempts: Attempts,
+    /// What the connection has reserved for everything but replies.
+    pub(super) input_bytes: usize,
+    pub(super) attempts: Attempts,
     /// The size of this batch's writes.
     written_bytes: usize,
     /// Up to this size they need no check for eviction. The second write of a batch determines it.
@@ -105,6 +110,7 @@ impl Session {
             pause: None,
             queue: None,
             queue_limit: 0,
+            input_bytes: 0,
             attempts: Attempts::default(),
             written_bytes: 0,
             allowance: None,
@@ -313,7 +319,10 @@ impl Session {
                 return self.exec(class, node);
             }
             (_, Some(queue)) => {
-                queue.push(class, args, self.queue_limit).inspect_err(|_| queue.fail())?;
+                if let Err(error) = queue.push(class, args, self.queue_limit) {
+                    let step = self.await_buffers(Direction::Input, args.size()).ok_or(error);
+                    return step.inspect_err(|_| self.queue.iter_mut().for_each(Queue::fail));
+                }
                 self.replies.status(b"QUEUED");
             }
             (Action::Run(handler) | Action::Subscribe(handler), None) => {
@@ -428,6 +437,7 @@ impl Session {
         if !self.is_batch_start || self.prepare(class, 0, node)? == Step::Yield {
             return Ok(Step::Yield);
         }
+        let start = self.replies.len();
         let is_done = admit(class, &self.restrictions)
             .and_then(|()| self.progress.step(command, args, (&self.client, &mut self.replies), node));
         if is_done == Ok(false) {
@@ -436,7 +446,24 @@ impl Session {
             return Ok(Step::Yield);
         }
         self.progress = Progress::default();
-        is_done.map(|_| Step::Done)
+        is_done.map(|_| Step::Done).or_else(|error| self.await_output(start, &error).ok_or(error))
+    }
+
+    /// Makes a command wait its turn if `error` means that its reply from `start` on has to wait for other clients.
+    #[cold]
+    fn await_output(&mut self, start: usize, error: &Error) -> Option<Step> {
+        let needed = (error.cause == Cause::BuffersFull).then(|| self.replies.needed(start))?;
+        self.replies.truncate(start);
+        self.await_buffers(Direction::Output, needed)
+    }
+
+    #[cold]
+    fn await_buffers(&mut self, direction: Direction, needed: usize) -> Option<Step> {
+        let pool = &self.shared.pool;
+        let shared = if matches!(direction, Direction::Input) { pool.capacity() } else { pool.size() };
+        let bytes = self.attempts.next_wait(needed, shared.saturating_sub(self.input_bytes).min(pool.capacity()))?;
+        self.pause = Some(Pause::Buffers(direction, bytes));
+        Some(Step::Yield)
     }
 
     /// Makes the node ready for a write of this class and size as far as possible. [`admit`] then decides.
@@ -538,13 +565,16 @@ impl Session {
             return Ok(Step::Yield);
         }
         let receipt = receipt.map_err(|error| Error::rejected(error, node.status));
-        if let Some(error) = receipt.as_ref().err().or(result.as_ref().err().filter(|_| is_discarded))
-            && let Some(delay) =
-                self.attempts.retry(error, (policy, receipt.is_err().then_some(needed_space)), &self.shared.pool, node)
-        {
-            self.replies.truncate(start);
-            self.pause = Some(Pause::Memory(delay));
-            return Ok(Step::Yield);
+        if let Some(error) = receipt.as_ref().err().or(result.as_ref().err().filter(|_| is_discarded)) {
+            if let Some(step) = self.await_output(start, error) {
+                return Ok(step);
+            }
+            let space = (policy, receipt.is_err().then_some(needed_space));
+            if let Some(delay) = self.attempts.retry(error, space, &self.shared.pool, node) {
+                self.replies.truncate(start);
+                self.pause = Some(Pause::Memory(delay));
+                return Ok(Step::Yield);
+            }
         }
         let receipt = receipt?;
         self.written_bytes += needed_space;

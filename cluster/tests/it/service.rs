@@ -72,6 +72,23 @@ async fn the_service_mounts_the_routes_of_the_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn readers_of_a_large_value_wait_for_each_other() {
+    let network = Network::new();
+    let node = network.builder("one").max_memory(32 << 20).start().await.unwrap();
+    node.joined(super::MINUTE).await.unwrap();
+    node.map::<String>("pages").insert("a", &"v".repeat(60_000)).await.unwrap();
+    let service = Router::new().fallback_service(node.admin_service());
+    let read = async |number: u64| {
+        tokio::time::sleep(std::time::Duration::from_millis(number)).await;
+        let request = Request::get("/keys/pages%2Fa").body(Body::empty()).unwrap();
+        let response = service.clone().oneshot(request).await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        assert_eq!(response.status(), 200);
+    };
+    futures_util::future::join_all((0..300).map(read)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_key_with_a_ttl_expires_unless_renewed() {
     use serde_json::{Value, json};
     use tokio::time::{Duration, sleep};

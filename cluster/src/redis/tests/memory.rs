@@ -34,7 +34,7 @@ pub(super) async fn start(budget_mib: usize, policy: Policy) -> (Server, Client)
 }
 
 /// Writes pages of 100 kB.
-async fn write_pages(client: &mut Client, count: usize) {
+pub(super) async fn write_pages(client: &mut Client, count: usize) {
     for number in 0..count {
         assert_eq!(client.ask(&[b"SET", format!("page:{number}").as_bytes(), &vec![b'x'; 100_000]]).await, "+OK");
     }

@@ -14,6 +14,7 @@ mod replies;
 #[cfg(feature = "redis-scripts")]
 mod scripts;
 mod sorted;
+mod turns;
 mod watched;
 
 use std::sync::Arc;
@@ -105,11 +106,18 @@ impl Port {
         Self(router)
     }
 
-    /// Runs one command on a new connection. The result is empty if there is no reply.
+    /// Runs one command per line on a new connection, and returns the last reply. It is empty if there is none.
     pub(crate) async fn ask(self, command: String) -> String {
         let (ours, theirs) = tokio::io::duplex(SOCKET_BYTES);
         tokio::spawn(async move { self.0.serve(theirs, None, watch::channel(false).1).await });
-        Client(BufReader::new(ours)).ask(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>()).await
+        let (mut client, mut reply) = (Client(BufReader::new(ours)), String::new());
+        for line in command.lines() {
+            let request = encode(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+            // A closed connection shows in the reply.
+            let _ = client.0.write_all(&request).await;
+            reply = client.reply().await;
+        }
+        reply
     }
 }
 

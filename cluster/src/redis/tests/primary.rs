@@ -323,6 +323,22 @@ async fn a_primary_without_tokens_refuses_the_clients_of_a_node_that_has_them() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_paused_subscriber_misses_nothing_while_memory_is_free() {
+    let (_network, [one, two, _three]) = cluster().await;
+    let (mut subscribers, mut publisher) = ([one.connect(), two.connect()], one.connect());
+    for subscriber in &mut subscribers {
+        subscriber.expect("SUBSCRIBE a => *3 subscribe a :1").await;
+    }
+    for _ in 0..60 {
+        assert_eq!(publisher.ask(&[b"PUBLISH", b"a", &[b'x'; 10_000]]).await, ":2");
+    }
+    sleep(40 * SECOND).await;
+    for at in 0..120 {
+        assert!(subscribers[at % 2].reply().await.starts_with("*3 message a xxx"), "{at}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn stalled_clients_are_disconnected_and_delay_nobody() {
     let (_network, [one, two, _three]) = cluster().await;
     let mut active = two.connect();

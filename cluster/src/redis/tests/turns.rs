@@ -1,0 +1,129 @@
+//! Memory that is not in use can always be taken back, and a request that will fit waits its turn.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rumormill_core::id::mix;
+use tokio::io::AsyncReadExt as _;
+use tokio::time::sleep;
+
+use super::memory::{start, write_pages};
+use super::{Client, Server, encode};
+use crate::eviction::Policy;
+use crate::pool::{Direction, Reservation};
+use crate::redis::connection::CLIENT_TIMEOUT;
+use crate::tests::world::seeds;
+
+const SECOND: Duration = Duration::from_secs(1);
+const PAGE_REPLY_BYTES: usize = "$100000\r\n\r\n".len() + 100_000;
+
+fn mget(pages: usize) -> String {
+    format!("MGET{}\r\n", " page:0".repeat(pages))
+}
+
+/// Requests pages in one command, and pauses before it reads each.
+async fn read_pages(client: &mut Client, pages: usize, pause: Duration) {
+    client.send(mget(pages)).await;
+    let expected = format!("*{pages}\r\n");
+    let mut bytes = vec![0; PAGE_REPLY_BYTES];
+    client.0.read_exact(&mut bytes[..expected.len()]).await.unwrap();
+    assert_eq!(String::from_utf8_lossy(&bytes[..expected.len()]), expected);
+    for _ in 0..pages {
+        sleep(pause).await;
+        client.0.read_exact(&mut bytes).await.unwrap();
+    }
+}
+
+/// Requests that each need a large part of the pool.
+async fn make_large_requests(server: &Server) {
+    let (mut client, value) = (server.connect(), "v".repeat(100_000));
+    let (pages, echo) = (server.shared.pool.capacity() / value.len(), encode(&[b"ECHO", value.as_bytes()]));
+    // The whole pipeline is sent before any reply is read.
+    client.send(echo.repeat(pages / 4)).await;
+    for _ in 0..pages / 4 {
+        assert_eq!(client.reply().await.len(), value.len());
+    }
+    client.expect("MULTI => +OK").await;
+    for _ in 0..pages / 2 {
+        assert_eq!(client.ask(&[b"EXISTS", value.as_bytes()]).await, "+QUEUED");
+    }
+    client.expect(&format!("EXEC => *{} :0 ...", pages / 2)).await;
+    read_pages(&mut client, pages * 4 / 5, Duration::ZERO).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_slow_and_busy_clients_cause_no_refusal() {
+    for seed in seeds(2) {
+        let mut random = mix(seed);
+        let mut below = |limit: usize| {
+            random = mix(random.wrapping_add(1));
+            random as usize % limit
+        };
+        let (budget_mib, full_pages) = [(32, 155), (48, 280)][below(2)];
+        let (server, mut client) = start(budget_mib, Policy::NoEviction).await;
+        write_pages(&mut client, if seed % 2 == 0 { 1 } else { full_pages }).await;
+        make_large_requests(&server).await;
+
+        let mut idle: Vec<_> = (0..100 + below(100)).map(|_| server.connect()).collect();
+        for client in &mut idle {
+            let value = vec![b'v'; 20_000 + below(100_000)];
+            assert_eq!(client.ask(&[b"ECHO", &value]).await.len(), value.len());
+        }
+        make_large_requests(&server).await;
+
+        // One client stops reading, and one abandons a transaction.
+        let (mut stalled, mut abandoned) = (server.connect(), server.connect());
+        stalled.send(mget(server.shared.pool.size() / 5 / PAGE_REPLY_BYTES)).await;
+        abandoned.expect("MULTI => +OK").await;
+        assert_eq!(abandoned.ask(&[b"ECHO", &vec![b'v'; 600_000]]).await, "+QUEUED");
+        sleep(CLIENT_TIMEOUT).await;
+        make_large_requests(&server).await;
+
+        let readers = idle.iter_mut().take(40).map(|client| {
+            let (pages, pause) = (1 + below(10), SECOND / 2 * below(3) as u32);
+            async move {
+                for _ in 0..2 {
+                    read_pages(client, pages, pause).await;
+                }
+            }
+        });
+        join_all(readers).await;
+        for client in &mut idle {
+            client.expect("PING => +PONG").await;
+        }
+        drop((stalled, abandoned));
+        sleep(SECOND).await;
+        assert_eq!(server.shared.pool.used(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_kind_of_request_waits_for_an_exhausted_pool() {
+    let (server, mut client) = start(32, Policy::NoEviction).await;
+    for key in 0..40 {
+        client.expect(&format!("SET {key:01000} v => +OK")).await;
+    }
+    let transaction = format!("MULTI => +OK\n{}EXEC => *900 ...", "EXISTS key => +QUEUED\n".repeat(900));
+    for (direction, cases) in [
+        (Direction::Output, "KEYS 0* => *40 ..."),
+        (Direction::Output, "SCAN 0 MATCH 0* COUNT 99 => *2 0 *40 ..."),
+        (Direction::Input, &transaction),
+    ] {
+        let (mut client, mut others) = (server.connect(), Reservation::new(&server.shared.pool, direction));
+        others.set(server.shared.pool.capacity());
+        let release = async {
+            sleep(10 * SECOND).await;
+            drop(others);
+        };
+        tokio::join!(client.expect(cases), release);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reply_is_refused_if_the_queue_never_moves() {
+    let (server, mut client) = start(32, Policy::NoEviction).await;
+    write_pages(&mut client, 1).await;
+    let mut others = Reservation::new(&server.shared.pool, Direction::Output);
+    others.set(server.shared.pool.capacity());
+    server.connect().expect("GET page:0 => -OOM the buffers...\nSTRLEN page:0 => :100000").await;
+}
