@@ -39,6 +39,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node offers at most this many rows: those that have changed last.
 const OFFERED_ROWS_MAX: usize = 256;
 const NO_VOTER: &str = "the Redis primary has not made this node a voter yet";
+const BEHIND: &str = "this node is more than 5 s behind the Redis primary; check its network and CPU";
 const DISK_STALLED: &str = "a write to the data directory has not completed within 4 s; check the disk";
 
 /// The version vector, including this node's changes that are not durable yet. All members store the dormant rows.
@@ -157,9 +158,9 @@ impl Elector {
                 link.is_received = link.ballot.offered.as_ref().is_some_and(|offered| stores(member, offered));
             }
             electorate.update(&ballots, &status, quorum, member);
-            (links, stored(member), electorate, quorum.mandate(), quorum.is_disk_stalled())
+            (links, stored(member), electorate, quorum.mandate(), quorum.is_disk_stalled(), quorum.is_behind())
         });
-        let Some((links, stored, electorate, mandate, is_disk_stalled)) = read.await else { return };
+        let Some((links, stored, electorate, mandate, is_disk_stalled, is_behind)) = read.await else { return };
         self.electorate = electorate;
         let (status, now_us) = (self.handle.status().clone(), self.clock.monotonic().as_micros());
         let claims = self.election.ballot.claim_of(&status.name).is_some();
@@ -190,8 +191,11 @@ impl Elector {
         let withdrawal = self.election.step(&view);
         self.publish(withdrawal, &view);
         status.role.lease_us.store(now_us + LEASE.as_micros() as u64, Relaxed);
+        let own = is_disk_stalled.then_some(DISK_STALLED).or(self.electorate.awaits_admission.and(Some(NO_VOTER)));
+        let impediment = own.filter(|_| is_majority).or((is_behind && self.primary().is_some()).then_some(BEHIND));
+        self.process.send_if_modified(|it| std::mem::replace(&mut it.election.impediment, impediment) != impediment);
         if is_majority {
-            self.publish_problems(is_disk_stalled, confirms);
+            self.publish_problems(confirms);
             let (term, claim) = (self.election.chosen_term().filter(|_| confirms), &self.election.ballot.follows);
             let followers = view.links.into_iter().filter(|link| claim.iter().any(|claim| link.ballot.supports(claim)));
             let followers = followers.map(|link| link.name).chain([Arc::clone(&status.name)]).collect();
@@ -200,11 +204,9 @@ impl Elector {
         }
     }
 
-    /// Publishes and logs what keeps this node from being ready, or from having a primary that confirms writes.
-    fn publish_problems(&mut self, is_disk_stalled: bool, confirms: bool) {
+    /// Publishes and logs what keeps this node from having a primary that confirms writes.
+    fn publish_problems(&mut self, confirms: bool) {
         let advice = self.electorate.advice(&self.ballots, self.handle.status()).filter(|_| confirms);
-        let impediment =
-            is_disk_stalled.then_some(DISK_STALLED).or(self.electorate.awaits_admission.and(Some(NO_VOTER)));
         let mut warning = None;
         self.process.send_if_modified(|ProcessStatus { election, .. }| {
             election.advice = advice;
@@ -213,7 +215,7 @@ impl Elector {
             } else if election.is_vacant() && election.advice.is_some() {
                 warning = Some(election.describe_vacancy());
             }
-            std::mem::replace(&mut election.impediment, impediment) != impediment
+            false
         });
         warning.iter().filter(|_| warning != self.warning).for_each(|warning| tracing::warn!("{warning}"));
         self.warning = warning;

@@ -12,6 +12,9 @@ use crate::ballot::Frontiers;
 
 /// With this many rounds in a queue, a new one replaces the last.
 const QUEUED_ROUNDS_MAX: usize = 64;
+/// A member is behind once a round has taken this long to arrive, and until one takes less than half as long.
+const BEHIND_US: u64 = 5_000_000;
+const SAMPLE_INTERVAL_US: u64 = 500_000;
 
 /// The row in which the latest primary writes.
 #[derive(Debug)]
@@ -38,6 +41,10 @@ pub(super) struct Follower {
     /// The rounds that wait for the disk: a ticket, and the next value of [`Answer::stored`].
     saving: VecDeque<(u64, (u64, u64))>,
     source: Option<Source>,
+    /// The id and the frontiers of the round whose arrival is being timed.
+    sample: (u64, Frontiers),
+    /// See [`BEHIND_US`].
+    pub(super) is_behind: bool,
     /// The latest value of [`Member::received_holes`].
     received_holes: u64,
     /// The term and the id of the latest durable round. This node has every write that was acknowledged up to it.
@@ -82,6 +89,13 @@ impl Follower {
             self.source = Some(Source { name: Arc::clone(from), epoch: round.epoch, frontier: 0, reported: 0 });
         }
         self.voted = None;
+        let age_us = id.saturating_sub(self.sample.0);
+        if age_us >= SAMPLE_INTERVAL_US && stores(member, &self.sample.1) {
+            self.sample = (id, round.frontiers.clone());
+            self.is_behind &= age_us >= BEHIND_US / 2;
+        } else {
+            self.is_behind |= age_us >= BEHIND_US;
+        }
         self.answer.challenge.take_if(|challenge| round.challenges.contains(challenge));
         if self.answer.challenge.is_some() {
             self.is_due = true;

@@ -127,6 +127,11 @@ impl Quorum {
         waits.any(|since| since.elapsed() >= Duration::from_micros(STALL_TIMEOUT_US))
     }
 
+    /// Whether this node cannot keep up with the primary. A full node has its own rules for readiness.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.follower.is_behind && !self.is_full()
+    }
+
     pub(crate) fn standing(&self) -> Standing {
         let (Record { term, voters, .. }, storage) = (self.record.clone(), self.storage);
         let is_incomplete = self.follower.is_torn() || self.is_full();

@@ -6,7 +6,8 @@ use tokio::time::Instant;
 
 use super::throttle::Progress;
 use super::{Replica, TICK};
-use crate::status::{Phase, describe_throttling};
+use crate::ballot::PrimaryMode;
+use crate::status::{Peer, Phase, describe_throttling};
 
 /// While the disk is backlogged, writes wait for at most this long. After that the core rejects writes when its
 /// staging buffer is full. Writes keep waiting if the backlog takes more than a small part of the free memory.
@@ -56,8 +57,15 @@ impl Replica {
         let is_stopping = self.status.process().phase == Phase::Stopping;
         let peers = std::sync::Arc::clone(&self.status.peers().peers);
         let mut progress = Vec::new();
-        // A member that is joining, full or stopping reports that it is not ready.
-        for (name, _) in peers.iter().filter(|(_, peer)| peer.is_ready() && !is_stopping) {
+        // A member that is joining, full or stopping reports that it is not ready. So does a follower that lags, although
+        // the majority may need it.
+        let is_majority = self.status.role.mode == PrimaryMode::Majority;
+        let follows =
+            |peer: &Peer| peer.is_connected && peer.metadata.as_ref().is_some_and(|it| !it.is_behind && !it.is_full);
+        let needed = if is_majority { self.status.replica().members.len() / 2 } else { usize::MAX };
+        for (name, _) in
+            peers.iter().filter(|(_, peer)| (peer.is_ready() || is_majority && follows(peer)) && !is_stopping)
+        {
             let Some(peer) = member.replica().causality.members.find(name) else { continue };
             let silent_ms = member.standing(peer, now).heard_ms.unwrap_or(u64::MAX);
             let acknowledged = member.acknowledged_by(peer);
@@ -67,7 +75,7 @@ impl Replica {
             progress.push((name, Progress { acknowledged, is_responding: silent_ms <= SILENCE_MAX_MS }));
         }
         let interval_ms = member.config().gossip_interval_ms.unwrap_or(ADAPTIVE_INTERVAL_MS);
-        self.throttle.tick(latest, Duration::from_millis(interval_ms.into()) * DELIVERY_INTERVALS, progress);
+        self.throttle.tick(latest, Duration::from_millis(interval_ms.into()) * DELIVERY_INTERVALS, progress, needed);
         if let Some(slowest) = self.throttle.slowest()
             && self.throttle_logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
         {

@@ -3,7 +3,7 @@
 //! A member *lags* if it has not acknowledged the changes that this node made a few seconds ago. If it is still making
 //! progress, writes are limited to three quarters of its rate, so that the backlog drains. Afterwards the limit rises
 //! until the writers no longer reach it. A member that has stopped acknowledging never lowers the limit, and neither
-//! does one that has been behind ever since it connected.
+//! does one that has been behind ever since it connected. If only a majority has to keep up, the fastest members count.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -33,6 +33,8 @@ struct Follower {
     acknowledged: VecDeque<u64>,
     /// Whether the member has been within the tolerated lag since it became ready.
     has_kept_up: bool,
+    /// Whether it is responding and within that lag now.
+    keeps_up: bool,
     /// The changes per tick that this member allows.
     limit: Option<u64>,
 }
@@ -44,7 +46,7 @@ pub(super) struct Throttle {
     latest: VecDeque<u64>,
     followers: HashMap<Arc<str>, Follower>,
     ticked_at: Instant,
-    /// The lowest limit of any follower.
+    /// The lowest limit among the followers that are needed.
     limit: Option<u64>,
     paused_until: Option<Instant>,
 }
@@ -62,6 +64,7 @@ impl Follower {
         let earlier = record(&mut self.acknowledged, progress.acknowledged, RATE_TICKS);
         let (gained, lags) = (progress.acknowledged.saturating_sub(earlier), progress.acknowledged < due);
         self.has_kept_up |= !lags;
+        self.keeps_up = progress.is_responding && !lags;
         self.limit = if !progress.is_responding || !self.has_kept_up {
             None
         } else if lags && gained > 0 {
@@ -85,7 +88,8 @@ impl Throttle {
 
     /// The member whose limit applies.
     pub(super) fn slowest(&self) -> Option<&Arc<str>> {
-        self.followers.iter().filter_map(|(name, follower)| Some((follower.limit?, name))).min().map(|(_, name)| name)
+        let limit = self.limit?;
+        self.followers.iter().filter(|(_, follower)| follower.limit == Some(limit)).map(|(name, _)| name).min()
     }
 
     /// The number of changes since the last tick. `latest` is the sequence number of this node's latest change.
@@ -93,8 +97,9 @@ impl Throttle {
         latest.saturating_sub(self.latest.back().copied().unwrap_or(latest))
     }
 
-    /// Sets the limit for the next tick. `delivery` is how long an acknowledgement may take without overload.
-    pub(super) fn tick(&mut self, latest: u64, delivery: Duration, members: Vec<(&Arc<str>, Progress)>) {
+    /// Sets the limit for the next tick. `delivery` is how long an acknowledgement may take without overload, and
+    /// `needed` how many members have to keep up.
+    pub(super) fn tick(&mut self, latest: u64, delivery: Duration, members: Vec<(&Arc<str>, Progress)>, needed: usize) {
         if self.latest.back().is_some_and(|before| latest < *before) {
             // A new epoch restarts the sequence numbers, and a rollback reuses some.
             *self = Self::new();
@@ -108,7 +113,10 @@ impl Throttle {
             follower.update(progress, due, written);
             self.followers.insert(Arc::clone(name), follower);
         }
-        self.limit = self.followers.values().filter_map(|follower| follower.limit).min();
+        let limits = self.followers.values().filter_map(|it| it.limit.or(it.keeps_up.then_some(u64::MAX)));
+        let mut limits: Vec<_> = limits.collect();
+        limits.sort_unstable();
+        self.limit = limits.get(limits.len().saturating_sub(needed)).copied().filter(|limit| *limit < u64::MAX);
         self.ticked_at = Instant::now();
     }
 
