@@ -324,20 +324,27 @@ impl World {
         if has_overflowed && self.scenario != Scenario::SingleFaults {
             for id in 0..self.sessions.len() {
                 let is_stored = |at| self.states[at] == State::Down || self.len(at, &format!("s{id}")).is_some();
-                let is_live = self.sessions[id].deadline_ms > now_ms && (0..self.sim.len()).any(is_stored);
+                let deadline_ms = self.sessions[id].deadline_ms;
+                let excused_ms = self.excused_until_ms(deadline_ms, TTL_MS);
+                let is_late = excused_ms > deadline_ms + LATENESS_MS && now_ms <= excused_ms;
+                let is_live = (deadline_ms > now_ms || is_late) && (0..self.sim.len()).any(is_stored);
                 self.sessions[id].may_return |= is_live;
             }
         }
     }
 
-    /// Whether a key that is still visible should have expired.
-    fn is_overdue(&mut self, deadline_ms: u64, ttl_ms: u64) -> bool {
-        let excused_ms = self.uncounted.iter().fold(deadline_ms + LATENESS_MS, |until_ms, period| {
+    /// The time until which a key may stay visible.
+    fn excused_until_ms(&self, deadline_ms: u64, ttl_ms: u64) -> u64 {
+        self.uncounted.iter().fold(deadline_ms + LATENESS_MS, |until_ms, period| {
             let is_affected = deadline_ms - ttl_ms <= period.end && period.start < until_ms;
             until_ms + if is_affected { period.end - period.start } else { 0 }
-        });
+        })
+    }
+
+    /// Whether a key that is still visible should have expired.
+    fn is_overdue(&mut self, deadline_ms: u64, ttl_ms: u64) -> bool {
         self.coverage.has_excused_lateness |= self.now_ms() > deadline_ms + LATENESS_MS;
-        self.now_ms() > excused_ms
+        self.now_ms() > self.excused_until_ms(deadline_ms, ttl_ms)
     }
 
     fn check_session(&mut self, at: usize, id: usize, is_caught_up: bool) -> Result<(), &'static str> {
@@ -518,6 +525,12 @@ fn a_member_stays_deleted_if_its_set_is_hidden_and_then_renewed() {
 #[test]
 fn the_remains_of_expired_keys_give_way_to_a_returned_field() {
     assert_eq!([5_210, 8_430].map(|seed| run(seed, 2, Scenario::SingleFaults).err()), [None, None]);
+}
+
+#[test]
+fn an_overflow_may_undo_the_deletion_of_a_key_that_expires_late() {
+    let coverage = run(5_523, 2, Scenario::OverflowingHoles).unwrap();
+    assert!(coverage.has_overflowed);
 }
 
 #[test]
