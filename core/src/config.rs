@@ -167,7 +167,7 @@ pub struct Options {
     pub huge_values: bool,
     /// Whether bulk transfers are paced by the receiver's acknowledgements alone; false by default, which pauses for
     /// 100 ms per message. Use it with a transport that has congestion control. A message then has at most 4,096
-    /// entries, which bounds the time that the receiver needs to merge it. Heap storage only.
+    /// entries or one transaction, which bounds the time that the receiver needs to merge it. Heap storage only.
     pub fast_transfers: bool,
     /// From feature level 2 on, counts typed keys and binary values against the [`Limits`] as they are stored: a counter
     /// or a collection is one key, and each of its parts is about 22 bytes of strings besides its name and value.

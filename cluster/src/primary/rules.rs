@@ -165,11 +165,11 @@ impl Election {
     /// Rules 4 and 5.
     fn lead(&mut self, mut claim: Claim, view: &View) -> Option<Withdrawal> {
         let is_late = view.uptime >= self.waits_since + WAIT_TIMEOUT;
-        // With voters, the term collects the changes.
+        // With voters, the term collects the changes of a quorum. Another member may have the rest of a transaction.
         let is_synced =
             |ballot: &Ballot, is_received| ballot.supports(&claim) && (is_received || view.voters.is_some());
         self.is_chosen |= self.ballot.is_eligible
-            && (is_late || view.links.iter().all(|link| is_synced(&link.ballot, link.is_received)))
+            && (is_late || view.links.iter().all(|link| link.ballot.supports(&claim) && link.is_received))
             && (self.mode == PrimaryMode::Any
                 || self.is_majority(view, |ballot, is_received| ballot.is_settled && is_synced(ballot, is_received)));
         if claim.is_elected() || self.is_chosen && matches!(view.mandate, Mandate::Serving { .. }) {

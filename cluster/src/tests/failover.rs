@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use rumormill_core::Strategy;
 use rumormill_core::typed::Key;
 use tokio::task::JoinHandle;
 
@@ -215,6 +216,78 @@ fn no_acknowledged_write_is_lost_in_random_faults() {
             format!("*{} {}", locks.len(), holders.join(" "))
         );
     }
+}
+
+#[test]
+fn a_crash_at_any_point_of_a_large_transaction_leaves_the_old_set_or_the_new_one() {
+    for seed in seeds(1) {
+        let (_log, size) = (Log::capture(), if seed % 2 == 0 { 3 } else { 5 });
+        let mut world = World::new(size, seed % 4 < 2, seed);
+        world.configure = |config| config.core.config.strategy = Strategy::Relay;
+        world.restart(0..size);
+        let add = |key: &str, len: usize| (0..len).fold(format!("SADD {key}"), |line, at| line + &format!(" {at}"));
+        let (mut old, mut outcomes) = (world.ask(0, &add("set", 100)), BTreeSet::new());
+        // A full message takes more than a step, so some crash follows each one.
+        for steps in 1.. {
+            let (primary, len) = (world.primaries()[0], 4_500 + steps);
+            let (new, mut command) = (format!(":{len}"), format!("MULTI\nDEL set\n{}\nEXEC", add("set", len)));
+            if world.below(2) == 0 {
+                assert_eq!(world.ask(primary, &format!("DEL next\n{}", add("next", len))), new);
+                command = "RENAME next set".into();
+            }
+            world.run(1);
+            for (at, name) in NAMES.iter().enumerate() {
+                let bandwidth = if at == primary { 900_000 } else { 500_000 + world.below(400_000) as u64 };
+                world.cluster.network.set_bandwidth(super::key(name), bandwidth);
+            }
+            let reply = world.send(primary, &command).unwrap();
+            (0..steps).for_each(|_| world.advance());
+            let is_acknowledged = reply.is_finished();
+            world.crash(primary);
+            world.until(20, |world| !world.primaries().is_empty());
+            let successor = world.primaries()[0];
+            // The former primary may deliver the transaction after its restart.
+            for check in 0..40 {
+                let found = world.ask(successor, "SCARD set");
+                assert!(found == new || found == old && !is_acknowledged, "step {steps}: {found}, not {old} or {new}");
+                if check == 0 {
+                    outcomes.insert(found == new);
+                    world.revive(primary);
+                }
+                old = found;
+            }
+            if is_acknowledged {
+                break;
+            }
+            world.restart([]);
+            world.run(2);
+            old = world.ask(successor, "SCARD set");
+        }
+        assert_eq!(outcomes.len(), 2, "crashes came before and after the arrival");
+    }
+}
+
+#[test]
+fn a_slow_follower_becomes_unready_and_slows_writers_only_if_it_is_needed() {
+    let mut world = World::new(3, false, 0);
+    world.configure = |config| config.core.config.strategy = Strategy::Relay;
+    world.restart(0..3);
+    assert_eq!((world.ask(0, "INCR n"), world.primaries()), (":1".into(), vec![0]));
+    let is_throttled = |world: &mut World| {
+        (0..20 * STEPS_PER_SECOND).any(|_| {
+            world.write_pages(0, 3);
+            world.advance();
+            world.node(0).handle.status().replica().throttled_by.is_some()
+        })
+    };
+    world.cluster.network.set_bandwidth(super::key("n3"), 50_000);
+    assert!(!is_throttled(&mut world));
+    assert_eq!(([0, 1, 2].map(|at| world.is_ready(at)), world.ask(0, "INCR n")), ([true, true, false], ":2".into()));
+    world.crash(1);
+    assert!(is_throttled(&mut world));
+    world.cluster.network.set_bandwidth(super::key("n3"), 10_000_000);
+    world.until(30, |world| world.is_ready(2));
+    assert_eq!(world.ask(2, "INCR n"), ":3");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use super::Engine;
 use super::events::Queued;
 use super::receive::Reading;
+use super::send::MESSAGE_ENTRIES_MAX;
 use crate::causality::{Arg, Causality, Dot, Entry, Range, RowId, Tag};
 use crate::gossip::{DotRange, Rule};
 use crate::replicated::{Bound, Lane, Outcome, Product, Refused, Replica, Store, is_archive};
@@ -39,6 +40,7 @@ impl<S: Product> Engine<S> {
             let archived = row.filter(|row| is_archive(causality, *row)).map(|row| causality.rows.get(row).frontier);
             reading.may_only_move = archived.is_some() && no_events_queued;
             let (mut horizon, mut is_hole) = (0, false);
+            let (mut entries, mut bytes) = (0, 0);
             while let Some(item) = chunks.item() {
                 if let Item::Entry(raw) = &item
                     && let Some(note) = reading.has_causal_deletion::<S>().then(|| Note::of(raw)).flatten()
@@ -64,7 +66,7 @@ impl<S: Product> Engine<S> {
                     Item::Int(int) => {
                         self.merge(reading, dot, &Entry::bare(Arg::Int(int)));
                     }
-                    Item::Entry(raw) => self.merge_raw(reading, dot, &raw),
+                    Item::Entry(raw) => (entries, bytes) = (entries + 1, bytes + self.merge_raw(reading, dot, &raw)),
                     Item::Skip(_) => {
                         let skip = Range { row, after: before, last: seq };
                         self.merge_skip(reading, name, skip, horizon, core::mem::take(&mut is_hole));
@@ -72,6 +74,13 @@ impl<S: Product> Engine<S> {
                 }
             }
             let row = row.and_then(|row| self.replica.close(row));
+            if reading.has_causal_deletion::<S>()
+                && (bytes > self.config.max_message_bytes
+                    || entries > MESSAGE_ENTRIES_MAX && self.fast_transfers.is_some())
+                && let Some(row) = row
+            {
+                self.keep_together(Range { row, after: from, last: seq });
+            }
             self.gossip.end_chunk(&mut reading.incoming, &self.replica.causality.rows, row, seq);
             let rows = &self.replica.causality.rows;
             if let Some((row, _)) = row.zip(archived).filter(|(row, before)| rows.get(*row).frontier > *before) {
@@ -137,10 +146,14 @@ impl<S: Product> Engine<S> {
         row
     }
 
-    fn merge_raw<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>, dot: Dot, raw: &RawEntry<'_>) {
-        let mut scratch = self.scratch.lend();
+    /// From feature level 1 on, returns the bytes of the entry's strings.
+    fn merge_raw<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>, dot: Dot, raw: &RawEntry<'_>) -> usize {
+        let (mut scratch, mut bytes) = (self.scratch.lend(), 0);
         match raw.resolve(scratch.as_mut()) {
             Some(entry) if !Store::<S>::is_own(entry.tag) || fits_in_message(&entry, &self.limits) => {
+                if reading.has_causal_deletion::<S>() {
+                    bytes = entry.args().iter().map(|arg| if let Arg::Text(text) = arg { text.len() } else { 0 }).sum();
+                }
                 if S::MEMBERS_CHANGE && self.is_leaving() {
                     self.check_departure_confirmed(reading.incoming.from(), &entry);
                 }
@@ -155,6 +168,7 @@ impl<S: Product> Engine<S> {
             }
         }
         self.scratch.give_back(scratch);
+        bytes
     }
 
     /// The highest dot up to which a skip is trusted: the row's frontier in the sender's digest. Without this bound, a

@@ -15,8 +15,9 @@ use crate::time::Now;
 use crate::wire::gossip::{Data, Form, Name, Note, Room, RowName, Writer};
 use crate::wire::{Kind, Out, Str};
 
-/// Entry limit of a message with [`Options::fast_transfers`](crate::Options::fast_transfers).
-const MESSAGE_ENTRIES_MAX: usize = 4_096;
+/// Entry limit of a message with [`Options::fast_transfers`](crate::Options::fast_transfers), unless one transaction
+/// has more.
+pub(super) const MESSAGE_ENTRIES_MAX: usize = 4_096;
 
 impl<S: Product> Engine<S> {
     /// Whether a message to a peer is ready to be sent.
@@ -147,6 +148,12 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         self.engine.has_large_entries().then(|| self.engine.huge_entry_bytes())
     }
 
+    /// The encoded length of each entry in a range.
+    fn lengths(&self, range: Range) -> impl Iterator<Item = usize> {
+        let mut entries = self.engine.replica.entries(range);
+        core::iter::from_fn(move || entries.next().map(|(_, entry, _)| F::entry_len(&entry)))
+    }
+
     /// Whether entries and skips carry notes, and transactions stay together.
     const fn has_notes(&self) -> bool {
         S::ADJUSTABLE && self.level.is_some()
@@ -260,27 +267,48 @@ impl<'o, 'w, 'n, S: Product, W: Sink, F: Form> EntryWriter<'o, 'w, 'n, S, W, F> 
         self.data.annotated([horizon, note], superseded, entry)
     }
 
-    /// Whether the entry with this dot may be written. A transaction that does not fit waits for the next message,
-    /// unless it starts this one.
-    fn may_start(&mut self, seq: u64) -> bool {
-        let row = self.row;
+    /// Whether the entry after `superseded` dots may be written. A transaction that does not fit waits for the next
+    /// message, unless it starts this one.
+    fn may_start(&mut self, superseded: u64) -> bool {
+        let (row, seq) = (self.row, self.seq + superseded + 1);
         let Some(transactions) = self.draft.engine.transactions().filter(|_| seq > self.reserved_to) else {
             return true;
         };
-        self.reserved_to = transactions.end_of(Dot { row, seq }, MESSAGE_ENTRIES_MAX);
+        self.reserved_to = transactions.end_of(Dot { row, seq });
         if self.reserved_to == seq {
             return true;
         }
         let last = self.reserved_to;
         let has_count = self.entries_left.as_deref().is_none_or(|left| last - seq < *left as u64);
         let has_space = |bytes| self.data.has_space((last - seq) as usize + 1, bytes);
-        if has_count && transactions.bytes_max(seq).is_some_and(has_space) {
+        if has_count && transactions.bytes_max(Dot { row, seq }).is_some_and(has_space) {
             return true;
         }
-        let mut entries = self.draft.engine.replica.entries(Range { row, after: seq - 1, last });
-        let lengths = core::iter::from_fn(|| entries.next().map(|(_, entry, _)| F::entry_len(&entry)));
-        let huge_bytes = self.draft.large_entry().unwrap_or(0);
-        has_count && self.data.reserve(lengths, huge_bytes) || !self.data.has_data()
+        let range = Range { row, after: seq - 1, last };
+        if self.data.has_data() {
+            return has_count && self.data.reserve(self.draft.lengths(range));
+        }
+        if let Some((entries, bytes)) = self.enlarge(range)
+            && entries < superseded + last - range.after
+        {
+            // Later changes have superseded a part of the transaction, which is incomplete without them.
+            let frontier = self.draft.engine.replica.causality.rows.get(row).frontier.max(last);
+            let mut later = self.draft.lengths(Range { row, after: last, last: frontier });
+            if later.try_fold(2 * bytes, usize::checked_sub).is_some() {
+                self.enlarge(Range { last: frontier, ..range });
+            }
+        }
+        true
+    }
+
+    /// Makes an empty message large enough for a range, if the peer accepts that size. Returns its entries and bytes.
+    fn enlarge(&mut self, range: Range) -> Option<(u64, usize)> {
+        let (mut entries, mut bytes) = (0, 0);
+        let lengths = self.draft.lengths(range).inspect(|len| (entries, bytes) = (entries + 1, bytes + len));
+        self.data.reserve(lengths).then_some(())?;
+        self.entries_left.as_deref_mut().into_iter().for_each(|left| *left = entries.max(*left));
+        self.reserved_to = range.last;
+        Some((entries as u64, bytes))
     }
 }
 
@@ -301,7 +329,7 @@ impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
 
     #[inline]
     fn entry_until(&mut self, superseded: u64, entry: &Entry<'_>, deadline_us: Option<u64>) -> bool {
-        if self.draft.has_notes() && !self.may_start(self.seq + superseded + 1) {
+        if self.draft.has_notes() && !self.may_start(superseded) {
             return false;
         }
         match self.entries_left.as_deref_mut() {

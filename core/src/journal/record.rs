@@ -159,6 +159,11 @@ impl Entries<'_> {
         self.next
     }
 
+    /// Whether the entries may exceed the smallest window of a peer.
+    pub(crate) const fn is_large(&self) -> bool {
+        self.from.left() > 16 << 10
+    }
+
     /// The deadline of the entry that was returned last, on the uptime clock.
     #[must_use]
     pub const fn deadline_us(&self) -> Option<u64> {

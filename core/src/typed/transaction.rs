@@ -23,7 +23,8 @@ const UNCHECKED_BYTES: usize = 256 << 10;
 const OUT_OF_MEMORY: WriteError = WriteError::Full(Bound::Own(&"the transaction does not fit into the free memory"));
 
 /// Reads and writes that are isolated on this node and atomic on its disk. Peers receive the writes in one
-/// message if they fit into it.
+/// message, which can use the space for a [large](crate::Options::large_entries) or
+/// [huge](crate::Options::huge_values) entry. Beyond that size they are split.
 ///
 /// A transaction reads its own writes and those that wait for the disk. Deadlines are milliseconds since 1970. One
 /// that has passed deletes the key.

@@ -1,8 +1,11 @@
 //! Remembers which of this node's recent changes belong to one transaction, so that a message does not end between
 //! them. Peers then have all of a transaction or none of it, even if this node is lost.
+//!
+//! Neither messages nor the log mark transactions. For other rows, a node therefore keeps together what has arrived in
+//! one oversized message, or was recovered from one large batch.
 
 use super::Engine;
-use crate::causality::{Dot, RowId};
+use crate::causality::{Dot, Range, RowId};
 use crate::replicated::Product;
 use crate::storage::{Buf, Storage};
 
@@ -10,6 +13,8 @@ use crate::storage::{Buf, Storage};
 const WINDOW: u64 = 1 << 20;
 /// Up to this size, a transaction is measured only near the end of a message.
 const SMALL_BYTES: usize = 4 << 10;
+/// How many ranges of other rows are remembered.
+const RANGES_MAX: usize = 16;
 
 /// One bit per change of this node, set if it continues the transaction of the previous change.
 #[derive(Clone)]
@@ -19,11 +24,18 @@ pub(in crate::engine) struct Transactions<S: Storage> {
     last: Dot,
     /// All transactions after this change have at most [`SMALL_BYTES`].
     last_large: u64,
+    /// The ranges of other rows that stay together, oldest first.
+    ranges: heapless::Vec<Range, RANGES_MAX>,
 }
 
 impl<S: Storage> Transactions<S> {
     pub(super) fn new() -> Self {
-        Self { bits: S::PerKey::with_limit((WINDOW / 64) as usize), last: Dot { row: RowId(0), seq: 0 }, last_large: 0 }
+        Self {
+            bits: S::PerKey::with_limit((WINDOW / 64) as usize),
+            last: Dot { row: RowId(0), seq: 0 },
+            last_large: 0,
+            ranges: heapless::Vec::new(),
+        }
     }
 
     /// Records that the changes after `after` up to `last` are one transaction. Amortized O(1) per change.
@@ -44,8 +56,8 @@ impl<S: Storage> Transactions<S> {
     }
 
     /// An upper bound on the size of the transaction that includes this change, if one is known.
-    pub(in crate::engine) fn bytes_max(&self, seq: u64) -> Option<usize> {
-        (seq > self.last_large).then_some(SMALL_BYTES)
+    pub(in crate::engine) fn bytes_max(&self, dot: Dot) -> Option<usize> {
+        (self.range_of(dot).is_none() && dot.seq > self.last_large).then_some(SMALL_BYTES)
     }
 
     fn continues(&self, row: RowId, seq: u64) -> bool {
@@ -54,9 +66,14 @@ impl<S: Storage> Transactions<S> {
             && self.bits.get((seq % WINDOW / 64) as usize).is_some_and(|word| word >> (seq % 64) & 1 == 1)
     }
 
-    /// The last change of the transaction that includes `dot`, but at most `max` changes later.
-    pub(in crate::engine) fn end_of(&self, dot: Dot, max: usize) -> u64 {
-        dot.seq + (dot.seq + 1..).take(max).take_while(|seq| self.continues(dot.row, *seq)).count() as u64
+    fn range_of(&self, dot: Dot) -> Option<&Range> {
+        self.ranges.iter().find(|range| range.row == dot.row && range.after < dot.seq && dot.seq <= range.last)
+    }
+
+    /// The last change of the transaction that includes `dot`.
+    pub(in crate::engine) fn end_of(&self, dot: Dot) -> u64 {
+        let own = || dot.seq + (dot.seq + 1..).take_while(|seq| self.continues(dot.row, *seq)).count() as u64;
+        self.range_of(dot).map_or_else(own, |range| range.last)
     }
 }
 
@@ -64,6 +81,16 @@ impl<S: Product> Engine<S> {
     #[inline]
     pub(in crate::engine) fn transactions(&self) -> Option<&Transactions<S>> {
         self.level1.as_deref().map(|state| &state.transactions)
+    }
+
+    /// Records that a range of a peer's row, or of a past epoch, may be one large transaction.
+    pub(crate) fn keep_together(&mut self, range: Range) {
+        let Some(state) = self.level1.as_deref_mut().filter(|_| range.last > range.after + 1) else { return };
+        let ranges = &mut state.transactions.ranges;
+        if ranges.is_full() {
+            ranges.remove(0);
+        }
+        let _ = ranges.push(range);
     }
 
     /// Records that the changes made since [`Replica::last_seq`](crate::replicated::Replica::last_seq) was `after` are

@@ -242,9 +242,9 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
     }
 
     /// Returns whether all of `entries` fit, each with notes and a skip. At the start of a message they may use the
-    /// space that [`Data::bound`] and [`Data::reserve_large_entry`] withhold, except for the `huge_bytes`.
-    pub(crate) fn reserve(&mut self, mut entry_lengths: impl Iterator<Item = usize>, huge_bytes: usize) -> bool {
-        let limit = if *self.has_data { self.end } else { self.hard_end.saturating_sub(huge_bytes) };
+    /// space that [`Data::bound`] and [`Data::reserve_huge_entry`] withhold.
+    pub(crate) fn reserve(&mut self, mut entry_lengths: impl Iterator<Item = usize>) -> bool {
+        let limit = if *self.has_data { self.end } else { self.hard_end };
         let mut end = self.out.written() + self.head_len();
         let fits = entry_lengths.all(|len| {
             end += len + F::FRAMING.entry + F::FRAMING.skip + F::LEVEL.notes;

@@ -11,6 +11,7 @@ mod ordinary;
 mod renewals;
 mod schedules;
 mod sorted;
+mod transactions;
 
 use rumormill_core::typed::{Bytes, Decimal, Key, Kind, Transaction, View};
 
