@@ -207,11 +207,10 @@ impl<S: Product> Engine<S> {
         let only_moves = reading.may_only_move && self.replica.store.map.holds(entry);
         let outcome = match self.merge_key(dot, entry, reading.remaining_ms.take(), reading.now.at) {
             Outcome::News if only_moves => Outcome::Covered,
+            Outcome::Refused(why) => self.refused_entry(reading.incoming.from(), why, reading.now.at),
             outcome => outcome,
         };
-        if matches!(outcome, Outcome::Refused(_)) {
-            self.refused_entry(reading.incoming.from(), reading.now.at);
-        } else if outcome == (Outcome::TooFarAhead { news: false }) {
+        if outcome == (Outcome::TooFarAhead { news: false }) {
             reading.incoming.note_gap();
         }
         self.report_outcome(reading, DotRange::dot(dot, Some(reading.incoming.from())), outcome, Some(entry));

@@ -37,6 +37,8 @@ pub(super) struct Debt {
     pub(super) is_reachable: bool,
     /// When the next pass is due because this node refuses the peer's entries.
     pub(super) full_pass_at: Option<Instant>,
+    /// Until then, entries that do not fit are only deferred, because that pass is expected to free space.
+    pub(super) defers_until: Option<Instant>,
     pub(super) differs_since: Option<Instant>,
     pub(super) stuck: Option<Stuck>,
 }

@@ -14,7 +14,7 @@ use super::{BATCH_SIZE, Context, Engine, NEVER};
 use crate::causality::{Dot, Range, Sum};
 use crate::header::ProbeKind;
 use crate::id::NodeIndex;
-use crate::replicated::{Product, Replicated as _};
+use crate::replicated::{Bound, Outcome, Product, Refused, Replicated as _};
 use crate::storage::{Buf, Limits, Storage};
 use crate::time::Instant;
 use crate::wire::gossip::{Lists, Received};
@@ -32,6 +32,11 @@ pub(super) const CATCH_UP_TIMEOUT_MS: u64 = 3_000;
 const PASS_INTERVAL_MS: u64 = 1_000;
 /// The time between two passes with a peer whose entries this node refuses, usually because its store is full.
 const FULL_INTERVAL_MS: u64 = 5_000;
+/// How long a full node that may store deleted values defers entries before it refuses them. After a pass, the remains
+/// of the freed keys can keep their space for a second.
+const DEFER_MS: u64 = 2_000;
+/// A pass that frees this share of the store shows that deleted values had filled it.
+const STALE_SHARE: f64 = 1.0 / 32.0;
 /// If a peer's state has differed from this node's for this long, a pass is scheduled as a precaution (a *scrub*).
 const SCRUB_AFTER_MS: u64 = 30_000;
 /// How long a peer may have the same version vector but a different state before a pass is scheduled.
@@ -66,6 +71,8 @@ struct Pass {
     is_full: bool,
     /// True while no response has shown that the source has debts of its own, or has yet to incur this node's.
     is_clean: bool,
+    /// The share of the store that the pass has freed.
+    freed: f64,
 }
 
 #[derive(Clone)]
@@ -272,7 +279,8 @@ impl<S: Product> Context<'_, S> {
         resync.turn = at + 1;
         let (source, is_full) = (peers[at].node, peers[at].debt.full_pass_at.is_some());
         let (cursor, phase) = (if is_full { Cursor::FIRST } else { Cursor::Start }, Phase::Freeing { next: 0 });
-        let pass = Pass { source, pays: resync.latest, phase, cursor, next: cursor, is_full, is_clean: !is_full };
+        let pass =
+            Pass { source, pays: resync.latest, phase, cursor, next: cursor, is_full, is_clean: !is_full, freed: 0.0 };
         self.state.resync.pass = Some(self.ask(pass, 0, 0));
     }
 
@@ -284,7 +292,7 @@ impl<S: Product> Context<'_, S> {
     }
 
     /// Takes the next step of a pass whose timer has fired. Returns `None` when the pass is over.
-    fn advance_pass(&mut self, pass: Pass) -> Option<Pass> {
+    fn advance_pass(&mut self, mut pass: Pass) -> Option<Pass> {
         let debt = &mut self.state.peers.get_mut(pass.source)?.debt;
         if debt.paid >= pass.pays && !pass.is_full {
             // The source has shown an equal digest meanwhile.
@@ -306,7 +314,7 @@ impl<S: Product> Context<'_, S> {
                 self.state.resync.wake_at = self.now.plus_ms(POLL_MS);
                 Some(pass)
             }
-            Phase::Freeing { next } => match self.free_dead(next, pass.is_full) {
+            Phase::Freeing { next } => match self.free_dead(next, &mut pass) {
                 Some(next) => Some(Pass { phase: Phase::Freeing { next }, ..pass }),
                 None if pass.next == Cursor::End => {
                     self.end_pass(&pass);
@@ -318,7 +326,7 @@ impl<S: Product> Context<'_, S> {
     }
 
     /// Frees a batch of values in the dead ranges. Returns the range to continue with, if any.
-    fn free_dead(&mut self, mut next: usize, ignores_floor: bool) -> Option<usize> {
+    fn free_dead(&mut self, mut next: usize, pass: &mut Pass) -> Option<usize> {
         self.state.resync.wake_at = self.now;
         let text_room = self.replica.store.map.text_room();
         for _ in 0..BATCH_SIZE {
@@ -335,12 +343,14 @@ impl<S: Product> Context<'_, S> {
             // A value above the floor was not deleted. It was overwritten, and the new write was lost with its author.
             // Keep the value; a repair will restore it on the source.
             let is_dead = map.written(at.slot).is_some_and(|(_, stamp_us)| {
-                map.has_value(at.slot) && (ignores_floor || stamp_us <= map.watermark().stamp_us)
+                map.has_value(at.slot) && (pass.is_full || stamp_us <= map.watermark().stamp_us)
             });
+            let live = map.live_fraction();
             if is_dead && !self.free(at.slot) {
                 self.state.resync.wake_at = self.now.plus_ms(POLL_MS);
                 break;
             }
+            pass.freed += live - self.replica.store.map.live_fraction();
             self.state.stats.removed_by_resync += u64::from(is_dead);
             self.state.resync.dead[next].after = seq;
         }
@@ -353,6 +363,11 @@ impl<S: Product> Context<'_, S> {
         if let Some(debt) = self.state.peers.get_mut(pass.source).map(|peer| &mut peer.debt) {
             debt.paid = debt.paid.max(pass.pays);
             debt.full_pass_at = debt.full_pass_at.map(|_| self.now.plus_ms(full_ms));
+            debt.defers_until = debt.defers_until.min(Some(self.now.plus_ms(DEFER_MS)));
+        }
+        if pass.freed >= STALE_SHARE {
+            // A busy cache can fill the store again before this node has caught up.
+            self.state.peers.all_mut().iter_mut().for_each(|peer| peer.debt.full_pass_at = None);
         }
         if pass.is_clean {
             resync.paid = resync.paid.max(pass.pays);
@@ -423,15 +438,24 @@ impl<S: Product> Engine<S> {
     }
 
     /// Schedules a pass because this node refused a peer's entry. That blocks the later dots of the row, so the
-    /// deletions that would free space may never arrive.
+    /// deletions that would free space may never arrive. Returns the outcome to report: a deferred entry counts as a
+    /// gap, which is requested again without a backoff, and is no sign of a store that is too small.
     #[cold]
-    pub(in crate::engine) fn refused_entry(&mut self, from: NodeIndex, now: Instant) {
-        if let Some(cx) = self.context(now)
-            && let Some(peer) = cx.state.peers.get_mut(from).filter(|peer| peer.debt.full_pass_at.is_none())
-        {
-            // The store may be full only because staged writes reserve space, so first give the peer time to retry.
-            peer.debt.full_pass_at = Some(now.plus_ms(PASS_INTERVAL_MS));
-            cx.state.resync.wake(now);
-        }
+    pub(in crate::engine) fn refused_entry(&mut self, from: NodeIndex, why: Refused, now: Instant) -> Outcome {
+        let is_full = matches!(why, Refused::Full(Bound::Keys(_) | Bound::StoreText(_)));
+        let is_deferred = self.context(now).and_then(|cx| {
+            let peer = cx.state.peers.get(from)?;
+            if peer.debt.full_pass_at.is_none() {
+                // The store may be full only because staged writes reserve space. The peer then gets time to retry.
+                let is_stale = is_full && cx.replica.staged() == 0 && (cx.has_debts() || peer.debt.required.is_none());
+                let defers_until = is_stale.then(|| now.plus_ms(cx.interval_ms(DEFER_MS)));
+                let debt = &mut cx.state.peers.get_mut(from)?.debt;
+                debt.full_pass_at = Some(now.plus_ms(if is_stale { 0 } else { PASS_INTERVAL_MS }));
+                debt.defers_until = defers_until;
+                cx.state.resync.wake(now);
+            }
+            Some(is_full && now < cx.state.peers.get(from)?.debt.defers_until?)
+        });
+        if is_deferred == Some(true) { Outcome::TooFarAhead { news: false } } else { Outcome::Refused(why) }
     }
 }

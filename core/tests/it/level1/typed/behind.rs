@@ -312,3 +312,29 @@ fn a_transaction_arrives_whole_if_it_fits_into_a_message() {
         assert!(counts.len() > 5 && counts.iter().all(|count| count % keys == 0), "{strategy:?}: {counts:?}");
     }
 }
+
+#[test]
+fn a_node_that_restarts_into_a_busy_cache_refuses_no_entry() {
+    const LIVE: usize = 300;
+    let mut options = options(Strategy::Relay, 1_000);
+    options.fast_transfers = true;
+    let mut sim = Sim::start_with(vec![options; 3], LAN, 1, true);
+    sim.wait_for_switch();
+    let mut pages = 0_usize..;
+    let mut write = |sim: &mut Sim| {
+        let page = pages.next().unwrap();
+        page.checked_sub(LIVE).map(|evicted| sim.send(0, &format!("del p{evicted}")));
+        sim.send(0, &format!("hset p{page} head x body y"));
+        sim.run_for_ms(20);
+    };
+    (0..LIVE).for_each(|_| write(&mut sim));
+    sim.crash(2);
+    (0..LIVE).for_each(|_| write(&mut sim));
+    sim.restart(2);
+    sim.run_until_true(10_000, "it catches up", |sim| {
+        write(sim);
+        sim.is_ready(2, 0)
+    });
+    assert!(sim.member(2).deletion_stats().removed_by_resync > 0);
+    assert_eq!(sim.member(2).stats().refused_full, 0);
+}
