@@ -54,7 +54,7 @@ pub fn judge(settings: &Settings, history: &History, trace: &Trace) -> Judgement
     let has_failed = !is_ignored(PROTOCOL) && trace.complaints.iter().any(explains);
     for checker in settings.workload.checkers() {
         let found = (checker.run)(&view);
-        let follows = has_failed && checker.name != PROTOCOL;
+        let follows = has_failed && ![PROTOCOL, Finding::MACHINE].contains(&checker.name);
         if found.notes.is_empty() && found.warnings.is_empty() {
             judgement.passed.push(checker.name);
         }

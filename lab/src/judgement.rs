@@ -35,6 +35,29 @@ pub struct Finding {
 impl Finding {
     /// The `checker` of the warning that quotes an exception from a node's log.
     pub(crate) const EXCEPTION: &str = "exception";
+    /// The `checker` that reports an overloaded machine.
+    pub(crate) const MACHINE: &str = "machine";
+    /// Ends the message of a finding that is stricter than Maelstrom, if its checker also applies Maelstrom's rules.
+    pub(crate) const LAB_ONLY: &str = " Maelstrom does not fail a run for this alone.";
+
+    /// Whether the finding has no bearing on a Gossip Glomers challenge.
+    pub(crate) fn is_lab_only(&self) -> bool {
+        // Set-full misses a value that only some final reads lack, unless one of those happens to be invoked last.
+        // `convergence` is the same rule for every order of these reads.
+        const MAELSTROM: [&str; 10] = [
+            "acknowledged",
+            "protocol",
+            "availability",
+            "echo",
+            "unique-ids",
+            "set-full",
+            "convergence",
+            "counter",
+            "kafka",
+            "txn",
+        ];
+        !MAELSTROM.contains(&self.checker) || self.message.ends_with(Self::LAB_ONLY)
+    }
 }
 
 /// Minimum, quantiles and maximum of a latency in milliseconds: `sorted[min(n - 1, floor(n · q))]`.

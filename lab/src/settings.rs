@@ -14,6 +14,9 @@ pub type Micros = u64;
 /// One second.
 pub const SECOND: Micros = 1_000_000;
 
+/// The time between the heal and the final reads in Maelstrom.
+pub(crate) const MAELSTROM_RECOVERY_US: Micros = 10 * SECOND;
+
 /// The requests that clients send. Names and messages follow Maelstrom, except for this project's own workloads such as
 /// `kv`. Each workload is implemented in the `workload` folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, ValueEnum)]
@@ -85,6 +88,7 @@ pub enum Topology {
     /// A full mesh.
     Total,
     /// A tree in which each node has up to 2 children.
+    #[value(alias = "tree")]
     Tree2,
     /// A tree in which each node has up to 3 children.
     Tree3,
@@ -216,6 +220,16 @@ pub struct FaultPlan {
     pub newcomers: usize,
     /// Faults at given times, in order of time. If there are any, `kinds` is not used.
     pub schedule: Vec<Scheduled>,
+}
+
+impl FaultPlan {
+    /// Whether the plan has no faults other than the kinds of partition that Maelstrom has.
+    pub(crate) fn has_only_partitions(&self) -> bool {
+        use Planned::{Heal, Isolate, Partition, Ring};
+        !self.one_way
+            && self.kinds.iter().all(|kind| *kind == FaultKind::Partition)
+            && self.schedule.iter().all(|event| matches!(event.what, Partition(..) | Isolate(_) | Ring(_, None) | Heal))
+    }
 }
 
 /// A line of a schedule file.

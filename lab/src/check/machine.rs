@@ -13,7 +13,8 @@ const STALL_US: Micros = SECOND;
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let late = view.trace.lateness;
-    if late.worst_us >= WARN_DELAY_US {
+    // Many short delays count too, if they add up to a tenth of the run.
+    if late.worst_us >= WARN_DELAY_US || late.sum_us >= STALL_US.max(view.trace.end_us / 10) {
         found.warn(format!(
             "The machine was overloaded or suspended: the lab itself ran up to {:.0} ms late ({}; {:.1} s in \
              total). This, and not the nodes, may have caused slow replies and timeouts.",
@@ -34,7 +35,7 @@ pub(crate) fn was_stalled(view: &View<'_>) -> bool {
 mod tests {
     use crate::check::testing::Run;
     use crate::settings::Workload;
-    use crate::trace::Lateness;
+    use crate::trace::{Lateness, Misdeed};
 
     #[test]
     fn late_lab_produces_a_warning() {
@@ -43,5 +44,13 @@ mod tests {
         run.is_silent("machine");
         run.trace.lateness.worst_us = 1_300_000;
         run.warns("machine", &["up to 1300 ms late", "0.3 s in total"]);
+    }
+
+    #[test]
+    fn many_short_delays_are_reported_even_beside_a_silent_node() {
+        let mut run = Run::new(Workload::Broadcast, 1);
+        run.trace.lateness = Lateness { worst_us: 90_000, at_us: 0, sum_us: 5_000_000 };
+        run.complain(100, 0, Misdeed::Silent, "no reply");
+        assert!(!run.findings("machine")[0].follows);
     }
 }

@@ -26,7 +26,7 @@ pub(crate) mod words;
 #[cfg(test)]
 pub(crate) mod testing;
 
-use crate::judgement::{Judgement, MemberFigures, Quantiles, SetFigures, Slow, Validity};
+use crate::judgement::{Finding, Judgement, MemberFigures, Quantiles, SetFigures, Slow, Validity};
 pub use deadline::recovery_us;
 use view::View;
 
@@ -59,7 +59,7 @@ pub(crate) const AFTER: [Checker; 6] = [
     },
     Checker { name: "availability", meaning: "enough of the operations succeed", run: availability::check },
     Checker { name: "throughput", meaning: "clients achieved the requested rate", run: throughput::check },
-    Checker { name: "machine", meaning: "the lab itself was not delayed", run: machine::check },
+    Checker { name: Finding::MACHINE, meaning: "the lab itself was not delayed", run: machine::check },
     Checker { name: "storm", meaning: "no node floods a peer: messages per second are bounded", run: storm::check },
     Checker { name: "silence", meaning: "nodes stop sending once they have converged", run: silence::check },
 ];
@@ -81,6 +81,11 @@ impl Found {
 
     pub(crate) fn invalid(&mut self, message: String) {
         self.note(Validity::Invalid, message);
+    }
+
+    /// Makes the run invalid without failing a challenge.
+    pub(crate) fn lab_only(&mut self, message: String) {
+        self.invalid(message + Finding::LAB_ONLY);
     }
 
     pub(crate) fn unknown(&mut self, message: String) {

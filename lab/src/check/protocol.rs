@@ -7,6 +7,18 @@ use super::view::View;
 use super::words::examples;
 use crate::trace::{Complaint, Misdeed};
 
+/// The violations that Maelstrom ignores, or that only leave operations with an unknown outcome there.
+const TOLERATED: [Misdeed; 8] = [
+    Misdeed::WrongSource,
+    Misdeed::ExtraKey,
+    Misdeed::BadReply,
+    Misdeed::UnknownRequest,
+    Misdeed::SecondReply,
+    Misdeed::NumberTwice,
+    Misdeed::Silent,
+    Misdeed::Unsafe,
+];
+
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let mut kinds: BTreeMap<Misdeed, Vec<&Complaint>> = BTreeMap::new();
@@ -23,6 +35,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             found.unknown(format!("No node came up. {message}"));
         } else if what == Misdeed::TooEarly {
             found.warn(message);
+        } else if TOLERATED.contains(&what) {
+            found.lab_only(message);
         } else {
             found.invalid(message);
         }
@@ -61,11 +75,7 @@ const MUTED: &str = "Maelstrom would stop reading the node permanently, and ever
 /// Describes the violation, and how Maelstrom would react.
 fn explanation(what: Misdeed) -> (&'static str, &'static str) {
     match what {
-        Misdeed::MalformedLine => (
-            "printed a line that is not a message",
-            "Logs belong on stderr. Maelstrom would stop reading the node permanently, and every later request to \
-             it would time out.",
-        ),
+        Misdeed::MalformedLine => ("printed a line that is not a message", MUTED),
         Misdeed::EnvelopeKey => ("sent a message with an unknown key in its envelope", MUTED),
         Misdeed::WrongSource => {
             ("sent a message with a `src` other than its own id", "Maelstrom would deliver it without a warning.")
@@ -87,7 +97,10 @@ fn explanation(what: Misdeed) -> (&'static str, &'static str) {
             "did not answer `topology` with `topology_ok`",
             "Maelstrom would report a crash: every node must accept `topology`, even if it ignores the neighbours.",
         ),
-        Misdeed::LateReply => ("replied to a client that had timed out", MUTED),
+        Misdeed::LateReply => (
+            "replied to a client that had timed out",
+            "In most workloads Maelstrom closes such a client, and the reply makes it stop reading the node.",
+        ),
         Misdeed::UnknownRequest => {
             ("replied to a request that was never made", "Maelstrom's client would silently ignore it.")
         }

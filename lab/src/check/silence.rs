@@ -26,7 +26,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let before = view.trace.messages.partition_point(|message| message.sent_us <= view.trace.final_us);
     let last = view.trace.messages[..before].last().map(|message| message.sent_us).filter(|&at| at > calm);
     let mut found = Found { figures: Figures::LastMessage(last.map(|at| millis(at - calm))), ..Found::default() };
-    if view.settings.recovery_us == 0 {
+    let ended_early = view.trace.final_us < view.trace.healed_us + view.settings.recovery_us;
+    if view.settings.recovery_us == 0 || ended_early && !view.settings.falls_silent {
         return found;
     }
     let down: Vec<usize> = (0..view.settings.seats()).filter(|&node| view.uptime.is_down_at_end(node)).collect();
@@ -68,7 +69,7 @@ fn quiet(view: &View<'_>, found: &mut Found) {
          messages, the last after {:.1} s, from {who}{}.",
         seconds(from - trace.healed_us),
         seconds(last - trace.healed_us),
-        deadline.hint(),
+        view.recovery_hint(),
     );
     note(view, found, view.final_validity(), message);
 }

@@ -10,7 +10,7 @@ use super::uptime::Uptime;
 use super::words::seconds;
 use crate::history::{History, Op, Phase};
 use crate::judgement::Validity;
-use crate::settings::{Micros, Settings};
+use crate::settings::{MAELSTROM_RECOVERY_US, Micros, Settings};
 use crate::trace::{FaultChange, FaultEvent, Trace};
 
 /// How far an acknowledged operation had been replicated when the only process that stored it was killed.
@@ -115,11 +115,18 @@ impl<'a> View<'a> {
 
     /// A suffix for a finding about the final state, if that state cannot be judged.
     pub(crate) fn recovery_hint(&self) -> String {
-        self.deadline.hint()
+        if self.had_time_to_converge() { String::new() } else { self.deadline.hint() }
     }
 
     /// The severity of a diverged final state: unknown if the nodes had too little time to converge.
     pub(crate) fn final_validity(&self) -> Validity {
-        if self.deadline.exceeds_recovery() { Validity::Unknown } else { Validity::Invalid }
+        if self.had_time_to_converge() { Validity::Invalid } else { Validity::Unknown }
+    }
+
+    /// The deadline is that of the built-in node. After partitions, an unknown program gets as long as in Maelstrom.
+    fn had_time_to_converge(&self) -> bool {
+        let Settings { falls_silent, recovery_us, faults, .. } = self.settings;
+        !self.deadline.exceeds_recovery()
+            || !falls_silent && *recovery_us == MAELSTROM_RECOVERY_US && faults.has_only_partitions()
     }
 }

@@ -1,17 +1,23 @@
 //! Determines which Gossip Glomers challenges a run matches, and whether it passed them.
 
-use super::Run;
-use super::limits::{Verdict, limits};
-use crate::judgement::Validity;
-use crate::settings::{Consistency, FaultKind, Micros, SECOND, Workload};
+use super::limits::{Limit, Verdict, limits, maelstrom_failure};
+use super::text::{cut, printable, ratio, seconds};
+use super::{Run, facts};
+use crate::judgement::{Finding, Validity};
+use crate::settings::{Consistency, MAELSTROM_RECOVERY_US, Micros, Planned, SECOND, Settings, Workload};
+
+/// A run passes only if the cluster was split for at least as long as Maelstrom's mean partition lasts.
+const MIN_SPLIT_US: Micros = 10 * SECOND;
+/// The maximum length of a quoted finding.
+const MAX_REASON_CHARS: usize = 120;
 
 /// The settings that a challenge requires.
-struct Challenge {
+pub(crate) struct Challenge {
     name: &'static str,
     workload: Workload,
     nodes: usize,
     latency_ms: Micros,
-    is_partitioned: bool,
+    pub is_partitioned: bool,
     rate: f64,
     seconds: Micros,
     clients_per_node: usize,
@@ -36,7 +42,7 @@ const PARTITIONED_TXN: Challenge = Challenge { nodes: 2, is_partitioned: true, .
 const LOG: Challenge = Challenge { workload: Workload::Kafka, rate: 1000.0, clients_per_node: 2, ..PLAIN };
 const FAST: Challenge = Challenge { nodes: 25, latency_ms: 100, rate: 100.0, ..PLAIN };
 
-const ALL: [Challenge; 15] = [
+pub(crate) const CHALLENGES: [Challenge; 16] = [
     // The challenge's command sets no rate, and Maelstrom's default is 5.
     Challenge { name: "1", workload: Workload::Echo, rate: 5.0, seconds: 10, ..PLAIN },
     Challenge {
@@ -60,37 +66,104 @@ const ALL: [Challenge; 15] = [
     Challenge { name: "4", workload: Workload::GCounter, nodes: 3, is_partitioned: true, rate: 100.0, ..PLAIN },
     Challenge { name: "5a", ..LOG },
     Challenge { name: "5b", nodes: 2, ..LOG },
+    // The challenge asks for fewer messages, but sets no limit.
+    Challenge { name: "5c", nodes: 2, ..LOG },
     Challenge { name: "6a", ..TXN },
     Challenge { name: "6b", consistency: Some(Consistency::ReadUncommitted), ..PARTITIONED_TXN },
     Challenge { name: "6c", consistency: Some(Consistency::ReadCommitted), ..PARTITIONED_TXN },
 ];
 
-/// Returns one line for each challenge that the run matches, saying that it passed or what is missing. Empty for other
-/// runs.
+/// Returns one line for each challenge that the run matches, with its verdict by Maelstrom's rules and the challenge's
+/// limits, and one for each failed check that only the lab makes. Empty for other runs.
 #[must_use]
 pub fn challenges(run: &Run<'_>) -> String {
-    let matching = ALL.iter().filter(|challenge| challenge.matches(run));
-    matching.map(|challenge| format!("Gossip Glomers {}: {}\n", challenge.name, challenge.result(run))).collect()
+    let matching = CHALLENGES.iter().filter(|challenge| challenge.matches(run.settings));
+    let lines: String =
+        matching.map(|challenge| format!("Gossip Glomers {}: {}\n", challenge.name, challenge.result(run))).collect();
+    if lines.is_empty() { lines } else { lines + &Challenge::lab_only(run) }
+}
+
+/// The longest time for which some nodes had no path to the others. A ring leaves them connected.
+fn longest_split_us(run: &Run<'_>) -> Micros {
+    let schedule = &run.trace.schedule;
+    let ends = schedule.iter().skip(1).map(|event| event.at_us).chain([run.settings.time_limit_us]);
+    let splits = schedule.iter().zip(ends).filter(|(event, _)| matches!(event.what, Planned::Isolate(_)));
+    splits.map(|(event, end_us)| end_us.saturating_sub(event.at_us)).max().unwrap_or(0)
 }
 
 impl Challenge {
-    fn matches(&self, run: &Run<'_>) -> bool {
-        let settings = run.settings;
+    /// The name on the command line, which all parts of a challenge share.
+    pub(crate) fn id(&self) -> &'static str {
+        self.name.trim_end_matches(" with partitions")
+    }
+
+    /// The options of the challenge's official command.
+    pub(crate) fn options(&self) -> String {
+        let Self { nodes, latency_ms, rate, seconds, clients_per_node, .. } = self;
+        let is_committed = self.consistency == Some(Consistency::ReadCommitted);
+        let model = if is_committed { "read-committed" } else { "read-uncommitted" };
+        let options = [
+            (true, format!("-w {} --node-count {nodes} --rate {rate} --time-limit {seconds}", self.workload.name())),
+            (*latency_ms > 0, format!(" --latency {latency_ms}")),
+            (*clients_per_node > 1, format!(" --concurrency {clients_per_node}n")),
+            (self.workload == Workload::TxnRwRegister, format!(" --consistency-models {model}")),
+            (self.is_available, " --availability total".to_owned()),
+            (self.is_partitioned, " --nemesis partition".to_owned()),
+        ];
+        options.into_iter().filter_map(|(is_used, option)| is_used.then_some(option)).collect()
+    }
+
+    /// Whether the challenge is a small broadcast, whose verdict depends neither on speed nor on the message count.
+    pub(crate) fn only_needs_convergence(&self) -> bool {
+        self.workload == Workload::Broadcast && self.nodes < FAST.nodes
+    }
+
+    pub(crate) fn matches(&self, settings: &Settings) -> bool {
         let faults = &settings.faults;
-        let is_partitioned = faults.kinds == [FaultKind::Partition];
         settings.workload == self.workload
             && settings.nodes == self.nodes
             && settings.latency_us == self.latency_ms * 1_000
-            && is_partitioned == self.is_partitioned
-            && (is_partitioned || faults.kinds.is_empty() && faults.schedule.is_empty())
+            && (settings.writers, settings.ops_until_us) == (0, None)
+            && faults.has_only_partitions()
+            && self.is_partitioned != (faults.kinds.is_empty() && faults.schedule.is_empty())
             && self.consistency.is_none_or(|consistency| settings.consistency == consistency)
     }
 
+    /// The verdict on a run that breaks one of Maelstrom's rules or misses a limit, and its text.
+    pub(crate) fn failure(&self, run: &Run<'_>) -> Option<(Validity, String)> {
+        let (validity, reason) = maelstrom_failure(run).or_else(|| {
+            let missed = self.limit(run).filter(|limit| limit.verdict == Verdict::Missed)?;
+            Some((Validity::Invalid, missed.details().join(" · ")))
+        })?;
+        let word = if validity == Validity::Invalid { "not passed" } else { "not judged" };
+        let is_overloaded = run.judgement.findings.iter().any(|finding| finding.checker == Finding::MACHINE);
+        let doubt = if is_overloaded { " on an overloaded machine" } else { "" };
+        Some((validity, format!("{word}{doubt}: {}", cut(&reason, MAX_REASON_CHARS))))
+    }
+
+    /// One line for each failed check that is not part of any challenge.
+    pub(crate) fn lab_only(run: &Run<'_>) -> String {
+        let findings = run.judgement.findings.iter().filter(|found| !found.follows && !facts::ignored(run, found));
+        let failed = findings.filter(|found| found.validity != Validity::Valid && found.is_lab_only());
+        let text = |found: &Finding| printable(&cut(&found.message, MAX_REASON_CHARS));
+        failed.map(|found| format!("Checked only by the lab ({}): {}\n", found.checker, text(found))).collect()
+    }
+
+    /// The run's figures beside the limits, or its cost if the challenge has none.
+    pub(crate) fn figures(&self, run: &Run<'_>) -> String {
+        let cost = || format!("{} msgs/op", ratio(run.judgement.messages_per_op));
+        self.limit(run).map_or_else(cost, |limit| limit.details().join(" · "))
+    }
+
+    fn limit(&self, run: &Run<'_>) -> Option<Limit> {
+        limits(run).into_iter().find(|limit| limit.name.strip_prefix("Gossip Glomers ") == Some(self.name))
+    }
+
     fn result(&self, run: &Run<'_>) -> String {
-        let settings = run.settings;
-        if run.judgement.validity != Validity::Valid {
-            return "not passed, for the reason in the first line".to_owned();
+        if let Some((_, text)) = self.failure(run) {
+            return text;
         }
+        let (settings, limit) = (run.settings, self.limit(run));
         let mut missing = Vec::new();
         if settings.rate < self.rate {
             missing.push(format!("--rate {}", self.rate));
@@ -104,12 +177,26 @@ impl Challenge {
         if self.is_available && settings.availability != Some(1.0) {
             missing.push("--availability total".to_owned());
         }
+        if settings.timeout_us > Settings::default().timeout_us {
+            missing.push("--timeout 5".to_owned());
+        }
+        // A longer recovery time may help nodes to converge, and a shorter one hides messages from a limit.
+        let used_more = run.judgement.last_message_ms.is_some_and(|ms| ms * 1e3 > MAELSTROM_RECOVERY_US as f64);
+        if settings.recovery_us > MAELSTROM_RECOVERY_US && used_more
+            || settings.recovery_us < MAELSTROM_RECOVERY_US && limit.is_some()
+        {
+            missing.push("--recovery 10".to_owned());
+        }
         if !missing.is_empty() {
             return format!("valid so far; the challenge requires {}", missing.join(" "));
         }
-        let name = format!("Gossip Glomers {}", self.name);
-        match limits(run).into_iter().find(|limit| limit.name == name) {
-            Some(limit) if limit.verdict != Verdict::Passed => format!("not passed: {}", limit.details().join(" · ")),
+        let (split_us, id) = (longest_split_us(run), self.id());
+        match limit {
+            Some(limit) if limit.is_not_comparable() => format!("valid so far; {}", limit.details().concat()),
+            _ if self.is_partitioned && split_us < MIN_SPLIT_US => format!(
+                "valid so far; the longest split lasted only {}. For a verdict, run rumormill-lab challenge {id}",
+                seconds(split_us)
+            ),
             Some(_) | None => "passed".to_owned(),
         }
     }
@@ -119,6 +206,12 @@ impl Challenge {
 mod tests {
     use super::super::testing;
     use super::*;
+    use crate::settings::{FaultKind, Scheduled};
+    use crate::trace::Misdeed;
+
+    fn split_at(second: Micros) -> Vec<Scheduled> {
+        vec![Scheduled { at_us: second * SECOND, what: Planned::Isolate(vec![0]) }]
+    }
 
     #[test]
     fn result_says_passed_or_what_is_missing() {
@@ -147,6 +240,7 @@ mod tests {
             (settings.workload, settings.consistency) = (Workload::TxnRwRegister, consistency);
             (settings.nodes, settings.concurrency, settings.latency_us, settings.rate) = (nodes, nodes, 0, 1000.0);
             settings.faults.kinds = vec![FaultKind::Partition; nodes - 1];
+            sample.trace.schedule = split_at(0);
             let missing = "valid so far; the challenge requires --concurrency 2n --availability total";
             assert_eq!(challenges(&sample.run()), format!("Gossip Glomers {name}: {missing}\n"));
             (sample.settings.concurrency, sample.settings.availability) = (2 * nodes, Some(1.0));
@@ -155,10 +249,13 @@ mod tests {
     }
 
     #[test]
-    fn a_run_of_3d_with_partitions_only_has_to_be_valid() {
+    fn a_run_of_3d_with_partitions_has_no_limits_but_needs_a_long_split() {
         let mut sample = testing::quiet_run();
         sample.settings.faults.kinds = vec![FaultKind::Partition];
         sample.judgement.messages_per_op = 35.0;
+        sample.trace.schedule = split_at(11);
+        assert!(challenges(&sample.run()).contains("valid so far; the longest split lasted only 9 s"));
+        sample.trace.schedule = split_at(10);
         let passed = "Gossip Glomers 3d with partitions: passed\nGossip Glomers 3e with partitions: passed\n";
         assert_eq!(challenges(&sample.run()), passed);
         sample.judgement.validity = Validity::Invalid;
@@ -172,5 +269,24 @@ mod tests {
         sample.judgement.messages_per_op = 25.0;
         let text = challenges(&sample.run());
         assert!(text.contains("3d: passed") && text.contains("3e: not passed: 25.0 ≥ 20 msgs/op ✗"), "{text}");
+    }
+
+    #[test]
+    fn only_maelstroms_rules_decide_even_if_they_are_ignored() {
+        let verdict = |last_read: &[i64], violation| {
+            let mut run = crate::check::testing::Run::new(Workload::Broadcast, 1);
+            (run.settings.rate, run.settings.time_limit_us) = (10.0, 20 * SECOND);
+            run.settings.ignore = vec!["set-full".to_owned(), "convergence".to_owned()];
+            run.add(0, 100, 101, 7);
+            run.end(last_read);
+            run.complain(200, 0, violation, "a line");
+            let (settings, history, trace, judgement) = (&run.settings, &run.history, &run.trace, &run.judge());
+            assert_eq!(judgement.validity, Validity::Invalid);
+            challenges(&Run { settings, tuning: None, program: "", command: "", history, trace, judgement })
+        };
+        let text = verdict(&[7, 7], Misdeed::SecondReply);
+        assert!(text.contains("3a: passed\nChecked only by the lab (protocol)") && text.contains("lab (duplicates)"));
+        assert!(verdict(&[], Misdeed::Silent).contains("3a: not passed: 1 value was lost"));
+        assert!(verdict(&[7], Misdeed::Exit).contains("3a: not passed: n0 exited"));
     }
 }

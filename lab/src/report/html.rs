@@ -86,6 +86,9 @@ fn verdict(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
     let reason = links::linked(run, with.diagram, decides.map(|finding| finding.checker), &reason);
     add(out, format_args!("<header class=\"verdict {}\">\n", class(validity)));
     add(out, format_args!("<h1>{}</h1>\n<p>{reason}</p>\n", facts::word(validity)));
+    for line in super::challenges(run).lines() {
+        add(out, format_args!("<p>{}</p>\n", escape(line)));
+    }
     add(out, format_args!("<p class=\"small\">{}</p>\n", escape(&facts::settings(run))));
     add(out, format_args!("<p class=\"small\"><code>{}</code></p>\n", safe(run.program)));
     let date = if with.about.date.is_empty() { String::new() } else { format!("{}, ", escape(&with.about.date)) };

@@ -1,6 +1,6 @@
-//! Checks a run against the limits of the Gossip Glomers and the targets of this project.
+//! Checks a run against Maelstrom's rules, the limits of the Gossip Glomers and the targets of this project.
 
-use super::text::{grouped, ms, ratio, seconds};
+use super::text::{grouped, ms, plural, printable, ratio, seconds};
 use super::{Run, Tuning};
 use crate::judgement::Validity;
 use crate::settings::{FaultKind, LatencyDist, SECOND, Workload};
@@ -102,20 +102,38 @@ pub(super) fn by_difference(limits: &[Limit]) -> Vec<(String, Vec<&'static str>)
     reasons
 }
 
+/// The verdict by Maelstrom's rules alone, which `--ignore` does not relax, and its reason. `None` if the run is valid.
+pub(super) fn maelstrom_failure(run: &Run<'_>) -> Option<(Validity, String)> {
+    let judgement = run.judgement;
+    let failures = || judgement.findings.iter().filter(|finding| finding.validity != Validity::Valid);
+    let unanswered: usize = judgement.operations.iter().map(|op| op.fail + op.info).sum();
+    if let Some(finding) = failures().find(|finding| !finding.is_lab_only()) {
+        // A node that fails before it can be judged has not passed.
+        let validity = if finding.follows { judgement.validity.max(finding.validity) } else { finding.validity };
+        Some((validity, printable(&finding.message)))
+    } else if run.trace.is_cut_short || judgement.validity != Validity::Valid && failures().next().is_none() {
+        Some((judgement.validity, "the run is incomplete".to_owned()))
+    } else if run.settings.workload == Workload::Echo && unanswered > 0 {
+        Some((Validity::Invalid, format!("{} got no valid echo", plural(unanswered, "request"))))
+    } else {
+        None
+    }
+}
+
 fn broadcast(run: &Run<'_>) -> Vec<Limit> {
     let valid = run.judgement.validity == Validity::Valid;
     let mut quiet = standard(run);
     let mut cut = quiet.clone();
     quiet.extend(other_faults(run, &[]));
     cut.extend(other_faults(run, &[FaultKind::Partition]));
-    let timed = |name, messages: (f64, bool), median, max| {
+    let timed = |name: &'static str, messages: (f64, bool), median, max| {
+        let valid = if name.starts_with("Gossip Glomers") { maelstrom_failure(run).is_none() } else { valid };
         let parts = vec![cost(run, messages), stable(run, "median", median), stable(run, "max", max)];
         Limit::new(name, &quiet, valid, parts)
     };
     let mut limits = vec![
         timed("Gossip Glomers 3d", (30.0, false), 400.0, 600.0),
         timed("Gossip Glomers 3e", (20.0, false), 1000.0, 2000.0),
-        glomers_partitions(run, valid),
         Limit::new("message limit", &[], valid, vec![cost(run, (MESSAGES_PER_OP_LIMIT, false))]),
     ];
     match run.tuning {
@@ -136,18 +154,6 @@ fn partitions(run: &Run<'_>, differs: &[String], valid: bool) -> Limit {
     let caught_up =
         Part { is_met: worst <= 1400.0, text: format!("caught up {} ≤ 1,400 ms after a heal", ms(worst)) };
     Limit::new("target: partitions", differs, valid, vec![cost(run, (1.7, true)), caught_up])
-}
-
-fn glomers_partitions(run: &Run<'_>, valid: bool) -> Limit {
-    let mut differs = nodes(run, 5);
-    differs.extend(other_faults(run, &[FaultKind::Partition]));
-    let incomplete = run.judgement.set.as_ref().map_or(0, |set| set.incomplete.max(set.lost.len()));
-    let text = if incomplete == 0 {
-        "every value everywhere at the end".to_owned()
-    } else {
-        format!("{incomplete} values not everywhere at the end")
-    };
-    Limit::new("Gossip Glomers 3c", &differs, valid, vec![Part { is_met: incomplete == 0, text }])
 }
 
 fn silence(run: &Run<'_>, valid: bool) -> Limit {
@@ -203,7 +209,7 @@ fn standard(run: &Run<'_>) -> Vec<String> {
 
 fn nodes(run: &Run<'_>, asked: usize) -> Vec<String> {
     let nodes = run.settings.nodes;
-    if nodes == asked { Vec::new() } else { vec![format!("{} instead of {asked}", super::text::plural(nodes, "node"))] }
+    if nodes == asked { Vec::new() } else { vec![format!("{} instead of {asked}", plural(nodes, "node"))] }
 }
 
 /// Describes the mean latency between nodes and its distribution.
@@ -281,7 +287,6 @@ mod tests {
         let mut sample = testing::quiet_run();
         let limits_now = limits(&sample.run());
         assert_eq!(named(&limits_now, "Gossip Glomers 3d").verdict, Verdict::Passed);
-        assert!(matches!(named(&limits_now, "Gossip Glomers 3c").verdict, Verdict::NotComparable(_)));
 
         sample.judgement.messages_per_op = 31.0;
         let missed = named(&limits(&sample.run()), "Gossip Glomers 3d");

@@ -41,6 +41,7 @@ pub(crate) mod timeline;
 mod uptime;
 
 pub use challenges::challenges;
+pub(crate) use challenges::{CHALLENGES, Challenge};
 pub use compare::{compare, compare_page};
 pub use folder::{write_folder, write_messages};
 pub(crate) use limits::MESSAGES_PER_OP_LIMIT;

@@ -64,7 +64,9 @@ pub(crate) fn table(columns: &[&str], rows: &[Vec<String>]) -> String {
         for (column, cell) in columns.iter().zip(row) {
             let long =
                 if class(column).is_empty() && cell.chars().count() > 40 { " class=\"long\"" } else { class(column) };
-            out.push_str(&format!("<td{long}>{}</td>", escape(&cut(cell, MAX_TEXT_CHARS))));
+            // On a narrow screen, the style sheet shows this name instead of the table's head.
+            let name = escape(column.trim_start_matches('#'));
+            out.push_str(&format!("<td{long} data-name=\"{name}\">{}</td>", escape(&cut(cell, MAX_TEXT_CHARS))));
         }
         out.push_str("</tr>\n");
     }

@@ -176,9 +176,9 @@ fn wrong(n: usize) -> Cell {
 fn verdict(page: &mut Page, run: &Run<'_>) {
     let validity = run.judgement.validity;
     let (reason, mut others) = facts::reason(run);
-    page.entry(facts::word(validity), Paint::of(validity), &reason, 4);
-    for exception in others.extract_if(.., |finding| finding.checker == Finding::EXCEPTION) {
-        page.entry(exception.checker, Paint::Bad, &printable(&exception.message), 4);
+    page.entry(facts::word(validity), Paint::of(validity), &reason, 6);
+    for cause in others.extract_if(.., |finding| [Finding::EXCEPTION, Finding::MACHINE].contains(&finding.checker)) {
+        page.entry(cause.checker, Paint::Bad, &printable(&cause.message), 4);
     }
     page.entry("", Paint::Plain, &printable(&facts::settings(run)), 2);
     page.entry("", Paint::Plain, &printable(run.program), 1);
@@ -188,7 +188,12 @@ fn verdict(page: &mut Page, run: &Run<'_>) {
     let names: Vec<String> = names.collect();
     let widest = names.iter().map(|name| name.chars().count()).max().unwrap_or(0).max(LABEL_WIDTH - 1);
     for (((_, paint), finding), name) in shown.into_iter().zip(names) {
-        page.entry(&format!("{name:<widest$}"), paint, &printable(&finding.message), 2);
+        page.entry(
+            &format!("{name:<widest$}"),
+            paint,
+            &printable(&finding.message),
+            if finding.is_warning { 4 } else { 2 },
+        );
     }
     if others.len() > MAX_FINDINGS {
         page.entry("", Paint::Plain, &format!("… and {} more, see report", others.len() - MAX_FINDINGS), 1);

@@ -297,6 +297,7 @@ fn quantiles(mut values: Vec<f64>) -> Quantiles {
 fn figures(plan: &Plan, history: &History, trace: &Trace) -> Judgement {
     let mut judgement = crate::judge::judge(&Settings::default(), &History::default(), &Trace::default());
     judgement.validity = Validity::Valid;
+    judgement.findings.clear();
     judgement.passed = vec!["protocol", "set-full", "equal-reads", "duplicates", "invented", "availability"];
     judgement.invocations = history.ops.len();
     judgement.messages_per_op = plan.messages as f64 / plan.operations as f64;

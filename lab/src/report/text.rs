@@ -91,6 +91,9 @@ pub(crate) fn plural(n: usize, one: &str) -> String {
 
 /// A number without decimals, with thousands separators.
 pub(crate) fn grouped(value: f64) -> String {
+    if value.is_nan() {
+        return NONE.to_owned();
+    }
     let digits = format!("{:.0}", value.abs());
     let mut text = String::new();
     for (i, digit) in digits.chars().enumerate() {

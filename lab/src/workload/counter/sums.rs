@@ -9,7 +9,7 @@ use crate::check::bits::has;
 use crate::check::view::View;
 use crate::check::words::{count, examples};
 use crate::history::{Answer, Call, Op, Outcome, Phase};
-use crate::settings::Micros;
+use crate::settings::{Micros, Service};
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
@@ -43,6 +43,11 @@ fn ends(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
         let (sum, hint) = (sums.describe(), view.recovery_hint());
         let message = format!("{n} showed an impossible sum: {}; {sum}{hint}.", examples(wrong));
         found.note(view.final_validity(), message);
+        let uses_seq_kv = view.trace.messages.iter().any(|sent| view.node(sent.to as usize) == Service::SeqKv.name());
+        if uses_seq_kv && last.iter().any(|(_, total)| sums.allow(i128::from(*total))) {
+            found.warn("The nodes use seq-kv, and some final reads were right. Likely cause: stale reads. Only a request that \
+                 changes seq-kv, such as a write of a new value, advances a node to the newest state.".to_owned());
+        }
     }
     if sums.died > 0 {
         found.remark(format!(
@@ -65,7 +70,7 @@ fn between(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
     }
     if !wrong.is_empty() {
         let n = count(wrong.len(), "read");
-        found.invalid(format!("{n} showed a total outside the range of the invoked increments: {}.", examples(wrong)));
+        found.lab_only(format!("{n} showed a total outside the range of the invoked increments: {}.", examples(wrong)));
     }
 }
 

@@ -12,10 +12,12 @@ use crate::check::{Figures, Found};
 use crate::history::Phase;
 use crate::judgement::Slow;
 use crate::settings::Micros;
-use crate::trace::{FaultChange, FaultEvent, NEVER};
+use crate::trace::{End, FaultChange, FaultEvent, NEVER};
 
 /// The number of slowest values listed.
 const SLOWEST: usize = 10;
+/// The maximum number of missing values whose messages are searched for a cause.
+const MAX_TRACED: usize = 50;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let (nodes, sets) = (view.settings.seats(), sets(view));
@@ -61,6 +63,9 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         slowest.push(Slow { value: element.value, node: element.node, acknowledged_us, latency_ms, last_node });
     }
     let mut found = Found::default();
+    let missing =
+        missing_by_node.iter().flat_map(|(node, values)| values.iter().take(SLOWEST).map(move |value| (*node, *value)));
+    found.warnings.extend(missing.take(MAX_TRACED).find_map(|(node, value)| never_resent(view, node, value)));
     report(view, missing_by_node, "was still missing", &mut found);
     report(view, unseen, "was never seen to receive", &mut found);
     let incomplete = slowest.len() - latencies.len();
@@ -90,6 +95,28 @@ fn report(view: &View<'_>, nodes: BTreeMap<usize, Vec<i64>>, how: &str, found: &
     found.note(view.final_validity(), format!("In the end {list}{hint}."));
 }
 
+/// Explains why a node is missing a value, if partitions dropped every message that carried it there.
+fn never_resent(view: &View<'_>, node: usize, value: i64) -> Option<String> {
+    let (trace, mut dropped) = (view.trace, Vec::new());
+    for (at, message) in trace.messages.iter().enumerate().filter(|(_, message)| message.to as usize == node) {
+        if trace.journeys.values(at)?.any(|(first, last)| (first..=last).contains(&value)) {
+            trace.journeys.end(at).filter(|(end, _)| *end == End::Cut)?;
+            dropped.push(message.sent_us);
+        }
+    }
+    let last_us = *dropped.last()?;
+    let heal = trace.faults.iter().find(|event| event.what == FaultChange::Heal && event.at_us >= last_us)?;
+    Some(format!(
+        "A partition dropped every message with value {value} to {} ({} in all, the last at {}), and no node sent it \
+         again after the heal at {}. Likely cause: retries are missing or stop too early. Resend a value until the \
+         peer acknowledges it.",
+        view.node(node),
+        dropped.len(),
+        view.time(last_us),
+        view.time(heal.at_us)
+    ))
+}
+
 /// Reports the values that took longer than the settings allow. `slowest` is sorted, slowest first.
 fn report_slow(view: &View<'_>, slowest: &[Slow], found: &mut Found) {
     let Some(limit_ms) = view.settings.max_latency_us.map(millis) else { return };
@@ -99,7 +126,7 @@ fn report_slow(view: &View<'_>, slowest: &[Slow], found: &mut Found) {
             let (from, to) = (view.node(slow.node), view.node(slow.last_node));
             format!("{} from {from} at {} reached {to} after {ms} ms", slow.value, view.time(slow.acknowledged_us))
         }));
-        found.invalid(format!("{} took longer than {limit_ms} ms: {list}.", count(late().count(), "value")));
+        found.lab_only(format!("{} took longer than {limit_ms} ms: {list}.", count(late().count(), "value")));
     }
 }
 
@@ -306,5 +333,19 @@ mod tests {
         run.trace.arrivals.insert(5, vec![101_000, NEVER]);
         let slowest: Vec<i64> = run.judge().slowest.iter().map(|slow| slow.value).collect();
         assert_eq!(slowest, [5, 11, 10, 9, 8, 7, 6, 4, 3, 2]);
+    }
+
+    #[test]
+    fn a_value_that_was_dropped_and_never_resent_is_explained() {
+        let mut run = Run::new(Workload::Broadcast, 2);
+        run.add(0, 100, 101, 7);
+        run.message(101, 0);
+        run.trace.journeys.leaves(vec![7]);
+        run.fault(5_000, FaultChange::Heal);
+        run.read(1, 20_000, 20_001, &[]);
+        let cause = "value 7 to n1 (1 in all, the last at 0.10 s), and no node sent it again after the heal at 5.00 s";
+        assert!(run.findings("convergence")[1].message.contains(cause));
+        run.trace.journeys.ends(0, super::End::Arrived, 0);
+        assert_eq!(run.findings("convergence").len(), 1, "no partition is blamed for a value that arrived");
     }
 }

@@ -20,8 +20,11 @@ use crate::check::Found;
 use crate::check::view::View;
 use crate::check::words::{count, examples};
 use crate::history::{Answer, Call, Micro, Op};
-use crate::judgement::Validity;
+use crate::judgement::{Finding, Validity};
 use crate::settings::Consistency;
+
+/// Fewer empty reads than this do not suggest that a store forgets its writes.
+const MIN_EMPTY_READS: usize = 10;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let writers = writers(view);
@@ -45,6 +48,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         found
             .unknown("No transaction was acknowledged: does the node answer? A longer time limit may help.".to_owned());
     }
+    found.warnings.extend(forgotten(view));
     let format_cycles = |list: &[Vec<Edge>]| list.iter().map(|cycle| show(cycle)).collect::<Vec<_>>();
     let committed = match view.settings.consistency {
         Consistency::ReadUncommitted => Validity::Valid,
@@ -52,14 +56,38 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     };
     let always = Validity::Invalid;
     report("G0, write cycles", &format_cycles(&g0), always, &mut found);
-    let own = "Transactions that do not read their own writes (Maelstrom forbids it only from read-atomic on; here read-uncommitted allows it)";
-    report(own, &seen.internal, committed, &mut found);
+    let before = found.notes.len();
+    report("Transactions that do not read their own writes", &seen.internal, committed, &mut found);
+    // Maelstrom forbids this only from read-atomic on.
+    found.notes[before..].iter_mut().for_each(|(_, message)| message.push_str(Finding::LAB_ONLY));
     report("Replies that do not match the requested transaction", &seen.foreign, always, &mut found);
     report("G1a, reads of values whose transaction failed", &seen.aborted, committed, &mut found);
     report("G1b, reads of values that their transaction overwrote", &seen.intermediate, committed, &mut found);
     report("G1c, cycles of writes and reads", &format_cycles(&g1c), committed, &mut found);
     report("Two reads of one key in a transaction that differ", &seen.unrepeatable, Validity::Valid, &mut found);
     found
+}
+
+/// Returns a warning if keys were written and then read, but no read returned a value.
+fn forgotten(view: &View<'_>) -> Option<String> {
+    let (mut written, mut empty) = (BTreeSet::new(), 0);
+    for op in &view.history.ops {
+        let Some(Answer::Txn(micros)) = op.answer() else { continue };
+        for micro in micros {
+            match micro {
+                Micro::Write(key, _) => drop(written.insert(key)),
+                Micro::Read(key, None) => empty += usize::from(written.contains(key)),
+                Micro::Read(_, Some(_)) => return None,
+            }
+        }
+    }
+    (empty >= MIN_EMPTY_READS).then(|| {
+        format!(
+            "No read ever returned a written value: all {empty} reads of written keys returned null. Likely cause: \
+             the node does not store writes, or does not fill in reads.{}",
+            Finding::LAB_ONLY
+        )
+    })
 }
 
 fn report(what: &str, list: &[String], validity: Validity, found: &mut Found) {

@@ -204,3 +204,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_store_that_forgets_every_write_gets_a_warning() {
+    let mut run = Run::new(Workload::TxnRwRegister, 1);
+    for micro in (0..10).flat_map(|key| [Micro::Write(key, 1), Micro::Read(key, None)]) {
+        run.ok(0, 100, 101, Call::Txn(vec![micro.clone()]), Answer::Txn(vec![micro]));
+    }
+    run.warns("txn", &["all 10 reads of written keys returned null"]);
+    run.ok(0, 200, 201, Call::Txn(vec![Micro::Read(0, None)]), Answer::Txn(vec![Micro::Read(0, Some(1))]));
+    run.is_silent("txn");
+}
