@@ -30,6 +30,8 @@ pub(super) enum Purpose {
     Lab(&'static str),
     /// A request of an experiment, by its index among the probes.
     Probe(usize),
+    /// A read that confirms that the nodes have converged.
+    Convergence,
     /// A membership request.
     Operator(Command),
     /// An operation, by its index in the history.

@@ -179,19 +179,14 @@ impl Cluster {
         lines >= 2 || (lines == 1 && (has_used_disk || now >= first_us + ALL_UP_US))
     }
 
-    /// Queues a message for a node. Returns false if its process is down, or if the message is from a peer and the node
-    /// has not answered `init` yet.
-    pub(super) fn deliver(
-        &mut self,
-        to: usize,
-        from: Option<usize>,
-        carried: Option<&Arc<Carried>>,
-        now: Micros,
-    ) -> bool {
+    /// Whether `init` has been delivered to the node's running process.
+    pub(super) fn has_received_init(&self, node: usize) -> bool {
+        !self.is_down(node) && self.members[node].lines > 0
+    }
+
+    /// Queues a message for a running node.
+    pub(super) fn deliver(&mut self, to: usize, carried: Option<&Arc<Carried>>, now: Micros) {
         let member = &mut self.members[to];
-        if member.state == State::Down || from.is_some() && member.state == State::Starting {
-            return false;
-        }
         member.lines += 1;
         if member.lines == 1 {
             member.first_us = now;
@@ -201,7 +196,6 @@ impl Cluster {
             member.waiting.push(Arc::clone(carried));
         }
         self.arriving.push_back(carried.filter(|_| !waits).map(Arc::clone));
-        true
     }
 
     /// Records that the next queued message is being delivered.

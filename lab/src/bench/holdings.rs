@@ -183,6 +183,11 @@ impl Holdings {
         self.tracks_values
     }
 
+    /// Whether every tracked value has reached every node.
+    pub(super) fn is_complete(&self) -> bool {
+        self.tracked.values().rev().all(|value| !value.since.contains(&NEVER))
+    }
+
     /// Whether clients add to a counter and subtract from it.
     pub(super) fn has_two_cells(&self) -> bool {
         self.workload == Workload::PnCounter

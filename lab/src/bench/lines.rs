@@ -36,7 +36,10 @@ impl Bench {
         };
         if number(&envelope.src, 'n') != Some(node) {
             let why = format!("\"src\" is \"{}\": {}", envelope.src, shown(line));
-            self.complain(node, Misdeed::WrongSource, why);
+            // Maelstrom delivers a message only if its sender exists.
+            let exists = number(&envelope.src, 'n').is_some_and(|src| src < self.settings.seats())
+                || number(&envelope.src, 'c').is_some();
+            self.complain(node, if exists { Misdeed::WrongSource } else { Misdeed::MalformedLine }, why);
         }
         if let Some(to) = number(&envelope.dest, 'n').filter(|to| *to < self.settings.seats()) {
             self.forward(node, to, line, compact);
@@ -59,6 +62,9 @@ impl Bench {
 
     /// Forwards a message between nodes.
     fn forward(&mut self, from: usize, to: usize, line: &[u8], compact: Option<&[u8]>) {
+        if self.is_measured() {
+            return;
+        }
         if !self.cluster.may_talk(from, self.now) {
             self.complain(from, Misdeed::TooEarly, shown(line));
         }
@@ -162,8 +168,8 @@ impl Bench {
         match what {
             Purpose::Init => self.init_answered(node, &fields, line),
             Purpose::Topology => {
-                if !reply::is_kind(&fields, "topology_ok") {
-                    self.complain(node, Misdeed::NoTopology, format!("it sent {}", shown(line)));
+                if let Err((_, reason)) = reply::check_keys("topology", &[], &fields) {
+                    self.complain(node, Misdeed::NoTopology, format!("{reason}: {}", shown(line)));
                 }
                 self.node_is_up(node);
             }
@@ -173,6 +179,7 @@ impl Bench {
                 }
             }
             Purpose::Probe(index) => self.probe_answered(index, sent_us, body),
+            Purpose::Convergence => self.convergence_answered(&fields),
             Purpose::Operator(command) => self.operator_answered(node, command, &fields, &shown(line)),
             Purpose::Op(op) => self.op_answered(node, op, &fields, line),
         }
@@ -198,7 +205,8 @@ impl Bench {
             self.abort.get_or_insert_with(|| format!("{name} rejected init"));
             return;
         }
-        if self.settings.workload.data_type().needs_topology() {
+        let is_restart = self.backlogs.is_some() && self.cluster.session(node) > 1;
+        if self.settings.workload.data_type().needs_topology() && !is_restart {
             let line = self.clients.topology(self.now, node, &self.settings);
             self.send_request(node, line);
         } else {

@@ -15,6 +15,8 @@
 
 mod clients;
 mod cluster;
+mod delivery;
+mod early_end;
 mod faults;
 mod holdings;
 mod id;
@@ -38,10 +40,11 @@ use crate::history::{Call, History, Outcome, Phase};
 use crate::net;
 use crate::recording::Request;
 use crate::settings::{ClockChange, DiskState, Micros, SECOND, Scheduled, Settings};
-use crate::trace::{Complaint, End, Misdeed, Trace};
+use crate::trace::{Complaint, Misdeed, Trace};
 
 use clients::{Clients, Purpose};
 use cluster::Cluster;
+use early_end::EarlyEnd;
 use holdings::Carried;
 use numbers::Numbers;
 use operator::Operator;
@@ -138,9 +141,12 @@ pub struct Bench {
     cluster: Cluster,
     numbers: Numbers,
     services: Services,
+    /// The messages that wait for each node's next process. See [`Bench::start_as_in_maelstrom`].
+    backlogs: Option<Vec<Vec<Arrival<Payload>>>>,
     nemesis: Option<Nemesis>,
     operator: Operator,
     probes: Option<Probes>,
+    early_end: EarlyEnd,
     actions: VecDeque<Action>,
     trace: Trace,
     /// The number of complaints per node and kind.
@@ -167,9 +173,11 @@ impl Bench {
             cluster: Cluster::new(&settings),
             numbers: Numbers::new(settings.has_far_clocks() || settings.workload.deletes_what_it_saw()),
             services: Services::new(settings.seed),
+            backlogs: None,
             nemesis: None,
             operator: Operator::new(&settings),
             probes: None,
+            early_end: EarlyEnd::Off,
             actions: VecDeque::new(),
             trace: Trace::default(),
             complaints: HashMap::new(),
@@ -302,6 +310,7 @@ impl Bench {
         }
         self.run_clients();
         self.run_probes();
+        self.check_convergence();
         self.run_final_reads();
         self.advance();
         self.deliver();
@@ -343,7 +352,9 @@ impl Bench {
         if self.is_done() || self.cluster.is_down(node) {
             return;
         }
-        if self.cluster.is_disk_failing(node) {
+        if self.is_measured() {
+            self.clients.lose_node(self.now, node, "the process exited");
+        } else if self.cluster.is_disk_failing(node) {
             self.exited_on_disk_failure(node);
         } else {
             self.complain(node, Misdeed::Exit, how.to_owned());
@@ -377,6 +388,7 @@ impl Bench {
     pub fn finish(mut self) -> (Settings, History, Trace) {
         self.cluster.settle(self.now);
         self.trace.end_us = self.now;
+        self.drop_backlogs();
         self.trace.net = net::counts(self.network.counts());
         let by_node =
             |of: fn(&Traffic) -> u64| self.network.traffic()[..self.settings.seats()].iter().map(of).collect();
@@ -419,7 +431,7 @@ impl Bench {
 
     fn expire_requests(&mut self) {
         while let Some((node, what, since)) = self.clients.poll_timed_out(self.now) {
-            if !self.cluster.was_stopped_since(node, since) {
+            if !self.cluster.was_stopped_since(node, since) && !self.is_measured() {
                 self.cluster.note_timeout(node, since);
             }
             match what {
@@ -450,6 +462,7 @@ impl Bench {
                     self.complain(node, Misdeed::BadReply, format!("no {kind}_ok within 10 s"));
                 }
                 Purpose::Probe(_) => self.complain(node, Misdeed::BadReply, "no reply within 10 s".to_owned()),
+                Purpose::Convergence => {}
                 // The operator retries.
                 Purpose::Operator(_) | Purpose::Op(_) => {}
             }
@@ -488,48 +501,10 @@ impl Bench {
         }
     }
 
-    fn deliver(&mut self) {
-        while let Some(Arrival { from, to, payload }) = self.network.poll(self.now) {
-            if to >= self.settings.seats() {
-                self.note_end(payload.message, End::Arrived);
-                from.into_iter().for_each(|from| self.serve(to, from, &payload.line));
-                continue;
-            }
-            let is_over = payload.session.is_some_and(|session| session != self.cluster.session(to));
-            // A member rejects messages in flight from a node that it has since removed. A leaving node hands over only
-            // what it stored when it was asked to leave.
-            let carried = payload
-                .carried
-                .as_ref()
-                .filter(|_| !self.operator.is_leaving(to) && from.is_none_or(|from| !self.operator.is_gone(from)));
-            let is_taken = !is_over && self.cluster.deliver(to, from, carried, self.now);
-            self.note_end(payload.message, if is_taken { End::Arrived } else { End::ToDead });
-            if !is_taken {
-                self.network.count_to_dead();
-                continue;
-            }
-            let sent_us = payload.message.map(|message| self.trace.messages[message].sent_us);
-            self.operator.arrives(from.zip(sent_us));
-            self.actions.push_back(Action::Deliver(to, payload.line));
-        }
-    }
-
-    fn note_end(&mut self, message: Option<usize>, end: End) {
-        if let Some(message) = message {
-            let sent_us = self.trace.messages[message].sent_us;
-            self.trace.journeys.ends(message, end, self.now - sent_us);
-        }
-    }
-
-    /// Drains the messages that are still in flight at the end of the run.
-    fn note_in_flight(&mut self) {
-        self.network.cuts_mut().clear();
-        while let Some(Arrival { payload, .. }) = self.network.poll(Micros::MAX) {
-            self.note_end(payload.message, End::UnderWay);
-        }
-    }
-
     fn complain(&mut self, node: usize, what: Misdeed, detail: String) {
+        if self.is_measured() {
+            return;
+        }
         self.trace.complaints_total += 1;
         let kept = self.complaints.entry((node, what)).or_default();
         *kept += 1;

@@ -14,6 +14,8 @@ pub(crate) struct Probe {
     /// The time since the clients started. Probes that are not due by the end of the run are sent then.
     pub at_us: Micros,
     pub node: usize,
+    /// Whether the request only watches for convergence.
+    pub is_poll: bool,
     pub kind: &'static str,
     /// An object with the other fields of the body, or `null`.
     pub fields: Value,
@@ -55,6 +57,12 @@ impl Bench {
         while self.next_probe_us().is_some_and(|due| due <= self.now) {
             self.send_probe();
         }
+    }
+
+    /// Whether only the final probes remain. They are optional: a node may ignore them or exit, so nothing but its
+    /// replies is recorded from then on.
+    pub(super) fn is_measured(&self) -> bool {
+        self.probes.is_some() && self.stage == Stage::Inspection
     }
 
     pub(super) fn run_final_probes(&mut self) {

@@ -4,13 +4,13 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
-use clap::{Args, Command, ValueEnum};
+use clap::{Args, ValueEnum};
 
 use super::candidate::{Selection, first};
 use super::options::RunOptions;
 use super::output::{link_latest, new_folder, print, width};
-use super::{End, interrupt, sweep, test, this_command, units};
-use crate::process::Go;
+use super::{End, interrupt, parse, sweep, test, this_command, units};
+use crate::process::{Go, exception};
 use crate::report::text::wrap;
 use crate::settings::Settings;
 use crate::studies::experiments::{Answer, Driver, broadcast, counter, fanout, kv};
@@ -36,6 +36,11 @@ pub(super) struct Options {
     /// The experiment
     experiment: Experiment,
 
+    /// Your own node, which runs as real processes. `fanout` needs it to answer `configure`, and `kv` to answer
+    /// `bench_write` and `kv_read` [default: the built-in node]
+    #[arg(long, value_name = "PATH")]
+    bin: Option<PathBuf>,
+
     /// Number of nodes, 2 to 100 [default: 25; 5 for counter and kv]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=100))]
     node_count: Option<u8>,
@@ -56,7 +61,7 @@ pub(super) struct Options {
     #[arg(long, default_value = "results", value_name = "FOLDER")]
     results: PathBuf,
 
-    /// Options of the built-in node, such as --fanout 3
+    /// Arguments of the node, such as --fanout 3 for the built-in one
     #[arg(last = true, value_name = "ARG")]
     args: Vec<OsString>,
 }
@@ -67,14 +72,20 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         return Err(format!("--rate must be from 1 to {MAX_RATE}, not {rate}"));
     }
     let (nodes, latency, seconds) = match experiment {
+        Experiment::Fanout if options.bin.is_some() => (25, 100.0, 5),
         Experiment::Broadcast | Experiment::Fanout => (25, 100.0, 20),
         Experiment::Counter | Experiment::Kv => (5, 0.0, 10),
     };
     let (nodes, latency) = (options.node_count.unwrap_or(nodes), options.latency.unwrap_or(latency));
+    let (fanouts, intervals) = (fanout::FANOUTS.map(|n| n.to_string()), fanout::INTERVALS_MS.map(|ms| ms.to_string()));
+    let grid = format!("--fanouts {} --intervals-ms {} --seeds 1", fanouts.join(","), intervals.join(","));
     // In Maelstrom's network, delayed gossip would also delay the lab's polls.
     let (kind, preset) = match experiment {
-        Experiment::Broadcast => ("processes under random partitions", "--nemesis partition"),
-        Experiment::Fanout => ("simulated nodes", "--fanouts 1,2,3,6 --intervals-ms 50,100,200 --seeds 1"),
+        Experiment::Broadcast => ("processes, partitioned for 18 s", "--nemesis partition"),
+        Experiment::Fanout if options.bin.is_some() => {
+            ("processes in 24 runs, each setting once calm and once split for 4 s", "--recovery 10")
+        }
+        Experiment::Fanout => ("simulated nodes", &*grid),
         Experiment::Counter => ("processes", "--workload pn-counter --network precise"),
         Experiment::Kv => ("processes, once calm and once split for 8 s", "--workload kv --network precise"),
     };
@@ -88,10 +99,11 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     let setup = format!("{nodes} {kind}; {latency} ms delay; {rate} operations per second for {seconds} s.");
     print(&format!("{question}\n{}\n", wrap(&setup, usize::from(width())).join("\n")))?;
     let (answer, folder) = match experiment {
-        Experiment::Broadcast => with_processes(broadcast::run, &parse(&words)?, &options.args),
+        Experiment::Broadcast => with_processes(broadcast::run, &parse(&words)?, options),
+        Experiment::Fanout if options.bin.is_some() => with_processes(fanout::run, &parse(&words)?, options),
         Experiment::Fanout => with_sweep(&parse(&[&words[..], &["--".into()], &options.args].concat())?),
-        Experiment::Counter => with_processes(counter::run, &parse(&words)?, &options.args),
-        Experiment::Kv => with_processes(kv::run, &parse(&words)?, &options.args),
+        Experiment::Counter => with_processes(counter::run, &parse(&words)?, options),
+        Experiment::Kv => with_processes(kv::run, &parse(&words)?, options),
     }?;
     answer
         .write(&folder, &question, &setup, &this_command())
@@ -101,27 +113,24 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     Ok(if answer.passed { End::Valid } else { End::Invalid })
 }
 
-/// Parses the options of another subcommand, so that an experiment shares its defaults and checks.
-fn parse<T: Args>(words: &[OsString]) -> Result<T, String> {
-    let matches = T::augment_args(Command::new("experiment").no_binary_name(true)).try_get_matches_from(words);
-    matches.and_then(|matches| T::from_arg_matches(&matches)).map_err(|error| error.to_string())
-}
-
 fn with_processes(
     experiment: fn(&Settings, Driver<'_>) -> Result<Answer, String>,
     run: &RunOptions,
-    args: &[OsString],
+    Options { bin, args, .. }: &Options,
 ) -> Result<(Answer, PathBuf), String> {
-    let selection = Selection { run, bin: None, bin_for: &[], interval: None, args };
+    let selection = Selection { run, bin: bin.as_deref(), bin_for: &[], interval: None, args };
     let (candidate, mut settings) = first(&selection, run.settings()?)?;
+    settings.falls_silent = candidate.falls_silent;
     // As in a sweep, a setting that keeps sending for long is measured, not rejected.
     settings.ignore.push("silence".to_owned());
     let (folder, stop) = (new_folder(&run.results, &settings)?, interrupt::listen()?);
-    let answer = experiment(&settings, &|bench| {
+    let mut answer = experiment(&settings, &|bench| {
         let go = || if stop.load(Ordering::Relaxed) == 0 { Go::On } else { Go::ToTheEnd };
         let (settings, history, trace) = test::run_with_progress(&folder, bench, &candidate, false, None, &go)?;
         if trace.is_cut_short { Err(INTERRUPTED.to_owned()) } else { Ok((settings, history, trace)) }
     })?;
+    let exception = |node| Some(format!("n{node} logged an exception: {}.", exception(&test::log(&folder, node))?));
+    answer.warnings.extend((0..settings.nodes).find_map(exception));
     Ok((answer, folder))
 }
 
@@ -129,5 +138,10 @@ fn with_sweep(options: &sweep::Options) -> Result<(Answer, PathBuf), String> {
     let (sweep, folder) = sweep::measure(options)?;
     // The counter is the last run of a complete sweep.
     sweep.counter.as_ref().ok_or(INTERRUPTED)?;
-    Ok((fanout::answer(&sweep)?, folder))
+    for point in &sweep.points {
+        if let Some((seed, reason)) = &point.first_invalid {
+            return Err(format!("setting {} is not valid with seed {seed}: {reason}", point.cell.label()));
+        }
+    }
+    Ok((fanout::answer(&sweep, Vec::new()), folder))
 }

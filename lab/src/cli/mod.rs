@@ -2,12 +2,14 @@
 
 mod about;
 mod candidate;
+mod challenge;
 mod coverage;
 mod executable;
 mod experiment;
 mod explore;
 mod interrupt;
 mod log_node;
+mod maelstrom;
 mod new;
 mod options;
 mod output;
@@ -21,9 +23,10 @@ mod units;
 mod window;
 
 use std::ffi::OsString;
+use std::hash::{BuildHasher as _, RandomState};
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{Args, Command, CommandFactory as _, Parser, Subcommand};
 
 /// A test bench for gossip nodes: real processes or simulated ones, faults, checkers, plots. Nothing else needs to be
 /// installed.
@@ -36,13 +39,18 @@ struct Lab {
 
 #[derive(Debug, Subcommand)]
 enum Subcommands {
-    /// Answers a question about the built-in node in a few lines, and writes a report with a plot
+    /// Answers a question about the built-in node, or yours, in a few lines, and writes a report with a plot
     ///
     /// Exit status: 0 the node meets the experiment's limit, 1 it does not, 2 could not measure.
     Experiment(experiment::Options),
+    /// Runs a Gossip Glomers challenge with its official options, under several partitions if it has any
+    ///
+    /// Only Maelstrom's rules and the challenge's limits decide. Exit status: 0 passed, 1 not passed, 2 could not judge.
+    Challenge(challenge::Options),
     /// Tests real node processes in real time: any program that speaks the Maelstrom protocol on stdin and stdout
     ///
     /// Exit status: 0 valid, 1 invalid, 2 could not judge. The options have the same names as in Maelstrom.
+    #[command(args_override_self = true)]
     Test(test::Options),
     /// Tests the built-in node in virtual time: thousands of runs, each reproducible from its seed
     ///
@@ -111,7 +119,17 @@ impl From<crate::judgement::Validity> for End {
 /// The entry point of `rumormill-lab`.
 #[must_use]
 pub fn main() -> ExitCode {
-    let done = match Lab::parse().command {
+    run().unwrap_or_else(|error| {
+        eprintln!("error: {error}");
+        ExitCode::from(2)
+    })
+}
+
+fn run() -> Result<ExitCode, String> {
+    let (words, notes) = maelstrom::translate(std::env::args_os().collect())?;
+    notes.iter().for_each(|note| eprintln!("note: {note}"));
+    let done = match Lab::parse_from(words).command {
+        Subcommands::Challenge(options) => challenge::run(&options),
         Subcommands::Experiment(options) => experiment::run(&options),
         Subcommands::Test(options) => test::run(&options),
         Subcommands::Sim(options) => sim::run(&options),
@@ -125,15 +143,20 @@ pub fn main() -> ExitCode {
             output::print(&String::from_utf8_lossy(&script)).map(|()| End::Valid)
         }
         Subcommands::LogNode(options) => log_node::run(&options),
-        Subcommands::Node(options) => return rumormill::main(&options),
+        Subcommands::Node(options) => return Ok(rumormill::main(&options)),
     };
-    match done {
-        Ok(end) => end.into(),
-        Err(error) => {
-            eprintln!("error: {error}");
-            ExitCode::from(2)
-        }
-    }
+    done.map(ExitCode::from)
+}
+
+/// Parses the options of another subcommand, in order to share its defaults and checks.
+fn parse<T: Args>(words: &[OsString]) -> Result<T, String> {
+    let matches = T::augment_args(Command::new("rumormill-lab").no_binary_name(true)).try_get_matches_from(words);
+    matches.and_then(|matches| T::from_arg_matches(&matches)).map_err(|error| error.to_string())
+}
+
+/// A random seed that is short enough to type.
+fn fresh_seed() -> u64 {
+    RandomState::new().hash_one(()) % 1_000_000_000
 }
 
 /// Parses the options of the built-in node, which follow `--`.
@@ -145,7 +168,7 @@ fn node_options(args: &[OsString]) -> Result<rumormill::options::Options, String
 
 /// The current command line, quoted so that it can be rerun.
 fn this_command() -> String {
-    let words = std::env::args().skip(1).map(|word| quoted(&word));
+    let words = std::env::args_os().skip(1).map(|word| quoted(&word.to_string_lossy()));
     std::iter::once("rumormill-lab".to_owned()).chain(words).collect::<Vec<_>>().join(" ")
 }
 

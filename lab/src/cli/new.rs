@@ -94,7 +94,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         print(&format!("  cd {}\n", quoted(&options.folder.display().to_string())))?;
     }
     build.map_or(Ok(()), |build| print(&format!("  {build}\n")))?;
-    print(&format!("  rumormill-lab test -w echo --node-count 1 --time-limit 10 --bin {bin}{args}\n"))?;
+    print(&format!("  rumormill-lab challenge 1 --bin {bin}{args}\n"))?;
     Ok(End::Valid)
 }
 

@@ -193,9 +193,9 @@ pub(super) struct RunOptions {
     #[arg(long, visible_alias = "key-count", value_name = "N", help_heading = "Clients")]
     pub keys: Option<u64>,
 
-    /// Seed for all random choices of the lab and, in `sim`, of the nodes
-    #[arg(long, default_value_t = 0, value_name = "N", help_heading = "Clients")]
-    pub seed: u64,
+    /// Seed for all random choices of the lab and, in `sim`, of the nodes [default: 0; in `test` a fresh one]
+    #[arg(long, value_name = "N", help_heading = "Clients")]
+    pub seed: Option<u64>,
 
     /// Comma-separated checkers whose findings do not make a run invalid
     #[arg(long, value_delimiter = ',', value_name = "CHECKER,…", help_heading = "Judgement")]
@@ -344,7 +344,7 @@ impl RunOptions {
             writers: self.writers,
             keys,
             faults: self.faults(nodes)?,
-            seed: self.seed,
+            seed: self.seed.unwrap_or(0),
             ignore: self.ignore.clone(),
         };
         settings.recovery_us = self.recovery_us(&settings)?;
@@ -433,7 +433,7 @@ impl RunOptions {
         ];
         match options.iter().find(|(is_given, _, works, _)| *is_given && !works) {
             None => Ok(()),
-            Some((_, name, _, needed)) => Err(format!("{name} has no effect without {needed}")),
+            Some((_, name, _, needed)) => Err(format!("{name} has no effect without {needed}; remove {name}")),
         }
     }
 

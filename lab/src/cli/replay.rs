@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::options::command_options;
-use super::quoted;
+use super::{maelstrom, quoted};
 use crate::history::History;
 use crate::recording::{self, Event, Program, Recording, Request};
 use crate::settings::Settings;
@@ -41,8 +41,8 @@ pub(super) fn read(options: &ReplayOptions) -> Result<Option<Recording>, String>
 /// options that select the program.
 pub(super) fn with_recorded<T: Args>(recording: &Recording, program: &Program) -> Result<T, String> {
     // Skip the program name and the subcommand.
-    let given: Vec<OsString> = std::env::args_os().skip(2).collect();
-    merged(recording, program, &given)
+    let (given, _) = maelstrom::translate(std::env::args_os().collect())?;
+    merged(recording, program, given.get(2..).unwrap_or_default())
 }
 
 fn merged<T: Args>(recording: &Recording, program: &Program, given: &[OsString]) -> Result<T, String> {

@@ -328,7 +328,7 @@ fn many(options: &Options, task: &Task) -> Result<End, String> {
                     if at >= options.seeds || is_interrupted(&task.program.interrupts) {
                         return;
                     }
-                    let settings = Settings { seed: options.run.seed.wrapping_add(at), ..task.settings.clone() };
+                    let settings = Settings { seed: task.settings.seed.wrapping_add(at), ..task.settings.clone() };
                     match simulate(settings, task.requests.clone(), &task.program) {
                         // The verdict of an aborted run would be arbitrary.
                         Ok(_) if is_interrupted(&task.program.interrupts) => return,

@@ -4,10 +4,11 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use super::about::about;
 use super::candidate::{Candidate, Selection, compared, first};
@@ -15,15 +16,15 @@ use super::interrupt;
 use super::options::RunOptions;
 use super::output::{is_coloured, link_latest, new_folder, print, width};
 use super::shrink::{self, Time, Trials};
-use super::{End, replay, this_command};
+use super::{End, fresh_seed, replay, this_command};
 use crate::bench::{Bench, Progress};
 use crate::history::History;
 use crate::judge;
 use crate::judgement::{Finding, Judgement, Validity};
 use crate::process::{self, Go, Output, Program};
 use crate::recording::{self, Event, Request};
-use crate::report::{self, Run};
-use crate::settings::{Planned, Settings};
+use crate::report::{self, CHALLENGES, Challenge, Run};
+use crate::settings::{MAELSTROM_RECOVERY_US, Planned, Settings};
 use crate::shrink::{Case, Complaint};
 use crate::trace::Trace;
 
@@ -38,7 +39,7 @@ const LOGS: &str = "nodes";
 #[derive(Clone, Debug, Args)]
 pub(super) struct Options {
     #[command(flatten)]
-    run: RunOptions,
+    pub run: RunOptions,
 
     /// The program under test, which receives the arguments after `--` [default: the built-in node]
     #[arg(long, value_name = "PATH", display_order = 2)]
@@ -83,13 +84,13 @@ pub(super) struct Options {
 }
 
 /// A program with the results of one run.
-struct Tested {
+pub(super) struct Tested {
     candidate: Candidate,
     settings: Settings,
     history: History,
     trace: Trace,
     judgement: Judgement,
-    folder: PathBuf,
+    pub folder: PathBuf,
     /// The first node with an exception in its log.
     raised: Option<usize>,
 }
@@ -107,6 +108,7 @@ pub(super) fn run(given: &Options) -> Result<End, String> {
 
 fn run_with(options: &Options, events: Option<Vec<Event>>) -> Result<End, String> {
     let mut settings = options.run.settings()?;
+    settings.seed = options.run.seed.unwrap_or_else(fresh_seed);
     let requests = events.map(|events| replay::apply(events, &mut settings)).transpose()?;
     if settings.has_wrong_clocks() && process::faketime().is_none() {
         return Err(
@@ -147,15 +149,22 @@ fn test_each(
     stop: &AtomicUsize,
 ) -> Result<End, String> {
     let mut all: Vec<Vec<Tested>> = candidates.iter().map(|_| Vec::new()).collect();
+    // In a challenge, a program that need not go quiet gets Maelstrom's recovery time, unless it converges sooner.
+    let has_own_recovery = options.run.recovery.is_some() || !matches!(candidates, [only] if !only.falls_silent);
+    let challenge = CHALLENGES.iter().find(|challenge| !has_own_recovery && challenge.matches(settings));
+    let recovery_us = challenge.map_or(settings.recovery_us, |_| MAELSTROM_RECOVERY_US);
     // Alternate between the programs, so that load on the machine affects them equally.
     for at in 0..options.seeds {
-        let settings = Settings { seed: settings.seed.wrapping_add(at), ..settings.clone() };
+        let settings = Settings { seed: settings.seed.wrapping_add(at), recovery_us, ..settings.clone() };
         for (candidate, side) in candidates.iter().zip(&mut all) {
             let settings = Settings { falls_silent: candidate.falls_silent, ..settings.clone() };
-            let bench = match requests {
+            let mut bench = match requests {
                 None => Bench::new(settings.clone()),
                 Some(requests) => Bench::repeating(settings.clone(), requests.to_vec()),
             };
+            if challenge.is_some_and(Challenge::only_needs_convergence) {
+                bench.end_when_converged();
+            }
             let tested = test(options, bench, candidate.clone(), stop)?;
             let screen = show(&tested, &options.run)?;
             let seed = settings.seed;
@@ -203,7 +212,7 @@ fn compare(options: &Options, all: &[Vec<Tested>]) -> Result<(), String> {
 }
 
 impl Tested {
-    fn run<'a>(&'a self, command: &'a str) -> Run<'a> {
+    pub(super) fn run<'a>(&'a self, command: &'a str) -> Run<'a> {
         Run {
             settings: &self.settings,
             tuning: self.candidate.tuning,
@@ -216,7 +225,12 @@ impl Tested {
     }
 }
 
-fn test(options: &Options, bench: Bench, candidate: Candidate, stop: &AtomicUsize) -> Result<Tested, String> {
+pub(super) fn test(
+    options: &Options,
+    bench: Bench,
+    candidate: Candidate,
+    stop: &AtomicUsize,
+) -> Result<Tested, String> {
     let folder = new_folder(&options.run.results, bench.settings())?;
     let failed = |error: io::Error| format!("{}: {error}", folder.display());
     let mut messages = match options.log_net_send {
@@ -256,7 +270,7 @@ fn warn_of(exceptions: &[(usize, String)], judgement: &mut Judgement) {
 }
 
 /// The log of a node in the results folder of a run.
-fn log(folder: &Path, node: usize) -> PathBuf {
+pub(super) fn log(folder: &Path, node: usize) -> PathBuf {
     process::log_path(&folder.join(LOGS), node)
 }
 
@@ -338,8 +352,14 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
 }
 
 /// Writes a run's results, and returns the terminal output.
-fn show(tested: &Tested, options: &RunOptions) -> Result<String, String> {
+pub(super) fn show(tested: &Tested, options: &RunOptions) -> Result<String, String> {
     let command = this_command();
+    let mut words: Vec<&str> = command.splitn(3, ' ').collect();
+    let seed = format!("--seed {}", tested.settings.seed);
+    if options.seed.is_none() {
+        words.insert(words.len().min(2), &seed);
+    }
+    let command = words.join(" ");
     let run = tested.run(&command);
     let about = about(options, tested.trace.end_us)?;
     report::write_folder(&tested.folder, &run, &about)
@@ -351,7 +371,7 @@ fn show(tested: &Tested, options: &RunOptions) -> Result<String, String> {
 }
 
 /// Returns the path of the report, and of the first failed node's log if that is not empty.
-fn report_line(tested: &Tested) -> String {
+pub(super) fn report_line(tested: &Tested) -> String {
     let log = |node| log(&tested.folder, node);
     let has_text = |node: &usize| fs::metadata(log(*node)).is_ok_and(|data| data.len() > 0);
     let mut failed = tested.trace.complaints.iter().filter(|complaint| complaint.what.is_failure()).map(|c| c.node);
@@ -361,8 +381,9 @@ fn report_line(tested: &Tested) -> String {
 }
 
 fn progress_bar(name: &str) -> ProgressBar {
-    // Nothing is drawn when stderr is not a terminal.
-    let bar = ProgressBar::with_draw_target(Some(PROGRESS_STEPS), ProgressDrawTarget::stderr());
+    // Concurrent runs get a line each. Nothing is drawn when stderr is not a terminal.
+    static BARS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
+    let bar = BARS.add(ProgressBar::new(PROGRESS_STEPS));
     if let Ok(style) = ProgressStyle::with_template("{prefix} {bar:24} {msg}") {
         bar.set_style(style);
     }

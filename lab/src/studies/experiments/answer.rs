@@ -7,7 +7,7 @@ use comfy_table::{CellAlignment, Table, presets};
 
 use crate::report::page::{Page, table};
 use crate::report::plot::Sheet;
-use crate::report::text::{escape, wrap};
+use crate::report::text::{escape, printable, wrap};
 
 #[derive(Debug)]
 pub(crate) struct Answer {
@@ -15,6 +15,11 @@ pub(crate) struct Answer {
     pub table: Vec<Vec<String>>,
     /// The answer in a few sentences.
     pub verdict: String,
+    /// Why the answer holds, in two or three sentences.
+    pub reason: String,
+    /// For each request for the nodes' own figures, whether they are right.
+    pub audits: Vec<String>,
+    pub warnings: Vec<String>,
     /// Whether the node meets the experiment's limit.
     pub passed: bool,
     pub sheets: Vec<Sheet>,
@@ -25,12 +30,16 @@ pub(super) fn row(cells: &[&str]) -> Vec<String> {
 }
 
 impl Answer {
-    /// The table and the verdict.
+    /// The table, the notes and, last, the verdict.
     pub(crate) fn screen(&self, width: u16) -> String {
         let mut table = Table::new();
         table.load_style(presets::NOTHING).add_rows(&self.table);
         table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
-        format!("{}\n\n{}\n", table.trim_fmt(), wrap(&self.verdict, usize::from(width)).join("\n"))
+        let warnings = self.warnings.iter().map(|warning| format!("Warning: {warning}"));
+        let paragraphs =
+            [self.audits.join(" "), self.reason.clone()].into_iter().chain(warnings).chain([self.verdict.clone()]);
+        let wrapped = |text: String| format!("\n{}\n", wrap(&printable(&text), usize::from(width)).join("\n"));
+        format!("{}\n{}", table.trim_fmt(), paragraphs.filter(|text| !text.is_empty()).map(wrapped).collect::<String>())
     }
 
     /// Writes `report.html` and each plot into an existing folder.
@@ -41,9 +50,13 @@ impl Answer {
         let header = self.table[0].iter().enumerate();
         let header: Vec<_> = header.map(|(at, name)| if at == 0 { name.clone() } else { format!("#{name}") }).collect();
         let figures = table(&header.iter().map(String::as_str).collect::<Vec<_>>(), &self.table[1..]);
+        let [reason, audits] = [&self.reason, &self.audits.join(" ")].map(|text| escape(text));
+        let warning = |text: &String| format!("<p><b class=\"unsure\">Warning:</b> {}</p>\n", escape(text));
+        let warnings: String = self.warnings.iter().map(warning).collect();
         page.html(&format!(
-            "<header class=\"verdict {mark}\">\n<h1>{question}</h1>\n<p>{verdict}</p>\n<p class=\"small\">{setup}</p>\n\
-             </header>\n<h2>Figures</h2>\n<div class=\"card\">\n{figures}</div>\n<h2>Plots</h2>\n"
+            "<header class=\"verdict {mark}\">\n<h1>{question}</h1>\n{warnings}<p><b>{verdict}</b></p>\n\
+             <p>{reason}</p>\n<p class=\"small\">{setup}</p>\n</header>\n<h2>Figures</h2>\n<div class=\"card\">\n\
+             {figures}<p class=\"small\">{audits}</p>\n</div>\n<h2>Plots</h2>\n"
         ));
         page.figures(&self.sheets)?;
         page.html(&format!("<h2>Reproduce</h2>\n<div class=\"card\">\n<pre><code>{command}</code></pre>\n</div>\n"));

@@ -1,15 +1,25 @@
 //! Does broadcast stay under 30 messages per operation under partitions?
 
 use super::answer::{Answer, row};
-use super::observation::{Driver, Observation, final_probes};
+use super::observation::{Driver, MESSAGE_TOLERANCE, Observation, audit, final_probes};
 use crate::bench::Bench;
-use crate::report::text::{NONE, count, grouped, ratio};
+use crate::report::text::{NONE, count, grouped, percent, plural, ratio};
 use crate::report::{MESSAGES_PER_OP_LIMIT, plot};
-use crate::settings::Settings;
+use crate::settings::{PartitionKind, Planned, Scheduled, Settings};
+
+/// Three kinds of partition in turn, which together cover 90 % of the load.
+fn partitioned(settings: &Settings) -> Settings {
+    let at = |twentieths: u64, what| Scheduled { at_us: twentieths * settings.time_limit_us / 20, what };
+    let kinds = [(0, PartitionKind::Majority), (7, PartitionKind::MajoritiesRing), (14, PartitionKind::One)];
+    let events = kinds.map(|(from, kind)| [at(from, Planned::Partition(kind, None)), at(from + 6, Planned::Heal)]);
+    let mut settings = settings.clone();
+    settings.faults.schedule = events.concat();
+    settings
+}
 
 pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, String> {
     let probes = final_probes(settings, "gossip_stats");
-    let run = Observation::new(Bench::new(settings.clone()), probes, driver)?.valid()?;
+    let run = Observation::new(Bench::new(partitioned(settings)), probes, driver)?.valid()?;
     let total = |field| run.reported("gossip_stats", field).sum::<f64>();
     let messages = [run.trace.net.peer_sent as f64, total("gossip_messages_sent")];
     let broadcasts =
@@ -19,6 +29,18 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
     let passed = run.judgement.messages_per_op < MESSAGES_PER_OP_LIMIT;
     let mut sheets = plot::sheets(&run.run());
     sheets.retain(|sheet| matches!(sheet.name.as_str(), "messages" | "convergence"));
+    let peers = settings.nodes - 1;
+    let batching = if messages[0] < broadcasts[0] * peers as f64 {
+        "so values share messages"
+    } else {
+        "so batching saves less than duplicates, acknowledgements and repairs cost"
+    };
+    let remedy = " To send fewer, batch values over a longer interval or through one node; the built-in node does \
+                  both with its option --profile low-traffic.";
+    let figures = [
+        ("gossip_messages_sent", messages[1] - messages[0], MESSAGE_TOLERANCE * messages[0]),
+        ("broadcasts_received", broadcasts[1] - broadcasts[0], 0.0),
+    ];
     Ok(Answer {
         table: vec![
             row(&["", "lab", "nodes (gossip_stats)"]),
@@ -30,9 +52,19 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
         ],
         verdict: format!(
             "{}: {per_op} messages per operation, against a limit of {MESSAGES_PER_OP_LIMIT}. Every value reached \
-             every node.",
-            if passed { "Yes" } else { "No" }
+             every node.{}",
+            if passed { "Yes" } else { "No" },
+            if passed { "" } else { remedy }
         ),
+        reason: format!(
+            "Sending a value alone to every other node takes at least {}. These nodes sent {} per broadcast, \
+             {batching}. Partitions dropped {} of the messages, and later ones filled the gaps.",
+            plural(peers, "message"),
+            per_broadcast[0],
+            percent(run.trace.net.cut as f64 / messages[0])
+        ),
+        audits: vec![audit("gossip_stats", &figures)],
+        warnings: run.warnings(),
         passed,
         sheets,
     })

@@ -5,15 +5,17 @@ use rand_xorshift::XorShiftRng;
 use serde_json::Value;
 
 use super::answer::{Answer, row};
-use super::observation::{Driver, Observation, elapsed_ms, final_probes, operation_times, polls};
+use super::observation::{Driver, Observation, audit, elapsed_ms, final_probes, operation_times, poll_round_ms, polls};
 use crate::bench::{Bench, Sample};
 use crate::history::{Call, Op};
 use crate::recording::Request;
-use crate::report::plot::{Axis, Colour, Layer, Moment, Panel, Sheet};
-use crate::report::text::{grouped, ms, plural};
+use crate::report::plot::{Axis, Colour, Layer, Moment, Panel, Sheet, in_seconds};
+use crate::report::text::{grouped, ms, plural, ratio};
 use crate::settings::{Micros, Settings};
 
 const LIMIT_MS: f64 = 1_000.0;
+/// A node learns of convergence up to this much later, plus two round trips.
+const TOLERANCE_MS: f64 = 700.0;
 const MAX_DELTA: i64 = 10;
 /// The plot starts this long before the last increment.
 const PLOT_LEAD_MS: f64 = 500.0;
@@ -33,20 +35,42 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
     let run = observe(settings, driver)?;
     let figures = Figures::of(&run);
     let passed = figures.observed_ms < LIMIT_MS;
-    let lowest = run.reported("gossip_status", "local_value").fold(f64::INFINITY, f64::min);
+    let error = |value: f64| (value - figures.total as f64).abs();
+    let furthest = run.reported("gossip_status", "local_value").max_by(|a, b| error(*a).total_cmp(&error(*b)));
+    let (furthest, delay_ms) = (furthest.unwrap_or(f64::NAN), settings.latency_us as f64 / 1e3);
+    // No node can know of convergence before it happens, which the lab sees up to one round of polls late.
+    let late_ms = figures.reported_ms - figures.observed_ms;
+    let tolerance_ms = if late_ms < 0.0 { 2.0 * poll_round_ms(settings) } else { TOLERANCE_MS + 4.0 * delay_ms };
+    let audited = [("local_value", error(furthest), 0.0), ("convergence_ms", late_ms, tolerance_ms)];
+    let mut audits = vec![audit("gossip_status", &audited)];
+    audits.extend((late_ms > 0.0).then(|| "A node's time also includes the wait for acknowledgements.".to_owned()));
+    let sent = run.trace.messages.partition_point(|message| message.sent_us <= figures.last_increment_us);
+    let per_second = sent as f64 / settings.nodes as f64 / in_seconds(settings.time_limit_us);
+    let remedy = " To agree sooner, gossip more often or to more peers; the built-in node has --gossip-interval-ms \
+                  and --fanout. No setting beats the network's delay.";
     Ok(Answer {
         table: vec![
             row(&["", "lab", "nodes (gossip_status)"]),
-            row(&["final value", &grouped(figures.total as f64), &grouped(lowest)]),
+            row(&["final value", &grouped(figures.total as f64), &grouped(furthest)]),
             row(&["convergence after the last increment", &ms(figures.observed_ms), &ms(figures.reported_ms)]),
         ],
         verdict: format!(
-            "The nodes agreed {} after the last of {}, {} the limit of {}.",
+            "The nodes agreed {} after the last of {}, {} the limit of {}.{}",
             ms(figures.observed_ms),
             plural(figures.increments, "increment"),
             if passed { "within" } else { "over" },
             ms(LIMIT_MS),
+            if passed { "" } else { remedy },
         ),
+        reason: format!(
+            "The nodes agree once the last increments have reached all of them. At each hop, an increment waits for \
+             the next message and then travels for {}. Each node sent {} messages per second, which determines that \
+             wait.",
+            ms(delay_ms),
+            ratio(per_second)
+        ),
+        audits,
+        warnings: run.warnings(),
         passed,
         sheets: vec![sheet(&run, &figures)],
     })
@@ -77,11 +101,9 @@ impl Figures {
             elapsed_ms(last_increment_us, complete.map(|poll| poll.answered_us))
         });
         // Each node measures from its own last increment.
-        let reported = run.samples("gossip_status").map(|Sample { probe, reply, .. }| {
-            let known_us = reply["convergence_ms"].as_u64().map(|ms| last_by_node[probe.node] + ms * 1_000);
-            elapsed_ms(last_increment_us, known_us)
-        });
-        let (observed_ms, reported_ms) = (observed.fold(0.0, f64::max), reported.fold(0.0, f64::max));
+        let reported = run.reported("gossip_status", "convergence_ms").zip(last_by_node);
+        let reported = reported.map(|(ms, last_us)| ms - elapsed_ms(last_us, Some(last_increment_us)));
+        let (observed_ms, reported_ms) = (observed.fold(0.0, f64::max), reported.fold(f64::NAN, f64::max));
         Self { increments, total, last_increment_us, observed_ms, reported_ms }
     }
 }
@@ -93,10 +115,11 @@ fn reads_by_node(run: &Observation) -> Vec<Vec<&Sample>> {
 }
 
 fn sheet(run: &Observation, figures: &Figures) -> Sheet {
-    let until_ms = 1.1 * figures.reported_ms.max(LIMIT_MS);
+    let latest_ms = figures.reported_ms.max(figures.observed_ms).min(run.settings.recovery_us as f64 / 1e3);
+    let until_ms = 1.1 * latest_ms.max(LIMIT_MS);
     let point = |poll: &&Sample| {
         let at_ms = (poll.answered_us as f64 - figures.last_increment_us as f64) / 1e3;
-        let missing = figures.total - poll.reply["value"].as_i64()?;
+        let missing = figures.total.saturating_sub(poll.reply["value"].as_i64()?);
         (-PLOT_LEAD_MS..=until_ms).contains(&at_ms).then_some((at_ms, missing as f64))
     };
     let lines: Vec<Vec<_>> = reads_by_node(run).iter().map(|polls| polls.iter().filter_map(point).collect()).collect();

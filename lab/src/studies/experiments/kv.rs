@@ -2,14 +2,17 @@
 //!
 //! Writes and reads are probes, because `bench_write` does not return the timestamp that the workload's checkers need.
 //! Each write's value is its number, so a higher value is a newer one. The lab polls with `txn`, which `bench_stats`
-//! does not count as a read.
+//! does not count as a read. A node without `txn` is polled with `kv_read`, one key at a time, and gets strings as keys
+//! and values.
 
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::answer::{Answer, row};
-use super::observation::{Driver, Observation, elapsed_ms, final_probes, operation_times, polls};
+use super::observation::{
+    Driver, MESSAGE_TOLERANCE, Observation, audit, elapsed_ms, final_probes, operation_times, polls, supports,
+};
 use crate::bench::{Bench, Probe, Sample};
 use crate::check::figures::quantiles;
 use crate::report::plot::{Axis, Colour, Layer, Panel, Sheet, fault_lanes, in_seconds};
@@ -17,6 +20,10 @@ use crate::report::text::{ms, percent, ratio, share};
 use crate::settings::{Planned, Scheduled, Settings};
 
 const KEYS: usize = 20;
+/// How far the nodes' estimates may be from the lab's figures.
+const MEDIAN_TOLERANCE_MS: f64 = 1_000.0;
+const MAX_TOLERANCE_MS: f64 = 1_500.0;
+const STALE_TOLERANCE: f64 = 0.15;
 
 /// The figures of a run, according to the lab or to the nodes.
 #[derive(Debug)]
@@ -29,16 +36,35 @@ pub(super) struct Figures {
 }
 
 pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, String> {
-    let runs = [observe(settings, driver)?, observe(&partitioned(settings), driver)?];
+    let has_txn = supports(settings, driver, "txn", json!({"txn": [["r", 0, null]]}))?;
+    let observe = |settings| {
+        observe(settings, has_txn, driver)
+            .map_err(|error| format!("{error}\nThis experiment needs bench_write and kv_read."))
+    };
+    let runs = [observe(settings)?, observe(&partitioned(settings))?];
     let columns = runs.each_ref().map(|run| [Figures::observed(run), Figures::reported(run)]);
     let line = |name: &str, cell: fn(&Figures) -> String| {
         std::iter::once(name.to_owned()).chain(columns.as_flattened().iter().map(cell)).collect()
     };
     let [[calm, _], [split, _]] = &columns;
     let passed = calm.max_ms.is_finite() && split.max_ms.is_finite();
+    let (mut stats, mut report) = (Vec::new(), Vec::new());
+    for [lab, nodes] in &columns {
+        stats.push(("convergence_ms_median", nodes.median_ms - lab.median_ms, MEDIAN_TOLERANCE_MS));
+        stats.push(("convergence_ms_max", nodes.max_ms - lab.max_ms, MAX_TOLERANCE_MS));
+        stats.extend(has_txn.then_some(("stale_reads", nodes.stale_share - lab.stale_share, STALE_TOLERANCE)));
+        let error = nodes.messages_per_write - lab.messages_per_write;
+        report.push(("total_gossip_msgs / total_writes", error, MESSAGE_TOLERANCE * lab.messages_per_write));
+    }
+    let mut audits = vec![audit("bench_stats", &stats), audit("bench_report", &report)];
+    if !has_txn {
+        audits.push(
+            "Without txn, the lab polls with kv_read: its times are coarser, and it cannot check stale_reads.".into(),
+        );
+    }
     Ok(Answer {
         table: vec![
-            row(&["", "calm: lab", "nodes", "partitioned: lab", "nodes"]),
+            row(&["", "calm: lab", "calm: nodes", "split: lab", "split: nodes"]),
             line("convergence, median (bench_stats)", |figures| ms(figures.median_ms)),
             line("convergence, max (bench_stats)", |figures| ms(figures.max_ms)),
             line("messages per write (bench_report)", |figures| ratio(figures.messages_per_write)),
@@ -51,8 +77,19 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             percent(calm.stale_share),
             ms(split.max_ms),
             ms(calm.max_ms),
-            if passed { "and the nodes converged" } else { "but the nodes did not converge" },
+            if passed {
+                "and the nodes converged"
+            } else {
+                "but the nodes did not converge. Resend what a peer has missed, and break ties between writes alike on \
+                 all nodes"
+            },
         ),
+        reason: "Both sides of the partition keep accepting writes, but neither receives the other's until the heal. \
+                 Until then, a read is stale whenever the newest write to its key went to the other side. On a calm \
+                 network, a read is stale only until that write is gossiped."
+            .to_owned(),
+        audits,
+        warnings: runs.iter().flat_map(Observation::warnings).collect(),
         passed,
         sheets: vec![sheet(&runs)],
     })
@@ -66,18 +103,29 @@ pub(super) fn partitioned(settings: &Settings) -> Settings {
     split
 }
 
-pub(super) fn observe(settings: &Settings, driver: Driver<'_>) -> Result<Observation, String> {
+pub(super) fn observe(settings: &Settings, has_txn: bool, driver: Driver<'_>) -> Result<Observation, String> {
     let mut rng = XorShiftRng::seed_from_u64(settings.seed);
+    let encode = |number: usize| if has_txn { json!(number) } else { json!(number.to_string()) };
     let operations = operation_times(settings).enumerate().map(|(index, at_us)| {
-        let (node, key) = (rng.random_range(0..settings.nodes), rng.random_range(0..KEYS));
+        let (node, key) = (rng.random_range(0..settings.nodes), encode(rng.random_range(0..KEYS)));
         match index % 2 {
-            0 => Probe { at_us, node, kind: "bench_write", fields: json!({"key": key, "value": index}) },
-            _ => Probe { at_us, node, kind: "kv_read", fields: json!({"key": key}) },
+            0 => Probe {
+                at_us,
+                node,
+                is_poll: false,
+                kind: "bench_write",
+                fields: json!({"key": key, "value": encode(index)}),
+            },
+            _ => Probe { at_us, node, is_poll: false, kind: "kv_read", fields: json!({"key": key}) },
         }
     });
     let read_all = json!({"txn": (0..KEYS).map(|key| json!(["r", key, null])).collect::<Vec<_>>()});
     let reports = ["bench_report", "bench_stats"].into_iter().flat_map(|kind| final_probes(settings, kind));
-    let probes = operations.chain(polls(settings, "txn", read_all)).chain(reports);
+    let polls = polls(settings, "txn", read_all).enumerate().map(|(turn, poll)| match has_txn {
+        true => poll,
+        false => Probe { kind: "kv_read", fields: json!({"key": encode(turn / settings.nodes % KEYS)}), ..poll },
+    });
+    let probes = operations.chain(polls).chain(reports);
     // The workload gets no keys, because the nodes would count its final reads.
     Observation::new(Bench::repeating(Settings { keys: 0, ..settings.clone() }, Vec::new()), probes, driver)
 }
@@ -96,28 +144,45 @@ impl Figures {
     pub(super) fn reported(run: &Observation) -> Self {
         let total = |kind, field| run.reported(kind, field).sum::<f64>();
         // A node without writes reports 0.
-        let times = |field| quantiles(run.reported("bench_stats", field).filter(|ms| *ms > 0.0).collect());
+        let times = |field| {
+            let times = quantiles(run.reported("bench_stats", field).filter(|ms| *ms > 0.0).collect());
+            Some(times).filter(|_| !total("bench_stats", field).is_nan())
+        };
         Self {
-            median_ms: times("convergence_ms_median").median,
-            max_ms: times("convergence_ms_max").max,
+            median_ms: times("convergence_ms_median").map_or(f64::NAN, |times| times.median),
+            max_ms: times("convergence_ms_max").map_or(f64::NAN, |times| times.max),
             messages_per_write: total("bench_report", "total_gossip_msgs") / total("bench_report", "total_writes"),
             stale_share: total("bench_stats", "stale_reads") / total("bench_stats", "reads"),
         }
     }
 }
 
+fn number(value: &Value) -> Option<u64> {
+    value.as_u64().or_else(|| value.as_str()?.parse().ok())
+}
+
 fn key(operation: &Sample) -> usize {
-    operation.probe.fields["key"].as_u64().unwrap_or(0) as usize
+    number(&operation.probe.fields["key"]).unwrap_or(0) as usize
+}
+
+/// The value that a poll returned for a key, if it read that key.
+fn polled(poll: &Sample, wanted: usize) -> Option<&Value> {
+    match poll.probe.kind {
+        "txn" => Some(&poll.reply["txn"][wanted]),
+        _ => (key(poll) == wanted).then(|| &poll.reply["value"]),
+    }
 }
 
 /// Each write's time in seconds, and the milliseconds until all nodes returned the same value for its key.
 fn convergence(run: &Observation) -> Vec<(f64, f64)> {
-    let mut polls: Vec<&Sample> = run.samples("txn").collect();
+    let mut polls: Vec<&Sample> =
+        run.samples("txn").chain(run.samples("kv_read")).filter(|sample| sample.probe.is_poll).collect();
     polls.sort_by_key(|poll| poll.probe.at_us);
     // For each key, the rounds of one poll per node that found it equal everywhere.
     let equal: [Vec<&[&Sample]>; KEYS] = std::array::from_fn(|key| {
-        let is_equal =
-            |round: &&[&Sample]| round.iter().all(|poll| poll.reply["txn"][key] == round[0].reply["txn"][key]);
+        let is_equal = |round: &&[&Sample]| {
+            polled(round[0], key).is_some_and(|first| round.iter().all(|poll| polled(poll, key) == Some(first)))
+        };
         polls.chunks_exact(run.settings.nodes).filter(is_equal).collect()
     });
     let converged = |write: &Sample| {
@@ -131,14 +196,14 @@ fn convergence(run: &Observation) -> Vec<(f64, f64)> {
 
 /// Each read's time in seconds, and whether it missed a write that had been acknowledged by then.
 fn reads(run: &Observation) -> Vec<(f64, bool)> {
-    let mut reads: Vec<&Sample> = run.samples("kv_read").collect();
+    let mut reads: Vec<&Sample> = run.samples("kv_read").filter(|read| !read.probe.is_poll).collect();
     reads.sort_by_key(|read| read.sent_us);
     let (mut writes, mut newest) = (run.samples("bench_write").peekable(), [None; KEYS]);
     let judge = |read: &Sample| {
         while let Some(write) = writes.next_if(|write| write.answered_us < read.sent_us) {
-            newest[key(write)] = write.probe.fields["value"].as_u64();
+            newest[key(write)] = number(&write.probe.fields["value"]);
         }
-        (run.trace.seconds(read.sent_us), read.reply["value"].as_u64() < newest[key(read)])
+        (run.trace.seconds(read.sent_us), number(&read.reply["value"]) < newest[key(read)])
     };
     reads.into_iter().map(judge).collect()
 }

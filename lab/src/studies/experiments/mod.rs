@@ -1,4 +1,4 @@
-//! Four experiments on the built-in node. Each answers one question, and shows what the lab observed from outside
+//! Four experiments on a gossip node. Each answers one question, and shows what the lab observed from outside
 //! beside what the nodes report about themselves.
 
 mod answer;

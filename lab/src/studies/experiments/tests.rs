@@ -2,7 +2,8 @@
 
 use rumormill_core::Config;
 
-use super::{broadcast, counter, kv};
+use super::observation::audit;
+use super::{broadcast, counter, fanout, kv};
 use crate::bench::Bench;
 use crate::history::History;
 use crate::settings::{FaultKind, SECOND, Settings, Workload};
@@ -39,6 +40,7 @@ fn broadcast_is_judged_against_the_limit_and_nodes_count_exactly() {
     for (fanout, verdict) in [(1, "Yes"), (8, "No")] {
         let answer = broadcast::run(&settings, &simulated(Config { fanout, ..Config::default() })).unwrap();
         assert!(answer.verdict.starts_with(verdict) && answer.passed == (verdict == "Yes"), "{}", answer.verdict);
+        assert_eq!(answer.verdict.contains("--profile"), !answer.passed, "only a No names the remedy");
         assert!(answer.table[1..4].iter().all(|row| row[1] == row[2]), "{:?}", answer.table);
     }
 }
@@ -68,7 +70,7 @@ fn key_value_figures_of_the_nodes_match_those_of_the_lab() {
     for (seed, rate) in [(0, 100.0), (1, 30.0), (2, 60.0)] {
         let calm = Settings { rate, recovery_us: 2 * SECOND, ..settings(Workload::Kv, seed) };
         let [split, calm] = [kv::partitioned(&calm), calm].map(|settings| {
-            let run = kv::observe(&settings, &simulated(Config::default())).unwrap();
+            let run = kv::observe(&settings, true, &simulated(Config::default())).unwrap();
             let (lab, nodes) = (kv::Figures::observed(&run), kv::Figures::reported(&run));
             println!("seed {seed}: {lab:?}, {nodes:?}");
             assert_eq!(lab.messages_per_write, nodes.messages_per_write);
@@ -79,4 +81,42 @@ fn key_value_figures_of_the_nodes_match_those_of_the_lab() {
         });
         assert!(split.stale_share > calm.stale_share && split.max_ms > calm.max_ms);
     }
+}
+
+#[test]
+fn broadcast_is_mostly_partitioned_and_shows_its_warnings() {
+    let overloaded = |bench| {
+        let (settings, history, mut trace) = simulated(Config::default())(bench)?;
+        let partitioned_us: u64 = trace.faults.chunks(2).map(|pair| pair[1].at_us - pair[0].at_us).sum();
+        assert_eq!(partitioned_us, 9 * SECOND);
+        trace.lateness.worst_us = SECOND;
+        Ok((settings, history, trace))
+    };
+    let settings = Settings { rate: 5.0, recovery_us: 30 * SECOND, ..settings(Workload::Broadcast, 0) };
+    let screen = broadcast::run(&settings, &overloaded).unwrap().screen(100);
+    assert!(screen.contains("Warning: The machine was overloaded") && screen.contains("is right"), "{screen}");
+}
+
+#[test]
+fn an_audit_names_wrong_and_missing_figures() {
+    let audited = |error| audit("stats", &[("a", 1.0, 1.0), ("b", error, 1.0)]);
+    assert_eq!(audited(-2.0), "The nodes' stats differs from the lab's measurement in b.");
+    assert_eq!(audited(f64::NAN), "The nodes do not report b in stats.");
+}
+
+#[test]
+fn fanout_configures_each_setting() {
+    let settings = Settings { time_limit_us: SECOND, recovery_us: 60 * SECOND, ..settings(Workload::Broadcast, 0) };
+    let table = fanout::run(&settings, &simulated(Config::default())).unwrap().table;
+    let cost = |label| table.iter().find(|row| row[0] == label).unwrap()[1].parse::<f64>().unwrap();
+    assert!(cost("6/50") > 2.0 * cost("1/200"), "{table:?}");
+}
+
+#[test]
+fn polling_without_txn_measures_the_same_run() {
+    let settings = Settings { time_limit_us: 2 * SECOND, recovery_us: 3 * SECOND, ..settings(Workload::Kv, 0) };
+    let observe = |has_txn| kv::observe(&settings, has_txn, &simulated(Config::default())).unwrap();
+    let [fine, coarse] = [true, false].map(|has_txn| kv::Figures::observed(&observe(has_txn)));
+    assert_eq!(fine.stale_share, coarse.stale_share);
+    assert!((0.0..=40.0 * POLL_MS).contains(&(coarse.median_ms - fine.median_ms)), "{fine:?}, {coarse:?}");
 }

@@ -4,9 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Cell, Condition};
 use crate::history::{Answer, Call, History, Outcome, Phase};
-use crate::judgement::{Judgement, Quantiles, Validity};
-use crate::report::MESSAGES_PER_OP_LIMIT;
-use crate::sim::Simulated;
+use crate::judgement::{Quantiles, Validity};
+use crate::report::{MESSAGES_PER_OP_LIMIT, Run};
 use crate::trace::NEVER;
 
 /// The maximum number of points at which a cell's coverage is sampled.
@@ -34,7 +33,8 @@ pub(super) struct Figures {
 }
 
 impl Figures {
-    pub(super) fn of(done: &Simulated, judgement: &Judgement) -> Self {
+    pub(super) fn of(done: &Run<'_>) -> Self {
+        let judgement = done.judgement;
         let set = judgement.set.as_ref();
         // The latency of a value that never reached all nodes is unbounded.
         let tracked = set.filter(|set| set.true_latency_ms.count > 0 && set.incomplete == 0);
@@ -52,7 +52,7 @@ impl Figures {
             stable_median_ms: stable.map(|stable| stable.median),
             stable_max_ms: stable.map(|stable| stable.max),
             stale_share: (judgement.reads > 0).then(|| judgement.stale_reads as f64 / judgement.reads as f64),
-            lacking: lacking(&done.history),
+            lacking: lacking(done.history),
             catch_up_ms: judgement.catch_up_ms.iter().copied().reduce(f64::max),
             converged_ms: judgement.converged_ms,
             last_message_ms: judgement.last_message_ms,
@@ -68,7 +68,7 @@ pub(super) fn places(nodes: usize) -> Vec<usize> {
 }
 
 /// For each count in [`places`], the time from acknowledgement until the median value reached that many nodes.
-fn coverage(done: &Simulated) -> Vec<Option<f64>> {
+fn coverage(done: &Run<'_>) -> Vec<Option<f64>> {
     let mut delays: Vec<Vec<f64>> = Vec::new();
     for op in done.history.counted() {
         let (Call::Add(value), Outcome::Ok { .. }) = (&op.call, &op.outcome) else { continue };
@@ -183,6 +183,10 @@ pub struct Point {
 }
 
 impl Point {
+    pub(crate) fn of_run(cell: Cell, run: &Run<'_>) -> Self {
+        Self::of(cell, &[Figures::of(run)])
+    }
+
     pub(super) fn of(cell: Cell, runs: &[Figures]) -> Self {
         let spread = |get: fn(&Figures) -> Option<f64>| {
             let all: Option<Vec<f64>> = runs.iter().map(get).collect();

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Condition;
 use super::figures::{Figures, Point};
 use crate::judge;
+use crate::report::Run;
 use crate::settings::{FaultKind, Settings};
 use crate::sim::{self, Program};
 
@@ -116,6 +117,7 @@ pub fn run(
 
 fn one(settings: Settings, program: &Program) -> Result<Figures, String> {
     let done = sim::run(settings, program).map_err(|error| format!("the built-in node: {error}"))?;
-    let judgement = judge::judge(&done.settings, &done.history, &done.trace);
-    Ok(Figures::of(&done, &judgement))
+    let (settings, history, trace) = (&done.settings, &done.history, &done.trace);
+    let judgement = &judge::judge(settings, history, trace);
+    Ok(Figures::of(&Run { settings, tuning: None, program: "", command: "", history, trace, judgement }))
 }

@@ -1,0 +1,82 @@
+//! Passes the messages that leave the network to nodes and services.
+
+use rumormill_sim::Arrival;
+
+use super::{Action, Bench, Payload};
+use crate::settings::Micros;
+use crate::trace::End;
+
+/// A restarted process receives at most this many of the messages that arrived while its node was down.
+const MAX_BACKLOG: usize = 10;
+
+impl Bench {
+    /// Makes peer messages reach a process directly after `init`, beginning with its backlog, and sends no `topology`
+    /// after a restart. Maelstrom has no membership changes, so this has no effect on a run with them.
+    pub(crate) fn start_as_in_maelstrom(&mut self) {
+        let backlogs = (0..self.settings.seats()).map(|_| Vec::new());
+        self.backlogs = (!self.settings.members_change()).then(|| backlogs.collect());
+    }
+
+    pub(super) fn deliver(&mut self) {
+        while let Some(arrival) = self.network.poll(self.now) {
+            let Arrival { from, to, ref payload } = arrival;
+            if to >= self.settings.seats() {
+                self.note_end(payload.message, End::Arrived);
+                from.into_iter().for_each(|from| self.serve(to, from, &payload.line));
+                continue;
+            }
+            let is_accepted = match from {
+                None => !self.cluster.is_down(to) && payload.session == Some(self.cluster.session(to)),
+                Some(from) if from < self.settings.seats() && self.backlogs.is_none() => self.cluster.is_up(to),
+                Some(_) => self.cluster.has_received_init(to),
+            };
+            let backlog = self.backlogs.as_mut().map(|backlogs| &mut backlogs[to]);
+            if is_accepted {
+                let backlog = backlog.map(std::mem::take).unwrap_or_default();
+                std::iter::once(arrival).chain(backlog).for_each(|arrival| self.pass_to_node(arrival));
+            } else if let Some(backlog) = backlog.filter(|backlog| from.is_some() && backlog.len() < MAX_BACKLOG) {
+                backlog.push(arrival);
+            } else {
+                self.drop_at_dead_node(payload);
+            }
+        }
+    }
+
+    fn pass_to_node(&mut self, Arrival { from, to, payload }: Arrival<Payload>) {
+        // A starting node may drop a message, and a member rejects one from a node that it has since removed. A leaving
+        // node hands over only what it stored when it was asked to leave.
+        let is_stored = self.cluster.is_up(to)
+            && !self.operator.is_leaving(to)
+            && from.is_none_or(|from| !self.operator.is_gone(from));
+        self.cluster.deliver(to, payload.carried.as_ref().filter(|_| is_stored), self.now);
+        self.note_end(payload.message, End::Arrived);
+        let sent_us = payload.message.map(|message| self.trace.messages[message].sent_us);
+        self.operator.arrives(from.zip(sent_us));
+        self.actions.push_back(Action::Deliver(to, payload.line));
+    }
+
+    fn drop_at_dead_node(&mut self, payload: &Payload) {
+        self.note_end(payload.message, End::ToDead);
+        self.network.count_to_dead();
+    }
+
+    pub(super) fn note_end(&mut self, message: Option<usize>, end: End) {
+        if let Some(message) = message {
+            let sent_us = self.trace.messages[message].sent_us;
+            self.trace.journeys.ends(message, end, self.now - sent_us);
+        }
+    }
+
+    /// Drops the backlogs of the nodes that are down at the end of the run.
+    pub(super) fn drop_backlogs(&mut self) {
+        self.backlogs.take().iter().flatten().flatten().for_each(|arrival| self.drop_at_dead_node(&arrival.payload));
+    }
+
+    /// Drains the messages that are still in flight at the end of the run.
+    pub(super) fn note_in_flight(&mut self) {
+        self.network.cuts_mut().clear();
+        while let Some(Arrival { payload, .. }) = self.network.poll(Micros::MAX) {
+            self.note_end(payload.message, End::UnderWay);
+        }
+    }
+}
