@@ -7,14 +7,15 @@ mod backup;
 mod cause;
 mod clocks;
 mod examine;
+mod stdin;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead as _, BufReader, PipeReader, PipeWriter, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
-use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
+use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -27,7 +28,8 @@ use crate::trace::Trace;
 
 use cause::Cause;
 use clocks::Clocks;
-use examine::{Late, SAMPLE_INTERVAL, Silent, is_busy, sample};
+use examine::{Late, Silent, watch};
+use stdin::Stdin;
 
 pub use clocks::library as faketime;
 
@@ -48,7 +50,7 @@ const LOG_SEARCH_BYTES: u64 = 1 << 20;
 /// The maximum number of unresponsive nodes that are diagnosed.
 const MAX_EXAMINED: usize = 16;
 /// How long such a node may take to exit after its stdin is closed.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The program under test.
 #[derive(Clone, Debug)]
@@ -131,10 +133,9 @@ enum StdoutEvent {
 struct Process {
     child: Child,
     number: u64,
-    /// `None` once its stdin is closed.
-    stdin: Option<Sender<Vec<u8>>>,
-    /// The reading end of its stdin, where a diagnosis finds the input that it has not read.
-    unread: PipeReader,
+    stdin: Stdin,
+    /// Whether it has printed a complete line.
+    has_printed: bool,
     /// The offset in the log at which its output starts.
     log_from: u64,
 }
@@ -159,6 +160,7 @@ struct Processes<'a, 'b> {
 pub fn run(mut bench: Bench, program: &Program, output: &mut Output<'_>) -> io::Result<(Settings, History, Trace)> {
     // Each node takes at least three descriptors.
     rumormill::platform::raise_open_files_limit();
+    bench.start_as_in_maelstrom();
     let (to_lab, from_nodes) = mpsc::sync_channel(MAX_QUEUED_LINES);
     let nodes = bench.settings().seats();
     let running = (0..nodes).map(|_| None).collect();
@@ -197,6 +199,7 @@ impl Processes<'_, '_> {
             self.act(bench, now())?;
             if shown.elapsed() >= TICK {
                 shown = Instant::now();
+                self.children.iter_mut().flatten().for_each(|process| process.stdin.poll());
                 self.clocks.as_ref().map_or(Ok(()), |clocks| clocks.update_drift(now()))?;
                 match (self.output.progress)(&bench.progress()) {
                     Go::On => {}
@@ -240,9 +243,8 @@ impl Processes<'_, '_> {
                 Action::Deliver(node, mut line) => {
                     self.note_message(bench, now, "->", node, &line)?;
                     line.push(b'\n');
-                    if let Some(stdin) = self.children[node].as_ref().and_then(|process| process.stdin.as_ref()) {
-                        // The writer fails only if the process exited, which is detected at the end of its stdout.
-                        let _ = stdin.send(line);
+                    if let Some(process) = &self.children[node] {
+                        process.stdin.send(line);
                     }
                 }
             }
@@ -251,11 +253,13 @@ impl Processes<'_, '_> {
     }
 
     fn take(&mut self, bench: &mut Bench, now: Micros, line: &Line) -> io::Result<()> {
-        if self.children[line.node].as_ref().is_none_or(|process| process.number != line.incarnation) {
+        let Some(process) = self.children[line.node].as_mut().filter(|process| process.number == line.incarnation)
+        else {
             return Ok(());
-        }
+        };
         match &line.event {
             StdoutEvent::Line(text) => {
+                process.has_printed = true;
                 self.note_message(bench, now, "<-", line.node, text)?;
                 bench.handle_line(now, line.node, text);
             }
@@ -308,12 +312,12 @@ impl Processes<'_, '_> {
             clocks.configure(node, &mut command);
         }
         let folder = data.unwrap_or_default();
-        let (unread, stdin) = io::pipe()?;
+        let (stdin, reader) = Stdin::open()?;
         let mut child = command
             .args(program.args.iter().map(|arg| with_folder(arg, &folder)))
             // A separate process group keeps Ctrl-C from the nodes, and lets the lab kill their child processes.
             .process_group(0)
-            .stdin(unread.try_clone()?)
+            .stdin(reader)
             .stdout(Stdio::piped())
             .stderr(if self.output.show_stderr { Stdio::piped() } else { Stdio::from(log.try_clone()?) })
             .spawn()?;
@@ -321,13 +325,11 @@ impl Processes<'_, '_> {
         self.next_number += 1;
         let (number, to_lab) = (self.next_number, self.to_lab.clone());
         thread::spawn(move || read_lines(stdout, node, number, &to_lab));
-        let (to_stdin, lines) = mpsc::channel();
-        thread::spawn(move || write_lines(stdin, &lines));
         if let Some(stderr) = child.stderr.take() {
             let id = settings.id(node);
             thread::spawn(move || show_stderr(stderr, log, &id));
         }
-        self.children[node] = Some(Process { child, number, stdin: Some(to_stdin), unread, log_from });
+        self.children[node] = Some(Process { child, number, stdin, has_printed: false, log_from });
         Ok(())
     }
 
@@ -384,34 +386,34 @@ impl Processes<'_, '_> {
 
     /// At the end of the run, diagnoses the running nodes that left their last requests unanswered.
     fn examine(&mut self, bench: &mut Bench, from_nodes: &Receiver<Line>) {
-        let mut silent = bench.silent();
-        silent.truncate(MAX_EXAMINED);
         let pid = |node: usize| self.children[node].as_ref().map(|process| (node, process.child.id()));
-        let watched: Vec<(usize, u32)> = silent.into_iter().filter_map(pid).collect();
-        if watched.is_empty() {
+        let (nodes, pids): (Vec<usize>, Vec<u32>) =
+            bench.silent().into_iter().filter_map(pid).take(MAX_EXAMINED).unzip();
+        if nodes.is_empty() {
             return;
         }
-        let length = |node| fs::metadata(self.log(node)).map_or(0, |log| log.len());
-        let before: Vec<_> =
-            watched.iter().map(|(node, pid)| (sample(*pid), self.cause(*node), length(*node))).collect();
-        // A node that is reading consumes a blank line immediately. Its reaction is later removed from its log.
-        for (node, _) in &watched {
-            let stdin = self.children[*node].as_ref().and_then(|process| process.stdin.as_ref());
-            stdin.iter().for_each(|stdin| drop(stdin.send(b"\n".to_vec())));
-        }
-        thread::sleep(SAMPLE_INTERVAL);
         let (mut found, mut logs) = (Vec::new(), Vec::new());
-        for ((node, pid), (before, cause, log)) in watched.into_iter().zip(before) {
-            let mut silent = Silent { is_busy: is_busy(before, sample(pid)), cause, ..Silent::default() };
-            if let Some(process) = &mut self.children[node] {
-                silent.drain_stdin(&process.unread);
-                // A node that is reading exits now, and may flush buffered output.
-                process.stdin = None;
-            }
-            found.push((node, silent));
-            logs.push((node, log));
+        for (node, cpu) in nodes.into_iter().zip(watch(&pids)) {
+            found.push((node, Silent { cpu, cause: self.cause(node), ..Silent::default() }));
+            logs.push((node, fs::metadata(self.log(node)).map_or(0, |log| log.len())));
         }
-        self.collect_final_output(&mut found, from_nodes);
+        self.collect_output(&mut found, from_nodes, Duration::ZERO);
+        let timeout = Duration::from_micros(bench.settings().timeout_us);
+        for (node, silent) in &mut found {
+            let Some(process) = &mut self.children[*node] else { continue };
+            silent.has_printed = process.has_printed;
+            silent.has_replied_late = std::mem::take(&mut silent.late).replies > 0;
+            silent.idle = process.stdin.idle();
+            silent.is_reading = silent.idle.is_some_and(|idle| idle < timeout / 2);
+            // A node that is reading consumes a blank line immediately. Its reaction is later removed from its log.
+            process.stdin.send(b"\n".to_vec());
+        }
+        watch(&pids);
+        for (node, silent) in &mut found {
+            // A node that is reading exits now, and may flush buffered output.
+            self.children[*node].iter_mut().for_each(|process| silent.unread = process.stdin.close());
+        }
+        self.collect_output(&mut found, from_nodes, EXIT_TIMEOUT);
         for (node, length) in logs {
             self.kill(node);
             let log = OpenOptions::new().write(true).open(self.log(node));
@@ -423,10 +425,13 @@ impl Processes<'_, '_> {
         }
     }
 
-    fn collect_final_output(&self, found: &mut [(usize, Silent)], from_nodes: &Receiver<Line>) {
-        let until = Instant::now() + EXIT_TIMEOUT;
-        let mut alive = found.iter().filter(|(_, silent)| !silent.has_unread_input).count();
+    /// Records the output of the examined nodes. Waits up to `timeout` for those that read their input to exit.
+    fn collect_output(&self, found: &mut [(usize, Silent)], from_nodes: &Receiver<Line>, timeout: Duration) {
+        let until = Instant::now() + timeout;
+        let mut alive = found.iter().filter(|(_, silent)| silent.unread.is_empty()).count();
+        let mut lines = 0..MAX_QUEUED_LINES;
         while alive > 0
+            && lines.next().is_some()
             && let Ok(line) = from_nodes.recv_timeout(until.saturating_duration_since(Instant::now()))
         {
             let is_present =
@@ -516,14 +521,6 @@ fn read_lines(stdout: ChildStdout, node: usize, incarnation: u64, to_lab: &SyncS
         };
         let is_end = matches!(event, StdoutEvent::End);
         if to_lab.send(Line { node, incarnation, event }).is_err() || is_end {
-            return;
-        }
-    }
-}
-
-fn write_lines(mut stdin: PipeWriter, lines: &Receiver<Vec<u8>>) {
-    while let Ok(line) = lines.recv() {
-        if stdin.write_all(&line).is_err() {
             return;
         }
     }

@@ -1,22 +1,31 @@
 //! Diagnoses a running node that does not reply.
 
 use std::fs;
-use std::io::{PipeReader, Read as _};
 use std::process::Command;
 use std::time::Duration;
 
-use rustix::io::{ioctl_fionbio, ioctl_fionread};
-
 use super::cause::Cause;
 
-/// The time between the two samples of a process.
-pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(300);
-/// A process that used more than this fraction of a CPU is busy.
-const BUSY: f64 = 0.5;
+/// The time between two samples of a process.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(300);
+/// A runnable process that is not busy after this many samples is starved.
+const MAX_SAMPLES: usize = 30;
+/// A process that uses this many seconds of CPU time while it is watched is busy.
+const BUSY_SECONDS: f64 = 0.15;
+/// A blocked handler is unlikely to wait for more replies than this.
+const MAX_AWAITED_REPLIES: usize = 32;
 /// Clock ticks per second in `/proc`.
 const TICKS: f64 = 100.0;
-/// The maximum number of bytes of unread input that are inspected.
-const WAITING_MAX: u64 = 1 << 20;
+
+/// How a process uses the CPU.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Cpu {
+    #[default]
+    Idle,
+    Busy,
+    /// The process is runnable, but gets almost no CPU time.
+    Starved,
+}
 
 /// Output that a node printed only after its stdin was closed.
 #[derive(Debug, Default)]
@@ -30,74 +39,91 @@ pub(super) struct Late {
 /// The symptoms of a node that does not answer.
 #[derive(Debug, Default)]
 pub(super) struct Silent {
-    /// Whether it is using the CPU continuously.
-    pub(super) is_busy: bool,
-    pub(super) has_unread_input: bool,
-    /// The sender of a reply in the unread input, if there is one.
-    pub(super) reply_of: Option<String>,
+    pub(super) cpu: Cpu,
+    /// The input that it has not read.
+    pub(super) unread: Vec<u8>,
+    /// The time since it last read, if it ever did.
+    pub(super) idle: Option<Duration>,
+    /// Whether it read input well after the unanswered request was sent.
+    pub(super) is_reading: bool,
+    /// Whether it printed a line during the run.
+    pub(super) has_printed: bool,
+    /// Whether it replied between the end of the run and the closing of its stdin.
+    pub(super) has_replied_late: bool,
     /// The error on its stderr.
     pub(super) cause: Option<Cause>,
     pub(super) late: Late,
 }
 
 impl Silent {
-    /// Inspects and consumes the unread messages on a process's stdin.
-    pub(super) fn drain_stdin(&mut self, stdin: &PipeReader) {
-        let mut waiting = Vec::new();
-        // The process shares the non-blocking mode, so the stdin of one that is reading must stay unchanged.
-        if ioctl_fionread(stdin).is_ok_and(|bytes| bytes > 0) && ioctl_fionbio(stdin, true).is_ok() {
-            // The read ends with `WouldBlock` once the pipe is empty.
-            let _ = stdin.take(WAITING_MAX).read_to_end(&mut waiting);
-        }
-        self.has_unread_input = !waiting.is_empty();
-        self.reply_of = waiting.split(|byte| *byte == b'\n').find_map(|line| {
-            let message: serde_json::Value = serde_json::from_slice(line).ok()?;
-            message["body"].get("in_reply_to")?;
-            message["src"].as_str().filter(|src| !src.starts_with('c')).map(str::to_owned)
-        });
-    }
-
-    /// Explains why the node does not answer.
+    /// States what was observed, and the likely cause.
     pub(super) fn describe(&self) -> String {
+        const SLOW: &str = "it is too slow for its messages, or the machine is overloaded";
         if let Some(cause) = self.cause.as_ref().filter(|cause| cause.is_error) {
             return format!("one of its threads failed: {}", cause.describe());
         }
-        let is_busy = self.is_busy;
-        match (&self.reply_of, self.has_unread_input) {
-            (Some(from), _) if is_busy => format!(
-                "a handler busy-waits for the reply of {from}, which only the loop that called the handler can \
-                 read: continue in a callback, or run handlers in threads"
+        let (evidence, cause) = match (self.unread.is_empty(), self.idle) {
+            _ if self.cpu == Cpu::Starved => {
+                ("it is runnable, but gets almost no CPU time", "the machine is overloaded")
+            }
+            _ if self.has_replied_late => ("it was still sending replies after the run", SLOW),
+            (false, None) => ("it has not read any input", "it starts too slowly, or does not read stdin"),
+            (false, Some(_)) if self.is_reading => ("it is still reading, but its input piles up", SLOW),
+            (false, Some(idle)) => return self.describe_blocked(idle),
+            _ if self.late.open => (
+                "its output ends in the middle of a line",
+                "it prints no newline after a message; use print(…), or append \"\\n\"",
             ),
-            (Some(from), _) => format!(
-                "a handler waits for the reply of {from}. The reply has arrived, but only the loop that called the \
-                 handler can read it: continue in a callback, or run handlers in threads"
+            _ if self.late.replies > 0 && self.has_printed => (
+                "its last replies arrived only after its stdin was closed",
+                "slow handlers, or replies that stay in a buffer",
             ),
-            (None, true) if is_busy => "a handler is in an endless loop, so no input is read".to_owned(),
-            (None, true) => {
-                "a handler never returned, so no input is read: does it wait for a lock that it already holds, or \
-                 for a message that never arrived?"
-                    .to_owned()
+            _ if self.late.replies > 0 => {
+                ("it printed nothing until its stdin was closed", "buffering; flush stdout after each line")
             }
-            (None, false) if self.late.open => {
-                "it prints no newline, and a message is only complete with one: use print(…), or append \"\\n\""
-                    .to_owned()
+            _ if self.cpu == Cpu::Busy => {
+                ("it reads its input and keeps a CPU busy", "its threads have too much work, or one of them spins")
             }
-            (None, false) if self.late.replies > 0 => {
-                "its replies arrived only when it exited: flush stdout after each line".to_owned()
+            _ => (
+                "it reads its input, is idle, and sends no reply",
+                "a missing handler, a thread that waits for a lock or a reply, or a task that failed silently",
+            ),
+        };
+        format!("{evidence}. Likely cause: {cause}")
+    }
+
+    fn describe_blocked(&self, idle: Duration) -> String {
+        let lines = || self.unread.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+        let repliers = lines().filter_map(|line| {
+            let message: serde_json::Value = serde_json::from_slice(line).ok()?;
+            message["body"]["in_reply_to"].as_i64()?;
+            message["src"].as_str().map(str::to_owned)
+        });
+        let repliers: Vec<String> = repliers.collect();
+        let (state, waits) =
+            if self.cpu == Cpu::Busy { ("keeps a CPU busy", "busy-waits") } else { ("is idle", "waits") };
+        let cause = match repliers.first() {
+            Some(_) if repliers.len() > MAX_AWAITED_REPLIES => {
+                "it sends requests faster than it handles their replies".to_owned()
             }
-            (None, false) if is_busy => "it reads its input and then loops endlessly".to_owned(),
-            (None, false) => {
-                "it reads its input but prints nothing: is there a handler for this type, does a thread wait for a \
-                 lock, or did a task fail silently (Java's submit swallows the exception)?"
-                    .to_owned()
-            }
-        }
+            Some(from) => format!(
+                "a handler {waits} for the reply of {from}, which only the loop that called the handler can read; \
+                 continue in a callback, or run handlers in threads"
+            ),
+            None if self.cpu == Cpu::Busy => "a handler is very slow, or in an endless loop".to_owned(),
+            None => "a long sleep, or a wait for a lock or for a message that never arrives".to_owned(),
+        };
+        let (seconds, unread, replies) = (idle.as_secs_f64(), lines().count(), repliers.len());
+        format!(
+            "it {state} and has read nothing for {seconds:.1} s (unread messages: {unread}, of which replies: \
+             {replies}). Likely cause: {cause}"
+        )
     }
 }
 
 /// A process's CPU state at one moment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sample {
+struct Sample {
     /// The CPU time used, in hundredths of a second.
     used: f64,
     /// Whether it is running or runnable.
@@ -105,7 +131,7 @@ pub(super) struct Sample {
 }
 
 /// Samples a process. `None` if the system does not report it.
-pub(super) fn sample(pid: u32) -> Option<Sample> {
+fn sample(pid: u32) -> Option<Sample> {
     if !cfg!(target_os = "linux") {
         let ps = Command::new("ps").args(["-o", "state=", "-o", "time=", "-p", &pid.to_string()]).output().ok()?;
         return parse_ps(&String::from_utf8_lossy(&ps.stdout));
@@ -125,12 +151,28 @@ fn parse_ps(line: &str) -> Option<Sample> {
     Some(Sample { used: seconds * TICKS, is_running: state.starts_with('R') })
 }
 
-/// Whether a process was busy between two samples.
-pub(super) fn is_busy(before: Option<Sample>, after: Option<Sample>) -> bool {
-    before.zip(after).is_some_and(|(before, after)| {
-        let share = (after.used - before.used) / TICKS / SAMPLE_INTERVAL.as_secs_f64();
-        share > BUSY || before.is_running && after.is_running
-    })
+/// Samples processes until each is idle or busy, which takes longer on an overloaded machine.
+pub(super) fn watch(pids: &[u32]) -> Vec<Cpu> {
+    let first: Vec<_> = pids.iter().map(|pid| sample(*pid)).collect();
+    let mut states = vec![Cpu::Starved; pids.len()];
+    for _ in 0..MAX_SAMPLES {
+        std::thread::sleep(SAMPLE_INTERVAL);
+        for (at, state) in states.iter_mut().enumerate().filter(|(_, state)| **state == Cpu::Starved) {
+            *state = first[at].zip(sample(pids[at])).map_or(Cpu::Idle, |(first, last)| classify(first, last));
+        }
+        if !states.contains(&Cpu::Starved) {
+            break;
+        }
+    }
+    states
+}
+
+fn classify(first: Sample, last: Sample) -> Cpu {
+    match last.is_running {
+        _ if last.used - first.used >= BUSY_SECONDS * TICKS => Cpu::Busy,
+        true => Cpu::Starved,
+        false => Cpu::Idle,
+    }
 }
 
 #[cfg(test)]
@@ -140,21 +182,26 @@ mod tests {
     #[test]
     fn each_symptom_has_its_own_diagnosis() {
         let silent = Silent::default;
-        let reply_of = || Some("seq-kv".to_owned());
+        let reply = "{\"src\":\"seq-kv\",\"body\":{\"in_reply_to\":1}}\n";
+        let blocked =
+            |unread: &str, cpu| Silent { unread: unread.into(), cpu, idle: Some(Duration::from_secs(6)), ..silent() };
         let cause = Cause::find("thread 'w' panicked at src/a.rs:1:1:\noops\n");
         let late = |replies, open| Late { replies, open };
         let rows = [
-            (Silent { has_unread_input: true, reply_of: reply_of(), ..silent() }, "waits for the reply of seq-kv"),
-            (
-                Silent { has_unread_input: true, reply_of: reply_of(), is_busy: true, ..silent() },
-                "busy-waits for the reply of seq-kv",
-            ),
-            (Silent { has_unread_input: true, ..silent() }, "a lock"),
-            (Silent { has_unread_input: true, is_busy: true, ..silent() }, "is in an endless loop"),
+            (blocked(reply, Cpu::Idle), "replies: 1). Likely cause: a handler waits for the reply of seq-kv"),
+            (blocked(reply, Cpu::Busy), "busy-waits for the reply of seq-kv"),
+            (blocked(&reply.repeat(99), Cpu::Idle), "faster than it handles"),
+            (blocked("\n", Cpu::Idle), "a lock"),
+            (blocked("\n", Cpu::Busy), "in an endless loop"),
+            (blocked("\n", Cpu::Starved), "almost no CPU time"),
+            (Silent { is_reading: true, ..blocked(reply, Cpu::Busy) }, "too slow"),
+            (Silent { idle: None, ..blocked("\n", Cpu::Busy) }, "starts too slowly"),
+            (Silent { has_replied_late: true, ..silent() }, "too slow"),
+            (Silent { late: late(1, false), has_printed: true, ..silent() }, "slow handlers"),
             (Silent { cause, ..silent() }, "one of its threads failed: panic: oops (src/a.rs:1)"),
             (Silent { late: late(1, false), ..silent() }, "flush"),
             (Silent { late: late(0, true), ..silent() }, "no newline"),
-            (silent(), "prints nothing"),
+            (silent(), "sends no reply"),
         ];
         for (silent, expected) in rows {
             assert!(silent.describe().contains(expected), "{expected}: {}", silent.describe());
@@ -171,25 +218,9 @@ mod tests {
     }
 
     #[test]
-    fn cpu_time_and_unread_input_are_observed() {
-        use std::io::Write as _;
-        let (unread, mut stdin) = std::io::pipe().unwrap();
-        let mut child = Command::new("sleep").arg("9").stdin(unread.try_clone().unwrap()).spawn().unwrap();
-        let message = b"{\"src\":\"lin-kv\",\"dest\":\"n0\",\"body\":{\"type\":\"read_ok\",\"in_reply_to\":1}}\n";
-        stdin.write_all(message).unwrap();
-        let mut silent = Silent::default();
-        silent.drain_stdin(&unread);
-        // The process may still be starting.
-        let idle = (0..1_000).find_map(|_| {
-            std::thread::sleep(Duration::from_millis(10));
-            sample(child.id()).filter(|sample| !sample.is_running)
-        });
-        child.kill().unwrap();
-        child.wait().unwrap();
-        assert_eq!((silent.has_unread_input, silent.reply_of.as_deref()), (true, Some("lin-kv")));
-        assert!(idle.is_some() && !is_busy(idle, idle), "{idle:?}");
-        assert!(is_busy(idle, idle.map(|sample| Sample { used: sample.used + 31.0, ..sample })));
-        let running = idle.map(|sample| Sample { is_running: true, ..sample });
-        assert!(is_busy(running, running) && !is_busy(running, idle));
+    fn a_runnable_process_is_busy_only_if_it_gets_cpu_time() {
+        let first = Sample { used: 50.0, is_running: true };
+        let after = |used, is_running| classify(first, Sample { used, is_running });
+        assert_eq!([after(81.0, false), after(51.0, true), after(51.0, false)], [Cpu::Busy, Cpu::Starved, Cpu::Idle]);
     }
 }

@@ -1,0 +1,73 @@
+//! Writes to the stdin of a process without blocking, and observes whether the process reads it.
+
+use std::io::{self, PipeReader, Read as _, Write as _};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, Sender};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::io::{ioctl_fionbio, ioctl_fionread};
+
+/// The maximum number of bytes of unread input that are inspected.
+const MAX_UNREAD_BYTES: u64 = 1 << 20;
+
+pub(super) struct Stdin {
+    /// `None` once the pipe is closed.
+    lines: Option<Sender<Vec<u8>>>,
+    reader: PipeReader,
+    written_bytes: Arc<AtomicU64>,
+    read_bytes: u64,
+    last_read: Option<Instant>,
+}
+
+impl Stdin {
+    /// Also returns the process's end of the pipe.
+    pub(super) fn open() -> io::Result<(Self, PipeReader)> {
+        let (reader, mut writer) = io::pipe()?;
+        let (lines, queue) = mpsc::channel::<Vec<u8>>();
+        let written_bytes = Arc::new(AtomicU64::new(0));
+        let (written, theirs) = (Arc::clone(&written_bytes), reader.try_clone()?);
+        thread::spawn(move || {
+            while let Ok(line) = queue.recv()
+                && writer.write_all(&line).is_ok()
+            {
+                written.fetch_add(line.len() as u64, Ordering::SeqCst);
+            }
+        });
+        Ok((Self { lines: Some(lines), reader, written_bytes, read_bytes: 0, last_read: None }, theirs))
+    }
+
+    pub(super) fn send(&self, line: Vec<u8>) {
+        // The writer fails only if the process exited, which is detected at the end of its stdout.
+        let _ = self.lines.as_ref().map(|lines| lines.send(line));
+    }
+
+    /// Records whether the process has read anything since the last call.
+    pub(super) fn poll(&mut self) {
+        // In this order, a concurrent write can only make the result too low.
+        let written = self.written_bytes.load(Ordering::SeqCst);
+        let read = written.saturating_sub(ioctl_fionread(&self.reader).unwrap_or(written));
+        if read > self.read_bytes {
+            (self.read_bytes, self.last_read) = (read, Some(Instant::now()));
+        }
+    }
+
+    /// The time since the process last read. `None` if it never did.
+    pub(super) fn idle(&mut self) -> Option<Duration> {
+        self.poll();
+        self.last_read.map(|at| at.elapsed())
+    }
+
+    /// Closes the pipe, and returns the input that the process has not read.
+    pub(super) fn close(&mut self) -> Vec<u8> {
+        let mut unread = Vec::new();
+        // The process shares the non-blocking mode, so the stdin of one that is reading must stay unchanged.
+        if ioctl_fionread(&self.reader).is_ok_and(|bytes| bytes > 0) && ioctl_fionbio(&self.reader, true).is_ok() {
+            // The read ends with `WouldBlock` once the pipe is empty.
+            let _ = (&self.reader).take(MAX_UNREAD_BYTES).read_to_end(&mut unread);
+        }
+        self.lines = None;
+        unread
+    }
+}
