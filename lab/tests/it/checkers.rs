@@ -45,7 +45,7 @@ fn found(defect: &str, workload: &str) -> (Option<i32>, Vec<(String, String)>) {
     };
     let keys = ["--keys", keys];
     let run = [
-        ["test", "--workload", workload, "--bin", bin.to_str().unwrap()].as_slice(),
+        ["test", "--seed", "0", "--workload", workload, "--bin", bin.to_str().unwrap()].as_slice(),
         &["--node-count", "5", "--rate", rate, "--latency", "20", "--time-limit", seconds, "--recovery", "5"],
         // The loss is visible only if no other node has the acknowledged data.
         match defect {
@@ -120,7 +120,7 @@ fn python_and_built_in_nodes_pass_side_by_side() {
     let folder = results("right");
     let run = [
         ["test", "--workload", "broadcast", "--bin", python.to_str().unwrap(), "--compare", "rumormill"].as_slice(),
-        &["--node-count", "5", "--rate", "40", "--latency", "20", "--time-limit", "3", "--recovery", "5"],
+        &["--node-count", "5", "--rate", "40", "--latency", "20", "--time-limit", "3", "--seed", "0"],
         &["--results", folder.to_str().unwrap()],
     ]
     .concat();

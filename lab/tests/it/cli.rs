@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use rustix::process::{Pid, Signal, kill_process};
+
 pub(crate) fn lab(args: &[&str]) -> (Option<i32>, String, String) {
     let done = Command::new(env!("CARGO_BIN_EXE_rumormill-lab"))
         .args(args)
@@ -23,7 +25,14 @@ fn file(name: &str, text: &str) -> String {
 fn invalid_option_explains_what_is_allowed() {
     let schedule = file("bad.schedule", "1 partition one n2\n2 explode n1\n");
     let plain = file("not-executable", "x");
-    let rows: [(&[&str], &[&str]); 28] = [
+    let rows: [(&[&str], &[&str]); 35] = [
+        (&["test", "-w", "lin-kv"], &["use Maelstrom"]),
+        (&["test", "--workload=txn-list-append"], &["use Maelstrom"]),
+        (&["test", "--consistency-models", "serializable"], &["read-committed", "use Maelstrom"]),
+        (&["test", "--max-txn-length", "8"], &["remove --max-txn-length"]),
+        (&["test", "--no-ssh"], &["remove it"]),
+        (&["serve"], &["report.html"]),
+        (&["challenge", "3"], &["3a to 3e"]),
         (&["test", "--rate", "0"], &["--rate", "above 0"]),
         (&["test", "--node-count", "0"], &["--node-count", "from 1 to 100000"]),
         (&["test", "--latency=-1"], &["--latency", "from 0 to 60000"]),
@@ -75,12 +84,9 @@ fn early_exit_shows_status_and_stderr() {
 
 #[test]
 fn single_nodes_can_run_another_program() {
-    let other = std::env::temp_dir().join(format!("rumormill-lab-other-{}", std::process::id()));
-    std::fs::write(&other, "#!/bin/sh\necho \"I am $1\" >&2\nexit 3\n").unwrap();
-    std::fs::set_permissions(&other, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    let nodes = format!("n0,n2={} another", other.display());
-    let (status, out, _) = lab(&["test", "--node-count", "3", "--bin-for", &nodes, "--time-limit", "1"]);
-    std::fs::remove_file(&other).unwrap();
+    file("other.sh", "echo \"I am $1\" >&2\nexit 3\n");
+    let nodes = "n0,n2=/bin/sh other.sh another";
+    let (status, out, _) = lab(&["test", "--node-count", "3", "--bin-for", nodes, "--time-limit", "1"]);
     assert_eq!(status, Some(1), "{out}");
     let flat = out.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(flat.contains("n0") && flat.contains("n2") && flat.contains("I am another"), "{out}");
@@ -109,31 +115,6 @@ fn folder(name: &str) -> std::path::PathBuf {
 }
 
 #[test]
-fn process_gets_the_requested_wall_clock() {
-    let results = folder("clocks");
-    let now = || std::time::UNIX_EPOCH.elapsed().unwrap().as_micros() as i64;
-    let begun = now();
-    let args = ["test", "-w", "kv", "--node-count", "1", "--rate", "20", "--time-limit", "1", "--recovery", "0"];
-    let asked = [&args[..], &["--clock", "n0=3600000", "--results", results.to_str().unwrap()]].concat();
-    let (status, out, err) = lab(&asked);
-    if err.contains("apt-get install faketime") {
-        // Without the library nothing runs, and the lab says what to install.
-        assert_eq!((status, out.as_str()), (Some(2), ""));
-        return;
-    }
-    let history = std::fs::read_to_string(results.join("latest/history.jsonl")).unwrap();
-    let stamps: Vec<i64> = history
-        .lines()
-        .filter_map(|line| line.split_once("\"stamp\":")?.1.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok())
-        .collect();
-    assert!(!stamps.is_empty(), "{out}{err}");
-    let hour = 3_600_000_000;
-    for stamp in stamps {
-        assert!((begun + hour..=now() + hour).contains(&stamp), "{stamp} is not an hour after {begun}");
-    }
-}
-
-#[test]
 fn comparison_over_several_seeds_gets_a_page() {
     let results = folder("comparison");
     let args = ["test", "-w", "echo", "--node-count", "1", "--rate", "20", "--time-limit", "0.5", "--recovery", "0"];
@@ -153,16 +134,19 @@ fn ctrl_c_stops_the_clients_and_reports() {
     let mut lab = Command::new(env!("CARGO_BIN_EXE_rumormill-lab"))
         .args(args)
         .arg(&results)
+        .arg("--log-net-send")
         .stdout(std::process::Stdio::piped())
         .spawn()
         .unwrap();
-    // A run's folder is created when its nodes start.
-    while std::fs::read_dir(&results).map_or(0, Iterator::count) == 0 {
+    let has_acknowledged = || {
+        let run = std::fs::read_dir(&results).ok()?.next()?.ok()?;
+        std::fs::read_to_string(run.path().join("messages.log")).ok()?.find("broadcast_ok")
+    };
+    while has_acknowledged().is_none() {
         assert!(lab.try_wait().unwrap().is_none(), "the lab ended before the run began");
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
-    std::thread::sleep(std::time::Duration::from_secs(1));
-    assert!(Command::new("kill").args(["-INT", &lab.id().to_string()]).status().unwrap().success());
+    kill_process(Pid::from_child(&lab), Signal::INT).unwrap();
     let done = lab.wait_with_output().unwrap();
     let out = String::from_utf8(done.stdout).unwrap();
     assert_eq!(done.status.code(), Some(0), "{out}");

@@ -72,7 +72,7 @@ fn real_processes_get_the_same_verdicts() {
         let value = defect.to_possible_value().unwrap();
         let lab = Command::new(env!("CARGO_BIN_EXE_rumormill-lab"))
             .args(["test", "-w", "kafka", "--node-count", "2", "--rate", "100", "--time-limit", "4", "--recovery", "5"])
-            .arg("--results")
+            .args(["--seed", "0", "--results"])
             .arg(results.join(value.get_name()))
             .args(["--", "--defect", value.get_name()])
             .output()

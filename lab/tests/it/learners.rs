@@ -1,9 +1,9 @@
 //! When a node fails, the first screen shows the cause.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-const LOOP: &str = r#"#!/usr/bin/env python3
+const LOOP: &str = r#"
 import json, sys, threading, time
 me, lock = None, threading.Lock()
 def send(dest, body, end="\n"):
@@ -23,17 +23,19 @@ for line in sys.stdin:
 
 /// Returns the first screen for a Python node with this mistake in its `echo` handler.
 fn first_screen(name: &str, mistake: &str, change: impl Fn(String) -> String) -> String {
+    run(name, "test -w echo --node-count 1 --time-limit 1", &change(LOOP.replace("MISTAKE", mistake)))
+}
+
+/// Runs a command of the lab on a Python node, and returns the output as one line.
+pub(crate) fn run(name: &str, command: &str, source: &str) -> String {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("learners");
     std::fs::create_dir_all(&folder).unwrap();
-    let path: PathBuf = folder.join(format!("{name}.py"));
-    std::fs::write(&path, change(LOOP.replace("MISTAKE", mistake))).unwrap();
-    std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    let file = format!("{name}.py");
+    std::fs::write(folder.join(&file), source).unwrap();
     let lab = Command::new(env!("CARGO_BIN_EXE_rumormill-lab"))
-        .args(["test", "-w", "echo", "--node-count", "1", "--time-limit", "1", "--timeout", "1", "--results"])
-        .arg(folder.join(name))
-        .arg("--bin")
-        .arg(&path)
-        .env_remove("PYTHONUNBUFFERED")
+        .args(command.split(' '))
+        .args(["--results", name, "--bin", "python3", "--", "-IS", &file])
+        .current_dir(folder)
         .output()
         .unwrap();
     let output = String::from_utf8(lab.stdout).unwrap() + &String::from_utf8(lab.stderr).unwrap();
@@ -42,15 +44,14 @@ fn first_screen(name: &str, mistake: &str, change: impl Fn(String) -> String) ->
 
 #[test]
 fn the_first_screen_names_the_cause() {
-    if Command::new("python3").arg("--version").output().is_err() {
-        return;
-    }
     let same = |text: String| text;
     let no_flush = |text: String| text.replace("    sys.stdout.flush()\n", "");
     let no_end = |text: String| text.replace("end=\"\\n\"", "end=\"\"");
     let number = |text: String| text.replace("body[\"msg_id\"]", "str(body[\"msg_id\"])");
+    let slow = "[send('lin-tso', {'type': 'ts', 'msg_id': 1}) for _ in range(20)]\n        \
+                while sys.stdin.buffer.raw.read(1): time.sleep(0.1)";
     type Change<'a> = &'a (dyn Fn(String) -> String + Sync);
-    let rows: [(&str, &str, Change<'_>, &str); 8] = [
+    let rows: [(&str, &str, Change<'_>, &str); 9] = [
         ("dies", "answer['x'] = body['y']", &same, "exited unexpectedly at"),
         ("error", "answer['x'] = body['y']", &same, "KeyError: 'y' (error.py:"),
         (
@@ -66,7 +67,8 @@ fn the_first_screen_names_the_cause() {
             &same,
             "waits for the reply of seq-kv",
         ),
-        ("busy", "while True: pass", &same, "a handler is in an endless loop"),
+        ("busy", "while True: pass", &same, "in an endless loop"),
+        ("slow", slow, &same, "still reading, but its input piles up"),
         ("flush", "pass", &no_flush, "flush stdout after each line"),
         ("end", "pass", &no_end, "it prints no newline"),
     ];

@@ -11,6 +11,7 @@ mod explore;
 mod kafka;
 mod layering;
 mod learners;
+mod maelstrom;
 mod members;
 mod replay;
 mod scale;

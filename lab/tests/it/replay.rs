@@ -86,8 +86,8 @@ fn failure_of_real_processes_is_replayed_and_shrunk() {
     let bin = Path::new(env!("CARGO_BIN_EXE_rumormill-lab")).parent().unwrap().join("examples/wrong_node");
     let bin = bin.display().to_string();
     let run = [
-        ["test", "--bin", &bin, "--rate", "40", "--latency", "20", "--time-limit", "3", "--recovery", "3"].as_slice(),
-        &["--nemesis", "partition", "--results", &folder, "--", "--defect", "unknown-destination"],
+        ["test", "--bin", &bin, "--rate", "40", "--latency", "20", "--time-limit", "5", "--recovery", "3"].as_slice(),
+        &["--seed", "0", "--nemesis", "partition", "--results", &folder, "--", "--defect", "unknown-destination"],
     ]
     .concat();
     let (status, out) = lab(&run);

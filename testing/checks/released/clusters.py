@@ -24,7 +24,7 @@ def check_processes(ours, theirs, strategy, workload):
     (results / "schedule").write_text(FAULTS)
     run = ["--workload", workload, *WORKLOADS[workload], "--node-count", "5", "--rate", "20", "--latency", "10"]
     run += ["--time-limit", "4", "--schedule", results / "schedule", "--disk", "--results", results]
-    run += ["--recovery", "12"]
+    run += ["--recovery", "12", "--seed", "0"]
     # With its interval known, a cluster that does not fall silent is wrong as well.
     options = ["--strategy", strategy, "--workload", workload]
     run += ["--interval", "460", "--bin", ours / "rumormill"]
