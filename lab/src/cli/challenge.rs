@@ -90,7 +90,7 @@ fn run_part(options: &Options, part: &Challenge, seed: u64, stop: &AtomicUsize) 
     for batch in schedules.chunks(if part.only_needs_convergence() { schedules.len() } else { 1 }) {
         let runs: Vec<_> = std::thread::scope(|scope| {
             let threads: Vec<_> = batch.iter().map(|(_, schedule)| scope.spawn(|| run_one(schedule))).collect();
-            threads.into_iter().map(|thread| thread.join()).collect()
+            threads.into_iter().map(std::thread::ScopedJoinHandle::join).collect()
         });
         if stop.load(Ordering::Relaxed) > 0 {
             return Err("interrupted before the challenge had a verdict".to_owned());

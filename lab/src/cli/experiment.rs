@@ -135,7 +135,8 @@ fn with_processes(
 }
 
 fn with_sweep(options: &sweep::Options) -> Result<(Answer, PathBuf), String> {
-    let (sweep, folder) = sweep::measure(options)?;
+    let mut warnings = Vec::new();
+    let (sweep, folder) = sweep::measure(options, &mut warnings)?;
     // The counter is the last run of a complete sweep.
     sweep.counter.as_ref().ok_or(INTERRUPTED)?;
     for point in &sweep.points {
@@ -143,5 +144,5 @@ fn with_sweep(options: &sweep::Options) -> Result<(Answer, PathBuf), String> {
             return Err(format!("setting {} is not valid with seed {seed}: {reason}", point.cell.label()));
         }
     }
-    Ok((fanout::answer(&sweep, Vec::new()), folder))
+    Ok((fanout::answer(&sweep, warnings), folder))
 }

@@ -65,7 +65,7 @@ pub(super) struct Options {
 
 pub(super) fn run(options: &Options) -> Result<End, String> {
     let started = Instant::now();
-    let (sweep, folder) = measure(options)?;
+    let (sweep, folder) = measure(options, &mut Vec::new())?;
     let (runs, took) = (sweep.points.iter().map(|point| point.runs).sum::<usize>(), started.elapsed().as_secs_f64());
     print(&sweep::screen(&sweep, width()))?;
     let page = folder.join("sweep.html");
@@ -75,7 +75,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
 }
 
 /// Runs the sweep, and returns it with the folder that has its results.
-pub(super) fn measure(options: &Options) -> Result<(Sweep, PathBuf), String> {
+pub(super) fn measure(options: &Options, warnings: &mut Vec<String>) -> Result<(Sweep, PathBuf), String> {
     options.run.check_effects()?;
     let mut settings = options.run.settings()?;
     // A sweep measures how long nodes keep sending, so a slow setting is not a failure.
@@ -104,7 +104,7 @@ pub(super) fn measure(options: &Options) -> Result<(Sweep, PathBuf), String> {
         bar.inc(1);
         interrupts.load(Ordering::Relaxed) == 0
     };
-    let points = sweep::run(&settings, &cells, (options.seeds, jobs), &keep_running);
+    let points = sweep::run_with_warnings(&settings, &cells, (options.seeds, jobs), &keep_running, warnings);
     bar.finish_and_clear();
     let points = points?;
     let counter = if interrupts.load(Ordering::Relaxed) == 0 {

@@ -105,7 +105,9 @@ impl Axis {
     fn log_ticks(&self, most: usize) -> Vec<(f64, String)> {
         let (first, last) = (self.from.log10().floor() as i32, self.to.log10().ceil() as i32);
         let decades = (last - first).unsigned_abs() as usize;
-        let multiples: &[f64] = if decades * 3 <= most { &[1.0, 2.0, 5.0] } else { &[1.0] };
+        // A short axis could otherwise have a single tick.
+        let is_short = self.to < 50.0 * self.from;
+        let multiples: &[f64] = if is_short || decades * 3 <= most { &[1.0, 2.0, 5.0] } else { &[1.0] };
         let every = decades.div_ceil(most.max(1)).max(1);
         let mut ticks = Vec::new();
         for exponent in (first..=last).step_by(every) {

@@ -33,7 +33,7 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             bench.end_when_converged();
             let run = Observation::new(bench, std::iter::empty(), driver)?;
             let cell = Cell { strategy: "rumor".to_owned(), fanout, interval_ms, condition };
-            warnings.extend(run.warnings().into_iter().map(|warning| about(&cell, &warning)));
+            warnings.extend(run.warnings().into_iter().map(|warning| cell.labelled(&warning)));
             points.push(Point::of_run(cell, &run.run()));
         }
     }
@@ -41,13 +41,9 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
     Ok(answer(&sweep, warnings))
 }
 
-fn about(cell: &Cell, text: &str) -> String {
-    format!("{}, {}: {text}", cell.label(), cell.condition.name())
-}
-
 /// Summarizes a sweep of one strategy, with and without partitions.
 pub(crate) fn answer(sweep: &Sweep, mut warnings: Vec<String>) -> Answer {
-    warnings.extend(sweep.points.iter().find_map(|point| Some(about(&point.cell, &point.first_invalid.as_ref()?.1))));
+    warnings.extend(sweep.points.iter().find_map(|point| Some(point.cell.labelled(&point.first_invalid.as_ref()?.1))));
     let cost = |point: &Point| ratio(point.messages_per_op.mean);
     let limit = format!("under {MESSAGES_PER_OP_LIMIT}");
     let mut table = vec![row(&["fanout/ms", "calm: msgs/op", "latency", "partitioned: msgs/op", "catch-up", &limit])];

@@ -17,6 +17,7 @@ pub(super) struct Figures {
     seed: u64,
     valid: bool,
     reason: Option<String>,
+    pub(super) warnings: Vec<String>,
     messages_per_op: f64,
     bytes_per_op: f64,
     true_median_ms: Option<f64>,
@@ -45,6 +46,12 @@ impl Figures {
             seed: done.settings.seed,
             valid,
             reason: worst.filter(|_| !valid).map(|finding| format!("{}: {}", finding.checker, finding.message)),
+            warnings: judgement
+                .findings
+                .iter()
+                .filter(|found| found.is_warning)
+                .map(|found| found.message.clone())
+                .collect(),
             messages_per_op: judgement.messages_per_op,
             bytes_per_op: judgement.bytes_per_op,
             true_median_ms: tracked.map(|set| set.true_latency_ms.median),

@@ -37,6 +37,11 @@ impl Cell {
         }
     }
 
+    /// Prefixes a text with the cell's label and condition.
+    pub(crate) fn labelled(&self, text: &str) -> String {
+        format!("{}, {}: {text}", self.label(), self.condition.name())
+    }
+
     /// The settings of the run of this cell with this seed.
     #[must_use]
     pub fn settings(&self, common: &Settings, seed: u64) -> Settings {
@@ -70,6 +75,17 @@ pub fn run(
     cells: &[(Cell, Program)],
     (seeds, jobs): (u64, usize),
     done: &(dyn Fn() -> bool + Sync),
+) -> Result<Vec<Point>, String> {
+    run_with_warnings(common, cells, (seeds, jobs), done, &mut Vec::new())
+}
+
+/// Like [`run`], and appends the warnings of each cell's first run.
+pub(crate) fn run_with_warnings(
+    common: &Settings,
+    cells: &[(Cell, Program)],
+    (seeds, jobs): (u64, usize),
+    done: &(dyn Fn() -> bool + Sync),
+    warnings: &mut Vec<String>,
 ) -> Result<Vec<Point>, String> {
     let seeds_each = usize::try_from(seeds).unwrap_or(usize::MAX);
     let total = cells.len().saturating_mul(seeds_each);
@@ -107,7 +123,8 @@ pub fn run(
     let mut points = Vec::new();
     for (cell, _) in cells {
         let figures: Vec<Figures> = figures.by_ref().take(seeds_each.max(1)).flatten().collect();
-        if !figures.is_empty() {
+        if let Some(first) = figures.first() {
+            warnings.extend(first.warnings.iter().map(|warning| cell.labelled(warning)));
             points.push(Point::of(cell.clone(), &figures));
         }
     }

@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 pub use figures::{Point, Spread};
 pub use files::{csv, json, write_folder};
+pub(crate) use grid::run_with_warnings;
 pub use grid::{Cell, has_fanout, run};
 pub use plots::sheets;
 pub use spots::{Spot, spots};
