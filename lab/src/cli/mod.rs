@@ -45,7 +45,8 @@ enum Subcommands {
     Experiment(experiment::Options),
     /// Runs a Gossip Glomers challenge with its official options, under several partitions if it has any
     ///
-    /// Only Maelstrom's rules and the challenge's limits decide. Exit status: 0 passed, 1 not passed, 2 could not judge.
+    /// Only Maelstrom's rules and the challenge's limits decide. Exit status: 0 passed, 1 not passed, 2 could not
+    /// judge.
     Challenge(challenge::Options),
     /// Tests real node processes in real time: any program that speaks the Maelstrom protocol on stdin and stdout
     ///

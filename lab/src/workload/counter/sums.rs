@@ -45,8 +45,11 @@ fn ends(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
         found.note(view.final_validity(), message);
         let uses_seq_kv = view.trace.messages.iter().any(|sent| view.node(sent.to as usize) == Service::SeqKv.name());
         if uses_seq_kv && last.iter().any(|(_, total)| sums.allow(i128::from(*total))) {
-            found.warn("The nodes use seq-kv, and some final reads were right. Likely cause: stale reads. Only a request that \
-                 changes seq-kv, such as a write of a new value, advances a node to the newest state.".to_owned());
+            found.warn(
+                "The nodes use seq-kv, and some final reads were right. Likely cause: stale reads. Only a request \
+                 that changes seq-kv, such as a write of a new value, advances a node to the newest state."
+                    .to_owned(),
+            );
         }
     }
     if sums.died > 0 {
