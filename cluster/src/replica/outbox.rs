@@ -109,6 +109,8 @@ pub(super) struct Outbox {
     /// neither side has to wait for a timer.
     buffered: HashMap<Arc<str>, (Bytes, Sum)>,
     scratch: Vec<u8>,
+    /// The message in `scratch` is a probe, which no other member can send instead.
+    is_probe: bool,
     /// Since when gossip has been short of memory.
     short_since: Option<Instant>,
     is_postponing: bool,
@@ -251,6 +253,7 @@ impl Replica {
         if self.outbox.is_postponing {
             return None;
         }
+        self.outbox.is_probe = node.member().is_some_and(Member::has_probe);
         if self.form == Form::Compact && node.next_peer().is_some() {
             let max_bytes = node.config().max_message_bytes;
             return node.poll_compact(now, max_bytes, out).ok()?.map(Transmit::Gossip);
@@ -267,7 +270,7 @@ impl Replica {
         if is_large && self.status.level_allowed_by(peer).is_none_or(|level| level == 0) {
             return self.counts.one(Count::NoLink);
         }
-        if message.len() >= SUPPLY_BYTES && self.status.is_supplied_by_another(peer) {
+        if message.len() >= SUPPLY_BYTES && !self.outbox.is_probe && self.status.is_supplied_by_another(peer) {
             return;
         }
         let mut link = self.outbox.connections.get_mut(peer);

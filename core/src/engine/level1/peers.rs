@@ -43,6 +43,12 @@ pub(super) struct Debt {
     pub(super) stuck: Option<Stuck>,
 }
 
+impl Debt {
+    pub(super) fn is_full_pass_due(&self, now: Instant) -> bool {
+        self.is_reachable && self.full_pass_at.is_some_and(|at| at <= now)
+    }
+}
+
 /// The peer has the same version vector and a different state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stuck {

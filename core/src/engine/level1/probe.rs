@@ -179,7 +179,7 @@ impl<S: Product> Engine<S> {
 
     /// The receiver of the next probe, if one waits.
     #[inline]
-    pub(in crate::engine) fn next_probe(&self) -> Option<NodeIndex> {
+    pub(crate) fn next_probe(&self) -> Option<NodeIndex> {
         self.level1.as_deref()?.outbox.queued.last().map(|queued| queued.to)
     }
 

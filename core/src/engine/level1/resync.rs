@@ -32,8 +32,8 @@ pub(super) const CATCH_UP_TIMEOUT_MS: u64 = 3_000;
 const PASS_INTERVAL_MS: u64 = 1_000;
 /// The time between two passes with a peer whose entries this node refuses, usually because its store is full.
 const FULL_INTERVAL_MS: u64 = 5_000;
-/// How long a full node that may store deleted values defers entries before it refuses them. After a pass, the remains
-/// of the freed keys can keep their space for a second.
+/// How long entries are still deferred after a pass that has freed little. The remains of a key can keep their space
+/// for a second.
 const DEFER_MS: u64 = 2_000;
 /// A pass that frees this share of the store shows that deleted values had filled it.
 const STALE_SHARE: f64 = 1.0 / 32.0;
@@ -270,7 +270,9 @@ impl<S: Product> Context<'_, S> {
             for_debt.into_iter().chain(peer.debt.full_pass_at.filter(|_| peer.debt.is_reachable)).min()
         };
         let in_turn = (0..peers.len()).map(|step| (resync.turn + step) % peers.len());
-        let first = in_turn.filter_map(|at| Some((due_at(&peers[at])?.max(self.now), at))).min_by_key(|(due, _)| *due);
+        let first = in_turn
+            .filter_map(|at| Some((due_at(&peers[at])?.max(self.now), at)))
+            .min_by_key(|(due, at)| (*due, !peers[*at].debt.is_full_pass_due(self.now)));
         resync.wake_at = first.map_or(NEVER, |(due, _)| due);
         if resync.paid == resync.latest {
             resync.missed.clear();
@@ -309,7 +311,11 @@ impl<S: Product> Context<'_, S> {
             Phase::CatchingUp { .. } if self.state.resync.target.is_reached(&self.replica.causality.rows) => {
                 self.advance_pass(Pass { phase: Phase::Freeing { next: 0 }, ..pass })
             }
-            Phase::CatchingUp { until } if until <= self.now => Some(self.ask(pass, 0, 0)),
+            Phase::CatchingUp { until } if until <= self.now => {
+                // The missing dots may be those of another peer, which this node refuses.
+                let is_full = self.state.peers.all().iter().any(|peer| peer.debt.is_full_pass_due(self.now));
+                (!is_full).then(|| self.ask(pass, 0, 0))
+            }
             Phase::CatchingUp { .. } => {
                 self.state.resync.wake_at = self.now.plus_ms(POLL_MS);
                 Some(pass)
@@ -448,10 +454,11 @@ impl<S: Product> Engine<S> {
             if peer.debt.full_pass_at.is_none() {
                 // The store may be full only because staged writes reserve space. The peer then gets time to retry.
                 let is_stale = is_full && cx.replica.staged() == 0 && (cx.has_debts() || peer.debt.required.is_none());
-                let defers_until = is_stale.then(|| now.plus_ms(cx.interval_ms(DEFER_MS)));
+                let defers_until = is_stale.then(|| now.plus_ms(cx.interval_ms(FULL_INTERVAL_MS)));
                 let debt = &mut cx.state.peers.get_mut(from)?.debt;
                 debt.full_pass_at = Some(now.plus_ms(if is_stale { 0 } else { PASS_INTERVAL_MS }));
                 debt.defers_until = defers_until;
+                cx.state.resync.pass.take_if(|pass| is_stale && !pass.is_full);
                 cx.state.resync.wake(now);
             }
             Some(is_full && now < cx.state.peers.get(from)?.debt.defers_until?)
