@@ -16,6 +16,9 @@ use crate::status::Names;
 
 /// A term ends after this long without progress.
 pub(super) const STALL_TIMEOUT_US: u64 = 4_000_000;
+/// Each unconfirmed change extends that time up to a limit, because members merge a transaction in one step.
+const EXTENSION_PER_CHANGE_US: u64 = 100;
+const EXTENSION_MAX_US: u64 = 30_000_000;
 const HEARTBEAT_INTERVAL_US: u64 = 500_000;
 const RETRY_INTERVAL_US: u64 = 50_000;
 /// While a round is in flight, further writes wait for half of its usual time, and at least this long, to share the
@@ -85,6 +88,8 @@ pub(super) struct Leader {
     progress_at: u64,
     transmitted_at: u64,
     round_trip_us: u64,
+    /// See [`EXTENSION_PER_CHANGE_US`].
+    extension_us: u64,
     /// The batches that no round includes yet, and the others with the id of their round.
     pub(super) unsent: VecDeque<Waiter>,
     sent: VecDeque<(u64, Waiter)>,
@@ -230,8 +235,12 @@ impl Leader {
         let is_waiting = self.has_taken_over && self.confirmed < self.awaited && !self.is_blocked;
         self.is_lagging =
             is_waiting && (self.confirmed.max(self.started_at)..heard_at).contains(&now.saturating_sub(LAG_MAX_US));
-        let is_stalled =
-            now >= heard_at.min(self.progress_at).max(self.started_at).max(self.transmitted_at) + STALL_TIMEOUT_US;
+        let deadline = heard_at.min(self.progress_at).max(self.started_at).max(self.transmitted_at) + STALL_TIMEOUT_US;
+        let unconfirmed = member.latest_change().saturating_sub(self.reached(&voters, |_, answer| answer.stored.1));
+        let extension_us = if self.confirmed > 0 { unconfirmed.saturating_mul(EXTENSION_PER_CHANGE_US) } else { 0 };
+        // The changes can be confirmed before the ceiling is.
+        self.extension_us = if now < deadline { extension_us } else { extension_us.max(self.extension_us) };
+        let is_stalled = now >= deadline + self.extension_us.min(EXTENSION_MAX_US);
         if is_stalled { Err("no quorum has confirmed anything for 4 s") } else { Ok(()) }
     }
 

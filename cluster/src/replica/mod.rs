@@ -36,7 +36,7 @@ use rumormill_core::{Node, Receipt};
 use rumormill_store::node::{Disk, Written};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::clock::Clock;
 use crate::config::Config;
@@ -63,6 +63,9 @@ pub(crate) use {edit::NAME_BYTES_MAX, evictor::Capacity, held::own_position};
 const YIELD_AFTER_BYTES: usize = 32 << 10;
 /// The same after a slow step of the core's timers. The runtime would allow 128 in a row before it polls any socket.
 const YIELD_AFTER: Duration = Duration::from_micros(500);
+/// After a commit of this length, the task pauses until the connections have answered the peers' failure detectors.
+const PAUSE_AFTER: Duration = Duration::from_millis(250);
+const PAUSE: Duration = Duration::from_millis(5);
 /// Commands handled between two flushes.
 const COMMAND_BATCH_SIZE: usize = 64;
 /// The period of housekeeping.
@@ -249,7 +252,13 @@ impl Replica {
                     }
                 }
                 () = self.quorum.input() => {}
-                written = finished(&mut self.disk_write) => self.handle_written(written?)?,
+                written = finished(&mut self.disk_write) => {
+                    let started = Instant::now();
+                    self.handle_written(written?)?;
+                    if started.elapsed() >= PAUSE_AFTER {
+                        sleep(PAUSE).await;
+                    }
+                }
                 () = self.status.pools.clients.recalled.notified(), if self.balance.has_lent => {}
                 () = &mut timer => {
                     let started = Instant::now();

@@ -268,6 +268,24 @@ fn a_crash_at_any_point_of_a_large_transaction_leaves_the_old_set_or_the_new_one
 }
 
 #[test]
+fn a_primary_keeps_its_term_while_a_large_transaction_is_merged() {
+    let mut world = World::new(3, false, 0);
+    world.configure = |config| config.core.config.strategy = Strategy::Relay;
+    world.restart(0..3);
+    assert_eq!((world.ask(0, "INCR n"), world.primaries()), (":1".into(), vec![0]));
+    let reply =
+        world.send(0, &(0..30_000).fold("SADD set".into(), |line: String, at| line + &format!(" {at}"))).unwrap();
+    // Merging takes no simulated time, so the answers are delayed instead.
+    for _ in 0..5 {
+        world.block(|_, to| to == 0);
+        world.run(1);
+    }
+    world.heal(3);
+    world.until(5, |_| reply.is_finished());
+    assert_eq!(reply.now_or_never().unwrap().unwrap(), ":30000");
+}
+
+#[test]
 fn a_slow_follower_becomes_unready_and_slows_writers_only_if_it_is_needed() {
     let mut world = World::new(3, false, 0);
     world.configure = |config| config.core.config.strategy = Strategy::Relay;
