@@ -121,6 +121,11 @@ impl Batch {
         self.account();
     }
 
+    /// Whether an open transaction takes memory from the pool.
+    pub(super) fn has_large_transaction(&self) -> bool {
+        self.reserved() > 0 && self.session.client.profile.activity().queued.is_some()
+    }
+
     /// The bytes that the buffers take from the pool.
     pub(super) fn reserved(&self) -> usize {
         self.output.bytes() + self.reservation.bytes()

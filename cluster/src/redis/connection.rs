@@ -70,8 +70,6 @@ pub(super) async fn serve(
         has_ended: false,
         is_busy: false,
         request_deadline: None,
-        release_at: None,
-        is_released: false,
     };
     tokio::select! {
         biased;
@@ -96,9 +94,6 @@ struct Connection<'s, S> {
     is_busy: bool,
     /// When the client must have continued its request, or have authenticated.
     request_deadline: Option<Instant>,
-    /// When the spare buffers of the latest batch are released, and whether that has happened.
-    release_at: Option<Instant>,
-    is_released: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
@@ -106,6 +101,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     async fn run(&mut self, mut batch: Box<Batch>, mut stops: watch::Receiver<bool>) -> io::Result<()> {
         let mut stopped = pin!(async { drop(stops.wait_for(|stops| *stops).await) });
         let mut queue = Queue::Reads;
+        // The connection is idle after two ticks without a batch. Resetting a timer for each batch would cost more.
+        let (mut tick, mut idle_ticks) = (pin!(sleep(IDLE_TIME / 2)), 0);
         while !batch.session.client.is_closing {
             if self.outbox.is_full() && batch.grant.is_none() {
                 self.await_output(&mut batch).await?;
@@ -116,12 +113,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 Ok(false) if self.has_ended => return Ok(()),
                 Ok(false) => {
                     let (mailbox, is_idle) = (batch.session.client.pubsub.mailbox().cloned(), self.outbox.is_empty());
+                    let has_spare = (batch.reserved() > 0 || self.is_busy) && !batch.requests.is_incomplete();
                     tokio::select! {
                         biased;
                         result = self.await_request(&mut batch) => result?,
                         () = &mut stopped => return Ok(()),
                         Some(messages) = async { Some(mailbox?.receive(is_idle).await) } => {
                             self.send_messages(&mut batch, messages).await?;
+                        }
+                        () = &mut tick, if has_spare && idle_ticks < 2 => {
+                            tick.as_mut().reset(deadline_after(IDLE_TIME / 2));
+                            idle_ticks += 1;
+                            if idle_ticks == 2 {
+                                self.is_busy = false;
+                                batch.release();
+                            }
                         }
                     }
                     continue;
@@ -130,7 +136,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
             // The replica task drops a batch when the node stops.
             let Some(executed) = self.execute(queue, batch).await else { return Ok(()) };
-            (batch, self.release_at, self.is_released) = (executed, None, false);
+            (batch, idle_ticks) = (executed, 0);
             self.send(&mut batch).await?;
             queue = Queue::Reads;
             match batch.session.pause.take() {
@@ -203,18 +209,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         self.request_deadline =
             is_timed.then(|| self.request_deadline.unwrap_or_else(|| deadline_after(CLIENT_TIMEOUT)));
         let Some(deadline) = self.request_deadline else {
-            if batch.reserved() == 0 && self.outbox.is_empty() {
-                return self.transfer(batch, true).await;
-            }
-            if batch.reserved() == 0 || self.is_released || is_incomplete {
+            if is_blocked || batch.has_large_transaction() {
                 return self.transfer_or_give_way(batch, true).await;
             }
-            let release_at = *self.release_at.get_or_insert_with(|| deadline_after(IDLE_TIME));
-            return timeout_at(release_at, self.transfer(batch, true)).await.unwrap_or_else(|_| {
-                self.is_released = true;
-                batch.release();
-                Ok(())
-            });
+            return self.transfer(batch, true).await;
         };
         tokio::select! {
             biased;
@@ -237,13 +235,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             if let Ok(result) = timeout(std::mem::replace(&mut delay, STALL_TIME), self.transfer(batch, reads)).await {
                 return result;
             }
-            let client = &batch.session.client;
-            let has_transaction = batch.reserved() > 0 && client.profile.activity().queued.is_some();
-            if (has_transaction || !self.outbox.is_written()) && self.shared.pool.is_tight() {
+            if (batch.has_large_transaction() || !self.outbox.is_written()) && self.shared.pool.is_tight() {
                 tracing::warn!(
                     "disconnecting Redis client {}, which has stalled for 15 s while others need its memory; read \
                      replies and finish transactions sooner, or raise --max-memory",
-                    client.id
+                    batch.session.client.id
                 );
                 return Err(io::ErrorKind::TimedOut.into());
             }
