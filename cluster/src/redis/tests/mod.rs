@@ -77,9 +77,9 @@ impl Server {
 
     /// Applies to new connections.
     #[cfg(feature = "redis-scripts")]
-    fn shorten_script_timeout(&mut self) {
+    fn set_script_timeout(&mut self, ms: u64) {
         let shared = Shared::new(self.node.handle().clone(), self.shared.config.clone());
-        self.shared = Arc::new(Shared { script_timeout: std::time::Duration::from_millis(200), ..shared });
+        self.shared = Arc::new(Shared { script_timeout: std::time::Duration::from_millis(ms), ..shared });
     }
 
     fn connect(&self) -> Client {

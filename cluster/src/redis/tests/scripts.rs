@@ -5,7 +5,10 @@ use crate::eviction::Policy;
 use crate::redis::context::RedisConfig;
 
 async fn start() -> (Server, Client) {
-    let (server, mut client) = super::memory::start(64, Policy::NoEviction).await;
+    let (mut server, _) = super::memory::start(64, Policy::NoEviction).await;
+    // The limit is in real time, so a busy machine could reach the default.
+    server.set_script_timeout(300_000);
+    let mut client = server.connect();
     client.expect("FLUSHDB => +OK").await;
     (server, client)
 }
@@ -173,7 +176,7 @@ async fn nodes_have_their_own_random_numbers() {
 #[tokio::test(start_paused = true)]
 async fn an_endless_script_times_out_and_changes_nothing() {
     let (mut server, mut client) = start().await;
-    server.shorten_script_timeout();
+    server.set_script_timeout(200);
     let cases = "while true do pcall(function() while true do end end) end => the time limit
         table.insert({}, -2 ^ 31, 1) => the time limit
         return ('a'):rep(99):find(('a*'):rep(50) .. 'b') => the time limit
