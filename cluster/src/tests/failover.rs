@@ -246,22 +246,20 @@ fn a_crash_at_any_point_of_a_large_transaction_leaves_the_old_set_or_the_new_one
             world.crash(primary);
             world.until(20, |world| !world.primaries().is_empty());
             let successor = world.primaries()[0];
-            // The former primary may deliver the transaction after its restart.
-            for check in 0..40 {
+            let mut check = |world: &mut World| {
                 let found = world.ask(successor, "SCARD set");
                 assert!(found == new || found == old && !is_acknowledged, "step {steps}: {found}, not {old} or {new}");
-                if check == 0 {
-                    outcomes.insert(found == new);
-                    world.revive(primary);
-                }
                 old = found;
-            }
+                old == new
+            };
+            outcomes.extend((0..10).map(|_| check(&mut world)));
             if is_acknowledged {
                 break;
             }
-            world.restart([]);
-            world.run(2);
-            old = world.ask(successor, "SCARD set");
+            // The former primary may deliver the transaction from its disk, in parts if a checkpoint has rewritten it.
+            world.restart([primary]);
+            world.run(5);
+            check(&mut world);
         }
         assert_eq!(outcomes.len(), 2, "crashes came before and after the arrival");
     }
