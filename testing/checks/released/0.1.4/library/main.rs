@@ -38,7 +38,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for (title, body) in imports {
         let has_failed = request(&n1, "POST", "/import/key", body).await?.contains("\"error\"");
         tokio::time::sleep(Duration::from_secs(10)).await;
-        let stored = request(&n2, "GET", "/keys/cart", String::new()).await?;
+        let stored = request(&n2, "GET", "/keys/cart?entries", String::new()).await?;
         let fields: Vec<_> = ["apple", "fig", "pear", "plum"].into_iter().filter(|field| stored.contains(field)).collect();
         println!("{title}: failed {has_failed}, the peer has {fields:?}");
     }
