@@ -82,8 +82,12 @@ pub(super) fn cycle(rank: u32, count: u32, seed: u64) -> impl Iterator<Item = u3
     let is_prime = |n: &u32| (2..*n).take_while(|it| it * it <= *n).all(|it| !n.is_multiple_of(it));
     let prime = (count.max(2)..u32::MAX).find(is_prime).unwrap_or(count);
     let stride = 1 + (((seed >> 32) * u64::from(prime - 1)) >> 32) as u32;
-    let step = move |at: &u32| (at + stride).checked_rem(prime).filter(|next| *next != rank);
-    core::iter::successors(step(&rank), step).filter(move |at| *at < count).take(SPARE_DRAWS)
+    // The positions from `count` on are skipped, which favours their neighbours. So the ranks are rotated at random.
+    let rotation = (seed as u32).checked_rem(count).unwrap_or(0);
+    let start = (rank + count - rotation).checked_rem(count).unwrap_or(0);
+    let step = move |at: &u32| (at + stride).checked_rem(prime).filter(|next| *next != start);
+    let positions = core::iter::successors(step(&start), step).filter(move |at| *at < count);
+    positions.filter_map(move |at| (at + rotation).checked_rem(count)).take(SPARE_DRAWS)
 }
 
 /// Returns a random number below `bound`, using Lemire's multiplication method (2019). The rejection step is omitted

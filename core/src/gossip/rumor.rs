@@ -88,6 +88,7 @@ impl<S: Storage> Rumor<S> {
         // Up to K rumors follow their cycles. With a fanout of 1, that would take one hop per member.
         let cycles = if k > 1 && shared.keeps(Rule::Cycle) { usize::from(k) } else { 0 };
         self.is_patient &= self.rumors.len() <= cycles.max(1);
+        let unanswered_max = if self.may_wait() { 3 } else { 2 };
         let Shared { fanout, rng, peers, agreement, ranks, .. } = shared;
         let offer = |peers: &mut Peers<S>, peer| {
             let vector = peers.vector(peer).unwrap_or(&[]);
@@ -96,7 +97,7 @@ impl<S: Storage> Rumor<S> {
                 && !agreement.contains(peer)
                 && self.rumors.iter().any(|rumor| rumor.is_news_to(peer, vector));
             if is_eligible {
-                let want = if peers.unanswered_count(peer) >= 2 { Want::Reply } else { Want::Nothing };
+                let want = if peers.unanswered_count(peer) >= unanswered_max { Want::Reply } else { Want::Nothing };
                 let why = Reasons { lane: Some(Lane::Push), rumors: true, delta: false, want, burst: MAX_BURST };
                 peers.enqueue(peer, why);
             }
@@ -111,6 +112,11 @@ impl<S: Storage> Rumor<S> {
         if peers.first().is_none() {
             self.all_sent();
         }
+    }
+
+    /// Whether confirmations can wait. The only holder of a change may be cut off, or about to power down.
+    fn may_wait(&self) -> bool {
+        self.is_patient && self.unacknowledged == 0
     }
 
     /// Assigns the pending rumors to a new push.

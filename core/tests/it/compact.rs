@@ -285,5 +285,5 @@ fn message_sizes_are_stable() {
     while calm.members[3].next_peer().is_none() {
         calm.wait();
     }
-    assert_eq!(calm.lengths(3), (765, 194), "25 nodes, 50 values");
+    assert_eq!(calm.lengths(3), (730, 184), "25 nodes, 50 values");
 }

@@ -23,18 +23,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0xb700_16b6_7531_4c6d,
+    0x0f4d_bf14_0251_a698,
     0x52d7_e4b0_5ccd_a22b,
-    0xabd3_ebf5_e860_3a47,
-    0x7fb7_f4a5_da15_7e7d,
+    0x2979_8a2d_556c_0f4d,
+    0xadae_3fc2_bcba_d4d4,
     0x539e_ba6d_9d5b_a493,
-    0x4f29_4422_d109_eecf,
-    0x9b54_14b1_0294_b622,
+    0x55fc_580b_c190_f879,
+    0x641b_2e01_f4fb_23a5,
     0x02f5_cbba_efb2_af1a,
-    0x5411_173c_172d_17b9,
-    0x4fae_6e33_5458_5891,
+    0xf03b_ffd2_e00b_7a1d,
+    0x084c_6edf_b715_1770,
     0x4c52_9fe1_4956_1a7c,
-    0x47a0_fc91_7131_d6dd,
+    0x2319_7a32_662b_21f4,
 ];
 
 /// FNV-1a.

@@ -227,12 +227,14 @@ mod tests {
     fn deadline_grows_logarithmically_beyond_25_nodes() {
         let sends = |nodes, ms: u64| {
             let mut run = send_until(10_000 + ms, &[]);
-            run.settings.nodes = nodes;
+            (run.settings.nodes, run.trace.final_us) = (nodes, 40_000_000);
             run
         };
-        sends(25, 4_500).finds("silence", Validity::Invalid, &["the last after 4.5 s"]);
-        sends(625, 8_000).is_silent("silence");
-        sends(625, 8_500).finds("silence", Validity::Invalid, &["the last after 8.5 s"]);
+        sends(5, 4_500).finds("silence", Validity::Invalid, &["the last after 4.5 s"]);
+        sends(25, 10_000).is_silent("silence");
+        sends(25, 10_500).finds("silence", Validity::Invalid, &["the last after 10.5 s"]);
+        sends(625, 20_000).is_silent("silence");
+        sends(625, 20_500).finds("silence", Validity::Invalid, &["the last after 20.5 s"]);
     }
 
     #[test]

@@ -36,9 +36,8 @@ impl<S: Storage> Rumor<S> {
         if self.settle(shared) {
             return;
         }
-        // The only holder of a change does not wait: it may be cut off, or about to power down.
         let left_ms = patience_ms(shared).saturating_sub(now.ms_since(self.last_change));
-        if self.is_patient && self.unacknowledged == 0 && left_ms > 0 {
+        if self.may_wait() && left_ms > 0 {
             // The timer keeps running, so that a node that loses its patience polls as soon as one under load would.
             let interval = shared.interval(Lane::Push);
             let delay_ms = left_ms.min((BUSY_INTERVALS - 1) * interval) + shared.jittered(interval);
