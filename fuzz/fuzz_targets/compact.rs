@@ -1,7 +1,7 @@
 //! Fuzzes gossip messages in the compact form.
 //!
 //! ```text
-//! cargo +nightly fuzz run compact -- -max_total_time=240
+//! cargo fuzz run -s none compact -- -max_total_time=240
 //! ```
 //!
 //! [`rumormill_fuzz::compact`] describes the invariants.

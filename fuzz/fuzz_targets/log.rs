@@ -1,7 +1,7 @@
 //! Fuzzes recovery from a damaged log at feature level 1.
 //!
 //! ```text
-//! cargo +nightly fuzz run log -- -max_total_time=240
+//! cargo fuzz run -s none log -- -max_total_time=240
 //! ```
 //!
 //! [`rumormill_fuzz::log`] describes the invariants.

@@ -1,7 +1,7 @@
 //! Fuzzes the string patterns of Lua scripts.
 //!
 //! ```text
-//! cargo +nightly fuzz run lua_pattern -- -max_total_time=240
+//! cargo fuzz run -s none lua_pattern -- -max_total_time=240
 //! ```
 //!
 //! [`rumormill_fuzz::lua::check_pattern`] describes the invariants.

@@ -1,7 +1,7 @@
 //! Fuzzes the formats of the Lua library `struct`.
 //!
 //! ```text
-//! cargo +nightly fuzz run lua_struct -- -max_total_time=240
+//! cargo fuzz run -s none lua_struct -- -max_total_time=240
 //! ```
 //!
 //! [`rumormill_fuzz::lua::check_struct`] describes the invariants.

@@ -1,7 +1,7 @@
 //! Drives nodes with arbitrary lines, gossip and times.
 //!
 //! ```text
-//! cargo +nightly fuzz run node -- -dict=fuzz/dict -max_total_time=240
+//! cargo fuzz run -s none node -- -dict=fuzz/dict -max_total_time=240
 //! ```
 //!
 //! The input is a script with one step per line. [`rumormill_fuzz::script`] describes the syntax and

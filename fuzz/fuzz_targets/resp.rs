@@ -1,7 +1,7 @@
 //! Fuzzes the parser of Redis requests.
 //!
 //! ```text
-//! cargo +nightly fuzz run resp -- -max_total_time=240
+//! cargo fuzz run -s none resp -- -max_total_time=240
 //! ```
 //!
 //! [`rumormill_fuzz::resp`] describes the invariants.

@@ -1,7 +1,7 @@
 //! Fuzzes sealed datagrams.
 //!
 //! ```text
-//! cargo +nightly fuzz run seal -- -max_total_time=240
+//! cargo fuzz run -s none seal -- -max_total_time=240
 //! ```
 //!
 //! [`rumormill_fuzz::seal`] describes the invariants.

@@ -1,11 +1,13 @@
 //! Fuzzes typed keys against a model of their merge rules.
 //!
 //! ```text
-//! cargo +nightly fuzz run typed -- -max_total_time=240
+//! cargo fuzz run -s none typed -- -max_total_time=240
 //! ```
 //!
 //! [`rumormill_fuzz::typed`] describes the input.
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| _ = rumormill_fuzz::typed::check(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    rumormill_fuzz::typed::check(data);
+});

@@ -226,7 +226,10 @@ impl Exchange {
         self.now_us = self.now_us.max(last_us);
         self.is_altered = false;
         let (until_us, before) = (self.now_us + CONVERGENCE_TIMEOUT_US, self.network.counts().sent);
-        while self.node(FIRST).digest() != self.node(SECOND).digest() {
+        // A key expires at slightly different times on the two nodes, and leaves a digest only when a timer fires.
+        while self.node(FIRST).digest() != self.node(SECOND).digest()
+            || State::of(self.node(FIRST)) != State::of(self.node(SECOND))
+        {
             if self.is_full() {
                 return;
             }

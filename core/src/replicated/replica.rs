@@ -4,7 +4,10 @@
 #[cfg(feature = "alloc")]
 use super::Edit;
 use super::staged::Staged;
-use super::{Bound, GcWatermark, Lane, LwwMap, Membership, Merged, Product, Refused, Store, WriteError, archive_node};
+use super::{
+    Bound, GcWatermark, Lane, LwwMap, Membership, Merged, Product, Refused, Replicated as _, Store, WriteError,
+    archive_node,
+};
 use crate::causality::{Causality, Dot, Entry, HybridClock, Mark, RowId, RowRefused, Sum};
 use crate::id::NodeIndex;
 use crate::storage::Limits;
@@ -308,8 +311,10 @@ impl<S: Product> Replica<S> {
                 return Outcome::Forgotten;
             }
         } else if let Some(stamp_us) = LwwMap::<S>::stamp_of(entry) {
-            // A dot that was seen is final: its entry is either stored or dead.
-            if row.contains(dot.seq) && stamp_us <= map.watermark().stamp_us {
+            // A dot that was seen is final: its entry is either stored or dead. A stored one may have been corrupted
+            // in transit, so it is merged again.
+            let is_stored = || map.seek(dot.row, dot.seq.saturating_sub(1)).is_some_and(|at| map.seq(at) == dot.seq);
+            if row.contains(dot.seq) && stamp_us <= map.watermark().stamp_us && !is_stored() {
                 return Outcome::Known;
             }
             // The rule above requires that the dot of every merged entry is marked.

@@ -6,7 +6,7 @@ marks its blocks. Each level includes the previous one:
 
     gate       needs the debug programs and examples, curl, openssl and redis-cli
     campaign   also needs haproxy, nutcracker, redis-server, PyPI and crates.io
-    build      really installs and builds; also needs qemu-system-arm, cargo-fuzz and a nightly toolchain
+    build      really installs and builds; also needs qemu-system-arm and cargo-fuzz
 
 At the level `gate`, the pages run in parallel if each can have a network namespace. Otherwise they run one at a time,
 and the ports that they name must be free, except 6379: a free port replaces it, because a Redis often runs there.
