@@ -22,7 +22,9 @@ pub(super) const SRC: &str = "{\"src\": \"";
 pub(super) const DEST: &str = "\", \"dest\": \"";
 
 /// Size of the write buffer, in bytes.
-const BUFFER_BYTES: usize = 256;
+const BUFFER_BYTES: usize = if DIRECT { 0 } else { 256 };
+/// Without the feature `fast`, each piece goes straight to the sink, which takes less code and stack.
+const DIRECT: bool = !cfg!(feature = "fast");
 
 /// Writes JSON fragments to a sink and records whether all of them fit. Short fragments are buffered, in the sink's
 /// spare capacity or in `stage`, so that the sink receives few large writes.
@@ -48,7 +50,7 @@ impl<'w, W: Sink> Out<'w, W> {
     /// Bytes written so far.
     #[must_use]
     pub const fn written(&self) -> usize {
-        self.flushed + self.staged
+        if DIRECT { self.flushed } else { self.flushed + self.staged }
     }
 
     /// Flushes the buffer and returns the total number of bytes written.
@@ -72,6 +74,9 @@ impl<'w, W: Sink> Out<'w, W> {
 
     #[inline]
     fn flush(&mut self) {
+        if DIRECT {
+            return;
+        }
         match &self.stage {
             Some(stage) if !W::LENDS => self.full |= self.sink.put(stage.get(..self.staged).unwrap_or(&[])).is_err(),
             _ => self.sink.take(self.staged),
@@ -83,6 +88,11 @@ impl<'w, W: Sink> Out<'w, W> {
     /// Writes bytes that are already JSON-encoded.
     #[cfg_attr(feature = "fast", inline(always))]
     pub fn raw(&mut self, bytes: &[u8]) {
+        if DIRECT {
+            self.full |= self.sink.put(bytes).is_err();
+            self.flushed += bytes.len();
+            return;
+        }
         let (start, end) = (self.staged, self.staged + bytes.len());
         let Some(place) = self.stage().get_mut(start..end) else {
             return self.raw_slow(bytes);
@@ -95,6 +105,9 @@ impl<'w, W: Sink> Out<'w, W> {
     /// Like [`Out::raw`], optimized for short slices whose length is unknown at compile time.
     #[inline]
     pub fn short(&mut self, bytes: &[u8]) {
+        if DIRECT {
+            return self.raw(bytes);
+        }
         let (start, end) = (self.staged, self.staged + bytes.len());
         let Some(place) = self.stage().get_mut(start..end) else {
             return self.raw_slow(bytes);
