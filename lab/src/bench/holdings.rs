@@ -121,6 +121,7 @@ impl Epoch {
 /// A value that a client added.
 #[derive(Clone, Debug)]
 struct TrackedValue {
+    value: i64,
     /// The operation that added it.
     op: usize,
     /// The node that received the request. Cleared when that node loses its disk and must get the value from peers.
@@ -140,7 +141,8 @@ pub(super) struct Holdings {
     tracks_values: bool,
     /// With disks: the maximum time until data received from peers is durable.
     durability_lag_us: Option<Micros>,
-    tracked: BTreeMap<i64, TrackedValue>,
+    /// Sorted by value.
+    tracked: Vec<TrackedValue>,
     epochs: Vec<Epoch>,
     /// Epochs by the node and number that identify them in messages.
     named: HashMap<(usize, u64), EpochId>,
@@ -167,7 +169,7 @@ impl Holdings {
             workload: settings.workload,
             tracks_values: settings.workload.data_type().follows_values(),
             durability_lag_us: settings.has_disks.then_some(durability_lag_us),
-            tracked: BTreeMap::new(),
+            tracked: Vec::new(),
             epochs: Vec::new(),
             named: HashMap::new(),
             epoch: vec![None; settings.seats()],
@@ -185,7 +187,7 @@ impl Holdings {
 
     /// Whether every tracked value has reached every node.
     pub(super) fn is_complete(&self) -> bool {
-        self.tracked.values().rev().all(|value| !value.since.contains(&NEVER))
+        self.tracked.iter().rev().all(|value| !value.since.contains(&NEVER))
     }
 
     /// Whether clients add to a counter and subtract from it.
@@ -205,15 +207,32 @@ impl Holdings {
     pub(super) fn watch(&mut self, value: i64, op: usize, by: usize) {
         if self.tracks_values {
             let nodes = self.epoch.len();
-            let unseen =
-                || TrackedValue { op, by: Some(by), at: vec![NEVER; nodes], since: vec![NEVER; nodes], sent: false };
-            let tracked = self.tracked.entry(value).or_insert_with(unseen);
-            // The value was requested before, perhaps from a node that was down. The node that accepts it now is its
-            // author.
-            if tracked.at.iter().all(|at| *at == NEVER) {
-                *tracked = unseen();
+            let unseen = || TrackedValue {
+                value,
+                op,
+                by: Some(by),
+                at: vec![NEVER; nodes],
+                since: vec![NEVER; nodes],
+                sent: false,
+            };
+            match self.position(value) {
+                Err(index) => self.tracked.insert(index, unseen()),
+                // The value was requested before, perhaps from a node that was down. The node that accepts it now is
+                // its author.
+                Ok(index) if self.tracked[index].at.iter().all(|at| *at == NEVER) => self.tracked[index] = unseen(),
+                Ok(_) => {}
             }
         }
+    }
+
+    /// The index of a tracked value, or where to insert it. O(1) for consecutive values, which generated ones are.
+    fn position(&self, value: i64) -> Result<usize, usize> {
+        let all @ [first, ..] = self.tracked.as_slice() else { return Err(0) };
+        let guess = value.wrapping_sub(first.value) as usize;
+        if guess < all.len() && all[guess].value == value {
+            return Ok(guess);
+        }
+        all.binary_search_by_key(&value, |tracked| tracked.value)
     }
 
     /// Records that a node received a message's contents.
@@ -246,7 +265,8 @@ impl Holdings {
     pub(super) fn sends(&mut self, from: usize, mut seen: Observed) -> Carried {
         self.is_level_1[from] = seen.is_level_1;
         seen.values.retain(|value| {
-            let Some(tracked) = self.tracked.get_mut(value) else { return false };
+            let Ok(index) = self.position(*value) else { return false };
+            let tracked = &mut self.tracked[index];
             tracked.sent = true;
             // A node with a disk sends its own changes only once they are durable, acknowledged or not.
             if self.durability_lag_us.is_some() && tracked.by == Some(from) {
@@ -315,7 +335,8 @@ impl Holdings {
     }
 
     fn holds(&mut self, node: usize, value: i64, now: Micros, since: Micros) {
-        if let Some(tracked) = self.tracked.get_mut(&value) {
+        if let Ok(index) = self.position(value) {
+            let tracked = &mut self.tracked[index];
             let since = if self.durability_lag_us.is_some() && tracked.by == Some(node) { 0 } else { since };
             tracked.at[node] = tracked.at[node].min(now);
             tracked.since[node] = tracked.since[node].min(since);
@@ -329,8 +350,8 @@ impl Holdings {
         values: impl Fn(i64) -> bool,
         frontier: impl Fn(usize, u64) -> u64,
     ) {
-        for (value, tracked) in &mut self.tracked {
-            if tracked.at[node] != NEVER && !values(*value) {
+        for tracked in &mut self.tracked {
+            if tracked.at[node] != NEVER && !values(tracked.value) {
                 (tracked.at[node], tracked.since[node]) = (NEVER, NEVER);
             }
         }
@@ -348,7 +369,7 @@ impl Holdings {
                 *at += now - since;
             }
         };
-        self.tracked.values_mut().for_each(|tracked| delay(&mut tracked.since[node]));
+        self.tracked.iter_mut().for_each(|tracked| delay(&mut tracked.since[node]));
         self.knows[node].values_mut().flat_map(|steps| &mut steps.0).for_each(|(at, _)| delay(at));
     }
 
@@ -392,7 +413,7 @@ impl Holdings {
         let has_any_died = (0..self.died_us.len()).any(has_died);
         let taken: BTreeSet<usize> = self
             .tracked
-            .values()
+            .iter()
             .filter(|tracked| tracked.at.iter().enumerate().any(|(other, at)| *at != NEVER && has_died(other)))
             .map(|tracked| tracked.op)
             .collect();
@@ -411,7 +432,7 @@ impl Holdings {
         self.is_level_1[node] = false;
         let mut death = self.forget(node, now, |_| false, |steps| *steps = ProgressLog::default());
         self.knows[node].clear();
-        self.tracked.values_mut().for_each(|tracked| tracked.by = tracked.by.filter(|by| *by != node));
+        self.tracked.iter_mut().for_each(|tracked| tracked.by = tracked.by.filter(|by| *by != node));
         death.node = node;
         death
     }
@@ -430,7 +451,7 @@ impl Holdings {
         cut: impl Fn(&mut ProgressLog),
     ) -> Death {
         let mut death = Death { at_us: now, node, ..Death::default() };
-        for tracked in self.tracked.values_mut().filter(|tracked| tracked.since[node] != NEVER) {
+        for tracked in self.tracked.iter_mut().filter(|tracked| tracked.since[node] != NEVER) {
             let kept = keeps(tracked.since[node]);
             tracked.since[node] = if kept { 0 } else { NEVER };
             if !kept && tracked.since.iter().all(|since| *since == NEVER) {
@@ -470,6 +491,6 @@ impl Holdings {
 
     /// When each node first stored each value.
     pub(super) fn take_arrivals(&mut self) -> BTreeMap<i64, Vec<Micros>> {
-        std::mem::take(&mut self.tracked).into_iter().map(|(value, tracked)| (value, tracked.at)).collect()
+        std::mem::take(&mut self.tracked).into_iter().map(|tracked| (tracked.value, tracked.at)).collect()
     }
 }

@@ -14,13 +14,16 @@ use super::observe::{Change, Observed};
 
 /// The maximum number of changes remembered. Beyond it, only sessions are checked.
 const CHANGES_MAX: usize = 1 << 20;
+const RECENT_CHANGES: usize = 512;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Numbers {
     /// The process that first used each session of a node.
     sessions: HashMap<(usize, u64), usize>,
     /// Changes by node, epoch and sequence number.
     changes: BTreeMap<(usize, u64, u64), (u64, Option<u64>)>,
+    /// Some of these changes, indexed by their content. Each is sent many times, and the lookup above is slow.
+    recent: Vec<Option<Change>>,
     /// The timestamps of all changes.
     stamps: HashSet<u64>,
     stamps_may_decrease: bool,
@@ -28,7 +31,13 @@ pub(super) struct Numbers {
 
 impl Numbers {
     pub(super) fn new(stamps_may_decrease: bool) -> Self {
-        Self { stamps_may_decrease, ..Self::default() }
+        Self {
+            stamps_may_decrease,
+            recent: vec![None; RECENT_CHANGES],
+            sessions: HashMap::new(),
+            changes: BTreeMap::new(),
+            stamps: HashSet::new(),
+        }
     }
 
     /// Checks a message sent by process `process` of a node, and describes any violation.
@@ -47,12 +56,17 @@ impl Numbers {
     /// peers correct it.
     pub(super) fn forget(&mut self, node: usize) {
         self.sessions.retain(|(other, _), _| *other != node);
+        self.recent.fill(None);
         self.changes.retain(|(other, _, _), _| *other != node);
     }
 
     /// Checks one change. A change may be sent repeatedly, but always with the same content.
     fn check_change(&mut self, change: &Change) -> Option<String> {
         let Change { node, epoch, seq, content, stamp_us } = *change;
+        let recent = &mut self.recent[content as usize % RECENT_CHANGES];
+        if matches!(recent, Some(recent) if recent == change) {
+            return None;
+        }
         let at = (node, epoch, seq);
         if let Some((before, _)) = self.changes.get(&at) {
             let is_other = *before != content;
@@ -61,6 +75,7 @@ impl Numbers {
         if self.changes.len() >= CHANGES_MAX {
             return None;
         }
+        *recent = Some(*change);
         self.changes.insert(at, (content, stamp_us));
         let stamp_us = stamp_us.filter(|_| !self.stamps_may_decrease)?;
         if !self.stamps.insert(stamp_us) {
@@ -89,7 +104,7 @@ mod tests {
 
     #[test]
     fn reused_number_is_detected_from_any_sender() {
-        let mut numbers = Numbers::default();
+        let mut numbers = Numbers::new(false);
         assert_eq!(numbers.sends(1, 0, &change(1, 42, None)), None);
         assert_eq!(numbers.sends(2, 0, &change(1, 42, None)), None);
         let error = numbers.sends(2, 0, &change(1, 43, None)).unwrap();
@@ -98,7 +113,7 @@ mod tests {
 
     #[test]
     fn decreasing_stamps_are_detected_in_any_order() {
-        let mut numbers = Numbers::default();
+        let mut numbers = Numbers::new(false);
         for (seq, stamp_us) in [(5, 50), (1, 10), (3, 30)] {
             assert_eq!(numbers.sends(1, 0, &change(seq, seq, Some(stamp_us))), None);
         }
@@ -108,7 +123,7 @@ mod tests {
 
     #[test]
     fn repeated_deletion_may_reuse_the_writes_stamp() {
-        let mut numbers = Numbers::default();
+        let mut numbers = Numbers::new(false);
         for (node, seq, stamp_us) in [(2, 1, 20), (1, 1, 30), (1, 2, 20)] {
             let change = Change { node, epoch: 7, seq, content: seq, stamp_us: Some(stamp_us) };
             assert_eq!(numbers.sends(1, 0, &Observed { changes: vec![change], ..Observed::default() }), None);
@@ -118,7 +133,7 @@ mod tests {
 
     #[test]
     fn a_session_belongs_to_one_process() {
-        let mut numbers = Numbers::default();
+        let mut numbers = Numbers::new(false);
         assert_eq!(numbers.sends(1, 0, &change(1, 1, None)), None);
         assert_eq!(numbers.sends(2, 1, &change(1, 1, None)), None);
         assert!(numbers.sends(1, 1, &change(1, 1, None)).is_some());

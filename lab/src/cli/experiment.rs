@@ -73,7 +73,8 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     }
     let (nodes, latency, seconds) = match experiment {
         Experiment::Fanout if options.bin.is_some() => (25, 100.0, 5),
-        Experiment::Broadcast | Experiment::Fanout => (25, 100.0, 20),
+        Experiment::Fanout => (25, 100.0, 12),
+        Experiment::Broadcast => (25, 100.0, 20),
         Experiment::Counter | Experiment::Kv => (5, 0.0, 10),
     };
     let (nodes, latency) = (options.node_count.unwrap_or(nodes), options.latency.unwrap_or(latency));
@@ -81,7 +82,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     let grid = format!("--fanouts {} --intervals-ms {} --seeds 1", fanouts.join(","), intervals.join(","));
     // In Maelstrom's network, delayed gossip would also delay the lab's polls.
     let (kind, preset) = match experiment {
-        Experiment::Broadcast => ("processes, partitioned for 18 s", "--nemesis partition"),
+        Experiment::Broadcast => ("processes, partitioned for 18 s", "--nemesis partition --recovery 10"),
         Experiment::Fanout if options.bin.is_some() => {
             ("processes in 24 runs, each setting once calm and once split for 4 s", "--recovery 10")
         }

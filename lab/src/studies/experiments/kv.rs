@@ -75,7 +75,7 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
              {}. Every write was accepted, {}.",
             percent(split.stale_share),
             percent(calm.stale_share),
-            ms(split.max_ms),
+            if split.max_ms.is_finite() { ms(split.max_ms) } else { "longer than the run".to_owned() },
             ms(calm.max_ms),
             if passed {
                 "and the nodes converged"
