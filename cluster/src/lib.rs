@@ -143,6 +143,8 @@ mod error;
 
 #[cfg(test)]
 mod test_log;
+#[cfg(all(test, feature = "redis"))]
+mod test_seeds;
 
 mod clock;
 

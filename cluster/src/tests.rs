@@ -18,7 +18,7 @@ mod messages;
 mod redis;
 mod suspend;
 #[cfg(feature = "redis")]
-pub(crate) mod world;
+mod world;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

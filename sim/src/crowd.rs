@@ -287,6 +287,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow; the gate runs it"]
     fn sends_the_same_messages_as_heap_storage() {
         for strategy in Strategy::ALL {
             for nodes in [5, 150] {

@@ -2,12 +2,13 @@
 
 use rumormill_core::typed::Key;
 
-use super::world::{NAMES, STEPS_PER_SECOND, World, seeds};
+use super::world::{NAMES, STEPS_PER_SECOND, World};
 use super::{Cluster, key, until};
 use crate::ballot::PrimaryMode;
 use crate::counts::Count;
 use crate::replica::Op;
 use crate::test_log::Log;
+use crate::test_seeds::seeds;
 
 impl World {
     fn fault(&mut self) {
@@ -74,6 +75,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_minority_never_starts_to_serve_and_one_primary_is_elected() {
     for seed in seeds(3) {
         let mut world = World::new(3 + (seed / 3 % 3) as usize, false, seed);

@@ -8,12 +8,13 @@ use rumormill_core::Strategy;
 use rumormill_core::typed::Key;
 use tokio::task::JoinHandle;
 
-use super::world::{NAMES, STEPS_PER_SECOND, World, seeds};
+use super::world::{NAMES, STEPS_PER_SECOND, World};
 use crate::address::Seed;
 use crate::replica::{Op, Restored};
 use crate::status::NotReady;
 use crate::supervisor::Shutdown;
 use crate::test_log::Log;
+use crate::test_seeds::seeds;
 
 impl World {
     /// Starts `size` of five nodes. The first three are the seeds, and unreachable members are evicted.
@@ -190,6 +191,7 @@ impl Clients {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn no_acknowledged_write_is_lost_in_random_faults() {
     for seed in seeds(2) {
         let (_log, mut size) = (Log::capture(), if seed % 2 == 0 { 3 } else { 5 });
@@ -219,6 +221,7 @@ fn no_acknowledged_write_is_lost_in_random_faults() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_crash_at_any_point_of_a_large_transaction_leaves_the_old_set_or_the_new_one() {
     for seed in seeds(1) {
         let (_log, size) = (Log::capture(), if seed % 2 == 0 { 3 } else { 5 });
@@ -342,6 +345,7 @@ fn other_writers_that_saturate_the_network_do_not_starve_confirmations() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_torn_candidate_fetches_a_write_from_a_restarted_holder() {
     let (_log, mut world) = (Log::capture(), World::new(5, true, 0).start(3));
     assert_eq!((world.ask(0, "SET lock first"), world.primaries()), ("+OK".into(), vec![0]));
@@ -377,6 +381,7 @@ fn a_torn_candidate_fetches_a_write_from_a_restarted_holder() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn restarts_and_scaling_need_no_operator() {
     for has_disks in [false, true] {
         let (_log, mut world, mut count) = (Log::capture(), World::new(5, has_disks, 0).start(3), 0);

@@ -128,6 +128,7 @@ async fn join_slowly(site: &Site, members: &[&str], name: &str, values: i64, bit
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
 async fn a_join_over_a_slow_link_transfers_the_data_once() {
     let (one, three) = (&["n2"][..], &["n2", "n1", "n4"][..]);
     let mut failures = Vec::new();
@@ -171,6 +172,7 @@ async fn write_for_a_second(node: &Node, next_key: &mut usize) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
 async fn a_slow_member_throttles_the_writer_and_has_bounded_lag() {
     let site = Site::new(Strategy::Relay);
     let [one, two, slow] = site.form([30_000; 3]).await;
@@ -248,6 +250,7 @@ async fn a_pipeline_stays_in_order_under_backpressure() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
 async fn dead_full_or_joining_members_cause_no_backpressure() {
     let site = Site::new(Strategy::Relay);
     let [_silent, writer, _cut_off, _full] = site.form([20_000, 20_000, 20_000, 1_500]).await;

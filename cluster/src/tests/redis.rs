@@ -30,6 +30,7 @@ async fn reads_and_read_only_transactions_and_scripts_do_not_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
 async fn writes_wait_for_their_turn_and_run_once() {
     let command = "
         EXISTS n => :0

@@ -192,6 +192,7 @@ async fn a_reset_removes_what_it_has_seen_while_another_member_counts() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
 async fn departed_instances_add_little_to_the_cost_of_a_join() {
     async fn entries_of_join_after(instances: u32) -> u64 {
         let network = Network::new();

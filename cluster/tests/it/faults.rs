@@ -30,6 +30,7 @@ fn reaches(node: &Node, name: &str) -> bool {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
 async fn writes_succeed_after_an_evicted_durable_member_returns() {
     // The fault needs the epoch change to fall between a staged write and a counter batch, which about one attempt in eight hits.
     // `RUMORMILL_ATTEMPTS=60` makes a miss unlikely, and takes minutes.
@@ -139,6 +140,7 @@ async fn a_non_evicting_member_connects_after_another_is_killed() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
 async fn reading_names_that_nobody_has_written_keeps_no_memory() {
     // Measures resident memory, because a counting allocator needs `unsafe`.
     fn resident_mib() -> u64 {
@@ -149,7 +151,9 @@ async fn reading_names_that_nobody_has_written_keeps_no_memory() {
     // Other tests allocate in this process too, so the test runs itself again in its own process.
     if std::env::var_os("RUN_ALONE").is_none() {
         let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
-        alone.args(["--exact", "faults::reading_names_that_nobody_has_written_keeps_no_memory"]).env("RUN_ALONE", "1");
+        alone
+            .args(["--ignored", "--exact", "faults::reading_names_that_nobody_has_written_keeps_no_memory"])
+            .env("RUN_ALONE", "1");
         let output = String::from_utf8(alone.output().unwrap().stdout).unwrap();
         return assert!(output.contains("1 passed"), "{output}");
     }

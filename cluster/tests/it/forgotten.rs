@@ -131,6 +131,7 @@ async fn a_member_without_the_option_lets_only_others_evict() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
 async fn an_evicted_member_keeps_its_writes_after_heavy_turnover() {
     let instances = 130;
     let network = Network::new();

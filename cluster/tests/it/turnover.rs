@@ -73,6 +73,7 @@ async fn cost(network: &Network, nodes: &[Node], number: u64, joins: &[Duration]
 
 /// `RUMORMILL_INSTANCES` sets how many there are. With `RUMORMILL_ONLY_COUNT` they write no orders.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
 async fn turnover_loses_nothing_and_keeps_the_cluster_small() {
     let count: u64 = std::env::var("RUMORMILL_INSTANCES").map_or(100, |count| count.parse().unwrap());
     let orders = if std::env::var_os("RUMORMILL_ONLY_COUNT").is_some() { 0 } else { count };

@@ -299,6 +299,7 @@ proptest! {
 /// A configuration whose seed is printed on failure. Setting the printed environment variable repeats the run.
 fn seeded() -> ProptestConfig {
     let mut config = ProptestConfig { failure_persistence: None, max_shrink_iters: 2_000, ..ProptestConfig::default() };
+    config.cases = crate::support::sample(config.cases.into()) as u32;
     if config.rng_seed == RngSeed::Random {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         config.rng_seed = RngSeed::Fixed(now.as_nanos() as u64);

@@ -14,7 +14,7 @@ const LINK_US: u64 = 40_000;
 
 /// `RUMORMILL_SEEDS` sets how many seeds run. See testing/campaigns/simulation/relay.
 fn seeds() -> u64 {
-    std::env::var("RUMORMILL_SEEDS").map_or(24, |seeds| seeds.parse().unwrap())
+    std::env::var("RUMORMILL_SEEDS").map_or(crate::support::sample(24), |seeds| seeds.parse().unwrap())
 }
 
 /// The options of the service.

@@ -117,6 +117,7 @@ fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> 
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn tombstones_level_off_under_constant_load() {
     for strategy in Strategy::ALL {
         for nodes in [5, 25] {

@@ -31,6 +31,7 @@ fn stored(member: &Member<Heap>) -> Keys {
 /// A message has so many changes that, after one message is lost, the following changes are too far ahead for their
 /// dots to be marked.
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn events_report_every_change_despite_a_lost_message() {
     for strategy in Strategy::ALL {
         for_seeds(sample(4), |seed| {

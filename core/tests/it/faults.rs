@@ -198,6 +198,7 @@ fn a_node_bumps_above_a_higher_incarnation_of_its_name() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn repeated_full_requests_keep_bytes_in_flight_bounded() {
     const VALUES: i64 = 200_000;
     for strategy in Strategy::ALL {

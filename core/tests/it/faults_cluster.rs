@@ -117,6 +117,7 @@ fn crash_loop(nodes: usize, strategy: Strategy, victim: usize) -> (Sim, Vec<usiz
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_node_killed_64_times_loses_nothing_it_had_sent() {
     for strategy in Strategy::ALL {
         for (nodes, victim) in [(5, 0), (5, 3), (25, 0), (25, 7)] {
@@ -286,6 +287,7 @@ fn a_suspension_is_not_an_rtt_sample() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn offers_to_a_full_node_back_off() {
     for strategy in Strategy::ALL {
         let offered = |without: &[Rule], minutes| {
@@ -327,6 +329,7 @@ fn offers_to_a_full_node_back_off() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_join_over_a_slow_link_sends_at_most_thrice_the_state() {
     for strategy in Strategy::ALL {
         let handed = |without: &[Rule]| {

@@ -383,6 +383,7 @@ fn failures(without: &'static [Rule], most: usize) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn random_runs_neither_lose_nor_revive_keys() {
     let failures = failures(&[], usize::MAX);
     assert!(failures.is_empty(), "{failures:#?}");

@@ -315,6 +315,7 @@ fn dots_beyond_the_window_are_not_marked<T: Subject, S: Product>(
 /// A configuration whose seed is printed on failure. Setting the printed environment variable repeats the run.
 fn seeded() -> ProptestConfig {
     let mut config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
+    config.cases = crate::support::sample(config.cases.into()) as u32;
     if config.rng_seed == RngSeed::Random {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         config.rng_seed = RngSeed::Fixed(now.as_nanos() as u64);

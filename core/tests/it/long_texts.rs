@@ -164,6 +164,7 @@ fn a_string_longer_than_the_window_is_still_transferred() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn overwrites_reuse_the_arena_many_times() {
     for strategy in Strategy::ALL {
         let limits = Limits { store_text_bytes: 6 * TEXT_BYTES_MAX, ..LIMITS };

@@ -210,7 +210,7 @@ fn converges<S: Storage>(strategy: Strategy, seed: u64) {
 #[test]
 fn a_custom_table_converges_with_any_storage_and_strategy() {
     for strategy in Strategy::ALL {
-        for seed in 0..20 {
+        for seed in 0..crate::support::sample(20) {
             println!("{} with seed {seed}", strategy.name());
             converges::<Tiny>(strategy, seed);
             converges::<Heap>(strategy, seed);

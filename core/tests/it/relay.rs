@@ -42,6 +42,7 @@ fn five_nodes_survive_network_faults() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn twenty_five_nodes_survive_network_faults() {
     for_seeds(sample(20), |seed| survive(25, seed, HOSTILE, RELAY, 300));
 }
@@ -251,7 +252,7 @@ fn no_fault_causes_a_storm() {
     let nodes = 25;
     let mut rng = Rng(21);
     let (mut link, mut node) = (0, 0);
-    for seed in 0..12 {
+    for seed in 0..crate::support::sample(12) {
         let lossy = Links { loss: 0.1, ..CALM };
         let mut sim = Sim::new(nodes, seed, if seed % 3 == 0 { lossy } else { CALM }, RELAY);
         sim.keep_log();

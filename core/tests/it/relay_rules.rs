@@ -77,6 +77,7 @@ fn costs_more_without(rule: Rule, at_least: f64, links: Links, fault: impl Fn(&m
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn without_the_tree_rule_every_node_flushes_to_all() {
     costs_more_without(Rule::Tree, 1.2, CALM, cut_to_a_ring);
 }
@@ -139,6 +140,7 @@ fn without_probes_a_partitioned_relay_does_not_return() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn without_random_digests_two_roots_diverge_under_load() {
     let apart = |without| -> usize {
         let behind = |seed| {

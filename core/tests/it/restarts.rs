@@ -15,7 +15,7 @@ const DEVICE: usize = 2;
 const DEVICE_ROWS: u64 = 6;
 
 fn seeds() -> u64 {
-    std::env::var("RUMORMILL_SEEDS").map_or(6, |seeds| seeds.parse().unwrap())
+    std::env::var("RUMORMILL_SEEDS").map_or(crate::support::sample(6), |seeds| seeds.parse().unwrap())
 }
 
 fn member(seat: Seat<'_>, strategy: Strategy) -> Member<Tiny> {
@@ -59,6 +59,7 @@ fn assert_total(cluster: &mut Devices, total: u64) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn the_counter_is_exact_after_a_thousand_starts() {
     for strategy in Strategy::ALL {
         let mut cluster = devices(strategy, CALM, 0);

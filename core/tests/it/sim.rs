@@ -35,12 +35,14 @@ fn five_nodes_survive_faults_with_512_byte_messages() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn twenty_five_nodes_survive_faults_with_1100_byte_messages() {
     let config = Config { max_message_bytes: 1_100, ..Config::default() };
     for_seeds(sample(20), |seed| survive(25, seed, HOSTILE, config, 300));
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn twenty_five_nodes_survive_network_faults() {
     for_seeds(sample(20), |seed| survive(25, seed, HOSTILE, Config::default(), 300));
 }

@@ -220,6 +220,7 @@ fn convergence_is_detected_without_an_audit() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn the_loss_of_a_relay_delays_writes_briefly() {
     for (of, relay) in [(TWO, 0), (TWO, 3), (THREE, 0), (THREE, 1)] {
         let mut sites = Sites::new(of);
@@ -242,6 +243,7 @@ fn an_idle_site_is_served_after_the_loss_of_its_relay() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn the_loss_of_the_link_does_not_delay_writes_within_a_site() {
     for (of, side) in [(TWO, [3, 4, 5]), (THREE, [0, 3, 6]), (THREE, [2, 5, 8])] {
         let mut sites = Sites::new(of);
@@ -296,7 +298,7 @@ fn tombstones_are_purged_across_sites() {
 
 /// `RUMORMILL_SEEDS` sets how many seeds run. See testing/campaigns/simulation/sites.
 fn seeds() -> u64 {
-    std::env::var("RUMORMILL_SEEDS").map_or(8, |seeds| seeds.parse().unwrap())
+    std::env::var("RUMORMILL_SEEDS").map_or(crate::support::sample(8), |seeds| seeds.parse().unwrap())
 }
 
 /// Two or three sites of random sizes.

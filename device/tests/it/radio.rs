@@ -240,5 +240,6 @@ fn survive(seed: u64) {
 
 #[test]
 fn sensors_and_processes_converge_through_a_gateway() {
-    (0..60).for_each(survive);
+    let seeds = if std::env::var_os("RUMORMILL_FULL").is_some() { 60 } else { 4 };
+    (0..seeds).for_each(survive);
 }

@@ -98,6 +98,7 @@ fn events_that_conflict_with_the_settings_are_rejected() {
 /// Replays through the file format, with every kind of fault. A difference of a single microsecond would change the
 /// run.
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn replay_reproduces_every_reply() {
     use FaultKind::{DiskFail, DiskFull, DiskSlow, DiskStall, Duplicate, Kill, KillDisk, Loss, Partition, Pause};
     // Four seeds cover each value of each setting below, and twelve their combinations.

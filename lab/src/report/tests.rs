@@ -222,6 +222,7 @@ fn messages_are_written_one_per_line() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn long_run_is_sampled_and_says_so() {
     let page = page("long", &testing::long_run(100_000));
     assert!(page.len() < 3_000_000, "{} bytes", page.len());
@@ -230,6 +231,7 @@ fn long_run_is_sampled_and_says_so() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn thousands_of_faults_keep_the_page_small() {
     let mut sample = testing::faulty_run();
     sample.trace.faults = (0..9000)

@@ -75,6 +75,7 @@ fn found(defect: &str, workload: &str) -> (Option<i32>, Vec<(String, String)>) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn each_defect_is_detected_by_its_checker() {
     let defects = defects();
     assert!(defects.len() >= 9, "{defects:?}");

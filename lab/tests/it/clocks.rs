@@ -12,7 +12,7 @@ fn wrong_clocks_do_not_block_replication() {
         .into_iter()
         .flat_map(|one| Strategy::ALL.map(|all| (one, all)))
     {
-        for seed in 0..20 {
+        for seed in crate::scale::seeds(20) {
             let kinds = vec![FaultKind::ClockYears, FaultKind::Kill, FaultKind::Loss];
             let faults =
                 FaultPlan { kinds, interval_us: SECOND / [10, 2][seed as usize / 2 % 2], ..FaultPlan::default() };

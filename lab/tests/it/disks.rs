@@ -33,6 +33,7 @@ fn run(settings: Settings, strategy: Strategy) -> (Trace, Judgement) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn acknowledged_data_survives_crashes_and_disk_faults() {
     let kinds = [FaultKind::DiskSlow, FaultKind::DiskStall, FaultKind::DiskFull, FaultKind::DiskFail];
     let mut faults = 0;
@@ -73,6 +74,7 @@ fn only_a_lost_disk_excuses_a_lost_value() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn crash_around_any_batch_loses_no_visible_write() {
     for strategies in [Strategies::Rumor, Strategies::Relay] {
         for writes in [vec![Kind::Set, Kind::Counter], vec![Kind::Store, Kind::Store]] {

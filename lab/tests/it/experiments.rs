@@ -26,6 +26,7 @@ fn assert_agree(out: &str, row: &str) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn broadcast_ends_with_its_verdict() {
     let out = experiment("broadcast");
     assert_agree(&out, "messages between nodes");
@@ -34,6 +35,7 @@ fn broadcast_ends_with_its_verdict() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn fanout_judges_each_setting() {
     let out = experiment("fanout");
     assert_eq!(out.lines().filter(|line| line.ends_with(" yes")).count(), 12, "{out}");
@@ -45,6 +47,7 @@ fn counter_reaches_the_sum_of_its_increments() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn kv_counts_the_messages_of_both_runs() {
     assert_agree(&experiment("kv"), "messages per write (bench_report)");
 }

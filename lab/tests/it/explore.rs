@@ -13,6 +13,11 @@ use rumormill_lab::explore::{
 
 use crate::scale::is_full;
 
+/// One step less than in a campaign.
+fn depth(full: u8) -> Reach {
+    Reach::Depth(if is_full() { full } else { full - 1 })
+}
+
 /// Two writes and no faults.
 fn calm() -> Options {
     Options { crashes: 0, reach: Reach::Depth(5), ..Options::default() }
@@ -58,32 +63,33 @@ fn every_strategy_can_be_explored() {
 
 #[test]
 fn small_spaces_have_no_violation() {
-    assert_complete(&calm());
+    assert_complete(&Options { reach: depth(5), ..calm() });
     assert_complete(&relay());
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn small_spaces_with_a_crash_have_no_violation() {
     for strategies in [Strategies::Rumor, Strategies::Relay, Strategies::Mixed] {
-        assert_complete(&Options { strategies, crashes: 1, reach: Reach::Depth(4), ..calm() });
-        assert_complete(&Options { strategies, greeted: true, crashes_behind: 1, reach: Reach::Depth(4), ..calm() });
+        assert_complete(&Options { strategies, crashes: 1, reach: depth(4), ..calm() });
+        assert_complete(&Options { strategies, greeted: true, crashes_behind: 1, reach: depth(4), ..calm() });
     }
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn small_spaces_with_loss_have_no_violation() {
     let writes = Kind::ALL.to_vec();
-    let depth = if is_full() { 5 } else { 4 };
-    let two = Options { nodes: 2, writes, losses: 1, duplicates: 1, reach: Reach::Depth(depth), ..calm() };
+    let two = Options { nodes: 2, writes, losses: 1, duplicates: 1, reach: depth(5), ..calm() };
     assert_complete(&two);
-    assert_complete(&Options { clocks: Clocks::Shared, reach: Reach::Depth(depth + 1), ..two });
-    assert_complete(&Options { nodes: 4, fanout: 1, reach: Reach::Depth(4), ..calm() });
+    assert_complete(&Options { clocks: Clocks::Shared, reach: depth(6), ..two });
+    assert_complete(&Options { nodes: 4, fanout: 1, reach: depth(4), ..calm() });
     assert_complete(&Options { losses: 1, duplicates: 1, reach: Reach::Detours(2), ..calm() });
 }
 
 #[test]
 fn states_do_not_depend_on_the_thread_count() {
-    let distinct = |jobs| assert_complete(&Options { jobs, reach: Reach::Depth(4), ..calm() }).progress.distinct;
+    let distinct = |jobs| assert_complete(&Options { jobs, reach: depth(4), ..calm() }).progress.distinct;
     assert_eq!(distinct(1), distinct(3));
 }
 
@@ -120,6 +126,7 @@ fn detours(strategies: Strategies, detours: u8) -> Options {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn session_rules_are_needed() {
     let rumor = Options { crashes: 1, reach: Reach::Depth(3), ..calm() };
     let behind = Options { crashes: 0, crashes_behind: 1, reach: Reach::Detours(1), ..calm() };
@@ -132,6 +139,7 @@ fn session_rules_are_needed() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn rule_shows_another_is_needed() {
     let rumor = Options { writes: vec![Kind::Set], reach: Reach::Detours(3), ..calm() };
     let relay = Options { nodes: 2, strategies: Strategies::Relay, greeted: true, ..rumor.clone() };
@@ -142,6 +150,7 @@ fn rule_shows_another_is_needed() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn rule_every_change_is_needed() {
     let rumor = Options { nodes: 2, writes: vec![Kind::Store; 2], crashes: 1, reach: Reach::Depth(6), ..calm() };
     // The relay needs two more steps to go quiet before the late message, so the first steps are fixed.
@@ -155,6 +164,7 @@ fn rule_every_change_is_needed() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn rule_stable_by_all_is_needed() {
     let cut = Options { cuts: 1, time_limit_s: 30, ..detours(Strategies::Relay, 2) };
     let violation = assert_rule_is_needed(Rule::StableByAll, &cut);
@@ -163,6 +173,7 @@ fn rule_stable_by_all_is_needed() {
 
 /// The protocol's example: a state is declared stable without the partitioned member, and then the relay dies.
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn without_stable_by_all_a_dead_relay_loses_a_value() {
     let without = vec![Rule::StableByAll];
     let dies =
@@ -175,6 +186,7 @@ fn without_stable_by_all_a_dead_relay_loses_a_value() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn rule_fit_relay_is_needed() {
     let writes = vec![Kind::Set; 2];
     let small = Options { small: Some(0), recovery_s: 60, writes, ..detours(Strategies::Relay, 2) };
@@ -183,13 +195,13 @@ fn rule_fit_relay_is_needed() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn survivors_converge_despite_deaths_cuts_and_small_nodes() {
     for strategies in [Strategies::Rumor, Strategies::Relay, Strategies::Mixed] {
-        let lost =
-            Options { strategies, deaths: 1, cuts: 1, writes: vec![Kind::Set], reach: Reach::Depth(4), ..calm() };
+        let lost = Options { strategies, deaths: 1, cuts: 1, writes: vec![Kind::Set], reach: depth(4), ..calm() };
         assert_complete(&lost);
         let writes = vec![Kind::Set, Kind::Store];
-        assert_complete(&Options { strategies, small: Some(0), crashes: 1, writes, reach: Reach::Depth(4), ..calm() });
+        assert_complete(&Options { strategies, small: Some(0), crashes: 1, writes, reach: depth(4), ..calm() });
     }
 }
 
@@ -200,6 +212,7 @@ fn deletion(strategies: Strategies, detours: u8) -> Options {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_deleted_key_does_not_come_back() {
     for strategies in [Strategies::Rumor, Strategies::Relay, Strategies::Mixed] {
         assert_complete(&deletion(strategies, 2));
@@ -208,6 +221,7 @@ fn a_deleted_key_does_not_come_back() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn deletion_rules_are_needed() {
     assert_rule_is_needed(Rule::Cut, &deletion(Strategies::Rumor, 2));
     for rule in [Rule::Floor, Rule::DeletedAgain] {
@@ -222,6 +236,7 @@ fn membership(strategies: Strategies, reach: Reach) -> Options {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn membership_changes_lose_nothing() {
     for strategies in [Strategies::Rumor, Strategies::Relay, Strategies::Mixed] {
         assert_complete(&membership(strategies, Reach::Depth(5)));
@@ -258,6 +273,7 @@ fn parsed_trail_reproduces_on_both_storages() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn search_stops_at_its_limits() {
     let deep = Options { reach: Reach::Depth(30), ..calm() };
     let report = run(&Options { max_states: 20_000, ..deep.clone() }).unwrap();
@@ -271,6 +287,7 @@ fn search_stops_at_its_limits() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn command_reports_and_replays_a_trail() {
     let lab = |args: &[&str]| {
         let done = Command::new(env!("CARGO_BIN_EXE_rumormill-lab")).arg("explore").args(args).output().unwrap();

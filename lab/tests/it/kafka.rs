@@ -42,6 +42,7 @@ fn simulated(seed: u64, nodes: usize, log_defect: Defect, kinds: Vec<FaultKind>)
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn correct_log_survives_partitions_and_pauses() {
     for seed in 0..20 {
         let kinds = match seed % 4 {
@@ -56,6 +57,7 @@ fn correct_log_survives_partitions_and_pauses() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn each_defect_is_detected_in_simulation() {
     for defect in Defect::value_variants() {
         let Some(name) = anomaly(*defect) else { continue };
@@ -66,6 +68,7 @@ fn each_defect_is_detected_in_simulation() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn real_processes_get_the_same_verdicts() {
     let results = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("kafka");
     let run = |defect: &Defect| {

@@ -34,6 +34,7 @@ fn run(settings: Settings, strategy: Strategy) -> (Simulated, Judgement) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn membership_changes_under_load_lose_nothing() {
     let workloads = [Workload::Broadcast, Workload::PnCounter, Workload::Kv];
     for (workload, strategy) in workloads.into_iter().flat_map(|workload| Strategy::ALL.map(|all| (workload, all))) {
@@ -91,6 +92,7 @@ fn replaced_members_relearn_the_membership() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn row_of_an_unknown_node_causes_no_crash() {
     let faults = FaultPlan { kinds: vec![FaultKind::Membership], interval_us: SECOND / 2, ..FaultPlan::default() };
     for seed in 2_010..2_030 {

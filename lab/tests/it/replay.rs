@@ -42,6 +42,7 @@ fn verdict(out: &str) -> String {
 
 /// Tombstones are purged too early, so a deleted key is resurrected.
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn planted_bug_is_found_and_shrunk() {
     let folder = results("planted");
     let many = [
@@ -60,6 +61,7 @@ fn planted_bug_is_found_and_shrunk() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn printed_commands_reproduce_seeds_and_schedules() {
     let folder = results("schedule");
     std::fs::create_dir_all(&folder).unwrap();
@@ -81,6 +83,7 @@ fn printed_commands_reproduce_seeds_and_schedules() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn failure_of_real_processes_is_replayed_and_shrunk() {
     let folder = results("processes");
     let bin = Path::new(env!("CARGO_BIN_EXE_rumormill-lab")).parent().unwrap().join("examples/wrong_node");

@@ -49,6 +49,7 @@ fn assert_valid(settings: Settings) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn every_workload_is_valid_under_each_fault() {
     let two = 2 * SECOND;
     let plans = [
@@ -71,6 +72,7 @@ fn every_workload_is_valid_under_each_fault() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn reordering_and_the_precise_network_are_valid() {
     for workload in Workload::value_variants().iter().copied() {
         for seed in seeds(10) {
@@ -87,6 +89,7 @@ fn reordering_and_the_precise_network_are_valid() {
 /// An entry more than 64 changes beyond the frontier is merged but not marked. If its author dies with the changes
 /// before it, only a repair replicates it.
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn entries_beyond_a_gap_survive_their_author() {
     let plan = faults(&[FaultKind::Kill, FaultKind::Partition, FaultKind::Loss], 700_000, 0.5);
     for seed in seeds(100).chain([116, 131, 235]) {
@@ -200,10 +203,11 @@ fn started(settings: Settings, change: impl Fn(&mut Program)) -> (Simulated, Jud
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn relay_meets_its_targets_from_the_start() {
     // The interval in milliseconds, the maximum messages per operation, and the maximum stable latency in milliseconds.
     for (seed, (interval_ms, messages, stable)) in
-        (0..8).flat_map(|seed| [(seed, (460, 0.97, 600.0)), (seed, (1_730, 0.35, 1_900.0))])
+        seeds(8).flat_map(|seed| [(seed, (460, 0.97, 600.0)), (seed, (1_730, 0.35, 1_900.0))])
     {
         let load = Settings {
             nodes: 25,
@@ -232,7 +236,8 @@ fn nodes_can_have_individual_options() {
         let limits = sim::limits_for(&settings(Workload::Broadcast, 1));
         program.others = vec![(1, config, limits), (2, config, limits)];
     };
-    let (_, judgement) = started(settings(Workload::Broadcast, 1), relay);
+    // Mixed strategies can take over 5 s to go quiet. The lab derives its deadline from this interval.
+    let (_, judgement) = started(Settings { interval_us: SECOND, ..settings(Workload::Broadcast, 1) }, relay);
     assert_eq!(judgement.validity, Validity::Valid, "{:#?}", judgement.findings);
     let small = |program: &mut Program| {
         let limits = Limits { values: 20, ..sim::limits_for(&settings(Workload::Broadcast, 1)) };

@@ -74,6 +74,7 @@ fn garbage_on_the_peer_port_is_harmless() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn silent_connections_are_dropped_and_members_still_connect() {
     let one = Node::start("n1", &[]);
     one.ask("POST", "/set", "42");

@@ -71,6 +71,7 @@ fn with_little_memory(node: &Node, folder: &Folder, args: &[&str], input: impl I
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs a limit of data memory")]
+#[ignore = "slow; the gate runs it"]
 fn a_backup_may_exceed_the_memory_of_ctl() {
     // Pages end at a size that follows the budget.
     let (node, folder) = (Node::start("n1", &["--max-memory", "128MiB"]), Folder::new("large-backup"));

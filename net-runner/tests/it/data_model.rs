@@ -235,6 +235,7 @@ async fn read(key: &Key, kind: Type) -> Result<Option<String>, library::Error> {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn every_interface_reads_and_watches_each_type_that_any_interface_writes() {
     const INTERFACES: [Interface; 4] = [Interface::Redis, Interface::Http, Interface::Ctl, Interface::Library];
     let cluster = Cluster::start();

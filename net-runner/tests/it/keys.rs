@@ -85,6 +85,7 @@ fn keys_are_listed_counted_and_deleted_by_prefix() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn long_lists_and_backups_are_complete() {
     let (node, folder) = (Node::start("n1", &[]), Folder::new("backup"));
     let mut lines: Vec<_> = (0..12_000).map(|key| format!("{{\"key\":\"k{key}\",\"value\":{key}}}\n")).collect();

@@ -18,6 +18,7 @@ fn stores(node: &Node, value: &[u8]) -> bool {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_large_value_is_replicated_recovered_exported_and_imported() {
     let (folder, value) = (Folder::new("large-value"), (0..=255).cycle().take(7 << 20).collect::<Vec<u8>>());
     let options = ["--data-dir", &folder.at("data")];

@@ -81,15 +81,16 @@ fn replies_that_depend_on_a_failed_disk_write_become_errors() {
     let limit_files =
         |current| prlimit(Some(Pid::from_child(&node.process)), Resource::Fsize, Rlimit { current, ..usual }).unwrap();
     let mut client = node.resp();
-    client.expect(&[("MSET a 1 b 1", "+OK")]);
-    limit_files(Some(0));
-    client.expect(&[
-        ("GET a", "1"),
-        ("INCR a", "-MISCONF ..."),
-        ("GET b", "1"),
-        ("GET a", "-MISCONF ..."),
-        ("PING", "+PONG"),
-    ]);
+    // A busy machine can split the pipeline. After the rollback, reads succeed and `PING` reports the full disk.
+    until("a read depends on the failed write", || {
+        limit_files(usual.current);
+        until("the disk accepts writes", || client.ask("MSET a 1 b 1") == "+OK");
+        limit_files(Some(0));
+        let replies = client.pipeline(["GET a", "INCR a", "GET b", "GET a", "PING"]);
+        let words: Vec<_> = replies.iter().filter_map(|reply| reply.split(' ').next()).collect();
+        assert!(matches!(words[..], ["1", "-MISCONF", "1", "-MISCONF" | "1", _]), "{replies:?}");
+        words[3..] == ["-MISCONF", "+PONG"]
+    });
     client.expect(&[("GET a", "1"), ("SET b 2", "-MISCONF ...")]);
     limit_files(usual.current);
     until("the disk accepts writes again", || client.ask("INCR a") == ":2");

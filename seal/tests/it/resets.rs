@@ -5,7 +5,6 @@ use std::collections::HashSet;
 use rumormill_seal::{CELL_BYTES, Cells, Seal, ShortTag, next_session};
 
 const SECRET: &[u8] = b"sixteen or more bytes";
-const RESETS: u64 = 1_000_000;
 
 /// SplitMix64, which makes runs reproducible.
 struct Rng(u64);
@@ -49,12 +48,13 @@ impl Cells for Flash {
 }
 
 #[test]
-fn a_million_resets_reuse_no_nonce_and_accept_no_replay() {
+fn resets_reuse_no_nonce_and_accept_no_replay() {
+    let resets = if std::env::var_os("RUMORMILL_FULL").is_some() { 1_000_000 } else { 4_000 };
     let mut flash = Flash { cells: [[0xff; CELL_BYTES]; 2], rng: Rng(7), has_power: true };
     let mut receiver = Seal::<ShortTag, 1>::new(SECRET, 2, 1).unwrap();
     let (mut seen, mut sent, mut accepted) = (HashSet::new(), Vec::new(), 0_u64);
     let (mut before, mut starts) = (0, 0);
-    for reset in 0..RESETS {
+    for reset in 0..resets {
         flash.has_power = true;
         let session = next_session(&mut flash);
         let Some(session) = session.ok().filter(|_| flash.has_power) else { continue };
@@ -72,7 +72,7 @@ fn a_million_resets_reuse_no_nonce_and_accept_no_replay() {
             accepted += u64::from(receiver.open(&mut datagram[..len]).is_ok());
         }
     }
-    assert!(starts > RESETS / 2 && accepted == seen.len() as u64, "{starts} starts, {accepted} messages");
+    assert!(starts > resets / 2 && accepted == seen.len() as u64, "{starts} starts, {accepted} messages");
     let known = receiver.session_of(1);
     for (mut datagram, len) in sent {
         assert!(receiver.open(&mut datagram[..len]).is_err());

@@ -12,8 +12,8 @@ use crate::support::{Cluster, Node};
 /// All nodes must converge within this time after the last acknowledgement. The limit is generous, because it only
 /// keeps a test from hanging.
 const CONVERGED_WITHIN: Duration = Duration::from_secs(30);
-/// The cluster counts as quiet after this long without a line.
-const QUIET: Duration = Duration::from_secs(2);
+/// The cluster counts as quiet after this long without a line. Nodes wait up to 3.6 s before they compare digests.
+const QUIET: Duration = Duration::from_secs(5);
 /// The cluster must go quiet within this time.
 const SILENT_WITHIN: Duration = Duration::from_secs(60);
 /// After that, no node may send anything for this long.
@@ -200,6 +200,7 @@ fn five_nodes_converge_and_go_quiet_in_every_workload() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn twenty_five_nodes_converge_and_go_quiet_in_every_workload() {
     all_workloads_converge_and_fall_silent(25, Duration::ZERO);
 }

@@ -139,7 +139,7 @@ fn run_seed(seed: u64, cuts: &mut u64) {
 #[test]
 fn durable_records_survive_a_power_cut_at_any_event() {
     let mut cuts = 0;
-    for seed in 0..seeds(100) {
+    for seed in 0..seeds(if std::env::var_os("RUMORMILL_FULL").is_some() { 100 } else { 10 }) {
         println!("seed {seed}");
         run_seed(seed, &mut cuts);
     }

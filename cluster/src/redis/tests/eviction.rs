@@ -73,6 +73,7 @@ async fn flood(reader: &Server, writer: &Server, budgets: usize) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
 async fn sessions_that_another_node_reads_survive_a_flood_of_cold_pages() {
     let network = Network::default();
     let [one, two, three] = three_nodes(&network, Policy::AllKeysLru).await;
@@ -83,6 +84,7 @@ async fn sessions_that_another_node_reads_survive_a_flood_of_cold_pages() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
 async fn sessions_also_survive_while_the_third_node_is_down() {
     let network = Network::default();
     let [one, two, _three] = three_nodes(&network, Policy::VolatileLru).await;
@@ -158,6 +160,7 @@ async fn volatile_lru_keeps_keys_without_a_ttl_and_reports_a_full_store() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
 async fn hashes_are_evicted_whole_and_stay_while_they_are_updated() {
     let server = start(&Network::default(), 1, Policy::AllKeysLru).await;
     let mut client = server.connect();

@@ -12,7 +12,7 @@ use super::{Client, Server, encode};
 use crate::eviction::Policy;
 use crate::pool::{Direction, Reservation};
 use crate::redis::connection::CLIENT_TIMEOUT;
-use crate::tests::world::seeds;
+use crate::test_seeds::seeds;
 
 const SECOND: Duration = Duration::from_secs(1);
 const PAGE_REPLY_BYTES: usize = "$100000\r\n\r\n".len() + 100_000;

@@ -146,6 +146,7 @@ fn nodes_agree_when_only_some_have_a_writes_tombstone() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_node_catches_up_over_short_lossy_messages_under_load() {
     crate::support::for_seeds(scale("RUMORMILL_SEEDS", 4), |seed| {
         for (strategy, level) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 0), (strategy, 1)]) {

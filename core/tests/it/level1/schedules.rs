@@ -228,5 +228,5 @@ pub(super) fn run_seeds(count: u64, run: fn(u64, Strategy)) {
 
 #[test]
 fn no_acknowledged_write_is_lost_and_no_deletion_is_undone() {
-    run_seeds(30, run);
+    run_seeds(crate::support::sample(30), run);
 }

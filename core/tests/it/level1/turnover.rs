@@ -72,6 +72,7 @@ impl Sim {
 
 /// A day is compressed to a minute. `RUMORMILL_DAYS` sets their number; one member is down for a twelfth of them.
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn daily_turnover_rejects_nothing_with_a_member_down() {
     const INSTANCES: usize = 3;
     let days = scale("RUMORMILL_DAYS", 24) as usize;

@@ -473,7 +473,7 @@ fn storm(turnover: &mut Turnover) -> usize {
 fn faults_during_archiving_neither_lose_nor_revive_keys() {
     let number = |name, default| std::env::var(name).map_or(default, |number| number.parse().unwrap());
     let first: u64 = number("RUMORMILL_FIRST_SEED", 0);
-    for seed in first..first + number("RUMORMILL_SEEDS", 4) {
+    for seed in first..first + number("RUMORMILL_SEEDS", crate::support::sample(4)) {
         println!("seed {seed}");
         let strategy = Strategy::ALL[seed as usize % 2];
         // With short messages, an archive arrives in parts.

@@ -32,6 +32,7 @@ fn push_coverage_matches_the_theory() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn each_reached_node_pushes_once() {
     let run = spread(case(300, 3, 1), &program()).unwrap().push.unwrap();
     let reached = *run.reached.last().unwrap() as u64;
@@ -42,6 +43,7 @@ fn each_reached_node_pushes_once() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn anti_entropy_reaches_every_node_and_goes_quiet() {
     for fanout in [1, 2] {
         let run = spread(case(200, fanout, 3), &program()).unwrap();
@@ -87,6 +89,7 @@ fn output_is_deterministic_and_round_trips() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn ten_thousand_nodes_match_the_theory_with_pushes_only() {
     let (nodes, seed) = (10_000, 2);
     let run = spread(push_only(nodes, 3, seed), &program()).unwrap();

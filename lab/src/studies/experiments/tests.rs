@@ -46,6 +46,7 @@ fn broadcast_is_judged_against_the_limit_and_nodes_count_exactly() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn counter_convergence_matches_the_true_time_and_the_reported_one() {
     for seed in 0..3 {
         let run = counter::observe(&settings(Workload::PnCounter, seed), &simulated(Config::default())).unwrap();
@@ -66,6 +67,7 @@ fn a_slow_counter_misses_the_limit() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn key_value_figures_of_the_nodes_match_those_of_the_lab() {
     for (seed, rate) in [(0, 100.0), (1, 30.0), (2, 60.0)] {
         let calm = Settings { rate, recovery_us: 2 * SECOND, ..settings(Workload::Kv, seed) };

@@ -18,16 +18,19 @@ fn mixed_lines_allocate_nothing() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn ttls_and_deletions_allocate_nothing_at_level_1() {
     runs(&["--feature-level", "1"]);
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn ttls_and_deletions_allocate_nothing_at_level_2() {
     runs(&["--feature-level", "2"]);
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn mixed_lines_allocate_nothing_with_one_known_peer() {
     runs(&["--max-known-peers", "1"]);
 }

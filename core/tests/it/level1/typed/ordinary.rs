@@ -493,6 +493,7 @@ fn single_faults_lose_no_key_and_undo_no_deletion() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn overlapping_faults_lose_no_key() {
     run_seeds(10, Scenario::OverlappingFaults);
 }

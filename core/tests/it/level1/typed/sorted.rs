@@ -37,6 +37,7 @@ impl Sim {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn the_index_follows_local_remote_staged_and_aborted_writes() {
     // A seed takes seconds, so a campaign runs only the first ones.
     for seed in seeds(4).take(30) {
