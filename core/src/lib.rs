@@ -135,13 +135,14 @@
 //!
 //! | purpose | items |
 //! |---|---|
-//! | a node | [`Member`], [`Node`], [`Config`] with [`Strategy`] and [`Workload`] |
+//! | a node | [`Member`], [`Node`], [`Config`] with [`Strategy`] and [`Workload`], [`Options`] |
 //! | its capacities | [`storage`]: [`Storage`](storage::Storage), [`Limits`](storage::Limits), [`fixed_storage!`] |
-//! | inputs | [`Now`], [`Instant`], [`Change`], [`Value`] |
-//! | outputs | [`Sink`], [`Transmit`], [`NodeIndex`], [`Wakeup`], [`Timer`], [`Event`], [`OwnedEvent`], [`Applied`], [`Ticket`], [`Bound`] |
+//! | inputs | [`Now`], [`Instant`], [`Change`], [`Operation`], [`Value`] |
+//! | outputs | [`Sink`], [`Transmit`], [`NodeIndex`], [`Wakeup`], [`Timer`], [`Event`], [`OwnedEvent`], [`Applied`], [`Ticket`], [`Receipt`], [`Bound`] |
+//! | the disk | [`Batch`], [`Recovery`], [`Recovered`] |
 //! | state and status | [`Store`] with [`BroadcastSet`], [`Counter`], [`LwwMap`] and [`Membership`]; [`Sum`], [`Stats`] with [`Skipped`], [`Standing`] of a member |
 //! | custom data types | [`data_type`]: [`Replicated`](data_type::Replicated), [`Requests`](data_type::Requests), [`With`](data_type::With) |
-//! | errors | [`ConfigError`], [`JoinError`], [`UpdateError`], [`Undone`], [`Rejected`], [`Malformed`], [`SinkFull`] |
+//! | errors | [`ConfigError`], [`JoinError`], [`UpdateError`], [`OperationError`], [`RecoveryError`], [`Undone`], [`Rejected`], [`Malformed`], [`SinkFull`] |
 //!
 //! # Features
 //!
@@ -162,13 +163,15 @@
 //! | `engine` | a member without its clients: the order of operations |
 //! | `wire` | bytes to messages and back |
 //! | `replicated` | data types and how they merge; local changes |
-//! | `typed` | strings, counters, hashes and sets as entries of the map; transactions |
+//! | `typed` | strings, counters, hashes, sets and sorted sets as entries of the map; transactions |
+//! | `journal` | what is on the disk, and what to write next |
 //! | `gossip` | peers, fanout, rumor mongering, anti-entropy, relay, timers |
 //! | `header` | the header fields of a gossip message |
 //! | `causality` | dots, version vectors, digests, hybrid logical clocks |
 //! | `storage` | containers and capacities: fixed, or on the heap |
 //! | `config`, `stats`, `time`, `id`, `output` | configuration, counters, time, ids, and output types |
 //! | `data_type` | re-exports for custom data types |
+//! | `rare` | coverage counters for simulations |
 //!
 //! Except for [`storage`], [`typed`] and [`data_type`], these modules are hidden. They are public only for this project's tests
 //! and tools, and may change in any version.
