@@ -23,18 +23,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0x0f4d_bf14_0251_a698,
+    0xbf22_ae9e_f062_9c31,
     0x52d7_e4b0_5ccd_a22b,
-    0x2979_8a2d_556c_0f4d,
-    0xadae_3fc2_bcba_d4d4,
+    0x2c54_d396_7a62_264b,
+    0xa872_f8ba_aace_6680,
     0x539e_ba6d_9d5b_a493,
-    0x55fc_580b_c190_f879,
-    0x641b_2e01_f4fb_23a5,
+    0xab53_6849_2d63_b358,
+    0x8d2d_a83c_d744_4c19,
     0x02f5_cbba_efb2_af1a,
-    0xf03b_ffd2_e00b_7a1d,
-    0x084c_6edf_b715_1770,
+    0xf6d9_a302_712f_8134,
+    0xdc66_c67a_24f7_46ab,
     0x4c52_9fe1_4956_1a7c,
-    0x2319_7a32_662b_21f4,
+    0x5696_4a65_6217_2a5c,
 ];
 
 /// FNV-1a.

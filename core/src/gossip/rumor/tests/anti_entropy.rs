@@ -48,6 +48,16 @@ fn each_sign_of_a_missed_change_ends_the_patience() {
 }
 
 #[test]
+fn the_last_rumor_of_a_load_does_not_restore_the_patience() {
+    let mut bench = bench(25, &[]);
+    bench.start();
+    (2..5).for_each(|peer| bench.change(peer, Some(peer), Lane::Push));
+    bench.run(50);
+    bench.change(1, Some(1), Lane::Push);
+    assert!(!questions(bench.run(1_300)).is_empty());
+}
+
+#[test]
 fn a_writer_is_patient_once_a_peer_has_its_change() {
     let mut bench = bench(25, &[]);
     bench.write();
