@@ -160,6 +160,9 @@ fn silence(run: &Run<'_>, valid: bool) -> Limit {
     let used = kinds(run);
     let bound_ms = if used.contains(&FaultKind::Loss) {
         15_000.0
+    } else if matches!(run.tuning, Some(Tuning::Rumor)) {
+        // This strategy waits for some seconds before it exchanges digests.
+        10_000.0
     } else if used.contains(&FaultKind::Partition) {
         6_000.0
     } else {
