@@ -259,9 +259,11 @@ fn a_crash_at_any_point_of_a_large_transaction_leaves_the_old_set_or_the_new_one
             if is_acknowledged {
                 break;
             }
-            // The former primary may deliver the transaction from its disk, in parts if a checkpoint has rewritten it.
-            world.restart([primary]);
-            world.run(5);
+            // The former primary may deliver the transaction from its disk.
+            world.revive(primary);
+            (0..30).for_each(|_| _ = check(&mut world));
+            world.restart([]);
+            world.run(2);
             check(&mut world);
         }
         assert_eq!(outcomes.len(), 2, "crashes came before and after the arrival");

@@ -3,7 +3,7 @@
 //! *Durable, then visible.* A local change is staged, written by the driver, and merged into the state when the driver
 //! confirms the write. Only then is it gossiped. An unconfirmed change is never visible.
 
-use super::Engine;
+use super::{Engine, Level1};
 use crate::gossip::DotRange;
 use crate::journal::{Batch, Journal};
 use crate::output::{Sink, SinkFull, Timer, Wakeup};
@@ -22,7 +22,8 @@ impl<S: Product> Engine<S> {
         }
         let clocks = self.clock_records(now);
         let Some(journal) = self.journal.as_deref_mut() else { return Ok(None) };
-        let batch = journal.write(&mut self.replica, own, clocks, now.at, sink);
+        let transactions = self.level1.as_deref().map_or(&[][..], Level1::large_transactions);
+        let batch = journal.write(&mut self.replica, own, clocks, transactions, now.at, sink);
         self.stats.sink_full += u64::from(batch.is_err());
         batch.map(Some)
     }

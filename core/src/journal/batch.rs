@@ -11,15 +11,17 @@ use crate::time::Instant;
 
 impl<S: Storage> Journal<S> {
     /// Writes the next batch: the session if it is new, the local changes, and as much unsaved state as fits. `clocks`
-    /// are present from feature level 1 on. O(batch length + non-dormant rows).
+    /// are present from feature level 1 on. A checkpoint ends with the bounds of `transactions`, because it replaces
+    /// the records that show them. O(batch length + non-dormant rows).
     ///
     /// # Errors
     /// The sink is full. The batch counts as unwritten and will be rewritten from the start.
-    pub fn write<W: Sink>(
+    pub(crate) fn write<W: Sink>(
         &mut self,
         replica: &mut Replica<S>,
         (session, epoch): (u64, u64),
         clocks: Option<Clocks>,
+        transactions: &[Range],
         now: Instant,
         sink: &mut W,
     ) -> Result<Batch, SinkFull>
@@ -72,6 +74,9 @@ impl<S: Storage> Journal<S> {
         if complete {
             self.write_frontiers(&mut writer, replica);
             if self.progress.checkpointing {
+                for range in transactions {
+                    writer.range([holes::transaction(&replica.causality, *range)].into_iter());
+                }
                 writer.whole(self.progress.checkpoint, self.progress.bytes + writer.written() as u64);
             }
         }
@@ -138,7 +143,7 @@ impl<S: Storage> Journal<S> {
                 let Some((hole, anchor)) = hole.filter(|_| is_complete) else { break };
                 is_complete = writer.written() < max_bytes;
                 if is_complete {
-                    writer.hole(holes::opening(causality, hole, anchor));
+                    writer.range(holes::opening(causality, hole, anchor));
                     last = hole.last;
                 }
             }

@@ -1,4 +1,5 @@
-//! The entries with which a record of purged entries opens and closes holes, from record version 3 on.
+//! The entries with which a record of purged entries describes ranges of dots: holes, from record version 3 on, and
+//! large transactions.
 
 use super::record::{Entries, NUMBER_MAX};
 use crate::causality::{Arg, Causality, Entry, Range, Tag};
@@ -9,6 +10,8 @@ use crate::storage::Storage;
 const ANCHOR: Tag = Tag(b'a');
 const OPEN: Tag = Tag(b'h');
 const CLOSE: Tag = Tag(b'c');
+/// Versions before 0.1.5 ignore this entry.
+const TRANSACTION: Tag = Tag(b't');
 
 fn range_entry<S: Storage>(tag: Tag, causality: &Causality<S>, range: Range) -> Entry<'_> {
     let (node, incarnation) = causality.name(range.row);
@@ -30,6 +33,11 @@ pub(crate) fn closing<S: Storage>(causality: &Causality<S>, range: Range) -> Ent
     range_entry(CLOSE, causality, range)
 }
 
+/// The entry that states the bounds of a transaction.
+pub(super) fn transaction<S: Storage>(causality: &Causality<S>, range: Range) -> Entry<'_> {
+    range_entry(TRANSACTION, causality, range)
+}
+
 fn range_of<S: Storage>(causality: &mut Causality<S>, entry: &Entry<'_>) -> Option<Range> {
     let [Arg::Row { node, incarnation }, after, last] = *entry.args() else { return None };
     let (after, last) = (after.as_unsigned()?, last.as_unsigned()?);
@@ -37,11 +45,16 @@ fn range_of<S: Storage>(causality: &mut Causality<S>, entry: &Entry<'_>) -> Opti
     Some(Range { row, after, last }).filter(|_| after < last && last <= NUMBER_MAX)
 }
 
-/// Replays a record of purged entries in order. All holes need an inquiry afterwards.
-pub(crate) fn replay<S: Product>(Replica { causality, store, .. }: &mut Replica<S>, entries: Entries<'_>) {
-    let mut anchor = None;
+/// Replays a record of purged entries in order. All holes need an inquiry afterwards. Returns the bounds of a
+/// transaction, if the record states them.
+pub(crate) fn replay<S: Product>(
+    Replica { causality, store, .. }: &mut Replica<S>,
+    entries: Entries<'_>,
+) -> Option<Range> {
+    let (mut anchor, mut transaction) = (None, None);
     for (_, entry) in entries {
         match (store.map.holes_mut(), entry.tag, entry.args()) {
+            (_, TRANSACTION, _) if S::ADJUSTABLE => transaction = range_of(causality, &entry),
             (Some(_), ANCHOR, [key, stamp]) => {
                 anchor = key.as_unsigned().zip(stamp.as_unsigned()).map(|(key, stamp_us)| Anchor { key, stamp_us });
             }
@@ -52,4 +65,5 @@ pub(crate) fn replay<S: Product>(Replica { causality, store, .. }: &mut Replica<
             _ => store.map.replay_purge(causality, &entry),
         }
     }
+    transaction
 }

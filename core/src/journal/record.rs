@@ -3,6 +3,7 @@
 //! A batch is a sequence of records, and a log is a sequence of batches. This module only encodes and decodes; it does
 //! not decide what is written.
 
+use super::LARGE_BYTES;
 use crate::causality::Entry;
 use crate::causality::packed::{Unpacker, VARINT_MAX, pack, varint};
 use crate::output::{Sink, SinkFull};
@@ -159,9 +160,9 @@ impl Entries<'_> {
         self.next
     }
 
-    /// Whether the entries may exceed the smallest window of a peer.
+    /// Whether the entries exceed [`LARGE_BYTES`].
     pub(crate) const fn is_large(&self) -> bool {
-        self.from.left() > 16 << 10
+        self.from.left() > LARGE_BYTES
     }
 
     /// The deadline of the entry that was returned last, on the uptime clock.
@@ -370,8 +371,8 @@ impl<'s, W: Sink> Writer<'s, W> {
         self.raw(&[END]);
     }
 
-    /// Writes the entries that open a hole.
-    pub(super) fn hole<'e>(&mut self, entries: impl Iterator<Item = Entry<'e>>) {
+    /// Writes a record of purged entries that describes a range of dots.
+    pub(super) fn range<'e>(&mut self, entries: impl Iterator<Item = Entry<'e>>) {
         self.raw(&[PURGED]);
         entries.for_each(|entry| self.entry(&entry));
         self.end();

@@ -1,11 +1,12 @@
 //! Remembers which of this node's recent changes belong to one transaction, so that a message does not end between
 //! them. Peers then have all of a transaction or none of it, even if this node is lost.
 //!
-//! Neither messages nor the log mark transactions. For other rows, a node therefore keeps together what has arrived in
-//! one oversized message, or was recovered from one large batch.
+//! Messages and batches do not mark transactions. For other rows, a node therefore keeps together what has arrived in
+//! one oversized message, or was recovered from one large batch. A checkpoint records these ranges.
 
-use super::Engine;
+use super::{Engine, Level1};
 use crate::causality::{Dot, Range, RowId};
+use crate::journal::LARGE_BYTES;
 use crate::replicated::Product;
 use crate::storage::{Buf, Storage};
 
@@ -13,7 +14,7 @@ use crate::storage::{Buf, Storage};
 const WINDOW: u64 = 1 << 20;
 /// Up to this size, a transaction is measured only near the end of a message.
 const SMALL_BYTES: usize = 4 << 10;
-/// How many ranges of other rows are remembered.
+/// How many large transactions are remembered as ranges.
 const RANGES_MAX: usize = 16;
 
 /// One bit per change of this node, set if it continues the transaction of the previous change.
@@ -24,7 +25,7 @@ pub(in crate::engine) struct Transactions<S: Storage> {
     last: Dot,
     /// All transactions after this change have at most [`SMALL_BYTES`].
     last_large: u64,
-    /// The ranges of other rows that stay together, oldest first.
+    /// The latest large transactions of all rows, oldest first.
     ranges: heapless::Vec<Range, RANGES_MAX>,
 }
 
@@ -44,6 +45,10 @@ impl<S: Storage> Transactions<S> {
             self.bits.clear();
             (self.last.seq, self.last_large) = (0, 0);
         }
+        if after < self.last.seq {
+            // A full disk has rolled changes back.
+            self.ranges.retain(|range| range.row != last.row || range.last <= after);
+        }
         for seq in self.last.seq.min(after).max(last.seq.saturating_sub(WINDOW)) + 1..=last.seq {
             if let Some(word) = self.bits.grown_to((seq % WINDOW / 64) as usize, 0) {
                 *word = *word & !(1 << (seq % 64)) | u64::from(seq > after + 1) << (seq % 64);
@@ -53,6 +58,16 @@ impl<S: Storage> Transactions<S> {
         if bytes > SMALL_BYTES {
             self.last_large = self.last_large.max(last.seq);
         }
+        if bytes > LARGE_BYTES {
+            self.keep_together(Range { row: last.row, after, last: last.seq });
+        }
+    }
+
+    fn keep_together(&mut self, range: Range) {
+        if self.ranges.is_full() {
+            self.ranges.remove(0);
+        }
+        let _ = self.ranges.push(range);
     }
 
     /// An upper bound on the size of the transaction that includes this change, if one is known.
@@ -77,6 +92,12 @@ impl<S: Storage> Transactions<S> {
     }
 }
 
+impl<S: Storage> Level1<S> {
+    pub(in crate::engine) fn large_transactions(&self) -> &[Range] {
+        &self.transactions.ranges
+    }
+}
+
 impl<S: Product> Engine<S> {
     #[inline]
     pub(in crate::engine) fn transactions(&self) -> Option<&Transactions<S>> {
@@ -85,12 +106,9 @@ impl<S: Product> Engine<S> {
 
     /// Records that a range of a peer's row, or of a past epoch, may be one large transaction.
     pub(crate) fn keep_together(&mut self, range: Range) {
-        let Some(state) = self.level1.as_deref_mut().filter(|_| range.last > range.after + 1) else { return };
-        let ranges = &mut state.transactions.ranges;
-        if ranges.is_full() {
-            ranges.remove(0);
+        if let Some(state) = self.level1.as_deref_mut().filter(|_| range.last > range.after + 1) {
+            state.transactions.keep_together(range);
         }
-        let _ = ranges.push(range);
     }
 
     /// Records that the changes made since [`Replica::last_seq`](crate::replicated::Replica::last_seq) was `after` are

@@ -45,11 +45,19 @@ fn a_large_transaction_stays_whole_when_a_member_forwards_it() {
 
 #[test]
 fn a_large_transaction_stays_whole_when_its_writer_restarts() {
-    let mut sim = after_swap(Strategy::Relay, MEMBERS, 0);
-    sim.run_for_ms(100);
-    sim.restart(0);
-    sim.heal();
-    await_whole(&mut sim, 1, MEMBERS);
+    for checkpoints in 0..3 {
+        let mut sim = after_swap(Strategy::Relay, MEMBERS, 0);
+        sim.run_for_ms(100);
+        for _ in 0..checkpoints {
+            sim.with(0, |watched, _| watched.node.member_mut().unwrap().compact_log());
+            sim.run_for_ms(100);
+            sim.restart(0);
+            sim.run_for_ms(100);
+        }
+        sim.restart(0);
+        sim.heal();
+        await_whole(&mut sim, 1, MEMBERS);
+    }
 }
 
 #[test]
