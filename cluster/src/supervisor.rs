@@ -135,6 +135,20 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
+    /// [`Supervisor::start`] for other crates, which would compile the whole node again for a generic call.
+    ///
+    /// # Errors
+    /// See there.
+    #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
+    #[inline(never)]
+    pub fn start_on_quic(
+        recovered: Recovered,
+        identity: watch::Receiver<Identity>,
+        quic: crate::transport::quic::Quic,
+    ) -> Result<Self, Error> {
+        Self::start(recovered, identity, quic)
+    }
+
     /// Starts the node's tasks on the current runtime. The identity may change while the node runs.
     ///
     /// # Errors

@@ -112,7 +112,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
         allocated_bytes: rumormill_cluster::runner::memory::allocated_bytes,
         ..Config::new(&options.name, core)
     };
-    let node = config.recover().and_then(|recovered| Supervisor::start(recovered, identity, quic));
+    let node = config.recover().and_then(|recovered| Supervisor::start_on_quic(recovered, identity, quic));
     let node = node.map_err(|why| why.to_string())?;
     log_surprises(options);
     let handle = node.handle();

@@ -317,7 +317,7 @@ async fn launch_on_quic(settings: &Settings, config: Config) -> Result<Superviso
         let addresses: Vec<_> = listen.iter().map(ToString::to_string).collect();
         invalid(format!("cannot listen on {}: {why}", addresses.join(", ")))
     })?;
-    Supervisor::start(recovered, watch::channel(identity).1, quic)
+    Supervisor::start_on_quic(recovered, watch::channel(identity).1, quic)
 }
 
 /// Loads the node's data without blocking the runtime.

@@ -11,12 +11,12 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::Response;
 use axum::response::IntoResponse as _;
+use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use rustls::ServerConfig;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
@@ -26,6 +26,7 @@ use tokio_rustls::TlsAcceptor;
 use super::problem::Problem;
 use super::{App, Request, router, serve_request, tls};
 use crate::counts::Count;
+use crate::transport::Stream;
 
 /// The connection limit, if the file descriptor limit allows it.
 const CONNECTIONS_MAX: usize = 4_096;
@@ -49,7 +50,16 @@ pub(crate) fn open_files_max() -> usize {
 }
 
 /// Serves clients until `stops` becomes true, and then finishes the requests in flight.
-pub async fn serve((listener, tls): (TcpListener, Option<tls::InForce>), app: App, mut stops: watch::Receiver<bool>) {
+#[inline(never)] // Every crate that awaits an `async fn` compiles its body. Behind `dyn`, only this one does.
+pub fn serve(
+    port: (TcpListener, Option<tls::InForce>),
+    app: App,
+    stops: watch::Receiver<bool>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(listen(port, app, stops))
+}
+
+async fn listen((listener, tls): (TcpListener, Option<tls::InForce>), app: App, mut stops: watch::Receiver<bool>) {
     let most = connections_max();
     let router = TowerToHyperService::new(router(app.clone()));
     let permits = Arc::new(Semaphore::new(most));
@@ -92,7 +102,7 @@ async fn serve_one<F: Future<Output = Response<Body>>>(
     stream: TcpStream,
     tls: Option<Arc<ServerConfig>>,
     answer: impl Fn(Request) -> F,
-    stops: watch::Receiver<bool>,
+    mut stops: watch::Receiver<bool>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     // Nagle's algorithm would delay short responses.
     let _: io::Result<()> = stream.set_nodelay(true);
@@ -103,29 +113,21 @@ async fn serve_one<F: Future<Output = Response<Body>>>(
     let mut stream = TimeoutStream::new(stream);
     stream.set_write_timeout(Some(WRITE_TIMEOUT));
     let stream = Box::pin(stream);
-    match tls {
-        None => serve_http(stream, answer, stops).await,
-        Some(_) if first != [TLS_HANDSHAKE] => {
-            let wrong = |_| async { Problem::bad("this port requires https").into_response() };
-            serve_http(stream, wrong, stops).await
-        }
-        Some(tls) => {
-            let stream = timeout(HEADER_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??;
-            serve_http(stream, answer, stops).await
-        }
-    }
-}
-
-async fn serve_http<F: Future<Output = Response<Body>>>(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    answer: impl Fn(Request) -> F,
-    mut stops: watch::Receiver<bool>,
-) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let is_refused = first != [TLS_HANDSHAKE];
+    let stream: Stream = match tls.filter(|_| !is_refused) {
+        Some(tls) => Box::new(timeout(HEADER_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??),
+        None => Box::new(stream),
+    };
     let has_served = AtomicBool::new(false);
     let answers = service_fn(|request| {
         has_served.store(true, Relaxed);
-        let answered = answer(request);
-        async { Ok::<_, Infallible>(answered.await) }
+        let answered = (!is_refused).then(|| answer(request));
+        async {
+            Ok::<_, Infallible>(match answered {
+                Some(answered) => answered.await,
+                None => Problem::bad("this port requires https").into_response(),
+            })
+        }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

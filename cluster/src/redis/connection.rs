@@ -9,7 +9,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use rumormill_core::Receipt;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -28,6 +28,7 @@ use crate::handle::Access;
 use crate::http::access;
 use crate::pool::{Direction, Reservation, WAIT_TIMEOUT};
 use crate::replica::Queue;
+use crate::transport::Stream;
 
 /// How long a client may take to authenticate, how long a request may stall, and how long a client may keep memory that
 /// others need without using it. There is no idle timeout, because clients keep pools of connections.
@@ -48,7 +49,7 @@ const LEVEL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// # Errors
 /// The socket failed, or the client stopped reading.
 pub(super) async fn serve(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
+    stream: Stream,
     addresses: Addresses,
     shared: &Arc<Shared>,
     stops: watch::Receiver<bool>,
@@ -81,8 +82,8 @@ pub(super) async fn serve(
     }
 }
 
-struct Connection<'s, S> {
-    stream: S,
+struct Connection<'s> {
+    stream: Stream,
     shared: &'s Shared,
     outbox: Outbox,
     returns: mpsc::Receiver<Box<Batch>>,
@@ -96,7 +97,7 @@ struct Connection<'s, S> {
     request_deadline: Option<Instant>,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+impl Connection<'_> {
     /// Returns when no more commands will be executed. Output may be left.
     async fn run(&mut self, mut batch: Box<Batch>, mut stops: watch::Receiver<bool>) -> io::Result<()> {
         let mut stopped = pin!(async { drop(stops.wait_for(|stops| *stops).await) });

@@ -77,7 +77,7 @@ impl Router {
     /// Serves a client of this node. In primary mode, the connection ends when the primary changes.
     pub(super) async fn serve(
         &self,
-        mut client: impl AsyncRead + AsyncWrite + Unpin,
+        mut client: Stream,
         addresses: Addresses,
         stops: watch::Receiver<bool>,
     ) -> io::Result<()> {
@@ -149,12 +149,7 @@ impl Router {
 
     /// Copies bytes until the primary closes the stream. When this node stops, or lowers a role that the primary knows,
     /// it closes only its sending side, so every command that runs is answered.
-    async fn relay(
-        &self,
-        client: impl AsyncRead + AsyncWrite + Unpin,
-        stream: Stream,
-        announced: Option<Tokens>,
-    ) -> io::Result<()> {
+    async fn relay(&self, client: &mut Stream, stream: Stream, announced: Option<Tokens>) -> io::Result<()> {
         let status = self.shared.handle.status();
         self.shared.handle.counts().one(Count::RedisForwarded);
         let (_drain, mut process) = (status.role.forwarded.subscribe(), status.watch_process());

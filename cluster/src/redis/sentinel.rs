@@ -6,7 +6,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout};
 
@@ -22,6 +22,7 @@ use crate::ballot::Endpoint;
 use crate::clock::deadline_after;
 use crate::http::access::{TokenHash, hash};
 use crate::status::Primary;
+use crate::transport::Stream;
 
 const SUBSCRIPTIONS_MAX: usize = 32;
 const CHANNEL_BYTES_MAX: usize = 128;
@@ -48,7 +49,7 @@ struct Sentinel<'s> {
 
 /// Serves a client until it disconnects, or until `stops` becomes true.
 pub(super) async fn serve(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    mut stream: Stream,
     shared: &Shared,
     local_ip: IpAddr,
     mut stops: watch::Receiver<bool>,

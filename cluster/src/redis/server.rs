@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use rustls::ServerConfig;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -26,6 +26,7 @@ use crate::counts::Count;
 use crate::handle::Handle;
 use crate::http::{server as http, tls};
 use crate::pool::Pool;
+use crate::transport;
 
 /// The connection limit, if the file descriptor limit allows it.
 const CONNECTIONS_MAX: usize = 10_000;
@@ -62,7 +63,17 @@ impl Shared {
 }
 
 /// Serves Redis clients until `stops` becomes true, and then sends the replies that are left.
-pub async fn serve(
+#[inline(never)] // Boxed like the HTTP server, so that only this crate compiles it.
+pub fn serve(
+    ports: (Vec<Listener>, Option<tls::InForce>),
+    handle: Handle,
+    config: RedisConfig,
+    stops: watch::Receiver<bool>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(listen(ports, handle, config, stops))
+}
+
+async fn listen(
     (mut listeners, tls): (Vec<Listener>, Option<tls::InForce>),
     handle: Handle,
     config: RedisConfig,
@@ -124,13 +135,13 @@ async fn serve_one(
 ) -> io::Result<()> {
     let stream = match stream {
         Stream::Tcp(stream) => stream,
-        Stream::Unix(stream) => return router.serve(stream, None, stops).await,
+        Stream::Unix(stream) => return router.serve(Box::new(stream), None, stops).await,
     };
     // Nagle's algorithm would delay replies.
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL))?;
     let addresses = (stream.peer_addr()?, stream.local_addr()?);
-    let Some(tls) = tls else { return serve_port(stream, addresses, router, stops).await };
+    let Some(tls) = tls else { return serve_port(Box::new(stream), addresses, router, stops).await };
     // Boxed, so that the tasks of plain connections stay small.
     Box::pin(async move {
         let mut first = [http::TLS_HANDSHAKE];
@@ -148,13 +159,13 @@ async fn serve_one(
         let mut tls = Arc::unwrap_or_clone(tls);
         tls.alpn_protocols.clear();
         let stream = timeout(CLIENT_TIMEOUT, TlsAcceptor::from(Arc::new(tls)).accept(stream)).await??;
-        serve_port(stream, addresses, router, stops).await
+        serve_port(Box::new(stream), addresses, router, stops).await
     })
     .await
 }
 
 async fn serve_port(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
+    stream: transport::Stream,
     (peer, local): (SocketAddr, SocketAddr),
     router: &Router,
     stops: watch::Receiver<bool>,

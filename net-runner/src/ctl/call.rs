@@ -6,13 +6,13 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::stream;
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
-use hyper::body::{Body, Bytes, Frame, Incoming};
+use hyper::body::{Bytes, Frame, Incoming};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::failure::{Done, Failure};
 use super::tls::{self, Trust};
 use rumormill_cluster::runner::address::with_port;
+use rumormill_cluster::runner::transport::Stream;
 
 /// Longer than the node's own timeouts.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -42,8 +43,12 @@ const PORT: u16 = 7118;
 /// The environment variable with the client's token.
 pub(super) const TOKEN: &str = "RUMORMILL_TOKEN";
 
-trait RequestBody: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static {}
-impl<B: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static> RequestBody for B {}
+/// One type for all bodies, because the HTTP client is compiled for each.
+type RequestBody = UnsyncBoxBody<Bytes, &'static str>;
+
+fn whole(body: Bytes) -> RequestBody {
+    Full::new(body).map_err(|never| match never {}).boxed_unsync()
+}
 
 /// A node's HTTP endpoint.
 pub(super) struct Node<'a> {
@@ -82,7 +87,7 @@ impl<'a> Node<'a> {
         &self,
         method: Method,
         path: &str,
-        body: impl RequestBody,
+        body: RequestBody,
         known: &str,
         limit: Duration,
     ) -> Result<Response<Incoming>, Failure> {
@@ -103,14 +108,13 @@ impl<'a> Node<'a> {
         let request = request.body(body).map_err(|error| error.to_string())?;
         let answered = async {
             let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
-            if self.has_tls {
-                let stream = tls::wrap(stream, address, Trust::System).await?;
-                was_sent.set(true);
-                send(stream, request).await
+            let stream: Stream = if self.has_tls {
+                Box::new(tls::wrap(stream, address, Trust::System).await?)
             } else {
-                was_sent.set(true);
-                send(stream, request).await
-            }
+                Box::new(stream)
+            };
+            was_sent.set(true);
+            send(stream, request).await
         };
         timeout(limit, answered).await.map_err(|_| not_reached("the request timed out".into()))?.map_err(not_reached)
     }
@@ -151,7 +155,8 @@ impl<'a> Node<'a> {
             }
             Ok::<_, Failure>(STREAM_TIMEOUT + Duration::from_secs(count))
         };
-        let mut response = pin!(self.send(Method::POST, path, StreamBody::new(frames), "", Duration::MAX));
+        let mut response =
+            pin!(self.send(Method::POST, path, StreamBody::new(frames).boxed_unsync(), "", Duration::MAX));
         let response = tokio::select! {
             response = &mut response => response,
             limit = feed => timeout(limit?, response).await.map_err(|_| timed_out(Done::Maybe))?,
@@ -241,10 +246,10 @@ impl<'a> Node<'a> {
     async fn answer(&self, method: Method, path: &str, body: Vec<u8>) -> Result<(StatusCode, Vec<u8>), Failure> {
         let is_page = path.split(['?', '&']).any(|parameter| parameter.starts_with("limit="));
         let busy_timeout = self.busy_timeout.or(is_page.then_some(PAGE_TIMEOUT)).filter(|_| method == Method::GET);
-        let (body, deadline) = (Full::<Bytes>::from(body), Instant::now() + busy_timeout.unwrap_or_default());
+        let (body, deadline) = (Bytes::from(body), Instant::now() + busy_timeout.unwrap_or_default());
         let limit = if busy_timeout.is_some() { PAGE_TIMEOUT } else { TIMEOUT };
         loop {
-            let answer = self.read_all(self.send(method.clone(), path, body.clone(), "", limit).await?).await;
+            let answer = self.read_all(self.send(method.clone(), path, whole(body.clone()), "", limit).await?).await;
             // A node aborts a response when data needs its memory.
             if answer.as_ref().is_ok_and(|(status, body)| !is_busy(*status, body)) || Instant::now() >= deadline {
                 return answer;
@@ -273,7 +278,7 @@ impl<'a> Node<'a> {
         known: &str,
         mut take: impl FnMut(Message) -> Result<(), String>,
     ) -> Result<Option<String>, String> {
-        let response = match self.send(Method::GET, path, Full::<Bytes>::default(), known, TIMEOUT).await {
+        let response = match self.send(Method::GET, path, whole(Bytes::new()), known, TIMEOUT).await {
             Ok(response) => response,
             Err(failure) => return Ok(Some(failure.why)),
         };
@@ -313,10 +318,7 @@ impl<'a> Node<'a> {
 }
 
 /// Sends a request on an open connection.
-async fn send(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    request: Request<impl RequestBody>,
-) -> Result<Response<Incoming>, String> {
+async fn send(stream: Stream, request: Request<RequestBody>) -> Result<Response<Incoming>, String> {
     let connected = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = connected.map_err(|error| error.to_string())?;
     tokio::spawn(connection);

@@ -109,7 +109,7 @@ impl Port {
     /// Runs one command per line on a new connection, and returns the last reply. It is empty if there is none.
     pub(crate) async fn ask(self, command: String) -> String {
         let (ours, theirs) = tokio::io::duplex(SOCKET_BYTES);
-        tokio::spawn(async move { self.0.serve(theirs, None, watch::channel(false).1).await });
+        tokio::spawn(async move { self.0.serve(Box::new(theirs), None, watch::channel(false).1).await });
         let (mut client, mut reply) = (Client(BufReader::new(ours)), String::new());
         for line in command.lines() {
             let request = encode(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
@@ -131,7 +131,7 @@ fn encode(args: &[&[u8]]) -> Vec<u8> {
 impl Client {
     fn connect(shared: Arc<Shared>, stops: watch::Receiver<bool>) -> Self {
         let (ours, theirs) = tokio::io::duplex(SOCKET_BYTES);
-        tokio::spawn(async move { serve(theirs, None, &shared, stops, None).await });
+        tokio::spawn(async move { serve(Box::new(theirs), None, &shared, stops, None).await });
         Self(BufReader::new(ours))
     }
 

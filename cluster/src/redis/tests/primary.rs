@@ -70,13 +70,15 @@ impl Node {
 
     fn connect(&self) -> Client {
         let ((ours, theirs), router, stops) = (duplex(SOCKET_BYTES), Arc::clone(&self.router), self.stop.subscribe());
-        tokio::spawn(async move { router.serve(theirs, None, stops).await });
+        tokio::spawn(async move { router.serve(Box::new(theirs), None, stops).await });
         Client(BufReader::new(ours))
     }
 
     fn sentinel(&self) -> Client {
         let ((ours, theirs), router, stops) = (duplex(SOCKET_BYTES), Arc::clone(&self.router), self.stop.subscribe());
-        tokio::spawn(async move { sentinel::serve(theirs, &router.shared, Ipv4Addr::LOCALHOST.into(), stops).await });
+        tokio::spawn(async move {
+            sentinel::serve(Box::new(theirs), &router.shared, Ipv4Addr::LOCALHOST.into(), stops).await
+        });
         Client(BufReader::new(ours))
     }
 
