@@ -55,7 +55,8 @@
 //! **Ordering.** The writes of one caller apply in call order, whether or not they are awaited.
 //!
 //! **Conflicts.** The last write of a key wins. There are no locks, not even with `copies`: two members can both find a
-//! key absent and write it. Counters and sets merge concurrent changes without loss.
+//! key absent and write it. Concurrent additions to counters and sets all count, but deleting a key discards
+//! concurrent updates to it.
 //!
 //! **Watches.** [`Map::watch`] has no queue: a slow reader skips intermediate values, but always sees the latest one.
 //! If every event matters, give each its own key. [`Map::reconcile`] reports what changed while your program was down.
