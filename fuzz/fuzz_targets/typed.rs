@@ -9,5 +9,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    rumormill_fuzz::typed::check(data);
+    let _ = rumormill_fuzz::typed::check(data);
 });
