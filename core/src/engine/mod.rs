@@ -389,9 +389,10 @@ impl<S: Product> Engine<S> {
         if let Some(reached) = self.gossip.poll_restart(now.at) {
             self.end_restart(reached, now.at);
         }
-        self.gossip.timeout(self.replica.sum().short(), &self.replica.causality.rows, now.at);
+        // These two can make changes, whose push is then due.
         self.advance_departure(now.at);
         self.publish_initial_members(now.at);
+        self.gossip.timeout(self.replica.sum().short(), &self.replica.causality.rows, now.at);
         self.note_settled();
         undone_after
     }
