@@ -16,6 +16,12 @@ fixed_storage! {
     struct Plain { relay: 0, ..Tiny::LIMITS }
 }
 
+fixed_storage! {
+    /// The capacities of the broadcast node in `firmware`, with clients.
+    pub(crate) struct Broadcast { nodes: 8, rows: 12, values: 64, rumors: 4, clients: 1, ..Limits::LEAST }
+    impl { const COUNTER: bool = false; }
+}
+
 fn config() -> Config {
     Config { incarnation: 1, max_message_bytes: 1_024, ..Config::default() }
 }
@@ -88,6 +94,44 @@ fn a_node_rejects_unsupported_data_types_and_continues() {
     let request = br#"{"src":"c1","dest":"a","body":{"type":"read","msg_id":1}}"#;
     assert_eq!(small.handle_line(now, request), Err(Rejected::Unanswerable));
     assert_eq!(small.poll_transmit(now, &mut Vec::new()), Ok(None));
+}
+
+#[test]
+fn a_node_without_the_counter_shares_the_set_and_refuses_additions() {
+    let mut now = Now::monotonic_ms(0);
+    let mut small = Member::<Broadcast>::join(config(), "a", ["a", "b"], now).unwrap();
+    let mut whole = Member::<Tiny>::join(config(), "b", ["a", "b"], now).unwrap();
+    assert_eq!(small.update(now, Change::Add(1)), Err(UpdateError::Full(Bound::NotThere)));
+    small.update(now, Change::Broadcast(Value::Int(1))).unwrap();
+    whole.update(now, Change::Broadcast(Value::Int(2))).unwrap();
+    speak(&mut small, &mut whole, &mut now, 10_000);
+    assert!(small.is_settled() && whole.is_settled() && small.digest() == whole.digest());
+
+    whole.update(now, Change::Add(3)).unwrap();
+    whole.update(now, Change::Broadcast(Value::Int(3))).unwrap();
+    speak(&mut small, &mut whole, &mut now, 10_000);
+    assert_eq!((small.store().set.len(), small.store().counter.value()), (3, 0));
+    assert_eq!((small.poll_refusal(), whole.store().counter.value()), (Some(Bound::NotThere), 3));
+    assert!(!small.is_settled() && !whole.is_settled());
+}
+
+#[test]
+fn a_node_with_only_the_set_rejects_the_requests_of_other_data_types() {
+    let now = Now::monotonic_ms(0);
+    let mut member = Member::<Broadcast>::join(config(), "a", ["a"], now).unwrap();
+    let mut ask = |fields: &str| {
+        let line = format!(r#"{{"src":"c1","dest":"a","body":{{"msg_id":1,"type":{fields}}}}}"#);
+        member.handle_line(now, line.as_bytes()).unwrap();
+        let mut reply = Vec::new();
+        member.poll_transmit(now, &mut reply).unwrap();
+        String::from_utf8(reply).unwrap()
+    };
+    assert!(ask(r#""broadcast","message":7"#).contains("broadcast_ok"));
+    for request in [r#""add","delta":1"#, r#""write","key":1,"value":2"#, r#""txn","txn":[["r",1,null]]"#] {
+        let reply = ask(request);
+        assert!(reply.contains("this node does not support the change's data type"), "{reply}");
+    }
+    assert!(ask(r#""read""#).contains(r#""messages": [7]"#));
 }
 
 #[test]
