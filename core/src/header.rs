@@ -199,16 +199,16 @@ impl<'a> Digits<'a> {
     /// Iterates over the digit values. An invalid character counts as 0.
     pub fn iter(&self) -> impl Iterator<Item = u8> + use<'a> {
         let (mut text, packed, words, count) = match *self {
-            Self::Text(text) => (text.chars(), &[][..], &[][..], 0),
-            Self::Packed(packed) => ("".chars(), packed, &[][..], 2 * packed.len()),
-            Self::Bits { words, count } => ("".chars(), &[][..], words, count),
+            Self::Text(text) => (first_bytes(text), &[][..], &[][..], 0),
+            Self::Packed(packed) => (first_bytes(""), packed, &[][..], 2 * packed.len()),
+            Self::Bits { words, count } => (first_bytes(""), &[][..], words, count),
         };
         let mut bits = (0..count).map(move |at| match packed.get(at / 2) {
             Some(byte) => byte >> (4 * (at % 2)) & 15,
             None => words.get(at / 16).map_or(0, |word| (word >> (4 * (at % 16)) & 15) as u8),
         });
         core::iter::from_fn(move || {
-            text.next().map(|digit| digit.to_digit(16).unwrap_or(0) as u8).or_else(|| bits.next())
+            text.next().map(|digit| char::from(digit).to_digit(16).unwrap_or(0) as u8).or_else(|| bits.next())
         })
     }
 
@@ -216,11 +216,16 @@ impl<'a> Digits<'a> {
     #[must_use]
     pub fn count(&self) -> usize {
         match self {
-            Self::Text(text) => text.chars().count(),
+            Self::Text(text) => first_bytes(text).count(),
             Self::Packed(packed) => 2 * packed.len(),
             Self::Bits { count, .. } => *count,
         }
     }
+}
+
+/// The first byte of each character. Decoding or counting characters would take 500 bytes more of a device's flash.
+fn first_bytes(text: &str) -> impl Iterator<Item = u8> {
+    text.bytes().filter(|byte| byte & 0xc0 != 0x80)
 }
 
 impl PartialEq for Digits<'_> {

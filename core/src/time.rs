@@ -40,8 +40,29 @@ impl Instant {
     #[must_use]
     #[cfg_attr(not(feature = "fast"), inline(never))]
     pub const fn ms_since(self, earlier: Self) -> u64 {
-        self.0.saturating_sub(earlier.0) / 1_000
+        div_rem::<1_000>(self.0.saturating_sub(earlier.0)).0
     }
+}
+
+/// Returns the quotient and remainder. On a 32-bit target, the compiler's 64-bit division would take 900 bytes of flash.
+#[inline(always)]
+pub(crate) const fn div_rem<const DIVISOR: u16>(int: u64) -> (u64, u64) {
+    if cfg!(target_pointer_width = "32") {
+        long_division::<DIVISOR>(int)
+    } else {
+        (int / DIVISOR as u64, int % DIVISOR as u64)
+    }
+}
+
+/// Divides 16 bits at a time. The digits of the quotient replace those of the dividend.
+const fn long_division<const DIVISOR: u16>(mut int: u64) -> (u64, u64) {
+    let (mut rest, mut digits) = (0, 4);
+    while digits > 0 {
+        let part = rest << 16 | (int >> 48) as u32;
+        (int, rest) = (int << 16 | (part / DIVISOR as u32) as u64, part % DIVISOR as u32);
+        digits -= 1;
+    }
+    (int, rest as u64)
 }
 
 /// The time of one input: both clocks, read together by the driver.
@@ -58,5 +79,18 @@ impl Now {
     #[must_use]
     pub const fn monotonic_ms(ms: u64) -> Self {
         Self { at: Instant::from_millis(ms), wall_us: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_division_equals_native_division() {
+        for int in (0..64).flat_map(|shift| [u64::MAX >> shift, 1 << shift, 0x9e37_79b9_7f4a_7c15 >> shift, 0]) {
+            assert_eq!(long_division::<10>(int), (int / 10, int % 10));
+            assert_eq!(long_division::<1_000>(int), (int / 1_000, int % 1_000));
+        }
     }
 }

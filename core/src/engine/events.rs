@@ -75,6 +75,8 @@ pub(super) struct Events<S: Storage> {
 names_itself!(impl[S: Storage] Events<S>, "Events");
 
 impl<S: Storage> Events<S> {
+    const HAS_SLOTS: bool = S::ADJUSTABLE || S::LIMITS.events > 0;
+
     /// Creates a queue without slots. Call [`Events::fill`] next.
     #[inline(always)]
     pub(super) fn unfilled(limits: &Limits) -> Self {
@@ -94,7 +96,7 @@ impl<S: Storage> Events<S> {
 
     pub(super) fn push(&mut self, event: Queued) {
         // To preserve order, every event after a dropped one is dropped too, until `pop` has reported the gap.
-        let has_space = self.missed == 0 && self.waiting < self.slots.len();
+        let has_space = Self::HAS_SLOTS && self.missed == 0 && self.waiting < self.slots.len();
         let at = self.place(self.waiting);
         match self.slots.get_mut(at).filter(|_| has_space) {
             Some(place) => {

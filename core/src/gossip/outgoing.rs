@@ -148,7 +148,7 @@ impl<S: Product> Gossip<S> {
         let may_follow = self.shared.peers.may_burst(to, now) || !self.shared.has_flow_control();
         let last = burst + 1 >= reasons.burst.max(1) || window <= most || (burst == 0 && !may_follow);
         let is_member = !S::MEMBERS_CHANGE || self.shared.ranks.contains(to);
-        let notice = self.notice(to, is_member, replica, now);
+        let notice = if S::MEMBERS_CHANGE { self.notice(to, is_member, replica, now) } else { None };
         Some(Plan { to, reasons, last, window, sum, now, is_member, notice, is_withheld: false })
     }
 

@@ -44,13 +44,16 @@ impl<S: Storage, T: Unknown> SparseTable<S, T> {
 
     /// The record of a peer, created if necessary.
     pub(super) fn get_mut(&mut self, peer: NodeIndex) -> &mut T {
-        let index = self.indices.item_mut(peer.at());
-        if *index == NO_RECORD {
-            *index = self.records.len() as u32;
-            // Cannot fail: `records` has capacity for every node.
-            let _ = self.records.push(*T::UNKNOWN);
+        // In this form, the compiler can prove for fixed storage that both indices are in range.
+        let index = self.indices.item(peer.at()).unwrap_or(NO_RECORD) as usize;
+        if index < self.records.len() {
+            return &mut self.records[index];
         }
-        &mut self.records[*index as usize]
+        self.indices.set_item(peer.at(), self.records.len() as u32);
+        // Cannot fail: `records` has capacity for every node.
+        let _ = self.records.push(*T::UNKNOWN);
+        let last = self.records.len() - 1;
+        &mut self.records[last]
     }
 
     /// The record of a peer, if it has one.

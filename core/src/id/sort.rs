@@ -1,28 +1,28 @@
 //! A sort with a small code size.
 
+use crate::storage::swap;
+
 /// Sorts in place in O(n log n) (Williams, "Algorithm 232: Heapsort", 1964). The sort is not stable. The standard
 /// library's sort would take a large share of a small device's flash, for a list that is sorted only once.
-pub(crate) fn heap_sort<T>(items: &mut [T], is_less: impl Fn(&T, &T) -> bool) {
+pub(crate) fn heap_sort<T: Copy>(items: &mut [T], is_less: impl Fn(&T, &T) -> bool) {
     let len = items.len();
     (0..len / 2).rev().for_each(|root| sift_down(items, root, &is_less));
     for end in (1..len).rev() {
-        if let Ok([first, last]) = items.get_disjoint_mut([0, end]) {
-            core::mem::swap(first, last);
-        }
+        swap(items, 0, end);
         sift_down(items.get_mut(..end).unwrap_or(&mut []), 0, &is_less);
     }
 }
 
 /// Moves an item down until no child is larger. The subtrees below the item must already be heaps.
-fn sift_down<T>(items: &mut [T], mut at: usize, is_less: &impl Fn(&T, &T) -> bool) {
+fn sift_down<T: Copy>(items: &mut [T], mut at: usize, is_less: &impl Fn(&T, &T) -> bool) {
     // The loop is bounded by the depth of the heap.
     while let Some(left) = items.get(2 * at + 1) {
         let right_is_larger = items.get(2 * at + 2).is_some_and(|right| is_less(left, right));
         let child = 2 * at + 1 + usize::from(right_is_larger);
-        match items.get_disjoint_mut([at, child]) {
-            Ok([item, larger]) if is_less(item, larger) => core::mem::swap(item, larger),
-            Ok(_) | Err(_) => return,
+        if !items.get(at).zip(items.get(child)).is_some_and(|(item, larger)| is_less(item, larger)) {
+            return;
         }
+        swap(items, at, child);
         at = child;
     }
 }

@@ -132,7 +132,7 @@ impl<S: Storage> Journal<S> {
                 unsaved.flat_map(|hole| it.split_at_anchors(hole))
             });
             while is_complete {
-                let hole = holes.as_mut().and_then(Iterator::next);
+                let hole = holes.as_mut().filter(|_| S::ADJUSTABLE).and_then(Iterator::next);
                 let entries = Range { row: id, after: last, last: hole.map_or(u64::MAX, |(hole, _)| hole.last) };
                 (last, is_complete) = self.write_entries(writer, replica, entries, max_bytes);
                 let Some((hole, anchor)) = hole.filter(|_| is_complete) else { break };

@@ -142,7 +142,9 @@ macro_rules! product {
             pub fn next<'a>(&'a self, cursor: &mut Cursor, causality: &'a Causality<S>) -> Option<(u64, Entry<'a>)> {
                 let there = [$(<$type as Replicated<S>>::IS_THERE),+];
                 let seqs = [$(cursor.0[$at].filter(|_| there[$at]).map(|at| self.$name.seq(at))),+];
-                let first = seqs.into_iter().flatten().min()?;
+                let mut first = None;
+                $(if let Some(seq) = seqs[$at] { first = Some(first.map_or(seq, |first| seq.min(first))); })+
+                let first = first?;
                 $(if there[$at] && seqs[$at] == Some(first) && let Some(at) = cursor.0[$at] {
                     cursor.0[$at] = self.$name.next(at);
                     return Some((first, self.$name.entry(at, causality)));

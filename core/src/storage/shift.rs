@@ -29,3 +29,11 @@ pub(crate) fn move_item<T>(items: &mut [T], from: usize, to: usize) {
         core::mem::swap(place, item);
     }
 }
+
+/// Swaps two items, if both exist.
+#[inline(always)]
+pub(crate) fn swap<T: Copy>(items: &mut [T], one: usize, other: usize) {
+    if one < items.len() && other < items.len() {
+        (items[one], items[other]) = (items[other], items[one]);
+    }
+}

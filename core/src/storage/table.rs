@@ -28,6 +28,13 @@ pub trait PeerTable<T: Copy + 'static>: Clone {
     /// # Panics
     /// If `at` is out of range.
     fn item_mut(&mut self, at: usize) -> &mut T;
+    /// Replaces an item. Does nothing if `at` is out of range.
+    #[inline(always)]
+    fn set_item(&mut self, at: usize, item: T) {
+        if at < self.count() {
+            *self.item_mut(at) = item;
+        }
+    }
     /// Returns an item for modification, or `None` if it is out of range or known to be unmodified.
     fn touched_mut(&mut self, at: usize) -> Option<&mut T>;
     /// Swaps two items.
@@ -91,9 +98,7 @@ impl<T: Copy + 'static, B: Buf<T>> PeerTable<T> for B {
 
     #[inline(always)]
     fn swap_items(&mut self, one: usize, other: usize) {
-        if let Ok([here, there]) = self.get_disjoint_mut([one, other]) {
-            core::mem::swap(here, there);
-        }
+        super::swap(self, one, other);
     }
 
     #[inline(always)]

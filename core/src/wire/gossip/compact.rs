@@ -225,7 +225,7 @@ fn flags(header: &Header<'_>, has_relay: bool) -> u32 {
     let (control, gc) = (header.control.unwrap_or_default(), header.gc_round.as_ref());
     let of = [
         (flag::FULL, !header.ranked),
-        (flag::ALL, header.holders == Holders::All),
+        (flag::ALL, matches!(header.holders, Holders::All)),
         (flag::LISTED, listed(&header.holders)),
         (flag::ORD, header.control.is_some()),
         (flag::ECHOED, control.echoed.is_some()),
@@ -381,13 +381,22 @@ fn row_name<W: Sink>(out: &mut Out<'_, W>, name: Name<'_>) {
 
 /// Writes a row name as a string, prefixed with its length and argument type.
 fn row_text<W: Sink>(out: &mut Out<'_, W>, node: &str, epoch: u64, kind: u64) {
-    let digits = if epoch == 0 { 0 } else { 2 + epoch.ilog10() as usize };
+    let digits = if epoch == 0 { 0 } else { 1 + decimal_len(epoch) };
     let len = (node.len() + digits) as u64;
     varint(out, if kind == 0 { len } else { len << 2 | kind });
     out.short(node.as_bytes());
     if epoch > 0 {
         out.raw(b"@");
         out.unsigned(epoch);
+    }
+}
+
+/// The number of decimal digits of a positive integer. Without the feature `fast`, a loop takes less code.
+fn decimal_len(int: u64) -> usize {
+    if cfg!(feature = "fast") {
+        1 + int.ilog10() as usize
+    } else {
+        length(|out: &mut Out<'_, Count>| out.unsigned(int))
     }
 }
 

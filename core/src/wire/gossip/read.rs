@@ -37,6 +37,8 @@ pub struct Received<'a, L> {
 pub trait Lists<'a>: Clone {
     /// Whether names can be ranks.
     const RANKED: bool;
+    /// Whether strings can contain escapes.
+    const HAS_ESCAPES: bool;
     /// The reader for entries.
     type Chunks: ReadChunks<'a>;
     /// The iterator over the digest.
@@ -213,6 +215,7 @@ impl<'a> Received<'a, Line<'a>> {
 
 impl<'a> Lists<'a> for Line<'a> {
     const RANKED: bool = false;
+    const HAS_ESCAPES: bool = true;
     type Chunks = Chunks<'a>;
     type Rows = LineRows<'a>;
 
