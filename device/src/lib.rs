@@ -32,18 +32,19 @@
 //!     /// A node with only the counter.
 //!     struct Meter { nodes: 2, rows: 4, id_bytes: 8, rumors: 4, staged_bytes: 32, ..Limits::LEAST }
 //! }
+//! const FRAME_BYTES: usize = 222;
 //! // With capacity for one peer.
 //! type Node<'n, F> = Device<'n, Meter, F, 1, { buffer_bytes(&Meter::LIMITS) }>;
 //!
 //! let mut now = Now::monotonic_ms(0);
 //! let (secret, ids) = (b"what only the meters know", ["cellar", "roof"]);
 //! let mut places = (None, None);
-//! let mut cellar = Node::start(&mut places.0, Config::default(), "cellar", ids, secret, one, now)?;
-//! let mut roof = Node::start(&mut places.1, Config::default(), "roof", ids, secret, two, now)?;
+//! let mut cellar = Node::new(&mut places.0, Config::default(), "cellar", ids, secret, one, FRAME_BYTES, now)?;
+//! let mut roof = Node::new(&mut places.1, Config::default(), "roof", ids, secret, two, FRAME_BYTES, now)?;
 //! cellar.update(now, Change::Add(7))?;
 //! while roof.member().store().counter.value() != 7 {
 //!     // This stands in for the radio.
-//!     let mut datagram = [0; 200];
+//!     let mut datagram = [0; FRAME_BYTES];
 //!     while let Some((_, len)) = cellar.poll(now, &mut datagram) {
 //!         roof.receive(now, &mut datagram[..len])?;
 //!     }
@@ -112,6 +113,11 @@ pub enum StartError {
     Buffer,
     /// This node's id was seen with the maximum session number. The node needs a new id.
     NameUsedUp,
+    /// The radio's frames are too small for the longest entry that the capacities allow.
+    FrameBytes {
+        /// The minimum frame size for these capacities and this strategy.
+        min: usize,
+    },
 }
 
 impl core::fmt::Display for StartError {
@@ -123,6 +129,9 @@ impl core::fmt::Display for StartError {
             Self::Flash => f.write_str(NO_FLASH),
             Self::Buffer => f.write_str("a stored batch does not fit; restore the previous BUFFER size"),
             Self::NameUsedUp => f.write_str("this node's session numbers are exhausted; give it a new id"),
+            Self::FrameBytes { min } => {
+                write!(f, "a frame must carry at least {min} bytes; use larger frames, or lower text_bytes or id_bytes")
+            }
         }
     }
 }
@@ -188,24 +197,31 @@ impl<S: Application, F, const PEERS: usize, const BUFFER: usize> core::fmt::Debu
 
 impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> Device<'n, S, F, PEERS, BUFFER> {
     /// Starts node `me` of the cluster `ids` from the data in `flash`. The node is constructed in `place`. `secret` is
-    /// the cluster secret: at least 16 unguessable bytes.
+    /// the cluster secret: at least 16 unguessable bytes. `frame_bytes` is the longest datagram that the radio carries,
+    /// and the length of the buffer for [`Device::poll`].
     ///
     /// # Errors
     /// See [`StartError`].
     // Not inlined, here and below, so that these large stack frames are released on return.
     #[inline(never)]
-    pub fn start<'a>(
+    #[expect(clippy::too_many_arguments, reason = "none of them has a safe default")]
+    pub fn new<'a>(
         place: &'n mut Option<Node<S>>,
         config: Config,
         me: &str,
         ids: impl IntoIterator<Item = &'a str>,
         secret: &[u8],
         flash: F,
+        frame_bytes: usize,
         now: Now,
     ) -> Result<Self, StartError> {
         const { assert!(!S::MEMBERS_CHANGE, "changing_members must be 0: an address is an index into the member list") }
         const { assert!(PEERS + 1 >= S::LIMITS.nodes, "PEERS is too small: a node may write to each other node") }
         const { assert!(BUFFER >= buffer_bytes(&S::LIMITS), "BUFFER is too small: see `buffer_bytes`") }
+        let min = config.min_compact_bytes(&S::LIMITS) + Seal::<ShortTag, PEERS>::OVERHEAD_MAX;
+        if frame_bytes < min {
+            return Err(StartError::FrameBytes { min });
+        }
         let config = Config { durable: true, incarnation: config.incarnation.max(1), ..config };
         let node = Node::new_in(place, config)?;
         let mut recovery = node.recover(me, ids).map_err(StartError::Join)?;
@@ -227,6 +243,23 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         let mut device = Self { member, seal, log, buffer, is_broken: false };
         device.persist(now);
         if device.is_broken { Err(StartError::Flash) } else { Ok(device) }
+    }
+
+    /// Like [`Device::new`], without checking the radio's frame size.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    #[deprecated(note = "a device whose frames are too small never sends; `Device::new` checks their size")]
+    pub fn start<'a>(
+        place: &'n mut Option<Node<S>>,
+        config: Config,
+        me: &str,
+        ids: impl IntoIterator<Item = &'a str>,
+        secret: &[u8],
+        flash: F,
+        now: Now,
+    ) -> Result<Self, StartError> {
+        Self::new(place, config, me, ids, secret, flash, usize::MAX, now)
     }
 
     /// Handles a peer's datagram in O(length). Its bytes are undefined afterwards.
@@ -288,7 +321,8 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
 
     /// Writes the next pending datagram, and returns its destination and length. A peer's index is its radio address.
     ///
-    /// `datagram` must hold at least [`Config::min_compact_bytes`] plus [`Seal::OVERHEAD_MAX`], or nothing is sent.
+    /// `datagram` must have the `frame_bytes` of [`Device::new`]. With less than [`Config::min_compact_bytes`] plus
+    /// [`Seal::OVERHEAD_MAX`], messages may stay pending, which [`Stats::sink_full`](rumormill_core::Stats) counts.
     #[inline(never)]
     pub fn poll(&mut self, now: Now, datagram: &mut [u8]) -> Option<(NodeIndex, usize)> {
         let to = self.member.next_peer().filter(|_| !self.is_broken)?;

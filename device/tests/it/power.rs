@@ -12,6 +12,7 @@ fixed_storage! {
 }
 
 const SECRET: &[u8] = b"sixteen or more bytes";
+const FRAME_BYTES: usize = 222;
 const IDS: [&str; 2] = ["house", "meter"];
 
 type Node<'n> = Device<'n, Meter, Flash, 3, { buffer_bytes(&Meter::LIMITS) }>;
@@ -52,7 +53,7 @@ fn power_cuts_keep_the_count_and_reuse_no_session() {
 }
 
 fn start_meter<'n>(flash: &Flash, place: &'n mut Option<rumormill_core::Node<Meter>>) -> Result<Node<'n>, StartError> {
-    Node::start(place, Config::default(), "meter", IDS, SECRET, flash.clone(), Now::monotonic_ms(0))
+    Node::new(place, Config::default(), "meter", IDS, SECRET, flash.clone(), FRAME_BYTES, Now::monotonic_ms(0))
 }
 
 #[test]
@@ -67,7 +68,7 @@ fn small_or_worn_flash_is_rejected_and_nothing_is_sent() {
     assert!(refused.to_string().starts_with("the flash is too small"), "{refused}");
     assert_eq!(node.member().store().counter.value(), 5);
     node.handle_timeout(Now::monotonic_ms(60_000));
-    assert_eq!(node.poll(Now::monotonic_ms(60_000), &mut [0; 222]), None);
+    assert_eq!(node.poll(Now::monotonic_ms(60_000), &mut [0; FRAME_BYTES]), None);
     flash.cut_after(None);
     assert!(node.update(Now::monotonic_ms(60_001), Change::Add(1)).is_err(), "writes fail until a restart");
     let mut place = None;
@@ -76,6 +77,34 @@ fn small_or_worn_flash_is_rejected_and_nothing_is_sent() {
     node.handle_timeout(Now::monotonic_ms(2_000));
     node.update(Now::monotonic_ms(2_000), Change::Add(1)).unwrap();
     assert_eq!(node.member().store().counter.value(), 6);
+}
+
+#[test]
+fn a_frame_that_is_too_small_is_rejected_and_the_minimum_works() {
+    let start = |me, flash: &Flash, frame_bytes| {
+        let (place, now) = (Box::leak(Box::new(None)), Now::monotonic_ms(0));
+        // The highest sessions have the longest headers.
+        let config = Config { incarnation: 1 << 40, ..Config::default() };
+        Node::new(place, config, me, IDS, SECRET, flash.clone(), frame_bytes, now)
+    };
+    let flash = Flash::new(4);
+    let Err(StartError::FrameBytes { min }) = start("meter", &flash, 51) else { panic!("51 bytes were accepted") };
+    assert_eq!(min, Config::default().min_compact_bytes(&Meter::LIMITS) + 32);
+    let refused = start("meter", &flash, min - 1).unwrap_err();
+    assert!(refused.to_string().starts_with(&format!("a frame must carry at least {min} bytes")), "{refused}");
+    assert_eq!(flash.written(), 0);
+
+    let mut nodes = IDS.map(|me| start(me, &Flash::new(4), min).unwrap());
+    nodes[1].update(Now::monotonic_ms(0), Change::Add(i64::MAX)).unwrap();
+    let mut datagram = vec![0; min];
+    for (step, from) in (0..100).zip([0, 1].into_iter().cycle()) {
+        let now = Now::monotonic_ms(100 * step);
+        nodes[from].handle_timeout(now);
+        while let Some((to, len)) = nodes[from].poll(now, &mut datagram) {
+            nodes[to.at()].receive(now, &mut datagram[..len]).unwrap();
+        }
+    }
+    assert_eq!(nodes[0].member().store().counter.value(), i64::MAX.into());
 }
 
 #[test]
@@ -102,13 +131,14 @@ fn corrupt_flash_is_an_error_rather_than_a_fresh_start() {
 fn a_state_that_fills_its_bank_fails_without_flash_wear() {
     fixed_storage! { struct Wide { nodes: 2, rows: 4, id_bytes: 8, rumors: 8, values: 512, staged_bytes: 64, ..Limits::LEAST } }
     let (flash, mut place, mut now) = (Flash::new(8), None, Now::monotonic_ms(0));
-    let started = Device::<Wide, Flash, 3, { buffer_bytes(&Wide::LIMITS) }>::start(
+    let started = Device::<Wide, Flash, 3, { buffer_bytes(&Wide::LIMITS) }>::new(
         &mut place,
         Config::default(),
         "meter",
         IDS,
         SECRET,
         flash.clone(),
+        FRAME_BYTES,
         now,
     );
     let mut node = started.unwrap();
@@ -127,7 +157,8 @@ fn a_state_that_fills_its_bank_fails_without_flash_wear() {
 fn flash_of_another_cluster_is_rejected_unchanged() {
     let flash = Flash::new(4);
     let start = |ids: [&'static str; 2], place: &mut Option<_>| {
-        let started = Node::start(place, Config::default(), "meter", ids, SECRET, flash.clone(), Now::monotonic_ms(0));
+        let started =
+            Node::new(place, Config::default(), "meter", ids, SECRET, flash.clone(), FRAME_BYTES, Now::monotonic_ms(0));
         started
             .map(|mut node| node.update(Now::monotonic_ms(0), Change::Add(3)).map(drop).unwrap())
             .map_err(check_message)
@@ -137,7 +168,16 @@ fn flash_of_another_cluster_is_rejected_unchanged() {
     assert_eq!(start(["meter", "other"], &mut None), Err(StartError::Recovery(RecoveryError::OtherMembers)));
     assert_eq!(flash.written(), written);
     let mut place = None;
-    let node = Node::start(&mut place, Config::default(), "meter", IDS, SECRET, flash.clone(), Now::monotonic_ms(0));
+    let node = Node::new(
+        &mut place,
+        Config::default(),
+        "meter",
+        IDS,
+        SECRET,
+        flash.clone(),
+        FRAME_BYTES,
+        Now::monotonic_ms(0),
+    );
     assert_eq!(node.unwrap().member().store().counter.value(), 3);
 }
 

@@ -164,7 +164,7 @@ fn make(seat: Seat<'_>, flash: &[Flash]) -> Node {
     // A device keeps its node in static memory.
     let place = Box::leak(Box::new(None));
     let config = Config { seed: seat.seed, ..Config::default() };
-    let device = Device::start(place, config, seat.id, seat.ids(), SECRET, flash.clone(), seat.now).unwrap();
+    let device = Device::new(place, config, seat.id, seat.ids(), SECRET, flash.clone(), RADIO_BYTES, seat.now).unwrap();
     Node::Sensor(Box::new(device), flash)
 }
 

@@ -73,13 +73,14 @@ async fn node(stack: Stack<'static>, flash: Flash) -> ! {
     socket.bind(ADDRESSES[ME].port()).expect("a free port");
 
     let (mut place, mut datagram, mut sum) = (None, [0; DATAGRAM], 0);
-    let mut device = Device::<Meter, Flash, 3, { buffer_bytes(&Meter::LIMITS) }>::start(
+    let mut device = Device::<Meter, Flash, 3, { buffer_bytes(&Meter::LIMITS) }>::new(
         &mut place,
         Config::default(),
         IDS[ME],
         IDS,
         SECRET,
         flash,
+        DATAGRAM,
         now(),
     )
     .expect("flash of this node");
