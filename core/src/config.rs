@@ -217,6 +217,7 @@ pub use crate::storage::INCARNATION_MAX;
 
 /// Why a configuration is invalid. Each error message states the allowed values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub enum ConfigError {
     /// `fanout` is not from 1 to 255.
     Fanout,

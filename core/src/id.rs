@@ -25,6 +25,7 @@ pub type Id = heapless::String<ID_BYTES_MAX>;
 /// A node's process-local index. It is stable while the process runs, even after the node has left the cluster. The
 /// initial members are indexed in the order of their ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct NodeIndex(pub u32);
 
 impl NodeIndex {
@@ -38,6 +39,7 @@ impl NodeIndex {
 /// A broadcast value, set element, stored value or key: an integer or a string. The integer 1 and the string "1" are
 /// distinct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub enum Value<'a> {
     /// A 64-bit signed integer.
     Int(i64),

@@ -150,6 +150,7 @@
 //! | `fast` | yes | faster parsing and encoding, at a cost of 784 bytes per node and 3.6 KB of code |
 //! | `serde` | yes | `Serialize` for [`Config`], [`Limits`](storage::Limits) and [`Stats`], and the request `stats` |
 //! | `alloc` | no | [`Heap`](storage::Heap): storage whose capacities are chosen at start, and [`typed`] keys |
+//! | `defmt` | no | `defmt::Format` for errors, events and statistics |
 //! | `ablation` | no | switches that disable individual gossip rules, for simulations |
 //! | `rare` | no | coverage counters for rarely executed code paths, for simulations |
 //!

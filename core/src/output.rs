@@ -5,6 +5,7 @@ use crate::time::Instant;
 
 /// The sink is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct SinkFull;
 
 impl core::fmt::Display for SinkFull {

@@ -2,6 +2,7 @@
 
 /// Why a driver dropped an input line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub enum Skipped {
     /// The line exceeded the driver's length limit.
@@ -12,6 +13,7 @@ pub enum Skipped {
 
 /// A node's view of one member, which may be the node itself. The reply to `members` uses the same field names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub struct Standing {
     /// The member's newest known session, if any.
@@ -29,6 +31,7 @@ pub struct Standing {
 
 /// Monotonic counters since process start, followed by a few gauges. The reply to `stats` uses the same field names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Stats {
     /// Lines handled, valid or not.

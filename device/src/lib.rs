@@ -76,6 +76,10 @@
 //!
 //! After a reset, an attacker can replay each recorded datagram once. The node has already merged them, so this has no
 //! effect.
+//!
+//! # Features
+//!
+//! With `defmt`, the errors of this crate and the errors, events and statistics of the core implement `defmt::Format`.
 
 #![no_std]
 
@@ -99,6 +103,7 @@ const NO_FLASH: &str = "the flash is too small for the state, or does not retain
 
 /// Why a device cannot start. The data in flash is left unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub enum StartError {
     /// The configuration or member list is invalid.
@@ -146,6 +151,7 @@ impl From<ConfigError> for StartError {
 
 /// Why a datagram was ignored. The sender must not be notified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub enum Refused {
     /// The datagram is not authentic, or is a replay.

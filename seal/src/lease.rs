@@ -13,6 +13,7 @@ pub trait Cells {
 
 /// The flash did not retain a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct LeaseError;
 
 impl core::fmt::Display for LeaseError {

@@ -85,6 +85,7 @@ const FULL_EVERY: u64 = 64;
 
 /// Why a [`Seal`] cannot be created or a message sealed. No state changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub enum SealError {
     /// The secret has fewer than 16 bytes.
     ShortSecret,
@@ -111,6 +112,7 @@ impl core::error::Error for SealError {}
 
 /// Why a datagram was dropped. No state changed, and the sender must not be notified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub enum Dropped {
     /// The datagram is not in this format or version.
     Malformed,

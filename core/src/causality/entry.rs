@@ -5,6 +5,7 @@
 
 /// Identifies an entry's data type and its kind within that type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct Tag(pub u8);
 
 impl Tag {
@@ -14,6 +15,7 @@ impl Tag {
 
 /// One argument of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub enum Arg<'a> {
     /// An integer.
     Int(i64),
@@ -76,6 +78,13 @@ pub struct Entry<'a> {
     pub tag: Tag,
     args: [Arg<'a>; ARGS_MAX],
     len: u8,
+}
+
+#[cfg(feature = "defmt")]
+impl defmt::Format for Entry<'_> {
+    fn format(&self, f: defmt::Formatter<'_>) {
+        defmt::write!(f, "Entry {{ tag: {}, args: {} }}", self.tag, self.args());
+    }
 }
 
 impl<'a> Entry<'a> {

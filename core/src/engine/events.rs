@@ -21,6 +21,7 @@ use crate::storage::{Buf, Limits, Part as _, Storage};
 /// A change that was superseded before it was polled is not reported either. A key that was written twice reports its
 /// last value, and the counter reports its last sum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub enum Event<'n> {
     /// A local change or a change from another member was applied to the state.

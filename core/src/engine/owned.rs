@@ -34,6 +34,13 @@ impl core::fmt::Debug for OwnedEvent {
     }
 }
 
+#[cfg(feature = "defmt")]
+impl defmt::Format for OwnedEvent {
+    fn format(&self, f: defmt::Formatter<'_>) {
+        defmt::write!(f, "{}", self.as_event());
+    }
+}
+
 impl<'n> Event<'n> {
     /// Copies the event and its strings, so that it outlives the next call to the member. Requires the feature `alloc`.
     #[must_use]

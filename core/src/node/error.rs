@@ -8,6 +8,7 @@ use crate::wire::Malformed;
 
 /// Why a line got no reply. Only a counter in [`Stats`](crate::Stats) changed, and the next line is read normally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub enum Rejected {
     /// The line is not a valid message. The sender is faulty or hostile.
@@ -60,6 +61,7 @@ impl core::error::Error for Rejected {}
 
 /// Why a node did not become a member of a cluster. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub enum JoinError {
     /// A setting is out of range.
@@ -136,6 +138,7 @@ fn bad_id(max_bytes: usize, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Resu
 
 /// Why [`Member::update`](crate::Member::update) did not make a change. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub enum UpdateError {
     /// Caller bug: a string is longer than [`Limits::text_bytes`].
@@ -206,6 +209,7 @@ impl core::error::Error for UpdateError {}
 /// A staged change was rolled back, because the disk was full or peers had newer data from this node. It is safe to
 /// retry. See [`Member::is_durable`](crate::Member::is_durable).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct Undone;
 
 impl core::fmt::Display for Undone {

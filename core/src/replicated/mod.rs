@@ -103,6 +103,7 @@ impl At {
 
 /// The effect of an applied change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub enum Applied<'a> {
     /// A new value was added to the set.
@@ -143,6 +144,7 @@ pub enum Merged {
 
 /// Which table was full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub enum Bound {
     /// The values of the set. This is permanent, because the set only grows.
     Values(usize),

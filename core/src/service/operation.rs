@@ -86,6 +86,7 @@ pub enum Operation<'a> {
 
 /// The cause of an [`OperationError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub enum OperationErrorKind {
     /// A key, value or name exceeds the string limit. A value is measured as stored, including its TTL.
@@ -199,6 +200,13 @@ impl core::fmt::Display for OperationError {
 }
 
 impl core::error::Error for OperationError {}
+
+#[cfg(feature = "defmt")]
+impl defmt::Format for OperationError {
+    fn format(&self, f: defmt::Formatter<'_>) {
+        defmt::write!(f, "{}", self.kind);
+    }
+}
 
 /// What an operation reports besides success.
 #[derive(Clone, Copy, Debug, Default)]

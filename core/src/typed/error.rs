@@ -2,6 +2,7 @@
 
 /// Why a write does not apply to a key. The transaction is unchanged and can continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub enum TypeError {
     /// The key has another type.

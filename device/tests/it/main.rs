@@ -1,6 +1,8 @@
 //! Integration tests of a device, one module per subject.
 #![allow(clippy::unwrap_used)]
 
+#[cfg(feature = "defmt")]
+mod formats;
 mod power;
 mod radio;
 mod support;

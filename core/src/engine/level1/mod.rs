@@ -60,6 +60,7 @@ const BATCH_BYTES: usize = 512 << 10;
 
 /// Counters of the deletion protocol from feature level 1 on. They start at 0 with each process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub struct DeletionStats {
     /// Values that reached their deadline.
