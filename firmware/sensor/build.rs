@@ -29,6 +29,8 @@ fn main() {
     }
     println!("cargo:rustc-link-arg-bins=-Tlink.x");
     println!("cargo:rustc-link-arg-bins=--nmagic");
+    // Merges identical functions.
+    println!("cargo:rustc-link-arg-bins=--icf=all");
     println!("cargo:rustc-check-cfg=cfg(board, values(\"lm3s6965\", \"microbit\", \"hifive1\"))");
     println!("cargo:rustc-cfg=board=\"{board}\"");
     println!("cargo:rerun-if-changed=build.rs");

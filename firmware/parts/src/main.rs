@@ -6,6 +6,7 @@
 
 use core::hint::black_box;
 
+use lm3s6965 as _;
 use rumormill_core::storage::Limits;
 use rumormill_core::{Change, Config, Node, Now, Value, fixed_storage};
 use rumormill_seal::{Seal, ShortTag};

@@ -10,8 +10,9 @@ mod board;
 use rumormill_core::storage::{Limits, Storage};
 use rumormill_core::{Change, Config, Value, fixed_storage};
 use rumormill_device::{Device, buffer_bytes};
+use rumormill_semihosting::Flash;
 
-use board::{Flash, Radio, host};
+use board::{Radio, host};
 
 fixed_storage! {
     /// A counter and a set, for a cluster of eight nodes.
@@ -48,16 +49,17 @@ fn main() -> ! {
     };
     let mut now = board::now();
     let (mut node, mut datagram) = (None, [0; DATAGRAM]);
-    let Ok(mut device) = Device::<Sensor, Flash, 7, { buffer_bytes(&Sensor::LIMITS) }>::start(
+    let Ok(mut device) = Device::<Sensor, Flash, 7, { buffer_bytes(&Sensor::LIMITS) }>::new(
         &mut node,
         Config { seed: u64::from(id.as_bytes()[1]), ..Config::default() },
         id,
         IDS,
         SECRET,
         flash,
+        DATAGRAM,
         now,
     ) else {
-        host::fail("the flash is corrupt or of another cluster")
+        host::fail("the frames are too small, or the flash is corrupt or of another cluster")
     };
     let mut next = now.at.plus_ms(EVENT_INTERVAL_MS);
     loop {

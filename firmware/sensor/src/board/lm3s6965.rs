@@ -4,6 +4,8 @@ use core::sync::atomic::{AtomicU32, Ordering};
 
 use cortex_m::peripheral::syst::SystClkSource;
 use cortex_m_rt::exception;
+// The vector table of this chip, which is 800 bytes shorter than the generic one.
+use lm3s6965 as _;
 
 use super::{get, set};
 

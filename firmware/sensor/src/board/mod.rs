@@ -14,7 +14,7 @@ pub(crate) use riscv_rt::entry;
 
 pub(crate) use chip::sleep;
 pub(crate) use radio::Radio;
-pub(crate) use rumormill_semihosting::{self as host, Flash};
+pub(crate) use rumormill_semihosting as host;
 
 /// Returns the time since the start. These boards have no wall clock.
 pub(crate) fn now() -> rumormill_core::Now {

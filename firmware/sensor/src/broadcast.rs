@@ -1,0 +1,72 @@
+//! The smallest node: eight members share a set of integers over a radio, without flash or encryption.
+//!
+//! Each start adds one value. The node logs the size of its set whenever that changes. See `docs/guides/devices.md`.
+
+#![no_std]
+#![no_main]
+
+mod board;
+
+use core::mem::MaybeUninit;
+
+use rumormill_core::storage::Limits;
+use rumormill_core::{Change, Config, Node, Value, fixed_storage};
+
+use board::{Radio, host};
+
+fixed_storage! {
+    /// A set of 64 integers, for a cluster of eight nodes.
+    struct Broadcast { nodes: 8, rows: 12, values: 64, rumors: 4, ..Limits::LEAST }
+    impl { const COUNTER: bool = false; }
+}
+
+/// The member list, sorted and identical on every node. A node's radio address is its index.
+const IDS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+/// The radio's maximum datagram size. The first byte of a datagram is the sender's address.
+const DATAGRAM: usize = 222;
+
+#[board::entry]
+fn main() -> ! {
+    static mut NODE: MaybeUninit<Option<Node<Broadcast>>> = MaybeUninit::uninit();
+    let mut radio = Radio::start();
+    // A real device has a constant address, and counts its starts in a backup register or in EEPROM.
+    let mut memory = [0; 8];
+    let Some(&[address @ b'a'..=b'h', b' ', starts @ b'1'..=b'9']) = host::command_line(&mut memory).map(str::as_bytes)
+    else {
+        host::refuse("usage: [a-h] [1-9]")
+    };
+    let (address, starts) = (address - b'a', starts - b'0');
+    let config = Config { incarnation: starts.into(), ..Config::default() };
+    let Ok(node) = Node::new_in(NODE.write(None), config) else { host::fail("invalid settings") };
+    let Ok(node) = node.join(IDS[usize::from(address)], IDS, board::now()) else { host::fail("invalid member list") };
+    if node.update(board::now(), Change::Broadcast(Value::Int((10 * address + starts).into()))).is_err() {
+        host::fail("the set is full");
+    }
+    let (mut received, mut values) = ([0; DATAGRAM], 0);
+    loop {
+        let now = board::now();
+        if let Some([from, message @ ..]) = radio.receive(&mut received).and_then(|len| received.get(..len))
+            && let Some(from) = IDS.get(usize::from(*from))
+        {
+            // Malformed messages are ignored.
+            let _ = node.handle_compact(now, from, message);
+        }
+        node.handle_timeout(now);
+        let mut datagram = heapless::Vec::<u8, DATAGRAM>::new();
+        while datagram.push(address).is_ok()
+            && let Ok(Some(to)) = node.poll_compact(now, DATAGRAM - 1, &mut datagram)
+        {
+            radio.send(to.0 as u8, &datagram);
+            datagram.clear();
+        }
+        if node.store().set.len() != values {
+            values = node.store().set.len();
+            host::log("values ");
+            host::log_number(values as u32);
+            host::log("\n");
+            #[cfg(feature = "footprint")]
+            board::log_stack();
+        }
+        board::sleep();
+    }
+}
