@@ -30,6 +30,7 @@ mod memory;
 mod named;
 mod own_table;
 mod parts;
+mod radio;
 mod rare_changes;
 mod records;
 mod relay;
