@@ -60,6 +60,12 @@ impl Counts {
         Self([&ALLOCATED, &REALLOCATED, &FREED, &BYTES].map(|count| count.load(Ordering::SeqCst)))
     }
 
+    /// The number of allocations and reallocations.
+    pub fn allocations(self) -> u64 {
+        let [allocated, reallocated, ..] = self.0;
+        allocated + reallocated
+    }
+
     fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
         for (count, place) in self.0.iter().zip(bytes.chunks_exact_mut(8)) {

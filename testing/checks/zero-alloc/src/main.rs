@@ -6,6 +6,10 @@
 //! cluster, which are real nodes.
 //!
 //! With `--feature-level 1` the load also has TTL writes, short-lived keys and named counters.
+//!
+//! With `--data-dir` the store allocates occasionally, but never for a request or for each write. Its buffers for a
+//! batch and for a fragment grow to the largest one so far, and the B-trees that list the log's 64 KiB segments
+//! allocate and free a node once per several segments.
 
 mod child;
 mod load;
@@ -29,6 +33,8 @@ const PACED_COUNTED: u64 = 60_000;
 const PACED_BATCH_INTERVAL: Duration = Duration::from_millis(4);
 /// The number of requests in flight. Their lines and those of the peers fit into a pipe buffer.
 const BATCH: u64 = 100;
+/// With a disk, the process may allocate once per this many requests. An allocation in each write would exceed that.
+const REQUESTS_PER_DISK_ALLOCATION: u64 = 30 * BATCH;
 
 /// The environment variable by which the child finds its parent.
 const CONTROL: &str = "RUMORMILL_ZERO_ALLOC_CONTROL";
@@ -41,7 +47,8 @@ fn main() -> ExitCode {
         return child::run(&control);
     }
     // All command-line arguments are passed to the node.
-    let feature_level = Options::parse().of_node().feature_level;
+    let options = Options::parse();
+    let feature_level = options.of_node().feature_level;
     let (warm_up, counted) = if feature_level > 0 { (PACED_WARM_UP, PACED_COUNTED) } else { (WARM_UP, COUNTED) };
     let mut runner = Runner::start();
     let mut client = Client::new(feature_level);
@@ -71,6 +78,11 @@ fn main() -> ExitCode {
     runner.end();
     if before == after {
         println!("zero allocations: ok");
+        return ExitCode::SUCCESS;
+    }
+    let allocations = after.allocations() - before.allocations();
+    if options.disk().is_on() && allocations <= counted / REQUESTS_PER_DISK_ALLOCATION {
+        println!("{allocations} allocations for the disk: ok");
         return ExitCode::SUCCESS;
     }
     println!("the hot path allocates");

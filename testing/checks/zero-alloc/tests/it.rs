@@ -31,6 +31,21 @@ fn ttls_and_deletions_allocate_nothing_at_level_2() {
 
 #[test]
 #[ignore = "slow; the gate runs it"]
+fn mixed_lines_allocate_nothing_with_relay() {
+    runs(&["--strategy", "relay"]);
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn a_disk_allocates_only_for_segments_and_buffer_growth() {
+    let directory = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("zero-alloc");
+    let _ = std::fs::remove_dir_all(&directory);
+    runs(&["--data-dir", directory.to_str().unwrap()]);
+    std::fs::remove_dir_all(&directory).unwrap();
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
 fn mixed_lines_allocate_nothing_with_one_known_peer() {
     runs(&["--max-known-peers", "1"]);
 }
