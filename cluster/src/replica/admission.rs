@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rumormill_core::Now;
 use rumormill_core::replicated::Status as Membership;
+use rumormill_core::{Bound, Now, UpdateError};
 
 use super::Replica;
 
@@ -12,6 +12,18 @@ use super::Replica;
 pub(super) enum Readmission {
     Removing,
     Admitting,
+}
+
+/// The cause and the remedy of a refused join. Removing a member frees its place only from feature level 1 on.
+fn describe_member_limit(max: usize, feature_level: u8) -> String {
+    let remedy = match feature_level {
+        0 => "which at feature level 0 includes all former members; raise --max-nodes on all nodes",
+        _ => {
+            "which includes stopped members; drop them with `rumormill-net ctl remove NAME`, start all nodes with \
+             --forget-after to evict them automatically, or raise --max-nodes on all nodes"
+        }
+    };
+    format!("the cluster has reached its limit of {max} nodes, {remedy}")
 }
 
 impl Replica {
@@ -30,10 +42,17 @@ impl Replica {
             self.readmissions.insert(Arc::clone(peer), Readmission::Removing);
             return Ok(());
         }
-        if !is_member {
-            tracing::info!("admitting {peer} to the cluster");
+        match member.admit_session(now, peer, session) {
+            Ok(()) if !is_member => tracing::info!("admitting {peer} to the cluster"),
+            Ok(()) => {}
+            Err(UpdateError::Full(Bound::Nodes(max))) => {
+                let why = describe_member_limit(max, member.feature_level());
+                tracing::warn!("refusing to admit {peer}: {why}");
+                return Err(why);
+            }
+            Err(why) => return Err(why.to_string()),
         }
-        member.admit_session(now, peer, session).map_err(|why| why.to_string())
+        Ok(())
     }
 
     pub(super) fn continue_readmissions(&mut self, now: Now) {

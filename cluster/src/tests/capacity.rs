@@ -1,4 +1,4 @@
-//! The limits that protect members of an older version.
+//! The limit of members, and the limits that protect members of an older version.
 
 use rumormill_core::storage::Limits;
 use rumormill_store::node::Disk;
@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::{Cluster, all_have, until};
 use crate::memory::{Memory, MemoryOptions};
+use crate::test_log::Log;
 
 #[tokio::test(start_paused = true)]
 async fn a_member_of_unknown_version_limits_clients_until_known() {
@@ -36,4 +37,28 @@ async fn a_member_of_unknown_version_limits_clients_until_known() {
     two.stop().await;
     one.stop().await;
     std::fs::remove_dir_all(&folder).unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn at_the_limit_of_members_both_sides_name_the_remedy() {
+    for (feature_level, remedy) in [(0, "former members; raise --max-nodes"), (2, "ctl remove NAME")] {
+        let (cluster, log) = (Cluster::default(), Log::capture());
+        let start = |name, seeds| {
+            cluster.start_with(name, seeds, |config| {
+                config.core.feature_level = feature_level;
+                config.core.limits = config.core.limits.map(|limits| Limits { nodes: 2, ..limits });
+            })
+        };
+        let (one, two) = (start("n1", &[]), start("n2", &["n1"]));
+        all_have(&[&one, &two], &["n1", "n2"], &[]).await;
+        two.stop().await;
+        let three = start("n3", &["n1"]);
+        let is_advised = || three.handle.status().readiness().is_err_and(|why| why.to_string().contains(remedy));
+        until("the new node reports the remedy", async || is_advised()).await;
+        assert_eq!(log.count("refusing to admit n3: the cluster has reached its limit of 2 nodes"), 1);
+        if feature_level > 0 {
+            assert_eq!(one.ask(json!({"type": "remove", "node_id": "n2"})).await["type"], "remove_ok");
+            all_have(&[&one, &three], &["n1", "n3"], &[]).await;
+        }
+    }
 }
