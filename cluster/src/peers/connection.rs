@@ -6,6 +6,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::clock_skew::ClockSample;
+use super::join::Origin;
 use super::{Established, Event, PeerManager};
 use crate::address::Target;
 use crate::counts::{Count, Counts};
@@ -67,7 +68,7 @@ impl<T: Transport> PeerManager<T> {
         }
         self.address_book.merge(hello.entry.clone());
         if self.cluster.on_connected(&hello) && hello.knows_you {
-            self.joiner.add(Target { name: Arc::clone(&name), host: None });
+            self.joiner.add(Target { name: Arc::clone(&name), host: None }, Origin::Peer);
         }
         self.eviction.on_connected(&name);
         if hello.knows_you {

@@ -46,11 +46,22 @@ impl SeedState {
     }
 }
 
+/// Why a node is a seed, which decides for how long. The greater reason prevails.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Origin {
+    /// For as long as discovery finds the node.
+    #[default]
+    Discovered,
+    /// The node considers this one a member. Once this node has joined, it is a seed only while it is connected.
+    Peer,
+    /// An operator has asked to join the node. It is a seed until it has joined and left again.
+    Command,
+    Configured,
+}
+
 #[derive(Debug, Default)]
-#[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
 struct Seed {
-    /// The node is a seed only for as long as discovery finds it.
-    is_discovered: bool,
+    origin: Origin,
     host: Option<Arc<str>>,
     state: SeedState,
     /// A dial has ended, or the seed has connected.
@@ -99,11 +110,11 @@ impl Joiner {
             has_joined: false,
             is_resuming: true,
         };
-        nodes.into_iter().for_each(|seed| joiner.add(seed));
+        nodes.into_iter().for_each(|seed| joiner.add(seed, Origin::Configured));
         joiner
     }
 
-    pub(super) fn add(&mut self, Target { name, host }: Target) {
+    pub(super) fn add(&mut self, Target { name, host }: Target, origin: Origin) {
         if self.seeds.len() >= SEEDS_MAX
             && let Some(left) = self.seeds.iter().find(|(_, seed)| seed.has_left).map(|(name, _)| Arc::clone(name))
         {
@@ -111,7 +122,8 @@ impl Joiner {
         }
         if self.seeds.len() < SEEDS_MAX || self.seeds.contains_key(&name) {
             let seed = self.seeds.entry(name).or_default();
-            (seed.host, seed.is_discovered) = (host.or(seed.host.take()), false);
+            (seed.host, seed.origin) = (host.or(seed.host.take()), seed.origin.max(origin));
+            (seed.was_member, seed.has_left) = (false, false);
         } else {
             tracing::warn!("ignoring the seed {name}: a node keeps at most {SEEDS_MAX} seeds, and a few are enough");
         }
@@ -119,10 +131,10 @@ impl Joiner {
 
     /// Replaces the seeds that come from discovery.
     pub(super) fn set_discovered(&mut self, names: &BTreeSet<Arc<str>>) {
-        self.seeds.retain(|name, seed| !seed.is_discovered || names.contains(name));
+        self.seeds.retain(|name, seed| seed.origin != Origin::Discovered || names.contains(name));
         for name in names {
             if self.seeds.len() < SEEDS_MAX && !self.seeds.contains_key(name) {
-                self.seeds.insert(Arc::clone(name), Seed { is_discovered: true, ..Seed::default() });
+                self.seeds.insert(Arc::clone(name), Seed::default());
             }
         }
     }
@@ -139,7 +151,7 @@ impl Joiner {
     /// A peer considers this node a member.
     pub(super) fn on_recognized(&mut self, name: &Arc<str>) {
         if !self.has_joined {
-            self.add(Target { name: Arc::clone(name), host: None });
+            self.add(Target { name: Arc::clone(name), host: None }, Origin::Peer);
         }
     }
 
@@ -172,7 +184,15 @@ impl Joiner {
         for (name, seed) in &mut self.seeds {
             seed.state = state_of(name);
             seed.was_tried |= seed.state != SeedState::Down;
+            let is_member = replica.members.contains(name);
+            seed.was_member |= is_member;
+            seed.has_left = seed.was_member && !is_member;
         }
+        self.seeds.retain(|_, seed| match seed.origin {
+            Origin::Peer => seed.state != SeedState::Down || !self.has_joined,
+            Origin::Command => seed.state != SeedState::Down || !seed.has_left,
+            Origin::Discovered | Origin::Configured => true,
+        });
         if !self.has_bootstrapped && self.is_joining(replica) && self.may_bootstrap() {
             tracing::info!("no seed belongs to a cluster, so this node starts one");
             self.has_bootstrapped = true;
@@ -181,7 +201,7 @@ impl Joiner {
 
     fn may_bootstrap(&self) -> bool {
         // A node that answers but is not known to wait may have the cluster's data.
-        let is_in_doubt = |seed: &Seed| seed.is_discovered && !seed.state.is_waiting();
+        let is_in_doubt = |seed: &Seed| seed.origin == Origin::Discovered && !seed.state.is_waiting();
         if self.is_trying_seeds() || self.survey.is_refused || self.seeds.values().any(is_in_doubt) {
             return false;
         }
@@ -225,7 +245,7 @@ impl Joiner {
     pub(super) fn is_trying_seeds(&self) -> bool {
         self.survey.is_pending
             || self.seeds.values().any(|seed| {
-                (seed.host.is_some() || seed.is_discovered) && !seed.was_tried
+                (seed.host.is_some() || seed.origin == Origin::Discovered) && !seed.was_tried
                     || seed.state == SeedState::Serving && seed.refused_at.is_none()
             })
     }
@@ -260,8 +280,6 @@ impl Joiner {
         let mut is_request_in_flight = false;
         for (name, seed) in &mut self.seeds {
             let is_member = replica.members.contains(name);
-            seed.was_member |= is_member;
-            seed.has_left = seed.was_member && !is_member;
             if !is_connected(name) {
                 seed.connected_since = None;
                 continue;
@@ -351,13 +369,31 @@ mod tests {
     }
 
     #[test]
+    fn only_configured_seeds_are_dialed_after_they_have_left() {
+        let target = |name: &str| Target { name: name.into(), host: None };
+        let mut joiner = Joiner::new(SeedList { nodes: vec![target("seed")], ..SeedList::default() }, "me", 1);
+        ["seed", "peer"].map(Arc::from).iter().for_each(|name| joiner.on_recognized(name));
+        ["seed", "invited"].into_iter().for_each(|name| joiner.add(target(name), Origin::Command));
+        let mut dialed = |members: &[&str]| {
+            let members = Arc::new(members.iter().map(|name| Arc::from(*name)).collect());
+            let replica = ReplicaStatus { members, ..ReplicaStatus::default() };
+            joiner.observe(&replica, Survey::default(), |_| SeedState::Down);
+            joiner.names().cloned().collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(dialed(&["me"]), "invited peer seed");
+        assert_eq!(dialed(&["me", "seed"]), "invited seed");
+        assert_eq!(dialed(&["me", "seed", "invited"]), "invited seed");
+        assert_eq!(dialed(&["me"]), "seed");
+    }
+
+    #[test]
     fn seeds_beyond_the_limit_are_reported() {
         let log = Log::capture();
         let seed = |at| Target { name: format!("n{at}").into(), host: None };
         let nodes = (0..=SEEDS_MAX).map(seed).collect();
         let mut joiner = Joiner::new(SeedList { nodes, ..SeedList::default() }, "me", 1);
-        joiner.add(seed(0));
-        joiner.add(seed(999));
+        joiner.add(seed(0), Origin::Command);
+        joiner.add(seed(999), Origin::Command);
         assert_eq!(joiner.names().count(), SEEDS_MAX);
         assert_eq!(["ignoring the seed", "seed n256:", "seed n999:"].map(|text| log.count(text)), [2, 1, 1]);
 

@@ -261,7 +261,7 @@ impl<T: Transport> PeerManager<T> {
                             self.cluster.invite(&target.name);
                             self.dial_soon(&target.name);
                         }
-                        self.joiner.add(target);
+                        self.joiner.add(target, join::Origin::Command);
                     }
                     Some(PeerCommand::HasOtherClusterName { name, host, reply }) => {
                         self.check_cluster_name(name, host, reply);
