@@ -26,6 +26,8 @@ pub(crate) const OVERHEAD_BYTES: usize = 96;
 /// Messages are joined into frames of up to this size.
 const FRAME_BYTES: usize = 256 << 10;
 const FRAME_MARKER: u8 = b'!';
+/// A frame without messages, which costs its receiver nothing but the transport's acknowledgement.
+pub(crate) const EMPTY_FRAME: &[u8] = &[FRAME_MARKER];
 /// The marker, the topic and the length.
 const HEADER_BYTES: usize = 6;
 const POSITION_BYTES: usize = 16;

@@ -94,6 +94,9 @@ pub struct NodeMetadata {
     /// The node understands peer messages (`messages.rs`). Version 0.1.2 and earlier would count them as foreign.
     #[serde(default, rename = "messages", skip_serializing_if = "is_default")]
     pub accepts_messages: bool,
+    /// The node sends and understands [`ControlMessage::Suspect`]. Version 0.1.4 and earlier probe all peers instead.
+    #[serde(default, rename = "suspects", skip_serializing_if = "is_default")]
+    pub reports_silence: bool,
 }
 
 /// What a node that has restarted with its data knows about those of its seeds that are not in its list of members.
@@ -234,6 +237,9 @@ pub enum ControlMessage {
     /// The sender's wall clock has jumped. Only sent to peers whose `Hello` had a [`ClusterClaim`].
     #[serde(rename = "clock")]
     Clock { us: u64 },
+    /// These nodes do not answer the sender, so the receiver should probe them.
+    #[serde(rename = "suspect")]
+    Suspect { names: BTreeSet<Arc<str>> },
 }
 
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
@@ -282,6 +288,7 @@ mod tests {
             outside_seeds: OutsideSeeds::Unavailable,
             supplies: (0..SUPPLIED_MAX).map(|at| format!("{at:064}").into()).collect(),
             accepts_messages: true,
+            reports_silence: true,
             ready: false,
             confirms_writes: true,
             ballot: Some(Ballot { is_eligible: true, ..Ballot::default() }.placeholder().into()),

@@ -3,6 +3,7 @@
 //! A test polls for a condition, with a timeout that is generous on any machine.
 
 mod capacity;
+mod detection;
 mod discovery;
 #[cfg(feature = "redis")]
 mod election;

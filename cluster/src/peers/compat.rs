@@ -1,10 +1,10 @@
-//! What the peer manager does only for members of versions 0.1.0 and 0.1.1.
+//! What the peer manager does only for members of older versions.
 //!
 //! Version 0.1.0 knows neither metadata nor eviction, and counts such messages as foreign.
 //!
-//! Both versions take a secrets file with comments for one secret, so they expect another key and abort the TLS handshake.
-//! A node that dials finds this out from its peer ([`FallbackDial`]). A diskless node without seeds sees only the failed
-//! handshakes, so it alternates between its two keys until a connection succeeds ([`KeyFallback`]).
+//! Versions 0.1.0 and 0.1.1 take a secrets file with comments for one secret, so they expect another key and abort the
+//! TLS handshake. A node that dials finds this out from its peer ([`FallbackDial`]). A diskless node without seeds sees
+//! only the failed handshakes, so it alternates between its two keys until a connection succeeds ([`KeyFallback`]).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,9 +17,20 @@ use crate::transport::{CloseReason, Connection as _, Key, Transport};
 impl<C> Established<C> {
     /// Whether the peer may be sent this message.
     pub(super) fn understands(&self, message: &ControlMessage) -> bool {
-        use ControlMessage::{Metadata, NotAMember, ProposeEviction, UnreachableFor};
+        use ControlMessage::{Metadata, NotAMember, ProposeEviction, Suspect, UnreachableFor};
+        if matches!(message, Suspect { .. }) {
+            return self.reports_silence();
+        }
         self.hello.metadata.is_some()
             || !matches!(message, Metadata(_) | NotAMember | UnreachableFor { .. } | ProposeEviction { .. })
+    }
+
+    pub(super) fn accepts_messages(&self) -> bool {
+        self.hello.metadata.as_ref().is_some_and(|metadata| metadata.accepts_messages)
+    }
+
+    pub(super) fn reports_silence(&self) -> bool {
+        self.hello.metadata.as_ref().is_some_and(|metadata| metadata.reports_silence)
     }
 }
 

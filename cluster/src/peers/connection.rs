@@ -1,4 +1,4 @@
-//! The life of an authenticated connection: adoption, its reader and writer tasks, failure detection, and its end.
+//! The life of an authenticated connection: adoption, its reader and writer tasks, and its end.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::clock_skew::ClockSample;
+use super::detector::Liveness;
 use super::join::Origin;
 use super::{Established, Event, PeerManager};
 use crate::address::Target;
@@ -19,13 +20,6 @@ use crate::transport::{BULK_BYTES, Bytes, CloseReason, Connection, Disconnect, H
 /// The core has at most 16 messages in flight to a peer.
 const GOSSIP_QUEUE_CAPACITY: usize = 16;
 const CONTROL_QUEUE_CAPACITY: usize = 8;
-/// After this many ticks without a packet, a peer is probed on every tick. Ticks are skipped while this process gets no
-/// CPU, so an overloaded machine does not drop connections. QUIC's own probes back off and would take longer.
-const SILENT_TICKS: u32 = 4;
-/// Unanswered probes after which the connection is closed.
-const PROBES_MAX: u32 = 12;
-/// With more connections, peers may be silent for longer. In a large cluster, probes are most of an idle node's cost.
-const PROBES_PER_TICK: usize = 16;
 
 impl<T: Transport> PeerManager<T> {
     /// Adopts a connection, unless there is a better one to the same peer.
@@ -54,6 +48,8 @@ impl<T: Transport> PeerManager<T> {
         };
         if let Some((reason, count)) = refusal {
             self.counts.one(count);
+            // The peer may have dialed because it has lost the current connection.
+            self.suspect(&name);
             return connection.close(reason);
         }
         // The same process no longer considers this node a member, so it has evicted this node during a partition.
@@ -122,8 +118,7 @@ impl<T: Transport> PeerManager<T> {
             is_outgoing,
             since: Instant::now(),
             metadata_revision: 0,
-            packets_received: 0,
-            silent_ticks: 0,
+            liveness: Liveness::default(),
             control,
             _messages: registration,
             writer,
@@ -140,6 +135,7 @@ impl<T: Transport> PeerManager<T> {
             return;
         }
         let Some(peer) = self.connections.remove(name) else { return };
+        self.detector.on_closed(name, &peer.liveness);
         if *why == Disconnect::Closed(CloseReason::NewKey) {
             self.note_key_rotation();
         }
@@ -155,27 +151,6 @@ impl<T: Transport> PeerManager<T> {
         match why {
             Disconnect::Closed(CloseReason::Replaced) => tracing::error!("{name} has closed the connection: {why}"),
             _ => tracing::info!("disconnected from {name}: {why}"),
-        }
-    }
-
-    /// The failure detector.
-    pub(super) fn probe_silent_peers(&mut self) {
-        let threshold = SILENT_TICKS.max((self.connections.len() / PROBES_PER_TICK) as u32);
-        let mut probe = None;
-        for (name, peer) in &mut self.connections {
-            let Some(packets) = peer.connection.packets_received() else { continue };
-            peer.silent_ticks = if peer.packets_received == packets { peer.silent_ticks + 1 } else { 0 };
-            peer.packets_received = packets;
-            if peer.silent_ticks >= threshold + PROBES_MAX {
-                tracing::info!("{name} does not answer");
-                peer.connection.close(CloseReason::Silent);
-            } else if peer.silent_ticks >= threshold {
-                // The transport acknowledges every packet, so any harmless message works as a probe.
-                let message = || ControlMessage::CompareAddresses { hash: self.address_book.hash(&self.members) };
-                let probe = probe.get_or_insert_with(|| Bytes::from(encode(&message()))).clone();
-                let connection = Arc::clone(&peer.connection);
-                tokio::spawn(async move { connection.send_unreliable(probe).await });
-            }
         }
     }
 }

@@ -78,6 +78,7 @@ impl<T: Transport> PeerManager<T> {
                     peer.peer_clock = Some(ClockSample::new(us));
                 }
             }
+            ControlMessage::Suspect { names } => names.iter().for_each(|name| self.suspect(name)),
             ControlMessage::UnreachableFor { members, departed } => self.eviction.on_reported(members, &departed),
             ControlMessage::ProposeEviction { names, seconds } => self.vote_on_eviction(name, names, seconds),
             ControlMessage::AgreeToEviction { names } => self.eviction.on_vote(name, &names),

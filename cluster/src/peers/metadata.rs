@@ -180,6 +180,7 @@ impl<T: Transport> PeerManager<T> {
             confirms_writes: true,
             ballot,
             accepts_messages: true,
+            reports_silence: true,
         };
         if *directory.own != own {
             directory.own = Arc::new(NodeMetadata { revision: own.revision.saturating_add(1), ..own });

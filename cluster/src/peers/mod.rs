@@ -9,6 +9,7 @@ mod cluster_id;
 mod compat;
 mod connection;
 mod control;
+mod detector;
 mod dialer;
 mod discovery;
 mod eviction;
@@ -41,8 +42,10 @@ use crate::replica::{Command, NetworkEvent};
 use crate::status::{Names, PeerStatus, Status};
 use crate::transport::{CloseReason, Connection, Disconnect, Stream, Transport};
 
-/// The period of heartbeats and housekeeping.
+/// The period of probes and housekeeping.
 const TICK: Duration = Duration::from_millis(250);
+/// Housekeeping visits every peer, so it skips this many ticks while all members are connected and nothing happens.
+const IDLE_TICKS: u32 = 3;
 /// How long the older of two processes waits for the newer one to dial. That can be slow on a busy machine, and a second
 /// connection per pair would double the work.
 const DIAL_GRACE: Duration = Duration::from_secs(3);
@@ -110,9 +113,7 @@ struct Established<C> {
     sent_clock: clock_skew::ClockSample,
     /// The revision of this node's metadata that the peer was last sent.
     metadata_revision: u64,
-    packets_received: u64,
-    /// Ticks since the last packet.
-    silent_ticks: u32,
+    liveness: detector::Liveness,
     control: mpsc::Sender<Vec<u8>>,
     _messages: Registration,
     writer: JoinHandle<()>,
@@ -156,6 +157,7 @@ pub(crate) struct PeerManager<T: Transport> {
     streams: Option<mpsc::Sender<Stream>>,
     /// The id of the latest connection; 0 before the first.
     last_id: u64,
+    detector: detector::Detector,
     dials: HashMap<Arc<str>, dialer::Dial>,
     dial_permits: Arc<Semaphore>,
     key_fallback: compat::KeyFallback,
@@ -201,6 +203,7 @@ impl<T: Transport> PeerManager<T> {
             tunnels: HashMap::new(),
             streams: None,
             last_id: 0,
+            detector: detector::Detector::default(),
             dials: HashMap::new(),
             dial_permits: Arc::new(Semaphore::new(CONCURRENT_DIALS)),
             key_fallback: compat::KeyFallback::default(),
@@ -232,7 +235,9 @@ impl<T: Transport> PeerManager<T> {
         let (mut status, mut identity) = (self.wiring.status.clone(), self.wiring.identity.clone());
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut idle_ticks = 0;
         loop {
+            let ticks_to_skip = std::mem::take(&mut idle_ticks);
             tokio::select! {
                 Some(event) = self.event_queue.recv() => {
                     self.handle(event).await;
@@ -244,8 +249,13 @@ impl<T: Transport> PeerManager<T> {
                 Ok(()) = status.changed() => {}
                 Ok(()) = identity.changed() => self.rotate_key(),
                 _ = tick.tick() => {
+                    self.detect_failures();
+                    if ticks_to_skip > 0 {
+                        idle_ticks = ticks_to_skip - 1;
+                        continue;
+                    }
+                    idle_ticks = if self.is_fully_connected() { IDLE_TICKS } else { 0 };
                     self.alternate_key_while_unreached();
-                    self.probe_silent_peers();
                     self.discover();
                     self.sync_addresses();
                     self.announce_clock_jump();
@@ -274,6 +284,13 @@ impl<T: Transport> PeerManager<T> {
             }
             self.reconcile();
         }
+    }
+
+    /// Whether this node is connected to all other members, and to no other node.
+    fn is_fully_connected(&self) -> bool {
+        !self.connections.is_empty()
+            && self.connections.len() + 1 == self.members.len()
+            && self.connections.keys().all(|name| self.members.contains(name))
     }
 
     /// Brings the status, the metadata, the dials and the join requests in line with the current membership.

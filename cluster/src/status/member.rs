@@ -34,8 +34,8 @@ impl Member {
         &self.name
     }
 
-    /// Whether this node is connected to the member. A crash is detected within 5 s, or within 20 s in a cluster of
-    /// hundreds.
+    /// Whether this node is connected to the member. A crash or a partition is detected within 6 s. In a cluster of more
+    /// than ten, the failure of a single link can take 24 s.
     #[must_use]
     pub fn is_reachable(&self) -> bool {
         self.is_reachable

@@ -1,11 +1,13 @@
-//! An in-memory transport with packet loss, addresses that time out, and a slow name server.
+//! An in-memory transport with packet loss, silent cuts, addresses that time out, and a slow name server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::transport::memory::{Memory, MemoryConnection};
@@ -26,6 +28,12 @@ pub(super) struct Faults {
     pub(super) cache_ms: u64,
     /// The loopback ports of each `host:port`.
     pub(super) records: BTreeMap<String, Vec<u16>>,
+    /// Connections count their packets, which turns the failure detector on.
+    pub(super) counts_packets: bool,
+    /// The directions, by port, in which packets are dropped. Neither side is notified.
+    pub(super) cuts: BTreeSet<(u16, u16)>,
+    /// The messages and acknowledgements that each port has sent.
+    pub(super) packets_sent: BTreeMap<u16, u64>,
 }
 
 impl Faults {
@@ -55,10 +63,26 @@ impl Lossy {
     }
 
     fn wrap(&self, inner: MemoryConnection) -> LossyConnection {
-        LossyConnection { inner, faults: Arc::clone(&self.faults) }
+        let ports = (self.port(), inner.address().unwrap().port());
+        LossyConnection {
+            inner,
+            ports,
+            faults: Arc::clone(&self.faults),
+            packets: Arc::default(),
+            reset: Notify::new(),
+        }
     }
 
-    async fn handshake<F>(&self, dial: impl Fn() -> F) -> Result<LossyConnection, Disconnect>
+    fn port(&self) -> u16 {
+        self.inner.addresses()[0].port()
+    }
+
+    fn is_cut(&self, to: &SocketAddr) -> bool {
+        let cuts = &self.faults.lock().unwrap().cuts;
+        cuts.contains(&(self.port(), to.port())) || cuts.contains(&(to.port(), self.port()))
+    }
+
+    async fn handshake<F>(&self, to: &[SocketAddr], dial: impl Fn() -> F) -> Result<LossyConnection, Disconnect>
     where
         F: Future<Output = Result<MemoryConnection, Disconnect>>,
     {
@@ -66,7 +90,10 @@ impl Lossy {
             let mut pause = RETRANSMIT_TIMEOUT;
             loop {
                 let is_lost = (0..2).any(|_| self.faults.lock().unwrap().loses_packet());
-                if !is_lost && let Ok(connection) = dial().await {
+                if !is_lost
+                    && !to.iter().any(|to| self.is_cut(to))
+                    && let Ok(connection) = dial().await
+                {
                     return self.wrap(connection);
                 }
                 sleep(pause).await;
@@ -81,11 +108,11 @@ impl Transport for Lossy {
     type Connection = LossyConnection;
 
     async fn dial(&self, keys: &[Key], addresses: &[SocketAddr]) -> Result<LossyConnection, Disconnect> {
-        self.handshake(|| self.inner.dial(keys, addresses)).await
+        self.handshake(addresses, || self.inner.dial(keys, addresses)).await
     }
 
     async fn dial_unknown(&self, address: SocketAddr) -> Result<LossyConnection, Disconnect> {
-        self.handshake(|| self.inner.dial_unknown(address)).await
+        self.handshake(&[address], || self.inner.dial_unknown(address)).await
     }
 
     async fn resolve(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
@@ -125,12 +152,46 @@ impl Transport for Lossy {
 
 pub(super) struct LossyConnection {
     inner: MemoryConnection,
+    /// This node's port and the peer's.
+    ports: (u16, u16),
     faults: Arc<Mutex<Faults>>,
+    /// The messages and acknowledgements received.
+    packets: Arc<AtomicU64>,
+    /// This side has closed the connection, or has learned that the peer has.
+    reset: Notify,
 }
 
 impl LossyConnection {
+    /// Sends a packet, and returns whether it is lost.
     fn loses_packet(&self) -> bool {
-        self.faults.lock().unwrap().loses_packet()
+        let mut faults = self.faults.lock().unwrap();
+        *faults.packets_sent.entry(self.ports.0).or_default() += 1;
+        faults.loses_packet() || faults.cuts.contains(&self.ports)
+    }
+
+    fn hears_peer(&self) -> bool {
+        !self.faults.lock().unwrap().cuts.contains(&(self.ports.1, self.ports.0))
+    }
+
+    /// Delivers a packet. The peer acknowledges it, or answers with a reset if it has closed the connection.
+    async fn deliver(&self, message: Bytes) -> Result<(), Disconnect> {
+        let result = self.inner.send_reliable(message).await;
+        *self.faults.lock().unwrap().packets_sent.entry(self.ports.1).or_default() += 1;
+        match result {
+            Ok(()) if self.hears_peer() => drop(self.packets.fetch_add(1, Relaxed)),
+            Err(_) if self.hears_peer() => self.reset.notify_one(),
+            _ => {}
+        }
+        result
+    }
+}
+
+struct CountingInbox<I>(Arc<I>, Arc<AtomicU64>);
+
+impl<I: Inbox> Inbox for CountingInbox<I> {
+    async fn deliver(&self, message: Bytes) -> bool {
+        self.1.fetch_add(1, Relaxed);
+        self.0.deliver(message).await
     }
 }
 
@@ -155,15 +216,19 @@ impl Connection for LossyConnection {
         self.inner.round_trip_us()
     }
 
+    fn packets_received(&self) -> Option<u64> {
+        self.faults.lock().unwrap().counts_packets.then(|| self.packets.load(Relaxed))
+    }
+
     async fn send_reliable(&self, message: Bytes) -> Result<(), Disconnect> {
         while self.loses_packet() {
             sleep(RETRANSMIT_TIMEOUT).await;
         }
-        self.inner.send_reliable(message).await
+        self.deliver(message).await
     }
 
     async fn send_unreliable(&self, message: Bytes) -> Result<(), Disconnect> {
-        if self.loses_packet() { Ok(()) } else { self.inner.send_unreliable(message).await }
+        if self.loses_packet() { Ok(()) } else { self.deliver(message).await }
     }
 
     async fn receive_first(&self, most: usize) -> Result<Bytes, Disconnect> {
@@ -171,10 +236,15 @@ impl Connection for LossyConnection {
     }
 
     async fn receive(&self, inbox: Arc<impl Inbox>) -> Disconnect {
-        self.inner.receive(inbox).await
+        let why = self.inner.receive(Arc::new(CountingInbox(inbox, Arc::clone(&self.packets)))).await;
+        if !self.hears_peer() {
+            self.reset.notified().await;
+        }
+        why
     }
 
     fn close(&self, why: CloseReason) {
         self.inner.close(why);
+        self.reset.notify_one();
     }
 }

@@ -32,11 +32,12 @@ use crate::counts::{Count, Counts};
 
 /// The ALPN protocol name. Nodes with another name fail the handshake.
 const PROTOCOL: &[u8] = b"rumormill/1";
-/// Detects a dead peer even if this process is too busy to probe it. A restarted peer dials by itself and need not wait
-/// for this timeout.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
-/// The dialer sends keep-alives on an idle connection. In a large cluster, they are most of an idle node's cost.
-const KEEP_ALIVE: Duration = Duration::from_secs(4);
+/// Detects a dead peer even if this process is too busy to probe it. The peer manager's probes are the keep-alives. A
+/// connection has the lower timeout of its two ends, which is 12 s with version 0.1.4 and earlier.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
+/// Tunnels are not probed, so their dialer sends keep-alives.
+const TUNNEL_KEEP_ALIVE: Duration = Duration::from_secs(4);
+const TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 /// The initial round-trip estimate. With the default of 333 ms, a cluster takes a second to connect. With a much
 /// smaller value, a busy machine retransmits every packet.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
@@ -121,7 +122,7 @@ impl Quic {
         for (_, endpoint) in &endpoints {
             tokio::spawn(accept_all(endpoint.clone(), sender.clone(), Arc::clone(&permits), common.clone()));
         }
-        let settings = Arc::new(settings(message_bytes, Some(KEEP_ALIVE)));
+        let settings = Arc::new(settings(message_bytes));
         let (accepted, tls) = (Mutex::new(accepted), RwLock::new(Arc::new(tls)));
         Ok(Self { endpoints, accepted, tls, settings, resolver: Resolver::default(), common })
     }
@@ -159,8 +160,7 @@ impl Quic {
 fn servers(tls: &Tls, message_bytes: usize) -> io::Result<(ServerConfig, Arc<ServerConfig>)> {
     let crypto = QuicServerConfig::try_from(tls.server().map_err(io::Error::other)?).map_err(io::Error::other)?;
     let mut server = ServerConfig::with_crypto(Arc::new(crypto));
-    // Only the dialer sends keep-alives.
-    server.transport_config(Arc::new(settings(message_bytes, None)));
+    server.transport_config(Arc::new(settings(message_bytes)));
     let mut tunnel = server.clone();
     tunnel.transport_config(Arc::new(tunnel_settings(message_bytes, None)));
     Ok((server, Arc::new(tunnel)))
@@ -184,7 +184,7 @@ fn socket(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     Ok(socket.into())
 }
 
-fn settings(message_bytes: usize, keep_alive: Option<Duration>) -> TransportConfig {
+fn settings(message_bytes: usize) -> TransportConfig {
     let window = VarInt::try_from((2 * message_bytes).max(512 << 10) as u64).unwrap_or(VarInt::MAX);
     let mut settings = TransportConfig::default();
     settings
@@ -192,7 +192,6 @@ fn settings(message_bytes: usize, keep_alive: Option<Duration>) -> TransportConf
         // MTU discovery would be a third of a new connection's packets, and long messages use streams anyway.
         .mtu_discovery_config(None)
         .max_idle_timeout(IDLE_TIMEOUT.try_into().ok())
-        .keep_alive_interval(keep_alive)
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
         .max_concurrent_uni_streams(VarInt::from_u32(STREAMS_MAX))
         .send_fairness(false)
@@ -206,7 +205,8 @@ fn settings(message_bytes: usize, keep_alive: Option<Duration>) -> TransportConf
 
 /// The connection's receive window stays small until the peer is authenticated.
 fn tunnel_settings(message_bytes: usize, keep_alive: Option<Duration>) -> TransportConfig {
-    let mut settings = settings(message_bytes, keep_alive);
+    let mut settings = settings(message_bytes);
+    settings.max_idle_timeout(TUNNEL_IDLE_TIMEOUT.try_into().ok()).keep_alive_interval(keep_alive);
     settings.send_fairness(true).send_window(TUNNEL_SEND_BYTES).stream_receive_window(STREAM_WINDOW_BYTES.into());
     settings
 }
@@ -297,7 +297,7 @@ impl Transport for Quic {
 
     async fn dial_tunnel(&self, key: Key, address: SocketAddr) -> Result<QuicConnection, Disconnect> {
         let (key_generation, mut client) = (self.common.keys.load(Relaxed), self.client(Some(&[key]))?);
-        let (mut settings, mut random) = (tunnel_settings(self.common.message_bytes, Some(KEEP_ALIVE)), [0; 16]);
+        let (mut settings, mut random) = (tunnel_settings(self.common.message_bytes, Some(TUNNEL_KEEP_ALIVE)), [0; 16]);
         settings.receive_window(TUNNEL_WINDOW_BYTES.into());
         getrandom::fill(&mut random).map_err(|error| Disconnect::Failed(error.to_string()))?;
         client.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&[&TUNNEL_MARK[..], &random].concat())));

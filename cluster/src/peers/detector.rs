@@ -1,0 +1,172 @@
+//! The failure detector.
+//!
+//! A connection is closed when it leaves [`PROBES_MAX`] probes unanswered. The transport acknowledges every packet, so
+//! any traffic is an answer. Probing every connection after a second of silence would make an idle node's cost grow with
+//! the cluster. A node therefore *watches* only a few peers in that way, and sends the others a rare keep-alive.
+//!
+//! - A node watches its neighbours in the ring of names, and reports a silent one to all peers.
+//! - A report closes nothing. Its receivers *suspect* the peer and probe it themselves, so a node that is overloaded or
+//!   has a bad link cannot disconnect others.
+//! - While two suspects are silent, a node probes all peers. If a partition cuts off two nodes or more, at least two of
+//!   them have neighbours on this side, so the whole partition is noticed at once.
+//!
+//! Time is counted in ticks, which are skipped while this process gets no CPU, so an overloaded machine does not drop
+//! connections. QUIC's own probes back off and would take longer.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{DIAL_GRACE, Established, PeerManager, TICK};
+use crate::messages::EMPTY_FRAME;
+use crate::protocol::{ControlMessage, encode};
+use crate::transport::{Bytes, CloseReason, Connection, Transport};
+
+/// After this many ticks without a packet, a watched peer is probed on every tick.
+const WATCH_TICKS: u32 = 4;
+/// The same for any other peer. It is well below the transport's idle timeout.
+const KEEP_ALIVE_TICKS: u32 = 80;
+/// Unanswered probes after which the connection is closed.
+const PROBES_MAX: u32 = 12;
+/// Unanswered probes after which a neighbour is reported. They also count at the receivers of the report.
+const REPORT_PROBES: u32 = 2;
+/// A report also waits for two round trips, up to this limit.
+const REPORT_DELAY_TICKS_MAX: u64 = 3;
+/// The number of watched peers on each side of the ring.
+const NEIGHBOURS: usize = 2;
+/// With at most this many connections, a node watches them all.
+const SMALL_CLUSTER_PEERS: usize = 9;
+/// Version 0.1.4 and earlier send no reports, so each such peer is watched. In a large cluster, it may be silent for
+/// longer, to keep this rate of probes.
+const OLDER_PROBES_PER_TICK: usize = 16;
+/// Those versions close a connection that has been idle for 12 s.
+const OLDER_WATCH_TICKS_MAX: u32 = 16;
+
+/// The detector's state for one connection.
+#[derive(Debug, Default)]
+pub(super) struct Liveness {
+    is_neighbour: bool,
+    packets_received: u64,
+    silence: Silence,
+}
+
+/// What has happened since the last packet.
+#[derive(Debug, Default)]
+struct Silence {
+    ticks: u32,
+    probes: u32,
+    is_suspected: bool,
+    is_reported: bool,
+}
+
+/// The detector's state for the node.
+#[derive(Debug, Default)]
+pub(super) struct Detector {
+    /// The id of the latest connection and the number of connections when the neighbours were chosen.
+    ring_version: (u64, usize),
+    /// The neighbours to report on the next tick.
+    unreported: BTreeSet<Arc<str>>,
+}
+
+impl Detector {
+    /// Reports a neighbour whose connection has ended, because other nodes may have missed its last packet.
+    pub(super) fn on_closed(&mut self, name: &Arc<str>, liveness: &Liveness) {
+        if liveness.is_neighbour {
+            self.unreported.insert(Arc::clone(name));
+        }
+    }
+}
+
+impl<C: Connection> Established<C> {
+    fn report_after_probes(&self) -> u32 {
+        let round_trips_us = self.connection.round_trip_us().unwrap_or(0).saturating_mul(2);
+        REPORT_PROBES + (round_trips_us / TICK.as_micros() as u64).min(REPORT_DELAY_TICKS_MAX) as u32
+    }
+}
+
+impl<T: Transport> PeerManager<T> {
+    /// Watches a peer until its next packet arrives.
+    pub(super) fn suspect(&mut self, name: &str) {
+        if let Some(peer) = self.connections.get_mut(name) {
+            peer.liveness.silence.is_suspected = true;
+        }
+    }
+
+    /// Probes, reports and disconnects silent peers. Called once per tick.
+    pub(super) fn detect_failures(&mut self) {
+        self.choose_neighbours();
+        let own = self.directory.own();
+        let primary = own.ballot.as_ref().and_then(|ballot| ballot.follows.as_ref()).map(|claim| &claim.name);
+        let suspects_partition = self.measure_silence(primary);
+        let watches_all = self.connections.len() <= SMALL_CLUSTER_PEERS || primary == Some(&self.name);
+        let older_ticks =
+            ((self.connections.len() / OLDER_PROBES_PER_TICK) as u32).clamp(WATCH_TICKS, OLDER_WATCH_TICKS_MAX);
+        let (now, mut older_probe) = (tokio::time::Instant::now(), None);
+        for (name, peer) in self.connections.iter_mut().filter(|(_, peer)| peer.liveness.silence.ticks >= WATCH_TICKS) {
+            // A node that has only just connected may not have reached its neighbours yet.
+            let is_new = now < peer.since + DIAL_GRACE;
+            let is_watched = watches_all || peer.liveness.is_neighbour || is_new || primary == Some(name);
+            let limit = if peer.reports_silence() { KEEP_ALIVE_TICKS } else { older_ticks };
+            let is_overdue = peer.liveness.is_neighbour && peer.liveness.silence.probes >= peer.report_after_probes();
+            let silence = &mut peer.liveness.silence;
+            if silence.is_suspected || suspects_partition {
+                silence.probes = silence.probes.max((silence.ticks - WATCH_TICKS).min(REPORT_PROBES));
+            } else if !is_watched && silence.probes == 0 && silence.ticks < limit {
+                continue;
+            }
+            if is_overdue && !silence.is_reported {
+                (silence.is_suspected, silence.is_reported) = (true, true);
+                self.detector.unreported.insert(Arc::clone(name));
+            }
+            if silence.probes >= PROBES_MAX {
+                tracing::info!("{name} does not answer");
+                peer.connection.close(CloseReason::Silent);
+                continue;
+            }
+            silence.probes += 1;
+            let probe = if peer.accepts_messages() {
+                Bytes::from_static(EMPTY_FRAME)
+            } else {
+                let message = || ControlMessage::CompareAddresses { hash: self.address_book.hash(&self.members) };
+                older_probe.get_or_insert_with(|| Bytes::from(encode(&message()))).clone()
+            };
+            let connection = Arc::clone(&peer.connection);
+            tokio::spawn(async move { connection.send_unreliable(probe).await });
+        }
+        if !self.detector.unreported.is_empty() {
+            let report = ControlMessage::Suspect { names: std::mem::take(&mut self.detector.unreported) };
+            self.connections.keys().for_each(|name| self.send(name, &report));
+        }
+    }
+
+    /// Counts this tick for each silent peer, and returns whether the silent ones suggest a partition. A silent Redis
+    /// primary suffices, because its successor is elected only once its followers are disconnected too.
+    fn measure_silence(&mut self, primary: Option<&Arc<str>>) -> bool {
+        let (mut suspects, mut is_primary_silent) = (self.detector.unreported.len(), false);
+        for (name, Established { connection, liveness, .. }) in &mut self.connections {
+            let Some(packets) = connection.packets_received() else { continue };
+            let silence = &mut liveness.silence;
+            if std::mem::replace(&mut liveness.packets_received, packets) == packets {
+                silence.ticks = silence.ticks.saturating_add(1);
+            } else {
+                *silence = Silence::default();
+            }
+            suspects += usize::from(silence.is_suspected && silence.probes > REPORT_PROBES);
+            is_primary_silent |= silence.probes >= REPORT_PROBES && primary == Some(name);
+        }
+        suspects >= 2 || is_primary_silent
+    }
+
+    /// The ring consists of this node and the connected peers that send reports.
+    fn choose_neighbours(&mut self) {
+        let version = (self.last_id, self.connections.len());
+        if std::mem::replace(&mut self.detector.ring_version, version) == version {
+            return;
+        }
+        let mut ring: Vec<_> = self.connections.iter_mut().filter(|(_, peer)| peer.reports_silence()).collect();
+        ring.sort_unstable_by_key(|(name, _)| (**name < self.name, *name));
+        let count = ring.len();
+        for (at, (_, peer)) in ring.into_iter().enumerate() {
+            peer.liveness.is_neighbour = at < NEIGHBOURS || at + NEIGHBOURS >= count;
+        }
+    }
+}
