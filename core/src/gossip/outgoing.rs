@@ -199,7 +199,9 @@ impl<S: Product> Gossip<S> {
             count_missing_changes(&replica.causality.rows, vector.unwrap_or(&[]), all) <= MAX_UNREQUESTED_CHANGES
                 || !bounded
         };
-        let is_lost = plan.notice.is_some() && self.shared.peers.was_heard(peer);
+        // A member that has agreed on the dormant rows is no newcomer, even if only its relay has heard it.
+        let has_history = S::MEMBERS_CHANGE && replica.causality.rows.dormant() > 0 && !peers.is_missing_dormant(peer);
+        let is_lost = plan.notice.is_some() && (peers.was_heard(peer) || has_history);
         let heard = vector.is_some() || !self.shared.peers.was_heard(peer);
         // A peer with an unknown version vector may already have everything, so ask for its digest first. A peer that
         // has never responded is sent one window at a time.

@@ -5,6 +5,7 @@
 mod counters;
 mod deadlines;
 mod large_entries;
+mod redeploys;
 mod resync;
 mod schedules;
 mod slices;
