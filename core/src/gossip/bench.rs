@@ -133,7 +133,9 @@ impl<T: Policy<Small>> Bench<T> {
         self.sum += 1;
         self.shared.refresh(self.sum);
         let range = DotRange::dot(Dot { row, seq }, source.map(NodeIndex));
-        self.policy.news(&mut self.shared, lane, range, self.now);
+        if self.shared.has_peers() {
+            self.policy.news(&mut self.shared, lane, range, self.now);
+        }
     }
 
     /// Applies a local write.

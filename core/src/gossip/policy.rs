@@ -159,7 +159,7 @@ pub(super) trait Policy<S: Storage> {
     /// Called when the fanout or interval has changed. Shortens armed timers immediately.
     fn reconfigured(&mut self, shared: &Shared<S>, now: Instant);
     /// Called when a local change or a peer's entry has changed the state or version vector. Peers may be missing
-    /// `range`. O(1).
+    /// `range`. Never called on a node without peers. O(1).
     fn news(&mut self, shared: &mut Shared<S>, lane: Lane, range: DotRange, now: Instant);
     /// Called after a peer's message was merged. O(1) for `rumor`; O(rows) for `relay`, which compares version vectors.
     fn received(&mut self, shared: &mut Shared<S>, observed: Observed, rows: &Rows<S>, now: Instant);
