@@ -25,9 +25,13 @@ const IDS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 /// The radio's maximum datagram size. The first byte of a datagram is the sender's address.
 const DATAGRAM: usize = 222;
 
+static mut NODE: MaybeUninit<Option<Node<Broadcast>>> = MaybeUninit::uninit();
+
 #[board::entry]
 fn main() -> ! {
-    static mut NODE: MaybeUninit<Option<Node<Broadcast>>> = MaybeUninit::uninit();
+    let place = &raw mut NODE;
+    // SAFETY: `main` runs once, and nothing else refers to `NODE`.
+    let place = unsafe { &mut *place };
     let mut radio = Radio::start();
     // A real device has a constant address, and counts its starts in a backup register or in EEPROM.
     let mut memory = [0; 8];
@@ -37,7 +41,7 @@ fn main() -> ! {
     };
     let (address, starts) = (address - b'a', starts - b'0');
     let config = Config { incarnation: starts.into(), ..Config::default() };
-    let Ok(node) = Node::new_in(NODE.write(None), config) else { host::fail("invalid settings") };
+    let Ok(node) = Node::new_in(place.write(None), config) else { host::fail("invalid settings") };
     let Ok(node) = node.join(IDS[usize::from(address)], IDS, board::now()) else { host::fail("invalid member list") };
     if node.update(board::now(), Change::Broadcast(Value::Int((10 * address + starts).into()))).is_err() {
         host::fail("the set is full");
