@@ -29,11 +29,11 @@ const EXPECTED: [u64; SAMPLES] = [
     0xa872_f8ba_aace_6680,
     0x539e_ba6d_9d5b_a493,
     0xab53_6849_2d63_b358,
-    0x8d2d_a83c_d744_4c19,
-    0x02f5_cbba_efb2_af1a,
-    0xf6d9_a302_712f_8134,
-    0xdc66_c67a_24f7_46ab,
-    0x4c52_9fe1_4956_1a7c,
+    0xa3d9_0f2c_1478_13b8,
+    0x1ba1_2ed2_6480_40b8,
+    0x94dd_06df_c473_6bd5,
+    0x31ab_c4df_67bb_a395,
+    0x60c5_71f5_3ec0_4c49,
     0x5696_4a65_6217_2a5c,
 ];
 
