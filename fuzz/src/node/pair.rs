@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use rumormill_core::output::SinkFull;
 use rumormill_core::storage::Heap;
 use rumormill_core::wire::Message;
-use rumormill_core::{Member, Node, Now, Options, Rejected, Transmit, Value};
+use rumormill_core::{Member, Node, Now, Options, Rejected, Timer, Transmit, Value};
 use rumormill_sim::Joined as _;
 use serde_json::Value as Json;
 
@@ -65,7 +65,7 @@ impl<S: Application> Pair<S> {
         let is_level_0 = self.one.member().is_some_and(|member| member.feature_level() == 0);
         let text = String::from_utf8_lossy(line);
         self.has_level_0_ttl |= is_level_0 && (text.contains("\"kv_write\"") || text.contains(EXPIRING_PREFIX));
-        let (mut replies, gossip) = self.poll(now, room);
+        let (mut replies, mut gossip) = self.poll(now, room);
         if let Some(reply) = replies.pop() {
             assert!(replies.is_empty());
             if let Some(reply) = reply {
@@ -80,6 +80,12 @@ impl<S: Application> Pair<S> {
         if outcome.is_err() {
             assert_eq!(before, after, "a line that was rejected changed something: {}", line.escape_ascii());
         }
+        // A line never runs the timers of feature level 1, because its reply may refer to a value that they remove.
+        let wakeup = self.one.poll_timeout().filter(|_| self.one.member().is_some_and(|it| it.feature_level() > 0));
+        if wakeup.is_some_and(|wakeup| wakeup.why == Timer::Session && wakeup.at <= now.at) {
+            gossip.extend(self.timeout(now, room));
+        }
+        self.check_quiet(now);
         gossip
     }
 
@@ -99,6 +105,7 @@ impl<S: Application> Pair<S> {
         self.other.handle_timeout(now);
         let (replies, gossip) = self.poll(now, room);
         assert!(replies.iter().all(Option::is_none), "a reply without a request");
+        self.check_quiet(now);
         gossip
     }
 
@@ -115,7 +122,9 @@ impl<S: Application> Pair<S> {
         let done = self.one.update(now, change);
         assert_eq!(done, self.other.update(now, change), "{change:?}");
         assert!(done.is_ok() || before == self.state(), "{change:?} failed and changed something");
-        self.poll(now, room).1
+        let gossip = self.poll(now, room).1;
+        self.check_quiet(now);
+        gossip
     }
 
     /// Polls and checks all messages. Returns the replies (`None` for one that did not fit the sink) and the messages
@@ -152,7 +161,6 @@ impl<S: Application> Pair<S> {
                 }
             }
         }
-        self.check_quiet(now);
         (replies, gossip)
     }
 
