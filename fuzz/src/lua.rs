@@ -71,9 +71,14 @@ pub fn check_struct(bytes: &[u8]) {
     let packed = packing::pack(format, usize::MAX, |_| rest.next()).expect("unpacked values fit their format");
     assert_eq!((packed.len(), end), (size, size));
     let (again, _) = packing::unpack(format, &packed, 0).expect("packed values fit their format");
-    // As in Redis, the largest signed integers round to a float that overflows.
-    if !items.contains(&Item::Number(i64::MAX as f64)) {
+    assert_eq!(again.len(), items.len());
+    for (again, item) in again.iter().zip(&items) {
+        // As in Redis, the largest integers of seven or eight bytes round to a float that wraps around.
+        let wraps = [(55, -1.0), (56, 0.0), (63, -1.0)].into_iter().any(|(bits, factor)| {
+            let bound = (1_u64 << bits) as f64;
+            *item == Item::Number(bound) && *again == Item::Number(factor * bound)
+        });
         // As text, so that NaN equals itself.
-        assert_eq!(format!("{again:?}"), format!("{items:?}"));
+        assert!(wraps || format!("{again:?}") == format!("{item:?}"), "{again:?} instead of {item:?}");
     }
 }
