@@ -29,62 +29,32 @@ macro_rules! if_packed {
 }
 
 mod budget;
-#[cfg(feature = "alloc")]
-mod compaction;
 mod content;
-#[cfg(feature = "alloc")]
-mod cursor;
 mod edits;
 mod fingerprint;
-#[cfg_attr(not(feature = "alloc"), path = "map/no_generations.rs")]
-mod generations;
+#[cfg_attr(not(feature = "alloc"), path = "map/heap/no_generations.rs")]
+mod heap;
 mod holes;
-#[cfg(feature = "alloc")]
-mod lent;
 mod level0;
 mod lifetimes;
 mod names;
 mod needs;
-#[cfg(feature = "alloc")]
-mod orders;
-#[cfg(feature = "alloc")]
-mod packed;
-#[cfg(feature = "alloc")]
-mod packing;
-#[cfg(feature = "alloc")]
-mod prefetch;
-#[cfg(feature = "alloc")]
-mod put;
-#[cfg(feature = "alloc")]
-mod records;
 mod reserved;
 mod slot;
 mod stage;
 mod tombstones;
 mod totals;
 mod usage;
-#[cfg(feature = "alloc")]
-mod walk;
-#[cfg(feature = "alloc")]
-pub(crate) use self::{
-    cursor::{EntryCursor, Location, OpenKey, Position},
-    put::Edit,
-    walk::Walk,
-};
 use budget::Accounting;
 pub use budget::StoreBudget;
 use content::Content;
+#[cfg(feature = "alloc")]
+pub(crate) use heap::{Edit, EntryCursor, Location, OpenKey, Order, Position, Record, Upkeep, Walk};
+#[cfg(feature = "alloc")]
+pub use heap::{Occupant, PREFETCH_KEYS_MAX};
 pub(crate) use holes::{Anchor, DotSet, Holes};
 use lifetimes::Lifetimes;
 pub use needs::Needs;
-#[cfg(feature = "alloc")]
-pub(crate) use orders::{Order, Upkeep};
-#[cfg(feature = "alloc")]
-pub(crate) use packed::Record;
-#[cfg(feature = "alloc")]
-pub use prefetch::PREFETCH_KEYS_MAX;
-#[cfg(feature = "alloc")]
-pub use records::Occupant;
 use reserved::Reserved;
 use slot::{Slot, SlotQueue, Stored};
 #[cfg(feature = "alloc")]

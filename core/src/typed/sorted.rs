@@ -1,7 +1,7 @@
 //! Sorted sets, and access to any collection by rank.
 //!
 //! A sorted set is a hash whose values are scores. Its order is not replicated: a small one is sorted when it is read,
-//! and a large one gets a local index (`replicated/map/orders.rs`), which this module builds and keeps current.
+//! and a large one gets a local index (`replicated/map/heap/orders.rs`), which this module builds and keeps current.
 
 extern crate alloc;
 

@@ -180,8 +180,18 @@ fn gossip_exposes_no_internals() {
 
 /// Modules whose files must have no import cycles. A folder counts as one file, and the module's root file is exempt.
 /// In `wire`, the folder `fast` has parts both below and above the scanner.
-const ACYCLIC: &[&str] =
-    &["causality", "engine", "gossip", "journal", "service", "storage", "typed", "engine/level1", "replicated/map"];
+const ACYCLIC: &[&str] = &[
+    "causality",
+    "engine",
+    "gossip",
+    "journal",
+    "service",
+    "storage",
+    "typed",
+    "engine/level1",
+    "replicated/map",
+    "replicated/map/heap",
+];
 
 #[test]
 fn files_of_a_module_have_no_import_cycles() {
@@ -341,10 +351,11 @@ impl Source {
 
     /// The first segments of all paths that start at this file's module.
     fn paths_in(&self, module: &str) -> Vec<(String, usize)> {
-        let mut found = self.paths(module.split('/').count());
+        let depth = module.split('/').count();
+        let mut found = self.paths(depth);
         for at in 0..self.tokens.len() {
-            if self.text(at) == "crate" && self.text(at + 2) == module {
-                self.heads(at + 2, 0, &mut found);
+            if self.text(at) == "crate" && (1..=depth).map(|n| self.text(at + 2 * n)).eq(module.split('/')) {
+                self.heads(at + 2 * depth, 0, &mut found);
             }
         }
         found

@@ -96,7 +96,7 @@ impl<S: Storage> LwwMap<S> {
     pub(super) fn trim(&mut self) {
         self.texts.trim();
         #[cfg(feature = "alloc")]
-        self.packed_mut().into_iter().for_each(super::packed::Packed::trim);
+        self.packed_mut().into_iter().for_each(super::heap::Packed::trim);
         for _ in 0..TRIM_BATCH_SIZE {
             let Some(last) = self.slots.len().checked_sub(1).filter(|last| *last >= SHRINK_STEP) else { return };
             if (self.free.len as usize) < last / 4 || !self.slots[last].is_free() || !self.is_level_2() {

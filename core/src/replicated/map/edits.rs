@@ -214,7 +214,7 @@ impl<S: Storage> LwwMap<S> {
         let fits = match self.lifetimes.as_deref_mut() {
             #[cfg(feature = "alloc")]
             Some(lifetimes) => {
-                let mut owners = super::packed::AllOwners { slots: &mut self.slots, packed: &mut lifetimes.packed };
+                let mut owners = super::heap::AllOwners { slots: &mut self.slots, packed: &mut lifetimes.packed };
                 self.texts.make_room(bytes, freed, &mut owners)
             }
             _ => self.texts.make_room(bytes, freed, &mut *self.slots),

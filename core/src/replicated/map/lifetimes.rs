@@ -7,7 +7,7 @@
 //! Times are microseconds on the node's uptime clock.
 
 #[cfg(feature = "alloc")]
-use super::prefetch::load_neighbours;
+use super::heap::load_neighbours;
 use super::reserved::Shape;
 #[cfg(feature = "alloc")]
 use super::stage::NO_DEADLINE;
@@ -36,11 +36,11 @@ pub(super) struct Lifetimes<S: Storage> {
     /// The latest timestamp of any head. New timestamps exceed it, so that a new generation beats a deleted one.
     pub(super) latest_head_us: u64,
     #[cfg(feature = "alloc")]
-    pub(super) packed: super::packed::Packed<super::Handle<S>>,
+    pub(super) packed: super::heap::Packed<super::Handle<S>>,
     #[cfg(feature = "alloc")]
-    pub(super) orders: super::orders::Orders,
+    pub(super) orders: super::heap::Orders,
     #[cfg(feature = "alloc")]
-    pub(super) lent: super::lent::Lent,
+    pub(super) lent: super::heap::Lent,
 }
 
 impl<S: Storage> Lifetimes<S> {
@@ -114,7 +114,7 @@ impl<S: Storage> LwwMap<S> {
             expired_us: 0,
             latest_head_us: 0,
             #[cfg(feature = "alloc")]
-            packed: super::packed::Packed::new(self.key, limits.keys),
+            packed: super::heap::Packed::new(self.key, limits.keys),
             #[cfg(feature = "alloc")]
             orders: Default::default(),
             #[cfg(feature = "alloc")]

@@ -11,8 +11,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::{Bound, Range};
 
-use super::LwwMap;
 use crate::id::fast_hash_bytes;
+use crate::replicated::map::LwwMap;
 use crate::replicated::name_set::NameSet;
 use crate::replicated::raw::spell_key;
 use crate::replicated::typed_entry::{EntryId, GenerationId, is_member, name_in, scan_position};
@@ -118,7 +118,7 @@ pub(crate) enum Upkeep {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Orders {
+pub(in crate::replicated::map) struct Orders {
     by_key: BTreeMap<Box<str>, Box<Order>>,
     bytes: usize,
     outdated: BTreeSet<Box<str>>,

@@ -9,12 +9,12 @@ extern crate alloc;
 
 use alloc::vec::Vec;
 
-use super::LwwMap;
 use super::cursor::Location;
 use super::packed::{Flag, Generation, Listing, Record, first_page};
-use super::slot::{Slot, Stored};
-use super::stage::{NO_DEADLINE, Stage};
 use crate::causality::{Causality, Dot};
+use crate::replicated::map::LwwMap;
+use crate::replicated::map::slot::{Slot, Stored};
+use crate::replicated::map::stage::{NO_DEADLINE, Stage};
 use crate::replicated::raw::Raw;
 use crate::replicated::typed_entry::{Class, EntryId, GenerationId, Kind, database_in};
 use crate::storage::{Buf as _, Index as _, Storage, Texts as _};
@@ -57,7 +57,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Whether the TTL in a slot's value does not decide its queue. That is so for a root with an override.
-    pub(super) fn is_queued_by_generation(&self, at: u32) -> bool {
+    pub(in crate::replicated::map) fn is_queued_by_generation(&self, at: u32) -> bool {
         let Some((key, stamp_us)) = self.key_text(at).zip(self.value_stamp_us(at)) else { return false };
         EntryId::of_part(key).is_some()
             || self.has_parts(&self.open(key), GenerationId::root(stamp_us), Class::Override)
@@ -99,7 +99,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Outdates all cursors, because a key got a slot or lost it.
     #[inline]
-    pub(super) fn index_changed(&mut self) {
+    pub(in crate::replicated::map) fn index_changed(&mut self) {
         self.packed_mut().into_iter().for_each(|packed| packed.index_version += 1);
     }
 
@@ -113,12 +113,12 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Updates the generations of the key in a slot, after its value was freed.
-    pub(super) fn root_removed(&mut self, causality: &Causality<S>, at: u32) {
+    pub(in crate::replicated::map) fn root_removed(&mut self, causality: &Causality<S>, at: u32) {
         self.settle_root(causality, at, None, Cause::LostAnchor);
     }
 
     /// Updates the generations of the key in a slot, after the slot was moved to another queue.
-    pub(super) fn root_restaged(&mut self, causality: &Causality<S>, at: u32) {
+    pub(in crate::replicated::map) fn root_restaged(&mut self, causality: &Causality<S>, at: u32) {
         self.settle_root(causality, at, None, Cause::Other);
     }
 
@@ -226,7 +226,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// The deadline of a head or an override that has a TTL.
-    pub(super) fn packed_deadline(&self, record: &Record<'_>) -> Option<u64> {
+    pub(in crate::replicated::map) fn packed_deadline(&self, record: &Record<'_>) -> Option<u64> {
         let ttl_us = record.value.filter(|_| Class::of_name(record.name) <= Class::Override)?.ttl_us()?;
         let it = self.packed()?.generation_at(record.at)?;
         // An override does not apply to a deleted head.
@@ -236,7 +236,12 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// [`LwwMap::set_deadline`] for a packed entry.
-    pub(super) fn set_packed_deadline(&mut self, causality: &Causality<S>, at: u32, deadline_us: u64) -> bool {
+    pub(in crate::replicated::map) fn set_packed_deadline(
+        &mut self,
+        causality: &Causality<S>,
+        at: u32,
+        deadline_us: u64,
+    ) -> bool {
         let Some(reader) = self.packed() else { return false };
         let Some((record, generation)) = reader.record(at).zip(reader.packed.generation_of(at)) else { return false };
         let has_override = reader.generation(generation).is_some_and(|it| it.is(Flag::HasOverride));
@@ -249,14 +254,14 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Hides the generation of a head whose deadline has passed.
-    pub(super) fn expire_head(&mut self, causality: &Causality<S>, head: u32) {
+    pub(in crate::replicated::map) fn expire_head(&mut self, causality: &Causality<S>, head: u32) {
         if let Some(generation) = self.packed().and_then(|reader| reader.packed.generation_of(head)) {
             self.settle(causality, generation, None, Cause::Other);
         }
     }
 
     /// Parks the whole generation of a hidden entry.
-    pub(super) fn park_generation(&mut self, at: u32, stage: Stage) {
+    pub(in crate::replicated::map) fn park_generation(&mut self, at: u32, stage: Stage) {
         let Some(((_, time_us), packed)) = self.stage(at).zip(self.packed_mut()) else { return };
         if let Some(generation) = packed.generation_of(at) {
             packed.set_stage(generation, Some((stage, time_us)));
@@ -282,7 +287,11 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// The share of [`LwwMap::rewind`] for packed entries.
-    pub(super) fn rewind_generations(&mut self, causality: &Causality<S>, changed: &mut impl FnMut(Dot)) {
+    pub(in crate::replicated::map) fn rewind_generations(
+        &mut self,
+        causality: &Causality<S>,
+        changed: &mut impl FnMut(Dot),
+    ) {
         for generation in 0..self.packed().map_or(0, |reader| reader.packed.generations()) {
             let entry = |name: &[u8]| self.packed()?.entry(generation, name).map(|record| (record.at, record.dot));
             for (at, dot) in [entry(b""), entry(b"t")].into_iter().flatten() {

@@ -55,10 +55,10 @@ impl Place {
 
 /// Write access to the packed entries. A method that returns false has found the arena full, and changed nothing.
 pub(crate) struct Editor<'a, T: Texts> {
-    pub(in crate::replicated::map) packed: &'a mut Packed<T::Handle>,
-    pub(in crate::replicated::map) texts: &'a mut T,
+    pub(in crate::replicated::map::heap) packed: &'a mut Packed<T::Handle>,
+    pub(in crate::replicated::map::heap) texts: &'a mut T,
     /// Compaction also moves the strings of the slots.
-    pub(in crate::replicated::map) slots: &'a mut [Slot<T::Handle>],
+    pub(in crate::replicated::map::heap) slots: &'a mut [Slot<T::Handle>],
 }
 
 impl<T: Texts> Editor<'_, T> {

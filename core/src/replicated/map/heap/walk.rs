@@ -5,11 +5,11 @@ extern crate alloc;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::LwwMap;
 use super::packed::ListItems;
 use crate::causality::{Entry, RowId};
 use crate::id::Value;
 use crate::replicated::chain::Ends;
+use crate::replicated::map::LwwMap;
 use crate::replicated::raw::spell_key_into;
 use crate::storage::Storage;
 

@@ -9,7 +9,7 @@ use core::ops::RangeInclusive;
 use super::generation::{Flag, Generation, Listing};
 use super::record::{Frame, Frames, Record, TAG_MASK, frames};
 use super::{FURTHER, Packed, first_page, index_of, page_of};
-use crate::replicated::map::prefetch::{CACHE_LINE_BYTES, PREFETCH_KEYS_MAX, load};
+use crate::replicated::map::heap::prefetch::{CACHE_LINE_BYTES, PREFETCH_KEYS_MAX, load};
 use crate::replicated::typed_entry::{Class, GenerationId, name_in, scan_position};
 use crate::storage::{Index as _, Texts};
 
@@ -63,7 +63,7 @@ impl<'a, T: Texts> Iterator for Parts<'a, T> {
 /// Read access to the packed entries.
 pub(crate) struct Reader<'a, T: Texts> {
     pub(in crate::replicated::map) packed: &'a Packed<T::Handle>,
-    pub(in crate::replicated::map) texts: &'a T,
+    pub(in crate::replicated::map::heap) texts: &'a T,
 }
 
 impl<T: Texts> Clone for Reader<'_, T> {

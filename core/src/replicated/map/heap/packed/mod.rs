@@ -9,7 +9,7 @@
 //! record's tag in the page. It is valid only until the map changes, except that a head with a value always has the
 //! number of its generation's first page.
 //!
-//! This module only stores. `map/generations.rs` has the rules.
+//! This module only stores. `heap/generations.rs` has the rules.
 
 extern crate alloc;
 
@@ -26,11 +26,11 @@ mod tests;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::slot::{PACKED, Slot};
-use super::stage::Stage;
-use super::usage::{Measure, PackedTotals, Usage};
 use crate::id::{index_hash_bytes, mix2};
 use crate::replicated::chain::Ends;
+use crate::replicated::map::slot::{PACKED, Slot};
+use crate::replicated::map::stage::Stage;
+use crate::replicated::map::usage::{Measure, PackedTotals, Usage};
 use crate::replicated::typed_entry::{DATABASES, GenerationId};
 use crate::storage::{Index as _, LinearIndex, Owners};
 pub(super) use editor::{Editor, Place};
@@ -72,7 +72,7 @@ struct Page<H> {
 }
 
 #[derive(Clone)]
-pub(super) struct Packed<H> {
+pub(in crate::replicated::map) struct Packed<H> {
     generations: Table<Generation<H>>,
     pages: Table<Page<H>>,
     /// The further pages, by generation and lower bound.
@@ -95,8 +95,8 @@ pub(super) struct Packed<H> {
     pub(super) moved_keys: u64,
     /// Space for building a page or a key.
     pub(super) scratch: Vec<u8>,
-    pub(super) measure: Measure,
-    pub(super) totals: PackedTotals,
+    pub(in crate::replicated::map) measure: Measure,
+    pub(in crate::replicated::map) totals: PackedTotals,
     /// The number of tombstones that were ever stored.
     pub(super) burials: u64,
     /// The number of keys in each database that have no visible root.
@@ -107,7 +107,7 @@ pub(super) struct Packed<H> {
 
 impl<H> Packed<H> {
     /// `secret` is the key of the hashes, and `limit` the maximum number of generations.
-    pub(super) fn new(secret: u64, limit: usize) -> Self {
+    pub(in crate::replicated::map) fn new(secret: u64, limit: usize) -> Self {
         Self {
             generations: Table::new(),
             pages: Table::new(),
@@ -146,7 +146,7 @@ impl<H> Packed<H> {
         self.generations.items.len() as u32
     }
 
-    pub(super) fn free_generations(&self) -> usize {
+    pub(in crate::replicated::map) fn free_generations(&self) -> usize {
         self.generations.items.len() - self.generations.used()
     }
 
@@ -275,13 +275,13 @@ impl<H> Packed<H> {
         self.lists.items_from(row, seq, u32::MAX)
     }
 
-    pub(super) fn oldest_tombstone(&self) -> Option<u32> {
+    pub(in crate::replicated::map) fn oldest_tombstone(&self) -> Option<u32> {
         self.lists.items_from(TOMBSTONES, 0, 0).next().map(|(_, at)| at)
     }
 
     /// Returns some of the memory that a much larger store has left behind.
     #[inline]
-    pub(super) fn trim(&mut self) {
+    pub(in crate::replicated::map) fn trim(&mut self) {
         self.pages.trim();
         if let Some(generations) = self.generations.trim() {
             self.index.shrink_to(generations);
@@ -290,9 +290,9 @@ impl<H> Packed<H> {
 }
 
 /// Everything that has strings in the arena.
-pub(super) struct AllOwners<'a, H> {
-    pub(super) slots: &'a mut [Slot<H>],
-    pub(super) packed: &'a mut Packed<H>,
+pub(in crate::replicated::map) struct AllOwners<'a, H> {
+    pub(in crate::replicated::map) slots: &'a mut [Slot<H>],
+    pub(in crate::replicated::map) packed: &'a mut Packed<H>,
 }
 
 impl<H> Owners<H> for AllOwners<'_, H> {

@@ -1,8 +1,8 @@
 //! Looks a key up once, and keeps the result for the reads and writes that follow.
 
-use super::LwwMap;
 use super::packed::Record;
 use crate::id::Value;
+use crate::replicated::map::LwwMap;
 use crate::replicated::typed_entry::{EntryId, GenerationId, HEAD_PREFIX};
 use crate::storage::Storage;
 

@@ -3,8 +3,8 @@
 //! A scan in several steps could miss a key that moves. Only the driver starts a compaction, and its scans start again
 //! when [`LwwMap::moved_keys`] has changed.
 
-use super::LwwMap;
-use super::slot::{Stored, owner};
+use crate::replicated::map::LwwMap;
+use crate::replicated::map::slot::{Stored, owner};
 use crate::storage::{Index as _, Storage, Texts as _};
 
 impl<S: Storage> LwwMap<S> {

@@ -5,18 +5,18 @@ extern crate alloc;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::content::Content as _;
 use super::cursor::EntryCursor;
-use super::fingerprint::term_of;
 use super::generations::Cause;
 use super::packed::{Editor, Flag, Generation, Packed, Place, Reader, Record, Share};
 use super::put::Edit;
-use super::slot::Stored;
-use super::stage::NO_DEADLINE;
-use super::usage::{Measure, Usage};
-use super::{Handle, LwwMap, Needs};
 use crate::causality::{Causality, Dot};
 use crate::id::{Value, fast_hash_bytes, hash_bytes, mix2};
+use crate::replicated::map::content::Content as _;
+use crate::replicated::map::fingerprint::term_of;
+use crate::replicated::map::slot::Stored;
+use crate::replicated::map::stage::NO_DEADLINE;
+use crate::replicated::map::usage::{Measure, Usage};
+use crate::replicated::map::{Handle, LwwMap, Needs};
 use crate::replicated::raw::{Raw, spell_key_into};
 use crate::replicated::typed_entry::{Class, EntryId, Kind, is_member};
 use crate::replicated::{Merged, Refused};
@@ -48,12 +48,12 @@ fn term_hash(id: &EntryId<'_>, is_level_2: bool, text: &mut Vec<u8>) -> u64 {
 impl<S: Storage> LwwMap<S> {
     /// `None` at feature level 0.
     #[inline(always)]
-    pub(super) fn packed(&self) -> Option<Reader<'_, S::Texts>> {
+    pub(in crate::replicated::map) fn packed(&self) -> Option<Reader<'_, S::Texts>> {
         self.lifetimes.as_deref().map(|lifetimes| Reader { packed: &lifetimes.packed, texts: &self.texts })
     }
 
     #[inline(always)]
-    pub(super) fn packed_mut(&mut self) -> Option<&mut Packed<Handle<S>>> {
+    pub(in crate::replicated::map) fn packed_mut(&mut self) -> Option<&mut Packed<Handle<S>>> {
         self.lifetimes.as_deref_mut().map(|lifetimes| &mut lifetimes.packed)
     }
 
@@ -120,7 +120,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// [`LwwMap::count`] for a head or a part, whose value is charged `size` bytes.
-    pub(super) fn count_part(
+    pub(in crate::replicated::map) fn count_part(
         &self,
         needs: &mut Needs,
         id: &EntryId<'_>,
@@ -300,7 +300,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Frees a head or a part, or its tombstone.
-    pub(super) fn remove_packed(&mut self, causality: &Causality<S>, at: u32) {
+    pub(in crate::replicated::map) fn remove_packed(&mut self, causality: &Causality<S>, at: u32) {
         self.with_entry(causality, at, |map, generation, (id, _), old| {
             map.editor().into_iter().for_each(|mut editor| editor.remove(old.place));
             map.replace_contribution(generation, old.contribution, Contribution::default());
@@ -310,7 +310,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// [`LwwMap::move_to`] for a packed entry.
-    pub(super) fn move_packed(&mut self, causality: &Causality<S>, at: u32, dot: Dot) {
+    pub(in crate::replicated::map) fn move_packed(&mut self, causality: &Causality<S>, at: u32, dot: Dot) {
         let Some(Record { value, stamp_us, .. }) = self.packed().and_then(|reader| reader.record(at)) else { return };
         let bytes = value.map(|value| value.pieces().concat()).unwrap_or_default();
         let value = value.map(|value| match value {
@@ -334,13 +334,13 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Recomputes the terms and charges of packed entries and binary values for the feature level. O(entries).
-    pub(super) fn remeasure(&mut self, causality: &Causality<S>) {
+    pub(in crate::replicated::map) fn remeasure(&mut self, causality: &Causality<S>) {
         let is_packed = self.is_level_2() && self.reserved.as_deref().is_some_and(|reserved| reserved.prefers_packed);
         let measure = if is_packed { Measure::Packed } else { Measure::Spelled };
         let Some(packed) = self.packed_mut() else { return };
         let (used, generations) = (packed.totals.used, packed.generations());
         (0..generations).for_each(|generation| _ = packed.update(generation, |it| it.share = Share::default()));
-        (packed.measure, packed.totals) = (measure, super::usage::PackedTotals::NONE);
+        (packed.measure, packed.totals) = (measure, crate::replicated::map::usage::PackedTotals::NONE);
         self.texts.charge(used.bytes, 0);
         for generation in 0..generations {
             let Some(reader) = self.packed() else { return };

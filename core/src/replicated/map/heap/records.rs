@@ -1,15 +1,15 @@
 //! Reads packed entries and raw values, and spells them for the wire, the log and the text API.
 
-use super::LwwMap;
 use super::cursor::OpenKey;
 use super::packed::{Generation, Parts, Record, first_page};
-use super::slot::Stored;
-use super::stage::Stage;
-use super::usage::Usage;
 use crate::causality::{Dot, RowId};
 use crate::id::Value;
 use crate::replicated::At;
 use crate::replicated::chain::Ends;
+use crate::replicated::map::LwwMap;
+use crate::replicated::map::slot::Stored;
+use crate::replicated::map::stage::Stage;
+use crate::replicated::map::usage::Usage;
 use crate::replicated::raw::{Raw, spell_key};
 use crate::replicated::typed_entry::{Class, GenerationId, Kind, database_of, name_in, scan_position};
 use crate::storage::Storage;
@@ -129,7 +129,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// The queue of a packed entry. Of a visible generation, only the head is queued.
     #[inline(never)]
-    pub(super) fn packed_stage(&self, at: u32) -> Option<(Stage, u64)> {
+    pub(in crate::replicated::map) fn packed_stage(&self, at: u32) -> Option<(Stage, u64)> {
         let reader = self.packed()?;
         let (it, is_head) = (reader.generation_at(at)?, Some(at) == reader.packed.generation_of(at).map(first_page));
         let has_value = || is_head && it.kind.is_some() || reader.record(at).is_some_and(|it| it.value.is_some());
@@ -138,7 +138,11 @@ impl<S: Storage> LwwMap<S> {
 
     /// The first entry of the first generation in a queue, if it is ahead of `slot`.
     #[inline]
-    pub(super) fn first_queued_packed(&self, stage: Stage, slot: Option<(u32, u64)>) -> Option<(u32, u64)> {
+    pub(in crate::replicated::map) fn first_queued_packed(
+        &self,
+        stage: Stage,
+        slot: Option<(u32, u64)>,
+    ) -> Option<(u32, u64)> {
         let reader = self.packed()?;
         let first = reader.packed.queue(stage).next().filter(|first| slot.is_none_or(|slot| first.1 < slot.1));
         first.and_then(|(generation, time_us)| Some((reader.first_value(generation)?, time_us)))
@@ -159,12 +163,12 @@ impl<S: Storage> LwwMap<S> {
 
     /// A row's first packed entry with a sequence number of at least `seq`, and that number.
     #[inline]
-    pub(super) fn first_packed(&self, row: RowId, seq: u64) -> Option<(u64, u32)> {
+    pub(in crate::replicated::map) fn first_packed(&self, row: RowId, seq: u64) -> Option<(u64, u32)> {
         self.packed().filter(|reader| !reader.packed.is_empty())?.packed.first_in_row(row.0, seq, 0)
     }
 
     /// A position in a row, from its next slot and its next packed entry. `step` is 1 more than the later one, or 0.
-    pub(super) fn position(&self, slot: Option<u32>, packed: Option<(u64, u32)>) -> Option<At> {
+    pub(in crate::replicated::map) fn position(&self, slot: Option<u32>, packed: Option<(u64, u32)>) -> Option<At> {
         let slot = slot.and_then(|at| Some((self.dot(at)?.seq, at)));
         let (first, later) =
             if slot.zip(packed).is_some_and(|(slot, packed)| packed < slot) { (packed, slot) } else { (slot, packed) };
@@ -173,7 +177,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// [`Replicated::next`](crate::replicated::Replicated::next) in a row with packed entries.
-    pub(super) fn next_position(&self, At { slot: at, step }: At) -> Option<At> {
+    pub(in crate::replicated::map) fn next_position(&self, At { slot: at, step }: At) -> Option<At> {
         let (reader, later) = (self.packed()?, step.checked_sub(1));
         if !Self::is_packed(at) {
             return self
@@ -190,18 +194,18 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// The key of a packed entry as entries have it, which is kept like a [binary value](LwwMap::spelled).
-    pub(super) fn spelled_key(&self, record: &Record<'_>) -> Option<Value<'_>> {
+    pub(in crate::replicated::map) fn spelled_key(&self, record: &Record<'_>) -> Option<Value<'_>> {
         Some(Value::Text(self.lend(spell_key(self.typed_key(record.at)?, record.id, record.name))))
     }
 
     /// [`LwwMap::slot`] for a packed entry.
-    pub(super) fn packed_slot(&self, at: u32) -> Option<(Value<'_>, Option<Value<'_>>, u64)> {
+    pub(in crate::replicated::map) fn packed_slot(&self, at: u32) -> Option<(Value<'_>, Option<Value<'_>>, u64)> {
         let record = self.record(at)?;
         Some((self.spelled_key(&record)?, record.value.map(|value| self.spelled(value)), record.stamp_us))
     }
 
     /// The packed entries that [`LwwMap::stored`] returns.
-    pub(super) fn stored_packed(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
+    pub(in crate::replicated::map) fn stored_packed(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
         let entries = self
             .packed()
             .into_iter()

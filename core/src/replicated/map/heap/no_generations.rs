@@ -1,4 +1,4 @@
-//! Stands in for `generations.rs` without the feature `alloc`. Fixed storage keeps heads and parts as opaque keys.
+//! Stands in for the module `heap` without the feature `alloc`. Fixed storage keeps heads and parts as opaque keys.
 
 use super::LwwMap;
 use crate::causality::Causality;

@@ -6,8 +6,8 @@ extern crate alloc;
 use alloc::boxed::Box;
 use alloc::string::String;
 
-use super::LwwMap;
 use crate::id::Value;
+use crate::replicated::map::LwwMap;
 use crate::storage::Storage;
 
 /// Keeps the map `Sync`, on targets that have threads.
@@ -19,7 +19,7 @@ type OnceBox<T> = core::cell::OnceCell<Box<T>>;
 /// A binary trie by hash that grows behind a shared reference. Each text is kept once, and all are dropped when the map
 /// is next given the time, so the trie is bounded by the values of one state.
 #[derive(Default)]
-pub(super) struct Lent(OnceBox<(String, [Self; 2])>);
+pub(in crate::replicated::map) struct Lent(OnceBox<(String, [Self; 2])>);
 
 impl Clone for Lent {
     fn clone(&self) -> Self {
@@ -29,7 +29,7 @@ impl Clone for Lent {
 
 impl Lent {
     #[inline]
-    pub(super) fn clear(&mut self) {
+    pub(in crate::replicated::map) fn clear(&mut self) {
         if self.0.get().is_some() {
             *self = Self::default();
         }

@@ -3,8 +3,8 @@
 //! A lookup is a chain of cache misses: bucket, index entry, slot, strings. Taking the same step for all keys before
 //! the next one lets the processor overlap their misses. Safe Rust has no prefetch instruction, so the memory is read.
 
-use super::LwwMap;
 use crate::replicated::chain::Linked;
+use crate::replicated::map::LwwMap;
 use crate::storage::{Index as _, Storage};
 
 /// The number of keys that one call of [`View::prefetch`](crate::typed::View::prefetch) handles.
@@ -21,7 +21,7 @@ pub(super) fn load(items: impl Iterator<Item = u32>) {
 }
 
 /// Loads the parents and children of some items of a tree.
-pub(super) fn load_neighbours<T: Linked>(items: &[T], of: &[u32]) {
+pub(in crate::replicated::map) fn load_neighbours<T: Linked>(items: &[T], of: &[u32]) {
     // A missing neighbour is clamped, because a mispredicted branch would end the overlap of the loads.
     let last = items.len().saturating_sub(1);
     let neighbours = of.iter().filter_map(|at| items.get(*at as usize)).flat_map(|item| item.link().neighbours());
