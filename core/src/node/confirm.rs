@@ -7,6 +7,7 @@ use crate::service::Application;
 use crate::time::Now;
 
 #[doc(hidden)]
+/// # Confirming the writes of a primary
 impl<S: Application> Member<S> {
     /// Makes the peers' changes due for the disk now. Returns a ticket for [`Member::is_saved`].
     pub fn save_now(&mut self, now: Now) -> u64 {

@@ -19,6 +19,7 @@ pub(super) const OLDER_DATA: Problem = Problem::Own {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(u64);
 
+/// # Disk
 impl<S: Application> Member<S> {
     /// Writes the next batch of log records, if [`Config::durable`](crate::Config::durable) is on and a batch is due.
     /// Call this after each input, like [`Member::poll_transmit`], and after [`Member::handle_persisted`].

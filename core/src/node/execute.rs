@@ -30,6 +30,7 @@ pub struct Receipt {
     ticket: Option<Ticket>,
 }
 
+/// # Client requests as calls
 impl<S: Application> Member<S> {
     /// Applies a client's write. Writes take effect in call order, also while earlier ones wait for the disk.
     ///

@@ -6,6 +6,7 @@ use crate::id::{NodeIndex, Value};
 use crate::service::Application;
 use crate::time::{Instant, Now};
 
+/// # Feature levels
 impl<S: Application> Member<S> {
     /// The feature level in force. See [`Options::feature_level`](crate::Options::feature_level).
     #[must_use]

@@ -11,6 +11,7 @@ fn as_released(why: UpdateError) -> UpdateError {
     if matches!(why, UpdateError::FixedMembers | UpdateError::BadId { .. }) { UpdateError::Unreadable } else { why }
 }
 
+/// # Members
 impl<S: Application> Member<S> {
     /// Adds a member, like the `join` request. The new node may have started with only itself in its member list; it
     /// joins when a member contacts it. An existing member is only contacted, in case it has restarted alone.

@@ -9,6 +9,7 @@ use crate::service::Application;
 use crate::storage::Scratch as _;
 use crate::time::{Instant, Now};
 
+/// # Named counters and sets, and keys that expire
 impl<S: Application> Member<S> {
     /// Adds to a counter, which starts at 0. Returns the dot of the change, or `None` if nothing changed.
     ///

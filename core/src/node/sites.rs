@@ -4,6 +4,7 @@ use super::Member;
 use crate::service::Application;
 use crate::time::Now;
 
+/// # Sites
 impl<S: Application> Member<S> {
     /// Reports the shortest round-trip time to each peer, in microseconds. `round_trip_us` receives a member's id, and
     /// may return `None` to keep the previous value. Call this periodically: the values are discarded before gossip has

@@ -6,6 +6,7 @@ use crate::service::{Application, OperationError};
 use crate::time::Now;
 use crate::typed::{Transaction, View};
 
+/// # Typed keys
 impl<S: Application> Member<S> {
     /// The committed typed keys.
     #[must_use]

@@ -1,0 +1,38 @@
+//! What a member reports to its driver as it happens, and its shutdown.
+
+use super::Member;
+use crate::engine::Event;
+use crate::replicated::Bound;
+use crate::service::Application;
+use crate::time::Now;
+
+/// # Events and shutdown
+impl<S: Application> Member<S> {
+    /// The next event, if [`Config::events`](crate::Config::events) is on. To keep it, call [`Event::to_owned`].
+    pub fn poll_event(&mut self) -> Option<Event<'_>> {
+        self.engine.poll_event()
+    }
+
+    /// Discards the queued changes of data up to the next event of another kind, such as a change of the membership.
+    /// O(1) per event, whereas [`Member::poll_event`] has to look up each change.
+    pub fn skip_data_events(&mut self) {
+        self.engine.skip_data_events();
+    }
+
+    /// Returns the next table that has rejected data from a client or peer because it was full. Each table is reported
+    /// once. O(1).
+    pub fn poll_refusal(&mut self) -> Option<Bound> {
+        self.engine.full_tables.pop(&self.engine.limits)
+    }
+
+    /// Shuts down: queues all pending pushes and stops the timers. Drain [`Member::poll_transmit`] afterwards, then
+    /// drop the node.
+    ///
+    /// A node may exit at any time without this call, but loses the changes it has not sent yet. Even if this node
+    /// knows that the cluster has converged, its peers may not know yet; they find out from each other.
+    ///
+    /// The pushes can be lost. A node without a disk should first wait for [`Member::is_handed_over`].
+    pub fn finish(&mut self, now: Now) {
+        self.engine.finish(now);
+    }
+}
