@@ -66,7 +66,7 @@ fn write<F: Form>(plain: &Plain, ids: &[String], message: &mut Vec<u8>) {
         Kind::Gossip,
     );
     let (sum, view) = (Some(Sum { vector: plain.sum[0], state: plain.sum[1] }), Some(plain.view));
-    let header = Header { ranked: !F::IS_LINE, session: 7, sum, view, number: Some(7), ..Header::default() };
+    let header = Header { ranked: !F::IS_LINE, incarnation: 7, sum, view, number: Some(7), ..Header::default() };
     writer.header(&header, None);
     let name = |row: u32| Name {
         node: &ids[row as usize],
@@ -74,7 +74,7 @@ fn write<F: Form>(plain: &Plain, ids: &[String], message: &mut Vec<u8>) {
         rank: (!F::IS_LINE).then_some((row, true)),
         is_own: false,
     };
-    writer.sessions().end();
+    writer.incarnations().end();
     let mut list = writer.digest();
     plain.digest.iter().for_each(|(row, frontier)| assert!(list.row(name(*row), *frontier)));
     list.end();

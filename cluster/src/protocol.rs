@@ -210,9 +210,12 @@ pub enum ControlMessage {
     /// The hash of the sender's address book. The receiver sends its own book if the hash differs.
     #[serde(rename = "ask")]
     CompareAddresses { hash: u64 },
-    /// The sender wants to become a member, in this session.
+    /// The sender wants to become a member, in this incarnation.
     #[serde(rename = "join")]
-    Join { session: u64 },
+    Join {
+        #[serde(rename = "session")]
+        incarnation: u64,
+    },
     #[serde(rename = "refuse")]
     JoinRefused { why: String },
     /// The sender does not consider the receiver a member.

@@ -13,13 +13,13 @@ pub struct Header<'a> {
     /// view and omitted. Always false for a JSON line.
     pub ranked: bool,
     /// `inc`: the sender's incarnation.
-    pub session: u64,
+    pub incarnation: u64,
     /// Present in messages of feature level 1 or higher.
     pub level: Option<LevelHeader>,
     /// The delivery control fields of strategy `relay`.
     pub control: Option<Control>,
     /// The receiver's incarnation that sent the message acknowledged in `control`.
-    pub echoed_session: u64,
+    pub echoed_incarnation: u64,
     /// `sum`: the hashes of the sender's version vector and state.
     pub sum: Option<Sum>,
     /// The first part of `agree`: the hash of the sender's view.

@@ -80,7 +80,8 @@ pub enum Timer {
     AntiEntropy,
     /// The next action of strategy `relay`: an uplink, flush, acknowledgement, request or probe.
     Relay,
-    /// The node announces itself, or moves to a larger session number.
+    /// The node announces itself, or moves to a larger incarnation number.
+    #[doc(alias = "Incarnation")]
     Session,
     /// A batch is due for the disk: call [`Member::poll_persist`](crate::Member::poll_persist).
     Persist,

@@ -8,7 +8,7 @@
 pub enum Rare {
     /// Two states with equal version vectors differ. All entries are compared.
     EqualVectorsDiffer,
-    /// With strategy `relay`, a new session repeats its request for missing entries.
+    /// With strategy `relay`, a new incarnation repeats its request for missing entries.
     AsksAgain,
     /// The source of a state transfer is replaced before the transfer completes.
     SourceReplaced,
@@ -26,7 +26,7 @@ pub enum Rare {
     TombstoneForgottenAfterLoss,
     /// A stale write to a deleted key arrived, and the key was deleted again.
     DeletedAgain,
-    /// A node moves to a larger session number, because its current number was already used.
+    /// A node moves to a larger incarnation number, because its current number was already used.
     SessionTaken,
     /// A peer reports changes in this node's row that this node did not make.
     OwnRowClaimed,

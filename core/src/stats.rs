@@ -16,7 +16,8 @@ pub enum Skipped {
 #[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub struct Standing {
-    /// The member's newest known session, if any.
+    /// The member's newest known incarnation, if any.
+    #[doc(alias = "incarnation")]
     pub session: Option<u64>,
     /// Whether the member is known to have exactly this node's state. No node has converged while this is false for any
     /// member.
@@ -24,7 +25,7 @@ pub struct Standing {
     /// Messages sent to the member since it was last heard from, saturating at 255. Not every message needs a reply, so
     /// a small count is normal.
     pub unanswered: u8,
-    /// Milliseconds since the member was last heard from; `None` if no message from its current session has arrived. A
+    /// Milliseconds since the member was last heard from; `None` if no message from its current incarnation has arrived. A
     /// converged cluster sends no messages, so the value keeps growing while the cluster is idle.
     pub heard_ms: Option<u64>,
 }
@@ -79,13 +80,13 @@ pub struct Stats {
     pub too_far_ahead: u64,
     /// Times a peer reported changes in this node's own row that this node did not make.
     pub impostors: u64,
-    /// Messages from a session older than the sender's newest known session.
+    /// Messages from an incarnation older than the sender's newest known incarnation.
     pub old_sessions: u64,
     /// Compact messages ignored because their ranks refer to a different view than this node's.
     pub other_views: u64,
-    /// Session numbers from peers rejected for being more than 100 years ahead of the wall clock.
+    /// Incarnation numbers from peers rejected for being more than 100 years ahead of the wall clock.
     pub refused_sessions: u64,
-    /// Times this node moved to a larger session number after seeing its id with a number above its own.
+    /// Times this node moved to a larger incarnation number after seeing its id with a number above its own.
     pub sessions_taken: u64,
     /// Rumors dropped because the queue was full. Anti-entropy delivers their entries instead.
     pub rumors_forgotten: u64,

@@ -44,10 +44,10 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
         at: Instant::from_micros(started.elapsed().as_micros() as u64),
         wall_us: SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|since| since.as_micros() as u64),
     };
-    // Must increase with each start, because peers reject a reused session.
-    let session = now().wall_us.ok_or("the clock is before 1970")?;
-    let mut seal = Seal::<ShortTag, 2>::new(SECRET, me as u16, session)?;
-    let config = Config { incarnation: session, seed: session ^ (me as u64) << 48, ..Config::default() };
+    // Must increase with each start, because peers reject a reused incarnation.
+    let incarnation = now().wall_us.ok_or("the clock is before 1970")?;
+    let mut seal = Seal::<ShortTag, 2>::new(SECRET, me as u16, incarnation)?;
+    let config = Config { incarnation, seed: incarnation ^ (me as u64) << 48, ..Config::default() };
     let mut node = Member::<Heap>::join(config, IDS[me], IDS, now())?;
     node.update(now(), Change::Add(SHARE))?;
 

@@ -71,7 +71,7 @@
 //! The device splits the flash it is given into two banks. Each must fit the state, some changes, and `BUFFER` more
 //! bytes. When one is full, the state is copied to the other. No power cut loses durable data.
 //!
-//! If the flash is erased or replaced, the device needs a new id. Under the old one it would reuse session numbers, so
+//! If the flash is erased or replaced, the device needs a new id. Under the old one it would reuse incarnation numbers, so
 //! peers would ignore it and its messages could be decrypted.
 //!
 //! After a reset, an attacker can replay each recorded datagram once. The node has already merged them, so this has no
@@ -116,7 +116,7 @@ pub enum StartError {
     Flash,
     /// `BUFFER` was reduced, and a stored batch no longer fits.
     Buffer,
-    /// This node's id was seen with the maximum session number. The node needs a new id.
+    /// This node's id was seen with the maximum incarnation number. The node needs a new id.
     NameUsedUp,
     /// The radio's frames are too small for the longest entry that the capacities allow.
     FrameBytes {
@@ -133,7 +133,7 @@ impl core::fmt::Display for StartError {
             Self::Seal(error) => error.fmt(f),
             Self::Flash => f.write_str(NO_FLASH),
             Self::Buffer => f.write_str("a stored batch does not fit; restore the previous BUFFER size"),
-            Self::NameUsedUp => f.write_str("this node's session numbers are exhausted; give it a new id"),
+            Self::NameUsedUp => f.write_str("this node's incarnation numbers are exhausted; give it a new id"),
             Self::FrameBytes { min } => {
                 write!(f, "a frame must carry at least {min} bytes; use larger frames, or lower text_bytes or id_bytes")
             }
@@ -241,11 +241,11 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         })?;
         recovery.finish(now).map_err(StartError::Recovery)?;
         let Some(member) = node.member_mut() else { return Err(StartError::Join(JoinError::Absent)) };
-        if member.session() >= INCARNATION_MAX {
+        if member.incarnation() >= INCARNATION_MAX {
             return Err(StartError::NameUsedUp);
         }
         let address = address(member.me());
-        let seal = Seal::new(secret, address, member.session()).map_err(StartError::Seal)?;
+        let seal = Seal::new(secret, address, member.incarnation()).map_err(StartError::Seal)?;
         let mut device = Self { member, seal, log, buffer, is_broken: false };
         device.persist(now);
         if device.is_broken { Err(StartError::Flash) } else { Ok(device) }
@@ -332,10 +332,10 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     #[inline(never)]
     pub fn poll(&mut self, now: Now, datagram: &mut [u8]) -> Option<(NodeIndex, usize)> {
         let to = self.member.next_peer().filter(|_| !self.is_broken)?;
-        let session = self.member.session();
-        if self.seal.session() != session {
-            // The new session is already in flash; otherwise no message would be pending.
-            self.seal.begin(session);
+        let incarnation = self.member.incarnation();
+        if self.seal.session() != incarnation {
+            // The new incarnation is already in flash; otherwise no message would be pending.
+            self.seal.begin(incarnation);
         }
         let max_bytes = datagram.len().saturating_sub(self.seal.overhead(address(to))).min(BUFFER);
         let mut message = SliceSink { bytes: &mut self.buffer, len: 0 };

@@ -9,7 +9,7 @@
 //!    reached (`claims.rs`). An altered message may carry forged entries, which the second node treats like any other
 //!    change. It merges and forwards them, and the first node merges them too. Merging is a join, so both nodes end
 //!    with the join of their states. A forged entry in one of the first node's rows makes that node abandon the row and
-//!    start a new epoch. All other false information about the first node (digest, agreement, session, requests,
+//!    start a new epoch. All other false information about the first node (digest, agreement, incarnation, requests,
 //!    ordinals) is corrected by its later messages: each carries its digest, and its version vector if the digests
 //!    differ.
 //!
@@ -48,7 +48,7 @@ const FORGED_MESSAGES_MAX: u64 = 500;
 /// The one-way network delay.
 const DELAY_US: Micros = 10_000;
 /// The initial incarnation and epoch of both nodes.
-const SESSION: u64 = 7;
+const INCARNATION: u64 = 7;
 const IDS: [&str; 2] = ["n1", "n2"];
 const FIRST: usize = 0;
 const SECOND: usize = 1;
@@ -108,7 +108,7 @@ struct Exchange {
 impl Exchange {
     fn new(setup: &Setup) -> Self {
         let limits = if setup.small { Limits { values: 8, keys: 2, rows: 8, ..LIMITS } } else { LIMITS };
-        let config = Config { strategy: setup.strategy, incarnation: SESSION, ..Config::default() };
+        let config = Config { strategy: setup.strategy, incarnation: INCARNATION, ..Config::default() };
         let mut options = Options::new(config);
         (options.limits, options.feature_level) = (Some(limits), setup.feature_level);
         options.config.max_message_bytes = options.min_message_bytes(&limits) + setup.message_bytes;
@@ -293,6 +293,6 @@ mod tests {
     fn a_script_uses_the_wall_clock_of_the_simulator() {
         let exchange = Exchange::new(&Setup::of(b""));
         assert_eq!(exchange.nodes.clock(0, FIRST).wall_us, Some(EPOCH_US));
-        assert_eq!(exchange.node(FIRST).session(), SESSION);
+        assert_eq!(exchange.node(FIRST).incarnation(), INCARNATION);
     }
 }

@@ -59,7 +59,10 @@ fn all<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Vec<String> {
     let header = Header { holders: Holders::Sender, gc_round, ..*header };
     let mut all = vec![format!("{header:?} {relay:?} {sets:?}")];
     all.extend(
-        received.lists.sessions().map(|(name, session)| format!("{} {session}", name.chars().collect::<String>())),
+        received
+            .lists
+            .incarnations()
+            .map(|(name, incarnation)| format!("{} {incarnation}", name.chars().collect::<String>())),
     );
     all.extend(received.lists.digest().map(|(name, frontier)| format!("{} {frontier}", text(&name))));
     let Some(mut data) = received.lists.data() else { return all };
@@ -137,7 +140,7 @@ fn check_round_trip<'a>(kind: Kind, received: &Received<'a, impl Lists<'a>>) {
     let line = write::<Json, _>(kind, received);
     let mut message = Message::new();
     message.decode(line.trim_ascii_end()).expect("an encoded line decodes");
-    let Inbound::Ours(line) = Inbound::decode(kind, &message) else { panic!("the line has no session") };
+    let Inbound::Ours(line) = Inbound::decode(kind, &message) else { panic!("the line has no incarnation") };
     assert_eq!(all(&line), before);
 }
 

@@ -41,7 +41,7 @@ pub enum Misdeed {
     UnknownRequest,
     /// A second reply to one request.
     SecondReply,
-    /// A session or sequence number was reused, or a timestamp went backwards.
+    /// An incarnation or sequence number was reused, or a timestamp went backwards.
     NumberTwice,
     /// The process exited on its own.
     Exit,

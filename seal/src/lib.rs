@@ -25,7 +25,8 @@
 //!
 //! # Sessions
 //!
-//! Each start of a node is a numbered *session*. A number must never be reused: two messages would share a key and
+//! Each start of a node is a numbered *session*; a gossip node uses its incarnation as the number.
+//! A number must never be reused: two messages would share a key and
 //! nonce, and both could be decrypted. [`Seal::new`] therefore needs a number above all earlier ones. With flash, use
 //! [`next_session`]; with a clock that never goes back, use its microseconds. A device with neither cannot use this
 //! crate.

@@ -21,9 +21,9 @@ pub fn rewrite<'a, F: Form, L: Lists<'a>>(
     let room = Room::<F>::new(usize::MAX / 2, &Tiny::LIMITS, true);
     let mut writer = Writer::new(&mut out, room, head.as_bytes(), to, kind);
     writer.header(&received.header, received.relay);
-    let mut list = writer.sessions();
-    for (id, session) in received.lists.sessions() {
-        assert!(list.session(&id.chars().collect::<String>(), session));
+    let mut list = writer.incarnations();
+    for (id, incarnation) in received.lists.incarnations() {
+        assert!(list.incarnation(&id.chars().collect::<String>(), incarnation));
     }
     list.end();
     let mut list = writer.digest();

@@ -37,7 +37,7 @@ impl<S: Application> Process<S> {
     #[must_use]
     pub(crate) fn new(node: Node<S>, max_line: usize, disk: Disk) -> Self {
         Self {
-            warnings: Warnings::new(node.session()),
+            warnings: Warnings::new(node.incarnation()),
             old_requests: OldRequests::default(),
             node,
             stdio: Stdio::new(max_line),
@@ -60,7 +60,7 @@ impl<S: Application> Process<S> {
         self.transmit(now)?;
         self.stdio.flush(&mut self.node)?;
         self.warnings.log_refusals(&mut self.node);
-        self.warnings.log_session(&self.node)
+        self.warnings.log_incarnation(&self.node)
     }
 
     /// Passes a line to the node, and buffers its reply and gossip. Returns false if `next` has no complete line.

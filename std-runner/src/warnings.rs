@@ -12,7 +12,7 @@ use crate::report::RateLimit;
 pub(crate) struct Warnings {
     limit: RateLimit,
     /// The incarnation that was logged last.
-    session: u64,
+    incarnation: u64,
     /// Whether the hint for an invalid first line has been logged.
     has_logged_hint: bool,
     /// Whether the hint to pass `--workload` has been logged.
@@ -20,8 +20,8 @@ pub(crate) struct Warnings {
 }
 
 impl Warnings {
-    pub(crate) fn new(session: u64) -> Self {
-        Self { limit: RateLimit::default(), session, has_logged_hint: false, has_logged_guess: false }
+    pub(crate) fn new(incarnation: u64) -> Self {
+        Self { limit: RateLimit::default(), incarnation, has_logged_hint: false, has_logged_guess: false }
     }
 
     /// Logs a rejected line. Before `init`, retries without a byte order mark and logs a hint for the user.
@@ -68,21 +68,21 @@ impl Warnings {
     ///
     /// # Errors
     /// The incarnation is at its maximum, so the process must exit.
-    pub(crate) fn log_session(&mut self, node: &Node<impl Application>) -> io::Result<()> {
+    pub(crate) fn log_incarnation(&mut self, node: &Node<impl Application>) -> io::Result<()> {
         if node.is_name_used_up() {
             return Err(io::Error::other(
                 "a peer has seen this node id with the maximum incarnation, so peers would ignore this process; \
                  give the node another id",
             ));
         }
-        let session = node.session();
-        if session != self.session {
+        let incarnation = node.incarnation();
+        if incarnation != self.incarnation {
             tracing::warn!(
-                session,
-                before = self.session,
+                incarnation,
+                before = self.incarnation,
                 "peers know a higher incarnation of this node; check for a clock set back or a duplicate node id"
             );
-            self.session = session;
+            self.incarnation = incarnation;
         }
         Ok(())
     }

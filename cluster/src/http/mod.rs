@@ -100,7 +100,7 @@ pub struct AppState {
     /// Held by the running request to `/import/key`.
     import_turn: Arc<tokio::sync::Mutex<()>>,
     /// Part of each event id, because a new process numbers its changes from the start.
-    session: Arc<str>,
+    process_id: Arc<str>,
 }
 
 impl App {
@@ -108,8 +108,16 @@ impl App {
         let (samples, history) = tokio::sync::watch::channel(History::default());
         handle.0.runtime.spawn(history::record(Arc::clone(handle.counts()), samples));
         let watch_permits = Arc::new(Semaphore::new(server::connections_max() / 2));
-        let (scans, session) = (usage::Scans::default(), new_secret()[..8].into());
-        Self(Arc::new(AppState { handle, config, history, watch_permits, scans, import_turn: Arc::default(), session }))
+        let (scans, process_id) = (usage::Scans::default(), new_secret()[..8].into());
+        Self(Arc::new(AppState {
+            handle,
+            config,
+            history,
+            watch_permits,
+            scans,
+            import_turn: Arc::default(),
+            process_id,
+        }))
     }
 
     fn buffer_bytes(&self) -> usize {

@@ -41,7 +41,7 @@ pub(super) fn respond(app: &App, filter: Filter, headers: &HeaderMap) -> Respons
     };
     let resume_after = headers
         .get(LAST_EVENT_ID)
-        .and_then(|id| id.to_str().ok()?.strip_prefix(&*app.session)?.strip_prefix('-')?.parse().ok());
+        .and_then(|id| id.to_str().ok()?.strip_prefix(&*app.process_id)?.strip_prefix('-')?.parse().ok());
     let (events, queue) = channel(QUEUE_CAPACITY, QUEUE_BYTES, &app.handle.status().pools.clients);
     let (app, mut tokens) = (app.clone(), app.current_tokens());
     tokio::spawn(async move {
@@ -58,7 +58,7 @@ pub(super) fn respond(app: &App, filter: Filter, headers: &HeaderMap) -> Respons
 
 /// Runs until the client has gone or the node stops.
 async fn stream_changes(app: &App, filter: &Filter, mut resume_after: Option<u64>, to: &Sender<Event>) -> Option<()> {
-    let id = |number: u64| Event::default().id(format!("{}-{number}", app.session));
+    let id = |number: u64| Event::default().id(format!("{}-{number}", app.process_id));
     // Returns the number of the change, unless the changelog has dropped it while it waited, or there is no memory.
     let send = |change: Weak<Change>| async move {
         let (number, bytes) = change.upgrade().map(|change| (change.number, change.bytes()))?;

@@ -62,7 +62,7 @@ impl<T: Transport> PeerManager<T> {
             }
             // Two nodes that wait for the same seed would form an empty cluster. The peer asks again.
             ControlMessage::Join { .. } if self.wiring.status.joining().is_some() => {}
-            ControlMessage::Join { session } => self.forward_join(Arc::clone(name), session),
+            ControlMessage::Join { incarnation } => self.forward_join(Arc::clone(name), incarnation),
             ControlMessage::JoinRefused { why } => {
                 tracing::warn!("{name} refuses to admit this node: {why}");
                 self.joiner.on_refused(name, &why);
@@ -86,12 +86,12 @@ impl<T: Transport> PeerManager<T> {
     }
 
     /// Forwards a join request to the replica task, and a refusal back to the peer.
-    fn forward_join(&self, peer: Arc<str>, session: u64) {
+    fn forward_join(&self, peer: Arc<str>, incarnation: u64) {
         let commands = self.wiring.commands.clone();
         let control = self.connections.get(&peer).map(|peer| peer.control.clone());
         tokio::spawn(async move {
             let (refusal, refused) = oneshot::channel();
-            let _ = commands.send(Command::Admit { peer, session, refusal }).await;
+            let _ = commands.send(Command::Admit { peer, incarnation, refusal }).await;
             if let (Ok(why), Some(control)) = (refused.await, control) {
                 // If the connection has closed, the peer asks again.
                 let _ = control.send(encode(&ControlMessage::JoinRefused { why })).await;

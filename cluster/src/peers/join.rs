@@ -297,7 +297,7 @@ impl Joiner {
         // A node that has left does not rejoin until it is restarted.
         let (name, seed) = best.filter(|_| !is_request_in_flight && !replica.is_retired)?;
         seed.asked_at = Some(Instant::now());
-        Some((Arc::clone(name), ControlMessage::Join { session: replica.session }))
+        Some((Arc::clone(name), ControlMessage::Join { incarnation: replica.incarnation }))
     }
 
     /// Whether this node is still looking for its cluster, even if it already serves clients.

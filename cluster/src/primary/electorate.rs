@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill_core::Member;
-use rumormill_core::replicated::{Status as Membership, evicted_session};
+use rumormill_core::replicated::{Status as Membership, evicted_incarnation};
 use rumormill_core::storage::Heap;
 use tokio::time::Instant;
 
@@ -105,5 +105,6 @@ impl Electorate {
 /// Whether a node has left or was removed. Eviction does not count, because both sides of a partition can evict.
 fn has_left(member: &Member<Heap>, name: &str) -> bool {
     let number = member.replica().causality.members.find(name).map(|at| member.replica().store.members.number(at));
-    number.is_some_and(|number| Membership::of(number) == Some(Membership::Out) && evicted_session(number).is_none())
+    number
+        .is_some_and(|number| Membership::of(number) == Some(Membership::Out) && evicted_incarnation(number).is_none())
 }

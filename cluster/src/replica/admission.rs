@@ -29,20 +29,20 @@ fn describe_member_limit(max: usize, feature_level: u8) -> String {
 impl Replica {
     /// Admits a node that knows no other member. If it is already a member, it has lost its data. Its old incarnation is
     /// then removed first, because the other members assume that it still stores what it acknowledged.
-    pub(super) fn admit(&mut self, peer: &Arc<str>, session: u64, now: Now) -> Result<(), String> {
+    pub(super) fn admit(&mut self, peer: &Arc<str>, incarnation: u64, now: Now) -> Result<(), String> {
         self.status.check_level_of(peer)?;
         let is_member = self.is_member(peer);
         let member = self.node.member_mut().filter(|member| !member.replica().is_retired());
         let member = member.ok_or("this node is leaving, or is no longer a member")?;
         let known = member.replica().causality.members.find(peer);
-        let known_session = known.and_then(|node| member.standing(node, now.at).session);
-        if is_member && known_session.is_some_and(|known| known < session) {
+        let known_incarnation = known.and_then(|node| member.standing(node, now.at).session);
+        if is_member && known_incarnation.is_some_and(|known| known < incarnation) {
             tracing::info!("{peer} has restarted without its data and is rejoining");
             member.expel(now, peer).map_err(|why| why.to_string())?;
             self.readmissions.insert(Arc::clone(peer), Readmission::Removing);
             return Ok(());
         }
-        match member.admit_session(now, peer, session) {
+        match member.admit_session(now, peer, incarnation) {
             Ok(()) if !is_member => tracing::info!("admitting {peer} to the cluster"),
             Ok(()) => {}
             Err(UpdateError::Full(Bound::Nodes(max))) => {

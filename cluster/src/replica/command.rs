@@ -273,10 +273,10 @@ pub(crate) enum Command {
         id: Option<u64>,
         reply: LineReply,
     },
-    /// A node asks to join in the given session.
+    /// A node asks to join in the given incarnation.
     Admit {
         peer: Arc<str>,
-        session: u64,
+        incarnation: u64,
         refusal: oneshot::Sender<String>,
     },
     /// The peer does not consider this node a member, so gossip has to contact it.

@@ -323,8 +323,8 @@ impl Replica {
                 }
                 self.handle_line(&bytes, id, reply, now);
             }
-            Command::Admit { peer, session, refusal } => {
-                if let Err(why) = self.admit(&peer, session, now) {
+            Command::Admit { peer, incarnation, refusal } => {
+                if let Err(why) = self.admit(&peer, incarnation, now) {
                     let _ = refusal.send(why);
                 }
             }

@@ -54,7 +54,7 @@ impl Replica {
         let Some(member) = self.node.member() else { return };
         let before = self.status.replica().clone();
         let mut status = before.clone();
-        (status.session, status.is_retired) = (member.session(), member.replica().is_retired());
+        (status.incarnation, status.is_retired) = (member.incarnation(), member.replica().is_retired());
         (status.is_disk_full, status.feature_level) = (self.disk.is_full(), member.feature_level());
         if !status.members.iter().map(|name| &**name).eq(member.members()) {
             status.members = Arc::new(member.members().map(Arc::from).collect());

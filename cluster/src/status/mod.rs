@@ -48,7 +48,7 @@ pub struct ReplicaStatus {
     pub members: Names,
     /// This node is leaving, has left or was removed.
     pub is_retired: bool,
-    pub session: u64,
+    pub incarnation: u64,
     /// The feature level in force.
     pub feature_level: u8,
     /// The last disk write failed for lack of space.

@@ -116,7 +116,7 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
     fn vectors<W: Sink>(&self, writer: &mut Writer<'_, '_, W, F>) {
         let end = writer.end_of_vectors();
         let Replica { store, causality, .. } = &self.engine.replica;
-        let ours = self.outgoing.session_of_peer().is_some();
+        let ours = self.outgoing.incarnation_of_peer().is_some();
         store.vectors(self.lane, |name, number_of| {
             let mut list = writer.vector(name, end);
             let ranks = causality.members.ranks();

@@ -7,7 +7,7 @@ use crate::gossip::Rule;
 use crate::id::{Id, NodeIndex};
 use crate::journal::Journal;
 use crate::replicated::{
-    Bound, Membership, Product, Status, WriteError, archive_node, evicted_session, eviction_number,
+    Bound, Membership, Product, Status, WriteError, archive_node, evicted_incarnation, eviction_number,
 };
 use crate::storage::{Buf, Scratch as _, Storage};
 use crate::time::{Instant, Now};
@@ -61,10 +61,10 @@ impl<S: Product> Engine<S> {
         &mut self,
         id: &str,
         joins: bool,
-        session: u64,
+        incarnation: u64,
         now: Instant,
     ) -> Result<(), WriteError> {
-        self.set_member(id, joins, session, now)?;
+        self.set_member(id, joins, incarnation, now)?;
         self.sync_membership(now);
         self.advance_departure(now);
         Ok(())
@@ -80,8 +80,8 @@ impl<S: Product> Engine<S> {
         let staged = self.replica.staged_member(id);
         let Some(node) = self.peer(id).filter(|_| Status::of(staged) != Some(Status::Out)) else { return Ok(()) };
         self.write_missing_entries(now)?;
-        let session = self.gossip.session_of(node).unwrap_or(0);
-        let before = self.replica.store.members.number(node).max(staged).max(Status::In.number(session));
+        let incarnation = self.gossip.incarnation_of(node).unwrap_or(0);
+        let before = self.replica.store.members.number(node).max(staged).max(Status::In.number(incarnation));
         self.write_member_number(node, eviction_number(before), now)?;
         self.sync_membership(now);
         self.advance_departure(now);
@@ -208,12 +208,12 @@ impl<S: Product> Engine<S> {
     fn write_own_status(&mut self, status: Status, now: Instant) -> Result<(), WriteError> {
         self.write_missing_entries(now)?;
         let me = self.me();
-        let before = self.replica.store.members.number(me).max(status.number(self.gossip.session()) - 1);
+        let before = self.replica.store.members.number(me).max(status.number(self.gossip.incarnation()) - 1);
         self.write_member_number(me, status.after(before), now)
     }
 
     /// Writes the membership entry that adds or removes a node, unless the node already has that status.
-    fn set_member(&mut self, id: &str, joins: bool, session: u64, now: Instant) -> Result<(), WriteError> {
+    fn set_member(&mut self, id: &str, joins: bool, incarnation: u64, now: Instant) -> Result<(), WriteError> {
         let members = &self.replica.causality.members;
         let node = members.find(id);
         // The new number must also exceed that of any staged change.
@@ -240,9 +240,9 @@ impl<S: Product> Engine<S> {
         self.write_missing_entries(now)?;
         let status = if joins { Status::In } else { Status::Out };
         let before = node.map_or(0, |node| self.replica.store.members.number(node)).max(staged);
-        let session = if self.is_impossible(session) { 0 } else { session };
-        let session = node.and_then(|node| self.gossip.session_of(node)).unwrap_or(0).max(session);
-        let number = status.after(before.max(status.number(session) - 1));
+        let incarnation = if self.is_impossible(incarnation) { 0 } else { incarnation };
+        let incarnation = node.and_then(|node| self.gossip.incarnation_of(node)).unwrap_or(0).max(incarnation);
+        let number = status.after(before.max(status.number(incarnation) - 1));
         // Cancelling its own departure is the only change that a leaving node may make.
         let stays = node == Some(self.me()) && self.departure.step != Step::Staying;
         if stays {
@@ -383,11 +383,12 @@ impl<S: Product> Engine<S> {
         let mut is_in = true;
         for node in (0..self.replica.causality.members.known() as u32).map(NodeIndex) {
             let number = self.replica.store.members.number(node);
-            let session = if node == me { Some(self.gossip.session()) } else { self.gossip.session_of(node) };
+            let incarnation =
+                if node == me { Some(self.gossip.incarnation()) } else { self.gossip.incarnation_of(node) };
             // A removal or departure applies only up to a given incarnation. A later incarnation of the node remains a
             // member, and the other members must be informed.
             let Some(status) = Status::of(number) else { continue };
-            let later = session.map(|session| Status::In.number(session)).filter(|later| *later > number);
+            let later = incarnation.map(|incarnation| Status::In.number(incarnation)).filter(|later| *later > number);
             let stays = later.filter(|_| status != Status::In);
             if let Some(later) = stays {
                 // If the entry cannot be stored now, another member writes it, or this node retries with the next
@@ -395,9 +396,9 @@ impl<S: Product> Engine<S> {
                 let _ = self.write_member_number(node, later, now);
             }
             // This node was evicted but is still running. It rejoins with a higher incarnation.
-            let evicted = evicted_session(number).filter(|_| node == me && stays.is_none());
-            if let Some(session) = evicted {
-                self.gossip.schedule_session_above(session, now);
+            let evicted = evicted_incarnation(number).filter(|_| node == me && stays.is_none());
+            if let Some(incarnation) = evicted {
+                self.gossip.schedule_incarnation_above(incarnation, now);
             }
             let is_member = stays.is_some() || status.is_in() || evicted.is_some();
             is_in &= node != me || is_member;
@@ -439,7 +440,7 @@ impl<S: Product> Engine<S> {
         let node = self.replica.causality.members.find(src);
         let is_out = |node| self.replica.store.members.status(node) == Some(Status::Out);
         if let Some(node) = node.filter(|node| is_out(*node) && !is_out(self.me())) {
-            return self.readmit(node, message.header.session, now);
+            return self.readmit(node, message.header.incarnation, now);
         }
         // Even a removed node can be added again. It then cannot know which other nodes were added meanwhile.
         if !self.names_member(message, Some(self.me())) {
@@ -453,14 +454,14 @@ impl<S: Product> Engine<S> {
         Some(node)
     }
 
-    /// Readmits a node that left or was removed, if `session` is a later incarnation.
-    fn readmit(&mut self, node: NodeIndex, session: u64, now: Now) -> Option<NodeIndex> {
+    /// Readmits a node that left or was removed, if `incarnation` is a later one.
+    fn readmit(&mut self, node: NodeIndex, incarnation: u64, now: Now) -> Option<NodeIndex> {
         // A compact message may give its incarnation only through a view that this node does not have. Such an
         // incarnation also counts as impossible.
-        if self.is_impossible(session) {
+        if self.is_impossible(incarnation) {
             return None;
         }
-        let number = Status::In.number(session);
+        let number = Status::In.number(incarnation);
         if number <= self.replica.store.members.number(node) {
             return None;
         }

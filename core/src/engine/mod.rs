@@ -44,7 +44,7 @@ use crate::id::{NodeIndex, Value, hash_bytes, json_len, mix2};
 use crate::journal::Journal;
 use crate::output::{Timer, Wakeup};
 use crate::rare::{Rare, reached};
-use crate::replicated::{Accepted, Change, Expiring, LwwMap, Product, Replica, Store, WriteError, evicted_session};
+use crate::replicated::{Accepted, Change, Expiring, LwwMap, Product, Replica, Store, WriteError, evicted_incarnation};
 use crate::stats::{Standing, Stats};
 use crate::storage::{Capacities, HUGE_TEXT_BYTES, LARGE_TEXT_BYTES, Limits, Part as _, Scratch as _, Text};
 use crate::time::{Instant, Now};
@@ -385,7 +385,7 @@ impl<S: Product> Engine<S> {
 
     #[inline(never)]
     fn run_timers(&mut self, now: Now) -> Option<u64> {
-        let undone_after = self.take_session(now);
+        let undone_after = self.take_incarnation(now);
         if let Some(reached) = self.gossip.poll_restart(now.at) {
             self.end_restart(reached, now.at);
         }
@@ -399,13 +399,13 @@ impl<S: Product> Engine<S> {
 
     /// Switches to a higher incarnation and a new epoch, if a switch was requested and is due. Staged changes are
     /// rolled back, because their dots belong to the previous epoch.
-    fn take_session(&mut self, now: Now) -> Option<u64> {
+    fn take_incarnation(&mut self, now: Now) -> Option<u64> {
         if self.replica.is_being_written() {
             // The batch in flight has dots of the current epoch.
-            self.gossip.postpone_session(now.at.plus_ms(INCARNATION_RETRY_INTERVAL_MS));
+            self.gossip.postpone_incarnation(now.at.plus_ms(INCARNATION_RETRY_INTERVAL_MS));
             return None;
         }
-        let epoch = self.gossip.take_session(now.at)?;
+        let epoch = self.gossip.take_incarnation(now.at)?;
         self.end_restart(Reached::Nobody, now.at);
         let undone_after = self.undo_staged();
         self.stats.sessions_taken += 1;
@@ -419,7 +419,7 @@ impl<S: Product> Engine<S> {
                 self.gossip.resume_epoch(self.replica.causality.rows.get(own).epoch);
             }
         }
-        if S::MEMBERS_CHANGE && evicted_session(self.replica.store.members.number(self.me())).is_some() {
+        if S::MEMBERS_CHANGE && evicted_incarnation(self.replica.store.members.number(self.me())).is_some() {
             // This node was evicted, and the new incarnation makes it a member again.
             self.members_changed(now.at);
         }
@@ -477,12 +477,17 @@ impl<S: Product> Engine<S> {
     /// See [`Member::standing`](crate::Member::standing).
     pub(crate) fn standing(&self, member: NodeIndex, now: Instant) -> Standing {
         if member == self.me() {
-            return Standing { session: Some(self.gossip.session()), agrees: true, unanswered: 0, heard_ms: Some(0) };
+            return Standing {
+                session: Some(self.gossip.incarnation()),
+                agrees: true,
+                unanswered: 0,
+                heard_ms: Some(0),
+            };
         }
         let (unanswered, heard_at) = self.gossip.last_heard(member);
         let heard_ms = heard_at.map(|at| now.ms_since(at));
         let agrees = self.gossip.is_for_digest(self.replica.sum().short()) && self.gossip.agreement().contains(member);
-        Standing { session: self.gossip.session_of(member), agrees, unanswered, heard_ms }
+        Standing { session: self.gossip.incarnation_of(member), agrees, unanswered, heard_ms }
     }
 
     /// This node's index.

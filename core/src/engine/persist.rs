@@ -16,7 +16,7 @@ const DISK_FULL: &str = "this node's disk is full; free some space to resume wri
 impl<S: Product> Engine<S> {
     /// Writes the next batch for the disk, if one is due: see [`Member::poll_persist`](crate::Member::poll_persist).
     pub(crate) fn write_batch<W: Sink>(&mut self, now: Now, sink: &mut W) -> Result<Option<Batch>, SinkFull> {
-        let own = (self.gossip.session(), self.gossip.epoch());
+        let own = (self.gossip.incarnation(), self.gossip.epoch());
         if !self.journal.as_deref().is_some_and(|journal| journal.is_due(self.replica.staged() > 0, own.0, now.at)) {
             return Ok(None);
         }
@@ -65,7 +65,7 @@ impl<S: Product> Engine<S> {
         self.advance_departure(now.at);
         self.note_settled();
         // An incarnation change may have been waiting for this batch. It can proceed before the next batch starts.
-        self.gossip.postpone_session(Instant::ZERO);
+        self.gossip.postpone_incarnation(Instant::ZERO);
         true
     }
 
@@ -123,7 +123,7 @@ impl<S: Product> Engine<S> {
         let Some(journal) = journal.as_deref_mut() else { return };
         journal.recovered(&replica.causality.rows, next, whole, bytes, nodes);
         // A node that starts a new epoch cannot reuse a dot, whatever its peers know.
-        if next > 1 && gossip.has_peers() && gossip.epoch() != gossip.session() {
+        if next > 1 && gossip.has_peers() && gossip.epoch() != gossip.incarnation() {
             journal.wait_for_peers(now.at);
         }
     }
@@ -155,8 +155,8 @@ impl<S: Product> Engine<S> {
     }
 
     /// Whether this incarnation is durable. Peers must not see it before that.
-    pub(crate) fn is_session_saved(&self) -> bool {
-        self.journal.as_deref().is_none_or(|journal| !journal.withholds(self.gossip.session()))
+    pub(crate) fn is_incarnation_saved(&self) -> bool {
+        self.journal.as_deref().is_none_or(|journal| !journal.withholds(self.gossip.incarnation()))
     }
 
     /// Whether gossip must be withheld: the incarnation is not durable yet, or this node started alone and its peers'
@@ -164,7 +164,7 @@ impl<S: Product> Engine<S> {
     /// date.
     #[inline]
     pub(crate) fn withholds_gossip(&self) -> bool {
-        self.has_unsaved_peer_names() || !self.is_session_saved()
+        self.has_unsaved_peer_names() || !self.is_incarnation_saved()
     }
 
     /// Whether this node started alone and has not written its peers' names to disk yet.

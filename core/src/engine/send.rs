@@ -124,8 +124,9 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         }
         let mut header = self.header();
         writer.header(&header, outgoing.control().and_then(|control| self.relay(control.relay?)));
-        let mut list = writer.sessions();
-        let named = outgoing.sessions(|node, session| list.session(causality.members.id(node), session));
+        let mut list = writer.incarnations();
+        let named =
+            outgoing.incarnations(|node, incarnation| list.incarnation(causality.members.id(node), incarnation));
         list.end();
         let mut list = writer.digest();
         let listed =
@@ -197,15 +198,15 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
             GcRound { round, epoch, reached }
         });
         // An acknowledgement is only valid for a known incarnation of the peer.
-        let receiver = self.outgoing.session_of_peer();
+        let receiver = self.outgoing.incarnation_of_peer();
         let acknowledged =
             |control: Control| Control { echoed: control.echoed.filter(|_| receiver.is_some()), ..control };
         Header {
             ranked: self.is_ranked(),
-            session: self.engine.gossip.session(),
+            incarnation: self.engine.gossip.incarnation(),
             level: self.level.filter(|_| S::ADJUSTABLE),
             control: self.outgoing.control().map(acknowledged),
-            echoed_session: receiver.unwrap_or(0),
+            echoed_incarnation: receiver.unwrap_or(0),
             sum: Some(if self.outgoing.tentative_row().is_some() { RESTARTING } else { self.engine.replica.sum() }),
             // After a crash this node would lose unsaved membership entries, so it advertises a different view and does
             // not count as agreeing yet.

@@ -21,7 +21,7 @@ use crate::storage::{Small, Storage};
 use crate::time::Instant;
 
 /// The initial incarnation of every node.
-pub(super) const SESSION: u64 = 1;
+pub(super) const INCARNATION: u64 = 1;
 
 /// The strategy under test and its environment.
 pub(super) struct Bench<T> {
@@ -66,7 +66,7 @@ pub(super) const fn message(from: u32) -> Observed {
         data: false,
         behind: false,
         far_behind: false,
-        sessions: false,
+        incarnations: false,
         unknown: false,
         full: false,
         control: None,
@@ -83,11 +83,11 @@ pub(super) fn members(nodes: usize, me: u32) -> Members<Small> {
 /// Creates a `Shared` in which all peers are in their first incarnation and the rules in `off` are disabled.
 pub(super) fn shared(nodes: usize, me: u32, off: &[Rule]) -> Shared<Small> {
     let rng = XorShiftRng::seed_from_u64(1);
-    let mut shared = Shared::unfilled(nodes, NodeIndex(me), &Small::LIMITS, rng, SESSION);
+    let mut shared = Shared::unfilled(nodes, NodeIndex(me), &Small::LIMITS, rng, INCARNATION);
     shared.fill(&members(nodes, me), &Small::LIMITS);
     off.iter().for_each(|rule| shared.rules.switch_off(*rule));
     for peer in (0..nodes as u32).map(NodeIndex) {
-        shared.learn_session(peer, SESSION);
+        shared.learn_incarnation(peer, INCARNATION);
     }
     shared
 }
@@ -103,7 +103,7 @@ pub(super) fn rows(nodes: usize) -> Rows<Small> {
     let mut rows = Rows::new(Small::LIMITS.rows);
     rows.set_nodes(nodes);
     for node in 0..nodes as u32 {
-        rows.find_or_add(NodeIndex(node), SESSION, &format!("n{node:02}")).unwrap();
+        rows.find_or_add(NodeIndex(node), INCARNATION, &format!("n{node:02}")).unwrap();
     }
     rows
 }

@@ -6,7 +6,7 @@
 
 use super::outgoing::MAX_UNREQUESTED_CHANGES;
 use super::restart::{RESTARTING, Report};
-use super::{DotRange, Gossip, Observed, Rule, Session, Want};
+use super::{DotRange, Gossip, Incarnation, Observed, Rule, Want};
 use crate::causality::{RowId, Rows, Sum};
 use crate::header::{Header, Holders, Refuses};
 use crate::id::NodeIndex;
@@ -23,8 +23,8 @@ const MAX_DIGEST_SCANS: u32 = 32;
 pub struct Incoming {
     from: NodeIndex,
     /// The incarnation of the sender. `met` compares it with the newest known incarnation.
-    session: u64,
-    met: Session,
+    incarnation: u64,
+    met: Incarnation,
     now: Instant,
     /// Whether the frontiers in the digest have already been recorded.
     digest_learned: bool,
@@ -50,7 +50,7 @@ pub struct Incoming {
     /// Whether the peer has unknown rows that fit into this node's row table.
     unknown: bool,
     /// Whether the message listed incarnations of members.
-    sessions: bool,
+    incarnations: bool,
     /// Whether the digest lists the row of this node's current epoch.
     lists_own: bool,
     /// Whether equal vectors with different states may start a repair.
@@ -58,13 +58,13 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    fn new(from: NodeIndex, session: u64, met: Session, now: Instant) -> Self {
+    fn new(from: NodeIndex, incarnation: u64, met: Incarnation, now: Instant) -> Self {
         Self {
             from,
-            session,
+            incarnation,
             met,
             now,
-            digest_learned: met == Session::Old,
+            digest_learned: met == Incarnation::Old,
             scans: 0,
             changes: 0,
             changes_before: 0,
@@ -75,7 +75,7 @@ impl Incoming {
             rows_behind: 0,
             missing: 0,
             unknown: false,
-            sessions: false,
+            incarnations: false,
             lists_own: false,
             may_repair: true,
         }
@@ -84,14 +84,14 @@ impl Incoming {
     /// How the sender's incarnation compares with the newest known one. From a stale incarnation, only the entries and
     /// the listed incarnations are used.
     #[must_use]
-    pub const fn met(&self) -> Session {
+    pub const fn met(&self) -> Incarnation {
         self.met
     }
 
     /// Whether the message comes from a stale incarnation of its sender.
     #[must_use]
     pub fn is_old(&self) -> bool {
-        self.met == Session::Old
+        self.met == Incarnation::Old
     }
 
     /// Whether the digest lists the row of this node's current epoch, and so shows whether the sender has more of that
@@ -187,25 +187,25 @@ impl<S: Product> Gossip<S> {
         self.shared.agreement.insert(peer);
     }
 
-    /// Starts processing a message from incarnation `session` of `peer`. If that incarnation is newer than the known
+    /// Starts processing a message from `incarnation` of `peer`. If that incarnation is newer than the known
     /// one, everything known about the peer's state is discarded and the view changes.
-    pub fn meet(&mut self, peer: NodeIndex, session: u64, now: Instant) -> Incoming {
-        let met = self.shared.meet(peer, session, now);
+    pub fn meet(&mut self, peer: NodeIndex, incarnation: u64, now: Instant) -> Incoming {
+        let met = self.shared.meet(peer, incarnation, now);
         match met {
-            Session::New => self.on_new_incarnation(peer, now),
-            Session::Old | Session::Present => {}
+            Incarnation::New => self.on_new_incarnation(peer, now),
+            Incarnation::Old | Incarnation::Present => {}
         }
-        let old = met == Session::Old;
+        let old = met == Incarnation::Old;
         if !old {
             self.shared.peers.remember(peer);
         }
-        Incoming::new(peer, session, met, now)
+        Incoming::new(peer, incarnation, met, now)
     }
 
     /// Starts processing a message that refers to a different view. As with a stale incarnation, only its entries are
     /// used.
     pub fn begin_other_view(&mut self, peer: NodeIndex, now: Instant) -> Incoming {
-        Incoming::new(peer, 0, Session::Old, now)
+        Incoming::new(peer, 0, Incarnation::Old, now)
     }
 
     /// Records that an entry or a range of superseded dots changed the state or the version vector.
@@ -227,7 +227,7 @@ impl<S: Product> Gossip<S> {
         // A peer that sends a change from its own current epoch also has all earlier changes of that epoch.
         if let Some(id) = row
             && rows.get(id).node == incoming.from
-            && rows.get(id).epoch == incoming.session
+            && rows.get(id).epoch == incoming.incarnation
             && !incoming.is_old()
         {
             self.shared.peers.learn(incoming.from, id, to);
@@ -268,14 +268,14 @@ impl<S: Product> Gossip<S> {
     }
 
     /// Records a member's incarnation listed in the message. See [`Gossip::named`].
-    pub fn session_named(&mut self, incoming: &mut Incoming, node: NodeIndex, session: u64) {
-        incoming.sessions = true;
-        self.named(node, session, incoming.now);
+    pub fn incarnation_named(&mut self, incoming: &mut Incoming, node: NodeIndex, incarnation: u64) {
+        incoming.incarnations = true;
+        self.named(node, incarnation, incoming.now);
     }
 
     /// Ends a message from a stale incarnation. The sender is notified at most once per 500 ms.
-    pub fn learned_from_old_session(&mut self, incoming: &Incoming) {
-        self.answer_old_session(incoming.from, incoming.now);
+    pub fn learned_from_old_incarnation(&mut self, incoming: &Incoming) {
+        self.answer_old_incarnation(incoming.from, incoming.now);
     }
 
     /// Records one frontier from the digest. If the digest claims more changes in one of this node's own rows than this
@@ -372,7 +372,7 @@ impl<S: Product> Gossip<S> {
             can_pull,
             want,
             data,
-            sessions: incoming.sessions,
+            incarnations: incoming.incarnations,
             unknown: incoming.unknown,
             far_behind: incoming.missing > MAX_UNREQUESTED_CHANGES,
             behind: incoming.rows_behind > 0,

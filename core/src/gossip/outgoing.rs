@@ -163,7 +163,7 @@ impl<S: Product> Gossip<S> {
         let has_left = !is_member && members.status(self.shared.me()) == Some(Status::Out);
         let dot = members.dot(if has_left { self.shared.me() } else { to })?;
         let peers = &self.shared.peers;
-        let was_heard = peers.was_heard(to) || self.shared.view.session(to).is_some();
+        let was_heard = peers.was_heard(to) || self.shared.view.incarnation(to).is_some();
         let answers = was_heard
             && (peers.unanswered_count(to) < RESTART_AFTER_UNANSWERED
                 || peers.is_fresh(to, now, RESTART_AFTER_SILENCE_MS));
@@ -244,7 +244,7 @@ impl<S: Product> Gossip<S> {
         let is_end = last || ended.end.phase == Phase::Done;
         match named {
             Named(Ok(())) => self.shared.peers.record_view_sent(to, self.shared.view_name(), now),
-            Named(Err(from)) => self.shared.peers.set_sessions_from(to, from),
+            Named(Err(from)) => self.shared.peers.set_incarnations_from(to, from),
         }
         let rows = &mut replica.causality.rows;
         let version = rows.seal();
@@ -316,8 +316,8 @@ impl<'e, S: Product> Outgoing<'e, S> {
 
     /// The peer's incarnation, if the peer runs this implementation.
     #[must_use]
-    pub fn session_of_peer(&self) -> Option<u64> {
-        self.gossip.shared.view.session(self.plan.to)
+    pub fn incarnation_of_peer(&self) -> Option<u64> {
+        self.gossip.shared.view.incarnation(self.plan.to)
     }
 
     /// Whether members can be identified by rank, which requires that the peer has this node's view and has been
@@ -331,7 +331,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
             && notice.is_none()
             && shared.view.is_complete()
             && !shared.is_missing_view(*to)
-            && !shared.peers.is_old_session(*to)
+            && !shared.peers.is_old_incarnation(*to)
     }
 
     /// The rank of the row's node, and whether the row's epoch equals that node's newest known incarnation. `None` if
@@ -339,7 +339,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
     #[must_use]
     pub fn rank(&self, row: &Row) -> Option<(u32, bool)> {
         let shared = &self.gossip.shared;
-        Some((shared.ranks.rank(row.node)?, shared.view.session(row.node) == Some(row.epoch)))
+        Some((shared.ranks.rank(row.node)?, shared.view.incarnation(row.node) == Some(row.epoch)))
     }
 
     /// The delivery control fields of the header, if the strategy is `relay`.
@@ -382,20 +382,20 @@ impl<'e, S: Product> Outgoing<'e, S> {
 
     /// Lists the incarnations learned since the view that the peer is known to have. `write` returns false if an item
     /// does not fit; the next message then starts with that item.
-    pub fn sessions(&self, mut write: impl FnMut(NodeIndex, u64) -> bool) -> Named {
+    pub fn incarnations(&self, mut write: impl FnMut(NodeIndex, u64) -> bool) -> Named {
         let to = self.plan.to;
         let shared = &self.gossip.shared;
-        let old = shared.peers.is_old_session(to);
+        let old = shared.peers.is_old_incarnation(to);
         if !old && !shared.is_missing_view(to) {
             return Named(Ok(()));
         }
-        if old && let Some(session) = shared.view.session(to) {
-            write(to, session);
+        if old && let Some(incarnation) = shared.view.incarnation(to) {
+            write(to, incarnation);
         }
         let version = if old { 0 } else { shared.peers.view_version(to) };
-        let others = shared.view.since(version, shared.peers.sessions_from(to));
-        for (node, session) in others.filter(|(node, _)| *node != shared.me() && *node != to) {
-            if !write(node, session) {
+        let others = shared.view.since(version, shared.peers.incarnations_from(to));
+        for (node, incarnation) in others.filter(|(node, _)| *node != shared.me() && *node != to) {
+            if !write(node, incarnation) {
                 return Named(Err(node.0));
             }
         }

@@ -85,7 +85,7 @@ pub(super) struct Observed {
     /// Whether too many dots are missing for one message.
     pub far_behind: bool,
     /// Whether the message listed incarnations of members.
-    pub sessions: bool,
+    pub incarnations: bool,
     /// Whether the peer has rows in which this node has no entry.
     pub unknown: bool,
     /// Whether the message had everything that the peer believes this node is missing.

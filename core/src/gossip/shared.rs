@@ -4,10 +4,10 @@ use rand_xorshift::XorShiftRng;
 
 use super::agreement::Agreement;
 use super::fanout::{Draw, Fanout, below};
+use super::incarnation::OwnIncarnation;
 use super::level0::TombstoneGc;
-use super::peers::{Peers, Session};
+use super::peers::{Incarnation, Peers};
 use super::rule::{Rule, Rules};
-use super::session::OwnIncarnation;
 use super::view::View;
 use crate::causality::Rows;
 use crate::id::{Members, NodeIndex, Ranks, mix2};
@@ -66,15 +66,15 @@ pub(super) struct Shared<S: Storage> {
 }
 
 impl<S: Storage> Shared<S> {
-    /// Creates the state for incarnation `session` in a cluster of `nodes`. Call [`Shared::fill`] before use.
+    /// Creates the state for `incarnation` in a cluster of `nodes`. Call [`Shared::fill`] before use.
     #[must_use]
     #[inline(always)]
-    pub(super) fn unfilled(nodes: usize, me: NodeIndex, limits: &Limits, rng: XorShiftRng, session: u64) -> Self {
+    pub(super) fn unfilled(nodes: usize, me: NodeIndex, limits: &Limits, rng: XorShiftRng, incarnation: u64) -> Self {
         let node_capacity = node_capacity(nodes, limits);
         Self {
             ranks: Ranks::of(nodes),
             view: View::unfilled(node_capacity),
-            own: OwnIncarnation::new(session),
+            own: OwnIncarnation::new(incarnation),
             refused_at: None,
             source: None,
             rules: Rules::default(),
@@ -95,7 +95,7 @@ impl<S: Storage> Shared<S> {
     pub(super) fn fill(&mut self, members: &Members<S>, limits: &Limits) {
         let nodes = self.agreement.nodes();
         self.view.fill(members);
-        self.view.learn(self.me, self.own.session());
+        self.view.learn(self.me, self.own.incarnation());
         self.peers.fill(nodes, limits);
         self.agreement.fill(self.me);
         if let Some(gc) = self.gc.as_deref_mut() {
@@ -119,7 +119,7 @@ impl<S: Storage> Shared<S> {
             }
         }
         for node in (0..members.known() as u32).map(NodeIndex).filter(|node| !members.ranks().contains(*node)) {
-            self.peers.begin_session(node);
+            self.peers.begin_incarnation(node);
         }
         self.source = self.source.filter(|(source, _)| members.ranks().contains(*source));
     }
@@ -156,20 +156,20 @@ impl<S: Storage> Shared<S> {
     }
 
     /// Records a peer's incarnation listed in a message. Returns true if it is newer than the known one.
-    pub(super) fn learn_session(&mut self, peer: NodeIndex, session: u64) -> bool {
-        let newer = peer != self.me && self.ranks.contains(peer) && self.view.learn(peer, session);
+    pub(super) fn learn_incarnation(&mut self, peer: NodeIndex, incarnation: u64) -> bool {
+        let newer = peer != self.me && self.ranks.contains(peer) && self.view.learn(peer, incarnation);
         if newer {
-            self.peers.begin_session(peer);
+            self.peers.begin_incarnation(peer);
         }
         newer
     }
 
-    /// Records a message from incarnation `session` of a peer, and compares that incarnation with the known one.
-    pub(super) fn meet(&mut self, peer: NodeIndex, session: u64, now: Instant) -> Session {
-        if self.view.session(peer).is_some_and(|known| session < known) {
-            return Session::Old;
+    /// Records a message from `incarnation` of a peer, and compares that incarnation with the known one.
+    pub(super) fn meet(&mut self, peer: NodeIndex, incarnation: u64, now: Instant) -> Incarnation {
+        if self.view.incarnation(peer).is_some_and(|known| incarnation < known) {
+            return Incarnation::Old;
         }
-        let met = if self.learn_session(peer, session) { Session::New } else { Session::Present };
+        let met = if self.learn_incarnation(peer, incarnation) { Incarnation::New } else { Incarnation::Present };
         self.peers.hear(peer, now);
         met
     }
@@ -177,7 +177,7 @@ impl<S: Storage> Shared<S> {
     /// The epoch in which a peer creates dots. Without a disk, it equals the peer's incarnation.
     #[must_use]
     pub(super) fn epoch(&self, peer: NodeIndex) -> Option<u64> {
-        self.view.session(peer)
+        self.view.incarnation(peer)
     }
 
     /// Whether a peer may be missing this node's view.

@@ -11,11 +11,11 @@ const ME: NodeIndex = NodeIndex(0);
 const PEER: NodeIndex = NodeIndex(1);
 const OTHER: NodeIndex = NodeIndex(2);
 const MS: fn(u64) -> Instant = Instant::from_millis;
-const SESSION: u64 = 5;
+const INCARNATION: u64 = 5;
 
 fn gossip(off: &[Rule]) -> Gossip<Small> {
     let rng = XorShiftRng::seed_from_u64(1);
-    let mut gossip = Gossip::unfilled(3, ME, &Small::LIMITS, rng, SESSION);
+    let mut gossip = Gossip::unfilled(3, ME, &Small::LIMITS, rng, INCARNATION);
     gossip.fill(&members(3, ME.0), MS(0));
     off.iter().for_each(|rule| gossip.switch_off(*rule));
     gossip
@@ -62,22 +62,22 @@ fn a_contacted_node_does_not_poll_immediately() {
 
 #[test]
 fn a_higher_incarnation_of_the_own_name_triggers_a_bump() {
-    for (off, session) in [(&[][..], 10), (&[Rule::HigherSession][..], SESSION)] {
+    for (off, incarnation) in [(&[][..], 10), (&[Rule::HigherSession][..], INCARNATION)] {
         let mut gossip = gossip(off);
         gossip.named(ME, 9, MS(100));
         assert_eq!(gossip.is_due(MS(100)), off.is_empty());
-        assert_eq!(gossip.take_session(MS(100)), off.is_empty().then_some(10));
-        assert_eq!(gossip.shared.own.session(), session, "{off:?}");
-        assert_eq!(gossip.shared.view.session(ME), Some(session), "{off:?}");
+        assert_eq!(gossip.take_incarnation(MS(100)), off.is_empty().then_some(10));
+        assert_eq!(gossip.shared.own.incarnation(), incarnation, "{off:?}");
+        assert_eq!(gossip.shared.view.incarnation(ME), Some(incarnation), "{off:?}");
     }
 }
 
 #[test]
 fn an_equal_or_lower_own_incarnation_triggers_no_bump() {
     let mut gossip = gossip(&[]);
-    gossip.named(ME, SESSION, MS(100));
-    gossip.named(ME, SESSION - 1, MS(100));
-    assert_eq!(gossip.take_session(MS(100)), None);
+    gossip.named(ME, INCARNATION, MS(100));
+    gossip.named(ME, INCARNATION - 1, MS(100));
+    assert_eq!(gossip.take_incarnation(MS(100)), None);
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_bump_starts_a_new_unacknowledged_row() {
     let mut gossip = gossip(&[]);
     gossip.shared.peers.learn_own(PEER, 7);
     gossip.named(ME, 9, MS(100));
-    gossip.take_session(MS(100));
+    gossip.take_incarnation(MS(100));
     assert_eq!(gossip.shared.peers.own_acked(PEER), 0);
 }
 
@@ -119,14 +119,14 @@ fn a_new_incarnation_ends_convergence() {
 #[test]
 fn a_peer_with_a_stale_incarnation_is_notified_once_per_500_ms() {
     let mut gossip = gossip(&[]);
-    gossip.answer_old_session(PEER, MS(0));
+    gossip.answer_old_incarnation(PEER, MS(0));
     let (_, why) = gossip.shared.peers.first().unwrap();
     assert_eq!(why.lane, Some(Lane::Push), "whatever is to be said later");
     assert_eq!(written(&mut gossip), [(PEER, Want::Nothing)]);
     gossip.shared.peers.record_view_sent(PEER, 7, MS(0));
-    gossip.answer_old_session(PEER, MS(499));
+    gossip.answer_old_incarnation(PEER, MS(499));
     assert!(written(&mut gossip).is_empty());
-    gossip.answer_old_session(PEER, MS(500));
+    gossip.answer_old_incarnation(PEER, MS(500));
     assert_eq!(written(&mut gossip), [(PEER, Want::Nothing)]);
 }
 
@@ -149,7 +149,7 @@ fn a_new_strategy_keeps_disseminating_existing_state() {
 #[test]
 fn a_single_node_sends_nothing() {
     let rng = XorShiftRng::seed_from_u64(1);
-    let mut gossip = Gossip::<Small>::unfilled(1, ME, &Small::LIMITS, rng, SESSION);
+    let mut gossip = Gossip::<Small>::unfilled(1, ME, &Small::LIMITS, rng, INCARNATION);
     gossip.fill(&members(1, ME.0), MS(0));
     gossip.start(MS(0));
     gossip.news(Lane::Push, DotRange { row: RowId(0), from: 0, to: 1, source: None }, MS(0));

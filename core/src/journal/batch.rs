@@ -2,7 +2,7 @@
 
 use super::places::Places;
 use super::record::Writer;
-use super::{Batch, Clocks, InFlight, Journal, Session, VERSION, holes};
+use super::{Batch, Clocks, InFlight, Incarnation, Journal, VERSION, holes};
 use crate::causality::{Causality, Range, RowId, Rows};
 use crate::output::{Sink, SinkFull};
 use crate::replicated::{Product, Replica};
@@ -10,7 +10,7 @@ use crate::storage::{Buf as _, Storage};
 use crate::time::Instant;
 
 impl<S: Storage> Journal<S> {
-    /// Writes the next batch: the session if it is new, the local changes, and as much unsaved state as fits. `clocks`
+    /// Writes the next batch: the incarnation if it is new, the local changes, and as much unsaved state as fits. `clocks`
     /// are present from feature level 1 on. A checkpoint ends with the bounds of `transactions`, because it replaces
     /// the records that show them. O(batch length + non-dormant rows).
     ///
@@ -19,7 +19,7 @@ impl<S: Storage> Journal<S> {
     pub(crate) fn write<W: Sink>(
         &mut self,
         replica: &mut Replica<S>,
-        (session, epoch): (u64, u64),
+        (incarnation, epoch): (u64, u64),
         clocks: Option<Clocks>,
         transactions: &[Range],
         now: Instant,
@@ -29,7 +29,7 @@ impl<S: Storage> Journal<S> {
         S: Product,
     {
         let (clock_us, floor_us) = (replica.causality.clock.last(), replica.watermark().stamp_us);
-        let session = Session { session, epoch, clock_us, floor_us };
+        let incarnation = Incarnation { incarnation, epoch, clock_us, floor_us };
         let nodes = replica.causality.members.known();
         let has_state = self.progress.save_at.is_some() || self.progress.checkpointing;
         let is_missing_names = || nodes > self.nodes || has_state && self.places.is_missing_name(replica);
@@ -51,8 +51,8 @@ impl<S: Storage> Journal<S> {
                 writer.nodes(further().count(), further());
             }
         }
-        if session != self.session || self.next == self.progress.checkpoint {
-            writer.session(session);
+        if incarnation != self.incarnation || self.next == self.progress.checkpoint {
+            writer.incarnation(incarnation);
         }
         if let Some(Clocks { own, cluster }) = clocks.filter(|_| S::ADJUSTABLE) {
             writer.clock(own);
@@ -99,7 +99,7 @@ impl<S: Storage> Journal<S> {
         }
         let batch = Batch { number: self.next, forget_before: self.progress.first };
         self.next += 1;
-        self.in_flight = Some(InFlight { batch, session, completes_save, nodes, before });
+        self.in_flight = Some(InFlight { batch, incarnation, completes_save, nodes, before });
         Ok(batch)
     }
 

@@ -26,7 +26,7 @@ use crate::time::Instant;
 
 use places::Places;
 pub use record::{
-    Clock, Clocks, Entries, Ids, Record, Records, RowName, Session, VERSION, VERSION_LEVEL_1, VERSION_LEVEL_2,
+    Clock, Clocks, Entries, Ids, Incarnation, Record, Records, RowName, VERSION, VERSION_LEVEL_1, VERSION_LEVEL_2,
 };
 
 /// Changes of this size in the log may exceed the smallest window of a peer.
@@ -68,7 +68,7 @@ pub struct Batch {
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     batch: Batch,
-    session: Session,
+    incarnation: Incarnation,
     /// Whether the batch contains the last of the unsaved state.
     completes_save: bool,
     /// The number of nodes named in the log once the batch is durable.
@@ -106,9 +106,9 @@ pub struct Journal<S: Storage> {
     /// names.
     nodes: usize,
     places: Places<S>,
-    /// The session on disk, with the clock value that was written last.
-    session: Session,
-    /// Whether this process's session is on disk. Until then it must not be revealed to anyone.
+    /// The incarnation on disk, with the clock value that was written last.
+    incarnation: Incarnation,
+    /// Whether this process's incarnation is on disk. Until then it must not be revealed to anyone.
     begun: bool,
     /// For each row, the dot up to which the batches from `first` onwards contain the state.
     saved: S::PerRow<u64>,
@@ -144,7 +144,7 @@ impl<S: Storage> Journal<S> {
             places: Places::ALL,
             saved_before: S::PerRow::with_limit(limits.rows),
             in_flight: None,
-            session: Session::default(),
+            incarnation: Incarnation::default(),
             begun: false,
             saved: S::PerRow::with_limit(limits.rows),
             progress: Progress {
@@ -192,11 +192,11 @@ impl<S: Storage> Journal<S> {
         }
     }
 
-    /// Whether `session` must not be revealed yet. Until it is on disk, a restart after a crash could reuse its number.
+    /// Whether `incarnation` must not be revealed yet. Until it is on disk, a restart after a crash could reuse its number.
     #[inline(always)]
     #[must_use]
-    pub fn withholds(&self, session: u64) -> bool {
-        !(self.begun && self.session.session == session)
+    pub fn withholds(&self, incarnation: u64) -> bool {
+        !(self.begun && self.incarnation.incarnation == incarnation)
     }
 
     /// The number of nodes named in the log.
@@ -212,7 +212,7 @@ impl<S: Storage> Journal<S> {
         self.progress.save_at = Some(now);
     }
 
-    /// Whether the disk has the first session of this process.
+    /// Whether the disk has the first incarnation of this process.
     #[inline(always)]
     #[must_use]
     pub fn has_logged_start(&self) -> bool {
@@ -269,11 +269,11 @@ impl<S: Storage> Journal<S> {
         self.retry_at.or([unchecked, self.progress.save_at].into_iter().flatten().min())
     }
 
-    /// Whether a batch is due. `changes` is whether local changes are staged, and `session` is the current session.
+    /// Whether a batch is due. `changes` is whether local changes are staged, and `incarnation` is the current incarnation.
     #[must_use]
     #[inline]
-    pub fn is_due(&self, changes: bool, session: u64, now: Instant) -> bool {
-        self.in_flight.is_none() && self.is_due_now(changes, session, now)
+    pub fn is_due(&self, changes: bool, incarnation: u64, now: Instant) -> bool {
+        self.in_flight.is_none() && self.is_due_now(changes, incarnation, now)
     }
 
     /// Whether so many freed entries wait to be logged that a batch has to be written first.
@@ -288,7 +288,7 @@ impl<S: Storage> Journal<S> {
         self.purged.len().saturating_sub(PURGED_BYTES_MAX) + if self.retry_at.is_none() { expected_bytes } else { 0 }
     }
 
-    fn is_due_now(&self, changes: bool, session: u64, now: Instant) -> bool {
+    fn is_due_now(&self, changes: bool, incarnation: u64, now: Instant) -> bool {
         if let Some(retry_at) = self.retry_at {
             return retry_at <= now;
         }
@@ -296,7 +296,7 @@ impl<S: Storage> Journal<S> {
         changes
             || self.is_crowded()
             || self.progress.checkpointing
-            || self.withholds(session)
+            || self.withholds(incarnation)
             || self.progress.save_at.is_some_and(|at| at <= now)
     }
 
@@ -341,12 +341,12 @@ impl<S: Storage> Journal<S> {
 
     /// Confirms that a batch is durable. Returns false if `number` is not the batch in flight.
     pub fn confirm(&mut self, number: u64) -> bool {
-        let Some(InFlight { session, nodes, .. }) =
+        let Some(InFlight { incarnation, nodes, .. }) =
             self.in_flight.take_if(|in_flight| in_flight.batch.number == number)
         else {
             return false;
         };
-        (self.session, self.begun, self.retry_at, self.nodes) = (session, true, None, nodes);
+        (self.incarnation, self.begun, self.retry_at, self.nodes) = (incarnation, true, None, nodes);
         if let Some(demand) = self.demand.as_deref_mut() {
             demand.durable = demand.written;
         }

@@ -17,7 +17,7 @@ pub const VERSION_LEVEL_2: u64 = 3;
 
 /// The first byte of each record.
 const CLUSTER: u8 = 1;
-const SESSION: u8 = 2;
+const INCARNATION: u8 = 2;
 const CHANGES: u8 = 3;
 const STATE: u8 = 4;
 const COVERED: u8 = 5;
@@ -46,12 +46,12 @@ pub struct RowName {
     pub epoch: u64,
 }
 
-/// The state of the last session that a node needs in order to start the next one.
+/// The state of the last incarnation that a node needs in order to start the next one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Session {
-    /// The number of the session.
-    pub session: u64,
-    /// The epoch in which the session creates its dots.
+pub struct Incarnation {
+    /// The number of the incarnation.
+    pub incarnation: u64,
+    /// The epoch in which the incarnation creates its dots.
     pub epoch: u64,
     /// The largest timestamp that the node's clock issued or saw, in microseconds.
     pub clock_us: u64,
@@ -93,8 +93,8 @@ pub enum Record<'r> {
     },
     /// Additional known nodes. Their positions follow those of the cluster's members.
     Nodes(Ids<'r>),
-    /// A session started, or its clock advanced.
-    Session(Session),
+    /// An incarnation started, or its clock advanced.
+    Incarnation(Incarnation),
     /// Part of every batch at feature level 1, before all entries.
     Clock(Clock),
     /// A dot beyond the frontier of its row was applied.
@@ -218,10 +218,10 @@ impl<'r> Records<'r> {
                 Record::Cluster { version, me, ids: ids(from)? }
             }
             NODES => Record::Nodes(ids(from)?),
-            SESSION => {
-                let [session, epoch, clock_us, floor_us] =
+            INCARNATION => {
+                let [incarnation, epoch, clock_us, floor_us] =
                     [number(from)?, number(from)?, from.varint()?, from.varint()?];
-                Record::Session(Session { session, epoch, clock_us, floor_us })
+                Record::Incarnation(Incarnation { incarnation, epoch, clock_us, floor_us })
             }
             CLOCK => {
                 let [uptime_us, anchor_uptime_us, anchor_wall_us] = [number(from)?, number(from)?, from.varint()?];
@@ -348,8 +348,11 @@ impl<'s, W: Sink> Writer<'s, W> {
         ids.for_each(|id| self.text(id));
     }
 
-    pub(super) fn session(&mut self, session: Session) {
-        self.head(SESSION, &[session.session, session.epoch, session.clock_us, session.floor_us]);
+    pub(super) fn incarnation(&mut self, incarnation: Incarnation) {
+        self.head(
+            INCARNATION,
+            &[incarnation.incarnation, incarnation.epoch, incarnation.clock_us, incarnation.floor_us],
+        );
     }
 
     pub(super) fn clock(&mut self, clock: Clock) {

@@ -120,8 +120,8 @@ impl<S: Application> Member<S> {
     /// Whether this incarnation is durable. Peers must not see it before that.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_session_saved(&self) -> bool {
-        self.engine.is_session_saved()
+    pub fn is_incarnation_saved(&self) -> bool {
+        self.engine.is_incarnation_saved()
     }
 
     /// The replies that wait for the disk.
@@ -140,7 +140,7 @@ impl<S: Application> Member<S> {
     /// that is not durable yet. `from` is the index of the last change before the request.
     pub(super) fn wait_for_disk(&mut self, from: u64, now: Instant) {
         let until = self.engine.replica.staged_index();
-        let waits = until > from || self.reply.answer.names_session() && !self.engine.has_logged_start();
+        let waits = until > from || self.reply.answer.names_incarnation() && !self.engine.has_logged_start();
         let Some(service) = self.service.as_deref_mut().filter(|_| waits) else { return };
         let payload = &service.payload;
         if service.queue.as_deref_mut().is_some_and(|queue| queue.push(&self.reply, payload, (from, until), now)) {

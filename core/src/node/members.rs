@@ -31,13 +31,14 @@ impl<S: Application> Member<S> {
         self.admit_session(now, id, 0)
     }
 
-    /// Like [`Member::admit`], for a node whose [session](Member::session) is known. If the node is later removed, a
-    /// delayed message from that session cannot add it back, even if the node had not gossiped before its removal.
+    /// Like [`Member::admit`], for a node whose [incarnation](Member::incarnation) is known. If the node is later removed, a
+    /// delayed message from that incarnation cannot add it back, even if the node had not gossiped before its removal.
     ///
     /// # Errors
     /// The same as for [`Member::admit`].
-    pub fn admit_session(&mut self, now: Now, id: &str, session: u64) -> Result<(), UpdateError> {
-        self.change_member(now, id, true, session).map_err(as_released)
+    #[doc(alias = "admit_incarnation")]
+    pub fn admit_session(&mut self, now: Now, id: &str, incarnation: u64) -> Result<(), UpdateError> {
+        self.change_member(now, id, true, incarnation).map_err(as_released)
     }
 
     /// Removes a member that is permanently gone, like the `remove` request. Data stored only on that node is lost. If
@@ -89,7 +90,7 @@ impl<S: Application> Member<S> {
         self.engine.leave(now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 
-    fn change_member(&mut self, now: Now, id: &str, joins: bool, session: u64) -> Result<(), UpdateError> {
+    fn change_member(&mut self, now: Now, id: &str, joins: bool, incarnation: u64) -> Result<(), UpdateError> {
         let max_bytes = self.engine.limits.id_bytes;
         if !S::MEMBERS_CHANGE {
             return Err(UpdateError::FixedMembers);
@@ -98,7 +99,7 @@ impl<S: Application> Member<S> {
             return Err(UpdateError::BadId { max_bytes });
         }
         self.engine
-            .change_member(id, joins, session, now.at)
+            .change_member(id, joins, incarnation, now.at)
             .map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 

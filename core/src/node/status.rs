@@ -65,8 +65,14 @@ impl<S: Application> Member<S> {
     /// This node's incarnation. It starts at the configured number, and increases if peers have seen this node's name
     /// with a higher incarnation.
     #[must_use]
+    pub fn incarnation(&self) -> u64 {
+        self.engine.gossip.incarnation()
+    }
+
+    /// An alias of [`Member::incarnation`].
+    #[must_use]
     pub fn session(&self) -> u64 {
-        self.engine.gossip.session()
+        self.incarnation()
     }
 
     /// Whether this node's name was seen with the maximum incarnation. The node cannot choose a higher one, so peers
@@ -153,7 +159,7 @@ impl<S: Application> core::fmt::Debug for Member<S> {
         let members = &self.engine.replica.causality.members;
         f.debug_struct("Member")
             .field("id", &members.id(members.me()))
-            .field("session", &self.session())
+            .field("incarnation", &self.incarnation())
             .field("digest", &self.digest())
             .field("settled", &self.is_settled())
             .finish_non_exhaustive()

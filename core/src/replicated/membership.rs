@@ -12,7 +12,7 @@ use super::map::order;
 use super::{Applied, At, Bound, Lane, Merged, Refused, Replicated, Waiting, is_archive};
 use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
 use crate::id::{NodeIndex, NotACluster, hash_bytes, is_valid_id, mix, mix2};
-use crate::storage::{Buf, INCARNATION_MAX, Limits, SESSIONS_COUNTED, Storage};
+use crate::storage::{Buf, INCARNATION_MAX, INCARNATIONS_COUNTED, Limits, Storage};
 
 /// The tag of membership entries.
 pub(super) const MEMBER: Tag = Tag(b'@');
@@ -42,8 +42,8 @@ impl Status {
 
     /// The membership number for this status in the given incarnation.
     #[must_use]
-    pub const fn number(self, session: u64) -> u64 {
-        4 * (session + 1) + self as u64
+    pub const fn number(self, incarnation: u64) -> u64 {
+        4 * (incarnation + 1) + self as u64
     }
 
     /// The smallest membership number above `before` that has this status.
@@ -69,8 +69,8 @@ pub const fn eviction_number(before: u64) -> u64 {
 
 /// If `number` marks an eviction, the incarnation that the node must exceed to rejoin.
 #[must_use]
-pub const fn evicted_session(number: u64) -> Option<u64> {
-    if number > 4 && number % 4 == 3 { Some(session(number)) } else { None }
+pub const fn evicted_incarnation(number: u64) -> Option<u64> {
+    if number > 4 && number % 4 == 3 { Some(incarnation(number)) } else { None }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -257,20 +257,24 @@ impl<S: Storage> Membership<S> {
 
 fn read<'a>(entry: &Entry<'a>) -> Option<(&'a str, u64)> {
     let [Arg::Text(id), number] = entry.args() else { return None };
-    let is_number = |number: &u64| Status::of(*number).is_some() && session(*number) <= INCARNATION_MAX;
+    let is_number = |number: &u64| Status::of(*number).is_some() && incarnation(*number) <= INCARNATION_MAX;
     Some((id, number.as_unsigned().filter(is_number)?))
 }
 
 /// The incarnation encoded in a membership number.
-const fn session(number: u64) -> u64 {
+const fn incarnation(number: u64) -> u64 {
     number / 4 - 1
 }
 
 /// Rejects an incarnation too large to have come from a clock, because no operator could undo a removal with that
 /// number.
-fn check_session<S: Storage>(causality: &Causality<S>, number: u64) -> Result<(), Refused> {
-    let session = session(number);
-    if session <= SESSIONS_COUNTED || causality.clock.is_possible(session) { Ok(()) } else { Err(Refused::ClockAhead) }
+fn check_incarnation<S: Storage>(causality: &Causality<S>, number: u64) -> Result<(), Refused> {
+    let incarnation = incarnation(number);
+    if incarnation <= INCARNATIONS_COUNTED || causality.clock.is_possible(incarnation) {
+        Ok(())
+    } else {
+        Err(Refused::ClockAhead)
+    }
 }
 
 impl<S: Storage> Replicated<S> for Membership<S> {
@@ -298,7 +302,7 @@ impl<S: Storage> Replicated<S> for Membership<S> {
     #[inline(never)]
     fn merge(&mut self, causality: &mut Causality<S>, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused> {
         let (id, number) = read(entry).ok_or(Refused::Unreadable)?;
-        check_session(causality, number)?;
+        check_incarnation(causality, number)?;
         let known = causality.members.known();
         let node = causality.members.add_node(id).map_err(|why| match why {
             NotACluster::TooMany => Refused::Full(Bound::Nodes(self.nodes)),
@@ -342,7 +346,7 @@ impl<S: Storage> Replicated<S> for Membership<S> {
         waiting: Waiting,
     ) -> Result<Merged, Refused> {
         let (id, number) = read(entry).ok_or(Refused::Unreadable)?;
-        check_session(causality, number)?;
+        check_incarnation(causality, number)?;
         if self.covers(causality, dot, entry) {
             return Ok(Merged::Superseded);
         }

@@ -41,7 +41,7 @@ pub(crate) use map::{Edit, EntryCursor, Location, OpenKey, Order, Position, Reco
 pub use map::{GcWatermark, LwwMap, Needs, StoreBudget};
 #[cfg(feature = "alloc")]
 pub use map::{Occupant, PREFETCH_KEYS_MAX};
-pub use membership::{Membership, Status, evicted_session, eviction_number};
+pub use membership::{Membership, Status, evicted_incarnation, eviction_number};
 #[cfg(feature = "alloc")]
 pub use name_set::NameSet;
 pub use product::Product;

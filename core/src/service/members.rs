@@ -16,11 +16,11 @@ impl Answer {
         out.str("members_ok\", \"members\": {");
         let members = &source.engine.replica.causality.members;
         for (rank, node) in members.ranks().iter().enumerate() {
-            let Standing { session, agrees, unanswered, heard_ms } = source.engine.standing(node, self.0);
+            let Standing { session: incarnation, agrees, unanswered, heard_ms } = source.engine.standing(node, self.0);
             out.str(if rank > 0 { ", \"" } else { "\"" });
             out.escaped(members.id(node));
             out.str("\": {\"session\": ");
-            number(out, session);
+            number(out, incarnation);
             out.str(if agrees { ", \"agrees\": true" } else { ", \"agrees\": false" });
             out.str(", \"unanswered\": ");
             out.unsigned(unanswered.into());

@@ -130,7 +130,7 @@ impl<S: Storage> ReplyQueue<S> {
     pub(crate) fn is_ready(&self, commit_index: u64, has_logged_start: bool) -> bool {
         self.replies
             .get(self.first)
-            .is_some_and(|reply| reply.until <= commit_index && (has_logged_start || !reply.answer.names_session()))
+            .is_some_and(|reply| reply.until <= commit_index && (has_logged_start || !reply.answer.names_incarnation()))
     }
 
     /// Moves the first reply into `reply` and `payload`. Returns false if it has timed out and must be dropped.

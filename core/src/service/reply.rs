@@ -79,7 +79,7 @@ impl Answer {
 
     /// Whether the reply contains this node's incarnation, which must then never be reused.
     #[must_use]
-    pub const fn names_session(&self) -> bool {
+    pub const fn names_incarnation(&self) -> bool {
         matches!(self, Self::Basic(basic::Answer::Generated(_)))
     }
 

@@ -24,7 +24,7 @@ pub use note::Note;
 pub use read::{Foreign, Inbound, Line, Lists, ReadChunks, Received, Search};
 pub use writer::{Data, List, Room, Writer};
 
-/// Placeholder for a session that the message omits because the view determines it.
+/// Placeholder for an incarnation that the message omits because the view determines it.
 const OF_VIEW: u64 = u64::MAX;
 
 const TYPE: &str = "\", \"body\": {\"type\": \"";
@@ -55,11 +55,11 @@ const END: &str = "}}\n";
 const AND: &str = ", ";
 
 impl Header<'_> {
-    /// Fills in the sender's and receiver's sessions, which a message omits when the view determines them.
-    pub fn name_sessions(&mut self, sender: u64, receiver: u64) {
-        self.session = sender;
-        if self.echoed_session == OF_VIEW {
-            self.echoed_session = receiver;
+    /// Fills in the sender's and receiver's incarnations, which a message omits when the view determines them.
+    pub fn name_incarnations(&mut self, sender: u64, receiver: u64) {
+        self.incarnation = sender;
+        if self.echoed_incarnation == OF_VIEW {
+            self.echoed_incarnation = receiver;
         }
         if let Some(state) = self.gc_round.as_mut().filter(|state| state.epoch == OF_VIEW) {
             state.epoch = sender;
@@ -72,7 +72,7 @@ impl Header<'_> {
     pub fn encode<W: Sink>(&self, out: &mut Out<'_, W>, relay: Option<RowName<'_>>, until: usize) {
         out.str(INC);
         match &self.level {
-            None => out.unsigned(self.session),
+            None => out.unsigned(self.incarnation),
             Some(level) => self.encode_level(out, level),
         }
         if let Some(control) = &self.control {
@@ -112,7 +112,7 @@ impl Header<'_> {
     /// Writes `inc` as an array, which nodes of earlier versions reject.
     fn encode_level<W: Sink>(&self, out: &mut Out<'_, W>, level: &LevelHeader) {
         out.raw(b"[");
-        out.unsigned(self.session);
+        out.unsigned(self.incarnation);
         let probe = level.probe.into_iter().flat_map(|probe| [probe.kind as u64, probe.id.into()]);
         for number in [level.level.into(), level.wall_ms].into_iter().chain(probe) {
             out.str(AND);
@@ -132,8 +132,8 @@ impl Header<'_> {
         if out.written() + size::CUT_FIELD + digits.map_or(0, Digits::count) <= until {
             out.str(CUT);
             out.unsigned((*round).into());
-            // The epoch differs from the session only on a node with a disk.
-            if *epoch != self.session {
+            // The epoch differs from the incarnation only on a node with a disk.
+            if *epoch != self.incarnation {
                 out.raw(b"@");
                 out.unsigned(*epoch);
             }
@@ -153,7 +153,7 @@ impl Header<'_> {
             out.str(ECHOED);
             out.unsigned(echoed.ord.into());
             out.str(AND);
-            out.unsigned(self.echoed_session);
+            out.unsigned(self.echoed_incarnation);
             out.str(AND);
             out.unsigned(echoed.held_ms.into());
             out.raw(b"]");

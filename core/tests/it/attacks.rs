@@ -16,8 +16,8 @@ const WALL_US: u64 = 1_700_000_000_000_000;
 /// Further ahead than any real clock, but still a valid incarnation number.
 const CENTURIES_US: u64 = 200 * 365 * 86_400_000_000;
 
-fn joined(session: u64, strategy: Strategy) -> One {
-    let mut one = One::new(config(session, strategy), &[]);
+fn joined(incarnation: u64, strategy: Strategy) -> One {
+    let mut one = One::new(config(incarnation, strategy), &[]);
     one.join("n0", &["n0", "n1", "n2"]);
     one
 }
@@ -70,10 +70,10 @@ fn inflated_incarnations_trigger_bumps_with_backoff() {
         let mut one = joined(100, strategy);
         let mut taken = Vec::new();
         for second in 0..3_600 {
-            let before = one.session();
+            let before = one.incarnation();
             one.run_for_ms(999);
-            one.hear("n2", &format!(r#""inc":1,"lives":{{"n0":{}}}"#, one.session() + 5));
-            if one.session() != before {
+            one.hear("n2", &format!(r#""inc":1,"lives":{{"n0":{}}}"#, one.incarnation() + 5));
+            if one.incarnation() != before {
                 taken.push(second);
             }
             // The node writes in each of these epochs, so each uses a row.
@@ -102,7 +102,11 @@ fn a_forged_incarnation_delays_its_node_but_loses_nothing() {
         let took_ms = sim.converge(60_000);
         assert!(took_ms <= 5_000, "{strategy:?}: {took_ms} ms");
         sim.fall_silent(60_000);
-        assert_eq!(sim.node(1).session(), 5_000_001, "{strategy:?}: the node was notified, and chose a higher session");
+        assert_eq!(
+            sim.node(1).incarnation(),
+            5_000_001,
+            "{strategy:?}: the node should have chosen a higher incarnation"
+        );
     }
 }
 
@@ -119,7 +123,7 @@ fn an_impossible_incarnation_is_rejected() {
             one.hear("n2", &format!(r#""inc":{WALL_US},"ord":1,"echoed":[1,{number},0]"#));
             one.hear("n1", &format!(r#""inc":{number},"sum":"{NOTHING}""#));
         }
-        assert_eq!(one.session(), WALL_US, "{strategy:?}");
+        assert_eq!(one.incarnation(), WALL_US, "{strategy:?}");
         assert_eq!(one.node().stats().refused_sessions, 10, "{strategy:?}");
         // Messages from the current incarnation of n1 are still accepted.
         one.hear("n1", &format!(r#""inc":{WALL_US},"digest":{{"n1@{WALL_US}":1}},"data":[["n1@{WALL_US}",0,7]]"#));
@@ -132,7 +136,7 @@ fn the_maximum_incarnation_exhausts_a_clockless_devices_name() {
     let mut one = joined(100, Strategy::Rumor);
     one.hear("n2", &format!(r#""inc":1,"lives":{{"n0":{INCARNATION_MAX}}}"#));
     assert!(one.node().is_name_used_up(), "the driver stops the node and reports why");
-    assert_eq!(one.session(), 100);
+    assert_eq!(one.incarnation(), 100);
 }
 
 #[test]
@@ -158,7 +162,11 @@ fn a_row_skipped_to_its_end_costs_a_bump_but_no_data() {
         for node in sim.nodes().take(3) {
             assert_eq!((node.digest(), node.store().set.len()), (sim.node(0).digest(), 6), "{strategy:?}");
         }
-        assert_eq!(sim.node(1).session(), 1_000_002, "{strategy:?}: one session, and no more");
+        assert_eq!(
+            sim.node(1).incarnation(),
+            1_000_002,
+            "{strategy:?}: the node should take exactly one new incarnation"
+        );
     }
 }
 
@@ -200,7 +208,7 @@ fn claims_on_own_cells_and_dots_are_ignored() {
             assert_eq!(one.ask(r#""type":"read""#)["value"], 6, "{strategy:?}: {claim}");
             assert!(one.node().stats().impostors > 0);
             // The node continues in a new epoch, for which nobody has claimed changes.
-            assert_eq!((one.session(), one.frontier("n0", 101)), (101, 1), "{strategy:?}: {claim}");
+            assert_eq!((one.incarnation(), one.frontier("n0", 101)), (101, 1), "{strategy:?}: {claim}");
         }
     }
 }
@@ -225,7 +233,7 @@ fn a_forged_counter_value_counts_without_divergence() {
             for node in sim.nodes().take(3) {
                 assert_eq!(node.digest(), sim.node(1).digest(), "{strategy:?} {number}: {}", sim.summary());
             }
-            assert_eq!(sim.node(0).session(), 1_000_001, "{strategy:?}");
+            assert_eq!(sim.node(0).incarnation(), 1_000_001, "{strategy:?}");
             // Additions still work, unless they move further beyond 64 bits. The same would hold if an honest node had
             // written the large number.
             let before = sim.node(2).store().counter.value();
@@ -249,7 +257,7 @@ fn repeated_forged_counter_values_cause_no_storm() {
         sim.partition(&[3]);
         let before = sim.counts().sent;
         for dot in 0..600 {
-            let present = sim.node(0).session();
+            let present = sim.node(0).incarnation();
             sim.ask(0, r#""type":"add","delta":1"#);
             forge(
                 &mut sim,
@@ -264,7 +272,7 @@ fn repeated_forged_counter_values_cause_no_storm() {
             sim.run_for_ms(1_000);
         }
         let sent = sim.counts().sent - before;
-        eprintln!("{strategy:?}: {sent} messages in ten minutes, {} sessions", sim.node(0).stats().sessions_taken);
+        eprintln!("{strategy:?}: {sent} messages in ten minutes, {} incarnations", sim.node(0).stats().sessions_taken);
         assert!(sim.node(0).stats().sessions_taken <= 11, "{strategy:?}");
         assert!(sent <= 600 * 40, "{strategy:?}: {sent} messages");
         // This exceeds the backoff before the last expected bump.
@@ -342,11 +350,11 @@ fn repeated_full_requests_are_limited_to_one_window() {
         assert!(bytes <= 2 * (64 << 10) + 1_000 * 260, "{strategy:?}: {bytes}");
         // A new incarnation is sent a window immediately, so each of the attacker's messages costs one window.
         let before = one.bytes();
-        for session in 2..=51 {
-            one.hear("n2", &format!(r#""inc":{session},"ord":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
+        for incarnation in 2..=51 {
+            one.hear("n2", &format!(r#""inc":{incarnation},"ord":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
         }
         let bytes = one.bytes() - before;
-        eprintln!("{strategy:?}: {bytes} bytes for fifty sessions");
+        eprintln!("{strategy:?}: {bytes} bytes for fifty incarnations");
         assert!(bytes <= 50 * ((64 << 10) + 2_000), "{strategy:?}: {bytes}");
     }
 }
@@ -581,7 +589,7 @@ fn two_processes_with_one_name_neither_race_nor_lose_data() {
         }
         let taken: Vec<u64> = ones.iter().map(|one| one.node().stats().sessions_taken).collect();
         let sizes: Vec<usize> = ones.iter().map(|one| one.node().store().set.len()).collect();
-        eprintln!("{strategy:?}: sessions taken {taken:?}, values {sizes:?}");
+        eprintln!("{strategy:?}: incarnations taken {taken:?}, values {sizes:?}");
         // The pauses are 1, 2, 4, …, 256 s, and then 300 s each.
         assert!(taken[0] <= 13 && taken[1] <= 13 && taken[2] == 0, "{strategy:?}: {taken:?}");
         assert_eq!(sizes[2], 600, "{strategy:?}: what was acknowledged and sent is there");
@@ -596,7 +604,7 @@ fn two_processes_with_one_name_need_incarnation_bumps() {
         one.join("n1", &["n0", "n1", "n2"]);
         peer.hear("n1", r#""inc":9,"digest":{"n1@9":1},"data":[["n1@9",0,77]]"#);
         one.hear("n0", r#""inc":1,"lives":{"n1":9}"#);
-        one.session() > 9
+        one.incarnation() > 9
     };
     assert_eq!((heard(&[]), heard(&[Rule::HigherSession])), (true, false));
 }

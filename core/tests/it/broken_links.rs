@@ -84,7 +84,7 @@ fn write(sim: &mut Sim, at: usize) -> u64 {
 /// How many of the changes of `writer` are on node `at`.
 fn frontier(sim: &Sim, at: usize, writer: usize) -> u64 {
     let rows = &sim.node(at).replica().causality.rows;
-    rows.find(sim.node(writer).me(), sim.node(writer).session()).map_or(0, |row| rows.get(row).frontier)
+    rows.find(sim.node(writer).me(), sim.node(writer).incarnation()).map_or(0, |row| rows.get(row).frontier)
 }
 
 /// Makes `count` writes, `STEP_MS` apart, on the `writers` in turn. Returns the longest time until a write had reached

@@ -15,9 +15,9 @@ const WRONG: [i64; 6] = [61_000_000, HOUR_US, 70 * YEAR_US, -HOUR_US, -24 * YEAR
 
 /// Restarts a node with an incarnation from its clock, as real processes do.
 fn restart(sim: &mut Sim, at: usize, ahead_us: i64) {
-    let session = (EPOCH_US + sim.now_us()).saturating_add_signed(ahead_us);
+    let incarnation = (EPOCH_US + sim.now_us()).saturating_add_signed(ahead_us);
     sim.set_clock(at, Some(ahead_us));
-    sim.restart(at, Some(session));
+    sim.restart(at, Some(incarnation));
 }
 
 /// Makes a change of each kind, identified by `number`.

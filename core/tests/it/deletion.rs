@@ -228,8 +228,8 @@ fn overtaken(without: &[Rule]) -> bool {
     one.join("n1", &["n1", "n2", "n3"]);
     let view = view(&[("n1", 1), ("n2", 5), ("n3", 6)]);
     let nothing = "0".repeat(32);
-    for (peer, session) in [("n2", 5), ("n3", 6)] {
-        one.hear(peer, &format!(r#""inc":{session},"sum":"{nothing}","agree":"{view}","msg_id":1"#));
+    for (peer, incarnation) in [("n2", 5), ("n3", 6)] {
+        one.hear(peer, &format!(r#""inc":{incarnation},"sum":"{nothing}","agree":"{view}","msg_id":1"#));
     }
     one.update(Change::Delete { key: KEY });
     // Two rounds start after the deletion.

@@ -76,25 +76,25 @@ fn a_timed_out_client_gets_no_late_reply() {
 #[test]
 fn a_restart_keeps_the_row_and_acknowledged_writes() {
     let mut disk = Disk::default();
-    for session in 1..50 {
-        let mut node = node(&disk, 5, r#"["n1"]"#, at(session));
-        sync(&mut node, &mut disk, at(session));
-        said(&mut node, at(session));
+    for incarnation in 1..50 {
+        let mut node = node(&disk, 5, r#"["n1"]"#, at(incarnation));
+        sync(&mut node, &mut disk, at(incarnation));
+        said(&mut node, at(incarnation));
         let member = node.member().unwrap();
-        assert_eq!((member.session(), member.replica().causality.rows.len()), (4 + session, 1));
-        assert_eq!(member.store().counter.value(), 3 * i128::from(session - 1));
-        assert_eq!(member.store().set.len() as u64, session - 1);
+        assert_eq!((member.incarnation(), member.replica().causality.rows.len()), (4 + incarnation, 1));
+        assert_eq!(member.store().counter.value(), 3 * i128::from(incarnation - 1));
+        assert_eq!(member.store().set.len() as u64, incarnation - 1);
         for body in [
             r#""type":"add","delta":3"#.to_owned(),
-            format!(r#""type":"broadcast","message":"v{session}""#),
-            format!(r#""type":"write","key":"k","value":{session}"#),
+            format!(r#""type":"broadcast","message":"v{incarnation}""#),
+            format!(r#""type":"write","key":"k","value":{incarnation}"#),
         ] {
-            assert!(ask(&mut node, at(session), &body).is_empty());
+            assert!(ask(&mut node, at(incarnation), &body).is_empty());
         }
-        sync(&mut node, &mut disk, at(session));
-        assert_eq!(said(&mut node, at(session)).len(), 3);
+        sync(&mut node, &mut disk, at(incarnation));
+        assert_eq!(said(&mut node, at(incarnation)).len(), 3);
         let (value, _) = node.member().unwrap().store().map.get(Value::Text("k")).unwrap();
-        assert_eq!(value, Value::Int(session as i64));
+        assert_eq!(value, Value::Int(incarnation as i64));
     }
 }
 
@@ -273,7 +273,7 @@ fn a_restored_backup_starts_a_new_epoch_before_reusing_a_dot() {
         sync(&mut restored, &mut disk, at(ms));
     }
     let member = restored.member().unwrap();
-    assert_eq!((member.session(), member.store().counter.value(), member.store().set.len()), (901, 13, 1));
+    assert_eq!((member.incarnation(), member.store().counter.value(), member.store().set.len()), (901, 13, 1));
     ask(&mut restored, at(8_000), r#""type":"add","delta":5"#);
     for ms in 8_000..12_000 {
         sync(&mut restored, &mut disk, at(ms));
@@ -402,8 +402,8 @@ impl Crashes {
         }
     }
 
-    fn come_back(&mut self, session: u64) -> Node<Heap> {
-        let node = node(&self.disk, session, r#"["n1","n2"]"#, at(self.ms));
+    fn come_back(&mut self, incarnation: u64) -> Node<Heap> {
+        let node = node(&self.disk, incarnation, r#"["n1","n2"]"#, at(self.ms));
         self.told.check(&node, self.seed);
         node
     }
@@ -465,8 +465,8 @@ impl Crashes {
         let mut lines = said(node, at(self.ms));
         if self.rng.chance(8) {
             self.shown += 1;
-            let session = node.member().unwrap().session() + self.rng.below(3);
-            shows(node, at(self.ms), "n2", session, 1);
+            let incarnation = node.member().unwrap().incarnation() + self.rng.below(3);
+            shows(node, at(self.ms), "n2", incarnation, 1);
             lines.extend(said(node, at(self.ms)));
         }
         self.told.hears(&lines);

@@ -121,7 +121,7 @@ fn live_on(records: &[u8]) {
 
 #[test]
 fn arbitrary_numbers_in_a_log_cause_no_panic() {
-    const SESSION: u8 = 2;
+    const INCARNATION: u8 = 2;
     const CHANGES: u8 = 3;
     const STATE: u8 = 4;
     const COVERED: u8 = 5;
@@ -133,9 +133,9 @@ fn arbitrary_numbers_in_a_log_cause_no_panic() {
     let logs = [
         ("changes from 0 without an entry", record(CHANGES, &[0, 5, 0], &[0xff])),
         ("changes from 0", record(CHANGES, &[0, 5, 0], &entry)),
-        ("the largest session", record(SESSION, &[max, 5, 0, 0], &[])),
-        ("the largest epoch", record(SESSION, &[7, max, 0, 0], &[])),
-        ("the largest stamps", record(SESSION, &[7, 5, max, max], &[])),
+        ("the largest incarnation", record(INCARNATION, &[max, 5, 0, 0], &[])),
+        ("the largest epoch", record(INCARNATION, &[7, max, 0, 0], &[])),
+        ("the largest stamps", record(INCARNATION, &[7, 5, max, max], &[])),
         ("the largest frontier", record(COVERED, &[0, 5, max], &[])),
         ("two of them", [record(COVERED, &[0, 5, max], &[]), record(COVERED, &[1, 5, max], &[])].concat()),
         ("the largest frontier of a peer", record(COVERED, &[1, 7, max], &[])),
@@ -145,7 +145,7 @@ fn arbitrary_numbers_in_a_log_cause_no_panic() {
         ("a checkpoint from batch 0", record(WHOLE, &[0, 5], &[])),
         ("state at the end of all dots", record(STATE, &[0, 5, max - 1], &entry)),
         ("a skip to the end of all dots", record(STATE, &[1, 7, 3], &skip)),
-        ("more rows than fit", [rows(70), record(SESSION, &[7, 99, 0, 0], &[])].concat()),
+        ("more rows than fit", [rows(70), record(INCARNATION, &[7, 99, 0, 0], &[])].concat()),
     ];
     let panics = |(_, log): &&(&str, Vec<u8>)| std::panic::catch_unwind(|| live_on(log)).is_err();
     let failed: Vec<_> = logs.iter().filter(panics).map(|(what, _)| what).collect();
@@ -192,7 +192,7 @@ fn a_node_without_a_free_row_recovers_acknowledged_writes() {
         lines.extend(said(&mut node, at(ms)));
         made += count(&lines, "add_ok");
         refused += count(&lines, "version vector full");
-        let larger = node.member().unwrap().session() + 10;
+        let larger = node.member().unwrap().incarnation() + 10;
         shows(&mut node, at(ms), "n2", larger, 1);
         ms += 40_000;
         node.handle_timeout(at(ms));
@@ -271,7 +271,7 @@ fn a_restored_backup_waits_for_the_most_advanced_peer() {
     assert_eq!(write(&mut node, &mut disk, at(5_002)), None, "the change would get the dot of the second one");
     shows(&mut node, at(5_003), "n3", 5, 2);
     node.handle_timeout(at(5_100));
-    assert!(node.member().unwrap().session() > 900);
+    assert!(node.member().unwrap().incarnation() > 900);
     let refused = said(&mut node, at(5_100));
     assert_eq!(count(&refused, "the write was not applied"), 1, "{refused:?}");
 }
@@ -316,7 +316,7 @@ fn an_incarnation_bump_succeeds_despite_constant_batches() {
         }
         said(&mut node, at(ms));
     }
-    assert!(node.member().unwrap().session() > 77);
+    assert!(node.member().unwrap().incarnation() > 77);
 }
 
 #[test]

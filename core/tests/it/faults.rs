@@ -11,8 +11,8 @@ use crate::support::one::{One, config, view};
 const NOTHING: &str = "00000000000000000000000000000000";
 
 /// Returns a node in this incarnation that has handled these lines.
-fn node(session: u64, strategy: Strategy, without: &[Rule], lines: &str) -> One {
-    let mut one = One::new(config(session, strategy), without);
+fn node(incarnation: u64, strategy: Strategy, without: &[Rule], lines: &str) -> One {
+    let mut one = One::new(config(incarnation, strategy), without);
     one.lines(lines);
     one
 }
@@ -183,16 +183,16 @@ fn a_node_bumps_above_a_higher_incarnation_of_its_name() {
     ];
     for strategy in Strategy::ALL {
         for place in places {
-            let session = |without: &[Rule]| {
+            let incarnation = |without: &[Rule]| {
                 let mut one = node(5, strategy, without, "");
                 one.join("n1", &["n1", "n2"]);
                 one.run_for_ms(1_000);
                 one.hear("n2", place);
                 one.ask(r#""type":"broadcast","message":1"#);
-                (one.session(), one.frontier("n1", 10), one.frontier("n1", 5))
+                (one.incarnation(), one.frontier("n1", 10), one.frontier("n1", 5))
             };
-            assert_eq!(session(&[]), (10, 1, 0), "{strategy:?}: {place}");
-            assert_eq!(session(&[Rule::HigherSession]), (5, 0, 1), "{strategy:?}: {place}");
+            assert_eq!(incarnation(&[]), (10, 1, 0), "{strategy:?}: {place}");
+            assert_eq!(incarnation(&[Rule::HigherSession]), (5, 0, 1), "{strategy:?}: {place}");
         }
     }
 }

@@ -85,15 +85,15 @@ fn a_backward_clock_jump_costs_one_incarnation() {
             sim.restart(1, Some(500));
             broadcast(&mut sim, 1, 2);
             sim.run_for_ms(120_000);
-            let session = sim.node(1).gossip().session();
+            let incarnation = sim.node(1).gossip().incarnation();
             let sizes: Vec<usize> = sim.nodes().map(|node| node.store().set.len()).collect();
-            (session, sizes, sim.is_silent())
+            (incarnation, sizes, sim.is_silent())
         };
         // The node started as incarnation 1,000,001, and learns that number as incarnation 500.
         assert_eq!(end(&[]), (1_000_002, vec![2, 2, 2], true), "{strategy:?}");
-        let (session, sizes, silent) = end(&[Rule::HigherSession]);
+        let (incarnation, sizes, silent) = end(&[Rule::HigherSession]);
         // The node stays in an older incarnation, so its headers are never trusted.
-        assert_eq!((session, sizes, silent), (500, vec![2, 1, 2], false), "{strategy:?}");
+        assert_eq!((incarnation, sizes, silent), (500, vec![2, 1, 2], false), "{strategy:?}");
     }
 }
 

@@ -134,7 +134,7 @@ impl Challenge {
             Payload::Read { invoked_us } => {
                 let rows = &self.nodes.get(at).unwrap().replica().causality.rows;
                 let frontier = |(_, writer): (usize, &Member<Heap>)| {
-                    rows.find(writer.me(), writer.session()).map_or(0, |row| rows.get(row).frontier)
+                    rows.find(writer.me(), writer.incarnation()).map_or(0, |row| rows.get(row).frontier)
                 };
                 let frontiers: Vec<u64> = self.nodes.iter().map(frontier).collect();
                 for element in self.elements.iter_mut().filter(|element| frontiers[element.writer] < element.seq) {

@@ -103,7 +103,7 @@ impl Load {
                         marks.retain(|mark| mark.node != node);
                         for other in (0..NODES).filter(|other| *other != node) {
                             let replica = sim.node(other).replica();
-                            let (life, seq) = (sim.node(other).session(), replica.own_seq());
+                            let (life, seq) = (sim.node(other).incarnation(), replica.own_seq());
                             let mut held = [true; NODES];
                             held[node] = false;
                             marks.push(Mark { node: other, life, seq, at_us: due_us, held });
@@ -118,7 +118,7 @@ impl Load {
             written += key.len() + value.len() + 40;
             let (life, dot) = sim.with(node, |node, now| {
                 let change = Change::Write { key: Value::Text(&key), value: Value::Text(&value) };
-                (node.session(), node.update(now, change).unwrap().unwrap())
+                (node.incarnation(), node.update(now, change).unwrap().unwrap())
             });
             if op >= UNMEASURED && op % MARKED == 0 {
                 marks.push(Mark { node, life, seq: dot.seq, at_us: due_us, held: [false; NODES] });

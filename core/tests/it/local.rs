@@ -448,7 +448,7 @@ fn unanswered_lines_before_init_are_counted() {
     assert_eq!(bench.drain(), Vec::<String>::new());
     assert_eq!(bench.ask(&json!({"type": "read"}))["code"], 11);
     assert_eq!((bench.node.stats().sink_full, bench.node.poll_timeout()), (1, None));
-    assert_eq!((bench.node.session(), bench.node.is_name_used_up()), (7, false));
+    assert_eq!((bench.node.incarnation(), bench.node.is_name_used_up()), (7, false));
 }
 
 /// A sink that is always full.

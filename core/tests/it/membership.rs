@@ -512,7 +512,7 @@ fn a_leaving_node_does_not_count_a_departed_one_as_a_member() {
     for strategy in Strategy::ALL {
         let mut cluster = cluster(4, 4, with(strategy), 1);
         cluster.run_for_ms(3_000);
-        let session = cluster.node(1).member().unwrap().session();
+        let incarnation = cluster.node(1).member().unwrap().incarnation();
         ask(&mut cluster, 1, json!({"type": "leave"}));
         cluster.run_for_ms(20_000);
         cluster.crash(1);
@@ -520,9 +520,9 @@ fn a_leaving_node_does_not_count_a_departed_one_as_a_member() {
         ask(&mut cluster, 3, json!({"type": "leave"}));
         assert_eq!(members(&cluster, 3), ["n0", "n2", "n3"]);
         // This late message was sent before the node left.
-        let row = format!("n1@{session}");
+        let row = format!("n1@{incarnation}");
         let mut body =
-            json!({"type": "gossip", "inc": session, "sum": "1".repeat(32), "agree": "2".repeat(16), "msg_id": 99});
+            json!({"type": "gossip", "inc": incarnation, "sum": "1".repeat(32), "agree": "2".repeat(16), "msg_id": 99});
         body["digest"] = json!({row.as_str(): 1});
         body["data"] = json!([[row, 0, ["@", "n3", 4]]]);
         let late = json!({"src": "n1", "dest": "n3", "body": body}).to_string();

@@ -208,7 +208,7 @@ fn random_run(seed: u64, strategy: Strategy) {
                 }
                 4..7 => {
                     sim.with(node, |member, now| member.insert_into_set(now, "s", &element)).unwrap();
-                    let me = format!("n{node}@{}", sim.node(node).session());
+                    let me = format!("n{node}@{}", sim.node(node).incarnation());
                     let (key, _, stamp_us) = sim
                         .node(node)
                         .store()

@@ -133,7 +133,7 @@ impl Sites {
     /// How many of the changes of `writer` are on node `at`.
     fn frontier(&self, at: usize, writer: usize) -> u64 {
         let causality = &self.node(at).replica().causality;
-        let row = causality.rows.find(self.node(writer).me(), self.node(writer).session());
+        let row = causality.rows.find(self.node(writer).me(), self.node(writer).incarnation());
         row.map_or(0, |row| causality.rows.get(row).frontier)
     }
 

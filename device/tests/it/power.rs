@@ -18,9 +18,9 @@ const IDS: [&str; 2] = ["house", "meter"];
 type Node<'n> = Device<'n, Meter, Flash, 3, { buffer_bytes(&Meter::LIMITS) }>;
 
 #[test]
-fn power_cuts_keep_the_count_and_reuse_no_session() {
+fn power_cuts_keep_the_count_and_reuse_no_incarnation() {
     let flash = Flash::new(4);
-    let (mut known, mut session) = (0, 0);
+    let (mut known, mut incarnation) = (0, 0);
     for start in 1_usize..=5_000 {
         // The first start is not interrupted, so that the meter records its first epoch.
         flash.cut_after((start > 1).then_some(1 + start * 37 % 700));
@@ -35,8 +35,8 @@ fn power_cuts_keep_the_count_and_reuse_no_session() {
         assert!((known..=known + 1).contains(&value), "start {start}: {value} instead of {known}");
         known = value;
         if !flash.is_off() {
-            assert!(node.member().session() > session, "start {start}");
-            session = node.member().session();
+            assert!(node.member().incarnation() > incarnation, "start {start}");
+            incarnation = node.member().incarnation();
             assert_eq!(node.member().gossip().epoch(), 1, "start {start}");
         }
         for _ in 0..20 {
@@ -83,7 +83,7 @@ fn small_or_worn_flash_is_rejected_and_nothing_is_sent() {
 fn a_frame_that_is_too_small_is_rejected_and_the_minimum_works() {
     let start = |me, flash: &Flash, frame_bytes| {
         let (place, now) = (Box::leak(Box::new(None)), Now::monotonic_ms(0));
-        // The highest sessions have the longest headers.
+        // The highest incarnations have the longest headers.
         let config = Config { incarnation: 1 << 40, ..Config::default() };
         Node::new(place, config, me, IDS, SECRET, flash.clone(), frame_bytes, now)
     };

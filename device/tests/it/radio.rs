@@ -83,7 +83,7 @@ impl Machine for Node {
         match self {
             Self::Sensor(device, _) => match device.receive(now, &mut datagram) {
                 Err(Refused::Rejected(why)) => Err(why),
-                // The sender's new session is not known yet, or this is a late duplicate.
+                // The sender's new incarnation is not known yet, or this is a late duplicate.
                 Ok(()) | Err(_) => Ok(()),
             },
             Self::Gate(member, seal) if !datagram.is_empty() => {

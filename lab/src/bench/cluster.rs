@@ -26,7 +26,7 @@ enum State {
 struct Member {
     state: State,
     /// The number of its current or most recent process.
-    session: usize,
+    incarnation: usize,
     /// The number of lines delivered to this process.
     lines: u64,
     /// When the first line was delivered.
@@ -65,7 +65,7 @@ impl Cluster {
     pub(super) fn new(settings: &Settings) -> Self {
         let member = Member {
             state: State::Down,
-            session: 0,
+            incarnation: 0,
             lines: 0,
             first_us: 0,
             has_used_disk: false,
@@ -96,8 +96,8 @@ impl Cluster {
     }
 
     /// The number of a node's current process.
-    pub(super) fn session(&self, node: usize) -> usize {
-        self.members[node].session
+    pub(super) fn incarnation(&self, node: usize) -> usize {
+        self.members[node].incarnation
     }
 
     pub(super) fn up_count(&self) -> usize {
@@ -111,7 +111,7 @@ impl Cluster {
         // An earlier process may have written to the disk once it received its first line, `init`.
         member.has_used_disk |= self.has_disks && member.lines > 0;
         member.state = State::Starting;
-        member.session += 1;
+        member.incarnation += 1;
         member.lines = 0;
         member.muted = false;
         member.unanswered_us = None;

@@ -26,7 +26,7 @@ impl Bench {
                 continue;
             }
             let is_accepted = match from {
-                None => !self.cluster.is_down(to) && payload.session == Some(self.cluster.session(to)),
+                None => !self.cluster.is_down(to) && payload.incarnation == Some(self.cluster.incarnation(to)),
                 Some(from) if from < self.settings.seats() && self.backlogs.is_none() => self.cluster.is_up(to),
                 Some(_) => self.cluster.has_received_init(to),
             };

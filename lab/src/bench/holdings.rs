@@ -301,10 +301,10 @@ impl Holdings {
     }
 
     /// Records what a message reveals about its sender's epoch: its name and latest sequence number. With a disk, the
-    /// name is older than the session; it is the newest name that no earlier epoch has.
-    fn name(&mut self, from: usize, epoch: EpochId, session: Option<u64>, own_rows: &[(u64, u64)]) {
-        if let Some(session) = session {
-            self.named.insert((from, session), epoch);
+    /// name is older than the incarnation; it is the newest name that no earlier epoch has.
+    fn name(&mut self, from: usize, epoch: EpochId, incarnation: Option<u64>, own_rows: &[(u64, u64)]) {
+        if let Some(incarnation) = incarnation {
+            self.named.insert((from, incarnation), epoch);
         }
         let is_own = |(name, _): &&(u64, u64)| self.named.get(&(from, *name)).is_none_or(|other| *other == epoch);
         let Some((name, seq)) = own_rows.iter().filter(is_own).max() else { return };

@@ -80,7 +80,7 @@ impl Bench {
             self.cluster.holdings.follows_values(),
             self.cluster.holdings.has_two_cells(),
         );
-        if let Some(wrong) = self.numbers.sends(from, self.cluster.session(from), &seen) {
+        if let Some(wrong) = self.numbers.sends(from, self.cluster.incarnation(from), &seen) {
             self.complain(from, Misdeed::NumberTwice, format!("{wrong}: {}", shown(line)));
         }
         let carried = self.cluster.holdings.sends(from, seen);
@@ -94,7 +94,7 @@ impl Bench {
                 framed
             }
         };
-        let payload = Payload { line, carried: Some(Arc::new(carried)), message, session: None };
+        let payload = Payload { line, carried: Some(Arc::new(carried)), message, incarnation: None };
         let lost = self.network.counts().lost;
         self.network.send(self.now, from, to, bytes, payload);
         if self.network.counts().lost > lost {
@@ -126,7 +126,13 @@ impl Bench {
         self.trace.messages.push(sent);
         self.trace.journeys.leaves(Vec::new());
         let message = Some(self.trace.messages.len() - 1);
-        self.network.send_reliably(self.now, from, to, bytes, Payload { line, carried: None, message, session: None });
+        self.network.send_reliably(
+            self.now,
+            from,
+            to,
+            bytes,
+            Payload { line, carried: None, message, incarnation: None },
+        );
     }
 
     fn handle_reply(&mut self, node: usize, client: usize, body: &str, line: &[u8]) {
@@ -205,7 +211,7 @@ impl Bench {
             self.abort.get_or_insert_with(|| format!("{name} rejected init"));
             return;
         }
-        let is_restart = self.backlogs.is_some() && self.cluster.session(node) > 1;
+        let is_restart = self.backlogs.is_some() && self.cluster.incarnation(node) > 1;
         if self.settings.workload.data_type().needs_topology() && !is_restart {
             let line = self.clients.topology(self.now, node, &self.settings);
             self.send_request(node, line);

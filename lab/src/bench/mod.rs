@@ -109,7 +109,7 @@ struct Payload {
     /// For a message between nodes, its index in the trace.
     message: Option<usize>,
     /// The process that a client is connected to. The connection closes when that process exits.
-    session: Option<usize>,
+    incarnation: Option<usize>,
 }
 
 /// Live statistics for a progress bar.
@@ -425,7 +425,7 @@ impl Bench {
         self.network.send_from_client(
             self.now,
             node,
-            Payload { line, carried: None, message: None, session: Some(self.cluster.session(node)) },
+            Payload { line, carried: None, message: None, incarnation: Some(self.cluster.incarnation(node)) },
         );
     }
 

@@ -1,4 +1,4 @@
-//! Checks in gossip messages that session numbers and sequence numbers are never reused, and that timestamps never
+//! Checks in gossip messages that incarnation numbers and sequence numbers are never reused, and that timestamps never
 //! decrease from one change to the next.
 //!
 //! One change may have an older timestamp: a repeated deletion carries the timestamp of the late write that it removes.
@@ -12,14 +12,14 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::observe::{Change, Observed};
 
-/// The maximum number of changes remembered. Beyond it, only sessions are checked.
+/// The maximum number of changes remembered. Beyond it, only incarnations are checked.
 const CHANGES_MAX: usize = 1 << 20;
 const RECENT_CHANGES: usize = 512;
 
 #[derive(Debug)]
 pub(super) struct Numbers {
-    /// The process that first used each session of a node.
-    sessions: HashMap<(usize, u64), usize>,
+    /// The process that first used each incarnation of a node.
+    incarnations: HashMap<(usize, u64), usize>,
     /// Changes by node, epoch and sequence number.
     changes: BTreeMap<(usize, u64, u64), (u64, Option<u64>)>,
     /// Some of these changes, indexed by their content. Each is sent many times, and the lookup above is slow.
@@ -34,7 +34,7 @@ impl Numbers {
         Self {
             stamps_may_decrease,
             recent: vec![None; RECENT_CHANGES],
-            sessions: HashMap::new(),
+            incarnations: HashMap::new(),
             changes: BTreeMap::new(),
             stamps: HashSet::new(),
         }
@@ -43,19 +43,19 @@ impl Numbers {
     /// Checks a message sent by process `process` of a node, and describes any violation.
     pub(super) fn sends(&mut self, node: usize, process: usize, seen: &Observed) -> Option<String> {
         let mut wrong = None;
-        if let Some(session) = seen.incarnation {
-            let first = *self.sessions.entry((node, session)).or_insert(process);
+        if let Some(incarnation) = seen.incarnation {
+            let first = *self.incarnations.entry((node, incarnation)).or_insert(process);
             if first != process {
-                wrong = Some(format!("session {session} was already used by an earlier process"));
+                wrong = Some(format!("incarnation {incarnation} was already used by an earlier process"));
             }
         }
         seen.changes.iter().filter_map(|change| self.check_change(change)).last().or(wrong)
     }
 
-    /// Clears the records of a node that lost its disk and whose clock may be wrong. It may reuse a session until its
+    /// Clears the records of a node that lost its disk and whose clock may be wrong. It may reuse an incarnation until its
     /// peers correct it.
     pub(super) fn forget(&mut self, node: usize) {
-        self.sessions.retain(|(other, _), _| *other != node);
+        self.incarnations.retain(|(other, _), _| *other != node);
         self.recent.fill(None);
         self.changes.retain(|(other, _, _), _| *other != node);
     }
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_belongs_to_one_process() {
+    fn an_incarnation_belongs_to_one_process() {
         let mut numbers = Numbers::new(false);
         assert_eq!(numbers.sends(1, 0, &change(1, 1, None)), None);
         assert_eq!(numbers.sends(2, 1, &change(1, 1, None)), None);

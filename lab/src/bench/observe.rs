@@ -27,7 +27,7 @@ pub(super) struct Observed {
     pub rows: Rows,
     /// The individual changes, except superseded ones.
     pub changes: Vec<Change>,
-    /// The session of the sender.
+    /// The incarnation of the sender.
     pub incarnation: Option<u64>,
     /// Whether the sender has switched to feature level 1.
     pub is_level_1: bool,
@@ -81,8 +81,11 @@ pub(super) fn inspect_message(line: &[u8], values: bool, two_cells: bool) -> Obs
     if message.decode(line).is_ok()
         && let Inbound::Ours(Received { header, .. }) = Inbound::decode(Kind::Gossip, &message)
     {
-        let sender =
-            Observed { incarnation: Some(header.session), is_level_1: header.level.is_some(), ..Observed::default() };
+        let sender = Observed {
+            incarnation: Some(header.incarnation),
+            is_level_1: header.level.is_some(),
+            ..Observed::default()
+        };
         // The lists of a probe describe dots, and transfer none.
         if header.level.is_some_and(|level| level.probe.is_some()) {
             return sender;

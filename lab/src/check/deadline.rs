@@ -19,9 +19,9 @@ const PARTITION_BOUND_US: Micros = 6 * SECOND;
 const PATIENT_BOUND_US: Micros = 10 * SECOND;
 const IMPATIENT_NODES: usize = 5;
 /// The bound after message loss or a pause, measured from the last operation; a paused process may drop its queued
-/// input. The same bound applies after the first message of the last new session.
+/// input. The same bound applies after the first message of the last new incarnation.
 const LOSS_BOUND_US: Micros = 15 * SECOND;
-/// A new session starts sending at the first message after `init`, or unprompted after this time.
+/// A new incarnation starts sending at the first message after `init`, or unprompted after this time.
 pub(crate) const FIRST_MESSAGE_TIMEOUT_US: Micros = 12 * SECOND;
 /// Peers probe a node with increasing backoff once it has been unreachable for this long.
 const BACKOFF_AFTER_US: Micros = 20 * SECOND;
@@ -97,7 +97,7 @@ impl Deadline {
                     let first_message = trace.messages[later..].iter().find(|message| message.from as usize == node);
                     let latest = fault.at_us + FIRST_MESSAGE_TIMEOUT_US;
                     let first_message_us = first_message.map_or(latest, |message| message.sent_us.min(latest));
-                    extend(first_message_us + scaled(LOSS_BOUND_US), "after the first message of a new session");
+                    extend(first_message_us + scaled(LOSS_BOUND_US), "after the first message of a new incarnation");
                 }
                 FaultChange::Member { .. } => {
                     extend(fault.at_us.max(calm) + scaled(LOSS_BOUND_US), "after a membership change");

@@ -53,12 +53,12 @@ pub(super) struct Options {
     #[arg(long, default_value_t = 0, value_name = "N")]
     duplicates: u8,
 
-    /// Maximum number of crashes. The node restarts immediately with empty memory, a higher session number, and its
+    /// Maximum number of crashes. The node restarts immediately with empty memory, a higher incarnation number, and its
     /// disk if it has one
     #[arg(long, default_value_t = 1, value_name = "N")]
     crashes: u8,
 
-    /// Maximum number of crashes after which the node has a lower session number, because its wall clock was set back
+    /// Maximum number of crashes after which the node has a lower incarnation number, because its wall clock was set back
     #[arg(long, default_value_t = 0, value_name = "N")]
     crashes_behind: u8,
 

@@ -14,7 +14,7 @@
 //! A node is a function of its inputs and their times, so their hash (`hash`, 128 bits) represents everything that
 //! determines its behaviour: its values, its knowledge of peers, its timers and its random numbers. Two states are
 //! equal if all nodes have the same inputs and clocks, the same messages are in flight, the same faults and writes
-//! remain, and all ended sessions had the same inputs. Steps at different nodes therefore commute, and two copies of a
+//! remain, and all ended incarnations had the same inputs. Steps at different nodes therefore commute, and two copies of a
 //! message count as one choice. States that differ only in node names are not merged, because names determine ranks and
 //! random numbers.
 //!
@@ -164,9 +164,9 @@ pub struct Options {
     pub losses: u8,
     /// Messages that may arrive twice.
     pub duplicates: u8,
-    /// Crashes after which the node has a higher session number.
+    /// Crashes after which the node has a higher incarnation number.
     pub crashes: u8,
-    /// Crashes after which the node has a lower session number.
+    /// Crashes after which the node has a lower incarnation number.
     pub crashes_behind: u8,
     /// Whether nodes have disks that survive crashes.
     pub disks: bool,

@@ -15,17 +15,17 @@ pub(super) fn member<S: Application>(node: &Node<S>) -> &Member<S> {
 }
 
 /// The node's incarnation number.
-pub(super) fn session<S: Application>(node: &Node<S>) -> u64 {
-    node.session()
+pub(super) fn incarnation<S: Application>(node: &Node<S>) -> u64 {
+    node.incarnation()
 }
 
-/// The newest session of member `of` in the node's view, if any.
-pub(super) fn view_session<S: Application>(node: &Node<S>, of: usize) -> Option<u64> {
+/// The newest incarnation of member `of` in the node's view, if any.
+pub(super) fn view_incarnation<S: Application>(node: &Node<S>, of: usize) -> Option<u64> {
     let members = &member(node).replica().causality.members;
     // If all nodes were initial members, the node's indices match those of the search.
     let (id, same) = (IDS[of], NodeIndex(of as u32));
     let found = if members.id(same) == id { Some(same) } else { members.find(id) };
-    member(node).gossip().session_of(found?)
+    member(node).gossip().incarnation_of(found?)
 }
 
 /// Maps a node's own index for a member to that member's number in the search.

@@ -14,8 +14,8 @@ pub(super) struct Packet {
     pub(super) hash: u128,
     /// The numbers above [`NUMBER`] in its entries.
     pub(super) numbers: Vec<u64>,
-    /// The sender's session, the message's number in that session, and the digest that it reports.
-    pub(super) session: u64,
+    /// The sender's incarnation, the message's number in that incarnation, and the digest that it reports.
+    pub(super) incarnation: u64,
     pub(super) number: u64,
     pub(super) sum: Sum,
 }
@@ -29,7 +29,7 @@ impl Packet {
             line: line.into(),
             hash,
             numbers: Vec::new(),
-            session: 0,
+            incarnation: 0,
             number: 0,
             sum: Sum::default(),
         };
@@ -39,7 +39,7 @@ impl Packet {
             let (part, after) = (&rest[..at], &rest[at + 1..]);
             rest = after;
             match part {
-                b"inc" => packet.session = digits(after, 10) as u64,
+                b"inc" => packet.incarnation = digits(after, 10) as u64,
                 b"msg_id" => packet.number = digits(after, 10) as u64,
                 b"sum" => {
                     let sum = digits(after, 16);
@@ -94,7 +94,7 @@ mod tests {
             r#"{{"src": "n0", "dest": "n1", "body": {{"type": "gossip", "inc": 10, "sum": "{sum}", "data": {entries}, "full": true, "want": 1, "msg_id": 7000009}}}}"#
         );
         let packet = Packet::new(0, 1, line.as_bytes(), 3);
-        assert_eq!((packet.session, packet.number), (10, 7_000_009));
+        assert_eq!((packet.incarnation, packet.number), (10, 7_000_009));
         assert_eq!(packet.sum, Sum { vector: 0x9aae_8ebd_4423_987d, state: 0x0301_9af5_dcb3_166a });
         assert_eq!(packet.numbers, [7_000_001, 7_000_002, 1_700_000_000_000_000]);
         assert!(Packet::new(0, 1, br#"{"inc": 1, "msg_id": 2}"#, 3).numbers.is_empty());

@@ -33,8 +33,8 @@ pub(super) struct Snapshot<S: Application> {
     /// The hash of all inputs and their times, which determine the node's behaviour.
     pub(super) history: u128,
     /// The incarnation number.
-    pub(super) session: u64,
-    /// Each member's session in the node's view.
+    pub(super) incarnation: u64,
+    /// Each member's incarnation in the node's view.
     pub(super) view: [Option<u64>; NODES_MAX],
     /// A bitmap of the members that the node knows.
     pub(super) members: u8,
@@ -47,7 +47,7 @@ pub(super) struct Snapshot<S: Application> {
     pub(super) tombstones: usize,
     /// Its next timer deadline, on its own clock.
     pub(super) due_us: Option<u64>,
-    /// The session and number of the newest message from each member.
+    /// The incarnation and number of the newest message from each member.
     newest: [(u64, u64); NODES_MAX],
     /// The sender of the message just received, if that is the sender's newest message and reports a different state.
     pub(super) other_shown: Option<usize>,
@@ -74,7 +74,7 @@ macro_rules! with_node {
     };
 }
 
-/// The states that a session has had, latest first.
+/// The states that an incarnation has had, latest first.
 pub(super) struct Held {
     sum: Sum,
     before: Option<Rc<Held>>,
@@ -206,16 +206,16 @@ impl<S: Application> StepCache<S> {
 pub(super) fn boot<S: Application>(
     recipe: &Recipe,
     at: usize,
-    session: u64,
+    incarnation: u64,
     clock_us: u64,
     mut disk: Disk,
     list: u8,
     cache: &mut StepCache<S>,
 ) -> Rc<StepResult<S>> {
-    let history = hash::word(hash::word(hash::word(disk.hash(), at as u64), session), clock_us);
+    let history = hash::word(hash::word(hash::word(disk.hash(), at as u64), incarnation), clock_us);
     let history = hash::word(history, u64::from(list));
     cache.get_or_compute(history, |mut collector| {
-        let config = Config { incarnation: session, ..recipe.configs[at] };
+        let config = Config { incarnation, ..recipe.configs[at] };
         let mut node = AnyNode::<S>::new(config, recipe, at);
         let ids = (0..recipe.nodes).filter(|node| list >> node & 1 == 1);
         let ids = ids.map(|node| format!("\"n{node}\"")).collect::<Vec<_>>().join(",");
@@ -252,7 +252,7 @@ impl<S: Application> Snapshot<S> {
             node,
             disk,
             history,
-            session: 0,
+            incarnation: 0,
             view: [None; NODES_MAX],
             members: 0,
             own: (0, 0),
@@ -332,11 +332,11 @@ impl<S: Application> Snapshot<S> {
 
     /// Refreshes the fields that are derived from the node.
     fn refresh(&mut self) {
-        let (before, session) = (self.sum, self.session);
+        let (before, incarnation) = (self.sum, self.incarnation);
         with_node!(&self.node, node => {
             self.sum = observe::member(node).digest();
-            self.session = observe::session(node);
-            self.view = std::array::from_fn(|member| observe::view_session(node, member));
+            self.incarnation = observe::incarnation(node);
+            self.view = std::array::from_fn(|member| observe::view_incarnation(node, member));
             self.members = observe::members(node);
             self.own = observe::own_changes(node);
             self.clock_us = observe::clock_us(node);
@@ -347,7 +347,7 @@ impl<S: Application> Snapshot<S> {
                 self.contents = Rc::new(Contents::of(node));
             }
         });
-        let earlier = self.held.take().filter(|_| self.session == session);
+        let earlier = self.held.take().filter(|_| self.incarnation == incarnation);
         self.held = Some(match earlier {
             Some(held) if held.sum == self.sum => held,
             before => Rc::new(Held { sum: self.sum, before }),
@@ -357,8 +357,8 @@ impl<S: Application> Snapshot<S> {
     /// Records a received message's number, and whether it reports a different state.
     fn note_packet(&mut self, packet: &Packet) {
         let from = usize::from(packet.from);
-        let number = (packet.session, packet.number);
-        if self.view[from] == Some(packet.session) && number > self.newest[from] {
+        let number = (packet.incarnation, packet.number);
+        if self.view[from] == Some(packet.incarnation) && number > self.newest[from] {
             self.newest[from] = number;
             self.other_shown = (packet.sum != self.sum).then_some(from);
         }
@@ -443,7 +443,7 @@ fn is_error(line: &[u8]) -> bool {
     line.windows(word.len()).any(|window| window == word)
 }
 
-/// Whether a session has ever had this state.
+/// Whether an incarnation has ever had this state.
 pub(super) fn has_held(held: Option<&Rc<Held>>, sum: Sum) -> bool {
     std::iter::successors(held, |held| held.before.as_ref()).any(|held| held.sum == sum)
 }

@@ -39,14 +39,14 @@ pub enum Step {
     Wait,
     /// The batch that a node submitted to its disk becomes durable, and the node is notified.
     Persist(u8),
-    /// A node crashes and restarts with a higher session number. It keeps its disk, if it has one, but loses the batch
+    /// A node crashes and restarts with a higher incarnation number. It keeps its disk, if it has one, but loses the batch
     /// in flight.
     Crash(u8),
     /// Like `Crash`, but the batch in flight became durable without the node being notified.
     CrashWritten(u8),
     /// Like `Crash`, but the disk is lost.
     CrashDisk(u8),
-    /// A node crashes and restarts with a lower session number, because its wall clock was set back.
+    /// A node crashes and restarts with a lower incarnation number, because its wall clock was set back.
     CrashBehind(u8),
     /// A node dies permanently.
     Kill(u8),

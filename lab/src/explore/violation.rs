@@ -58,13 +58,13 @@ pub enum Violation {
         /// The second node.
         other: usize,
     },
-    /// A node reports being settled, but a member never had that state in the session that the node's view names.
+    /// A node reports being settled, but a member never had that state in the incarnation that the node's view names.
     Settled {
         /// The node.
         node: usize,
         /// The member.
         member: usize,
-        /// Its session in the view.
+        /// Its incarnation in the view.
         session: Option<u64>,
         /// The node's state.
         holds: String,
@@ -130,11 +130,11 @@ impl fmt::Display for Violation {
             Self::SameSum { node, other } => {
                 write!(f, "n{node} and n{other} have the same digest but different states")
             }
-            Self::Settled { node, member, session, holds } => {
+            Self::Settled { node, member, session: incarnation, holds } => {
                 write!(f, "n{node} reports being settled with {holds}, but n{member} never had that state")?;
-                match session {
-                    Some(session) => write!(f, " in session {session}"),
-                    None => write!(f, " in any session"),
+                match incarnation {
+                    Some(incarnation) => write!(f, " in incarnation {incarnation}"),
+                    None => write!(f, " in any incarnation"),
                 }
             }
             Self::Overruled { node, member } => write!(

@@ -20,22 +20,22 @@ use super::{NODES_MAX, hash};
 mod choices;
 mod judge;
 
-/// A node's first session number, and the gap to the next. The gap leaves space for lower numbers.
-const SESSION_STEP: u64 = 10;
+/// A node's first incarnation number, and the gap to the next. The gap leaves space for lower numbers.
+const INCARNATION_STEP: u64 = 10;
 /// The numbers that clients write at one node lie within a range of this length.
 const NUMBERS: u64 = 1_000;
 
 #[derive(Clone)]
-struct EndedSession {
+struct EndedIncarnation {
     node: usize,
-    session: u64,
+    incarnation: u64,
     history: u128,
     held: Option<Rc<Held>>,
 }
 
 /// The parts of a node before a step that are compared with those after it.
 struct Before {
-    past: EndedSession,
+    past: EndedIncarnation,
     sum: Sum,
     contents: Rc<Contents>,
 }
@@ -82,7 +82,7 @@ impl Left {
         losses: u8::MAX,
         duplicates: u8::MAX,
         crashes: u8::MAX,
-        crashes_behind: SESSION_STEP as u8 - 1,
+        crashes_behind: INCARNATION_STEP as u8 - 1,
         crashes_disk: u8::MAX,
         deaths: u8::MAX,
         cuts: u8::MAX,
@@ -120,12 +120,12 @@ pub(super) struct World<S: Application> {
     pub(super) left: Left,
     /// Messages sent so far, by sender and receiver.
     sent: [[u32; NODES_MAX]; NODES_MAX],
-    /// The highest session each node was started with.
-    sessions: [u64; NODES_MAX],
+    /// The highest incarnation each node was started with.
+    incarnations: [u64; NODES_MAX],
     /// The number of writes that clients have requested from each node.
     written: [u64; NODES_MAX],
     writes: Rc<Vec<Write>>,
-    past: Rc<Vec<EndedSession>>,
+    past: Rc<Vec<EndedIncarnation>>,
 }
 
 impl<S: Application> Clone for World<S> {
@@ -155,15 +155,15 @@ impl<S: Application> World<S> {
             orphaned: 0,
             left,
             sent: [[0; NODES_MAX]; NODES_MAX],
-            sessions: [SESSION_STEP; NODES_MAX],
+            incarnations: [INCARNATION_STEP; NODES_MAX],
             written: [0; NODES_MAX],
             writes: Rc::default(),
             past: Rc::default(),
         };
         for at in 0..recipe.nodes {
-            world.start_node(at, SESSION_STEP, Disk::default(), recipe, cache)?;
+            world.start_node(at, INCARNATION_STEP, Disk::default(), recipe, cache)?;
         }
-        // Persist the first sessions now, so that the search does not spend steps on them.
+        // Persist the first incarnations now, so that the search does not spend steps on them.
         loop {
             let Some(at) = world.writing().next() else { break };
             world.input(usize::from(at), &Input::Durable, recipe, cache)?;
@@ -172,7 +172,7 @@ impl<S: Application> World<S> {
     }
 
     /// A hash of everything that determines the future: nodes, clocks, messages, remaining faults and writes, and ended
-    /// sessions.
+    /// incarnations.
     pub(super) fn key(&self) -> u128 {
         let left = self.left.word() << 8 | u128::from(self.cut);
         let hash = hash::word(hash::word(self.fair_key(), left as u64), (left >> 64) as u64);
@@ -280,7 +280,7 @@ impl<S: Application> World<S> {
         Ok(true)
     }
 
-    /// Crashes a node and restarts it with a higher or lower session number.
+    /// Crashes a node and restarts it with a higher or lower incarnation number.
     fn crash(&mut self, step: Step, at: usize, recipe: &Recipe, cache: &mut StepCache<S>) -> Result<bool, Violation> {
         let (is_behind, loses_disk) = (matches!(step, Step::CrashBehind(_)), matches!(step, Step::CrashDisk(_)));
         let left = match () {
@@ -290,14 +290,16 @@ impl<S: Application> World<S> {
         };
         let Some(fewer) = left.checked_sub(1) else { return Ok(false) };
         let Some(snapshot) = self.snapshots.get(at).filter(|_| self.dead >> at & 1 == 0) else { return Ok(false) };
-        let session = if is_behind {
+        let incarnation = if is_behind {
             // An earlier crash of this kind may have used the number already.
-            let taken = |session| self.past.iter().any(|past| past.node == at && past.session == session);
-            let Some(session) = (1..snapshot.session).rev().find(|session| !taken(*session)) else { return Ok(false) };
-            session
+            let taken = |incarnation| self.past.iter().any(|past| past.node == at && past.incarnation == incarnation);
+            let Some(incarnation) = (1..snapshot.incarnation).rev().find(|incarnation| !taken(*incarnation)) else {
+                return Ok(false);
+            };
+            incarnation
         } else {
-            let newest = self.sessions[at].max(snapshot.session);
-            newest - newest % SESSION_STEP + SESSION_STEP
+            let newest = self.incarnations[at].max(snapshot.incarnation);
+            newest - newest % INCARNATION_STEP + INCARNATION_STEP
         };
         let mut disk = if loses_disk { Disk::default() } else { snapshot.disk.clone() };
         if matches!(step, Step::CrashWritten(_)) && disk.finish().is_none() {
@@ -306,8 +308,8 @@ impl<S: Application> World<S> {
         *left = fewer;
         self.orphaned |= self.leaving;
         let before = self.before(at);
-        self.close_session(before.past.clone());
-        self.start_node(at, session, disk.after_crash(), recipe, cache)?;
+        self.close_incarnation(before.past.clone());
+        self.start_node(at, incarnation, disk.after_crash(), recipe, cache)?;
         if recipe.configs[at].durable && !loses_disk {
             self.check_kept(at, &before)?;
         }
@@ -383,17 +385,17 @@ impl<S: Application> World<S> {
     fn start_node(
         &mut self,
         at: usize,
-        session: u64,
+        incarnation: u64,
         disk: Disk,
         recipe: &Recipe,
         cache: &mut StepCache<S>,
     ) -> Result<(), Violation> {
-        self.sessions[at] = self.sessions[at].max(session);
+        self.incarnations[at] = self.incarnations[at].max(incarnation);
         let begun = if at < recipe.members { (1 << recipe.members) - 1 } else { 1 << at };
         // A node without a disk restarts with the list of its previous members.
         let known =
             self.snapshots.get(at).filter(|_| !recipe.configs[at].durable).map(|snapshot| snapshot.members | 1 << at);
-        let done = snapshot::boot(recipe, at, session, self.clocks[at], disk, known.unwrap_or(begun), cache);
+        let done = snapshot::boot(recipe, at, incarnation, self.clocks[at], disk, known.unwrap_or(begun), cache);
         match self.snapshots.get_mut(at) {
             Some(snapshot) => *snapshot = Rc::clone(&done.snapshot),
             None => self.snapshots.push(Rc::clone(&done.snapshot)),
@@ -406,9 +408,9 @@ impl<S: Application> World<S> {
     fn before(&self, at: usize) -> Before {
         let snapshot = &self.snapshots[at];
         Before {
-            past: EndedSession {
+            past: EndedIncarnation {
                 node: at,
-                session: snapshot.session,
+                incarnation: snapshot.incarnation,
                 history: snapshot.history,
                 held: snapshot.held.clone(),
             },
@@ -417,7 +419,7 @@ impl<S: Application> World<S> {
         }
     }
 
-    fn close_session(&mut self, past: EndedSession) {
+    fn close_incarnation(&mut self, past: EndedIncarnation) {
         Rc::make_mut(&mut self.past).push(past);
     }
 
@@ -471,8 +473,8 @@ impl<S: Application> World<S> {
             self.snapshots[at] = Rc::clone(&done.snapshot);
             &done.output
         };
-        if self.snapshots[at].session != before.past.session {
-            self.close_session(before.past.clone());
+        if self.snapshots[at].incarnation != before.past.incarnation {
+            self.close_incarnation(before.past.clone());
         }
         self.drop_undurable(at);
         self.send(at, &output.packets);

@@ -22,7 +22,7 @@ pub(super) fn poll(node: &mut Node<Heap>, now: Now) -> Option<(Vec<u8>, Vec<u8>)
 fn as_line(from: &Member<Heap>, to: NodeIndex, message: &[u8]) -> Option<Vec<u8>> {
     let (kind, mut received) = Compact::decode(message)?;
     if received.header.ranked {
-        received.header.name_sessions(from.session(), from.gossip().session_of(to).unwrap_or(0));
+        received.header.name_incarnations(from.incarnation(), from.gossip().incarnation_of(to).unwrap_or(0));
     }
     let ends = [from.id(from.me()), from.id(to)];
     let mut line = rewrite::<Json, _>(kind, &received, ends, |row| {
@@ -40,8 +40,8 @@ fn full_name(sender: &Member<Heap>, name: RowName<'_>) -> (String, u64) {
         RowName::Own(epoch) => (sender.id(sender.me()).to_owned(), epoch),
         RowName::Rank(rank, epoch) => {
             let node = sender.replica().causality.members.ranks().node(rank).unwrap_or(NodeIndex(0));
-            let session = || sender.gossip().session_of(node).unwrap_or(0);
-            (sender.id(node).to_owned(), epoch.unwrap_or_else(session))
+            let incarnation = || sender.gossip().incarnation_of(node).unwrap_or(0);
+            (sender.id(node).to_owned(), epoch.unwrap_or_else(incarnation))
         }
     }
 }

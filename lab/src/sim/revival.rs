@@ -9,8 +9,8 @@ use rumormill_core::{Member, Node};
 pub(super) fn broken(dead: &Node<Heap>, recovered: &Member<Heap>, feature_level: u8) -> Vec<String> {
     let Some(dead) = dead.member() else { return Vec::new() };
     let mut broken = Vec::new();
-    if recovered.session() <= dead.session() && dead.is_session_saved() {
-        broken.push(format!("its session is {} after {}", recovered.session(), dead.session()));
+    if recovered.incarnation() <= dead.incarnation() && dead.is_incarnation_saved() {
+        broken.push(format!("its incarnation is {} after {}", recovered.incarnation(), dead.incarnation()));
     }
     let (before, after) = (dead.replica(), recovered.replica());
     let Some(own) = before.own_row() else { return broken };

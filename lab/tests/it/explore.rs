@@ -36,7 +36,7 @@ fn relay() -> Options {
     }
 }
 
-/// A crash, with agreement tracked by name instead of by session, so a node may stay empty forever. Only the data is
+/// A crash, with agreement tracked by name instead of by incarnation, so a node may stay empty forever. Only the data is
 /// checked.
 fn crash() -> Options {
     let without = vec![Rule::Views];
@@ -127,7 +127,7 @@ fn detours(strategies: Strategies, detours: u8) -> Options {
 
 #[test]
 #[ignore = "slow; the gate runs it"]
-fn session_rules_are_needed() {
+fn incarnation_rules_are_needed() {
     let rumor = Options { crashes: 1, reach: Reach::Depth(3), ..calm() };
     let behind = Options { crashes: 0, crashes_behind: 1, reach: Reach::Detours(1), ..calm() };
     assert_rule_is_needed(Rule::Views, &rumor);

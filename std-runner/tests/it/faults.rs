@@ -245,7 +245,7 @@ fn each_full_table_is_logged_once() {
 }
 
 /// Returns the incarnation in an id that the node generates.
-fn session(node: &mut Node) -> u64 {
+fn incarnation(node: &mut Node) -> u64 {
     let reply = node.ask(r#""type":"generate""#);
     let id = reply.string("id");
     id.split('-').nth(1).unwrap_or_else(|| panic!("{id}")).parse().unwrap()
@@ -256,12 +256,12 @@ fn the_incarnation_defaults_to_wall_clock_microseconds() {
     let now_us = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros() as u64;
     let before = now_us();
     let mut node = Node::start(1, &[]);
-    let (session_us, after) = (session(&mut node), now_us());
-    assert!((before..=after).contains(&session_us), "{session_us} is not between {before} and {after}");
+    let (incarnation_us, after) = (incarnation(&mut node), now_us());
+    assert!((before..=after).contains(&incarnation_us), "{incarnation_us} is not between {before} and {after}");
     node.finish_cleanly();
     for given in ["0", "7", "9007199254740991"] {
         let mut node = Node::start(1, &["--incarnation", given]);
-        assert_eq!(session(&mut node).to_string(), given);
+        assert_eq!(incarnation(&mut node).to_string(), given);
         node.finish_cleanly();
     }
     for wrong in ["9007199254740992", "-1", "1.5", "18446744073709551616"] {

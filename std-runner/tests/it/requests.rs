@@ -163,7 +163,7 @@ fn init_and_topology_are_acknowledged() {
 #[test]
 fn replies_have_consecutive_msg_ids() {
     let mut node = Node::spawn(&[]);
-    let session = [
+    let incarnation = [
         (
             r#"{"src":"c0","dest":"n3","body":{"type":"init","msg_id":1,"node_id":"n3","node_ids":["n3"]}}"#,
             r#"{"src": "n3", "dest": "c0", "body": {"type": "init_ok", "in_reply_to": 1, "msg_id": 0}}"#,
@@ -182,7 +182,7 @@ fn replies_have_consecutive_msg_ids() {
         ),
     ];
     node.allow_source("n3");
-    for (request, reply) in session {
+    for (request, reply) in incarnation {
         node.send(request);
         assert_eq!(node.reply().text, reply);
     }
@@ -914,7 +914,7 @@ fn a_refused_transaction_leaves_nothing_behind() {
 
 #[test]
 fn the_same_input_produces_the_same_bytes() {
-    let session = || {
+    let incarnation = || {
         let mut node = Node::start(1, &["--seed", "7", "--incarnation", "3"]);
         for fields in [
             r#""type":"echo","echo":{"a":[1,2.5,"é\n\u0001"]}"#,
@@ -935,5 +935,5 @@ fn the_same_input_produces_the_same_bytes() {
         }
         String::from_utf8(node.finish().stdout).unwrap()
     };
-    assert_eq!(session(), session());
+    assert_eq!(incarnation(), incarnation());
 }

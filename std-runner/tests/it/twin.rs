@@ -102,21 +102,21 @@ fn assert_same_bytes(args: &[&str], input: &[u8], what: &str) -> String {
 }
 
 /// Lines for one node `n1`, its `init` first. Requests are numbered.
-struct Session {
+struct Conversation {
     lines: Vec<u8>,
     requests: u32,
 }
 
-impl Session {
+impl Conversation {
     fn new() -> Self {
         Self { lines: Vec::new(), requests: 0 }
     }
 
     fn of(nodes: usize) -> Self {
-        let mut session = Self::new();
+        let mut conversation = Self::new();
         let ids = node_ids(nodes);
-        session.ask(&format!(r#""type":"init","node_id":"n1","node_ids":{ids:?}"#));
-        session
+        conversation.ask(&format!(r#""type":"init","node_id":"n1","node_ids":{ids:?}"#));
+        conversation
     }
 
     fn line(&mut self, line: impl AsRef<[u8]>) {
@@ -180,146 +180,147 @@ fn the_sample_conversations_get_the_same_bytes() {
 
 #[test]
 fn bad_requests_get_the_same_errors() {
-    let mut session = Session::of(1);
+    let mut conversation = Conversation::of(1);
     for (fields, _) in BAD_FIELDS {
         // Only a node with a wall clock knows that this is the future.
         if !fields.contains("99999999999.0") {
-            let line = session.request(&with_long_strings(fields));
-            session.bad_line(line);
+            let line = conversation.request(&with_long_strings(fields));
+            conversation.bad_line(line);
         }
     }
     for (template, _) in VALUE_PLACES {
         for value in UNSUPPORTED_VALUES {
-            let line = session.request(&with_long_strings(&template.replace("VALUE", value)));
-            session.bad_line(line);
+            let line = conversation.request(&with_long_strings(&template.replace("VALUE", value)));
+            conversation.bad_line(line);
         }
     }
     for (fields, _) in DUPLICATE_KNOWN_KEYS.iter().chain(DUPLICATE_UNKNOWN_KEYS) {
-        let line = session.request(fields);
-        session.bad_line(line);
+        let line = conversation.request(fields);
+        conversation.bad_line(line);
     }
-    session.read_state();
-    assert_same_bytes(&[], &session.lines, "bad requests");
+    conversation.read_state();
+    assert_same_bytes(&[], &conversation.lines, "bad requests");
 }
 
 #[test]
 fn early_requests_and_bad_inits_get_the_same_errors() {
-    let mut session = Session::new();
+    let mut conversation = Conversation::new();
     for fields in EVERY_REQUEST {
-        session.ask(fields);
+        conversation.ask(fields);
     }
-    session.line(r#"{"src":"c1","dest":"n7","body":{"type":"read","msg_id":900}}"#);
-    session.line(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","value":1}}"#);
+    conversation.line(r#"{"src":"c1","dest":"n7","body":{"type":"read","msg_id":900}}"#);
+    conversation.line(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","value":1}}"#);
     for (fields, _) in BAD_INITS {
-        session.ask(&with_long_strings(fields));
+        conversation.ask(&with_long_strings(fields));
     }
     for nodes in [9, 8] {
-        session.ask(&format!(r#""type":"init","node_id":"n1","node_ids":{:?}"#, node_ids(nodes)));
+        conversation.ask(&format!(r#""type":"init","node_id":"n1","node_ids":{:?}"#, node_ids(nodes)));
     }
-    session.read_state();
-    assert_same_bytes(&[], &session.lines, "before init");
+    conversation.read_state();
+    assert_same_bytes(&[], &conversation.lines, "before init");
 }
 
 #[test]
 fn both_ignore_non_messages() {
-    let mut session = Session::of(1);
+    let mut conversation = Conversation::of(1);
     let good = r#"{"src":"c1","dest":"n1","body":{"type":"echo","echo":[-1.5e3,"\n\u00e9",null],"msg_id":900}}"#;
     for bad in NOT_A_VALUE {
-        session.bad_line(format!(r#"{{"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":900,"echo":{bad}}}}}"#));
-        session.bad_line(format!(
+        conversation
+            .bad_line(format!(r#"{{"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":900,"echo":{bad}}}}}"#));
+        conversation.bad_line(format!(
             r#"{{"q":{bad},"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":900,"echo":1}}}}"#
         ));
     }
     for line in NOT_A_LINE {
-        session.bad_line(line.replace("GOOD", good));
+        conversation.bad_line(line.replace("GOOD", good));
     }
     for line in UNANSWERABLE {
-        session.bad_line(with_long_strings(line));
+        conversation.bad_line(with_long_strings(line));
     }
     for bad in NOT_UTF8 {
-        session
+        conversation
             .bad_line([br#"{"src":"c1","dest":"n1","body":{"type":"echo","msg_id":9,"q":""#, *bad, br#""}}"#].concat());
-        session.bad_line(bad);
+        conversation.bad_line(bad);
     }
     for end in 0..good.len() {
-        session.bad_line(&good.as_bytes()[..end]);
+        conversation.bad_line(&good.as_bytes()[..end]);
     }
     for control in 0..=b' ' {
-        session.bad_line([&[control], good.as_bytes()].concat());
-        session.bad_line([control, control]);
+        conversation.bad_line([&[control], good.as_bytes()].concat());
+        conversation.bad_line([control, control]);
     }
-    session.read_state();
-    assert_same_bytes(&[], &session.lines, "no messages");
+    conversation.read_state();
+    assert_same_bytes(&[], &conversation.lines, "no messages");
 }
 
 #[test]
 fn both_ignore_deep_nesting() {
-    let mut session = Session::of(1);
+    let mut conversation = Conversation::of(1);
     for depth in [1, 2, 28, 29, 30, 31, 32, 33, 34, 64, 150, 400, 10_000, 100_000] {
         for (open, close) in [("[", "]"), (r#"{"a":"#, "}"), ("[[", "],0]")] {
             for value in [format!("{}1{}", open.repeat(depth), close.repeat(depth)), open.repeat(depth)] {
-                session.bad_line(format!(
+                conversation.bad_line(format!(
                     r#"{{"src":"c1","dest":"n1","body":{{"type":"echo","msg_id":9,"echo":{value}}}}}"#
                 ));
-                session
+                conversation
                     .bad_line(format!(r#"{{"q":{value},"src":"c1","dest":"n1","body":{{"type":"read","msg_id":9}}}}"#));
                 // A line beyond the line limit would be skipped whatever it contains.
                 if depth < LINE_BYTES {
-                    session.bad_line(value);
+                    conversation.bad_line(value);
                 } else {
                     break;
                 }
             }
         }
     }
-    session.read_state();
-    assert_same_bytes(&[], &session.lines, "nesting");
+    conversation.read_state();
+    assert_same_bytes(&[], &conversation.lines, "nesting");
 }
 
 #[test]
 fn both_answer_only_lines_within_the_limit() {
-    let mut session = Session::of(1);
+    let mut conversation = Conversation::of(1);
     for length in [1_000, 1_023, 1_024, 1_025, 1_026, 2_047, 2_048, 2_049, 4_096, 300_000, 1_024] {
-        let line = session.request(r#""type":"echo","echo":"padded","pad":"PAD""#);
+        let line = conversation.request(r#""type":"echo","echo":"padded","pad":"PAD""#);
         let missing = length - (line.len() - "PAD".len());
-        session.bad_line(line.replace("PAD", &"x".repeat(missing)));
+        conversation.bad_line(line.replace("PAD", &"x".repeat(missing)));
     }
     // The last line is not terminated.
-    let line = session.request(r#""type":"echo","echo":"last""#);
-    session.lines.extend_from_slice(line.as_bytes());
-    let printed = assert_same_bytes(&[], &session.lines, "long lines");
+    let line = conversation.request(r#""type":"echo","echo":"last""#);
+    conversation.lines.extend_from_slice(line.as_bytes());
+    let printed = assert_same_bytes(&[], &conversation.lines, "long lines");
     assert_eq!(printed.matches(r#""padded""#).count(), 4, "{printed}");
     assert!(printed.lines().next_back().is_some_and(|line| line.contains(r#""last""#)), "{printed}");
 
-    session.line("x".repeat(LINE_BYTES));
-    assert_same_bytes(&[], &session.lines, "an endless last line");
+    conversation.line("x".repeat(LINE_BYTES));
+    assert_same_bytes(&[], &conversation.lines, "an endless last line");
 }
 
 #[test]
 fn both_reach_each_capacity_at_the_same_item() {
-    let mut session = Session::of(3);
+    let mut conversation = Conversation::of(3);
     for bytes in [22, 23, 24, 25, 26] {
-        session.ask(&format!(r#""type":"broadcast","message":"{}""#, "v".repeat(bytes)));
-        session.ask(&format!(r#""type":"write","key":"{}","value":1"#, "k".repeat(bytes)));
-        session
+        conversation.ask(&format!(r#""type":"broadcast","message":"{}""#, "v".repeat(bytes)));
+        conversation.ask(&format!(r#""type":"write","key":"{}","value":1"#, "k".repeat(bytes)));
+        conversation
             .line(format!(r#"{{"src":"{}","dest":"n1","body":{{"type":"read","msg_id":9}}}}"#, "c".repeat(bytes - 9)));
     }
     for bytes in 240..=256 {
-        session.ask(&format!(r#""type":"echo","echo":"{}""#, "e".repeat(bytes)));
+        conversation.ask(&format!(r#""type":"echo","echo":"{}""#, "e".repeat(bytes)));
     }
     for number in 0..30 {
-        session.ask(&format!(r#""type":"write","key":{number},"value":"v{number}""#));
-        session.ask(&format!(r#""type":"broadcast","message":"a string of 24 bytes {number:03}""#));
+        conversation.ask(&format!(r#""type":"write","key":{number},"value":"v{number}""#));
+        conversation.ask(&format!(r#""type":"broadcast","message":"a string of 24 bytes {number:03}""#));
     }
     for number in (0..3_000).step_by(19) {
-        session.ask(&format!(r#""type":"broadcast","message":{number}"#));
-        session.ask(&format!(r#""type":"add","delta":{}"#, number - 1_000));
+        conversation.ask(&format!(r#""type":"broadcast","message":{number}"#));
+        conversation.ask(&format!(r#""type":"add","delta":{}"#, number - 1_000));
     }
-    session.ask(r#""type":"gossip_sync","messages":[1,2,3]"#);
-    session.ask(r#""type":"txn","txn":[["w","new",1],["r",1,null],["w",2,3]]"#);
-    session.ask(r#""type":"txn","txn":[["r",1,null],["w",2,"new"],["r",2,null]]"#);
-    session.ask(r#""type":"read""#);
-    let printed = assert_same_replies(&[], &session, "capacities");
+    conversation.ask(r#""type":"gossip_sync","messages":[1,2,3]"#);
+    conversation.ask(r#""type":"txn","txn":[["w","new",1],["r",1,null],["w",2,3]]"#);
+    conversation.ask(r#""type":"txn","txn":[["r",1,null],["w",2,"new"],["r",2,null]]"#);
+    conversation.ask(r#""type":"read""#);
+    let printed = assert_same_replies(&[], &conversation, "capacities");
     assert!(printed.contains("128") && printed.contains(r#""code": 11"#), "{printed}");
 }
 
@@ -331,30 +332,30 @@ fn every_workload_reads_and_adds_alike() {
     let is_asked = |fields: &&&str| !(is_device && **fields == r#""type":"stats""#);
     let workloads = ["broadcast", "g-set", "g-counter", "pn-counter", "kv", "echo", "unique-ids", "txn-rw-register"];
     for workload in workloads {
-        let mut session = Session::of(1);
+        let mut conversation = Conversation::of(1);
         for fields in EVERY_REQUEST.iter().filter(is_asked) {
-            session.ask(fields);
+            conversation.ask(fields);
         }
-        session.ask(r#""type":"add","delta":-5"#);
-        session.ask(r#""type":"read""#);
-        session.read_state();
-        assert_same_bytes(&["--workload", workload], &session.lines, workload);
+        conversation.ask(r#""type":"add","delta":-5"#);
+        conversation.ask(r#""type":"read""#);
+        conversation.read_state();
+        assert_same_bytes(&["--workload", workload], &conversation.lines, workload);
     }
     for strategy in ["rumor", "relay"] {
-        let mut session = Session::of(1);
-        session.ask(r#""type":"broadcast","message":1"#);
-        session.ask(r#""type":"configure","strategy":"relay"#);
-        session.read_state();
-        assert_same_bytes(&["--strategy", strategy], &session.lines, strategy);
+        let mut conversation = Conversation::of(1);
+        conversation.ask(r#""type":"broadcast","message":1"#);
+        conversation.ask(r#""type":"configure","strategy":"relay"#);
+        conversation.read_state();
+        assert_same_bytes(&["--strategy", strategy], &conversation.lines, strategy);
     }
 }
 
 /// Asserts that both programs return the same replies, ignoring lines to peers. Returns the twin's replies.
 #[track_caller]
-fn assert_same_replies(args: &[&str], session: &Session, what: &str) -> String {
+fn assert_same_replies(args: &[&str], conversation: &Conversation, what: &str) -> String {
     let args = [args, &SAME].concat();
     let [expected, answered] = [process(), twin()].map(|program| {
-        let printed = without(&timeless(&answers(program, &args, &session.lines)), "\"msg_id\": ");
+        let printed = without(&timeless(&answers(program, &args, &conversation.lines)), "\"msg_id\": ");
         let replies: Vec<&str> = printed.lines().filter(|line| line.contains("\"in_reply_to\"")).collect();
         replies.join("\n")
     });
@@ -367,23 +368,23 @@ const LINES: u32 = 100_000;
 
 #[test]
 fn a_hundred_thousand_lines_are_answered_alike() {
-    let mut session = Session::of(2);
+    let mut conversation = Conversation::of(2);
     for number in 0..LINES {
         let value = number / 16 % 128;
         match number % 16 {
-            0 => session.ask(&format!(r#""type":"broadcast","message":{value}"#)),
-            1 => session.ask(&format!(r#""type":"add","delta":{}"#, i64::from(number % 100) - 50)),
-            2 => session.ask(&format!(r#""type":"bench_write","key":{},"value":{number}"#, number % 15)),
-            3 => session.ask(&format!(r#""type":"kv_read","key":{}"#, number % 20)),
-            4 => session.line(format!(r#"{{"src":"n2","dest":"n1","body":{{"type":"gossip","value":{value}}}}}"#)),
-            5 => session.line(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","sum":"00","digest":{"#),
-            6 if number % 800 == 6 => session.ask(r#""type":"digest""#),
-            7 if number % 800 == 7 => session.ask(r#""type":"read""#),
-            8 => session.ask(r#""type":"generate""#),
-            _ => session.line(r#"{"src":"n2","dest":"n1","body":{}}"#),
+            0 => conversation.ask(&format!(r#""type":"broadcast","message":{value}"#)),
+            1 => conversation.ask(&format!(r#""type":"add","delta":{}"#, i64::from(number % 100) - 50)),
+            2 => conversation.ask(&format!(r#""type":"bench_write","key":{},"value":{number}"#, number % 15)),
+            3 => conversation.ask(&format!(r#""type":"kv_read","key":{}"#, number % 20)),
+            4 => conversation.line(format!(r#"{{"src":"n2","dest":"n1","body":{{"type":"gossip","value":{value}}}}}"#)),
+            5 => conversation.line(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","sum":"00","digest":{"#),
+            6 if number % 800 == 6 => conversation.ask(r#""type":"digest""#),
+            7 if number % 800 == 7 => conversation.ask(r#""type":"read""#),
+            8 => conversation.ask(r#""type":"generate""#),
+            _ => conversation.line(r#"{"src":"n2","dest":"n1","body":{}}"#),
         }
     }
-    session.ask(r#""type":"digest""#);
-    let printed = assert_same_replies(&["--workload", "pn-counter"], &session, "a long run");
+    conversation.ask(r#""type":"digest""#);
+    let printed = assert_same_replies(&["--workload", "pn-counter"], &conversation, "a long run");
     assert!(!printed.contains(r#""error""#) || !printed.contains("not initialised"), "{}", printed.len());
 }

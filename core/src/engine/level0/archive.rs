@@ -22,7 +22,7 @@ impl<S: Product> Engine<S> {
         }
         let me = hash_bytes(self.replica.causality.members.id_bytes(self.me()));
         self.replica.store.map.begin_era(self.gossip.era());
-        let archive = self.replica.archive(mix2(mix2(me, self.gossip.session()), now.as_micros()));
+        let archive = self.replica.archive(mix2(mix2(me, self.gossip.incarnation()), now.as_micros()));
         self.sync_membership(now);
         let Some(row) = archive? else { return Ok(false) };
         let range = DotRange { row, from: 0, to: self.replica.causality.rows.get(row).frontier, source: None };

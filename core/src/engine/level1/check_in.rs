@@ -180,7 +180,7 @@ impl<S: Product> Context<'_, S> {
         let ask_at = self.now.plus_ms(SPREAD_MS);
         let (check_in, staged_index) = (&mut self.state.check_in, self.replica.staged_index());
         check_in.round = Some(Round { covers, ask_at, catch_up_until: None, staged_index });
-        check_in.id = self.state.outbox.next_id(self.gossip.session());
+        check_in.id = self.state.outbox.next_id(self.gossip.incarnation());
         check_in.target.clear();
         check_in.snapshot.clear();
         for (id, row) in self.replica.causality.rows.awake(false).filter(|(_, row)| row.frontier > 0) {

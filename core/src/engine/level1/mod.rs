@@ -150,7 +150,7 @@ struct Context<'e, S: Product> {
 }
 
 impl<S: Product> Context<'_, S> {
-    /// Brings the per-member state up to date with the members and their sessions.
+    /// Brings the per-member state up to date with the members and their incarnations.
     fn refresh_peers(&mut self) {
         if self.state.peers.refresh(&self.replica.causality.members, self.gossip) {
             self.restart_check_in();

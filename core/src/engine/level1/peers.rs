@@ -70,7 +70,7 @@ impl Debt {
 pub(super) struct Peer {
     pub(super) node: NodeIndex,
     /// The incarnation that the other fields describe. When the peer restarts, all but `debt` and its clock are reset.
-    session: Option<u64>,
+    incarnation: Option<u64>,
     /// The highest feature level that the peer supports; `None` until it was heard.
     pub(super) level: Option<u8>,
     /// When the peer was last told to switch.
@@ -100,10 +100,10 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    fn new(node: NodeIndex, session: Option<u64>) -> Self {
+    fn new(node: NodeIndex, incarnation: Option<u64>) -> Self {
         Self {
             node,
-            session,
+            incarnation,
             level: None,
             greeted_at: None,
             wall_offset_us: None,
@@ -144,12 +144,12 @@ impl<S: Storage> Peers<S> {
         for at in 0..self.peers.len() {
             let peer = self.peers[at];
             if members.ranks().contains(peer.node) {
-                let session = gossip.session_of(peer.node);
-                self.peers[kept] = if session == peer.session {
+                let incarnation = gossip.incarnation_of(peer.node);
+                self.peers[kept] = if incarnation == peer.incarnation {
                     peer
                 } else {
                     let (debt, wall_offset_us) = (peer.debt.carried_over(), peer.wall_offset_us);
-                    Peer { debt, wall_offset_us, ..Peer::new(peer.node, session) }
+                    Peer { debt, wall_offset_us, ..Peer::new(peer.node, incarnation) }
                 };
                 kept += 1;
             }
@@ -157,7 +157,7 @@ impl<S: Storage> Peers<S> {
         self.peers.truncate(kept);
         for node in members.ranks().iter().filter(|node| *node != members.me()) {
             if let Err(at) = self.position(node)
-                && self.peers.push(Peer::new(node, gossip.session_of(node))).is_ok()
+                && self.peers.push(Peer::new(node, gossip.incarnation_of(node))).is_ok()
             {
                 self.peers[at..].rotate_right(1);
             }

@@ -46,9 +46,9 @@ impl<S: Storage> Outbox<S> {
 
     /// Returns a new request id, which is unlikely to match a late response to this process or an earlier one. Ids
     /// advance by 2, so `id - 1` matches no request of this process.
-    pub(super) fn next_id(&mut self, session: u64) -> u32 {
+    pub(super) fn next_id(&mut self, incarnation: u64) -> u32 {
         self.ids += 2;
-        (mix(session) >> 40).wrapping_add(self.ids) as u32
+        (mix(incarnation) >> 40).wrapping_add(self.ids) as u32
     }
 
     pub(super) fn push(&mut self, to: NodeIndex, kind: ProbeKind, id: u32) {
@@ -123,9 +123,9 @@ impl<S: Product> Context<'_, S> {
         writer: &mut Writer<'_, '_, W, F>,
     ) -> bool {
         let (causality, Probe { kind, id }) = (&self.replica.causality, queued.probe);
-        let mut outages = writer.sessions();
+        let mut outages = writer.incarnations();
         if kind == ProbeKind::Confirm && self.replica.store.map.is_level_2() {
-            self.outages().all(|(node, number)| outages.session(causality.members.id(node), number));
+            self.outages().all(|(node, number)| outages.incarnation(causality.members.id(node), number));
         }
         outages.end();
         let mut digest = writer.digest();
@@ -196,7 +196,7 @@ impl<S: Product> Engine<S> {
             return Ok(None);
         };
         let mut header = Header {
-            session: self.gossip.session(),
+            incarnation: self.gossip.incarnation(),
             level: self.level_header(Some(queued.probe), now),
             floor_us: self.replica.store.map.watermark().stamp_us,
             number: Some(number.cast_signed()),

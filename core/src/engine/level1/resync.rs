@@ -287,7 +287,7 @@ impl<S: Product> Context<'_, S> {
     }
 
     fn ask(&mut self, pass: Pass, attempts: u8, silent: u8) -> Pass {
-        let id = self.state.outbox.next_id(self.gossip.session());
+        let id = self.state.outbox.next_id(self.gossip.incarnation());
         self.state.outbox.push(pass.source, ProbeKind::Holdings, id);
         self.state.resync.wake_at = self.now.plus_ms(RETRY_INTERVAL_MS * u64::from(attempts + 1));
         Pass { phase: Phase::Asking { id, attempts: attempts + 1, silent: silent + 1 }, ..pass }

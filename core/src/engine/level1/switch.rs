@@ -161,11 +161,11 @@ impl<S: Product> Engine<S> {
         message: &Received<'m, L>,
         now: Now,
     ) -> Disposition {
-        let Header { ranked, session, level, floor_us, .. } = message.header;
-        if !ranked && !self.is_impossible(session) {
-            self.gossip.named(from, session, now.at);
+        let Header { ranked, incarnation, level, floor_us, .. } = message.header;
+        if !ranked && !self.is_impossible(incarnation) {
+            self.gossip.named(from, incarnation, now.at);
         }
-        let is_current = ranked || self.gossip.session_of(from) == Some(session);
+        let is_current = ranked || self.gossip.incarnation_of(from) == Some(incarnation);
         let (is_incompatible, ours) = (self.is_incompatible(message), self.feature_level());
         let theirs = level.map_or(0, |level| level.level);
         let Some(mut cx) = self.context(now.at) else { return Disposition::Gossip };

@@ -5,7 +5,7 @@ use rand_xorshift::XorShiftRng;
 
 use super::*;
 use crate::causality::{Arg, Dot, Entry};
-use crate::gossip::bench::{SESSION, members};
+use crate::gossip::bench::{INCARNATION, members};
 use crate::storage::{Small, Storage as _};
 
 const ME: NodeIndex = NodeIndex(0);
@@ -17,8 +17,8 @@ const NOW: Instant = Instant::from_millis(1_000);
 fn cluster() -> (Gossip<Small>, Replica<Small>) {
     let mut replica = Replica::<Small>::new(&Small::LIMITS, 0);
     replica.causality.members = members(3, ME.0);
-    replica.begin(SESSION).unwrap();
-    let mut gossip = Gossip::unfilled(3, ME, &Small::LIMITS, XorShiftRng::seed_from_u64(1), SESSION);
+    replica.begin(INCARNATION).unwrap();
+    let mut gossip = Gossip::unfilled(3, ME, &Small::LIMITS, XorShiftRng::seed_from_u64(1), INCARNATION);
     gossip.fill(&replica.causality.members, NOW);
     gossip.start(NOW);
     (gossip, replica)
@@ -37,7 +37,7 @@ fn decoded(gossip: &Gossip<Small>, sum: Sum, number: i64) -> Header<'static> {
 fn a_peer_with_equal_state_and_view_agrees_and_has_all_rows() {
     let (mut gossip, mut replica) = cluster();
     change(&mut replica, 1);
-    let incoming = gossip.meet(PEER, SESSION, NOW);
+    let incoming = gossip.meet(PEER, INCARNATION, NOW);
     let decoded = decoded(&gossip, replica.sum(), 1);
     gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
     assert!(gossip.agreement().contains(PEER));
@@ -50,7 +50,7 @@ fn a_different_state_revokes_agreement_unless_the_message_is_older() {
     let nothing = replica.sum();
     change(&mut replica, 1);
     for (number, sum, agrees) in [(5, replica.sum(), true), (4, nothing, true), (6, nothing, false)] {
-        let incoming = gossip.meet(PEER, SESSION, NOW);
+        let incoming = gossip.meet(PEER, INCARNATION, NOW);
         let decoded = decoded(&gossip, sum, number);
         gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
         assert_eq!(gossip.agreement().contains(PEER), agrees, "{number}");
@@ -66,7 +66,7 @@ fn a_state_change_resets_agreement() {
     change(&mut replica, 1);
     assert_eq!(gossip.peers_that_agree(replica.sum().short()), 0);
     gossip.record_equal_digest(OTHER, before.short());
-    let incoming = gossip.meet(PEER, SESSION, NOW);
+    let incoming = gossip.meet(PEER, INCARNATION, NOW);
     let decoded = decoded(&gossip, before, 1);
     gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
     assert_eq!(gossip.agreement().count(), 1, "only this node");
@@ -76,8 +76,8 @@ fn a_state_change_resets_agreement() {
 fn an_excessive_claim_on_an_own_row_is_not_recorded() {
     let (mut gossip, mut replica) = cluster();
     change(&mut replica, 1);
-    let mut incoming = gossip.meet(PEER, SESSION, NOW);
-    assert_eq!(gossip.digest_shown(&mut incoming, &mut replica, (ME, SESSION), 9), Some(OWN_ROW));
+    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
+    assert_eq!(gossip.digest_shown(&mut incoming, &mut replica, (ME, INCARNATION), 9), Some(OWN_ROW));
     assert_eq!(gossip.known(PEER, OWN_ROW), 1, "what was made it may hold");
     assert_eq!((incoming.rows_behind, incoming.can_pull), (0, false));
 }
@@ -85,15 +85,15 @@ fn an_excessive_claim_on_an_own_row_is_not_recorded() {
 #[test]
 fn longer_or_unknown_rows_of_a_peer_count_as_missing() {
     let (mut gossip, mut replica) = cluster();
-    let row = replica.open(OTHER, SESSION).unwrap();
+    let row = replica.open(OTHER, INCARNATION).unwrap();
     replica.merge(Dot { row, seq: 1 }, &Entry::bare(Arg::Int(1)));
     replica.close(row);
-    let mut incoming = gossip.meet(PEER, SESSION, NOW);
-    assert_eq!(gossip.digest_shown(&mut incoming, &mut replica, (OTHER, SESSION), 1), None);
+    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
+    assert_eq!(gossip.digest_shown(&mut incoming, &mut replica, (OTHER, INCARNATION), 1), None);
     assert_eq!((incoming.rows_behind, incoming.can_pull), (0, false));
-    gossip.digest_shown(&mut incoming, &mut replica, (OTHER, SESSION), 2);
+    gossip.digest_shown(&mut incoming, &mut replica, (OTHER, INCARNATION), 2);
     assert_eq!((incoming.rows_behind, incoming.can_pull, incoming.unknown), (1, true, false));
-    gossip.digest_shown(&mut incoming, &mut replica, (PEER, SESSION), 2);
+    gossip.digest_shown(&mut incoming, &mut replica, (PEER, INCARNATION), 2);
     assert_eq!((incoming.rows_behind, incoming.unknown), (2, true));
 }
 
@@ -101,12 +101,12 @@ fn longer_or_unknown_rows_of_a_peer_count_as_missing() {
 fn a_message_with_only_known_entries_makes_no_progress() {
     let (mut gossip, replica) = cluster();
     let rows = &replica.causality.rows;
-    let mut incoming = gossip.meet(PEER, SESSION, NOW);
+    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
     assert!(!incoming.made_no_progress(), "there were none");
     incoming.begin_chunk();
     gossip.end_chunk(&mut incoming, rows, None, 3);
     assert!(incoming.made_no_progress());
-    let mut incoming = gossip.meet(PEER, SESSION, NOW);
+    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
     incoming.begin_chunk();
     gossip.merged(
         &mut incoming,
@@ -127,8 +127,8 @@ fn a_change_in_the_senders_epoch_implies_all_earlier_ones() {
         replica.merge(Dot { row, seq: 1 }, &Entry::bare(Arg::Int(i64::from(row.0))));
         replica.close(row).unwrap()
     };
-    let (present, past, other) = (row(PEER, SESSION), row(PEER, SESSION - 1), row(OTHER, SESSION));
-    let mut incoming = gossip.meet(PEER, SESSION, NOW);
+    let (present, past, other) = (row(PEER, INCARNATION), row(PEER, INCARNATION - 1), row(OTHER, INCARNATION));
+    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
     for row in [present, past, other] {
         incoming.begin_chunk();
         gossip.end_chunk(&mut incoming, &replica.causality.rows, Some(row), 7);
@@ -139,22 +139,22 @@ fn a_change_in_the_senders_epoch_implies_all_earlier_ones() {
 #[test]
 fn frontiers_from_a_stale_incarnation_are_ignored() {
     let (mut gossip, replica) = cluster();
-    let present = gossip.meet(PEER, SESSION, NOW);
+    let present = gossip.meet(PEER, INCARNATION, NOW);
     gossip.frontier_shown(&present, OWN_ROW, 4);
     assert_eq!(gossip.shown(&present, OWN_ROW), 4);
-    let mut old = gossip.meet(PEER, SESSION - 1, NOW);
+    let mut old = gossip.meet(PEER, INCARNATION - 1, NOW);
     assert!(old.is_old() && !old.must_record_digest());
     assert_eq!(gossip.shown(&old, OWN_ROW), 0);
     gossip.end_chunk(&mut old, &replica.causality.rows, Some(OWN_ROW), 9);
     assert_eq!(gossip.known(PEER, OWN_ROW), 4);
-    gossip.learned_from_old_session(&old);
+    gossip.learned_from_old_incarnation(&old);
     assert!(gossip.is_waiting(), "the peer is notified");
 }
 
 #[test]
 fn a_digest_is_learned_once_and_searched_32_times() {
     let (mut gossip, _) = cluster();
-    let mut incoming = gossip.meet(PEER, SESSION, NOW);
+    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
     assert!(incoming.must_record_digest() && !incoming.must_record_digest());
     assert_eq!((0..100).filter(|_| incoming.may_search_digest()).count(), MAX_DIGEST_SCANS as usize);
 }
@@ -165,7 +165,7 @@ fn a_repair_starts_on_the_second_state_mismatch() {
     change(&mut replica, 1);
     let other = Sum { state: 7, ..replica.sum() };
     let begins = [1, 2, 3].map(|number| {
-        let incoming = gossip.meet(PEER, SESSION, NOW);
+        let incoming = gossip.meet(PEER, INCARNATION, NOW);
         let decoded = decoded(&gossip, other, number);
         gossip.learned(incoming, Lane::Push, &decoded, false, &replica).repair_begins
     });
@@ -176,7 +176,7 @@ fn a_repair_starts_on_the_second_state_mismatch() {
 fn a_peers_full_row_table_is_reported_only_on_change() {
     let (mut gossip, replica) = cluster();
     let changes = [(1, true), (2, true), (3, false)].map(|(number, no_row)| {
-        let incoming = gossip.meet(PEER, SESSION, NOW);
+        let incoming = gossip.meet(PEER, INCARNATION, NOW);
         let decoded = Header {
             refuses: if no_row { Refuses::Row } else { Refuses::Nothing },
             ..decoded(&gossip, replica.sum(), number)
@@ -193,11 +193,11 @@ fn a_different_view_revokes_agreement() {
     {
         let (mut gossip, mut replica) = cluster();
         change(&mut replica, 1);
-        let incoming = gossip.meet(PEER, SESSION, NOW);
+        let incoming = gossip.meet(PEER, INCARNATION, NOW);
         let equal = decoded(&gossip, replica.sum(), 1);
         gossip.learned(incoming, Lane::Push, &equal, false, &replica);
         assert!(gossip.agreement().contains(PEER));
-        let incoming = gossip.meet(PEER, SESSION, NOW);
+        let incoming = gossip.meet(PEER, INCARNATION, NOW);
         let other = if sum { replica.sum() } else { Sum { state: 7, ..replica.sum() } };
         let later = Header { view, ..decoded(&gossip, other, 2) };
         gossip.learned(incoming, Lane::Push, &later, false, &replica);
@@ -208,13 +208,13 @@ fn a_different_view_revokes_agreement() {
 #[test]
 fn an_unconfirmed_view_counts_as_lost_after_500_ms() {
     let (mut gossip, replica) = cluster();
-    let incoming = gossip.meet(PEER, SESSION, NOW);
+    let incoming = gossip.meet(PEER, INCARNATION, NOW);
     let first = decoded(&gossip, replica.sum(), 1);
     gossip.learned(incoming, Lane::Push, &first, false, &replica);
     gossip.named(OTHER, 9, NOW);
     gossip.shared.peers.record_view_sent(PEER, gossip.view_name(), NOW);
     for (number, later_ms, untold) in [(2, 500, false), (3, 501, true)] {
-        let incoming = gossip.meet(PEER, SESSION, NOW.plus_ms(later_ms));
+        let incoming = gossip.meet(PEER, INCARNATION, NOW.plus_ms(later_ms));
         let other = Header { view: Some(7), ..decoded(&gossip, replica.sum(), number) };
         gossip.learned(incoming, Lane::Push, &other, false, &replica);
         assert_eq!(gossip.needs_view(PEER), untold, "{later_ms}");
@@ -225,7 +225,7 @@ fn an_unconfirmed_view_counts_as_lost_after_500_ms() {
 fn each_chunk_is_classified_as_known_or_new_separately() {
     let (mut gossip, replica) = cluster();
     let rows = &replica.causality.rows;
-    let mut incoming = gossip.meet(PEER, SESSION, NOW);
+    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
     incoming.begin_chunk();
     gossip.merged(
         &mut incoming,
@@ -243,10 +243,10 @@ fn each_chunk_is_classified_as_known_or_new_separately() {
 #[test]
 fn a_vector_is_kept_only_for_the_current_incarnation() {
     let (mut gossip, _) = cluster();
-    gossip.named(PEER, SESSION, NOW);
-    assert!(gossip.meet(PEER, SESSION - 1, NOW).is_old());
+    gossip.named(PEER, INCARNATION, NOW);
+    assert!(gossip.meet(PEER, INCARNATION - 1, NOW).is_old());
     assert_eq!(gossip.shared.peers.vector(PEER), None);
-    let _ = gossip.meet(PEER, SESSION, NOW);
+    let _ = gossip.meet(PEER, INCARNATION, NOW);
     assert_eq!(gossip.shared.peers.vector(PEER), Some(&[][..]));
 }
 
@@ -257,7 +257,7 @@ fn two_unexplained_vector_mismatches_reset_the_recorded_vector() {
     change(&mut replica, 1);
     let other = Sum { vector: 7, ..replica.sum() };
     let known = [replica.sum(), other, other].map(|sum| {
-        let incoming = gossip.meet(PEER, SESSION, NOW);
+        let incoming = gossip.meet(PEER, INCARNATION, NOW);
         let decoded = decoded(&gossip, sum, 1);
         gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
         gossip.known(PEER, OWN_ROW)

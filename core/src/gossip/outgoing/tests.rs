@@ -7,7 +7,7 @@ use std::vec::Vec;
 use super::*;
 use crate::causality::{Arg, Dot, Entry};
 use crate::gossip::Strategy;
-use crate::gossip::bench::{SESSION, members};
+use crate::gossip::bench::{INCARNATION, members};
 use crate::storage::Small;
 
 const ME: NodeIndex = NodeIndex(0);
@@ -81,9 +81,9 @@ impl Sender {
     fn new(nodes: usize, changes: i64) -> Self {
         let mut replica = Replica::<Small>::new(&Small::LIMITS, 0);
         replica.causality.members = members(nodes, ME.0);
-        replica.begin(SESSION).unwrap();
+        replica.begin(INCARNATION).unwrap();
         let rng = XorShiftRng::seed_from_u64(1);
-        let mut gossip = Gossip::unfilled(nodes, ME, &Small::LIMITS, rng, SESSION);
+        let mut gossip = Gossip::unfilled(nodes, ME, &Small::LIMITS, rng, INCARNATION);
         gossip.fill(&replica.causality.members, NOW);
         gossip.start(NOW);
         let mut sender = Self { gossip, replica, bytes: 100 };
@@ -98,7 +98,7 @@ impl Sender {
 
     /// Merges `changes` changes made by `node`.
     fn merge(&mut self, node: NodeIndex, changes: u64) {
-        let row = self.replica.open(node, SESSION).unwrap();
+        let row = self.replica.open(node, INCARNATION).unwrap();
         for seq in 1..=changes {
             self.replica.merge(Dot { row, seq }, &Entry::bare(Arg::Int(-(seq as i64))));
         }
@@ -113,7 +113,7 @@ impl Sender {
     fn write(&mut self, room: usize, rows: usize) -> Option<Message> {
         let plan = self.gossip.plan(&self.replica, MAX_BYTES, NOW)?;
         let delta = self.gossip.outgoing(&plan, &self.replica);
-        let named = delta.sessions(|_, _| true);
+        let named = delta.incarnations(|_, _| true);
         let mut digest = Vec::new();
         let listed = delta.digest(|row, _| {
             let fits = digest.len() < rows;
@@ -211,7 +211,7 @@ fn two_entries_with_the_same_dot_are_both_sent() {
     let mut sender = Sender::new(3, 0);
     sender.merge(OTHER, 2);
     // A malicious peer sends a change of another data type with the same first dot.
-    let row = sender.replica.open(OTHER, SESSION).unwrap();
+    let row = sender.replica.open(OTHER, INCARNATION).unwrap();
     let _ = sender.replica.merge(Dot { row, seq: 1 }, &Entry::one(crate::replicated::Sign::P.tag(), Arg::Int(9)));
     assert_eq!(sender.replica.close(row), Some(row));
     sender.send(PEER, true, 0);
@@ -238,7 +238,7 @@ fn incarnations_that_did_not_fit_come_first_in_the_next_message() {
         let plan = sender.gossip.plan(&sender.replica, MAX_BYTES, NOW).unwrap();
         let delta = sender.gossip.outgoing(&plan, &sender.replica);
         let mut nodes = Vec::new();
-        let named = delta.sessions(|node, _| {
+        let named = delta.incarnations(|node, _| {
             let fits = nodes.len() < 2;
             nodes.extend(fits.then_some(node.0));
             fits
@@ -256,7 +256,7 @@ fn incarnations_that_did_not_fit_come_first_in_the_next_message() {
 fn past_epoch_rows_are_listed_on_change_then_four_at_a_time() {
     let mut sender = Sender::new(3, 1);
     for epoch in 1..=6 {
-        sender.replica.take_epoch(SESSION + epoch).unwrap();
+        sender.replica.take_epoch(INCARNATION + epoch).unwrap();
         sender.change(epoch as i64);
     }
     (0..7).for_each(|row| sender.gossip.shared.peers.learn(OTHER, RowId(row), 1));
@@ -359,7 +359,7 @@ fn a_peer_without_a_recorded_vector_is_sent_what_it_requests() {
 #[test]
 fn a_row_without_a_frontier_is_not_listed() {
     let mut sender = Sender::new(3, 1);
-    let row = sender.replica.open(OTHER, SESSION).unwrap();
+    let row = sender.replica.open(OTHER, INCARNATION).unwrap();
     sender.replica.merge(Dot { row, seq: 2 }, &Entry::bare(Arg::Int(7)));
     assert_eq!(sender.replica.close(row), Some(row));
     sender.send(PEER, true, 1);
@@ -380,7 +380,7 @@ fn a_digest_resumes_at_the_row_where_it_was_truncated() {
 
 /// Merges individual changes of `node`, leaving gaps before them.
 fn merge_beyond(sender: &mut Sender, node: NodeIndex, seqs: &[u64]) -> RowId {
-    let row = sender.replica.open(node, SESSION).unwrap();
+    let row = sender.replica.open(node, INCARNATION).unwrap();
     for seq in seqs {
         sender.replica.merge(Dot { row, seq: *seq }, &Entry::bare(Arg::Int(-(*seq as i64))));
     }
@@ -530,7 +530,7 @@ fn entries_beyond_a_gap_wait_if_the_digest_omits_their_row() {
 fn a_past_epoch_row_that_the_peer_is_missing_is_listed() {
     let mut sender = Sender::new(3, 1);
     for epoch in 1..=12 {
-        sender.replica.take_epoch(SESSION + epoch).unwrap();
+        sender.replica.take_epoch(INCARNATION + epoch).unwrap();
         sender.change(epoch as i64);
     }
     (0..13).filter(|row| *row != 7).for_each(|row| sender.gossip.shared.peers.learn(OTHER, RowId(row), 1));

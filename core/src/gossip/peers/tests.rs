@@ -21,7 +21,7 @@ const LOSS_TIMEOUT_US: u64 = 500_000;
 #[test]
 fn a_new_incarnation_resets_the_peer_state() {
     let mut peers = peers(3);
-    peers.begin_session(A);
+    peers.begin_incarnation(A);
     peers.hear(A, MS(10));
     peers.sent(A, 7, MS(20));
     peers.learn(A, ROW, 9);
@@ -35,7 +35,7 @@ fn a_new_incarnation_resets_the_peer_state() {
     peers.note_divergence(A, true, 7);
     peers.record_entries_sent(A, goal(ROW, 12), 1 << 20, 1, false, MS(20));
 
-    peers.begin_session(A);
+    peers.begin_incarnation(A);
     assert!(!peers.was_heard(A), "heard");
     assert!(!peers.was_sent(A, 7) && peers.sent_at(A).is_none() && peers.unanswered_count(A) == 0, "sent");
     assert_eq!((peers.vector(A), peers.own_acked(A)), (Some(&[][..]), 0), "held");
@@ -49,7 +49,7 @@ fn a_new_incarnation_resets_the_peer_state() {
 fn a_queued_message_survives_a_new_incarnation() {
     let mut peers = peers(3);
     peers.enqueue(A, Reasons { want: Want::Gap, ..Reasons::default() });
-    peers.begin_session(A);
+    peers.begin_incarnation(A);
     assert_eq!(peers.first(), Some((A, Reasons { want: Want::Gap, ..Reasons::default() })));
 }
 
@@ -100,11 +100,11 @@ fn a_peer_with_another_view_keeps_its_confirmed_version() {
 #[test]
 fn a_stale_incarnation_is_notified_once_per_500_ms() {
     let mut peers = peers(3);
-    assert!(peers.record_stale_message(A, MS(0)) && peers.is_old_session(A));
+    assert!(peers.record_stale_message(A, MS(0)) && peers.is_old_incarnation(A));
     peers.record_view_sent(A, 7, MS(10));
-    assert!(!peers.is_old_session(A), "the peer was notified");
-    assert!(!peers.record_stale_message(A, MS(509)) && !peers.is_old_session(A));
-    assert!(peers.record_stale_message(A, MS(510)) && peers.is_old_session(A));
+    assert!(!peers.is_old_incarnation(A), "the peer was notified");
+    assert!(!peers.record_stale_message(A, MS(509)) && !peers.is_old_incarnation(A));
+    assert!(peers.record_stale_message(A, MS(510)) && peers.is_old_incarnation(A));
 }
 
 #[test]

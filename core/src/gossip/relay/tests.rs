@@ -6,15 +6,15 @@
 mod acknowledgements;
 mod commands;
 mod gaps;
+mod incarnations;
 mod quiet;
-mod sessions;
 mod tree;
 mod watch;
 
 use std::vec::Vec;
 
 use super::*;
-use crate::gossip::bench::{Bench, Message, SESSION, message, receivers, times};
+use crate::gossip::bench::{Bench, INCARNATION, Message, message, receivers, times};
 use crate::header::Ack;
 use crate::storage::Small;
 

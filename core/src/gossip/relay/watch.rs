@@ -36,7 +36,7 @@ const GAP_SLACK_US: u64 = 100_000;
 impl<S: Storage> Relay<S> {
     /// Schedules an acknowledgement if the message had entries or incarnations.
     pub(super) fn handle_data(&mut self, observed: &Observed, now: Instant) {
-        if !observed.data && !observed.sessions {
+        if !observed.data && !observed.incarnations {
             return;
         }
         let from = observed.from;

@@ -326,7 +326,7 @@ fn a_peers_new_incarnation_ends_quiescence() {
         bench.start();
         bench.shared.agreement.join_all();
         bench.policy.settle(&bench.shared);
-        bench.shared.learn_session(NodeIndex(2), 2);
+        bench.shared.learn_incarnation(NodeIndex(2), 2);
         bench.shared.refresh(bench.sum);
         bench.policy.view_changed(&mut bench.shared, NodeIndex(2), bench.now);
         assert_eq!(!questions(bench.run(3_000)).is_empty(), asks, "{off:?}");

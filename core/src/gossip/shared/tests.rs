@@ -5,7 +5,7 @@ use rand_core::SeedableRng as _;
 use super::*;
 use crate::causality::Dot;
 use crate::causality::RowId;
-use crate::gossip::bench::{SESSION, rows, shared};
+use crate::gossip::bench::{INCARNATION, rows, shared};
 use crate::gossip::policy::{Assumed, DotRange, SNAPSHOTS};
 use crate::storage::{Heap, Small};
 
@@ -27,7 +27,7 @@ fn agreement_is_valid_for_one_view() {
         let mut shared = shared(3, 0, off);
         shared.refresh(1);
         shared.agreement.insert(PEER);
-        shared.learn_session(OTHER, SESSION + 1);
+        shared.learn_incarnation(OTHER, INCARNATION + 1);
         shared.refresh(1);
         assert_eq!(shared.agreement.contains(PEER), agrees, "{off:?}");
     }
@@ -39,7 +39,7 @@ fn agreement_is_valid_for_one_view() {
 fn an_agreeing_member_is_not_sent_a_membership_notice() {
     let mut members = Members::<Heap>::new(8, 16);
     members.set("n0", ["n0", "n1", "n2"].into_iter()).unwrap();
-    let mut shared = Shared::unfilled(3, members.me(), &Heap::LIMITS, XorShiftRng::seed_from_u64(1), SESSION);
+    let mut shared = Shared::unfilled(3, members.me(), &Heap::LIMITS, XorShiftRng::seed_from_u64(1), INCARNATION);
     shared.fill(&members, &Heap::LIMITS);
     shared.set_members(&members, false);
     shared.peers.suspect(PEER);
@@ -62,9 +62,9 @@ fn agreement_is_valid_for_one_state() {
 #[test]
 fn a_stale_message_does_not_mark_the_peer_as_heard() {
     let mut shared = shared(3, 0, &[]);
-    assert_eq!(shared.meet(PEER, SESSION - 1, MS(0)), Session::Old);
+    assert_eq!(shared.meet(PEER, INCARNATION - 1, MS(0)), Incarnation::Old);
     assert!(!shared.peers.was_heard(PEER));
-    assert_eq!(shared.meet(PEER, SESSION, MS(0)), Session::Present);
+    assert_eq!(shared.meet(PEER, INCARNATION, MS(0)), Incarnation::Present);
     assert!(shared.peers.was_heard(PEER));
 }
 
@@ -73,7 +73,7 @@ fn a_new_incarnation_resets_the_peer_and_marks_it_as_heard() {
     let mut shared = shared(3, 0, &[]);
     shared.peers.learn_own(PEER, 9);
     let before = shared.view_name();
-    assert_eq!(shared.meet(PEER, SESSION + 1, MS(0)), Session::New);
+    assert_eq!(shared.meet(PEER, INCARNATION + 1, MS(0)), Incarnation::New);
     assert_eq!((shared.peers.own_acked(PEER), shared.peers.was_heard(PEER)), (0, true));
     assert_ne!(shared.view_name(), before);
 }
@@ -82,7 +82,7 @@ fn a_new_incarnation_resets_the_peer_and_marks_it_as_heard() {
 fn the_own_incarnation_is_never_learned_from_peers() {
     let mut shared = shared(3, 0, &[]);
     let before = shared.view_name();
-    assert!(!shared.learn_session(NodeIndex(0), SESSION + 5));
+    assert!(!shared.learn_incarnation(NodeIndex(0), INCARNATION + 5));
     assert_eq!(shared.view_name(), before);
 }
 
@@ -93,7 +93,7 @@ fn the_key_depends_on_both_digest_and_view() {
     let first = shared.key();
     shared.refresh(2);
     let second = shared.key();
-    shared.learn_session(PEER, SESSION + 1);
+    shared.learn_incarnation(PEER, INCARNATION + 1);
     shared.refresh(2);
     assert!(first != second && second != shared.key());
 }
@@ -156,9 +156,9 @@ fn a_peer_is_assumed_to_have_its_own_current_epoch() {
     let rows = holding(3, 1, 4);
     let row = rows.get(RowId(1));
     let assumed = |epoch| Assumed { frontiers: &[[0; SNAPSHOTS], [3; SNAPSHOTS]], at: Some(0), epoch, refuses: false };
-    assert_eq!(assumed(Some(SESSION)).frontier(PEER, RowId(1), row), u64::MAX);
-    assert_eq!(assumed(Some(SESSION + 1)).frontier(PEER, RowId(1), row), 3, "an earlier one is forgotten");
-    assert_eq!(assumed(Some(SESSION)).frontier(OTHER, RowId(1), row), 3);
+    assert_eq!(assumed(Some(INCARNATION)).frontier(PEER, RowId(1), row), u64::MAX);
+    assert_eq!(assumed(Some(INCARNATION + 1)).frontier(PEER, RowId(1), row), 3, "an earlier one is forgotten");
+    assert_eq!(assumed(Some(INCARNATION)).frontier(OTHER, RowId(1), row), 3);
 }
 
 #[test]

@@ -1,14 +1,14 @@
 //! The compact encoding of a gossip message, as specified under "Compact form" in `docs/internals/wire.md`.
 //!
 //! It is meant for radio links and datagrams. Integers are varints, members are identified by rank in the shared view,
-//! and sessions that the view determines are omitted. A peer that may have a different view receives full names.
+//! and incarnations that the view determines are omitted. A peer that may have a different view receives full names.
 
 mod read;
 #[cfg(test)]
 mod tests;
 
 use super::form::{Form, Name, Part};
-use super::size::{Framing, LevelBytes, SESSION, Sizes};
+use super::size::{Framing, INCARNATION, LevelBytes, Sizes};
 use super::{Digits, Header, Holders, Kind, Refuses, RowName, Want};
 use crate::causality::{Arg, Entry, Tag, packed};
 use crate::output::Sink;
@@ -24,7 +24,7 @@ const REPLICATE: u8 = 0x11;
 
 /// Header flags: which fields are present, and some of their values.
 mod flag {
-    /// Nodes are identified by id, and sessions are explicit.
+    /// Nodes are identified by id, and incarnations are explicit.
     pub(super) const FULL: u32 = 1;
     pub(super) const ALL: u32 = 1 << 1;
     pub(super) const LISTED: u32 = 1 << 2;
@@ -103,7 +103,7 @@ impl Compact {
     }
 
     const fn room(limits: &Limits) -> Sizes {
-        let name = 2 + limits.id_bytes + 1 + SESSION;
+        let name = 2 + limits.id_bytes + 1 + INCARNATION;
         let digest_row = name + LONG;
         // A write contains two strings and a timestamp. A counter cell of another row contains that row's name.
         let write = 2 * (LENGTH + limits.text_bytes) + VARINT_MAX;
@@ -117,7 +117,7 @@ impl Compact {
 impl Form for Compact {
     const IS_LINE: bool = false;
     const FRAMING: Framing =
-        Framing { session: 1, sessions: 0, late: 2, random: 1, chunk: 2, entry: 0, skip: 1 + LONG };
+        Framing { incarnation: 1, incarnations: 0, late: 2, random: 1, chunk: 2, entry: 0, skip: 1 + LONG };
     const LEVEL: LevelBytes = LevelBytes { header: 3 + 2 * VARINT_MAX + SHORT, notes: 2 * (3 + VARINT_MAX) };
 
     fn sizes(limits: &Limits, _: bool) -> Sizes {
@@ -152,14 +152,14 @@ impl Form for Compact {
         varint(out, frontier);
     }
 
-    fn session<W: Sink>(out: &mut Out<'_, W>, node: &str, session: u64, _: bool) {
+    fn incarnation<W: Sink>(out: &mut Out<'_, W>, node: &str, incarnation: u64, _: bool) {
         text(out, node);
-        varint(out, session);
+        varint(out, incarnation);
     }
 
-    /// Only the session list has a terminator, and only in messages with full names.
+    /// Only the incarnation list has a terminator, and only in messages with full names.
     fn end<W: Sink>(out: &mut Out<'_, W>, part: Part, _: bool, ranked: bool) {
-        if part == Part::Sessions && !ranked {
+        if part == Part::Incarnations && !ranked {
             varint(out, 0);
         }
     }
@@ -238,7 +238,7 @@ fn flags(header: &Header<'_>, has_relay: bool) -> u32 {
         (flag::FLOOR, header.floor_us > 0),
         (flag::LEVEL, header.level.is_some()),
         (flag::CUT, gc.is_some()),
-        (flag::EPOCH, gc.is_some_and(|gc| gc.epoch != header.session)),
+        (flag::EPOCH, gc.is_some_and(|gc| gc.epoch != header.incarnation)),
         (flag::REACHED, gc.is_some_and(|gc| listed(&gc.reached))),
     ];
     of.iter().fold(0, |flags, (flag, is_set)| flags | if *is_set { *flag } else { 0 })
@@ -250,7 +250,7 @@ fn fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowN
     let control = header.control.unwrap_or_default();
     varint(out, flags.into());
     if has(flag::FULL) {
-        varint(out, header.session);
+        varint(out, header.incarnation);
     }
     if let Some(level) = header.level {
         let kind = level.probe.map_or(0, |probe| probe.kind as u64);
@@ -266,7 +266,7 @@ fn fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowN
     if let Some(echoed) = control.echoed {
         varint(out, echoed.ord.into());
         if has(flag::FULL) {
-            varint(out, header.echoed_session);
+            varint(out, header.echoed_incarnation);
         }
         varint(out, echoed.held_ms.into());
     }

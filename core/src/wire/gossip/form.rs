@@ -40,15 +40,15 @@ pub enum RowName<'a> {
     Text(Str<'a>),
     /// An epoch of the sender.
     Own(u64),
-    /// The node's rank in the message's view, and the epoch if it differs from the node's session in that view.
+    /// The node's rank in the message's view, and the epoch if it differs from the node's incarnation in that view.
     Rank(u32, Option<u64>),
 }
 
 /// A list of numbers in a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Sessions by node.
-    Sessions,
+    /// Incarnations by node.
+    Incarnations,
     /// Frontiers by row.
     Digest,
 }
@@ -76,8 +76,8 @@ pub trait Form {
     fn random<W: Sink>(out: &mut Out<'_, W>);
     /// Writes a row of a digest with its frontier.
     fn row<W: Sink>(out: &mut Out<'_, W>, name: Name<'_>, frontier: u64, is_first: bool);
-    /// Writes a node with its session.
-    fn session<W: Sink>(out: &mut Out<'_, W>, node: &str, session: u64, is_first: bool);
+    /// Writes a node with its incarnation.
+    fn incarnation<W: Sink>(out: &mut Out<'_, W>, node: &str, incarnation: u64, is_first: bool);
     /// Ends a list. `ranked` is the value of [`Header::ranked`] for this message.
     fn end<W: Sink>(out: &mut Out<'_, W>, part: Part, is_empty: bool, ranked: bool);
     /// Starts a chunk: the dots of a row after `from`.
@@ -137,15 +137,15 @@ impl Form for Json {
     }
 
     /// The list is opened by its first item, so an empty list is omitted.
-    fn session<W: Sink>(out: &mut Out<'_, W>, node: &str, session: u64, is_first: bool) {
+    fn incarnation<W: Sink>(out: &mut Out<'_, W>, node: &str, incarnation: u64, is_first: bool) {
         out.str(if is_first { LIVES } else { AND });
         out.quoted(node);
         out.raw(b": ");
-        out.unsigned(session);
+        out.unsigned(incarnation);
     }
 
     fn end<W: Sink>(out: &mut Out<'_, W>, part: Part, is_empty: bool, _: bool) {
-        if !(is_empty && part == Part::Sessions) {
+        if !(is_empty && part == Part::Incarnations) {
             out.raw(b"}");
         }
     }

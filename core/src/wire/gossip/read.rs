@@ -14,11 +14,11 @@ use crate::storage::INCARNATION_MAX;
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "the value is on the stack only while it is read, and most are large")]
 pub enum Inbound<'a> {
-    /// A message from this implementation, recognized by its session.
+    /// A message from this implementation, recognized by its incarnation.
     Ours(Received<'a, Line<'a>>),
     /// A message from another implementation.
     Foreign(Foreign<'a>),
-    /// The `inc` field is not a valid session.
+    /// The `inc` field is not a valid incarnation.
     Unreadable,
 }
 
@@ -44,8 +44,8 @@ pub trait Lists<'a>: Clone {
     /// The iterator over the digest.
     type Rows: Iterator<Item = (RowName<'a>, u64)> + Clone;
 
-    /// The sessions that the sender reports.
-    fn sessions(&self) -> impl Iterator<Item = (Str<'a>, u64)>;
+    /// The incarnations that the sender reports.
+    fn incarnations(&self) -> impl Iterator<Item = (Str<'a>, u64)>;
     /// The digest, row by row.
     fn rows(&self) -> Self::Rows;
     /// The entries, if any.
@@ -118,7 +118,7 @@ impl RowName<'_> {
 /// The lists of a line.
 #[derive(Clone, Debug)]
 pub struct Line<'a> {
-    sessions: &'a str,
+    incarnations: &'a str,
     digest: &'a str,
     /// The message that contains the entries.
     message: &'a Message<'a>,
@@ -154,9 +154,9 @@ impl<'a> Inbound<'a> {
     /// Decodes a message of type `kind`. O(fields), or O(length of the line) for a message from another implementation.
     #[must_use]
     pub fn decode(kind: Kind, message: &'a Message<'a>) -> Self {
-        match message.get(Key::Incarnation).map(session_and_level) {
-            Some(Some((session, level))) if session <= INCARNATION_MAX => {
-                Self::Ours(Received::decode(session, level, message))
+        match message.get(Key::Incarnation).map(incarnation_and_level) {
+            Some(Some((incarnation, level))) if incarnation <= INCARNATION_MAX => {
+                Self::Ours(Received::decode(incarnation, level, message))
             }
             Some(_) => Self::Unreadable,
             None => Self::Foreign(Foreign::decode(kind, message)),
@@ -165,7 +165,7 @@ impl<'a> Inbound<'a> {
 }
 
 impl<'a> Received<'a, Line<'a>> {
-    fn decode(session: u64, level: Option<LevelHeader>, message: &'a Message<'a>) -> Self {
+    fn decode(incarnation: u64, level: Option<LevelHeader>, message: &'a Message<'a>) -> Self {
         let (view, holders) = message.get(Key::Agree).map_or((None, Holders::Sender), agree);
         let flag = |key| message.get(key) == Some(Token::Bool(true));
         let ord = message.get(Key::Ordinal).and_then(small).filter(|ord| *ord > 0);
@@ -173,7 +173,7 @@ impl<'a> Received<'a, Line<'a>> {
         Self {
             header: Header {
                 ranked: false,
-                session,
+                incarnation,
                 level,
                 control: ord.map(|ord| Control {
                     ord,
@@ -184,7 +184,7 @@ impl<'a> Received<'a, Line<'a>> {
                     stable: flag(Key::Stable),
                     random: message.get(Key::Old).is_some(),
                 }),
-                echoed_session: echoed.map_or(0, |(_, session)| session),
+                echoed_incarnation: echoed.map_or(0, |(_, incarnation)| incarnation),
                 sum: message.get(Key::Sum).and_then(sum),
                 view,
                 holders,
@@ -194,7 +194,7 @@ impl<'a> Received<'a, Line<'a>> {
                     Some(_) => Refuses::Something,
                 },
                 floor_us: message.get(Key::GcWatermark).and_then(unsigned).unwrap_or(0),
-                gc_round: message.get(Key::Cut).and_then(|token| gc_round(token, session)),
+                gc_round: message.get(Key::Cut).and_then(|token| gc_round(token, incarnation)),
                 full: flag(Key::Full),
                 want: match message.get(Key::Want) {
                     Some(Token::Int(1)) => Want::Reply,
@@ -205,7 +205,7 @@ impl<'a> Received<'a, Line<'a>> {
             },
             relay: ord.and_then(|_| message.get(Key::Relay)).and_then(text).map(RowName::Text),
             lists: Line {
-                sessions: object(message.get(Key::Lives)),
+                incarnations: object(message.get(Key::Lives)),
                 digest: object(message.get(Key::Digest)),
                 message,
             },
@@ -219,8 +219,8 @@ impl<'a> Lists<'a> for Line<'a> {
     type Chunks = Chunks<'a>;
     type Rows = LineRows<'a>;
 
-    fn sessions(&self) -> impl Iterator<Item = (Str<'a>, u64)> {
-        Pairs::new(self.sessions).filter_map(|(name, session)| Some((name, unsigned(session)?)))
+    fn incarnations(&self) -> impl Iterator<Item = (Str<'a>, u64)> {
+        Pairs::new(self.incarnations).filter_map(|(name, incarnation)| Some((name, unsigned(incarnation)?)))
     }
 
     fn rows(&self) -> LineRows<'a> {
@@ -275,29 +275,29 @@ fn small(token: Token<'_>) -> Option<u32> {
     unsigned(token).and_then(|int| u32::try_from(int).ok())
 }
 
-/// Reads `inc`: a session, or `[session, level, wall]`, followed in a probe by its kind and id.
-fn session_and_level(token: Token<'_>) -> Option<(u64, Option<LevelHeader>)> {
+/// Reads `inc`: an incarnation, or `[incarnation, level, wall]`, followed in a probe by its kind and id.
+fn incarnation_and_level(token: Token<'_>) -> Option<(u64, Option<LevelHeader>)> {
     let Token::Array(array) = token else { return Some((unsigned(token)?, None)) };
     let mut numbers = Items::new(array).map(unsigned);
-    let (session, level, wall_ms) = (numbers.next()??, numbers.next()??, numbers.next()??);
+    let (incarnation, level, wall_ms) = (numbers.next()??, numbers.next()??, numbers.next()??);
     let probe = match numbers.next() {
         Some(kind) => Some(Probe { kind: ProbeKind::of(kind?)?, id: numbers.next()??.try_into().ok()? }),
         None => None,
     };
     let level = u8::try_from(level).ok().filter(|level| *level > 0)?;
-    Some((session, Some(LevelHeader { level, wall_ms, probe })))
+    Some((incarnation, Some(LevelHeader { level, wall_ms, probe })))
 }
 
-/// Parses an acknowledgement and the session that it belongs to.
+/// Parses an acknowledgement and the incarnation that it belongs to.
 fn echoed(token: Token<'_>) -> Option<(Ack, u64)> {
     let Token::Array(array) = token else {
         return None;
     };
     let mut items = Items::new(array);
     let ord = items.next().and_then(small)?;
-    let session = items.next().and_then(unsigned)?;
+    let incarnation = items.next().and_then(unsigned)?;
     let held_ms = items.next().and_then(small)?;
-    Some((Ack { ord, held_ms }, session))
+    Some((Ack { ord, held_ms }, incarnation))
 }
 
 /// Reads 32 hexadecimal digits: 16 of the vector, then 16 of the state.
@@ -310,8 +310,8 @@ fn sum(token: Token<'_>) -> Option<Sum> {
     Some(Sum { vector: hex(vector)?, state: hex(state)? })
 }
 
-/// Parses `round[@epoch][:members]`. The epoch defaults to the sender's session.
-fn gc_round(token: Token<'_>, session: u64) -> Option<GcRound<'_>> {
+/// Parses `round[@epoch][:members]`. The epoch defaults to the sender's incarnation.
+fn gc_round(token: Token<'_>, incarnation: u64) -> Option<GcRound<'_>> {
     let text = core::str::from_utf8(text(token)?.raw()).ok()?;
     let (numbers, reached) = match split_at_byte(text, b':') {
         Some((numbers, digits)) => (numbers, Holders::Listed(Digits::Text(digits))),
@@ -319,7 +319,7 @@ fn gc_round(token: Token<'_>, session: u64) -> Option<GcRound<'_>> {
     };
     let (round, epoch) = match split_at_byte(numbers, b'@') {
         Some((round, epoch)) => (round, epoch.parse().ok()?),
-        None => (numbers, session),
+        None => (numbers, incarnation),
     };
     // Parsed as `u64`, so that devices do not link a second parser.
     Some(GcRound { round: round.parse::<u64>().ok()?.try_into().ok()?, epoch, reached })

@@ -12,8 +12,8 @@ use crate::causality::{Arg, Entry};
 use crate::id::json_len;
 use crate::storage::{INCARNATION_MAX, Limits};
 
-/// Digits of the largest session or epoch.
-pub(super) const SESSION: usize = INCARNATION_MAX.ilog10() as usize + 1;
+/// Digits of the largest incarnation or epoch.
+pub(super) const INCARNATION: usize = INCARNATION_MAX.ilog10() as usize + 1;
 /// Digits of the largest ordinal, time or turn.
 const SHORT: usize = u32::MAX.ilog10() as usize + 1;
 /// Digits of the largest sequence number, counter cell or message id.
@@ -27,7 +27,7 @@ const COLON: usize = 2;
 
 /// `inc`, `sum`, `agree` with all members, and `refuses`.
 const HEADER: usize = INC.len()
-    + SESSION
+    + INCARNATION
     + SUM.len()
     + 2 * HEX
     + DELIMITER
@@ -42,7 +42,7 @@ const CLOSING: usize = WANT.len() + DELIMITER + MSG_ID.len() + LONG + END.len();
 /// The longest `floor`.
 pub(super) const FLOOR_FIELD: usize = FLOOR.len() + LONG;
 /// The longest `cut`, without its members.
-pub(super) const CUT_FIELD: usize = CUT.len() + SHORT + DELIMITER + SESSION + 2 * DELIMITER;
+pub(super) const CUT_FIELD: usize = CUT.len() + SHORT + DELIMITER + INCARNATION + 2 * DELIMITER;
 /// An empty digest.
 const EMPTY_DIGEST: usize = DIGEST.len() + DELIMITER;
 /// The beginning of a message, without the two ids.
@@ -57,10 +57,10 @@ const fn vector(key: Key) -> usize {
 /// The framing overhead of each part of a message, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Framing {
-    /// The separators around a session.
-    pub session: usize,
-    /// The opening of the session list.
-    pub sessions: usize,
+    /// The separators around an incarnation.
+    pub incarnation: usize,
+    /// The opening of the incarnation list.
+    pub incarnations: usize,
     /// The framing of the digest and the first entry.
     pub late: usize,
     /// The marker for a digest that is sent to a random peer.
@@ -90,7 +90,7 @@ impl LevelBytes {
     }
 }
 
-/// `inc` as `[session, level, wall, kind, id]`, and two notes of the form `["!", 1, n]`.
+/// `inc` as `[incarnation, level, wall, kind, id]`, and two notes of the form `["!", 1, n]`.
 pub(super) const LEVEL_JSON: LevelBytes = LevelBytes {
     header: 2 * DELIMITER + 4 * AND.len() + 3 + LONG + 1 + SHORT + FLOOR_FIELD,
     notes: 2 * (3 * AND.len() + 2 * DELIMITER + 3 + 1 + LONG),
@@ -123,8 +123,8 @@ impl Sizes {
 /// The framing overhead in a JSON line. The writer measures the start of each chunk (row name, starting dot and their
 /// separators) itself, so those separators are subtracted from `chunk`.
 pub(super) const FRAMING_JSON: Framing = Framing {
-    session: FRAMING_SESSION - 2 * DELIMITER - COLON,
-    sessions: LIVES.len(),
+    incarnation: FRAMING_INCARNATION - 2 * DELIMITER - COLON,
+    incarnations: LIVES.len(),
     late: LATE,
     random: EMPTY_OLD,
     chunk: CHUNK - AND.len() - DELIMITER - AND.len(),
@@ -144,8 +144,8 @@ pub(super) const LATE: usize = EMPTY_DIGEST + DATA.len() + 23;
 pub(super) const EMPTY_OLD: usize = OLD.len() + 5;
 /// The separators of a row in a list: a comma before it, and a colon.
 pub(super) const FRAMING_ROW: usize = AND.len() + COLON;
-/// The separators of a session in a list, with the brace that ends the list.
-pub(super) const FRAMING_SESSION: usize = AND.len() + 2 * DELIMITER + COLON + DELIMITER + 1;
+/// The separators of an incarnation in a list, with the brace that ends the list.
+pub(super) const FRAMING_INCARNATION: usize = AND.len() + 2 * DELIMITER + COLON + DELIMITER + 1;
 /// The text that opens and closes a chunk, without its row and its first dot. The first chunk also opens the list.
 pub(super) const CHUNK: usize = DATA.len() + DELIMITER + AND.len() + DELIMITER + 1;
 /// A count of superseded dots.
@@ -155,7 +155,7 @@ pub(super) const FRAMING_ENTRY: usize = AND.len();
 
 /// The longest name of a row, with quotes and `@`.
 const fn row_name(limits: &Limits) -> usize {
-    DELIMITER + limits.id_bytes + DELIMITER + SESSION + DELIMITER
+    DELIMITER + limits.id_bytes + DELIMITER + INCARNATION + DELIMITER
 }
 
 /// The longest row of a digest.
@@ -204,7 +204,7 @@ pub const fn least(limits: &Limits) -> usize {
 /// The bytes that strategy `relay` adds: `ord`, `echoed`, `relay`, `turn`, `flush`, `stable` and `full`.
 #[must_use]
 pub const fn control(limits: &Limits) -> usize {
-    let echoed = ECHOED.len() + SHORT + AND.len() + SESSION + AND.len() + SHORT + DELIMITER;
+    let echoed = ECHOED.len() + SHORT + AND.len() + INCARNATION + AND.len() + SHORT + DELIMITER;
     let relay = RELAY.len() + limits.id_bytes + DELIMITER;
     let numbers = ORD.len() + TURN.len() + FLUSH.len() + 3 * SHORT;
     echoed + relay + numbers + STABLE.len() + FULL.len() + 4

@@ -13,7 +13,7 @@ use crate::header::{Probe, ProbeKind};
 use crate::id::Value;
 use crate::storage::{INCARNATION_MAX, Limits, Storage as _, Tiny};
 
-/// Node, epoch and number of each row or session.
+/// Node, epoch and number of each row or incarnation.
 type Numbers = Vec<(String, u64, u64)>;
 /// Chunks to encode: node, epoch, starting dot, and entries as (superseded dots before the entry, integer).
 type Chunks = Vec<(String, u64, u64, Vec<(u64, i64)>)>;
@@ -23,10 +23,10 @@ type Read = Vec<(String, u64, Vec<(u64, Option<i64>)>)>;
 /// A message that owns all of its data.
 #[derive(Clone, Debug)]
 struct Owned {
-    session: u64,
+    incarnation: u64,
     level: Option<LevelHeader>,
     control: Option<Control>,
-    echoed_session: u64,
+    echoed_incarnation: u64,
     relay: Option<String>,
     sum: Option<(u64, u64)>,
     agree: Option<(u64, Option<Option<Vec<u64>>>)>,
@@ -36,7 +36,7 @@ struct Owned {
     full: bool,
     want: Want,
     number: Option<i64>,
-    sessions: Numbers,
+    incarnations: Numbers,
     digest: Numbers,
     data: Chunks,
 }
@@ -61,9 +61,9 @@ impl Owned {
             gc_round,
             ranked: false,
             level: self.level,
-            session: self.session,
+            incarnation: self.incarnation,
             control: self.control,
-            echoed_session: self.echoed_session,
+            echoed_incarnation: self.echoed_incarnation,
             sum: self.sum.map(|(vector, state)| Sum { vector, state }),
             view: self.agree.as_ref().map(|agree| agree.0),
             holders,
@@ -91,8 +91,8 @@ impl Owned {
         let room = Room::<F>::new(limit, limits, true);
         let mut writer = Writer::new(&mut out, room, b"{\"src\": \"n1\", \"dest\": \"", "n2", kind);
         writer.header(&self.header(), self.relay());
-        let mut list = writer.sessions();
-        self.sessions.iter().for_each(|(node, _, session)| assert!(list.session(node, *session)));
+        let mut list = writer.incarnations();
+        self.incarnations.iter().for_each(|(node, _, incarnation)| assert!(list.incarnation(node, *incarnation)));
         list.end();
         let mut list = writer.digest();
         self.digest.iter().for_each(|(node, epoch, frontier)| assert!(list.row(Name::full(node, *epoch), *frontier)));
@@ -145,11 +145,11 @@ fn numbers(max: u64) -> impl Strategy<Value = Numbers> {
 }
 
 fn messages() -> impl Strategy<Value = Owned> {
-    let session = || prop_oneof![Just(0), Just(INCARNATION_MAX), 0..=INCARNATION_MAX];
+    let incarnation = || prop_oneof![Just(0), Just(INCARNATION_MAX), 0..=INCARNATION_MAX];
     let some_u32 = || prop_oneof![Just(u32::MAX), any::<u32>()];
     let control = (
         prop::option::of(1..=u32::MAX),
-        prop::option::of((some_u32(), session(), some_u32())),
+        prop::option::of((some_u32(), incarnation(), some_u32())),
         prop::option::of(id()),
         some_u32(),
         prop::option::of(some_u32()),
@@ -159,7 +159,7 @@ fn messages() -> impl Strategy<Value = Owned> {
     let refuses = prop::sample::select(&[Refuses::Nothing, Refuses::Something, Refuses::Row]);
     let state = (prop::option::of(any::<(u64, u64)>()), prop::option::of((any::<u64>(), holders)), refuses);
     let reached = prop::option::of(prop::collection::vec(any::<u64>(), 1));
-    let deletion = (prop_oneof![Just(0), any::<u64>()], prop::option::of((some_u32(), session(), reached)));
+    let deletion = (prop_oneof![Just(0), any::<u64>()], prop::option::of((some_u32(), incarnation(), reached)));
     let want = prop::sample::select(&[Want::Nothing, Want::Reply, Want::Gap]);
     let closing = (any::<bool>(), want, prop::option::of(0..=i64::MAX));
     let entries = prop::collection::vec((0_u64..1 << 40, any::<i64>()), 0..4);
@@ -168,10 +168,10 @@ fn messages() -> impl Strategy<Value = Owned> {
     let probe = (1_u64..=7, some_u32()).prop_map(|(code, id)| Probe { kind: ProbeKind::of(code).unwrap(), id });
     let level = (1..=u8::MAX, 0_u64..1 << 50, prop::option::of(probe));
     let level = prop::option::of(level.prop_map(|(level, wall_ms, probe)| LevelHeader { level, wall_ms, probe }));
-    let all = ((session(), level), control, state, deletion, closing, lists);
+    let all = ((incarnation(), level), control, state, deletion, closing, lists);
     all.prop_map(|(sender, (ord, echoed, relay, turn, flush_ms, (stable, random)), state, deletion, closing, lists)| {
         Owned {
-            session: sender.0,
+            incarnation: sender.0,
             level: sender.1,
             floor_us: deletion.0,
             cut: deletion.1,
@@ -179,7 +179,7 @@ fn messages() -> impl Strategy<Value = Owned> {
                 let echoed = echoed.map(|(ord, _, held_ms)| Ack { ord, held_ms });
                 Control { ord, echoed, relay: None, turn, flush_ms, stable, random }
             }),
-            echoed_session: ord.and(echoed).map_or(0, |echoed| echoed.1),
+            echoed_incarnation: ord.and(echoed).map_or(0, |echoed| echoed.1),
             relay: relay.filter(|_| ord.is_some()),
             sum: state.0,
             agree: state.1,
@@ -187,7 +187,7 @@ fn messages() -> impl Strategy<Value = Owned> {
             full: closing.0,
             want: closing.1,
             number: closing.2,
-            sessions: lists.0,
+            incarnations: lists.0,
             digest: lists.1,
             data: lists.2,
         }
@@ -197,7 +197,9 @@ fn messages() -> impl Strategy<Value = Owned> {
 fn decode<'a>(message: &'a Message<'a>) -> Received<'a, Line<'a>> {
     match Inbound::decode(message.kind.unwrap(), message) {
         Inbound::Ours(received) => received,
-        Inbound::Foreign(_) | Inbound::Unreadable => panic!("it has a session: {message:?}"),
+        Inbound::Foreign(_) | Inbound::Unreadable => {
+            panic!("a message with an incarnation should be recognized: {message:?}")
+        }
     }
 }
 
@@ -215,9 +217,9 @@ proptest! {
         let rows = |list: &Numbers| -> Vec<(String, u64)> {
             list.iter().map(|(node, epoch, number)| (row_name(node, *epoch), *number)).collect()
         };
-        let sessions: Vec<(String, u64)> = received.lists.sessions().map(|(name, session)| (text(name), session)).collect();
-        let expected: Vec<(String, u64)> = owned.sessions.iter().map(|(node, _, session)| (node.clone(), *session)).collect();
-        prop_assert_eq!(sessions, expected);
+        let incarnations: Vec<(String, u64)> = received.lists.incarnations().map(|(name, incarnation)| (text(name), incarnation)).collect();
+        let expected: Vec<(String, u64)> = owned.incarnations.iter().map(|(node, _, incarnation)| (node.clone(), *incarnation)).collect();
+        prop_assert_eq!(incarnations, expected);
         let digest: Vec<(String, u64)> = received.lists.digest().map(|(name, frontier)| (text(spelled(name)), frontier)).collect();
         prop_assert_eq!(digest, rows(&owned.digest));
         prop_assert_eq!(chunks(&received), entries(&owned.data));
@@ -244,11 +246,11 @@ proptest! {
 
 }
 
-/// Sessions and digest.
+/// Incarnations and digest.
 fn lists<'a, L: Lists<'a>>(received: &Received<'a, L>) -> [Vec<(String, u64)>; 2] {
     let row = |(name, frontier)| (text(spelled(name)), frontier);
-    let sessions = received.lists.sessions().map(|(name, session)| (text(name), session)).collect();
-    [sessions, received.lists.digest().map(row).collect()]
+    let incarnations = received.lists.incarnations().map(|(name, incarnation)| (text(name), incarnation)).collect();
+    [incarnations, received.lists.digest().map(row).collect()]
 }
 
 /// The chunks of a message.
@@ -287,7 +289,7 @@ fn entries(data: &Chunks) -> Read {
 /// A message without lists, in which every field has its maximum length under `limits`.
 fn longest(limits: &Limits) -> Owned {
     Owned {
-        session: INCARNATION_MAX,
+        incarnation: INCARNATION_MAX,
         level: None,
         control: Some(Control {
             ord: u32::MAX,
@@ -298,7 +300,7 @@ fn longest(limits: &Limits) -> Owned {
             stable: true,
             random: false,
         }),
-        echoed_session: INCARNATION_MAX,
+        echoed_incarnation: INCARNATION_MAX,
         relay: Some("r".repeat(limits.id_bytes)),
         sum: Some((u64::MAX, u64::MAX)),
         agree: Some((u64::MAX, Some(None))),
@@ -308,7 +310,7 @@ fn longest(limits: &Limits) -> Owned {
         full: true,
         want: Want::Gap,
         number: Some(i64::MAX),
-        sessions: Vec::new(),
+        incarnations: Vec::new(),
         digest: Vec::new(),
         data: Vec::new(),
     }
@@ -400,7 +402,7 @@ fn gc_fields_are_omitted_if_they_do_not_fit() {
 fn truncation_sizes_are_stable() {
     let limits = Limits { id_bytes: 10, text_bytes: 100, ..Tiny::LIMITS };
     assert_eq!((size::REST, size::TAIL, size::LATE, size::CHUNK, size::SKIP), (216, 56, 48, 16, 24));
-    assert_eq!((size::EMPTY_OLD, size::FRAMING_SESSION, size::FRAMING_ROW), (16, 8, 4));
+    assert_eq!((size::EMPTY_OLD, size::FRAMING_INCARNATION, size::FRAMING_ROW), (16, 8, 4));
     let (row, entry) = (size::digest_row(&limits), size::largest_entry(&limits));
     assert_eq!((row, entry), (53, 10 + 16 + 3 + 36 + 232));
     assert_eq!(size::least(&limits), 297 + 16 + 20 + row + entry);
@@ -408,7 +410,7 @@ fn truncation_sizes_are_stable() {
 }
 
 #[test]
-fn a_missing_session_is_foreign_and_a_bad_one_unreadable() {
+fn a_missing_incarnation_is_foreign_and_a_bad_one_unreadable() {
     for (inc, readable) in [("0", true), ("9007199254740991", true), ("9007199254740992", false), ("-1", false)] {
         let line = std::format!("{{\"body\":{{\"type\":\"gossip\",\"inc\":{inc},\"value\":1}}}}");
         let mut message = Message::new();

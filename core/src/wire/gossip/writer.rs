@@ -101,14 +101,14 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
         F::header(self.out, header, relay, self.room.limit.saturating_sub(self.room.sizes.must));
     }
 
-    /// Starts the session list. The first session may use the space reserved for entries, but one digest row must still
+    /// Starts the incarnation list. The first incarnation may use the space reserved for entries, but one digest row must still
     /// fit after it.
-    pub fn sessions(&mut self) -> List<'_, 'w, W, F> {
+    pub fn incarnations(&mut self) -> List<'_, 'w, W, F> {
         let Sizes { digest_row, entry, .. } = self.room.sizes;
-        let least = digest_row + F::FRAMING.sessions + 1;
+        let least = digest_row + F::FRAMING.incarnations + 1;
         let spare = self.late_spare().saturating_sub(digest_row);
         let end = self.out.written() + (spare / 2).max(least).min(spare + entry);
-        List::begun(self.out, Part::Sessions, end, &self.room.sizes, self.ranked)
+        List::begun(self.out, Part::Incarnations, end, &self.room.sizes, self.ranked)
     }
 
     /// Starts the digest. It gets half of the free space, and always enough for one row.
@@ -194,13 +194,13 @@ impl<'l, 'w, W: Sink, F: Form> List<'l, 'w, W, F> {
         true
     }
 
-    /// Writes a node with its session. Returns false if it does not fit.
-    pub fn session(&mut self, node: &str, session: u64) -> bool {
-        let piece = length(|out: &mut Out<'_, Count>| F::session(out, node, session, true));
-        if self.out.written() + piece + F::FRAMING.session > self.end {
+    /// Writes a node with its incarnation. Returns false if it does not fit.
+    pub fn incarnation(&mut self, node: &str, incarnation: u64) -> bool {
+        let piece = length(|out: &mut Out<'_, Count>| F::incarnation(out, node, incarnation, true));
+        if self.out.written() + piece + F::FRAMING.incarnation > self.end {
             return false;
         }
-        F::session(self.out, node, session, self.is_empty);
+        F::incarnation(self.out, node, incarnation, self.is_empty);
         self.is_empty = false;
         true
     }

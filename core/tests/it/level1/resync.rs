@@ -111,11 +111,13 @@ fn a_late_copy_does_not_revive_a_purged_key() {
     let mut sim = Sim::three(Strategy::Rumor, 100);
     sim.put(1, 7, None);
     sim.fall_silent(10_000);
-    let (session, stamp_us) = (sim.member(1).session(), sim.member(1).store().map.get(Value::Int(7)).unwrap().1);
+    let (incarnation, stamp_us) =
+        (sim.member(1).incarnation(), sim.member(1).store().map.get(Value::Int(7)).unwrap().1);
     sim.delete(0, 7);
     sim.fall_silent(10_000);
-    let data = format!(r#"[["n1@{session}", 0, ["w", 7, 7, {stamp_us}]]]"#);
-    let line = format!(r#"{{"src":"n1","dest":"n0","body":{{"type":"gossip","inc":[{session},2,0],"data":{data}}}}}"#);
+    let data = format!(r#"[["n1@{incarnation}", 0, ["w", 7, 7, {stamp_us}]]]"#);
+    let line =
+        format!(r#"{{"src":"n1","dest":"n0","body":{{"type":"gossip","inc":[{incarnation},2,0],"data":{data}}}}}"#);
     let received = sim.member(0).stats().entries_known;
     sim.deliver(0, line.as_bytes()).unwrap();
     assert_eq!((sim.member(0).stats().entries_known, sim.has(0, 7)), (received + 1, false));

@@ -146,8 +146,8 @@ fn a_message_in_flight_does_not_undo_a_newcomers_removal() {
     let mut sim = Sim { cluster, options: vec![options; 2], is_compact: true, budget: None };
     sim.let_members_change();
     (0..2).for_each(|at| sim.start_alone(at));
-    let session = sim.member(1).session();
-    sim.with(0, |watched, now| watched.node.member_mut().unwrap().admit_session(now, "newcomer", session)).unwrap();
+    let incarnation = sim.member(1).incarnation();
+    sim.with(0, |watched, now| watched.node.member_mut().unwrap().admit_session(now, "newcomer", incarnation)).unwrap();
     sim.run_until_true(10_000, "the newcomer answers", |sim| sim.traffic()[1].sent_bytes > 0);
     sim.with(0, |watched, now| watched.node.member_mut().unwrap().expel(now, "newcomer")).unwrap();
     sim.run_for_ms(10_000);

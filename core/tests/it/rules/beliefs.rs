@@ -18,18 +18,18 @@ fn a_peer_that_overclaims_a_row_still_gets_later_entries() {
         let mut one = joined(strategy, &["n1", "n2"]);
         // The first claim causes an immediate bump, so the next bump comes a second later.
         one.hear("n2", r#""inc":1,"ord":1,"relay":"n1","digest":{"n1@1":50}"#);
-        assert_eq!(one.session(), 2);
+        assert_eq!(one.incarnation(), 2);
         one.hear("n2", r#""inc":1,"ord":2,"relay":"n1","digest":{"n1@2":50}"#);
         one.run_for_ms(100);
         one.ask(r#""type":"broadcast","message":7"#);
         one.run_for_ms(700);
-        assert_eq!((one.session(), one.frontier("n1", 2)), (2, 1), "the next session is not taken yet");
+        assert_eq!((one.incarnation(), one.frontier("n1", 2)), (2, 1), "the next incarnation should not be taken yet");
         assert!(one.sent_to("n2").iter().any(|sent| sent.data().contains("7")), "{strategy:?}: {:?}", one.sent);
     }
 }
 
 /// Node n0 with a value, after it has heard incarnation 9 of n1, which is empty.
-fn beside_a_new_session(strategy: Strategy) -> One {
+fn beside_a_new_incarnation(strategy: Strategy) -> One {
     let mut one = joined(strategy, &["n0", "n1", "n2"]);
     one.ask(r#""type":"broadcast","message":4711"#);
     one.run_for_ms(1_000);
@@ -38,7 +38,7 @@ fn beside_a_new_session(strategy: Strategy) -> One {
 }
 
 /// Returns the entries that incarnation 9 of n1 receives when it requests them.
-fn sent_to_the_new_session(one: &mut One) -> String {
+fn sent_to_the_new_incarnation(one: &mut One) -> String {
     one.run_for_ms(5_000);
     let before = one.sent.len();
     one.hear("n1", &format!(r#""inc":9,"ord":2,"relay":"n0","sum":"{NOTHING}","digest":{{}},"want":2"#));
@@ -49,11 +49,11 @@ fn sent_to_the_new_session(one: &mut One) -> String {
 #[test]
 fn a_stale_digest_implies_nothing_about_the_new_incarnation() {
     for strategy in Strategy::ALL {
-        let mut one = beside_a_new_session(strategy);
+        let mut one = beside_a_new_incarnation(strategy);
         // A skip makes the node search the digest.
         one.hear("n1", r#""inc":5,"digest":{"n0@1":1,"n1@5":3},"data":[["n1@5",0,[3]]]"#);
         assert_eq!(one.frontier("n1", 5), 3);
-        let sent = sent_to_the_new_session(&mut one);
+        let sent = sent_to_the_new_incarnation(&mut one);
         assert!(sent.contains("4711"), "{strategy:?}: {sent}");
     }
 }
@@ -61,16 +61,16 @@ fn a_stale_digest_implies_nothing_about_the_new_incarnation() {
 #[test]
 fn a_new_incarnation_is_not_assumed_to_have_older_writes() {
     for strategy in Strategy::ALL {
-        let mut one = beside_a_new_session(strategy);
+        let mut one = beside_a_new_incarnation(strategy);
         one.hear("n1", r#""inc":5,"digest":{"n1@5":1},"data":[["n1@5",0,815]]"#);
-        let sent = sent_to_the_new_session(&mut one);
+        let sent = sent_to_the_new_incarnation(&mut one);
         assert!(sent.contains("815"), "{strategy:?}: {sent}");
     }
 }
 
 #[test]
 fn a_stale_skip_is_trusted_only_up_to_its_own_digest() {
-    let mut one = beside_a_new_session(Strategy::Rumor);
+    let mut one = beside_a_new_incarnation(Strategy::Rumor);
     one.hear("n1", r#""inc":9,"digest":{"n2@1":5}"#);
     one.hear("n2", r#""inc":1,"digest":{"n2@1":1},"data":[["n2@1",0,1]]"#);
     one.hear("n1", r#""inc":9,"digest":{"n2@1":5}"#);
@@ -173,12 +173,12 @@ fn the_maximum_incarnation_exhausts_a_name() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.hear("n2", r#""inc":7,"digest":{"n1@8":1}"#);
     let n2 = one.node().replica().causality.members.find("n2").unwrap();
-    assert_eq!((one.session(), one.node().gossip().session_of(n2)), (9, Some(7)));
+    assert_eq!((one.incarnation(), one.node().gossip().incarnation_of(n2)), (9, Some(7)));
     assert!(!one.node().is_name_used_up());
     one.run_for_ms(5_000);
     one.hear("n2", r#""inc":7,"lives":{"n1":9007199254740991}"#);
     one.run_for_ms(5_000);
-    assert!(one.node().is_name_used_up() && one.session() == 9);
+    assert!(one.node().is_name_used_up() && one.incarnation() == 9);
 }
 
 // Refusals.
@@ -194,9 +194,9 @@ fn a_node_that_refuses_entries_is_never_a_relay() {
 }
 
 /// Returns the value of `refuses` in the response to a peer's request.
-fn says_of_refusals(one: &mut One, peer: &str, session: u64) -> Json {
+fn says_of_refusals(one: &mut One, peer: &str, incarnation: u64) -> Json {
     one.run_for_ms(1_000);
-    one.hear(peer, &format!(r#""inc":{session},"sum":"{NOTHING}","digest":{{}},"want":1"#));
+    one.hear(peer, &format!(r#""inc":{incarnation},"sum":"{NOTHING}","digest":{{}},"want":1"#));
     one.sent_to(peer).last().unwrap().body["refuses"].clone()
 }
 
@@ -249,7 +249,7 @@ fn a_node_without_a_row_for_a_new_epoch_rejects_writes() {
     one.join("n1", &["n1", "n2"]);
     assert_eq!(one.ask(r#""type":"add","delta":1"#)["type"], "add_ok");
     one.hear("n2", r#""inc":1,"lives":{"n1":9}"#);
-    assert_eq!(one.session(), 10);
+    assert_eq!(one.incarnation(), 10);
     assert_eq!(one.ask(r#""type":"add","delta":1"#)["code"], 11);
 }
 

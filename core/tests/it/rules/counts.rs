@@ -101,7 +101,7 @@ fn impossible_incarnations_are_counted_in_every_field() {
         let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
         one.set_wall(WALL_US);
         one.hear("n2", &body);
-        assert_eq!((one.node().stats().refused_sessions, one.session()), (1, 1), "{body}");
+        assert_eq!((one.node().stats().refused_sessions, one.incarnation()), (1, 1), "{body}");
     }
 }
 

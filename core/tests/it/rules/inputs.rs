@@ -57,7 +57,7 @@ fn vectors_include_past_epochs_for_possibly_foreign_peers() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.ask(r#""type":"add","delta":1"#);
     one.hear("n2", r#""inc":1,"digest":{"n2@1":1},"data":[["n2@1",0,["p",5]]],"lives":{"n1":9}"#);
-    assert_eq!(one.session(), 10);
+    assert_eq!(one.incarnation(), 10);
     one.ask(r#""type":"add","delta":1"#);
     one.run_for_ms(5_000);
     for (peer, rows) in [("n2", &["n1@10", "n2@1"][..]), ("n3", &["n1@1", "n1@10", "n2@1"])] {

@@ -537,7 +537,7 @@ fn a_change_has_arrived_once_every_peer_has_reported_it() {
 
 #[test]
 fn an_echo_of_an_earlier_incarnation_acknowledges_nothing() {
-    for (session, asked) in [(5, false), (4, true)] {
+    for (incarnation, asked) in [(5, false), (4, true)] {
         let mut one = One::new(config(5, Strategy::Relay), &[]);
         one.join("n1", &["n1", "n2"]);
         one.hear("n2", r#""inc":3,"ord":1,"relay":"n1","digest":{}"#);
@@ -545,10 +545,13 @@ fn an_echo_of_an_earlier_incarnation_acknowledges_nothing() {
         one.ask(r#""type":"broadcast","message":1"#);
         one.run_for_ms(10);
         let ord = one.sent_to("n2").last().unwrap().body["ord"].as_u64().unwrap();
-        one.hear("n2", &format!(r#""inc":3,"ord":2,"echoed":[{ord},{session},0],"relay":"n1","digest":{{"n1@5":1}}"#));
+        one.hear(
+            "n2",
+            &format!(r#""inc":3,"ord":2,"echoed":[{ord},{incarnation},0],"relay":"n1","digest":{{"n1@5":1}}"#),
+        );
         one.sent.clear();
         one.run_for_ms(2_300);
-        assert_eq!(one.sent_to("n2").iter().any(|sent| sent.body["want"] == 1), asked, "{session}: {:?}", one.sent);
+        assert_eq!(one.sent_to("n2").iter().any(|sent| sent.body["want"] == 1), asked, "{incarnation}: {:?}", one.sent);
     }
 }
 

@@ -45,12 +45,12 @@ pub(crate) fn at(ms: u64) -> Now {
 }
 
 /// Recovers node `n1` from the disk.
-pub(crate) fn node(disk: &Disk, session: u64, ids: &str, now: Now) -> Node<Heap> {
-    node_with(limits(), disk, session, ids, now)
+pub(crate) fn node(disk: &Disk, incarnation: u64, ids: &str, now: Now) -> Node<Heap> {
+    node_with(limits(), disk, incarnation, ids, now)
 }
 
-pub(crate) fn node_with(limits: Limits, disk: &Disk, session: u64, ids: &str, now: Now) -> Node<Heap> {
-    recovered(Node::with_limits(Config { incarnation: session, ..DURABLE }, limits).unwrap(), disk, ids, now)
+pub(crate) fn node_with(limits: Limits, disk: &Disk, incarnation: u64, ids: &str, now: Now) -> Node<Heap> {
+    recovered(Node::with_limits(Config { incarnation, ..DURABLE }, limits).unwrap(), disk, ids, now)
 }
 
 /// Initializes a new node as `n1` and recovers it from the disk.

@@ -43,9 +43,9 @@ pub(crate) fn config(incarnation: u64, strategy: Strategy) -> Config {
 }
 
 /// The hash of the view with these incarnations.
-pub(crate) fn view(sessions: &[(&str, u64)]) -> String {
-    let term = |(id, session): &(&str, u64)| mix2(hash_bytes(id.as_bytes()), session + 1);
-    format!("{:016x}", sessions.iter().map(term).fold(0, u64::wrapping_add))
+pub(crate) fn view(incarnations: &[(&str, u64)]) -> String {
+    let term = |(id, incarnation): &(&str, u64)| mix2(hash_bytes(id.as_bytes()), incarnation + 1);
+    format!("{:016x}", incarnations.iter().map(term).fold(0, u64::wrapping_add))
 }
 
 impl One {
@@ -171,8 +171,8 @@ impl One {
     }
 
     /// The current incarnation.
-    pub(crate) fn session(&self) -> u64 {
-        self.node().gossip().session()
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.node().gossip().incarnation()
     }
 
     /// The hash of the node's view.

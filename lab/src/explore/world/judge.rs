@@ -119,7 +119,7 @@ impl<S: Application> World<S> {
                 () if snapshot.is_settled => ", settled",
                 () => "",
             };
-            format!("n{at}@{} {}{state}", snapshot.session, self.names(self.held_by(&snapshot.contents)))
+            format!("n{at}@{} {}{state}", snapshot.incarnation, self.names(self.held_by(&snapshot.contents)))
         };
         self.snapshots.iter().enumerate().map(snapshot).collect::<Vec<_>>().join(" | ")
     }
@@ -176,7 +176,7 @@ impl<S: Application> World<S> {
         invented.map_or(Ok(()), |what| Err(Violation::Invented { node: at, what }))
     }
 
-    /// Checks that every member, in the session that a settled node's view names, has had that node's state.
+    /// Checks that every member, in the incarnation that a settled node's view names, has had that node's state.
     fn check_settled(&self, at: usize) -> Result<(), Violation> {
         let snapshot = &self.snapshots[at];
         if let Some(member) = snapshot.other_shown {
@@ -184,14 +184,14 @@ impl<S: Application> World<S> {
         }
         let is_other = |member: &usize| *member != at && snapshot.members >> member & 1 == 1;
         for (member, other) in self.snapshots.iter().enumerate().filter(|(member, _)| is_other(member)) {
-            let session = snapshot.view[member];
-            let is_meant = |of: u64| session.is_none_or(|session| session == of);
-            let mut past = self.past.iter().filter(|past| past.node == member && is_meant(past.session));
-            let has_held = (is_meant(other.session) && snapshot::has_held(other.held.as_ref(), snapshot.sum))
+            let incarnation = snapshot.view[member];
+            let is_meant = |of: u64| incarnation.is_none_or(|incarnation| incarnation == of);
+            let mut past = self.past.iter().filter(|past| past.node == member && is_meant(past.incarnation));
+            let has_held = (is_meant(other.incarnation) && snapshot::has_held(other.held.as_ref(), snapshot.sum))
                 || past.any(|past| snapshot::has_held(past.held.as_ref(), snapshot.sum));
             if !has_held {
                 let holds = self.names(self.held_by(&snapshot.contents));
-                return Err(Violation::Settled { node: at, member, session, holds });
+                return Err(Violation::Settled { node: at, member, session: incarnation, holds });
             }
         }
         Ok(())

@@ -277,7 +277,7 @@ impl<S: Product> Context<'_, S> {
         let members = self.state.peers.all().iter().filter(|peer| peer.is_asked && peer.node >= run.member);
         let mut requests = members.map(|peer| (peer.node, if peer.node == run.member { run.cursor } else { FIRST }));
         if let Some((member, cursor)) = requests.find(|(_, cursor)| inquiry.remaining(map, *cursor).next().is_some()) {
-            let id = self.state.outbox.next_id(self.gossip.session());
+            let id = self.state.outbox.next_id(self.gossip.incarnation());
             return Some(Run { member, cursor, phase: self.ask_about_holes(member, id, 0, 0), ..run });
         }
         self.settle_page(run, 0)

@@ -21,7 +21,7 @@ impl<S: Product> Context<'_, S> {
     /// reach, and have lasted since its previous confirmation.
     pub(in super::super) fn outages_continue<'m>(&mut self, from: NodeIndex, lists: &impl Lists<'m>) -> bool {
         let (mut scratch, mut count, mut hash) = (Id::new(), 0, 0_u64);
-        for (name, number) in lists.sessions() {
+        for (name, number) in lists.incarnations() {
             let node = name.unescape(&mut scratch).and_then(|name| self.replica.causality.members.find(name));
             if let Some(peer) = node.and_then(|node| self.state.peers.get(node))
                 && peer.attendance.is_unreachable()

@@ -52,7 +52,7 @@ fn a_full_message_acknowledges_a_flush_in_time() {
 #[test]
 fn incarnations_are_acknowledged_like_entries() {
     let mut bench = bench(5, 2, &[]);
-    let named = Observed { sessions: true, ..next(&bench, 4) };
+    let named = Observed { incarnations: true, ..next(&bench, 4) };
     bench.hear(named);
     assert_eq!(receivers(&bench.run(T)), [4]);
 }

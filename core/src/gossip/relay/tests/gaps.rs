@@ -180,7 +180,7 @@ fn no_entries_are_sent_while_the_window_is_full() {
 fn a_change_that_comes_with_a_new_incarnation_counts_as_traffic() {
     let mut bench = bench(5, 2, &[]);
     bench.run(10_000);
-    bench.shared.learn_session(NodeIndex(4), SESSION + 1);
+    bench.shared.learn_incarnation(NodeIndex(4), INCARNATION + 1);
     bench.policy.view_changed(&mut bench.shared, NodeIndex(4), bench.now);
     bench.change(4, Some(4), Lane::Push);
     let question = Observed { want: Want::Reply, ..next(&bench, 3) };

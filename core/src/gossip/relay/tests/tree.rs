@@ -150,9 +150,9 @@ fn new_incarnations_are_batched_into_one_uplink() {
     vary(&mut bench, 0, [100, 300]);
     let mut uplinks = Vec::new();
     for peer in 1..11 {
-        bench.shared.learn_session(NodeIndex(peer), SESSION + 1);
+        bench.shared.learn_incarnation(NodeIndex(peer), INCARNATION + 1);
         bench.policy.view_changed(&mut bench.shared, NodeIndex(peer), bench.now);
-        let first = Observed { sessions: true, ..next(&bench, peer) };
+        let first = Observed { incarnations: true, ..next(&bench, peer) };
         uplinks.extend(to(&bench.hear(first), 0));
     }
     uplinks.extend(to(&bench.run(T), 0));

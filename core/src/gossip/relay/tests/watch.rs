@@ -79,7 +79,7 @@ fn a_new_incarnation_reported_by_others_does_not_clear_suspicion() {
     let mut bench = bench(3, 0, &[]);
     bench.write();
     bench.run(A + 2 * RTO);
-    bench.shared.learn_session(NodeIndex(1), SESSION + 1);
+    bench.shared.learn_incarnation(NodeIndex(1), INCARNATION + 1);
     bench.policy.view_changed(&mut bench.shared, NodeIndex(1), bench.now);
     let suspected = [1, 2].map(|peer| is_suspected(&bench, peer));
     assert_eq!((suspected, bench.policy.watch.suspects), ([true; 2], 2), "nobody has heard it");
@@ -280,11 +280,11 @@ fn a_random_digest_is_answered_once_per_answer_in_flight() {
 
 #[test]
 fn a_peer_is_never_missing_changes_from_its_own_current_epoch() {
-    for (epoch, answered) in [(SESSION, false), (SESSION + 1, true)] {
+    for (epoch, answered) in [(INCARNATION, false), (INCARNATION + 1, true)] {
         let mut bench = bench(4, 2, &[]);
         bench.change(3, Some(0), Lane::Push);
         age(&mut bench);
-        bench.shared.learn_session(NodeIndex(3), epoch);
+        bench.shared.learn_incarnation(NodeIndex(3), epoch);
         assert_eq!(hear_random(&mut bench).iter().any(|message| message.full), answered, "{epoch}");
     }
 }

@@ -48,8 +48,8 @@ impl<'a> Cursor<'a> {
         u32::try_from(self.varint()?).ok()
     }
 
-    fn session(&mut self) -> Option<u64> {
-        self.varint().filter(|session| *session <= INCARNATION_MAX)
+    fn incarnation(&mut self) -> Option<u64> {
+        self.varint().filter(|incarnation| *incarnation <= INCARNATION_MAX)
     }
 
     fn word(&mut self) -> Option<u64> {
@@ -66,10 +66,10 @@ impl<'a> Cursor<'a> {
         Some(match self.varint()? {
             mark @ (row::END | row::DATA | row::OLD) => Err(mark),
             row::TEXT => Ok(RowName::Text(self.text()?)),
-            row::OWN => Ok(RowName::Own(self.session()?)),
+            row::OWN => Ok(RowName::Own(self.incarnation()?)),
             rank => {
                 let (rank, has_epoch) = ((rank - row::RANK) >> 1, (rank - row::RANK) & 1 == 1);
-                let epoch = if has_epoch { Some(self.session()?) } else { None };
+                let epoch = if has_epoch { Some(self.incarnation()?) } else { None };
                 Ok(RowName::Rank(u32::try_from(rank).ok()?, epoch))
             }
         })
@@ -108,13 +108,13 @@ impl<'a> Cursor<'a> {
         let flags = self.small().filter(|flags| flags & !flag::KNOWN == 0)?;
         let has = |flag| flags & flag != 0;
         let ranked = !has(flag::FULL);
-        let session = if ranked { OF_VIEW } else { self.session()? };
+        let incarnation = if ranked { OF_VIEW } else { self.incarnation()? };
         let level = if has(flag::LEVEL) { Some(self.level()?) } else { None };
         let ord = if has(flag::ORD) { Some(self.small()?).filter(|ord| *ord > 0) } else { None };
-        let (mut echoed, mut echoed_session) = (None, 0);
+        let (mut echoed, mut echoed_incarnation) = (None, 0);
         if has(flag::ECHOED) {
             let ord = self.small()?;
-            echoed_session = if ranked { OF_VIEW } else { self.session()? };
+            echoed_incarnation = if ranked { OF_VIEW } else { self.incarnation()? };
             echoed = Some(Ack { ord, held_ms: self.small()? });
         }
         let relay = match (has(flag::RELAY), ranked) {
@@ -134,7 +134,7 @@ impl<'a> Cursor<'a> {
         let floor_us = if has(flag::FLOOR) { self.varint()? } else { 0 };
         let gc_round = if has(flag::CUT) {
             let round = self.small()?;
-            let epoch = if has(flag::EPOCH) { self.session()? } else { session };
+            let epoch = if has(flag::EPOCH) { self.incarnation()? } else { incarnation };
             let reached = if has(flag::REACHED) { self.members()? } else { Holders::Sender };
             Some(GcRound { round, epoch, reached })
         } else {
@@ -149,10 +149,10 @@ impl<'a> Cursor<'a> {
         let control = ord.map(|ord| Control { ord, echoed, relay: None, turn, flush_ms, stable, random: false });
         let header = Header {
             ranked,
-            session,
+            incarnation,
             level,
             control,
-            echoed_session: if ord.is_some() { echoed_session } else { 0 },
+            echoed_incarnation: if ord.is_some() { echoed_incarnation } else { 0 },
             sum: Some(sum),
             view: Some(view),
             holders,
@@ -208,7 +208,7 @@ impl<'a> Cursor<'a> {
 /// The lists of a compact message.
 #[derive(Clone, Copy, Debug)]
 pub struct Packed<'a> {
-    sessions: Cursor<'a>,
+    incarnations: Cursor<'a>,
     digest: Cursor<'a>,
     data: Option<Cursor<'a>>,
 }
@@ -225,12 +225,12 @@ impl Compact {
             _ => return None,
         };
         let (mut header, relay) = cursor.header()?;
-        let sessions = match header.ranked {
+        let incarnations = match header.ranked {
             true => Cursor(&[]),
             false => cursor.until(|cursor| {
                 let is_end = cursor.text()?.raw().is_empty();
                 if !is_end {
-                    cursor.session()?;
+                    cursor.incarnation()?;
                 }
                 Some(is_end)
             })?,
@@ -255,7 +255,7 @@ impl Compact {
         if let Some(control) = &mut header.control {
             control.random = random;
         }
-        let lists = Packed { sessions, digest, data };
+        let lists = Packed { incarnations, digest, data };
         cursor.0.is_empty().then_some((kind, Received { header, relay, lists }))
     }
 }
@@ -278,8 +278,8 @@ impl<'a> Lists<'a> for Packed<'a> {
     type Chunks = PackedChunks<'a>;
     type Rows = PackedRows<'a>;
 
-    fn sessions(&self) -> impl Iterator<Item = (Str<'a>, u64)> {
-        let mut cursor = self.sessions;
+    fn incarnations(&self) -> impl Iterator<Item = (Str<'a>, u64)> {
+        let mut cursor = self.incarnations;
         core::iter::from_fn(move || Some((cursor.text()?, cursor.varint()?)))
     }
 

@@ -21,7 +21,7 @@ fn ranked(
     let room = Room::<Compact>::new(limit, &Tiny::LIMITS, true);
     let mut writer = Writer::new(&mut out, room, b"", "", Kind::Gossip);
     writer.header(header, relay);
-    writer.sessions().end();
+    writer.incarnations().end();
     let mut digest = writer.digest();
     rows.iter().for_each(|(name, frontier)| assert!(digest.row(*name, *frontier), "{name:?}"));
     digest.end();
@@ -40,20 +40,20 @@ const fn name(rank: u32, epoch: u64, is_present: bool) -> Name<'static> {
 }
 
 #[test]
-fn sessions_in_the_view_are_omitted() {
+fn incarnations_in_the_view_are_omitted() {
     let gc_round = Some(GcRound { round: 3, epoch: 70, reached: Holders::Sender });
     let control = Some(Control { ord: 4, echoed: Some(Ack { ord: 5, held_ms: 6 }), ..Control::default() });
     let relay = Some(RowName::Rank(1, None));
     let (sum, view) = (Some(Sum { vector: 1, state: 2 }), Some(3));
     let end = Header { full: true, want: Want::Gap, number: Some(7), ..Header::default() };
-    let header = Header { ranked: true, session: 70, control, echoed_session: 80, sum, view, gc_round, ..end };
+    let header = Header { ranked: true, incarnation: 70, control, echoed_incarnation: 80, sum, view, gc_round, ..end };
     let rows = [(name(0, 70, true), 9), (name(62, 71, false), 10), (Name::full("gone", 5), 11)];
     let entries = [(name(0, 70, true), Entry::bare(Arg::Int(-42)))];
     let message = ranked(1_000, (&header, relay), &rows, &entries);
     let (_, mut read) = Compact::decode(&message).expect("it was written");
-    assert_ne!(read.header, header, "the sessions are not in it");
+    assert_ne!(read.header, header, "the message should omit the incarnations");
     assert_eq!(read.relay, relay);
-    read.header.name_sessions(70, 80);
+    read.header.name_incarnations(70, 80);
     assert_eq!(read.header, header);
     let rows: Vec<_> = read.lists.digest().collect();
     let departed = RowName::Text(Str::literal("gone@5"));
@@ -65,11 +65,11 @@ fn sessions_in_the_view_are_omitted() {
     assert!(
         matches!(data.item(), Some(crate::wire::Item::Int(-42))) && data.item().is_none() && data.chunk().is_none()
     );
-    // An epoch that differs from the sender's session is encoded explicitly.
+    // An epoch that differs from the sender's incarnation is encoded explicitly.
     let header = Header { gc_round: Some(GcRound { round: 3, epoch: 69, reached: Holders::Sender }), ..header };
     let message = ranked(1_000, (&header, None), &[], &[]);
     let (_, mut read) = Compact::decode(&message).expect("it was written");
-    read.header.name_sessions(70, 80);
+    read.header.name_incarnations(70, 80);
     assert_eq!(read.header, header);
 }
 
@@ -89,7 +89,7 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
     let all = u32::MAX;
     let header = Header {
         ranked: false,
-        session: INCARNATION_MAX,
+        incarnation: INCARNATION_MAX,
         control: Some(Control {
             ord: all,
             echoed: Some(Ack { ord: all, held_ms: all }),
@@ -98,7 +98,7 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
             stable: true,
             ..Control::default()
         }),
-        echoed_session: INCARNATION_MAX,
+        echoed_incarnation: INCARNATION_MAX,
         holders: Holders::Listed(Digits::Bits { words: &[u64::MAX; 64], count: 1_024 }),
         refuses: Refuses::Row,
         floor_us: u64::MAX,
@@ -136,7 +136,7 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
 /// Reads everything in a message.
 fn read_all(message: &[u8]) -> Option<usize> {
     let (_, read) = Compact::decode(message)?;
-    let mut count = read.lists.sessions().count() + read.lists.digest().count();
+    let mut count = read.lists.incarnations().count() + read.lists.digest().count();
     let Some(mut data) = read.lists.data() else { return Some(count) };
     while let Some((row, _)) = data.chunk() {
         count += read.lists.search().find(row, || true) as usize & 1;

@@ -56,7 +56,7 @@ fn a_newer_incarnation_of_a_peer_is_sent_everything_again() {
     bench.write();
     run_with(&mut bench, &[1], T);
     assert!(bench.run(T).is_empty());
-    bench.shared.learn_session(NodeIndex(1), SESSION + 1);
+    bench.shared.learn_incarnation(NodeIndex(1), INCARNATION + 1);
     bench.policy.view_changed(&mut bench.shared, NodeIndex(1), bench.now);
     let again = bench.run(T);
     assert!(again[0].to == 1 && again[0].data);
@@ -69,7 +69,7 @@ fn an_unsent_view_triggers_a_message() {
     let mut bench = bench(3, 0, &[]);
     bench.write();
     run_with(&mut bench, &[1, 2], 2 * T);
-    bench.shared.learn_session(NodeIndex(2), SESSION + 1);
+    bench.shared.learn_incarnation(NodeIndex(2), INCARNATION + 1);
     bench.policy.view_changed(&mut bench.shared, NodeIndex(2), bench.now);
     let written = bench.run(T);
     assert_eq!(receivers(&written), [1, 2]);

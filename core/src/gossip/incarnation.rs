@@ -1,4 +1,4 @@
-//! This node's incarnation (`session`), and the epoch in which it creates dots.
+//! This node's incarnation, and the epoch in which it creates dots.
 //!
 //! The driver supplies an incarnation number that should increase with every start. The number can be too low if the
 //! clock went backwards or two processes share a name. The node then sees its name with a higher number than its own,
@@ -8,7 +8,7 @@
 //! so the two numbers are equal.
 
 use crate::id::mix2;
-use crate::storage::{INCARNATION_MAX, SESSIONS_COUNTED};
+use crate::storage::{INCARNATION_MAX, INCARNATIONS_COUNTED};
 use crate::time::Instant;
 
 /// The delay before the second incarnation bump. It doubles with each bump, up to `MAX_BUMP_BACKOFF_MS`.
@@ -22,7 +22,7 @@ const BUMP_JITTER_US: u64 = 1 << 20;
 /// This node's incarnation and epoch, and any pending bump.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OwnIncarnation {
-    session: u64,
+    incarnation: u64,
     epoch: u64,
     /// A pending bump: the number that the next incarnation must exceed, and the earliest time for the bump.
     wanted: Option<(u64, Instant)>,
@@ -36,10 +36,10 @@ pub(super) struct OwnIncarnation {
 impl OwnIncarnation {
     /// Starts in the incarnation supplied by the driver, with an epoch of the same number.
     #[must_use]
-    pub(super) const fn new(session: u64) -> Self {
+    pub(super) const fn new(incarnation: u64) -> Self {
         Self {
-            session,
-            epoch: session,
+            incarnation,
+            epoch: incarnation,
             wanted: None,
             taken_at: None,
             pause_ms: INITIAL_BUMP_BACKOFF_MS,
@@ -50,8 +50,8 @@ impl OwnIncarnation {
 
     /// The incarnation number, which every message carries.
     #[must_use]
-    pub(super) const fn session(&self) -> u64 {
-        self.session
+    pub(super) const fn incarnation(&self) -> u64 {
+        self.incarnation
     }
 
     /// The epoch in which dots are created.
@@ -78,7 +78,7 @@ impl OwnIncarnation {
             Some((_, at)) => at,
             None => self.taken_at.map_or(now, |taken| taken.plus_ms(self.pause_ms).max(now)),
         };
-        let above = self.wanted.map_or(seen, |(above, _)| above.max(seen)).max(self.session);
+        let above = self.wanted.map_or(seen, |(above, _)| above.max(seen)).max(self.incarnation);
         self.wanted = Some((above, at));
     }
 
@@ -106,10 +106,11 @@ impl OwnIncarnation {
             self.pause_ms = (2 * self.pause_ms).min(MAX_BUMP_BACKOFF_MS);
         }
         self.taken_at = Some(at.max(now));
-        let spread = if above > SESSIONS_COUNTED { mix2(self.session, now.as_micros()) % BUMP_JITTER_US } else { 0 };
-        self.session = (above + 1 + spread).min(INCARNATION_MAX);
-        self.epoch = self.session;
-        Some(self.session)
+        let spread =
+            if above > INCARNATIONS_COUNTED { mix2(self.incarnation, now.as_micros()) % BUMP_JITTER_US } else { 0 };
+        self.incarnation = (above + 1 + spread).min(INCARNATION_MAX);
+        self.epoch = self.incarnation;
+        Some(self.incarnation)
     }
 }
 
@@ -125,12 +126,12 @@ mod tests {
         let mut now = 1_000;
         let mut pauses = std::vec::Vec::new();
         for _ in 0..12 {
-            own.schedule_bump_above(own.session() + 3, MS(now));
+            own.schedule_bump_above(own.incarnation() + 3, MS(now));
             let due = own.due().unwrap();
             assert!(due == MS(now) || own.take(MS(now)).is_none(), "not before its time");
             pauses.push(due.ms_since(MS(now)));
             now += pauses.last().unwrap();
-            let before = own.session();
+            let before = own.incarnation();
             assert_eq!(own.take(MS(now)), Some(before + 4));
         }
         assert_eq!(pauses, [0, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 128_000, 256_000, 300_000, 300_000]);
@@ -141,7 +142,7 @@ mod tests {
         let mut own = OwnIncarnation::new(5);
         own.schedule_bump_above(9, MS(0));
         own.schedule_bump_above(7, MS(0));
-        assert_eq!((own.take(MS(0)), own.session(), own.epoch()), (Some(10), 10, 10));
+        assert_eq!((own.take(MS(0)), own.incarnation(), own.epoch()), (Some(10), 10, 10));
         assert_eq!(own.take(MS(0)), None);
     }
 
@@ -161,7 +162,7 @@ mod tests {
     fn no_bump_exceeds_the_maximum() {
         let mut own = OwnIncarnation::new(5);
         own.schedule_bump_above(INCARNATION_MAX, MS(0));
-        assert_eq!((own.take(MS(0)), own.is_exhausted(), own.session()), (None, true, 5));
+        assert_eq!((own.take(MS(0)), own.is_exhausted(), own.incarnation()), (None, true, 5));
         assert_eq!(INCARNATION_MAX, (1 << 53) - 1, "what every implementation of JSON reads exactly");
     }
 }
