@@ -14,7 +14,7 @@ use criterion::{Criterion, criterion_group, criterion_main};
 use rumormill_core::causality::{Arg, Entry, Sum};
 use rumormill_core::storage::{Heap, Storage as _};
 use rumormill_core::wire::gossip::{
-    Compact, Form, Header, Inbound, Json, Lists, Name, ReadChunks as _, Received, Room, Writer,
+    Compact, Form, Header, Inbound, Json, Lists, Name, ReadChunks as _, Received, SizeLimit, Writer,
 };
 use rumormill_core::wire::{Item, Kind, Message, Out, Parser};
 use serde::{Deserialize, Serialize};
@@ -60,7 +60,7 @@ fn write<F: Form>(plain: &Plain, ids: &[String], message: &mut Vec<u8>) {
     let mut out = Out::new(message);
     let mut writer = Writer::new(
         &mut out,
-        Room::<F>::new(1 << 16, &Heap::LIMITS, false),
+        SizeLimit::<F>::new(1 << 16, &Heap::LIMITS, false),
         br#"{"src": "n3", "dest": ""#,
         "n4",
         Kind::Gossip,

@@ -154,7 +154,7 @@ impl AccessTimes {
         self.unsent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that a client has used the key with this stored spelling.
+    /// Notes that a client has used the key with this stored form.
     pub(crate) fn touch(&self, key: &str) {
         let (hash, now_ms) = (hash_of(key), self.now_ms.load(Relaxed));
         if self.age(hash, now_ms).is_none_or(|age_ms| age_ms >= self.resolution_ms.load(Relaxed)) {

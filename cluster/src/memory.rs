@@ -98,10 +98,10 @@ impl Memory {
         }
         // The tables only reserve address space, so each can be large enough for the whole budget.
         let level_2_store = if options.is_embedded { store } else { level_2_store_budget(bytes) };
-        let most = level_2_store.bytes.saturating_add(level_2_store.headroom);
+        let max = level_2_store.bytes.saturating_add(level_2_store.headroom);
         for (is_set, limit, derived) in [
-            (options.has_keys, &mut limits.keys, (most / level_2_store.entry_bytes).min(Limits::MOST.keys)),
-            (options.has_store_text_bytes, &mut limits.store_text_bytes, most.min(Limits::MOST.store_text_bytes)),
+            (options.has_keys, &mut limits.keys, (max / level_2_store.entry_bytes).min(Limits::MOST.keys)),
+            (options.has_store_text_bytes, &mut limits.store_text_bytes, max.min(Limits::MOST.store_text_bytes)),
         ] {
             *limit = if is_set { *limit } else { derived };
         }

@@ -268,13 +268,13 @@ impl core::error::Error for ConfigError {}
 /// The smallest `max_message_bytes` that fits the header, one digest row and any single entry.
 #[must_use]
 pub const fn min_message_bytes(limits: &Limits) -> usize {
-    size::least(limits)
+    size::min_bytes(limits)
 }
 
 /// The smallest compact message size that fits the header, one digest row and any single entry.
 #[must_use]
 pub const fn min_compact_bytes(limits: &Limits, strategy: Strategy) -> usize {
-    Compact::least(limits, strategy.sends_control())
+    Compact::min_bytes(limits, strategy.sends_control())
 }
 
 /// How many bytes strategy `relay` adds to a message: the ordinal, the echo, the name of the relay, times and flags.

@@ -183,7 +183,7 @@
 extern crate std;
 
 /// Implements `Debug` by printing only the type's name, for types that are too large or borrow too much to print.
-macro_rules! names_itself {
+macro_rules! opaque_debug {
     ($(#[$attribute:meta])* impl[$($generics:tt)*] $type:ty, $name:literal) => {
         $(#[$attribute])*
         impl<$($generics)*> core::fmt::Debug for $type {

@@ -137,8 +137,8 @@ mod tests {
         let written = std::format!("{:?}", serde_json::to_value(Stats::default()).expect("numbers"));
         assert_eq!(written.matches("Number(0)").count(), fields);
         let zeros = serde_json::to_string(&Stats::default()).expect("numbers").len();
-        let most = zeros + fields * (std::format!("{}", u64::MAX).len() - 1);
-        assert!(most <= Stats::JSON_BYTES_MAX, "{most} bytes");
+        let max = zeros + fields * (std::format!("{}", u64::MAX).len() - 1);
+        assert!(max <= Stats::JSON_BYTES_MAX, "{max} bytes");
         let stats = Stats { lines: 7, sink_full: 9, ..Stats::default() };
         let mut text = [0; Stats::JSON_BYTES_MAX];
         let len = serde_json_core::to_slice(&stats, &mut text).expect("room for all names");

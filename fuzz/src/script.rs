@@ -43,7 +43,7 @@ pub enum Step<'a> {
     /// Sets the clock back by this many milliseconds.
     Back(u64),
     /// Limits the following messages to this many bytes.
-    Room(usize),
+    SinkBytes(usize),
     /// Restarts the second node.
     Restart,
 }
@@ -58,7 +58,7 @@ pub fn steps(script: &[u8]) -> impl Iterator<Item = Step<'_>> {
             [b'~', digits @ ..] => Step::Pass(number(digits)),
             [b'^', ..] => Step::Wake,
             [b'-', digits @ ..] => Step::Back(number(digits)),
-            [b'$', digits @ ..] => Step::Room(number(digits) as usize),
+            [b'$', digits @ ..] => Step::SinkBytes(number(digits) as usize),
             [b'%', ..] => Step::Restart,
             line => Step::Line(Side::First, line),
         })

@@ -89,8 +89,8 @@ async fn answer(stream: UnixStream, handle: Handle, line_bytes: usize) -> io::Re
     let (read, mut write) = stream.into_split();
     let lines = stream::unfold(BufReader::new(read), |mut read| async move {
         let mut line = Vec::new();
-        let most = line_bytes as u64 + 1;
-        match (&mut read).take(most).read_until(b'\n', &mut line).await {
+        let max = line_bytes as u64 + 1;
+        match (&mut read).take(max).read_until(b'\n', &mut line).await {
             // An overlong line closes the connection, because the start of the next line is unknown.
             Ok(count) if count > 0 && (line.ends_with(b"\n") || line.len() <= line_bytes) => {
                 Some((line.trim_ascii().to_vec(), read))

@@ -51,16 +51,16 @@ pub struct Disk {
     batches: VecDeque<(u64, Arc<[u8]>)>,
     in_flight: Option<InFlight>,
     condition: Condition,
-    most_us: Micros,
+    max_us: Micros,
     random: XorShiftRng,
 }
 
 impl Disk {
-    /// Creates an empty disk on which a write takes a random time of up to `most_us` microseconds.
+    /// Creates an empty disk on which a write takes a random time of up to `max_us` microseconds.
     #[must_use]
-    pub fn new(most_us: Micros, seed: u64) -> Self {
+    pub fn new(max_us: Micros, seed: u64) -> Self {
         let random = XorShiftRng::seed_from_u64(seed ^ u64::from_be_bytes(*b"the disk"));
-        Self { batches: VecDeque::new(), in_flight: None, condition: Condition::Works, most_us, random }
+        Self { batches: VecDeque::new(), in_flight: None, condition: Condition::Works, max_us, random }
     }
 
     /// Iterates over the stored batches in order.
@@ -75,8 +75,8 @@ impl Disk {
     }
 
     /// Sets the maximum duration of later writes.
-    pub fn set_most_us(&mut self, most_us: Micros) {
-        self.most_us = most_us;
+    pub fn set_most_us(&mut self, max_us: Micros) {
+        self.max_us = max_us;
     }
 
     /// Sets the disk's behaviour.
@@ -90,7 +90,7 @@ impl Disk {
     /// Another batch is in flight.
     pub fn write(&mut self, now: Micros, batch: Batch, bytes: &[u8]) {
         assert!(self.in_flight.is_none(), "one batch is in flight at a time");
-        let due_us = now + 1 + self.random.next_u64() % self.most_us.max(1);
+        let due_us = now + 1 + self.random.next_u64() % self.max_us.max(1);
         let fits = self.condition != Condition::Full;
         self.in_flight = Some(InFlight { batch, bytes: Arc::from(bytes), due_us, fits });
     }

@@ -526,10 +526,10 @@ mod tests {
 
     #[test]
     fn delays_match_their_distribution() {
-        for (dist, most) in [(UNIFORM, 200 * MS), (EXPONENTIAL, 2_000 * MS)] {
+        for (dist, max) in [(UNIFORM, 200 * MS), (EXPONENTIAL, 2_000 * MS)] {
             let mut network = network(Delivery::Precise, dist);
             (0..20_000).for_each(|payload| network.send(0, 0, 1, 10, payload));
-            let arrived = drain(&mut network, most);
+            let arrived = drain(&mut network, max);
             let mean = arrived.iter().map(|(at, ..)| *at as f64).sum::<f64>() / arrived.len() as f64;
             assert_eq!(arrived.len(), 20_000);
             assert!((mean - 100_000.0).abs() < 3_000.0, "{dist:?}: {mean}");

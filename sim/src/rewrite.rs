@@ -2,7 +2,7 @@
 
 use rumormill_core::causality::{Arg, Entry};
 use rumormill_core::storage::{Storage as _, Tiny};
-use rumormill_core::wire::gossip::{Form, Lists, Name, ReadChunks as _, Received, Room, RowName, Writer};
+use rumormill_core::wire::gossip::{Form, Lists, Name, ReadChunks as _, Received, RowName, SizeLimit, Writer};
 use rumormill_core::wire::{Item, Kind, Out, Scratch};
 
 /// Encodes a message from `from` to `to` in the form `F`. `name` maps each row to its id and the rest of its [`Name`].
@@ -18,8 +18,8 @@ pub fn rewrite<'a, F: Form, L: Lists<'a>>(
     let mut out = Out::new(&mut message);
     let head = format!("{{\"src\": \"{from}\", \"dest\": \"");
     // The size limit is effectively infinite, so nothing is truncated.
-    let room = Room::<F>::new(usize::MAX / 2, &Tiny::LIMITS, true);
-    let mut writer = Writer::new(&mut out, room, head.as_bytes(), to, kind);
+    let size_limit = SizeLimit::<F>::new(usize::MAX / 2, &Tiny::LIMITS, true);
+    let mut writer = Writer::new(&mut out, size_limit, head.as_bytes(), to, kind);
     writer.header(&received.header, received.relay);
     let mut list = writer.incarnations();
     for (id, incarnation) in received.lists.incarnations() {

@@ -15,15 +15,15 @@ use crate::machine::Machine;
 pub struct Speaker<S: Application> {
     member: Member<S>,
     to_whom: fn(&str) -> bool,
-    most: usize,
+    max: usize,
 }
 
 impl<S: Application> Speaker<S> {
-    /// Wraps a member so that it sends compact messages of at most `most` bytes to the peers whose ids satisfy
+    /// Wraps a member so that it sends compact messages of at most `max` bytes to the peers whose ids satisfy
     /// `to_whom`.
     #[must_use]
-    pub fn new(member: Member<S>, to_whom: fn(&str) -> bool, most: usize) -> Self {
-        Self { member, to_whom, most }
+    pub fn new(member: Member<S>, to_whom: fn(&str) -> bool, max: usize) -> Self {
+        Self { member, to_whom, max }
     }
 
     /// Returns the framing overhead of each compact message.
@@ -62,8 +62,7 @@ impl<S: Application> Machine for Speaker<S> {
             return Machine::poll_transmit(&mut self.member, now, line);
         }
         let mut message = Vec::new();
-        let to =
-            self.member.poll_compact(now, self.most, &mut message).expect("the message fits within the size limit");
+        let to = self.member.poll_compact(now, self.max, &mut message).expect("the message fits within the size limit");
         Frame::put(self.member.id(self.member.me()), &message, line);
         to.map(Transmit::Gossip)
     }

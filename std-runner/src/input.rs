@@ -154,9 +154,9 @@ mod tests {
         let mut found = Vec::new();
         let mut rest = input;
         while !rest.is_empty() {
-            let room = lines.room();
-            let count = piece.min(room.len()).min(rest.len());
-            room[..count].copy_from_slice(&rest[..count]);
+            let free = lines.room();
+            let count = piece.min(free.len()).min(rest.len());
+            free[..count].copy_from_slice(&rest[..count]);
             lines.filled(count);
             rest = &rest[count..];
             loop {
@@ -233,9 +233,9 @@ mod tests {
     fn memory_is_bounded_by_the_line_limit() {
         let mut lines = Lines::new(1 << 20);
         for _ in 0..1_000 {
-            let room = lines.room();
-            let count = room.len();
-            room.fill(b'[');
+            let free = lines.room();
+            let count = free.len();
+            free.fill(b'[');
             lines.filled(count);
             assert_eq!(lines.next_line(), Next::More);
             assert!(lines.bytes.len() <= (1 << 20) + BLOCK);

@@ -83,8 +83,8 @@ mod tests {
             let bytes = vec![len as u8; len];
             assert_eq!(output.put(&bytes), Ok(()));
             expected.extend_from_slice(&bytes);
-            if let Some(room) = output.room().get_mut(..2) {
-                room.copy_from_slice(b"ab");
+            if let Some(free) = output.room().get_mut(..2) {
+                free.copy_from_slice(b"ab");
                 output.take(2);
                 expected.extend_from_slice(b"ab");
             }

@@ -164,9 +164,9 @@ impl backlog::Pipe for Stdin<'_> {
     }
 
     fn discard(&mut self, bytes: u64) -> Option<u64> {
-        let room = self.lines.room();
-        let len = usize::try_from(bytes).map_or(room.len(), |bytes| bytes.min(room.len()));
-        let count = rustix::io::read(rustix::stdio::stdin(), &mut room[..len]).ok()?;
+        let free = self.lines.room();
+        let len = usize::try_from(bytes).map_or(free.len(), |bytes| bytes.min(free.len()));
+        let count = rustix::io::read(rustix::stdio::stdin(), &mut free[..len]).ok()?;
         self.lines.filled(count);
         Some(self.lines.discard())
     }

@@ -138,7 +138,7 @@ impl Handle {
         &self.0.messenger
     }
 
-    /// Notes for LRU eviction that a client has read the key with this stored spelling.
+    /// Notes for LRU eviction that a client has read the key with this stored form.
     #[inline]
     pub(crate) fn touch(&self, key: &str) {
         self.0.access_times.iter().for_each(|access_times| access_times.touch(key));

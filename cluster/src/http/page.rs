@@ -380,18 +380,18 @@ fn groups(to: &mut String, title: &str, groups: &[Group]) -> fmt::Result {
 
 /// A bar for each step, the newest at the right.
 fn plot(to: &mut String, title: &str, steps: impl ExactSizeIterator<Item = u64> + Clone) -> fmt::Result {
-    let most = steps.clone().max().unwrap_or_default();
+    let max = steps.clone().max().unwrap_or_default();
     let now = steps.clone().last().unwrap_or_default();
     write!(
         to,
         "<div class=\"plot\"><p><span>{title}</span><span class=\"quiet\">now {}, peak {}</span></p>\
          <svg viewBox=\"0 0 {SAMPLES} 50\" preserveAspectRatio=\"none\" role=\"img\" aria-label=\"{title}\"><path d=\"",
         per_second(now),
-        per_second(most)
+        per_second(max)
     )?;
     let first = SAMPLES.saturating_sub(steps.len());
     for (at, count) in steps.enumerate().filter(|(_, count)| *count > 0) {
-        let height = 48.0 * count as f64 / most as f64;
+        let height = 48.0 * count as f64 / max as f64;
         write!(to, "M{} 50v-{height:.1}h.8v{height:.1}z", first + at)?;
     }
     write!(to, "\"/><line x1=\"0\" y1=\"50\" x2=\"{SAMPLES}\" y2=\"50\"/></svg></div>")

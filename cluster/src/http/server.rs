@@ -60,9 +60,9 @@ pub fn serve(
 }
 
 async fn listen((listener, tls): (TcpListener, Option<tls::InForce>), app: App, mut stops: watch::Receiver<bool>) {
-    let most = connections_max();
+    let max = connections_max();
     let router = TowerToHyperService::new(router(app.clone()));
-    let permits = Arc::new(Semaphore::new(most));
+    let permits = Arc::new(Semaphore::new(max));
     let further = stops.clone();
     let accept_all = async {
         loop {
@@ -92,7 +92,7 @@ async fn listen((listener, tls): (TcpListener, Option<tls::InForce>), app: App, 
         _ = stops.wait_for(|stops| *stops) => {}
     }
     // All permits are free once the last connection has closed.
-    let _ = permits.acquire_many(most as u32).await;
+    let _ = permits.acquire_many(max as u32).await;
 }
 
 /// The first byte of a TLS handshake.

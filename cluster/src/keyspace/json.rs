@@ -39,7 +39,7 @@ pub(crate) fn content(content: &Content<'_>) -> Json {
         Content::String(Bytes::Base64(text)) => json!({"value_base64": text}),
         Content::Collection(found) => {
             let mut object = summary(found);
-            // Spelling binary values copies them.
+            // Encoding binary values copies them.
             let bytes = || found.iter_fields().map(|[name, value]| name.len() + value.len()).sum::<usize>();
             if found.len_at_most() > INLINE_ENTRIES_MAX
                 || bytes() > INLINE_BYTES_MAX + INLINE_ENTRIES_MAX * INTEGER_BYTES_MAX

@@ -45,7 +45,7 @@ impl<T: Transport> PeerManager<T> {
     pub(super) fn check_clock_skew(&self) {
         let wall_us = self.clock.wall_us();
         let samples = self.connections.values().filter_map(|peer| peer.peer_clock);
-        let ahead_s = most(samples.map(|sample| sample.behind_s(wall_us)).collect());
+        let ahead_s = majority_offset(samples.map(|sample| sample.behind_s(wall_us)).collect());
         let before_s = self.wiring.status.peers().clock_ahead_s;
         if before_s.abs_diff(ahead_s) > 1 {
             self.wiring.publisher.send_modify(|status| status.clock_ahead_s = ahead_s);
@@ -65,7 +65,7 @@ fn ahead_s(wall_us: u64, sample_us: u64, age: Duration) -> i64 {
 }
 
 /// The offset that the local clock has from most peers; 0 within the tolerance.
-fn most(mut ahead: Vec<i64>) -> i64 {
+fn majority_offset(mut ahead: Vec<i64>) -> i64 {
     ahead.sort_unstable();
     let middle = |at: usize| ahead.get(at).copied().unwrap_or(0);
     match (middle(ahead.len().saturating_sub(1) / 2), middle(ahead.len() / 2)) {
@@ -92,7 +92,7 @@ mod tests {
             (vec![0, 0, 600, 600], 0),
             (vec![0, 600, 600, 600], 600),
         ] {
-            assert_eq!(most(ahead.clone()), expected, "{ahead:?}");
+            assert_eq!(majority_offset(ahead.clone()), expected, "{ahead:?}");
         }
     }
 

@@ -27,14 +27,10 @@ fn failed(why: &str) -> Disconnect {
     Disconnect::Failed(why.into())
 }
 
-/// Looks up at most `most` addresses of `host:port`.
-pub(super) async fn resolve(
-    transport: &impl Transport,
-    host: &str,
-    most: usize,
-) -> Result<Vec<SocketAddr>, Disconnect> {
+/// Looks up at most `max` addresses of `host:port`.
+pub(super) async fn resolve(transport: &impl Transport, host: &str, max: usize) -> Result<Vec<SocketAddr>, Disconnect> {
     match timeout(HANDSHAKE_TIMEOUT, transport.resolve(host)).await {
-        Ok(Ok(resolved)) => Ok(resolved.into_iter().take(most).collect()),
+        Ok(Ok(resolved)) => Ok(resolved.into_iter().take(max).collect()),
         Ok(Err(error)) => Err(failed(&format!("{host}: {error}"))),
         Err(_) => Err(failed(&format!("{host}: the DNS lookup is taking more than 8 s"))),
     }

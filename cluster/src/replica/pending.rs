@@ -58,11 +58,11 @@ impl PendingCopies {
                 self.waiters.push(waiter);
             }
         }
-        let Some(most) = self.waiters.iter().map(|waiter| waiter.members).max() else { return };
+        let Some(max) = self.waiters.iter().map(|waiter| waiter.members).max() else { return };
         if self.pushed.is_none_or(|(at, position)| position < last || at.elapsed() >= RETRY_INTERVAL) {
             // The most recently heard peers are tried first, but may be down, so each retry adds as many again.
             let waited = self.waiters.iter().map(|waiter| waiter.since.elapsed()).max().unwrap_or_default();
-            member.copy_now(most.saturating_mul(1 + (waited.as_millis() / RETRY_INTERVAL.as_millis()) as usize));
+            member.copy_now(max.saturating_mul(1 + (waited.as_millis() / RETRY_INTERVAL.as_millis()) as usize));
             self.pushed = Some((Instant::now(), last));
         }
     }

@@ -127,9 +127,9 @@ impl Fleet {
         let started = Instant::now();
         self.faults().packets_sent.clear();
         sleep(KEEP_ALIVE).await;
-        let most = self.faults().packets_sent.values().max().unwrap() / KEEP_ALIVE.as_secs();
-        println!("{} nodes: an idle node sends at most {most} packets per second", self.nodes.len());
-        assert!(most <= packets_per_second, "{most}");
+        let max = self.faults().packets_sent.values().max().unwrap() / KEEP_ALIVE.as_secs();
+        println!("{} nodes: an idle node sends at most {max} packets per second", self.nodes.len());
+        assert!(max <= packets_per_second, "{max}");
         assert_eq!(self.changed_links(started), [].into());
         assert!(self.nodes.iter().all(|(_, node)| node.counts.get(Count::Foreign) == 0));
     }

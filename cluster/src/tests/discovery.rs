@@ -135,7 +135,7 @@ fn not_ready(node: &Node) -> String {
 async fn start_together(seed: u64) {
     let site = Site::new("together");
     *site.faults() = Faults { random_state: seed, ..Faults::default() };
-    let random = |most| site.faults().random(most);
+    let random = |max| site.faults().random(max);
     let (loss_percent, lookup_ms, cache_ms) = (5 + random(25), 1_000 + random(8_000), random(1) * 30_000);
     let (count, spread_ms) = (2 + seed as u16 % 6, random(1) * 3_000);
     println!("seed {seed}: {count} nodes, {loss_percent} % loss, lookups {lookup_ms} ms, cache {cache_ms} ms");

@@ -37,12 +37,12 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    /// A number from 0 to `most`, from `SplitMix64`.
-    pub(super) fn random(&mut self, most: u64) -> u64 {
+    /// A number from 0 to `max`, from `SplitMix64`.
+    pub(super) fn random(&mut self, max: u64) -> u64 {
         self.random_state = self.random_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.random_state ^ self.random_state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ mixed >> 31) % (most + 1)
+        (mixed ^ mixed >> 31) % (max + 1)
     }
 
     fn loses_packet(&mut self) -> bool {
@@ -231,8 +231,8 @@ impl Connection for LossyConnection {
         if self.loses_packet() { Ok(()) } else { self.deliver(message).await }
     }
 
-    async fn receive_first(&self, most: usize) -> Result<Bytes, Disconnect> {
-        self.inner.receive_first(most).await
+    async fn receive_first(&self, max: usize) -> Result<Bytes, Disconnect> {
+        self.inner.receive_first(max).await
     }
 
     async fn receive(&self, inbox: Arc<impl Inbox>) -> Disconnect {

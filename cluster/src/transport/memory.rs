@@ -310,9 +310,9 @@ impl Connection for MemoryConnection {
         self.send_reliable(message).await
     }
 
-    async fn receive_first(&self, most: usize) -> Result<Bytes, Disconnect> {
+    async fn receive_first(&self, max: usize) -> Result<Bytes, Disconnect> {
         self.next().await.and_then(|message| {
-            if message.len() <= most {
+            if message.len() <= max {
                 Ok(message)
             } else {
                 Err(Disconnect::Failed("the first message is too long".into()))

@@ -198,8 +198,8 @@ pub trait Connection: Send + Sync + 'static {
     /// Sends a message that may be lost, subject to flow control.
     fn send_unreliable(&self, message: Bytes) -> impl Future<Output = Result<(), Disconnect>> + Send;
 
-    /// Receives the peer's first message, of at most `most` bytes. Call it before [`Connection::receive`].
-    fn receive_first(&self, most: usize) -> impl Future<Output = Result<Bytes, Disconnect>> + Send;
+    /// Receives the peer's first message, of at most `max` bytes. Call it before [`Connection::receive`].
+    fn receive_first(&self, max: usize) -> impl Future<Output = Result<Bytes, Disconnect>> + Send;
 
     /// Delivers all further messages to `inbox` until the connection closes. Reliable messages keep their order. A full
     /// inbox applies backpressure.

@@ -368,15 +368,15 @@ impl QuicConnection {
     }
 
     /// Reads a stream to its end. A huge message awaits `reserve`, and keeps the result while it arrives.
-    async fn read(&self, mut stream: RecvStream, most: usize, reserve: impl Future) -> Result<Bytes, Disconnect> {
+    async fn read(&self, mut stream: RecvStream, max: usize, reserve: impl Future) -> Result<Bytes, Disconnect> {
         let (mut bytes, mut reserve, mut _reservation) = (Vec::new(), Some(reserve), None);
         loop {
             if let Some(reserve) = reserve.take_if(|_| bytes.len() >= HUGE_BYTES) {
                 _reservation = Some(reserve.await);
             }
             match timeout(STREAM_TIMEOUT, stream.read_chunk(usize::MAX, true)).await {
-                Ok(Ok(Some(chunk))) if bytes.len() + chunk.bytes.len() <= most => bytes.extend_from_slice(&chunk.bytes),
-                Ok(Ok(Some(_))) => return Err(Disconnect::Failed(format!("a message exceeds {most} bytes"))),
+                Ok(Ok(Some(chunk))) if bytes.len() + chunk.bytes.len() <= max => bytes.extend_from_slice(&chunk.bytes),
+                Ok(Ok(Some(_))) => return Err(Disconnect::Failed(format!("a message exceeds {max} bytes"))),
                 Ok(Ok(None)) => break,
                 Ok(Err(error)) => return Err(self.lost(&error)),
                 Err(_) => return Err(Disconnect::Failed("timed out receiving a message".into())),
@@ -390,8 +390,8 @@ impl QuicConnection {
     async fn receive_streams(&self, inbox: &impl Inbox) -> Result<(), Disconnect> {
         loop {
             let stream = self.connection.accept_uni().await?;
-            let most = self.common.message_bytes.saturating_add(HUGE_ENTRY_BYTES);
-            if let Ok(message) = self.read(stream, most, inbox.reserve()).await
+            let max = self.common.message_bytes.saturating_add(HUGE_ENTRY_BYTES);
+            if let Ok(message) = self.read(stream, max, inbox.reserve()).await
                 && !inbox.deliver(message).await
             {
                 return Ok(());
@@ -458,7 +458,7 @@ impl Connection for QuicConnection {
 
     async fn send_unreliable(&self, message: Bytes) -> Result<(), Disconnect> {
         let would_overtake = self.bulk_in_flight.load(Relaxed) > 0;
-        if would_overtake || self.connection.max_datagram_size().is_none_or(|most| message.len() > most) {
+        if would_overtake || self.connection.max_datagram_size().is_none_or(|max| message.len() > max) {
             return self.send_reliable(message).await;
         }
         let bytes = message.len() as u64;
@@ -477,9 +477,9 @@ impl Connection for QuicConnection {
         }
     }
 
-    async fn receive_first(&self, most: usize) -> Result<Bytes, Disconnect> {
+    async fn receive_first(&self, max: usize) -> Result<Bytes, Disconnect> {
         let stream = self.connection.accept_uni().await?;
-        self.read(stream, most, async {}).await
+        self.read(stream, max, async {}).await
     }
 
     async fn receive(&self, inbox: Arc<impl Inbox>) -> Disconnect {

@@ -56,7 +56,7 @@ pub struct Causality<S: Storage> {
     pub clock: HybridClock,
 }
 
-names_itself!(impl[S: Storage] Causality<S>, "Causality");
+opaque_debug!(impl[S: Storage] Causality<S>, "Causality");
 
 impl<S: Storage> Causality<S> {
     #[doc(hidden)]

@@ -138,7 +138,7 @@ pub struct Rows<S: Storage> {
     dormant: Dormant<S>,
 }
 
-names_itself!(impl[S: Storage] Rows<S>, "Rows");
+opaque_debug!(impl[S: Storage] Rows<S>, "Rows");
 
 impl<S: Storage> Rows<S> {
     /// Creates an empty vector with capacity for `rows` rows.
@@ -547,14 +547,14 @@ impl<S: Storage> Rows<S> {
 
     /// Whether the pool has a row for another epoch of the node. Requires that no row is provisional.
     fn has_free_row(&self, node: NodeIndex) -> bool {
-        let room = self.limit() - self.sorted.len();
+        let free = self.limit() - self.sorted.len();
         let quota = self.quota();
         if self.places_of(node).len() < quota {
-            return room > 0;
+            return free > 0;
         }
         let reserved = if self.members > self.limit() { self.reserved.min(self.limit() / 2) } else { self.reserved };
         let has_spare = self.has_private_row && self.places_of(self.get(RowId(0)).node).len() >= quota;
-        room > reserved.saturating_sub(has_spare.into())
+        free > reserved.saturating_sub(has_spare.into())
     }
 
     fn keep_provisional(&mut self) {

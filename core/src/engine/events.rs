@@ -73,7 +73,7 @@ pub(super) struct Events<S: Storage> {
     removed_keys: Option<S::Chosen<S::StagedBytes>>,
 }
 
-names_itself!(impl[S: Storage] Events<S>, "Events");
+opaque_debug!(impl[S: Storage] Events<S>, "Events");
 
 impl<S: Storage> Events<S> {
     const HAS_SLOTS: bool = S::ADJUSTABLE || S::LIMITS.events > 0;
@@ -177,7 +177,7 @@ impl<S: Product> Engine<S> {
     /// See [`Member::poll_event`](crate::Member::poll_event).
     pub(crate) fn poll_event(&mut self) -> Option<Event<'_>> {
         #[cfg(feature = "alloc")]
-        self.replica.store.map.drop_lent();
+        self.replica.store.map.clear_text_cache();
         // Bounded by the length of the queue.
         let event = loop {
             let Some(event) = self.events.pop() else {

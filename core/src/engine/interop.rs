@@ -34,8 +34,8 @@ impl<S: Product> Engine<S> {
         let (p, n) = match message {
             Foreign::Value(value) => {
                 let mut scratch = self.scratch.lend();
-                let [room, ..] = scratch.as_mut();
-                match value.value(room) {
+                let [buffer, ..] = scratch.as_mut();
+                match value.value(buffer) {
                     Some(value) => self.foreign_change(now, from, &Entry::bare(value.into())),
                     None => self.stats.refused_unreadable += 1,
                 }

@@ -109,7 +109,7 @@ pub struct Engine<S: Product> {
     overlay: Option<S::Chosen<Option<alloc::boxed::Box<crate::typed::Overlay>>>>,
 }
 
-names_itself!(impl[S: Product] Engine<S>, "Engine");
+opaque_debug!(impl[S: Product] Engine<S>, "Engine");
 
 impl<S: Product> Engine<S> {
     /// Creates an engine with no cluster and empty tables, so that no table is copied over the stack.
@@ -310,23 +310,23 @@ impl<S: Product> Engine<S> {
         Ok(written)
     }
 
-    /// Writes a value that expires. Level 0 rounds the TTL up to seconds. `room` is scratch space for the stored value.
+    /// Writes a value that expires. Level 0 rounds the TTL up to seconds. `scratch` is scratch space for the stored value.
     /// Returns the change and its timestamp in microseconds.
     pub(crate) fn write_with_ttl(
         &mut self,
         key: Value<'_>,
         value: Value<'_>,
         ttl_ms: u64,
-        room: &mut impl Text,
+        scratch: &mut impl Text,
         now: Instant,
     ) -> Result<(Option<Accepted>, u64), WriteError> {
         let ttl_ms = self.storable_ttl_ms(ttl_ms);
-        room.clear();
+        scratch.clear();
         // Peers apply their string limit to the stored value, which includes the TTL prefix.
-        if !Expiring::new(value, ttl_ms).write(room) || json_len(room.as_str()) > self.limits.text_bytes {
+        if !Expiring::new(value, ttl_ms).write(scratch) || json_len(scratch.as_str()) > self.limits.text_bytes {
             return Err(WriteError::TooLong);
         }
-        let written = self.write_key(key, Some(Value::Text(room.as_str())), None, now)?;
+        let written = self.write_key(key, Some(Value::Text(scratch.as_str())), None, now)?;
         self.note_expiring(now);
         Ok(written)
     }

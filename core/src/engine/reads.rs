@@ -40,7 +40,7 @@ pub struct StaleReads<S: Storage> {
     skipped_dots: u64,
 }
 
-names_itself!(impl[S: Storage] StaleReads<S>, "StaleReads");
+opaque_debug!(impl[S: Storage] StaleReads<S>, "StaleReads");
 
 /// The number of a row's dots that this node has seen.
 fn dots(row: &Row) -> u64 {

@@ -12,7 +12,7 @@ use crate::output::{Sink, SinkFull};
 use crate::replicated::{Lane, Product};
 use crate::storage::{Limits, Part as _};
 use crate::time::Now;
-use crate::wire::gossip::{Data, Form, Name, Note, Room, RowName, Writer};
+use crate::wire::gossip::{Data, Form, Name, Note, RowName, SizeLimit, Writer};
 use crate::wire::{Kind, Out, Str};
 
 /// Entry limit of a message with [`Options::fast_transfers`](crate::Options::fast_transfers), unless one transaction
@@ -31,7 +31,7 @@ impl<S: Product> Engine<S> {
         self.next_probe().or_else(|| self.gossip.next_peer())
     }
 
-    /// Writes the next message to a peer from the current state, in at most `most` bytes. Returns the peer, or `None`
+    /// Writes the next message to a peer from the current state, in at most `max` bytes. Returns the peer, or `None`
     /// if no message is pending. `head` is the prefix of this node's lines, and `number` is the message id.
     ///
     /// Gossip plans the message and selects its contents. Afterwards gossip records where the message was truncated.
@@ -39,36 +39,36 @@ impl<S: Product> Engine<S> {
     pub(crate) fn write<W: Sink, F: Form>(
         &mut self,
         now: Now,
-        most: usize,
+        max: usize,
         head: &[u8],
         number: u64,
         sink: &mut W,
     ) -> Result<Option<NodeIndex>, SinkFull> {
         let level = self.level_header(None, now);
-        let room = self.size_limit::<F>(most, level.is_some());
+        let size_limit = self.size_limit::<F>(max, level.is_some());
         if self.next_probe().is_some() {
-            return self.write_probe(now, room, head, number, sink);
+            return self.write_probe(now, size_limit, head, number, sink);
         }
-        let Some(mut plan) = self.gossip.plan(&self.replica, most, now.at) else { return Ok(None) };
+        let Some(mut plan) = self.gossip.plan(&self.replica, max, now.at) else { return Ok(None) };
         let to = plan.to();
         if self.is_in_outage(to) {
             plan.withhold_entries();
         }
         let mut out = Out::new(sink);
-        let (named, ended) = self.draft(&plan, level).write(&mut out, room, head, number);
+        let (named, ended) = self.draft(&plan, level).write(&mut out, size_limit, head, number);
         let done = out.finish();
         self.stats.gossip_messages_sent += 1;
         self.gossip.written(plan, named, ended, *done.as_ref().unwrap_or(&0), &mut self.replica);
         done.map(|_| Some(to))
     }
 
-    /// Divides `most` bytes among the parts of a message.
+    /// Divides `max` bytes among the parts of a message.
     #[inline(always)]
-    fn size_limit<F: Form>(&self, most: usize, has_level_header: bool) -> Room<F> {
+    fn size_limit<F: Form>(&self, max: usize, has_level_header: bool) -> SizeLimit<F> {
         // The state can contain longer strings than clients may currently write.
         let limits = Limits { text_bytes: self.configured_text_bytes(), ..*self.limits };
-        let room = Room::new(most, &limits, self.config.strategy.sends_control());
-        if has_level_header { room.with_level() } else { room }
+        let size_limit = SizeLimit::new(max, &limits, self.config.strategy.sends_control());
+        if has_level_header { size_limit.with_level() } else { size_limit }
     }
 
     /// Selects the contents of a planned message.
@@ -107,18 +107,24 @@ pub(super) struct Draft<'t, S: Product, F: Form> {
 
 impl<S: Product, F: Form> Draft<'_, S, F> {
     /// Writes the message, in the order of docs/internals/wire.md.
-    fn write<W: Sink>(&self, out: &mut Out<'_, W>, room: Room<F>, head: &[u8], number: u64) -> (Named, Ended) {
+    fn write<W: Sink>(
+        &self,
+        out: &mut Out<'_, W>,
+        size_limit: SizeLimit<F>,
+        head: &[u8],
+        number: u64,
+    ) -> (Named, Ended) {
         let Self { engine, outgoing, .. } = self;
         let causality = &engine.replica.causality;
         let kind = match self.lane {
             Lane::Push => Kind::Gossip,
             Lane::Tick => Kind::Replicate,
         };
-        let room = match self.large_entry() {
-            Some(huge_bytes) => room.with_large_entry().with_entry_bytes(huge_bytes),
-            None => room,
+        let size_limit = match self.large_entry() {
+            Some(huge_bytes) => size_limit.with_large_entry().with_entry_bytes(huge_bytes),
+            None => size_limit,
         };
-        let mut writer = Writer::new(out, room, head, causality.members.id(self.to), kind);
+        let mut writer = Writer::new(out, size_limit, head, causality.members.id(self.to), kind);
         if F::IS_LINE && !engine.gossip.is_restarting() {
             self.for_other_implementations(&mut writer);
         }

@@ -15,7 +15,7 @@ use crate::replicated::{
     Accepted, Bound, Edit, Lane, NO_DEADLINE, Needs, OpenKey, Product, Replica, Upkeep, WriteError,
 };
 use crate::time::{Instant, Now};
-use crate::typed::{Clock, Overlay, Pending, Transaction, View, counter_key, spelled};
+use crate::typed::{Clock, Overlay, Pending, Transaction, View, counter_key, text_form};
 
 /// Maximum number of keys that one timer step checks for losing generations.
 const CONTESTED_BATCH_SIZE: usize = 512;
@@ -49,7 +49,7 @@ fn is_full(error: WriteError) -> bool {
 fn staged_bytes(overlay: &Overlay) -> usize {
     /// Lengths, the timestamp, and an integer or a TTL.
     const ENTRY_BYTES: usize = 40;
-    let bytes = |Pending { edit, .. }| ENTRY_BYTES + edit.id.spelled_len() + edit.value.map_or(0, Raw::spelled_len);
+    let bytes = |Pending { edit, .. }| ENTRY_BYTES + edit.id.encoded_len() + edit.value.map_or(0, Raw::encoded_len);
     overlay.all_pending().map(bytes).sum()
 }
 
@@ -93,9 +93,9 @@ impl<S: Product> Engine<S> {
     }
 
     fn commit(&mut self, overlay: &mut Overlay, now_us: u64, now: Instant) -> Result<Transacted, WriteError> {
-        let (mark, mut room) = (self.replica.staged_mark(), core::mem::take(&mut overlay.buffer));
+        let (mark, mut buffer) = (self.replica.staged_mark(), core::mem::take(&mut overlay.buffer));
         let before = self.replica.last_seq();
-        let done = self.check_transaction(overlay, now_us, &mut room, now).and_then(|()| {
+        let done = self.check_transaction(overlay, now_us, &mut buffer, now).and_then(|()| {
             let mut done = Transacted { accepted: None, stamp_us: 0, awaits_disk: true };
             for place in 0..overlay.pending_len() {
                 let mut entry = overlay.pending(place);
@@ -104,7 +104,7 @@ impl<S: Product> Engine<S> {
                 let expires = deadline_us != NO_DEADLINE && !deletes;
                 let is_staged_head = self.replica.is_staging() && entry.edit.id.is_head();
                 done.stamp_us = done.stamp_us.max(stamp_us);
-                entry.add_ttl(now_us, &mut room);
+                entry.add_ttl(now_us, &mut buffer);
                 let accepted = match self.put(&mut entry.edit, now) {
                     Err(error) if deletes && is_full(error) => self.delete_without_space(entry.edit, now),
                     accepted => accepted,
@@ -120,7 +120,7 @@ impl<S: Product> Engine<S> {
             }
             Ok(done)
         });
-        overlay.buffer = room;
+        overlay.buffer = buffer;
         let done = match done {
             Err(WriteError::Full(Bound::Disk(_))) if staged_bytes(overlay) > self.replica.staging_limit() => {
                 Err(WriteError::TransactionTooLargeToLog)
@@ -144,7 +144,7 @@ impl<S: Product> Engine<S> {
         &mut self,
         overlay: &Overlay,
         now_us: u64,
-        room: &mut Vec<u8>,
+        buffer: &mut Vec<u8>,
         now: Instant,
     ) -> Result<(), WriteError> {
         if !self.is_level_1() {
@@ -159,7 +159,7 @@ impl<S: Product> Engine<S> {
             for place in 0..overlay.pending_len() {
                 let mut entry = overlay.pending(place);
                 entry.edit.value = entry.edit.value.filter(|_| !is_deletion(&entry.edit));
-                entry.add_ttl(now_us, room);
+                entry.add_ttl(now_us, buffer);
                 let edit = &mut entry.edit;
                 if !map.fits_edit(&edit.id, edit.value) {
                     return Err(WriteError::TooLong);
@@ -307,7 +307,7 @@ impl<S: Product> Engine<S> {
         else {
             return Ok(None);
         };
-        let key = spelled(&text);
+        let key = text_form(&text);
         let (total, done) = self.transact(Now { at: now, wall_us: None }, |transaction| {
             match (transaction.get(&key).is_some(), ttl_ms) {
                 (true, _) => transaction.increment(&key, delta).map(Some).map_err(|_| WriteError::Overflow),

@@ -25,7 +25,7 @@ pub struct Agreement<S: Storage> {
     view: u64,
 }
 
-names_itself!(impl[S: Storage] Agreement<S>, "Agreement");
+opaque_debug!(impl[S: Storage] Agreement<S>, "Agreement");
 
 impl<S: Storage> Agreement<S> {
     /// Creates an empty set for a cluster of `nodes` and the digest `sum`. Call [`Agreement::fill`] before use.

@@ -22,12 +22,12 @@ impl<S: Storage> Gossip<S> {
         shared.peers_by_rank().filter(move |peer| has(*peer))
     }
 
-    /// Queues a message for up to `most` peers that carries what each is missing and asks for its digest. The most
+    /// Queues a message for up to `max` peers that carries what each is missing and asks for its digest. The most
     /// recently heard peers come first, so that the write does not wait for a dead peer. O(peers · most).
-    pub fn copy_to(&mut self, most: usize, rows: &Rows<S>) {
+    pub fn copy_to(&mut self, max: usize, rows: &Rows<S>) {
         let shared = &mut self.shared;
         let mut before = None;
-        for _ in 0..most {
+        for _ in 0..max {
             // Select the next peer in descending (last heard, index) order, which avoids allocating a sorted list.
             let place = |peer| (shared.peers.heard_at(peer), peer);
             let next =

@@ -14,7 +14,7 @@ pub struct Fanout<S: Storage> {
     order: S::PerPeer<u32>,
 }
 
-names_itself!(impl[S: Storage] Fanout<S>, "Fanout");
+opaque_debug!(impl[S: Storage] Fanout<S>, "Fanout");
 
 /// The state of one sampling pass: the number of peers drawn so far.
 #[derive(Clone, Copy, Debug, Default)]

@@ -44,7 +44,7 @@ impl<S: Storage> Gossip<S> {
 
     /// The highest number of this node's own changes that any peer has acknowledged.
     #[must_use]
-    pub fn most_own_acked(&self) -> u64 {
+    pub fn max_own_acked(&self) -> u64 {
         self.shared.peers_by_rank().map(|peer| self.shared.peers.own_acked(peer)).max().unwrap_or(0)
     }
 

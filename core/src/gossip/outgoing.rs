@@ -87,7 +87,7 @@ pub struct Outgoing<'e, S: Product> {
     selection: Selection<'e, S>,
 }
 
-names_itself!(impl[S: Product] Outgoing<'_, S>, "Outgoing");
+opaque_debug!(impl[S: Product] Outgoing<'_, S>, "Outgoing");
 
 /// `Ok` if the message lists all incarnations that the peer may be missing; otherwise the member at which the next list
 /// starts.
@@ -138,15 +138,15 @@ impl<S: Product> Gossip<S> {
         self.shared.peers.reset_window(peer, now);
     }
 
-    /// Plans the next queued message, if there is one. `most` is the maximum message size in bytes.
-    pub fn plan(&mut self, replica: &Replica<S>, most: usize, now: Instant) -> Option<Plan> {
+    /// Plans the next queued message, if there is one. `max` is the maximum message size in bytes.
+    pub fn plan(&mut self, replica: &Replica<S>, max: usize, now: Instant) -> Option<Plan> {
         let (to, reasons) = self.shared.peers.first()?;
         let sum = replica.sum().short();
         self.shared.refresh(sum);
         let Sending { burst, bytes, .. } = self.sending;
         let window = self.shared.peers.window(to).saturating_sub(bytes);
         let may_follow = self.shared.peers.may_burst(to, now) || !self.shared.has_flow_control();
-        let last = burst + 1 >= reasons.burst.max(1) || window <= most || (burst == 0 && !may_follow);
+        let last = burst + 1 >= reasons.burst.max(1) || window <= max || (burst == 0 && !may_follow);
         let is_member = !S::MEMBERS_CHANGE || self.shared.ranks.contains(to);
         let notice = if S::MEMBERS_CHANGE { self.notice(to, is_member, replica, now) } else { None };
         Some(Plan { to, reasons, last, window, sum, now, is_member, notice, is_withheld: false })

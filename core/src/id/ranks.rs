@@ -19,7 +19,7 @@ pub struct Ranks<S: Storage> {
     ranks: S::Changing<u32>,
 }
 
-names_itself!(impl[S: Storage] Ranks<S>, "Ranks");
+opaque_debug!(impl[S: Storage] Ranks<S>, "Ranks");
 
 impl<S: Storage> Ranks<S> {
     /// Creates the ranks of `count` initial members.

@@ -132,7 +132,7 @@ pub struct Journal<S: Storage> {
     demand: Option<S::Chosen<demand::Demand<S>>>,
 }
 
-names_itself!(impl[S: Storage] Journal<S>, "Journal");
+opaque_debug!(impl[S: Storage] Journal<S>, "Journal");
 
 impl<S: Storage> Journal<S> {
     /// Creates the journal of an empty log.

@@ -38,10 +38,10 @@ impl<S: Application> Member<S> {
     /// The operation was rejected. With a disk nothing changed. Without one, a counter or set may be partly deleted.
     pub fn execute(&mut self, now: Now, operation: Operation<'_>) -> Result<Receipt, OperationError> {
         self.client_write(now, |member| {
-            let mut lent = member.engine.scratch.lend();
-            let [room, ..] = lent.as_mut();
-            let done = operation::execute(&mut member.engine, operation, room, now.at);
-            member.engine.scratch.give_back(lent);
+            let mut borrowed = member.engine.scratch.lend();
+            let [buffer, ..] = borrowed.as_mut();
+            let done = operation::execute(&mut member.engine, operation, buffer, now.at);
+            member.engine.scratch.give_back(borrowed);
             done
         })
     }

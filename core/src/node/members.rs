@@ -128,7 +128,7 @@ impl<S: Application> Member<S> {
         let Engine { replica, gossip, .. } = &self.engine;
         // A member with the same state has all changes, even if it has not acknowledged each one.
         let is_held = gossip.is_for_digest(replica.sum().short()) && gossip.agreement().count() > 1;
-        if is_held { replica.staged() } else { replica.last_seq().saturating_sub(gossip.most_own_acked()) }
+        if is_held { replica.staged() } else { replica.last_seq().saturating_sub(gossip.max_own_acked()) }
     }
 
     /// The sequence number of this node's latest change, including staged changes. Pass it to [`Member::copies`].

@@ -89,10 +89,10 @@ impl<S: Application> Member<S> {
         ttl_s: u32,
     ) -> Result<Option<Dot>, UpdateError> {
         self.change_at(now, |member, now| {
-            let mut lent = member.engine.scratch.lend();
-            let [room, ..] = lent.as_mut();
-            let written = member.engine.write_with_ttl(key, value, u64::from(ttl_s) * 1_000, room, now);
-            member.engine.scratch.give_back(lent);
+            let mut borrowed = member.engine.scratch.lend();
+            let [buffer, ..] = borrowed.as_mut();
+            let written = member.engine.write_with_ttl(key, value, u64::from(ttl_s) * 1_000, buffer, now);
+            member.engine.scratch.give_back(borrowed);
             written.map(|(accepted, _)| accepted)
         })
     }

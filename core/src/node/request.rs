@@ -39,9 +39,9 @@ impl<S: Application> Member<S> {
     /// Handles a `gossip` or `replicate` line from a peer.
     #[inline(never)]
     fn receive_line(&mut self, now: Now, kind: Kind, message: &Message<'_>) -> Result<(), Rejected> {
-        let mut room = Id::new();
+        let mut scratch = Id::new();
         // No node has an empty id.
-        let src = message.src.and_then(|src| src.unescape(&mut room)).unwrap_or("");
+        let src = message.src.and_then(|src| src.unescape(&mut scratch)).unwrap_or("");
         let has_duplicate = message.duplicate_envelope_field().is_some() || message.duplicate_known_field().is_some();
         let foreign = match Inbound::decode(kind, message) {
             _ if has_duplicate => Foreign::Unreadable,

@@ -126,11 +126,11 @@ impl<S: Application> Member<S> {
         &self.engine.limits
     }
 
-    /// Limits the strings that clients write to `most` bytes, for a cluster in which some member accepts no longer
+    /// Limits the strings that clients write to `max` bytes, for a cluster in which some member accepts no longer
     /// strings. Strings from peers are still accepted up to the original [`Limits::text_bytes`]. Heap storage only.
-    pub fn limit_texts(&mut self, most: usize) {
-        let most = most.min(self.engine.configured_text_bytes());
-        self.engine.limits.set_text_bytes(most);
+    pub fn limit_texts(&mut self, max: usize) {
+        let max = max.min(self.engine.configured_text_bytes());
+        self.engine.limits.set_text_bytes(max);
     }
 
     #[doc(hidden)]

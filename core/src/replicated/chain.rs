@@ -519,15 +519,15 @@ mod tests {
     fn fill(seq: impl Fn(u32) -> u64) -> (Ends, Vec<Item>, f64, u64) {
         let mut ends = Ends::empty();
         let mut items: Vec<Item> = Vec::new();
-        let (start, mut most) = (steps(), 0);
+        let (start, mut max) = (steps(), 0);
         for at in 0..MANY {
             items.push(Item(Link::new(seq(at), 0)));
             let before = steps();
             ends.insert(&mut items, at);
-            most = most.max(steps() - before);
+            max = max.max(steps() - before);
         }
         let mean = (steps() - start) as f64 / f64::from(MANY);
-        (ends, items, mean, most)
+        (ends, items, mean, max)
     }
 
     const fn random(at: u32) -> u64 {
@@ -545,9 +545,9 @@ mod tests {
             ("one number", |_| 7),
         ];
         for (name, order) in orders {
-            let (mut ends, mut items, mean, most) = fill(order);
+            let (mut ends, mut items, mean, max) = fill(order);
             assert!(mean <= 4.0 * log, "{name}: {mean} steps on average");
-            assert!(most as f64 <= 12.0 * log, "{name}: {most} steps");
+            assert!(max as f64 <= 12.0 * log, "{name}: {max} steps");
             assert!(f64::from(height(&items, ends.root, NONE)) <= 1.45 * log, "{name}");
             let before = steps();
             for at in (0..MANY).step_by(3) {

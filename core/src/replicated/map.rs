@@ -167,7 +167,7 @@ impl<S: Storage> LwwMap<S> {
         match self.lifetimes.as_deref() {
             #[cfg(feature = "alloc")]
             Some(lifetimes) => lifetimes.packed.measure,
-            _ => Measure::Spelled,
+            _ => Measure::TextForm,
         }
     }
 
@@ -235,7 +235,7 @@ impl<S: Storage> LwwMap<S> {
     fn value_in<'s>(&'s self, slot: &'s Slot<Handle<S>>) -> Option<Value<'s>> {
         match &slot.value {
             #[cfg(feature = "alloc")]
-            Stored::Binary(..) => slot.value.raw(&self.texts).map(|value| self.spelled(value)),
+            Stored::Binary(..) => slot.value.raw(&self.texts).map(|value| self.text_form(value)),
             value => value.get(&self.texts),
         }
     }
@@ -283,7 +283,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Like [`LwwMap::iter`], but includes [reserved keys](crate::ReservedKey) and returns values in their stored form:
-    /// see [`Expiring`](crate::Expiring). Binary values and the entries of typed keys are spelled as text for this, and
+    /// see [`Expiring`](crate::Expiring). Binary values and the entries of typed keys are encoded as text for this, and
     /// the map keeps that text until the node's next input.
     pub fn stored(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
         let stored = self.stored_slots();

@@ -121,7 +121,7 @@ pub struct Membership<S: Storage> {
     unsaved: bool,
 }
 
-names_itself!(impl[S: Storage] Membership<S>, "Membership");
+opaque_debug!(impl[S: Storage] Membership<S>, "Membership");
 
 impl<S: Storage> Membership<S> {
     #[doc(hidden)]

@@ -163,7 +163,7 @@ pub enum Bound {
     /// The disk, or the buffers for changes and replies that wait for it. Carries the error message for clients.
     Disk(&'static &'static str),
     /// A table of a custom data type. Carries the error message for clients, as in
-    /// `Bound::Own(&"scores full: at most 8 names")`. The double reference keeps `Bound` small, because it is part of
+    /// `Bound::Own(&"scores full: at max 8 names")`. The double reference keeps `Bound` small, because it is part of
     /// every merge result.
     Own(&'static &'static str),
 }

@@ -23,7 +23,7 @@ const SAMPLED_CHILDREN: usize = 8;
 #[derive(Clone, Default)]
 pub struct NameSet(Subtree);
 
-names_itself!(impl[] NameSet, "NameSet");
+opaque_debug!(impl[] NameSet, "NameSet");
 
 #[derive(Clone, Default)]
 struct Subtree {
@@ -168,10 +168,10 @@ impl Subtree {
         let right = match &mut self.node {
             Node::Leaf(leaf) if leaf.len() > LEAF_BYTES && self.len > LEAF_NAMES_MIN => {
                 let (mut name, mut entry) = (Vec::new(), Entry::at(leaf, 0)?);
-                entry.spell(&mut name);
+                entry.encode(&mut name);
                 for _ in 0..self.len / 2 {
                     entry = Entry::at(leaf, entry.end)?;
-                    entry.spell(&mut name);
+                    entry.encode(&mut name);
                 }
                 let right = [&encode(0, &[&name]), &leaf[entry.end..]].concat();
                 let (start, kept) = (name[..=entry.shared].into(), entry.start);
@@ -208,7 +208,7 @@ impl Subtree {
                 let (mut name, entries) =
                     (Vec::new(), core::iter::successors(Entry::at(leaf, 0), |entry| Entry::at(leaf, entry.end)));
                 for (rank, entry) in entries.take(ranks.end).enumerate() {
-                    entry.spell(&mut name);
+                    entry.encode(&mut name);
                     if rank >= ranks.start {
                         visit(&name);
                     }
@@ -232,7 +232,7 @@ impl Subtree {
             Node::Leaf(leaf) => {
                 let mut name = Vec::new();
                 core::iter::successors(Entry::at(leaf, 0), |entry| Entry::at(leaf, entry.end)).all(|entry| {
-                    entry.spell(&mut name);
+                    entry.encode(&mut name);
                     *name < *from || visit(&name)
                 })
             }
@@ -260,7 +260,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Turns the previous name into this one.
-    fn spell(&self, name: &mut Vec<u8>) {
+    fn encode(&self, name: &mut Vec<u8>) {
         name.truncate(self.shared);
         name.extend_from_slice(self.rest);
     }

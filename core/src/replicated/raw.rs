@@ -1,7 +1,7 @@
 //! Values as the heap stores them, and the codec between them and the text of the wire, the log and the text API.
 //!
 //! A binary value is stored as its TTL prefix, if any, then [`MARKER`] and its bytes. Only canonical base64 is decoded,
-//! so every value is spelled exactly as it was received.
+//! so every value is encoded exactly as it was received.
 
 extern crate alloc;
 
@@ -18,7 +18,7 @@ use super::typed_entry::{
 };
 use crate::id::{Value, begin_hash, continue_hash, hash_bytes};
 
-/// A binary value is spelled in pieces of this size to hash it. A multiple of 3 needs no padding.
+/// A binary value is encoded in pieces of this size to hash it. A multiple of 3 needs no padding.
 const HASHED_PIECE_BYTES: usize = 3 << 12;
 /// Precedes the bytes of a binary value. It does not occur in UTF-8.
 const MARKER: u8 = 0xff;
@@ -27,9 +27,9 @@ const MARKER: u8 = 0xff;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Raw<'a> {
     Int(i64),
-    /// UTF-8, which is validated only when it is lent as a string.
+    /// UTF-8, which is validated only when it is borrowed as a string.
     Text(&'a [u8]),
-    /// Spelled in base64. `prefix` has the TTL, or is empty.
+    /// Encoded in base64. `prefix` has the TTL, or is empty.
     Binary {
         prefix: &'a [u8],
         bytes: &'a [u8],
@@ -54,7 +54,7 @@ fn split_base64(value: Value<'_>) -> Option<(&str, &str)> {
 }
 
 impl<'a> Raw<'a> {
-    /// Decodes a spelled value. `buffer` takes the bytes of a binary one.
+    /// Decodes an encoded value. `buffer` takes the bytes of a binary one.
     #[inline]
     pub(crate) fn decode(value: Value<'a>, buffer: &'a mut Vec<u8>) -> Self {
         let Some((prefix, digits)) = split_base64(value) else { return value.into() };
@@ -65,7 +65,7 @@ impl<'a> Raw<'a> {
         }
     }
 
-    /// The [length](Raw::len) that a spelled value has once it is decoded, if its base64 is canonical. O(1).
+    /// The [length](Raw::len) that an encoded value has once it is decoded, if its base64 is canonical. O(1).
     pub(crate) fn decoded_len(value: Value<'_>) -> usize {
         let Some((prefix, digits)) = split_base64(value) else { return Raw::from(value).len() };
         let padding = digits.bytes().rev().take(2).filter(|digit| *digit == b'=').count();
@@ -113,16 +113,16 @@ impl<'a> Raw<'a> {
         }
     }
 
-    /// The length of the spelled value; 0 for an integer.
+    /// The length of the encoded value; 0 for an integer.
     #[inline]
-    pub(crate) fn spelled_len(self) -> usize {
+    pub(crate) fn encoded_len(self) -> usize {
         match self {
             Self::Int(_) | Self::Text(_) => self.len(),
             Self::Binary { prefix, bytes } => prefix.len() + BASE64_PREFIX.len() + bytes.len().div_ceil(3) * 4,
         }
     }
 
-    /// The spelled value, unless it is binary. O(length).
+    /// The encoded value, unless it is binary. O(length).
     #[inline]
     pub(crate) fn as_value(self) -> Option<Value<'a>> {
         match self {
@@ -133,21 +133,21 @@ impl<'a> Raw<'a> {
     }
 
     /// The text of a binary value.
-    pub(crate) fn spell(self) -> String {
-        let ([prefix, _, bytes], mut text) = (self.pieces(), String::with_capacity(self.spelled_len()));
+    pub(crate) fn encode(self) -> String {
+        let ([prefix, _, bytes], mut text) = (self.pieces(), String::with_capacity(self.encoded_len()));
         push_utf8(&mut text, prefix);
         text.push_str(BASE64_PREFIX);
         BASE64.encode_string(bytes, &mut text);
         text
     }
 
-    /// The spelled value. `text` takes that of a binary one. O(length).
+    /// The encoded value. `text` takes that of a binary one. O(length).
     #[inline]
-    pub(crate) fn spell_into(self, text: &'a mut String) -> Option<Value<'a>> {
+    pub(crate) fn encode_into(self, text: &'a mut String) -> Option<Value<'a>> {
         let Self::Binary { .. } = self else { return self.as_value() };
         // The previous value may be large too.
         drop(core::mem::take(text));
-        *text = self.spell();
+        *text = self.encode();
         Some(Value::Text(text))
     }
 
@@ -155,7 +155,7 @@ impl<'a> Raw<'a> {
     pub(crate) fn with_ttl(self, ttl_ms: u64, buffer: &'a mut Vec<u8>) -> Self {
         let int = if let Self::Int(int) = self { Some(int) } else { None };
         buffer.clear();
-        buffer.extend_from_slice(TtlPrefix::spell(ttl_ms, int, &mut [0; TtlPrefix::BYTES_MAX]));
+        buffer.extend_from_slice(TtlPrefix::encode(ttl_ms, int, &mut [0; TtlPrefix::BYTES_MAX]));
         match self {
             Self::Binary { bytes, .. } => return Self::Binary { prefix: buffer, bytes },
             Self::Text(bytes) => buffer.extend_from_slice(bytes),
@@ -164,15 +164,15 @@ impl<'a> Raw<'a> {
         Self::Text(buffer)
     }
 
-    /// [`Value::hash`] of the spelled value.
+    /// [`Value::hash`] of the encoded value.
     pub(crate) fn hash(self) -> u64 {
         match self {
             Self::Int(int) => Value::Int(int).hash(),
             Self::Text(bytes) => hash_bytes(bytes),
             Self::Binary { prefix, bytes } => {
                 let mut pieces = bytes.chunks(HASHED_PIECE_BYTES);
-                let mut text = Self::Binary { prefix, bytes: pieces.next().unwrap_or(&[]) }.spell();
-                let mut hash = begin_hash(self.spelled_len());
+                let mut text = Self::Binary { prefix, bytes: pieces.next().unwrap_or(&[]) }.encode();
+                let mut hash = begin_hash(self.encoded_len());
                 for piece in pieces {
                     hash = continue_hash(hash, text.drain(..text.len() / 8 * 8).as_str().as_bytes());
                     BASE64.encode_string(piece, &mut text);
@@ -210,7 +210,7 @@ impl<'a> Raw<'a> {
         }
     }
 
-    /// Whether a value without a TTL is spelled in base64.
+    /// Whether a value without a TTL is encoded in base64.
     pub(crate) fn is_base64(self) -> bool {
         match self {
             Self::Int(_) => false,
@@ -242,7 +242,7 @@ pub(crate) fn push_utf8(text: &mut String, bytes: &[u8]) {
 }
 
 /// Replaces `text` by the key of a head or a part. `name` is what follows the key of the head.
-pub(crate) fn spell_key_into(text: &mut Vec<u8>, key: &[u8], id: GenerationId, name: &[u8]) {
+pub(crate) fn encode_full_key_into(text: &mut Vec<u8>, key: &[u8], id: GenerationId, name: &[u8]) {
     text.clear();
     text.reserve(HEADER_BYTES + key.len() + name.len());
     text.extend_from_slice(&[0; HEADER_BYTES]);
@@ -255,18 +255,18 @@ pub(crate) fn spell_key_into(text: &mut Vec<u8>, key: &[u8], id: GenerationId, n
     text.extend_from_slice(name);
 }
 
-/// [`spell_key_into`] a new string.
-pub(crate) fn spell_key(key: &str, id: GenerationId, name: &[u8]) -> String {
+/// [`encode_full_key_into`] a new string.
+pub(crate) fn encode_full_key(key: &str, id: GenerationId, name: &[u8]) -> String {
     let mut text = Vec::new();
-    spell_key_into(&mut text, key.as_bytes(), id, name);
+    encode_full_key_into(&mut text, key.as_bytes(), id, name);
     String::from_utf8(text).unwrap_or_default()
 }
 
 impl EntryId<'_> {
-    /// Lends `body` the key as entries spell it.
+    /// Calls `body` with the key as entries encode it.
     #[inline(never)]
     pub(crate) fn with_text<T>(&self, body: impl FnOnce(Value<'_>) -> T) -> T {
-        let part = (!self.is_root()).then(|| spell_key(self.typed_key(), self.generation, self.name));
+        let part = (!self.is_root()).then(|| encode_full_key(self.typed_key(), self.generation, self.name));
         body(part.as_deref().map_or(self.key, Value::Text))
     }
 }
@@ -279,22 +279,22 @@ mod tests {
     use crate::replicated::Expiring;
 
     #[test]
-    fn a_value_of_several_pieces_has_the_hash_of_its_spelling() {
+    fn a_value_of_several_pieces_has_the_hash_of_its_encoding() {
         let bytes: Vec<u8> = (0..=250).cycle().take(2 * HASHED_PIECE_BYTES + 4).collect();
         for skipped in 0..8 {
             let raw = Raw::Binary { prefix: &b"a prefix"[skipped..], bytes: &bytes[skipped..] };
-            assert_eq!(raw.hash(), hash_bytes(raw.spell().as_bytes()));
+            assert_eq!(raw.hash(), hash_bytes(raw.encode().as_bytes()));
         }
     }
 
     proptest! {
         #[test]
-        fn every_text_is_spelled_as_it_was_received_and_means_the_same(
+        fn every_text_is_encoded_as_it_was_received_and_means_the_same(
             text in "(\u{fdd0}x0{0,2}[0-9]{1,3}m?[si])?(\u{fdd0}b)?([AQgw+/]{4}){0,14}(A|AA|AA==|AB==|AAA=|=|é|12)?",
         ) {
             let (value, mut buffer) = (Value::Text(&text), Vec::new());
             let raw = Raw::decode(value, &mut buffer);
-            prop_assert_eq!((raw.spelled_len(), raw.hash()), (text.len(), value.hash()));
+            prop_assert_eq!((raw.encoded_len(), raw.hash()), (text.len(), value.hash()));
             prop_assert_eq!(raw.plain().to_bytes(), Raw::from(plain(value)).to_bytes());
             prop_assert_eq!(raw.plain().is_base64(), split_base64(value).is_some());
             let ttl_ms = |value| Expiring::of(value).map(|expiring| expiring.ttl_ms);
@@ -303,7 +303,7 @@ mod tests {
             if raw.as_value() != Some(value) {
                 let stored = raw.pieces().concat();
                 prop_assert_eq!((Raw::binary(&stored), Raw::decoded_len(value)), (raw, stored.len()));
-                prop_assert_eq!(&raw.spell(), &text);
+                prop_assert_eq!(&raw.encode(), &text);
             }
         }
     }

@@ -89,7 +89,7 @@ pub struct Replica<S: Product> {
     pub(super) staged: Option<S::Durable<Staged<S>>>,
 }
 
-names_itself!(impl[S: Product] Replica<S>, "Replica");
+opaque_debug!(impl[S: Product] Replica<S>, "Replica");
 
 /// An accepted local change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -41,7 +41,8 @@ pub(super) fn has_mark(bytes: &[u8]) -> bool {
     bytes.starts_with(MARK.as_bytes())
 }
 
-/// The start of a text, which has its TTL and is too long for an integer if the text is. O(1).
+/// Truncates a long string in O(1). The result still contains any TTL prefix, and is too long to be mistaken for an
+/// integer.
 #[inline]
 pub(super) fn start_of(text: &[u8]) -> &str {
     const BYTES: usize = 44;
@@ -206,7 +207,7 @@ impl<'a> Expiring<'a> {
             Value::Int(int) => (Some(int), ""),
             Value::Text(text) => (None, text),
         };
-        core::str::from_utf8(TtlPrefix::spell(self.ttl_ms, int, &mut [0; TtlPrefix::BYTES_MAX]))
+        core::str::from_utf8(TtlPrefix::encode(self.ttl_ms, int, &mut [0; TtlPrefix::BYTES_MAX]))
             .is_ok_and(|prefix| append(text, format_args!("{prefix}{rest}")))
     }
 }
@@ -224,8 +225,8 @@ impl TtlPrefix {
     /// A power of two above the length of any prefix with its integer.
     pub(super) const BYTES_MAX: usize = 64;
 
-    /// Spells the prefix of a text, or a whole integer with its prefix, into the end of `buffer`.
-    pub(super) fn spell(ttl_ms: u64, int: Option<i64>, buffer: &mut [u8; Self::BYTES_MAX]) -> &[u8] {
+    /// Encodes the prefix of a text, or a whole integer with its prefix, into the end of `buffer`.
+    pub(super) fn encode(ttl_ms: u64, int: Option<i64>, buffer: &mut [u8; Self::BYTES_MAX]) -> &[u8] {
         fn prepend_number(mut number: u64, prepend: &mut impl FnMut(u8)) {
             while number >= 10 {
                 prepend(b'0' + (number % 10) as u8);

@@ -55,7 +55,7 @@ impl<S: Storage> SeenSet<S> {
         self.sparse.insert(value.keyed_hash(self.key), position, |other| value_at(other).keyed_hash(self.key))
     }
 
-    /// Whether a value belongs into the bitmap.
+    /// Whether a value belongs in the bitmap.
     #[inline(always)]
     pub(super) fn is_dense(&self, value: Value<'_>) -> bool {
         bit(value).is_some_and(|(at, _)| at < self.dense.len())

@@ -14,7 +14,7 @@
 //! root's timestamp and writer 0.
 //!
 //! Numbers in keys have a fixed number of base 32 digits. The parts of a root use the key that a head with the root's
-//! timestamp and writer 0 would have. A key that is not plain text in database 0 is spelled `¦k`, the database, and
+//! timestamp and writer 0 would have. A key that is not plain text in database 0 is encoded `¦k`, the database, and
 //! then `s` and its text or `b` and base64.
 #![cfg_attr(not(feature = "alloc"), allow(dead_code, reason = "typed keys are read and written only on the heap"))]
 
@@ -171,7 +171,7 @@ impl FieldTag {
     }
 
     #[cfg(feature = "alloc")]
-    pub(crate) fn spell(self) -> [u8; Self::BYTES] {
+    pub(crate) fn encode(self) -> [u8; Self::BYTES] {
         let mut tag = [b'f'; Self::BYTES];
         put_digits(&mut tag[1..][..STAMP_DIGITS], self.anchor.stamp_us);
         put_digits(&mut tag[1 + STAMP_DIGITS..][..WRITER_DIGITS], self.anchor.writer);
@@ -180,20 +180,20 @@ impl FieldTag {
     }
 }
 
-/// The spelled name in what the key of a member or of a field's part has after the key of its generation's head.
+/// The encoded name in what the key of a member or of a field's part has after the key of its generation's head.
 #[inline]
 pub(crate) fn name_in(suffix: &[u8]) -> &[u8] {
     if suffix.starts_with(b"f") { suffix.get(FieldTag::BYTES..).unwrap_or(&[]) } else { suffix }
 }
 
-/// Identifies an entry of the map. Only the wire, the log and the text API spell it as one key.
+/// Identifies an entry of the map. Only the wire, the log and the text API encode it as one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryId<'a> {
-    /// The key of a root. For a head or a part, the typed key, spelled as its root.
+    /// The key of a root. For a head or a part, the typed key, encoded as its root.
     pub(crate) key: Value<'a>,
     /// [`GenerationId::NONE`] for a root.
     pub(crate) generation: GenerationId,
-    /// What the spelled key has after the key of the head. Empty for a root or a head.
+    /// What the encoded key has after the key of the head. Empty for a root or a head.
     pub(crate) name: &'a [u8],
 }
 
@@ -232,15 +232,15 @@ impl<'a> EntryId<'a> {
         if let Value::Text(text) = self.key { text } else { "" }
     }
 
-    /// The spelled name of the field or member to which the entry belongs.
+    /// The encoded name of the field or member to which the entry belongs.
     #[inline]
     pub(crate) fn member(&self) -> Option<&'a [u8]> {
         (Class::of_name(self.name) >= Class::Member).then(|| name_in(self.name))
     }
 
-    /// The length of the spelled key.
+    /// The length of the encoded key.
     #[inline]
-    pub(crate) const fn spelled_len(&self) -> usize {
+    pub(crate) const fn encoded_len(&self) -> usize {
         self.typed_key().len() + if self.is_root() { 0 } else { HEADER_BYTES + self.name.len() }
     }
 }
@@ -253,7 +253,7 @@ fn header_of(entry_key: &[u8]) -> Option<(GenerationId, usize)> {
     Some((GenerationId { stamp_us, writer }, usize::try_from(number::<LENGTH_DIGITS>(rest)?.0).ok()?))
 }
 
-/// The position of a field or member in a scan, from its spelled name. It is the same on all nodes.
+/// The position of a field or member in a scan, from its encoded name. It is the same on all nodes.
 #[inline]
 pub(crate) fn scan_position(suffix: &[u8]) -> u32 {
     (fast_hash_bytes(0, suffix) >> 32) as u32

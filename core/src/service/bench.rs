@@ -78,7 +78,7 @@ pub struct Bench<S: Application> {
     counter: TrackedChange,
 }
 
-names_itself!(impl[S: Application] Bench<S>, "Bench");
+opaque_debug!(impl[S: Application] Bench<S>, "Bench");
 
 impl<S: Application> Bench<S> {
     /// Creates an empty tracker. Call [`Bench::fill`] next.

@@ -15,7 +15,7 @@ pub(super) const NAMES: &[&str] =
 pub(super) fn handle<S: Application>(
     name: &'static str,
     request: &Request<'_>,
-    [one, two, room]: &mut Strings<S>,
+    [one, two, scratch]: &mut Strings<S>,
     cx: RequestContext<'_, S>,
 ) -> Result<Replied, RequestError> {
     let (operation, reply_type) = match name {
@@ -52,7 +52,7 @@ pub(super) fn handle<S: Application>(
         }
         _ => return Err(RequestError::UNKNOWN_TYPE),
     };
-    let done = execute(cx.engine, operation, room, cx.now.at).map_err(|error| RequestError(error.problem))?;
+    let done = execute(cx.engine, operation, scratch, cx.now.at).map_err(|error| RequestError(error.problem))?;
     cx.reply(reply_type, |fields| match operation {
         Operation::CounterAdd { .. } => fields.wide("value", done.counter),
         Operation::Put { .. } => fields.seconds("ts", done.stamp_us),
@@ -61,14 +61,14 @@ pub(super) fn handle<S: Application>(
 }
 
 /// Reads a name or an element. An integer is converted to its decimal string.
-fn text<'s>(request: &Request<'s>, field: &'static str, room: &'s mut impl Text) -> Result<&'s str, RequestError> {
+fn text<'s>(request: &Request<'s>, field: &'static str, scratch: &'s mut impl Text) -> Result<&'s str, RequestError> {
     if let Ok(int) = request.int(field, i64::MIN, i64::MAX) {
-        room.clear();
+        scratch.clear();
         // The buffer is large enough for a row name, so any integer fits.
-        let _ = append(room, format_args!("{int}"));
-        return Ok(room.as_str());
+        let _ = append(scratch, format_args!("{int}"));
+        return Ok(scratch.as_str());
     }
-    match request.value(field, room)? {
+    match request.value(field, scratch)? {
         Value::Text(text) => Ok(text),
         Value::Int(_) => Ok(""),
     }

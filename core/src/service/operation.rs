@@ -217,13 +217,13 @@ pub(crate) struct Executed {
     pub(crate) counter: i128,
 }
 
-/// Validates and applies an operation. `room` is scratch space for one string.
+/// Validates and applies an operation. `scratch` is scratch space for one string.
 // Inlined so that a caller with a constant variant, as on devices, keeps only that arm.
 #[inline(always)]
 pub(crate) fn execute<S: Product>(
     engine: &mut Engine<S>,
     operation: Operation<'_>,
-    room: &mut impl Text,
+    scratch: &mut impl Text,
     now: Instant,
 ) -> Result<Executed, OperationError> {
     let limits = &*engine.limits;
@@ -242,7 +242,7 @@ pub(crate) fn execute<S: Product>(
                 check_plain(value, Key::Value, limits)?;
             }
             check_length(value, "value", limits)?;
-            let written = engine.write_with_ttl(key, value, ttl_ms, room, now);
+            let written = engine.write_with_ttl(key, value, ttl_ms, scratch, now);
             if written == Err(WriteError::TooLong) {
                 let kind = OperationErrorKind::TooLong { max_bytes: engine.limits.text_bytes };
                 return Err(OperationError { kind, problem: TOO_LONG_WITH_TTL });

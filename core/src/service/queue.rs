@@ -46,7 +46,7 @@ pub struct ReplyQueue<S: Storage> {
     longest: usize,
 }
 
-names_itself!(impl[S: Storage] ReplyQueue<S>, "ReplyQueue");
+opaque_debug!(impl[S: Storage] ReplyQueue<S>, "ReplyQueue");
 
 impl<S: Storage> ReplyQueue<S> {
     pub(crate) fn new(limits: &Limits) -> Self {

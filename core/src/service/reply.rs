@@ -227,9 +227,9 @@ mod tests {
             let mut msg_id = Serial::default();
             (0..before).for_each(|_| msg_id.advance());
 
-            let mut room = [0; 1_024];
+            let mut buffer = [0; 1_024];
             // Builds without the fast path have no block.
-            let Some(block) = Block::within(&mut room) else { return Ok(()) };
+            let Some(block) = Block::within(&mut buffer) else { return Ok(()) };
             let fast = reply.write_acknowledgement(block, &source_head, &msg_id);
             let acknowledges = done != Done::Init;
             prop_assert_eq!(fast.is_some(), acknowledges && (0..100_000_000).contains(&in_reply_to));
@@ -242,7 +242,7 @@ mod tests {
             reply.write(&mut out, &source_head, &source, &msg_id);
             prop_assert!(out.finish().is_ok());
             if let Some(len) = fast {
-                prop_assert_eq!(&room[..len], &sink[..]);
+                prop_assert_eq!(&buffer[..len], &sink[..]);
             }
         }
     }

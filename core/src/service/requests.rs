@@ -118,7 +118,7 @@ pub struct RequestContext<'c, S: Product> {
     pub(super) now: Now,
 }
 
-names_itself!(impl[S: Product] RequestContext<'_, S>, "RequestContext");
+opaque_debug!(impl[S: Product] RequestContext<'_, S>, "RequestContext");
 
 impl<S: Product> RequestContext<'_, S> {
     /// The replicated state. The custom data type is [`Store::own`].
@@ -216,7 +216,7 @@ pub struct Fields<'o, 'b, S: Storage> {
     out: Out<'o, PayloadSink<'b, S::Payload>>,
 }
 
-names_itself!(impl[S: Storage] Fields<'_, '_, S>, "Fields");
+opaque_debug!(impl[S: Storage] Fields<'_, '_, S>, "Fields");
 
 impl<S: Storage> Fields<'_, '_, S> {
     /// Adds an integer field.

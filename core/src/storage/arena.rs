@@ -346,7 +346,7 @@ impl Text for HeapText {
     }
 }
 
-/// Scratch strings that are allocated when the node is created. `None` while they are lent out.
+/// Scratch strings that are allocated when the node is created. `None` while they are borrowed.
 #[derive(Clone, Debug)]
 pub struct HeapScratch(Option<Box<[HeapText; TEXTS]>>);
 
@@ -365,8 +365,8 @@ impl Scratch for HeapScratch {
     }
 
     #[inline]
-    fn give_back(&mut self, lent: Self::Lent) {
-        self.0 = Some(lent);
+    fn give_back(&mut self, borrowed: Self::Lent) {
+        self.0 = Some(borrowed);
     }
 }
 
@@ -488,15 +488,15 @@ mod tests {
     fn compaction_work_per_write_is_bounded() {
         let mut table = Table::new(4_000, 4 << 20, 1_024);
         (0..4_000).for_each(|owner| assert!(table.set(owner, &text(owner, 1_000))));
-        let mut most = 0;
+        let mut max = 0;
         for round in 0..100_000 {
             let before = table.arena.pass.map_or(0, |pass| pass.from);
             assert!(table.set(round % 7, &text(round, 10)));
             let after = table.arena.pass.map_or(before, |pass| pass.from);
-            most = most.max(after.saturating_sub(before));
+            max = max.max(after.saturating_sub(before));
         }
         table.check();
-        assert!(most <= SCAN_RATIO * (10 + 2 * HEADER) + HEADER + 1_000, "{most} bytes were looked at");
+        assert!(max <= SCAN_RATIO * (10 + 2 * HEADER) + HEADER + 1_000, "{max} bytes were looked at");
     }
 
     #[test]

@@ -32,14 +32,14 @@ pub const TEXTS: usize = 3;
 pub trait Scratch: Clone {
     /// One string.
     type Text: Text;
-    /// The buffers while they are lent out.
+    /// The buffers while they are borrowed.
     type Lent: AsMut<[Self::Text; TEXTS]>;
     /// Creates buffers for the longest strings that `limits` allows.
     fn with_limits(limits: &Limits) -> Self;
     /// Lends out the buffers. The caller must return them with [`Scratch::give_back`].
     fn lend(&mut self) -> Self::Lent;
     /// Returns the buffers after use.
-    fn give_back(&mut self, lent: Self::Lent);
+    fn give_back(&mut self, borrowed: Self::Lent);
 }
 
 /// The length in bytes of the longest string to decode: a key, a value or a row name.

@@ -1,7 +1,7 @@
 //! Predicts what the store will charge for a collection, so that a caller can check its space before the first write.
 
 use super::encoding::{Key, Name, encode_value};
-use super::score::spell_score;
+use super::score::encode_score;
 use super::view::View;
 use crate::id::Value;
 use crate::replicated::typed_entry::{EntryId, GenerationId};
@@ -37,6 +37,6 @@ impl<S: Storage> View<'_, S> {
         key: &Key<'_>,
         members: impl Iterator<Item = (&'f [u8], f64)>,
     ) -> Option<[usize; 3]> {
-        self.charges_of_fields(key, members.map(|(name, score)| (name, spell_score(score))))
+        self.charges_of_fields(key, members.map(|(name, score)| (name, encode_score(score))))
     }
 }

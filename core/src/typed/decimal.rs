@@ -68,7 +68,7 @@ impl Decimal {
         Ok(if text.starts_with('-') { number.negated() } else { number })
     }
 
-    /// The number in a root. Only the canonical spelling of an integer counts as one.
+    /// The number in a root. Only the canonical form of an integer counts as one.
     pub(super) fn of_root(value: Value<'_>) -> Option<Self> {
         match value {
             Value::Int(int) => Some(Self::integer(int)),
@@ -123,7 +123,7 @@ impl Decimal {
 
     #[inline]
     pub(super) fn to_raw<S: Storage>(self, map: &LwwMap<S>) -> Raw<'_> {
-        self.as_i64().map_or_else(|| Raw::Text(map.lend(self.to_string()).as_bytes()), Raw::Int)
+        self.as_i64().map_or_else(|| Raw::Text(map.cache_text(self.to_string()).as_bytes()), Raw::Int)
     }
 
     /// The result of a local increment by this number. `current` is `None` for a string that is not a number, and

@@ -5,7 +5,7 @@
 
 use super::encoding::{Key, Name, OVERRIDE, encode_value};
 use super::error::TypeError;
-use super::score::spell_score;
+use super::score::encode_score;
 use super::transaction::Transaction;
 use super::view::{DRAFT_MARK, DRAFT_TTL_MS, Generation};
 use crate::replicated::raw::Raw;
@@ -35,8 +35,11 @@ impl<S: Product> Transaction<'_, S> {
         };
         self.write(key, (id, OVERRIDE), Raw::Int(DRAFT_MARK), self.clock.deadline_us(Some(deadline_ms)));
         for (name, value) in fields {
-            let score =
-                value.try_into().ok().filter(|_| kind == Kind::SortedSet).map(|it| spell_score(f64::from_le_bytes(it)));
+            let score = value
+                .try_into()
+                .ok()
+                .filter(|_| kind == Kind::SortedSet)
+                .map(|it| encode_score(f64::from_le_bytes(it)));
             self.write(
                 key,
                 (id, &Name::of(name)),

@@ -22,7 +22,7 @@ pub const COUNTER_DATABASE: u8 = DATABASES as u8 - 1;
 /// Text up to this length is stored unchanged, however many of its characters JSON has to escape.
 const ALWAYS_PLAIN_BYTES: usize = 1 << 16;
 
-/// A key in one of the databases, in its stored spelling. Borrows its name if that is plain text in database 0.
+/// A key in one of the databases, in its stored form. Borrows its name if that is plain text in database 0.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key<'a>(pub(super) Cow<'a, str>);
 
@@ -78,7 +78,7 @@ impl<'a> Key<'a> {
         }
     }
 
-    /// The stored spelling, which [`Key::of_entry`] accepts. It starts with U+FDD0 unless it is the name itself.
+    /// The stored form, which [`Key::of_entry`] accepts. It starts with U+FDD0 unless it is the name itself.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -91,12 +91,12 @@ impl<'a> Key<'a> {
     }
 }
 
-/// The key with this stored spelling.
-pub(crate) const fn spelled(text: &str) -> Key<'_> {
+/// The key with this stored form.
+pub(crate) const fn text_form(text: &str) -> Key<'_> {
     Key(Cow::Borrowed(text))
 }
 
-/// The spelling of a named counter's key. `None` if the name is too long for a counter.
+/// The encoding of a named counter's key. `None` if the name is too long for a counter.
 pub(crate) fn counter_key(name: &str) -> Option<KeyText> {
     let mut text = KeyText::try_from(KEY_PREFIX).ok()?;
     text.push(DIGITS[usize::from(COUNTER_DATABASE)].into()).and_then(|()| text.push('s')).ok()?;
@@ -104,7 +104,7 @@ pub(crate) fn counter_key(name: &str) -> Option<KeyText> {
     Some(text)
 }
 
-/// A string, as entries spell it.
+/// A string, as entries encode it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bytes<'a> {
     /// A counter, or a value that was written as an integer. Its bytes are its decimal digits.
@@ -152,7 +152,7 @@ impl<'a> Bytes<'a> {
     }
 }
 
-/// Parses a decimal integer in its only canonical spelling: without `+`, spaces, leading zeros or `-0`.
+/// Parses a decimal integer in its only canonical form: without `+`, spaces, leading zeros or `-0`.
 #[must_use]
 #[inline]
 pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
@@ -184,8 +184,8 @@ pub(super) fn encode_value(bytes: &[u8]) -> Raw<'_> {
 
 /// Decodes a [`Name`].
 #[inline]
-pub(super) fn decode_name(spelled: &[u8]) -> Cow<'_, [u8]> {
-    spelled.strip_prefix(b"b").map_or_else(|| spelled.get(1..).unwrap_or(&[]).into(), decode_base64)
+pub(super) fn decode_name(text_form: &[u8]) -> Cow<'_, [u8]> {
+    text_form.strip_prefix(b"b").map_or_else(|| text_form.get(1..).unwrap_or(&[]).into(), decode_base64)
 }
 
 /// Identifies an entry within its key: the generation and the name of an [`EntryId`].
@@ -196,7 +196,7 @@ pub(super) const ROOT: Part<'static> = (GenerationId::NONE, &[]);
 pub(super) const HEAD: &[u8] = b"";
 pub(super) const OVERRIDE: &[u8] = b"t";
 
-/// A spelled name. A short one needs no allocation.
+/// An encoded name. A short one needs no allocation.
 pub(super) struct Name {
     short: [u8; 96],
     long: Vec<u8>,
@@ -204,7 +204,7 @@ pub(super) struct Name {
 }
 
 impl Name {
-    /// The only spelling of the name of a key, field or member.
+    /// The only encoding of the name of a key, field or member.
     #[inline(always)]
     pub(super) fn of(name: &[u8]) -> Self {
         if name.is_ascii() || core::str::from_utf8(name).is_ok() {
@@ -255,11 +255,11 @@ mod tests {
         fn keys_values_and_members_round_trip(name in bytes(), member in bytes(), database in 0..16_u8, stamp_us: u64) {
             let key = Key::new(database, &name);
             prop_assert_eq!((key.database(), &*key.name().to_bytes()), (database, &name[..]));
-            let (raw, spelled) = (encode_value(&name), encode_value(&name).spell());
-            prop_assert_eq!(&*Bytes::of_value(raw.as_value().unwrap_or(Value::Text(&spelled))).to_bytes(), &name[..]);
-            let (generation, spelled) = (GenerationId { stamp_us, writer: 7 }, Name::of(&member));
-            let text = crate::replicated::raw::spell_key(key.as_str(), generation, &spelled);
-            let id = EntryId { key: Value::Text(key.as_str()), generation, name: &spelled };
+            let (raw, text_form) = (encode_value(&name), encode_value(&name).encode());
+            prop_assert_eq!(&*Bytes::of_value(raw.as_value().unwrap_or(Value::Text(&text_form))).to_bytes(), &name[..]);
+            let (generation, text_form) = (GenerationId { stamp_us, writer: 7 }, Name::of(&member));
+            let text = crate::replicated::raw::encode_full_key(key.as_str(), generation, &text_form);
+            let id = EntryId { key: Value::Text(key.as_str()), generation, name: &text_form };
             prop_assert_eq!(EntryId::of_part(&text), Some(id));
             prop_assert_eq!(&*Key::field_of_entry(Value::Text(&text)).unwrap().to_bytes(), &member[..]);
             prop_assert_eq!(Key::of_entry(Value::Text(&text)), Some(key));

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use super::decimal::Decimal;
 use super::encoding::{Key, Name};
 use super::error::TypeError;
-use super::score::{score_in, spell_score};
+use super::score::{encode_score, score_in};
 use super::transaction::Transaction;
 use super::view::{Live, Resolved, View};
 use crate::id::Value;
@@ -57,7 +57,7 @@ impl<'a, S: Storage> View<'a, S> {
         });
     }
 
-    /// Looks up a field or member by its spelled name. O(log keys), plus its writers.
+    /// Looks up a field or member by its encoded name. O(log keys), plus its writers.
     pub(super) fn field(&self, key: &OpenKey<'_>, resolved: &Resolved, name: &[u8]) -> Option<Field<'a, S>> {
         let mut parts = Vec::new();
         let (mut newest, mut older) = (None::<Anchor<'a>>, Vec::new());
@@ -132,7 +132,7 @@ impl<'a, S: Storage> Field<'a, S> {
         if !self.is_counter() {
             return self.newest.live.value;
         } else if kind == Kind::SortedSet {
-            return Raw::Text(self.view.map.lend(spell_score(self.score())).as_bytes());
+            return Raw::Text(self.view.map.cache_text(encode_score(self.score())).as_bytes());
         }
         self.sum().map_or(self.newest.live.value, |sum| sum.to_raw(self.view.map))
     }
@@ -195,12 +195,12 @@ impl<S: Product> Transaction<'_, S> {
             return Err(TypeError::NotANumber);
         }
         let Some((field, resolved)) = field.zip(resolved.as_ref()) else {
-            self.create_field(key, Kind::SortedSet, resolved.as_ref(), name, Value::Text(&spell_score(delta)));
+            self.create_field(key, Kind::SortedSet, resolved.as_ref(), name, Value::Text(&encode_score(delta)));
             return Ok(sum);
         };
         let (target, score) = self.own_increment(&field);
         let score = score_in(score.unwrap_or(field.newest.live.text())) + delta;
-        self.write_part(key, target, name, Value::Text(&spell_score(score)));
+        self.write_part(key, target, name, Value::Text(&encode_score(score)));
         // Several writers' scores are added in another order, which can round differently.
         Ok(self.view().field(key, resolved, name).map_or(sum, |field| field.score()))
     }
@@ -229,7 +229,7 @@ impl<S: Product> Transaction<'_, S> {
     }
 
     fn write_part(&mut self, key: &OpenKey<'_>, Target { generation, tag }: Target, name: &[u8], value: Value<'_>) {
-        self.write(key, (generation, &Name::concat(&tag.spell(), name)), value.into(), NO_DEADLINE);
+        self.write(key, (generation, &Name::concat(&tag.encode(), name)), value.into(), NO_DEADLINE);
     }
 
     /// Deletes the heads and increments of a field as seen. Returns whether it had a head.
@@ -266,7 +266,7 @@ impl<S: Product> Transaction<'_, S> {
         // Increments go first, so that no node takes them for orphans.
         parts.sort_unstable_by_key(|(tag, _)| tag.is_head());
         for (tag, stamp_us) in parts.iter().copied() {
-            self.push(key, (id, &Name::concat(&tag.spell(), name)), None, stamp_us, NO_DEADLINE);
+            self.push(key, (id, &Name::concat(&tag.encode(), name)), None, stamp_us, NO_DEADLINE);
         }
         parts.last().is_some_and(|(tag, _)| tag.is_head())
     }

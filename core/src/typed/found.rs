@@ -47,7 +47,7 @@ pub struct Found<'a, 'k, S: Storage> {
     resolved: Resolved,
 }
 
-names_itself!(impl[S: Storage] Found<'_, '_, S>, "Found");
+opaque_debug!(impl[S: Storage] Found<'_, '_, S>, "Found");
 
 #[allow(clippy::len_without_is_empty, reason = "an empty hash or set does not exist")]
 impl<'a, S: Storage> Found<'a, '_, S> {
@@ -92,7 +92,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     #[must_use]
     #[inline]
     pub fn string(&self) -> Option<Bytes<'a>> {
-        self.raw_string().map(|value| self.view.spelled(value))
+        self.raw_string().map(|value| self.view.text_form(value))
     }
 
     /// The bytes of [`Found::string`]. This is faster for a binary value, which it does not convert.
@@ -173,7 +173,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     /// The value of a field of a hash. For a member of a set it is empty, and of a sorted set the score.
     #[must_use]
     pub fn field(&self, name: &[u8]) -> Option<Bytes<'a>> {
-        self.raw_field(name).map(|value| self.view.spelled(value))
+        self.raw_field(name).map(|value| self.view.text_form(value))
     }
 
     /// The bytes of [`Found::field`]. This is faster for a binary value, which it does not convert.
@@ -226,7 +226,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     /// The names and values of all fields or members, in no particular order.
     #[must_use]
     pub fn fields(&self) -> Vec<(Bytes<'a>, Bytes<'a>)> {
-        self.fields_between(0, END).map(|field| self.spelled(field)).collect()
+        self.fields_between(0, END).map(|field| self.text_form(field)).collect()
     }
 
     /// The bytes of [`Found::fields`]. This is faster, because it converts no value.
@@ -253,8 +253,8 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         (from, END.min(u64::from(from) + END.div_ceil(pages as u64)))
     }
 
-    fn spelled(&self, (name, value): (&'a [u8], Raw<'a>)) -> (Bytes<'a>, Bytes<'a>) {
-        (Bytes::of_name(core::str::from_utf8(name).unwrap_or("")), self.view.spelled(value))
+    fn text_form(&self, (name, value): (&'a [u8], Raw<'a>)) -> (Bytes<'a>, Bytes<'a>) {
+        (Bytes::of_name(core::str::from_utf8(name).unwrap_or("")), self.view.text_form(value))
     }
 
     /// A page of about `count` fields or members from `cursor` on, and the cursor of the next page, which is 0 after
@@ -263,7 +263,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     #[must_use]
     pub fn scan(&self, cursor: u64, count: usize) -> (Vec<(Bytes<'a>, Bytes<'a>)>, u64) {
         let (from, end) = self.page(cursor, count);
-        (self.fields_between(from, end).map(|field| self.spelled(field)).collect(), end % END)
+        (self.fields_between(from, end).map(|field| self.text_form(field)).collect(), end % END)
     }
 
     /// The bytes of [`Found::scan`]. This is faster, because it converts no value.
@@ -291,7 +291,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         (from, ends.min().unwrap_or(END))
     }
 
-    /// The spelled names and the values of the fields or members with scan positions in `from..end`.
+    /// The encoded names and the values of the fields or members with scan positions in `from..end`.
     fn fields_between(&self, from: u32, end: u64) -> impl Iterator<Item = (&'a [u8], Raw<'a>)> {
         let has_counters = self.has_counters();
         self.members_between(from, end).into_iter().map(move |live| {

@@ -42,7 +42,7 @@ pub use crate::replicated::NameSet;
 pub use crate::replicated::{Kind, PREFETCH_KEYS_MAX};
 pub use decimal::Decimal;
 pub use encoding::{Bytes, COUNTER_DATABASE, Key, parse_integer};
-pub(crate) use encoding::{counter_key, spelled};
+pub(crate) use encoding::{counter_key, text_form};
 pub use error::TypeError;
 pub use found::Found;
 pub(crate) use overlay::{Overlay, Pending};

@@ -150,7 +150,7 @@ impl Overlay {
         self.items.is_empty()
     }
 
-    /// The bytes of all spelled keys and values that were written since the overlay was last emptied.
+    /// The bytes of all encoded keys and values that were written since the overlay was last emptied.
     pub(super) fn bytes(&self) -> usize {
         self.written_bytes
     }
@@ -392,7 +392,7 @@ impl Overlay {
             (item.value, item.stamp_us, item.deadline_us) = (value, stamp_us, deadline_us);
             at
         } else {
-            self.written_bytes += id.spelled_len();
+            self.written_bytes += id.encoded_len();
             let (key, name) = (self.keep_key(id.typed_key(), cursor.key), self.keep(id.name));
             let (generation, position, is_pending) = (id.generation, cursor.position, false);
             self.items.push(

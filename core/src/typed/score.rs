@@ -16,7 +16,7 @@ pub(super) fn score_in(value: Value<'_>) -> f64 {
 }
 
 /// The shortest text that parses as this score.
-pub(super) fn spell_score(score: f64) -> String {
+pub(super) fn encode_score(score: f64) -> String {
     let int = score as i64;
     if int as f64 == score && int.unsigned_abs() < 1 << 53 { int.to_string() } else { format!("{score:?}") }
 }

@@ -13,7 +13,7 @@ use core::ops::Range;
 
 use super::encoding::{Key, Name, decode_name};
 use super::error::TypeError;
-use super::score::spell_score;
+use super::score::encode_score;
 use super::transaction::Transaction;
 use super::view::{Resolved, View};
 use crate::replicated::typed_entry::Kind;
@@ -39,7 +39,7 @@ fn score_of(sortable: u64) -> f64 {
 /// members of a set all have the score 0.
 pub struct Ranking<'a>(Ranked<'a>);
 
-names_itself!(impl[] Ranking<'_>, "Ranking");
+opaque_debug!(impl[] Ranking<'_>, "Ranking");
 
 enum Ranked<'a> {
     Sorted(Vec<(u64, Cow<'a, [u8]>)>),
@@ -104,7 +104,7 @@ impl<S: Product> Transaction<'_, S> {
         members: impl IntoIterator<Item = (&'f [u8], f64)>,
     ) -> Result<usize, TypeError> {
         self.require_level_2()?;
-        let members = members.into_iter().map(|(name, score)| (name, spell_score(score)));
+        let members = members.into_iter().map(|(name, score)| (name, encode_score(score)));
         self.insert(&self.open(key), Kind::SortedSet, members, None)
     }
 
@@ -220,14 +220,14 @@ impl<S: Product> Transaction<'_, S> {
             order.changed.append(&mut order.uncommitted);
         }
         let (map, open) = (&self.replica.store.map, self.view().open(&key));
-        while let Some(spelled) = order.changed.pop_first() {
-            let (name, is_uncommitted) = (decode_name(&spelled), Cell::new(false));
+        while let Some(text_form) = order.changed.pop_first() {
+            let (name, is_uncommitted) = (decode_name(&text_form), Cell::new(false));
             let field =
-                View::new(map, Some((self.overlay, &is_uncommitted)), self.clock).field(&open, resolved, &spelled);
+                View::new(map, Some((self.overlay, &is_uncommitted)), self.clock).field(&open, resolved, &text_form);
             let score = field.map(|field| if resolved.newest.kind == Kind::SortedSet { field.score() } else { 0.0 });
             order.set(map.name_hash(&name), &name, score.map(sortable));
             if is_uncommitted.get() {
-                order.uncommitted.insert(spelled);
+                order.uncommitted.insert(text_form);
             }
         }
         self.has_read_overlay.set(self.has_read_overlay.get() || !order.uncommitted.is_empty());

@@ -53,7 +53,7 @@ pub struct Transaction<'a, S: Product> {
     failure: Option<WriteError>,
 }
 
-names_itself!(impl[S: Product] Transaction<'_, S>, "Transaction");
+opaque_debug!(impl[S: Product] Transaction<'_, S>, "Transaction");
 
 impl<'a, S: Product> Transaction<'a, S> {
     #[inline]
@@ -131,7 +131,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         let Some((budget, _)) = map.budget() else { return 0 };
         let cost = |Pending { edit, .. }| {
             // A staged change counts as a whole entry, all of whose bytes may be in its key.
-            let logged = edit.id.spelled_len() + edit.value.map_or(0, Raw::spelled_len);
+            let logged = edit.id.encoded_len() + edit.value.map_or(0, Raw::encoded_len);
             let [entries, key_bytes, bytes] =
                 if self.replica.is_staging() { [1, logged, logged] } else { map.charge_of(&edit.id, edit.value?) };
             Some(budget.cost(entries, key_bytes, bytes))
@@ -479,9 +479,9 @@ impl<'a, S: Product> Transaction<'a, S> {
             return Err(WriteError::TransactionTooLarge);
         }
         // The store has one copy. With a disk, the staging buffer and the batch each have another.
-        let (stored, logged) = entry.value.map_or((0, 0), |value| (value.len(), value.spelled_len()));
+        let (stored, logged) = entry.value.map_or((0, 0), |value| (value.len(), value.encoded_len()));
         let log_copies = if self.replica.is_staging() { 2 } else { 0 };
-        self.commit_bytes += entry.id.spelled_len() + stored + log_copies * (entry.id.spelled_len() + logged);
+        self.commit_bytes += entry.id.encoded_len() + stored + log_copies * (entry.id.encoded_len() + logged);
         if self.memory() + stored + self.commit_bytes > self.memory_max {
             return Err(OUT_OF_MEMORY);
         }
@@ -490,7 +490,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         let Some(value) = entry.value.filter(|_| !is_known) else { return Ok(()) };
         let charge = map.charge_of(&entry.id, value);
         self.added = core::array::from_fn(|at| self.added[at] + charge[at]);
-        self.logged_bytes += entry.id.spelled_len() + value.spelled_len();
+        self.logged_bytes += entry.id.encoded_len() + value.encoded_len();
         let [entries, key_bytes, bytes] = self.added;
         if let Some(((budget, _), (live, _))) = map.budget().zip(self.view().memory())
             && budget.cost(entries, key_bytes, bytes) + if self.is_evicting { 0 } else { live } > budget.bytes

@@ -165,7 +165,7 @@ pub struct View<'a, S: Storage> {
     pub(super) clock: Clock,
 }
 
-names_itself!(impl[S: Storage] View<'_, S>, "View");
+opaque_debug!(impl[S: Storage] View<'_, S>, "View");
 
 impl<S: Storage> Clone for View<'_, S> {
     fn clone(&self) -> Self {
@@ -322,10 +322,10 @@ impl<'a, S: Storage> View<'a, S> {
         self.overlay?.0.get(key, part).filter(|entry| self.uses(entry))
     }
 
-    /// A value without a TTL, as the text API spells it. O(length).
+    /// A value without a TTL, as the text API encodes it. O(length).
     #[inline]
-    pub(super) fn spelled(&self, value: Raw<'a>) -> Bytes<'a> {
-        Bytes::of_value(self.map.spelled(value))
+    pub(super) fn text_form(&self, value: Raw<'a>) -> Bytes<'a> {
+        Bytes::of_value(self.map.text_form(value))
     }
 
     /// A part of `key` in the state, unless the overlay replaces it.
@@ -382,7 +382,7 @@ impl<'a, S: Storage> View<'a, S> {
         self.map.has_field_parts() || self.overlay.is_some_and(|(overlay, _)| overlay.has_field_parts())
     }
 
-    /// Visits the heads and increments of a field, which is given by its generation and its spelled name.
+    /// Visits the heads and increments of a field, which is given by its generation and its encoded name.
     #[inline]
     pub(super) fn for_each_field_part(&self, key: &OpenKey<'_>, field: Part<'_>, mut visit: impl FnMut(Live<'a>)) {
         if self.map.has_field_parts()

@@ -22,7 +22,7 @@ pub use compact::{Compact, Packed};
 pub use form::{Form, Json, Name, RowName};
 pub use note::Note;
 pub use read::{Foreign, Inbound, Line, Lists, ReadChunks, Received, Search};
-pub use writer::{Data, List, Room, Writer};
+pub use writer::{Data, List, SizeLimit, Writer};
 
 /// Placeholder for an incarnation that the message omits because the view determines it.
 const OF_VIEW: u64 = u64::MAX;

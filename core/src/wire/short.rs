@@ -87,7 +87,7 @@ impl<const N: usize> Short<N> {
 
 impl<const N: usize> Sink for Short<N> {
     fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull> {
-        let place = self.block.get_mut(usize::from(self.len)..).and_then(|room| room.get_mut(..bytes.len()));
+        let place = self.block.get_mut(usize::from(self.len)..).and_then(|free| free.get_mut(..bytes.len()));
         place.ok_or(SinkFull)?.copy_from_slice(bytes);
         self.len += bytes.len() as u8;
         Ok(())

@@ -90,8 +90,8 @@ fn a_peer_entry_for_a_full_table_is_counted_and_offered_again() {
     }
     net.update("small", Change::Add(7)).expect("the counter has capacity");
     net.run_for(5_000);
-    let of_roomy = |net: &Net, at: &str| net.get(at).frontier("roomy@1");
-    assert_eq!((of_roomy(&net, "small"), of_roomy(&net, "too")), (128, 140));
+    let of_large = |net: &Net, at: &str| net.get(at).frontier("roomy@1");
+    assert_eq!((of_large(&net, "small"), of_large(&net, "too")), (128, 140));
     assert_eq!((net.get("small").values().len(), net.get("too").values().len()), (128, 140));
     assert!(net.get("small").values().contains("127"), "what came first is kept");
     let refused = net.get("small").stats().refused_full;
@@ -103,7 +103,7 @@ fn a_peer_entry_for_a_full_table_is_counted_and_offered_again() {
     // The value is offered repeatedly, and no node considers the cluster converged.
     net.run_for(60_000);
     assert!(net.get("small").stats().refused_full > refused);
-    assert_eq!(of_roomy(&net, "small"), 128);
+    assert_eq!(of_large(&net, "small"), 128);
     assert!(!ids.iter().any(|id| net.get(id).is_settled()));
 }
 

@@ -28,9 +28,9 @@ fn links(loss: f64) -> Links {
     Links { delay, loss, duplicates: loss / 2.0, ..Links::default() }
 }
 
-/// A member that sends the compact form to all peers, in messages of at most `most` bytes.
-fn speaker(seat: Seat<'_>, strategy: Strategy, most: usize) -> Speaker<Heap> {
-    Speaker::new(seat.member_with(Config { strategy, ..Config::default() }, LIMITS), |_| true, most)
+/// A member that sends the compact form to all peers, in messages of at most `max` bytes.
+fn speaker(seat: Seat<'_>, strategy: Strategy, max: usize) -> Speaker<Heap> {
+    Speaker::new(seat.member_with(Config { strategy, ..Config::default() }, LIMITS), |_| true, max)
 }
 
 /// Makes a change whose data type depends on `op`.
@@ -57,8 +57,8 @@ fn ends_equal(cluster: &mut Sim, seed: u64, silent_within_ms: u64) {
 
 /// Runs changes, restarts and a partition under message loss, until the cluster is quiescent. Returns the number of
 /// messages that could not be read.
-fn survive(seed: u64, strategy: Strategy, loss: f64, most: usize) -> u64 {
-    let make = |seat: Seat<'_>| speaker(seat, strategy, most);
+fn survive(seed: u64, strategy: Strategy, loss: f64, max: usize) -> u64 {
+    let make = |seat: Seat<'_>| speaker(seat, strategy, max);
     let mut cluster = Sim::new(5, links(loss), seed, make);
     for op in 0..60 {
         change(&mut cluster, (op * 7 + seed) as usize % 5, op);
@@ -71,7 +71,7 @@ fn survive(seed: u64, strategy: Strategy, loss: f64, most: usize) -> u64 {
         }
     }
     ends_equal(&mut cluster, seed, 300_000);
-    assert!(cluster.take_longest() <= most + cluster.node(0).frame_len(), "seed {seed}");
+    assert!(cluster.take_longest() <= max + cluster.node(0).frame_len(), "seed {seed}");
     cluster.nodes().map(|node| node.stats().other_views).sum()
 }
 

@@ -96,7 +96,7 @@ fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> 
     let limits = Limits { keys: 8_192, store_text_bytes: 1 << 20, ..limits(nodes) };
     let mut sim = Sim::with_limits(nodes, 3, links, settings(strategy), limits);
     sim.switch_off(without);
-    let mut most = Vec::new();
+    let mut max = Vec::new();
     for second in 0..60 {
         for op in 0..100 {
             let number = second * 50 + op / 2;
@@ -107,13 +107,13 @@ fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> 
             sim.with(at, |node, now| node.update(now, change)).unwrap();
             sim.run_for_ms(10);
         }
-        most.push(tombstones(&sim).into_iter().max().unwrap());
+        max.push(tombstones(&sim).into_iter().max().unwrap());
     }
     let settled_at = sim.converge(20_000);
     sim.run_for_ms(5_000);
     assert_eq!(tombstones(&sim), vec![0; nodes], "{strategy:?}, equal after {settled_at} ms");
     assert!(sim.nodes().all(|node| node.store().map.is_empty()));
-    most
+    max
 }
 
 #[test]
@@ -121,11 +121,11 @@ fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> 
 fn tombstones_level_off_under_constant_load() {
     for strategy in Strategy::ALL {
         for nodes in [5, 25] {
-            let most = under_load(strategy, nodes, &[]);
-            let (early, late) = (most[10..35].iter().max().unwrap(), most[35..].iter().max().unwrap());
+            let max = under_load(strategy, nodes, &[]);
+            let (early, late) = (max[10..35].iter().max().unwrap(), max[35..].iter().max().unwrap());
             eprintln!("{strategy:?}, {nodes} nodes: at most {early} tombstones in seconds 10 to 35, {late} afterwards");
             // 50 keys are deleted per second.
-            assert!(*late <= 600 && *late <= early + early / 2, "{strategy:?}, {nodes} nodes: {most:?}");
+            assert!(*late <= 600 && *late <= early + early / 2, "{strategy:?}, {nodes} nodes: {max:?}");
         }
     }
 }

@@ -173,16 +173,16 @@ fn a_log_with_many_deleted_keys_fits_a_small_node() {
 fn the_log_stays_within_a_multiple_of_the_state() {
     let mut disk = Disk::default();
     let mut node = node(&disk, 5, r#"["n1"]"#, at(0));
-    let mut most = 0;
+    let mut max = 0;
     for turn in 0..100_000 {
         node.member_mut()
             .unwrap()
             .update(at(turn), Change::Write { key: Value::Int(1), value: Value::Int(7) })
             .unwrap();
         sync(&mut node, &mut disk, at(turn));
-        most = most.max(disk.size());
+        max = max.max(disk.size());
     }
-    assert!(most < 40_000, "{most} bytes");
+    assert!(max < 40_000, "{max} bytes");
     assert!(matches!(
         Member::poll_transmit(node.member_mut().unwrap(), at(0), &mut Vec::new()),
         Ok(None | Some(Transmit::Reply))

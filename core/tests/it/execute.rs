@@ -8,12 +8,12 @@ use crate::support::limits;
 
 const KEY: Value<'_> = Value::Text("key");
 
-fn roomy() -> Limits {
+fn large_limits() -> Limits {
     Limits { keys: 100, text_bytes: 256, store_text_bytes: 20_000, staged_bytes: 4_096, ..limits(3) }
 }
 
 fn diskless(members: &[&str]) -> Member<Heap> {
-    Member::join_with_limits(Config::default(), roomy(), "n1", members.iter().copied(), at(0)).unwrap()
+    Member::join_with_limits(Config::default(), large_limits(), "n1", members.iter().copied(), at(0)).unwrap()
 }
 
 fn member(node: &mut Node<Heap>) -> &mut Member<Heap> {
@@ -23,7 +23,7 @@ fn member(node: &mut Node<Heap>) -> &mut Member<Heap> {
 #[test]
 fn deletions_see_writes_that_still_wait_for_the_disk() {
     let mut disk = Disk::default();
-    let mut node = begun(roomy(), &mut disk, r#"["n1"]"#);
+    let mut node = begun(large_limits(), &mut disk, r#"["n1"]"#);
     member(&mut node).execute(at(1), Operation::SetAdd { set: "removed", element: "stored" }).unwrap();
     sync(&mut node, &mut disk, at(1));
     for operation in [
@@ -50,7 +50,7 @@ fn deletions_see_writes_that_still_wait_for_the_disk() {
 #[test]
 fn a_receipt_reports_durability_and_rollback() {
     let mut disk = Disk::default();
-    let mut node = begun(roomy(), &mut disk, r#"["n1"]"#);
+    let mut node = begun(large_limits(), &mut disk, r#"["n1"]"#);
     let put = |value| Operation::Put { key: KEY, value: Value::Int(value), ttl_ms: None };
     let first = member(&mut node).execute(at(1), put(1)).unwrap();
     assert_eq!(member(&mut node).is_committed(&first), Ok(false));

@@ -364,9 +364,9 @@ fn random_run(seed: u64, strategy: Strategy, without: &'static [Rule]) -> Result
     run.end()
 }
 
-/// Returns up to `most` failing random runs. `RUMORMILL_SEEDS` sets the number of runs per strategy, and
+/// Returns up to `max` failing random runs. `RUMORMILL_SEEDS` sets the number of runs per strategy, and
 /// `RUMORMILL_SEED` the first seed.
-fn failures(without: &'static [Rule], most: usize) -> Vec<String> {
+fn failures(without: &'static [Rule], max: usize) -> Vec<String> {
     let number = |name: &str, usual: u64| std::env::var(name).map_or(usual, |number| number.parse().unwrap());
     let first = number("RUMORMILL_SEED", 0);
     let seeds = first..first + number("RUMORMILL_SEEDS", 20);
@@ -376,7 +376,7 @@ fn failures(without: &'static [Rule], most: usize) -> Vec<String> {
             let why = random_run(seed, strategy, without).err()?;
             Some(format!("seed {seed}, {strategy:?}: {why}"))
         })
-        .take(most)
+        .take(max)
         .collect();
     println!("without {without:?}: {failures:#?}");
     failures

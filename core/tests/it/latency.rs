@@ -200,10 +200,10 @@ fn uplinks_are_timed_to_flushes_at_short_intervals_too() {
 fn an_adaptive_interval_adds_little_latency() {
     // The one-way delays are 1 and 40 ms. A change takes two hops and waits for a flush in between. While the relay
     // role rotates, it may take two more hops.
-    for (delay_us, most_ms) in [(1_000, 25), (40_000, 200)] {
+    for (delay_us, max_ms) in [(1_000, 25), (40_000, 200)] {
         let links = Links { delay: Delay::Constant(delay_us), ..NEAR };
         let seen = Load { links, interval_ms: None, ..Load::default() }.worst();
-        assert!(seen.lag_ms <= most_ms && seen.times_sent <= 2.5, "{seen:?}");
+        assert!(seen.lag_ms <= max_ms && seen.times_sent <= 2.5, "{seen:?}");
     }
 }
 

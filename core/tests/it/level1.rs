@@ -76,8 +76,8 @@ impl Machine for Watched {
         if !self.is_compact || self.node.next_peer().is_none() {
             return Machine::poll_transmit(&mut self.node, now, line);
         }
-        let (mut message, most) = (Vec::new(), self.node.config().max_message_bytes - 16);
-        let to = self.node.poll_compact(now, most, &mut message).unwrap();
+        let (mut message, max) = (Vec::new(), self.node.config().max_message_bytes - 16);
+        let to = self.node.poll_compact(now, max, &mut message).unwrap();
         let member = self.node.member()?;
         Frame::put(member.id(member.me()), &message, line);
         to.map(Transmit::Gossip)

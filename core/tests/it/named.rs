@@ -12,12 +12,12 @@ use crate::support::disk::{self, Disk, at, begun, sync};
 use crate::support::one::One;
 use crate::support::{CALM, HOSTILE, Rng, Sim, for_seeds, limits};
 
-fn roomy(nodes: usize) -> Limits {
+fn large_limits(nodes: usize) -> Limits {
     Limits { keys: 2_000, text_bytes: 256, store_text_bytes: 200_000, payload_bytes: 8_192, ..limits(nodes) }
 }
 
 fn cluster(nodes: usize, seed: u64, links: Links, strategy: Strategy) -> Sim {
-    Sim::with_limits(nodes, seed, links, Config { strategy, ..Config::default() }, roomy(nodes))
+    Sim::with_limits(nodes, seed, links, Config { strategy, ..Config::default() }, large_limits(nodes))
 }
 
 fn elements(node: &Member<Heap>, set: &str) -> BTreeSet<String> {
@@ -87,9 +87,9 @@ fn long_or_reserved_names_are_rejected_without_effect() {
     }
     let refused = one.with(|node, now| node.member_mut().unwrap().add_to_counter(now, &long, 1));
     assert_eq!(refused, Err(UpdateError::BadName { max_bytes: 160 }));
-    let most = "n".repeat(160);
-    assert!(one.with(|node, now| node.member_mut().unwrap().add_to_counter(now, &most, i64::MAX)).is_ok());
-    let over = one.with(|node, now| node.member_mut().unwrap().add_to_counter(now, &most, 1));
+    let max = "n".repeat(160);
+    assert!(one.with(|node, now| node.member_mut().unwrap().add_to_counter(now, &max, i64::MAX)).is_ok());
+    let over = one.with(|node, now| node.member_mut().unwrap().add_to_counter(now, &max, 1));
     assert_eq!(over, Err(UpdateError::Overflow));
     assert_eq!(one.node().store().map.stored().count(), 1);
 }
@@ -97,17 +97,17 @@ fn long_or_reserved_names_are_rejected_without_effect() {
 #[test]
 fn a_lone_node_frees_an_expired_key_immediately() {
     let mut member = Member::<Heap>::join_with_options(Options::new(Config::default()), "n1", ["n1"], at(0)).unwrap();
-    let room = member.store().map.room();
+    let free = member.store().map.room();
     member.write_with_ttl(at(0), Value::Text("here"), Value::Int(1), 1).unwrap();
     member.handle_timeout(at(500));
-    assert_eq!(member.store().map.room(), room - 1);
+    assert_eq!(member.store().map.room(), free - 1);
     member.handle_timeout(at(2_000));
-    assert_eq!(member.store().map.room(), room);
+    assert_eq!(member.store().map.room(), free);
 }
 
 #[test]
 fn staged_additions_are_all_counted() {
-    let limits = Limits { staged_bytes: 4_096, ..roomy(3) };
+    let limits = Limits { staged_bytes: 4_096, ..large_limits(3) };
     let mut disk = Disk::default();
     let mut node = begun(limits, &mut disk, r#"["n1"]"#);
     let add = |node: &mut rumormill_core::Node<Heap>, ms, name: &str, delta| {
@@ -143,7 +143,7 @@ fn staged_additions_are_all_counted() {
 fn old_versions_see_expiring_keys_as_plain_keys() {
     let told = |raw_events| {
         let mut options = Options::new(Config { events: true, incarnation: 5, ..Config::default() });
-        options.limits = Some(Limits { events: 64, ..roomy(1) });
+        options.limits = Some(Limits { events: 64, ..large_limits(1) });
         (options.raw_events, options.tells_deletions) = (raw_events, true);
         let mut member = Member::<Heap>::join_with_options(options, "n1", ["n1"], at(0)).unwrap();
         member.add_to_counter(at(0), "jobs", 3).unwrap();
@@ -347,7 +347,7 @@ fn a_device_deletes_expired_keys_when_its_driver_asks() {
 
 #[test]
 fn counters_beyond_the_cached_totals_are_correct() {
-    let limits = Limits { keys: 5_000, ..roomy(1) };
+    let limits = Limits { keys: 5_000, ..large_limits(1) };
     let mut sim = Sim::with_limits(1, 1, CALM, Config::default(), limits);
     sim.with(0, |node, now| {
         for _ in 0..2 {

@@ -171,9 +171,9 @@ impl<S: Storage> Requests<Own<S>> for Scores<S> {
                 })
             }
             _ => {
-                let room = cx.limits().payload_bytes;
+                let max_bytes = cx.limits().payload_bytes;
                 cx.reply("longest_ok", |reply| {
-                    reply.value("text", Value::Text(&"x".repeat(room)));
+                    reply.value("text", Value::Text(&"x".repeat(max_bytes)));
                 })
             }
         }

@@ -146,13 +146,13 @@ fn load(sim: &mut Sim, seed: u64, secs: u64) -> (f64, u64) {
 #[test]
 fn twenty_five_nodes_at_rate_100_meet_the_targets() {
     for seed in 0..5 {
-        for (interval_ms, most) in [(460, 1.0), (1_730, 0.38)] {
+        for (interval_ms, max) in [(460, 1.0), (1_730, 0.38)] {
             let mut sim = Sim::new(25, seed, CALM, Config { gossip_interval_ms: Some(interval_ms), ..RELAY });
             let (per_op, last_ms) = load(&mut sim, seed, 20);
             eprintln!(
                 "seed {seed}, {interval_ms} ms: {per_op:.3} messages per operation, last message {last_ms} ms after"
             );
-            assert!(per_op <= most && last_ms <= 3_000 + u64::from(interval_ms));
+            assert!(per_op <= max && last_ms <= 3_000 + u64::from(interval_ms));
         }
     }
 }
@@ -209,9 +209,9 @@ fn probes_of_a_dead_member_back_off_from_twice_a_second() {
         sim.ask(2, r#""type":"add","delta":1"#);
         sim.run_for_ms(60_000);
         let before = sim.counts().sent;
-        let most = sim.sent_by();
+        let max = sim.sent_by();
         sim.run_for_ms(600_000);
-        let late: Vec<u64> = sim.sent_by().iter().zip(&most).map(|(now, before)| now - before).collect();
+        let late: Vec<u64> = sim.sent_by().iter().zip(&max).map(|(now, before)| now - before).collect();
         eprintln!("{dead} dead: {} messages in 600 s, by node {late:?}", sim.counts().sent - before);
         // Every 30 s, plus or minus a quarter, each node probes the dead node and either sends a random digest or polls
         // the root. The root answers three of them.
@@ -238,14 +238,14 @@ fn offers_to_a_full_member_back_off() {
     sim.run_for_ms(600_000);
     // Each node polls its relay every 30 s. An incarnation that has never converged also polls a differing peer: a
     // request, a response, the missing entries and their acknowledgement.
-    let most = 5 * 5 * 600 / 22;
-    assert!(sim.counts().sent - before <= most, "{} messages, {most} allowed", sim.counts().sent - before);
+    let max = 5 * 5 * 600 / 22;
+    assert!(sim.counts().sent - before <= max, "{} messages, {max} allowed", sim.counts().sent - before);
     assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 30));
 }
 
 /// The limit on messages per second from a node to one peer, with T = 460 ms and a round trip of 200 ms. docs/internals/relay.md
 /// derives a bound of 28. At most 9 are observed; there were 26 before the rule *pacing*.
-const LINK_MOST: usize = 12;
+const LINK_MAX: usize = 12;
 
 #[test]
 fn no_fault_causes_a_storm() {
@@ -275,7 +275,7 @@ fn no_fault_causes_a_storm() {
         node = node.max(sim.worst_second(|from, _| from));
     }
     eprintln!("in the worst second: {link} messages from one node to another, {node} from one node");
-    assert!(link <= LINK_MOST && node <= LINK_MOST * (nodes - 1), "{link} on a link, {node} from a node");
+    assert!(link <= LINK_MAX && node <= LINK_MAX * (nodes - 1), "{link} on a link, {node} from a node");
 }
 
 /// Load of 100 operations per second, half of them broadcasts.
@@ -306,10 +306,10 @@ fn the_relay_role_rotates_without_a_burst() {
         busiest_second = busiest_second.max(sim.counts().sent - before);
         total = sim.counts().sent;
     }
-    let most = *sim.sent_by().iter().max().unwrap();
-    eprintln!("{total} messages, {most} by the busiest node, {busiest_second} in the busiest second");
+    let max = *sim.sent_by().iter().max().unwrap();
+    eprintln!("{total} messages, {max} by the busiest node, {busiest_second} in the busiest second");
     // The first two nodes together are the relay for 13 of the 70 s.
-    assert!(most * 4 < total, "{:?}", sim.sent_by());
+    assert!(max * 4 < total, "{:?}", sim.sent_by());
     assert!(busiest_second * 70 * 10 < total * 12);
     sim.converge(2_000);
     sim.fall_silent(20_000);

@@ -70,8 +70,8 @@ impl Recorded {
             return Machine::poll_transmit(&mut self.node, now, line);
         }
         let mut message = Vec::new();
-        let most = self.node.config().max_message_bytes - 16;
-        let to = self.node.poll_compact(now, most, &mut message).expect("a `Vec` is never full")?;
+        let max = self.node.config().max_message_bytes - 16;
+        let to = self.node.poll_compact(now, max, &mut message).expect("a `Vec` is never full")?;
         let me = self.node.member().expect("the node has peers");
         Frame::put(me.id(me.me()), &message, line);
         Some(Transmit::Gossip(to))

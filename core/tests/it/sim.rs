@@ -283,8 +283,8 @@ fn offers_to_a_full_member_back_off() {
     let before = sim.counts().sent;
     sim.run_for_ms(600_000);
     // Each of five nodes exchanges digests every 30 s: a request, a response and the missing entries.
-    let most = 5 * 3 * 600 / 22;
-    assert!(sim.counts().sent - before <= most, "{} messages, {most} allowed", sim.counts().sent - before);
+    let max = 5 * 3 * 600 / 22;
+    assert!(sim.counts().sent - before <= max, "{} messages, {max} allowed", sim.counts().sent - before);
     assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 30));
 }
 

@@ -54,7 +54,7 @@ impl<S: Application> Pair<S> {
     }
 
     /// Passes a line to the node and checks any reply. Returns the messages to peers.
-    pub(super) fn line(&mut self, now: Now, line: &[u8], room: usize) -> Vec<Vec<u8>> {
+    pub(super) fn line(&mut self, now: Now, line: &[u8], sink_bytes: usize) -> Vec<Vec<u8>> {
         let asked = self.asked(line);
         let was_initialised = self.is_initialised();
         let before = self.state();
@@ -65,7 +65,7 @@ impl<S: Application> Pair<S> {
         let is_level_0 = self.one.member().is_some_and(|member| member.feature_level() == 0);
         let text = String::from_utf8_lossy(line);
         self.has_level_0_ttl |= is_level_0 && (text.contains("\"kv_write\"") || text.contains(EXPIRING_PREFIX));
-        let (mut replies, mut gossip) = self.poll(now, room);
+        let (mut replies, mut gossip) = self.poll(now, sink_bytes);
         if let Some(reply) = replies.pop() {
             assert!(replies.is_empty());
             if let Some(reply) = reply {
@@ -83,7 +83,7 @@ impl<S: Application> Pair<S> {
         // A line never runs the timers of feature level 1, because its reply may refer to a value that they remove.
         let wakeup = self.one.poll_timeout().filter(|_| self.one.member().is_some_and(|it| it.feature_level() > 0));
         if wakeup.is_some_and(|wakeup| wakeup.why == Timer::Session && wakeup.at <= now.at) {
-            gossip.extend(self.timeout(now, room));
+            gossip.extend(self.timeout(now, sink_bytes));
         }
         self.check_quiet(now);
         gossip
@@ -100,16 +100,16 @@ impl<S: Application> Pair<S> {
         (sum.vector, sum.state, store.set.len(), store.map.len())
     }
 
-    pub(super) fn timeout(&mut self, now: Now, room: usize) -> Vec<Vec<u8>> {
+    pub(super) fn timeout(&mut self, now: Now, sink_bytes: usize) -> Vec<Vec<u8>> {
         self.one.handle_timeout(now);
         self.other.handle_timeout(now);
-        let (replies, gossip) = self.poll(now, room);
+        let (replies, gossip) = self.poll(now, sink_bytes);
         assert!(replies.iter().all(Option::is_none), "a reply without a request");
         self.check_quiet(now);
         gossip
     }
 
-    pub(super) fn update(&mut self, now: Now, change: &Change<'_>, room: usize) -> Vec<Vec<u8>> {
+    pub(super) fn update(&mut self, now: Now, change: &Change<'_>, sink_bytes: usize) -> Vec<Vec<u8>> {
         let change = match *change {
             Change::Int(int) => rumormill_core::Change::Broadcast(Value::Int(int)),
             Change::Text(text) => rumormill_core::Change::Broadcast(Value::Text(text)),
@@ -122,20 +122,20 @@ impl<S: Application> Pair<S> {
         let done = self.one.update(now, change);
         assert_eq!(done, self.other.update(now, change), "{change:?}");
         assert!(done.is_ok() || before == self.state(), "{change:?} failed and changed something");
-        let gossip = self.poll(now, room).1;
+        let gossip = self.poll(now, sink_bytes).1;
         self.check_quiet(now);
         gossip
     }
 
     /// Polls and checks all messages. Returns the replies (`None` for one that did not fit the sink) and the messages
     /// to peers.
-    fn poll(&mut self, now: Now, room: usize) -> (Vec<Option<Json>>, Vec<Vec<u8>>) {
+    fn poll(&mut self, now: Now, sink_bytes: usize) -> (Vec<Option<Json>>, Vec<Vec<u8>>) {
         let max = 1 + BURST * self.one.limits().nodes;
         let (mut replies, mut gossip) = (Vec::new(), Vec::new());
         for polled in 0.. {
             assert!(polled <= max, "more than {max} messages at once");
             // The bytes that are written do not depend on the kind of sink.
-            let (mut sink, mut other) = (Bounded { bytes: Vec::new(), room }, Lending::new(room));
+            let (mut sink, mut other) = (Bounded { bytes: Vec::new(), sink_bytes }, Lending::new(sink_bytes));
             let polled = self.one.poll_transmit(now, &mut sink);
             assert_eq!(polled, self.other.poll_transmit(now, &mut other));
             if polled.is_ok() {
@@ -145,7 +145,7 @@ impl<S: Application> Pair<S> {
             match polled {
                 Ok(None) => break,
                 Err(SinkFull) => {
-                    assert!(room < usize::MAX);
+                    assert!(sink_bytes < usize::MAX);
                     // `SinkFull` does not report the kind of message, but a reply is always polled first.
                     if replies.is_empty() && gossip.is_empty() {
                         replies.push(None);

@@ -2,15 +2,15 @@
 
 use rumormill_core::output::{Sink, SinkFull};
 
-/// A sink with a capacity of `room` bytes.
+/// A sink with a capacity of `sink_bytes` bytes.
 pub(super) struct Bounded {
     pub(super) bytes: Vec<u8>,
-    pub(super) room: usize,
+    pub(super) sink_bytes: usize,
 }
 
 impl Sink for Bounded {
     fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull> {
-        let fits = self.bytes.len() + bytes.len() <= self.room;
+        let fits = self.bytes.len() + bytes.len() <= self.sink_bytes;
         if fits {
             self.bytes.extend_from_slice(bytes);
         }
@@ -22,15 +22,15 @@ impl Sink for Bounded {
 pub(super) struct Lending {
     memory: Vec<u8>,
     len: usize,
-    room: usize,
+    sink_bytes: usize,
 }
 
 impl Lending {
     /// The maximum number of bytes lent: enough for a reply that is written in one block, but not for long messages.
     const LENT: usize = 1_500;
 
-    pub(super) fn new(room: usize) -> Self {
-        Self { memory: vec![0; Self::LENT.min(room)], len: 0, room }
+    pub(super) fn new(sink_bytes: usize) -> Self {
+        Self { memory: vec![0; Self::LENT.min(sink_bytes)], len: 0, sink_bytes }
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
@@ -50,13 +50,13 @@ impl Sink for Lending {
     }
 
     fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull> {
-        if self.len + bytes.len() > self.room {
+        if self.len + bytes.len() > self.sink_bytes {
             return Err(SinkFull);
         }
         self.memory.truncate(self.len);
         self.memory.extend_from_slice(bytes);
         self.len = self.memory.len();
-        self.memory.resize(self.len.saturating_add(Self::LENT).min(self.room), 0);
+        self.memory.resize(self.len.saturating_add(Self::LENT).min(self.sink_bytes), 0);
         Ok(())
     }
 }

@@ -41,7 +41,7 @@ pub(super) struct World<S: Application> {
     in_flight: VecDeque<(Side, Vec<u8>)>,
     pub(super) sent: u64,
     pub(super) now_us: u64,
-    pub(super) room: usize,
+    pub(super) sink_bytes: usize,
     /// Whether a line impersonated a peer.
     pub(super) forged: bool,
     restarts: u64,
@@ -71,7 +71,7 @@ impl<S: Application> World<S> {
             in_flight: VecDeque::new(),
             sent: 0,
             now_us: START_MS * 1_000,
-            room: usize::MAX,
+            sink_bytes: usize::MAX,
             forged: false,
             restarts: 0,
         };
@@ -112,7 +112,7 @@ impl<S: Application> World<S> {
     }
 
     fn step(&mut self, step: Step<'_>) {
-        let keeps_room = matches!(step, Step::Room(_));
+        let keeps_sink_bytes = matches!(step, Step::SinkBytes(_));
         match step {
             Step::Line(side, line) => {
                 let mut message = Message::new();
@@ -121,9 +121,9 @@ impl<S: Application> World<S> {
                 self.line(side, line);
             }
             Step::Made(side, Op::Update(change)) => {
-                let (now, room) = (self.now(), self.room);
+                let (now, sink_bytes) = (self.now(), self.sink_bytes);
                 if self.pair(side).is_initialised() {
-                    let gossip = self.pair(side).update(now, &change, room);
+                    let gossip = self.pair(side).update(now, &change, sink_bytes);
                     self.send(gossip);
                 }
             }
@@ -143,11 +143,11 @@ impl<S: Application> World<S> {
                 }
             }
             Step::Back(ms) => self.now_us -= (ms * 1_000).min(self.now_us),
-            Step::Room(room) => self.room = room,
+            Step::SinkBytes(sink_bytes) => self.sink_bytes = sink_bytes,
             Step::Restart => self.restart(),
         }
-        if !keeps_room {
-            self.room = usize::MAX;
+        if !keeps_sink_bytes {
+            self.sink_bytes = usize::MAX;
         }
     }
 
@@ -166,16 +166,16 @@ impl<S: Application> World<S> {
     }
 
     fn line(&mut self, side: Side, line: &[u8]) {
-        let (now, room) = (self.now(), self.room);
+        let (now, sink_bytes) = (self.now(), self.sink_bytes);
         trace(now, side, line);
-        let gossip = self.pair(side).line(now, line, room);
+        let gossip = self.pair(side).line(now, line, sink_bytes);
         self.send(gossip);
     }
 
     fn timeout(&mut self) {
-        let (now, room) = (self.now(), self.room);
+        let (now, sink_bytes) = (self.now(), self.sink_bytes);
         for side in [Side::First, Side::Second] {
-            let gossip = self.pair(side).timeout(now, room);
+            let gossip = self.pair(side).timeout(now, sink_bytes);
             self.send(gossip);
         }
     }

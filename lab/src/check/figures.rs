@@ -104,26 +104,26 @@ fn load(view: &View<'_>) -> (f64, u64) {
         times[*place] = message.sent_us;
         *place += 1;
     }
-    let worst = starts.windows(2).map(|range| most_in_a_second(&times[range[0]..range[1]])).max();
+    let worst = starts.windows(2).map(|range| max_per_second(&times[range[0]..range[1]])).max();
     let share = if messages.is_empty() { 0.0 } else { busiest as f64 / view.trace.messages.len() as f64 };
     (share, worst.unwrap_or(0))
 }
 
 /// The maximum number of these sorted times in any window [t, t + 1 s).
-fn most_in_a_second(times: &[Micros]) -> u64 {
-    let (mut from, mut most) = (0, 0);
+fn max_per_second(times: &[Micros]) -> u64 {
+    let (mut from, mut max) = (0, 0);
     for (place, &time) in times.iter().enumerate() {
         while time.saturating_sub(times[from]) >= SECOND {
             from += 1;
         }
-        most = most.max(place + 1 - from);
+        max = max.max(place + 1 - from);
     }
-    most as u64
+    max as u64
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{most_in_a_second, quantiles};
+    use super::{max_per_second, quantiles};
     use crate::check::testing::Run;
     use crate::history::{Answer, Call};
     use crate::settings::Workload;
@@ -169,9 +169,9 @@ mod tests {
 
     #[test]
     fn window_is_half_open() {
-        assert_eq!(most_in_a_second(&[0, 1_000_000]), 1);
-        assert_eq!(most_in_a_second(&[0, 999_999, 1_000_000]), 2);
-        assert_eq!(most_in_a_second(&[]), 0);
+        assert_eq!(max_per_second(&[0, 1_000_000]), 1);
+        assert_eq!(max_per_second(&[0, 999_999, 1_000_000]), 2);
+        assert_eq!(max_per_second(&[]), 0);
     }
 
     #[test]

@@ -140,7 +140,7 @@ impl Figures {
                 (judgement.catch_up_ms, judgement.heals, judgement.slowest) = (catch_up_ms, heals, slowest);
             }
             Self::Reads { reads, stale } => (judgement.reads, judgement.stale_reads) = (reads, stale),
-            Self::WorstLink(most) => judgement.worst_link_second = most,
+            Self::WorstLink(max) => judgement.worst_link_second = max,
             Self::LastMessage(at) => judgement.last_message_ms = at,
             Self::Members(figures) => judgement.members = Some(figures),
         }

@@ -97,23 +97,23 @@ fn probes(view: &View<'_>, calm: Micros, down: &[usize], found: &mut Found) {
     let mut excesses = Vec::new();
     for ((from, to), times) in &probes {
         let names = (view.node(*from as usize), view.node(*to as usize));
-        for (begin, end, most) in PROBE_LIMITS {
+        for (begin, end, max) in PROBE_LIMITS {
             let within = |at: &&Micros| (begin * SECOND..end * SECOND).contains(&(**at - calm));
             let seen = times.iter().filter(within).count();
-            if seen > most {
+            if seen > max {
                 excesses.push(format!(
                     "{} sent to {} {seen} times from {begin} to {end} s after the load",
                     names.0, names.1
                 ));
             }
         }
-        let seen = most_in(times, calm + 64 * SECOND);
+        let seen = max_in(times, calm + 64 * SECOND);
         if seen > MAX_LATE_PROBES {
             excesses.push(format!("{} sent to {} {seen} times within 30 s, after more than 64 s", names.0, names.1));
         }
     }
     for (from, times) in &send_times {
-        let seen = most_in(times, calm + 64 * SECOND);
+        let seen = max_in(times, calm + 64 * SECOND);
         if seen > MAX_LATE_MESSAGES {
             excesses
                 .push(format!("{} sent {seen} messages within 30 s, after more than 64 s", view.node(*from as usize)));
@@ -129,7 +129,7 @@ fn probes(view: &View<'_>, calm: Micros, down: &[usize], found: &mut Found) {
 }
 
 /// The maximum number of these sorted times in any 30 s window, ignoring those before `from`.
-fn most_in(times: &[Micros], from: Micros) -> usize {
+fn max_in(times: &[Micros], from: Micros) -> usize {
     let times = &times[times.partition_point(|&at| at < from)..];
     let within =
         |place: usize| times[place..].iter().take_while(|&&at| at - times[place] < MAX_PROBE_INTERVAL_US).count();

@@ -15,7 +15,7 @@ const INTERVAL_US: Micros = 100_000;
 /// The bound for a run, or `None` if the settings disable it.
 fn bound(settings: &Settings) -> Option<u64> {
     let rounds = INTERVAL_US.div_ceil(settings.fastest_interval_us.max(1)).max(1);
-    settings.storm_above.map(|most| if most == 0 { LINK_SECOND_MAX * rounds } else { most })
+    settings.storm_above.map(|max| if max == 0 { LINK_SECOND_MAX * rounds } else { max })
 }
 
 pub(crate) fn check(view: &View<'_>) -> Found {
@@ -29,20 +29,20 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             window.pop_front();
         }
         window.push_back(message.sent_us);
-        let (most, at) = worst.entry(link).or_default();
-        if window.len() as u64 > *most {
-            (*most, *at) = (window.len() as u64, message.sent_us);
+        let (max, at) = worst.entry(link).or_default();
+        if window.len() as u64 > *max {
+            (*max, *at) = (window.len() as u64, message.sent_us);
         }
     }
     let mut worst: Vec<_> = worst.into_iter().collect();
-    worst.sort_unstable_by_key(|&(link, (most, _))| (std::cmp::Reverse(most), link));
-    let most = worst.first().map_or(0, |(_, (most, _))| *most);
-    let mut found = Found { figures: Figures::WorstLink(most), ..Found::default() };
-    if let Some(bound) = bound(view.settings).filter(|&bound| most > bound) {
-        let loud = worst.iter().filter(|(_, (most, _))| *most > bound);
-        let list = examples(loud.map(|&((from, to), (most, at))| {
+    worst.sort_unstable_by_key(|&(link, (max, _))| (std::cmp::Reverse(max), link));
+    let max = worst.first().map_or(0, |(_, (max, _))| *max);
+    let mut found = Found { figures: Figures::WorstLink(max), ..Found::default() };
+    if let Some(bound) = bound(view.settings).filter(|&bound| max > bound) {
+        let loud = worst.iter().filter(|(_, (max, _))| *max > bound);
+        let list = examples(loud.map(|&((from, to), (max, at))| {
             format!(
-                "{} sent {} {most} in the second up to {}",
+                "{} sent {} {max} in the second up to {}",
                 view.node(from as usize),
                 view.node(to as usize),
                 view.time(at)

@@ -588,7 +588,7 @@ pub(super) fn command_options(settings: &Settings) -> String {
     words.extend((faults.at_once > 1).then(|| format!("--at-once {}", faults.at_once.min(settings.nodes))));
     words.extend(faults.keep_dead.then(|| "--keep-dead".to_owned()));
     words.extend(settings.mute_late.then(|| "--mute-late".to_owned()));
-    words.extend(settings.storm_above.map(|most| format!("--storm-above {most}")));
+    words.extend(settings.storm_above.map(|max| format!("--storm-above {max}")));
     words.extend(settings.max_latency_us.map(|us| format!("--max-latency {}", seconds(us) * 1e3)));
     if !settings.ignore.is_empty() {
         words.push(format!("--ignore {}", settings.ignore.join(",")));

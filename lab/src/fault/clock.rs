@@ -136,16 +136,16 @@ impl Clock {
             2 => ClockChange::Rate(2.0),
             // Small jumps and large ones are equally likely.
             number => {
-                let most_us = [100_000, 2_000_000, JUMP_US][number - 3];
-                ClockChange::Jump(self.rng.random_range(-most_us..=most_us))
+                let max_us = [100_000, 2_000_000, JUMP_US][number - 3];
+                ClockChange::Jump(self.rng.random_range(-max_us..=max_us))
             }
         }
     }
 
     /// A jump of minutes, days or years.
     fn far_clock(&mut self) -> ClockChange {
-        let most_us = FAR_JUMP_US / [1, 1_000, 1_000_000][self.rng.random_range(0..3)];
-        ClockChange::Jump(self.rng.random_range(-most_us..=most_us))
+        let max_us = FAR_JUMP_US / [1, 1_000, 1_000_000][self.rng.random_range(0..3)];
+        ClockChange::Jump(self.rng.random_range(-max_us..=max_us))
     }
 
     fn partition(&mut self, nodes: usize) -> Option<Planned> {

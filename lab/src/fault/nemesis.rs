@@ -251,8 +251,8 @@ mod tests {
                     all += 1;
                 }
             }
-            let (least, most) = (all * 9 / 100, all * 11 / 100);
-            assert!(tenths.iter().all(|part| (least..most).contains(part)), "{kind:?}: {tenths:?} of {all}");
+            let (min, max) = (all * 9 / 100, all * 11 / 100);
+            assert!(tenths.iter().all(|part| (min..max).contains(part)), "{kind:?}: {tenths:?} of {all}");
         }
     }
 

@@ -110,8 +110,8 @@ mod tests {
                 let seen: BTreeSet<_> = (0..nodes).map(|node| heard_by(&cuts, nodes, node)).collect();
                 assert_eq!(seen.len(), nodes, "two see the same; {nodes} nodes, seed {seed}");
                 for seen in &seen {
-                    let most = if nodes == 3 { 3 } else { majority + 1 };
-                    assert!((majority..=most).contains(&seen.len()), "{seen:?} of {nodes} nodes, seed {seed}");
+                    let max = if nodes == 3 { 3 } else { majority + 1 };
+                    assert!((majority..=max).contains(&seen.len()), "{seen:?} of {nodes} nodes, seed {seed}");
                 }
                 assert!(cuts.count() > 0);
                 for (from, to) in pairs(nodes) {

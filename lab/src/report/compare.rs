@@ -93,8 +93,8 @@ pub fn compare_page(sides: &[Side<'_>], reports: &[Vec<String>], date: &str) -> 
         rows.push(row("settings", own.iter().map(|parts| parts.join(", ")).collect()));
     }
     rows.extend(lines(sides).iter().map(|line| {
-        let text = |[least, median, most]: [f64; 3]| match least < most {
-            true => format!("{} ({} – {})", (line.text)(median), (line.text)(least), (line.text)(most)),
+        let text = |[min, median, max]: [f64; 3]| match min < max {
+            true => format!("{} ({} – {})", (line.text)(median), (line.text)(min), (line.text)(max)),
             false => (line.text)(median),
         };
         row(line.name, line.figures.iter().map(|figures| figures.map_or_else(|| NONE.to_owned(), text)).collect())
@@ -157,8 +157,8 @@ fn lines(sides: &[Side<'_>]) -> Vec<Line> {
         let figures = sides.iter().map(|side| {
             let mut values: Vec<f64> = side.iter().filter_map(value).collect();
             values.sort_by(f64::total_cmp);
-            let (least, most) = (*values.first()?, *values.last()?);
-            Some([least, f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2]), most])
+            let (min, max) = (*values.first()?, *values.last()?);
+            Some([min, f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2]), max])
         });
         Line { name, figures: figures.collect(), text }
     };
@@ -199,11 +199,11 @@ fn two_lines(path: &str, width: usize) -> String {
     }
 }
 
-/// Keeps the last `most` characters of a string.
-fn end(text: &str, most: usize) -> String {
+/// Keeps the last `max` characters of a string.
+fn end(text: &str, max: usize) -> String {
     let length = text.chars().count();
-    if length <= most {
+    if length <= max {
         return text.to_owned();
     }
-    std::iter::once('…').chain(text.chars().skip(length + 1 - most)).collect()
+    std::iter::once('…').chain(text.chars().skip(length + 1 - max)).collect()
 }

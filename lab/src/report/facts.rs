@@ -100,7 +100,7 @@ pub(super) fn members(run: &Run<'_>) -> Option<String> {
     let members = run.judgement.members.as_ref()?;
     let counts: Vec<usize> = members.over_time.iter().map(|(_, count)| *count).collect();
     let (first, last) = (counts.first()?, counts.last()?);
-    let (least, most) = (counts.iter().min()?, counts.iter().max()?);
+    let (min, max) = (counts.iter().min()?, counts.iter().max()?);
     let parts = [
         (members.joined, "joined"),
         (members.left, "left"),
@@ -109,7 +109,7 @@ pub(super) fn members(run: &Run<'_>) -> Option<String> {
     ];
     let parts: Vec<String> = parts.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!("{n} {what}")).collect();
     let parts = if parts.is_empty() { "no change".to_owned() } else { parts.join(", ") };
-    Some(format!("{first} members at the start, {parts}, {last} at the end; from {least} to {most} at a time"))
+    Some(format!("{first} members at the start, {parts}, {last} at the end; from {min} to {max} at a time"))
 }
 
 /// Summarizes dropped and duplicated messages, if there were any.

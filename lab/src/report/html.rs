@@ -201,8 +201,8 @@ fn tiles(out: &mut String, run: &Run<'_>) {
 /// A tile with the median of a latency.
 fn tile_of(out: &mut String, name: &str, q: &Quantiles, meaning: &str) {
     let figure = if q.count > 0 { ms(q.median) } else { NONE.to_owned() };
-    let most = if q.count > 0 { format!("median, at most {}: ", ms(q.max)) } else { String::new() };
-    tile(out, name, &figure, &format!("{most}{meaning}"));
+    let max = if q.count > 0 { format!("median, at most {}: ", ms(q.max)) } else { String::new() };
+    tile(out, name, &figure, &format!("{max}{meaning}"));
 }
 
 fn limits_table(out: &mut String, run: &Run<'_>) {

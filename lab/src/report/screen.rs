@@ -105,12 +105,12 @@ impl Page {
         }
     }
 
-    /// Adds a paragraph with a label on its left. Beyond `most` lines it is truncated with an ellipsis.
-    fn entry(&mut self, name: &str, paint: Paint, text: &str, most: usize) {
+    /// Adds a paragraph with a label on its left. Beyond `max` lines it is truncated with an ellipsis.
+    fn entry(&mut self, name: &str, paint: Paint, text: &str, max: usize) {
         let indent = LABEL_WIDTH.max(name.chars().count() + 1);
         let mut lines = wrap(text, self.width - indent);
-        if lines.len() > most {
-            lines.truncate(most);
+        if lines.len() > max {
+            lines.truncate(max);
             if let Some(last) = lines.last_mut() {
                 *last = cut(&format!("{last} …"), self.width - indent);
             }

@@ -204,8 +204,8 @@ fn faults() -> Vec<FaultEvent> {
 
 /// A message's delay, which is longer during a partition.
 fn delay(plan: &Plan, rng: &mut Rng, now: Micros) -> Micros {
-    let most = if plan.faulty { 600_000.0 } else { 400_000.0 };
-    let usual = 100_000 + (most * rng.unit().powi(2)) as u64;
+    let max = if plan.faulty { 600_000.0 } else { 400_000.0 };
+    let usual = 100_000 + (max * rng.unit().powi(2)) as u64;
     let cut = [(2_000_000, 5_500_000), (10_000_000, 16_500_000), (18_700_000, 20_200_000)];
     match cut.iter().find(|(from, until)| (*from..*until).contains(&now)) {
         Some((_, until)) if plan.faulty && rng.below(4) == 0 => until - now + usual,

@@ -119,12 +119,12 @@ pub(crate) fn printable(text: &str) -> String {
         .collect()
 }
 
-/// Truncates a string to `most` characters, with an ellipsis if it was longer.
-pub(crate) fn cut(text: &str, most: usize) -> String {
-    if text.chars().count() <= most {
+/// Truncates a string to `max` characters, with an ellipsis if it was longer.
+pub(crate) fn cut(text: &str, max: usize) -> String {
+    if text.chars().count() <= max {
         return text.to_owned();
     }
-    let mut short: String = text.chars().take(most.saturating_sub(1)).collect();
+    let mut short: String = text.chars().take(max.saturating_sub(1)).collect();
     short.push('…');
     short
 }

@@ -9,13 +9,13 @@ use crate::settings::{Planned, Scheduled, Settings};
 struct Rule<F> {
     fails: F,
     runs: usize,
-    most: usize,
+    max: usize,
 }
 
 impl<F: Fn(&Case) -> bool> Runner for Rule<F> {
     fn fail(&mut self, cases: &[Case], _: bool) -> Result<Vec<bool>, Stop> {
         self.runs += cases.len();
-        if self.runs > self.most { Err(Stop::Time) } else { Ok(cases.iter().map(&self.fails).collect()) }
+        if self.runs > self.max { Err(Stop::Time) } else { Ok(cases.iter().map(&self.fails).collect()) }
     }
 }
 
@@ -46,8 +46,8 @@ fn has(case: &Case, value: i64) -> bool {
     case.events.iter().any(|event| matches!(event, Event::Request(request) if request.call == Call::Add(value)))
 }
 
-fn search(fails: impl Fn(&Case) -> bool, most: usize) -> (Smallest, usize) {
-    let mut rule = Rule { fails, runs: 0, most };
+fn search(fails: impl Fn(&Case) -> bool, max: usize) -> (Smallest, usize) {
+    let mut rule = Rule { fails, runs: 0, max };
     let found = smallest(long(), &mut rule).unwrap();
     assert!((rule.fails)(&found.case), "{:?}", lines(&found.case));
     (found, rule.runs)

@@ -10,10 +10,10 @@ use rumormill_sim::rewrite;
 /// Returns a node's next peer message, in the compact form and as a JSON line.
 pub(super) fn poll(node: &mut Node<Heap>, now: Now) -> Option<(Vec<u8>, Vec<u8>)> {
     node.next_peer()?;
-    let most = node.config().max_message_bytes;
+    let max = node.config().max_message_bytes;
     let mut message = Vec::new();
     // A `Vec` is never full.
-    let to = node.poll_compact(now, most, &mut message).ok()??;
+    let to = node.poll_compact(now, max, &mut message).ok()??;
     let line = as_line(node.member()?, to, &message)?;
     Some((message, line))
 }

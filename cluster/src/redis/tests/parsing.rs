@@ -30,11 +30,11 @@ proptest! {
         commands in prop::collection::vec((prop::collection::vec(prop::collection::vec(any::<u8>(), 0..12), 1..5), any::<bool>()), 0..6),
         read_bytes in 1..80_usize,
     ) {
-        let spell = |(command, is_inline): &(Command, bool)| match is_inline {
+        let encode = |(command, is_inline): &(Command, bool)| match is_inline {
             true => (command.iter().map(|it| format!(" \"{}\"", it.escape_ascii())).collect::<String>() + "\r\n").into_bytes(),
             false => encode(&command.iter().map(Vec::as_slice).collect::<Vec<_>>()),
         };
-        let input: Vec<_> = commands.iter().flat_map(spell).collect();
+        let input: Vec<_> = commands.iter().flat_map(encode).collect();
         prop_assert_eq!(parse(&input, read_bytes, true), (commands.into_iter().map(|(it, _)| it).collect(), None));
     }
 

@@ -44,7 +44,7 @@ pub struct Expiry<S: Storage> {
     last_scan: Instant,
 }
 
-names_itself!(impl[S: Storage] Expiry<S>, "Expiry");
+opaque_debug!(impl[S: Storage] Expiry<S>, "Expiry");
 
 impl<S: Storage> Expiry<S> {
     /// Creates an empty table for a member with these limits.
@@ -148,8 +148,8 @@ impl<S: Product> Engine<S> {
 
     /// Deletes the key in a slot if its value still has the timestamp `stamp_us`. Returns false if a retry is needed.
     fn delete_expired(&mut self, at: u32, stamp_us: u64, now: Instant) -> bool {
-        let mut lent = self.scratch.lend();
-        let [buffer, ..] = lent.as_mut();
+        let mut borrowed = self.scratch.lend();
+        let [buffer, ..] = borrowed.as_mut();
         buffer.clear();
         let held = |map: &LwwMap<S>| map.slot(at).is_some_and(|slot| slot.1.is_some() && slot.2 == stamp_us);
         let map = &self.replica.store.map;
@@ -163,7 +163,7 @@ impl<S: Product> Engine<S> {
             // The deletion may be rejected or staged, so the slot is checked again below.
             let _ = self.change(&Change::Entry(LwwMap::<S>::delete(key, stamp_us)), now);
         }
-        self.scratch.give_back(lent);
+        self.scratch.give_back(borrowed);
         !held(&self.replica.store.map)
     }
 }

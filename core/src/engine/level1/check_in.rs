@@ -158,13 +158,13 @@ impl<S: Product> Context<'_, S> {
             self.ask_members();
         }
         self.state.check_in.round = Some(round);
-        let attendances = || self.state.peers.all().iter().map(|peer| peer.attendance);
-        if !attendances().all(|attendance| attendance.has_confirmed || attendance.is_unreachable()) {
+        let check_ins = || self.state.peers.all().iter().map(|peer| peer.check_in);
+        if !check_ins().all(|check_in| check_in.has_confirmed || check_in.is_unreachable()) {
             return;
         }
         let is_durable = round.staged_index <= self.replica.commit_index();
         if is_durable && self.state.check_in.target.is_reached(&self.replica.causality.rows) {
-            let by_all = attendances().all(|attendance| attendance.has_confirmed);
+            let by_all = check_ins().all(|check_in| check_in.has_confirmed);
             self.end_round(Confirmed { by_all, ..round.covers });
             return;
         }
@@ -187,16 +187,16 @@ impl<S: Product> Context<'_, S> {
             // Cannot fail: the snapshot has capacity for every row.
             let _ = check_in.snapshot.push((id, row.frontier));
         }
-        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.attendance.has_confirmed = false);
+        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.check_in.has_confirmed = false);
     }
 
     fn ask_members(&mut self) {
         let check_in = &mut self.state.check_in;
-        for peer in self.state.peers.all_mut().iter_mut().filter(|peer| !peer.attendance.has_confirmed) {
-            let attendance = &mut peer.attendance;
-            attendance.unanswered = attendance.unanswered.saturating_add(1);
-            if attendance.unanswered > UNREACHABLE_AFTER && !attendance.is_unreachable() {
-                (attendance.unreachable_since, check_in.is_shared_current) = (Some(self.now), false);
+        for peer in self.state.peers.all_mut().iter_mut().filter(|peer| !peer.check_in.has_confirmed) {
+            let state = &mut peer.check_in;
+            state.unanswered = state.unanswered.saturating_add(1);
+            if state.unanswered > UNREACHABLE_AFTER && !state.is_unreachable() {
+                (state.unreachable_since, check_in.is_shared_current) = (Some(self.now), false);
             }
             self.state.outbox.push(peer.node, ProbeKind::CheckIn, check_in.id);
         }
@@ -223,10 +223,10 @@ impl<S: Product> Context<'_, S> {
     }
 
     /// Marks a member as reachable. Called for any message from it.
-    pub(super) fn note_attendance(&mut self, from: NodeIndex) {
-        let Some(attendance) = self.state.peers.get_mut(from).map(|peer| &mut peer.attendance) else { return };
-        attendance.unanswered = 0;
-        if attendance.unreachable_since.take().is_some() {
+    pub(super) fn note_reachable(&mut self, from: NodeIndex) {
+        let Some(check_in) = self.state.peers.get_mut(from).map(|peer| &mut peer.check_in) else { return };
+        check_in.unanswered = 0;
+        if check_in.unreachable_since.take().is_some() {
             self.gossip.reset_window(from, self.now);
             self.restart_check_in();
         }
@@ -236,7 +236,7 @@ impl<S: Product> Context<'_, S> {
     /// renewal whose successor lies beyond the vector that the member has confirmed.
     pub(super) fn distrust_confirmation(&mut self, from: NodeIndex) {
         if let Some(peer) = self.state.peers.get_mut(from) {
-            peer.attendance.has_confirmed = false;
+            peer.check_in.has_confirmed = false;
         }
     }
 
@@ -248,8 +248,8 @@ impl<S: Product> Context<'_, S> {
             let staged_index = self.replica.staged_index();
             // A repeated request keeps its original index. Otherwise, under constant writes, a slow disk would never
             // catch up.
-            peer.attendance.deferred =
-                peer.attendance.deferred.filter(|(open, _)| *open == id).or(Some((id, staged_index)));
+            peer.check_in.deferred =
+                peer.check_in.deferred.filter(|(open, _)| *open == id).or(Some((id, staged_index)));
             self.send_deferred();
         }
     }
@@ -257,9 +257,9 @@ impl<S: Product> Context<'_, S> {
     fn send_deferred(&mut self) {
         let commit_index = self.replica.commit_index();
         for peer in self.state.peers.all_mut() {
-            if let Some((id, _)) = peer.attendance.deferred.take_if(|(_, index)| *index <= commit_index) {
+            if let Some((id, _)) = peer.check_in.deferred.take_if(|(_, index)| *index <= commit_index) {
                 self.state.outbox.push(peer.node, ProbeKind::Confirm, id);
-            } else if peer.attendance.deferred.is_some() {
+            } else if peer.check_in.deferred.is_some() {
                 let poll_at = &mut self.state.check_in.poll_at;
                 *poll_at = self.now.plus_ms(POLL_MS).min(*poll_at);
             }
@@ -274,7 +274,7 @@ impl<S: Product> Context<'_, S> {
             && check_in.target.extend(&self.replica.causality, lists)
             && let Some(peer) = self.state.peers.get_mut(from)
         {
-            peer.attendance.has_confirmed = true;
+            peer.check_in.has_confirmed = true;
             check_in.poll_at = self.now;
             if self.replica.store.map.is_level_2() && !self.outages_continue(from, lists) {
                 self.state.check_in.is_shared_current = false;

@@ -52,9 +52,9 @@ impl<S: Product> Context<'_, S> {
         }
     }
 
-    /// Whether a step has freed its share of strings since the map had `text_room` bytes left.
-    pub(super) fn has_freed_batch(&self, text_room: usize) -> bool {
-        self.replica.store.map.text_room().saturating_sub(text_room) >= BATCH_BYTES
+    /// Whether a step has freed its share of strings since the map had `free_text_bytes` bytes left.
+    pub(super) fn has_freed_batch(&self, free_text_bytes: usize) -> bool {
+        self.replica.store.map.text_room().saturating_sub(free_text_bytes) >= BATCH_BYTES
     }
 
     fn expire_next(&mut self) -> bool {
@@ -130,7 +130,7 @@ impl<S: Product> Context<'_, S> {
         }
         self.replica.store.map.free_dead(&self.replica.causality, at);
         #[cfg(feature = "alloc")]
-        self.replica.store.map.drop_lent();
+        self.replica.store.map.clear_text_cache();
         if let Some(((range, anchor), holes)) = hole.zip(self.replica.store.map.holes_mut()) {
             holes.open(range, anchor);
         }
@@ -182,9 +182,9 @@ impl<S: Product> Context<'_, S> {
     pub(super) fn purge(&mut self) {
         let Some(confirmed) = self.state.check_in.confirmed.or_else(|| self.unconfirmed()) else { return };
         let purges_tombstones = confirmed.by_all || self.is_settled();
-        let text_room = self.replica.store.map.text_room();
+        let free_text_bytes = self.replica.store.map.text_room();
         for _ in 0..BATCH_SIZE {
-            if self.has_freed_batch(text_room) {
+            if self.has_freed_batch(free_text_bytes) {
                 return;
             }
             let is_purged = purges_tombstones && self.purge_tombstone(confirmed.era);
@@ -283,9 +283,9 @@ impl<S: Product> Engine<S> {
             return false;
         }
         let Some(mut cx) = self.context(now) else { return false };
-        let most = 1 << attempt.min(BATCH_SIZE.ilog2());
+        let max = 1 << attempt.min(BATCH_SIZE.ilog2());
         let needs_string_space = cx.replica.store.map.needs_string_space(full);
-        (0..most).take_while(|_| cx.evict(needs_string_space)).count() > 0
+        (0..max).take_while(|_| cx.evict(needs_string_space)).count() > 0
     }
 
     /// Makes a change, and evicts dead entries for as long as it is refused for lack of space.

@@ -23,15 +23,15 @@ impl CheckInState {
     }
 }
 
-/// Tracks whether this node needs a pass with one peer. Debts are identified by their numbers.
+/// Tracks whether this node needs a pass with one peer. Tasks are identified by their numbers.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Debt {
-    /// The latest debt that only a pass with this peer can pay.
+pub(super) struct ResyncState {
+    /// The latest task that only a pass with this peer can complete.
     pub(super) due: u64,
-    /// Debts up to this number are paid with this peer, by a completed pass or by an equal digest.
-    pub(super) paid: u64,
+    /// Tasks up to this number are completed with this peer, by a finished pass or by an equal digest.
+    pub(super) completed: u64,
     /// This peer's `due` and `Resync::due` at the time when this node caught up with the peer. The node is not ready
-    /// until both are paid.
+    /// until both are completed.
     pub(super) required: Option<(u64, u64)>,
     /// Whether the peer was heard since it last failed to answer.
     pub(super) is_reachable: bool,
@@ -43,7 +43,7 @@ pub(super) struct Debt {
     pub(super) stuck: Option<Stuck>,
 }
 
-impl Debt {
+impl ResyncState {
     pub(super) fn is_full_pass_due(&self, now: Instant) -> bool {
         self.is_reachable && self.full_pass_at.is_some_and(|at| at <= now)
     }
@@ -55,21 +55,21 @@ pub(super) struct Stuck {
     /// This node's digest, unchanged since the time in `since`.
     pub(super) sum: Sum,
     pub(super) since: Instant,
-    /// The debt recorded for this mismatch, once it has lasted `STUCK_PASS_AFTER_MS`.
-    pub(super) debt: Option<u64>,
+    /// The task recorded for this mismatch, once it has lasted `STUCK_PASS_AFTER_MS`.
+    pub(super) task: Option<u64>,
 }
 
-impl Debt {
+impl ResyncState {
     /// What remains when the peer restarts.
     pub(super) fn carried_over(self) -> Self {
-        Self { due: self.due, paid: self.paid, ..Self::default() }
+        Self { due: self.due, completed: self.completed, ..Self::default() }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer {
     pub(super) node: NodeIndex,
-    /// The incarnation that the other fields describe. When the peer restarts, all but `debt` and its clock are reset.
+    /// The incarnation that the other fields describe. When the peer restarts, all but `resync` and its clock are reset.
     incarnation: Option<u64>,
     /// The highest feature level that the peer supports; `None` until it was heard.
     pub(super) level: Option<u8>,
@@ -77,8 +77,8 @@ pub(super) struct Peer {
     pub(super) greeted_at: Option<Instant>,
     /// The peer's wall clock minus this node's monotonic clock.
     pub(super) wall_offset_us: Option<i64>,
-    pub(super) attendance: CheckInState,
-    pub(super) debt: Debt,
+    pub(super) check_in: CheckInState,
+    pub(super) resync: ResyncState,
     /// Whether holes wait for this node to catch up with the peer.
     pub(super) has_skipped: bool,
     /// Whether this node has caught up with the peer since its last suspension; `None` until the peer is heard.
@@ -93,7 +93,7 @@ pub(super) struct Peer {
     pub(super) required_inquiry: u64,
     /// The last inquiry in which the peer has answered for all holes.
     pub(super) answered_inquiry: u64,
-    /// The debt and the inquiry that complete the repair which the driver has requested.
+    /// The task and the inquiry that complete the repair which the driver has requested.
     pub(super) repair: Option<(u64, u64)>,
     /// A hash of the outages in the peer's last confirmation; `None` if they did not include all of this node's.
     pub(super) outages: Option<u64>,
@@ -107,8 +107,8 @@ impl Peer {
             level: None,
             greeted_at: None,
             wall_offset_us: None,
-            attendance: CheckInState::default(),
-            debt: Debt::default(),
+            check_in: CheckInState::default(),
+            resync: ResyncState::default(),
             has_skipped: false,
             has_sent_renewals: None,
             is_asked: false,
@@ -148,8 +148,8 @@ impl<S: Storage> Peers<S> {
                 self.peers[kept] = if incarnation == peer.incarnation {
                     peer
                 } else {
-                    let (debt, wall_offset_us) = (peer.debt.carried_over(), peer.wall_offset_us);
-                    Peer { debt, wall_offset_us, ..Peer::new(peer.node, incarnation) }
+                    let (resync, wall_offset_us) = (peer.resync.carried_over(), peer.wall_offset_us);
+                    Peer { resync, wall_offset_us, ..Peer::new(peer.node, incarnation) }
                 };
                 kept += 1;
             }

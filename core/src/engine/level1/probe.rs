@@ -13,7 +13,7 @@ use crate::output::{Sink, SinkFull};
 use crate::replicated::Product;
 use crate::storage::{Buf, Limits, Storage};
 use crate::time::Now;
-use crate::wire::gossip::{Form, Lists, Received, Room, Writer};
+use crate::wire::gossip::{Form, Lists, Received, SizeLimit, Writer};
 use crate::wire::{Kind, Out};
 
 /// Maximum number of ranges in all responses that wait to be sent.
@@ -93,7 +93,7 @@ impl<S: Product> Context<'_, S> {
             }
             ProbeKind::Confirm => self.handle_confirm(from, id, &message.lists),
             ProbeKind::Holdings => {
-                let mut is_certain = !self.has_debts();
+                let mut is_certain = !self.needs_resync();
                 let (outbox, replica) = (&mut self.state.outbox, &*self.replica);
                 let (start, mut budget) = (outbox.ranges.len(), 2 * PAGE_ENTRIES);
                 let is_whole = ranges(causality, &message.lists, |held| {
@@ -187,7 +187,7 @@ impl<S: Product> Engine<S> {
     pub(in crate::engine) fn write_probe<W: Sink, F: Form>(
         &mut self,
         now: Now,
-        room: Room<F>,
+        size_limit: SizeLimit<F>,
         head: &[u8],
         number: u64,
         sink: &mut W,
@@ -204,9 +204,14 @@ impl<S: Product> Engine<S> {
         };
         let is_large = queued.probe.kind == ProbeKind::Fates && self.has_large_entries();
         let huge_bytes = is_large.then(|| self.huge_entry_bytes());
-        let room = if let Some(bytes) = huge_bytes { room.with_large_entry().with_entry_bytes(bytes) } else { room };
+        let size_limit = if let Some(bytes) = huge_bytes {
+            size_limit.with_large_entry().with_entry_bytes(bytes)
+        } else {
+            size_limit
+        };
         let mut out = Out::new(sink);
-        let mut writer = Writer::new(&mut out, room, head, self.replica.causality.members.id(queued.to), Kind::Gossip);
+        let mut writer =
+            Writer::new(&mut out, size_limit, head, self.replica.causality.members.id(queued.to), Kind::Gossip);
         writer.header(&header, None);
         if let Some(mut cx) = self.context(now.at) {
             header.full = cx.write_lists(&queued, huge_bytes, &mut writer);

@@ -5,10 +5,10 @@
 //! that superseded these values, and then frees the values that remain. A response stays true forever, so lost, late
 //! and half-finished passes do no harm.
 //!
-//! A *debt* records that this node may have missed a deletion and needs a pass. Debts are numbered in order. A
-//! completed pass *pays* (clears) the debts that existed when it started.
+//! A *task* records that this node may have missed a deletion and needs a pass. Tasks are numbered in order. A
+//! finished pass completes the tasks that existed when it started.
 
-use super::peers::{Debt, Peer, Stuck};
+use super::peers::{Peer, ResyncState, Stuck};
 use super::ranges::{Cursor, PAGE_RANGES, Target, find_row, ranges};
 use super::{BATCH_SIZE, Context, Engine, NEVER};
 use crate::causality::{Dot, Range, Sum};
@@ -62,14 +62,14 @@ enum Phase {
 #[derive(Clone, Copy, Debug)]
 struct Pass {
     source: NodeIndex,
-    pays: u64,
+    completes: u64,
     phase: Phase,
     cursor: Cursor,
     /// Where the page after this one starts.
     next: Cursor,
     /// This node refuses the source's entries, so the pass frees dead values without catching up first.
     is_full: bool,
-    /// True while no response has shown that the source has debts of its own, or has yet to incur this node's.
+    /// True while no response has shown that the source has tasks of its own, or has yet to record this node's.
     is_clean: bool,
     /// The share of the store that the pass has freed.
     freed: f64,
@@ -77,13 +77,13 @@ struct Pass {
 
 #[derive(Clone)]
 pub(super) struct Resync<S: Storage> {
-    /// The number of the latest debt.
+    /// The number of the latest task.
     latest: u64,
-    /// `due` is the latest debt that is not tied to one peer. Such debts up to `paid` were paid by a pass with a source
-    /// that had no debts, or by convergence.
+    /// `due` is the latest task that is not tied to one peer. Such tasks up to `completed` were completed by a pass with a source
+    /// that had no tasks, or by convergence.
     due: u64,
-    paid: u64,
-    /// For each row, the last skipped dot that has caused an unpaid debt.
+    completed: u64,
+    /// For each row, the last skipped dot that has caused a pending task.
     missed: S::Changing<Dot>,
     pass: Option<Pass>,
     dead: S::Changing<Range>,
@@ -100,7 +100,7 @@ impl<S: Storage> Resync<S> {
         Self {
             latest: 0,
             due: 0,
-            paid: 0,
+            completed: 0,
             missed: S::Changing::with_limit(MISSED_ROWS_MAX),
             pass: None,
             dead: S::Changing::with_limit(PAGE_RANGES),
@@ -116,38 +116,38 @@ impl<S: Storage> Resync<S> {
         self.wake_at
     }
 
-    /// Schedules a check for due passes after debts or peers have changed. A running pass keeps its own timer.
+    /// Schedules a check for due passes after tasks or peers have changed. A running pass keeps its own timer.
     pub(super) fn wake(&mut self, now: Instant) {
         if self.pass.is_none() {
             self.wake_at = now;
         }
     }
 
-    pub(super) fn owe(&mut self, debt: &mut Debt, now: Instant) {
+    pub(super) fn add_task(&mut self, with_peer: &mut ResyncState, now: Instant) {
         self.latest += 1;
-        debt.due = self.latest;
+        with_peer.due = self.latest;
         self.wake(now);
     }
 
-    /// Records a debt that is not tied to one peer. One pass pays it if the source has no debts of its own. Otherwise a
+    /// Records a task that is not tied to one peer. One pass completes it if the source has no tasks of its own. Otherwise a
     /// pass with every reachable peer is needed.
-    pub(super) fn owe_any_peer(&mut self, now: Instant) {
+    pub(super) fn add_task_for_any_peer(&mut self, now: Instant) {
         self.latest += 1;
         self.due = self.latest;
         self.wake(now);
     }
 
-    fn is_paid(&self, debt: &Debt, (own, any): (u64, u64)) -> bool {
-        debt.paid >= own && debt.paid.max(self.paid) >= any
+    fn is_completed(&self, with_peer: &ResyncState, (own, any): (u64, u64)) -> bool {
+        with_peer.completed >= own && with_peer.completed.max(self.completed) >= any
     }
 
-    fn is_owed(&self, debt: &Debt) -> bool {
-        debt.is_reachable && !self.is_paid(debt, (debt.due, self.due))
+    fn is_pending(&self, with_peer: &ResyncState) -> bool {
+        with_peer.is_reachable && !self.is_completed(with_peer, (with_peer.due, self.due))
     }
 
-    /// Whether this node has paid the debts that it had when it caught up with `peer`.
+    /// Whether this node has completed the tasks that it had when it caught up with `peer`.
     pub(super) fn is_synced(&self, peer: &Peer) -> bool {
-        peer.debt.required.is_some_and(|required| self.is_paid(&peer.debt, required))
+        peer.resync.required.is_some_and(|required| self.is_completed(&peer.resync, required))
     }
 
     /// The page that request `id` has to list; `None` if the request is obsolete.
@@ -170,21 +170,21 @@ impl<S: Product> Context<'_, S> {
     }
 
     /// Whether this node may itself store values that were deleted.
-    pub(super) fn has_debts(&self) -> bool {
-        self.state.peers.all().iter().any(|peer| self.state.resync.is_owed(&peer.debt))
+    pub(super) fn needs_resync(&self) -> bool {
+        self.state.peers.all().iter().any(|peer| self.state.resync.is_pending(&peer.resync))
     }
 
-    /// The latest debt that an equal digest pays. A digest omits hidden values, which a renewal can make visible again.
-    fn paid_by_digest(&self) -> u64 {
+    /// The latest task that an equal digest completes. A digest omits hidden values, which a renewal can make visible again.
+    fn completed_by_digest(&self) -> u64 {
         if self.replica.store.map.hidden() == 0 { self.state.resync.latest } else { 0 }
     }
 
     /// Marks a peer as reachable after a level 1 message from it.
     pub(super) fn note_heard(&mut self, from: NodeIndex) {
-        self.note_attendance(from);
+        self.note_reachable(from);
         self.state.inquiry.note_heard(from);
         let resync = &mut self.state.resync;
-        if self.state.peers.get_mut(from).is_some_and(|peer| !core::mem::replace(&mut peer.debt.is_reachable, true)) {
+        if self.state.peers.get_mut(from).is_some_and(|peer| !core::mem::replace(&mut peer.resync.is_reachable, true)) {
             resync.wake(self.now);
         }
         if let Some(Pass { phase: Phase::Asking { silent, .. }, .. }) =
@@ -197,33 +197,34 @@ impl<S: Product> Context<'_, S> {
     /// Compares a peer's digest with this node's after its entries were merged. Returns whether a repair may start.
     pub(super) fn compare(&mut self, from: NodeIndex, theirs: Sum, is_behind: bool) -> bool {
         let (ours, scrub_ms, now) = (self.replica.sum(), self.interval_ms(SCRUB_AFTER_MS), self.now);
-        let (paid, resync) = (self.paid_by_digest(), &mut self.state.resync);
-        let Some(debt) = self.state.peers.get_mut(from).map(|peer| &mut peer.debt) else { return false };
+        let (completed, resync) = (self.completed_by_digest(), &mut self.state.resync);
+        let Some(with_peer) = self.state.peers.get_mut(from).map(|peer| &mut peer.resync) else { return false };
         if !is_behind {
-            debt.full_pass_at = None;
+            with_peer.full_pass_at = None;
         }
         if theirs == ours {
-            (debt.paid, debt.differs_since, debt.stuck) = (debt.paid.max(paid), None, None);
+            (with_peer.completed, with_peer.differs_since, with_peer.stuck) =
+                (with_peer.completed.max(completed), None, None);
             return false;
         }
         // A node that has evicted a tombstone can accept an older concurrent write that other nodes reject. No message
         // reports this, so a lasting difference triggers a pass.
-        if now.ms_since(*debt.differs_since.get_or_insert(now)) >= scrub_ms && resync.next_scrub_at <= now {
-            (debt.differs_since, resync.next_scrub_at) = (None, now.plus_ms(scrub_ms));
-            resync.owe(debt, now);
+        if now.ms_since(*with_peer.differs_since.get_or_insert(now)) >= scrub_ms && resync.next_scrub_at <= now {
+            (with_peer.differs_since, resync.next_scrub_at) = (None, now.plus_ms(scrub_ms));
+            resync.add_task(with_peer, now);
         }
         if theirs.vector != ours.vector {
-            debt.stuck = None;
+            with_peer.stuck = None;
             return false;
         }
         let mut stuck =
-            debt.stuck.filter(|stuck| stuck.sum == ours).unwrap_or(Stuck { sum: ours, since: now, debt: None });
-        if stuck.debt.is_none() && now.ms_since(stuck.since) >= STUCK_PASS_AFTER_MS {
-            resync.owe(debt, now);
-            stuck.debt = Some(debt.due);
+            with_peer.stuck.filter(|stuck| stuck.sum == ours).unwrap_or(Stuck { sum: ours, since: now, task: None });
+        if stuck.task.is_none() && now.ms_since(stuck.since) >= STUCK_PASS_AFTER_MS {
+            resync.add_task(with_peer, now);
+            stuck.task = Some(with_peer.due);
         }
-        debt.stuck = Some(stuck);
-        stuck.debt.is_some_and(|due| debt.paid >= due) && now.ms_since(stuck.since) >= STUCK_REPAIR_AFTER_MS
+        with_peer.stuck = Some(stuck);
+        stuck.task.is_some_and(|due| with_peer.completed >= due) && now.ms_since(stuck.since) >= STUCK_REPAIR_AFTER_MS
     }
 
     /// Once this node has caught up with a peer, records what has to complete before the node is ready.
@@ -232,10 +233,10 @@ impl<S: Product> Context<'_, S> {
             if self.state.inquiry.is_pending(&self.replica.store.map) { self.state.inquiry.next_number() } else { 0 };
         let resync = &mut self.state.resync;
         if let Some(peer) = self.state.peers.get_mut(from)
-            && peer.debt.required.is_none()
+            && peer.resync.required.is_none()
             && self.gossip.has_caught_up(from)
         {
-            (peer.debt.required, peer.required_inquiry) = (Some((peer.debt.due, resync.due)), inquiry);
+            (peer.resync.required, peer.required_inquiry) = (Some((peer.resync.due, resync.due)), inquiry);
             resync.wake(self.now);
         }
     }
@@ -253,36 +254,45 @@ impl<S: Product> Context<'_, S> {
 
     /// Starts the most urgent pass that is due, or sets the timer for it.
     fn start_pass(&mut self) {
-        let (is_settled, paid) = (self.is_settled(), self.paid_by_digest());
+        let (is_settled, completed) = (self.is_settled(), self.completed_by_digest());
         for at in 0..self.state.peers.all().len() {
             if self.agrees(self.state.peers.all()[at].node) {
-                let debt = &mut self.state.peers.all_mut()[at].debt;
-                (debt.paid, debt.full_pass_at) = (debt.paid.max(paid), None);
+                let with_peer = &mut self.state.peers.all_mut()[at].resync;
+                (with_peer.completed, with_peer.full_pass_at) = (with_peer.completed.max(completed), None);
             }
         }
         let (resync, peers) = (&mut self.state.resync, self.state.peers.all_mut());
         if is_settled {
-            resync.paid = resync.paid.max(paid);
+            resync.completed = resync.completed.max(completed);
         }
         let due_at = |peer: &Peer| {
-            let is_urgent = peer.debt.required.is_some() && !resync.is_synced(peer);
-            let for_debt = resync.is_owed(&peer.debt).then_some(if is_urgent { self.now } else { resync.next_pass_at });
-            for_debt.into_iter().chain(peer.debt.full_pass_at.filter(|_| peer.debt.is_reachable)).min()
+            let is_urgent = peer.resync.required.is_some() && !resync.is_synced(peer);
+            let for_task =
+                resync.is_pending(&peer.resync).then_some(if is_urgent { self.now } else { resync.next_pass_at });
+            for_task.into_iter().chain(peer.resync.full_pass_at.filter(|_| peer.resync.is_reachable)).min()
         };
         let in_turn = (0..peers.len()).map(|step| (resync.turn + step) % peers.len());
         let first = in_turn
             .filter_map(|at| Some((due_at(&peers[at])?.max(self.now), at)))
-            .min_by_key(|(due, at)| (*due, !peers[*at].debt.is_full_pass_due(self.now)));
+            .min_by_key(|(due, at)| (*due, !peers[*at].resync.is_full_pass_due(self.now)));
         resync.wake_at = first.map_or(NEVER, |(due, _)| due);
-        if resync.paid == resync.latest {
+        if resync.completed == resync.latest {
             resync.missed.clear();
         }
         let Some((_, at)) = first.filter(|(due, _)| *due <= self.now) else { return };
         resync.turn = at + 1;
-        let (source, is_full) = (peers[at].node, peers[at].debt.full_pass_at.is_some());
+        let (source, is_full) = (peers[at].node, peers[at].resync.full_pass_at.is_some());
         let (cursor, phase) = (if is_full { Cursor::FIRST } else { Cursor::Start }, Phase::Freeing { next: 0 });
-        let pass =
-            Pass { source, pays: resync.latest, phase, cursor, next: cursor, is_full, is_clean: !is_full, freed: 0.0 };
+        let pass = Pass {
+            source,
+            completes: resync.latest,
+            phase,
+            cursor,
+            next: cursor,
+            is_full,
+            is_clean: !is_full,
+            freed: 0.0,
+        };
         self.state.resync.pass = Some(self.ask(pass, 0, 0));
     }
 
@@ -295,16 +305,18 @@ impl<S: Product> Context<'_, S> {
 
     /// Takes the next step of a pass whose timer has fired. Returns `None` when the pass is over.
     fn advance_pass(&mut self, mut pass: Pass) -> Option<Pass> {
-        let debt = &mut self.state.peers.get_mut(pass.source)?.debt;
-        if debt.paid >= pass.pays && !pass.is_full {
+        let with_peer = &mut self.state.peers.get_mut(pass.source)?.resync;
+        if with_peer.completed >= pass.completes && !pass.is_full {
             // The source has shown an equal digest meanwhile.
             return None;
         }
         match pass.phase {
             // A full node can neither catch up nor learn new rows, so this pass yields to one that does not wait.
-            Phase::Asking { .. } | Phase::CatchingUp { .. } if !pass.is_full && debt.full_pass_at.is_some() => None,
+            Phase::Asking { .. } | Phase::CatchingUp { .. } if !pass.is_full && with_peer.full_pass_at.is_some() => {
+                None
+            }
             Phase::Asking { attempts, silent, .. } if silent >= SILENT_ATTEMPTS || attempts >= ATTEMPTS_MAX => {
-                debt.is_reachable = false;
+                with_peer.is_reachable = false;
                 None
             }
             Phase::Asking { attempts, silent, .. } => Some(self.ask(pass, attempts, silent)),
@@ -313,7 +325,7 @@ impl<S: Product> Context<'_, S> {
             }
             Phase::CatchingUp { until } if until <= self.now => {
                 // The missing dots may be those of another peer, which this node refuses.
-                let is_full = self.state.peers.all().iter().any(|peer| peer.debt.is_full_pass_due(self.now));
+                let is_full = self.state.peers.all().iter().any(|peer| peer.resync.is_full_pass_due(self.now));
                 (!is_full).then(|| self.ask(pass, 0, 0))
             }
             Phase::CatchingUp { .. } => {
@@ -334,9 +346,9 @@ impl<S: Product> Context<'_, S> {
     /// Frees a batch of values in the dead ranges. Returns the range to continue with, if any.
     fn free_dead(&mut self, mut next: usize, pass: &mut Pass) -> Option<usize> {
         self.state.resync.wake_at = self.now;
-        let text_room = self.replica.store.map.text_room();
+        let free_text_bytes = self.replica.store.map.text_room();
         for _ in 0..BATCH_SIZE {
-            if self.has_freed_batch(text_room) {
+            if self.has_freed_batch(free_text_bytes) {
                 break;
             }
             let Range { row, after, last } = *self.state.resync.dead.get(next)?;
@@ -366,17 +378,17 @@ impl<S: Product> Context<'_, S> {
     fn end_pass(&mut self, pass: &Pass) {
         let [pause_ms, full_ms] = [PASS_INTERVAL_MS, FULL_INTERVAL_MS].map(|base_ms| self.interval_ms(base_ms));
         let resync = &mut self.state.resync;
-        if let Some(debt) = self.state.peers.get_mut(pass.source).map(|peer| &mut peer.debt) {
-            debt.paid = debt.paid.max(pass.pays);
-            debt.full_pass_at = debt.full_pass_at.map(|_| self.now.plus_ms(full_ms));
-            debt.defers_until = debt.defers_until.min(Some(self.now.plus_ms(DEFER_MS)));
+        if let Some(with_peer) = self.state.peers.get_mut(pass.source).map(|peer| &mut peer.resync) {
+            with_peer.completed = with_peer.completed.max(pass.completes);
+            with_peer.full_pass_at = with_peer.full_pass_at.map(|_| self.now.plus_ms(full_ms));
+            with_peer.defers_until = with_peer.defers_until.min(Some(self.now.plus_ms(DEFER_MS)));
         }
         if pass.freed >= STALE_SHARE {
             // A busy cache can fill the store again before this node has caught up.
-            self.state.peers.all_mut().iter_mut().for_each(|peer| peer.debt.full_pass_at = None);
+            self.state.peers.all_mut().iter_mut().for_each(|peer| peer.resync.full_pass_at = None);
         }
         if pass.is_clean {
-            resync.paid = resync.paid.max(pass.pays);
+            resync.completed = resync.completed.max(pass.completes);
         }
         resync.next_pass_at = self.now.plus_ms(pause_ms);
         self.state.stats.resyncs += 1;
@@ -401,7 +413,7 @@ impl<S: Product> Context<'_, S> {
             let last = resync.dead.last().map(|range| Cursor::After(Dot { row: range.row, seq: range.last }));
             pass.next = last.unwrap_or(pass.cursor);
         }
-        // A source that has not received the skips either has no debt yet, although it may store the same dead values.
+        // A source that has not received the skips either has no task yet, although it may store the same dead values.
         let has_seen = |dot: &Dot| {
             message
                 .lists
@@ -425,7 +437,7 @@ impl<S: Product> Context<'_, S> {
 }
 
 impl<S: Product> Engine<S> {
-    /// Records a debt because a peer skipped new dots at or below its horizon. They may include a deletion whose
+    /// Records a task because a peer skipped new dots at or below its horizon. They may include a deletion whose
     /// tombstone the peer has freed.
     #[cold]
     pub(in crate::engine) fn missed_deletion(&mut self, from: NodeIndex, last: Dot, now: Instant) {
@@ -436,10 +448,10 @@ impl<S: Product> Engine<S> {
             // For further rows, the scrub remains.
             None => _ = cx.state.resync.missed.push(last),
         }
-        // The debt is also recorded for all peers, in case this one does not respond.
-        cx.state.resync.owe_any_peer(now);
+        // The task is also recorded for all peers, in case this one does not respond.
+        cx.state.resync.add_task_for_any_peer(now);
         if let Some(peer) = cx.state.peers.get_mut(from) {
-            peer.debt.due = cx.state.resync.latest;
+            peer.resync.due = cx.state.resync.latest;
         }
     }
 
@@ -451,17 +463,18 @@ impl<S: Product> Engine<S> {
         let is_full = matches!(why, Refused::Full(Bound::Keys(_) | Bound::StoreText(_)));
         let is_deferred = self.context(now).and_then(|cx| {
             let peer = cx.state.peers.get(from)?;
-            if peer.debt.full_pass_at.is_none() {
+            if peer.resync.full_pass_at.is_none() {
                 // The store may be full only because staged writes reserve space. The peer then gets time to retry.
-                let is_stale = is_full && cx.replica.staged() == 0 && (cx.has_debts() || peer.debt.required.is_none());
+                let is_stale =
+                    is_full && cx.replica.staged() == 0 && (cx.needs_resync() || peer.resync.required.is_none());
                 let defers_until = is_stale.then(|| now.plus_ms(cx.interval_ms(FULL_INTERVAL_MS)));
-                let debt = &mut cx.state.peers.get_mut(from)?.debt;
-                debt.full_pass_at = Some(now.plus_ms(if is_stale { 0 } else { PASS_INTERVAL_MS }));
-                debt.defers_until = defers_until;
+                let with_peer = &mut cx.state.peers.get_mut(from)?.resync;
+                with_peer.full_pass_at = Some(now.plus_ms(if is_stale { 0 } else { PASS_INTERVAL_MS }));
+                with_peer.defers_until = defers_until;
                 cx.state.resync.pass.take_if(|pass| is_stale && !pass.is_full);
                 cx.state.resync.wake(now);
             }
-            Some(is_full && now < cx.state.peers.get(from)?.debt.defers_until?)
+            Some(is_full && now < cx.state.peers.get(from)?.resync.defers_until?)
         });
         if is_deferred == Some(true) { Outcome::TooFarAhead { news: false } } else { Outcome::Refused(why) }
     }

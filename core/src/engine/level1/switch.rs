@@ -116,7 +116,7 @@ impl<S: Product> Context<'_, S> {
         for (row, state) in self.replica.causality.rows.iter() {
             self.replica.store.map.raise_horizon(Dot { row, seq: state.highest() });
         }
-        self.state.resync.owe_any_peer(self.now);
+        self.state.resync.add_task_for_any_peer(self.now);
     }
 }
 

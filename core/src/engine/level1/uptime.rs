@@ -212,7 +212,7 @@ impl<S: Product> Engine<S> {
     #[inline]
     pub(crate) fn continue_input(&mut self, now: Now) {
         if self.is_level_1() && self.level1.as_deref().is_some_and(|state| state.uptime.advanced_at == now.at) {
-            self.replica.store.map.drop_lent();
+            self.replica.store.map.clear_text_cache();
         } else {
             self.begin_input(now);
         }

@@ -39,7 +39,7 @@ struct Message {
 
 /// A page with capacity for a fixed number of entries.
 struct TestPage {
-    room: usize,
+    max_entries: usize,
     chunk: (u32, u64),
     entries: Vec<(u32, u64)>,
     begun: bool,
@@ -53,7 +53,7 @@ impl Page for TestPage {
     }
 
     fn entry(&mut self, superseded: u64, _: &Entry<'_>) -> bool {
-        if self.entries.len() == self.room {
+        if self.entries.len() == self.max_entries {
             return false;
         }
         self.chunk.1 += superseded + 1;
@@ -63,7 +63,7 @@ impl Page for TestPage {
     }
 
     fn skip(&mut self, superseded: u64) -> bool {
-        if self.entries.len() == self.room {
+        if self.entries.len() == self.max_entries {
             return false;
         }
         self.chunk.1 += superseded;
@@ -109,8 +109,8 @@ impl Sender {
         self.gossip.shared.peers.enqueue(peer, Reasons { delta, burst, rumors: !delta, ..Reasons::default() });
     }
 
-    /// Writes the next message, limited to `room` entries and `rows` digest rows.
-    fn write(&mut self, room: usize, rows: usize) -> Option<Message> {
+    /// Writes the next message, limited to `max_entries` entries and `rows` digest rows.
+    fn write(&mut self, max_entries: usize, rows: usize) -> Option<Message> {
         let plan = self.gossip.plan(&self.replica, MAX_BYTES, NOW)?;
         let delta = self.gossip.outgoing(&plan, &self.replica);
         let named = delta.incarnations(|_, _| true);
@@ -120,15 +120,15 @@ impl Sender {
             digest.extend(fits.then_some(row.0));
             fits
         });
-        let mut page = TestPage { room, chunk: (0, 0), entries: Vec::new(), begun: false };
+        let mut page = TestPage { max_entries, chunk: (0, 0), entries: Vec::new(), begun: false };
         let ended = delta.entries(listed, &mut page);
         let message = Message { to: plan.to(), digest, entries: page.entries, want: ended.want };
         self.gossip.written(plan, named, ended, self.bytes, &mut self.replica);
         Some(message)
     }
 
-    fn entries(&mut self, room: usize) -> Vec<Vec<(u32, u64)>> {
-        core::iter::from_fn(|| self.write(room, usize::MAX).map(|message| message.entries)).collect()
+    fn entries(&mut self, max_entries: usize) -> Vec<Vec<(u32, u64)>> {
+        core::iter::from_fn(|| self.write(max_entries, usize::MAX).map(|message| message.entries)).collect()
     }
 }
 
@@ -244,7 +244,7 @@ fn incarnations_that_did_not_fit_come_first_in_the_next_message() {
             fits
         });
         let listed = delta.digest(|_, _| true);
-        let mut page = TestPage { room: 9, chunk: (0, 0), entries: Vec::new(), begun: false };
+        let mut page = TestPage { max_entries: 9, chunk: (0, 0), entries: Vec::new(), begun: false };
         let ended = delta.entries(listed, &mut page);
         sender.gossip.written(plan, named, ended, 100, &mut sender.replica);
         first_rumor.push(nodes);
@@ -282,12 +282,12 @@ fn with_a_diverged_peer() -> Sender {
 #[test]
 fn a_completed_repair_restarts_at_the_first_dot() {
     let mut sender = with_a_diverged_peer();
-    let rooms = [2, 9, 2].map(|room| {
+    let sizes = [2, 9, 2].map(|max_entries| {
         sender.send(PEER, true, 1);
-        sender.entries(room).concat()
+        sender.entries(max_entries).concat()
     });
     let rest = [(0, 3), (0, 4), (0, 5), (1, 1), (1, 2), (1, 3)];
-    assert_eq!(rooms, [&[(0, 1), (0, 2)][..], &rest, &[(0, 1), (0, 2)]]);
+    assert_eq!(sizes, [&[(0, 1), (0, 2)][..], &rest, &[(0, 1), (0, 2)]]);
 }
 
 #[test]
@@ -493,9 +493,9 @@ fn a_message_without_entries_does_not_use_the_window() {
     let mut sender = Sender::new(3, 3);
     sender.send(PEER, true, 6);
     let window = sender.gossip.shared.peers.window(PEER);
-    for (room, bytes, want) in [(0, window, Want::Nothing), (1, 100, Want::Nothing), (9, 100, Want::Nothing)] {
+    for (max_entries, bytes, want) in [(0, window, Want::Nothing), (1, 100, Want::Nothing), (9, 100, Want::Nothing)] {
         sender.bytes = bytes;
-        assert_eq!(sender.write(room, 9).unwrap().want, want);
+        assert_eq!(sender.write(max_entries, 9).unwrap().want, want);
     }
 }
 

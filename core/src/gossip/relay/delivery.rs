@@ -461,9 +461,9 @@ mod tests {
 
     #[test]
     fn a_sample_of_up_to_four_times_the_rto_is_accepted() {
-        let most = 4 * measured(200).rto_us();
-        assert!(measured(200).sample(most, MS(0)));
-        assert!(!measured(200).sample(most + 1, MS(0)));
+        let max = 4 * measured(200).rto_us();
+        assert!(measured(200).sample(max, MS(0)));
+        assert!(!measured(200).sample(max + 1, MS(0)));
     }
 
     #[test]

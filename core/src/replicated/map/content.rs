@@ -1,4 +1,4 @@
-//! The two forms in which a value reaches the map: spelled as in an entry, or raw.
+//! The two forms in which a value reaches the map: encoded as in an entry, or raw.
 
 use super::slot::{Stored, text_len};
 use super::usage::Measure;
@@ -13,7 +13,7 @@ pub(crate) trait Content: Copy {
     fn size(self, measure: Measure) -> usize;
     /// See [`Value::hash`].
     fn hash(self) -> u64;
-    /// Whether its spelling has at most `limit` bytes as JSON.
+    /// Whether its encoding has at most `limit` bytes as JSON.
     fn is_within<S: Storage>(self, limit: usize) -> bool;
     /// Overwrites a stored value in place if that is possible, and returns whether it did.
     fn overwrite<T: Texts>(self, old: &Stored<T::Handle>, texts: &mut T) -> bool;
@@ -66,7 +66,7 @@ impl Content for Raw<'_> {
 
     #[inline]
     fn size(self, measure: Measure) -> usize {
-        if measure == Measure::Packed { self.len() } else { self.spelled_len() }
+        if measure == Measure::Packed { self.len() } else { self.encoded_len() }
     }
 
     #[inline]
@@ -75,7 +75,7 @@ impl Content for Raw<'_> {
             Raw::Text(bytes) if bytes.len() > limit / 6 => {
                 bytes.iter().map(|byte| usize::from(crate::id::escaped_len(*byte))).sum::<usize>() <= limit
             }
-            Raw::Int(_) | Raw::Text(_) | Raw::Binary { .. } => self.spelled_len() <= limit,
+            Raw::Int(_) | Raw::Text(_) | Raw::Binary { .. } => self.encoded_len() <= limit,
         }
     }
 
@@ -85,7 +85,7 @@ impl Content for Raw<'_> {
             (Stored::Text(handle), Raw::Text(_)) => handle,
             // With a prefix of another length, the same number of bytes can be charged differently.
             (Stored::Binary(handle, size), Raw::Binary { .. })
-                if [self.len(), self.spelled_len()].contains(&(*size as usize)) =>
+                if [self.len(), self.encoded_len()].contains(&(*size as usize)) =>
             {
                 handle
             }

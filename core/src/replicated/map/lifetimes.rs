@@ -40,7 +40,7 @@ pub(super) struct Lifetimes<S: Storage> {
     #[cfg(feature = "alloc")]
     pub(super) orders: super::heap::Orders,
     #[cfg(feature = "alloc")]
-    pub(super) lent: super::heap::Lent,
+    pub(super) text_cache: super::heap::TextCache,
 }
 
 impl<S: Storage> Lifetimes<S> {
@@ -118,7 +118,7 @@ impl<S: Storage> LwwMap<S> {
             #[cfg(feature = "alloc")]
             orders: Default::default(),
             #[cfg(feature = "alloc")]
-            lent: Default::default(),
+            text_cache: Default::default(),
         });
     }
 
@@ -143,7 +143,7 @@ impl<S: Storage> LwwMap<S> {
         if let Some(lifetimes) = self.lifetimes.as_deref_mut() {
             lifetimes.now_us = now_us;
             #[cfg(feature = "alloc")]
-            lifetimes.lent.clear();
+            lifetimes.text_cache.clear();
             if expires {
                 lifetimes.expired_us = now_us;
             }
@@ -400,8 +400,8 @@ impl<S: Storage> LwwMap<S> {
             self.note_dead(dot, stamp_us);
             self.remove(causality, at);
         }
-        // The caller has spelled the key, and one input can evict many entries.
+        // The caller has encoded the key, and one input can evict many entries.
         #[cfg(feature = "alloc")]
-        self.drop_lent();
+        self.clear_text_cache();
     }
 }

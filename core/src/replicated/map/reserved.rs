@@ -122,7 +122,7 @@ impl<S: Storage> LwwMap<S> {
         if let Value::Text(text) = self.slots.get(at as usize)?.key.get(&self.texts)? { Some(text) } else { None }
     }
 
-    /// The value in a slot. O(1): a long text is cut off. The rest has its TTL, and is too long for an integer.
+    /// The value in a slot, with a long string truncated as by [`start_of`]. O(1).
     #[inline]
     pub(super) fn value_start(&self, at: u32) -> Option<Value<'_>> {
         match &self.slots.get(at as usize)?.value {
@@ -141,7 +141,7 @@ impl<S: Storage> LwwMap<S> {
         }
         if_packed!(
             at,
-            self.record(at).and_then(|it| Some((self.spelled_key(&it)?, it.value.map(Raw::start), it.stamp_us)))
+            self.record(at).and_then(|it| Some((self.key_text_form(&it)?, it.value.map(Raw::start), it.stamp_us)))
         );
         let slot = self.slots.get(at as usize)?;
         Some((slot.key.get(&self.texts)?, self.value_start(at), slot.stamp_us))

@@ -51,7 +51,7 @@ impl SlotQueue {
 impl<H> Stored<H> {
     pub(super) const NOTHING: Self = Self::Nothing(Place { before: NONE, after: NONE, era: 0 });
 
-    /// The value; `None` for a tombstone or free slot, and for a binary value, which has to be spelled.
+    /// The value; `None` for a tombstone or free slot, and for a binary value, which has to be encoded.
     pub(super) fn get<'a>(&'a self, texts: &'a impl Texts<Handle = H>) -> Option<Value<'a>> {
         match self {
             Self::Int(int) => Some(Value::Int(*int)),

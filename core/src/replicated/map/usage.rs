@@ -52,7 +52,7 @@ impl Usage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Measure {
     /// As version 0.1.2 stores them: each head and part is an entry with its whole key, and binary values are in base64.
-    Spelled,
+    TextForm,
     /// As they are stored: a generation is one entry with its key, and its head and parts are only bytes.
     Packed,
 }
@@ -62,7 +62,7 @@ impl Measure {
     #[inline]
     pub(super) const fn generation(self, key_len: usize) -> Usage {
         match self {
-            Self::Spelled => Usage::NONE,
+            Self::TextForm => Usage::NONE,
             Self::Packed => Usage::entry(key_len, 0),
         }
     }
@@ -73,7 +73,7 @@ impl Measure {
         let bytes = name_len + value_bytes;
         let overhead = RECORD_BYTES + (bytes / 16).min(PAGE_BYTES) + key_len.saturating_sub(FREE_KEY_BYTES);
         match self {
-            Self::Spelled => Usage::entry(HEADER_BYTES + key_len + name_len, value_bytes),
+            Self::TextForm => Usage::entry(HEADER_BYTES + key_len + name_len, value_bytes),
             Self::Packed => Usage { bytes: bytes + overhead, ..Usage::NONE },
         }
     }
@@ -82,7 +82,7 @@ impl Measure {
     #[inline(always)]
     pub(super) const fn staged(self, bytes: usize) -> usize {
         match self {
-            Self::Spelled => bytes,
+            Self::TextForm => bytes,
             Self::Packed => bytes + bytes / 16,
         }
     }

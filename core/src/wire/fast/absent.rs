@@ -60,7 +60,7 @@ pub struct Block<'b>(Infallible, PhantomData<&'b ()>);
 
 impl<'b> Block<'b> {
     /// Always `None`.
-    pub const fn within(_room: &'b mut [u8]) -> Option<Self> {
+    pub const fn within(_free: &'b mut [u8]) -> Option<Self> {
         None
     }
 

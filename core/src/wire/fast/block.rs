@@ -20,13 +20,13 @@ pub struct Block<'b> {
     full: bool,
 }
 
-names_itself!(impl[] Block<'_>, "Block");
+opaque_debug!(impl[] Block<'_>, "Block");
 
 impl<'b> Block<'b> {
-    /// Places a block at the start of `room`. Returns `None` if `room` is too small.
+    /// Places a block at the start of `free`. Returns `None` if `free` is too small.
     #[inline]
-    pub fn within(room: &'b mut [u8]) -> Option<Self> {
-        Some(Self { block: room.first_chunk_mut()?, len: 0, full: false })
+    pub fn within(free: &'b mut [u8]) -> Option<Self> {
+        Some(Self { block: free.first_chunk_mut()?, len: 0, full: false })
     }
 
     /// The length of the line in bytes, or `None` if a piece did not fit.

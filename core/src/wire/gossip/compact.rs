@@ -97,12 +97,12 @@ pub struct Compact;
 impl Compact {
     /// The smallest message size that fits the header, one digest row and any single entry.
     #[must_use]
-    pub const fn least(limits: &Limits, relay: bool) -> usize {
+    pub const fn min_bytes(limits: &Limits, relay: bool) -> usize {
         let control = if relay { 4 * SHORT + SHORT + LONG + limits.id_bytes + 1 } else { 0 };
-        2 + SHORT + LONG + SUM + VIEW + control + Self::room(limits).must
+        2 + SHORT + LONG + SUM + VIEW + control + Self::part_sizes(limits).must
     }
 
-    const fn room(limits: &Limits) -> Sizes {
+    const fn part_sizes(limits: &Limits) -> Sizes {
         let name = 2 + limits.id_bytes + 1 + INCARNATION;
         let digest_row = name + LONG;
         // A write contains two strings and a timestamp. A counter cell of another row contains that row's name.
@@ -121,7 +121,7 @@ impl Form for Compact {
     const LEVEL: LevelBytes = LevelBytes { header: 3 + 2 * VARINT_MAX + SHORT, notes: 2 * (3 + VARINT_MAX) };
 
     fn sizes(limits: &Limits, _: bool) -> Sizes {
-        Self::room(limits)
+        Self::part_sizes(limits)
     }
 
     fn open<W: Sink>(out: &mut Out<'_, W>, _: &[u8], _: &str, kind: Kind) {

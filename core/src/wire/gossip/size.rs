@@ -197,7 +197,7 @@ pub fn fits_in_message(of_user: &Entry<'_>, limits: &Limits) -> bool {
 
 /// The smallest message size that fits the header, one digest row and any single entry.
 #[must_use]
-pub const fn least(limits: &Limits) -> usize {
+pub const fn min_bytes(limits: &Limits) -> usize {
     ENVELOPE + 2 * limits.id_bytes + EMPTY_VECTORS + REST + digest_row(limits) + largest_entry(limits) + 9
 }
 

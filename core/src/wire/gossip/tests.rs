@@ -88,8 +88,8 @@ impl Owned {
         let mut message: Vec<u8> = Vec::new();
         let mut sink = Growing(&mut message);
         let mut out = Out::new(&mut sink);
-        let room = Room::<F>::new(limit, limits, true);
-        let mut writer = Writer::new(&mut out, room, b"{\"src\": \"n1\", \"dest\": \"", "n2", kind);
+        let size_limit = SizeLimit::<F>::new(limit, limits, true);
+        let mut writer = Writer::new(&mut out, size_limit, b"{\"src\": \"n1\", \"dest\": \"", "n2", kind);
         writer.header(&self.header(), self.relay());
         let mut list = writer.incarnations();
         self.incarnations.iter().for_each(|(node, _, incarnation)| assert!(list.incarnation(node, *incarnation)));
@@ -125,7 +125,7 @@ fn row_name(node: &str, epoch: u64) -> String {
     if epoch == 0 { node.into() } else { std::format!("{node}@{epoch}") }
 }
 
-fn spelled(name: RowName<'_>) -> Str<'_> {
+fn text_form(name: RowName<'_>) -> Str<'_> {
     match name {
         RowName::Text(text) => text,
         RowName::Own(_) | RowName::Rank(..) => panic!("a line names rows by text"),
@@ -220,7 +220,7 @@ proptest! {
         let incarnations: Vec<(String, u64)> = received.lists.incarnations().map(|(name, incarnation)| (text(name), incarnation)).collect();
         let expected: Vec<(String, u64)> = owned.incarnations.iter().map(|(node, _, incarnation)| (node.clone(), *incarnation)).collect();
         prop_assert_eq!(incarnations, expected);
-        let digest: Vec<(String, u64)> = received.lists.digest().map(|(name, frontier)| (text(spelled(name)), frontier)).collect();
+        let digest: Vec<(String, u64)> = received.lists.digest().map(|(name, frontier)| (text(text_form(name)), frontier)).collect();
         prop_assert_eq!(digest, rows(&owned.digest));
         prop_assert_eq!(chunks(&received), entries(&owned.data));
     }
@@ -248,7 +248,7 @@ proptest! {
 
 /// Incarnations and digest.
 fn lists<'a, L: Lists<'a>>(received: &Received<'a, L>) -> [Vec<(String, u64)>; 2] {
-    let row = |(name, frontier)| (text(spelled(name)), frontier);
+    let row = |(name, frontier)| (text(text_form(name)), frontier);
     let incarnations = received.lists.incarnations().map(|(name, incarnation)| (text(name), incarnation)).collect();
     [incarnations, received.lists.digest().map(row).collect()]
 }
@@ -271,7 +271,7 @@ fn chunks<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Read {
                 }
             });
         }
-        all.push((text(spelled(name)), from, items));
+        all.push((text(text_form(name)), from, items));
     }
     all
 }
@@ -329,10 +329,10 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
         let mut line: Vec<u8> = Vec::new();
         let mut sink = Growing(&mut line);
         let mut out = Out::new(&mut sink);
-        let least = size::least(&limits) + size::control(&limits);
+        let min = size::min_bytes(&limits) + size::control(&limits);
         let head = std::format!("{{\"src\": \"{id}\", \"dest\": \"");
-        let room = Room::<Json>::new(least, &limits, true);
-        let mut writer = Writer::new(&mut out, room, head.as_bytes(), &id, Kind::Replicate);
+        let size_limit = SizeLimit::<Json>::new(min, &limits, true);
+        let mut writer = Writer::new(&mut out, size_limit, head.as_bytes(), &id, Kind::Replicate);
         for name in ["p_counters", "n_counters"] {
             let end = writer.end_of_vectors();
             writer.vector(name, end).end();
@@ -347,7 +347,7 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
         assert!(data.end());
         writer.finish(&longest.header());
         let len = out.finish().unwrap();
-        assert!(len <= least, "{len} > {least}");
+        assert!(len <= min, "{len} > {min}");
         assert!(Message::new().decode(line.trim_ascii_end()).is_ok());
     }
 }
@@ -361,7 +361,8 @@ fn oversized_entry_is_sent_alone() {
         let mut line: Vec<u8> = Vec::new();
         let mut sink = Growing(&mut line);
         let mut out = Out::new(&mut sink);
-        let mut writer = Writer::new(&mut out, Room::<Json>::new(1 << 10, &limits, false), b"", "n1", Kind::Gossip);
+        let mut writer =
+            Writer::new(&mut out, SizeLimit::<Json>::new(1 << 10, &limits, false), b"", "n1", Kind::Gossip);
         let mut data = writer.data();
         data.bound(text.len() + 8);
         data.begin(Name::full("n2", 0), 0);
@@ -388,12 +389,12 @@ fn member_list_is_omitted_if_too_long_but_all_always_fits() {
 #[test]
 fn gc_fields_are_omitted_if_they_do_not_fit() {
     let mut owned = longest(&Tiny::LIMITS);
-    let least = owned.header_len(usize::MAX);
+    let min = owned.header_len(usize::MAX);
     (owned.floor_us, owned.cut) = (u64::MAX, Some((u32::MAX, 0, Some(std::vec![5]))));
-    let all = least + size::FLOOR_FIELD + size::CUT_FIELD + 8;
+    let all = min + size::FLOOR_FIELD + size::CUT_FIELD + 8;
     // This test's epoch is 15 digits shorter than the maximum.
     let written = all - 15;
-    for (until, expected) in [(all, written), (all - 1, least + size::FLOOR_FIELD), (least, least)] {
+    for (until, expected) in [(all, written), (all - 1, min + size::FLOOR_FIELD), (min, min)] {
         assert_eq!(owned.header_len(until), expected, "{until}");
     }
 }
@@ -405,7 +406,7 @@ fn truncation_sizes_are_stable() {
     assert_eq!((size::EMPTY_OLD, size::FRAMING_INCARNATION, size::FRAMING_ROW), (16, 8, 4));
     let (row, entry) = (size::digest_row(&limits), size::largest_entry(&limits));
     assert_eq!((row, entry), (53, 10 + 16 + 3 + 36 + 232));
-    assert_eq!(size::least(&limits), 297 + 16 + 20 + row + entry);
+    assert_eq!(size::min_bytes(&limits), 297 + 16 + 20 + row + entry);
     assert_eq!(size::control(&limits), 145 + 16 + 10);
 }
 

@@ -17,13 +17,13 @@ use crate::storage::{LARGE_ENTRY_BYTES, Limits};
 
 /// A message's size limit and the space reserved for mandatory parts, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct Room<F> {
+pub struct SizeLimit<F> {
     limit: usize,
     sizes: Sizes,
     form: PhantomData<F>,
 }
 
-impl<F: Form> Room<F> {
+impl<F: Form> SizeLimit<F> {
     /// Creates the budget for a message of at most `limit` bytes, including the newline. `relay` reserves space for
     /// that strategy's fields.
     #[must_use]
@@ -59,18 +59,18 @@ impl<F: Form> Room<F> {
 /// A message being written. Call the methods in the order they are declared; any part may be omitted.
 pub struct Writer<'o, 'w, W: Sink, F: Form> {
     out: &'o mut Out<'w, W>,
-    room: Room<F>,
+    size_limit: SizeLimit<F>,
     ranked: bool,
     has_data: bool,
 }
 
-names_itself!(impl[W: Sink, F: Form] Writer<'_, '_, W, F>, "Writer");
+opaque_debug!(impl[W: Sink, F: Form] Writer<'_, '_, W, F>, "Writer");
 
 impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
     /// Starts a message: see [`Form::open`].
-    pub fn new(out: &'o mut Out<'w, W>, room: Room<F>, head: &[u8], to: &str, kind: Kind) -> Self {
+    pub fn new(out: &'o mut Out<'w, W>, size_limit: SizeLimit<F>, head: &[u8], to: &str, kind: Kind) -> Self {
         F::open(out, head, to, kind);
-        Self { out, room, ranked: false, has_data: false }
+        Self { out, size_limit, ranked: false, has_data: false }
     }
 
     /// Writes the `value` field that other implementations read, if it fits. JSON lines only.
@@ -92,45 +92,45 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
         self.out.str(", \"");
         self.out.str(name);
         self.out.str("\": {");
-        List::begun(self.out, Part::Digest, end, &self.room.sizes, false)
+        List::begun(self.out, Part::Digest, end, &self.size_limit.sizes, false)
     }
 
     /// Writes the header up to the lists, with the name of the sender's relay.
     pub fn header(&mut self, header: &Header<'_>, relay: Option<RowName<'_>>) {
         self.ranked = header.ranked;
-        F::header(self.out, header, relay, self.room.limit.saturating_sub(self.room.sizes.must));
+        F::header(self.out, header, relay, self.size_limit.limit.saturating_sub(self.size_limit.sizes.must));
     }
 
     /// Starts the incarnation list. The first incarnation may use the space reserved for entries, but one digest row must still
     /// fit after it.
     pub fn incarnations(&mut self) -> List<'_, 'w, W, F> {
-        let Sizes { digest_row, entry, .. } = self.room.sizes;
-        let least = digest_row + F::FRAMING.incarnations + 1;
+        let Sizes { digest_row, entry, .. } = self.size_limit.sizes;
+        let min = digest_row + F::FRAMING.incarnations + 1;
         let spare = self.late_spare().saturating_sub(digest_row);
-        let end = self.out.written() + (spare / 2).max(least).min(spare + entry);
-        List::begun(self.out, Part::Incarnations, end, &self.room.sizes, self.ranked)
+        let end = self.out.written() + (spare / 2).max(min).min(spare + entry);
+        List::begun(self.out, Part::Incarnations, end, &self.size_limit.sizes, self.ranked)
     }
 
     /// Starts the digest. It gets half of the free space, and always enough for one row.
     pub fn digest(&mut self) -> List<'_, 'w, W, F> {
-        let budget = (self.late_spare() / 2).max(self.room.sizes.digest_row);
+        let budget = (self.late_spare() / 2).max(self.size_limit.sizes.digest_row);
         F::begin(self.out);
         let end = self.out.written() + budget;
-        List::begun(self.out, Part::Digest, end, &self.room.sizes, self.ranked)
+        List::begun(self.out, Part::Digest, end, &self.size_limit.sizes, self.ranked)
     }
 
     /// Marks the digest as sent to a random peer, if the marker fits.
     pub fn random(&mut self) {
-        if self.late_spare() >= self.room.sizes.digest_row + F::FRAMING.random {
+        if self.late_spare() >= self.size_limit.sizes.digest_row + F::FRAMING.random {
             F::random(self.out);
         }
     }
 
     /// Starts the entries.
     pub fn data<'n>(&mut self) -> Data<'_, 'w, 'n, W, F> {
-        let end = self.room.limit.saturating_sub(self.room.sizes.tail);
+        let end = self.size_limit.limit.saturating_sub(self.size_limit.sizes.tail);
         let chunk = (Name::full("", 0), 0);
-        let longest = self.room.sizes.entry + F::FRAMING.skip;
+        let longest = self.size_limit.sizes.entry + F::FRAMING.skip;
         Data {
             out: self.out,
             end,
@@ -146,18 +146,18 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
     /// Writes the rest of the header, and ends the message.
     pub fn finish(self, header: &Header<'_>) {
         F::close(self.out, header, self.has_data);
-        debug_assert!(self.out.written() <= self.room.limit, "a message is as long as it may be at most");
+        debug_assert!(self.out.written() <= self.size_limit.limit, "a message is as long as it may be at most");
     }
 
     /// The bytes available for optional parts.
     fn spare(&self) -> usize {
-        self.room.limit.saturating_sub(self.out.written() + self.room.sizes.must)
+        self.size_limit.limit.saturating_sub(self.out.written() + self.size_limit.sizes.must)
     }
 
     /// The bytes available once only the digest and entries remain to be written.
     fn late_spare(&self) -> usize {
-        let Sizes { tail, entry, .. } = self.room.sizes;
-        self.room.limit.saturating_sub(self.out.written() + tail + entry + F::FRAMING.late)
+        let Sizes { tail, entry, .. } = self.size_limit.sizes;
+        self.size_limit.limit.saturating_sub(self.out.written() + tail + entry + F::FRAMING.late)
     }
 }
 
@@ -174,7 +174,7 @@ pub struct List<'l, 'w, W: Sink, F: Form> {
     form: PhantomData<F>,
 }
 
-names_itself!(impl[W: Sink, F: Form] List<'_, '_, W, F>, "List");
+opaque_debug!(impl[W: Sink, F: Form] List<'_, '_, W, F>, "List");
 
 impl<'l, 'w, W: Sink, F: Form> List<'l, 'w, W, F> {
     fn begun(out: &'l mut Out<'w, W>, part: Part, end: usize, sizes: &Sizes, ranked: bool) -> Self {
@@ -227,7 +227,7 @@ pub struct Data<'o, 'w, 'n, W: Sink, F: Form> {
     form: PhantomData<F>,
 }
 
-names_itself!(impl[W: Sink, F: Form] Data<'_, '_, '_, W, F>, "Data");
+opaque_debug!(impl[W: Sink, F: Form] Data<'_, '_, '_, W, F>, "Data");
 
 impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
     /// Limits the remaining entries to `bytes` bytes. The message's first entry may exceed this limit.
@@ -235,8 +235,8 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
         self.end = self.end.min(self.out.written().saturating_add(bytes));
     }
 
-    /// Lets only the message's first entry use the space that [`Room::with_large_entry`] has added.
-    /// `huge_bytes` is what [`Room::with_entry_bytes`] has added to that.
+    /// Lets only the message's first entry use the space that [`SizeLimit::with_large_entry`] has added.
+    /// `huge_bytes` is what [`SizeLimit::with_entry_bytes`] has added to that.
     pub(crate) fn reserve_huge_entry(&mut self, huge_bytes: usize) {
         self.end = self.hard_end.saturating_sub(LARGE_ENTRY_BYTES + huge_bytes);
     }

@@ -147,13 +147,13 @@ fn full<T: Subject>(changes: &mut dyn Iterator<Item = Change>, fitting: u64, bou
     let refused = Refused::Full(bound);
     let mut local = observer::<Cramped>();
     let mut remote = observer::<Cramped>();
-    let mut roomy = observer::<Tiny>();
+    let mut large = observer::<Tiny>();
     let dotted = |seq: u64, change: &Change| Dotted { node: 1, life: 7, seq, change: change.clone() };
     for (seq, change) in (1..).zip(first) {
         let dot = change.with_entry(|entry| local.update(entry)).expect("the replica has capacity");
         assert_eq!(dot.map(|dot| dot.seq), Some(seq));
         assert_eq!(deliver(&mut remote, &dotted(seq, change)), Outcome::News);
-        assert_eq!(deliver(&mut roomy, &dotted(seq, change)), Outcome::News);
+        assert_eq!(deliver(&mut large, &dotted(seq, change)), Outcome::News);
     }
     let before = (whole(&local, T::content), whole(&remote, T::content));
     let last = dotted(fitting + 1, last);
@@ -161,8 +161,8 @@ fn full<T: Subject>(changes: &mut dyn Iterator<Item = Change>, fitting: u64, bou
     assert_eq!(deliver(&mut remote, &last), Outcome::Refused(refused));
     assert_eq!(before, (whole(&local, T::content), whole(&remote, T::content)));
     assert_eq!((local.own_seq(), frontiers(&remote)), (fitting, vec![("n10@7".into(), fitting)]));
-    assert_eq!(deliver(&mut roomy, &last), Outcome::News);
-    assert_eq!(frontiers(&roomy), [("n10@7".into(), fitting + 1)]);
+    assert_eq!(deliver(&mut large, &last), Outcome::News);
+    assert_eq!(frontiers(&large), [("n10@7".into(), fitting + 1)]);
     // The dot was not consumed, so the next change that fits gets it.
     let cell = Entry::new(Sign::P.tag(), &[Arg::Int(1)]).expect("a cell has one argument");
     assert_eq!(local.update(&cell).map(|dot| dot.map(|dot| dot.seq)), Ok(Some(fitting + 1)));
@@ -256,11 +256,11 @@ fn a_counter_saturates_at_64_bits_and_recovers() {
     for (sign, against, one) in [(Sign::P, Sign::N, 1), (Sign::N, Sign::P, -1)] {
         let mut replica = replica_of::<Tiny>("b", 5);
         row(&mut replica, 1, 7);
-        let most = if sign == Sign::P { max } else { max + 1 };
+        let limit = if sign == Sign::P { max } else { max + 1 };
         assert_eq!(after(&replica, 0), Some((Sign::P, 0)));
-        replica.update(&cell(sign, most - 1)).expect("the replica has capacity");
-        assert_eq!((after(&replica, one), after(&replica, 2 * one)), (Some((sign, most)), None));
-        replica.update(&cell(sign, most)).expect("the replica has capacity");
+        replica.update(&cell(sign, limit - 1)).expect("the replica has capacity");
+        assert_eq!((after(&replica, one), after(&replica, 2 * one)), (Some((sign, limit)), None));
+        replica.update(&cell(sign, limit)).expect("the replica has capacity");
         assert_eq!((after(&replica, one), after(&replica, -one)), (None, Some((against, 1))));
         // A peer that did not know that number has added more.
         assert_eq!(replica.merge(Dot { row: other, seq: 1 }, &cell(sign, 10)), Outcome::News);

@@ -70,10 +70,10 @@ fn long_values_expire_and_are_purged_a_few_at_a_time() {
     member.hold_feature_level(Now::monotonic_ms(0), false);
     fill(&mut member, 40, &"x".repeat(59_000));
     while member.store().map.room() < 40 {
-        let (expired, room) = (member.deletion_stats().expired, member.store().map.room());
+        let (expired, free) = (member.deletion_stats().expired, member.store().map.room());
         let at = member.poll_timeout().unwrap().at;
         assert!(at < Now::monotonic_ms(11_000).at);
         member.handle_timeout(Now { at, wall_us: None });
-        assert!(member.deletion_stats().expired - expired <= 9 && member.store().map.room() - room <= 9);
+        assert!(member.deletion_stats().expired - expired <= 9 && member.store().map.room() - free <= 9);
     }
 }

@@ -7,7 +7,7 @@ const MEMBERS: usize = 5;
 /// The number of values added to measure the cost of one.
 const VALUES: i64 = 20;
 
-fn start_with_room(cluster: &mut Sim, at: usize, ids: &[String], strategy: Strategy, limits: Limits) {
+fn start_with_limits(cluster: &mut Sim, at: usize, ids: &[String], strategy: Strategy, limits: Limits) {
     cluster.start(at, |seat| {
         let mut node = Node::with_limits(seat.config(with(strategy)), limits).unwrap();
         node.join(seat.id, ids.iter().map(String::as_str), seat.now).unwrap();
@@ -45,14 +45,14 @@ fn message_count_and_size_do_not_grow_with_departures() {
         let mut cluster = Sim::vacant((0..nodes).map(|at| format!("n{at:05}")), links, 1);
         cluster.let_members_change();
         let ids = cluster.ids().to_vec();
-        (0..MEMBERS).for_each(|at| start_with_room(&mut cluster, at, &ids[..MEMBERS], strategy, limits));
+        (0..MEMBERS).for_each(|at| start_with_limits(&mut cluster, at, &ids[..MEMBERS], strategy, limits));
         let mut present: Vec<usize> = (0..MEMBERS).collect();
         let (messages, bytes) = cost(&mut cluster, 0, &present);
         println!("{strategy:?}: {messages} messages, {bytes} bytes");
         for joined in 1..=joins {
             let before = sent(&cluster);
             let (new, old) = (MEMBERS + joined - 1, present.remove(0));
-            start_with_room(&mut cluster, new, &ids[new..=new], strategy, limits);
+            start_with_limits(&mut cluster, new, &ids[new..=new], strategy, limits);
             ask(&mut cluster, present[0], json!({"type": "join", "node_id": ids[new]}));
             cluster.run_for_ms(1_000);
             present.push(new);

@@ -40,16 +40,16 @@ impl Axis {
     }
 
     /// An axis that fits these values. It is logarithmic if a linear axis would crowd most values near 0. A logarithmic
-    /// axis starts at `least`, and smaller values are drawn there.
+    /// axis starts at `min`, and smaller values are drawn there.
     #[must_use]
-    pub fn fitting(label: &str, values: &[f64], least: f64) -> Self {
+    pub fn fitting(label: &str, values: &[f64], min: f64) -> Self {
         let mut sorted: Vec<f64> = values.iter().copied().filter(|value| value.is_finite()).collect();
         sorted.sort_by(f64::total_cmp);
         let largest = sorted.last().copied().unwrap_or(0.0);
         let middle = sorted.get(sorted.len() / 2).copied().unwrap_or(0.0);
-        if largest > 20.0 * middle.max(least) {
-            let smallest = sorted.first().copied().unwrap_or(least);
-            let from = if smallest < least { least } else { 10f64.powf(smallest.log10().floor()) };
+        if largest > 20.0 * middle.max(min) {
+            let smallest = sorted.first().copied().unwrap_or(min);
+            let from = if smallest < min { min } else { 10f64.powf(smallest.log10().floor()) };
             Self { below: smallest < from, ..Self::log(label, from, largest * 1.3) }
         } else {
             Self::up_to(label, largest)
@@ -85,14 +85,14 @@ impl Axis {
         if share.is_nan() { 0.0 } else { share.clamp(0.0, 1.0) }
     }
 
-    /// Returns at most about `most` ticks at round values, with their labels.
+    /// Returns at most about `max` ticks at round values, with their labels.
     #[must_use]
-    pub fn ticks(&self, most: usize) -> Vec<(f64, String)> {
-        if self.log { self.log_ticks(most) } else { self.linear_ticks(most) }
+    pub fn ticks(&self, max: usize) -> Vec<(f64, String)> {
+        if self.log { self.log_ticks(max) } else { self.linear_ticks(max) }
     }
 
-    fn linear_ticks(&self, most: usize) -> Vec<(f64, String)> {
-        let least_step = (self.to - self.from) / most.max(1) as f64;
+    fn linear_ticks(&self, max: usize) -> Vec<(f64, String)> {
+        let least_step = (self.to - self.from) / max.max(1) as f64;
         let power = 10f64.powf(least_step.log10().floor());
         let step = [1.0, 2.0, 5.0, 10.0].into_iter().map(|m| m * power).find(|s| *s >= least_step * 0.999);
         let step = step.unwrap_or(least_step);
@@ -102,13 +102,13 @@ impl Axis {
         (first..=last).map(|i| i as f64 * step).map(|value| (value, label(value, decimals))).collect()
     }
 
-    fn log_ticks(&self, most: usize) -> Vec<(f64, String)> {
+    fn log_ticks(&self, max: usize) -> Vec<(f64, String)> {
         let (first, last) = (self.from.log10().floor() as i32, self.to.log10().ceil() as i32);
         let decades = (last - first).unsigned_abs() as usize;
         // A short axis could otherwise have a single tick.
         let is_short = self.to < 50.0 * self.from;
-        let multiples: &[f64] = if is_short || decades * 3 <= most { &[1.0, 2.0, 5.0] } else { &[1.0] };
-        let every = decades.div_ceil(most.max(1)).max(1);
+        let multiples: &[f64] = if is_short || decades * 3 <= max { &[1.0, 2.0, 5.0] } else { &[1.0] };
+        let every = decades.div_ceil(max.max(1)).max(1);
         let mut ticks = Vec::new();
         for exponent in (first..=last).step_by(every) {
             for multiple in multiples {
@@ -134,8 +134,8 @@ fn label(value: f64, decimals: usize) -> String {
 mod tests {
     use super::*;
 
-    fn labels(axis: &Axis, most: usize) -> Vec<String> {
-        axis.ticks(most).into_iter().map(|(_, label)| label).collect()
+    fn labels(axis: &Axis, max: usize) -> Vec<String> {
+        axis.ticks(max).into_iter().map(|(_, label)| label).collect()
     }
 
     #[test]

@@ -101,12 +101,12 @@ pub fn in_seconds(us: Micros) -> f64 {
     us as f64 / SECOND as f64
 }
 
-/// At most `most` of the items, evenly spaced. The first item is among them.
-pub(super) fn thinned<T: Copy>(items: &[T], most: usize) -> Vec<T> {
-    if items.len() <= most {
+/// At most `max` of the items, evenly spaced. The first item is among them.
+pub(super) fn thinned<T: Copy>(items: &[T], max: usize) -> Vec<T> {
+    if items.len() <= max {
         return items.to_vec();
     }
-    (0..most).map(|i| items[i * items.len() / most]).collect()
+    (0..max).map(|i| items[i * items.len() / max]).collect()
 }
 
 /// A quantile of sorted values, computed as in the judgement.

@@ -148,13 +148,13 @@ mod tests {
     fn colours_are_distinct_and_contrast_in_both_themes() {
         for (i, colour) in Colour::ALL.into_iter().enumerate() {
             assert!(Colour::ALL[..i].iter().all(|other| other.light() != colour.light()), "{colour:?}");
-            let least = match colour {
+            let min = match colour {
                 Colour::Ink | Colour::Muted => 4.5,
                 Colour::Grid | Colour::Paper => continue,
                 _ => 3.0,
             };
-            assert!(contrast(colour.light(), Colour::Paper.light()) >= least, "{colour:?} on white");
-            assert!(contrast(colour.dark(), Colour::Paper.dark()) >= least, "{colour:?} on black");
+            assert!(contrast(colour.light(), Colour::Paper.light()) >= min, "{colour:?} on white");
+            assert!(contrast(colour.dark(), Colour::Paper.dark()) >= min, "{colour:?} on black");
         }
     }
 }

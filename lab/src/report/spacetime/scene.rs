@@ -153,8 +153,8 @@ fn messages(run: &Run<'_>, focus: &Focus) -> Vec<Observed> {
 /// messages.
 fn chosen(run: &Run<'_>, focus: &Focus, seen: &[Observed]) -> Vec<usize> {
     let mut nodes: Vec<usize> = Vec::new();
-    let mut add = |node: usize, most: usize| {
-        if nodes.len() < most && node < run.settings.seats() && !nodes.contains(&node) {
+    let mut add = |node: usize, max: usize| {
+        if nodes.len() < max && node < run.settings.seats() && !nodes.contains(&node) {
             nodes.push(node);
         }
     };

@@ -122,8 +122,8 @@ fn cost(sweep: &Sweep, latency: Latency) -> Option<Sheet> {
     let from = if standard { 150.0 } else { (fastest * 0.6).min(2.0 * latency_ms.max(fastest * 0.2)) };
     let x = Axis::log("ms", from, slowest * 1.4);
     let floor = Floors::new(&sweep.settings).and_then(|floors| floors.any_design(slowest / 1e3, 1.0));
-    let least = floor.map_or(cheapest * 0.5, |floor| (floor * 0.7).clamp(cheapest * 0.1, cheapest * 0.7));
-    let y = Axis::log("messages per operation", least, (costliest * 1.8).max(if standard { 45.0 } else { 0.0 }));
+    let min = floor.map_or(cheapest * 0.5, |floor| (floor * 0.7).clamp(cheapest * 0.1, cheapest * 0.7));
+    let y = Axis::log("messages per operation", min, (costliest * 1.8).max(if standard { 45.0 } else { 0.0 }));
     let mut caption = format!(
         "One mark per setting, labelled fanout/interval in ms (a relay: interval): lower and further left is \
          better. {} Dashed lines are theoretical bounds.",
@@ -299,9 +299,9 @@ fn counter(sweep: &Sweep) -> Option<Sheet> {
 /// Plots the fraction of stale reads and the values that they miss against the interval, for each fanout.
 fn stale(sweep: &Sweep) -> Option<Sheet> {
     let intervals: Vec<f64> = sweep.points.iter().map(|point| f64::from(point.cell.interval_ms)).collect();
-    let least = intervals.iter().copied().reduce(f64::min)?;
-    let most = intervals.iter().copied().reduce(f64::max)?;
-    let x = Axis::log("gossip interval, ms", least * 0.9, (most * 1.1).max(least * 2.0));
+    let min = intervals.iter().copied().reduce(f64::min)?;
+    let max = intervals.iter().copied().reduce(f64::max)?;
+    let x = Axis::log("gossip interval, ms", min * 0.9, (max * 1.1).max(min * 2.0));
     let mut sheet = Sheet::new("stale", "Staleness of reads", x).caption(
         "The fraction of reads that missed a previously acknowledged change, and the mean number of values missed. \
          With many writers, nearly every read misses the latest few.",

@@ -41,13 +41,13 @@ fn decreases(view: &View<'_>) -> Vec<String> {
     replay(
         view,
         |op| total(op).map(|_| ()),
-        |most: &mut Option<i64>, op| *most = (*most).max(total(op)),
-        |most, op| {
-            if let (Some(most), Some(now)) = (*most, total(op))
-                && now < most
+        |max: &mut Option<i64>, op| *max = (*max).max(total(op)),
+        |max, op| {
+            if let (Some(max), Some(now)) = (*max, total(op))
+                && now < max
             {
                 let (node, at) = (view.node(op.node), view.time(op.completed_us));
-                broken.push(format!("{node} showed {now} at {at} after {most}"));
+                broken.push(format!("{node} showed {now} at {at} after {max}"));
             }
         },
     );
@@ -67,13 +67,13 @@ fn stale(view: &View<'_>) -> (usize, usize) {
         acknowledged.extend(increment(op).map(|delta| (op.completed_us, delta)));
     }
     acknowledged.sort_unstable();
-    let (mut least, mut most) = (0, 0);
+    let (mut min, mut max) = (0, 0);
     let sums: Vec<(Micros, i128, i128)> = acknowledged
         .into_iter()
         .map(|(at, delta)| {
-            least += delta.min(0);
-            most += delta.max(0);
-            (at, least, most)
+            min += delta.min(0);
+            max += delta.max(0);
+            (at, min, max)
         })
         .collect();
     let (mut reads, mut stale) = (0, 0);
@@ -81,9 +81,9 @@ fn stale(view: &View<'_>) -> (usize, usize) {
         let Some(&Answer::Total(total)) = op.answer() else { continue };
         let before = sums.partition_point(|&(at, ..)| at < op.invoked_us);
         let (lowering, raising) = before.checked_sub(1).map_or((0, 0), |last| (sums[last].1, sums[last].2));
-        let (least, most) = asked.until(op.completed_us);
+        let (min, max) = asked.until(op.completed_us);
         // A fresh total includes every acknowledged increment, and may include any other that was invoked.
-        let possible = least + raising..=most + lowering;
+        let possible = min + raising..=max + lowering;
         reads += 1;
         stale += usize::from(!possible.contains(&i128::from(total)));
     }

@@ -66,9 +66,9 @@ fn between(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
     let asked = Invoked::new(view);
     let mut wrong = Vec::new();
     for (op, total) in totals.iter().filter(|(op, _)| op.phase == Phase::Main) {
-        let (least, most) = asked.until(op.completed_us);
-        if !(least..=most).contains(&i128::from(*total)) {
-            wrong.push(format!("{}, possible range {least} to {most}", describe_read(view, op, *total)));
+        let (min, max) = asked.until(op.completed_us);
+        if !(min..=max).contains(&i128::from(*total)) {
+            wrong.push(format!("{}, possible range {min} to {max}", describe_read(view, op, *total)));
         }
     }
     if !wrong.is_empty() {
@@ -97,12 +97,12 @@ pub(crate) struct Invoked {
 
 impl Invoked {
     pub(crate) fn new(view: &View<'_>) -> Self {
-        let (mut least, mut most) = (0, 0);
+        let (mut min, mut max) = (0, 0);
         let sums = view.history.ops.iter().filter_map(|op| {
             let delta = increment(op)?;
-            least += delta.min(0);
-            most += delta.max(0);
-            Some((op.invoked_us, least, most))
+            min += delta.min(0);
+            max += delta.max(0);
+            Some((op.invoked_us, min, max))
         });
         Self { sums: sums.collect() }
     }
@@ -150,21 +150,19 @@ impl Sums {
 
     fn describe(&self) -> String {
         let certain = self.certain;
-        if self.optional.least == self.optional.most {
+        if self.optional.min == self.optional.max {
             return format!("the acknowledged increments sum to {certain}");
         }
-        let (least, most) = (certain + self.optional.least, certain + self.optional.most);
-        format!(
-            "the certain increments sum to {certain}; with the uncertain ones the sum is between {least} and {most}"
-        )
+        let (min, max) = (certain + self.optional.min, certain + self.optional.max);
+        format!("the certain increments sum to {certain}; with the uncertain ones the sum is between {min} and {max}")
     }
 }
 
 /// The sums of all subsets of some numbers.
 pub(crate) struct Subsets {
-    least: i128,
-    most: i128,
-    /// Bit i is set if `least + i` is a sum. `None` if there are too many sums, in which case every number in the range
+    min: i128,
+    max: i128,
+    /// Bit i is set if `min + i` is a sum. `None` if there are too many sums, in which case every number in the range
     /// passes.
     exact: Option<Vec<u64>>,
 }
@@ -176,12 +174,12 @@ impl Subsets {
     const MAX_WORK: usize = 1 << 21;
 
     pub(crate) fn new(numbers: &[i128]) -> Self {
-        let least: i128 = numbers.iter().map(|&n| n.min(0)).sum();
-        let most: i128 = numbers.iter().map(|&n| n.max(0)).sum();
-        let width = usize::try_from((most - least + 1).min(Self::MAX_RANGE + 1)).unwrap_or(usize::MAX);
+        let min: i128 = numbers.iter().map(|&n| n.min(0)).sum();
+        let max: i128 = numbers.iter().map(|&n| n.max(0)).sum();
+        let width = usize::try_from((max - min + 1).min(Self::MAX_RANGE + 1)).unwrap_or(usize::MAX);
         let words = width.div_ceil(64);
-        if most - least >= Self::MAX_RANGE || words * numbers.len() > Self::MAX_WORK {
-            return Self { least, most, exact: None };
+        if max - min >= Self::MAX_RANGE || words * numbers.len() > Self::MAX_WORK {
+            return Self { min, max, exact: None };
         }
         let mut exact = vec![0; words];
         // The smallest sum includes all negative numbers. Omitting one raises the sum by its magnitude, just as
@@ -190,14 +188,14 @@ impl Subsets {
         for &number in numbers {
             or_shifted(&mut exact, usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX));
         }
-        Self { least, most, exact: Some(exact) }
+        Self { min, max, exact: Some(exact) }
     }
 
     pub(crate) fn contain(&self, sum: i128) -> bool {
-        if !(self.least..=self.most).contains(&sum) {
+        if !(self.min..=self.max).contains(&sum) {
             return false;
         }
-        match (&self.exact, usize::try_from(sum - self.least)) {
+        match (&self.exact, usize::try_from(sum - self.min)) {
             (Some(bits), Ok(place)) => has(bits, place),
             (Some(_) | None, _) => true,
         }

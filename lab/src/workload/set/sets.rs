@@ -229,27 +229,27 @@ impl Lookup {
     fn new(elements: &[Element]) -> Self {
         let mut sorted: Vec<_> = elements.iter().enumerate().map(|(number, element)| (element.value, number)).collect();
         sorted.sort_unstable();
-        let (Some(&(least, _)), Some(&(most, _))) = (sorted.first(), sorted.last()) else {
+        let (Some(&(min, _)), Some(&(max, _))) = (sorted.first(), sorted.last()) else {
             return Self::Sorted(sorted);
         };
         // A table with at most eight slots per element costs less than the rows that it helps to fill.
-        let width = i128::from(most) - i128::from(least) + 1;
+        let width = i128::from(max) - i128::from(min) + 1;
         let Some(width) = usize::try_from(width).ok().filter(|&width| width <= 8 * elements.len() + 1024) else {
             return Self::Sorted(sorted);
         };
         let mut table = vec![Self::NONE; width];
         for (value, number) in sorted {
-            if let (Ok(place), Ok(number)) = (usize::try_from(value - least), u32::try_from(number)) {
+            if let (Ok(place), Ok(number)) = (usize::try_from(value - min), u32::try_from(number)) {
                 table[place] = number;
             }
         }
-        Self::Table(least, table)
+        Self::Table(min, table)
     }
 
     fn number(&self, value: i64) -> Option<usize> {
         match self {
-            Self::Table(least, table) => {
-                let place = usize::try_from(value.checked_sub(*least)?).ok()?;
+            Self::Table(min, table) => {
+                let place = usize::try_from(value.checked_sub(*min)?).ok()?;
                 table.get(place).filter(|&&number| number != Self::NONE).map(|&number| number as usize)
             }
             Self::Sorted(sorted) => {

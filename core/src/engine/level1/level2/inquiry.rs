@@ -183,7 +183,7 @@ impl<S: Product> Context<'_, S> {
         if inquiry.listed.is_empty() {
             return false;
         }
-        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.is_asked = peer.attendance.has_confirmed);
+        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.is_asked = peer.check_in.has_confirmed);
         let inquiry = &mut self.state.inquiry;
         inquiry.run = Some(Run {
             verdict,
@@ -219,7 +219,7 @@ impl<S: Product> Context<'_, S> {
             self.state.inquiry.overdue_at = self.now.plus_ms(OVERDUE_PERIODS * self.period_ms());
         } else if self.state.inquiry.overdue_at <= self.now {
             self.state.inquiry.overdue_at = self.now.plus_ms(self.period_ms());
-            if self.state.peers.all().iter().any(|peer| peer.attendance.has_confirmed) {
+            if self.state.peers.all().iter().any(|peer| peer.check_in.has_confirmed) {
                 self.start_inquiry(None);
             }
         }
@@ -513,7 +513,7 @@ impl<S: Product> Engine<S> {
             cx.state.stats.restored += 1;
             cx.gossip.state_changed(now);
             // The member may have missed a deletion of the entry.
-            cx.state.resync.owe_any_peer(now);
+            cx.state.resync.add_task_for_any_peer(now);
         }
         true
     }

@@ -109,17 +109,17 @@ impl<S: Product> Engine<S> {
     /// See [`Member::repair_from`](crate::Member::repair_from).
     pub(crate) fn repair_from(&mut self, member: NodeIndex, starts: bool, now: Instant) -> bool {
         let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.is_level_1()) else { return true };
-        let (has_holes, has_debts) = (cx.replica.store.map.holes().is_some(), cx.has_debts());
+        let (has_holes, needs_resync) = (cx.replica.store.map.holes().is_some(), cx.needs_resync());
         let Some(peer) = cx.state.peers.get_mut(member) else { return false };
         peer.repair.take_if(|_| starts);
-        if let Some((debt, inquiry)) = peer.repair {
-            return peer.debt.paid >= debt && (!has_holes || peer.answered_inquiry >= inquiry);
+        if let Some((task, inquiry)) = peer.repair {
+            return peer.resync.completed >= task && (!has_holes || peer.answered_inquiry >= inquiry);
         }
-        if !has_holes && !has_debts {
+        if !has_holes && !needs_resync {
             return true;
         }
-        cx.state.resync.owe(&mut peer.debt, now);
-        (peer.repair, cx.state.inquiry.relist_at) = (Some((peer.debt.due, cx.state.inquiry.next_number())), now);
+        cx.state.resync.add_task(&mut peer.resync, now);
+        (peer.repair, cx.state.inquiry.relist_at) = (Some((peer.resync.due, cx.state.inquiry.next_number())), now);
         cx.relist_holes();
         cx.schedule();
         false

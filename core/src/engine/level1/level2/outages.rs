@@ -13,7 +13,7 @@ use crate::wire::gossip::Lists;
 impl<S: Product> Context<'_, S> {
     /// The unreachable members, each with a number that identifies its outage.
     pub(in super::super) fn outages(&self) -> impl Iterator<Item = (NodeIndex, u64)> {
-        let outage = |peer: &Peer| Some((peer.node, peer.attendance.unreachable_since?.as_micros() / 1_000));
+        let outage = |peer: &Peer| Some((peer.node, peer.check_in.unreachable_since?.as_micros() / 1_000));
         self.state.peers.all().iter().filter_map(outage)
     }
 
@@ -24,7 +24,7 @@ impl<S: Product> Context<'_, S> {
         for (name, number) in lists.incarnations() {
             let node = name.unescape(&mut scratch).and_then(|name| self.replica.causality.members.find(name));
             if let Some(peer) = node.and_then(|node| self.state.peers.get(node))
-                && peer.attendance.is_unreachable()
+                && peer.check_in.is_unreachable()
             {
                 (count, hash) = (count + 1, hash.wrapping_add(mix2(peer.node.0.into(), number)));
             }
@@ -40,6 +40,6 @@ impl<S: Product> Engine<S> {
     #[inline]
     pub(in crate::engine) fn is_in_outage(&self, member: NodeIndex) -> bool {
         let peer = self.level1.as_deref().filter(|_| self.is_level_2()).and_then(|state| state.peers.get(member));
-        peer.is_some_and(|peer| peer.attendance.is_unreachable())
+        peer.is_some_and(|peer| peer.check_in.is_unreachable())
     }
 }

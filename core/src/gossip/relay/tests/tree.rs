@@ -107,7 +107,7 @@ fn high_jitter_spaces_uplinks_by_a_third_of_an_interval() {
 
 #[test]
 fn an_overdue_relay_gets_one_uplink_per_interval() {
-    for (off, most) in [(&[][..], 3), (&[Rule::Pacing][..], 100)] {
+    for (off, max) in [(&[][..], 3), (&[Rule::Pacing][..], 100)] {
         let mut bench = bench(3, 2, off);
         measure(&mut bench, 0, 200);
         let down = flush(&bench, 0);
@@ -120,13 +120,13 @@ fn an_overdue_relay_gets_one_uplink_per_interval() {
         if off.is_empty() {
             assert_eq!(times(&uplinks), [T - 215, T + 25, T + 25 + T]);
         }
-        assert!(uplinks.len() <= most && uplinks.len() >= most / 3, "{off:?}: {}", uplinks.len());
+        assert!(uplinks.len() <= max && uplinks.len() >= max / 3, "{off:?}: {}", uplinks.len());
     }
 }
 
 #[test]
 fn uplinks_without_an_rtt_are_limited_until_an_echo() {
-    for (off, least) in [(&[][..], 7), (&[Rule::Pacing][..], 60)] {
+    for (off, min) in [(&[][..], 7), (&[Rule::Pacing][..], 60)] {
         let mut bench = bench(3, 2, off);
         let down = flush(&bench, 0);
         bench.hear(down);
@@ -140,7 +140,7 @@ fn uplinks_without_an_rtt_are_limited_until_an_echo() {
             assert_eq!(times(&uplinks)[0], 113);
             assert_eq!(pauses(&uplinks), [60; 6]);
         }
-        assert!(uplinks.len() >= least, "{off:?}: {}", uplinks.len());
+        assert!(uplinks.len() >= min, "{off:?}: {}", uplinks.len());
     }
 }
 

@@ -5,17 +5,16 @@
 mod compaction;
 mod cursor;
 mod generations;
-mod lent;
 mod orders;
 mod packed;
 mod packing;
 mod prefetch;
 mod put;
 mod records;
+mod text_cache;
 mod walk;
 
 pub(crate) use cursor::{EntryCursor, Location, OpenKey, Position};
-pub(super) use lent::Lent;
 pub(super) use orders::Orders;
 pub(crate) use orders::{Order, Upkeep};
 pub(crate) use packed::Record;
@@ -24,4 +23,5 @@ pub use prefetch::PREFETCH_KEYS_MAX;
 pub(super) use prefetch::load_neighbours;
 pub(crate) use put::Edit;
 pub use records::Occupant;
+pub(super) use text_cache::TextCache;
 pub(crate) use walk::Walk;

@@ -14,7 +14,7 @@ use core::ops::{Bound, Range};
 use crate::id::fast_hash_bytes;
 use crate::replicated::map::LwwMap;
 use crate::replicated::name_set::NameSet;
-use crate::replicated::raw::spell_key;
+use crate::replicated::raw::encode_full_key;
 use crate::replicated::typed_entry::{EntryId, GenerationId, is_member, name_in, scan_position};
 use crate::storage::Storage;
 
@@ -49,7 +49,7 @@ pub(crate) struct Order {
     name_bytes: usize,
     /// The cursor of the first page of members that is not indexed yet.
     pub(crate) cursor: Option<u64>,
-    /// The spelled names of the members that have changed since they were indexed.
+    /// The encoded names of the members that have changed since they were indexed.
     pub(crate) changed: BTreeSet<Box<[u8]>>,
     /// Those of the members that were indexed from the overlay, and how often the overlay had been cleared by then.
     pub(crate) uncommitted: BTreeSet<Box<[u8]>>,
@@ -267,7 +267,9 @@ impl<S: Storage> LwwMap<S> {
         } else if is_indexed || ended_us.is_some() {
             self.note_member(id);
             if let Some(orders) = self.orders_mut().filter(|orders| orders.ended_fields.len() < ENDED_FIELDS_MAX) {
-                orders.ended_fields.extend(ended_us.map(|us| (spell_key(key, id.generation, id.name).into(), us)));
+                orders
+                    .ended_fields
+                    .extend(ended_us.map(|us| (encode_full_key(key, id.generation, id.name).into(), us)));
             }
         }
     }

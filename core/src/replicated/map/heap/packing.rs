@@ -17,7 +17,7 @@ use crate::replicated::map::slot::Stored;
 use crate::replicated::map::stage::NO_DEADLINE;
 use crate::replicated::map::usage::{Measure, Usage};
 use crate::replicated::map::{Handle, LwwMap, Needs};
-use crate::replicated::raw::{Raw, spell_key_into};
+use crate::replicated::raw::{Raw, encode_full_key_into};
 use crate::replicated::typed_entry::{Class, EntryId, Kind, is_member};
 use crate::replicated::{Merged, Refused};
 use crate::storage::{Storage, Texts as _};
@@ -41,7 +41,7 @@ struct Old {
 }
 
 fn term_hash(id: &EntryId<'_>, is_level_2: bool, text: &mut Vec<u8>) -> u64 {
-    spell_key_into(text, id.typed_key().as_bytes(), id.generation, id.name);
+    encode_full_key_into(text, id.typed_key().as_bytes(), id.generation, id.name);
     if is_level_2 { fast_hash_bytes(0, text) } else { hash_bytes(text) }
 }
 
@@ -147,7 +147,7 @@ impl<S: Storage> LwwMap<S> {
         needs.latest_us = needs.latest_us.max(self.replaced_us(old.map(|old| old.stamp_us)));
     }
 
-    /// The hash of an entry's spelled key in its term of the fingerprint.
+    /// The hash of an entry's encoded key in its term of the fingerprint.
     #[inline]
     fn term_hash(&mut self, id: &EntryId<'_>) -> u64 {
         let is_level_2 = self.is_level_2();
@@ -336,7 +336,7 @@ impl<S: Storage> LwwMap<S> {
     /// Recomputes the terms and charges of packed entries and binary values for the feature level. O(entries).
     pub(in crate::replicated::map) fn remeasure(&mut self, causality: &Causality<S>) {
         let is_packed = self.is_level_2() && self.reserved.as_deref().is_some_and(|reserved| reserved.prefers_packed);
-        let measure = if is_packed { Measure::Packed } else { Measure::Spelled };
+        let measure = if is_packed { Measure::Packed } else { Measure::TextForm };
         let Some(packed) = self.packed_mut() else { return };
         let (used, generations) = (packed.totals.used, packed.generations());
         (0..generations).for_each(|generation| _ = packed.update(generation, |it| it.share = Share::default()));

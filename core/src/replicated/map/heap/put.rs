@@ -72,8 +72,8 @@ impl<S: Storage> LwwMap<S> {
     /// Whether the key and the value of an edit are within the string limit.
     #[inline]
     pub(crate) fn fits_edit(&self, id: &EntryId<'_>, value: Option<Raw<'_>>) -> bool {
-        // JSON needs at most 6 bytes for each byte, so a short key is not spelled.
-        (id.spelled_len() <= self.text_bytes / 6 || id.with_text(|key| self.fits(key)))
+        // JSON needs at most 6 bytes for each byte, so a short key is not encoded.
+        (id.encoded_len() <= self.text_bytes / 6 || id.with_text(|key| self.fits(key)))
             && value.is_none_or(|value| self.fits(value))
     }
 

@@ -1,4 +1,4 @@
-//! Reads packed entries and raw values, and spells them for the wire, the log and the text API.
+//! Reads packed entries and raw values, and encodes them for the wire, the log and the text API.
 
 use super::cursor::OpenKey;
 use super::packed::{Generation, Parts, Record, first_page};
@@ -10,7 +10,7 @@ use crate::replicated::map::LwwMap;
 use crate::replicated::map::slot::Stored;
 use crate::replicated::map::stage::Stage;
 use crate::replicated::map::usage::Usage;
-use crate::replicated::raw::{Raw, spell_key};
+use crate::replicated::raw::{Raw, encode_full_key};
 use crate::replicated::typed_entry::{Class, GenerationId, Kind, database_of, name_in, scan_position};
 use crate::storage::Storage;
 
@@ -120,7 +120,7 @@ impl<S: Storage> LwwMap<S> {
         self.packed_totals().field_parts > 0
     }
 
-    /// The heads and increments that the field with this spelled name has in a generation.
+    /// The heads and increments that the field with this encoded name has in a generation.
     #[inline]
     pub(crate) fn field_parts<'s>(&'s self, generation: u32, name: &[u8]) -> Option<impl Iterator<Item = Record<'s>>> {
         let parts = self.packed()?.parts(generation, Class::Field, || scan_position(name)..=scan_position(name));
@@ -189,19 +189,19 @@ impl<S: Storage> LwwMap<S> {
 
     /// A value as entries have it. A binary one is kept until the map is next given the time.
     #[inline]
-    pub(crate) fn spelled<'s>(&'s self, value: Raw<'s>) -> Value<'s> {
-        value.as_value().unwrap_or_else(|| Value::Text(self.lend(value.spell())))
+    pub(crate) fn text_form<'s>(&'s self, value: Raw<'s>) -> Value<'s> {
+        value.as_value().unwrap_or_else(|| Value::Text(self.cache_text(value.encode())))
     }
 
-    /// The key of a packed entry as entries have it, which is kept like a [binary value](LwwMap::spelled).
-    pub(in crate::replicated::map) fn spelled_key(&self, record: &Record<'_>) -> Option<Value<'_>> {
-        Some(Value::Text(self.lend(spell_key(self.typed_key(record.at)?, record.id, record.name))))
+    /// The key of a packed entry as entries have it, which is kept like a [binary value](LwwMap::text_form).
+    pub(in crate::replicated::map) fn key_text_form(&self, record: &Record<'_>) -> Option<Value<'_>> {
+        Some(Value::Text(self.cache_text(encode_full_key(self.typed_key(record.at)?, record.id, record.name))))
     }
 
     /// [`LwwMap::slot`] for a packed entry.
     pub(in crate::replicated::map) fn packed_slot(&self, at: u32) -> Option<(Value<'_>, Option<Value<'_>>, u64)> {
         let record = self.record(at)?;
-        Some((self.spelled_key(&record)?, record.value.map(|value| self.spelled(value)), record.stamp_us))
+        Some((self.key_text_form(&record)?, record.value.map(|value| self.text_form(value)), record.stamp_us))
     }
 
     /// The packed entries that [`LwwMap::stored`] returns.
@@ -211,7 +211,8 @@ impl<S: Storage> LwwMap<S> {
             .into_iter()
             .flat_map(|reader| (0..reader.packed.generations()).flat_map(move |generation| reader.entries(generation)));
         let visible = entries.filter(|record| !self.is_gone(record.at));
-        visible.filter_map(|record| Some((self.spelled_key(&record)?, self.spelled(record.value?), record.stamp_us)))
+        visible
+            .filter_map(|record| Some((self.key_text_form(&record)?, self.text_form(record.value?), record.stamp_us)))
     }
 
     /// Slots and generations are numbered together for scans: even *places* are slots, and odd ones generations. This

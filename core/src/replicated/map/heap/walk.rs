@@ -1,4 +1,4 @@
-//! Spells the entries of a row for the wire and the log, and decodes each of them once.
+//! Encodes the entries of a row for the wire and the log, and decodes each of them once.
 
 extern crate alloc;
 
@@ -10,7 +10,7 @@ use crate::causality::{Entry, RowId};
 use crate::id::Value;
 use crate::replicated::chain::Ends;
 use crate::replicated::map::LwwMap;
-use crate::replicated::raw::spell_key_into;
+use crate::replicated::raw::encode_full_key_into;
 use crate::storage::Storage;
 
 /// A position in the slots and the packed entries of a row.
@@ -52,13 +52,13 @@ impl<S: Storage> Walk<'_, S> {
         let (key, deadline_us) = if LwwMap::<S>::is_packed(at) {
             self.part = self.later_parts.next();
             let reader = map.packed()?;
-            spell_key_into(&mut self.key, reader.key(reader.generation_at(at)?), record.id, record.name);
+            encode_full_key_into(&mut self.key, reader.key(reader.generation_at(at)?), record.id, record.name);
             (Value::Text(core::str::from_utf8(&self.key).ok()?), map.packed_deadline(&record))
         } else {
             self.slot = map.with_seq(Ends::next(&map.slots, at));
             (map.slots.get(at as usize)?.key.get(&map.texts)?, map.deadline(at))
         };
-        let value = if let Some(value) = record.value { Some(value.spell_into(&mut self.value)?) } else { None };
+        let value = if let Some(value) = record.value { Some(value.encode_into(&mut self.value)?) } else { None };
         Some((LwwMap::<S>::entry_of(key, value, record.stamp_us), deadline_us))
     }
 }

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use std::vec::Vec;
 
-use super::super::{Room, Writer};
+use super::super::{SizeLimit, Writer};
 use super::*;
 use crate::causality::Sum;
 use crate::storage::{INCARNATION_MAX, Storage as _, Tiny};
@@ -18,8 +18,8 @@ fn ranked(
 ) -> Vec<u8> {
     let mut message = heapless::Vec::<u8, 4096>::new();
     let mut out = Out::new(&mut message);
-    let room = Room::<Compact>::new(limit, &Tiny::LIMITS, true);
-    let mut writer = Writer::new(&mut out, room, b"", "", Kind::Gossip);
+    let size_limit = SizeLimit::<Compact>::new(limit, &Tiny::LIMITS, true);
+    let mut writer = Writer::new(&mut out, size_limit, b"", "", Kind::Gossip);
     writer.header(header, relay);
     writer.incarnations().end();
     let mut digest = writer.digest();
@@ -115,9 +115,9 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
     let write = Entry::three(Tag(b'w'), [Arg::Text(&text), Arg::Text(&text), Arg::Int(i64::MAX)]);
     let cell = Entry::two(Tag(b'p'), [row, Arg::Int(i64::MAX)]);
     for entry in [write, cell, Entry::bare(Arg::Text(&text))] {
-        let least = Compact::least(&limits, true);
-        let message = ranked(least, (&header, relay), &[(name, 1 << 62)], &[(name, entry)]);
-        assert!(message.len() <= least, "{} > {least}", message.len());
+        let min = Compact::min_bytes(&limits, true);
+        let message = ranked(min, (&header, relay), &[(name, 1 << 62)], &[(name, entry)]);
+        assert!(message.len() <= min, "{} > {min}", message.len());
         let (_, read) = Compact::decode(&message).expect("it was written");
         assert_eq!(
             (read.header.holders, read.header.gc_round, read.header.floor_us),

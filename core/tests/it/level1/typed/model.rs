@@ -1,7 +1,7 @@
 //! Compares typed keys with a model of their merge rules. The fuzz target `typed` includes this file.
 //!
 //! Each four bytes of input are a step: a command, a pause, a restart, or the arrival of a concurrent generation in the
-//! spelling of version 0.1.2. The store is small, so that dead entries are evicted and some writes are refused.
+//! encoding of version 0.1.2. The store is small, so that dead entries are evicted and some writes are refused.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ const LIMITS: Limits = Limits {
     ..Tiny::LIMITS
 };
 const KEYS: [(u8, &[u8]); 4] = [(0, b"a"), (0, b"ab"), (1, b"a"), (0, b"\xff")];
-/// Strings, and their spelling in 0.1.2.
+/// Strings, and their encoding in 0.1.2.
 const STRINGS: [(&[u8], &str); 6] = [
     (b"7", "7"),
     (b"07", "07"),
@@ -281,10 +281,10 @@ fn base32(number: u64, digits: u32) -> String {
 }
 
 /// The key of an entry, and its integer or text.
-type Spelled = (String, Result<i64, String>);
+type TextForm = (String, Result<i64, String>);
 
 /// A generation that another node has created, and its entries.
-fn concurrent(stamp_us: u64, now_ms: u64, is_level_2: bool, [_, at, x, y]: [u8; 4]) -> (Generation, Vec<Spelled>) {
+fn concurrent(stamp_us: u64, now_ms: u64, is_level_2: bool, [_, at, x, y]: [u8; 4]) -> (Generation, Vec<TextForm>) {
     let key = pick(&["a", "ab", "\u{fdd0}k1sa", "\u{fdd0}k0b/w=="], at);
     let head = format!("\u{fdd0}g{}{}{}{key}", base32(stamp_us, 13), base32(99, 7), base32(key.len() as u64, 5));
     let is_sorted = is_level_2 && x >= 176;
@@ -301,8 +301,8 @@ fn concurrent(stamp_us: u64, now_ms: u64, is_level_2: bool, [_, at, x, y]: [u8; 
             _ => ("s", STRINGS[2]),
         };
         entries.push((head.clone(), Err(letter.into())));
-        for (name, spelled) in &NAMES[usize::from(x / 3 % 3)..] {
-            entries.push((format!("{head}{spelled}"), Err(value.1.into())));
+        for (name, text_form) in &NAMES[usize::from(x / 3 % 3)..] {
+            entries.push((format!("{head}{text_form}"), Err(value.1.into())));
             generation.members.insert(name.to_vec(), Generation::root(value.0, None));
         }
     }

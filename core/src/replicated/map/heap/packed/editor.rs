@@ -73,7 +73,7 @@ impl<T: Texts> Editor<'_, T> {
         self.texts.make_room(bytes, bytes, &mut AllOwners { slots: self.slots, packed: self.packed })
     }
 
-    /// Replaces the contents of a page. The caller must have made room unless they fit into its capacity.
+    /// Replaces the contents of a page. The caller must have reserved space unless they fit into its capacity.
     fn store(&mut self, page: u32, contents: &[u8]) {
         self.packed.page_version += 1;
         let (step, Some(place)) = (step(contents.len()), self.packed.handle_mut(page)) else { return };

@@ -122,7 +122,7 @@ impl<H> Packed<H> {
             page_version: 0,
             moved_keys: 0,
             scratch: Vec::new(),
-            measure: Measure::Spelled,
+            measure: Measure::TextForm,
             totals: PackedTotals::NONE,
             burials: 0,
             keys: [0; DATABASES],
@@ -197,7 +197,7 @@ impl<H> Packed<H> {
     pub(super) fn usage(&self, generation: &Generation<H>) -> Usage {
         let (Share { values, key_bytes, bytes, .. }, own) =
             (generation.share, self.measure.generation(generation.key_len as usize));
-        let entries = if self.measure == Measure::Spelled { values as usize } else { 0 };
+        let entries = if self.measure == Measure::TextForm { values as usize } else { 0 };
         own.plus(Usage { entries, key_bytes: key_bytes as usize, bytes: bytes as usize })
     }
 

@@ -6,7 +6,7 @@ use std::vec::Vec;
 
 use crate::causality::{Dot, Range, RowId};
 use crate::id::{NodeIndex, Value, mix2};
-use crate::replicated::raw::{Raw, spell_key};
+use crate::replicated::raw::{Raw, encode_full_key};
 use crate::replicated::typed_entry::GenerationId;
 use crate::replicated::{LwwMap, Replica, Replicated as _, Stage};
 use crate::storage::{Heap, Limits, Storage as _};
@@ -62,7 +62,7 @@ fn value(random: u64) -> String {
     let bytes: Vec<u8> =
         (0..[0, 3, 20, 20, 200, 1_500][random as usize % 6]).map(|at| (random >> 8) as u8 ^ at as u8).collect();
     match (random >> 16) % 4 {
-        0 => Raw::Binary { prefix: &[], bytes: &bytes }.spell(),
+        0 => Raw::Binary { prefix: &[], bytes: &bytes }.encode(),
         1 => "\u{fdd0}bAB==".into(),
         _ => "v".repeat(bytes.len()),
     }
@@ -75,13 +75,13 @@ fn packed_entries_are_sent_summed_and_counted_like_opaque_ones() {
         let keys = ["small", "large", "\u{fdd0}k3sother"];
         for (replica, (key, seq)) in (0..3).flat_map(|at| keys.into_iter().zip(1..).map(move |key| (at, key))) {
             let dot = Dot { row: ROWS[0], seq };
-            merge(&mut replicas[replica], dot, &spell_key(key, ID, b""), Some(Value::Int(1)), ID.stamp_us);
+            merge(&mut replicas[replica], dot, &encode_full_key(key, ID, b""), Some(Value::Int(1)), ID.stamp_us);
         }
         for step in 0..4_000 {
             let random = |which| mix2(mix2(seed, step), which);
             let (key, names) = [(keys[0], 5), (keys[1], 600), (keys[1], 600), (keys[2], 90)][random(0) as usize % 4];
             let name = format!("{}{}", ["s", "s", "n"][random(1) as usize % 3], random(2) % names);
-            let key = if random(3) % 8 == 0 { name } else { spell_key(key, ID, name.as_bytes()) };
+            let key = if random(3) % 8 == 0 { name } else { encode_full_key(key, ID, name.as_bytes()) };
             // Some dots are used twice, and some entries are older than the stored ones.
             let dot = Dot { row: ROWS[random(4) as usize % 2], seq: 10 + step - random(5) % 3 };
             let (text, stamp_us) = (value(random(6)), 900 + step - random(7) % 200);
@@ -125,13 +125,19 @@ fn a_hidden_generation_is_freed_head_first_and_keeps_its_tombstones() {
     let mut replica = replica(2);
     let dot = |seq| Dot { row: ROWS[0], seq };
     for member in 1..=1_000 {
-        let key = spell_key("set", ID, format!("s{member}").as_bytes());
+        let key = encode_full_key("set", ID, format!("s{member}").as_bytes());
         merge(&mut replica, dot(member), &key, (member % 2 == 0).then_some(Value::Text("")), 2_000);
     }
     assert_eq!(replica.store.map.queued(Stage::Waiting), 500);
-    merge(&mut replica, dot(2_000), &spell_key("set", ID, b""), Some(Value::Text("s")), ID.stamp_us);
+    merge(&mut replica, dot(2_000), &encode_full_key("set", ID, b""), Some(Value::Text("s")), ID.stamp_us);
     assert_eq!((replica.store.map.hidden(), replica.store.map.typed_keys(0)), (0, 1));
-    merge(&mut replica, dot(2_001), &spell_key("set", ID, b""), Some(Value::Text("\u{fdd0}x0s")), ID.stamp_us + 1);
+    merge(
+        &mut replica,
+        dot(2_001),
+        &encode_full_key("set", ID, b""),
+        Some(Value::Text("\u{fdd0}x0s")),
+        ID.stamp_us + 1,
+    );
     let (map, mut freed) = (&mut replica.store.map, Vec::new());
     assert_eq!((map.queued(Stage::Hidden), map.typed_keys(0), map.live_use()[1].unwrap().0), (501, 0, 0));
     while let Some((at, _)) = map.first_queued(Stage::Hidden) {
@@ -155,7 +161,7 @@ fn a_generation_takes_at_most_88_bytes() {
 #[test]
 fn a_refreshed_cursor_finds_its_entry_after_any_change() {
     let mut replica = replica(2);
-    let parts = (0..12).map(|at| spell_key(["a", "b"][at % 6 / 5], ID, format!("s{at}").as_bytes()));
+    let parts = (0..12).map(|at| encode_full_key(["a", "b"][at % 6 / 5], ID, format!("s{at}").as_bytes()));
     let keys: Vec<_> = parts.chain(["a".into(), "b".into()]).collect();
     let ids = keys.iter().map(|key| replica.store.map.entry_id(Value::Text(key)));
     let mut cursors: Vec<_> = ids.map(|id| (id, replica.store.map.locate(&id))).collect();

@@ -1,5 +1,5 @@
-//! Keeps text that readers compute, such as the sum of a decimal counter or the spelling of a binary value, so that it
-//! can be lent like stored text.
+//! Keeps text that readers compute, such as the sum of a decimal counter or the encoding of a binary value, so that it
+//! can be borrowed like stored text.
 
 extern crate alloc;
 
@@ -19,15 +19,15 @@ type OnceBox<T> = core::cell::OnceCell<Box<T>>;
 /// A binary trie by hash that grows behind a shared reference. Each text is kept once, and all are dropped when the map
 /// is next given the time, so the trie is bounded by the values of one state.
 #[derive(Default)]
-pub(in crate::replicated::map) struct Lent(OnceBox<(String, [Self; 2])>);
+pub(in crate::replicated::map) struct TextCache(OnceBox<(String, [Self; 2])>);
 
-impl Clone for Lent {
+impl Clone for TextCache {
     fn clone(&self) -> Self {
         Self::default()
     }
 }
 
-impl Lent {
+impl TextCache {
     #[inline]
     pub(in crate::replicated::map) fn clear(&mut self) {
         if self.0.get().is_some() {
@@ -37,15 +37,15 @@ impl Lent {
 }
 
 impl<S: Storage> LwwMap<S> {
-    /// Drops the text that was lent.
+    /// Drops all cached text.
     #[inline]
-    pub(crate) fn drop_lent(&mut self) {
-        self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.lent.clear());
+    pub(crate) fn clear_text_cache(&mut self) {
+        self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.text_cache.clear());
     }
 
     /// Keeps `text` for as long as the borrow of the map. Empty at feature level 0, which computes nothing.
-    pub(crate) fn lend(&self, text: String) -> &str {
-        let Some(mut node) = self.lifetimes.as_deref().map(|lifetimes| &lifetimes.lent) else { return "" };
+    pub(crate) fn cache_text(&self, text: String) -> &str {
+        let Some(mut node) = self.lifetimes.as_deref().map(|lifetimes| &lifetimes.text_cache) else { return "" };
         let (mut hash, mut text) = (self.secret_hash(Value::Text(&text)), Some(text));
         loop {
             let (kept, children) =
