@@ -17,6 +17,7 @@ pub const NEVER: Micros = Micros::MAX;
 /// A protocol violation by a node. Maelstrom does not report all of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
+#[doc(alias = "Violation")]
 pub enum Misdeed {
     /// A line on stdout is not a message: invalid JSON, blank, or without an envelope. Maelstrom stops reading the node
     /// permanently.

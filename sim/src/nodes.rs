@@ -27,6 +27,7 @@ pub enum Fate {
 
 /// The duration of a suspension, and the input queued during it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[doc(alias = "Suspension")]
 pub struct Stood {
     /// The duration.
     pub for_us: Micros,

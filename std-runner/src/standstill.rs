@@ -17,6 +17,7 @@ const LIMIT: Duration = Duration::from_millis(4_250);
 
 /// What the process was doing since the last clock check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(alias = "Activity")]
 pub enum Doing {
     /// Waiting for input, for at most one [`BEAT`].
     Waiting,

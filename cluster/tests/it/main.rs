@@ -381,8 +381,12 @@ async fn an_invalid_environment_variable_is_named_in_the_error() {
         let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
         let alone = alone.args(["--exact", "an_invalid_environment_variable_is_named_in_the_error", "--nocapture"]);
         let output = alone.env(NAME, "n1").env(name, value).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success() && said.contains(part), "{said}{}", String::from_utf8_lossy(&output.stderr));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            output.status.success() && stdout.contains(part),
+            "{stdout}{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
 }
 

@@ -78,14 +78,14 @@ opaque_debug!(impl[S: Storage] Events<S>, "Events");
 impl<S: Storage> Events<S> {
     const HAS_SLOTS: bool = S::ADJUSTABLE || S::LIMITS.events > 0;
 
-    /// Creates a queue without slots. Call [`Events::fill`] next.
+    /// Creates a queue without slots. Call [`Events::init`] next.
     #[inline(always)]
-    pub(super) fn unfilled(limits: &Limits) -> Self {
+    pub(super) fn uninit(limits: &Limits) -> Self {
         Self { slots: S::PerEvent::with_limit(limits.events), first: 0, waiting: 0, missed: 0, removed_keys: None }
     }
 
     /// Allocates the slots in place. Without this call, every event is dropped.
-    pub(super) fn fill(&mut self, limits: &Limits) {
+    pub(super) fn init(&mut self, limits: &Limits) {
         self.slots.fill_to(limits.events, Queued::Settled);
         self.removed_keys = S::Chosen::new(S::StagedBytes::with_limit(REMOVED_KEYS_BYTES));
     }

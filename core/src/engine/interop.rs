@@ -28,7 +28,7 @@ impl<S: Product> Engine<S> {
     }
 
     fn read_foreign(&mut self, now: Now, from: NodeIndex, message: Foreign<'_>) {
-        self.gossip.hear(from, now.at);
+        self.gossip.mark_heard(from, now.at);
         // Another implementation cannot report its rows.
         self.end_restart(Reached::Nobody, now.at);
         let (p, n) = match message {

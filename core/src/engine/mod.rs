@@ -114,13 +114,13 @@ opaque_debug!(impl[S: Product] Engine<S>, "Engine");
 impl<S: Product> Engine<S> {
     /// Creates an engine with no cluster and empty tables, so that no table is copied over the stack.
     #[cfg_attr(not(debug_assertions), inline(always))]
-    pub(crate) fn unfilled(limits: &Limits) -> Self {
+    pub(crate) fn uninit(limits: &Limits) -> Self {
         Self {
-            replica: Replica::unfilled(limits),
-            gossip: Gossip::unfilled(0, NodeIndex(0), limits, XorShiftRng::from_seed([1; 16]), 0),
-            reads: S::Clients::new(StaleReads::unfilled(limits)),
+            replica: Replica::uninit(limits),
+            gossip: Gossip::uninit(0, NodeIndex(0), limits, XorShiftRng::from_seed([1; 16]), 0),
+            reads: S::Clients::new(StaleReads::uninit(limits)),
             scratch: S::Scratch::with_limits(limits),
-            events: Events::unfilled(limits),
+            events: Events::uninit(limits),
             stats: Stats::default(),
             full_tables: FullTables::default(),
             journal: None,
@@ -132,7 +132,7 @@ impl<S: Product> Engine<S> {
             tells_deletions: false,
             raw_events: false,
             level1: None,
-            level0: Level0::UNFILLED,
+            level0: Level0::UNINIT,
             named_rewriter: None,
             #[cfg(feature = "alloc")]
             overlay: S::Chosen::new(None),
@@ -142,9 +142,9 @@ impl<S: Product> Engine<S> {
     }
 
     /// Initializes the preallocated tables in place.
-    pub(crate) fn fill(&mut self, options: Options) {
+    pub(crate) fn init(&mut self, options: Options) {
         let Options { config, adaptive_interval, tells_deletions, raw_events, .. } = options;
-        self.level0.fill(&self.limits);
+        self.level0.init(&self.limits);
         let tables = *self.limits;
         if S::ADJUSTABLE && options.feature_level > 0 {
             let text_bytes = if options.large_entries { LARGE_TEXT_BYTES } else { tables.text_bytes };
@@ -166,10 +166,10 @@ impl<S: Product> Engine<S> {
         // Derive a separate hash key, because peers could infer the seed from this node's choice of peers.
         self.replica.store.fill(&self.limits, mix2(config.seed, u64::from_be_bytes(*b"hashkeys")));
         if let Some(reads) = self.reads.as_deref_mut() {
-            reads.fill(&self.limits);
+            reads.init(&self.limits);
         }
         if config.events {
-            self.events.fill(&self.limits);
+            self.events.init(&self.limits);
         }
         if config.durable {
             self.replica.stage_changes(&self.limits);
@@ -203,8 +203,8 @@ impl<S: Product> Engine<S> {
         let (nodes, me) = (members.listed(), members.me());
         let salt = hash_bytes(members.id(me).as_bytes());
         let rng = XorShiftRng::seed_from_u64(mix2(config.seed ^ salt, config.incarnation));
-        *gossip = Gossip::unfilled(nodes, me, limits, rng, config.incarnation);
-        gossip.fill(members, now.at);
+        *gossip = Gossip::uninit(nodes, me, limits, rng, config.incarnation);
+        gossip.init(members, now.at);
         let epoch = epoch.unwrap_or(config.incarnation);
         gossip.resume_epoch(epoch);
         let begun = replica.begin(epoch);

@@ -91,9 +91,9 @@ impl<S: Product> Engine<S> {
 }
 
 impl<S: Storage> StaleReads<S> {
-    /// Creates an empty tracker. Call [`StaleReads::fill`] next.
+    /// Creates an empty tracker. Call [`StaleReads::init`] next.
     #[inline(always)]
-    pub(super) fn unfilled(limits: &Limits) -> Self {
+    pub(super) fn uninit(limits: &Limits) -> Self {
         Self {
             by_slot: S::PerKey::with_limit(limits.keys),
             misses: S::Keyed::new([[0; 2]; TRACKED_MISSES]),
@@ -107,7 +107,7 @@ impl<S: Storage> StaleReads<S> {
     }
 
     /// Initializes the per-slot table in place.
-    pub(super) fn fill(&mut self, limits: &Limits) {
+    pub(super) fn init(&mut self, limits: &Limits) {
         self.by_slot.fill_to(limits.keys, [0; 4]);
     }
 
@@ -200,8 +200,8 @@ mod tests {
             replica.begin(5).unwrap();
             let a = replica.causality.members.find("a").unwrap();
             let other = replica.causality.rows.find_or_add(a, 7, "a").unwrap();
-            let mut reads = StaleReads::unfilled(&Tiny::LIMITS);
-            reads.fill(&Tiny::LIMITS);
+            let mut reads = StaleReads::uninit(&Tiny::LIMITS);
+            reads.init(&Tiny::LIMITS);
             Self { replica, reads, other, seq: 0 }
         }
 

@@ -28,10 +28,10 @@ pub struct Agreement<S: Storage> {
 opaque_debug!(impl[S: Storage] Agreement<S>, "Agreement");
 
 impl<S: Storage> Agreement<S> {
-    /// Creates an empty set for a cluster of `nodes` and the digest `sum`. Call [`Agreement::fill`] before use.
+    /// Creates an empty set for a cluster of `nodes` and the digest `sum`. Call [`Agreement::init`] before use.
     #[must_use]
     #[inline(always)]
-    pub(super) fn unfilled(nodes: usize, sum: u64) -> Self {
+    pub(super) fn uninit(nodes: usize, sum: u64) -> Self {
         Self { bits: S::NodeBits::with_limit(nodes.div_ceil(64)), ranks: Ranks::of(nodes), agreed: 0, sum, view: 0 }
     }
 
@@ -39,11 +39,11 @@ impl<S: Storage> Agreement<S> {
     pub(super) fn set_members(&mut self, ranks: &Ranks<S>, me: NodeIndex) {
         self.bits = S::NodeBits::with_limit(ranks.len().div_ceil(64));
         (self.ranks, self.agreed) = (ranks.clone(), 0);
-        self.fill(me);
+        self.init(me);
     }
 
     /// Allocates the bits and inserts `me`.
-    pub(super) fn fill(&mut self, me: NodeIndex) {
+    pub(super) fn init(&mut self, me: NodeIndex) {
         self.bits.fill_to(self.nodes().div_ceil(64), 0);
         self.insert(me);
     }
@@ -166,12 +166,12 @@ mod tests {
 
     #[test]
     fn a_set_round_trips_through_its_digits() {
-        let mut a = Agreement::<Small>::unfilled(30, 1);
-        a.fill(NodeIndex(3));
+        let mut a = Agreement::<Small>::uninit(30, 1);
+        a.init(NodeIndex(3));
         a.insert(NodeIndex(29));
         a.insert(NodeIndex(16));
-        let mut b = Agreement::<Small>::unfilled(30, 1);
-        b.fill(NodeIndex(0));
+        let mut b = Agreement::<Small>::uninit(30, 1);
+        b.init(NodeIndex(0));
         b.join((0..a.digits()).map(|at| (a.words()[at / 16] >> (4 * (at % 16)) & 15) as u8));
         let members =
             |of: &Agreement<Small>| (0..30).filter(|n| of.contains(NodeIndex(*n))).collect::<std::vec::Vec<_>>();
@@ -187,8 +187,8 @@ mod tests {
     }
 
     fn of_three() -> Agreement<Small> {
-        let mut agreement = Agreement::unfilled(3, 1);
-        agreement.fill(NodeIndex(0));
+        let mut agreement = Agreement::uninit(3, 1);
+        agreement.init(NodeIndex(0));
         agreement
     }
 
@@ -228,8 +228,8 @@ mod tests {
     #[test]
     fn members_are_independent_across_words() {
         let nodes = 130;
-        let mut agreement = Agreement::<Heap>::unfilled(nodes, 1);
-        agreement.fill(NodeIndex(129));
+        let mut agreement = Agreement::<Heap>::uninit(nodes, 1);
+        agreement.init(NodeIndex(129));
         for node in [0, 63, 64, 127, 128] {
             agreement.insert(NodeIndex(node));
         }
@@ -237,8 +237,8 @@ mod tests {
             |of: &Agreement<Heap>| (0..140).filter(|node| of.contains(NodeIndex(*node))).collect::<Vec<u32>>();
         assert_eq!(members(&agreement), [0, 63, 64, 127, 128, 129]);
         assert_eq!((agreement.count(), agreement.words().len(), agreement.digits()), (6, 3, 33));
-        let mut other = Agreement::<Heap>::unfilled(nodes, 1);
-        other.fill(NodeIndex(5));
+        let mut other = Agreement::<Heap>::uninit(nodes, 1);
+        other.init(NodeIndex(5));
         other.join((0..agreement.digits()).map(|at| (agreement.words()[at / 16] >> (4 * (at % 16)) & 15) as u8));
         assert_eq!(members(&other), [0, 5, 63, 64, 127, 128, 129]);
         for node in [64, 128] {

@@ -83,8 +83,8 @@ pub(super) fn members(nodes: usize, me: u32) -> Members<Small> {
 /// Creates a `Shared` in which all peers are in their first incarnation and the rules in `off` are disabled.
 pub(super) fn shared(nodes: usize, me: u32, off: &[Rule]) -> Shared<Small> {
     let rng = XorShiftRng::seed_from_u64(1);
-    let mut shared = Shared::unfilled(nodes, NodeIndex(me), &Small::LIMITS, rng, INCARNATION);
-    shared.fill(&members(nodes, me), &Small::LIMITS);
+    let mut shared = Shared::uninit(nodes, NodeIndex(me), &Small::LIMITS, rng, INCARNATION);
+    shared.init(&members(nodes, me), &Small::LIMITS);
     off.iter().for_each(|rule| shared.rules.switch_off(*rule));
     for peer in (0..nodes as u32).map(NodeIndex) {
         shared.learn_incarnation(peer, INCARNATION);
@@ -93,8 +93,8 @@ pub(super) fn shared(nodes: usize, me: u32, off: &[Rule]) -> Shared<Small> {
 }
 
 pub(super) fn peers(nodes: usize) -> Peers<Small> {
-    let mut peers = Peers::unfilled(nodes, &Small::LIMITS);
-    peers.fill(nodes, &Small::LIMITS);
+    let mut peers = Peers::uninit(nodes, &Small::LIMITS);
+    peers.init(nodes, &Small::LIMITS);
     peers
 }
 
@@ -149,10 +149,10 @@ impl<T: Policy<Small>> Bench<T> {
     }
 
     /// Processes an incoming message as a node would. Returns the messages sent in immediate response.
-    pub(super) fn hear(&mut self, observed: Observed) -> Vec<Message> {
+    pub(super) fn receive(&mut self, observed: Observed) -> Vec<Message> {
         let from = observed.from;
         let view = self.shared.view_name();
-        self.shared.peers.hear(from, self.now);
+        self.shared.peers.mark_heard(from, self.now);
         self.shared.peers.remember(from);
         if observed.same_view {
             self.shared.peers.record_peer_view(from, view, (view, self.shared.view.version()), 0, self.now);

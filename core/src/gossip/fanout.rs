@@ -53,12 +53,12 @@ impl<S: Storage> Fanout<S> {
     /// Creates an empty permutation with capacity for `nodes`.
     #[must_use]
     #[inline(always)]
-    pub fn unfilled(nodes: usize) -> Self {
+    pub fn uninit(nodes: usize) -> Self {
         Self { order: S::PerPeer::for_items(nodes) }
     }
 
     /// Adds all `nodes` except `me`. Call once.
-    pub fn fill(&mut self, nodes: usize, me: NodeIndex) {
+    pub fn init(&mut self, nodes: usize, me: NodeIndex) {
         self.order.fill_from(nodes.saturating_sub(1), &me, |me, at| at + u32::from(at >= me.0));
     }
 
@@ -109,8 +109,8 @@ mod tests {
             struct Many { nodes: 65, rows: 70, ..crate::storage::Tiny::LIMITS }
         }
         let mut rng = XorShiftRng::seed_from_u64(3);
-        let mut fanout = Fanout::<Many>::unfilled(65);
-        fanout.fill(65, NodeIndex(0));
+        let mut fanout = Fanout::<Many>::uninit(65);
+        fanout.init(65, NodeIndex(0));
         for (one_in, expected) in [(1, (3, 3)), (4, (3, 12)), (20, (1, 3 + SPARE_DRAWS))] {
             let mut offered = std::collections::BTreeSet::new();
             let chosen = fanout.choose(3, 64, &mut rng, |peer| offered.insert(peer) && offered.len() % one_in == 0);
@@ -121,8 +121,8 @@ mod tests {
     #[test]
     fn a_pass_draws_every_peer_once_and_never_this_node() {
         let mut rng = XorShiftRng::seed_from_u64(1);
-        let mut fanout = Fanout::<Small>::unfilled(25);
-        fanout.fill(25, NodeIndex(7));
+        let mut fanout = Fanout::<Small>::uninit(25);
+        fanout.init(25, NodeIndex(7));
         for _ in 0..50 {
             let mut draw = Draw::default();
             let mut drawn: std::vec::Vec<u32> =
@@ -135,8 +135,8 @@ mod tests {
     #[test]
     fn the_first_two_drawn_are_uniform_over_all_pairs() {
         let mut rng = XorShiftRng::seed_from_u64(2);
-        let mut fanout = Fanout::<Small>::unfilled(5);
-        fanout.fill(5, NodeIndex(0));
+        let mut fanout = Fanout::<Small>::uninit(5);
+        fanout.init(5, NodeIndex(0));
         let mut counts = [[0_u32; 5]; 5];
         for _ in 0..12_000 {
             let mut draw = Draw::default();

@@ -177,8 +177,8 @@ struct Comparison {
 
 impl<S: Product> Gossip<S> {
     /// Records a message from another implementation, which only proves that the peer is alive.
-    pub fn hear(&mut self, peer: NodeIndex, now: Instant) {
-        self.shared.peers.hear(peer, now);
+    pub fn mark_heard(&mut self, peer: NodeIndex, now: Instant) {
+        self.shared.peers.mark_heard(peer, now);
     }
 
     /// Records that a peer has the same state as this node. `sum` is this node's short digest.

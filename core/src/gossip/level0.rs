@@ -31,15 +31,15 @@ pub(super) struct TombstoneGc<S: Storage> {
 }
 
 impl<S: Storage> TombstoneGc<S> {
-    /// Creates the state for a cluster of `nodes`. Call [`TombstoneGc::fill`] before use.
+    /// Creates the state for a cluster of `nodes`. Call [`TombstoneGc::init`] before use.
     #[inline(always)]
-    pub(super) fn unfilled(nodes: usize) -> Self {
-        Self { reached: Agreement::unfilled(nodes, 0), round: 0, era: 1 }
+    pub(super) fn uninit(nodes: usize) -> Self {
+        Self { reached: Agreement::uninit(nodes, 0), round: 0, era: 1 }
     }
 
     /// Initializes the set of reached members to only `me`.
-    pub(super) fn fill(&mut self, me: NodeIndex) {
-        self.reached.fill(me);
+    pub(super) fn init(&mut self, me: NodeIndex) {
+        self.reached.init(me);
     }
 
     /// Restarts at round 0 after a membership change, which changes the view.
@@ -174,8 +174,8 @@ mod tests {
     const NOBODY: Holders<'_> = Holders::Sender;
 
     fn gc() -> TombstoneGc<Small> {
-        let mut gc = TombstoneGc::unfilled(3);
-        gc.fill(NodeIndex(0));
+        let mut gc = TombstoneGc::uninit(3);
+        gc.init(NodeIndex(0));
         gc.refresh(NodeIndex(0), 7);
         gc
     }

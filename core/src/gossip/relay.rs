@@ -177,12 +177,12 @@ struct Quiet {
 }
 
 impl<S: Storage> Relay<S> {
-    /// Creates the initial state for a cluster of `nodes`. Call [`Relay::fill`] before use.
+    /// Creates the initial state for a cluster of `nodes`. Call [`Relay::init`] before use.
     #[must_use]
     #[inline(always)]
-    pub(super) fn unfilled(nodes: usize, me: NodeIndex, limits: &Limits, rules: Rules) -> Self {
+    pub(super) fn uninit(nodes: usize, me: NodeIndex, limits: &Limits, rules: Rules) -> Self {
         Self {
-            deliveries: SparseTable::unfilled(node_capacity(nodes, limits)),
+            deliveries: SparseTable::uninit(node_capacity(nodes, limits)),
             ranks: Ranks::of(nodes),
             snapshots: Snapshots::new(limits.rows),
             me,
@@ -233,8 +233,8 @@ impl<S: Storage> Relay<S> {
     }
 
     /// Initializes the peer table. Call once, after the node has reached its final location in memory.
-    pub(super) fn fill(&mut self, nodes: usize) {
-        self.deliveries.fill(nodes);
+    pub(super) fn init(&mut self, nodes: usize) {
+        self.deliveries.init(nodes);
     }
 
     /// Applies a membership change. O(nodes).

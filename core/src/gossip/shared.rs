@@ -66,23 +66,23 @@ pub(super) struct Shared<S: Storage> {
 }
 
 impl<S: Storage> Shared<S> {
-    /// Creates the state for `incarnation` in a cluster of `nodes`. Call [`Shared::fill`] before use.
+    /// Creates the state for `incarnation` in a cluster of `nodes`. Call [`Shared::init`] before use.
     #[must_use]
     #[inline(always)]
-    pub(super) fn unfilled(nodes: usize, me: NodeIndex, limits: &Limits, rng: XorShiftRng, incarnation: u64) -> Self {
+    pub(super) fn uninit(nodes: usize, me: NodeIndex, limits: &Limits, rng: XorShiftRng, incarnation: u64) -> Self {
         let node_capacity = node_capacity(nodes, limits);
         Self {
             ranks: Ranks::of(nodes),
-            view: View::unfilled(node_capacity),
+            view: View::uninit(node_capacity),
             own: OwnIncarnation::new(incarnation),
             refused_at: None,
             source: None,
             rules: Rules::default(),
-            peers: Peers::unfilled(node_capacity, limits),
-            agreement: Agreement::unfilled(nodes, 0),
-            gc: S::Keyed::new(TombstoneGc::unfilled(nodes)),
+            peers: Peers::uninit(node_capacity, limits),
+            agreement: Agreement::uninit(nodes, 0),
+            gc: S::Keyed::new(TombstoneGc::uninit(nodes)),
             round_size: 2,
-            fanout: Fanout::unfilled(node_capacity),
+            fanout: Fanout::uninit(node_capacity),
             interval_ms: None,
             adaptive_interval: false,
             fast_transfers: None,
@@ -92,16 +92,16 @@ impl<S: Storage> Shared<S> {
     }
 
     /// Initializes the tables. Call once, after the node has reached its final location in memory.
-    pub(super) fn fill(&mut self, members: &Members<S>, limits: &Limits) {
+    pub(super) fn init(&mut self, members: &Members<S>, limits: &Limits) {
         let nodes = self.agreement.nodes();
-        self.view.fill(members);
+        self.view.init(members);
         self.view.learn(self.me, self.own.incarnation());
-        self.peers.fill(nodes, limits);
-        self.agreement.fill(self.me);
+        self.peers.init(nodes, limits);
+        self.agreement.init(self.me);
         if let Some(gc) = self.gc.as_deref_mut() {
-            gc.fill(self.me);
+            gc.init(self.me);
         }
-        self.fanout.fill(nodes, self.me);
+        self.fanout.init(nodes, self.me);
     }
 
     /// Applies an updated member list. `changed` is false if more nodes are known but the membership is the same.
@@ -170,7 +170,7 @@ impl<S: Storage> Shared<S> {
             return Incarnation::Old;
         }
         let met = if self.learn_incarnation(peer, incarnation) { Incarnation::New } else { Incarnation::Present };
-        self.peers.hear(peer, now);
+        self.peers.mark_heard(peer, now);
         met
     }
 

@@ -22,12 +22,12 @@ const NO_RECORD: u32 = u32::MAX;
 
 impl<S: Storage, T: Unknown> SparseTable<S, T> {
     #[inline(always)]
-    pub(super) fn unfilled(nodes: usize) -> Self {
+    pub(super) fn uninit(nodes: usize) -> Self {
         Self { indices: S::PerPeer::for_items(nodes), records: S::PerNode::with_limit(nodes) }
     }
 
     /// Initializes the index for `nodes` nodes. Call once.
-    pub(super) fn fill(&mut self, nodes: usize) {
+    pub(super) fn init(&mut self, nodes: usize) {
         self.indices.fill_with(nodes, NO_RECORD);
     }
 
@@ -101,8 +101,8 @@ mod tests {
     #[test]
     fn removing_a_record_preserves_the_others() {
         for dropped in 0..5 {
-            let mut table = SparseTable::<Heap, u64>::unfilled(8);
-            table.fill(4);
+            let mut table = SparseTable::<Heap, u64>::uninit(8);
+            table.init(4);
             table.grow(5);
             for peer in [3, 0, 4, 1] {
                 *table.get_mut(NodeIndex(peer)) = u64::from(peer) + 10;

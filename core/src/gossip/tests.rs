@@ -15,8 +15,8 @@ const INCARNATION: u64 = 5;
 
 fn gossip(off: &[Rule]) -> Gossip<Small> {
     let rng = XorShiftRng::seed_from_u64(1);
-    let mut gossip = Gossip::unfilled(3, ME, &Small::LIMITS, rng, INCARNATION);
-    gossip.fill(&members(3, ME.0), MS(0));
+    let mut gossip = Gossip::uninit(3, ME, &Small::LIMITS, rng, INCARNATION);
+    gossip.init(&members(3, ME.0), MS(0));
     off.iter().for_each(|rule| gossip.switch_off(*rule));
     gossip
 }
@@ -149,8 +149,8 @@ fn a_new_strategy_keeps_disseminating_existing_state() {
 #[test]
 fn a_single_node_sends_nothing() {
     let rng = XorShiftRng::seed_from_u64(1);
-    let mut gossip = Gossip::<Small>::unfilled(1, ME, &Small::LIMITS, rng, INCARNATION);
-    gossip.fill(&members(1, ME.0), MS(0));
+    let mut gossip = Gossip::<Small>::uninit(1, ME, &Small::LIMITS, rng, INCARNATION);
+    gossip.init(&members(1, ME.0), MS(0));
     gossip.start(MS(0));
     gossip.news(Lane::Push, DotRange { row: RowId(0), from: 0, to: 1, source: None }, MS(0));
     assert_eq!(gossip.next_timeout(), None);

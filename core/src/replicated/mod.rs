@@ -235,9 +235,11 @@ pub trait Replicated<S: Storage>: Sized {
     }
     /// Creates the empty state without initializing its tables. Call [`Replicated::fill`] next.
     #[must_use]
+    #[doc(alias = "uninit")]
     fn unfilled(limits: &Limits) -> Self;
     /// Initializes preallocated tables in place; a type without such tables does nothing. `key` is a secret for hash
     /// tables that peers cannot know.
+    #[doc(alias = "init")]
     fn fill(&mut self, limits: &Limits, key: u64) {
         let _ = (limits, key);
     }

@@ -104,7 +104,7 @@ impl<S: Product> Replica<S> {
     /// An empty replica.
     #[must_use]
     pub fn new(limits: &Limits, max_clock_ahead_us: u64) -> Self {
-        let mut new = Self::unfilled(limits);
+        let mut new = Self::uninit(limits);
         new.causality.clock = HybridClock::new(max_clock_ahead_us);
         new.store.fill(limits, 0);
         new
@@ -113,7 +113,7 @@ impl<S: Product> Replica<S> {
     /// Creates an empty replica whose store still has to be filled.
     #[cfg_attr(not(debug_assertions), inline(always))]
     #[must_use]
-    pub fn unfilled(limits: &Limits) -> Self {
+    pub fn uninit(limits: &Limits) -> Self {
         Self {
             causality: Causality::new(limits, 0),
             store: Store::unfilled(limits),

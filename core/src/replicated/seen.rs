@@ -17,9 +17,9 @@ pub(super) struct SeenSet<S: Storage> {
 }
 
 impl<S: Storage> SeenSet<S> {
-    /// Reserves space for [`Limits::values`] values. Call [`SeenSet::fill`] before use.
+    /// Reserves space for [`Limits::values`] values. Call [`SeenSet::init`] before use.
     #[inline(always)]
-    pub(super) fn unfilled(limits: &Limits) -> Self {
+    pub(super) fn uninit(limits: &Limits) -> Self {
         Self {
             dense: S::DenseBits::with_limit(limits.dense_values.div_ceil(64)),
             sparse: S::ValueIndex::with_limit(limits.values),
@@ -27,7 +27,7 @@ impl<S: Storage> SeenSet<S> {
         }
     }
 
-    pub(super) fn fill(&mut self, limits: &Limits, key: u64) {
+    pub(super) fn init(&mut self, limits: &Limits, key: u64) {
         self.key = key;
         self.dense.fill_to(limits.dense_values.div_ceil(64), 0);
     }
@@ -80,8 +80,8 @@ mod tests {
         let integers = [0, 31, 63, 64, end - 1, end, -1, i64::MAX].map(Value::Int);
         let values = [&integers[..], &[Value::Text("0"), Value::Text("")]].concat();
         let value_at = |position| values[position as usize];
-        let mut seen = SeenSet::<Tiny>::unfilled(&Tiny::LIMITS);
-        seen.fill(&Tiny::LIMITS, 7);
+        let mut seen = SeenSet::<Tiny>::uninit(&Tiny::LIMITS);
+        seen.init(&Tiny::LIMITS, 7);
         for (position, value) in (0..).zip(&values) {
             assert!(seen.insert(*value, position, value_at));
             for (at, other) in (0..).zip(&values) {

@@ -300,7 +300,7 @@ impl<S: Storage> Replicated<S> for BroadcastSet<S> {
             runs: S::PerValue::with_limit(limits.values),
             open: Open { row: None, seq: 0, is_text: false },
             text: S::SetText::with_limit(limits.set_text_bytes),
-            seen: SeenSet::unfilled(limits),
+            seen: SeenSet::uninit(limits),
             ends: S::PerRow::with_limit(limits.rows),
             fingerprint: 0,
             text_bytes: limits.text_bytes,
@@ -308,7 +308,7 @@ impl<S: Storage> Replicated<S> for BroadcastSet<S> {
     }
 
     fn fill(&mut self, limits: &Limits, key: u64) {
-        self.seen.fill(limits, key);
+        self.seen.init(limits, key);
     }
 
     fn owns(tag: Tag) -> bool {

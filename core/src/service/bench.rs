@@ -81,16 +81,16 @@ pub struct Bench<S: Application> {
 opaque_debug!(impl[S: Application] Bench<S>, "Bench");
 
 impl<S: Application> Bench<S> {
-    /// Creates an empty tracker. Call [`Bench::fill`] next.
+    /// Creates an empty tracker. Call [`Bench::init`] next.
     #[inline(always)]
     #[must_use]
-    pub fn unfilled(limits: &Limits) -> Self {
+    pub fn uninit(limits: &Limits) -> Self {
         let writes = S::PerRumor::with_limit(limits.rumors.min(WRITES_KEPT));
         Self { writes, written: 0, waiting: 0, counter: TrackedChange::default() }
     }
 
     /// Initializes the table of writes in place.
-    pub fn fill(&mut self) {
+    pub fn init(&mut self) {
         self.writes.fill_to(self.writes.limit().min(WRITES_KEPT), TrackedChange::default());
     }
 

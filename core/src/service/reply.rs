@@ -234,8 +234,8 @@ mod tests {
             let acknowledges = done != Done::Init;
             prop_assert_eq!(fast.is_some(), acknowledges && (0..100_000_000).contains(&in_reply_to));
 
-            let engine = Engine::<Tiny>::unfilled(&Tiny::LIMITS);
-            let service = Service::unfilled(&Tiny::LIMITS);
+            let engine = Engine::<Tiny>::uninit(&Tiny::LIMITS);
+            let service = Service::uninit(&Tiny::LIMITS);
             let source = Source { engine: &engine, service: &service };
             let mut sink: heapless::Vec<u8, 1_024> = heapless::Vec::new();
             let mut out = Out::new(&mut sink);

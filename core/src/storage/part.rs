@@ -62,6 +62,7 @@ impl<T: Clone> Part<T> for Absent<T> {
 
 /// Selects a present or absent part at compile time.
 #[derive(Clone, Copy, Debug)]
+#[doc(alias = "Select")]
 pub struct Whether<const THERE: bool>;
 
 /// See [`Whether`].

@@ -72,7 +72,7 @@ fn inflated_incarnations_trigger_bumps_with_backoff() {
         for second in 0..3_600 {
             let before = one.incarnation();
             one.run_for_ms(999);
-            one.hear("n2", &format!(r#""inc":1,"lives":{{"n0":{}}}"#, one.incarnation() + 5));
+            one.receive("n2", &format!(r#""inc":1,"lives":{{"n0":{}}}"#, one.incarnation() + 5));
             if one.incarnation() != before {
                 taken.push(second);
             }
@@ -118,15 +118,15 @@ fn an_impossible_incarnation_is_rejected() {
         one.join("n0", &["n0", "n1", "n2"]);
         let ahead = WALL_US + CENTURIES_US;
         for number in [ahead, INCARNATION_MAX] {
-            one.hear("n2", &format!(r#""inc":{WALL_US},"lives":{{"n0":{number},"n1":{number}}}"#));
-            one.hear("n2", &format!(r#""inc":{WALL_US},"digest":{{"n0@{number}":1}}"#));
-            one.hear("n2", &format!(r#""inc":{WALL_US},"ord":1,"echoed":[1,{number},0]"#));
-            one.hear("n1", &format!(r#""inc":{number},"sum":"{NOTHING}""#));
+            one.receive("n2", &format!(r#""inc":{WALL_US},"lives":{{"n0":{number},"n1":{number}}}"#));
+            one.receive("n2", &format!(r#""inc":{WALL_US},"digest":{{"n0@{number}":1}}"#));
+            one.receive("n2", &format!(r#""inc":{WALL_US},"ord":1,"echoed":[1,{number},0]"#));
+            one.receive("n1", &format!(r#""inc":{number},"sum":"{NOTHING}""#));
         }
         assert_eq!(one.incarnation(), WALL_US, "{strategy:?}");
         assert_eq!(one.node().stats().refused_sessions, 10, "{strategy:?}");
         // Messages from the current incarnation of n1 are still accepted.
-        one.hear("n1", &format!(r#""inc":{WALL_US},"digest":{{"n1@{WALL_US}":1}},"data":[["n1@{WALL_US}",0,7]]"#));
+        one.receive("n1", &format!(r#""inc":{WALL_US},"digest":{{"n1@{WALL_US}":1}},"data":[["n1@{WALL_US}",0,7]]"#));
         assert_eq!(one.node().stats().old_sessions, 0);
     }
 }
@@ -134,7 +134,7 @@ fn an_impossible_incarnation_is_rejected() {
 #[test]
 fn the_maximum_incarnation_exhausts_a_clockless_devices_name() {
     let mut one = joined(100, Strategy::Rumor);
-    one.hear("n2", &format!(r#""inc":1,"lives":{{"n0":{INCARNATION_MAX}}}"#));
+    one.receive("n2", &format!(r#""inc":1,"lives":{{"n0":{INCARNATION_MAX}}}"#));
     assert!(one.node().is_name_used_up(), "the driver stops the node and reports why");
     assert_eq!(one.incarnation(), 100);
 }
@@ -178,7 +178,7 @@ fn rows_that_are_only_listed_use_no_capacity() {
         let before = (one.sent.len(), one.bytes());
         for round in 0..100 {
             let rows: Vec<String> = (0..100).map(|life| format!(r#""n1@{}":9"#, round * 100 + life)).collect();
-            one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{{}}},"want":1"#, rows.join(",")));
+            one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{{}}},"want":1"#, rows.join(",")));
         }
         let (lines, bytes) = (one.sent.len() - before.0, one.bytes() - before.1);
         assert_eq!(one.rows(), 1, "{strategy:?}");
@@ -202,7 +202,7 @@ fn claims_on_own_cells_and_dots_are_ignored() {
         ] {
             let mut one = joined(100, strategy);
             one.ask(r#""type":"add","delta":5"#);
-            one.hear("n2", &format!(r#""inc":1,{claim}"#));
+            one.receive("n2", &format!(r#""inc":1,{claim}"#));
             assert_eq!(one.frontier("n0", 100), 1, "{strategy:?}: {claim}");
             one.ask(r#""type":"add","delta":1"#);
             assert_eq!(one.ask(r#""type":"read""#)["value"], 6, "{strategy:?}: {claim}");
@@ -315,19 +315,19 @@ fn a_false_convergence_claim_lasts_until_the_next_change() {
 fn a_convergence_claim_for_another_state_or_view_is_ignored() {
     for strategy in Strategy::ALL {
         let mut one = joined(100, strategy);
-        one.hear("n1", &format!(r#""inc":1,"sum":"{NOTHING}","agree":"{}","digest":{{}}"#, view(&[("n1", 1)])));
-        one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","agree":"{}","digest":{{}}"#, view(&[("n2", 1)])));
+        one.receive("n1", &format!(r#""inc":1,"sum":"{NOTHING}","agree":"{}","digest":{{}}"#, view(&[("n1", 1)])));
+        one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","agree":"{}","digest":{{}}"#, view(&[("n2", 1)])));
         one.ask(r#""type":"broadcast","message":1"#);
         let (sum, mine) = (one.sum(), one.view());
         // In each claim, at most one of the two hashes is correct.
         for (sum, view) in [(NOTHING, &*mine), (&*sum, "0123456789abcdef"), ("x", "y"), (&*sum, "")] {
-            one.hear(
+            one.receive(
                 "n2",
                 &format!(r#""inc":1,"ord":7,"stable":true,"relay":"n0","sum":"{sum}","agree":"{view}:all""#),
             );
             assert!(!one.node().is_settled(), "{strategy:?}: {sum} {view}");
         }
-        one.hear("n2", &format!(r#""inc":1,"sum":"{sum}","agree":"{mine}:all""#));
+        one.receive("n2", &format!(r#""inc":1,"sum":"{sum}","agree":"{mine}:all""#));
         assert!(one.node().is_settled(), "{strategy:?}");
     }
 }
@@ -343,7 +343,7 @@ fn repeated_full_requests_are_limited_to_one_window() {
         one.run_for_ms(2_000);
         let before = one.bytes();
         for at in 1..=1_000 {
-            one.hear("n2", &format!(r#""inc":1,"ord":{at},"sum":"{NOTHING}","digest":{{}},"want":2"#));
+            one.receive("n2", &format!(r#""inc":1,"ord":{at},"sum":"{NOTHING}","digest":{{}},"want":2"#));
         }
         let bytes = one.bytes() - before;
         eprintln!("{strategy:?}: {bytes} bytes for a thousand questions in a second");
@@ -351,7 +351,7 @@ fn repeated_full_requests_are_limited_to_one_window() {
         // A new incarnation is sent a window immediately, so each of the attacker's messages costs one window.
         let before = one.bytes();
         for incarnation in 2..=51 {
-            one.hear("n2", &format!(r#""inc":{incarnation},"ord":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
+            one.receive("n2", &format!(r#""inc":{incarnation},"ord":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
         }
         let bytes = one.bytes() - before;
         eprintln!("{strategy:?}: {bytes} bytes for fifty incarnations");
@@ -365,7 +365,7 @@ fn long_hostile_lines_change_no_more_than_they_carry() {
     let mut one = joined(100, Strategy::Relay);
     // The pool is nearly full, so that each search covers many rows.
     let lives: Vec<String> = (0..1_000).map(|life| format!(r#"["n1@{life}",0,{life}]"#)).collect();
-    one.hear("n2", &format!(r#""inc":1,"data":[{}]"#, lives.join(",")));
+    one.receive("n2", &format!(r#""inc":1,"data":[{}]"#, lives.join(",")));
     assert!(one.rows() >= 990, "{} rows", one.rows());
     let digest: Vec<String> = (0..60_000).map(|life| format!(r#""n1@{}":7"#, life * 7)).collect();
     let chunks: Vec<String> = (0..60_000).map(|life| format!(r#"["n1@{}",0,[3],["z"]]"#, life * 7)).collect();
@@ -377,7 +377,7 @@ fn long_hostile_lines_change_no_more_than_they_carry() {
         format!(r#""inc":1,"digest":{{{digest}}},"old":{{{digest}}},"data":[{chunks}]"#),
         format!(r#""inc":1,"lives":{{{}}}"#, digest.replace('@', "x")),
     ] {
-        one.hear("n2", &body);
+        one.receive("n2", &body);
     }
     assert!(one.rows() <= 2_048 && one.values() == values, "{} rows, {} values", one.rows(), one.values());
     // 200,000 entries at random dots, each in its own run, in lines of one megabyte.
@@ -385,7 +385,7 @@ fn long_hostile_lines_change_no_more_than_they_carry() {
     for _ in 0..4 {
         let entries: Vec<String> =
             (0..50_000).map(|_| rng.below(1 << 40)).map(|dot| format!(r#"["n2@1",{dot},{}]"#, dot ^ 1)).collect();
-        one.hear("n2", &format!(r#""inc":1,"data":[{}]"#, entries.join(",")));
+        one.receive("n2", &format!(r#""inc":1,"data":[{}]"#, entries.join(",")));
     }
     assert_eq!(one.values(), values + 200_000);
 }
@@ -396,12 +396,12 @@ fn impossible_timestamps_are_deferred_without_blocking_others() {
     one.set_wall(WALL_US);
     one.join("n0", &["n0", "n1", "n2"]);
     let ahead = WALL_US + CENTURIES_US;
-    one.hear("n2", &format!(r#""inc":1,"digest":{{"n2@1":2}},"data":[["n2@1",0,["w","k","late",{ahead}],7]]"#));
+    one.receive("n2", &format!(r#""inc":1,"digest":{{"n2@1":2}},"data":[["n2@1",0,["w","k","late",{ahead}],7]]"#));
     assert_eq!(one.node().stats().refused_clock_ahead, 1);
     assert_eq!(one.frontier("n2", 1), 0, "the change is offered again");
     assert_eq!(one.ask(r#""type":"kv_read","key":"k""#)["code"], 20);
     // Values in the same row, other rows and this node's own writes still work, with current timestamps.
-    one.hear("n1", &format!(r#""inc":1,"digest":{{"n1@1":1}},"data":[["n1@1",0,["w","k","now",{WALL_US}]]]"#));
+    one.receive("n1", &format!(r#""inc":1,"digest":{{"n1@1":1}},"data":[["n1@1",0,["w","k","now",{WALL_US}]]]"#));
     assert_eq!(one.ask(r#""type":"kv_read","key":"k""#)["value"], "now");
     let ts = one.ask(r#""type":"write","key":"k","value":"mine""#)["ts"].as_f64().unwrap();
     assert!(ts < (WALL_US / 1_000_000 + 10) as f64, "{ts}");
@@ -413,16 +413,16 @@ fn a_forged_floor_deletes_no_writes_of_a_live_process() {
     let mut one = One::new(config(100, Strategy::Rumor), &[]);
     one.set_wall(WALL_US);
     one.join("n0", &["n0", "n1", "n2"]);
-    let hear = |one: &mut One, peer: &str, more: &str| {
+    let receive = |one: &mut One, peer: &str, more: &str| {
         let view = one.view();
-        one.hear(peer, &format!(r#""inc":1,"sum":"{NOTHING}","agree":"{view}","cut":"0"{more}"#));
+        one.receive(peer, &format!(r#""inc":1,"sum":"{NOTHING}","agree":"{view}","cut":"0"{more}"#));
     };
-    hear(&mut one, "n2", &format!(r#","floor":{}"#, WALL_US + 3_600_000_000));
+    receive(&mut one, "n2", &format!(r#","floor":{}"#, WALL_US + 3_600_000_000));
     assert_eq!(one.node().replica().watermark().stamp_us, 0, "too far ahead");
     let floor = WALL_US + 30_000_000;
-    hear(&mut one, "n2", &format!(r#","floor":{floor}"#));
+    receive(&mut one, "n2", &format!(r#","floor":{floor}"#));
     assert_eq!(one.node().replica().watermark().stamp_us, floor);
-    one.hear("n1", &format!(r#""inc":1,"digest":{{"n1@1":1}},"data":[["n1@1",0,["w","k","here",{WALL_US}]]]"#));
+    one.receive("n1", &format!(r#""inc":1,"digest":{{"n1@1":1}},"data":[["n1@1",0,["w","k","here",{WALL_US}]]]"#));
     assert_eq!(one.ask(r#""type":"kv_read","key":"k""#)["value"], "here");
     assert_eq!(one.ask(r#""type":"write","key":"mine","value":1"#)["type"], "write_ok");
 }
@@ -430,7 +430,10 @@ fn a_forged_floor_deletes_no_writes_of_a_live_process() {
 #[test]
 fn the_maximum_timestamp_stops_a_clockless_devices_writes() {
     let mut one = joined(100, Strategy::Rumor);
-    one.hear("n2", &format!(r#""inc":1,"digest":{{"n2@1":1}},"data":[["n2@1",0,["w","k","end",{}]]]"#, i64::MAX - 1));
+    one.receive(
+        "n2",
+        &format!(r#""inc":1,"digest":{{"n2@1":1}},"data":[["n2@1",0,["w","k","end",{}]]]"#, i64::MAX - 1),
+    );
     let reply = one.ask(r#""type":"write","key":"k","value":1"#);
     assert_eq!(reply["type"], "error", "{reply}: a write that no peer would accept is not acknowledged");
     // The set and the counter still work.
@@ -441,10 +444,10 @@ fn the_maximum_timestamp_stops_a_clockless_devices_writes() {
 fn listed_incarnations_of_strangers_add_no_members() {
     for strategy in Strategy::ALL {
         let mut one = joined(100, strategy);
-        one.hear("n1", r#""inc":1"#);
+        one.receive("n1", r#""inc":1"#);
         let before = one.view();
         let strangers: Vec<String> = (10..5_000).map(|id| format!(r#""n{id}":{id}"#)).collect();
-        one.hear("n2", &format!(r#""inc":1,"lives":{{{}}}"#, strangers.join(",")));
+        one.receive("n2", &format!(r#""inc":1,"lives":{{{}}}"#, strangers.join(",")));
         assert_eq!(one.node().stats().refused_rows, 4_990, "{strategy:?}");
         assert_ne!(one.view(), before, "n2 itself is in it now");
         assert_eq!(one.view(), view(&[("n0", 100), ("n1", 1), ("n2", 1)]), "{strategy:?}");
@@ -544,7 +547,7 @@ fn a_flush_announced_in_fifty_days_is_not_waited_for() {
         one.run_for_ms(99);
         let (sum, flush) = (one.sum(), if round < 19 { 460 } else { u32::MAX });
         let digest = format!(r#""digest":{{"n1@100":{round}}}"#);
-        one.hear(
+        one.receive(
             "n0",
             &format!(
                 r#""inc":1,"ord":{round},"echoed":[{ord},100,0],"relay":"n0","flush":{flush},"sum":"{sum}",{digest}"#
@@ -602,8 +605,8 @@ fn two_processes_with_one_name_need_incarnation_bumps() {
         let mut peer = joined(1, Strategy::Rumor);
         let mut one = One::new(config(5, Strategy::Rumor), without);
         one.join("n1", &["n0", "n1", "n2"]);
-        peer.hear("n1", r#""inc":9,"digest":{"n1@9":1},"data":[["n1@9",0,77]]"#);
-        one.hear("n0", r#""inc":1,"lives":{"n1":9}"#);
+        peer.receive("n1", r#""inc":9,"digest":{"n1@9":1},"data":[["n1@9",0,77]]"#);
+        one.receive("n0", r#""inc":1,"lives":{"n1":9}"#);
         one.incarnation() > 9
     };
     assert_eq!((heard(&[]), heard(&[Rule::HigherSession])), (true, false));

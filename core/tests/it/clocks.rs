@@ -109,7 +109,7 @@ fn a_future_dated_key_can_be_rewritten_and_deleted_repeatedly() {
     one.set_wall(EPOCH_US);
     one.join("n0", &["n0", "n1", "n2"]);
     let ahead = EPOCH_US + 3_600_000_000;
-    one.hear("n2", &format!(r#""inc":1,"digest":{{"n2@1":2}},"data":[["n2@1",0,["w","k","late",{ahead}],7]]"#));
+    one.receive("n2", &format!(r#""inc":1,"digest":{{"n2@1":2}},"data":[["n2@1",0,["w","k","late",{ahead}],7]]"#));
     assert_eq!(one.ask(r#""type":"kv_read","key":"k""#)["value"], "late");
     for round in 0..3 {
         one.ask(&format!(r#""type":"write","key":"k","value":{round}"#));

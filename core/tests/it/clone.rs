@@ -18,7 +18,7 @@ fn lines<S: Application>(node: &mut Node<S>, from_ms: u64, rounds: u64) -> Vec<u
     out
 }
 
-fn say_the_same<S: Application>(strategy: Strategy) {
+fn assert_same_output<S: Application>(strategy: Strategy) {
     let mut node = Node::<S>::new(Config { strategy, seed: 7, ..Config::default() }).unwrap();
     node.join("n0", ["n0", "n1", "n2"], Now::monotonic_ms(0)).unwrap();
     node.update(Now::monotonic_ms(1), Change::Broadcast(Value::Int(5))).unwrap();
@@ -30,9 +30,9 @@ fn say_the_same<S: Application>(strategy: Strategy) {
     assert!(clone.update(Now::monotonic_ms(500), Change::Broadcast(Value::Int(6))).unwrap().is_some());
     assert_eq!((clone.store().set.len(), node.store().set.len()), (3, 2));
     assert!(node.update(Now::monotonic_ms(500), Change::Broadcast(Value::Int(6))).unwrap().is_some());
-    let said = lines(&mut node, 500, 50);
-    assert!(!said.is_empty());
-    assert_eq!(lines(&mut clone, 500, 50), said);
+    let output = lines(&mut node, 500, 50);
+    assert!(!output.is_empty());
+    assert_eq!(lines(&mut clone, 500, 50), output);
     assert_eq!((clone.digest(), clone.stats()), (node.digest(), node.stats()));
     assert_ne!(untouched.digest(), node.digest());
 }
@@ -40,8 +40,8 @@ fn say_the_same<S: Application>(strategy: Strategy) {
 #[test]
 fn a_cloned_node_is_identical_and_independent() {
     for strategy in Strategy::ALL {
-        say_the_same::<Tiny>(strategy);
-        say_the_same::<Small>(strategy);
-        say_the_same::<Heap>(strategy);
+        assert_same_output::<Tiny>(strategy);
+        assert_same_output::<Small>(strategy);
+        assert_same_output::<Heap>(strategy);
     }
 }

@@ -229,18 +229,18 @@ fn overtaken(without: &[Rule]) -> bool {
     let view = view(&[("n1", 1), ("n2", 5), ("n3", 6)]);
     let nothing = "0".repeat(32);
     for (peer, incarnation) in [("n2", 5), ("n3", 6)] {
-        one.hear(peer, &format!(r#""inc":{incarnation},"sum":"{nothing}","agree":"{view}","msg_id":1"#));
+        one.receive(peer, &format!(r#""inc":{incarnation},"sum":"{nothing}","agree":"{view}","msg_id":1"#));
     }
     one.update(Change::Delete { key: KEY });
     // Two rounds start after the deletion.
     let sum = one.sum();
     for round in [1, 2] {
-        let said = format!(r#""inc":5,"sum":"{sum}","agree":"{view}","cut":"{round}""#);
-        one.hear("n2", &format!(r#"{said},"digest":{{"n1@1":1}},"msg_id":{}"#, 1 + round));
+        let content = format!(r#""inc":5,"sum":"{sum}","agree":"{view}","cut":"{round}""#);
+        one.receive("n2", &format!(r#"{content},"digest":{{"n1@1":1}},"msg_id":{}"#, 1 + round));
     }
     assert_eq!(one.node().store().map.tombstones(), usize::from(without.is_empty()));
     let data = r#"[["n3@6",0,["w","k",7,0]]]"#;
-    one.hear(
+    one.receive(
         "n3",
         &format!(r#""inc":6,"sum":"{sum}","agree":"{view}","digest":{{"n3@6":1}},"data":{data},"msg_id":2"#),
     );

@@ -6,7 +6,7 @@ use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Batch, Change, Member, Node, Transmit, Value};
 
 use crate::support::disk::{
-    DURABLE, Disk, ask, at, begun, hear, limits, node, node_with, peer, said, shows, sync, talk_once, write,
+    DURABLE, Disk, ask, at, begun, drain_output, limits, node, node_with, peer, receive, shows, sync, talk_once, write,
 };
 use crate::support::{Rng, for_seeds};
 
@@ -14,7 +14,7 @@ use crate::support::{Rng, for_seeds};
 fn nothing_is_acknowledged_or_sent_before_the_disk_confirms() {
     let mut disk = Disk::default();
     let mut node = node(&disk, 5, r#"["n1","n2"]"#, at(0));
-    assert!(said(&mut node, at(0))[0].contains("init_ok"));
+    assert!(drain_output(&mut node, at(0))[0].contains("init_ok"));
     sync(&mut node, &mut disk, at(0));
     assert!(ask(&mut node, at(1), r#""type":"broadcast","message":7"#).is_empty());
     assert!(ask(&mut node, at(1), r#""type":"add","delta":7"#).is_empty());
@@ -22,16 +22,16 @@ fn nothing_is_acknowledged_or_sent_before_the_disk_confirms() {
     let first = write(&mut node, &mut disk, at(2)).unwrap();
     for ms in 0..200 {
         node.handle_timeout(at(ms * 10));
-        let said = said(&mut node, at(ms * 10));
-        assert!(said.iter().all(|line| !line.contains("data")), "{said:?}");
+        let output = drain_output(&mut node, at(ms * 10));
+        assert!(output.iter().all(|line| !line.contains("data")), "{output:?}");
     }
     let read = ask(&mut node, at(2_000), r#""type":"read""#);
     assert!(read[0].contains(r#""value": 0"#), "{read:?}");
     node.handle_persisted(at(2_001), first);
-    let said = said(&mut node, at(2_001));
+    let output = drain_output(&mut node, at(2_001));
     let kinds = ["broadcast_ok", "add_ok", "write_ok"];
-    assert!(kinds.iter().zip(&said).all(|(kind, line)| line.contains(kind)), "{said:?}");
-    assert!(said.len() > 3 && said[3].contains(r#""n1@5": 3"#), "{said:?}");
+    assert!(kinds.iter().zip(&output).all(|(kind, line)| line.contains(kind)), "{output:?}");
+    assert!(output.len() > 3 && output[3].contains(r#""n1@5": 3"#), "{output:?}");
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn one_batch_saves_a_remote_change_on_demand_during_a_checkpoint() {
     let limits = Limits { staged_bytes: 40, ..limits() };
     let (mut node, mut checkpoints) = (begun(limits, &mut disk, ids), BTreeSet::new());
     for seq in 0..60 {
-        hear(&mut node, at(1), "n2", seq, &(1_000_000_007 * seq).to_string());
+        receive(&mut node, at(1), "n2", seq, &(1_000_000_007 * seq).to_string());
         let member = node.member_mut().unwrap();
         let ticket = member.save_now(at(1));
         member.compact_log();
@@ -67,8 +67,8 @@ fn a_timed_out_client_gets_no_late_reply() {
             } else {
                 node.handle_persisted(at(1 + waited_ms), number);
             }
-            let said = said(&mut node, at(1 + waited_ms));
-            assert_eq!(said.len(), replies, "full: {is_full}, after {waited_ms} ms: {said:?}");
+            let output = drain_output(&mut node, at(1 + waited_ms));
+            assert_eq!(output.len(), replies, "full: {is_full}, after {waited_ms} ms: {output:?}");
         }
     }
 }
@@ -79,7 +79,7 @@ fn a_restart_keeps_the_row_and_acknowledged_writes() {
     for incarnation in 1..50 {
         let mut node = node(&disk, 5, r#"["n1"]"#, at(incarnation));
         sync(&mut node, &mut disk, at(incarnation));
-        said(&mut node, at(incarnation));
+        drain_output(&mut node, at(incarnation));
         let member = node.member().unwrap();
         assert_eq!((member.incarnation(), member.replica().causality.rows.len()), (4 + incarnation, 1));
         assert_eq!(member.store().counter.value(), 3 * i128::from(incarnation - 1));
@@ -92,7 +92,7 @@ fn a_restart_keeps_the_row_and_acknowledged_writes() {
             assert!(ask(&mut node, at(incarnation), &body).is_empty());
         }
         sync(&mut node, &mut disk, at(incarnation));
-        assert_eq!(said(&mut node, at(incarnation)).len(), 3);
+        assert_eq!(drain_output(&mut node, at(incarnation)).len(), 3);
         let (value, _) = node.member().unwrap().store().map.get(Value::Text("k")).unwrap();
         assert_eq!(value, Value::Int(incarnation as i64));
     }
@@ -117,7 +117,7 @@ fn full_disk_queues_reject_writes_without_side_effects() {
         assert!(!ask(&mut node, at(1), r#""type":"read""#).is_empty(), "reads go on");
         let waiting = node.stats().staged;
         sync(&mut node, &mut disk, at(2));
-        assert_eq!(said(&mut node, at(2)).len() as u64, waiting, "each change that was taken is acknowledged");
+        assert_eq!(drain_output(&mut node, at(2)).len() as u64, waiting, "each change that was taken is acknowledged");
         assert!(!node.is_backlogged());
         assert!(ask(&mut node, at(3), r#""type":"add","delta":1"#).is_empty(), "changes are taken again");
     }
@@ -131,7 +131,7 @@ fn a_full_disk_fails_pending_writes_and_is_retried_after_1_s() {
     let full = node.poll_persist(at(1), &mut Vec::new()).unwrap().unwrap();
     assert!(ask(&mut node, at(1), r#""type":"add","delta":8"#).is_empty());
     node.handle_disk_full(at(2), full.number);
-    let refused = said(&mut node, at(2));
+    let refused = drain_output(&mut node, at(2));
     assert!(refused.len() == 2 && refused.iter().all(|line| line.contains(r#""code": 11"#)), "{refused:?}");
     assert!(ask(&mut node, at(3), r#""type":"add","delta":1"#)[0].contains("disk is full"));
     assert_eq!(write(&mut node, &mut disk, at(900)), None);
@@ -226,7 +226,7 @@ fn the_first_changes_are_checkpointed_once_durable() {
     for first in 1..60 {
         let mut disk = Disk::default();
         let mut node = read(&disk);
-        said(&mut node, at(0));
+        drain_output(&mut node, at(0));
         sync(&mut node, &mut disk, at(0));
         for seq in 0..first + 3 {
             if seq == first {
@@ -236,9 +236,9 @@ fn the_first_changes_are_checkpointed_once_durable() {
                 }
                 sync(&mut node, &mut disk, at(seq * 300));
             }
-            hear(&mut node, at(seq * 300), "n2", seq, &format!(r#"["w",1,{seq},{}]"#, 1_600_000_000_000_000 + seq));
+            receive(&mut node, at(seq * 300), "n2", seq, &format!(r#"["w",1,{seq},{}]"#, 1_600_000_000_000_000 + seq));
             sync(&mut node, &mut disk, at(seq * 300 + 250));
-            said(&mut node, at(seq * 300 + 250));
+            drain_output(&mut node, at(seq * 300 + 250));
         }
         let back = read(&disk);
         let keys = back.member().unwrap().store().map.len();
@@ -264,7 +264,7 @@ fn a_restored_backup_starts_a_new_epoch_before_reusing_a_dot() {
     let mut disk = backup;
     let mut restored = node(&disk, 900, ids, at(5_000));
     sync(&mut restored, &mut disk, at(5_000));
-    assert!(said(&mut restored, at(5_000))[0].contains("init_ok"));
+    assert!(drain_output(&mut restored, at(5_000))[0].contains("init_ok"));
     let refused = ask(&mut restored, at(5_001), r#""type":"add","delta":5"#);
     assert!(refused.is_empty(), "the node waits for a peer: {refused:?}");
     assert_eq!(write(&mut restored, &mut disk, at(5_002)), None);
@@ -302,7 +302,7 @@ enum Op {
 }
 
 impl Acknowledged {
-    fn hears(&mut self, lines: &[String]) {
+    fn receive(&mut self, lines: &[String]) {
         for line in lines {
             let Some(id) = line.split("in_reply_to\": ").nth(1).and_then(|rest| rest.split(',').next()) else {
                 continue;
@@ -462,14 +462,14 @@ impl Crashes {
 
     /// Delivers the node's output to the client and the peer. The peer may report a higher incarnation.
     fn talk(&mut self, node: &mut Node<Heap>) {
-        let mut lines = said(node, at(self.ms));
+        let mut lines = drain_output(node, at(self.ms));
         if self.rng.chance(8) {
             self.shown += 1;
             let incarnation = node.member().unwrap().incarnation() + self.rng.below(3);
             shows(node, at(self.ms), "n2", incarnation, 1);
-            lines.extend(said(node, at(self.ms)));
+            lines.extend(drain_output(node, at(self.ms)));
         }
-        self.told.hears(&lines);
+        self.told.receive(&lines);
         for line in &lines {
             let _ = self.peer.handle_line(at(self.ms), line.trim_end().as_bytes());
         }
@@ -506,7 +506,7 @@ fn a_crash_at_any_step_loses_no_acknowledged_write() {
         let mut run = Crashes::new(seed);
         for life in 0..12 {
             let mut node = run.come_back(10 + life);
-            said(&mut node, at(run.ms));
+            drain_output(&mut node, at(run.ms));
             for _ in 0..run.rng.below(120) {
                 run.ms += run.rng.below(40);
                 run.change(&mut node);

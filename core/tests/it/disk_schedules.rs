@@ -4,8 +4,8 @@ use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Applied, Change, Config, Event, JoinError, Node, Options, RecoveryError, Value};
 
 use crate::support::disk::{
-    DURABLE, Disk, WALL_US, ask, at, begun, hear, limits, node, node_with, peer, recovered, said, shows, sync,
-    talk_once, talk_with_loss, write,
+    DURABLE, Disk, WALL_US, ask, at, begun, drain_output, limits, node, node_with, peer, receive, recovered, shows,
+    sync, talk_once, talk_with_loss, write,
 };
 
 /// Counts the lines that contain `what`.
@@ -25,11 +25,11 @@ fn a_transaction_is_atomic_with_a_disk() {
     let refused = ask(&mut node, at(1), three);
     assert!(refused.len() == 1 && refused[0].contains(r#""code": 11"#), "{refused:?}");
     sync(&mut node, &mut disk, at(2));
-    assert_eq!(count(&said(&mut node, at(2)), "write_ok"), 2);
+    assert_eq!(count(&drain_output(&mut node, at(2)), "write_ok"), 2);
     assert_eq!(keys(&node), 1, "nothing of the transaction was made");
     assert!(ask(&mut node, at(3), three).is_empty());
     sync(&mut node, &mut disk, at(3));
-    assert_eq!(count(&said(&mut node, at(3)), "txn_ok"), 1);
+    assert_eq!(count(&drain_output(&mut node, at(3)), "txn_ok"), 1);
     assert_eq!(keys(&node), 4);
 }
 
@@ -47,7 +47,7 @@ fn returned() -> (Disk, Node<Heap>) {
 #[test]
 fn only_output_naming_the_incarnation_waits_for_its_sync() {
     let (mut disk, mut node) = returned();
-    assert_eq!(count(&said(&mut node, at(2_000)), "init_ok"), 1);
+    assert_eq!(count(&drain_output(&mut node, at(2_000)), "init_ok"), 1);
     let number = write(&mut node, &mut disk, at(2_000)).unwrap();
     assert!(ask(&mut node, at(2_001), r#""type":"generate""#).is_empty(), "a crash could give the id a second time");
     let read = ask(&mut node, at(2_001), r#""type":"kv_read","key":1"#);
@@ -55,13 +55,13 @@ fn only_output_naming_the_incarnation_waits_for_its_sync() {
     let unknown = ask(&mut node, at(2_001), r#""type":"foo""#);
     assert!(unknown.len() == 1 && unknown[0].contains("foo"), "{unknown:?}");
     node.handle_persisted(at(2_002), number);
-    assert_eq!(count(&said(&mut node, at(2_002)), "generate_ok"), 1);
+    assert_eq!(count(&drain_output(&mut node, at(2_002)), "generate_ok"), 1);
 }
 
 #[test]
 fn an_initially_full_disk_blocks_writes_but_not_reads() {
     let (_, mut node) = returned();
-    let mut lines = said(&mut node, at(2_000));
+    let mut lines = drain_output(&mut node, at(2_000));
     for ms in 2_000..6_000 {
         if let Some(batch) = node.poll_persist(at(ms), &mut Vec::new()).unwrap() {
             node.handle_disk_full(at(ms), batch.number);
@@ -71,7 +71,7 @@ fn an_initially_full_disk_blocks_writes_but_not_reads() {
             lines.extend(ask(&mut node, at(ms), r#""type":"add","delta":1"#));
         }
         node.handle_timeout(at(ms));
-        lines.extend(said(&mut node, at(ms)));
+        lines.extend(drain_output(&mut node, at(ms)));
     }
     let counts = ["init_ok", "kv_read_ok", "disk is full", "add_ok"].map(|what| count(&lines, what));
     assert_eq!(counts, [1, 4, 4, 0], "{lines:?}");
@@ -112,10 +112,10 @@ fn live_on(records: &[u8]) {
             // The change may be rejected.
             let _ = node.member_mut().unwrap().update(at(ms), change);
         }
-        hear(&mut node, at(ms), "n2", ms, "1");
+        receive(&mut node, at(ms), "n2", ms, "1");
         sync(&mut node, &mut disk, at(ms));
         node.handle_timeout(at(ms));
-        said(&mut node, at(ms));
+        drain_output(&mut node, at(ms));
     }
 }
 
@@ -160,15 +160,15 @@ fn the_log_of_a_nearly_full_store_is_readable() {
     let mut node = begun(limits, &mut disk, ids);
     let mut write = |ms, from, seq, key, len, age| {
         let entry = format!(r#"["w",{key},"{}",{}]"#, "x".repeat(len), WALL_US + age);
-        hear(&mut node, at(ms), from, seq, &entry);
+        receive(&mut node, at(ms), from, seq, &entry);
         sync(&mut node, &mut disk, at(ms + 300));
     };
     write(1, "n2", 0, 1, 80, 0);
     write(1, "n3", 0, 2, 80, 0);
     write(1, "n2", 1, 3, 5, 1);
     // Key 2 shrinks, which makes space for a long value of key 3. The log has the row of `n2` first.
-    hear(&mut node, at(400), "n3", 1, &format!(r#"["w",2,"xxxxx",{}]"#, WALL_US + 2));
-    hear(&mut node, at(400), "n2", 2, &format!(r#"["w",3,"{}",{}]"#, "x".repeat(80), WALL_US + 3));
+    receive(&mut node, at(400), "n3", 1, &format!(r#"["w",2,"xxxxx",{}]"#, WALL_US + 2));
+    receive(&mut node, at(400), "n2", 2, &format!(r#"["w",3,"{}",{}]"#, "x".repeat(80), WALL_US + 3));
     sync(&mut node, &mut disk, at(700));
     let back = node_with(limits, &disk, 9, ids, at(800));
     let lengths = [1, 2, 3].map(|key| match back.member().unwrap().store().map.get(Value::Int(key)) {
@@ -184,12 +184,12 @@ fn a_node_without_a_free_row_recovers_acknowledged_writes() {
     let ids = r#"["n1","n2"]"#;
     let mut disk = Disk::default();
     let mut node = begun(limits, &mut disk, ids);
-    hear(&mut node, at(1), "n2", 0, "1");
+    receive(&mut node, at(1), "n2", 0, "1");
     let (mut ms, mut made, mut refused) = (10, 0, 0);
     for _ in 0..6 {
         let mut lines = ask(&mut node, at(ms), r#""type":"add","delta":1"#);
         sync(&mut node, &mut disk, at(ms));
-        lines.extend(said(&mut node, at(ms)));
+        lines.extend(drain_output(&mut node, at(ms)));
         made += count(&lines, "add_ok");
         refused += count(&lines, "version vector full");
         let larger = node.member().unwrap().incarnation() + 10;
@@ -265,14 +265,14 @@ fn a_restored_backup_waits_for_the_most_advanced_peer() {
     // After the backup there was a second change, which only `n3` received.
     let mut node = node(&disk, 900, ids, at(5_000));
     sync(&mut node, &mut disk, at(5_000));
-    said(&mut node, at(5_000));
+    drain_output(&mut node, at(5_000));
     assert!(ask(&mut node, at(5_001), r#""type":"broadcast","message":3"#).is_empty());
     shows(&mut node, at(5_002), "n2", 5, 1);
     assert_eq!(write(&mut node, &mut disk, at(5_002)), None, "the change would get the dot of the second one");
     shows(&mut node, at(5_003), "n3", 5, 2);
     node.handle_timeout(at(5_100));
     assert!(node.member().unwrap().incarnation() > 900);
-    let refused = said(&mut node, at(5_100));
+    let refused = drain_output(&mut node, at(5_100));
     assert_eq!(count(&refused, "the write was not applied"), 1, "{refused:?}");
 }
 
@@ -294,7 +294,7 @@ fn an_applied_write_is_never_reported_as_rejected() {
             let batch = node.poll_persist(at(50), &mut Vec::new()).unwrap().unwrap();
             node.handle_disk_full(at(51), batch.number);
         }
-        let lines = said(&mut node, at(51));
+        let lines = drain_output(&mut node, at(51));
         assert_eq!(node.member().unwrap().store().counter.value(), 1);
         assert_eq!((count(&lines, "add_ok"), count(&lines, r#""code": 11"#)), (1, 1), "full: {is_full}: {lines:?}");
     }
@@ -314,7 +314,7 @@ fn an_incarnation_bump_succeeds_despite_constant_batches() {
             node.handle_persisted(at(ms), number.unwrap());
             number = write(&mut node, &mut disk, at(ms));
         }
-        said(&mut node, at(ms));
+        drain_output(&mut node, at(ms));
     }
     assert!(node.member().unwrap().incarnation() > 77);
 }
@@ -323,11 +323,11 @@ fn an_incarnation_bump_succeeds_despite_constant_batches() {
 fn entries_beyond_a_frontier_are_written_once() {
     let mut disk = Disk::default();
     let mut node = begun(Limits { keys: 1, ..limits() }, &mut disk, r#"["n1","n2"]"#);
-    hear(&mut node, at(1), "n2", 0, &format!(r#"["w",1,1,{WALL_US}]"#));
+    receive(&mut node, at(1), "n2", 0, &format!(r#"["w",1,1,{WALL_US}]"#));
     // The second key does not fit, so the frontier stays below it. The values after it are accepted.
-    hear(&mut node, at(1), "n2", 1, &format!(r#"["w",2,1,{WALL_US}]"#));
+    receive(&mut node, at(1), "n2", 1, &format!(r#"["w",2,1,{WALL_US}]"#));
     for seq in 2..500 {
-        hear(&mut node, at(1), "n2", seq, &seq.to_string());
+        receive(&mut node, at(1), "n2", seq, &seq.to_string());
     }
     assert_eq!(node.member().unwrap().store().set.len(), 498);
     let mut batches = 0;
@@ -409,7 +409,7 @@ fn the_first_write_after_a_restart_awaits_only_live_peers() {
         let mut disk = disk.clone();
         let mut node = node(&disk, 900, ids, at(2_000));
         sync(&mut node, &mut disk, at(2_000));
-        said(&mut node, at(2_000));
+        drain_output(&mut node, at(2_000));
         assert!(ask(&mut node, at(2_000), r#""type":"write","key":1,"value":8"#).is_empty());
         shows(&mut node, at(2_000 + trip_ms), "n2", 5, 1);
         let acknowledged = (0..2_000).find(|ms| {
@@ -418,7 +418,7 @@ fn the_first_write_after_a_restart_awaits_only_live_peers() {
                 return false;
             }
             sync(&mut node, &mut disk, now);
-            count(&said(&mut node, now), "write_ok") == 1
+            count(&drain_output(&mut node, now), "write_ok") == 1
         });
         assert_eq!(acknowledged, Some(expected), "{trip_ms} ms");
     }

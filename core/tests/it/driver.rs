@@ -3,7 +3,7 @@
 use rumormill_core::storage::{Heap, Limits, Tiny};
 use rumormill_core::{Applied, Change, Config, Event, Member, Node, OwnedEvent, Rejected, Undone, UpdateError, Value};
 
-use crate::support::disk::{DURABLE, Disk, at, begun, limits, said, sync, write};
+use crate::support::disk::{DURABLE, Disk, at, begun, drain_output, limits, sync, write};
 
 fn member(me: &str, ids: &[&str]) -> Member<Heap> {
     let config = Config { incarnation: 1, events: true, ..Config::default() };
@@ -192,7 +192,7 @@ fn recovered_members_produce_no_events() {
     }
     recovery.finish(at(10)).unwrap();
     sync(&mut after, &mut disk, at(10));
-    said(&mut after, at(10));
+    drain_output(&mut after, at(10));
     let member = after.member_mut().unwrap();
     assert!(member.members().eq(["n1", "n2", "n3"]) && told(member).is_empty());
     member.expel(at(20), "n3").unwrap();

@@ -102,7 +102,7 @@ fn a_peer_that_reports_an_empty_state_is_sent_everything() {
             ),
         );
         let before = one.sent_to("n1").len();
-        one.hear("n1", &format!(r#""inc":2,"sum":"{NOTHING}","agree":"{named}","digest":{{}},"want":2"#));
+        one.receive("n1", &format!(r#""inc":2,"sum":"{NOTHING}","agree":"{named}","digest":{{}},"want":2"#));
         one.run_for_ms(60_000);
         let answers = one.sent_to("n1").split_off(before);
         assert!(!answers.is_empty());
@@ -157,19 +157,19 @@ fn a_stale_incarnation_is_notified_of_the_newer_one() {
     );
     let lower = format!(r#""inc":5,"sum":"{NOTHING}","digest":{{}},"want":1"#);
     let before = one.sent.len();
-    one.hear("n1", &lower);
+    one.receive("n1", &lower);
     assert_eq!(one.sent.len(), before + 1);
     assert_eq!(one.sent[before].body["lives"]["n1"], 9);
     // However often the old incarnation sends, it is notified at most once per half second.
     for _ in 0..400 {
-        one.hear("n1", &lower);
+        one.receive("n1", &lower);
     }
     assert_eq!(one.sent.len(), before + 1);
     one.run_for_ms(100);
-    one.hear("n1", &lower);
+    one.receive("n1", &lower);
     assert_eq!(one.sent.len(), before + 2);
     // A change from incarnation 5 is still merged.
-    one.hear("n1", r#""inc":5,"digest":{"n1@5":1},"data":[["n1@5",0,77]]"#);
+    one.receive("n1", r#""inc":5,"digest":{"n1@5":1},"data":[["n1@5",0,77]]"#);
     assert_eq!(one.frontier("n1", 5), 1);
 }
 
@@ -187,7 +187,7 @@ fn a_node_bumps_above_a_higher_incarnation_of_its_name() {
                 let mut one = node(5, strategy, without, "");
                 one.join("n1", &["n1", "n2"]);
                 one.run_for_ms(1_000);
-                one.hear("n2", place);
+                one.receive("n2", place);
                 one.ask(r#""type":"broadcast","message":1"#);
                 (one.incarnation(), one.frontier("n1", 10), one.frontier("n1", 5))
             };
@@ -209,8 +209,11 @@ fn repeated_full_requests_keep_bytes_in_flight_bounded() {
             let before = one.bytes();
             // The request comes once from a peer without ordinals, and once from a peer with them.
             for at in 1..=50 {
-                one.hear("n1", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":1"#));
-                one.hear("n1", &format!(r#""inc":1,"ord":{at},"relay":"n0","sum":"{NOTHING}","digest":{{}},"want":2"#));
+                one.receive("n1", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":1"#));
+                one.receive(
+                    "n1",
+                    &format!(r#""inc":1,"ord":{at},"relay":"n0","sum":"{NOTHING}","digest":{{}},"want":2"#),
+                );
             }
             one.bytes() - before
         };
@@ -236,7 +239,7 @@ fn entries_merged_beyond_the_window_are_forwarded() {
             );
             // Both are empty and know it, so n0 is converged and quiescent.
             let both = view(&[("n0", 200), ("n1", 200)]);
-            one.hear("n1", &format!(r#""inc":200,"sum":"{NOTHING}","agree":"{both}:all","digest":{{}}"#));
+            one.receive("n1", &format!(r#""inc":200,"sum":"{NOTHING}","agree":"{both}:all","digest":{{}}"#));
             one.run_for_ms(10_000);
             assert!(one.node().is_settled());
             one.sent.clear();
@@ -252,7 +255,10 @@ fn entries_merged_beyond_the_window_are_forwarded() {
                 let before = one.sent.len();
                 one.run_for_ms(2_000);
                 if one.sent.len() > before {
-                    one.hear("n1", &format!(r#""inc":200,"sum":"{NOTHING}","agree":"{both}","digest":{{}},"want":2"#));
+                    one.receive(
+                        "n1",
+                        &format!(r#""inc":200,"sum":"{NOTHING}","agree":"{both}","digest":{{}},"want":2"#),
+                    );
                 }
                 others += one.sent[before..].iter().filter(|sent| sent.data().contains("42")).count();
             }
@@ -273,13 +279,13 @@ fn a_frontier_only_advance_is_forwarded() {
             one.join("n0", &["n0", "n1", "n2"]);
             let all = view(&[("n0", 200), ("n1", 200), ("n2", 200)]);
             for peer in ["n1", "n2"] {
-                one.hear(peer, &format!(r#""inc":200,"sum":"{NOTHING}","agree":"{all}:7","digest":{{}}"#));
+                one.receive(peer, &format!(r#""inc":200,"sum":"{NOTHING}","agree":"{all}:7","digest":{{}}"#));
             }
             one.run_for_ms(10_000);
             assert!(one.node().is_settled(), "{strategy:?}");
             one.sent.clear();
             // An old message, whose entries were all superseded.
-            one.hear("n1", r#""inc":100,"digest":{"n1@100":3},"data":[["n1@100",0,[3]]],"msg_id":7"#);
+            one.receive("n1", r#""inc":100,"digest":{"n1@100":3},"data":[["n1@100",0,[3]]],"msg_id":7"#);
             assert_eq!(one.frontier("n1", 100), 3);
             one.run_for_ms(30_000);
             let to_n2 = one.sent_to("n2");
@@ -305,10 +311,10 @@ fn a_digest_allocates_no_rows() {
     );
     assert_eq!(one.rows(), 1);
     let many: Vec<String> = (10..5_000).map(|life| format!(r#""n1@{life}":1"#)).collect();
-    one.hear("n2", &format!(r#""inc":1,"digest":{{{}}}"#, many.join(",")));
+    one.receive("n2", &format!(r#""inc":1,"digest":{{{}}}"#, many.join(",")));
     // Skips that the digest does not cover, and unreadable entries, allocate no row either.
     let skips: Vec<String> = (10..5_000).map(|life| format!(r#"["n1@{life}",0,[9],["z",1]]"#)).collect();
-    one.hear("n2", &format!(r#""inc":1,"data":[{}]"#, skips.join(",")));
+    one.receive("n2", &format!(r#""inc":1,"data":[{}]"#, skips.join(",")));
     assert_eq!(one.rows(), 1, "own row, and no other");
     let read = one.lines(
         r#"
@@ -361,7 +367,7 @@ fn peers_cannot_change_an_own_cell() {
 {"src":"c1","dest":"n1","body":{"type":"add","delta":5,"msg_id":2}}
 "#,
         );
-        one.hear("n2", claim);
+        one.receive("n2", claim);
         let replies = one.lines(
             r#"
 {"src":"c1","dest":"n1","body":{"type":"add","delta":1,"msg_id":3}}
@@ -388,10 +394,10 @@ fn equal_vectors_with_unequal_counter_cells_are_repaired() {
     let told = |peer_shows: usize| {
         let mut one = node(1, Strategy::Rumor, &[], "");
         one.join("n1", &["n1", "n2", "n3"]);
-        one.hear("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,["p",6]]]"#);
+        one.receive("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,["p",6]]]"#);
         let mut other = node(1, Strategy::Rumor, &[], "");
         other.join("n2", &["n1", "n2", "n3"]);
-        other.hear("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,["p",5]]]"#);
+        other.receive("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,["p",5]]]"#);
         assert_eq!(one.sum()[..16], other.sum()[..16], "equal vectors");
         assert_ne!(one.sum(), other.sum());
         one.run_for_ms(1_000);

@@ -5,7 +5,7 @@
 //! line to `laws!`.
 
 mod cases;
-mod lives;
+mod epochs;
 mod subjects;
 
 use rumormill_core::data_type::Product;

@@ -323,10 +323,10 @@ impl Bench {
 fn an_event_reports_the_change_and_its_author() {
     let config = Config { events: true, ..Config::default() };
     let mut bench = Bench::start(&["n1", "n2"], config);
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     let mut follow = |bench: &mut Bench| {
         while let Some(event) = bench.node.poll_event() {
-            said.push(format!("{event:?}"));
+            output.push(format!("{event:?}"));
         }
     };
     bench.ask(&json!({"type": "broadcast", "message": "hello"}));
@@ -339,7 +339,7 @@ fn an_event_reports_the_change_and_its_author() {
     bench.send("n2", &json!({"type": "gossip", "inc": 1, "data": [["n2@1", 0, 7]]}));
     follow(&mut bench);
     assert_eq!(
-        said,
+        output,
         [
             r#"Changed { by: "n1", change: Inserted(Text("hello")) }"#,
             // Both changes are in the state: increments and decrements are separate cells.

@@ -30,9 +30,9 @@ fn a_former_member_takes_130_bytes_or_190_with_writes() {
         let name = "memory::a_former_member_takes_130_bytes_or_190_with_writes";
         let mut alone = Command::new(std::env::current_exe().unwrap());
         let output = alone.args(["--exact", name, "--nocapture"]).env("RUMORMILL_ALONE", "").output().unwrap();
-        let said = String::from_utf8_lossy(&output.stdout);
-        println!("{said}");
-        assert!(output.status.success() && said.contains("1 passed"), "{}", String::from_utf8_lossy(&output.stderr));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        println!("{stdout}");
+        assert!(output.status.success() && stdout.contains("1 passed"), "{}", String::from_utf8_lossy(&output.stderr));
         return;
     }
     // One huge page would exceed the whole allowance.

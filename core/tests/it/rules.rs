@@ -3,11 +3,11 @@
 //!
 //! Scheduler decisions are tested next to the scheduler, and regression tests are in `faults.rs`.
 
-mod beliefs;
 mod counts;
 mod inputs;
 mod members;
 mod messages;
+mod trust;
 
 use std::collections::BTreeSet;
 

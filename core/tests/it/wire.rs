@@ -124,8 +124,8 @@ fn delivered(to: &mut Driven, at_ms: u64, lines: &[String], id: &str) -> Vec<Str
 }
 
 /// Returns all messages, in order, until the nodes are quiescent. Each message takes 100 ms.
-fn until_silent(nodes: &mut [Driven; 3], said: Vec<String>) -> Vec<(u64, String)> {
-    let mut under_way: Vec<(u64, String)> = said.into_iter().map(|line| (100, line)).collect();
+fn until_silent(nodes: &mut [Driven; 3], output: Vec<String>) -> Vec<(u64, String)> {
+    let mut under_way: Vec<(u64, String)> = output.into_iter().map(|line| (100, line)).collect();
     let mut all = Vec::new();
     loop {
         let timers = nodes.iter().filter_map(|node| Some(node.node.poll_timeout()?.at.as_micros().div_ceil(1_000)));
@@ -151,15 +151,15 @@ fn a_relay_exchange_matches_the_documentation() {
     let client = r#"{"src":"c1","dest":"n2","body":{"type":"broadcast","message":42,"msg_id":9}}"#;
     let uplink = nodes[1].line(client)[1..].to_vec();
     assert_golden("uplink", &uplink);
-    let said = until_silent(&mut nodes, uplink);
+    let output = until_silent(&mut nodes, uplink);
     let at = |at_ms: u64| -> Vec<String> {
-        said.iter().filter(|(said_ms, _)| *said_ms == at_ms).map(|(_, line)| line.clone()).collect()
+        output.iter().filter(|(reported_ms, _)| *reported_ms == at_ms).map(|(_, line)| line.clone()).collect()
     };
-    let mut moments: Vec<u64> = said.iter().map(|(at_ms, _)| *at_ms).collect();
+    let mut moments: Vec<u64> = output.iter().map(|(at_ms, _)| *at_ms).collect();
     moments.dedup();
     for (name, at_ms) in ["flush", "session", "view", "acknowledgement", "stable"].iter().zip(&moments) {
         assert_golden(name, &at(*at_ms));
     }
-    assert_eq!(moments.len(), 5, "{said:?}");
+    assert_eq!(moments.len(), 5, "{output:?}");
     assert!(nodes.iter().all(|node| node.node.is_settled()));
 }

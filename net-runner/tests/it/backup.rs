@@ -98,8 +98,8 @@ fn a_counter_that_a_file_repeats_much_later_counts_once() {
     fs::write(folder.at("backup"), format!("skipped\n{counter}{filler}{counter}")).unwrap();
     let mut file = fs::File::open(folder.at("backup")).unwrap();
     file.seek_relative("skipped\n".len() as i64).unwrap();
-    let said = with_little_memory(&node, &folder, &["import", "--no-verify"], file);
-    assert_eq!(said, "ok: 2 lines; expired keys skipped: 20000\n");
+    let output = with_little_memory(&node, &folder, &["import", "--no-verify"], file);
+    assert_eq!(output, "ok: 2 lines; expired keys skipped: 20000\n");
     assert_eq!(node.ask("GET", "/counters/a", "").1, "7");
 }
 
@@ -108,12 +108,12 @@ fn a_failed_import_lists_the_lines_that_were_not_written() {
     let node = Node::start("n1", &["--max-text-bytes", "64"]);
     let value = |number| "x".repeat(if [2, 1_000, 1_001, 1_002].contains(&number) { 65 } else { 1 });
     let lines: Vec<_> = (1..=1_100).map(|number| json!({"key": number, "value": value(number)}).to_string()).collect();
-    let said = ctl_with(&node, &["import"], &lines.join("\n"));
-    assert!(said.contains("1096 of 1100 lines were written"), "{said}");
-    assert!(said.contains("lines 2, 1000-1002: not written: value: a text may have at most 64 bytes"), "{said}");
+    let output = ctl_with(&node, &["import"], &lines.join("\n"));
+    assert!(output.contains("1096 of 1100 lines were written"), "{output}");
+    assert!(output.contains("lines 2, 1000-1002: not written: value: a text may have at most 64 bytes"), "{output}");
     assert_eq!(node.json("/keys")["count"], 1_096);
-    let said = ctl(&node, &["put", "a", &"\"".repeat(40)]);
-    assert!(said.contains("JSON") && said.contains("80"), "{said}");
+    let output = ctl(&node, &["put", "a", &"\"".repeat(40)]);
+    assert!(output.contains("JSON") && output.contains("80"), "{output}");
 }
 
 #[test]

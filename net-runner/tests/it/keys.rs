@@ -112,8 +112,8 @@ fn long_lists_and_backups_are_complete() {
         ("new=1", "line 1: expected a JSON object"),
         ("{\"kee\":\"new\",\"value\":1}", "line 1: beside value"),
     ] {
-        let said = ctl_with(&other, &["import"], line);
-        assert!(said.contains(why) && said.contains("Nothing was changed"), "{said}");
+        let output = ctl_with(&other, &["import"], line);
+        assert!(output.contains(why) && output.contains("Nothing was changed"), "{output}");
     }
     assert!(ctl(&other, &["get", "new"]).contains("Key not found"));
     let path = folder.at("config");

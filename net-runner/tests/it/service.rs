@@ -226,8 +226,8 @@ fn ctl_stores_arguments_verbatim() {
     // A program has written an integer key.
     assert_eq!(node.ask("PUT", "/store/5?integer", r#""five""#).0, 200);
     for command in ["get", "delete"] {
-        let said = ctl(&[command, "5"]);
-        assert!(said.contains("--integer-key"), "{said}");
+        let output = ctl(&[command, "5"]);
+        assert!(output.contains("--integer-key"), "{output}");
     }
     assert_eq!(ctl(&["get", "5", "--integer-key"]), "five\n");
     assert_eq!(ctl(&["delete", "5", "--integer-key"]), "ok\n");
@@ -383,7 +383,7 @@ fn systemd_is_notified_of_readiness_liveness_and_shutdown() {
     let folder = Folder::new("notify");
     let socket = std::os::unix::net::UnixDatagram::bind(folder.at("socket")).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let said = |what: &str| {
+    let output = |what: &str| {
         let mut text = [0; 100];
         loop {
             let len = socket.recv(&mut text).expect("systemd is notified");
@@ -398,10 +398,10 @@ fn systemd_is_notified_of_readiness_liveness_and_shutdown() {
         .env("WATCHDOG_USEC", "300000")
         .spawn()
         .unwrap();
-    said("READY=1");
-    said("WATCHDOG=1");
-    said("WATCHDOG=1");
+    output("READY=1");
+    output("WATCHDOG=1");
+    output("WATCHDOG=1");
     kill(&process, Signal::TERM);
-    said("STOPPING=1");
+    output("STOPPING=1");
     assert!(process.wait().unwrap().success());
 }

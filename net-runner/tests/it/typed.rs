@@ -88,9 +88,9 @@ fn a_hash_that_does_not_fit_leaves_the_key_as_it_was() {
     changed["entries"][0]["value"] = "changed".into();
     assert!(ctl_with(&node, &["import"], &lines(&[changed])).contains("beside any value that it replaces"));
     let bad = json!({"type": "string", "name": "a", "value_base64": "!"});
-    let said = ctl_with(&node, &["import"], &lines(&[bad, hash("wide", 2_000), json!({"key": "b", "value": 1})]));
+    let output = ctl_with(&node, &["import"], &lines(&[bad, hash("wide", 2_000), json!({"key": "b", "value": 1})]));
     for part in ["1 of 3 lines", "line 1: not written: value_base64", "line 2: not written: store full"] {
-        assert!(said.contains(part), "{said}");
+        assert!(output.contains(part), "{output}");
     }
     assert_eq!(ctl_with(&node, &["get", "wide"], "").lines().count(), 1_200);
 }

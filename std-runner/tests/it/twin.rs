@@ -81,12 +81,12 @@ fn assert_same(expected: &str, answered: &str, what: &str) {
 /// Removes repeated messages. At end of input the process sends unconfirmed changes several times, possibly first as
 /// `replicate` and then as `gossip`.
 fn without_repetitions(text: &str) -> String {
-    let mut said = HashSet::new();
+    let mut output = HashSet::new();
     let is_new = |line: &&str| {
         let is_gossip = [r#""type": "gossip""#, r#""type": "replicate""#].iter().any(|kind| line.contains(kind));
         let (head, state) = line.split_once("\"inc\": ").unwrap_or((line, ""));
         let to = head.split(", ").nth(1).map(str::to_owned);
-        !is_gossip || said.insert((to, without(state, "\"msg_id\": ")))
+        !is_gossip || output.insert((to, without(state, "\"msg_id\": ")))
     };
     text.lines().filter(is_new).flat_map(|line| [line, "\n"]).collect()
 }

@@ -18,8 +18,8 @@ fn cluster() -> (Gossip<Small>, Replica<Small>) {
     let mut replica = Replica::<Small>::new(&Small::LIMITS, 0);
     replica.causality.members = members(3, ME.0);
     replica.begin(INCARNATION).unwrap();
-    let mut gossip = Gossip::unfilled(3, ME, &Small::LIMITS, XorShiftRng::seed_from_u64(1), INCARNATION);
-    gossip.fill(&replica.causality.members, NOW);
+    let mut gossip = Gossip::uninit(3, ME, &Small::LIMITS, XorShiftRng::seed_from_u64(1), INCARNATION);
+    gossip.init(&replica.causality.members, NOW);
     gossip.start(NOW);
     (gossip, replica)
 }

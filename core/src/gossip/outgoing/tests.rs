@@ -83,8 +83,8 @@ impl Sender {
         replica.causality.members = members(nodes, ME.0);
         replica.begin(INCARNATION).unwrap();
         let rng = XorShiftRng::seed_from_u64(1);
-        let mut gossip = Gossip::unfilled(nodes, ME, &Small::LIMITS, rng, INCARNATION);
-        gossip.fill(&replica.causality.members, NOW);
+        let mut gossip = Gossip::uninit(nodes, ME, &Small::LIMITS, rng, INCARNATION);
+        gossip.init(&replica.causality.members, NOW);
         gossip.start(NOW);
         let mut sender = Self { gossip, replica, bytes: 100 };
         (0..changes).for_each(|value| sender.change(value));
@@ -349,7 +349,7 @@ fn a_peer_without_a_recorded_vector_is_sent_what_it_requests() {
     for (heard, delta, entries) in [(true, false, 0), (true, true, 2), (false, false, 2), (false, true, 2)] {
         let mut sender = Sender::new(3, 2);
         if heard {
-            sender.gossip.shared.peers.hear(PEER, NOW);
+            sender.gossip.shared.peers.mark_heard(PEER, NOW);
         }
         sender.send(PEER, delta, 1);
         assert_eq!(sender.entries(9).concat().len(), entries, "{heard} {delta}");
@@ -410,7 +410,7 @@ fn a_message_truncated_beyond_a_gap_resumes_after_its_last_entry() {
 fn a_push_to_a_responsive_peer_includes_other_missing_rows() {
     let mut sender = Sender::new(3, 0);
     sender.merge(OTHER, 2);
-    sender.gossip.shared.peers.hear(PEER, NOW);
+    sender.gossip.shared.peers.mark_heard(PEER, NOW);
     sender.gossip.shared.peers.remember(PEER);
     sender.change(7);
     assert_eq!(pushed(&mut sender), [(0, 1), (1, 1), (1, 2)]);
@@ -420,7 +420,7 @@ fn a_push_to_a_responsive_peer_includes_other_missing_rows() {
 fn a_rumor_beyond_a_gap_is_sent_once_along_with_earlier_entries() {
     let mut sender = Sender::new(3, 0);
     let row = merge_beyond(&mut sender, OTHER, &[3, 5]);
-    sender.gossip.shared.peers.hear(PEER, NOW);
+    sender.gossip.shared.peers.mark_heard(PEER, NOW);
     sender.gossip.shared.peers.remember(PEER);
     sender.gossip.news(Lane::Push, DotRange { row, from: 4, to: 5, source: None }, NOW);
     assert_eq!(pushed(&mut sender), [(1, 5), (1, 3)]);
@@ -503,7 +503,7 @@ fn a_message_without_entries_does_not_use_the_window() {
 fn rumors_count_against_the_window() {
     let mut sender = Sender::new(3, 0);
     // No version vector is kept for the peer.
-    sender.gossip.shared.peers.hear(PEER, NOW);
+    sender.gossip.shared.peers.mark_heard(PEER, NOW);
     sender.bytes = sender.gossip.shared.peers.window(PEER);
     sender.change(7);
     assert_eq!(pushed(&mut sender), [(0, 1)]);

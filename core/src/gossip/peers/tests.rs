@@ -22,7 +22,7 @@ const LOSS_TIMEOUT_US: u64 = 500_000;
 fn a_new_incarnation_resets_the_peer_state() {
     let mut peers = peers(3);
     peers.begin_incarnation(A);
-    peers.hear(A, MS(10));
+    peers.mark_heard(A, MS(10));
     peers.sent(A, 7, MS(20));
     peers.learn(A, ROW, 9);
     peers.learn_own(A, 9);
@@ -151,8 +151,8 @@ fn a_new_own_row_starts_unacknowledged() {
 
 #[test]
 fn the_least_recently_used_vector_is_evicted() {
-    let mut peers = Peers::<Small>::unfilled(4, &Limits { known_peers: 2, ..Small::LIMITS });
-    peers.fill(4, &Limits { known_peers: 2, ..Small::LIMITS });
+    let mut peers = Peers::<Small>::uninit(4, &Limits { known_peers: 2, ..Small::LIMITS });
+    peers.init(4, &Limits { known_peers: 2, ..Small::LIMITS });
     peers.learn(A, ROW, 1);
     peers.learn(B, ROW, 2);
     peers.learn(A, ROW, 3);
@@ -222,7 +222,7 @@ fn hearing_a_silent_peer_resets_other_silent_peers_backoff() {
         peers.sent(A, 7, MS(100_000));
         peers.sent(B, 7, MS(100_000));
     }
-    peers.hear(A, MS(100_000));
+    peers.mark_heard(A, MS(100_000));
     assert_eq!([peers.next_push(A, MS(0)), peers.next_push(B, MS(0))], [Instant::ZERO; 2]);
 }
 
@@ -231,7 +231,7 @@ fn hearing_a_responsive_peer_resets_no_other_backoff() {
     let mut peers = peers(3);
     peers.sent(A, 7, MS(0));
     (0..10).for_each(|_| peers.sent(B, 7, MS(100_000)));
-    peers.hear(A, MS(100_000));
+    peers.mark_heard(A, MS(100_000));
     assert!(peers.next_push(B, MS(0)) > MS(100_000));
 }
 
@@ -241,7 +241,7 @@ fn an_unanswered_digest_is_not_repeated_within_500_ms() {
     peers.sent(A, 7, MS(1_000));
     assert_eq!(peers.next_digest(A, 7, MS(0)), MS(1_500));
     assert_eq!(peers.next_digest(A, 8, MS(0)), Instant::ZERO, "another one may");
-    peers.hear(A, MS(1_100));
+    peers.mark_heard(A, MS(1_100));
     assert_eq!(peers.next_digest(A, 7, MS(0)), Instant::ZERO);
 }
 
@@ -252,7 +252,7 @@ fn a_peer_is_fresh_if_recently_heard_or_not_yet_overdue() {
     assert!(peers.is_fresh(A, MS(90_000), 1_000), "three messages are no proof");
     peers.sent(A, 7, MS(0));
     assert!(!peers.is_fresh(A, MS(0), 1_000));
-    peers.hear(A, MS(0));
+    peers.mark_heard(A, MS(0));
     assert!(peers.is_fresh(A, MS(1_000), 1_000) && !peers.is_fresh(A, MS(1_001), 1_000));
 }
 
@@ -274,7 +274,7 @@ fn the_shortest_backoff_is_not_reset() {
     let mut peers = peers(3);
     (0..10).for_each(|_| peers.sent(A, 7, MS(100_000)));
     (0..SILENT_AFTER).for_each(|_| peers.sent(B, 7, MS(100_000)));
-    peers.hear(A, MS(100_000));
+    peers.mark_heard(A, MS(100_000));
     assert_eq!(peers.unanswered_count(B), SILENT_AFTER);
 }
 

@@ -26,8 +26,8 @@ const RTO: u64 = 475;
 /// Creates node `me` in a cluster of `nodes`. All nodes share one view and use node 0 as their relay.
 fn bench(nodes: usize, me: u32, off: &[Rule]) -> Bench<Relay<Small>> {
     let mut bench = Bench::new(nodes, me, off, |shared| {
-        let mut relay = Relay::unfilled(nodes, NodeIndex(me), &Small::LIMITS, shared.rules);
-        relay.fill(nodes);
+        let mut relay = Relay::uninit(nodes, NodeIndex(me), &Small::LIMITS, shared.rules);
+        relay.init(nodes);
         relay
     });
     let view = bench.shared.view_name();
@@ -69,7 +69,7 @@ fn run_with(bench: &mut Bench<Relay<Small>>, alive: &[u32], ms: u64) -> Vec<Mess
         for peer in answered.into_iter().filter(|peer| alive.contains(peer)) {
             bench.shared.peers.learn_all(NodeIndex(peer), &bench.rows);
             let observed = next(bench, peer);
-            written.extend(bench.hear(observed));
+            written.extend(bench.receive(observed));
         }
     }
     written

@@ -55,7 +55,7 @@ fn pushes_go_to_all_peers_and_favour_none() {
             let pushed = pushes(bench.run(200));
             assert_eq!(pushed.len(), 2);
             pushed.iter().for_each(|push| counts[push.to as usize - 1] += 1);
-            (1..nodes as u32).for_each(|peer| bench.shared.peers.hear(NodeIndex(peer), bench.now));
+            (1..nodes as u32).for_each(|peer| bench.shared.peers.mark_heard(NodeIndex(peer), bench.now));
         }
         assert!(*counts.iter().max().unwrap() < 2 * counts.iter().min().unwrap(), "{counts:?}");
     }
@@ -67,7 +67,7 @@ fn a_rumor_does_not_go_back_to_the_peer_it_came_from() {
     for _ in 0..10 {
         bench.change(1, Some(1), Lane::Push);
         assert_eq!(receivers(&pushes(bench.run(200))), [2]);
-        bench.hear(message(2));
+        bench.receive(message(2));
     }
 }
 
@@ -117,7 +117,7 @@ fn pushes_to_a_silent_peer_back_off_until_it_is_heard() {
     }
     let pauses: Vec<u64> = times(&pushed).windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert_eq!(pauses, [200, 200, 200, 600, 1_000, 1_000, 1_000, 1_000]);
-    bench.hear(message(1));
+    bench.receive(message(1));
     bench.write();
     assert_eq!(pushes(bench.run(0)).len(), 1);
 }
@@ -250,7 +250,7 @@ fn consecutive_ticks_go_to_different_peers() {
 #[test]
 fn a_differing_counter_triggers_a_tick_without_a_local_change() {
     let mut bench = bench(2, &[]);
-    bench.hear(Observed { lane: Lane::Tick, ..message(1) });
+    bench.receive(Observed { lane: Lane::Tick, ..message(1) });
     assert_eq!(bench.run(100).iter().filter(|message| message.lane == Some(Lane::Tick)).count(), 1);
 }
 
@@ -285,38 +285,38 @@ fn a_converged_node_notifies_an_unconverged_peer_once() {
     let mut bench = bench(3, &[]);
     bench.shared.agreement.join_all();
     let unsettled = Observed { equal: true, ..message(1) };
-    assert_eq!(receivers(&bench.hear(unsettled)), [1]);
-    assert!(bench.hear(unsettled).is_empty());
+    assert_eq!(receivers(&bench.receive(unsettled)), [1]);
+    assert!(bench.receive(unsettled).is_empty());
 }
 
 #[test]
 fn a_converged_node_sends_nothing_to_a_converged_peer() {
     let mut bench = bench(3, &[]);
     bench.shared.agreement.join_all();
-    assert!(bench.hear(Observed { equal: true, peer_settled: true, ..message(1) }).is_empty());
+    assert!(bench.receive(Observed { equal: true, peer_settled: true, ..message(1) }).is_empty());
 }
 
 #[test]
 fn an_unconverged_node_sends_nothing_to_a_peer_that_agrees() {
     let mut bench = bench(3, &[]);
-    assert!(bench.hear(Observed { equal: true, ..message(1) }).is_empty());
+    assert!(bench.receive(Observed { equal: true, ..message(1) }).is_empty());
 }
 
 #[test]
 fn a_request_is_answered_with_the_missing_entries() {
     let mut bench = bench(3, &[]);
     for (equal, want) in [(false, Want::Reply), (false, Want::Gap), (true, Want::Reply)] {
-        let answers = bench.hear(Observed { equal, want, ..message(1) });
+        let answers = bench.receive(Observed { equal, want, ..message(1) });
         assert_eq!((receivers(&answers), answers[0].full, answers[0].want), (std::vec![1], true, Want::Nothing));
     }
-    assert!(bench.hear(message(1)).is_empty(), "nobody else is");
+    assert!(bench.receive(message(1)).is_empty(), "nobody else is");
 }
 
 #[test]
 fn a_response_requests_locally_missing_entries() {
     let mut bench = bench(3, &[]);
     let asked = Observed { want: Want::Reply, can_pull: true, ..message(1) };
-    assert_eq!(bench.hear(asked)[0].want, Want::Gap);
+    assert_eq!(bench.receive(asked)[0].want, Want::Gap);
 }
 
 #[test]
@@ -444,8 +444,8 @@ fn a_change_at_the_time_of_a_tick_waits_for_the_next_tick() {
 #[test]
 fn a_push_from_a_differing_peer_does_not_trigger_a_tick() {
     let mut bench = bench(3, &[]);
-    bench.hear(message(1));
-    bench.hear(Observed { lane: Lane::Tick, equal: true, same_view: false, ..message(2) });
+    bench.receive(message(1));
+    bench.receive(Observed { lane: Lane::Tick, equal: true, same_view: false, ..message(2) });
     assert!(bench.run(700).is_empty());
 }
 
@@ -479,6 +479,6 @@ fn a_tick_skips_peers_contacted_within_the_last_interval() {
     bench.run(50);
     bench.write();
     assert_eq!(times(&bench.run(10)), [50]);
-    bench.hear(message(1));
+    bench.receive(message(1));
     assert_eq!(times(&bench.run(140)), [200]);
 }

@@ -39,8 +39,8 @@ fn agreement_is_valid_for_one_view() {
 fn an_agreeing_member_is_not_sent_a_membership_notice() {
     let mut members = Members::<Heap>::new(8, 16);
     members.set("n0", ["n0", "n1", "n2"].into_iter()).unwrap();
-    let mut shared = Shared::unfilled(3, members.me(), &Heap::LIMITS, XorShiftRng::seed_from_u64(1), INCARNATION);
-    shared.fill(&members, &Heap::LIMITS);
+    let mut shared = Shared::uninit(3, members.me(), &Heap::LIMITS, XorShiftRng::seed_from_u64(1), INCARNATION);
+    shared.init(&members, &Heap::LIMITS);
     shared.set_members(&members, false);
     shared.peers.suspect(PEER);
     assert!(shared.peers.is_silent(PEER));

@@ -4,9 +4,9 @@ use super::*;
 
 #[test]
 fn a_value_under_several_dots_is_stored_once_and_all_count() {
-    let said =
+    let content =
         |node, seq| Dotted { node, life: 0, seq, change: Change { tag: Tag::BARE, fields: vec![Field::Number(5)] } };
-    let history = [said(0, 1), said(1, 1), said(0, 2)];
+    let history = [content(0, 1), content(1, 1), content(0, 2)];
     let mut replica = observer::<Tiny>();
     let outcomes = history.each_ref().map(|dotted| deliver(&mut replica, dotted));
     assert_eq!(outcomes, [Outcome::News, Outcome::Covered, Outcome::Covered]);
@@ -130,11 +130,11 @@ fn slightly_different_states_have_different_fingerprints() {
 fn every_full_table_rejects_a_dot_that_fits_elsewhere() {
     let numbers = |from: u64| (from..).map(Field::Number);
     let texts = (0..).map(|at| Field::Text(format!("seven{at:02}")));
-    let said = |value| Change { tag: Tag::BARE, fields: vec![value] };
+    let content = |value| Change { tag: Tag::BARE, fields: vec![value] };
     let write = |key| Change { tag: WRITE, fields: vec![key, Field::Number(0), Field::Number(1)] };
-    full::<BroadcastSet>(&mut numbers(0).map(said), 4, Bound::Values(4));
-    full::<BroadcastSet>(&mut numbers(1_000).map(said), 4, Bound::Values(4));
-    full::<BroadcastSet>(&mut texts.clone().map(said), 2, Bound::SetText(16));
+    full::<BroadcastSet>(&mut numbers(0).map(content), 4, Bound::Values(4));
+    full::<BroadcastSet>(&mut numbers(1_000).map(content), 4, Bound::Values(4));
+    full::<BroadcastSet>(&mut texts.clone().map(content), 2, Bound::SetText(16));
     full::<LwwMap>(&mut texts.map(write), 2, Bound::Keys(2));
     full::<LwwMap>(&mut numbers(0).map(write), 2, Bound::Keys(2));
 }

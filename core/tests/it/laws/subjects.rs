@@ -136,10 +136,10 @@ impl Subject for LwwMap {
                 _ => continue,
             };
             // A deletion wins over a write with the same timestamp.
-            let said = ((*stamp, value.is_none(), *node, *life), value);
-            let winner = winners.entry(key).or_insert(said);
-            if said.0 > winner.0 {
-                *winner = said;
+            let content = ((*stamp, value.is_none(), *node, *life), value);
+            let winner = winners.entry(key).or_insert(content);
+            if content.0 > winner.0 {
+                *winner = content;
             }
         }
         sorted(winners.into_iter().filter_map(|(key, ((stamp, _, node, life), value))| {

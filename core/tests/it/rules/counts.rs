@@ -100,7 +100,7 @@ fn impossible_incarnations_are_counted_in_every_field() {
     ] {
         let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
         one.set_wall(WALL_US);
-        one.hear("n2", &body);
+        one.receive("n2", &body);
         assert_eq!((one.node().stats().refused_sessions, one.incarnation()), (1, 1), "{body}");
     }
 }
@@ -111,7 +111,7 @@ fn a_repair_is_counted_when_it_starts() {
     one.ask(r#""type":"add","delta":1"#);
     let vector = one.sum()[..16].to_owned();
     let counted = [1, 2, 3].map(|number| {
-        one.hear("n2", &format!(r#""inc":1,"sum":"{vector}0000000000000000","msg_id":{number}"#));
+        one.receive("n2", &format!(r#""inc":1,"sum":"{vector}0000000000000000","msg_id":{number}"#));
         one.node().stats().repairs
     });
     assert_eq!(counted, [0, 1, 1]);

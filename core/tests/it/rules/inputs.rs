@@ -56,7 +56,7 @@ fn a_peer_without_counters_does_not_agree_with_an_empty_node() {
 fn vectors_include_past_epochs_for_possibly_foreign_peers() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.ask(r#""type":"add","delta":1"#);
-    one.hear("n2", r#""inc":1,"digest":{"n2@1":1},"data":[["n2@1",0,["p",5]]],"lives":{"n1":9}"#);
+    one.receive("n2", r#""inc":1,"digest":{"n2@1":1},"data":[["n2@1",0,["p",5]]],"lives":{"n1":9}"#);
     assert_eq!(one.incarnation(), 10);
     one.ask(r#""type":"add","delta":1"#);
     one.run_for_ms(5_000);
@@ -107,7 +107,7 @@ fn a_client_merge_applies_only_later_timestamps() {
     // With equal timestamps, the node's own row would win over that of n0.
     for (ts, value) in [("5.0", "a"), ("4.0", "a"), ("5.000001", "b")] {
         let mut one = joined(Strategy::Rumor, &["n1", "n0"]);
-        one.hear("n0", r#""inc":1,"digest":{"n0@1":1},"data":[["n0@1",0,["w","k","a",5000000]]]"#);
+        one.receive("n0", r#""inc":1,"digest":{"n0@1":1},"data":[["n0@1",0,["w","k","a",5000000]]]"#);
         one.ask(&format!(r#""type":"kv_merge","entries":{{"k":{{"value":"b","ts":{ts}}}}}"#));
         assert_eq!(one.ask(r#""type":"kv_read","key":"k""#)["value"], value, "{ts}");
     }
@@ -154,7 +154,7 @@ fn a_no_op_change_is_not_measured() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     one.ask(r#""type":"add","delta":1"#);
     one.run_for_ms(100);
-    one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":1}}"#));
+    one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":1}}"#));
     let took = one.ask(r#""type":"gossip_status""#)["convergence_ms"].clone();
     one.ask(r#""type":"add","delta":0"#);
     one.run_for_ms(500);
@@ -169,7 +169,7 @@ fn convergence_is_reported_once() {
     one.join("n1", &["n1", "n2"]);
     for number in 1..=3 {
         let shown = format!(r#""inc":1,"sum":"{}","agree":"{}:3""#, one.sum(), view(&[("n1", 1), ("n2", 1)]));
-        one.hear("n2", &format!(r#"{shown},"msg_id":{number}"#));
+        one.receive("n2", &format!(r#"{shown},"msg_id":{number}"#));
     }
     assert_eq!(one.node().stats().settled, 1);
     one.with(|node, _| {

@@ -10,16 +10,16 @@ fn named(strategy: Strategy) -> One {
     one
 }
 
-fn hears_all(one: &mut One, peer: &str) {
+fn receive_all(one: &mut One, peer: &str) {
     let sum = one.sum();
-    one.hear(peer, &format!(r#""inc":1,"sum":"{sum}","digest":{{"{peer}@1":1}},"data":[["{peer}@1",0,5]]"#));
+    one.receive(peer, &format!(r#""inc":1,"sum":"{sum}","digest":{{"{peer}@1":1}},"data":[["{peer}@1",0,5]]"#));
 }
 
 #[test]
 fn a_rejoined_member_is_notified_of_its_membership() {
     for strategy in Strategy::ALL {
         let mut one = named(strategy);
-        hears_all(&mut one, "n2");
+        receive_all(&mut one, "n2");
         one.run_for_ms(100);
         let before = one.sent_to("n2").len();
         one.ask(r#""type":"join","node_id":"n2""#);
@@ -32,8 +32,8 @@ fn a_rejoined_member_is_notified_of_its_membership() {
 fn a_responsive_member_gets_values_despite_messages_in_flight() {
     for strategy in Strategy::ALL {
         let mut one = named(strategy);
-        hears_all(&mut one, "n2");
-        hears_all(&mut one, "n3");
+        receive_all(&mut one, "n2");
+        receive_all(&mut one, "n3");
         let before = one.sent_to("n2").len();
         for value in 0..6 {
             one.update(Change::Broadcast(Value::Int(7_000 + value)));
@@ -49,8 +49,8 @@ fn a_responsive_member_gets_values_despite_messages_in_flight() {
 fn a_non_member_gets_a_notice_and_no_rows() {
     for strategy in Strategy::ALL {
         let mut one = named(strategy);
-        hears_all(&mut one, "n2");
-        hears_all(&mut one, "n3");
+        receive_all(&mut one, "n2");
+        receive_all(&mut one, "n3");
         one.ask(r#""type":"remove","node_id":"n3""#);
         one.run_for_ms(1_000);
         let before = one.sent_to("n3").len();

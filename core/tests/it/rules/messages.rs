@@ -18,7 +18,7 @@ fn overflow_is_sent_immediately_and_then_on_request() {
             let echoed = one.sent.last().map_or(0, |sent| sent.body["ord"].as_u64().unwrap_or(0));
             let shown = format!(r#""sum":"{NOTHING}","digest":{{"n1@1":{held}}}"#);
             let control = format!(r#""ord":{},"echoed":[{echoed},1,0],"relay":"n1""#, questions + 1);
-            one.hear("n2", &format!(r#""inc":1,{control},{shown},"want":2"#));
+            one.receive("n2", &format!(r#""inc":1,{control},{shown},"want":2"#));
             // A timer may have run just before.
             let is_earlier = |sent: &&Sent| covered(sent, "n1@1").first().is_none_or(|(from, _)| *from < held);
             let answers: Vec<Sent> = one.sent[before..].iter().skip_while(is_earlier).cloned().collect();
@@ -48,9 +48,9 @@ fn a_burst_is_followed_by_single_messages() {
     broadcast(&mut one, 1_000);
     one.run_for_ms(60_000);
     let before = one.sent.len();
-    one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":0}},"want":2"#));
+    one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":0}},"want":2"#));
     assert!(one.sent.len() >= before + BURST);
-    one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":0}}"#));
+    one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":0}}"#));
     let before = one.sent.len();
     (2_000..2_300).for_each(|value| one.update(Change::Broadcast(Value::Int(value * 1_000_003))));
     one.run_for_ms(250);
@@ -65,7 +65,7 @@ fn consecutive_messages_share_a_window() {
     broadcast(&mut one, 30_000);
     one.run_for_ms(60_000);
     one.sent.clear();
-    one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
+    one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
     assert!(one.sent.len() > 2, "several messages");
     assert!(one.bytes() <= (64 << 10) + 2_000, "{} bytes", one.bytes());
 }
@@ -76,20 +76,20 @@ fn a_truncated_message_carries_the_stronger_request() {
     broadcast(&mut one, 1_000);
     one.run_for_ms(10_000);
     let before = one.sent.len();
-    one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n2@1":5}},"want":1"#));
+    one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n2@1":5}},"want":1"#));
     assert_eq!(one.sent[before..].last().unwrap().body["want"], 2, "n1 is missing changes itself");
 }
 
 #[test]
 fn a_stalled_row_does_not_block_other_rows() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2", "n3"], 400);
-    one.hear("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,7]]"#);
+    one.receive("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,7]]"#);
     broadcast(&mut one, 2_000);
     one.run_for_ms(10_000);
     let before = one.sent.len();
     for _ in 0..20 {
         one.run_for_ms(4_000);
-        one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
+        one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
     }
     let sent: Vec<Sent> = one.sent[before..].iter().filter(|sent| sent.to == "n2").cloned().collect();
     assert_eq!(rows_with_data(&sent), BTreeSet::from(["n1@1", "n3@1"].map(str::to_owned)));
@@ -106,7 +106,7 @@ fn a_truncated_digest_lists_every_row_in_turn() {
         broadcast(&mut one, 1);
         for row in all.iter().filter(|row| *row != "n10@1") {
             let (id, life) = row.split_once('@').unwrap();
-            one.hear(id, &format!(r#""inc":{life},"digest":{{"{row}":1}},"data":[["{row}",0,7]]"#));
+            one.receive(id, &format!(r#""inc":{life},"digest":{{"{row}":1}},"data":[["{row}",0,7]]"#));
         }
         let shown: Vec<String> = all.iter().map(|row| format!(r#""{row}":1"#)).collect();
         let shown = if shows_all { shown.join(",") } else { String::new() };
@@ -114,7 +114,7 @@ fn a_truncated_digest_lists_every_row_in_turn() {
         one.sent.clear();
         for _ in 0..80 {
             one.run_for_ms(2_000);
-            one.hear("n15", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{{shown}}},"want":1"#));
+            one.receive("n15", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{{shown}}},"want":1"#));
         }
         let sent = one.sent_to("n15");
         assert_eq!(keys(&sent, "digest"), all, "the peer shows all: {shows_all}");
@@ -135,13 +135,13 @@ fn a_truncated_incarnation_list_resumes_with_the_rest() {
         let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
         let mut one = with_small_messages(strategy, &ids, 0);
         for id in &ids[2..] {
-            one.hear(id, r#""inc":1,"digest":{}"#);
+            one.receive(id, r#""inc":1,"digest":{}"#);
         }
         let other = view(&[("n11", 1)]);
         one.sent.clear();
         for ord in 1..=60 {
             one.run_for_ms(1_000);
-            one.hear(
+            one.receive(
                 "n11",
                 &format!(
                     r#""inc":1,"ord":{ord},"relay":"n10","sum":"{NOTHING}","agree":"{other}","digest":{{}},"want":1"#
@@ -160,13 +160,13 @@ fn a_relay_sends_remaining_incarnations_unprompted() {
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
     let mut one = with_small_messages(Strategy::Relay, &ids, 0);
     for id in &ids[2..] {
-        one.hear(id, r#""inc":1,"digest":{}"#);
+        one.receive(id, r#""inc":1,"digest":{}"#);
     }
     for ord in 1..=450 {
         one.run_for_ms(200);
         // n11 acknowledges without reporting a view.
         let echoed = one.sent_to("n11").last().map_or(0, |sent| sent.body["ord"].as_u64().unwrap());
-        one.hear("n11", &format!(r#""inc":1,"ord":{ord},"echoed":[{echoed},1,0],"relay":"n10","digest":{{}}"#));
+        one.receive("n11", &format!(r#""inc":1,"ord":{ord},"echoed":[{echoed},1,0],"relay":"n10","digest":{{}}"#));
     }
     let expected: BTreeSet<String> = ids[2..].iter().map(|id| (*id).to_owned()).collect();
     assert_eq!(keys(&one.sent_to("n11"), "lives"), expected);
@@ -179,9 +179,9 @@ fn a_partial_incarnation_list_does_not_count_as_the_view() {
         let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
         let mut one = with_small_messages(Strategy::Relay, &ids, above_least);
         for id in &ids[2..] {
-            one.hear(id, r#""inc":1,"digest":{}"#);
+            one.receive(id, r#""inc":1,"digest":{}"#);
         }
-        one.hear("n11", r#""inc":1,"ord":1,"relay":"n10","digest":{},"want":1"#);
+        one.receive("n11", r#""inc":1,"ord":1,"relay":"n10","digest":{},"want":1"#);
         one.run_for_ms(600);
         assert!(one.sent_to("n11").last().unwrap().body.get("lives").is_some());
         let n11 = one.node().replica().causality.members.find("n11").unwrap();
@@ -193,14 +193,14 @@ fn a_partial_incarnation_list_does_not_count_as_the_view() {
 fn a_truncated_repair_resumes_where_it_stopped() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2", "n3"], 400);
     // n3 has sent n2 a different number under the same dot, so the vectors are equal.
-    one.hear("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,["p",6]]]"#);
+    one.receive("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,["p",6]]]"#);
     broadcast(&mut one, 2_000);
     one.run_for_ms(10_000);
     one.sent.clear();
     let vector = one.sum()[..16].to_owned();
     for _ in 0..30 {
         one.run_for_ms(4_000);
-        one.hear(
+        one.receive(
             "n2",
             &format!(r#""inc":1,"sum":"{vector}0000000000000000","digest":{{"n1@1":2000,"n3@1":1}},"want":1"#),
         );
@@ -214,9 +214,9 @@ fn a_truncated_repair_resumes_where_it_stopped() {
 fn with_past_lives() -> One {
     let mut one = joined(Strategy::Rumor, &["n0", "n1", "n2"]);
     for life in 1..=31 {
-        one.hear("n2", &format!(r#""inc":{life},"digest":{{"n2@{life}":1}},"data":[["n2@{life}",0,{life}]]"#));
+        one.receive("n2", &format!(r#""inc":{life},"digest":{{"n2@{life}":1}},"data":[["n2@{life}",0,{life}]]"#));
     }
-    one.hear("n1", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":1"#));
+    one.receive("n1", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":1"#));
     assert_eq!(keys(&one.sent_to("n1"), "digest").len(), 31);
     one
 }
@@ -235,7 +235,7 @@ fn past_epoch_rows_are_listed_a_few_at_a_time() {
         }
         one.run_for_ms(1_000);
         // An equal state in another view.
-        one.hear("n1", &format!(r#""inc":1,"sum":"{sum}","agree":"{at:016}","digest":{{{all}}},"want":1"#));
+        one.receive("n1", &format!(r#""inc":1,"sum":"{sum}","agree":"{at:016}","digest":{{{all}}},"want":1"#));
     }
     // The rows of current epochs, and a few others.
     let listed: Vec<_> = one.sent_to("n1").into_iter().map(|sent| keys(&[sent], "digest")).collect();
@@ -248,10 +248,10 @@ fn a_duplicate_entry_makes_its_row_be_listed_again() {
     let mut one = with_past_lives();
     let shown = format!(r#""inc":1,"sum":"{}","agree":"{:016}","digest":{{{}}},"want":1"#, one.sum(), 0, all_lives());
     for life in (3..30).rev() {
-        one.hear("n1", &shown);
+        one.receive("n1", &shown);
         let before = one.sent.len();
         let row = format!("n2@{life}");
-        one.hear("n1", &format!(r#"{shown},"data":[["{row}",0,{life}]]"#));
+        one.receive("n1", &format!(r#"{shown},"data":[["{row}",0,{life}]]"#));
         assert!(keys(&one.sent[before..], "digest").contains(&row), "{row}: {:?}", &one.sent[before..]);
     }
 }
@@ -259,7 +259,7 @@ fn a_duplicate_entry_makes_its_row_be_listed_again() {
 #[test]
 fn complete_entries_in_a_request_are_forwarded() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
-    one.hear("n2", r#""inc":1,"digest":{"n2@1":1},"data":[["n2@1",0,4711]],"want":1"#);
+    one.receive("n2", r#""inc":1,"digest":{"n2@1":1},"data":[["n2@1",0,4711]],"want":1"#);
     one.run_for_ms(1);
     assert!(one.sent_to("n3").iter().any(|sent| sent.data().contains("4711")));
 }
@@ -267,7 +267,7 @@ fn complete_entries_in_a_request_are_forwarded() {
 #[test]
 fn entries_without_a_request_are_forwarded_even_if_partial() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
-    one.hear("n2", r#""inc":1,"digest":{"n2@1":5},"data":[["n2@1",0,4711]]"#);
+    one.receive("n2", r#""inc":1,"digest":{"n2@1":5},"data":[["n2@1",0,4711]]"#);
     one.run_for_ms(1);
     assert!(one.sent_to("n3").iter().any(|sent| sent.data().contains("4711")));
 }
@@ -284,7 +284,7 @@ fn an_unexplained_vector_mismatch_lists_all_rows() {
         let sum = if equal { one.sum() } else { NOTHING.to_owned() };
         one.run_for_ms(1_000);
         one.sent.clear();
-        one.hear("n1", &format!(r#""inc":1,"sum":"{sum}","agree":"{:016}","digest":{{{shown}}},"want":1"#, 0));
+        one.receive("n1", &format!(r#""inc":1,"sum":"{sum}","agree":"{:016}","digest":{{{shown}}},"want":1"#, 0));
         let rows = keys(&one.sent_to("n1"), "digest").len();
         assert!(if listed { rows == 31 } else { rows <= 6 }, "{rows} rows: {shown} {equal}");
     }
@@ -294,7 +294,7 @@ fn an_unexplained_vector_mismatch_lists_all_rows() {
 fn a_repeated_entry_beyond_a_gap_is_a_duplicate() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     for known in 0..3 {
-        one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"data":[["n3@1",2,33]],"want":1"#));
+        one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"data":[["n3@1",2,33]],"want":1"#));
         assert_eq!(one.node().stats().entries_known, known);
     }
 }
@@ -302,7 +302,7 @@ fn a_repeated_entry_beyond_a_gap_is_a_duplicate() {
 #[test]
 fn a_full_message_without_a_gap_triggers_no_request() {
     let mut one = joined(Strategy::Relay, &["n1", "n0", "n2"]);
-    one.hear("n0", r#""inc":1,"ord":1,"relay":"n0","digest":{"n0@1":1},"data":[["n0@1",0,7]],"full":true"#);
+    one.receive("n0", r#""inc":1,"ord":1,"relay":"n0","digest":{"n0@1":1},"data":[["n0@1",0,7]],"full":true"#);
     one.run_for_ms(400);
     assert!(one.sent_to("n0").iter().all(|sent| sent.body["want"] != 2), "{:?}", one.sent);
 }
@@ -310,7 +310,7 @@ fn a_full_message_without_a_gap_triggers_no_request() {
 #[test]
 fn only_the_source_of_a_partial_transfer_sends_the_rest() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
-    one.hear("n2", r#""inc":1,"digest":{"n2@1":5},"data":[["n2@1",0,4711]],"want":1"#);
+    one.receive("n2", r#""inc":1,"digest":{"n2@1":5},"data":[["n2@1",0,4711]],"want":1"#);
     one.run_for_ms(100);
     assert!(one.sent_to("n3").iter().all(|sent| sent.data().is_empty()), "{:?}", one.sent);
 }
@@ -319,7 +319,7 @@ fn only_the_source_of_a_partial_transfer_sends_the_rest() {
 fn a_request_without_entries_gets_no_counter_request() {
     for (data, want) in [("", Json::Null), (r#","data":[["n2@1",0,7]]"#, 2.into())] {
         let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
-        one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n2@1":5}},"want":2{data}"#));
+        one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n2@1":5}},"want":2{data}"#));
         assert_eq!(one.sent_to("n2").last().unwrap().body["want"], want, "{data}");
     }
 }
@@ -341,10 +341,10 @@ fn a_single_value_is_pushed_in_the_interoperable_format() {
 fn only_changes_superseded_by_another_node_become_skips() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
     one.ask(r#""type":"write","key":"k","value":1"#);
-    one.hear("n2", r#""inc":1,"digest":{"n2@1":1},"data":[["n2@1",0,["w","k",2,9000000000000000]]]"#);
+    one.receive("n2", r#""inc":1,"digest":{"n2@1":1},"data":[["n2@1",0,["w","k",2,9000000000000000]]]"#);
     one.run_for_ms(3_000);
     one.sent.clear();
-    one.hear("n3", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
+    one.receive("n3", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
     let answer = &one.sent_to("n3")[0];
     assert!(answer.data().contains(r#"["n1@1",0,[1]]"#) && !answer.data().contains("[0]"), "{answer:?}");
     assert!(answer.body.get("want").is_none(), "it is all: {answer:?}");
@@ -371,15 +371,15 @@ fn a_push_inspects_few_peers_at_any_cluster_size() {
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
     let (last, others) = ids[2..].split_last().unwrap();
     let mut one = joined(Strategy::Rumor, &ids);
-    one.hear("n11", r#""inc":1,"digest":{},"data":[["n11@1",0,0]]"#);
+    one.receive("n11", r#""inc":1,"digest":{},"data":[["n11@1",0,0]]"#);
     for id in others {
-        one.hear(id, r#""inc":1,"digest":{"n11@1":1000}"#);
+        one.receive(id, r#""inc":1,"digest":{"n11@1":1000}"#);
     }
     one.run_for_ms(1_000);
     one.sent.clear();
     for value in 1..241 {
-        one.hear(last, r#""inc":1,"digest":{}"#);
-        one.hear("n11", &format!(r#""inc":1,"digest":{{}},"data":[["n11@1",{value},{value}]]"#));
+        one.receive(last, r#""inc":1,"digest":{}"#);
+        one.receive("n11", &format!(r#""inc":1,"digest":{{}},"data":[["n11@1",{value},{value}]]"#));
         one.run_for_ms(198);
     }
     // The push inspects 34 of 89 peers.
@@ -405,11 +405,11 @@ fn rumor_reports_no_relay_and_drops_only_rumors() {
 #[test]
 fn a_stale_incarnation_is_sent_all_incarnations() {
     let mut one = joined(Strategy::Rumor, &["n0", "n1", "n2"]);
-    one.hear("n2", r#""inc":4"#);
+    one.receive("n2", r#""inc":4"#);
     let all = view(&[("n0", 1), ("n1", 9), ("n2", 4)]);
-    one.hear("n1", &format!(r#""inc":9,"agree":"{all}""#));
-    one.hear("n1", &format!(r#""inc":9,"agree":"{all}""#));
-    one.hear("n1", r#""inc":5,"digest":{}"#);
+    one.receive("n1", &format!(r#""inc":9,"agree":"{all}""#));
+    one.receive("n1", &format!(r#""inc":9,"agree":"{all}""#));
+    one.receive("n1", r#""inc":5,"digest":{}"#);
     let lives = one.sent_to("n1").last().unwrap().body["lives"].clone();
     assert_eq!(lives, serde_json::json!({"n1": 9, "n2": 4}));
 }
@@ -432,7 +432,7 @@ fn a_truncated_push_resumes_in_the_next_message() {
 fn a_peer_gets_only_the_missing_part_of_a_queued_rumor() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2"]);
     broadcast(&mut one, 10);
-    one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":4}}"#));
+    one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":4}}"#));
     one.sent.clear();
     one.run_for_ms(250);
     let pushed: Vec<_> = one.sent.iter().flat_map(|sent| covered(sent, "n1@1")).collect();
@@ -445,10 +445,10 @@ fn a_rumor_is_not_duplicated_in_the_same_message() {
     broadcast(&mut one, 5);
     one.run_for_ms(2_000);
     let digest = format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":2}}"#);
-    one.hear("n2", &digest);
+    one.receive("n2", &digest);
     one.run_for_ms(2_000);
     // A silent peer would get no push.
-    one.hear("n2", &digest);
+    one.receive("n2", &digest);
     one.sent.clear();
     one.update(Change::Broadcast(Value::Int(6)));
     one.run_for_ms(1);
@@ -463,7 +463,7 @@ fn a_push_does_not_include_an_unrequested_bulk_transfer() {
     broadcast(&mut one, 3_000);
     one.run_for_ms(60_000);
     one.sent.clear();
-    one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}}"#));
+    one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}}"#));
     one.update(Change::Broadcast(Value::Int(6)));
     one.run_for_ms(1_000);
     assert!(one.sent.len() > 1, "digests follow");
@@ -474,10 +474,10 @@ fn a_push_does_not_include_an_unrequested_bulk_transfer() {
 #[test]
 fn entries_beyond_a_gap_are_sent_from_their_first_dot() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
-    one.hear("n3", r#""inc":1,"digest":{"n3@1":4},"data":[["n3@1",2,33,34]]"#);
+    one.receive("n3", r#""inc":1,"digest":{"n3@1":4},"data":[["n3@1",2,33,34]]"#);
     one.run_for_ms(3_000);
     one.sent.clear();
-    one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
+    one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
     let sent: Vec<_> = one.sent_to("n2").iter().flat_map(|sent| covered(sent, "n3@1")).collect();
     assert_eq!(sent, [(2, 4)]);
 }
@@ -486,14 +486,14 @@ fn entries_beyond_a_gap_are_sent_from_their_first_dot() {
 fn a_truncated_repair_resumes_beyond_the_frontier() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2", "n3"], 400);
     let values: Vec<String> = (1..=2_000).map(|value| (value * 1_000_003_u64).to_string()).collect();
-    one.hear("n3", &format!(r#""inc":1,"digest":{{}},"data":[["n3@1",9,{}]]"#, values.join(",")));
+    one.receive("n3", &format!(r#""inc":1,"digest":{{}},"data":[["n3@1",9,{}]]"#, values.join(",")));
     assert_eq!((one.frontier("n3", 1), one.values()), (0, 2_000));
     one.run_for_ms(10_000);
     one.sent.clear();
     let vector = one.sum()[..16].to_owned();
     for _ in 0..40 {
         one.run_for_ms(4_000);
-        one.hear("n2", &format!(r#""inc":1,"sum":"{vector}0000000000000000","digest":{{}},"want":1"#));
+        one.receive("n2", &format!(r#""inc":1,"sum":"{vector}0000000000000000","digest":{{}},"want":1"#));
     }
     assert!(one.sent_to("n2").iter().any(|sent| sent.data().contains(&values[1_999])));
 }
@@ -501,16 +501,16 @@ fn a_truncated_repair_resumes_beyond_the_frontier() {
 #[test]
 fn agreeing_members_are_listed_or_abbreviated_as_all() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
-    one.hear("n3", r#""inc":1"#);
-    one.hear("n2", r#""inc":1"#);
+    one.receive("n3", r#""inc":1"#);
+    one.receive("n2", r#""inc":1"#);
     let agrees = |one: &mut One, peer: &str| {
         let shown = format!(r#""inc":1,"sum":"{}","agree":"{}","want":1"#, one.sum(), one.view());
-        one.hear(peer, &shown);
+        one.receive(peer, &shown);
         one.sent_to(peer).last().unwrap().body["agree"].as_str().unwrap()[16..].to_owned()
     };
-    one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","want":1"#));
+    one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","want":1"#));
     one.ask(r#""type":"add","delta":1"#);
-    one.hear("n2", &format!(r#""inc":1,"sum":"{NOTHING}","want":1"#));
+    one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","want":1"#));
     assert_eq!(one.sent_to("n2").last().unwrap().body["agree"].as_str().unwrap().len(), 16, "no other node");
     assert_eq!([agrees(&mut one, "n2"), agrees(&mut one, "n3")], [":3", ":all"]);
 }
@@ -520,16 +520,16 @@ fn agreeing_members_are_listed_or_abbreviated_as_all() {
 #[test]
 fn a_change_has_arrived_once_every_peer_has_reported_it() {
     let mut one = joined(Strategy::Rumor, &["n1", "n2", "n3"]);
-    one.hear("n2", r#""inc":1"#);
-    one.hear("n3", r#""inc":1"#);
+    one.receive("n2", r#""inc":1"#);
+    one.receive("n3", r#""inc":1"#);
     one.ask(r#""type":"add","delta":1"#);
     // n2 reports an equal state. After the next change, n3 reports that it has the first change.
-    one.hear("n2", &format!(r#""inc":1,"sum":"{}","agree":"{}","digest":{{}}"#, one.sum(), one.view()));
+    one.receive("n2", &format!(r#""inc":1,"sum":"{}","agree":"{}","digest":{{}}"#, one.sum(), one.view()));
     one.ask(r#""type":"broadcast","message":1"#);
     one.run_for_ms(100);
     let so_far = |one: &mut One| one.ask(r#""type":"gossip_status""#)["convergence_ms"].as_u64().unwrap();
     assert!(so_far(&mut one) < so_far(&mut one), "the transfer continues");
-    one.hear("n3", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":1}}"#));
+    one.receive("n3", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":1}}"#));
     let took = so_far(&mut one);
     one.run_for_ms(100);
     assert_eq!(so_far(&mut one), took);
@@ -540,12 +540,12 @@ fn an_echo_of_an_earlier_incarnation_acknowledges_nothing() {
     for (incarnation, asked) in [(5, false), (4, true)] {
         let mut one = One::new(config(5, Strategy::Relay), &[]);
         one.join("n1", &["n1", "n2"]);
-        one.hear("n2", r#""inc":3,"ord":1,"relay":"n1","digest":{}"#);
+        one.receive("n2", r#""inc":3,"ord":1,"relay":"n1","digest":{}"#);
         one.run_for_ms(1_000);
         one.ask(r#""type":"broadcast","message":1"#);
         one.run_for_ms(10);
         let ord = one.sent_to("n2").last().unwrap().body["ord"].as_u64().unwrap();
-        one.hear(
+        one.receive(
             "n2",
             &format!(r#""inc":3,"ord":2,"echoed":[{ord},{incarnation},0],"relay":"n1","digest":{{"n1@5":1}}"#),
         );
@@ -559,7 +559,7 @@ fn an_echo_of_an_earlier_incarnation_acknowledges_nothing() {
 fn an_echo_names_the_incarnation_it_acknowledges() {
     let mut one = One::new(config(5, Strategy::Relay), &[]);
     one.join("n1", &["n1", "n2"]);
-    one.hear("n2", r#""inc":3,"ord":7,"relay":"n1","want":1"#);
+    one.receive("n2", r#""inc":3,"ord":7,"relay":"n1","want":1"#);
     assert_eq!(one.sent_to("n2").last().unwrap().body["echoed"], serde_json::json!([7, 3, 0]));
 }
 
@@ -572,7 +572,7 @@ fn an_empty_old_field_marks_a_random_digest() {
         // n1 is down.
         let ord = value + 1;
         let echoed = one.sent_to("n2").last().map_or(0, |sent| sent.body["ord"].as_u64().unwrap());
-        one.hear("n2", &format!(r#""inc":1,"ord":{ord},"echoed":[{echoed},1,0],"relay":"n0""#));
+        one.receive("n2", &format!(r#""inc":1,"ord":{ord},"echoed":[{echoed},1,0],"relay":"n0""#));
     }
     let random: Vec<&Sent> = one.sent.iter().filter(|sent| sent.body.get("old").is_some()).collect();
     assert!(random.len() > 2, "{}", random.len());
@@ -583,10 +583,13 @@ fn an_empty_old_field_marks_a_random_digest() {
 fn the_old_field_of_earlier_versions_is_ignored() {
     for old in [r#"{"n3@1":1}"#, "{}"] {
         let mut one = joined(Strategy::Relay, &["n1", "n0", "n2", "n3"]);
-        one.hear("n0", r#""inc":1,"ord":1,"relay":"n0","digest":{"n3@1":1},"data":[["n3@1",0,7]]"#);
+        one.receive("n0", r#""inc":1,"ord":1,"relay":"n0","digest":{"n3@1":1},"data":[["n3@1",0,7]]"#);
         one.run_for_ms(20);
         one.sent.clear();
-        one.hear("n2", &format!(r#""inc":1,"ord":1,"relay":"n0","sum":"{NOTHING}","digest":{{"n3@1":2}},"old":{old}"#));
+        one.receive(
+            "n2",
+            &format!(r#""inc":1,"ord":1,"relay":"n0","sum":"{NOTHING}","digest":{{"n3@1":2}},"old":{old}"#),
+        );
         assert!(one.sent_to("n2").iter().any(|sent| sent.body["want"] == 2), "{old}: {:?}", one.sent);
     }
 }

@@ -70,7 +70,7 @@ pub(crate) fn recovered(mut node: Node<Heap>, disk: &Disk, ids: &str, now: Now) 
 pub(crate) fn begun(limits: Limits, disk: &mut Disk, ids: &str) -> Node<Heap> {
     let mut node = node_with(limits, disk, 5, ids, at(0));
     sync(&mut node, disk, at(0));
-    said(&mut node, at(0));
+    drain_output(&mut node, at(0));
     node
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn sync(node: &mut Node<Heap>, disk: &mut Disk, now: Now) {
     }
 }
 
-pub(crate) fn said(node: &mut Node<Heap>, now: Now) -> Vec<String> {
+pub(crate) fn drain_output(node: &mut Node<Heap>, now: Now) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = Vec::new();
     while node.poll_transmit(now, &mut line).unwrap().is_some() {
@@ -108,11 +108,11 @@ pub(crate) fn said(node: &mut Node<Heap>, now: Now) -> Vec<String> {
 pub(crate) fn ask(node: &mut Node<Heap>, now: Now, body: &str) -> Vec<String> {
     let line = format!(r#"{{"src":"c1","dest":"n1","body":{{{body},"msg_id":9}}}}"#);
     node.handle_line(now, line.as_bytes()).unwrap();
-    said(node, now)
+    drain_output(node, now)
 }
 
 /// Delivers one entry from a peer, with the sequence number `seq + 1` in that peer's epoch 7.
-pub(crate) fn hear(node: &mut Node<Heap>, now: Now, from: &str, seq: u64, entry: &str) {
+pub(crate) fn receive(node: &mut Node<Heap>, now: Now, from: &str, seq: u64, entry: &str) {
     let (digest, data) = (format!(r#"{{"{from}@7":{}}}"#, seq + 1), format!(r#"[["{from}@7",{seq},{entry}]]"#));
     let body = format!(r#"{{"type":"gossip","inc":7,"digest":{digest},"data":{data}}}"#);
     let line = format!(r#"{{"src":"{from}","dest":"n1","body":{body}}}"#);
@@ -135,7 +135,7 @@ pub(crate) fn talk_once(node: &mut Node<Heap>, peer: &mut Member<Heap>, ms: u64)
 pub(crate) fn talk_with_loss(node: &mut Node<Heap>, peer: &mut Member<Heap>, ms: u64, is_lost: fn(&str) -> bool) {
     node.handle_timeout(at(ms));
     peer.handle_timeout(at(ms));
-    for line in said(node, at(ms)).iter().filter(|line| !is_lost(line)) {
+    for line in drain_output(node, at(ms)).iter().filter(|line| !is_lost(line)) {
         // The peer rejects replies to clients.
         let _ = peer.handle_line(at(ms), line.trim_end().as_bytes());
     }

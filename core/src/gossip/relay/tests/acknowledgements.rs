@@ -10,7 +10,7 @@ fn an_echo_acknowledges_despite_missing_newer_changes() {
         bench.run(200);
         bench.write();
         let echo = next(&bench, 1);
-        bench.hear(echo);
+        bench.receive(echo);
         bench.policy.flush.dirty = false;
         let written = bench.run(A + RTO - 200);
         assert_eq!(asking(&written, Want::Reply).iter().filter(|question| question.at_ms < 1_940).count(), asked);
@@ -22,7 +22,7 @@ fn an_empty_message_acknowledges_entries_within_an_interval() {
     for (off, full) in [(&[][..], false), (&[Rule::EmptyAcknowledgements][..], true)] {
         let mut bench = bench(5, 2, off);
         let data = Observed { data: true, ..next(&bench, 4) };
-        assert!(bench.hear(data).is_empty());
+        assert!(bench.receive(data).is_empty());
         let written = bench.run(900);
         assert_eq!((times(&written), written[0].to, written[0].full), (std::vec![T], 4, full), "{off:?}");
     }
@@ -33,10 +33,10 @@ fn further_entries_do_not_postpone_an_acknowledgement() {
     let mut bench = bench(5, 2, &[]);
     let data = |bench: &Bench<_>| Observed { data: true, ..next(bench, 4) };
     let first = data(&bench);
-    bench.hear(first);
+    bench.receive(first);
     bench.run(300);
     let second = data(&bench);
-    bench.hear(second);
+    bench.receive(second);
     assert_eq!(times(&to(&bench.run(400), 4)), [T]);
 }
 
@@ -44,7 +44,7 @@ fn further_entries_do_not_postpone_an_acknowledgement() {
 fn a_full_message_acknowledges_a_flush_in_time() {
     let mut bench = bench(5, 2, &[]);
     let down = Observed { data: true, ..flush(&bench, 0) };
-    bench.hear(down);
+    bench.receive(down);
     let acknowledgements = to(&asking(&bench.run(A), Want::Nothing), 0);
     assert_eq!((times(&acknowledgements), acknowledgements[0].full), (std::vec![A], true));
 }
@@ -53,7 +53,7 @@ fn a_full_message_acknowledges_a_flush_in_time() {
 fn incarnations_are_acknowledged_like_entries() {
     let mut bench = bench(5, 2, &[]);
     let named = Observed { incarnations: true, ..next(&bench, 4) };
-    bench.hear(named);
+    bench.receive(named);
     assert_eq!(receivers(&bench.run(T)), [4]);
 }
 
@@ -61,10 +61,10 @@ fn incarnations_are_acknowledged_like_entries() {
 fn any_message_carries_the_acknowledgement() {
     let mut bench = bench(5, 2, &[]);
     let data = Observed { data: true, ..next(&bench, 4) };
-    bench.hear(data);
+    bench.receive(data);
     bench.run(300);
     let question = Observed { want: Want::Reply, ..next(&bench, 4) };
-    assert_eq!(receivers(&bench.hear(question)), [4]);
+    assert_eq!(receivers(&bench.receive(question)), [4]);
     assert!(to(&bench.run(500), 4).is_empty());
 }
 
@@ -75,10 +75,10 @@ fn the_echo_of_a_later_message_shows_that_entries_were_lost() {
         bench.write();
         bench.run(100);
         let question = next_with(&bench, 1, |control| control.echoed = None);
-        assert_eq!(bench.hear(Observed { want: Want::Reply, ..question }).len(), 1);
+        assert_eq!(bench.receive(Observed { want: Want::Reply, ..question }).len(), 1);
         bench.run(50);
         let later = next(&bench, 1);
-        bench.hear(later);
+        bench.receive(later);
         let written = bench.run(T);
         let repeated = written.iter().filter(|message| message.data).count();
         assert_eq!(repeated, again, "{off:?}");
@@ -111,7 +111,7 @@ fn a_full_confirmation_resets_the_retransmission_backoff() {
     }));
     bench.shows(1, 0, 1);
     let shown = next(&bench, 1);
-    bench.hear(shown);
+    bench.receive(shown);
     assert!(bench.policy.retransmit(NodeIndex(1), bench.now));
     bench.now = bench.now.plus_ms(500);
     assert!(bench.policy.retransmit(NodeIndex(1), bench.now));
@@ -124,7 +124,7 @@ fn an_echo_without_a_matching_digest_causes_no_resend() {
     bench.run(10);
     for _ in 0..2 {
         let echo = next(&bench, 1);
-        assert!(bench.hear(echo).is_empty());
+        assert!(bench.receive(echo).is_empty());
     }
     assert!(bench.run(T + 10).iter().all(|message| !message.data));
 }
@@ -145,7 +145,7 @@ fn other_entries_are_acknowledged_within_an_interval() {
         let observed = next_with(&bench, from, |control| {
             (control.relay, control.flush_ms) = (Some(NodeIndex(relay)), flush_ms);
         });
-        assert!(bench.hear(Observed { data: true, ..observed }).is_empty());
+        assert!(bench.receive(Observed { data: true, ..observed }).is_empty());
         assert_eq!(times(&to(&bench.run(A), from))[0], T, "{from}");
     }
 }
@@ -157,7 +157,7 @@ fn entries_unconfirmed_after_one_rtt_are_retransmitted() {
         bench.write();
         bench.run(ms);
         let silent = next_with(&bench, 1, |control| control.echoed = None);
-        let mut written = bench.hear(silent);
+        let mut written = bench.receive(silent);
         written.extend(bench.run(T + 10));
         assert_eq!(written.iter().filter(|message| message.data).count(), again, "{ms}");
     }
@@ -171,7 +171,7 @@ fn an_earlier_echo_gives_the_later_message_its_own_deadline() {
     bench.write();
     bench.run(T);
     let early = next_with(&bench, 1, |control| control.echoed = Some(Ack { ord: 1, held_ms: 0 }));
-    bench.hear(early);
+    bench.receive(early);
     let asked = asking(&bench.run(A + 2 * RTO), Want::Reply);
     assert_eq!(times(&asked)[0], T + 10 + A + RTO);
 }

@@ -9,7 +9,7 @@ fn a_gap_after_a_full_message_is_requested_immediately() {
         let mut bench = bench(3, 2, off);
         bench.shows(0, 0, 5);
         let gap = Observed { full: true, behind: true, data: true, ..next(&bench, 0) };
-        assert_eq!(asking(&bench.hear(gap), Want::Gap).len(), asked, "{off:?}");
+        assert_eq!(asking(&bench.receive(gap), Want::Gap).len(), asked, "{off:?}");
     }
 }
 
@@ -19,7 +19,7 @@ fn high_jitter_delays_a_gap_request() {
     vary(&mut bench, 0, [100, 300]);
     bench.shows(0, 0, 5);
     let gap = Observed { full: true, behind: true, data: true, ..next(&bench, 0) };
-    assert!(bench.hear(gap).is_empty());
+    assert!(bench.receive(gap).is_empty());
     assert_eq!(asking(&bench.run(600), Want::Gap).len(), 1);
 }
 
@@ -28,7 +28,7 @@ fn a_gap_after_a_partial_message_waits_for_the_relay() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
     let gap = Observed { behind: true, data: true, ..next(&bench, 4) };
-    bench.hear(gap);
+    bench.receive(gap);
     assert_eq!(times(&asking(&to(&bench.run(A), 4), Want::Gap)), [A]);
 }
 
@@ -37,7 +37,7 @@ fn gap_requests_back_off() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
     let gap = Observed { full: true, behind: true, data: true, ..next(&bench, 4) };
-    let mut asked = asking(&bench.hear(gap), Want::Gap);
+    let mut asked = asking(&bench.receive(gap), Want::Gap);
     asked.extend(asking(&to(&run_with(&mut bench, &[0], 20_000), 4), Want::Gap));
     assert_eq!(pauses(&asked)[..7], [575, 575, 575, 575, 575, 1_150, 2_300], "{:?}", pauses(&asked));
 }
@@ -47,7 +47,7 @@ fn a_closed_gap_is_not_requested_again() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 1);
     let gap = Observed { full: true, behind: true, data: true, ..next(&bench, 4) };
-    bench.hear(gap);
+    bench.receive(gap);
     bench.change(0, Some(4), Lane::Push);
     assert!(asking(&to(&run_with(&mut bench, &[0], 4_000), 4), Want::Gap).is_empty());
 }
@@ -58,10 +58,10 @@ fn a_truncated_remainder_is_requested_at_most_every_100_ms() {
     bench.shows(4, 0, 5);
     let part = |bench: &Bench<_>| Observed { behind: true, data: true, news: true, truncated: true, ..next(bench, 4) };
     let first = part(&bench);
-    assert_eq!(times(&asking(&bench.hear(first), Want::Gap)), [0]);
+    assert_eq!(times(&asking(&bench.receive(first), Want::Gap)), [0]);
     bench.run(30);
     let second = part(&bench);
-    assert!(bench.hear(second).is_empty());
+    assert!(bench.receive(second).is_empty());
     assert_eq!(times(&asking(&bench.run(100), Want::Gap)), [100]);
 }
 
@@ -72,9 +72,9 @@ fn no_second_bulk_transfer_is_requested_during_the_first() {
         bench.shows(4, 0, 5);
         bench.shows(3, 0, 5);
         let part = Observed { behind: true, data: true, news: true, truncated: true, ..next(&bench, 4) };
-        bench.hear(part);
+        bench.receive(part);
         let other = Observed { full: true, behind: true, far_behind, ..next(&bench, 3) };
-        assert_eq!(asking(&bench.hear(other), Want::Gap).len(), questions);
+        assert_eq!(asking(&bench.receive(other), Want::Gap).len(), questions);
     }
 }
 
@@ -83,11 +83,11 @@ fn a_full_message_with_a_gap_advances_a_scheduled_request() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
     let shown = Observed { behind: true, ..next(&bench, 4) };
-    assert!(bench.hear(shown).is_empty(), "the entries may still come");
+    assert!(bench.receive(shown).is_empty(), "the entries may still come");
     let full = Observed { full: true, behind: true, ..next(&bench, 4) };
-    assert_eq!(asking(&bench.hear(full), Want::Gap).len(), 1);
+    assert_eq!(asking(&bench.receive(full), Want::Gap).len(), 1);
     let again = Observed { full: true, behind: true, ..next(&bench, 4) };
-    assert!(bench.hear(again).is_empty(), "the answer may be in flight");
+    assert!(bench.receive(again).is_empty(), "the answer may be in flight");
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn the_first_source_of_a_bulk_transfer_is_kept() {
         bench.shows(peer, 0, 5);
         let part =
             Observed { behind: true, far_behind: true, data: true, news: true, truncated: true, ..next(&bench, peer) };
-        assert_eq!(asking(&bench.hear(part), Want::Gap).len(), usize::from(peer == 4));
+        assert_eq!(asking(&bench.receive(part), Want::Gap).len(), usize::from(peer == 4));
     }
     assert_eq!(bench.shared.source(bench.now), Some(NodeIndex(4)));
 }
@@ -109,7 +109,7 @@ fn a_gap_request_is_answered_unless_a_response_is_in_flight() {
     bench.shows(0, 2, 1);
     let ask = |bench: &mut Bench<_>| {
         let question = next_with(bench, 3, |control| control.echoed = None);
-        let answers = bench.hear(Observed { want: Want::Gap, ..question });
+        let answers = bench.receive(Observed { want: Want::Gap, ..question });
         to(&answers, 3).iter().filter(|message| message.data).count()
     };
     assert_eq!(ask(&mut bench), 1);
@@ -124,11 +124,11 @@ fn replies_within_100_ms_are_coalesced() {
     let mut bench = bench(5, 2, &[]);
     let question = |bench: &Bench<_>| Observed { want: Want::Reply, equal: true, ..next(bench, 4) };
     let first = question(&bench);
-    assert_eq!(bench.hear(first).len(), 1);
+    assert_eq!(bench.receive(first).len(), 1);
     for _ in 0..3 {
         bench.run(20);
         let soon = question(&bench);
-        assert!(bench.hear(soon).is_empty());
+        assert!(bench.receive(soon).is_empty());
     }
     assert_eq!(times(&bench.run(500)), [100]);
 }
@@ -139,13 +139,13 @@ fn an_idle_node_answers_a_differing_peer_with_a_delta() {
     let question = |bench: &Bench<_>| Observed { want: Want::Reply, ..next(bench, 4) };
     let busy = question(&bench);
     bench.write();
-    assert!(!to(&bench.hear(busy), 4)[0].full, "data goes its usual way");
+    assert!(!to(&bench.receive(busy), 4)[0].full, "data goes its usual way");
     bench.run(A + 1);
     let quiet = question(&bench);
-    assert!(to(&bench.hear(quiet), 4)[0].full);
+    assert!(to(&bench.receive(quiet), 4)[0].full);
     bench.run(1_000);
     let equal = Observed { equal: true, ..question(&bench) };
-    assert!(!to(&bench.hear(equal), 4)[0].full);
+    assert!(!to(&bench.receive(equal), 4)[0].full);
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn a_peer_that_diverged_is_sent_everything() {
     bench.shared.peers.note_divergence(NodeIndex(4), true, 1);
     bench.shared.peers.note_divergence(NodeIndex(4), true, 1);
     let observed = next(&bench, 4);
-    assert!(to(&bench.hear(observed), 4)[0].full);
+    assert!(to(&bench.receive(observed), 4)[0].full);
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn no_entries_are_sent_while_the_window_is_full() {
             bench.now,
         );
         let question = Observed { want: Want::Gap, ..next(&bench, 4) };
-        assert_eq!(to(&bench.hear(question), 4)[0].full, full, "{off:?}");
+        assert_eq!(to(&bench.receive(question), 4)[0].full, full, "{off:?}");
     }
 }
 
@@ -184,7 +184,7 @@ fn a_change_that_comes_with_a_new_incarnation_counts_as_traffic() {
     bench.policy.view_changed(&mut bench.shared, NodeIndex(4), bench.now);
     bench.change(4, Some(4), Lane::Push);
     let question = Observed { want: Want::Reply, ..next(&bench, 3) };
-    assert!(!to(&bench.hear(question), 3)[0].full, "data goes its usual way");
+    assert!(!to(&bench.receive(question), 3)[0].full, "data goes its usual way");
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn jitter_above_30_ms_delays_a_gap_request_by_four_deviations() {
         bench.shows(0, 0, 5);
         let gap =
             Observed { full: true, behind: true, data: true, ..next_with(&bench, 0, |control| control.echoed = None) };
-        let mut written = bench.hear(gap);
+        let mut written = bench.receive(gap);
         written.extend(bench.run(400));
         assert_eq!(times(&asking(&written, Want::Gap)), [at]);
     }
@@ -210,10 +210,10 @@ fn a_response_is_in_flight_until_its_timeout_or_echo() {
         bench.shows(0, 2, 1);
         let silent = |bench: &Bench<_>| next_with(bench, 3, |control| control.echoed = None);
         let first = Observed { want: Want::Gap, ..silent(&bench) };
-        assert!(to(&bench.hear(first), 3)[0].data);
+        assert!(to(&bench.receive(first), 3)[0].data);
         bench.run(ms);
         let second = if echoes { next(&bench, 3) } else { silent(&bench) };
-        let answers = bench.hear(Observed { want: Want::Gap, ..second });
+        let answers = bench.receive(Observed { want: Want::Gap, ..second });
         assert_eq!(to(&answers, 3).iter().any(|message| message.full), answered, "{ms}");
     }
 }
@@ -224,7 +224,7 @@ fn answers_to_one_peer_may_be_exactly_100_ms_apart() {
     for (ms, answers) in [(0, 1), (99, 0), (200, 1), (100, 1)] {
         bench.run(ms);
         let question = Observed { want: Want::Reply, equal: true, ..next(&bench, 4) };
-        assert_eq!(bench.hear(question).len(), answers, "{ms}");
+        assert_eq!(bench.receive(question).len(), answers, "{ms}");
     }
 }
 
@@ -235,7 +235,7 @@ fn a_node_is_busy_for_the_ack_timeout_after_a_change() {
         bench.write();
         bench.run(ms);
         let question = Observed { want: Want::Reply, ..next(&bench, 4) };
-        assert_eq!(to(&bench.hear(question), 4)[0].full, full, "{ms}");
+        assert_eq!(to(&bench.receive(question), 4)[0].full, full, "{ms}");
     }
 }
 
@@ -245,7 +245,7 @@ fn an_immediate_gap_request_needs_truncation_and_new_entries() {
         let mut bench = bench(5, 2, &[]);
         bench.shows(4, 0, 5);
         let gap = Observed { behind: true, data: true, truncated, news, ..next(&bench, 4) };
-        assert!(bench.hear(gap).is_empty(), "{truncated} {news}");
+        assert!(bench.receive(gap).is_empty(), "{truncated} {news}");
         assert_eq!(bench.shared.source(bench.now), None, "{truncated} {news}");
     }
 }
@@ -256,11 +256,11 @@ fn a_gap_is_requested_again_when_a_suspected_peer_returns() {
     bench.shows(0, 0, 5);
     let gap = |bench: &Bench<_>| Observed { full: true, behind: true, data: true, ..next(bench, 0) };
     let first = gap(&bench);
-    bench.hear(first);
+    bench.receive(first);
     run_with(&mut bench, &[1], 10_000);
     assert!(is_suspected(&bench, 0));
     let second = gap(&bench);
-    let mut sent = bench.hear(second);
+    let mut sent = bench.receive(second);
     sent.extend(bench.run(A));
     assert!(!asking(&to(&sent, 0), Want::Gap).is_empty());
 }

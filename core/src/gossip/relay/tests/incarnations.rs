@@ -18,7 +18,7 @@ fn a_new_incarnation_keeps_polling_after_hearing_a_peer() {
         let mut bench = bench(5, 2, off);
         bench.run(100);
         let observed = next(&bench, 4);
-        bench.hear(observed);
+        bench.receive(observed);
         assert_eq!(!asking(&bench.run(2_000), Want::Gap).is_empty(), asks, "{off:?}");
     }
 }
@@ -28,7 +28,7 @@ fn a_new_incarnation_that_reaches_its_relay_polls_no_others() {
     let mut bench = bench(5, 2, &[]);
     bench.run(100);
     let observed = next(&bench, 0);
-    bench.hear(observed);
+    bench.receive(observed);
     assert!(asking(&bench.run(2_500), Want::Gap).is_empty());
 }
 
@@ -37,7 +37,7 @@ fn a_new_incarnation_polls_no_other_peer_during_a_bulk_transfer() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
     let part = Observed { behind: true, data: true, news: true, truncated: true, ..next(&bench, 4) };
-    bench.hear(part);
+    bench.receive(part);
     bench.shared.agreement.insert(NodeIndex(4));
     let asked = asking(&bench.run(4_900), Want::Gap);
     assert!(asked.iter().all(|question| question.to == 4), "{asked:?}");

@@ -7,7 +7,7 @@ fn settle(bench: &mut Bench<Relay<Small>>, peers: &[u32]) -> Vec<Message> {
     let mut written = Vec::new();
     for peer in peers {
         let observed = Observed { equal: true, ..next(bench, *peer) };
-        written.extend(bench.hear(observed));
+        written.extend(bench.receive(observed));
     }
     written
 }
@@ -32,9 +32,9 @@ fn only_a_recovered_suspect_is_sent_stable_again() {
     run_with(&mut bench, &[1], A + 2 * RTO);
     assert!(is_suspected(&bench, 2));
     let all = Observed { equal: true, peer_settled: true, ..next(&bench, 1) };
-    assert_eq!(receivers(&bench.hear(all)), [1]);
+    assert_eq!(receivers(&bench.receive(all)), [1]);
     let back = Observed { equal: true, ..next(&bench, 2) };
-    assert_eq!(receivers(&bench.hear(back)), [2]);
+    assert_eq!(receivers(&bench.receive(back)), [2]);
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn a_peer_with_a_different_state_clears_stable() {
     let mut bench = bench(3, 0, &[]);
     settle(&mut bench, &[1, 2]);
     let other = next(&bench, 2);
-    bench.hear(other);
+    bench.receive(other);
     assert!(!bench.policy.quiet.stable && bench.policy.next_timeout().is_some());
 }
 
@@ -82,7 +82,7 @@ fn stable_from_the_relay_is_accepted_when_all_members_agree() {
 fn stable_from_a_differing_relay_is_ignored() {
     let mut bench = bench(3, 2, &[Rule::StableByAll]);
     let word = next_with(&bench, 0, |control| control.stable = true);
-    bench.hear(word);
+    bench.receive(word);
     assert!(!bench.policy.quiet.stable);
 }
 
@@ -104,9 +104,9 @@ fn a_node_without_a_stable_announcement_polls_its_relay() {
 fn a_node_forwards_stable_to_its_children() {
     let mut bench = bench(4, 2, &[]);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
-    bench.hear(child);
+    bench.receive(child);
     let word = next_with(&bench, 0, |control| control.stable = true);
-    let notified = bench.hear(Observed { equal: true, peer_settled: true, ..word });
+    let notified = bench.receive(Observed { equal: true, peer_settled: true, ..word });
     assert_eq!(receivers(&notified), [3]);
     assert!(notified[0].control.unwrap().stable);
 }
@@ -125,7 +125,7 @@ fn a_gap_in_a_stable_message_is_requested_immediately() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(0, 0, 5);
     let word = next_with(&bench, 0, |control| control.stable = true);
-    assert_eq!(asking(&bench.hear(Observed { behind: true, ..word }), Want::Gap).len(), 1);
+    assert_eq!(asking(&bench.receive(Observed { behind: true, ..word }), Want::Gap).len(), 1);
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn a_gap_in_a_random_digest_is_requested_immediately() {
         let mut bench = bench(5, 2, &[]);
         bench.shows(4, 0, 5);
         let digest = next_with(&bench, 4, |control| control.random = is_random);
-        let written = bench.hear(Observed { behind: true, ..digest });
+        let written = bench.receive(Observed { behind: true, ..digest });
         assert_eq!(asking(&written, Want::Gap).len(), asked);
     }
 }
@@ -143,7 +143,7 @@ fn a_gap_in_a_random_digest_is_requested_immediately() {
 fn a_gap_in_unknown_rows_is_requested_again() {
     let mut bench = bench(5, 2, &[]);
     let gap = Observed { full: true, behind: true, unknown: true, ..next(&bench, 4) };
-    bench.hear(gap);
+    bench.receive(gap);
     assert_eq!(times(&asking(&to(&bench.run(700), 4), Want::Gap)), [575]);
 }
 
@@ -153,7 +153,7 @@ fn a_rotating_flush_is_acknowledged_to_the_next_relay() {
     let last = next_with(&bench, 0, |control| {
         (control.turn, control.relay, control.flush_ms) = (1, Some(NodeIndex(1)), Some(T as u32));
     });
-    bench.hear(Observed { data: true, ..last });
+    bench.receive(Observed { data: true, ..last });
     let acknowledged = asking(&bench.run(A), Want::Nothing);
     assert_eq!((receivers(&acknowledged), times(&acknowledged)), (std::vec![1], std::vec![A]));
 }
@@ -174,7 +174,7 @@ fn a_change_resets_the_backoff_of_random_digests() {
     let last = next.iter().rfind(|message| is_random(message)).unwrap().to;
     let question = Observed { want: Want::Reply, equal: true, ..self::next(&bench, last) };
     bench.run(200);
-    assert!(!to(&bench.hear(question), last)[0].control.unwrap().random, "what follows is no random digest");
+    assert!(!to(&bench.receive(question), last)[0].control.unwrap().random, "what follows is no random digest");
 }
 
 #[test]

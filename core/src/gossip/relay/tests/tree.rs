@@ -7,9 +7,9 @@ fn a_root_flushes_to_all_peers_and_other_nodes_to_their_children() {
     for (off, receive) in [(&[][..], &[0, 3][..]), (&[Rule::Tree][..], &[0, 1, 3, 4][..])] {
         let mut bench = bench(5, 2, off);
         let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
-        bench.hear(child);
+        bench.receive(child);
         let stranger = next(&bench, 4);
-        bench.hear(stranger);
+        bench.receive(stranger);
         bench.write();
         assert_eq!(receivers(&bench.run(0)), receive, "{off:?}");
     }
@@ -37,7 +37,7 @@ fn a_flush_goes_to_peers_that_are_missing_data_or_await_an_echo() {
     bench.shows(2, 0, 1);
     let uplink = Observed { data: true, ..next(&bench, 2) };
     bench.write();
-    assert_eq!(receivers(&bench.hear(uplink)), [2, 3]);
+    assert_eq!(receivers(&bench.receive(uplink)), [2, 3]);
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn an_uplink_is_timed_to_arrive_just_before_the_flush() {
         let mut bench = bench(3, 2, off);
         measure(&mut bench, 0, 200);
         let down = flush(&bench, 0);
-        bench.hear(down);
+        bench.receive(down);
         bench.run(10);
         bench.write();
         assert_eq!(times(&bench.run(T)), [at], "{off:?}");
@@ -58,12 +58,12 @@ fn a_change_that_misses_a_flush_is_timed_to_the_next_one() {
     let mut bench = bench(3, 2, &[]);
     measure(&mut bench, 0, 200);
     let down = flush(&bench, 0);
-    bench.hear(down);
+    bench.receive(down);
     bench.run(300);
     bench.write();
     assert!(bench.run(160).is_empty());
     let down = flush(&bench, 0);
-    bench.hear(down);
+    bench.receive(down);
     assert_eq!(times(&bench.run(T)), [T + T - 200 - 15]);
 }
 
@@ -72,7 +72,7 @@ fn a_flush_that_does_not_come_is_not_waited_for() {
     let mut bench = bench(3, 2, &[]);
     measure(&mut bench, 0, 200);
     let down = flush(&bench, 0);
-    bench.hear(down);
+    bench.receive(down);
     bench.run(300);
     bench.write();
     assert_eq!(times(&bench.run(300)), [T + 15 + 10]);
@@ -83,7 +83,7 @@ fn high_jitter_sends_an_uplink_immediately() {
     let mut bench = bench(3, 2, &[]);
     vary(&mut bench, 0, [20, 80]);
     let down = flush(&bench, 0);
-    bench.hear(down);
+    bench.receive(down);
     bench.run(10);
     bench.write();
     assert_eq!(times(&bench.run(T)), [10]);
@@ -95,7 +95,7 @@ fn high_jitter_spaces_uplinks_by_a_third_of_an_interval() {
         let mut bench = bench(3, 2, off);
         vary(&mut bench, 0, [100, 300]);
         let down = flush(&bench, 0);
-        bench.hear(down);
+        bench.receive(down);
         let mut uplinks = Vec::new();
         for _ in 0..40 {
             uplinks.extend(bench.run(10));
@@ -111,7 +111,7 @@ fn an_overdue_relay_gets_one_uplink_per_interval() {
         let mut bench = bench(3, 2, off);
         measure(&mut bench, 0, 200);
         let down = flush(&bench, 0);
-        bench.hear(down);
+        bench.receive(down);
         let mut uplinks = Vec::new();
         for _ in 0..95 {
             bench.write();
@@ -129,7 +129,7 @@ fn uplinks_without_an_rtt_are_limited_until_an_echo() {
     for (off, min) in [(&[][..], 7), (&[Rule::Pacing][..], 60)] {
         let mut bench = bench(3, 2, off);
         let down = flush(&bench, 0);
-        bench.hear(down);
+        bench.receive(down);
         let mut uplinks = Vec::new();
         for _ in 0..80 {
             bench.write();
@@ -153,7 +153,7 @@ fn new_incarnations_are_batched_into_one_uplink() {
         bench.shared.learn_incarnation(NodeIndex(peer), INCARNATION + 1);
         bench.policy.view_changed(&mut bench.shared, NodeIndex(peer), bench.now);
         let first = Observed { incarnations: true, ..next(&bench, peer) };
-        uplinks.extend(to(&bench.hear(first), 0));
+        uplinks.extend(to(&bench.receive(first), 0));
     }
     uplinks.extend(to(&bench.run(T), 0));
     assert_eq!(times(&uplinks), [0, 153]);
@@ -164,7 +164,7 @@ fn the_echo_of_any_recent_uplink_yields_an_rtt_sample() {
     for echoed in 1..=8 {
         let mut bench = bench(3, 2, &[]);
         let down = flush(&bench, 0);
-        bench.hear(down);
+        bench.receive(down);
         for _ in 0..46 {
             bench.write();
             bench.run(10);
@@ -174,7 +174,7 @@ fn the_echo_of_any_recent_uplink_yields_an_rtt_sample() {
             control.flush_ms = Some(T as u32);
             control.echoed = Some(Ack { ord: echoed, held_ms: 0 });
         });
-        bench.hear(down);
+        bench.receive(down);
         assert_eq!(bench.policy.path(NodeIndex(0)).is_measured(), echoed <= sent, "{echoed} of {sent}");
     }
 }
@@ -205,9 +205,9 @@ fn entries_that_the_relay_has_are_not_sent_up() {
 fn a_duplicate_does_not_reset_the_hold_time() {
     let mut bench = bench(4, 2, &[]);
     let first = next_with(&bench, 3, |control| control.ord = 7);
-    bench.hear(first);
+    bench.receive(first);
     bench.run(100);
-    bench.hear(first);
+    bench.receive(first);
     let echoed = bench.policy.control(NodeIndex(3), bench.now).echoed;
     assert_eq!(echoed, Some(Ack { ord: 7, held_ms: 100 }));
 }
@@ -219,14 +219,14 @@ fn only_flushes_announce_the_next_flush() {
     assert!(bench.run(0)[0].control.unwrap().flush_ms.is_some());
     let question = Observed { want: Want::Reply, equal: true, ..next(&bench, 1) };
     bench.run(200);
-    assert_eq!(bench.hear(question)[0].control.unwrap().flush_ms, None);
+    assert_eq!(bench.receive(question)[0].control.unwrap().flush_ms, None);
 }
 
 #[test]
 fn an_answered_peer_needs_no_further_echo() {
     let mut bench = bench(2, 0, &[]);
     let uplink = Observed { data: true, ..next(&bench, 1) };
-    assert_eq!(bench.hear(uplink).len(), 1);
+    assert_eq!(bench.receive(uplink).len(), 1);
     bench.write();
     bench.shows(1, 0, 1);
     assert!(bench.run(900).is_empty());
@@ -237,10 +237,10 @@ fn an_empty_reply_to_the_relay_is_not_an_uplink() {
     let mut bench = bench(3, 2, &[]);
     measure(&mut bench, 0, 200);
     let down = flush(&bench, 0);
-    bench.hear(down);
+    bench.receive(down);
     bench.write();
     let question = Observed { want: Want::Reply, ..next(&bench, 0) };
-    assert!(!bench.hear(question)[0].full);
+    assert!(!bench.receive(question)[0].full);
     assert_eq!(times(&bench.run(T)), [T - 200 - 15]);
 }
 
@@ -248,7 +248,7 @@ fn an_empty_reply_to_the_relay_is_not_an_uplink() {
 fn a_new_relay_clears_suspicion_of_nodes_ranked_after_it() {
     let mut bench = bench(4, 1, &[]);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(1)));
-    bench.hear(child);
+    bench.receive(child);
     bench.write();
     run_with(&mut bench, &[0], A + 2 * RTO + 100);
     assert!(is_suspected(&bench, 3) && bench.policy.watch.suspects == 1);
@@ -262,9 +262,9 @@ fn a_new_relay_clears_suspicion_of_nodes_ranked_after_it() {
 fn a_reordered_message_changes_neither_echo_nor_child() {
     let mut bench = bench(4, 2, &[]);
     let early = next_with(&bench, 3, |control| (control.ord, control.relay) = (7, Some(NodeIndex(2))));
-    bench.hear(early);
+    bench.receive(early);
     let late = next_with(&bench, 3, |control| control.ord = 6);
-    bench.hear(late);
+    bench.receive(late);
     assert!(bench.policy.is_target(NodeIndex(3)));
     let echoed = bench.policy.control(NodeIndex(3), bench.now).echoed;
     assert_eq!(echoed, Some(Ack { ord: 7, held_ms: 0 }));
@@ -273,10 +273,10 @@ fn a_reordered_message_changes_neither_echo_nor_child() {
 #[test]
 fn a_peer_with_another_strategy_cannot_be_the_relay() {
     let mut bench = bench(3, 2, &[]);
-    bench.hear(message(0));
+    bench.receive(message(0));
     assert_eq!(bench.policy.relay, NodeIndex(1));
     let again = next(&bench, 0);
-    bench.hear(again);
+    bench.receive(again);
     assert_eq!(bench.policy.relay, NodeIndex(0), "it has the strategy after all");
 }
 
@@ -285,10 +285,10 @@ fn a_peer_that_refuses_entries_cannot_be_the_relay() {
     for (off, relay) in [(&[][..], 1), (&[Rule::FitRelay][..], 0)] {
         let mut bench = bench(3, 2, off);
         let refusing = Observed { refuses: true, ..next(&bench, 0) };
-        bench.hear(refusing);
+        bench.receive(refusing);
         assert_eq!(bench.policy.relay, NodeIndex(relay), "{off:?}");
         let fit = next(&bench, 0);
-        bench.hear(fit);
+        bench.receive(fit);
         assert_eq!(bench.policy.relay, NodeIndex(0), "it can again");
     }
 }
@@ -339,10 +339,10 @@ fn a_message_from_before_the_rotation_creates_no_child() {
     let turn = bench.policy.turn;
     // The message still names this node as the relay.
     let crossing = next_with(&bench, 2, |control| control.turn = turn - 1);
-    bench.hear(crossing);
+    bench.receive(crossing);
     assert!(!bench.policy.is_target(NodeIndex(2)));
     let child = next_with(&bench, 2, |control| control.turn = turn);
-    bench.hear(child);
+    bench.receive(child);
     assert!(bench.policy.is_target(NodeIndex(2)), "it cannot hear the next relay");
 }
 
@@ -355,7 +355,7 @@ fn a_returning_root_restarts_its_flush_count() {
     }
     assert_eq!(bench.policy.turn, 1);
     let back = next_with(&bench, 1, |control| (control.turn, control.relay) = (2, Some(NodeIndex(0))));
-    bench.hear(back);
+    bench.receive(back);
     assert!(bench.policy.is_root());
     for _ in 0..3 {
         bench.write();
@@ -378,10 +378,10 @@ fn a_root_with_suspects_does_not_rotate() {
 fn a_rotation_is_adopted_from_the_message_that_announces_it() {
     let mut bench = bench(3, 2, &[]);
     let rotated = next_with(&bench, 0, |control| (control.turn, control.relay) = (1, Some(NodeIndex(1))));
-    bench.hear(rotated);
+    bench.receive(rotated);
     assert_eq!(bench.policy.relay, NodeIndex(1));
     let late = next(&bench, 0);
-    bench.hear(late);
+    bench.receive(late);
     assert_eq!(bench.policy.relay, NodeIndex(1), "an older turn changes nothing");
 }
 
@@ -394,7 +394,7 @@ fn the_next_relay_forwards_uplinks_that_overtake_the_flush() {
         let rotated = next_with(&bench, 0, |control| {
             (control.turn, control.relay, control.flush_ms) = (1, Some(NodeIndex(1)), flush_ms);
         });
-        let mut sent = bench.hear(rotated);
+        let mut sent = bench.receive(rotated);
         sent.extend(bench.run(T));
         assert_eq!(receivers(&to(&sent, 2)), forwarded_to);
     }
@@ -405,9 +405,9 @@ fn a_flush_to_a_child_is_not_an_uplink() {
     let mut bench = bench(4, 2, &[]);
     measure(&mut bench, 0, 200);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
-    bench.hear(child);
+    bench.receive(child);
     let down = flush(&bench, 0);
-    bench.hear(down);
+    bench.receive(down);
     bench.run(10);
     bench.write();
     let written = bench.run(T);
@@ -429,7 +429,7 @@ fn the_next_root_continues_the_flush_schedule() {
     let mut bench = bench(3, 1, &[]);
     measure(&mut bench, 0, 200);
     let last = next_with(&bench, 0, |control| (control.turn, control.relay) = (1, Some(NodeIndex(1))));
-    bench.hear(last);
+    bench.receive(last);
     assert!(bench.policy.is_root());
     bench.run(10);
     bench.write();
@@ -464,10 +464,10 @@ fn a_former_root_assumes_nothing_about_a_recovered_relay() {
 fn the_successor_of_a_refusing_relay_is_contacted_immediately() {
     let mut bench = bench(3, 2, &[]);
     let down = flush(&bench, 0);
-    bench.hear(down);
+    bench.receive(down);
     bench.run(10);
     let refusing = Observed { refuses: true, ..next(&bench, 0) };
-    let written = bench.hear(refusing);
+    let written = bench.receive(refusing);
     assert_eq!(receivers(&written), [1]);
 }
 
@@ -493,7 +493,7 @@ fn all_relay_messages_use_the_push_lane() {
     let mut written = bench.run(0);
     bench.run(200);
     let question = Observed { want: Want::Reply, equal: true, ..next(&bench, 1) };
-    written.extend(bench.hear(question));
+    written.extend(bench.receive(question));
     assert_eq!(
         written.iter().map(|message| (message.full, message.lane)).collect::<Vec<_>>(),
         [(true, Some(Lane::Push)), (false, Some(Lane::Push))]
@@ -516,10 +516,10 @@ fn a_change_missing_only_on_children_does_not_wait_for_the_uplink() {
     let mut bench = bench(4, 2, &[]);
     measure(&mut bench, 0, 200);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
-    bench.hear(child);
+    bench.receive(child);
     bench.shows(3, 2, 1);
     let down = flush(&bench, 0);
-    bench.hear(down);
+    bench.receive(down);
     bench.run(10);
     bench.write();
     bench.run(40);
@@ -531,7 +531,7 @@ fn a_change_missing_only_on_children_does_not_wait_for_the_uplink() {
 fn a_change_missing_only_on_the_relay_does_not_wait_for_the_flush() {
     let mut bench = bench(4, 2, &[]);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
-    bench.hear(child);
+    bench.receive(child);
     bench.shows(0, 2, 2);
     bench.write();
     assert_eq!(receivers(&bench.run(10)), [3]);
@@ -546,12 +546,12 @@ fn an_early_flush_does_not_postpone_a_scheduled_uplink() {
     let mut bench = bench(3, 2, &[]);
     measure(&mut bench, 0, 200);
     let down = flush(&bench, 0);
-    bench.hear(down);
+    bench.receive(down);
     bench.run(10);
     bench.write();
     bench.run(90);
     let early = flush(&bench, 0);
-    bench.hear(early);
+    bench.receive(early);
     assert_eq!(times(&bench.run(T)), [T - 200 - 15]);
 }
 
@@ -560,12 +560,12 @@ fn a_due_uplink_is_sent_when_the_flush_arrives() {
     let mut bench = bench(3, 2, &[]);
     measure(&mut bench, 0, 200);
     let down = flush(&bench, 0);
-    bench.hear(down);
+    bench.receive(down);
     bench.now = bench.now.plus_ms(T);
     bench.change(2, None, Lane::Push);
     bench.policy.uplink.slot = bench.now;
     let down = flush(&bench, 0);
-    assert_eq!(receivers(&bench.hear(down)), [0]);
+    assert_eq!(receivers(&bench.receive(down)), [0]);
 }
 
 #[test]
@@ -574,7 +574,7 @@ fn the_announced_flush_time_is_capped_at_four_intervals() {
         let mut bench = bench(3, 2, &[]);
         measure(&mut bench, 0, 200);
         let down = next_with(&bench, 0, |control| control.flush_ms = Some(decoded * T as u32));
-        bench.hear(down);
+        bench.receive(down);
         bench.run(10);
         bench.write();
         assert_eq!(times(&bench.run(5 * T))[0], waited * T - 200 - 15);
@@ -585,7 +585,7 @@ fn the_announced_flush_time_is_capped_at_four_intervals() {
 fn another_relays_child_is_flushed_within_1_5_intervals() {
     let mut bench = bench(2, 0, &[]);
     let elsewhere = next_with(&bench, 1, |control| control.relay = Some(NodeIndex(1)));
-    bench.hear(elsewhere);
+    bench.receive(elsewhere);
     bench.write();
     bench.run(T * 3 / 2);
     bench.write();
@@ -598,7 +598,7 @@ fn an_uplink_is_aligned_only_if_the_rtt_fits_into_the_interval() {
         let mut bench = bench(3, 2, &[]);
         measure(&mut bench, 0, rtt_ms);
         let down = flush(&bench, 0);
-        bench.hear(down);
+        bench.receive(down);
         bench.run(10);
         bench.write();
         assert_eq!(times(&bench.run(T)), [at]);
@@ -610,7 +610,7 @@ fn without_an_rtt_a_flush_is_overdue_at_its_announced_time() {
     for (ms, at) in [(459, 460), (460, 860)] {
         let mut bench = bench(3, 2, &[]);
         let down = flush(&bench, 0);
-        bench.hear(down);
+        bench.receive(down);
         bench.run(400);
         bench.write();
         assert_eq!(times(&bench.run(ms - 400)), [400]);
@@ -624,7 +624,7 @@ fn high_jitter_spaces_uplinks_by_at_least_a_sixth_interval() {
     let mut bench = bench(3, 2, &[]);
     vary(&mut bench, 0, [20, 80]);
     let down = flush(&bench, 0);
-    bench.hear(down);
+    bench.receive(down);
     let mut uplinks = Vec::new();
     for _ in 0..30 {
         uplinks.extend(bench.run(10));
@@ -638,12 +638,12 @@ fn an_overdue_flush_delays_nothing_once_uplinks_are_acked() {
     let mut bench = bench(3, 2, &[]);
     measure(&mut bench, 0, 200);
     let down = flush(&bench, 0);
-    bench.hear(down);
+    bench.receive(down);
     bench.run(10);
     bench.write();
     assert_eq!(times(&bench.run(435)), [T - 215]);
     let echo = next(&bench, 0);
-    bench.hear(echo);
+    bench.receive(echo);
     bench.run(55);
     bench.write();
     assert_eq!(times(&bench.run(100)), [500]);
@@ -655,10 +655,10 @@ fn a_new_relay_is_contacted_immediately_despite_a_recent_message() {
     bench.write();
     bench.shows(0, 2, 1);
     let question = Observed { want: Want::Gap, ..next(&bench, 1) };
-    assert_eq!(to(&bench.hear(question), 1).len(), 1);
+    assert_eq!(to(&bench.receive(question), 1).len(), 1);
     bench.run(50);
     let refusing = Observed { refuses: true, ..next(&bench, 0) };
-    assert_eq!(receivers(&to(&bench.hear(refusing), 1)), [1]);
+    assert_eq!(receivers(&to(&bench.receive(refusing), 1)), [1]);
 }
 
 #[test]
@@ -682,7 +682,7 @@ fn a_late_flush_limits_uplinks_to_one_per_interval() {
         let mut bench = bench(3, 2, &[]);
         measure(&mut bench, 0, 200);
         let down = flush(&bench, 0);
-        bench.hear(down);
+        bench.receive(down);
         bench.run(10);
         bench.write();
         assert_eq!(times(&bench.run(ms - 10)), [T - 215]);
@@ -701,7 +701,7 @@ fn uplinks_are_aligned_if_jitter_is_under_an_eighth_interval() {
         bench.policy.reconfigured(&bench.shared, bench.now);
         measure(&mut bench, 0, 50);
         let down = next_with(&bench, 0, |control| control.flush_ms = Some(interval_ms));
-        bench.hear(down);
+        bench.receive(down);
         bench.run(10);
         bench.write();
         assert_eq!(times(&bench.run(100))[0], at);

@@ -33,7 +33,7 @@ fn a_reply_cancels_the_deadline() {
     bench.write();
     bench.run(A + RTO);
     let answer = next(&bench, 1);
-    bench.hear(answer);
+    bench.receive(answer);
     bench.run(RTO + 10);
     assert!(!is_suspected(&bench, 1));
 }
@@ -54,7 +54,7 @@ fn a_peer_that_is_neither_relay_nor_child_is_not_suspected() {
     let question = Observed { want: Want::Gap, ..next(&bench, 3) };
     bench.write();
     bench.shows(0, 2, 1);
-    assert_eq!(bench.hear(question).iter().filter(|message| message.to == 3 && message.data).count(), 1);
+    assert_eq!(bench.receive(question).iter().filter(|message| message.to == 3 && message.data).count(), 1);
     assert_eq!(bench.policy.delivery(NodeIndex(3)).deadline, NEVER);
     bench.run(10_000);
     assert!(!is_suspected(&bench, 3));
@@ -64,12 +64,12 @@ fn a_peer_that_is_neither_relay_nor_child_is_not_suspected() {
 fn a_former_child_is_not_suspected() {
     let mut bench = bench(4, 2, &[]);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
-    bench.hear(child);
+    bench.receive(child);
     bench.write();
     bench.shows(0, 2, 1);
     assert!(to(&bench.run(0), 3)[0].data);
     let elsewhere = next_with(&bench, 3, |control| control.echoed = None);
-    bench.hear(elsewhere);
+    bench.receive(elsewhere);
     bench.run(A + 2 * RTO);
     assert!(!is_suspected(&bench, 3));
 }
@@ -92,7 +92,7 @@ fn any_message_from_a_suspect_clears_the_suspicion() {
     bench.run(A + 2 * RTO);
     assert!(is_suspected(&bench, 1) && is_suspected(&bench, 2));
     let observed = next_with(&bench, 1, |control| control.echoed = None);
-    bench.hear(observed);
+    bench.receive(observed);
     assert!(!is_suspected(&bench, 1) && is_suspected(&bench, 2));
     assert_eq!(bench.policy.watch.suspects, 1);
 }
@@ -124,7 +124,7 @@ fn only_the_first_message_to_a_new_relay_is_urgent() {
     measure(&mut bench, 1, 200);
     bench.run(200);
     let down = flush(&bench, 1);
-    bench.hear(down);
+    bench.receive(down);
     let heard_at = bench.ms();
     bench.run(10);
     bench.write();
@@ -189,12 +189,12 @@ fn a_recovered_suspect_triggers_probes_at_most_every_500_ms() {
     bench.write();
     bench.run(A + 2 * RTO);
     let first = next(&bench, 1);
-    assert_eq!(receivers(&asking(&bench.hear(first), Want::Reply)), [2, 3, 4]);
+    assert_eq!(receivers(&asking(&bench.receive(first), Want::Reply)), [2, 3, 4]);
     bench.policy.watch.probe_at = NEVER;
     bench.run(100);
     bench.policy.watch.probe_at = NEVER;
     let second = next(&bench, 2);
-    assert!(asking(&bench.hear(second), Want::Reply).is_empty());
+    assert!(asking(&bench.receive(second), Want::Reply).is_empty());
     bench.policy.watch.probe_at = bench.policy.watch.all_at.plus_ms(500);
     let later = asking(&bench.run(400), Want::Reply);
     assert_eq!((receivers(&later), later[0].at_ms), (std::vec![3, 4], A + 2 * RTO + 500));
@@ -251,13 +251,13 @@ fn a_random_digest_is_answered_with_the_missing_entries() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     let random = next_with(&bench, 3, |control| control.random = true);
-    assert!(to(&bench.hear(random), 3)[0].data);
+    assert!(to(&bench.receive(random), 3)[0].data);
 }
 
 /// Delivers a random digest without an echo from node 3.
-fn hear_random(bench: &mut Bench<Relay<Small>>) -> Vec<Message> {
+fn receive_random(bench: &mut Bench<Relay<Small>>) -> Vec<Message> {
     let random = next_with(bench, 3, |control| (control.random, control.echoed) = (true, None));
-    to(&bench.hear(random), 3)
+    to(&bench.receive(random), 3)
 }
 
 /// Makes this node's current data old.
@@ -270,12 +270,12 @@ fn a_random_digest_is_answered_once_per_answer_in_flight() {
     let mut bench = bench(4, 2, &[]);
     bench.write();
     age(&mut bench);
-    assert!(hear_random(&mut bench)[0].data);
+    assert!(receive_random(&mut bench)[0].data);
     // The RTT across all peers is 10 ms.
     bench.run(5);
-    assert!(hear_random(&mut bench).is_empty());
+    assert!(receive_random(&mut bench).is_empty());
     bench.run(50);
-    assert!(hear_random(&mut bench)[0].data);
+    assert!(receive_random(&mut bench)[0].data);
 }
 
 #[test]
@@ -285,7 +285,7 @@ fn a_peer_is_never_missing_changes_from_its_own_current_epoch() {
         bench.change(3, Some(0), Lane::Push);
         age(&mut bench);
         bench.shared.learn_incarnation(NodeIndex(3), epoch);
-        assert_eq!(hear_random(&mut bench).iter().any(|message| message.full), answered, "{epoch}");
+        assert_eq!(receive_random(&mut bench).iter().any(|message| message.full), answered, "{epoch}");
     }
 }
 
@@ -295,14 +295,14 @@ fn an_up_to_date_random_digest_gets_no_response() {
     bench.write();
     age(&mut bench);
     bench.shows(3, 2, 1);
-    assert!(hear_random(&mut bench).iter().all(|message| !message.full));
+    assert!(receive_random(&mut bench).iter().all(|message| !message.full));
 }
 
 #[test]
 fn an_unneeded_suspect_is_not_probed() {
     let mut bench = bench(4, 1, &[]);
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(1)));
-    bench.hear(child);
+    bench.receive(child);
     bench.write();
     run_with(&mut bench, &[0, 2], A + 2 * RTO);
     assert!(is_suspected(&bench, 3) && !bench.policy.is_root());
@@ -317,7 +317,7 @@ fn probing_stops_when_the_last_suspect_recovers() {
     assert!(is_suspected(&bench, 1));
     bench.policy.watch.all_at = bench.now;
     let observed = next(&bench, 1);
-    bench.hear(observed);
+    bench.receive(observed);
     assert!(!bench.policy.watch.all_wanted && bench.policy.watch.probe_at == NEVER);
 }
 
@@ -373,7 +373,7 @@ fn old_missing_data_is_not_sent_without_a_request() {
     bench.write();
     age(&mut bench);
     let observed = next(&bench, 3);
-    assert!(to(&bench.hear(observed), 3).is_empty());
+    assert!(to(&bench.receive(observed), 3).is_empty());
 }
 
 #[test]
@@ -389,7 +389,7 @@ fn only_suspects_are_probed() {
 #[test]
 fn a_peer_of_another_strategy_is_not_suspected() {
     let mut bench = bench(3, 0, &[]);
-    bench.hear(message(1));
+    bench.receive(message(1));
     bench.write();
     assert_eq!(receivers(&bench.run(0)), [1, 2]);
     bench.run(A + 2 * RTO);

@@ -11,7 +11,7 @@ fn under_load_digests_are_exchanged_every_fifth_interval() {
         bench.write();
         asked.extend(questions(bench.run(100)));
         // No peer is silent.
-        (1..9).for_each(|peer| bench.shared.peers.hear(NodeIndex(peer), bench.now));
+        (1..9).for_each(|peer| bench.shared.peers.mark_heard(NodeIndex(peer), bench.now));
     }
     assert!((26..=34).contains(&asked.len()), "{}", asked.len());
 }
@@ -30,8 +30,8 @@ fn sparse_changes_postpone_digest_exchanges_until_they_stop() {
 #[test]
 fn each_sign_of_a_missed_change_ends_the_patience() {
     let signs: [fn(&mut Bench<Rumor<Small>>); 6] = [
-        |bench| drop(bench.hear(Observed { behind: true, ..message(2) })),
-        |bench| drop(bench.hear(Observed { same_view: false, ..message(2) })),
+        |bench| drop(bench.receive(Observed { behind: true, ..message(2) })),
+        |bench| drop(bench.receive(Observed { same_view: false, ..message(2) })),
         |bench| bench.policy.view_changed(&mut bench.shared, NodeIndex(2), bench.now),
         |bench| (2..5).for_each(|peer| bench.change(peer, Some(peer), Lane::Push)),
         |bench| bench.change(2, Some(2), Lane::Tick),
@@ -62,7 +62,7 @@ fn a_writer_is_patient_once_a_peer_has_its_change() {
     let mut bench = bench(25, &[]);
     bench.write();
     bench.shared.peers.learn_own(NodeIndex(2), 1);
-    bench.hear(message(2));
+    bench.receive(message(2));
     assert_eq!(questions(bench.run(3_500)).len(), 0);
 }
 
@@ -94,14 +94,14 @@ fn agreeing_peers_are_polled_only_when_all_others_are_silent() {
         let mut bench = bench(5, &[]);
         bench.start();
         for peer in [1, 2, 4] {
-            bench.hear(Observed { equal: true, ..message(peer) });
+            bench.receive(Observed { equal: true, ..message(peer) });
         }
         let mut asked = questions(bench.run(2_000));
         assert!(!asked.is_empty() && asked.iter().all(|question| question.to == 3), "{asked:?}");
         asked.clear();
         for _ in 0..20 {
             if answers {
-                bench.hear(message(3));
+                bench.receive(message(3));
             }
             asked.extend(questions(bench.run(500)));
         }
@@ -118,7 +118,7 @@ fn only_the_source_is_polled_during_a_bulk_transfer() {
         let mut bench = bench(9, off);
         bench.start();
         bench.change(3, Some(3), Lane::Push);
-        bench.hear(Observed { news: true, truncated: true, data: true, ..message(3) });
+        bench.receive(Observed { news: true, truncated: true, data: true, ..message(3) });
         let asked = questions(bench.run(4_900));
         assert!(asked.len() > 2 && (asked.len() < 8 || !alone), "{asked:?}");
         assert_eq!(asked.iter().all(|question| question.to == 3), alone, "{off:?}: {asked:?}");
@@ -133,7 +133,7 @@ fn the_first_source_of_a_bulk_transfer_is_kept() {
     bench.start();
     for peer in [3, 5] {
         bench.change(3, Some(peer), Lane::Push);
-        bench.hear(Observed { news: true, truncated: true, data: true, ..message(peer) });
+        bench.receive(Observed { news: true, truncated: true, data: true, ..message(peer) });
     }
     let asked = questions(bench.run(4_900));
     assert!(!asked.is_empty() && asked.iter().all(|question| question.to == 3), "{asked:?}");
@@ -147,7 +147,7 @@ fn bulk_transfer_entries_are_not_pushed_but_other_entries_are() {
         let mut bench = bench(9, off);
         bench.change(3, Some(3), Lane::Push);
         bench.change(5, Some(5), Lane::Push);
-        bench.hear(Observed { news: true, truncated: true, data: true, ..message(3) });
+        bench.receive(Observed { news: true, truncated: true, data: true, ..message(3) });
         let waiting: Vec<_> = bench.policy.rumors.iter().map(|range| range.source).collect();
         assert_eq!(waiting, sources, "{off:?}");
     }
@@ -160,7 +160,7 @@ fn a_bulk_transfer_does_not_affect_the_push_in_progress() {
     let now = bench.now;
     bench.policy.timeout(&mut bench.shared, &bench.rows, now);
     assert_eq!(bench.policy.rumors().len(), 1);
-    bench.hear(Observed { news: true, truncated: true, data: true, ..message(3) });
+    bench.receive(Observed { news: true, truncated: true, data: true, ..message(3) });
     bench.change(5, Some(5), Lane::Push);
     assert_eq!(pushes(bench.run(200)).len(), 2, "the pending rumor should go out with the next push");
 }
@@ -172,7 +172,7 @@ fn a_request_without_new_entries_gets_no_counter_request() {
     for (want, news, asked) in
         [(Want::Reply, false, Want::Gap), (Want::Gap, true, Want::Gap), (Want::Gap, false, Want::Nothing)]
     {
-        assert_eq!(bench.hear(asks(want, news))[0].want, asked, "{want:?} {news}");
+        assert_eq!(bench.receive(asks(want, news))[0].want, asked, "{want:?} {news}");
     }
 }
 
@@ -198,10 +198,10 @@ fn a_bulk_transfer_suppresses_requests_to_other_peers() {
     for (off, want) in [(&[][..], Want::Nothing), (&[Rule::Window][..], Want::Gap)] {
         let mut bench = bench(9, off);
         bench.change(3, Some(3), Lane::Push);
-        bench.hear(Observed { news: true, truncated: true, data: true, ..message(3) });
+        bench.receive(Observed { news: true, truncated: true, data: true, ..message(3) });
         let asks = |peer| Observed { want: Want::Reply, can_pull: true, ..message(peer) };
-        assert_eq!(bench.hear(asks(5))[0].want, want, "{off:?}");
-        assert_eq!(bench.hear(asks(3))[0].want, Want::Gap);
+        assert_eq!(bench.receive(asks(5))[0].want, want, "{off:?}");
+        assert_eq!(bench.receive(asks(3))[0].want, Want::Gap);
     }
 }
 
@@ -225,7 +225,7 @@ fn a_new_incarnation_polls_until_it_converges() {
     for (off, asks) in [(&[][..], true), (&[Rule::Asking][..], false)] {
         let mut bench = bench(5, off);
         bench.start();
-        bench.hear(Observed { equal: true, ..message(1) });
+        bench.receive(Observed { equal: true, ..message(1) });
         assert_eq!(!questions(bench.run(3_000)).is_empty(), asks, "{off:?}");
     }
 }
@@ -234,7 +234,7 @@ fn a_new_incarnation_polls_until_it_converges() {
 fn an_equal_state_in_another_view_does_not_stop_polling() {
     for (off, asks) in [(&[][..], true), (&[Rule::Asking][..], false)] {
         let mut bench = bench(2, off);
-        bench.hear(Observed { equal: true, same_view: false, ..message(1) });
+        bench.receive(Observed { equal: true, same_view: false, ..message(1) });
         assert_eq!(!questions(bench.run(40_000)).is_empty(), asks, "{off:?}");
     }
 }

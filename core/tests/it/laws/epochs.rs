@@ -7,9 +7,9 @@ proptest! {
 
     #[test]
     fn an_epoch_that_reuses_earlier_dots_loses_data(first in 1_u64..40, second in 1_u64..40) {
-        let Lives { survivor, reborn, said } = two_lives(7, 7, first, second);
+        let Lives { survivor, reborn, content } = two_lives(7, 7, first, second);
         let lacks = |replica: &Replica<Tiny>, lives: &[u64]| -> u64 {
-            let values = said.iter().filter(|(life, _)| lives.contains(life));
+            let values = content.iter().filter(|(life, _)| lives.contains(life));
             values.filter(|(_, value)| !replica.store.set.contains(Value::Int(*value))).count() as u64
         };
         // Changes of the first epoch that peers have never return. Changes of the second epoch under the same dots are
@@ -25,9 +25,9 @@ proptest! {
 
     #[test]
     fn an_epoch_with_its_own_incarnation_loses_nothing(first in 1_u64..40, second in 1_u64..40, later in 1_u64..9) {
-        let Lives { survivor, reborn, said } = two_lives(7, 7 + later, first, second);
+        let Lives { survivor, reborn, content } = two_lives(7, 7 + later, first, second);
         for replica in [&survivor, &reborn] {
-            for (_, value) in &said {
+            for (_, value) in &content {
                 prop_assert!(replica.store.set.contains(Value::Int(*value)), "{value} is lost");
             }
         }
@@ -61,17 +61,17 @@ struct Lives {
     survivor: Replica<Tiny>,
     reborn: Replica<Tiny>,
     /// Every value that was sent, with the epoch that sent it.
-    said: Vec<(u64, i64)>,
+    content: Vec<(u64, i64)>,
 }
 
 fn two_lives(life: u64, next_life: u64, first: u64, second: u64) -> Lives {
     let mut survivor = replica_of::<Tiny>(OBSERVER, 1);
-    let mut said = Vec::new();
+    let mut content = Vec::new();
     let mut say = |replica: &mut Replica<Tiny>, life: u64, count: u64| {
         for at in 0..count {
             let value = (1_000 * life + at) as i64;
             replica.update(&Entry::bare(Arg::Int(value))).expect("the replica has capacity");
-            said.push((life, value));
+            content.push((life, value));
         }
     };
     let mut node = replica_of::<Tiny>("b", life);
@@ -84,5 +84,5 @@ fn two_lives(life: u64, next_life: u64, first: u64, second: u64) -> Lives {
         transfer(&reborn, &mut survivor, Since::TheDigest);
         transfer(&survivor, &mut reborn, Since::TheDigest);
     }
-    Lives { survivor, reborn, said }
+    Lives { survivor, reborn, content }
 }
