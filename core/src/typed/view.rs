@@ -8,12 +8,12 @@ use alloc::vec::Vec;
 use core::cell::Cell;
 
 use super::decimal::Decimal;
-use super::encoding::{Bytes, HEAD, Key, OVERRIDE, Part, ROOT, decode_name};
+use super::encoding::{Bytes, HEAD, Key, OVERRIDE, Part, ROOT};
 use super::overlay::{Overlay, Pending};
 use crate::causality::RowId;
 use crate::id::Value;
 use crate::replicated::raw::Raw;
-use crate::replicated::typed_entry::{BASE64_PREFIX, Class, GenerationId, Kind, name_in};
+use crate::replicated::typed_entry::{BASE64_PREFIX, Class, GenerationId, Kind};
 use crate::replicated::{Expiring, Location, LwwMap, NO_DEADLINE, OpenKey, PREFETCH_KEYS_MAX, Record};
 use crate::storage::Storage;
 
@@ -267,31 +267,6 @@ impl<'a, S: Storage> View<'a, S> {
             }
         });
         self.map.place_of(key.location.root.filter(|at| self.map.is_shown(*at)).or(oldest.map(|(_, at)| at))?)
-    }
-
-    #[doc(hidden)]
-    /// Visits the stored fields or members of the generation in a slot from `cursor` on, even hidden ones, until `visit`
-    /// returns false. Returns the cursor at which to continue, unless none are left. A name may be visited again.
-    pub fn visit_stored_names(
-        &self,
-        slot: u32,
-        cursor: u64,
-        mut visit: impl FnMut(&Key<'a>, &[u8]) -> bool,
-    ) -> Option<u64> {
-        let (key, id) = self.map.generation_in(slot)?;
-        let (typed_key, mut stop) = (Key(Cow::Borrowed(key)), None);
-        for (class, base) in [(Class::Member, 0), (Class::Field, 1 << 32)] {
-            let Ok(from) = u32::try_from(cursor.saturating_sub(base)) else { continue };
-            for (position, record) in self.map.parts_from(&self.open(key), id, class, from) {
-                let position = base + u64::from(position);
-                if stop.is_some_and(|stop| stop < position) {
-                    return Some(position);
-                } else if !visit(&typed_key, &decode_name(name_in(record.name))) {
-                    stop = Some(position);
-                }
-            }
-        }
-        None
     }
 
     /// The keys with entries that are not committed yet. Listings add those that exist to the keys of the slots.

@@ -140,6 +140,17 @@ fn staged_additions_are_all_counted() {
 }
 
 #[test]
+fn deleting_a_set_removes_its_elements_and_keeps_other_sets() {
+    let mut member = Member::<Heap>::join_with_limits(Config::default(), large_limits(1), "n1", ["n1"], at(0)).unwrap();
+    for (set, element) in [("days", "mon"), ("days", "tue"), ("other", "mon")] {
+        member.insert_into_set(at(0), set, element).unwrap();
+    }
+    assert!(member.delete_set(at(1), "days").unwrap().is_some());
+    assert_eq!((elements(&member, "days").len(), elements(&member, "other").len()), (0, 1));
+    assert_eq!(member.delete_set(at(2), "days"), Ok(None), "deleting an empty set should change nothing");
+}
+
+#[test]
 fn old_versions_see_expiring_keys_as_plain_keys() {
     let told = |raw_events| {
         let mut options = Options::new(Config { events: true, incarnation: 5, ..Config::default() });

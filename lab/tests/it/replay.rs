@@ -107,11 +107,10 @@ fn failure_of_real_processes_is_replayed_and_shrunk() {
     assert_eq!((status, verdict(&last)), (Some(1), verdict(&out)), "{last}");
 }
 
-#[test]
-fn a_late_replay_runs_and_records_its_last_operation() {
+/// A run of one second on one node, whose clients have just started.
+fn started(requests: Vec<Request>) -> Bench {
     let settings = Settings { nodes: 1, concurrency: 1, latency_us: 0, time_limit_us: SECOND, ..Settings::default() };
-    let last = Request { at_us: SECOND - 1, client: 0, node: 0, call: Call::Add(7) };
-    let mut bench = Bench::repeating(settings, vec![last]);
+    let mut bench = Bench::repeating(settings, requests);
     bench.handle_timeout(0);
     // Answers `init` and `topology`.
     while let Some(action) = bench.poll_action() {
@@ -124,7 +123,21 @@ fn a_late_replay_runs_and_records_its_last_operation() {
         bench.handle_timeout(0);
     }
     assert_eq!(bench.began_us(), Some(0));
+    bench
+}
 
+#[test]
+fn a_run_is_healed_once_its_clients_have_stopped() {
+    let mut bench = started(Vec::new());
+    bench.handle_timeout(SECOND - 1);
+    assert!(!bench.is_healed());
+    bench.handle_timeout(SECOND);
+    assert!(bench.is_healed());
+}
+
+#[test]
+fn a_late_replay_runs_and_records_its_last_operation() {
+    let mut bench = started(vec![Request { at_us: SECOND - 1, client: 0, node: 0, call: Call::Add(7) }]);
     bench.handle_timeout(SECOND + 5_000);
     let (settings, history, trace) = bench.finish();
     let events = recording::events(&history, &trace);

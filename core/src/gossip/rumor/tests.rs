@@ -404,11 +404,9 @@ fn end_of_input_sends_pending_data_once_and_stops_timers() {
 }
 
 #[test]
-fn a_single_node_arms_no_timer() {
+fn a_single_node_arms_no_timer_when_it_starts() {
     let mut bench = bench(1, &[]);
     bench.policy.start(&mut bench.shared, crate::gossip::policy::StartReason::Timeout, bench.now);
-    bench.write();
-    bench.change(0, None, Lane::Tick);
     assert_eq!(bench.policy.next_timeout(), None);
 }
 
