@@ -117,7 +117,7 @@ mod tests {
         for key in [1, 2, u64::MAX] {
             let places: std::collections::BTreeSet<_> =
                 values.iter().map(|value| value.keyed_hash(key) >> 52).collect();
-            assert!(places.len() > 700, "{} of 4,096 places", places.len());
+            assert!(places.len() > 700, "the hashes should spread out, but hit only {} of 4,096 buckets", places.len());
         }
     }
 

@@ -134,14 +134,14 @@ mod tests {
     fn the_largest_counts_fit_the_reply() {
         // Every field is a `u64`, so each appears as one zero in the JSON.
         let fields = size_of::<Stats>() / size_of::<u64>();
-        let written = std::format!("{:?}", serde_json::to_value(Stats::default()).expect("numbers"));
+        let written = std::format!("{:?}", serde_json::to_value(Stats::default()).expect("the stats are serializable"));
         assert_eq!(written.matches("Number(0)").count(), fields);
-        let zeros = serde_json::to_string(&Stats::default()).expect("numbers").len();
+        let zeros = serde_json::to_string(&Stats::default()).expect("the stats are serializable").len();
         let max = zeros + fields * (std::format!("{}", u64::MAX).len() - 1);
         assert!(max <= Stats::JSON_BYTES_MAX, "{max} bytes");
         let stats = Stats { lines: 7, sink_full: 9, ..Stats::default() };
         let mut text = [0; Stats::JSON_BYTES_MAX];
-        let len = serde_json_core::to_slice(&stats, &mut text).expect("room for all names");
+        let len = serde_json_core::to_slice(&stats, &mut text).expect("the stats fit in the buffer");
         assert_eq!(std::str::from_utf8(&text[..len]).ok(), serde_json::to_string(&stats).ok().as_deref());
     }
 }

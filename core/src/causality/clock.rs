@@ -185,7 +185,7 @@ mod tests {
             clock.set_wall(Some(wall_us));
             let stamp = clock.tick().unwrap();
             assert_eq!(clock.observe(stamp), Ok(()), "{stamp} at {wall_us}");
-            assert_eq!(clock.check(stamp + 1), Err(ClockAhead), "another one, at {wall_us}");
+            assert_eq!(clock.check(stamp + 1), Err(ClockAhead), "a later stamp should be rejected at {wall_us}");
         }
         assert_eq!(clock.read(), 104);
     }

@@ -113,14 +113,14 @@ impl<'a> Entry<'a> {
     /// An entry with two arguments.
     #[must_use]
     pub const fn two(tag: Tag, args: [Arg<'a>; 2]) -> Self {
-        debug_assert!(tag.0 != Tag::BARE.0, "a bare entry has one argument");
+        debug_assert!(tag.0 != Tag::BARE.0, "a bare entry must have exactly one argument");
         Self { tag, args: [args[0], args[1], Arg::Int(0)], len: 2 }
     }
 
     /// An entry with three arguments.
     #[must_use]
     pub const fn three(tag: Tag, args: [Arg<'a>; 3]) -> Self {
-        debug_assert!(tag.0 != Tag::BARE.0, "a bare entry has one argument");
+        debug_assert!(tag.0 != Tag::BARE.0, "a bare entry must have exactly one argument");
         Self { tag, args, len: 3 }
     }
 

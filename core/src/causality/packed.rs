@@ -249,7 +249,7 @@ mod tests {
                 left -= 1;
                 left >= 0
             });
-            assert!(!done, "{taken} of 3 pieces");
+            assert!(!done, "packing should fail if only {taken} of 3 pieces are accepted");
         }
     }
 

@@ -280,7 +280,7 @@ impl<S: Storage> Rows<S> {
             moved: 0,
         };
         let found = self.rows.get(row.at());
-        debug_assert!(found.is_some(), "the id of a row comes from this table, and rows stay");
+        debug_assert!(found.is_some(), "a row id must come from this table, which never removes rows");
         found.unwrap_or(&NOTHING)
     }
 

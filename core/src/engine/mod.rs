@@ -208,7 +208,7 @@ impl<S: Product> Engine<S> {
         let epoch = epoch.unwrap_or(config.incarnation);
         gossip.resume_epoch(epoch);
         let begun = replica.begin(epoch);
-        debug_assert!(begun.is_ok(), "the row table has space for the row of this node, or already contains it");
+        debug_assert!(begun.is_ok(), "the row table must contain this node's row or have space for it");
         gossip.adapt_interval(self.adaptive_interval);
         if self.fast_transfers.is_some() {
             gossip.enable_fast_transfers();

@@ -233,17 +233,17 @@ mod tests {
         // Reads of missing keys.
         assert!(!reader.read(1, 100) && !reader.read(1, 100) && !reader.read(2, 100));
         assert_eq!(reader.write(1, 100), Outcome::News);
-        assert_eq!(reader.counts(), (3, 0), "a write of the same moment");
+        assert_eq!(reader.counts(), (3, 0), "a write with the same timestamp should not make a read stale");
         assert_eq!(reader.write(1, 40), Outcome::Covered);
         assert_eq!(reader.counts(), (3, 2));
         assert_eq!(reader.write(1, 50), Outcome::Covered);
-        assert_eq!(reader.counts(), (3, 2), "each read counts once");
+        assert_eq!(reader.counts(), (3, 2), "each stale read should be counted once");
         // Reads of an existing key.
         assert!([200, 210, 220].map(|now| reader.read(1, now)).iter().all(|found| *found));
         assert_eq!(reader.write(1, 100), Outcome::Covered);
-        assert_eq!(reader.counts(), (6, 2), "a write that is not newer than what was seen");
+        assert_eq!(reader.counts(), (6, 2), "a write no newer than the value read should not make a read stale");
         assert_eq!(reader.write(1, 205), Outcome::News);
-        assert_eq!(reader.counts(), (6, 4), "the reads at 210 and 220 are later than the write and did not see it");
+        assert_eq!(reader.counts(), (6, 4), "the reads at 210 and 220 missed the write and should count as stale");
         assert_eq!(reader.write(1, 220), Outcome::News);
         assert_eq!(reader.counts(), (6, 4));
     }

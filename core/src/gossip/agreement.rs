@@ -182,7 +182,7 @@ mod tests {
         assert!(b.is_complete());
         assert!(b.refresh(NodeIndex(0), 2, 0) && b.count() == 1);
         b.join_all();
-        assert!(b.refresh(NodeIndex(0), 2, 7) && b.count() == 1, "another view");
+        assert!(b.refresh(NodeIndex(0), 2, 7) && b.count() == 1, "a view change should reset the agreement");
         assert!(!b.refresh(NodeIndex(0), 2, 7));
     }
 

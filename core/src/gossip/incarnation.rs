@@ -128,7 +128,7 @@ mod tests {
         for _ in 0..12 {
             own.schedule_bump_above(own.incarnation() + 3, MS(now));
             let due = own.due().unwrap();
-            assert!(due == MS(now) || own.take(MS(now)).is_none(), "not before its time");
+            assert!(due == MS(now) || own.take(MS(now)).is_none(), "a bump should not happen before it is due");
             pauses.push(due.ms_since(MS(now)));
             now += pauses.last().unwrap();
             let before = own.incarnation();
@@ -163,6 +163,6 @@ mod tests {
         let mut own = OwnIncarnation::new(5);
         own.schedule_bump_above(INCARNATION_MAX, MS(0));
         assert_eq!((own.take(MS(0)), own.is_exhausted(), own.incarnation()), (None, true, 5));
-        assert_eq!(INCARNATION_MAX, (1 << 53) - 1, "what every implementation of JSON reads exactly");
+        assert_eq!(INCARNATION_MAX, (1 << 53) - 1, "the maximum should be the largest safe integer in JSON");
     }
 }

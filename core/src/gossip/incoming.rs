@@ -319,7 +319,7 @@ impl<S: Product> Gossip<S> {
 
     /// Finishes processing a message; `data` is true if it had entries. Compares digests and views, merges the
     /// agreement sets if both are equal, and then passes the result to the strategy. O(rows).
-    #[expect(clippy::needless_pass_by_value, reason = "a message is learned from once")]
+    #[expect(clippy::needless_pass_by_value, reason = "taking ownership prevents processing a message twice")]
     pub fn learned(
         &mut self,
         incoming: Incoming,

@@ -215,6 +215,6 @@ mod tests {
         ahead(&mut gc, 3);
         assert_eq!(gc.done(2), eras[1]);
         gc.refresh(NodeIndex(0), 8);
-        assert_eq!((gc.done(2), gc.stated().0), (0, 0), "another view");
+        assert_eq!((gc.done(2), gc.stated().0), (0, 0), "a view change should reset the GC rounds");
     }
 }

@@ -238,7 +238,7 @@ impl<S: Product> Gossip<S> {
     }
 
     /// Records that a message of `bytes` bytes was written. The next message to the peer resumes where this one ended.
-    #[expect(clippy::needless_pass_by_value, reason = "a plan is used up")]
+    #[expect(clippy::needless_pass_by_value, reason = "taking ownership prevents reusing a plan")]
     pub fn written(&mut self, plan: Plan, named: Named, ended: Ended, bytes: usize, replica: &mut Replica<S>) {
         let Plan { to, reasons, last, sum, now, .. } = plan;
         let is_end = last || ended.end.phase == Phase::Done;

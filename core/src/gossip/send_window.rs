@@ -237,7 +237,7 @@ mod tests {
     fn the_window_grows_only_after_fast_delivery() {
         let mut flow = SendWindow::NEW;
         flow.sent(LAST, WINDOW, 1, false, MS(0));
-        assert!(!flow.may_send(MS(100)), "a window is in flight");
+        assert!(!flow.may_send(MS(100)), "a full window should block sending");
         flow.arrived(MS(100));
         assert!(flow.may_send(MS(100)));
         assert_eq!(flow.window(), 2 * WINDOW);
@@ -259,7 +259,7 @@ mod tests {
         flow.arrived(MS(20));
         assert_eq!(flow.window(), WINDOW);
         (0..16).for_each(|ms| flow.sent(LAST, 1, 1, false, MS(ms)));
-        assert!(!flow.may_send(MS(16)), "the maximum number of messages is in flight");
+        assert!(!flow.may_send(MS(16)), "the limit on messages in flight should block sending");
     }
 
     #[test]
@@ -288,7 +288,7 @@ mod tests {
         assert_eq!(pauses, [1_900, 3_800, 7_600, 15_200, 30_000, 30_000, 30_000, 30_000]);
         flow.done();
         flow.sent(LAST, WINDOW, 1, false, MS(now));
-        assert!(flow.may_send(MS(now + 1_900)), "the backoff is reset");
+        assert!(flow.may_send(MS(now + 1_900)), "the backoff should be reset");
     }
 
     #[test]
@@ -330,7 +330,7 @@ mod tests {
         let mut flow = SendWindow::NEW;
         flow.sent(LAST, WINDOW - 1, 1, false, MS(0));
         flow.sent(LAST, 100, 1, false, MS(60_000));
-        assert!(flow.may_send(MS(60_001)), "a hundred bytes are in flight");
+        assert!(flow.may_send(MS(60_001)), "only the last 100 bytes should count as in flight");
     }
 
     #[test]

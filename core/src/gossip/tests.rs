@@ -43,7 +43,7 @@ fn an_uncontacted_node_starts_after_12_s() {
         assert!(!gossip.is_due(MS(11_999)) && gossip.is_due(MS(12_000)));
         gossip.timeout(1, &nothing(), MS(12_000));
         assert!(gossip.is_started());
-        assert_eq!(written(&mut gossip).len(), 1, "it asks somebody at once");
+        assert_eq!(written(&mut gossip).len(), 1, "the node should contact a peer immediately");
     }
 }
 
@@ -121,7 +121,7 @@ fn a_peer_with_a_stale_incarnation_is_notified_once_per_500_ms() {
     let mut gossip = gossip(&[]);
     gossip.answer_old_incarnation(PEER, MS(0));
     let (_, why) = gossip.shared.peers.first().unwrap();
-    assert_eq!(why.lane, Some(Lane::Push), "whatever is to be said later");
+    assert_eq!(why.lane, Some(Lane::Push), "the notification should be queued on the push lane");
     assert_eq!(written(&mut gossip), [(PEER, Want::Nothing)]);
     gossip.shared.peers.record_view_sent(PEER, 7, MS(0));
     gossip.answer_old_incarnation(PEER, MS(499));

@@ -446,7 +446,7 @@ mod tests {
             0 => None,
             1 => Some(Side::After),
             -1 => Some(Side::Before),
-            other => panic!("{other} levels of difference"),
+            other => panic!("subtree heights should differ by at most 1, not {other}"),
         };
         assert_eq!(link.taller(), taller);
         1 + before.max(after)

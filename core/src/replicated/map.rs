@@ -505,7 +505,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
 
     fn entry<'a>(&'a self, at: At, _: &'a Causality<S>) -> Entry<'a> {
         let slot = self.slot(at.slot);
-        debug_assert!(slot.is_some(), "a place that `seek` or `next` gave has a slot");
+        debug_assert!(slot.is_some(), "a position from `seek` or `next` must refer to a slot");
         match slot {
             Some((key, Some(value), stamp_us)) => Self::write(key, value, stamp_us),
             Some((key, None, stamp_us)) => Self::delete(key, stamp_us),

@@ -46,13 +46,13 @@ impl<S: Storage> Replicated<S> for () {
 
     #[inline(always)]
     fn seq(&self, _: At) -> u64 {
-        debug_assert!(false, "it has no entry, so nobody has the place of one");
+        debug_assert!(false, "`()` stores no entries, so no position is valid");
         u64::MAX
     }
 
     #[inline(always)]
     fn entry<'a>(&'a self, _: At, _: &'a Causality<S>) -> Entry<'a> {
-        debug_assert!(false, "it has no entry, so nobody has the place of one");
+        debug_assert!(false, "`()` stores no entries, so no position is valid");
         Entry::NOTHING
     }
 

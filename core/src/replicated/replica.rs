@@ -420,7 +420,7 @@ impl<S: Product> Replica<S> {
     fn check_law(&self, dot: Dot, entry: &Entry<'_>) {
         debug_assert!(
             !Store::<S>::is_own(entry.tag) || self.store.applied(dot, &self.causality).is_some(),
-            "an entry that `merge` calls applied is found by `seek` under its dot"
+            "`seek` must find an entry under its dot after `merge` reports it as applied"
         );
     }
 
@@ -435,7 +435,7 @@ impl<S: Product> Replica<S> {
     #[inline]
     pub fn lane(entry: &Entry<'_>) -> Lane {
         let lane = Store::<S>::lane(entry.tag);
-        debug_assert!(lane.is_some(), "an entry that was merged belongs to a data type");
+        debug_assert!(lane.is_some(), "a merged entry must belong to a data type");
         lane.unwrap_or(Lane::Push)
     }
 }

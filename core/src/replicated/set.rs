@@ -147,7 +147,7 @@ impl<S: Storage> BroadcastSet<S> {
 
     fn word(&self, at: usize) -> i64 {
         let word = self.log.get(at).copied();
-        debug_assert!(word.is_some(), "a run is as long as its part of the log");
+        debug_assert!(word.is_some(), "a run must not extend past the end of the log");
         word.unwrap_or(0)
     }
 
@@ -285,7 +285,7 @@ fn read(word: i64, is_text: bool, text: &[u8]) -> Value<'_> {
     let (start, len) = ((word >> LEN_BITS) as usize, (word & ((1 << LEN_BITS) - 1)) as usize);
     let bytes = text.get(start..start + len);
     let text = bytes.and_then(|bytes| core::str::from_utf8(bytes).ok());
-    debug_assert!(text.is_some(), "the word of a string says where its bytes are");
+    debug_assert!(text.is_some(), "a string's offset and length must refer to valid UTF-8");
     Value::Text(text.unwrap_or(""))
 }
 
@@ -361,7 +361,7 @@ impl<S: Storage> Replicated<S> for BroadcastSet<S> {
 
     fn entry<'a>(&'a self, at: At, _: &'a Causality<S>) -> Entry<'a> {
         let run = self.runs.get(at.slot as usize);
-        debug_assert!(run.is_some(), "a place that `seek` or `next` gave is in a run");
+        debug_assert!(run.is_some(), "a position from `seek` or `next` must refer to a run");
         run.map_or(Entry::NOTHING, |run| {
             let start = run.start();
             Entry::bare(read(self.word(start.at() + at.step as usize), start.is_text(), &self.text).into())

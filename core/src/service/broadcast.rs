@@ -77,7 +77,7 @@ impl<S: Application> Service<S> {
     }
 
     #[inline(always)]
-    #[expect(clippy::unnecessary_wraps, reason = "it is the end of a handler")]
+    #[expect(clippy::unnecessary_wraps, reason = "handlers return this result directly")]
     fn count_broadcast(&mut self, cx: &mut Context<'_, S>) -> Answered {
         cx.engine.stats.broadcasts_received += 1;
         self.shape = Some(Shape::Messages);

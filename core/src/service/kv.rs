@@ -56,7 +56,7 @@ impl Answer {
                 let slot = source.engine.replica.store.map.shown(at);
                 debug_assert!(
                     slot.is_some(),
-                    "the handler found a value, and nothing is deleted before the reply is polled"
+                    "the value that the handler found must still exist when the reply is polled"
                 );
                 let Some((key, value, stamp_us)) = slot else { return };
                 write_read(out, key, value, stamp_us);

@@ -145,7 +145,7 @@ impl Reply {
         out.raw(self.from.bytes());
         out.str("\", \"dest\": \"");
         let Answer::Error(problem) = self.answer else {
-            debug_assert!(false, "a node that waits carries nothing out");
+            debug_assert!(false, "a node that has not joined must reply only with errors");
             return;
         };
         self.rest(out, msg_id, |out| self.error(out, problem));

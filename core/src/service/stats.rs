@@ -16,7 +16,7 @@ impl Answer {
     pub(super) fn write<S: Application, W: Sink>(self, out: &mut Out<'_, W>, source: &Source<'_, S>) {
         let mut text = [0; Stats::JSON_BYTES_MAX];
         let len = serde_json_core::to_slice(&source.engine.stats(), &mut text);
-        debug_assert!(len.is_ok(), "the buffer fits the largest number in each field");
+        debug_assert!(len.is_ok(), "the buffer must fit the largest value of every field");
         out.str("stats_ok\", \"stats\": ");
         out.raw(len.ok().and_then(|len| text.get(..len)).unwrap_or(b"{}"));
     }

@@ -99,7 +99,7 @@ impl Arena {
     fn step(&mut self, owners: &mut (impl Owners<Span> + ?Sized)) -> usize {
         let Some(Pass { from, to }) = self.pass else { return 0 };
         let Some((owner, end)) = self.header(from) else {
-            debug_assert!(from == self.memory.len(), "strings lie one behind the other");
+            debug_assert!(from == self.memory.len(), "strings must be contiguous up to the end of the arena");
             self.peak = self.peak.max(from);
             self.memory.truncate(to);
             self.pass = None;
@@ -209,7 +209,7 @@ impl Texts for Arena {
             pace = pace.saturating_sub(self.step(owners));
         }
         let fits = added <= self.memory.room();
-        debug_assert!(fits, "a pass is done before the end of the memory is reached");
+        debug_assert!(fits, "a compaction pass must finish before the arena is full");
         fits || self.compact_fully(added, owners)
     }
 
@@ -233,7 +233,7 @@ impl Texts for Arena {
 
     fn get<'t>(&'t self, handle: &'t Span) -> &'t str {
         let text = self.memory.get(handle.text()).and_then(|bytes| core::str::from_utf8(bytes).ok());
-        debug_assert!(text.is_some(), "a handle is that of a string until it is released");
+        debug_assert!(text.is_some(), "a live handle must refer to a valid string");
         text.unwrap_or("")
     }
 
@@ -360,7 +360,7 @@ impl Scratch for HeapScratch {
 
     #[inline]
     fn lend(&mut self) -> Self::Lent {
-        debug_assert!(self.0.is_some(), "what was lent is given back before it is lent again");
+        debug_assert!(self.0.is_some(), "the buffers must be returned before they are lent again");
         self.0.take().unwrap_or_default()
     }
 
@@ -496,7 +496,10 @@ mod tests {
             max = max.max(after.saturating_sub(before));
         }
         table.check();
-        assert!(max <= SCAN_RATIO * (10 + 2 * HEADER) + HEADER + 1_000, "{max} bytes were looked at");
+        assert!(
+            max <= SCAN_RATIO * (10 + 2 * HEADER) + HEADER + 1_000,
+            "compaction should be incremental, but one write scanned {max} bytes"
+        );
     }
 
     #[test]

@@ -86,7 +86,7 @@ impl<const TIMES: usize> Clone for HeapIndex<TIMES> {
     /// A cloned `HashTable` has as many buckets as the original, unless the original was created with none.
     fn clone(&self) -> Self {
         let clone = Self { table: self.table.clone(), limit: self.limit };
-        debug_assert!(clone.table.capacity() >= self.limit, "a cloned index has capacity for all its slots");
+        debug_assert!(clone.table.capacity() >= self.limit, "a cloned index must have capacity for all its slots");
         clone
     }
 }

@@ -272,7 +272,7 @@ impl Sim {
         while !is_true(self) {
             assert!(
                 self.now_us() - start_us < within_ms * 1_000,
-                "not within {within_ms} ms: {what}: {}",
+                "timed out after {within_ms} ms waiting until {what}: {}",
                 self.summary()
             );
             self.run_for_ms(5);
@@ -286,7 +286,7 @@ impl Sim {
         for watched in self.nodes() {
             let stored = keys_of(watched.node.member().unwrap());
             assert_eq!(stored.keys().copied().collect::<Vec<_>>(), keys, "{}", self.summary());
-            assert_eq!(watched.mirror, stored, "the events differ from the store: {}", self.summary());
+            assert_eq!(watched.mirror, stored, "the events should match the store: {}", self.summary());
         }
     }
 }

@@ -70,7 +70,7 @@ fn restarting_node_takes_only_unreserved_rows() {
         assert_eq!([1, 2, 3].map(&mut add), [true, true, false]);
     }
     assert_eq!(rows.len(), 32);
-    assert!(rows.find_or_add(NodeIndex(1), 8, "n1").is_ok(), "what is there is found in a full pool");
+    assert!(rows.find_or_add(NodeIndex(1), 8, "n1").is_ok(), "an existing row should be found in a full pool");
     assert_eq!(rows.find_or_add(NodeIndex(8), 1, "n8"), Err(RowRefused::Stranger));
     assert!(!rows.has_capacity_for_epoch(NodeIndex(8), 1));
 }
@@ -179,7 +179,7 @@ fn version_identifies_frontiers_that_advanced_since() {
     let first = rows.seal();
     assert_eq!((moved(&rows, 0), moved(&rows, first)), ([true, false], [false, false]));
     rows.mark(Dot { row: other, seq: 2 });
-    assert_eq!(moved(&rows, first), [false, false], "the frontier did not move");
+    assert_eq!(moved(&rows, first), [false, false], "a dot after a gap should not advance the frontier");
     rows.mark(Dot { row: other, seq: 1 });
     rows.mark(Dot { row, seq: 2 });
     assert_eq!(moved(&rows, first), [true, true]);

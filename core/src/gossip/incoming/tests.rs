@@ -69,7 +69,7 @@ fn a_state_change_resets_agreement() {
     let incoming = gossip.meet(PEER, INCARNATION, NOW);
     let decoded = decoded(&gossip, before, 1);
     gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
-    assert_eq!(gossip.agreement().count(), 1, "only this node");
+    assert_eq!(gossip.agreement().count(), 1, "the agreement should contain only this node");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn an_excessive_claim_on_an_own_row_is_not_recorded() {
     change(&mut replica, 1);
     let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
     assert_eq!(gossip.digest_shown(&mut incoming, &mut replica, (ME, INCARNATION), 9), Some(OWN_ROW));
-    assert_eq!(gossip.known(PEER, OWN_ROW), 1, "what was made it may hold");
+    assert_eq!(gossip.known(PEER, OWN_ROW), 1, "the claim should be capped at this node's frontier");
     assert_eq!((incoming.rows_behind, incoming.can_pull), (0, false));
 }
 
@@ -102,7 +102,7 @@ fn a_message_with_only_known_entries_makes_no_progress() {
     let (mut gossip, replica) = cluster();
     let rows = &replica.causality.rows;
     let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
-    assert!(!incoming.made_no_progress(), "there were none");
+    assert!(!incoming.made_no_progress(), "a message without entries should not count as making no progress");
     incoming.begin_chunk();
     gossip.end_chunk(&mut incoming, rows, None, 3);
     assert!(incoming.made_no_progress());
@@ -148,7 +148,7 @@ fn frontiers_from_a_stale_incarnation_are_ignored() {
     gossip.end_chunk(&mut old, &replica.causality.rows, Some(OWN_ROW), 9);
     assert_eq!(gossip.known(PEER, OWN_ROW), 4);
     gossip.learned_from_old_incarnation(&old);
-    assert!(gossip.is_waiting(), "the peer is notified");
+    assert!(gossip.is_waiting(), "a notification to the peer should be queued");
 }
 
 #[test]

@@ -308,7 +308,7 @@ fn a_digest_truncated_at_another_row_moves_the_repair_there() {
     assert_eq!(sender.entries(2).concat(), [(0, 1), (0, 2)]);
     sender.send(PEER, false, 1);
     let message = sender.write(9, 1).unwrap();
-    assert_eq!((message.digest, message.want), (std::vec![0], Want::Nothing), "the peer is missing nothing else");
+    assert_eq!((message.digest, message.want), (std::vec![0], Want::Nothing), "no reply should be requested");
     sender.send(PEER, true, 1);
     assert_eq!(sender.entries(3).concat(), [(1, 1), (1, 2), (1, 3)]);
 }

@@ -36,13 +36,19 @@ fn a_new_incarnation_resets_the_peer_state() {
     peers.record_entries_sent(A, goal(ROW, 12), 1 << 20, 1, false, MS(20));
 
     peers.begin_incarnation(A);
-    assert!(!peers.was_heard(A), "heard");
-    assert!(!peers.was_sent(A, 7) && peers.sent_at(A).is_none() && peers.unanswered_count(A) == 0, "sent");
-    assert_eq!((peers.vector(A), peers.own_acked(A)), (Some(&[][..]), 0), "held");
-    assert!(peers.is_newest(A, Some(1)), "numbers of messages");
-    assert_eq!((peers.is_missing_view(A, 3), peers.view_version(A)), (true, 0), "view");
-    assert_eq!((peers.listed(A), peers.resume(A)), ((0, false, 0), Resume::default()), "listed");
-    assert!(!peers.any_without_row() && !peers.is_diverged(A) && peers.may_send_entries(A, MS(21)), "the rest");
+    assert!(!peers.was_heard(A), "the peer should no longer count as heard");
+    assert!(
+        !peers.was_sent(A, 7) && peers.sent_at(A).is_none() && peers.unanswered_count(A) == 0,
+        "the send history should be reset"
+    );
+    assert_eq!((peers.vector(A), peers.own_acked(A)), (Some(&[][..]), 0), "the acknowledged versions should be reset");
+    assert!(peers.is_newest(A, Some(1)), "the message number should be reset");
+    assert_eq!((peers.is_missing_view(A, 3), peers.view_version(A)), (true, 0), "the peer's view should be reset");
+    assert_eq!((peers.listed(A), peers.resume(A)), ((0, false, 0), Resume::default()), "listing should restart");
+    assert!(
+        !peers.any_without_row() && !peers.is_diverged(A) && peers.may_send_entries(A, MS(21)),
+        "the missing-row flag, divergence and the send window should be reset"
+    );
 }
 
 #[test]
@@ -59,7 +65,7 @@ fn a_message_is_newest_if_its_number_is_the_highest() {
     let numbers = [Some(3), Some(3), Some(2), Some(9), Some(8), None, Some(10)];
     let newest: Vec<bool> = numbers.into_iter().map(|number| peers.is_newest(A, number)).collect();
     assert_eq!(newest, [true, false, false, true, false, true, true]);
-    assert!(peers.is_newest(B, Some(1)), "each peer counts for itself");
+    assert!(peers.is_newest(B, Some(1)), "message numbers should be tracked per peer");
 }
 
 #[test]
@@ -67,8 +73,8 @@ fn a_view_is_sent_to_a_peer_once() {
     let mut peers = peers(3);
     assert!(peers.needs_view(A, 7));
     peers.record_view_sent(A, 7, MS(0));
-    assert!(!peers.needs_view(A, 7) && peers.is_missing_view(A, 7), "told, but it has not shown the view");
-    assert!(peers.needs_view(A, 8), "another view");
+    assert!(!peers.needs_view(A, 7) && peers.is_missing_view(A, 7), "the view should be sent but unconfirmed");
+    assert!(peers.needs_view(A, 8), "a different view should still need to be sent");
 }
 
 #[test]
@@ -84,7 +90,7 @@ fn an_unconfirmed_view_counts_as_lost_after_the_timeout() {
     let mut peers = peers(3);
     peers.record_view_sent(A, 7, MS(0));
     peers.record_peer_view(A, 3, (7, 4), LOSS_TIMEOUT_US, MS(500));
-    assert!(!peers.needs_view(A, 7), "it may be in flight");
+    assert!(!peers.needs_view(A, 7), "the view should not be resent while it may be in flight");
     peers.record_peer_view(A, 3, (7, 4), LOSS_TIMEOUT_US, MS(501));
     assert!(peers.needs_view(A, 7));
 }
@@ -102,7 +108,7 @@ fn a_stale_incarnation_is_notified_once_per_500_ms() {
     let mut peers = peers(3);
     assert!(peers.record_stale_message(A, MS(0)) && peers.is_old_incarnation(A));
     peers.record_view_sent(A, 7, MS(10));
-    assert!(!peers.is_old_incarnation(A), "the peer was notified");
+    assert!(!peers.is_old_incarnation(A), "sending the view should clear the pending notification");
     assert!(!peers.record_stale_message(A, MS(509)) && !peers.is_old_incarnation(A));
     assert!(peers.record_stale_message(A, MS(510)) && peers.is_old_incarnation(A));
 }
@@ -115,7 +121,7 @@ fn a_truncated_digest_does_not_advance_the_listed_version() {
     assert_eq!(peers.listed(A), (5, false, 4));
     peers.set_list_all(A, true);
     peers.relist(A, 7);
-    assert_eq!(peers.listed(A), (5, true, 4), "nothing has moved since that it was not listed");
+    assert_eq!(peers.listed(A), (5, true, 4), "relisting should never advance the listed version");
     peers.relist(A, 2);
     assert_eq!(peers.listed(A), (2, true, 4));
 }
@@ -123,11 +129,11 @@ fn a_truncated_digest_does_not_advance_the_listed_version() {
 #[test]
 fn two_consecutive_state_mismatches_start_a_repair() {
     let mut peers = peers(3);
-    assert!(!peers.note_divergence(A, true, 1) && !peers.is_diverged(A), "a message may have crossed another");
-    assert!(!peers.note_divergence(A, true, 2) && !peers.is_diverged(A), "something changed in between");
+    assert!(!peers.note_divergence(A, true, 1) && !peers.is_diverged(A), "one mismatch should not start a repair");
+    assert!(!peers.note_divergence(A, true, 2) && !peers.is_diverged(A), "a state change should restart the count");
     assert!(peers.note_divergence(A, true, 2) && peers.is_diverged(A));
-    assert!(!peers.note_divergence(A, true, 2) && peers.is_diverged(A), "it begins once");
-    assert!(!peers.note_divergence(A, false, 2) && !peers.is_diverged(A), "it ends with an equal state");
+    assert!(!peers.note_divergence(A, true, 2) && peers.is_diverged(A), "a repair should start only once");
+    assert!(!peers.note_divergence(A, false, 2) && !peers.is_diverged(A), "equal states should end the repair");
 }
 
 #[test]
@@ -160,7 +166,7 @@ fn the_least_recently_used_vector_is_evicted() {
     let vectors = [A, B, NodeIndex(3)].map(|peer| peers.vector(peer).map(<[u64]>::to_vec));
     assert_eq!(vectors, [Some(std::vec![3]), None, Some(std::vec![4])]);
     peers.learn(B, ROW, 1);
-    assert_eq!(peers.vector(B), Some(&[1][..]), "nothing is left of the one before");
+    assert_eq!(peers.vector(B), Some(&[1][..]), "a reused vector should not keep old values");
 }
 
 #[test]
@@ -183,7 +189,7 @@ fn at_most_one_window_is_sent_before_it_is_acknowledged() {
     peers.learn(A, ROW, 9);
     peers.check_acknowledgement(A, 0, MS(100));
     assert!(peers.may_send_entries(A, MS(100)));
-    assert_eq!(peers.window(A), 2 * window, "it arrived quickly");
+    assert_eq!(peers.window(A), 2 * window, "fast delivery should double the window");
 }
 
 #[test]
@@ -212,7 +218,7 @@ fn backoff_is_capped_by_the_time_since_the_last_change() {
     (0..20).for_each(|_| peers.sent(A, 7, MS(100_000)));
     let pause = |last_change| peers.next_push(A, MS(last_change)).ms_since(MS(100_000));
     assert_eq!([pause(100_000), pause(99_500), pause(95_000), pause(0)], [1_000, 1_000, 5_000, 30_000]);
-    assert_eq!(pause(160_000), 1_000, "news after the last message ends a long pause");
+    assert_eq!(pause(160_000), 1_000, "a change after the last message should reset the backoff");
 }
 
 #[test]
@@ -240,7 +246,7 @@ fn an_unanswered_digest_is_not_repeated_within_500_ms() {
     let mut peers = peers(3);
     peers.sent(A, 7, MS(1_000));
     assert_eq!(peers.next_digest(A, 7, MS(0)), MS(1_500));
-    assert_eq!(peers.next_digest(A, 8, MS(0)), Instant::ZERO, "another one may");
+    assert_eq!(peers.next_digest(A, 8, MS(0)), Instant::ZERO, "a different digest should be due immediately");
     peers.mark_heard(A, MS(1_100));
     assert_eq!(peers.next_digest(A, 7, MS(0)), Instant::ZERO);
 }
@@ -249,7 +255,7 @@ fn an_unanswered_digest_is_not_repeated_within_500_ms() {
 fn a_peer_is_fresh_if_recently_heard_or_not_yet_overdue() {
     let mut peers = peers(3);
     (0..3).for_each(|_| peers.sent(A, 7, MS(0)));
-    assert!(peers.is_fresh(A, MS(90_000), 1_000), "three messages are no proof");
+    assert!(peers.is_fresh(A, MS(90_000), 1_000), "three unanswered messages should leave the peer fresh");
     peers.sent(A, 7, MS(0));
     assert!(!peers.is_fresh(A, MS(0), 1_000));
     peers.mark_heard(A, MS(0));

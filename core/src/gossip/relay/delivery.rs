@@ -344,10 +344,10 @@ mod tests {
     #[test]
     fn outliers_from_a_suspension_are_discarded() {
         let mut path = measured(200);
-        (0..9).for_each(|ms| assert!(!path.sample(15_000_000, MS(1_000 + ms)), "the echoes that waited are many"));
+        (0..9).for_each(|ms| assert!(!path.sample(15_000_000, MS(1_000 + ms)), "outliers should be discarded"));
         assert_eq!(path.rtt_us(), 200_000);
         assert!(path.sample(200_000, MS(1_100)));
-        assert!(!path.sample(15_000_000, MS(3_100)), "only those in a row are counted");
+        assert!(!path.sample(15_000_000, MS(3_100)), "only consecutive outliers should count");
         assert_eq!(path.rtt_us(), 200_000);
     }
 
@@ -358,7 +358,7 @@ mod tests {
         assert!(path.sample(15_000_000, MS(3_000)));
         assert_eq!(path.rtt_us(), 15_000_000);
         path.sample(15_800_000, MS(3_100));
-        assert_eq!(path.rtt_us(), 15_100_000, "from then on samples are smoothed again");
+        assert_eq!(path.rtt_us(), 15_100_000, "later samples should be smoothed again");
     }
 
     #[test]
@@ -398,7 +398,7 @@ mod tests {
         assert_eq!(sample(&mut delivery, 9, 901 + hour), None);
         let mut other = delivery;
         other.record_send(MS(900 + hour));
-        assert!(sample(&mut other, 9, 901 + hour).is_some(), "a pause of an hour is not too long");
+        assert!(sample(&mut other, 9, 901 + hour).is_some(), "send times should survive a one-hour pause");
         delivery.record_send(MS(1_000 + hour));
         let samples = [9, 10].map(|ord| sample(&mut delivery, ord, 1_200 + hour));
         assert_eq!(samples, [None, Some(200_000)]);
@@ -423,7 +423,7 @@ mod tests {
         delivery.echoed(Ack { ord: 1, held_ms: 0 }, true, MS(200), 700_000);
         assert_eq!((delivery.deadline, delivery.awaited_ord, delivery.data_ord), (MS(900), 2, 2));
         delivery.echoed(Ack { ord: 1, held_ms: 0 }, true, MS(300), 700_000);
-        assert_eq!(delivery.deadline, MS(900), "the same echo again changes nothing");
+        assert_eq!(delivery.deadline, MS(900), "a duplicate echo should not move the deadline");
         delivery.echoed(Ack { ord: 2, held_ms: 0 }, true, MS(300), 700_000);
         assert_eq!((delivery.deadline, delivery.data_ord), (NEVER, 0));
     }

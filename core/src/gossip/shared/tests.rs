@@ -54,7 +54,7 @@ fn agreement_is_valid_for_one_state() {
     shared.refresh(1);
     shared.agreement.join_all();
     shared.refresh(1);
-    assert!(shared.is_settled(), "nothing has changed");
+    assert!(shared.is_settled(), "the agreement should hold while the state is unchanged");
     shared.refresh(2);
     assert!(!shared.is_settled() && shared.agreement.count() == 1);
 }
@@ -106,7 +106,7 @@ fn a_refusal_is_reported_for_a_minute_or_until_states_are_equal() {
     shared.note_refusals(false, false, MS(10));
     assert!(shared.refuses(MS(59_999)) && !shared.refuses(MS(60_000)));
     shared.note_refusals(true, false, MS(30_000));
-    assert!(shared.refuses(MS(89_999)), "a minute after the last of them");
+    assert!(shared.refuses(MS(89_999)), "a refusal should be reported for a minute after the latest one");
     shared.note_refusals(false, true, MS(30_001));
     assert!(!shared.refuses(MS(30_001)));
 }
@@ -157,7 +157,11 @@ fn a_peer_is_assumed_to_have_its_own_current_epoch() {
     let row = rows.get(RowId(1));
     let assumed = |epoch| Assumed { frontiers: &[[0; SNAPSHOTS], [3; SNAPSHOTS]], at: Some(0), epoch, refuses: false };
     assert_eq!(assumed(Some(INCARNATION)).frontier(PEER, RowId(1), row), u64::MAX);
-    assert_eq!(assumed(Some(INCARNATION + 1)).frontier(PEER, RowId(1), row), 3, "an earlier one is forgotten");
+    assert_eq!(
+        assumed(Some(INCARNATION + 1)).frontier(PEER, RowId(1), row),
+        3,
+        "a peer should not be assumed to have all of its earlier epoch"
+    );
     assert_eq!(assumed(Some(INCARNATION)).frontier(OTHER, RowId(1), row), 3);
 }
 
@@ -167,7 +171,7 @@ fn jitter_is_a_quarter_either_way() {
     let drawn: std::vec::Vec<u64> = (0..1_000).map(|_| shared.jittered(400)).collect();
     assert!(drawn.iter().all(|ms| (300..=500).contains(ms)));
     assert!(drawn.iter().any(|ms| *ms < 310) && drawn.iter().any(|ms| *ms > 490));
-    assert!((0..100).any(|_| shared.jittered(2) == 3), "both ends are drawn");
+    assert!((0..100).any(|_| shared.jittered(2) == 3), "the upper bound should be inclusive");
 }
 
 #[test]

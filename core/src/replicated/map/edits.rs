@@ -227,7 +227,7 @@ impl<S: Storage> LwwMap<S> {
     fn keep(&mut self, value: Option<impl Content>, owner: u32) -> Result<Stored<Handle<S>>, Refused> {
         let measure = self.measure();
         let kept = value.map_or(Some(Stored::NOTHING), |value| value.keep(&mut self.texts, owner, measure));
-        debug_assert!(kept.is_some(), "space was reserved for the string");
+        debug_assert!(kept.is_some(), "`make_room` must have reserved space for the string");
         kept.ok_or(Refused::Full(self.texts_full()))
     }
 }

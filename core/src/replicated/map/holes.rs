@@ -311,7 +311,7 @@ mod tests {
         }
         assert_eq!((dots(&holes), holes.anchors.len(), holes.overflows), ([1, 2, 3, 4, 5].into(), 2, 3));
         holes.close(dot(3));
-        assert_eq!((dots(&holes), holes.overflows), ([1, 2, 3, 4, 5].into(), 4), "a split keeps both halves");
+        assert_eq!((dots(&holes), holes.overflows), ([1, 2, 3, 4, 5].into(), 4), "a split should keep both halves");
     }
 
     #[test]

@@ -97,7 +97,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Sizes the memory of an empty map for the string limit that it will have at feature level 1.
     pub(crate) fn reserve_texts(&mut self, limits: &Limits) {
-        debug_assert!(self.slots.is_empty(), "the strings of existing slots would be lost");
+        debug_assert!(self.slots.is_empty(), "the map must be empty, or its strings would be lost");
         self.texts = S::Texts::with_limits(limits);
     }
 

@@ -164,7 +164,7 @@ mod tests {
         let line = format!("{{\"body\":{{\"x\":[1,2,3],\"data\":{data},\"data\":[[\"b\",0,1,2]],\"y\":[4,5]}}}}");
         let mut message = Message::new();
         message.decode(line.as_bytes()).unwrap();
-        let Some(Token::Array(array)) = message.get(Key::Data) else { panic!("{data} is a list") };
+        let Some(Token::Array(array)) = message.get(Key::Data) else { panic!("{data} should be an array") };
         let read = all(message.chunks().unwrap());
         assert_eq!(read, all(Chunks::new(array)), "{data}");
         (read, message.tape.kept().len())

@@ -128,7 +128,7 @@ fn row_name(node: &str, epoch: u64) -> String {
 fn text_form(name: RowName<'_>) -> Str<'_> {
     match name {
         RowName::Text(text) => text,
-        RowName::Own(_) | RowName::Rank(..) => panic!("a line names rows by text"),
+        RowName::Own(_) | RowName::Rank(..) => panic!("a JSON message should name rows by string"),
     }
 }
 
@@ -265,7 +265,7 @@ fn chunks<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Read {
                 Item::Skip(dots) => (dots, None),
                 Item::Entry(raw) => {
                     let mut scratch = Scratch::default();
-                    let entry = raw.resolve(&mut scratch).expect("it was written");
+                    let entry = raw.resolve(&mut scratch).expect("an encoded entry decodes");
                     let Some(Value::Int(int)) = entry.args()[0].as_value() else { panic!("{entry:?}") };
                     (1, Some(int))
                 }
@@ -339,11 +339,11 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
         }
         writer.header(&longest.header(), longest.relay());
         let mut list = writer.digest();
-        assert!(list.row(Name::full(&id, INCARNATION_MAX), 1 << 62), "a row");
+        assert!(list.row(Name::full(&id, INCARNATION_MAX), 1 << 62), "a row should fit");
         list.end();
         let mut data = writer.data();
         data.begin(Name::full(&id, INCARNATION_MAX), 1 << 62);
-        assert!(data.entry(0, &entry), "an entry: {entry:?}");
+        assert!(data.entry(0, &entry), "the entry should fit: {entry:?}");
         assert!(data.end());
         writer.finish(&longest.header());
         let len = out.finish().unwrap();
@@ -449,7 +449,7 @@ fn digest_search_restarts_only_if_allowed() {
     let received = decode(&message);
     let mut search = received.lists.search();
     let names = ["a@1", "c@1", "d@1"].map(|name| RowName::Text(Str::literal(name)));
-    assert_eq!(names.map(|name| search.find(name, || panic!("it lies ahead"))), [1, 3, 4]);
+    assert_eq!(names.map(|name| search.find(name, || panic!("the search should not restart"))), [1, 3, 4]);
     let mut find = |name, again| search.find(RowName::Text(Str::literal(name)), || again);
     assert_eq!((find("b@1", false), find("b@1", true)), (0, 2));
     assert_eq!((find("e@1", true), find("a@1", true)), (0, 1));

@@ -146,7 +146,7 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
     /// Writes the rest of the header, and ends the message.
     pub fn finish(self, header: &Header<'_>) {
         F::close(self.out, header, self.has_data);
-        debug_assert!(self.out.written() <= self.size_limit.limit, "a message is as long as it may be at most");
+        debug_assert!(self.out.written() <= self.size_limit.limit, "a message must not exceed the size limit");
     }
 
     /// The bytes available for optional parts.
@@ -270,7 +270,7 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
     /// Starts a chunk: the dots of a row after `from`.
     #[inline]
     pub fn begin(&mut self, name: Name<'n>, from: u64) {
-        debug_assert!(!self.open, "a chunk ends before the next one begins");
+        debug_assert!(!self.open, "the previous chunk must be closed before a new one starts");
         self.chunk = (name, from);
     }
 

@@ -112,10 +112,14 @@ fn duplicate_field_is_reported_only_if_the_type_uses_it() {
         let line = with_body(&format!(r#""type":"{kind}",{twice}"#));
         let message = read(&line);
         assert_eq!(message.duplicate_known_field(), key, "{kind}");
-        assert!(message.has_duplicate(), "{kind}: what stands twice is never predicted");
+        assert!(message.has_duplicate(), "{kind}: the duplicate field should be detected");
     }
     let line = with_body(r#""type":"nonsense","msg_id":1,"msg_id":1"#);
-    assert_eq!(read(&line).duplicate_known_field(), Some(Key::MsgId), "every message has a number");
+    assert_eq!(
+        read(&line).duplicate_known_field(),
+        Some(Key::MsgId),
+        "a duplicate `msg_id` should be reported for any type"
+    );
 }
 
 #[test]
@@ -173,7 +177,7 @@ fn names_are_known_however_they_are_escaped() {
         let name = format!(r#"{{"body":{{"{escaped}":1,"{}":1}}}}"#, key.name());
         let message = read(&name);
         let is_known = message.has_duplicate() || message.is_reply;
-        assert!(is_known, "{} and {escaped} are one name", key.name());
+        assert!(is_known, "{} and {escaped} should be the same key", key.name());
     }
 }
 

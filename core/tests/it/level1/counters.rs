@@ -28,7 +28,7 @@ fn a_reset_removes_all_it_saw_despite_concurrent_additions() {
         assert_eq!(totals(&sim), [Some(added - removed); 3], "{strategy:?}");
         reset(&mut sim, 2);
         sim.fall_silent(60_000);
-        assert_eq!((totals(&sim), sim.used(0)), (vec![None; 3], 0), "{strategy:?}: parts and offsets are freed");
+        assert_eq!((totals(&sim), sim.used(0)), (vec![None; 3], 0), "{strategy:?}: a reset should free all slots");
     }
 }
 

@@ -150,7 +150,7 @@ fn an_expired_write_does_not_uncover_the_previous_value() {
         sim.run_for_ms(10_000);
         sim.put(0, 1, Some(100));
         sim.run_for_ms(10_000);
-        assert_eq!(sim.used(0), 1, "only the key from before the member was found unreachable is kept");
+        assert_eq!(sim.used(0), 1, "only the key written before n2 became unreachable should use a slot");
         sim.restart(2);
         sim.fall_silent(60_000);
         sim.assert_keys([]);
@@ -167,7 +167,7 @@ fn many_keys_expire_in_bounded_steps_without_losing_an_event() {
     let until_us = sim.now_us() + 1_000_000;
     while sim.step(until_us).is_some() {
         let (expired, reported) = (sim.member(0).deletion_stats().expired, 10_001 - sim.node(0).mirror.len());
-        assert!(expired.abs_diff(reported as u64) <= 512, "an overflow would have replaced the mirror");
+        assert!(expired.abs_diff(reported as u64) <= 512, "events should lag expiry by at most 512 keys");
     }
     sim.assert_keys([-1]);
     assert_eq!(sim.used(0), 1);

@@ -50,7 +50,7 @@ fn the_largest_entry_arrives_despite_tiny_messages_and_loss() {
         sim.run_for_ms(1_000);
         sim.partition(&[2]);
         sim.restart(2);
-        assert!(stores(&sim, 2, &longest, &longest), "a peer's entry is recovered from the log");
+        assert!(stores(&sim, 2, &longest, &longest), "a peer's entry should be recovered from the log");
     }
 }
 

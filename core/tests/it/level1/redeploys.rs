@@ -87,7 +87,7 @@ impl Fleet {
         members[0].admit_session(self.now(), &name(&new), new.incarnation()).unwrap();
         members.push(new);
         while members.iter().any(|member| member.digest() != members[0].digest()) {
-            assert!(self.now_ms < started_ms + 600_000, "the members do not converge");
+            assert!(self.now_ms < started_ms + 600_000, "the members should converge within 10 minutes");
             self.step(members, self.now_ms + 1_000);
         }
         self.now_ms - started_ms
@@ -122,7 +122,7 @@ impl Fleet {
 fn measure(replaced: u64) -> Vec<usize> {
     let mut fleet = Fleet::default();
     let mut members = vec![fleet.survivor(replaced + 1)];
-    assert!(members[0].stats().rows > replaced, "each instance leaves a row");
+    assert!(members[0].stats().rows > replaced, "each replaced instance should leave a row");
     let (resident_before_kib, mut join) = (resident_kib(), String::new());
     while members.len() < MEMBERS {
         let (new, bytes, started) = (fleet.start(), fleet.bytes, std::time::Instant::now());
@@ -148,5 +148,8 @@ fn measure(replaced: u64) -> Vec<usize> {
 #[ignore = "slow; the gate runs it"]
 fn messages_do_not_grow_with_replaced_instances() {
     let (few, many) = (measure(100), measure(scale("RUMORMILL_REPLACEMENTS", 1_000)));
-    assert!(many.iter().zip(&few).all(|(many, few)| 10 * many <= 11 * few), "{many:?} against {few:?}");
+    assert!(
+        many.iter().zip(&few).all(|(many, few)| 10 * many <= 11 * few),
+        "messages should grow by at most 10%: {many:?} versus {few:?}"
+    );
 }

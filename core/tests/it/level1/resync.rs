@@ -102,7 +102,7 @@ fn writes_survive_an_old_copy_while_their_holder_is_down() {
         sim.fall_silent(120_000);
         sim.assert_keys(0..21);
         assert_eq!([0, 1, 2].map(|at| sim.member(at).counter("orders")), [Some(1_011); 3]);
-        assert_eq!([0, 1, 2].map(|at| sim.member(at).stats().impostors), [0; 3], "no dot was used twice");
+        assert_eq!([0, 1, 2].map(|at| sim.member(at).stats().impostors), [0; 3], "no dot should be reused");
     }
 }
 

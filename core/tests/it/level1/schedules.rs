@@ -193,7 +193,7 @@ impl Run {
             let member = self.sim.member(at);
             assert_eq!(keys_of(member), self.live);
             assert_eq!(COUNTERS.map(|name| member.counter(name).unwrap_or(0)), self.counters.map(|(_, bits)| bits));
-            assert_eq!(member.stats().impostors, 0, "no dot was used twice");
+            assert_eq!(member.stats().impostors, 0, "no dot should be reused");
         }
     }
 }

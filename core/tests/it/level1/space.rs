@@ -14,8 +14,8 @@ fn ttl_keys_cycle_through_a_small_store_with_a_member_down() {
             let peak = &mut peaks[key as usize / 3_000];
             *peak = sim.used(0).max(*peak);
         }
-        assert!(peaks[1] <= peaks[0] + 10, "{strategy:?}: the slots in use grow: {peaks:?}");
-        assert_eq!(sim.member(0).deletion_stats().evicted, 0, "{strategy:?}: the check-in frees them in time");
+        assert!(peaks[1] <= peaks[0] + 10, "{strategy:?}: slot usage should not grow: {peaks:?}");
+        assert_eq!(sim.member(0).deletion_stats().evicted, 0, "{strategy:?}: slots should be freed without eviction");
     }
 }
 
@@ -49,7 +49,7 @@ fn dead_entries_give_way_to_a_long_string() {
         sim.execute(0, Operation::Delete { key }).unwrap();
         sim.run_for_ms(5);
     }
-    assert!(sim.member(0).store().map.tombstones() < 1_000, "the strings ran out before the slots");
+    assert!(sim.member(0).store().map.tombstones() < 1_000, "string space should run out before the slots");
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn tombstones_are_purged_under_constant_writes() {
             sim.run_for_ms(5);
             assert!(sim.used(0) < 1_000, "{strategy:?}: {}", sim.summary());
         }
-        assert_eq!(sim.member(0).deletion_stats().removed_by_resync, 0, "no purge was premature");
+        assert_eq!(sim.member(0).deletion_stats().removed_by_resync, 0, "no purge should be premature");
     }
 }
 

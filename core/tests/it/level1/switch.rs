@@ -31,7 +31,7 @@ fn the_last_member_triggers_the_switch_and_data_is_kept() {
         sim.wait_for_switch();
         sim.assert_keys([0, 2, 3]);
         sim.run_for_ms(30_000);
-        assert!(!sim.has(0, 3), "a key keeps the deadline that its node was counting");
+        assert!(!sim.has(0, 3), "a key should keep its deadline across the switch");
         sim.fall_silent(60_000);
         sim.assert_keys([0, 2]);
         assert_eq!(sim.member(0).counter("hits"), Some(5));
@@ -74,7 +74,7 @@ fn a_member_that_is_down_blocks_the_switch_until_it_is_removed() {
     assert_eq!(levels(&sim), [2; 2]);
     sim.restart(2);
     sim.run_for_ms(10_000);
-    assert_eq!(sim.member(0).members().count(), 2, "a node that cannot switch is not readmitted");
+    assert_eq!(sim.member(0).members().count(), 2, "a node that cannot switch should not be readmitted");
 }
 
 #[test]

@@ -27,8 +27,8 @@ fn a_transfer_is_paced_by_round_trips_instead_of_timers() {
     for strategy in Strategy::ALL {
         let [slow_ms, fast_ms] = [false, true].map(|is_fast| {
             let mut sim = behind(strategy, 10_000, 4_000, is_fast, links);
-            sim.run_until_true(60_000, "it starts", |sim| !sim.member(1).store().map.is_empty());
-            sim.run_until_true(60_000, "it ends", |sim| sim.member(1).store().map.len() == 10_000)
+            sim.run_until_true(60_000, "the transfer starts", |sim| !sim.member(1).store().map.is_empty());
+            sim.run_until_true(60_000, "the transfer ends", |sim| sim.member(1).store().map.len() == 10_000)
         });
         assert!(fast_ms <= 50 && slow_ms >= 1_000, "{strategy:?}: {fast_ms} ms, and {slow_ms} ms with pauses");
     }

@@ -93,7 +93,7 @@ fn command(transaction: &mut Transaction<'_, Heap>, line: &str) -> String {
             "ok".into()
         }
         "rename" => transaction.rename(&key, &self::key(words[2])).to_string(),
-        other => panic!("no command {other}"),
+        other => panic!("unknown command {other}"),
     }
 }
 

@@ -83,11 +83,11 @@ fn a_full_message_with_a_gap_advances_a_scheduled_request() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
     let shown = Observed { behind: true, ..next(&bench, 4) };
-    assert!(bench.receive(shown).is_empty(), "the entries may still come");
+    assert!(bench.receive(shown).is_empty(), "the request should wait: the entries may still arrive");
     let full = Observed { full: true, behind: true, ..next(&bench, 4) };
     assert_eq!(asking(&bench.receive(full), Want::Gap).len(), 1);
     let again = Observed { full: true, behind: true, ..next(&bench, 4) };
-    assert!(bench.receive(again).is_empty(), "the answer may be in flight");
+    assert!(bench.receive(again).is_empty(), "no second request should be sent while the reply may be in flight");
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn an_idle_node_answers_a_differing_peer_with_a_delta() {
     let question = |bench: &Bench<_>| Observed { want: Want::Reply, ..next(bench, 4) };
     let busy = question(&bench);
     bench.write();
-    assert!(!to(&bench.receive(busy), 4)[0].full, "data goes its usual way");
+    assert!(!to(&bench.receive(busy), 4)[0].full, "a busy node should not reply with a full delta");
     bench.run(A + 1);
     let quiet = question(&bench);
     assert!(to(&bench.receive(quiet), 4)[0].full);
@@ -184,7 +184,7 @@ fn a_change_that_comes_with_a_new_incarnation_counts_as_traffic() {
     bench.policy.view_changed(&mut bench.shared, NodeIndex(4), bench.now);
     bench.change(4, Some(4), Lane::Push);
     let question = Observed { want: Want::Reply, ..next(&bench, 3) };
-    assert!(!to(&bench.receive(question), 3)[0].full, "data goes its usual way");
+    assert!(!to(&bench.receive(question), 3)[0].full, "a busy node should not reply with a full delta");
 }
 
 #[test]

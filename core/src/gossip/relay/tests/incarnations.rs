@@ -61,7 +61,7 @@ fn a_newer_incarnation_of_a_peer_is_sent_everything_again() {
     let again = bench.run(T);
     assert!(again[0].to == 1 && again[0].data);
     let control = again[0].control.unwrap();
-    assert_eq!((control.echoed, control.ord), (None, 2), "ordinals go on, echoes do not");
+    assert_eq!((control.echoed, control.ord), (None, 2), "the echo should be reset, but not the ordinal");
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn an_unsent_view_triggers_a_message() {
     bench.policy.view_changed(&mut bench.shared, NodeIndex(2), bench.now);
     let written = bench.run(T);
     assert_eq!(receivers(&written), [1, 2]);
-    assert!(!to(&written, 1)[0].data, "the peer is missing nothing else");
+    assert!(!to(&written, 1)[0].data, "n1 should not be sent the data again");
 }
 
 #[test]

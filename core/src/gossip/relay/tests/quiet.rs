@@ -44,7 +44,7 @@ fn a_change_clears_stable() {
     assert!(bench.policy.quiet.stable);
     bench.write();
     assert!(!bench.run(0)[0].control.unwrap().stable);
-    assert!(!settle(&mut bench, &[1, 2]).is_empty(), "and it is said again");
+    assert!(!settle(&mut bench, &[1, 2]).is_empty(), "the root should announce stability again");
 }
 
 #[test]
@@ -170,11 +170,11 @@ fn a_change_resets_the_backoff_of_random_digests() {
     let soon = run_with(&mut bench, &[2, 3], 1_900);
     assert!(soon.iter().any(is_random));
     let next = run_with(&mut bench, &[2, 3], 3_000);
-    assert!(next.iter().any(is_random), "the backoff is reset");
+    assert!(next.iter().any(is_random), "the change should reset the backoff");
     let last = next.iter().rfind(|message| is_random(message)).unwrap().to;
     let question = Observed { want: Want::Reply, equal: true, ..self::next(&bench, last) };
     bench.run(200);
-    assert!(!to(&bench.receive(question), last)[0].control.unwrap().random, "what follows is no random digest");
+    assert!(!to(&bench.receive(question), last)[0].control.unwrap().random, "the reply should not be marked random");
 }
 
 #[test]

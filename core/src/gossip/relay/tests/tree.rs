@@ -175,7 +175,7 @@ fn the_echo_of_any_recent_uplink_yields_an_rtt_sample() {
             control.echoed = Some(Ack { ord: echoed, held_ms: 0 });
         });
         bench.receive(down);
-        assert_eq!(bench.policy.path(NodeIndex(0)).is_measured(), echoed <= sent, "{echoed} of {sent}");
+        assert_eq!(bench.policy.path(NodeIndex(0)).is_measured(), echoed <= sent, "echoed {echoed}, sent {sent}");
     }
 }
 
@@ -277,7 +277,7 @@ fn a_peer_with_another_strategy_cannot_be_the_relay() {
     assert_eq!(bench.policy.relay, NodeIndex(1));
     let again = next(&bench, 0);
     bench.receive(again);
-    assert_eq!(bench.policy.relay, NodeIndex(0), "it has the strategy after all");
+    assert_eq!(bench.policy.relay, NodeIndex(0), "the relay should be n0 again once n0 uses this strategy");
 }
 
 #[test]
@@ -289,7 +289,7 @@ fn a_peer_that_refuses_entries_cannot_be_the_relay() {
         assert_eq!(bench.policy.relay, NodeIndex(relay), "{off:?}");
         let fit = next(&bench, 0);
         bench.receive(fit);
-        assert_eq!(bench.policy.relay, NodeIndex(0), "it can again");
+        assert_eq!(bench.policy.relay, NodeIndex(0), "the relay should be n0 once n0 stops refusing entries");
     }
 }
 
@@ -315,7 +315,7 @@ fn a_root_rotates_the_relay_role_after_many_flushes() {
     bench.write();
     let control = bench.run(T)[0].control.unwrap();
     assert_eq!((control.turn, control.relay, bench.policy.relay), (1, Some(NodeIndex(1)), NodeIndex(1)));
-    assert!(!bench.policy.is_target(NodeIndex(2)), "the others are children of the next relay");
+    assert!(!bench.policy.is_target(NodeIndex(2)), "n2 should now be a child of the next relay");
 }
 
 #[test]
@@ -343,7 +343,7 @@ fn a_message_from_before_the_rotation_creates_no_child() {
     assert!(!bench.policy.is_target(NodeIndex(2)));
     let child = next_with(&bench, 2, |control| control.turn = turn);
     bench.receive(child);
-    assert!(bench.policy.is_target(NodeIndex(2)), "it cannot hear the next relay");
+    assert!(bench.policy.is_target(NodeIndex(2)), "n2 should be a child if it names this relay in the current turn");
 }
 
 #[test]
@@ -382,7 +382,7 @@ fn a_rotation_is_adopted_from_the_message_that_announces_it() {
     assert_eq!(bench.policy.relay, NodeIndex(1));
     let late = next(&bench, 0);
     bench.receive(late);
-    assert_eq!(bench.policy.relay, NodeIndex(1), "an older turn changes nothing");
+    assert_eq!(bench.policy.relay, NodeIndex(1), "a message from an older turn should not change the relay");
 }
 
 #[test]
@@ -433,7 +433,7 @@ fn the_next_root_continues_the_flush_schedule() {
     assert!(bench.policy.is_root());
     bench.run(10);
     bench.write();
-    assert_eq!(times(&bench.run(T)), [T - 100; 2], "half a round trip ago it left");
+    assert_eq!(times(&bench.run(T)), [T - 100; 2], "the schedule should start half an RTT before receipt");
 }
 
 #[test]
@@ -483,7 +483,7 @@ fn rounds_are_flushes_and_uplinks() {
     assert_eq!(other.policy.rounds, 1);
     other.write();
     other.policy.round_now(&mut other.shared, &other.rows, other.now);
-    assert_eq!(other.policy.rounds, 3, "an uplink, and a flush to nobody");
+    assert_eq!(other.policy.rounds, 3, "the uplink and the empty flush should each count as a round");
 }
 
 #[test]
@@ -536,7 +536,7 @@ fn a_change_missing_only_on_the_relay_does_not_wait_for_the_flush() {
     bench.write();
     assert_eq!(receivers(&bench.run(10)), [3]);
     bench.write();
-    assert!(bench.run(10).is_empty(), "a flush is to come");
+    assert!(bench.run(10).is_empty(), "the second write should wait for the next flush");
     bench.write();
     assert_eq!(times(&to(&bench.run(T - 30), 0)), [20]);
 }

@@ -9,7 +9,7 @@ fn a_peer_that_does_not_acknowledge_is_asked_before_it_is_suspected() {
         bench.write();
         let questions = asking(&bench.run(A + RTO), Want::Reply);
         assert_eq!(times(&questions), if asked { std::vec![A + RTO] } else { Vec::new() });
-        assert!(questions.iter().all(|question| question.data), "what may be lost goes with the question");
+        assert!(questions.iter().all(|question| question.data), "the probe should resend unacknowledged data");
         assert_eq!(is_suspected(&bench, 1), !asked, "{off:?}");
         bench.run(RTO);
         assert!(is_suspected(&bench, 1));
@@ -82,7 +82,7 @@ fn a_new_incarnation_reported_by_others_does_not_clear_suspicion() {
     bench.shared.learn_incarnation(NodeIndex(1), INCARNATION + 1);
     bench.policy.view_changed(&mut bench.shared, NodeIndex(1), bench.now);
     let suspected = [1, 2].map(|peer| is_suspected(&bench, peer));
-    assert_eq!((suspected, bench.policy.watch.suspects), ([true; 2], 2), "nobody has heard it");
+    assert_eq!((suspected, bench.policy.watch.suspects), ([true; 2], 2), "both peers should remain suspected");
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn a_relay_change_assumes_nothing_about_suspects() {
     assert!(bench.policy.is_root() && is_suspected(&bench, 0));
     let assumed = bench.policy.assumed_of(&bench.shared, NodeIndex(0));
     let frontier = assumed.frontier(NodeIndex(0), RowId(3), bench.rows.get(RowId(3)));
-    assert_eq!(frontier, 0, "what n1 held it sent to those that it did not suspect");
+    assert_eq!(frontier, 0, "suspected n0 should not be assumed to have received n1's entries");
 }
 
 #[test]
@@ -178,7 +178,10 @@ fn a_root_probes_suspects_in_turn_with_backoff() {
             bench.run(100_000);
             let late = pauses(&asking(&bench.run(300_000), Want::Reply));
             assert!(late.iter().all(|pause| (22_500..=37_500).contains(pause)), "{late:?}");
-            assert!(late.windows(2).any(|pair| pair[0].abs_diff(pair[1]) > 500), "no two roots stay in step: {late:?}");
+            assert!(
+                late.windows(2).any(|pair| pair[0].abs_diff(pair[1]) > 500),
+                "the probe intervals should be jittered: {late:?}"
+            );
         }
     }
 }
@@ -225,9 +228,9 @@ fn a_node_that_suspects_a_needed_peer_sends_random_digests() {
         if digests {
             let first = random[0].at_ms - (A + 2 * RTO);
             assert!((1_125..=1_885).contains(&first), "{first}");
-            assert!(random.iter().all(|message| message.to != 1), "not to the suspect");
+            assert!(random.iter().all(|message| message.to != 1), "no random digest should go to the suspect");
             let pauses = pauses(&random);
-            assert!(pauses.windows(2).all(|pair| pair[1] * 10 > pair[0] * 8), "they grow: {pauses:?}");
+            assert!(pauses.windows(2).all(|pair| pair[1] * 10 > pair[0] * 8), "pauses should grow: {pauses:?}");
         }
     }
 }

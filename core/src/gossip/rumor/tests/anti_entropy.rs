@@ -123,7 +123,7 @@ fn only_the_source_is_polled_during_a_bulk_transfer() {
         assert!(asked.len() > 2 && (asked.len() < 8 || !alone), "{asked:?}");
         assert_eq!(asked.iter().all(|question| question.to == 3), alone, "{off:?}: {asked:?}");
         let later = questions(bench.run(10_000));
-        assert!(later.iter().any(|question| question.to != 3), "not for ever");
+        assert!(later.iter().any(|question| question.to != 3), "other peers should eventually be polled");
     }
 }
 

@@ -38,7 +38,7 @@ impl<S: Storage> LwwMap<S> {
         let (hash, row, is_tombstone) = (self.secret_hash(key), slot.row(), slot.is_tombstone());
         self.index.remove(hash, from, |_| 0);
         let is_indexed = self.index.insert(hash, to, |_| 0);
-        debug_assert!(is_indexed, "the removal has made space");
+        debug_assert!(is_indexed, "the index must have space after the removal");
         if let Some(reserved) = self.reserved.as_deref_mut().filter(|_| !is_tombstone) {
             reserved.names.move_slot(key, from, to);
         }

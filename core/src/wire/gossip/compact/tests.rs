@@ -50,7 +50,7 @@ fn incarnations_in_the_view_are_omitted() {
     let rows = [(name(0, 70, true), 9), (name(62, 71, false), 10), (Name::full("gone", 5), 11)];
     let entries = [(name(0, 70, true), Entry::bare(Arg::Int(-42)))];
     let message = ranked(1_000, (&header, relay), &rows, &entries);
-    let (_, mut read) = Compact::decode(&message).expect("it was written");
+    let (_, mut read) = Compact::decode(&message).expect("an encoded message decodes");
     assert_ne!(read.header, header, "the message should omit the incarnations");
     assert_eq!(read.relay, relay);
     read.header.name_incarnations(70, 80);
@@ -60,7 +60,7 @@ fn incarnations_in_the_view_are_omitted() {
     assert_eq!(rows, [(RowName::Rank(0, None), 9), (RowName::Rank(62, Some(71)), 10), (departed, 11)]);
     let mut search = read.lists.search();
     assert_eq!((search.find(departed, || false), search.find(RowName::Rank(0, None), || true)), (11, 9));
-    let mut data = read.lists.data().expect("it has an entry");
+    let mut data = read.lists.data().expect("the message has an entry");
     assert_eq!(data.chunk(), Some((RowName::Rank(0, None), 0)));
     assert!(
         matches!(data.item(), Some(crate::wire::Item::Int(-42))) && data.item().is_none() && data.chunk().is_none()
@@ -68,7 +68,7 @@ fn incarnations_in_the_view_are_omitted() {
     // An epoch that differs from the sender's incarnation is encoded explicitly.
     let header = Header { gc_round: Some(GcRound { round: 3, epoch: 69, reached: Holders::Sender }), ..header };
     let message = ranked(1_000, (&header, None), &[], &[]);
-    let (_, mut read) = Compact::decode(&message).expect("it was written");
+    let (_, mut read) = Compact::decode(&message).expect("an encoded message decodes");
     read.header.name_incarnations(70, 80);
     assert_eq!(read.header, header);
 }
@@ -118,15 +118,15 @@ fn minimum_size_fits_the_longest_header_a_row_and_any_entry() {
         let min = Compact::min_bytes(&limits, true);
         let message = ranked(min, (&header, relay), &[(name, 1 << 62)], &[(name, entry)]);
         assert!(message.len() <= min, "{} > {min}", message.len());
-        let (_, read) = Compact::decode(&message).expect("it was written");
+        let (_, read) = Compact::decode(&message).expect("an encoded message decodes");
         assert_eq!(
             (read.header.holders, read.header.gc_round, read.header.floor_us),
             (Holders::Sender, None, 0),
-            "does not fit"
+            "optional header fields that do not fit should be omitted"
         );
     }
     let all = ranked(4_000, (&header, relay), &[], &[]);
-    let (_, read) = Compact::decode(&all).expect("it was written");
+    let (_, read) = Compact::decode(&all).expect("an encoded message decodes");
     assert_eq!(
         (read.header.holders, read.header.gc_round, read.header.floor_us),
         (header.holders, header.gc_round, u64::MAX)
@@ -160,11 +160,11 @@ fn unknown_entry_is_skipped_by_length() {
         &[(name(0, 0, true), Entry::two(Tag(b'?'), [Arg::Int(1), Arg::Int(2)])), (name(1, 0, true), known)],
     );
     // Change the entry's second argument to an unknown type.
-    let at = message.windows(3).position(|bytes| bytes == [b'?', 8, 16]).expect("tag and arguments");
+    let at = message.windows(3).position(|bytes| bytes == [b'?', 8, 16]).expect("the entry is in the message");
     let mut later = message;
     later[at + 2] = 3;
-    let (_, read) = Compact::decode(&later).expect("its length is right");
-    let mut data = read.lists.data().expect("it has entries");
+    let (_, read) = Compact::decode(&later).expect("an unknown argument type does not break decoding");
+    let mut data = read.lists.data().expect("the message has entries");
     let mut items = Vec::new();
     while data.chunk().is_some() {
         while let Some(item) = data.item() {

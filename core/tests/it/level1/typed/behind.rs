@@ -57,7 +57,7 @@ fn a_returning_node_is_ready_only_with_its_evicted_sessions() {
         sim.restart(last);
         sim.run_until_true(30_000, "the node is ready", |sim| (0..last).any(|peer| sim.is_ready(last, peer)));
         assert_eq!(sessions(&sim, last), USERS, "{strategy:?}: {}", sim.summary());
-        assert!(sim.member(last).deletion_stats().restored > 0, "the store was not full");
+        assert!(sim.member(last).deletion_stats().restored > 0, "evicted entries should have been restored");
         sim.run_for_ms(60_000);
         assert!((0..nodes).all(|at| (sessions(&sim, at), holes(&sim, at)) == (USERS, 0)), "{}", sim.summary());
     }
@@ -166,7 +166,7 @@ fn partitioned_updates_survive_the_local_expiry_of_their_key() {
         sim.run_for_ms(10_000);
         fill(&mut sim, 3, 180, "set PAGE x 2000");
         sim.run_for_ms(10_000);
-        assert!(holes(&sim, 3) > 0, "the store was not full: {}", sim.summary());
+        assert!(holes(&sim, 3) > 0, "the full store should have left holes on n3: {}", sim.summary());
         sim.heal();
         sim.run_for_ms(20_000);
         sim.assert_shown("h", "{f=new,g=new} expires", "");
@@ -331,7 +331,7 @@ fn a_node_that_restarts_into_a_busy_cache_refuses_no_entry() {
     sim.crash(2);
     (0..LIVE).for_each(|_| write(&mut sim));
     sim.restart(2);
-    sim.run_until_true(10_000, "it catches up", |sim| {
+    sim.run_until_true(10_000, "the node catches up", |sim| {
         write(sim);
         sim.is_ready(2, 0)
     });

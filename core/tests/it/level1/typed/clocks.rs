@@ -87,7 +87,7 @@ fn two_peers_measure_the_downtime_of_a_node_whose_clock_has_gone_back() {
         sim.run_for_ms(50_000);
         sim.restart(2);
         sim.run_for_ms(45_000);
-        assert_eq!(sim.show(2, "s"), "x expires", "one wrong peer does not shorten a TTL");
+        assert_eq!(sim.show(2, "s"), "x expires", "one peer's skewed clock should not shorten a TTL");
         sim.run_for_ms(1_100);
         assert_eq!(sim.show(2, "s"), if is_peer_down { "x expires" } else { "-" });
     }

@@ -46,7 +46,7 @@ fn a_large_set_vanishes_immediately_and_is_freed_in_bounded_steps() {
         let (end_us, mut used) = (sim.now_us() + 1_000_000, sim.used(0));
         while sim.step(end_us).is_some() {
             let before = std::mem::replace(&mut used, sim.used(0));
-            assert!(before <= used + 1_100, "{ending}: from {before} to {used}");
+            assert!(before <= used + 1_100, "{ending}: one step should free at most 1,100 slots: {before} to {used}");
             assert!(live_entries(&sim) > 5_000 || live_entries(&sim) == 1 && sim.show(0, "big") == "-");
         }
         assert_eq!(sim.used(0), 1, "{ending}");

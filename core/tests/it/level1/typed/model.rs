@@ -167,8 +167,8 @@ fn command(tx: &mut Transaction<'_, Heap>, model: &mut Model, [what, at, x, y]: 
     let many = (0..if y >= 200 { 30 + y % 2 * 4 } else { 0 }).map(|number| vec![b'm', number]);
     let names: Vec<Vec<u8>> = many.chain([pick(&NAMES, y).0.into()]).collect();
     let (name, half) = (pick(&NAMES, y).0, f64::from(x % 16) / 2.0 - 4.0);
-    let decimal = Decimal::parse(half.to_string().as_bytes()).expect("a number");
-    let number = |sum: Decimal| sum.to_string().parse::<f64>().expect("a number");
+    let decimal = Decimal::parse(half.to_string().as_bytes()).expect("the decimal parses");
+    let number = |sum: Decimal| sum.to_string().parse::<f64>().expect("the decimal parses");
     match if history.1 && what >= 80 { 16 + what % 10 } else { what % 16 } {
         16 => assert_eq!(
             tx.increment_decimal(&key, decimal).ok().map(number),
@@ -246,7 +246,10 @@ fn compare(view: View<'_, Heap>, model: &Model) {
         );
         let Some((found, expected)) = found.zip(expected) else { continue };
         let [actual_ms, expected_ms] = [found.deadline_ms(), expected.deadline_ms].map(|ms| ms.unwrap_or(0));
-        assert!(actual_ms.abs_diff(expected_ms) < MARGIN_MS / 2, "{key:?} expires at {actual_ms}: {expected:?}");
+        assert!(
+            actual_ms.abs_diff(expected_ms) < MARGIN_MS / 2,
+            "{key:?} expires at {actual_ms}, expected {expected:?}"
+        );
         let members = expected.fields();
         let string = (expected.kind == Kind::String).then_some(expected.string);
         assert_eq!(found.string_len(), string.as_ref().map_or(0, Vec::len), "{key:?}");
@@ -270,7 +273,7 @@ fn compare_rankings(tx: &mut Transaction<'_, Heap>, model: &Model) {
         let mut expected: Vec<_> = value.members.iter().map(|(name, field)| (score(field), name.clone())).collect();
         expected.sort_by(|one, other| one.0.total_cmp(&other.0));
         let mut ranked = Vec::new();
-        let ranking = tx.ranking(&key(at), value.kind).expect("the key has this type");
+        let ranking = tx.ranking(&key(at), value.kind).expect("the key has the same type as in the model");
         ranking.for_each(0..usize::MAX, |name, score| ranked.push((score, name.to_vec())));
         assert_eq!((tx.count_members(&key(at), value.kind), ranked), (Ok(expected.len()), expected));
     }

@@ -129,7 +129,7 @@ fn random_commands_get_the_replies_of_a_plain_map() {
         sim.run_for_ms(100);
         let before = sim.snapshot(0);
         sim.restart(0);
-        assert!(seed % 4 == 0 || sim.snapshot(0) == before, "seed {seed}: {before:?} after a restart");
+        assert!(seed % 4 == 0 || sim.snapshot(0) == before, "seed {seed}: a restart should preserve {before:?}");
         sim.send(0, "del 0:a; del 0:b; del 1:a");
         sim.run_for_ms(100);
         assert_eq!(sim.used(0), 0, "seed {seed}");

@@ -63,10 +63,13 @@ impl Clients {
         // Unlike `show`, a transaction reads at the current time, as the increment below does.
         let shown = self.run.sim.send(at, "get limit");
         let bits: u64 = shown.strip_suffix(" expires").map_or(0, |total| total.parse().unwrap());
-        assert_eq!(bits == 0, shown == "-", "a window always has a deadline");
+        assert_eq!(bits == 0, shown == "-", "a rate-limit window should always have a deadline");
         let counted = self.hits_us.iter().enumerate().filter(|(bit, _)| bits >> bit & 1 == 1);
         let age_ms = counted.map(|(_, hit_us)| (now_us - hit_us) / 1_000).max().unwrap_or(0);
-        assert!(age_ms <= WINDOW_MS + LATENESS_MS || !self.run.is_punctual, "a hit counts after {age_ms} ms");
+        assert!(
+            age_ms <= WINDOW_MS + LATENESS_MS || !self.run.is_punctual,
+            "a hit should have expired, but still counts after {age_ms} ms"
+        );
         if self.hits_us.len() < 62 {
             let expire = if bits == 0 { format!("& expire limit {WINDOW_MS}") } else { String::new() };
             self.send(at, &format!("incr limit {} {expire}", 1_u64 << self.hits_us.len()));
@@ -132,7 +135,7 @@ impl Clients {
         snapshot.keys().for_each(|name| drop(self.send(0, &format!("del {name}"))));
         self.run.converge();
         let sim = &self.run.sim;
-        assert!((0..sim.len()).all(|at| sim.used(at) == 0), "space has leaked: {}", sim.summary());
+        assert!((0..sim.len()).all(|at| sim.used(at) == 0), "all slots should be freed: {}", sim.summary());
     }
 }
 

@@ -68,7 +68,7 @@ fn the_index_follows_local_remote_staged_and_aborted_writes() {
         sim.run_for_ms(40_000);
         (0..3).for_each(|at| _ = sim.check_ranking(at, "", false));
         sim.assert_shown("z", &sim.show(0, "z"), "");
-        assert!(largest > 40, "the set has not needed an index");
+        assert!(largest > 40, "the set should grow large enough to need an index");
     }
 }
 
@@ -110,7 +110,10 @@ fn every_node_indexes_a_large_sorted_set_before_its_first_read() {
     for at in 0..3 {
         let before = sim.index_bytes(at);
         assert_eq!(sim.check_ranking(at, "", false), MEMBERS);
-        assert!(before > 40 * MEMBERS && sim.index_bytes(at) == before, "n{at} used {before} bytes");
+        assert!(
+            before > 40 * MEMBERS && sim.index_bytes(at) == before,
+            "n{at} should have its index before the first read, but used {before} bytes"
+        );
     }
 }
 

@@ -90,7 +90,7 @@ impl<T: Texts> Editor<'_, T> {
             self.texts.release_bytes(handle);
         }
         *place = self.texts.append_bytes(&[contents, &[0; STEP_MAX][..wanted - contents.len()]], page);
-        debug_assert!(place.is_some(), "space was reserved for the page");
+        debug_assert!(place.is_some(), "space for the page must have been reserved");
     }
 
     fn release(&mut self, page: u32) {
@@ -173,7 +173,7 @@ impl<T: Texts> Editor<'_, T> {
         let Packed { index, empty, unlisted, .. } = self.packed;
         if adds {
             let is_listed = index.insert(hash, generation, |_| 0);
-            debug_assert!(is_listed, "each generation counts against the limit for keys");
+            debug_assert!(is_listed, "the index must have space: each generation counts against the key limit");
             *unlisted += usize::from(listing != Listing::ByKey);
             empty.extend((listing == Listing::Empty).then_some((key_hash, generation)));
         } else {

@@ -117,7 +117,7 @@ impl<'a, T: Texts> Reader<'a, T> {
     #[inline(always)]
     pub(crate) fn record_at(self, at: u32, offset: u32, id: GenerationId) -> Option<Record<'a>> {
         let frame = frames(self.texts.bytes(self.packed.handle(page_of(at))?), offset as usize).next()?;
-        debug_assert_eq!(frame.tag(), at & TAG_MASK, "the cursor is current");
+        debug_assert_eq!(frame.tag(), at & TAG_MASK, "the cursor must not be stale");
         Some(frame.decode(page_of(at), id))
     }
 

@@ -52,7 +52,7 @@ fn sent(replica @ Replica { store, causality, .. }: &Replica<Heap>) -> Vec<(u32,
             walked.push((row.0, seq, format!("{entry:?}")));
         }
     }
-    assert_eq!(walked, all, "messages have the same entries as the text API");
+    assert_eq!(walked, all, "`entries` should return the same entries as `seek` and `next`");
     assert!(all.is_sorted_by_key(|(row, seq, _)| (*row, *seq)));
     all.sort();
     all
