@@ -8,12 +8,12 @@ use rumormill_core::storage::Tiny;
 use rumormill_core::{Change, Config, Event, Instant, Member, Now, Transmit, Value};
 
 const IDS: [&str; 3] = ["ann", "bob", "cat"];
-/// The largest message, in bytes. It fits into a datagram that no network cuts.
+/// The largest message, in bytes. It fits into a datagram that is not fragmented.
 const MESSAGE_BYTES: usize = 1_200;
 
 fn main() {
-    let sockets = IDS.map(|_| UdpSocket::bind("127.0.0.1:0").expect("a free port"));
-    let addresses = sockets.each_ref().map(|socket| socket.local_addr().expect("a bound socket"));
+    let sockets = IDS.map(|_| UdpSocket::bind("127.0.0.1:0").expect("a local port is free"));
+    let addresses = sockets.each_ref().map(|socket| socket.local_addr().expect("the socket is bound"));
     std::thread::scope(|threads| {
         for (id, socket) in IDS.into_iter().zip(&sockets) {
             threads.spawn(move || serve(id, socket, &addresses).unwrap_or_else(|why| panic!("{id}: {why}")));

@@ -290,7 +290,7 @@ mod tests {
         let asked: Vec<_> = rules.filter(|word| word.starts_with("rumormill_")).collect();
         assert!(asked.len() > 5);
         for metric in asked {
-            assert!(text.contains(&format!("\n{metric}")), "a rule asks for {metric}");
+            assert!(text.contains(&format!("\n{metric}")), "{metric} is used by an alert rule and should be exported");
         }
     }
 }

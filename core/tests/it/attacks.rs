@@ -40,7 +40,7 @@ fn each_documented_attack_has_a_test() {
     assert!(rows.len() >= 18, "{} rows", rows.len());
     for row in rows {
         let last = row.trim_end_matches(" |").rsplit(" | ").next().unwrap();
-        let name = last.split('`').nth(1).unwrap_or_else(|| panic!("no test: {row}"));
+        let name = last.split('`').nth(1).unwrap_or_else(|| panic!("the row should name a test: {row}"));
         assert!(sources.contains(&format!("fn {name}()")), "no such test: {name}");
     }
 }
@@ -135,7 +135,7 @@ fn an_impossible_incarnation_is_rejected() {
 fn the_maximum_incarnation_exhausts_a_clockless_devices_name() {
     let mut one = joined(100, Strategy::Rumor);
     one.receive("n2", &format!(r#""inc":1,"lives":{{"n0":{INCARNATION_MAX}}}"#));
-    assert!(one.node().is_name_used_up(), "the driver stops the node and reports why");
+    assert!(one.node().is_name_used_up(), "the node should report that its name is exhausted");
     assert_eq!(one.incarnation(), 100);
 }
 
@@ -297,7 +297,7 @@ fn a_false_convergence_claim_lasts_until_the_next_change() {
         sim.run_for_ms(50);
         let (sum, name) = (hex_sum(&sim, 0), hex_view(&sim, 0));
         forge(&mut sim, 2, 0, &format!(r#""inc":1000002,"sum":"{sum}","agree":"{name}:all","msg_id":99999"#));
-        assert!(sim.node(0).is_settled(), "{strategy:?}: the node has no reason to doubt the claim");
+        assert!(sim.node(0).is_settled(), "{strategy:?}: the node should believe the false claim");
         sim.run_for_ms(60_000);
         // Even then n1 gets the value only if another node sends it. Authentication does not help against a lying
         // member.
@@ -398,7 +398,7 @@ fn impossible_timestamps_are_deferred_without_blocking_others() {
     let ahead = WALL_US + CENTURIES_US;
     one.receive("n2", &format!(r#""inc":1,"digest":{{"n2@1":2}},"data":[["n2@1",0,["w","k","late",{ahead}],7]]"#));
     assert_eq!(one.node().stats().refused_clock_ahead, 1);
-    assert_eq!(one.frontier("n2", 1), 0, "the change is offered again");
+    assert_eq!(one.frontier("n2", 1), 0, "the deferred change should not advance the frontier");
     assert_eq!(one.ask(r#""type":"kv_read","key":"k""#)["code"], 20);
     // Values in the same row, other rows and this node's own writes still work, with current timestamps.
     one.receive("n1", &format!(r#""inc":1,"digest":{{"n1@1":1}},"data":[["n1@1",0,["w","k","now",{WALL_US}]]]"#));
@@ -418,7 +418,7 @@ fn a_forged_floor_deletes_no_writes_of_a_live_process() {
         one.receive(peer, &format!(r#""inc":1,"sum":"{NOTHING}","agree":"{view}","cut":"0"{more}"#));
     };
     receive(&mut one, "n2", &format!(r#","floor":{}"#, WALL_US + 3_600_000_000));
-    assert_eq!(one.node().replica().watermark().stamp_us, 0, "too far ahead");
+    assert_eq!(one.node().replica().watermark().stamp_us, 0, "a floor too far ahead should be ignored");
     let floor = WALL_US + 30_000_000;
     receive(&mut one, "n2", &format!(r#","floor":{floor}"#));
     assert_eq!(one.node().replica().watermark().stamp_us, floor);
@@ -435,7 +435,7 @@ fn the_maximum_timestamp_stops_a_clockless_devices_writes() {
         &format!(r#""inc":1,"digest":{{"n2@1":1}},"data":[["n2@1",0,["w","k","end",{}]]]"#, i64::MAX - 1),
     );
     let reply = one.ask(r#""type":"write","key":"k","value":1"#);
-    assert_eq!(reply["type"], "error", "{reply}: a write that no peer would accept is not acknowledged");
+    assert_eq!(reply["type"], "error", "{reply}: a write that no peer would accept should fail");
     // The set and the counter still work.
     assert_eq!(one.ask(r#""type":"broadcast","message":1"#)["type"], "broadcast_ok");
 }
@@ -449,7 +449,7 @@ fn listed_incarnations_of_strangers_add_no_members() {
         let strangers: Vec<String> = (10..5_000).map(|id| format!(r#""n{id}":{id}"#)).collect();
         one.receive("n2", &format!(r#""inc":1,"lives":{{{}}}"#, strangers.join(",")));
         assert_eq!(one.node().stats().refused_rows, 4_990, "{strategy:?}");
-        assert_ne!(one.view(), before, "n2 itself is in it now");
+        assert_ne!(one.view(), before, "the view should now include n2");
         assert_eq!(one.view(), view(&[("n0", 100), ("n1", 1), ("n2", 1)]), "{strategy:?}");
     }
 }
@@ -534,7 +534,7 @@ fn a_flush_announced_in_fifty_days_is_not_waited_for() {
         // than that.
         let begun_ms = one.now_us / 1_000;
         while one.sent_to("n0").len() == before {
-            assert!(one.now_us / 1_000 < begun_ms + 120_000, "value {value} waits forever");
+            assert!(one.now_us / 1_000 < begun_ms + 120_000, "value {value} should be sent within two minutes");
             one.run_for_ms(1);
         }
         (one.now_us / 1_000 - begun_ms, one.sent_to("n0").last().unwrap().body["ord"].as_u64().unwrap())
@@ -554,7 +554,7 @@ fn a_flush_announced_in_fifty_days_is_not_waited_for() {
             ),
         );
     }
-    assert!(waited_ms[5..].iter().all(|ms| (200..460).contains(ms)), "the node waits for the flush: {waited_ms:?}");
+    assert!(waited_ms[5..].iter().all(|ms| (200..460).contains(ms)), "the node should await the flush: {waited_ms:?}");
     let (ms, _) = send(&mut one, 99);
     assert!(ms < 4 * 460, "{ms} ms");
 }
@@ -595,7 +595,7 @@ fn two_processes_with_one_name_neither_race_nor_lose_data() {
         eprintln!("{strategy:?}: incarnations taken {taken:?}, values {sizes:?}");
         // The pauses are 1, 2, 4, …, 256 s, and then 300 s each.
         assert!(taken[0] <= 13 && taken[1] <= 13 && taken[2] == 0, "{strategy:?}: {taken:?}");
-        assert_eq!(sizes[2], 600, "{strategy:?}: what was acknowledged and sent is there");
+        assert_eq!(sizes[2], 600, "{strategy:?}: no acknowledged and sent value should be lost");
     }
 }
 
@@ -633,12 +633,9 @@ fn a_conflicting_entry_under_a_used_dot_still_converges() {
             sim.fall_silent(120_000);
             let State { mut set, cells, .. } = State::of(sim.node(0));
             let is_there = set.remove("Int(99)") != cells.values().any(|number| *number == 99);
-            assert!(
-                is_there,
-                "{strategy:?}, {nodes} nodes: {entry} is an entry in the name of n0, as it would be of n0's own"
-            );
+            assert!(is_there, "{strategy:?}, {nodes} nodes: the forged {entry} should be stored as an entry of n0");
             let set: Vec<String> = set.into_iter().collect();
-            assert_eq!(set, ["Int(1)", "Int(2)", "Int(3)"], "{strategy:?}, {nodes} nodes: nothing is lost");
+            assert_eq!(set, ["Int(1)", "Int(2)", "Int(3)"], "{strategy:?}, {nodes} nodes: no value should be lost");
             let sent = sim.counts().sent;
             eprintln!("{strategy:?}, {nodes} nodes: equal after {took_ms} ms, silent after {sent} messages");
             assert!(sent < 200, "{strategy:?}, {nodes} nodes: {sent} messages");

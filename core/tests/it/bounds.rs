@@ -86,16 +86,16 @@ fn a_peer_entry_for_a_full_table_is_counted_and_offered_again() {
     net.add::<Tiny>("small", CONFIG);
     net.add::<Small>("too", CONFIG);
     for value in 0..140 {
-        net.update("roomy", Change::Broadcast(Value::Int(value))).expect("capacity for thousands");
+        net.update("roomy", Change::Broadcast(Value::Int(value))).expect("the node has capacity");
     }
     net.update("small", Change::Add(7)).expect("the counter has capacity");
     net.run_for(5_000);
     let of_large = |net: &Net, at: &str| net.get(at).frontier("roomy@1");
     assert_eq!((of_large(&net, "small"), of_large(&net, "too")), (128, 140));
     assert_eq!((net.get("small").values().len(), net.get("too").values().len()), (128, 140));
-    assert!(net.get("small").values().contains("127"), "what came first is kept");
+    assert!(net.get("small").values().contains("127"), "the earliest values should be kept");
     let refused = net.get("small").stats().refused_full;
-    assert!(refused >= 12, "{refused} were counted");
+    assert!(refused >= 12, "at least 12 refusals should be counted, not {refused}");
     // Changes that need no additional space still replicate in both directions.
     net.update("roomy", Change::Add(5)).expect("the counter has capacity");
     net.run_for(5_000);
@@ -123,7 +123,7 @@ fn anti_entropy_delivers_a_rumor_dropped_from_a_full_queue() {
         net.run_for(2);
     }
     let forgotten = net.get("n1").stats().rumors_forgotten;
-    assert!(forgotten >= 80 - 2 * 16, "{forgotten} rumors were dropped");
+    assert!(forgotten >= 80 - 2 * 16, "only {forgotten} rumors were dropped");
     assert_eq!((net.get("n1").values().len(), net.get("n3").values().len()), (80, 0));
     net.isolate("n2");
     net.heal("n1", "n3");
@@ -158,7 +158,7 @@ fn a_line_is_rejected_while_the_previous_reply_is_pending() {
 #[test]
 fn an_oversized_cluster_fails_init_and_a_smaller_one_succeeds() {
     let ids = ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9"];
-    let mut node = Node::<Tiny>::new(CONFIG).expect("choices within their bounds");
+    let mut node = Node::<Tiny>::new(CONFIG).expect("the configuration is valid");
     let init = |ids: &[&str]| json!({"type": "init", "node_id": "n1", "node_ids": ids});
     let reply = ask(&mut node, init(&ids));
     assert_eq!((reply["type"].as_str(), reply["code"].as_i64()), (Some("error"), Some(11)), "{reply}");
@@ -244,13 +244,13 @@ fn a_message_is_truncated_at_an_entry_and_the_rest_follows() {
         let (key, value) = (Value::Text(&key), Value::Text(&value));
         net.update(ids[0], Change::Write { key, value }).expect("the node has capacity");
         net.update(ids[1], Change::Broadcast(Value::Int(i64::MIN + at))).expect("the node has capacity");
-        net.update(ids[2], Change::Add((at - 7) << 58)).expect("far from overflow");
+        net.update(ids[2], Change::Add((at - 7) << 58)).expect("the counter does not overflow");
     }
     net.run_until_settled();
     let longest = net.0.take_longest();
     println!("the longest line has {longest} bytes of {limit}");
     assert!(longest <= limit);
-    assert!(net.lines() > 16, "{} lines are too few for as many writes", net.lines());
+    assert!(net.lines() > 16, "the writes should need more than 16 lines, not {}", net.lines());
     for id in ids {
         let Stats { malformed_lines, refused_unreadable, .. } = net.get(id).stats();
         assert_eq!((malformed_lines, refused_unreadable), (0, 0));
@@ -402,14 +402,14 @@ impl Sink for Bytes {
 }
 
 fn started<S: Application>(me: &str, ids: &[&str], config: Config) -> Member<S> {
-    Member::join(config, me, ids.iter().copied(), NOW).expect("choices within their bounds, and a cluster")
+    Member::join(config, me, ids.iter().copied(), NOW).expect("the configuration and member list are valid")
 }
 
 /// Sends a client request and returns the body of the reply.
 fn ask(node: &mut impl Machine, mut body: serde_json::Value) -> serde_json::Value {
     body["msg_id"] = json!(1);
     let line = json!({"src": "c1", "dest": "n1", "body": body}).to_string();
-    node.handle_line(NOW, line.as_bytes()).expect("a request that is answered");
+    node.handle_line(NOW, line.as_bytes()).expect("the request is accepted");
     let mut reply = Vec::new();
     assert_eq!(node.poll_transmit(NOW, &mut reply), Some(Transmit::Reply));
     let mut reply: serde_json::Value = serde_json::from_slice(&reply).expect("a reply is JSON");
@@ -477,7 +477,7 @@ impl Net {
         let at = self.at(id);
         self.0.start(at, |seat| {
             let joined = Member::<S>::join(config, id, seat.ids(), seat.now);
-            Box::new(joined.expect("choices within their bounds, and a cluster"))
+            Box::new(joined.expect("the configuration and member list are valid"))
         });
     }
 
@@ -519,15 +519,15 @@ impl Net {
 
     fn run_for(&mut self, ms: u64) {
         self.0.run_for_ms(ms);
-        assert!(self.lines() < LINES_MAX, "the nodes do not stop talking");
+        assert!(self.lines() < LINES_MAX, "the nodes should go quiet");
     }
 
     /// Runs until all members know that they have converged, which must happen soon.
     #[track_caller]
     fn run_until_settled(&mut self) {
         self.0.fall_silent(120_000);
-        assert!(self.0.nodes().all(Machine::is_settled), "silent, and yet not settled: {}", self.0.summary());
-        assert!(self.lines() < LINES_MAX, "the nodes do not stop talking");
+        assert!(self.0.nodes().all(Machine::is_settled), "quiet nodes should be settled: {}", self.0.summary());
+        assert!(self.lines() < LINES_MAX, "the nodes should go quiet");
     }
 
     fn lines(&self) -> u64 {
@@ -535,7 +535,7 @@ impl Net {
     }
 
     fn at(&self, id: &str) -> usize {
-        self.0.ids().iter().position(|known| known == id).expect("one of the cluster")
+        self.0.ids().iter().position(|known| known == id).expect("the id belongs to a cluster member")
     }
 }
 
@@ -554,7 +554,7 @@ fn a_change_right_after_convergence_is_sent() {
         drain(node); // the answer
     };
     heard(&mut node, "0000000000000000");
-    assert!(!node.is_settled(), "another view");
+    assert!(!node.is_settled(), "agreement under a different view should not count");
     let view = node.gossip().view_name();
     heard(&mut node, &format!("{view:016x}"));
     assert!(node.is_settled());

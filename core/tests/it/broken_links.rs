@@ -98,7 +98,7 @@ fn slowest_write_ms(sim: &mut Sim, writers: &[usize], count: u64, readers: &[usi
         }
         let Some(&(writer, _, since)) = pending.first() else { break };
         slowest_ms = slowest_ms.max((step + 1 - since) * STEP_MS);
-        assert!(slowest_ms <= LIMIT_MS, "a write on n{writer} is not everywhere {}", sim.summary());
+        assert!(slowest_ms <= LIMIT_MS, "a write on n{writer} should reach all readers in time: {}", sim.summary());
         sim.run_for_ms(STEP_MS);
         pending.retain(|&(writer, seq, _)| readers.iter().any(|at| frontier(sim, *at, writer) < seq));
     }

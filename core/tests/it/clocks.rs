@@ -120,5 +120,5 @@ fn a_future_dated_key_can_be_rewritten_and_deleted_repeatedly() {
         assert_eq!(one.ask(r#""type":"kv_read","key":"k""#)["code"], 20);
     }
     let ts = one.ask(r#""type":"write","key":"other","value":1"#)["ts"].as_f64().unwrap();
-    assert!(ts < (EPOCH_US / 1_000_000 + 10) as f64, "{ts}: other keys have the present time");
+    assert!(ts < (EPOCH_US / 1_000_000 + 10) as f64, "{ts}: other keys should get the current time");
 }

@@ -79,7 +79,7 @@ fn survive(seed: u64, strategy: Strategy, loss: f64, max: usize) -> u64 {
 fn compact_nodes_converge_under_faults_and_go_quiet() {
     for strategy in Strategy::ALL {
         let unread: u64 = (0..40).map(|seed| survive(seed, strategy, f64::from(seed as u32 % 4) / 10.0, 1 << 10)).sum();
-        assert!(unread > 0, "after a restart the names of the view before are not read");
+        assert!(unread > 0, "some messages should use an outdated view after a restart");
     }
 }
 

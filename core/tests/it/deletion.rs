@@ -268,5 +268,5 @@ fn a_floor_from_before_a_restart_still_applies() {
     replica.restore_watermark(floor);
     assert_eq!(replica.watermark(), floor);
     replica.restore_watermark(rumormill_core::replicated::GcWatermark { stamp_us: 1 });
-    assert_eq!(replica.watermark(), floor, "a lower floor changes nothing");
+    assert_eq!(replica.watermark(), floor, "a lower floor should be ignored");
 }

@@ -114,12 +114,12 @@ fn full_disk_queues_reject_writes_without_side_effects() {
         }
         assert!(node.is_backlogged());
         assert!(answered[0].contains(r#""code": 11"#) && answered[0].contains(what), "{answered:?}");
-        assert!(!ask(&mut node, at(1), r#""type":"read""#).is_empty(), "reads go on");
+        assert!(!ask(&mut node, at(1), r#""type":"read""#).is_empty(), "reads should still be served");
         let waiting = node.stats().staged;
         sync(&mut node, &mut disk, at(2));
-        assert_eq!(drain_output(&mut node, at(2)).len() as u64, waiting, "each change that was taken is acknowledged");
+        assert_eq!(drain_output(&mut node, at(2)).len() as u64, waiting, "each accepted change should be acknowledged");
         assert!(!node.is_backlogged());
-        assert!(ask(&mut node, at(3), r#""type":"add","delta":1"#).is_empty(), "changes are taken again");
+        assert!(ask(&mut node, at(3), r#""type":"add","delta":1"#).is_empty(), "changes should be accepted again");
     }
 }
 
@@ -217,7 +217,7 @@ fn a_disk_that_fills_during_a_checkpoint_keeps_the_old_log() {
             bytes.clear();
         }
     }
-    assert!(refused > 3, "{refused} batches were refused");
+    assert!(refused > 3, "only {refused} batches were refused");
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn the_first_changes_are_checkpointed_once_durable() {
         }
         let back = read(&disk);
         let keys = back.member().unwrap().store().map.len();
-        assert_eq!(keys, 11, "they were made after {first} changes of a peer");
+        assert_eq!(keys, 11, "all keys should be recovered after {first} changes of a peer");
     }
 }
 
@@ -266,7 +266,7 @@ fn a_restored_backup_starts_a_new_epoch_before_reusing_a_dot() {
     sync(&mut restored, &mut disk, at(5_000));
     assert!(drain_output(&mut restored, at(5_000))[0].contains("init_ok"));
     let refused = ask(&mut restored, at(5_001), r#""type":"add","delta":5"#);
-    assert!(refused.is_empty(), "the node waits for a peer: {refused:?}");
+    assert!(refused.is_empty(), "the write should wait for a peer: {refused:?}");
     assert_eq!(write(&mut restored, &mut disk, at(5_002)), None);
     for ms in 5_002..8_000 {
         talk_once(&mut restored, &mut peer, ms);
@@ -310,7 +310,7 @@ impl Acknowledged {
             let id: u64 = id.parse().unwrap();
             let Some(at) = self.open.iter().position(|(open, _)| *open == id) else { continue };
             if line.contains("error") {
-                assert!(line.contains(r#""code": 11"#), "a change is made or surely not made: {line}");
+                assert!(line.contains(r#""code": 11"#), "a failed change should return a definite error: {line}");
                 self.open.remove(at);
                 continue;
             }

@@ -26,7 +26,7 @@ fn a_transaction_is_atomic_with_a_disk() {
     assert!(refused.len() == 1 && refused[0].contains(r#""code": 11"#), "{refused:?}");
     sync(&mut node, &mut disk, at(2));
     assert_eq!(count(&drain_output(&mut node, at(2)), "write_ok"), 2);
-    assert_eq!(keys(&node), 1, "nothing of the transaction was made");
+    assert_eq!(keys(&node), 1, "no write of the rejected transaction should be applied");
     assert!(ask(&mut node, at(3), three).is_empty());
     sync(&mut node, &mut disk, at(3));
     assert_eq!(count(&drain_output(&mut node, at(3)), "txn_ok"), 1);
@@ -49,7 +49,7 @@ fn only_output_naming_the_incarnation_waits_for_its_sync() {
     let (mut disk, mut node) = returned();
     assert_eq!(count(&drain_output(&mut node, at(2_000)), "init_ok"), 1);
     let number = write(&mut node, &mut disk, at(2_000)).unwrap();
-    assert!(ask(&mut node, at(2_001), r#""type":"generate""#).is_empty(), "a crash could give the id a second time");
+    assert!(ask(&mut node, at(2_001), r#""type":"generate""#).is_empty(), "a generated id should wait for the sync");
     let read = ask(&mut node, at(2_001), r#""type":"kv_read","key":1"#);
     assert!(read.len() == 1 && read[0].contains(r#""value": 7"#), "{read:?}");
     let unknown = ask(&mut node, at(2_001), r#""type":"foo""#);
@@ -248,11 +248,11 @@ fn a_checkpoint_resumes_after_a_full_disk() {
         let capacity = disk.size() + 1_000;
         let made = fill(&mut node, &mut disk, capacity, &mut ms);
         if *disk.0.keys().next().unwrap() > first {
-            assert!(made > 0, "the log before the checkpoint is gone, so space is free");
+            assert!(made > 0, "writes should succeed once the old log is deleted");
             return;
         }
     }
-    panic!("16,000 bytes became free, and the state is still not rewritten");
+    panic!("the checkpoint should complete once 16,000 bytes are freed");
 }
 
 #[test]
@@ -268,7 +268,7 @@ fn a_restored_backup_waits_for_the_most_advanced_peer() {
     drain_output(&mut node, at(5_000));
     assert!(ask(&mut node, at(5_001), r#""type":"broadcast","message":3"#).is_empty());
     shows(&mut node, at(5_002), "n2", 5, 1);
-    assert_eq!(write(&mut node, &mut disk, at(5_002)), None, "the change would get the dot of the second one");
+    assert_eq!(write(&mut node, &mut disk, at(5_002)), None, "the change should wait, or it would reuse a dot");
     shows(&mut node, at(5_003), "n3", 5, 2);
     node.handle_timeout(at(5_100));
     assert!(node.member().unwrap().incarnation() > 900);
@@ -359,10 +359,14 @@ fn a_deletion_purged_before_it_is_durable_is_repeated() {
         for ms in 4_000..14_000 {
             talk_once(&mut node, &mut peer, ms);
             sync(&mut node, &mut disk, at(ms));
-            assert_eq!(peer.store().map.len(), 0, "crash after {crash_at} ms: the key is back at the peer");
+            assert_eq!(peer.store().map.len(), 0, "crash after {crash_at} ms: the key should stay deleted at the peer");
         }
         let again = self::node(&disk, 901, ids, at(15_000));
-        assert_eq!((keys(&node), keys(&again)), (0, 0), "crash after {crash_at} ms: at the node, and on its disk");
+        assert_eq!(
+            (keys(&node), keys(&again)),
+            (0, 0),
+            "crash after {crash_at} ms: no key should be in memory or on disk"
+        );
     }
 }
 
@@ -394,7 +398,7 @@ fn a_value_deleted_on_a_peer_is_also_deleted_on_disk() {
         told += usize::from(matches!(event, Event::Changed { change: Applied::Deleted { key: Value::Int(1) }, .. }));
     }
     let again = self::node(&disk, 901, ids, at(15_000));
-    assert_eq!((keys(&node), keys(&again), told), (0, 0, 1), "at the node, on its disk, and as an event");
+    assert_eq!((keys(&node), keys(&again), told), (0, 0, 1), "the deletion should reach memory, disk and events");
 }
 
 #[test]
@@ -428,5 +432,5 @@ fn the_first_write_after_a_restart_awaits_only_live_peers() {
 fn recovery_requires_a_durable_configuration() {
     let mut node = Node::<Heap>::with_limits(Config { durable: false, ..DURABLE }, limits()).unwrap();
     assert_eq!(node.recover("n1", ["n1"]).err(), Some(JoinError::NotDurable));
-    assert!(node.join("n1", ["n1"], at(0)).is_ok(), "nothing changed");
+    assert!(node.join("n1", ["n1"], at(0)).is_ok(), "the node should still be able to join");
 }

@@ -36,7 +36,7 @@ fn a_new_incarnation_keeps_polling_after_an_empty_peer() {
         let (with, without) = (asked(&[]), asked(old));
         eprintln!("{strategy:?}: {with} questions to n3 in two minutes");
         assert!((4..=40).contains(&with), "{strategy:?}: {with} questions");
-        assert_eq!(without, 0, "{strategy:?}: without the rule n3 is never asked");
+        assert_eq!(without, 0, "{strategy:?}: without the rule n3 should never be polled");
     }
 }
 
@@ -47,9 +47,9 @@ fn an_uncontacted_node_starts_sending_after_12_s() {
         let mut one = node(2, strategy, &[], init);
         let begun_ms = one.now_us / 1_000;
         one.run_for_ms(40_000);
-        let first = one.sent.first().expect("the node stays silent");
+        let first = one.sent.first().expect("the node sends a message within 40 s");
         assert_eq!(first.at_ms, begun_ms + 12_000, "{strategy:?}");
-        assert!(first.body["want"].as_u64() > Some(0), "the node asks: {first:?}");
+        assert!(first.body["want"].as_u64() > Some(0), "the first message should be a request: {first:?}");
         assert!(!one.sent_to("n2").is_empty() && !one.sent_to("n3").is_empty(), "{strategy:?}: {:?}", one.sent);
     }
 }
@@ -73,12 +73,12 @@ fn agreement_from_an_earlier_incarnation_does_not_count() {
 "#
             ),
         );
-        assert_eq!(one.sum(), "3e8be97231e6273736f7ef5a1a752772", "the sums of the old input are those of today");
+        assert_eq!(one.sum(), "3e8be97231e6273736f7ef5a1a752772", "the sum should match the recorded input");
         one.run_for_ms(60_000);
         one.sent_to("n1").iter().any(|sent| sent.data().contains(r#"["n3@1",1,2]"#))
     };
-    assert!(sent(&[]), "n1 is never sent value 2");
-    assert!(!sent(&[Rule::Views]), "it was sent although n1 seemed to agree");
+    assert!(sent(&[]), "value 2 should be sent to n1");
+    assert!(!sent(&[Rule::Views]), "without the rule value 2 should not be sent to n1");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_peer_that_reports_an_empty_state_is_sent_everything() {
     };
     assert_eq!(answer(1, &[]), (true, false));
     assert_eq!(answer(2, &[]), (true, false));
-    assert_eq!(answer(2, &[Rule::ShowsAnother]), (false, true), "n1 keeps asking, and each reply claims agreement");
+    assert_eq!(answer(2, &[Rule::ShowsAnother]), (false, true), "without the rule replies should claim agreement");
     assert_eq!(answer(1, &[Rule::Views, Rule::ShowsAnother]), (false, true));
 }
 
@@ -139,8 +139,12 @@ fn a_lagging_node_requests_data_on_a_convergence_notice() {
     };
     let with = asked_ms(&[]);
     let without = asked_ms(&[Rule::Gaps]);
-    assert_eq!((with, without), (Some(0), Some(2_999)), "without the rule only the last reason to ask is left");
-    assert_eq!(asked_ms(&[Rule::Gaps, Rule::StableWord, Rule::Asking]), None, "the old node never asked");
+    assert_eq!((with, without), (Some(0), Some(2_999)), "the request should be delayed only without the rule");
+    assert_eq!(
+        asked_ms(&[Rule::Gaps, Rule::StableWord, Rule::Asking]),
+        None,
+        "without these rules no request should be sent"
+    );
 }
 
 #[test]
@@ -266,7 +270,7 @@ fn entries_merged_beyond_the_window_are_forwarded() {
         };
         let (with, without) = (told(&[]), told(&[Rule::EveryChange]));
         eprintln!("{strategy:?}: {with:?}, without {without:?}");
-        assert!(with.0, "{strategy:?}: no other node receives 42");
+        assert!(with.0, "{strategy:?}: 42 should be forwarded to another node");
         assert!(!without.0, "{strategy:?}: {without:?}");
     }
 }
@@ -315,7 +319,7 @@ fn a_digest_allocates_no_rows() {
     // Skips that the digest does not cover, and unreadable entries, allocate no row either.
     let skips: Vec<String> = (10..5_000).map(|life| format!(r#"["n1@{life}",0,[9],["z",1]]"#)).collect();
     one.receive("n2", &format!(r#""inc":1,"data":[{}]"#, skips.join(",")));
-    assert_eq!(one.rows(), 1, "own row, and no other");
+    assert_eq!(one.rows(), 1, "only the node's own row should be allocated");
     let read = one.lines(
         r#"
 {"src":"n1","dest":"n0","body":{"type":"gossip","inc":100,"digest":{"n1@100":1},"data":[["n1@100",0,77]]}}
@@ -398,7 +402,7 @@ fn equal_vectors_with_unequal_counter_cells_are_repaired() {
         let mut other = node(1, Strategy::Rumor, &[], "");
         other.join("n2", &["n1", "n2", "n3"]);
         other.receive("n3", r#""inc":1,"digest":{"n3@1":1},"data":[["n3@1",0,["p",5]]]"#);
-        assert_eq!(one.sum()[..16], other.sum()[..16], "equal vectors");
+        assert_eq!(one.sum()[..16], other.sum()[..16], "the vectors should be equal");
         assert_ne!(one.sum(), other.sum());
         one.run_for_ms(1_000);
         one.sent.clear();
@@ -414,6 +418,6 @@ fn equal_vectors_with_unequal_counter_cells_are_repaired() {
         assert_eq!(one.node().stats().repairs, u64::from(peer_shows >= 2));
         repaired
     };
-    assert_eq!(told(1), 0, "once may be chance: a message that was in flight");
+    assert_eq!(told(1), 0, "a single mismatch should not trigger a repair");
     assert_eq!(told(2), 1);
 }

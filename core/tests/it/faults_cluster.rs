@@ -242,7 +242,7 @@ fn truncation_and_loss_cause_no_storm() {
         sim.links_mut().loss = 0.0;
         sim.run_for_ms(10_000);
         assert!(sim.is_converged(), "{}", sim.summary());
-        assert!(sim.take_longest() + 60 > max_message_bytes, "messages were cut");
+        assert!(sim.take_longest() + 60 > max_message_bytes, "the longest message should be near the size limit");
         (sim.worst_second(|from, to| (from, to)), sim.worst_second(|from, _| from))
     };
     for strategy in Strategy::ALL {
@@ -276,7 +276,7 @@ fn a_suspension_is_not_an_rtt_sample() {
         busy(&mut sim, 1_000, 3);
         let begun_us = sim.now_us();
         while (2..5).any(|at| sim.node(at).digest() != sim.node(1).digest()) {
-            assert!(sim.now_us() < begun_us + 60_000_000, "not converged");
+            assert!(sim.now_us() < begun_us + 60_000_000, "the cluster should converge within a minute");
             sim.run_for_ms(10);
         }
         (sim.now_us() - begun_us) / 1_000
@@ -374,7 +374,7 @@ fn unequal_cells_under_equal_vectors_converge() {
         sim.run_for_ms(60_000);
         assert_eq!(sim.node(0).digest(), sim.node(1).digest(), "{strategy:?}: {}", sim.summary());
         let repairs: u64 = sim.nodes().map(|node| node.stats().repairs).sum();
-        assert!(repairs > 0, "{strategy:?}: an alarm");
+        assert!(repairs > 0, "{strategy:?}: a repair should be counted");
         assert_eq!(sim.node(1).store().counter.value(), 6);
     }
 }

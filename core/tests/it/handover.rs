@@ -48,7 +48,7 @@ fn a_hand_over_completes_when_two_peers_have_the_data() {
         let since = sim.with(0, |_, now| now.at);
         for _ in 0..40 {
             sim.run_for_ms(100);
-            assert!(!is_handed_over(&mut sim, since), "{strategy:?}: others may still answer");
+            assert!(!is_handed_over(&mut sim, since), "{strategy:?}: the hand-over should wait for a second peer");
         }
         sim.heal();
         let took = (0..60).find(|_| {
@@ -67,7 +67,7 @@ fn a_write_during_a_hand_over_is_handed_over_too() {
         let since = sim.with(0, |_, now| now.at);
         for value in 1..3 {
             sim.with(0, |node, now| node.update(now, Change::Broadcast(Value::Int(value)))).unwrap();
-            assert!(!is_handed_over(&mut sim, since), "{strategy:?}: only this node has {value}");
+            assert!(!is_handed_over(&mut sim, since), "{strategy:?}: the hand-over should wait for {value}");
             sim.run_for_ms(2_000);
             assert!(is_handed_over(&mut sim, since), "{strategy:?}");
         }
@@ -101,7 +101,7 @@ fn an_empty_node_catches_up_when_it_has_all_data() {
             assert!(behind < 1_000, "{strategy:?}");
         }
         assert_eq!(sim.node(2).store().set.len(), 3_000, "{strategy:?}");
-        assert!(behind > 5, "{strategy:?}: it takes a while: {behind}");
+        assert!(behind > 5, "{strategy:?}: catching up should take over 5 steps, not {behind}");
     }
 }
 
@@ -118,7 +118,7 @@ fn a_write_has_the_expected_copies_after_one_round_trip() {
             sim.with(1, |node, _| node.copy_now(members as usize + 1));
             sim.run_for_ms(11);
             let copies = sim.with(1, |node, _| node.copies(change));
-            assert!(copies > members as usize, "{strategy:?}: {copies} with {members}");
+            assert!(copies > members as usize, "{strategy:?}: {copies} copies should exceed {members}");
             sim.run_for_ms(1_000);
         }
         // A partitioned node has no copy.

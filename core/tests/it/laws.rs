@@ -172,7 +172,7 @@ impl Change {
                 Field::Text(text) => Arg::Text(text),
             })
             .collect();
-        take(&Entry::new(self.tag, &args).expect("as many arguments as an entry can have"))
+        take(&Entry::new(self.tag, &args).expect("the arguments fit in an entry"))
     }
 }
 
@@ -264,7 +264,7 @@ fn a_full_store_changes_nothing<T: Subject>(history: &[Dotted], local: &[Change]
         if let Outcome::Refused(refused) = outcome {
             prop_assert!(matches!(refused, Refused::Full(_)), "{refused:?}");
             prop_assert_eq!(before, whole(&replica, T::content));
-            prop_assert_eq!(deliver(&mut replica, dotted), outcome, "offered again");
+            prop_assert_eq!(deliver(&mut replica, dotted), outcome, "a redelivered entry should be refused again");
         }
         let Some(change) = local.next() else { continue };
         let before = whole(&replica, T::content);
@@ -337,7 +337,7 @@ fn value() -> impl Strategy<Value = Field> + Clone {
 impl Field {
     fn get(&self) -> Value<'_> {
         match self {
-            Self::Number(number) => Value::Int(i64::try_from(*number).expect("values are signed")),
+            Self::Number(number) => Value::Int(i64::try_from(*number).expect("the value fits in an i64")),
             Self::Negative(int) => Value::Int(*int),
             Self::Text(text) => Value::Text(text),
         }
@@ -433,7 +433,7 @@ fn observer_of<S: Product>(history: &[Dotted]) -> Replica<S> {
 fn replica_of<S: Product>(me: &str, life: u64) -> Replica<S> {
     let limits = if S::ADJUSTABLE { Tiny::LIMITS } else { S::LIMITS };
     let mut replica = Replica::new(&limits, 0);
-    replica.causality.members.set(me, NODES.into_iter()).expect("a cluster");
+    replica.causality.members.set(me, NODES.into_iter()).expect("the member list is valid");
     replica.begin(life).expect("one row fits");
     replica
 }
@@ -483,7 +483,7 @@ fn send_stretch<S: Product>(from: &Replica<S>, to: &mut Replica<S>, row: (RowId,
     let mut covered = after;
     let mut cursor = from.store.seek(mine, after);
     while let Some((seq, entry)) = from.store.next(&mut cursor, &from.causality).filter(|next| next.0 <= last) {
-        assert!(seq > covered, "the entries of a row come in the order of their dots");
+        assert!(seq > covered, "the entries of a row should be in dot order");
         to.skip(theirs, covered, seq - 1, u64::MAX);
         to.merge(Dot { row: theirs, seq }, &entry);
         covered = seq;

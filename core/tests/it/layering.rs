@@ -86,7 +86,7 @@ fn modules_import_only_what_the_table_allows() {
             }
         }
     }
-    assert!(wrong.is_empty(), "\n{}\nWho may know whom is in ARCHITECTURE.md", wrong.join("\n"));
+    assert!(wrong.is_empty(), "\n{}\nARCHITECTURE.md lists the allowed imports", wrong.join("\n"));
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn the_table_covers_every_module_and_has_no_cycles() {
     for (at, (module, allowed)) in MAY_IMPORT.iter().enumerate() {
         let above: Vec<&str> = MAY_IMPORT[..at].iter().map(|row| row.0).collect();
         for known in *allowed {
-            assert!(above.contains(known), "`{module}` and `{known}` could know each other");
+            assert!(above.contains(known), "`{module}` should be listed after `{known}`, which it imports");
         }
     }
 }
@@ -164,7 +164,7 @@ fn only_wire_defines_peer_message_encodings_and_sizes() {
 #[test]
 fn gossip_exposes_no_internals() {
     let sources = sources();
-    let front = sources.iter().find(|source| source.path == "gossip/mod.rs").expect("gossip has a front");
+    let front = sources.iter().find(|source| source.path == "gossip/mod.rs").expect("gossip/mod.rs exists");
     let at = |words: &[&str]| {
         let place = front
             .tokens
@@ -172,10 +172,13 @@ fn gossip_exposes_no_internals() {
             .position(|window| window.iter().map(|token| &*token.text).eq(words.iter().copied()));
         place.map(|at| &front.tokens[at..])
     };
-    assert!(at(&["pub", "mod"]).is_none() && at(&["pub", ")", "mod"]).is_none(), "a part of gossip is open");
-    let body = at(&["struct", "Gossip"]).expect("it is there").iter().take_while(|token| token.text != "}");
+    assert!(
+        at(&["pub", "mod"]).is_none() && at(&["pub", ")", "mod"]).is_none(),
+        "gossip's submodules should be private"
+    );
+    let body = at(&["struct", "Gossip"]).expect("`Gossip` exists").iter().take_while(|token| token.text != "}");
     let open: Vec<usize> = body.filter(|token| token.text == "pub").map(|token| token.line).collect();
-    assert!(open.is_empty(), "gossip/mod.rs:{open:?}: a field of `Gossip` is open");
+    assert!(open.is_empty(), "gossip/mod.rs:{open:?}: the fields of `Gossip` should be private");
 }
 
 /// Modules whose files must have no import cycles. A folder counts as one file, and the module's root file is exempt.
@@ -200,7 +203,7 @@ fn files_of_a_module_have_no_import_cycles() {
         let is_of_it = |source: &&Source| source.path.starts_with(module) && !source.path.ends_with("tests.rs");
         let files: Vec<&Source> = sources.iter().filter(is_of_it).collect();
         let parts: BTreeSet<&str> = files.iter().filter_map(|source| source.part(module)).collect();
-        let front = files.iter().find(|source| source.part(module).is_none()).expect("a module has a front");
+        let front = files.iter().find(|source| source.part(module).is_none()).expect("the module has a root file");
         let exported = front.exported(&parts);
         let mut known: BTreeMap<&str, BTreeSet<&str>> = parts.iter().map(|part| (*part, BTreeSet::new())).collect();
         for source in &files {
@@ -217,7 +220,7 @@ fn files_of_a_module_have_no_import_cycles() {
                 others.remove(free);
             }
         }
-        assert!(known.is_empty(), "`{module}` has files that know each other in a circle: {known:?}");
+        assert!(known.is_empty(), "`{module}` should have no import cycle: {known:?}");
     }
 }
 
@@ -260,7 +263,7 @@ fn row(module: &str) -> Option<&'static (&'static str, &'static [&'static str])>
 /// The data types that the product is made of: the lines `name: Type<S> = place` of `product!`.
 fn data_types() -> BTreeSet<String> {
     let sources = sources();
-    let store = sources.iter().find(|source| source.path == "replicated/store.rs").expect("the product has a file");
+    let store = sources.iter().find(|source| source.path == "replicated/store.rs").expect("replicated/store.rs exists");
     let lines = store.tokens.windows(8).filter(|window| {
         let text = |at: usize| &*window[at].text;
         let is_line = [(1, ":"), (3, "<"), (4, "S"), (5, ">"), (6, "=")].iter().all(|(at, word)| text(*at) == *word);
@@ -276,13 +279,14 @@ fn sources() -> Vec<Source> {
     let mut sources = Vec::new();
     let mut folders = vec![root.clone()];
     while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("the folder of the sources can be read") {
-            let path = entry.expect("its entries can be read").path();
+        for entry in fs::read_dir(&folder).expect("the source directory is readable") {
+            let path = entry.expect("the directory entry is readable").path();
             if path.is_dir() {
                 folders.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
-                let text = fs::read_to_string(&path).expect("sources are text");
-                let name = path.strip_prefix(&root).expect("it is inside").to_string_lossy().replace('\\', "/");
+                let text = fs::read_to_string(&path).expect("the source file is readable UTF-8");
+                let name =
+                    path.strip_prefix(&root).expect("the path is under root").to_string_lossy().replace('\\', "/");
                 sources.push(Source::new(&name, &text));
             }
         }
@@ -320,7 +324,7 @@ impl Source {
 
     /// The module directly below the root that the file belongs to.
     fn module(&self) -> &str {
-        self.path.split(['/', '.']).next().expect("a split has one part at least")
+        self.path.split(['/', '.']).next().expect("a split yields at least one part")
     }
 
     /// The nesting depth of the file's module.

@@ -60,7 +60,7 @@ impl Bench {
     fn ask(&mut self, body: &Json) -> Json {
         let mut body = body.clone();
         body["msg_id"] = 1.into();
-        self.send("c1", &body).expect("an answer")
+        self.send("c1", &body).expect("the node replies")
     }
 
     fn update(&mut self, change: Change<'_>) -> Result<bool, UpdateError> {
@@ -98,7 +98,7 @@ fn own_writes_are_accepted_with_any_wall_clock() {
             }
             assert_eq!(bench.update(write("k", "e")), Ok(true), "{how}");
             let reply = bench.ask(&json!({"type": "kv_read", "key": "k"}));
-            assert_eq!(reply["value"], "e", "{how}: the last write wins here: {reply}");
+            assert_eq!(reply["value"], "e", "{how}: the last local write should win: {reply}");
             last = reply["ts"].as_f64().unwrap();
             if round == 0 {
                 bench.pass(1, -back_ms);
@@ -226,7 +226,7 @@ fn a_change_immediately_ends_convergence() {
         };
         bench.node.handle_line(bench.now, line.as_bytes()).unwrap();
         bench.drain();
-        assert!(bench.node.is_settled(), "{name}: the peer showed the same state: {line}");
+        assert!(bench.node.is_settled(), "{name}: an equal peer state should settle the node: {line}");
         change(&mut bench);
         assert!(!bench.node.is_settled(), "{name}");
     }
@@ -315,7 +315,7 @@ impl Bench {
             }
             self.pass(100, 100);
         }
-        panic!("no answer");
+        panic!("the node should reply");
     }
 }
 
@@ -355,7 +355,7 @@ fn an_event_reports_the_change_and_its_author() {
 #[test]
 fn unanswered_lines_are_counted_in_stats() {
     let mut bench = Bench::new(Config::default());
-    let early = bench.send("c1", &json!({"type": "read", "msg_id": 1})).expect("an error");
+    let early = bench.send("c1", &json!({"type": "read", "msg_id": 1})).expect("the node replies with an error");
     assert_eq!((&early["code"], &early["text"]), (&json!(11), &json!("not initialised")));
     let now = bench.now;
     let refuse = |bench: &mut Bench, body: Json| {
@@ -397,13 +397,13 @@ fn a_read_is_stale_if_an_earlier_write_arrives_later() {
     assert_eq!(bench.ask(&json!({"type": "kv_read", "key": "k"}))["code"], 20);
     let write = |seq: u64, key: &str, us: u64| json!({"type": "gossip", "inc": 9, "data": [["n2@9", seq - 1, ["w", key, 1, WALL_US + us]]], "digest": {"n2@9": seq}});
     assert_eq!(bench.send("n2", &write(1, "other", 50_000)), None);
-    assert_eq!(stale(&mut bench), 0, "another key");
+    assert_eq!(stale(&mut bench), 0, "a write to another key should not make the read stale");
     assert_eq!(bench.send("n2", &write(2, "k", 50_000)), None);
     assert_eq!(bench.ask(&json!({"type": "kv_read", "key": "k"}))["value"], 1);
-    assert_eq!(stale(&mut bench), 1, "the read of nothing was older than the write");
+    assert_eq!(stale(&mut bench), 1, "a late write should make the read of the missing key stale");
     let late = |ts: f64| json!({"type": "kv_merge", "entries": {"k": {"value": 2, "ts": ts}}});
     assert_eq!(bench.ask(&late(WALL_US as f64 / 1e6 + 0.08))["updated"], 1);
-    assert_eq!(stale(&mut bench), 2, "the read of 1 was older than what the client brings");
+    assert_eq!(stale(&mut bench), 2, "a late merge from a client should make the read of 1 stale");
 }
 
 #[test]

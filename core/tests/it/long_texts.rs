@@ -247,7 +247,7 @@ fn a_remote_entry_for_a_full_arena_is_accepted_once_it_fits() {
         assert!(sim.node(1).digest() == sim.node(0).digest() && sim.node(2).digest() != sim.node(0).digest());
         assert_eq!((sim.node(1).store().map.len(), sim.node(2).store().map.len()), (5, 3));
         let refused = sim.node(2).stats().refused_full;
-        assert!(refused >= 2, "{refused} were counted");
+        assert!(refused >= 2, "at least 2 refusals should be counted, not {refused}");
         sim.run_for_ms(60_000);
         assert!(sim.node(2).stats().refused_full > refused && !sim.nodes().any(Member::is_settled));
         // Overwriting values frees space for the pending ones.

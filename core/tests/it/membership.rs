@@ -211,7 +211,7 @@ fn a_leaving_node_hands_over_all_data_first() {
             assert_eq!(ask(&mut cluster, 2, json!({"type": "leave"}))["type"], "leave_ok");
             assert_eq!(ask(&mut cluster, 2, json!({"type": "broadcast", "message": 8}))["code"], 11);
             cluster.run_for_ms(seed * 250);
-            assert_eq!(members(&cluster, 0).len(), 4, "the node cannot have left");
+            assert_eq!(members(&cluster, 0).len(), 4, "the partitioned node should still be a member");
             cluster.heal();
             cluster.run_for_ms(40_000);
             assert_eq!(members(&cluster, 2), ["n2"], "{strategy:?} seed {seed}");
@@ -244,7 +244,7 @@ fn nodes_leaving_together_do_not_rely_on_each_other() {
             cluster.heal();
             cluster.run_for_ms(60_000);
             for at in [0, 1] {
-                assert_eq!(members(&cluster, at).len(), 1, "{strategy:?} seed {seed}: n{at} cannot leave");
+                assert_eq!(members(&cluster, at).len(), 1, "{strategy:?} seed {seed}: n{at} should have left");
                 cluster.crash(at);
             }
             assert_eq!((members(&cluster, 2).len(), values(&cluster, 2)), (1, 2), "{strategy:?} seed {seed}");
@@ -344,7 +344,7 @@ fn a_node_restarted_alone_can_rejoin_a_quiet_cluster() {
         cluster.crash(3);
         start_alone(&mut cluster, 3, with(strategy));
         cluster.run_for_ms(10_000);
-        assert_eq!(members(&cluster, 3), ["n3"], "{strategy:?}: no member has a reason to contact the node");
+        assert_eq!(members(&cluster, 3), ["n3"], "{strategy:?}: no member should contact the restarted node");
         assert_eq!(ask(&mut cluster, 2, json!({"type": "join", "node_id": "n3"}))["type"], "join_ok");
         cluster.run_for_ms(3_000);
         assert_eq!((members(&cluster, 3).len(), values(&cluster, 3)), (4, 1), "{strategy:?}");
@@ -427,7 +427,7 @@ fn a_leaving_node_can_stay_be_removed_or_restart() {
             cluster.run_for_ms(20_000);
             ask(&mut cluster, 0, json!({"type": "leave"}));
             cluster.run_for_ms(30_000);
-            assert_eq!(members(&cluster, 1), ["n1"], "{strategy:?} seed {seed}: n0 could not hand over");
+            assert_eq!(members(&cluster, 1), ["n1"], "{strategy:?} seed {seed}: n0 should have handed over and left");
         }
     }
 }
@@ -479,7 +479,7 @@ fn a_departed_node_is_notified_immediately() {
             }
             longest = longest.max(cluster.now_us() - known_us);
         }
-        assert!(longest <= 61_000, "{strategy:?}: {longest} us after a member knew it; a message takes up to 60 ms");
+        assert!(longest <= 61_000, "{strategy:?}: the notice should take one 60 ms message, not {longest} us");
     }
 }
 
@@ -495,7 +495,7 @@ fn a_departure_propagates_with_slow_disks() {
             ask(&mut cluster, 2, json!({"type": "leave"}));
             let until_us = cluster.now_us() + 60_000_000;
             while members(&cluster, 2).len() > 1 {
-                assert!(cluster.now_us() < until_us, "{strategy:?} seed {seed}: n2 cannot leave");
+                assert!(cluster.now_us() < until_us, "{strategy:?} seed {seed}: n2 should leave in time");
                 cluster.run_for_ms(1);
             }
             cluster.crash(2);

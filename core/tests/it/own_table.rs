@@ -194,7 +194,7 @@ fn converges<S: Storage>(strategy: Strategy, seed: u64) {
         let (name, score) = (["ann", "b\"ob\n", "cé"][turn % 3], (turn * 7 % 11) as i64);
         let change = |node: &mut Member<Own<S>>, now| node.update(now, Scores::<S>::change(name, score));
         cluster.with(turn % 4, change).expect("the table has capacity");
-        cluster.with(turn % 4, |node, now| node.update(now, Change::Add(1))).expect("no overflow");
+        cluster.with(turn % 4, |node, now| node.update(now, Change::Add(1))).expect("the counter does not overflow");
         cluster.run_for_ms(100);
     }
     cluster.heal();
@@ -251,7 +251,7 @@ struct Alone {
 impl Alone {
     fn new() -> Self {
         let now = Now { at: Instant::ZERO, wall_us: Some(rumormill_sim::EPOCH_US) };
-        let mut alone = Self { node: Node::new(config(Strategy::Rumor)).expect("choices within their bounds"), now };
+        let mut alone = Self { node: Node::new(config(Strategy::Rumor)).expect("the configuration is valid"), now };
         let refused = alone.ask(r#""type": "scores""#);
         assert!(refused.starts_with(r#"{"type": "error", "code": 11, "text": "not initialised""#), "{refused}");
         let init = alone.ask(r#""type": "init", "node_id": "n1", "node_ids": ["n1", "n2"]"#);
@@ -262,12 +262,12 @@ impl Alone {
     /// Sends a request and returns the body of the reply.
     fn ask(&mut self, fields: &str) -> String {
         let line = format!(r#"{{"src": "c1", "dest": "n1", "body": {{"msg_id": 1, {fields}}}}}"#);
-        self.node.handle_line(self.now, line.as_bytes()).expect("a request that can be answered");
+        self.node.handle_line(self.now, line.as_bytes()).expect("the request is accepted");
         let mut out = Vec::new();
         assert_eq!(self.node.poll_transmit(self.now, &mut out), Ok(Some(Transmit::Reply)));
-        let reply = String::from_utf8(out).expect("text");
-        let body = reply.split_once(r#""body": "#).expect("a body").1;
-        body.split(r#", "in_reply_to""#).next().expect("a part").to_owned()
+        let reply = String::from_utf8(out).expect("the reply is UTF-8");
+        let body = reply.split_once(r#""body": "#).expect("the reply has a body").1;
+        body.split(r#", "in_reply_to""#).next().expect("a split is never empty").to_owned()
     }
 
     #[track_caller]
@@ -346,11 +346,11 @@ fn an_entry_too_large_to_forward_is_rejected_from_a_peer() {
         let data = format!(r#"[["n2@9",{},["s","{name}",1]]]"#, seq - 1);
         let body = format!(r#"{{"type":"gossip","inc":9,"data":{data},"digest":{{"n2@9":{seq}}}}}"#);
         let line = format!(r#"{{"src":"n2","dest":"n1","body":{body}}}"#);
-        alone.node.handle_line(alone.now, line.as_bytes()).expect("a message of a peer");
+        alone.node.handle_line(alone.now, line.as_bytes()).expect("the peer's message is accepted");
         let member = alone.node.member().expect("the node is initialized");
         (member.store().own.best().len(), member.stats().refused_unreadable)
     };
-    assert_eq!(arrive(1, &"x".repeat(25)), (0, 1), "longer than a string may be here");
+    assert_eq!(arrive(1, &"x".repeat(25)), (0, 1), "a string over the limit should be refused");
     assert_eq!(arrive(1, &"x".repeat(24)), (1, 1));
 }
 
@@ -360,12 +360,12 @@ fn a_custom_table_is_recovered_and_validates_before_writing() {
     let mut disk: Vec<Vec<u8>> = Vec::new();
     for life in 1..4 {
         let config = Config { incarnation: life, durable: true, ..Config::default() };
-        let mut node = Node::<Own<Heap>>::new(config).expect("choices within their bounds");
-        let mut recovery = node.recover("n1", ["n1"]).expect("one name");
+        let mut node = Node::<Own<Heap>>::new(config).expect("the configuration is valid");
+        let mut recovery = node.recover("n1", ["n1"]).expect("the member list is valid");
         for (at, batch) in disk.iter().enumerate() {
-            recovery.read(at as u64 + 1, batch).expect("what the node has written");
+            recovery.read(at as u64 + 1, batch).expect("the node can read its own log");
         }
-        recovery.finish(now).expect("all of it");
+        recovery.finish(now).expect("the log is complete");
         let member = node.member_mut().expect("the node has joined");
         let names: Vec<String> = (0..NAMES_MAX).map(|at| format!("name {at}")).collect();
         for name in &names {
@@ -374,7 +374,7 @@ fn a_custom_table_is_recovered_and_validates_before_writing() {
         let further = member.update(now, Scores::<Own<Heap>>::change("one more", 1));
         assert_eq!(further, Err(UpdateError::Full(FULL)));
         let mut bytes = Vec::new();
-        while let Some(batch) = member.poll_persist(now, &mut bytes).expect("a `Vec` takes everything") {
+        while let Some(batch) = member.poll_persist(now, &mut bytes).expect("a `Vec` is never full") {
             disk.push(std::mem::take(&mut bytes));
             member.handle_persisted(now, batch.number);
         }

@@ -50,7 +50,7 @@ fn lost_by_sleepers(seed: u64, additions: i128, may_sleep: fn(&mut Radio, usize)
     let (mut radio, mut rng, mut awake, mut left) = (radio(8, 0.2, seed), Rng(seed), Vec::new(), additions);
     boot(&mut radio, 0, None);
     while left > 0 || !awake.is_empty() {
-        assert!(radio.now_us() < additions as u64 * MINUTE_MS * 1_000, "sensors {awake:?} stay awake");
+        assert!(radio.now_us() < additions as u64 * MINUTE_MS * 1_000, "sensors {awake:?} should be asleep by now");
         let sensor = 1 + rng.below(7) as usize;
         if left > 0 && rng.chance(10) && !awake.contains(&sensor) {
             wake_and_add(&mut radio, sensor);

@@ -95,7 +95,7 @@ fn a_foreign_or_incompatible_log_is_rejected_with_a_reason() {
     // First n2 is the only member of the logged list that remains, and then none does.
     assert_eq!(changed(&[(14, b'4')]), Ok(()));
     assert_eq!(changed(&[(11, b'4'), (14, b'5')]), Err(RecoveryError::OtherMembers));
-    assert_eq!(read(&log[1..]), Err(RecoveryError::Damaged), "the first batch is missing");
+    assert_eq!(read(&log[1..]), Err(RecoveryError::Damaged), "a log without its first batch should be rejected");
 }
 
 #[test]

@@ -136,7 +136,7 @@ fn without_probes_a_partitioned_relay_does_not_return() {
         sim.is_converged()
     };
     assert!(converges(None));
-    assert!(!converges(Some(Rule::Probes)), "it came back without being looked for");
+    assert!(!converges(Some(Rule::Probes)), "without probes the relay should not return");
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn without_stable_a_flush_lost_with_its_relay_stays_lost() {
         sim.nodes().skip(1).all(|node| node.digest() == sim.node(1).digest())
     };
     assert!(converges(None));
-    assert!(!converges(Some(Rule::StableWord)), "somebody noticed");
+    assert!(!converges(Some(Rule::StableWord)), "without `stable` the lost flush should go unnoticed");
 }
 
 #[test]

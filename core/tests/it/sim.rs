@@ -19,7 +19,10 @@ fn survive(nodes: usize, seed: u64, links: Links, config: Config, ops: u64) {
     assert!(sets > 0);
     sim.fall_silent(300_000);
     sim.assert_equal_states();
-    assert!(sim.nodes().all(|node| node.stats().repairs == 0 || links.loss > 0.0), "an alarm");
+    assert!(
+        sim.nodes().all(|node| node.stats().repairs == 0 || links.loss > 0.0),
+        "no repair should be needed without loss"
+    );
 }
 
 #[test]
@@ -253,7 +256,7 @@ fn the_counter_keeps_its_tick_when_the_fanout_reaches_all_peers() {
         sim.ask(0, r#""type":"add","delta":1"#);
         let sent = sim.traffic()[0].sent;
         sim.run_for_ms(101);
-        assert!(sim.traffic()[0].sent >= sent + 2, "at {} ms nothing was sent to both peers", sim.now_us() / 1_000);
+        assert!(sim.traffic()[0].sent >= sent + 2, "both peers should get a message by {} ms", sim.now_us() / 1_000);
     }
     sim.converge(10_000);
 }

@@ -68,7 +68,7 @@ impl Driven {
 
 fn golden(name: &str) -> String {
     let document = include_str!("../../../docs/internals/wire.md");
-    let block = document.split(&format!("```golden {name}\n")).nth(1).expect("a block of this name");
+    let block = document.split(&format!("```golden {name}\n")).nth(1).expect("wire.md has a golden block of this name");
     block.split("```").next().unwrap().to_owned()
 }
 
@@ -96,7 +96,7 @@ fn a_superseded_write_is_skipped_and_agreement_reported() {
     let mut node = Driven::new("n1");
     assert_eq!(node.ask(r#""type":"write","key":"k","value":"old""#).len(), 2);
     assert_eq!(node.ask(r#""type":"write","key":"k","value":"new""#).len(), 0);
-    assert_eq!(node.wait().len(), 2, "the push of the second write");
+    assert_eq!(node.wait().len(), 2, "the second write should be pushed");
     let asked = node.wait();
     assert_golden("write", &asked);
     let receiver = if asked[0].contains(r#""dest": "n2""#) { "n2" } else { "n3" };
@@ -111,7 +111,7 @@ fn a_deletion_matches_the_documentation() {
     let mut node = Driven::new("n1");
     assert_eq!(node.ask(r#""type":"write","key":"k","value":"old""#).len(), 2);
     assert_eq!(node.ask(r#""type":"kv_delete","key":"k""#).len(), 0);
-    assert_eq!(node.wait().len(), 2, "the push of the deletion");
+    assert_eq!(node.wait().len(), 2, "the deletion should be pushed");
     assert_golden("delete", &node.wait());
 }
 

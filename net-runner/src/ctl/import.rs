@@ -321,7 +321,7 @@ mod tests {
             [(5, 0, 5), (5, 3, 2), (5, 9, 0), (-5, -3, -2), (-5, 2, -7), (0, 4, 0), (min, 0, min)]
         {
             assert_eq!(missing(saved, current), delta, "{saved} {current}");
-            assert_eq!(missing(saved, current + delta), 0, "once more");
+            assert_eq!(missing(saved, current + delta), 0, "a repeated import should add nothing");
         }
         let huge = Entry::Counter { name: None, total: i64::MAX.into() };
         assert!(matches!(request(&huge, &mut Totals::from([(None, -1)]), 0), Err(Outcome::NotWritten(_))));

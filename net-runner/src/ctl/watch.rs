@@ -119,6 +119,6 @@ mod tests {
         assert_eq!(take("current", "{}"), [r#"{"key":"a}","value":null}"#]);
         let gone = r#"{"key":"5","integer_key":true,"value":null}"#;
         assert_eq!(take("", gone), [gone]);
-        assert!(take("", gone).is_empty(), "it was not there");
+        assert!(take("", gone).is_empty(), "deleting an absent key should report nothing");
     }
 }

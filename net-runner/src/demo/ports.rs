@@ -68,7 +68,7 @@ mod tests {
     fn a_block_is_skipped_while_it_is_claimed_or_one_of_its_ports_is_in_use() {
         let first = Ports::claim().unwrap();
         let second = Ports::claim().unwrap();
-        assert_ne!(first.nodes[0].redis, second.nodes[0].redis, "no node has bound its ports yet");
+        assert_ne!(first.nodes[0].redis, second.nodes[0].redis, "a claimed block should be skipped even if unbound");
 
         let taken = first.nodes[2].http;
         let _other_program = TcpListener::bind(taken).unwrap();

@@ -85,7 +85,7 @@ fn a_backup_may_exceed_the_memory_of_ctl() {
     std::thread::spawn(move || writer.write_all(&bytes));
     assert_eq!(with_little_memory(&node, &folder, &["import"], pipe), "ok: 22002 lines\n");
     assert!(with_little_memory(&node, &folder, &["export"], Stdio::null()) == backup);
-    assert_eq!(fs::read_dir(folder.at("")).unwrap().count(), 0, "no temporary file remains");
+    assert_eq!(fs::read_dir(folder.at("")).unwrap().count(), 0, "no temporary file should remain");
 }
 
 #[test]

@@ -60,7 +60,7 @@ fn the_demo_ignores_the_environment_and_cleans_up() {
         "demo --keep-running\n",
         "--redis 6379 --data-dir data\n",
     ] {
-        let at = rest.find(part).unwrap_or_else(|| panic!("{part:?} is missing, or not at its place, in\n{text}"));
+        let at = rest.find(part).unwrap_or_else(|| panic!("{part:?} is missing or out of order in\n{text}"));
         rest = &rest[at + part.len()..];
     }
     assert!(is_empty(&folder) && processes(&folder) == 0);

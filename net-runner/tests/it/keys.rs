@@ -94,7 +94,7 @@ fn long_lists_and_backups_are_complete() {
     let file = format!("\u{feff}{}", lines.concat());
     for _ in 0..2 {
         assert_eq!(ctl_with(&node, &["import"], &file), "ok: 12002 lines\n");
-        assert_eq!(node.json("/counter")["value"], -7, "counted once");
+        assert_eq!(node.json("/counter")["value"], -7, "the counter should be imported only once");
     }
     assert_eq!(ctl(&node, &["keys"]).lines().count(), 12_000);
     assert_eq!(node.json("/keys?prefix=k11")["count"], 1 + 10 + 100 + 1_000);
@@ -144,7 +144,7 @@ pub(crate) fn watch(node: &Node, path: &str, id: &str, mut enough: impl FnMut(&s
             _ => {}
         }
     }
-    panic!("the node has stopped the stream");
+    panic!("the node closed the stream before the expected event");
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn a_full_node_names_the_option_on_every_route_and_recovers() {
     ]);
     let reply = line(&node, json!({"type": "txn", "txn": [["w", "small", 1], ["w", "more", value]]}));
     assert!(reply["text"].as_str().unwrap().starts_with(advice), "{reply}");
-    assert_eq!(node.ask("GET", "/keys/small", "").0, 404, "the transaction is rejected as a whole");
+    assert_eq!(node.ask("GET", "/keys/small", "").0, 404, "no write of the transaction should be applied");
     assert_eq!(node.metric("rumormill_refused_full_writes_total{kind=\"store\"}"), 4);
     node.answers(&[("DELETE", "/keys/big/000", "", 200, ""), ("PUT", "/keys/more", &value, 200, "")]);
 }

@@ -167,10 +167,10 @@ fn a_backup_includes_counters_sets_and_ttls() {
     }
     node.ask("POST", "/counters/jobs", "2");
     ctl_with(&node, &["import"], &backup);
-    assert_eq!(node.ask("GET", "/counters/jobs", "").1, "-5", "what is missing is added");
+    assert_eq!(node.ask("GET", "/counters/jobs", "").1, "-5", "the import should add the missing amount");
     node.ask("POST", "/counters/jobs", "-4");
     ctl_with(&node, &["import"], &backup);
-    assert_eq!(node.ask("GET", "/counters/jobs", "").1, "-9", "what came later stays");
+    assert_eq!(node.ask("GET", "/counters/jobs", "").1, "-9", "the import should keep later additions");
     for line in [r#"{"key":"a","value":1,"ttl":0}"#, r#"{"set":"a","value":1,"ttl":9}"#, r#"{"counter":5,"value":1}"#] {
         assert!(ctl_with(&node, &["import"], line).contains("Nothing was changed"), "{line}");
     }

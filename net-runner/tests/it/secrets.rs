@@ -85,7 +85,7 @@ fn https_reloads_its_certificate() {
     assert!(status == 400 && answer.contains("requires https"), "{answer}");
 
     let (second, second_key) = certificate(&folder, "second");
-    assert!(ask(&second).contains("SSL_CERT_FILE"), "another certificate is not trusted");
+    assert!(ask(&second).contains("SSL_CERT_FILE"), "a different certificate should not be trusted");
     fs::copy(&second, &chain).unwrap();
     fs::copy(&second_key, &key).unwrap();
     until("the second certificate is in force", || ask(&second) == "0\n");

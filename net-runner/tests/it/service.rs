@@ -141,7 +141,7 @@ fn lines_are_answered_in_order_over_http_and_the_socket() {
     assert_eq!(client.read(&mut [0; 10]).unwrap_or(0), 0);
     assert!(exists(&socket));
     assert!(node.stop().success());
-    assert!(!exists(&socket), "the socket goes with the process");
+    assert!(!exists(&socket), "the socket should be removed on exit");
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn pagination_resumes_correctly_after_deletions() {
         node.ask("DELETE", &format!("/store/{}", seen[0]), "");
     }
     assert_eq!(seen, (0..10).map(|key| format!("k{key}")).collect::<Vec<_>>());
-    assert_eq!(node.json("/store?from=2&limit=1")["entries"][0]["key"], "k3", "small numbers count keys");
+    assert_eq!(node.json("/store?from=2&limit=1")["entries"][0]["key"], "k3", "a small `from` should be an offset");
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn a_full_table_is_reported_and_the_node_keeps_running() {
     assert_eq!(node.ask("POST", "/set", "1").0, 200);
     assert_eq!(node.ask("POST", "/set", "2").0, 507);
     let mode = fs::metadata(folder.at("data")).unwrap().permissions().mode();
-    assert_eq!(mode & 0o077, 0, "others cannot read the data");
+    assert_eq!(mode & 0o077, 0, "other users should have no access to the data");
     // The signal that exceeding `ulimit -f` raises.
     node.signal(Signal::XFSZ);
     node.signal(Signal::HUP);
@@ -326,11 +326,11 @@ fn a_draining_node_serves_but_reports_not_ready() {
     two.signal(Signal::TERM);
     until("it is not ready", || two.ask("GET", "/ready", "").0 == 503);
     assert_eq!(two.ask("GET", "/live", "").0, 200);
-    assert_eq!(two.ask("POST", "/set", "7").0, 200, "it still serves");
+    assert_eq!(two.ask("POST", "/set", "7").0, 200, "a draining node should still serve requests");
     // A second signal skips the drain.
     two.signal(Signal::TERM);
     assert!(two.process.wait().unwrap().success());
-    assert_eq!(one.json("/set")["values"], json!([7]), "it has handed over");
+    assert_eq!(one.json("/set")["values"], json!([7]), "n2 should have handed over its write");
 }
 
 #[test]

@@ -143,7 +143,7 @@ fn every_full_table_rejects_a_dot_that_fits_elsewhere() {
 /// peer's entries.
 fn full<T: Subject>(changes: &mut dyn Iterator<Item = Change>, fitting: u64, bound: Bound) {
     let changes: Vec<Change> = changes.take(fitting as usize + 1).collect();
-    let (last, first) = changes.split_last().expect("there is one more");
+    let (last, first) = changes.split_last().expect("there is at least one change");
     let refused = Refused::Full(bound);
     let mut local = observer::<Cramped>();
     let mut remote = observer::<Cramped>();
@@ -176,7 +176,11 @@ fn only_the_current_epoch_creates_own_dots() {
     let before = whole(&replica, Together::content);
     let forged = Entry::bare(Arg::Int(2));
     assert_eq!(replica.merge(Dot { row: own, seq: 2 }, &forged), Outcome::Impostor);
-    assert_eq!(replica.merge(Dot { row: own, seq: 1 }, &forged), Outcome::Impostor, "another value under a used dot");
+    assert_eq!(
+        replica.merge(Dot { row: own, seq: 1 }, &forged),
+        Outcome::Impostor,
+        "a used dot should not change its value"
+    );
     assert_eq!(replica.merge(Dot { row: own, seq: 1 }, &Entry::bare(Arg::Int(1))), Outcome::Known);
     assert_eq!(replica.skip(own, 1, 9, u64::MAX), Outcome::Impostor);
     assert_eq!(before, whole(&replica, Together::content));
@@ -190,7 +194,7 @@ fn a_superseded_own_change_is_told_apart_from_a_forgery() {
     for entry in
         [write(1, 10), write(2, 20), Entry::one(Sign::P.tag(), Arg::Int(3)), Entry::one(Sign::P.tag(), Arg::Int(5))]
     {
-        replica.update(&entry).expect("the replica has capacity").expect("it is new");
+        replica.update(&entry).expect("the replica has capacity").expect("the entry is new");
     }
     let cell = |number| Entry::one(Sign::P.tag(), Arg::Int(number));
     let other = Entry::three(WRITE, [Arg::Text("z"), Arg::Int(1), Arg::Int(10)]);
@@ -211,7 +215,7 @@ fn a_superseded_own_change_is_told_apart_from_a_forgery() {
 fn own_counter_cells_change_only_locally_under_any_name() {
     let mut replica = replica_of::<Tiny>("b", 5);
     let first = replica.own_row().expect("the epoch has started");
-    let cell = |args: &[Arg<'static>]| Entry::new(Sign::P.tag(), args).expect("two arguments at most");
+    let cell = |args: &[Arg<'static>]| Entry::new(Sign::P.tag(), args).expect("a cell has at most two arguments");
     replica.update(&cell(&[Arg::Int(7)])).expect("the replica has capacity");
     let second = replica.take_epoch(9).expect("the replica has capacity");
     replica.update(&cell(&[Arg::Int(1)])).expect("the replica has capacity");
@@ -223,7 +227,7 @@ fn own_counter_cells_change_only_locally_under_any_name() {
         for args in [[Arg::Text(name), Arg::Int(8)], [Arg::Text(name), Arg::Big(u64::MAX)]] {
             assert_eq!(replica.merge(Dot { row: other, seq }, &cell(&args)), Outcome::Impostor);
         }
-        let (node, incarnation) = (&name[..1], name[2..].parse().expect("an epoch"));
+        let (node, incarnation) = (&name[..1], name[2..].parse().expect("the name ends with an epoch"));
         let structured = cell(&[Arg::Row { node, incarnation }, Arg::Int(8)]);
         assert_eq!(replica.merge(Dot { row: other, seq }, &structured), Outcome::Impostor);
         assert_eq!(replica.update(&structured), Err(WriteError::Impostor));
@@ -250,7 +254,7 @@ fn a_counter_saturates_at_64_bits_and_recovers() {
     let mut replica = replica_of::<Tiny>("b", 5);
     let own = replica.own_row().expect("the epoch has started");
     let other = row(&mut replica, 1, 7);
-    let cell = |sign: Sign, number| Entry::new(sign.tag(), &[Arg::unsigned(number)]).expect("one argument");
+    let cell = |sign: Sign, number| Entry::new(sign.tag(), &[Arg::unsigned(number)]).expect("one argument fits");
     let after = |replica: &Replica<Tiny>, delta| replica.store.counter.after(own, delta);
     let max = i64::MAX.cast_unsigned();
     for (sign, against, one) in [(Sign::P, Sign::N, 1), (Sign::N, Sign::P, -1)] {
@@ -290,17 +294,17 @@ fn strings_are_limited_by_wire_size_and_unknown_tags_ignored() {
     let before = whole(&replica, Together::content);
     for entry in [
         Entry::bare(Arg::Text(&long)),
-        Entry::new(WRITE, &[Arg::Text(&long), Arg::Int(1), Arg::Int(1)]).expect("three arguments"),
-        Entry::new(WRITE, &[Arg::Int(1), Arg::Text(&long), Arg::Int(1)]).expect("three arguments"),
-        Entry::new(Tag(b'?'), &[Arg::Int(1), Arg::Int(1), Arg::Int(1)]).expect("three arguments"),
-        Entry::new(Tag(b'?'), &[Arg::Int(1)]).expect("one argument"),
+        Entry::new(WRITE, &[Arg::Text(&long), Arg::Int(1), Arg::Int(1)]).expect("three arguments fit"),
+        Entry::new(WRITE, &[Arg::Int(1), Arg::Text(&long), Arg::Int(1)]).expect("three arguments fit"),
+        Entry::new(Tag(b'?'), &[Arg::Int(1), Arg::Int(1), Arg::Int(1)]).expect("three arguments fit"),
+        Entry::new(Tag(b'?'), &[Arg::Int(1)]).expect("one argument fits"),
     ] {
         assert_eq!(replica.change(&rumormill_core::Change::Entry(entry)), Err(WriteError::InvalidEntry), "{entry:?}");
     }
     assert_eq!((before, replica.own_seq()), (whole(&replica, Together::content), 0));
     for (seq, entry) in [
         (1, Entry::bare(Arg::Text(&fits))),
-        (2, Entry::new(WRITE, &[Arg::Text(&fits), Arg::Text(&fits), Arg::Int(1)]).expect("three arguments")),
+        (2, Entry::new(WRITE, &[Arg::Text(&fits), Arg::Text(&fits), Arg::Int(1)]).expect("three arguments fit")),
     ] {
         assert_eq!(replica.update(&entry), Ok(Some(Dot { row: own, seq })));
     }
@@ -347,7 +351,7 @@ fn every_pooled_row_has_both_counter_cells_in_its_vectors() {
         for row in rows.iter().copied().filter(|row| *row != own) {
             for (seq, sign) in [(1, Sign::P), (2, Sign::N)] {
                 let number = 10 * u64::from(row.0) + seq;
-                let cell = Entry::new(sign.tag(), &[Arg::unsigned(number)]).expect("one argument");
+                let cell = Entry::new(sign.tag(), &[Arg::unsigned(number)]).expect("one argument fits");
                 assert_eq!(replica.merge(Dot { row, seq }, &cell), Outcome::News);
                 assert_eq!(replica.store.counter.cell(row, sign), number);
             }
@@ -364,7 +368,7 @@ fn every_pooled_row_has_both_counter_cells_in_its_vectors() {
         );
         assert_eq!([shown[0].0, shown[1].0], ["p_counters", "n_counters"]);
         // A row with one of the two cells reports both.
-        let cell = Entry::new(Sign::N.tag(), &[Arg::Int(3)]).expect("one argument");
+        let cell = Entry::new(Sign::N.tag(), &[Arg::Int(3)]).expect("one argument fits");
         replica.update(&cell).expect("the replica has capacity");
         let mut numbers = vec![];
         replica.store.vectors(Lane::Tick, |_, number| numbers.push(number(own)));
@@ -444,8 +448,8 @@ fn a_row_is_created_only_by_an_applied_entry() {
     let mut replica = replica_of::<Cramped>("b", 5);
     let rows = |replica: &Replica<Cramped>| replica.causality.rows.len();
     let node = NodeIndex(1);
-    let cell = |args: &[Arg<'static>]| Entry::new(Sign::P.tag(), args).expect("two arguments at most");
-    let write = Entry::new(WRITE, &[Arg::Int(1), Arg::Int(2), Arg::Big(u64::MAX)]).expect("three arguments");
+    let cell = |args: &[Arg<'static>]| Entry::new(Sign::P.tag(), args).expect("at most two arguments are passed");
+    let write = Entry::new(WRITE, &[Arg::Int(1), Arg::Int(2), Arg::Big(u64::MAX)]).expect("three arguments fit");
     for (entry, outcome) in [
         (cell(&[Arg::Text("x@1"), Arg::Int(1)]), Outcome::Refused(Refused::Row(RowRefused::Stranger))),
         (cell(&[Arg::Text("b@5"), Arg::Int(1)]), Outcome::Impostor),
@@ -499,7 +503,7 @@ fn a_skip_counts_up_to_its_bound() {
     assert_eq!(replica.causality.rows.get(id).beyond().collect::<Vec<_>>(), [6, 7, 8]);
     assert_eq!(replica.skip(id, 5, 9, 4), Outcome::SkipTooFar { marked: false });
     assert_eq!(replica.skip(id, 5, 8, 8), Outcome::Known);
-    assert_eq!(replica.skip(id, 0, 3, 0), Outcome::Known, "whatever the bound, what is known is known");
+    assert_eq!(replica.skip(id, 0, 3, 0), Outcome::Known, "a known range should be Known even beyond the bound");
     assert_eq!(replica.skip(id, 1_000, 1_001, 2_000), Outcome::TooFarAhead { news: false });
     assert_eq!(replica.skip(id, 60, 2_000, 2_000), Outcome::Covered);
     assert_eq!(replica.causality.rows.get(id).highest(), 3 + 65);

@@ -43,8 +43,8 @@ proptest! {
             let mut node = replica_of::<Tiny>("b", life);
             for delta in deltas {
                 let row = node.own_row().expect("the epoch has started");
-                let (sign, number) = node.store.counter.after(row, *delta).expect("small numbers");
-                let cell = Entry::new(sign.tag(), &[Arg::unsigned(number)]).expect("one argument");
+                let (sign, number) = node.store.counter.after(row, *delta).expect("the counter does not overflow");
+                let cell = Entry::new(sign.tag(), &[Arg::unsigned(number)]).expect("one argument fits");
                 node.update(&cell).expect("the replica has capacity");
                 expected += i128::from(*delta);
             }

@@ -72,7 +72,7 @@ impl Subject for Counter {
             let (name, number) = match &change.fields[..] {
                 [Field::Number(number)] => (row_name(*node, *life), number),
                 [Field::Text(name), Field::Number(number)] => (name.clone(), number),
-                other => panic!("{other:?} is no cell"),
+                other => panic!("{other:?} is not a counter cell"),
             };
             let name = if name.contains('@') { name } else { name + "@0" };
             let cell = cells.entry(format!("{name} {sign:?}")).or_default();
@@ -115,7 +115,7 @@ impl Subject for LwwMap {
         for (row, _) in causality.rows.iter() {
             let mut at = store.map.seek(row, 0);
             while let Some(here) = at {
-                let (key, value, stamp) = store.map.slot(here.slot).expect("a place that was found");
+                let (key, value, stamp) = store.map.slot(here.slot).expect("the cursor points to an occupied slot");
                 assert_eq!(store.map.get(key), value.map(|value| (value, stamp)));
                 let (node, life) = causality.name(row);
                 // A tombstone has no content.

@@ -138,7 +138,7 @@ impl Turnover {
             let causality = &member.replica().causality;
             for (id, row) in causality.rows.iter().filter(|(id, _)| causality.name(*id).0 == "~archive") {
                 let has_gap = row.highest() > row.frontier || !member.store().seek(id, row.frontier).is_at_end();
-                assert!(!has_gap, "an archive has a gap at n{at}");
+                assert!(!has_gap, "the archive at n{at} should have no gap");
             }
             for (key, seq) in &self.once {
                 let row = causality.find_row(&format!("n{key}@1"));
@@ -220,11 +220,11 @@ fn a_joining_node_learns_no_archived_names_or_rows() {
                 std::iter::from_fn(|| member.poll_event().map(is_change)).filter(|is_change| *is_change).count()
             })
         };
-        assert!(!turnover.archive(0), "events wait, which would not find their entries");
+        assert!(!turnover.archive(0), "archiving should be refused while events are pending");
         assert!(STAY.iter().all(|at| changed(&mut turnover, *at) > 0));
         assert!(turnover.archive(0) && !turnover.archive(0));
         turnover.converge();
-        assert_eq!(STAY.map(|at| changed(&mut turnover, at)), [0, 0], "nothing has changed for readers");
+        assert_eq!(STAY.map(|at| changed(&mut turnover, at)), [0, 0], "archiving should emit no change events");
         // Five members, the new node and the archive. Some of their rows have no entries.
         let (names, rows) = turnover.learned();
         assert!(names == 7 && rows <= 7, "{strategy:?}: {names} names, {rows} rows");

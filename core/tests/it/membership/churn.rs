@@ -195,7 +195,7 @@ impl Churn {
         for at in std::mem::take(&mut self.leaving) {
             let known = members(&self.cluster, at);
             let is_known = |at: &usize| known.contains(&self.cluster.ids()[*at]);
-            assert!(!self.running.iter().any(is_known), "n{at} cannot leave\n{}", self.cluster.summary());
+            assert!(!self.running.iter().any(is_known), "n{at} should have left\n{}", self.cluster.summary());
             println!("n{at} is alone, and dies");
             self.cluster.crash(at);
             self.killed.insert(at);

@@ -50,7 +50,7 @@ fn joining_a_large_busy_cluster_transfers_the_data_about_once() {
             // A second member may have started a transfer too, in which case one window arrives twice.
             assert!(handed < state + state / 3 + (64 << 10), "{shown}");
             assert!(ms < 3 * least_ms + 2_000, "{shown}");
-            assert!(behind <= usual + 10, "{shown}: others lacked {behind} values, and {usual} before");
+            assert!(behind <= usual + 10, "{shown}: others lagged by {behind} values, usually by {usual}");
         }
     }
 }

@@ -61,7 +61,7 @@ fn message_count_and_size_do_not_grow_with_departures() {
                 cluster.run_for_ms(500);
                 members(&cluster, old).len() == 1
             });
-            assert!(has_left, "{strategy:?}: n{old} cannot leave\n{}", cluster.summary());
+            assert!(has_left, "{strategy:?}: n{old} should have left\n{}", cluster.summary());
             cluster.crash(old);
             if joined % (joins / 10).max(1) == 0 {
                 let after = sent(&cluster);

@@ -64,7 +64,7 @@ fn each_peer_line_is_counted_by_kind() {
         moved.sort();
         assert_eq!(moved, expected, "{line}");
     }
-    assert_eq!(one.node().stats().sessions_taken, 1, "that of an impostor");
+    assert_eq!(one.node().stats().sessions_taken, 1, "only the impostor should cause a new incarnation");
 }
 
 #[test]

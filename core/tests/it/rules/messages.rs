@@ -25,15 +25,19 @@ fn overflow_is_sent_immediately_and_then_on_request() {
             let first = held;
             for answer in &answers {
                 let [(from, to)] = covered(answer, "n1@1")[..] else { panic!("{strategy:?}: {answer:?}") };
-                assert!(from == held && to > from, "{strategy:?}: {held} are held: {answer:?}");
+                assert!(from == held && to > from, "{strategy:?}: the reply should continue from {held}: {answer:?}");
                 held = to;
             }
             let last = &answers
                 .last()
-                .unwrap_or_else(|| panic!("{strategy:?}: question {questions} with {held} is not answered"))
+                .unwrap_or_else(|| panic!("{strategy:?}: request {questions} from {held} should be answered"))
                 .body;
             let complete = held == 1_000;
-            assert_eq!(last["want"] == 1, !complete, "{strategy:?}: an incomplete transfer requests the peer's digest");
+            assert_eq!(
+                last["want"] == 1,
+                !complete,
+                "{strategy:?}: only an incomplete transfer should request a digest"
+            );
             assert_eq!(last["full"] == true, complete && strategy == Strategy::Relay, "{strategy:?}");
             assert!(complete || answers.len() == BURST, "{strategy:?}: {} messages from {first}", answers.len());
             questions += 1;
@@ -66,7 +70,7 @@ fn consecutive_messages_share_a_window() {
     one.run_for_ms(60_000);
     one.sent.clear();
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
-    assert!(one.sent.len() > 2, "several messages");
+    assert!(one.sent.len() > 2, "the reply should span more than two messages");
     assert!(one.bytes() <= (64 << 10) + 2_000, "{} bytes", one.bytes());
 }
 
@@ -77,7 +81,7 @@ fn a_truncated_message_carries_the_stronger_request() {
     one.run_for_ms(10_000);
     let before = one.sent.len();
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n2@1":5}},"want":1"#));
-    assert_eq!(one.sent[before..].last().unwrap().body["want"], 2, "n1 is missing changes itself");
+    assert_eq!(one.sent[before..].last().unwrap().body["want"], 2, "n1 should request the changes it is missing");
 }
 
 #[test]
@@ -347,7 +351,7 @@ fn only_changes_superseded_by_another_node_become_skips() {
     one.receive("n3", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":2"#));
     let answer = &one.sent_to("n3")[0];
     assert!(answer.data().contains(r#"["n1@1",0,[1]]"#) && !answer.data().contains("[0]"), "{answer:?}");
-    assert!(answer.body.get("want").is_none(), "it is all: {answer:?}");
+    assert!(answer.body.get("want").is_none(), "a complete reply should request nothing: {answer:?}");
 }
 
 #[test]
@@ -362,7 +366,7 @@ fn the_first_change_reaches_the_relay_immediately() {
 fn a_new_incarnation_has_no_contacts() {
     let mut one = joined(Strategy::Relay, &["n2", "n1", "n3"]);
     one.run_for_ms(1_500);
-    assert!(one.sent.iter().any(|sent| sent.body["want"] == 2), "the node asks after a second: {:?}", one.sent);
+    assert!(one.sent.iter().any(|sent| sent.body["want"] == 2), "a request should be sent by now: {:?}", one.sent);
 }
 
 #[test]
@@ -466,7 +470,7 @@ fn a_push_does_not_include_an_unrequested_bulk_transfer() {
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}}"#));
     one.update(Change::Broadcast(Value::Int(6)));
     one.run_for_ms(1_000);
-    assert!(one.sent.len() > 1, "digests follow");
+    assert!(one.sent.len() > 1, "digests should follow the push");
     let handed: Vec<_> = one.sent.iter().flat_map(|sent| covered(sent, "n1@1")).collect();
     assert_eq!(handed, [(3_000, 3_001)]);
 }
@@ -511,7 +515,11 @@ fn agreeing_members_are_listed_or_abbreviated_as_all() {
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","want":1"#));
     one.ask(r#""type":"add","delta":1"#);
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","want":1"#));
-    assert_eq!(one.sent_to("n2").last().unwrap().body["agree"].as_str().unwrap().len(), 16, "no other node");
+    assert_eq!(
+        one.sent_to("n2").last().unwrap().body["agree"].as_str().unwrap().len(),
+        16,
+        "no member should be listed"
+    );
     assert_eq!([agrees(&mut one, "n2"), agrees(&mut one, "n3")], [":3", ":all"]);
 }
 
@@ -528,7 +536,7 @@ fn a_change_has_arrived_once_every_peer_has_reported_it() {
     one.ask(r#""type":"broadcast","message":1"#);
     one.run_for_ms(100);
     let so_far = |one: &mut One| one.ask(r#""type":"gossip_status""#)["convergence_ms"].as_u64().unwrap();
-    assert!(so_far(&mut one) < so_far(&mut one), "the transfer continues");
+    assert!(so_far(&mut one) < so_far(&mut one), "convergence_ms should still be growing");
     one.receive("n3", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{"n1@1":1}}"#));
     let took = so_far(&mut one);
     one.run_for_ms(100);

@@ -117,15 +117,15 @@ fn a_reordered_message_implies_nothing_about_its_sender() {
     assert!(one.node().is_settled());
     let other = |number| format!(r#""inc":1,"sum":"{NOTHING}","agree":"{NOTHING:.16}","refuses":2,"msg_id":{number}"#);
     one.receive("n2", &other(4));
-    assert!(one.node().is_settled(), "it still agrees");
+    assert!(one.node().is_settled(), "a reordered message should not unsettle the node");
     let gossip = one.node().gossip();
     let n2 = one.node().replica().causality.members.find("n2").unwrap();
-    assert!(!gossip.is_missing_view(n2), "it has the view");
+    assert!(!gossip.is_missing_view(n2), "a reordered message should not mark n2 as missing the view");
     one.receive("n2", &other(6));
     assert!(!one.node().is_settled() && one.node().gossip().is_missing_view(n2));
-    assert_eq!(one.ask(r#""type":"add","delta":1"#)["code"], 11, "the table has no capacity for this node's row");
+    assert_eq!(one.ask(r#""type":"add","delta":1"#)["code"], 11, "the write should fail while n2 refuses this row");
     one.receive("n2", r#""inc":1,"msg_id":5"#);
-    assert_eq!(one.ask(r#""type":"add","delta":1"#)["code"], 11, "nor now");
+    assert_eq!(one.ask(r#""type":"add","delta":1"#)["code"], 11, "a reordered message should not lift the refusal");
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn an_unreadable_entry_is_reported_for_a_minute() {
         assert_eq!(reported_refusals(&mut one, "n1", 1), Json::Null);
         one.receive("n2", &format!(r#""inc":1,"digest":{{"n2@1":1}},"data":[["n2@1",0,{entry}]]"#));
         for _ in 0..50 {
-            assert_eq!(reported_refusals(&mut one, "n1", 1), 1, "a message that brings nothing does not end it");
+            assert_eq!(reported_refusals(&mut one, "n1", 1), 1, "an empty message should not clear the report");
         }
         one.run_for_ms(15_000);
         assert_eq!(reported_refusals(&mut one, "n1", 1), Json::Null);

@@ -58,7 +58,7 @@ pub(crate) fn recovered(mut node: Node<Heap>, disk: &Disk, ids: &str, now: Now) 
     let init =
         format!(r#"{{"src":"c0","dest":"n1","body":{{"type":"init","msg_id":1,"node_id":"n1","node_ids":{ids}}}}}"#);
     node.handle_line(now, init.as_bytes()).unwrap();
-    let mut recovery = node.recovery().expect("a node with a disk reads it first");
+    let mut recovery = node.recovery().expect("a durable node starts with recovery");
     for (number, batch) in &disk.0 {
         recovery.read(*number, batch).unwrap();
     }

@@ -111,7 +111,7 @@ impl One {
     /// Handles a message from a peer. `body` is the text after the type.
     pub(crate) fn receive(&mut self, src: &str, body: &str) {
         let line = format!(r#"{{"src":"{src}","dest":"{}","body":{{"type":"gossip",{body}}}}}"#, self.me);
-        assert!(self.line(&line).is_none(), "a reply to {line}");
+        assert!(self.line(&line).is_none(), "the node should not reply to {line}");
     }
 
     /// Handles a client request. Returns the body of the reply.

@@ -113,7 +113,7 @@ impl Node {
         });
         let (mut gossip, mut http, mut redis) = (None, None, None);
         while http.is_none() {
-            let line = listens.recv_timeout(TIMEOUT).expect("the node listens");
+            let line = listens.recv_timeout(TIMEOUT).expect("the node logs its listen addresses");
             let mut words = line.split_whitespace();
             if line.contains("serving Redis clients at ") {
                 redis = words.find_map(|word| word.split_once("://")?.1.parse().ok());
@@ -214,7 +214,7 @@ impl Drop for Node {
 pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_so() {
-        assert!(began.elapsed() < TIMEOUT, "{what}: not in time");
+        assert!(began.elapsed() < TIMEOUT, "timed out waiting until: {what}");
         thread::sleep(Duration::from_millis(20));
     }
 }
