@@ -5,7 +5,7 @@ fn main() {
     let out = std::env::var("OUT_DIR").unwrap_or_default();
     let small = std::env::var_os("CARGO_FEATURE_SMALL").is_some();
     let memory = if small { "memory-small.x" } else { "memory-tiny.x" };
-    std::fs::copy(format!("{here}/{memory}"), format!("{out}/memory.x")).expect("the memory map can be copied");
+    std::fs::copy(format!("{here}/{memory}"), format!("{out}/memory.x")).expect("OUT_DIR is writable");
     println!("cargo:rustc-link-search={out}");
     println!("cargo:rustc-link-arg-bins=-Tlink.x");
     println!("cargo:rustc-link-arg-bins=--nmagic");

@@ -314,7 +314,7 @@ fn handle(c: &mut Criterion) {
     steady("kv_read", &writes, &Kind::KvRead.lines(LINES));
     steady("gossip_100, known values", &gossip, &gossip);
     group.finish();
-    const { assert!(KEYS <= LINES, "every key that is read was written") };
+    const { assert!(KEYS <= LINES, "KEYS must not exceed LINES, or reads would hit unwritten keys") };
 }
 
 #[derive(Serialize)]

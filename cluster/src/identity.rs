@@ -209,7 +209,7 @@ fn from_hex(text: &str) -> Option<Key> {
 #[must_use]
 pub fn new_secret() -> String {
     let mut secret = [0; 32];
-    getrandom::fill(&mut secret).expect("every system has random numbers");
+    getrandom::fill(&mut secret).expect("the operating system provides random numbers");
     to_hex(&secret)
 }
 

@@ -67,7 +67,7 @@ mod tests {
         for (first, second) in [("0.0.0.0", "127.0.0.1"), ("127.0.0.1", "0.0.0.0"), ("127.0.0.1", "::")] {
             let other = std::net::TcpListener::bind((first, 0)).unwrap();
             let address = SocketAddr::new(second.parse().unwrap(), other.local_addr().unwrap().port());
-            assert!(has_listener(address, false), "{second} beside {first}");
+            assert!(has_listener(address, false), "binding {second} should detect the listener on {first}");
             assert_eq!(has_listener(address, true), address.is_ipv4());
             assert_eq!(listen(address, false).unwrap_err().kind(), io::ErrorKind::AddrInUse);
         }

@@ -105,7 +105,7 @@ impl Network {
             nodes.push(self.builder(name).start().await.unwrap_or_else(|why| panic!("cannot start {name}: {why}")));
         }
         for node in &nodes {
-            node.joined(TIMEOUT).await.unwrap_or_else(|why| panic!("{} does not join: {why}", node.name()));
+            node.joined(TIMEOUT).await.unwrap_or_else(|why| panic!("{} failed to join: {why}", node.name()));
         }
         self.settled().await;
         nodes.try_into().expect("there is one node per name")
@@ -124,7 +124,7 @@ impl Network {
     pub async fn settled(&self) {
         let (started, mut pause) = (Instant::now(), POLL_INTERVAL.0);
         while !self.is_settled().await {
-            assert!(started.elapsed() < TIMEOUT, "the members do not converge");
+            assert!(started.elapsed() < TIMEOUT, "the members should converge before the timeout");
             sleep(pause).await;
             pause = (2 * pause).min(POLL_INTERVAL.1);
         }

@@ -138,7 +138,7 @@ impl Node {
 async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let began = Instant::now();
     while !is_so().await {
-        assert!(began.elapsed() < Duration::from_mins(1), "{what}: not within a minute");
+        assert!(began.elapsed() < Duration::from_mins(1), "timed out after a minute waiting until: {what}");
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -194,7 +194,7 @@ async fn a_node_waiting_to_join_reports_it_and_rejects_writes() {
     assert!(refused["text"].as_str().unwrap().contains("has not joined its cluster yet"), "{refused}");
     let one = cluster.start("n1", &[]);
     all_have(&[&one, &two], &["n1", "n2"], &[]).await;
-    until("requests are taken", async || two.ask(json!({"type": "read"})).await["type"] == "read_ok").await;
+    until("requests are served", async || two.ask(json!({"type": "read"})).await["type"] == "read_ok").await;
 }
 
 #[tokio::test]
@@ -244,7 +244,7 @@ async fn a_node_resumes_from_its_data_directory() {
     two.stop().await;
     one.add(1).await;
     let two = cluster.start_with("n2", &[], on_disk);
-    assert_eq!(two.members(), ["n1", "n2"], "the status is accurate from the start");
+    assert_eq!(two.members(), ["n1", "n2"], "the status should list both members right after the restart");
     all_have(&[&one, &two], &["n1", "n2"], &[1, 2]).await;
     for node in [one, two] {
         node.stop().await;
@@ -386,7 +386,7 @@ async fn clock_skew_is_reported_in_the_health_status() {
     let link = guest.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
     link.send_reliable(Guest::hello_at("n2", 1, Some(in_seconds(605)))).await.unwrap();
     link.receive_first(HELLO_BYTES_MAX).await.unwrap();
-    until("the clock shows", async || health().await.contains("the clock of this machine is 60")).await;
+    until("the skew is reported", async || health().await.contains("the clock of this machine is 60")).await;
     assert!(health().await.contains(" s behind those of most members"), "{}", health().await);
 }
 
@@ -406,7 +406,7 @@ async fn a_stalled_member_does_not_slow_down_the_others() {
         one.add(count).await;
         one.ask(json!({"type": "gossip_round"})).await;
         count += 1;
-        assert!(count < 10_000, "the queue of a member that reads nothing has a bound");
+        assert!(count < 10_000, "the queue to a member that never reads should fill up");
     }
     let all: Vec<_> = (0..count).collect();
     until("the other member has everything", async || two.values().await == all).await;
@@ -465,7 +465,7 @@ async fn a_long_value_is_accepted_once_all_members_support_it() {
         if all_take_it {
             assert_eq!(written["type"], "write_ok", "{written}");
             let has_it = async || two.ask(json!({"type": "kv_read", "key": "k"})).await["type"] == "kv_read_ok";
-            until("the other one has it", has_it).await;
+            until("the write is replicated", has_it).await;
             assert_eq!(one.ask(write(60_001)).await["code"], 12);
         } else {
             assert!(written["code"] == 12 && written["text"].as_str().unwrap().contains("256"), "{written}");

@@ -243,7 +243,12 @@ impl Exchange {
         let is_equal = self.node(FIRST).digest() == self.node(SECOND).digest();
         assert!(!is_equal || first == second, "equal digests but different states: {}", self.difference());
         for (at, state) in [&first, &second].into_iter().enumerate() {
-            assert!(self.added[at].is_subset(&state.set), "not all of {:?}: {}", self.added[at], self.difference());
+            assert!(
+                self.added[at].is_subset(&state.set),
+                "missing some of {:?}: {}",
+                self.added[at],
+                self.difference()
+            );
         }
     }
 

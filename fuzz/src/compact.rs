@@ -140,7 +140,7 @@ fn check_round_trip<'a>(kind: Kind, received: &Received<'a, impl Lists<'a>>) {
     let line = write::<Json, _>(kind, received);
     let mut message = Message::new();
     message.decode(line.trim_ascii_end()).expect("an encoded line decodes");
-    let Inbound::Ours(line) = Inbound::decode(kind, &message) else { panic!("the line has no incarnation") };
+    let Inbound::Ours(line) = Inbound::decode(kind, &message) else { panic!("the line should have an incarnation") };
     assert_eq!(all(&line), before);
 }
 
@@ -154,7 +154,7 @@ struct InView<S: Application> {
 impl<S: Application> InView<S> {
     fn new(options: Options) -> Self {
         let now = Now::monotonic_ms(0);
-        let join = |id| Member::join_with_options(options, id, ["a", "b"], now).expect("a cluster of two");
+        let join = |id| Member::join_with_options(options, id, ["a", "b"], now).expect("a two-node cluster is valid");
         let mut known = Self { node: join("a"), peer: join("b"), now };
         known.node.update(now, Change::Add(1)).expect("there is enough capacity");
         known.converge();

@@ -22,7 +22,7 @@ fn parse(input: &[u8], read_bytes: usize, is_authenticated: bool) -> (Vec<Comman
             }
             requests.advance();
         }
-        assert!(requests.memory() <= 64 + 16 * input.len(), "memory was allocated from a declared length");
+        assert!(requests.memory() <= 64 + 16 * input.len(), "a declared length should not drive allocation");
     }
     (commands, None)
 }

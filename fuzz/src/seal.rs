@@ -11,8 +11,8 @@ use rumormill_seal::{Seal, ShortTag};
 pub fn check(bytes: &[u8]) {
     // The secret depends on the input. Otherwise the fuzzer would learn the right tag by observing the comparison.
     let secret = &[&b"the secret of this test"[..], bytes].concat();
-    let mut one = Seal::<ShortTag, 2>::new(secret, 1, 5).expect("a session");
-    let mut two = Seal::<ShortTag, 2>::new(secret, 2, 300).expect("a session");
+    let mut one = Seal::<ShortTag, 2>::new(secret, 1, 5).expect("the secret and session are valid");
+    let mut two = Seal::<ShortTag, 2>::new(secret, 2, 300).expect("the secret and session are valid");
     assert!(two.open(&mut bytes.to_vec()).is_err(), "a forged datagram was opened");
     for turn in 0..3_u8 {
         let mut datagram = [0; 64];

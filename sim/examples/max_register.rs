@@ -123,7 +123,7 @@ pub(crate) type Node = Member<With<Tiny, MaxRegister>>;
 pub(crate) fn ask(cluster: &mut Cluster<Node>, at: usize, body: &str) -> String {
     let line = format!(r#"{{"src": "c1", "dest": "n{at}", "body": {{"msg_id": 1, {body}}}}}"#);
     let reply = cluster.deliver(at, line.as_bytes()).expect("the request is valid");
-    reply.expect("a reply to the request")
+    reply.expect("every request gets a reply")
 }
 
 /// Runs five nodes on a network that loses one message in ten and duplicates one in ten. There are writes on both sides
@@ -148,7 +148,7 @@ pub(crate) fn simulate(strategy: Strategy, seed: u64) -> Cluster<Node> {
         assert!(cluster.now_us() < 60_000_000, "n3 did not receive 90 within a minute");
         cluster.run_for_ms(10);
     }
-    assert_eq!(cluster.node(0).store().own.value(), Some(12), "n0 is on the other side");
+    assert_eq!(cluster.node(0).store().own.value(), Some(12), "n0 is partitioned and should still have 12");
     cluster.start(4, make);
 
     cluster.heal();

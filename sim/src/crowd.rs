@@ -319,7 +319,7 @@ mod tests {
             assert!(touched.iter().all(|at| order.iter().any(|(found, _)| *found as usize == *at) || step == 0));
             assert_eq!(sparse.all_touched().count(), order.len());
         }
-        assert_eq!(sparse.all_touched().count(), 100, "the table is dense by now");
+        assert_eq!(sparse.all_touched().count(), 100, "the table should be dense by now");
     }
 
     #[test]

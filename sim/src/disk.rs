@@ -89,7 +89,7 @@ impl Disk {
     /// # Panics
     /// Another batch is in flight.
     pub fn write(&mut self, now: Micros, batch: Batch, bytes: &[u8]) {
-        assert!(self.in_flight.is_none(), "one batch is in flight at a time");
+        assert!(self.in_flight.is_none(), "only one batch may be in flight at a time");
         let due_us = now + 1 + self.random.next_u64() % self.max_us.max(1);
         let fits = self.condition != Condition::Full;
         self.in_flight = Some(InFlight { batch, bytes: Arc::from(bytes), due_us, fits });
@@ -129,7 +129,7 @@ impl Disk {
     fn keep(&mut self, InFlight { batch, bytes, .. }: InFlight) {
         debug_assert!(
             self.batches.back().is_none_or(|(last, _)| last + 1 == batch.number),
-            "batch numbers are consecutive"
+            "batch numbers must be consecutive"
         );
         self.batches.push_back((batch.number, bytes));
         let later = self.random.next_u64().is_multiple_of(4);

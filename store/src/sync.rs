@@ -49,6 +49,6 @@ mod tests {
         assert_eq!([Errno::IO, Errno::NOSPC].map(succeeds), [false; 2]);
 
         let pipe = File::from(std::os::fd::OwnedFd::from(io::pipe().unwrap().1));
-        assert!(super::file(&pipe).is_err(), "a file without any sync is not durable");
+        assert!(super::file(&pipe).is_err(), "syncing should fail if the file supports no kind of sync");
     }
 }

@@ -198,7 +198,7 @@ mod tests {
         write(&mut log, "b", 2);
         let known = first.changes.try_recv().unwrap().upgrade().unwrap();
         assert_eq!((known.number, &known.value), (1, &1.into()));
-        assert!(first.changes.try_recv().is_err(), "b is not watched");
+        assert!(first.changes.try_recv().is_err(), "a write to the unwatched key b should not be sent");
         for value in 0..RETAINED_CHANGES as i64 - 1 {
             write(&mut log, if value % 2 == 0 { "a" } else { "b" }, value);
         }
@@ -247,6 +247,6 @@ mod tests {
             drop(subscription.take());
         }
         write(&mut log, "a", 2);
-        assert!(log.subscribe(key("a"), Some(1)).is_none(), "the second write was not recorded");
+        assert!(log.subscribe(key("a"), Some(1)).is_none(), "resuming past an unrecorded write should fail");
     }
 }

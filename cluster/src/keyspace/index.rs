@@ -342,7 +342,7 @@ mod tests {
         let known = [("a/2", Stored::Int(2).version()), ("a/3", 7), ("a/4", 8)];
         let watch = index.watch_map(&"a/".into(), known.map(|(key, version)| (key.into(), version)).into());
         let next = |deletions| watch.next(&index, deletions).map(|(key, value, _)| (key.to_string(), value));
-        assert_eq!(next(false), Some(("a/3".into(), int(3))), "2 is unchanged, and 4 was deleted");
+        assert_eq!(next(false), Some(("a/3".into(), int(3))), "unchanged a/2 and deleted a/4 should be skipped");
         assert_eq!(next(false), Some(("a/1".into(), int(1))));
         assert_eq!(next(false), None);
         assert_eq!(next(true), Some(("a/4".into(), None)));

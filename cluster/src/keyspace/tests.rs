@@ -172,7 +172,7 @@ async fn a_large_store_is_resynced_listed_and_counted_in_steps() {
         let (member, now) = (fixture.node.member().unwrap(), fixture.clock.now());
         let counted = [(); 3].map(|()| fixture.keyspace.census().step(member, now).map(|sizes| sizes.expiring));
         assert_eq!(counted, [None, None, Some(len)]);
-        assert!(!fixture.keyspace.lists.is_active(), "counting needs no list");
+        assert!(!fixture.keyspace.lists.is_active(), "counting should not activate the lists");
         let (names, steps) = fixture.list(&List::Keys(0));
         assert_eq!((names.len(), steps), (len, 3));
     }
@@ -189,7 +189,7 @@ async fn an_idle_list_is_released_and_events_are_then_discarded() {
     }
     fixture.write(12, "a");
     fixture.apply_events();
-    assert_eq!(fixture.keyspace.buffers.0.capacity(), 0, "no key was copied");
+    assert_eq!(fixture.keyspace.buffers.0.capacity(), 0, "no key should have been copied");
 }
 
 #[tokio::test(start_paused = true)]

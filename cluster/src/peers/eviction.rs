@@ -367,9 +367,9 @@ mod tests {
                 nodes[at].eviction.on_reported(reported, &BTreeSet::new());
                 evicted_after += 1;
             }
-            assert!(evicted_after < 20, "after {evicted_after} minutes");
+            assert!(evicted_after < 20, "eviction should take under 20 minutes, took {evicted_after}");
         }
-        assert!(evicted_after >= 10, "after {evicted_after} minutes");
+        assert!(evicted_after >= 10, "eviction should take at least 10 minutes, took {evicted_after}");
     }
 
     #[tokio::test(start_paused = true)]
@@ -400,7 +400,7 @@ mod tests {
         eviction.tick([(&name, false)].into_iter(), 0);
         assert_eq!(eviction.departed().collect::<Vec<_>>(), [&name]);
         eviction.tick([].into_iter(), 0);
-        assert_eq!(eviction.departed().count(), 0, "only members are remembered");
+        assert_eq!(eviction.departed().count(), 0, "a non-member should not be tracked as departed");
     }
 
     #[tokio::test(start_paused = true)]
@@ -414,7 +414,7 @@ mod tests {
         for _ in 0..2 * AFTER.as_secs() {
             advance(SECOND).await;
             eviction.tick([(&name, false)].into_iter(), 0);
-            assert_eq!(eviction.propose("n1"), None, "one of two members is no majority");
+            assert_eq!(eviction.propose("n1"), None, "one of two members should not propose an eviction");
         }
     }
 

@@ -223,11 +223,11 @@ mod tests {
         ] {
             assert_eq!(tracker.judge(&others, 0, seconds * SECOND), expected, "{seconds}");
         }
-        assert_eq!(Tracker::new(1).judge(&[SAME, DOWN], 0, 4 * SECOND), CatchUp::Done, "a dead member");
+        assert_eq!(Tracker::new(1).judge(&[SAME, DOWN], 0, 4 * SECOND), CatchUp::Done, "a down peer should not block");
         let ready = || Other { is_ready: true, ..SAME };
-        assert_eq!(Tracker::new(1).judge(&[ready(), DOWN], 0, SECOND), CatchUp::Done, "a member vouches for it");
+        assert_eq!(Tracker::new(1).judge(&[ready(), DOWN], 0, SECOND), CatchUp::Done, "a ready peer should suffice");
         assert_eq!(Tracker::new(1).judge(&[ready(), NEW, DOWN], 0, SECOND), CatchUp::Behind);
-        assert_eq!(Tracker::new(1).judge(&[], 0, SECOND), CatchUp::Done, "a cluster by itself");
+        assert_eq!(Tracker::new(1).judge(&[], 0, SECOND), CatchUp::Done, "a single node should be caught up");
     }
 
     #[test]
@@ -292,7 +292,7 @@ mod tests {
     fn a_table_that_is_full_only_here_revokes_readiness() {
         let mut tracker = Tracker::new(1);
         let differs = || vec![Other { agrees: false, ..SAME }];
-        assert_eq!(tracker.judge(&[SAME], 5, SECOND), CatchUp::Done, "all are full");
+        assert_eq!(tracker.judge(&[SAME], 5, SECOND), CatchUp::Done, "a table full on all nodes should not block");
         assert_eq!(tracker.judge(&differs(), 5, SECOND), CatchUp::Done);
         assert_eq!(tracker.judge(&differs(), 6, SECOND), CatchUp::MissingEntries);
         assert_eq!(tracker.judge(&differs(), 6, SECOND), CatchUp::MissingEntries);

@@ -389,7 +389,7 @@ mod tests {
         replica.admit(&"n3".into(), 6, replica.clock.now()).unwrap();
         assert_eq!(replica.readmissions.len(), 1);
         replica.flush().unwrap();
-        let notice = sent.try_recv().expect("it does not wait for the relay");
+        let notice = sent.try_recv().expect("the notice should be sent without waiting for the relay");
         assert!(str::from_utf8(&notice).unwrap().contains(r#"["@", "n3", "#), "{notice:?}");
         assert!(replica.readmissions.is_empty());
     }
@@ -407,12 +407,12 @@ mod tests {
             replica.gossip_now(replica.clock.now());
         }
         assert_eq!(replica.counts.get(Count::NoLink), 2);
-        assert_eq!(frontiers(&mut replica), [2], "the first message was superseded");
-        assert_eq!(frontiers(&mut replica), [0_u64; 0], "nothing was buffered");
+        assert_eq!(frontiers(&mut replica), [2], "only the latest message should be sent");
+        assert_eq!(frontiers(&mut replica), [0_u64; 0], "no message should remain buffered");
         write(&mut replica, 3);
         replica.gossip_now(replica.clock.now());
         write(&mut replica, 4);
-        assert_eq!(frontiers(&mut replica), [4], "the last write was still waiting for its round");
+        assert_eq!(frontiers(&mut replica), [4], "the write awaiting its gossip round should be included");
     }
 
     /// Datagrams can be lost or reordered, so each message has to be safe on its own.

@@ -77,7 +77,7 @@ impl Fleet {
     async fn until(&self, holds: impl Fn(&Self) -> bool) -> Duration {
         let started = Instant::now();
         while !holds(self) {
-            assert!(started.elapsed() < 60 * SECOND, "not within a minute");
+            assert!(started.elapsed() < 60 * SECOND, "the condition should hold within a minute");
             sleep(POLL_INTERVAL).await;
         }
         started.elapsed()

@@ -280,7 +280,7 @@ async fn both_sides_of_a_probe_have_to_prove_their_names() {
     let request: Hello = decode(&probe.receive_first(HELLO_BYTES_MAX).await.unwrap()).unwrap();
     assert!(request.is_probe && request.cluster.is_none() && request.entry.addresses.is_empty());
     probe.send_reliable(Guest::hello("n2")).await.unwrap();
-    assert!(probe.receive_first(HELLO_BYTES_MAX).await.is_err(), "the node sends nothing more");
+    assert!(probe.receive_first(HELLO_BYTES_MAX).await.is_err(), "the node should send nothing more");
     sleep(SECOND / 2).await;
     assert!(not_ready(&node).contains("the key does not belong to the name"), "{}", not_ready(&node));
 

@@ -42,7 +42,7 @@ impl World {
         self.advance();
         for at in (0..size).filter(|at| before[*at] < terms(self)[*at] && self.mode == PrimaryMode::Majority) {
             let reached = groups.iter().filter(|group| group.is_some() && **group == groups[at]).count();
-            assert!(reached > size / 2, "{} has started to serve in a minority", NAMES[at]);
+            assert!(reached > size / 2, "{} should not start serving in a minority", NAMES[at]);
         }
     }
 
@@ -60,11 +60,11 @@ impl World {
         // A connection can return after a backoff of 15 s, and a node that has lost its data must be admitted again.
         let (deadline, mut connected) = (self.step + 120 * STEPS_PER_SECOND, 0);
         while connected < 10 * STEPS_PER_SECOND {
-            assert!(self.step < deadline, "the cluster has not reconnected");
+            assert!(self.step < deadline, "the cluster should reconnect before the deadline");
             self.advance_and_check();
             connected = if self.is_connected() { connected + 1 } else { 0 };
         }
-        let [primary] = self.primaries()[..] else { panic!("the primaries are {:?}", self.primaries()) };
+        let [primary] = self.primaries()[..] else { panic!("expected one primary, found {:?}", self.primaries()) };
         for process in self.processes.iter().flatten() {
             assert_eq!(
                 process.node.handle.status().process().election.primary.as_ref().map(|it| &*it.name),

@@ -38,7 +38,7 @@ impl World {
     fn until(&mut self, seconds: u64, holds: impl Fn(&Self) -> bool) {
         let deadline = self.step + seconds * STEPS_PER_SECOND;
         while !holds(self) {
-            assert!(self.step < deadline, "not within {seconds} s");
+            assert!(self.step < deadline, "the condition should hold within {seconds} s");
             self.advance();
         }
     }
@@ -80,7 +80,7 @@ impl World {
                 return reply;
             }
         }
-        panic!("{command} has no reply")
+        panic!("{command} should have received a reply")
     }
 
     /// Writes as HTTP clients do, which wait only for their node.
@@ -183,7 +183,7 @@ impl Clients {
                 let is_double = reply == "+OK" && self.holders.insert(lock.into(), holder.into()).is_some();
                 assert!(!is_double, "lock {lock} was granted twice");
             }
-            ["INCR", _] if reply.starts_with(':') => assert!(self.numbers.insert(reply), "a number was returned twice"),
+            ["INCR", _] if reply.starts_with(':') => assert!(self.numbers.insert(reply), "numbers should be unique"),
             ["SADD", _, member] if reply.starts_with(':') => drop(self.members.insert(member.into())),
             _ => {}
         }
@@ -209,7 +209,7 @@ fn no_acknowledged_write_is_lost_in_random_faults() {
         world.run(5);
         world.restart([]);
         let members: BTreeSet<_> = world.ask(0, "SMEMBERS set").split(' ').map(String::from).collect();
-        assert!(members.is_superset(&clients.members), "an acknowledged member is missing");
+        assert!(members.is_superset(&clients.members), "every acknowledged member should be in the set");
         clients.record("INCR number", world.ask(0, "INCR number"));
         clients.record("SET 999999 last NX", world.ask(0, "SET 999999 last NX"));
         let (locks, holders): (Vec<_>, Vec<_>) = clients.holders.into_iter().unzip();
@@ -266,7 +266,7 @@ fn a_crash_at_any_point_of_a_large_transaction_leaves_the_old_set_or_the_new_one
             world.run(2);
             check(&mut world);
         }
-        assert_eq!(outcomes.len(), 2, "crashes came before and after the arrival");
+        assert_eq!(outcomes.len(), 2, "crashes should occur both before and after the transaction is replicated");
     }
 }
 
@@ -337,7 +337,7 @@ fn other_writers_that_saturate_the_network_do_not_starve_confirmations() {
     // The term can end while gossip waits to repeat a message that a full queue has dropped.
     let (mut pending, start) = (None::<JoinHandle<String>>, world.step);
     while pending.take_if(|it| it.is_finished()).is_none_or(|it| it.now_or_never().unwrap().unwrap() != "+OK") {
-        assert!(world.step < start + 30 * STEPS_PER_SECOND, "no write is confirmed");
+        assert!(world.step < start + 30 * STEPS_PER_SECOND, "a write should be confirmed within 30 s");
         if pending.is_none() && world.step > start + 2 * STEPS_PER_SECOND {
             pending = world.send(0, "SET n 2");
         }
@@ -379,7 +379,7 @@ fn a_torn_candidate_fetches_a_write_from_a_restarted_holder() {
         (1..3).for_each(|at| drop(world.node(at).handle.try_submit(Op::Add { delta: 1 })));
         world.advance();
     }
-    panic!("no primary");
+    panic!("a primary should have been elected");
 }
 
 #[test]
@@ -506,5 +506,5 @@ fn overfull_stores_elect_a_primary_that_only_deletes() {
             return;
         }
     }
-    panic!("writes have not resumed");
+    panic!("writes should have resumed");
 }

@@ -86,7 +86,7 @@ fn is_ready(node: &Node) -> bool {
 async fn values_when_ready(node: &Node) -> Vec<i64> {
     let (mut status, started) = (node.handle.status().clone(), Instant::now());
     while !is_ready(node) {
-        tokio::time::timeout_at(started + MINUTE, status.changed()).await.expect("it becomes ready").unwrap();
+        tokio::time::timeout_at(started + MINUTE, status.changed()).await.expect("the node should be ready").unwrap();
     }
     assert!(!status.may_be_stale());
     node.values().await
@@ -224,7 +224,7 @@ async fn a_returning_member_needs_its_missed_writes_to_be_ready() {
     let site = Site::new("removed");
     let [one, two] = site.form(["n1", "n2"], 1).await;
     assert_eq!(two.ask(json!({"type": "leave"})).await["type"], "leave_ok");
-    until("it has left", async || two.members() == ["n2"]).await;
+    until("n2 has left", async || two.members() == ["n2"]).await;
     sleep(5 * SECOND).await;
     one.add(2).await;
     site.cluster.network.set_latency(SECOND / 10);
@@ -274,7 +274,7 @@ async fn a_cloned_member_needs_its_missed_writes_to_be_ready() {
     let site = Site::new("clone");
     let [one, two] = site.form(["n1", "n2"], 1).await;
     let clone = site.start("n2", &["n1"]);
-    until("the original knows", async || !is_ready(&two)).await;
+    until("the original node is no longer ready", async || !is_ready(&two)).await;
     one.add(2).await;
     assert_eq!(values_when_ready(&clone).await, [1, 2]);
     sleep(5 * SECOND).await;
@@ -290,12 +290,12 @@ async fn a_lone_restarted_node_may_be_stale_and_keeps_peer_limits() {
         site.kill(&node).await;
     }
     let one = site.start_on_disk("n1", &[]);
-    until("it is ready", async || is_ready(&one)).await;
+    until("n1 is ready", async || is_ready(&one)).await;
     assert!(one.handle.status().may_be_stale());
     let written = one.ask(json!({"type": "write", "key": "k", "value": "x".repeat(300)})).await;
     assert_eq!(written["type"], "write_ok", "{written}");
     let _two = site.start_on_disk("n2", &[]);
-    until("it has caught up", async || !one.handle.status().may_be_stale()).await;
+    until("n1 has caught up", async || !one.handle.status().may_be_stale()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -306,7 +306,7 @@ async fn a_new_clock_sample_replaces_that_of_the_handshake() {
     let link = guest.0.dial(&[key("n1")], &[([127, 0, 0, 1], 1).into()]).await.unwrap();
     link.send_reliable(Guest::hello_at("n2", 1, Some(in_seconds(3_600)))).await.unwrap();
     link.receive_first(HELLO_BYTES_MAX).await.unwrap();
-    until("the skew shows", async || one.handle.status().peers().clock_ahead_s < 0).await;
+    until("the skew is reported", async || one.handle.status().peers().clock_ahead_s < 0).await;
     link.send_reliable(encode(&ControlMessage::Clock { us: site.clock.wall_us() }).into()).await.unwrap();
     until("the skew is gone", async || one.handle.status().peers().clock_ahead_s == 0).await;
 }
@@ -330,7 +330,7 @@ async fn the_first_node_counts_without_its_seeds_and_merges_later() {
     let one = start("n1");
     sleep(MINUTE).await;
     assert_eq!(add(&one, 1).await, Ok(1));
-    assert!(matches!(add_to_field(&one).await, Err(OpError::FeatureLevel(_))), "n2 may run version 0.1.2");
+    assert!(matches!(add_to_field(&one).await, Err(OpError::FeatureLevel(_))), "should fail: n2 may run 0.1.2");
     let two = start("n2");
     sleep(MINUTE).await;
     assert_eq!((add(&two, 1).await, add_to_field(&two).await), (Ok(2), Ok(1)));

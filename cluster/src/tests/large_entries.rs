@@ -69,7 +69,7 @@ async fn an_8_mib_transaction_is_recovered_and_sent_over_quic() {
     let (one, seed) = start("n1", Vec::new(), Disk::new(Some(folder.clone())));
     assert_eq!(large_values(&one).await, 8);
     let (two, _) = start("n2", vec![seed], Disk::new(None));
-    until("it has all keys", async || two.handle.query(|member, _| member.store().map.len()).await == Ok(10)).await;
+    until("n2 has all keys", async || two.handle.query(|member, _| member.store().map.len()).await == Ok(10)).await;
     assert_eq!(large_values(&two).await, 8);
     one.stop().await;
     std::fs::remove_dir_all(folder).unwrap();

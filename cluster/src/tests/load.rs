@@ -88,9 +88,9 @@ async fn a_join_copies_the_store_once_without_waiting_for_timers() {
         sleep(5 * SECOND).await;
 
         let (started, new) = (Instant::now(), site.start_with(name, count, |_| {}));
-        until("it has all keys", async || keys(&new).await == count).await;
+        until("the new node has all keys", async || keys(&new).await == count).await;
         let copied = started.elapsed();
-        until("it is ready", async || is_ready(&new)).await;
+        until("the new node is ready", async || is_ready(&new)).await;
         let (ready, stats) = (started.elapsed(), new.handle.query(|member, _| member.stats()).await.unwrap());
         let (messages, duplicates) = (stats.gossip_messages_received, stats.entries_known);
         let seen = format!("{strategy:?} {name}: {copied:?}, ready {ready:?}, {messages} messages, {duplicates} twice");
@@ -184,9 +184,9 @@ async fn a_slow_member_throttles_the_writer_and_has_bounded_lag() {
         seconds.push((rate, written - keys(&slow).await));
         assert!(two.handle.readiness().await.is_ok());
     }
-    until("all have all keys", async || keys(&one).await == written && keys(&slow).await == written).await;
+    until("all keys are replicated", async || keys(&one).await == written && keys(&slow).await == written).await;
     sleep(2 * SECOND).await;
-    assert_eq!(write_for_a_second(&two, &mut written).await, 1_000, "the limit is lifted");
+    assert_eq!(write_for_a_second(&two, &mut written).await, 1_000, "back-pressure should have been lifted");
     // Without back-pressure, the lag would grow by at least 600 keys per second.
     assert!(seconds.iter().all(|(rate, lag)| *rate >= 20 && *lag < 6_000), "{seconds:?}");
 }
@@ -242,7 +242,7 @@ async fn a_pipeline_stays_in_order_under_backpressure() {
     let bodies: Vec<_> = (0..100).flat_map(|value| [write(value), read.clone(), read.clone()]).collect();
     let (started, values) = (Instant::now(), replies(&handle, "value", &bodies).await);
     assert_eq!(values, (0..100).flat_map(|value| [Json::Null, value.into(), value.into()]).collect::<Vec<_>>());
-    assert!(started.elapsed() > SECOND / 2, "the writes have waited");
+    assert!(started.elapsed() > SECOND / 2, "the writes should have been delayed");
     sleep(30 * SECOND).await;
     for value in 100..150 {
         assert_eq!(replies(&handle, "value", &[read.clone(), write(value)]).await[0], value - 1);
@@ -264,7 +264,7 @@ async fn dead_full_or_joining_members_cause_no_backpressure() {
         }
         assert_eq!(write_for_a_second(&writer, &mut written).await, 1_000, "in second {second}");
     }
-    assert!((1..written / 2).contains(&keys(&joining.unwrap()).await), "it is still joining");
+    assert!((1..written / 2).contains(&keys(&joining.unwrap()).await), "n5 should still be catching up");
 }
 
 #[tokio::test(start_paused = true)]

@@ -91,7 +91,7 @@ async fn ttl_keys_cycle_through_a_small_store_with_a_member_down() {
     sessions.insert("live", &1).await.unwrap();
     network.heal(&c);
     let deleted = async { while changes.next().await.unwrap().key != "logged out" {} };
-    tokio::time::timeout(MINUTE, deleted).await.expect("the watch reports the deletion");
+    tokio::time::timeout(MINUTE, deleted).await.expect("the watch should report the deletion");
     sleep(MINUTE).await;
     for node in [a, b, c] {
         let keys: Vec<_> = node.map::<u8>("sessions").iter().map(|entry| entry.unwrap().0).collect();

@@ -15,13 +15,13 @@ const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
 async fn joined(builder: Builder) -> Node {
-    let node = builder.start().await.expect("it starts");
-    node.joined(2 * MINUTE).await.expect("the node joins");
+    let node = builder.start().await.expect("the node should start");
+    node.joined(2 * MINUTE).await.expect("the node should join");
     node
 }
 
 async fn status_of(node: &Node, path: &str) -> u16 {
-    let request = Request::get(path).body(Body::empty()).expect("a request");
+    let request = Request::get(path).body(Body::empty()).expect("the request is valid");
     node.admin_service().oneshot(request).await.expect("infallible").status().as_u16()
 }
 
@@ -34,7 +34,8 @@ fn reaches(node: &Node, name: &str) -> bool {
 async fn writes_succeed_after_an_evicted_durable_member_returns() {
     // The fault needs the epoch change to fall between a staged write and a counter batch, which about one attempt in eight hits.
     // `RUMORMILL_ATTEMPTS=60` makes a miss unlikely, and takes minutes.
-    let attempts = std::env::var("RUMORMILL_ATTEMPTS").map_or(12, |count| count.parse().expect("a number"));
+    let attempts =
+        std::env::var("RUMORMILL_ATTEMPTS").map_or(12, |count| count.parse().expect("the value should be a number"));
     for attempt in 0..attempts {
         let (network, folder) = (Network::new(), Folder::new(&format!("epoch-{attempt}")));
         let one = joined(network.builder("one").forget_after(MINUTE)).await;
@@ -43,12 +44,12 @@ async fn writes_succeed_after_an_evicted_durable_member_returns() {
         let map = back.map::<u32>("map");
         for value in 0..5_000 {
             let write = map.insert("key", &value);
-            if value % 100 == 99 { write.await.expect("written") } else { write.detach() }
+            if value % 100 == 99 { write.await.expect("the write should succeed") } else { write.detach() }
         }
         network.settled().await;
         network.cut_off(&back);
         sleep(2 * MINUTE).await;
-        assert_eq!(one.members().len(), 2, "it is evicted");
+        assert_eq!(one.members().len(), 2, "the partitioned node should have been evicted");
         network.heal(&back);
         // It keeps writing and counting until it has rejoined.
         for step in (0..20_000).take_while(|_| one.members().len() < 3) {
@@ -64,7 +65,7 @@ async fn writes_succeed_after_an_evicted_durable_member_returns() {
             }
         }
         sleep(MINUTE).await;
-        assert_eq!(one.members().len(), 3, "it is a member again");
+        assert_eq!(one.members().len(), 3, "the evicted node should have rejoined");
         let written = map.insert("later", &1).await;
         let shown = one.map::<u32>("map").get("later");
         assert!(written.is_ok(), "attempt {attempt}: {written:?}, although another member shows {shown:?}");
@@ -74,13 +75,13 @@ async fn writes_succeed_after_an_evicted_durable_member_returns() {
 #[tokio::test(start_paused = true)]
 async fn additions_rejected_out_of_order_all_fail() {
     let node = joined(Network::new().builder("one").max_keys(1)).await;
-    node.map::<u8>("map").insert("the only key", &1).await.expect("one key fits");
+    node.map::<u8>("map").insert("the only key", &1).await.expect("the first key should fit");
     let counter = node.counter("counter");
     let first = counter.add(1);
     sleep(SECOND).await;
     assert!(matches!(counter.add(1).await, Err(Error::Full { .. })));
     let first = first.await;
-    assert!(first.is_err(), "it returned {first:?}, and the counter is {}", counter.get());
+    assert!(first.is_err(), "the addition should fail, but returned {first:?}; the counter is {}", counter.get());
 }
 
 #[tokio::test(start_paused = true)]
@@ -89,7 +90,7 @@ async fn insert_then_remove_leaves_no_element_with_a_disk() {
     let node = joined(Network::new().builder("one").data_dir(&folder.0)).await;
     let set = node.set_of::<u8>("set");
     set.insert(&1).detach();
-    set.remove(&1).await.expect("removed");
+    set.remove(&1).await.expect("the removal should succeed");
     sleep(SECOND).await;
     assert!(!set.contains(&1));
 }
@@ -100,7 +101,7 @@ async fn fill_then_clear_leaves_an_empty_set_with_a_disk() {
     let node = joined(Network::new().builder("one").data_dir(&folder.0)).await;
     let set = node.set_of::<u8>("set");
     set.insert(&1).detach();
-    set.clear().await.expect("cleared");
+    set.clear().await.expect("the clear should succeed");
     sleep(SECOND).await;
     assert_eq!(set.len(), 0);
 }
@@ -112,11 +113,11 @@ async fn a_counter_that_is_added_to_and_then_reset_is_zero() {
     for round in 0..100 {
         let counter = node.counter(&format!("counter {round}"));
         counter.add(1);
-        counter.reset().await.expect("reset");
+        counter.reset().await.expect("the reset should succeed");
         sleep(SECOND).await;
         wrong += counter.get();
     }
-    assert_eq!(wrong, 0, "counters of 100 that are not 0");
+    assert_eq!(wrong, 0, "all 100 counters should be 0 after the reset");
 }
 
 #[tokio::test(start_paused = true)]
@@ -144,9 +145,9 @@ async fn a_non_evicting_member_connects_after_another_is_killed() {
 async fn reading_names_that_nobody_has_written_keeps_no_memory() {
     // Measures resident memory, because a counting allocator needs `unsafe`.
     fn resident_mib() -> u64 {
-        let status = std::fs::read_to_string("/proc/self/status").expect("Linux");
+        let status = std::fs::read_to_string("/proc/self/status").expect("/proc should be readable");
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS");
-        line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") / 1_024
+        line.trim().trim_end_matches(" kB").parse::<u64>().expect("the value should be a number") / 1_024
     }
     // Other tests allocate in this process too, so the test runs itself again in its own process.
     if std::env::var_os("RUN_ALONE").is_none() {
@@ -175,7 +176,7 @@ async fn reading_names_that_nobody_has_written_keeps_no_memory() {
         }
         grown.push((kind, resident_mib().saturating_sub(before)));
     }
-    assert!(grown.iter().all(|(_, mib)| *mib < 40), "MiB for 300,000 names: {grown:?}");
+    assert!(grown.iter().all(|(_, mib)| *mib < 40), "300,000 names should take under 40 MiB: {grown:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -209,7 +210,7 @@ async fn is_ready_and_the_ready_endpoint_agree_with_a_full_disk() {
 async fn a_member_that_was_removed_does_not_report_a_full_table() {
     let network = Network::new();
     let [one, _two, three] = network.start(["one", "two", "three"]).await;
-    one.remove_member("three").await.expect("removed");
+    one.remove_member("three").await.expect("the removal should succeed");
     sleep(MINUTE).await;
     let refused = [three.map::<u8>("map").insert("key", &1).await, three.counter("counter").add(1).await];
     assert!(refused.iter().all(|why| matches!(why, Err(Error::Stopped | Error::NotJoined(_)))), "{refused:?}");
@@ -226,7 +227,7 @@ async fn removing_an_empty_name_does_not_report_a_full_table() {
 async fn a_key_with_the_longest_ttl_stays() {
     let [node] = Network::new().start(["one"]).await;
     let map = node.map::<u8>("map");
-    map.insert_with_ttl("key", &1, Duration::MAX).await.expect("written");
+    map.insert_with_ttl("key", &1, Duration::MAX).await.expect("the write should succeed");
     sleep(MINUTE).await;
     assert!(map.contains_key("key"));
 }
@@ -234,9 +235,13 @@ async fn a_key_with_the_longest_ttl_stays() {
 #[tokio::test(start_paused = true)]
 async fn debug_of_a_node_does_not_print_the_stored_data() {
     let [node] = Network::new().start(["one"]).await;
-    node.map::<String>("sessions").insert("token-1234", "private value").await.expect("written");
+    node.map::<String>("sessions").insert("token-1234", "private value").await.expect("the write should succeed");
     let shown = format!("{node:?}");
-    assert!(!shown.contains("token-1234") && !shown.contains("private value"), "it does, in {} bytes", shown.len());
+    assert!(
+        !shown.contains("token-1234") && !shown.contains("private value"),
+        "Debug leaks data: {} bytes",
+        shown.len()
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -249,7 +254,7 @@ async fn settled_waits_for_an_addition_that_nobody_awaits() {
         network.settled().await;
         early += u32::from(two.counter("counter").get() != round);
     }
-    assert_eq!(early, 0, "early returns in 100 rounds");
+    assert_eq!(early, 0, "`settled` should never return before the addition is replicated");
 }
 
 #[tokio::test(start_paused = true)]
@@ -257,7 +262,7 @@ async fn a_killed_node_with_a_disk_can_be_started_again_immediately() {
     let (network, folder) = (Network::new(), Folder::new("again"));
     let mut node = joined(network.builder("one").data_dir(&folder.0)).await;
     for round in 0..20 {
-        node.map::<u8>("map").insert("key", &round).await.expect("written");
+        node.map::<u8>("map").insert("key", &round).await.expect("the write should succeed");
         network.kill(&node);
         node = joined(network.builder("one").data_dir(&folder.0)).await;
     }
@@ -268,11 +273,11 @@ async fn a_member_restarted_from_disk_accepts_writes_immediately() {
     let (network, folder) = (Network::new(), Folder::new("at-once"));
     let [_other] = network.start(["other"]).await;
     let node = joined(network.builder("one").data_dir(&folder.0)).await;
-    node.map::<u8>("map").insert("key", &1).copies(2).await.expect("written");
-    node.stop().await.expect("stopped");
-    let node = network.builder("one").data_dir(&folder.0).start().await.expect("it starts");
+    node.map::<u8>("map").insert("key", &1).copies(2).await.expect("the write should succeed");
+    node.stop().await.expect("the node should stop cleanly");
+    let node = network.builder("one").data_dir(&folder.0).start().await.expect("the node should restart");
     let (shown, written) = (node.map::<u8>("map").get("key"), node.map::<u8>("map").insert("key", &2).await);
-    assert!(matches!((&shown, &written), (Ok(Some(1)), Ok(()))), "it reads {shown:?}, and writes {written:?}");
+    assert!(matches!((&shown, &written), (Ok(Some(1)), Ok(()))), "read: {shown:?}, write: {written:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -48,12 +48,12 @@ async fn only_a_killed_member_is_evicted_after_the_timeout() {
     let took = until(&one, &["one", "two"]).await;
     assert!((AFTER..AFTER + MINUTE).contains(&took), "{took:?}");
     until(&two, &["one", "two"]).await;
-    assert_eq!(two.map::<u64>("numbers").get("a").unwrap(), Some(1), "what two of them had stays");
+    assert_eq!(two.map::<u64>("numbers").get("a").unwrap(), Some(1), "replicated data should survive eviction");
     // The same name without its data is a new member.
     let three = start(&network, "three").await;
     assert_eq!(three.map::<u64>("numbers").get("a").unwrap(), Some(1));
     sleep(2 * AFTER).await;
-    assert_eq!(members(&one), ["one", "three", "two"], "nobody who is there is forgotten");
+    assert_eq!(members(&one), ["one", "three", "two"], "reachable members should not be evicted");
 }
 
 #[tokio::test(start_paused = true)]
@@ -66,7 +66,7 @@ async fn a_partitioned_node_evicts_nobody_and_returns_with_its_data() {
     one.map::<u64>("numbers").insert("here", &1).await.unwrap();
     until(&one, &["one", "two"]).await;
     sleep(2 * AFTER).await;
-    assert_eq!(members(&three).len(), 3, "it cannot know whether the others live");
+    assert_eq!(members(&three).len(), 3, "an isolated node should not evict the majority");
     network.heal(&three);
     for node in [&one, &two, &three] {
         until(node, &["one", "three", "two"]).await;
@@ -113,7 +113,7 @@ async fn a_cluster_configured_to_shrink_to_one_evicts_all_others() {
     for other in others {
         other.stop().await.unwrap();
     }
-    assert_eq!(members(&one).len(), 5, "they may come back");
+    assert_eq!(members(&one).len(), 5, "stopped members should not be evicted immediately");
     until(&one, &["one"]).await;
 }
 

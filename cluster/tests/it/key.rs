@@ -94,7 +94,7 @@ async fn http_edits_report_their_outcome_and_reject_bad_requests() {
         let answer = String::from_utf8(answer).unwrap();
         assert!(found == status && answer.contains(part), "{method} {path}: {found} {answer}");
     }
-    assert_eq!(node.key("n").ttl().await.unwrap(), None, "a failed increment sets no TTL");
+    assert_eq!(node.key("n").ttl().await.unwrap(), None, "a failed increment should not set a TTL");
     assert_eq!(http(&node, "PUT", "/keys/h?field=a", vec![0; 65_537]).await.0, 413);
 }
 

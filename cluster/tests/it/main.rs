@@ -55,7 +55,7 @@ fn article(title: &str) -> Article {
 async fn next(
     changes: &mut rumormill_cluster::Watch<rumormill_cluster::Change<Article>>,
 ) -> (String, Option<String>, u64) {
-    let change = timeout(MINUTE, changes.next()).await.expect("there is a change").unwrap();
+    let change = timeout(MINUTE, changes.next()).await.expect("a change should arrive within a minute").unwrap();
     (change.key, change.value.unwrap().map(|article| article.title), change.version)
 }
 
@@ -83,7 +83,7 @@ async fn a_watch_reports_state_and_changes_and_reconcile_the_diff() {
     let mut changes = there.reconcile(known);
     assert_eq!(next(&mut changes).await.1, None);
     assert_eq!(next(&mut changes).await.1.as_deref(), Some("new"));
-    assert!(timeout(MINUTE, changes.next()).await.is_err(), "c is as it was");
+    assert!(timeout(MINUTE, changes.next()).await.is_err(), "the unchanged key c should not be reported");
     two.stop().await.unwrap();
     assert!(matches!(changes.next().await, Err(Error::Stopped)));
 }
@@ -108,13 +108,13 @@ async fn copies_are_confirmed_or_the_error_reports_their_count() {
     orders.insert("1", &100).copies(3).await.unwrap();
     assert_eq!(two.map::<u64>("orders").get("1").unwrap(), Some(100));
     let why = orders.insert("2", &200).copies(4).await.unwrap_err();
-    assert!(matches!(why, Error::Unconfirmed { .. }) && !why.nothing_changed(), "there are three members: {why}");
+    assert!(matches!(why, Error::Unconfirmed { .. }) && !why.nothing_changed(), "expected Unconfirmed: {why}");
     network.cut_off(&one);
     let began = Instant::now();
     let why = orders.insert("3", &300).copies(2).within(Duration::from_secs(9)).await.unwrap_err();
     assert!(matches!(why, Error::Unconfirmed { copies: 1, .. }), "{why}");
     assert_eq!(began.elapsed().as_secs(), 9);
-    assert_eq!(orders.get("3").unwrap(), Some(300), "the change stays");
+    assert_eq!(orders.get("3").unwrap(), Some(300), "an unconfirmed write should remain applied");
     // The writer is killed right after the acknowledgement, and another member has the write.
     network.heal(&one);
     orders.insert("4", &400).copies(2).await.unwrap();
@@ -188,7 +188,7 @@ async fn members_report_reachability_and_readiness() {
     let expected = |reached, ready| vec![("one".to_owned(), reached, ready), ("two".to_owned(), true, true)];
     let mut until = async |reached, ready| {
         let expected = expected(reached, ready);
-        while shown(&timeout(MINUTE, changes.next()).await.expect("the members change").unwrap()) != expected {}
+        while shown(&timeout(MINUTE, changes.next()).await.expect("members should change").unwrap()) != expected {}
     };
     until(true, true).await;
     assert_eq!(two.members()[0].label("http"), Some("10.0.0.1:80"));
@@ -213,7 +213,7 @@ async fn stop_reports_whether_writes_may_be_lost() {
     one.stop().await.unwrap();
     stopped.await.unwrap();
     assert!(matches!(numbers.insert("b", &2).await, Err(Error::Stopped)));
-    assert_eq!(two.map::<u64>("numbers").get("a").unwrap(), Some(1), "it was handed over");
+    assert_eq!(two.map::<u64>("numbers").get("a").unwrap(), Some(1), "stop should hand over the write");
     assert_eq!(two.members().len(), 2);
     let one = network.builder("one").start().await.unwrap();
     one.joined(MINUTE).await.unwrap();
@@ -221,8 +221,8 @@ async fn stop_reports_whether_writes_may_be_lost() {
     network.settled().await;
     assert_eq!(two.members().len(), 1);
     two.map::<u64>("numbers").insert("c", &3).await.unwrap();
-    assert!(matches!(two.stop().await, Err(Error::Unconfirmed { .. })), "nobody else has it");
-    assert!(matches!(two.stop().await, Err(Error::Unconfirmed { .. })), "each caller gets the error");
+    assert!(matches!(two.stop().await, Err(Error::Unconfirmed { .. })), "the only copy should be unconfirmed");
+    assert!(matches!(two.stop().await, Err(Error::Unconfirmed { .. })), "a second stop should fail too");
 }
 
 #[tokio::test(start_paused = true)]
@@ -242,7 +242,7 @@ async fn dropping_the_last_handle_stops_a_node_despite_watches() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(MINUTE, reached()).await.expect("its links have ended");
+    timeout(MINUTE, reached()).await.expect("the node should become unreachable");
 }
 
 #[test]
@@ -315,7 +315,7 @@ async fn counters_and_sets_replicate_without_losing_additions() {
     there.add(0).await.unwrap();
     network.settled().await;
     assert_eq!((here.get(), there.get()), (3_005, 3_005));
-    while timeout(MINUTE, totals.next()).await.expect("the last value is reported").unwrap() != 3_005 {}
+    while timeout(MINUTE, totals.next()).await.expect("the final total should be reported").unwrap() != 3_005 {}
     // Additions made before the node has joined wait in memory.
     network.cut_off(&one);
     network.cut_off(&two);
@@ -436,7 +436,7 @@ async fn a_killed_process_becomes_unreachable() {
     // All of its tasks end without closing their connections.
     process.shutdown_background();
     let is_gone = async { while members.next().await.unwrap().iter().all(rumormill_cluster::Member::is_reachable) {} };
-    timeout(MINUTE, is_gone).await.expect("the failure is detected");
+    timeout(MINUTE, is_gone).await.expect("the failure should be detected");
 }
 
 #[tokio::test(start_paused = true)]
@@ -471,7 +471,7 @@ async fn a_majority_write_survives_killing_the_writer() {
     for node in [one, two, writer] {
         let orders = node.map::<u64>("orders");
         let missing: Vec<u64> = (0..100).filter(|order| orders.get(&order.to_string()).unwrap().is_none()).collect();
-        assert!(missing.is_empty(), "{} lacks {missing:?}", node.name());
+        assert!(missing.is_empty(), "{} is missing {missing:?}", node.name());
     }
 }
 
@@ -482,7 +482,7 @@ async fn the_test_network_delays_messages_and_splits_into_groups() {
     network.set_latency(Duration::from_millis(150));
     let started = Instant::now();
     a.counter("votes").add(1).copies(2).await.unwrap();
-    assert!(started.elapsed() >= Duration::from_millis(300), "a copy takes a round trip of virtual time");
+    assert!(started.elapsed() >= Duration::from_millis(300), "a second copy should take one round trip");
     network.settled().await;
 
     network.partition(&[&[&a, &b]]);

@@ -28,7 +28,7 @@ async fn fill(node: &Node, name: &str) -> (usize, Error) {
             return (count, error);
         }
     }
-    panic!("the budget does not limit the store");
+    panic!("the budget should limit the store");
 }
 
 #[tokio::test(start_paused = true)]

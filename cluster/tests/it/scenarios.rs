@@ -161,7 +161,7 @@ async fn pipelined_writes_apply_in_order_and_replicate() {
         one.pipeline(&[Write::Insert("x"), Write::Clear, Write::Insert("y"), Write::Insert("z"), Write::Remove("z")])
             .await;
         let expected = State { map: vec![("a".into(), "second".into())], counter: 2, set: vec!["y".into()] };
-        assert_eq!(one.state().await, expected, "a caller reads its own writes");
+        assert_eq!(one.state().await, expected, "a caller should read its own writes");
         network.settled().await;
         assert_eq!(two.state().await, expected);
     })
@@ -186,7 +186,7 @@ async fn writes_beyond_the_limits_change_nothing() {
         let value = "x".repeat(1_001);
         assert_eq!(one.write(put("a", &value)).await, Outcome::TooLong);
         let with_ttl = Write::Put { key: "a", value: &value[..1_000], ttl_s: Some(30), copies: 1 };
-        assert_eq!(one.write(with_ttl).await, Outcome::TooLong, "the stored value includes its TTL");
+        assert_eq!(one.write(with_ttl).await, Outcome::TooLong, "the TTL should count toward the size limit");
         assert_eq!(one.state().await, State::default());
         for key in 0..8 {
             assert_eq!(one.write(put(&key.to_string(), &value[..1_000])).await, Outcome::Done);

@@ -115,16 +115,16 @@ async fn turnover_loses_nothing_and_keeps_the_cluster_small() {
     );
     sleep(3 * MINUTE).await;
     let last = cost(&network, &nodes, count, &joins).await;
-    assert_eq!(last.members, CONCURRENT, "departed instances are evicted");
+    assert_eq!(last.members, CONCURRENT, "departed instances should have been evicted");
     for node in &nodes {
         let map = node.map::<u64>("orders");
         let missing: Vec<u64> = (0..orders).filter(|order| map.get(&order.to_string()).unwrap().is_none()).collect();
-        assert!(missing.is_empty(), "{} lacks {missing:?}", node.name());
+        assert!(missing.is_empty(), "{} is missing {missing:?}", node.name());
         assert_eq!(node.counter("requests").get(), count as i64, "{}", node.name());
     }
     let each = last.bytes.saturating_sub(halfway) / CONCURRENT / (count as usize / 2);
     let what = if orders > 0 { "one counter and one order" } else { "one counter" };
     println!("{each} bytes at each member for each instance of the second half, with {what}");
     let rows = rows(&start(&network, count).await).await;
-    assert!(rows <= count + 1, "each instance leaves one row, but a node that joins now learns {rows}");
+    assert!(rows <= count + 1, "each instance should leave at most one row, but a new node received {rows}");
 }

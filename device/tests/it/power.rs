@@ -70,7 +70,7 @@ fn small_or_worn_flash_is_rejected_and_nothing_is_sent() {
     node.handle_timeout(Now::monotonic_ms(60_000));
     assert_eq!(node.poll(Now::monotonic_ms(60_000), &mut [0; FRAME_BYTES]), None);
     flash.cut_after(None);
-    assert!(node.update(Now::monotonic_ms(60_001), Change::Add(1)).is_err(), "writes fail until a restart");
+    assert!(node.update(Now::monotonic_ms(60_001), Change::Add(1)).is_err(), "writes should fail until a restart");
     let mut place = None;
     let mut node = start_meter(&flash, &mut place).unwrap();
     assert_eq!(node.member().store().counter.value(), 5);
@@ -88,7 +88,7 @@ fn a_frame_that_is_too_small_is_rejected_and_the_minimum_works() {
         Node::new(place, config, me, IDS, SECRET, flash.clone(), frame_bytes, now)
     };
     let flash = Flash::new(4);
-    let Err(StartError::FrameBytes { min }) = start("meter", &flash, 51) else { panic!("51 bytes were accepted") };
+    let Err(StartError::FrameBytes { min }) = start("meter", &flash, 51) else { panic!("51 bytes should fail") };
     assert_eq!(min, Config::default().min_compact_bytes(&Meter::LIMITS) + 32);
     let refused = start("meter", &flash, min - 1).unwrap_err();
     assert!(refused.to_string().starts_with(&format!("a frame must carry at least {min} bytes")), "{refused}");

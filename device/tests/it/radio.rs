@@ -228,7 +228,7 @@ fn survive(seed: u64) {
     assert!(cluster.nodes().all(|node| node.state() == first && node.is_settled()), "seed {seed}");
     assert!(cuts > 3 && known.len() > 10, "seed {seed}: {cuts} power cuts, {} values known", known.len());
     let lost: Vec<_> = known.iter().filter(|(_, value)| !cluster.node(0).has(*value)).collect();
-    assert!(lost.is_empty(), "seed {seed}: {lost:?} were in flash and are lost");
+    assert!(lost.is_empty(), "seed {seed}: values stored in flash were lost: {lost:?}");
     let counted = cluster.node(0).counted();
     let of_processes = tried.iter().filter(|(at, _)| *at < FIRST_SENSOR).count();
     assert!(

@@ -73,7 +73,7 @@ fn ETHERNET() {
 
 /// Initializes the board. The program's argument names the file that emulates flash.
 pub(crate) fn start() -> (Ethernet, Flash) {
-    let mut core = cortex_m::Peripherals::take().expect("the first start");
+    let mut core = cortex_m::Peripherals::take().expect("the peripherals are taken only once");
     core.SYST.set_clock_source(SystClkSource::Core);
     core.SYST.set_reload(CORE_HZ / 1_000 - 1);
     core.SYST.clear_current();
@@ -90,7 +90,7 @@ pub(crate) fn start() -> (Ethernet, Flash) {
     unsafe { NVIC::unmask(Interrupt::ETHERNET) };
     let mut memory = [0; 160];
     let name = host::command_line(&mut memory).and_then(|line| line.split_ascii_whitespace().nth(1));
-    (Ethernet, name.and_then(Flash::open).expect("the argument is a file for the flash"))
+    (Ethernet, name.and_then(Flash::open).expect("the first argument must name the flash file"))
 }
 
 /// Writes a number to the log.

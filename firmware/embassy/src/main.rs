@@ -53,8 +53,8 @@ async fn main(spawner: Spawner) {
     static RESOURCES: StaticCell<StackResources<2>> = StaticCell::new();
     let resources = RESOURCES.init(StackResources::new());
     let (stack, runner) = embassy_net::new(ethernet, embassy_net::Config::ipv4_static(config), resources, 1);
-    spawner.spawn(network(runner).expect("a task that runs once"));
-    spawner.spawn(node(stack, flash).expect("a task that runs once"));
+    spawner.spawn(network(runner).expect("the task is spawned only once"));
+    spawner.spawn(node(stack, flash).expect("the task is spawned only once"));
     loop {
         Timer::after_millis(300).await;
         CHANGES.send(Change::Add(1)).await;
@@ -70,7 +70,7 @@ async fn network(mut runner: Runner<'static, Ethernet>) -> ! {
 async fn node(stack: Stack<'static>, flash: Flash) -> ! {
     let (mut packets, mut bytes) = ([PacketMetadata::EMPTY; 4], [0; 2 * DATAGRAM]);
     let mut socket = UdpSocket::new(stack, &mut packets, &mut bytes, &mut [], &mut []);
-    socket.bind(ADDRESSES[ME].port()).expect("a free port");
+    socket.bind(ADDRESSES[ME].port()).expect("no other socket uses the port");
 
     let (mut place, mut datagram, mut sum) = (None, [0; DATAGRAM], 0);
     let mut device = Device::<Meter, Flash, 3, { buffer_bytes(&Meter::LIMITS) }>::new(
@@ -83,7 +83,7 @@ async fn node(stack: Stack<'static>, flash: Flash) -> ! {
         DATAGRAM,
         now(),
     )
-    .expect("flash of this node");
+    .expect("the flash must be blank or hold this node's data");
     loop {
         while let Some((to, len)) = device.poll(now(), &mut datagram) {
             send(stack, &datagram[..len], ADDRESSES[to.at()]).await;
@@ -103,7 +103,7 @@ async fn node(stack: Stack<'static>, flash: Flash) -> ! {
         match select3(socket.recv_from(&mut datagram), change, due).await {
             // Forged and replayed datagrams are ignored.
             Either3::First(received) => drop(received.map(|(len, _)| device.receive(now(), &mut datagram[..len]))),
-            Either3::Second(change) => drop(device.update(now(), change).expect("flash that works")),
+            Either3::Second(change) => drop(device.update(now(), change).expect("the flash write should succeed")),
             Either3::Third(()) => {}
         }
         device.handle_timeout(now());

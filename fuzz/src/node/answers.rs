@@ -54,7 +54,7 @@ impl<S: Application> Pair<S> {
         match name {
             "echo_ok" => assert_eq!(Some(&body["echo"]), asked.echo.as_ref(), "{reply}"),
             "generate_ok" => {
-                assert!(self.generated.insert(body["id"].as_str().expect("a string").into()), "{reply}");
+                assert!(self.generated.insert(body["id"].as_str().expect("the id is a string").into()), "{reply}");
             }
             "write_ok" => {
                 let micros = (body["ts"].as_f64().unwrap_or_default() * 1e6).round() as u64;

@@ -34,7 +34,7 @@ impl<S: Application> World<S> {
                 return self.compare();
             }
             if !self.wake() {
-                assert!(equal, "both nodes are quiet but have not converged");
+                assert!(equal, "quiescent nodes should have converged");
                 assert!(self.first.one.is_settled() && self.second.one.is_settled());
                 return self.compare();
             }

@@ -45,8 +45,8 @@ impl<S: Application> Pair<S> {
     }
 
     pub(super) fn join(&mut self, ids: &[String], now: Now) {
-        self.one.join(&self.me, ids.iter().map(String::as_str), now).expect("a cluster");
-        self.other.join(&self.me, ids.iter().map(String::as_str), now).expect("a cluster");
+        self.one.join(&self.me, ids.iter().map(String::as_str), now).expect("the member list is valid");
+        self.other.join(&self.me, ids.iter().map(String::as_str), now).expect("the member list is valid");
     }
 
     pub(super) fn is_initialised(&self) -> bool {
@@ -60,7 +60,7 @@ impl<S: Application> Pair<S> {
         let before = self.state();
         let outcome = self.one.handle_line(now, line);
         assert_eq!(outcome, self.other.handle_line(now, line), "{}", line.escape_ascii());
-        assert_ne!(outcome, Err(Rejected::ReplyPending), "the previous reply was polled");
+        assert_ne!(outcome, Err(Rejected::ReplyPending), "the previous reply should have been polled");
         let after = self.state();
         let is_level_0 = self.one.member().is_some_and(|member| member.feature_level() == 0);
         let text = String::from_utf8_lossy(line);
@@ -72,13 +72,13 @@ impl<S: Application> Pair<S> {
                 assert!(outcome.is_ok());
                 let asked = asked.expect("only valid requests are answered");
                 self.check_answer(&reply, &asked);
-                assert!(reply["body"]["type"] != "error" || before == after, "an error changed something: {reply}");
+                assert!(reply["body"]["type"] != "error" || before == after, "an error changed the state: {reply}");
             }
         } else if let Some(asked) = asked {
             panic!("{} got no answer, initialised: {was_initialised}", asked.msg_id);
         }
         if outcome.is_err() {
-            assert_eq!(before, after, "a line that was rejected changed something: {}", line.escape_ascii());
+            assert_eq!(before, after, "a rejected line changed the state: {}", line.escape_ascii());
         }
         // A line never runs the timers of feature level 1, because its reply may refer to a value that they remove.
         let wakeup = self.one.poll_timeout().filter(|_| self.one.member().is_some_and(|it| it.feature_level() > 0));
@@ -104,7 +104,7 @@ impl<S: Application> Pair<S> {
         self.one.handle_timeout(now);
         self.other.handle_timeout(now);
         let (replies, gossip) = self.poll(now, sink_bytes);
-        assert!(replies.iter().all(Option::is_none), "a reply without a request");
+        assert!(replies.iter().all(Option::is_none), "there should be no reply without a request");
         self.check_quiet(now);
         gossip
     }
@@ -121,7 +121,7 @@ impl<S: Application> Pair<S> {
         let before = self.state();
         let done = self.one.update(now, change);
         assert_eq!(done, self.other.update(now, change), "{change:?}");
-        assert!(done.is_ok() || before == self.state(), "{change:?} failed and changed something");
+        assert!(done.is_ok() || before == self.state(), "{change:?} failed but changed the state");
         let gossip = self.poll(now, sink_bytes).1;
         self.check_quiet(now);
         gossip
@@ -133,7 +133,7 @@ impl<S: Application> Pair<S> {
         let max = 1 + BURST * self.one.limits().nodes;
         let (mut replies, mut gossip) = (Vec::new(), Vec::new());
         for polled in 0.. {
-            assert!(polled <= max, "more than {max} messages at once");
+            assert!(polled <= max, "at most {max} messages should be pending");
             // The bytes that are written do not depend on the kind of sink.
             let (mut sink, mut other) = (Bounded { bytes: Vec::new(), sink_bytes }, Lending::new(sink_bytes));
             let polled = self.one.poll_transmit(now, &mut sink);
@@ -185,7 +185,7 @@ impl<S: Application> Pair<S> {
     /// Checks that a message is one JSON line with the envelope keys and the next `msg_id`, within its size limit.
     fn check_message(&mut self, transmit: Transmit, bytes: &[u8]) -> Json {
         let shown = bytes.escape_ascii();
-        let Some((b'\n', line)) = bytes.split_last() else { panic!("no newline at the end: {shown}") };
+        let Some((b'\n', line)) = bytes.split_last() else { panic!("the line should end with a newline: {shown}") };
         assert!(!line.contains(&b'\n'), "{shown}");
         let json: Json = serde_json::from_slice(line).unwrap_or_else(|error| panic!("{error}: {shown}"));
         let keys: Vec<&String> = json.as_object().map_or(Vec::new(), |object| object.keys().collect());

@@ -274,10 +274,10 @@ mod tests {
             );
             match inspect_message(line.as_bytes(), false, two_cells).rows {
                 Rows::Named(rows) => rows[0].shown,
-                Rows::Unknown => panic!("the message names its rows"),
+                Rows::Unknown => panic!("the message should name its rows"),
             }
         };
-        assert_eq!(shown(r#"[34], ["n", 42]"#, true), 0, "the positive sum is the change 36 or 37");
+        assert_eq!(shown(r#"[34], ["n", 42]"#, true), 0, "the omitted positive sum may be change 36 or 37: expected 0");
         assert_eq!(shown(r#"[34], ["n", 42]"#, false), 35);
         assert_eq!(shown(r#"[5], ["p", 9], [28], ["n", 42]"#, true), 35);
         assert_eq!(shown(r#"["p", 9], ["p", 12]"#, true), 2);

@@ -312,12 +312,12 @@ mod tests {
         let (mut newest, mut behind) = (0, 0);
         for value in 1..=2_000 {
             ask(&mut services, Service::SeqKv, 0, &write(value));
-            assert_eq!(ask(&mut services, Service::SeqKv, 0, READ)["value"], value, "the writer has seen this state");
+            assert_eq!(ask(&mut services, Service::SeqKv, 0, READ)["value"], value, "a writer should see its write");
             let seen = ask(&mut services, Service::SeqKv, 1, READ)["value"].as_u64().unwrap_or(0);
             assert!(seen >= newest && seen + SEQUENTIAL_STATES > value, "{seen} after {newest}, at {value}");
             (newest, behind) = (seen, behind + u64::from(seen < value));
         }
-        assert!(behind > 500, "the reader was behind {behind} times");
+        assert!(behind > 500, "the reader should often be stale, but was only {behind} times");
         assert!(services.sequential.keys.values().all(|values| values.len() <= SEQUENTIAL_STATES as usize + 1));
     }
 
@@ -332,7 +332,7 @@ mod tests {
             back += u64::from(seen < last);
             last = seen;
         }
-        assert!(back > 50, "reads went back {back} times");
+        assert!(back > 50, "reads should often go backwards, but did only {back} times");
         (0..200).for_each(|_| drop(ask(&mut services, Service::LwwKv, 0, READ)));
         (0..50).for_each(|_| assert_eq!(ask(&mut services, Service::LwwKv, 1, READ)["value"], 1_000));
     }

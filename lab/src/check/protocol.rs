@@ -160,7 +160,7 @@ mod tests {
         let mut run = Run::new(Workload::Broadcast, 3);
         run.complain(0, 1, Misdeed::TooEarly, "the line");
         run.finds("protocol", Validity::Valid, &["n1", "the line", "That is valid"]);
-        assert_eq!(run.judge().validity, Validity::Unknown, "nothing was acknowledged");
+        assert_eq!(run.judge().validity, Validity::Unknown, "a run without acknowledgements should be Unknown");
     }
 
     #[test]

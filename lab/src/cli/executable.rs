@@ -116,7 +116,7 @@ mod tests {
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         let found = find(&path);
         fs::remove_file(&path).unwrap();
-        let why = found.expect_err("it cannot be started");
+        let why = found.expect_err("the file should be rejected as not runnable");
         assert!(why.contains(words), "{why}");
     }
 

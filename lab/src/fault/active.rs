@@ -419,7 +419,7 @@ mod tests {
             (Planned::Duplicate(f64::NAN), "from 0 to 1"),
         ];
         for (what, why) in invalid {
-            let actual = active.apply(&what).expect_err("the fault is invalid");
+            let actual = active.apply(&what).expect_err("the fault should be rejected");
             assert!(actual.contains(why), "{what:?}: {actual}");
         }
         assert_eq!(active.take_back(), [Fault::Resume(1), Fault::Restart(0)]);

@@ -149,7 +149,7 @@ mod tests {
                 match nemesis.poll(due_us) {
                     Some(Fault::Join(node, _)) => {
                         assert!(node > last || !members.contains(&node), "n{node} is not new, seed {seed}");
-                        assert!(node < nodes + plan.newcomers, "n{node} is one too many, seed {seed}");
+                        assert!(node < nodes + plan.newcomers, "n{node} exceeds the planned newcomers, seed {seed}");
                         last = last.max(node);
                         members.push(node);
                         nemesis.has_joined(node);
@@ -159,7 +159,7 @@ mod tests {
                 }
                 assert!(members.len() > nodes / 2 && members.len() >= 2, "{members:?}, seed {seed}");
             }
-            assert!(last >= nodes, "nobody joined, seed {seed}");
+            assert!(last >= nodes, "a new node should have joined, seed {seed}");
         }
     }
 

@@ -354,7 +354,7 @@ mod tests {
                 model.note(&fault);
             }
             for fault in nemesis.take_back() {
-                assert_ne!(model, Model::default(), "{fault:?} ends nothing, seed {seed}");
+                assert_ne!(model, Model::default(), "{fault:?} should end an active fault, seed {seed}");
                 model.note(&fault);
             }
             assert_eq!(model, Model::default(), "seed {seed}");

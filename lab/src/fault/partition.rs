@@ -108,7 +108,7 @@ mod tests {
                 let (cuts, _) = made(PartitionKind::MajoritiesRing, nodes, None, false, seed);
                 let majority = nodes / 2 + 1;
                 let seen: BTreeSet<_> = (0..nodes).map(|node| heard_by(&cuts, nodes, node)).collect();
-                assert_eq!(seen.len(), nodes, "two see the same; {nodes} nodes, seed {seed}");
+                assert_eq!(seen.len(), nodes, "each node should hear a different set; {nodes} nodes, seed {seed}");
                 for seen in &seen {
                     let max = if nodes == 3 { 3 } else { majority + 1 };
                     assert!((majority..=max).contains(&seen.len()), "{seen:?} of {nodes} nodes, seed {seed}");
@@ -187,7 +187,7 @@ mod tests {
         for seed in 0..1_000 {
             let (cuts, _) = made(PartitionKind::One, 5, None, true, seed);
             let node = (0..5).position(|from| (0..5).any(|to| cuts.is_cut(from, to)));
-            cut_off[node.expect("one node is cut off")] += 1;
+            cut_off[node.expect("one node should be isolated")] += 1;
         }
         assert!(cut_off.iter().all(|times| (140..260).contains(times)), "{cut_off:?} of 1000 seeds");
     }

@@ -282,7 +282,7 @@ mod tests {
     use super::*;
 
     fn named(limits: &[Limit], name: &str) -> Limit {
-        limits.iter().find(|limit| limit.name == name).expect("the limit exists").clone()
+        limits.iter().find(|limit| limit.name == name).expect("a limit with this name should exist").clone()
     }
 
     #[test]

@@ -345,7 +345,7 @@ fn set_figures(judgement: &mut Judgement, history: &History, trace: &Trace) {
     for op in &history.ops {
         let Call::Add(value) = op.call else { continue };
         let Some(arrivals) = trace.arrivals.get(&value) else { continue };
-        let (last, at) = arrivals.iter().enumerate().max_by_key(|(_, at)| **at).expect("there are nodes");
+        let (last, at) = arrivals.iter().enumerate().max_by_key(|(_, at)| **at).expect("the run has at least one node");
         let latency_ms = (*at != NEVER).then(|| (at - op.completed_us) as f64 / 1000.0);
         set.incomplete += usize::from(latency_ms.is_none());
         latencies.extend(latency_ms);
@@ -377,25 +377,25 @@ pub(super) fn assert_well_formed(document: &str) {
             continue;
         }
         if let Some(name) = tag.strip_prefix('/') {
-            assert_eq!(open.pop(), Some(name), "closed tag");
+            assert_eq!(open.pop(), Some(name), "a closing tag should match the last open tag");
             continue;
         }
         let (body, empty) = tag.strip_suffix('/').map_or((tag, false), |body| (body, true));
         let (name, attributes) = body.split_once([' ', '\n']).unwrap_or((body, ""));
-        assert!(!name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric()), "name of a tag: {name:?}");
+        assert!(!name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric()), "invalid tag name: {name:?}");
         assert_attributes(attributes.trim());
         if !empty {
             open.push(name);
         }
     }
     assert_text(rest);
-    assert!(open.is_empty(), "left open: {open:?}");
+    assert!(open.is_empty(), "unclosed tags: {open:?}");
 }
 
 fn assert_attributes(mut rest: &str) {
     while !rest.is_empty() {
-        let (name, after) = rest.split_once("=\"").expect("an attribute has a quoted value");
-        assert!(name.chars().all(|c| c.is_ascii_alphanumeric() || "-:".contains(c)), "name of an attribute: {name:?}");
+        let (name, after) = rest.split_once("=\"").expect("an attribute should have a quoted value");
+        assert!(name.chars().all(|c| c.is_ascii_alphanumeric() || "-:".contains(c)), "invalid attribute: {name:?}");
         let (value, after) = after.split_once('"').expect("unterminated attribute value");
         assert_text(value);
         rest = after.trim_start();

@@ -165,7 +165,7 @@ fn documents_are_well_formed_and_self_contained() {
                     assert!(!text.contains(outside), "{name}/{file} has {outside}");
                 }
                 let scripts: Vec<&str> = text.split("<script").skip(1).collect();
-                assert!(matches!(scripts[..], [ours] if ours.starts_with(">\n(() => {")), "{name}/{file} has a script");
+                assert!(matches!(scripts[..], [ours] if ours.starts_with(">\n(() => {")), "{name}/{file}: bad script");
             }
         }
     }
@@ -305,7 +305,7 @@ fn custom_plots_can_be_built() {
     }
     for inline in sheet.inline().unwrap() {
         assert_well_formed(&inline);
-        assert!(!inline.contains("xmlns"), "a page needs none");
+        assert!(!inline.contains("xmlns"), "inline SVG should have no xmlns");
     }
 }
 
@@ -332,7 +332,7 @@ fn page_links_only_to_existing_files() {
     }
     assert!(
         !page.contains("nodes/n4.log") && !page.contains("nodes/n5.log"),
-        "an empty log, and one that is not there"
+        "empty and missing logs should not be linked"
     );
     let alone = self::page("no-links", &testing::faulty_run());
     assert!(!alone.contains("messages.log") && !alone.contains("nodes/"));

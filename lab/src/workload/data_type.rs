@@ -88,7 +88,7 @@ pub(crate) trait DataType: Sync {
     /// order of arrival.
     #[cfg(test)]
     fn model(&self, _seen: &[Done], _done: &Done) -> Answer {
-        unreachable!("nothing is replicated")
+        unreachable!("this data type is not replicated, so it has no model")
     }
 
     /// Turns a correct final answer into a wrong one. `None` if that is impossible.

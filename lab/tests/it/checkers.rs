@@ -10,7 +10,7 @@ const PARALLEL_RUNS: usize = 8;
 
 fn example(name: &str) -> PathBuf {
     let built = Path::new(env!("CARGO_BIN_EXE_rumormill-lab")).parent().unwrap().join("examples").join(name);
-    assert!(built.exists(), "{} is built by `cargo test`", built.display());
+    assert!(built.exists(), "{} should have been built by `cargo test`", built.display());
     built
 }
 
@@ -88,7 +88,7 @@ fn each_defect_is_detected_by_its_checker() {
                     let Some((defect, workload, checker)) = next.lock().unwrap().next() else { return };
                     let (status, found) = found(defect, workload);
                     if defect == "early-gossip" {
-                        assert_eq!((status, found), (Some(0), Vec::new()), "it is valid in Maelstrom");
+                        assert_eq!((status, found), (Some(0), Vec::new()), "early gossip should be valid");
                         continue;
                     }
                     let finding = found.iter().find(|(name, _)| name == checker);

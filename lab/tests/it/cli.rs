@@ -67,7 +67,7 @@ fn invalid_option_explains_what_is_allowed() {
         assert_eq!(status, Some(2), "{args:?}: {out}{err}");
         assert!(out.is_empty(), "{args:?}: {out}");
         for words in expected {
-            assert!(err.contains(words), "{args:?} does not say {words:?}: {err}");
+            assert!(err.contains(words), "the error for {args:?} should contain {words:?}: {err}");
         }
     }
 }
@@ -143,7 +143,7 @@ fn ctrl_c_stops_the_clients_and_reports() {
         std::fs::read_to_string(run.path().join("messages.log")).ok()?.find("broadcast_ok")
     };
     while has_acknowledged().is_none() {
-        assert!(lab.try_wait().unwrap().is_none(), "the lab ended before the run began");
+        assert!(lab.try_wait().unwrap().is_none(), "the lab should not exit before the run starts");
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
     kill_process(Pid::from_child(&lab), Signal::INT).unwrap();

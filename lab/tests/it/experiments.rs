@@ -13,7 +13,7 @@ fn experiment(name: &str) -> String {
     let report = out.lines().find_map(|line| line.strip_prefix("Report: ")).unwrap();
     let report = std::fs::read_to_string(Path::new(env!("CARGO_TARGET_TMPDIR")).join(report)).unwrap();
     assert!(report.contains("<svg") && report.contains(out.lines().next().unwrap()));
-    assert!(report.contains(" data-name="), "cells are labelled for narrow screens");
+    assert!(report.contains(" data-name="), "cells should be labelled for narrow screens");
     out
 }
 

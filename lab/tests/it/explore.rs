@@ -110,7 +110,7 @@ fn assert_rule_is_needed(rule: Rule, options: &Options) -> Violation {
     let report = run(options).unwrap();
     assert_eq!((report.ended, report.found.is_none()), (Ended::Complete, true), "{rule:?}: {:?}", report.found);
     let found = run(&Options { without: vec![rule], ..options.clone() }).unwrap().found;
-    let Found { trail, violation, .. } = found.unwrap_or_else(|| panic!("nothing is found without {rule:?}"));
+    let Found { trail, violation, .. } = found.unwrap_or_else(|| panic!("no violation found without {rule:?}"));
     assert_eq!(replay(&trail, true).unwrap().violation, Some(violation.clone()));
     // The same trail is valid when the rule is enabled.
     let with_it = Trail { options: Options { without: Vec::new(), ..trail.options }, steps: trail.steps };
@@ -324,6 +324,6 @@ fn command_reports_and_replays_a_trail() {
     ] {
         let (status, out, err) = lab(args);
         assert_eq!((status, out.as_str()), (Some(2), ""), "{args:?}: {err}");
-        assert!(err.contains(expected), "{args:?} does not say {expected:?}: {err}");
+        assert!(err.contains(expected), "the error for {args:?} should contain {expected:?}: {err}");
     }
 }

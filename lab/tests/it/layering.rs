@@ -56,7 +56,7 @@ fn modules_import_only_what_the_table_allows() {
     let mut wrong = Vec::new();
     for (path, modules) in sources("src") {
         let module = &modules[0];
-        let (_, allowed) = ALLOWED_IMPORTS.iter().find(|row| row.0 == *module).expect("every module has a row");
+        let (_, allowed) = ALLOWED_IMPORTS.iter().find(|row| row.0 == *module).expect("the module needs a row");
         for imported in top_level_imports(&path) {
             if imported != *module && !allowed.contains(&&*imported) {
                 wrong.push(format!("{}: `{module}` may not import `{imported}`", path.display()));
@@ -175,7 +175,7 @@ fn code_of(path: &Path) -> String {
 /// The top-level modules that a file names after `crate::`.
 fn top_level_imports(path: &Path) -> BTreeSet<String> {
     let code = code_of(path);
-    assert!(!code.contains("crate::{"), "{}: one `use` for each module, please", path.display());
+    assert!(!code.contains("crate::{"), "{}: write a separate `use` for each module", path.display());
     let names = code.split("crate::").skip(1).map(first_word);
     let modules: Vec<&str> = ALLOWED_IMPORTS.iter().map(|row| row.0).collect();
     names.filter(|name| modules.contains(&&**name)).collect()

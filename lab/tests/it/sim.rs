@@ -261,7 +261,7 @@ fn wall_clocks_can_differ_and_jump() {
         })
     };
     let first = |node: usize| latest(node).next().unwrap();
-    assert!(first(1) > first(0) + 20_000_000 || first(0) > 1_700_000_025_000_000, "n1 is 30 s ahead");
+    assert!(first(1) > first(0) + 20_000_000 || first(0) > 1_700_000_025_000_000, "n1 should be 30 s ahead");
     let schedule = vec![Scheduled { at_us: SECOND, what: Planned::Clock(0, ClockChange::Jump(10_000_000)) }];
     let jump = FaultPlan { schedule, ..FaultPlan::default() };
     let (done, _) = started(Settings { faults: jump, ..settings(Workload::Kv, 1) }, |_| {});

@@ -26,9 +26,9 @@ fn opened(by: &mut Node, datagram: &[u8]) -> Result<(Address, Vec<u8>), Dropped>
 fn the_overhead_is_11_bytes_after_an_exchange() {
     let (mut one, mut two) = (node(1, 1_700_000_000_000_000), node(2, 5));
     let first = sealed(&mut one, 2, b"1234567");
-    assert_eq!(first.len(), 7 + 2 + 8 + 1 + 8, "the header is full");
+    assert_eq!(first.len(), 7 + 2 + 8 + 1 + 8, "the first datagram should have a full header");
     assert_eq!(opened(&mut two, &first), Ok((1, b"1234567".to_vec())));
-    assert_eq!(sealed(&mut one, 2, b"1234567").len(), first.len(), "the peer has not replied yet");
+    assert_eq!(sealed(&mut one, 2, b"1234567").len(), first.len(), "the header should stay full until a reply");
     let answer = sealed(&mut two, 1, b"answer");
     assert_eq!(opened(&mut one, &answer), Ok((2, b"answer".to_vec())));
     assert_eq!(sealed(&mut one, 2, b"1234567").len(), 7 + 11);
@@ -53,7 +53,7 @@ fn a_restart_is_accepted_and_invalidates_old_messages() {
     assert_eq!(opened(&mut one, &early), Err(Dropped::Unheard));
     let message = sealed(&mut one, 2, b"again");
     assert_eq!(opened(&mut two, &message), Ok((1, b"again".to_vec())));
-    assert_eq!(opened(&mut two, &late), Err(Dropped::Forged), "its short number now refers to the new session");
+    assert_eq!(opened(&mut two, &late), Err(Dropped::Forged), "a late datagram of the old session should fail");
     let message = sealed(&mut two, 1, b"full again");
     assert_eq!(opened(&mut one, &message), Ok((2, b"full again".to_vec())));
     assert_eq!((two.session_of(1), one.session_of(2), one.session_of(3)), (Some(2), Some(1), None));
@@ -99,7 +99,7 @@ fn invalid_input_is_rejected_with_a_reason() {
     assert_eq!(opened(&mut two, &foreign), Err(Dropped::Forged));
     let for_three = sealed(&mut node(1, 9), 3, b"");
     assert_eq!(opened(&mut two, &for_three), Err(Dropped::Forged));
-    assert_eq!(two.session_of(1), Some(5), "neither datagram changed the state");
+    assert_eq!(two.session_of(1), Some(5), "neither datagram should change the session");
 }
 
 proptest! {
@@ -143,11 +143,11 @@ fn a_new_session_uses_a_new_key_and_is_accepted() {
     opened(&mut two, &before).unwrap();
     for session in [5, 4] {
         one.begin(session);
-        assert_eq!(one.session(), 5, "a number that is not larger is ignored");
+        assert_eq!(one.session(), 5, "a session number that is not larger should be ignored");
     }
     one.begin(9);
     let after = sealed(&mut one, 2, b"same");
-    assert!(before[before.len() - 12..] != after[after.len() - 12..], "another key");
+    assert!(before[before.len() - 12..] != after[after.len() - 12..], "a new session should use a new key");
     assert_eq!(opened(&mut two, &after), Ok((1, b"same".to_vec())));
     assert_eq!(two.session_of(1), Some(9));
 }

@@ -249,7 +249,7 @@ fn restart_recovers_only_durable_changes() {
     cluster.start(0, make);
     cluster.run_for_ms(10);
     cluster.with(0, |node, now| node.update(now, Change::Broadcast(Value::Int(1)))).unwrap();
-    assert_eq!(values(&cluster), 0, "it waits for the disk");
+    assert_eq!(values(&cluster), 0, "the value should not be visible before the disk write completes");
     cluster.run_for_ms(10);
     assert_eq!(values(&cluster), 1);
 

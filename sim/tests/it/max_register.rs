@@ -31,7 +31,7 @@ fn foreign_vector_does_not_cover_a_custom_type() {
         }
         let body = r#"{"type": "replicate", "p_counters": {"n1": 7}, "n_counters": {}}"#;
         let line = format!(r#"{{"src": "n1", "dest": "n0", "body": {body}}}"#);
-        two.deliver(0, line.as_bytes()).expect("a message of another implementation");
+        two.deliver(0, line.as_bytes()).expect("a message from another implementation should be accepted");
         assert_eq!(two.node(0).is_settled(), is_settled, "with a register: {has_register}");
     }
 }
@@ -43,7 +43,7 @@ fn alone() -> Cluster<Node> {
 
 fn body(cluster: &mut Cluster<Node>, fields: &str) -> String {
     let reply = ask(cluster, 0, fields);
-    let from = reply.find(r#""body": "#).expect("a body") + 8;
+    let from = reply.find(r#""body": "#).expect("the reply should have a body") + 8;
     reply[from..].trim_end().trim_end_matches('}').to_owned()
 }
 
@@ -79,8 +79,8 @@ fn custom_requests_get_protocol_replies_and_errors() {
 fn custom_change_emits_an_event_with_its_entry() {
     let mut one = alone();
     one.with(0, |node, now| {
-        node.update(now, MaxRegister::write(5)).unwrap().expect("a dot");
-        assert_eq!(node.update(now, MaxRegister::write(4)), Ok(None), "5 includes it");
+        node.update(now, MaxRegister::write(5)).unwrap().expect("the write should be assigned a dot");
+        assert_eq!(node.update(now, MaxRegister::write(4)), Ok(None), "writing 4 after 5 should be a no-op");
         let changed = std::iter::from_fn(|| match node.poll_event()? {
             Event::Changed { by: "n0", change: Applied::Other(entry) } => Some(format!("{:?}", entry.args())),
             other => Some(format!("{other:?}")),

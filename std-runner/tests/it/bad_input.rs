@@ -19,7 +19,7 @@ fn assert_malformed(node: &mut Node, fields: &str, needles: &[&str]) {
     let reply = node.expect_error(&with_long_strings(fields), 12, needles);
     if fields.contains(LONG) {
         let text = reply.string("text");
-        assert!(text.contains(|c: char| c.is_ascii_digit()), "the limit is not in {text:?}, to {fields}");
+        assert!(text.contains(|c: char| c.is_ascii_digit()), "{text:?} should state the limit for {fields}");
     }
     node.still_answers();
 }
@@ -561,7 +561,7 @@ fn bad_lines_are_logged_with_a_rate_limit() {
     assert_ignored(&mut one, b"this is not JSON");
     let finished = one.finish();
     assert!(finished.status.success() && finished.rest.is_empty());
-    assert!(!finished.stderr.trim().is_empty(), "a bad line is not mentioned");
+    assert!(!finished.stderr.trim().is_empty(), "a bad line should be logged");
 
     let mut many = Node::start(1, &[]);
     many.send_bytes("this is not JSON\n".repeat(LINES).as_bytes());
@@ -569,14 +569,14 @@ fn bad_lines_are_logged_with_a_rate_limit() {
     let finished = many.finish();
     assert!(finished.status.success() && finished.rest.is_empty());
     let mentioned = finished.stderr.lines().count();
-    assert!((1..LINES / 20).contains(&mentioned), "{LINES} bad lines are mentioned {mentioned} times");
+    assert!((1..LINES / 20).contains(&mentioned), "{mentioned} of {LINES} bad lines were logged");
 }
 
 #[test]
 fn a_bom_is_skipped_and_a_bad_first_line_is_explained() {
     let mut node = Node::spawn(&[]);
     node.send_bytes(b"\xef\xbb\xbf{\"src\":\"c1\",\"dest\":\"n1\",\"body\":{\"type\":\"init\",\"msg_id\":1,\"node_id\":\"n1\",\"node_ids\":[\"n1\"]}}\n");
-    assert!(node.next_line(Duration::from_secs(5)).is_some(), "`init` is not answered");
+    assert!(node.next_line(Duration::from_secs(5)).is_some(), "`init` should be answered");
     node.finish();
 
     let mut node = Node::spawn(&[]);

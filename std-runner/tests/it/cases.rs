@@ -76,7 +76,7 @@ fn a_broadcast_is_acknowledged_and_then_gossiped_to_both_peers() {
     ];
     for expected in expected {
         assert_eq!(node.reply().text, expected);
-        assert!(node.peer_lines.is_empty(), "gossip before the reply: {:#?}", node.peer_lines);
+        assert!(node.peer_lines.is_empty(), "no gossip should precede the reply: {:#?}", node.peer_lines);
     }
     node.wait_for_peer_lines(2);
     assert_is_gossip_of_42_to_both_peers(&node.peer_lines[..2]);

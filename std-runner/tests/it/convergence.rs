@@ -97,8 +97,8 @@ fn all_have_all_values(cluster: &Cluster, field: &str) -> Result<(), String> {
     for reply in cluster.ask_all(r#""type":"read""#) {
         let read = reply.field(field).as_array().unwrap_or_else(|| panic!("no list in {}", reply.text));
         let distinct: BTreeSet<String> = read.iter().map(Value::to_string).collect();
-        assert_eq!(distinct.len(), read.len(), "a value twice: {}", reply.text);
-        assert!(distinct.is_subset(&expected), "a value that was never added: {}", reply.text);
+        assert_eq!(distinct.len(), read.len(), "a value was read twice: {}", reply.text);
+        assert!(distinct.is_subset(&expected), "a value was read but never added: {}", reply.text);
         if distinct != expected {
             return Err(format!("{} has {} of {VALUES} values", reply.src, read.len()));
         }
@@ -109,7 +109,7 @@ fn all_have_all_values(cluster: &Cluster, field: &str) -> Result<(), String> {
 fn all_count_to_1000(cluster: &Cluster) -> Result<(), String> {
     for reply in cluster.ask_all(r#""type":"read""#) {
         let read = reply.integer("value");
-        assert!(read <= 1_000, "counted too far: {}", reply.text);
+        assert!(read <= 1_000, "the counter should not exceed 1000: {}", reply.text);
         if read != 1_000 {
             return Err(format!("{} has counted to {read}", reply.src));
         }
@@ -257,7 +257,7 @@ fn strings_of_65536_bytes_replicate_with_both_strategies() {
             let fields = format!(r#""type":"write","key":1,"value":{}"#, json!(format!("{n}{}", &plain[2..])));
             assert_eq!(cluster.ask(n % 3, &fields).kind(), "write_ok");
         }
-        assert!(cluster.wait_until_silent(QUIET, SILENT_WITHIN), "{strategy}: still talking");
+        assert!(cluster.wait_until_silent(QUIET, SILENT_WITHIN), "{strategy}: the nodes should go silent");
         let read = cluster.ask_all(r#""type":"kv_read","key":1"#);
         assert!(read.iter().all(|line| line.string("value") == format!("39{}", &plain[2..])), "{strategy}");
         let read = cluster.ask_all(&format!(r#""type":"kv_read","key":{}"#, json!(plain)));

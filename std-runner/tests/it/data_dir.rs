@@ -88,7 +88,7 @@ fn acknowledged_writes_survive_a_kill() {
         has_everything(&mut node);
     }
     let stats = node.ask(r#""type":"stats""#);
-    assert!(stats.text.contains(r#""rows":1"#), "restarts leave no rows: {}", stats.text);
+    assert!(stats.text.contains(r#""rows":1"#), "restarts should not add rows: {}", stats.text);
     node.finish_cleanly();
 }
 
@@ -242,7 +242,7 @@ fn a_full_disk_rejects_writes_until_space_is_freed() {
             break reply;
         }
         acknowledged += 1;
-        assert!(acknowledged < 20_000, "the disk is never full");
+        assert!(acknowledged < 20_000, "the disk should have filled up");
     };
     assert_error(&refused, 11, &["disk is full"], "a broadcast");
     node.expect_error(r#""type":"add","delta":1"#, 11, &["disk is full"]);
@@ -250,7 +250,7 @@ fn a_full_disk_rejects_writes_until_space_is_freed() {
     fs::remove_file(&filler).unwrap();
     let deadline = Instant::now() + TIMEOUT;
     while node.ask(r#""type":"broadcast","message":"later""#).kind() == "error" {
-        assert!(Instant::now() < deadline, "changes are rejected despite free space");
+        assert!(Instant::now() < deadline, "writes should resume once there is free space");
         std::thread::sleep(Duration::from_millis(50));
     }
     kill(node);
@@ -274,7 +274,7 @@ fn with_faults(folder: &Folder, faults: &Folder) -> Node {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/support/disk.c");
     let built =
         Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(source).arg("-ldl").status();
-    assert!(built.unwrap().success(), "cc builds the faults");
+    assert!(built.unwrap().success(), "cc should build the fault injection library");
     let env = [("LD_PRELOAD", library.to_str().unwrap()), ("DISK_FAULTS", faults.path())];
     let mut node = Node::spawn_with_env(&["--data-dir", folder.path()], &env);
     node.init(2);
@@ -298,7 +298,7 @@ fn a_stalled_disk_delays_only_acknowledgements() {
     let answered = |node: &Node| node.peer_lines.iter().any(|line| line.text.contains(r#""n2@5": 1"#));
     let deadline = Instant::now() + TIMEOUT;
     while !answered(&node) {
-        assert!(Instant::now() < deadline, "gossip waits for the disk");
+        assert!(Instant::now() < deadline, "gossip should not wait for the disk");
         if let Some(line) = node.next_line(Duration::from_millis(20)) {
             assert!(line.in_reply_to().is_none(), "{}", line.text);
             node.peer_lines.push(line);
@@ -361,7 +361,7 @@ fn reads_continue_while_the_staging_queue_is_full() {
     }
     let mut answered = 0;
     while answered < 20 {
-        let line = node.next_line(TIMEOUT).expect("reads do not wait for the disk");
+        let line = node.next_line(TIMEOUT).expect("reads should not wait for the disk");
         answered += u32::from(line.kind() == "kv_read_ok");
     }
     fs::remove_file(faults.0.join("stall")).unwrap();

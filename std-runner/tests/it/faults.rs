@@ -109,7 +109,7 @@ fn null_optional_gossip_fields_are_absent() {
         line
     };
     let asked = told("");
-    assert!(asked.is_some(), "the node requests the missing entries");
+    assert!(asked.is_some(), "the node should request the missing entries");
     let nulls: String =
         ["value", "agree", "data", "want", "ord", "echoed", "relay", "flush", "full", "stable", "old", "turn"]
             .map(|name| format!(r#","{name}":null"#))
@@ -219,7 +219,7 @@ fn stats_lists_the_counters_by_name() {
         assert_eq!(stats[name], number, "{name} in {}", reply.text);
     }
     assert!(stats.values().all(serde_json::Value::is_u64), "{}", reply.text);
-    assert!(reply.text.contains(r#""stats": {"lines":5,"#), "compact: {}", reply.text);
+    assert!(reply.text.contains(r#""stats": {"lines":5,"#), "the stats should be compact JSON: {}", reply.text);
     node.finish_cleanly();
 }
 
@@ -338,7 +338,7 @@ fn an_unread_stderr_does_not_block_the_node() {
         assert_eq!(status.and_then(|status| status.code()), Some(0), "--log {level}");
         let mut read = [0; 4];
         stderr.read_exact(&mut read).unwrap();
-        assert_eq!(&read, b"....", "nobody had read");
+        assert_eq!(&read, b"....", "the stderr pipe should still start with the filler bytes");
     }
 }
 

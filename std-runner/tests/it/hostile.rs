@@ -207,7 +207,7 @@ fn pending_rumors_are_pushed_repeatedly_at_end_of_input() {
     let closing = Instant::now();
     let finished = node.finish();
     assert!(finished.status.success(), "{finished:?}");
-    assert!(closing.elapsed() < Duration::from_secs(20), "ended after {:?}", closing.elapsed());
+    assert!(closing.elapsed() < Duration::from_secs(20), "exiting took {:?}", closing.elapsed());
     for value in [r#""second""#, r#""third""#] {
         let carrying: Vec<&str> =
             finished.rest.iter().filter(|line| line.text.contains(value)).map(|line| &*line.dest).collect();
@@ -399,7 +399,7 @@ fn a_too_low_message_limit_error_names_a_valid_one() {
     let stderr = plain_numbers(&run(&["--max-message-bytes", "10"], &[]).stderr);
     let numbers = stderr.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse::<u64>().ok());
     let accepted = |number: u64| run(&[&format!("--max-message-bytes={number}")], &[]).status.success();
-    assert!(numbers.filter(|number| *number > 10).any(accepted), "no number that would be accepted is in {stderr}");
+    assert!(numbers.filter(|number| *number > 10).any(accepted), "a valid limit should be suggested: {stderr}");
 }
 
 #[test]

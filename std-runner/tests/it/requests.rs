@@ -256,7 +256,7 @@ fn generated_ids_are_unique_across_nodes_and_restarts() {
             let reply = ask(&mut node, r#""type":"generate""#, msg_id);
             assert_keys(&reply, &["id"]);
             assert_eq!(reply.kind(), "generate_ok");
-            assert!(seen.insert(reply.string("id").to_owned()), "twice: {}", reply.text);
+            assert!(seen.insert(reply.string("id").to_owned()), "duplicate id: {}", reply.text);
         }
     }
     assert_eq!(seen.len(), 2_000);
@@ -307,7 +307,7 @@ fn by_default_the_latest_typed_request_selects_the_workload() {
         kind
     };
     let mut node = Node::start(2, &[]);
-    assert_eq!(key_of_read(&mut node), "messages", "before anything");
+    assert_eq!(key_of_read(&mut node), "messages", "a fresh node should answer `read` with `messages`");
     for (fields, expected) in [
         (r#""type":"add","delta":5"#, "integer"),
         (r#""type":"echo","echo":1"#, "integer"),

@@ -260,7 +260,7 @@ fn answered_to_a_slow_reader(is_stopped: bool) -> (Vec<u64>, u64) {
     let reading = thread::spawn(move || {
         let mut answered = Vec::new();
         for line in BufReader::new(stdout).lines() {
-            let line: serde_json::Value = serde_json::from_str(&line.unwrap()).expect("a whole line");
+            let line: serde_json::Value = serde_json::from_str(&line.unwrap()).expect("lines should be whole");
             answered.push(line["body"]["in_reply_to"].as_u64().unwrap());
         }
         answered
@@ -284,7 +284,7 @@ fn a_slow_reader_gets_all_replies() {
 #[test]
 fn a_suspension_with_blocked_output_drops_unwritten_replies() {
     let (mut answered, waited) = answered_to_a_slow_reader(true);
-    assert_eq!(answered.pop(), Some(REQUESTS + 1), "later requests are answered");
+    assert_eq!(answered.pop(), Some(REQUESTS + 1), "later requests should be answered");
     // The others were written after the stop. If their writer pauses, the node correctly treats the rest as new.
     assert!(answered.is_sorted_by(|one, next| one < next), "{answered:?}");
     answered.retain(|msg_id| *msg_id <= waited);

@@ -73,9 +73,9 @@ fn without(text: &str, key: &str) -> String {
 #[track_caller]
 fn assert_same(expected: &str, answered: &str, what: &str) {
     for (number, (expected, answered)) in expected.lines().zip(answered.lines()).enumerate() {
-        assert_eq!(expected, answered, "{what}: line {} of process and twin", number + 1);
+        assert_eq!(expected, answered, "{what}: the process and its twin differ in line {}", number + 1);
     }
-    assert_eq!(expected.lines().count(), answered.lines().count(), "{what}: lines of process and twin");
+    assert_eq!(expected.lines().count(), answered.lines().count(), "{what}: process and twin line counts");
 }
 
 /// Removes repeated messages. At end of input the process sends unconfirmed changes several times, possibly first as

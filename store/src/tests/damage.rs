@@ -41,7 +41,7 @@ fn rejected_or_correct(damaged: &[u8], expected: &[(u64, Vec<u8>)], how: &str) -
     match outcome {
         Ok(Some(ref found)) => assert!(*found == expected, "{how}: wrong records"),
         Ok(None) => assert!(disk.state().bytes == damaged, "{how}: a refused file was changed"),
-        Err(_) => panic!("{how}: panic"),
+        Err(_) => panic!("{how}: recovery panicked"),
     }
     matches!(outcome, Ok(None))
 }
@@ -60,7 +60,7 @@ fn a_changed_byte_is_rejected_or_harmless() {
             refused += u32::from(rejected_or_correct(&damaged, &expected, &format!("byte {place}")));
         }
     }
-    assert!(refused > 2_000, "{refused} changes refused");
+    assert!(refused > 2_000, "only {refused} changes were refused");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_lost_or_misplaced_sector_is_rejected_or_harmless() {
 #[test]
 fn a_truncated_file_is_rejected_or_harmless() {
     let (file, expected) = file(20_000);
-    assert!(rejected_or_correct(&[], &expected, "empty"), "an empty file is not a new one");
+    assert!(rejected_or_correct(&[], &expected, "empty"), "an empty file should be rejected, not treated as new");
     for len in (1..file.len()).step_by(SECTOR / 2) {
         rejected_or_correct(&file[..len], &expected, &format!("{len} bytes"));
     }
@@ -125,7 +125,7 @@ fn a_torn_seal_is_not_corruption() {
             let file = disk.state().bytes.clone();
             let how = format!("{written} bytes of seal {number}");
             let expected = (1..=number).map(|number| (number, b"record".to_vec())).collect::<Vec<_>>();
-            assert!(!rejected_or_correct(&file, &expected, &how), "{how}: refused");
+            assert!(!rejected_or_correct(&file, &expected, &how), "{how}: the file should be accepted");
         }
     }
 }

@@ -37,14 +37,14 @@ fn a_full_disk_rejects_records_until_space_is_freed() {
                 }
                 Err(AppendError::NoRoom) => {
                     refused += 1;
-                    assert!(!has_space, "the disk has space");
+                    assert!(!has_space, "an append should not be refused while the disk has space");
                     assert_eq!(log.next_number(), number);
                     // The record must be absent after both a kill and a power cut.
                     let cut = after_power_cut(&synced, &disk.state().events, &mut rng);
                     let killed = disk.state().bytes.clone();
                     for file in [killed, cut] {
                         let log = Log::open(as_disk(&MemoryDisk::new(file)), "n1").unwrap();
-                        assert!(records(&log).unwrap() == expected, "the records changed");
+                        assert!(records(&log).unwrap() == expected, "a refused append should not change the records");
                     }
                 }
                 Err(AppendError::Failed(error)) => panic!("{error}"),
@@ -111,6 +111,6 @@ fn a_failed_sync_is_fatal_even_if_it_reports_a_full_disk() {
         disk.state().sync_error = Some(kind);
         assert!(matches!(log.append(2, b"two", 0), Err(AppendError::Failed(_))), "{kind}");
         disk.state().sync_error = None;
-        assert!(matches!(log.append(2, b"two", 0), Err(AppendError::Failed(_))), "{kind}: not tried again");
+        assert!(matches!(log.append(2, b"two", 0), Err(AppendError::Failed(_))), "{kind}: the log should stay failed");
     }
 }

@@ -26,6 +26,6 @@ fn the_space_of_dropped_records_is_reused() {
         if round < rounds / 4 {
             longest = longest.max(len);
         }
-        assert!(len <= 2 * longest.max(8 << 20), "the file grows without bound");
+        assert!(len <= 2 * longest.max(8 << 20), "the file size should stay bounded");
     }
 }

@@ -161,13 +161,13 @@ fn a_full_file_system_rejects_records_until_space_is_freed() {
         let bytes = vec![7; 50_000];
         let refusal = loop {
             match directory.append(directory.next_number(), &bytes, 0) {
-                Ok(()) => assert!(directory.next_number() < 100, "the disk is never full"),
+                Ok(()) => assert!(directory.next_number() < 100, "the disk should have filled up"),
                 Err(refusal) => break refusal,
             }
         };
         assert!(matches!(refusal, AppendError::NoRoom), "{refusal}");
         let number = directory.next_number();
-        assert!(number > 10, "the disk is full after {number} records");
+        assert!(number > 10, "the disk filled up after only {number} records");
         assert!(matches!(directory.append(number, &bytes, 0), Err(AppendError::NoRoom)));
         fs::remove_file(parent.0.join("other")).unwrap();
         directory.append(number, &bytes, 0).unwrap();

@@ -80,7 +80,7 @@ async fn sessions_that_another_node_reads_survive_a_flood_of_cold_pages() {
     for_sessions(&mut one.connect(), "SET # ada EX 1800", "+OK").await;
     flood(&one, &two, 3).await;
     let evicted = [&one, &two, &three].map(|server| server.node.handle().counts().evicted_keys());
-    assert!(evicted[0] == 0 && evicted[1] > 9_000 && evicted[2] == 0, "the writer pays: {evicted:?}");
+    assert!(evicted[0] == 0 && evicted[1] > 9_000 && evicted[2] == 0, "only the writer should evict: {evicted:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -60,7 +60,7 @@ async fn indexes_use_idle_memory_and_give_way_to_buffers_and_data() {
     write_board(&mut client, "b", 700).await;
     write_pages(&mut client, 150).await;
     client.expect(reads).await;
-    assert!(index_bytes(&server).await > 14_000_000, "both indexes fit");
+    assert!(index_bytes(&server).await > 14_000_000, "both indexes should fit in memory");
 
     // Nothing else may wake the replica task.
     sleep(Duration::from_millis(30_100)).await;

@@ -134,7 +134,7 @@ async fn a_database_of_several_slices_is_listed_and_flushed() {
     while cursor != "0" || scanned.is_empty() {
         let page = client.ask(&[b"SCAN", cursor.as_bytes(), b"COUNT", b"999999"]).await;
         cursor = page.split(' ').nth(1).unwrap().to_owned();
-        assert!(cursor != "0" || !scanned.is_empty(), "a page is bounded");
+        assert!(cursor != "0" || !scanned.is_empty(), "the first page should not cover all keys");
         scanned.extend(page.split(' ').skip(3).map(str::to_owned));
     }
     scanned.sort();
@@ -156,7 +156,7 @@ async fn a_draining_node_serves_and_a_stopped_one_disconnects() {
     server.node.drain();
     client.expect("SET a 1 => +OK").await;
     server.node.shut_down(Shutdown::Stop);
-    assert!(server.node.handle().status().stopped().await.is_err(), "the only copy is lost");
+    assert!(server.node.handle().status().stopped().await.is_err(), "stopping should report the loss of the only copy");
     assert_eq!(client.ask(&[b"GET", b"a"]).await, "");
     server.stop.send_replace(true);
     assert_eq!(idle.reply().await, "");

@@ -97,7 +97,7 @@ fn ten_thousand_nodes_match_the_theory_with_pushes_only() {
     let groups = groups(vec![run]);
     assert!(is_as_expected(&groups), "seed {seed}: {}", screen(&groups, 100));
     assert!(screen(&groups, 100).contains("/–/–") && !screen(&groups, 100).contains("never"));
-    assert_eq!(sheets(&groups).len(), 1, "the plot over time has nothing to show");
+    assert_eq!(sheets(&groups).len(), 1, "the plot over time should be omitted");
 }
 
 #[test]
@@ -109,5 +109,5 @@ fn relay_reaches_all_nodes_in_two_delays() {
     assert!(run.whole.as_ref().unwrap().messages_until_all <= nodes as u64, "seed {seed}");
     let groups = groups(vec![run]);
     assert!(is_as_expected(&groups) && !screen(&groups, 100).contains("never"));
-    assert_eq!(sheets(&groups).len(), 1, "the plot over rounds has nothing to show");
+    assert_eq!(sheets(&groups).len(), 1, "the plot over rounds should be omitted");
 }

@@ -40,7 +40,7 @@ fn broadcast_is_judged_against_the_limit_and_nodes_count_exactly() {
     for (fanout, verdict) in [(1, "Yes"), (8, "No")] {
         let answer = broadcast::run(&settings, &simulated(Config { fanout, ..Config::default() })).unwrap();
         assert!(answer.verdict.starts_with(verdict) && answer.passed == (verdict == "Yes"), "{}", answer.verdict);
-        assert_eq!(answer.verdict.contains("--profile"), !answer.passed, "only a No names the remedy");
+        assert_eq!(answer.verdict.contains("--profile"), !answer.passed, "only a No should suggest --profile");
         assert!(answer.table[1..4].iter().all(|row| row[1] == row[2]), "{:?}", answer.table);
     }
 }

@@ -140,7 +140,7 @@ fn every_run_must_meet_a_limit() {
     point.stable_max_ms = Some(Spread { mean: 500.0, min: 400.0, max: 600.0 });
     assert!(!spots::meets(&point, &limits));
     point.stable_max_ms = None;
-    assert!(!spots::meets(&point, &limits), "a missing statistic meets no limit");
+    assert!(!spots::meets(&point, &limits), "a missing statistic should fail the limit");
 }
 
 #[test]

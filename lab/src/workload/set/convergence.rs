@@ -346,6 +346,6 @@ mod tests {
         let cause = "value 7 to n1 (1 in all, the last at 0.10 s), and no node sent it again after the heal at 5.00 s";
         assert!(run.findings("convergence")[1].message.contains(cause));
         run.trace.journeys.ends(0, super::End::Arrived, 0);
-        assert_eq!(run.findings("convergence").len(), 1, "no partition is blamed for a value that arrived");
+        assert_eq!(run.findings("convergence").len(), 1, "a delivered value should not be blamed on a partition");
     }
 }

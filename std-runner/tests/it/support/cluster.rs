@@ -64,7 +64,7 @@ impl Cluster {
                 .stdout(Stdio::piped())
                 .stderr(Stdio::piped())
                 .spawn()
-                .expect("the program starts");
+                .expect("the program should start");
             stdins.push(Arc::new(Mutex::new(child.stdin.take())));
             stderrs.push(Log::of(&mut child));
             let stdout = child.stdout.take().expect("stdout is a pipe");

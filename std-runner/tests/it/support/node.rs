@@ -45,7 +45,7 @@ impl Node {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .expect("the program starts");
+            .expect("the program should start");
         Self {
             stdin: child.stdin.take(),
             stdout: lines_of(child.stdout.take().expect("stdout is a pipe")),
@@ -215,7 +215,7 @@ impl Node {
             rest.push(line);
         }
         let status = wait_for_exit(&mut self.child, deadline.saturating_duration_since(Instant::now()));
-        let status = status.expect("the node exits at end of input");
+        let status = status.expect("the node should exit at end of input");
         Finished { status, rest, stdout: std::mem::take(&mut self.printed), stderr: self.log.read_to_end() }
     }
 
