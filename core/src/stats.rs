@@ -25,8 +25,8 @@ pub struct Standing {
     /// Messages sent to the member since it was last heard from, saturating at 255. Not every message needs a reply, so
     /// a small count is normal.
     pub unanswered: u8,
-    /// Milliseconds since the member was last heard from; `None` if no message from its current incarnation has arrived. A
-    /// converged cluster sends no messages, so the value keeps growing while the cluster is idle.
+    /// Milliseconds since the member was last heard from; `None` if no message from its current incarnation has
+    /// arrived. A converged cluster sends no messages, so the value keeps growing while the cluster is idle.
     pub heard_ms: Option<u64>,
 }
 

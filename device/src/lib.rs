@@ -71,8 +71,8 @@
 //! The device splits the flash it is given into two banks. Each must fit the state, some changes, and `BUFFER` more
 //! bytes. When one is full, the state is copied to the other. No power cut loses durable data.
 //!
-//! If the flash is erased or replaced, the device needs a new id. Under the old one it would reuse incarnation numbers, so
-//! peers would ignore it and its messages could be decrypted.
+//! If the flash is erased or replaced, the device needs a new id. Under the old one it would reuse incarnation numbers,
+//! so peers would ignore it and its messages could be decrypted.
 //!
 //! After a reset, an attacker can replay each recorded datagram once. The node has already merged them, so this has no
 //! effect.

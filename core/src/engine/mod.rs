@@ -310,7 +310,7 @@ impl<S: Product> Engine<S> {
         Ok(written)
     }
 
-    /// Writes a value that expires. Level 0 rounds the TTL up to seconds. `scratch` is scratch space for the stored value.
+    /// Writes a value that expires. Level 0 rounds the TTL up to seconds. The stored value is built in `scratch`.
     /// Returns the change and its timestamp in microseconds.
     pub(crate) fn write_with_ttl(
         &mut self,

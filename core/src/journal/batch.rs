@@ -10,9 +10,9 @@ use crate::storage::{Buf as _, Storage};
 use crate::time::Instant;
 
 impl<S: Storage> Journal<S> {
-    /// Writes the next batch: the incarnation if it is new, the local changes, and as much unsaved state as fits. `clocks`
-    /// are present from feature level 1 on. A checkpoint ends with the bounds of `transactions`, because it replaces
-    /// the records that show them. O(batch length + non-dormant rows).
+    /// Writes the next batch: the incarnation if it is new, the local changes, and as much unsaved state as fits.
+    /// `clocks` are present from feature level 1 on. A checkpoint ends with the bounds of `transactions`, because it
+    /// replaces the records that show them. O(batch length + non-dormant rows).
     ///
     /// # Errors
     /// The sink is full. The batch counts as unwritten and will be rewritten from the start.

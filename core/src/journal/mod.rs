@@ -192,7 +192,8 @@ impl<S: Storage> Journal<S> {
         }
     }
 
-    /// Whether `incarnation` must not be revealed yet. Until it is on disk, a restart after a crash could reuse its number.
+    /// Whether `incarnation` must not be revealed yet. Until it is on disk, a restart after a crash could reuse its
+    /// number.
     #[inline(always)]
     #[must_use]
     pub fn withholds(&self, incarnation: u64) -> bool {
@@ -269,7 +270,7 @@ impl<S: Storage> Journal<S> {
         self.retry_at.or([unchecked, self.progress.save_at].into_iter().flatten().min())
     }
 
-    /// Whether a batch is due. `changes` is whether local changes are staged, and `incarnation` is the current incarnation.
+    /// Whether a batch is due. `changes` is whether local changes are staged, and `incarnation` is the current one.
     #[must_use]
     #[inline]
     pub fn is_due(&self, changes: bool, incarnation: u64, now: Instant) -> bool {

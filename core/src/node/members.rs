@@ -31,8 +31,9 @@ impl<S: Application> Member<S> {
         self.admit_session(now, id, 0)
     }
 
-    /// Like [`Member::admit`], for a node whose [incarnation](Member::incarnation) is known. If the node is later removed, a
-    /// delayed message from that incarnation cannot add it back, even if the node had not gossiped before its removal.
+    /// Like [`Member::admit`], for a node whose [incarnation](Member::incarnation) is known. If the node is later
+    /// removed, a delayed message from that incarnation cannot add it back, even if the node had not gossiped before
+    /// its removal.
     ///
     /// # Errors
     /// The same as for [`Member::admit`].

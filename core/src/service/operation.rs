@@ -217,7 +217,7 @@ pub(crate) struct Executed {
     pub(crate) counter: i128,
 }
 
-/// Validates and applies an operation. `scratch` is scratch space for one string.
+/// Validates and applies an operation. `scratch` has space for one string.
 // Inlined so that a caller with a constant variant, as on devices, keeps only that arm.
 #[inline(always)]
 pub(crate) fn execute<S: Product>(

@@ -216,7 +216,7 @@ fn unpolled_events_are_dropped_and_the_gap_is_reported() {
         }
     }
     assert_eq!((applied, applied + missed), (32, 100));
-    node.update(NOW, Change::Add(1)).expect("the node has capacity").expect("a change");
+    node.update(NOW, Change::Add(1)).expect("the node has capacity").expect("the update should create a dot");
     let counted = Event::Changed { by: "n1", change: Applied::Counted(1) };
     assert_eq!(node.poll_event(), Some(counted));
     assert_eq!(node.poll_event(), None);

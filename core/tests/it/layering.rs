@@ -81,7 +81,7 @@ fn modules_import_only_what_the_table_allows() {
         let (_, allowed) = row(module).unwrap_or_else(|| panic!("`{module}` has no row in the table"));
         for (name, line) in source.paths_out() {
             if name != module && !allowed.contains(&&*name) {
-                let how = if row(&name).is_some() { "may not know" } else { "takes from the front page" };
+                let how = if row(&name).is_some() { "must not import" } else { "imports from the crate root" };
                 wrong.push(format!("{}:{line}: `{module}` {how} `{name}`", source.path));
             }
         }

@@ -52,8 +52,8 @@ impl Numbers {
         seen.changes.iter().filter_map(|change| self.check_change(change)).last().or(wrong)
     }
 
-    /// Clears the records of a node that lost its disk and whose clock may be wrong. It may reuse an incarnation until its
-    /// peers correct it.
+    /// Clears the records of a node that lost its disk and whose clock may be wrong. It may reuse an incarnation until
+    /// its peers correct it.
     pub(super) fn forget(&mut self, node: usize) {
         self.incarnations.retain(|(other, _), _| *other != node);
         self.recent.fill(None);

@@ -58,7 +58,8 @@ pub(super) struct Options {
     #[arg(long, default_value_t = 1, value_name = "N")]
     crashes: u8,
 
-    /// Maximum number of crashes after which the node has a lower incarnation number, because its wall clock was set back
+    /// Maximum number of crashes after which the node has a lower incarnation number, because its wall clock was set
+    /// back
     #[arg(long, default_value_t = 0, value_name = "N")]
     crashes_behind: u8,
 

@@ -14,9 +14,9 @@
 //! A node is a function of its inputs and their times, so their hash (`hash`, 128 bits) represents everything that
 //! determines its behaviour: its values, its knowledge of peers, its timers and its random numbers. Two states are
 //! equal if all nodes have the same inputs and clocks, the same messages are in flight, the same faults and writes
-//! remain, and all ended incarnations had the same inputs. Steps at different nodes therefore commute, and two copies of a
-//! message count as one choice. States that differ only in node names are not merged, because names determine ranks and
-//! random numbers.
+//! remain, and all ended incarnations had the same inputs. Steps at different nodes therefore commute, and two copies
+//! of a message count as one choice. States that differ only in node names are not merged, because names determine
+//! ranks and random numbers.
 //!
 //! # Time
 //!

@@ -39,8 +39,8 @@ pub enum Step {
     Wait,
     /// The batch that a node submitted to its disk becomes durable, and the node is notified.
     Persist(u8),
-    /// A node crashes and restarts with a higher incarnation number. It keeps its disk, if it has one, but loses the batch
-    /// in flight.
+    /// A node crashes and restarts with a higher incarnation number. It keeps its disk, if it has one, but loses the
+    /// batch in flight.
     Crash(u8),
     /// Like `Crash`, but the batch in flight became durable without the node being notified.
     CrashWritten(u8),

@@ -36,8 +36,8 @@ fn relay() -> Options {
     }
 }
 
-/// A crash, with agreement tracked by name instead of by incarnation, so a node may stay empty forever. Only the data is
-/// checked.
+/// A crash, with agreement tracked by name instead of by incarnation, so a node may stay empty forever. Only the data
+/// is checked.
 fn crash() -> Options {
     let without = vec![Rule::Views];
     Options { crashes: 1, greeted: true, lenient: true, without, reach: Reach::Depth(6), ..calm() }

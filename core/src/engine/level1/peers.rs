@@ -69,7 +69,8 @@ impl ResyncState {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Peer {
     pub(super) node: NodeIndex,
-    /// The incarnation that the other fields describe. When the peer restarts, all but `resync` and its clock are reset.
+    /// The incarnation that the other fields describe. When the peer restarts, all but `resync` and its clock are
+    /// reset.
     incarnation: Option<u64>,
     /// The highest feature level that the peer supports; `None` until it was heard.
     pub(super) level: Option<u8>,

@@ -79,8 +79,8 @@ struct Pass {
 pub(super) struct Resync<S: Storage> {
     /// The number of the latest task.
     latest: u64,
-    /// `due` is the latest task that is not tied to one peer. Such tasks up to `completed` were completed by a pass with a source
-    /// that had no tasks, or by convergence.
+    /// `due` is the latest task that is not tied to one peer. Those up to `completed` were finished by a pass with a
+    /// source that had no tasks, or by convergence.
     due: u64,
     completed: u64,
     /// For each row, the last skipped dot that has caused a pending task.
@@ -129,8 +129,8 @@ impl<S: Storage> Resync<S> {
         self.wake(now);
     }
 
-    /// Records a task that is not tied to one peer. One pass completes it if the source has no tasks of its own. Otherwise a
-    /// pass with every reachable peer is needed.
+    /// Records a task that is not tied to one peer. One pass completes it if the source has no tasks of its own.
+    /// Otherwise a pass with every reachable peer is needed.
     pub(super) fn add_task_for_any_peer(&mut self, now: Instant) {
         self.latest += 1;
         self.due = self.latest;
@@ -174,7 +174,8 @@ impl<S: Product> Context<'_, S> {
         self.state.peers.all().iter().any(|peer| self.state.resync.is_pending(&peer.resync))
     }
 
-    /// The latest task that an equal digest completes. A digest omits hidden values, which a renewal can make visible again.
+    /// The latest task that an equal digest completes. A digest omits hidden values, which a renewal can make visible
+    /// again.
     fn completed_by_digest(&self) -> u64 {
         if self.replica.store.map.hidden() == 0 { self.state.resync.latest } else { 0 }
     }

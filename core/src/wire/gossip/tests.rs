@@ -217,10 +217,13 @@ proptest! {
         let rows = |list: &Numbers| -> Vec<(String, u64)> {
             list.iter().map(|(node, epoch, number)| (row_name(node, *epoch), *number)).collect()
         };
-        let incarnations: Vec<(String, u64)> = received.lists.incarnations().map(|(name, incarnation)| (text(name), incarnation)).collect();
-        let expected: Vec<(String, u64)> = owned.incarnations.iter().map(|(node, _, incarnation)| (node.clone(), *incarnation)).collect();
+        let incarnations: Vec<(String, u64)> =
+            received.lists.incarnations().map(|(name, incarnation)| (text(name), incarnation)).collect();
+        let expected: Vec<(String, u64)> =
+            owned.incarnations.iter().map(|(node, _, incarnation)| (node.clone(), *incarnation)).collect();
         prop_assert_eq!(incarnations, expected);
-        let digest: Vec<(String, u64)> = received.lists.digest().map(|(name, frontier)| (text(text_form(name)), frontier)).collect();
+        let digest: Vec<(String, u64)> =
+            received.lists.digest().map(|(name, frontier)| (text(text_form(name)), frontier)).collect();
         prop_assert_eq!(digest, rows(&owned.digest));
         prop_assert_eq!(chunks(&received), entries(&owned.data));
     }

@@ -101,8 +101,8 @@ impl<'o, 'w, W: Sink, F: Form> Writer<'o, 'w, W, F> {
         F::header(self.out, header, relay, self.size_limit.limit.saturating_sub(self.size_limit.sizes.must));
     }
 
-    /// Starts the incarnation list. The first incarnation may use the space reserved for entries, but one digest row must still
-    /// fit after it.
+    /// Starts the incarnation list. The first incarnation may use the space reserved for entries, but one digest row
+    /// must still fit after it.
     pub fn incarnations(&mut self) -> List<'_, 'w, W, F> {
         let Sizes { digest_row, entry, .. } = self.size_limit.sizes;
         let min = digest_row + F::FRAMING.incarnations + 1;
