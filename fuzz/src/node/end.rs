@@ -20,7 +20,7 @@ impl<S: Application> World<S> {
     /// must also detect convergence and go quiet. In every case they must back off.
     pub(super) fn converge(mut self) {
         self.setup.lost = 0;
-        self.room = usize::MAX;
+        self.sink_bytes = usize::MAX;
         self.settle();
         if self.setup.uninitialised {
             return;
