@@ -13,7 +13,7 @@ Streams (one JSON object per line, compact, as Maelstrom sends them; all start w
 
   bulk     `broadcast` of unique integers.
   mixed    90 % `broadcast` of 100 distinct values, 10 % `read`.
-  gossip   lines of 100 integers from the peer n2, a tenth as many lines as in the others. No value
+  gossip   lines of 100 integers from the peer n2, with as many values in all as bulk has. No value
            comes twice, as between nodes that acknowledge. rumormill has a form of its own (dots
            under a replica's name), and the baselines take a plain list, so the lines differ by a
            few bytes. --gossip-form gives all nodes the same form.
@@ -54,7 +54,7 @@ STREAMS = ("bulk", "mixed", "gossip")
 MIXED_VALUES = 100
 MIXED_READ_EVERY = 10
 GOSSIP_VALUES_PER_LINE = 100
-LINES_PER_GOSSIP_LINE = 10
+LINES_PER_GOSSIP_LINE = GOSSIP_VALUES_PER_LINE
 VERIFY_TIMEOUT_S = 600
 WC = ["wc", "-l"]
 
@@ -301,7 +301,7 @@ def parse_arguments():
         "--runs", type=positive, default=7, help="rounds that count, after one that does not (7)"
     )
     parser.add_argument(
-        "--lines", type=positive, help="lines of bulk and mixed (1,000,000); a tenth in gossip"
+        "--lines", type=positive, help="lines of bulk and mixed (1,000,000); a hundredth in gossip"
     )
     parser.add_argument(
         "--nodes",
