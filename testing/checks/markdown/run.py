@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Checks every page: no line is longer than 100 columns, and every link inside the repository has a target. Pages that sources name
-have to exist too, with their anchors.
+have to exist too, with their anchors. A headline figure in the README is the text of a link to the measurements or
+the experiments, and the linked section must contain that text.
 
     testing/checks/markdown/run.py [PAGE…]          the status is 1 when something is wrong
     testing/checks/markdown/run.py --fix [PAGE…]    breaks the lines of paragraphs, list items and quotes anew
@@ -145,12 +146,16 @@ def without_code(text):
     return re.sub(r"(`+)(?:(?!\1).)+?\1", "", text, flags=re.S)
 
 
+def anchor_of(heading):
+    return re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
+
+
 def anchors(page):
     """The names that the headings of a page have as targets."""
     names = {}
     text = re.sub(r"^\s*(```|~~~).*?^\s*\1\s*$", "", page.read_text(), flags=re.S | re.M)
     for heading in re.findall(r"^#{1,6} +(.+?)\s*$", text, re.M):
-        name = re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
+        name = anchor_of(heading)
         names[name] = names.get(name, -1) + 1
         if names[name]:
             names[f"{name}-{names[name]}"] = 0
@@ -180,6 +185,19 @@ def gone_pages():
         page, _, anchor = link.partition("#")
         if not (ROOT / page).exists() or anchor and anchor not in anchors(ROOT / page):
             yield f"{file}:{number}: there is no {link}"
+
+
+def stale_headlines():
+    """Returns a message for each headline figure of the README that its linked section does not state."""
+    readme = " ".join((ROOT / "README.md").read_text().split())
+    links = re.findall(r"\[([^\]]*\d[^\]]*)\]\((docs/results\.md|docs/guides/experiments\.md)#([^)]+)\)", readme)
+    stale = [] if links else ["README.md: no headline figure links to its source"]
+    for figure, page, anchor in links:
+        sections = (section.partition("\n") for section in (ROOT / page).read_text().split("\n## "))
+        text = "".join(body for heading, _, body in sections if anchor_of(heading) == anchor)
+        if not re.search(rf"(?<![\d.,]){re.escape(figure)}(?!\.?\d)", " ".join(text.split())):
+            stale.append(f'README.md: {page}#{anchor} does not state "{figure}"')
+    return stale
 
 
 def pages():
@@ -225,7 +243,7 @@ def main():
         return
     fixing = "--fix" in arguments
     chosen = [pathlib.Path(name).resolve() for name in arguments if name != "--fix"] or list(pages())
-    wrong = list(gone_pages())
+    wrong = [*gone_pages(), *stale_headlines()]
     for page in chosen:
         text = page.read_text()
         lines = text.rstrip("\n").split("\n")
