@@ -89,20 +89,20 @@ pub(super) fn write<S: Application>(message: &Message<'_>, cx: &mut Context<'_, 
 fn write_with<S: Application>(
     message: &Message<'_>,
     cx: &mut Context<'_, S>,
-    [for_key, for_value, room]: &mut Strings<S>,
+    [for_key, for_value, buffer]: &mut Strings<S>,
 ) -> Answered {
     let (key, new) = (message.scalar(Key::Key)?, message.scalar(Key::Value)?);
     let key = value(&key, Key::Key, &cx.engine.limits, for_key)?;
     let new = value(&new, Key::Value, &cx.engine.limits, for_value)?;
-    let done = execute(cx.engine, Operation::Put { key, value: new, ttl_ms: None }, room, cx.now.at);
+    let done = execute(cx.engine, Operation::Put { key, value: new, ttl_ms: None }, buffer, cx.now.at);
     Ok(Answer::Written { stamp_us: done.map_err(|error| error.problem)?.stamp_us }.into())
 }
 
 pub(super) fn delete<S: Application>(message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
-    cx.with_scratch(|cx, [for_key, room, ..]| {
+    cx.with_scratch(|cx, [for_key, buffer, ..]| {
         let key = message.scalar(Key::Key)?;
         let key = value(&key, Key::Key, &cx.engine.limits, for_key)?;
-        let done = execute(cx.engine, Operation::Delete { key }, room, cx.now.at);
+        let done = execute(cx.engine, Operation::Delete { key }, buffer, cx.now.at);
         Ok(Answer::Deleted { stamp_us: done.map_err(|error| error.problem)?.stamp_us }.into())
     })
 }
