@@ -1,4 +1,4 @@
-//! Reports type sizes and stack depth for the tables in docs/guides/devices.md.
+//! Reports type sizes and stack depth for the tables in docs/results.md.
 
 use rumormill_core::causality::Causality;
 use rumormill_core::gossip::Gossip;
