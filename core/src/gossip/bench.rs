@@ -177,7 +177,7 @@ impl<T: Policy<Small>> Bench<T> {
         let mut steps = 0;
         while let Some(due) = self.policy.next_timeout().filter(|due| due.at <= end) {
             steps += 1;
-            assert!(steps < 100_000, "a timer that is always due: {due:?}");
+            assert!(steps < 100_000, "a timer should not stay due: {due:?}");
             self.now = self.now.max(due.at);
             self.policy.timeout(&mut self.shared, &self.rows, self.now);
             written.extend(self.drain());

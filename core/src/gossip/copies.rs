@@ -23,7 +23,7 @@ impl<S: Storage> Gossip<S> {
     }
 
     /// Queues a message for up to `max` peers that carries what each is missing and asks for its digest. The most
-    /// recently heard peers come first, so that the write does not wait for a dead peer. O(peers · most).
+    /// recently heard peers come first, so that the write does not wait for a dead peer. O(peers · max).
     pub fn copy_to(&mut self, max: usize, rows: &Rows<S>) {
         let shared = &mut self.shared;
         let mut before = None;

@@ -118,7 +118,11 @@ fn staged_additions_are_all_counted() {
         // One counter many times, and two in turn.
         (0..5).for_each(|_| add(&mut node, turn, "a", 1));
         (0..5).for_each(|by| ["a", "b"].iter().for_each(|name| add(&mut node, turn, name, by)));
-        assert_eq!(value(&node, "b"), (turn > 0).then_some(10 * i128::from(turn)), "not before they are durable");
+        assert_eq!(
+            value(&node, "b"),
+            (turn > 0).then_some(10 * i128::from(turn)),
+            "only durable additions should count"
+        );
         sync(&mut node, &mut disk, at(turn));
         assert_eq!(value(&node, "a"), Some(15 * i128::from(turn + 1)));
     }
@@ -337,7 +341,7 @@ fn a_later_write_without_a_ttl_makes_a_key_persistent() {
     assert_eq!(one.ask(r#""type":"kv_read","key":"a""#)["value"], "b");
     assert_eq!(one.ask(r#""type":"kv_read","key":"c""#)["code"], 20);
     one.run_for_ms(500);
-    assert_eq!(one.node().poll_timeout(), None, "nothing is left to do");
+    assert_eq!(one.node().poll_timeout(), None, "no timer should remain armed");
     assert_eq!(Heap::LIMITS.keys, one.node().store().map.room() + 1);
 }
 

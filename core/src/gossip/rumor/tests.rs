@@ -154,7 +154,7 @@ fn a_full_rumor_queue_drops_the_oldest() {
     assert_eq!(bench.policy.rumors.len(), limit as usize);
     assert_eq!(bench.policy.rumors[0].row, RowId(1));
     let last = bench.policy.rumors[limit as usize - 1];
-    assert_eq!((last.row, last.to), (RowId(0), u64::from(limit / 2) + 1), "the newest waits");
+    assert_eq!((last.row, last.to), (RowId(0), u64::from(limit / 2) + 1), "the newest rumor should be kept");
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn a_dropped_rumor_is_removed_from_the_push_in_progress() {
     }
     assert!(bench.policy.forgotten == 1 && bench.policy.sealed == 0);
     bench.drain();
-    assert_eq!(bench.policy.rumors.len(), Small::LIMITS.rumors, "those that wait were not told");
+    assert_eq!(bench.policy.rumors.len(), Small::LIMITS.rumors, "the pending rumors should remain queued");
 }
 
 #[test]
@@ -309,7 +309,7 @@ fn a_request_is_answered_with_the_missing_entries() {
         let answers = bench.receive(Observed { equal, want, ..message(1) });
         assert_eq!((receivers(&answers), answers[0].full, answers[0].want), (std::vec![1], true, Want::Nothing));
     }
-    assert!(bench.receive(message(1)).is_empty(), "nobody else is");
+    assert!(bench.receive(message(1)).is_empty(), "a message without a request should get no response");
 }
 
 #[test]
@@ -374,7 +374,7 @@ fn a_manual_round_sends_only_missing_data_to_fanout_peers() {
     bench.write();
     assert_eq!(bench.policy.round_now(&mut bench.shared, &bench.rows, now), (2, 2));
     assert_eq!(bench.drain().len(), 2);
-    assert!(pushes(bench.run(100)).is_empty(), "the push that waited has left");
+    assert!(pushes(bench.run(100)).is_empty(), "no push should still be pending");
 }
 
 #[test]
