@@ -22,6 +22,7 @@ mod level1;
 mod members;
 mod merge;
 mod named;
+mod overhear;
 #[cfg(feature = "alloc")]
 mod owned;
 mod persist;

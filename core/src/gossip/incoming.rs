@@ -6,7 +6,7 @@
 
 use super::outgoing::MAX_UNREQUESTED_CHANGES;
 use super::restart::{RESTARTING, Report};
-use super::{DotRange, Gossip, Incarnation, Observed, Rule, Want};
+use super::{Active, DotRange, Gossip, Incarnation, Observed, Rule, Want};
 use crate::causality::{RowId, Rows, Sum};
 use crate::header::{Header, Holders, Refuses};
 use crate::id::NodeIndex;
@@ -382,6 +382,29 @@ impl<S: Product> Gossip<S> {
         let floor_us = if self.join_gc_round(from, header, agreed.same_view, replica) { header.floor_us } else { 0 };
         self.received(observed, mine.short(), rows, now);
         Learned { repair_begins, is_without_row, floor_us }
+    }
+
+    /// Starts processing a message that was addressed to another member. Returns `None` if it cannot be used.
+    pub(crate) fn overhear(&mut self, peer: NodeIndex, incarnation: u64, now: Instant) -> Option<Incoming> {
+        // `relay` infers what its peers have from its own messages, and a restart needs reports to this node.
+        if !matches!(self.policy, Active::Rumor(_)) || self.is_restarting() {
+            return None;
+        }
+        self.named(peer, incarnation, now);
+        (self.incarnation_of(peer) == Some(incarnation)).then(|| {
+            // Hearing the peer does not prove that it hears this node.
+            self.shared.peers.retry(peer, self.shared.peers.unanswered_count(peer));
+            Incoming::new(peer, incarnation, Incarnation::Present, now)
+        })
+    }
+
+    /// Like [`Gossip::learned`], for an overheard message. Returns [`Learned::floor_us`].
+    pub(crate) fn overheard(&mut self, incoming: &Incoming, header: &Header<'_>, replica: &Replica<S>) -> u64 {
+        let Comparison { equal, same_view, .. } = self.agree(incoming, header, replica);
+        if let Active::Rumor(rumor) = &mut self.policy {
+            rumor.overheard(&mut self.shared, incoming.from, equal, incoming.is_behind() || !same_view, incoming.now);
+        }
+        if self.join_gc_round(incoming.from, header, same_view, replica) { header.floor_us } else { 0 }
     }
 
     /// Records whether this node has everything that the sender has.

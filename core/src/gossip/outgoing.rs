@@ -10,7 +10,7 @@ use super::policy::Assumed;
 use super::send_window::Goal;
 use super::{Agreement, Control, DotRange, Gossip, Offer, Reasons, Resume, Sent, Want};
 use crate::causality::{Row, RowId, Rows};
-use crate::id::{NodeIndex, Value};
+use crate::id::{NodeIndex, Value, mix2};
 use crate::replicated::{Lane, Product, Replica, Status};
 use crate::storage::Storage;
 use crate::time::Instant;
@@ -18,18 +18,20 @@ use crate::time::Instant;
 pub use selection::Page;
 use selection::{Phase, Position, Selection};
 
-/// A push to a peer heard within this time carries everything the peer is missing, not only the rumors.
+/// How long the digest of a peer is used for sending it older changes that it has not requested.
 const RECENTLY_HEARD_MS: u64 = 5_000;
-/// A push carries the other changes that the peer is missing only up to this number. A peer that is further behind
+/// Beyond its rumors, a message carries unrequested changes only up to this number. A peer that is further behind
 /// pulls from one node; if every push carried them, each change would arrive many times.
 pub(super) const MAX_UNREQUESTED_CHANGES: u64 = 1_024;
 /// After this many unanswered messages, a member may have restarted without knowing the cluster.
 const RESTART_AFTER_UNANSWERED: u8 = 2;
 /// How long the member must also have been silent. Replies to a relay can take 1.5 s.
 const RESTART_AFTER_SILENCE_MS: u64 = 2_000;
-/// The number of past-epoch rows that a digest lists in rotation, in addition to the rows that have advanced. The limit
-/// keeps restarts from making messages longer.
-const PAST_ROWS_PER_DIGEST: u32 = 4;
+/// The number of rows that a digest lists beyond those that it needs, and of incarnations in a push. The limit keeps
+/// restarts and the cluster size from making messages longer.
+const SAMPLE_LEN: u32 = 4;
+/// Up to this many members, a push has a whole digest, because a sample would be hardly shorter.
+const FULLY_LISTED_MEMBERS: usize = 8;
 
 /// The progress of the current burst, including where to resume after a truncated message.
 #[derive(Clone, Copy, Debug, Default)]
@@ -100,8 +102,8 @@ pub struct Listed {
     /// `Ok` if the digest lists all rows that have advanced and all rows of current epochs; otherwise the step at which
     /// it was truncated.
     rows: Result<(), u32>,
-    /// The past-epoch row at which the next digest resumes.
-    past_from: u32,
+    /// The past-epoch row at which the next digest resumes. `None` if the digest is only a sample.
+    past_from: Option<u32>,
 }
 
 /// Where the entries of a message ended.
@@ -178,63 +180,88 @@ impl<S: Product> Gossip<S> {
         Outgoing { gossip: self, plan, control: offer.control, start, selection }
     }
 
+    /// A message starts with the rumors of its push. If the window is open, an answer then carries all that the peer is
+    /// missing, and any other message the recent changes.
     fn select<'e>(&'e self, plan: &'e Plan, offer: &Offer<'e>, replica: &'e Replica<S>) -> Selection<'e, S> {
-        let Plan { to: peer, reasons, window, now, is_member, .. } = *plan;
-        let settled = !is_member || self.shared.agreement.contains(peer);
-        let vector = self.shared.peers.vector(peer);
-        let fresh = self.shared.peers.is_fresh(peer, now, RECENTLY_HEARD_MS);
-        let resume = self.shared.peers.resume(peer);
-        let assumed = offer.assumed;
-        let bounded = self.shared.has_flow_control();
-        let on_top = assumed.as_ref().is_some_and(|assumed| assumed.at.is_some());
-        let bounded = bounded && !assumed.as_ref().is_some_and(Assumed::is_stuck);
-        // A strategy that assumes delivery (`relay`) decides for itself when to answer a peer that is far behind.
-        let peers = &self.shared.peers;
-        let window_is_open = !bounded
-            || if assumed.is_some() { peers.window_is_open(peer, now) } else { peers.may_send_entries(peer, now) };
+        let (&Plan { to: peer, reasons, .. }, peers) = (plan, &self.shared.peers);
+        let agrees = !plan.is_member || self.shared.agreement.contains(peer);
         let is_withheld = S::ADJUSTABLE && plan.is_withheld || self.is_restarting();
-        let window_is_open = window_is_open && !is_withheld;
-        let all = plan.notice.is_some() || self.shared.peers.is_missing_dormant(peer);
-        let fits_unrequested = || {
-            count_missing_changes(&replica.causality.rows, vector.unwrap_or(&[]), all) <= MAX_UNREQUESTED_CHANGES
-                || !bounded
-        };
-        // A member that has agreed on the dormant rows is no newcomer, even if only its relay has heard it.
-        let has_history = S::MEMBERS_CHANGE && replica.causality.rows.dormant() > 0 && !peers.is_missing_dormant(peer);
-        let is_lost = plan.notice.is_some() && (peers.was_heard(peer) || has_history);
-        let heard = vector.is_some() || !self.shared.peers.was_heard(peer);
-        // A peer with an unknown version vector may already have everything, so ask for its digest first. A peer that
-        // has never responded is sent one window at a time.
-        let asks_first = if plan.notice.is_some() { !window_is_open } else { vector.is_none() && !fits_unrequested() };
-        let digest_first = assumed.is_some() && ((!on_top && asks_first) || !window_is_open);
+        let is_open = !is_withheld && self.window_is_open(plan, offer);
         // A continued row is sent from the frontier that the peer has reported. An entry behind a gap would replace an
         // older one without appearing in the peer's digest, and this node's next incarnation would receive neither.
         let avoids_gaps = !S::MEMBERS_CHANGE && replica.continued_seq > 0 && peers.own_acked(peer) < replica.own_seq();
         let is_due = reasons.delta || avoids_gaps && reasons.rumors;
-        Selection {
+        // From feature level 1 on, a receiver trusts the sender's skips if the digest shows nothing that it is missing.
+        let needs_all = plan.notice.is_some() || plan.lane() == Lane::Tick || replica.store.map.is_level_1();
+        let resume = peers.resume(peer);
+        let mut selection = Selection {
             replica,
             peer,
             // Ignore the recorded vector of a peer that may have restarted.
-            vector: vector.filter(|_| plan.notice.is_none()).unwrap_or(&[]),
-            all,
+            vector: peers.vector(peer).filter(|_| plan.notice.is_none()).unwrap_or(&[]),
+            all: plan.notice.is_some() || peers.is_missing_dormant(peer),
             rumors: match &plan.notice {
                 Some(notice) => core::slice::from_ref(notice),
-                None if settled || !reasons.rumors || is_withheld || avoids_gaps => &[],
+                None if agrees || !reasons.rumors || is_withheld || avoids_gaps => &[],
                 None => offer.rumors,
             },
-            digest_first: digest_first && reasons.delta && !settled,
-            // A push to a recently heard peer also carries the other changes that the peer is missing, up to a limit.
-            rows: !settled
-                && !is_lost
-                && !digest_first
-                && window_is_open
-                && (is_due || (assumed.is_none() && fresh && heard && fits_unrequested())),
-            assumed: assumed.filter(|_| plan.notice.is_none() && !avoids_gaps),
-            window: if bounded { window } else { usize::MAX },
-            repair_from: (!settled && window_is_open && reasons.delta && self.shared.peers.is_diverged(peer))
-                .then_some(resume.repaired_to),
+            recent: offer.recent.filter(|_| !is_due && !avoids_gaps && !needs_all),
+            assumed: offer.assumed.filter(|_| plan.notice.is_none() && !avoids_gaps),
+            window: if self.has_window(offer) { plan.window } else { usize::MAX },
             first_row: resume.row,
+            rows: false,
+            digest_first: false,
+            repair_from: None,
+        };
+        if agrees {
+            return selection;
         }
+        if !is_open || self.needs_digest(plan, offer, &selection) {
+            selection.digest_first = reasons.delta && offer.assumed.is_some();
+        } else if !self.may_have_restarted(plan, replica) {
+            selection.rows = is_due || offer.assumed.is_none() && self.may_send_unrequested(plan, &selection);
+        }
+        selection.repair_from = (is_open && reasons.delta && peers.is_diverged(peer)).then_some(resume.repaired_to);
+        selection
+    }
+
+    fn has_window(&self, offer: &Offer<'_>) -> bool {
+        self.shared.has_flow_control() && !offer.assumed.as_ref().is_some_and(Assumed::is_stuck)
+    }
+
+    /// A strategy that assumes delivery (`relay`) needs no pause after a burst, because it paces its own messages.
+    fn window_is_open(&self, &Plan { to, now, .. }: &Plan, offer: &Offer<'_>) -> bool {
+        let peers = &self.shared.peers;
+        !self.has_window(offer)
+            || if offer.assumed.is_some() { peers.window_is_open(to, now) } else { peers.may_send_entries(to, now) }
+    }
+
+    /// Whether `relay` knows nothing about the peer, and would send much that the peer may already have.
+    fn needs_digest(&self, plan: &Plan, offer: &Offer<'_>, selection: &Selection<'_, S>) -> bool {
+        let is_unknown = plan.notice.is_none() && self.shared.peers.vector(plan.to).is_none();
+        offer.assumed.is_some_and(|assumed| assumed.at.is_none()) && is_unknown && self.is_bulk(selection)
+    }
+
+    /// Whether a membership notice goes to a member that has had the state before, and not to a newcomer. A member that
+    /// has agreed on the dormant rows is no newcomer, even if only its relay has heard it.
+    fn may_have_restarted(&self, plan: &Plan, replica: &Replica<S>) -> bool {
+        let peers = &self.shared.peers;
+        let has_history = replica.causality.rows.dormant() > 0 && !peers.is_missing_dormant(plan.to);
+        S::MEMBERS_CHANGE && plan.notice.is_some() && (peers.was_heard(plan.to) || has_history)
+    }
+
+    /// Recent changes are repeated to any peer that keeps up. For older ones, its last digest must be a good guess.
+    fn may_send_unrequested(&self, &Plan { to, now, .. }: &Plan, selection: &Selection<'_, S>) -> bool {
+        let peers = &self.shared.peers;
+        let is_useful = match selection.recent {
+            Some(_) => !peers.is_silent(to) && !peers.is_half_full(to),
+            None => peers.is_fresh(to, now, RECENTLY_HEARD_MS) && (peers.vector(to).is_some() || !peers.was_heard(to)),
+        };
+        is_useful && !self.is_bulk(selection)
+    }
+
+    fn is_bulk(&self, selection: &Selection<'_, S>) -> bool {
+        self.shared.has_flow_control() && selection.count_changes() > MAX_UNREQUESTED_CHANGES
     }
 
     /// Records that a message of `bytes` bytes was written. The next message to the peer resumes where this one ended.
@@ -249,7 +276,9 @@ impl<S: Product> Gossip<S> {
         let rows = &mut replica.causality.rows;
         let version = rows.seal();
         self.shared.make_dormant(rows, version);
-        self.shared.peers.set_listed(to, ended.listed.rows.is_ok().then_some(version), ended.listed.past_from);
+        if let Some(past_from) = ended.listed.past_from {
+            self.shared.peers.set_listed(to, ended.listed.rows.is_ok().then_some(version), past_from);
+        }
         self.shared.peers.sent(to, self.shared.key(), now);
         let sent = Sent {
             to,
@@ -312,6 +341,12 @@ impl<'e, S: Product> Outgoing<'e, S> {
     #[must_use]
     pub fn only_value(&self) -> Option<Value<'e>> {
         self.selection.only_value(self.start)
+    }
+
+    /// Whether the message is a push that starts no digest exchange, and so lists only a few rows and incarnations.
+    fn is_brief(&self) -> bool {
+        let is_push = self.selection.recent.is_some() && self.selection.rows && !self.selection.rumors.is_empty();
+        is_push && self.plan.reasons.want == Want::Nothing && self.gossip.shared.ranks.len() > FULLY_LISTED_MEMBERS
     }
 
     /// The peer's incarnation, if the peer runs this implementation.
@@ -394,8 +429,9 @@ impl<'e, S: Product> Outgoing<'e, S> {
         }
         let version = if old { 0 } else { shared.peers.view_version(to) };
         let others = shared.view.since(version, shared.peers.incarnations_from(to));
-        for (node, incarnation) in others.filter(|(node, _)| *node != shared.me() && *node != to) {
-            if !write(node, incarnation) {
+        let max = if self.is_brief() { SAMPLE_LEN } else { u32::MAX };
+        for ((node, incarnation), count) in others.filter(|(node, _)| *node != shared.me() && *node != to).zip(0..) {
+            if count == max || !write(node, incarnation) {
                 return Named(Err(node.0));
             }
         }
@@ -407,14 +443,19 @@ impl<'e, S: Product> Outgoing<'e, S> {
     /// First come the rows that have advanced since they were last listed to the peer, the rows in which the peer is
     /// behind, and the rows of the members' current epochs. A few past-epoch rows follow, in rotation. `write` returns
     /// false if a row does not fit; the first row always fits.
+    ///
+    /// A brief push needs only the peer's own rows, as an acknowledgement, and the rows of its skips. The few other rows
+    /// show a peer that it has missed older changes.
     pub fn digest(&self, mut write: impl FnMut(RowId, u64) -> bool) -> Listed {
         let rows = &self.selection.replica.causality.rows;
         let (before, all, past_from) = self.gossip.shared.peers.listed(self.plan.to);
         let Plan { is_member, notice, .. } = self.plan;
         let (ranks, me) = (&self.gossip.shared.ranks, self.gossip.shared.me());
+        let is_brief = self.is_brief();
         let first = |id: RowId, row: &Row| {
             // A non-member needs only this node's row and the row of the membership notice.
             let is_needed = match is_member {
+                true if is_brief && row.node != self.plan.to => self.selection.needs_frontier(id, row),
                 true => {
                     row.is_newest() && ranks.contains(row.node)
                         || row.moved > before
@@ -436,13 +477,15 @@ impl<'e, S: Product> Outgoing<'e, S> {
                 break;
             }
         }
+        // A node pushes to each peer too rarely for a rotation, so the sample starts at a pseudorandom row.
+        let start = if is_brief { mix2(self.plan.sum, me.0.into()) as u32 } else { past_from };
         let mut next = past_from;
-        let mut left = PAST_ROWS_PER_DIGEST;
+        let mut left = SAMPLE_LEN;
         for step in 0..if truncated.is_ok() && *is_member { count } else { 0 } {
-            let id = RowId((past_from % count + step) % count);
+            let id = RowId((start % count + step) % count);
             let row = rows.get(id);
             // Skip dormant rows unless the peer may be missing them: they cannot explain the difference.
-            let all = all && (self.selection.all || !rows.is_dormant(id));
+            let all = all && !is_brief && (self.selection.all || !rows.is_dormant(id));
             if row.frontier == 0 || first(id, row) {
                 continue;
             }
@@ -453,7 +496,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
             next = id.0 + 1;
             left = left.saturating_sub(1);
         }
-        Listed { rows: truncated, past_from: next }
+        Listed { rows: truncated, past_from: (!is_brief).then_some(next) }
     }
 
     /// Writes entries until the page is full. Apart from rumors, only rows listed in the digest are included.

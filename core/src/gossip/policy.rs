@@ -135,8 +135,11 @@ pub(super) struct Offer<'a> {
     /// A strategy needs either these or `assumed` to make progress with a peer whose store is full. Otherwise every
     /// message starts with the refused entries, and the newer changes that would free space are never sent.
     pub rumors: &'a [DotRange],
+    /// The recent changes, including `rumors`. A message that the peer has not requested carries only these. If this is
+    /// `None`, such a message carries all that the peer is missing by its last digest.
+    pub recent: Option<&'a [DotRange]>,
     /// What the peer is assumed to have received in addition to what it has reported. `None` if the strategy never
-    /// assumes delivery; a push then also carries the other changes that the peer is missing.
+    /// assumes delivery.
     pub assumed: Option<Assumed<'a>>,
     /// The delivery control fields of the header.
     pub control: Option<Control>,

@@ -547,7 +547,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
     }
 
     fn offer(&self, shared: &Shared<S>, to: NodeIndex, now: Instant) -> Offer<'_> {
-        Offer { rumors: &[], assumed: Some(self.assumed_of(shared, to)), control: Some(self.control(to, now)) }
+        Offer { assumed: Some(self.assumed_of(shared, to)), control: Some(self.control(to, now)), ..Offer::default() }
     }
 
     fn sent(&mut self, shared: &mut Shared<S>, sent: Sent, rows: &Rows<S>, now: Instant) {

@@ -265,6 +265,16 @@ impl<S: Storage> Shared<S> {
         self.fanout.draw(drawn, self.peer_count(), &mut self.rng)
     }
 
+    /// How many distant peers a round may try, in addition to the peers that answer: one, with a probability equal to
+    /// the share of peers that are not distant. A node with few neighbours thus wastes few messages, and the larger
+    /// side of a partition notices the heal. A node that nobody answers tries a whole round.
+    pub(super) fn draw_probes(&mut self) -> u8 {
+        if !self.peers.any_distant() || self.peers_by_rank().all(|peer| self.peers.is_silent(peer)) {
+            return self.round_size;
+        }
+        self.draw(&mut Draw::default()).is_some_and(|peer| !self.peers.is_distant(peer)).into()
+    }
+
     /// The configured interval between rounds in milliseconds, if any.
     #[must_use]
     pub(super) fn configured_interval(&self) -> Option<u32> {

@@ -36,7 +36,7 @@ pub fn compile(node: &mut Node<Heap>, config: Config, limits: Limits, now: Now, 
     let _ = member.handle_gossip(now, line);
     member.handle_timeout(now);
     let _ = member.update(now, Change::Add(0));
-    let _ = member.handle_compact(now, "", line);
+    let _ = (member.handle_compact(now, "", line), member.handle_overheard(now, "", line));
     let _ = member.poll_transmit(now, sink);
     let _ = member.poll_compact(now, 1_000, sink);
     let _ = member.poll_persist(now, sink);

@@ -275,7 +275,7 @@ fn message_sizes_are_stable() {
         calm.fall_silent();
     }
     calm.change(3, Change::Broadcast(Value::Int(99)));
-    assert_eq!(calm.lengths(3), (497, 86), "25 nodes, one value and the whole digest");
+    assert_eq!(calm.lengths(3), (262, 46), "25 nodes, one value and five rows of the digest");
     calm.pass();
     // The first value is sent immediately, and the others an interval later.
     for value in 100..150 {
@@ -285,5 +285,5 @@ fn message_sizes_are_stable() {
     while calm.members[3].next_peer().is_none() {
         calm.wait();
     }
-    assert_eq!(calm.lengths(3), (730, 184), "25 nodes, 50 values");
+    assert_eq!(calm.lengths(3), (522, 152), "25 nodes, 50 values");
 }

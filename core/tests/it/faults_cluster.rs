@@ -137,13 +137,15 @@ fn a_node_killed_64_times_loses_nothing_it_had_sent() {
             for value in 0..16 * nodes as u64 {
                 line(&mut sim, 10_000 + value);
             }
-            let killed = (0..20).map(|value| line(&mut sim, 20_000 + value)).max().unwrap();
+            // With `rumor`, few lines have all optional fields, and both maxima must come from such a line.
+            let samples = if strategy == Strategy::Rumor { 100 } else { 20 };
+            let killed = (0..samples).map(|value| line(&mut sim, 20_000 + value)).max().unwrap();
             let mut fresh = Sim::with_limits(nodes, 7, CALM, config(strategy), many_rows(nodes));
             broadcast(&mut fresh, victim, 1_000);
             for value in 0..50 {
                 line(&mut fresh, 10_000 + value);
             }
-            let before = (0..20).map(|value| line(&mut fresh, 20_000 + value)).max().unwrap();
+            let before = (0..samples).map(|value| line(&mut fresh, 20_000 + value)).max().unwrap();
             eprintln!(
                 "{strategy:?}, {nodes} nodes, n{victim} killed: lines of {killed} bytes, {before} without a crash"
             );

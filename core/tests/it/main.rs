@@ -22,6 +22,7 @@ mod late_messages;
 mod latency;
 mod laws;
 mod layering;
+mod layouts;
 mod level1;
 mod local;
 mod long_texts;

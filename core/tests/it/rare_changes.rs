@@ -37,21 +37,46 @@ fn an_isolated_value_reaches_every_node_within_1500_ms() {
 
 #[test]
 fn all_nodes_catch_up_within_7_s_of_a_heal() {
+    check_catch_up(quiet_cluster, |sim| 1 + sim.rng.below(15_000_000), broadcast);
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn sides_that_have_never_met_catch_up_within_7_s_of_a_heal() {
+    check_catch_up(|seed| Sim::new(NODES, seed, CALM, Config::default()), |_| 60_000_000, broadcast);
+}
+
+#[test]
+fn overwritten_and_deleted_keys_catch_up_within_7_s_of_a_heal() {
+    check_catch_up(
+        quiet_cluster,
+        |sim| 1 + sim.rng.below(15_000_000),
+        |sim, at, value| {
+            let [key, value] = [sim.rng.below(4) as usize, value].map(|int| Value::Int(int as i64));
+            let change = if sim.rng.chance(300) { Change::Delete { key } } else { Change::Write { key, value } };
+            sim.with(at, |node, now| node.update(now, change)).unwrap();
+        },
+    );
+}
+
+fn check_catch_up(cluster: fn(u64) -> Sim, partition_us: fn(&mut Sim) -> u64, write: fn(&mut Sim, usize, usize)) {
     let seeds = std::env::var("RUMORMILL_SEEDS").map_or(5, |seeds| seeds.parse().unwrap());
     for_seeds(seeds, |seed| {
-        let mut sim = quiet_cluster(seed);
+        let mut sim = cluster(seed);
         let mut order: Vec<usize> = (0..NODES).collect();
         order.sort_by_cached_key(|_| sim.rng.next());
         let (apart, writers) = [(1, 1), (1, NODES), (12, NODES), (0, NODES)][seed as usize % 4];
         *sim.cuts_mut() =
             if apart > 0 { Cuts::sides(NODES, &order[..apart], false) } else { Cuts::ring(&order, 6, None) };
         let max_gap_ms = [8_000, 4_000, 2_000, 800, 200][seed as usize % 5];
-        let heal_us = sim.now_us() + 1 + sim.rng.below(15_000_000);
-        let mut values = 0;
+        let heal_us = sim.now_us() + partition_us(&mut sim);
+        let (mut changes, mut values) = (0, 0);
         while sim.now_us() < heal_us {
             let at = order[sim.rng.below(writers as u64) as usize];
-            broadcast(&mut sim, at, values);
-            values += 1;
+            let before = sim.node(at).store().set.len();
+            write(&mut sim, at, changes);
+            changes += 1;
+            values += sim.node(at).store().set.len() - before;
             let next_us = sim.now_us() + 1_000 * sim.rng.below(max_gap_ms);
             sim.run_until(next_us.min(heal_us));
         }

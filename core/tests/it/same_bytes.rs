@@ -23,18 +23,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0xbf22_ae9e_f062_9c31,
+    0x7d4f_270a_c331_1cf4,
     0x52d7_e4b0_5ccd_a22b,
-    0x2c54_d396_7a62_264b,
-    0xa872_f8ba_aace_6680,
+    0xb972_84b0_bf6b_961d,
+    0x0c58_de7c_6c53_02f2,
     0x539e_ba6d_9d5b_a493,
-    0xab53_6849_2d63_b358,
-    0xa3d9_0f2c_1478_13b8,
+    0xa671_4725_364a_8dcd,
+    0x89b6_8721_7c48_a0c1,
     0x1ba1_2ed2_6480_40b8,
-    0x94dd_06df_c473_6bd5,
-    0x31ab_c4df_67bb_a395,
-    0x60c5_71f5_3ec0_4c49,
-    0x5696_4a65_6217_2a5c,
+    0x92ac_2936_18c0_6c49,
+    0xef32_795b_3af9_769c,
+    0x9cf1_d827_07c6_4e44,
+    0x00f2_952e_9786_97a2,
 ];
 
 /// FNV-1a.

@@ -7,6 +7,9 @@ use crate::gossip::policy::Assumed;
 use crate::id::{NodeIndex, Value};
 use crate::replicated::{Product, Replica, Store, may_be_archived};
 
+/// See [`Selection::needs_frontier`].
+const UNLISTED_ENTRIES_MAX: usize = 8;
+
 /// A size-limited sink for the entries of one message. Iteration stops at the first entry that does not fit, and
 /// resumes there in the next message.
 pub trait Page {
@@ -78,7 +81,9 @@ pub(super) struct Selection<'e, S: Product> {
     pub(super) rumors: &'e [DotRange],
     /// What the peer is assumed to have in addition to `vector`.
     pub(super) assumed: Option<Assumed<'e>>,
+    /// Whether the entries that the peer is missing follow the rumors. `recent` restricts them to those changes.
     pub(super) rows: bool,
+    pub(super) recent: Option<&'e [DotRange]>,
     /// Whether to ask for the peer's digest before sending it any entries.
     pub(super) digest_first: bool,
     /// The sequence number after which a repair resumes; `None` if no repair is in progress.
@@ -187,7 +192,7 @@ impl<'e, S: Product> Selection<'e, S> {
             let here = Position { phase: Phase::Rows, step, seq: if step == start.step { start.seq } else { 0 } };
             let id = self.row_at(step);
             let row = self.replica.causality.rows.get(id);
-            let known = self.known(id).max(here.seq);
+            let Some(known) = self.start_of(id).map(|start| start.max(here.seq)) else { continue };
             // Do not repeat dots that this message already carries as rumors.
             let first_rumor =
                 self.rumors.iter().filter(|range| range.row == id && range.from >= known).map(|range| range.from).min();
@@ -238,7 +243,29 @@ impl<'e, S: Product> Selection<'e, S> {
     /// Whether dots of this row are sent because the peer is missing them. The digest must then list the row, because a
     /// receiver accepts a skip only up to the frontier in the digest.
     pub(super) fn is_missing_data(&self, id: RowId, row: &Row) -> bool {
-        self.rows && row.frontier > self.known(id)
+        self.rows && self.start_of(id).is_some_and(|start| start < row.frontier)
+    }
+
+    /// Whether the dots of this row may include a skip, or are so many that listing the row costs little.
+    pub(super) fn needs_frontier(&self, id: RowId, row: &Row) -> bool {
+        let Replica { store, causality, .. } = self.replica;
+        self.start_of(id).is_some_and(|start| {
+            let entries = entries_between(store, causality, id, start, row.frontier).take(UNLISTED_ENTRIES_MAX);
+            (entries.count() as u64) < row.frontier.saturating_sub(start)
+        })
+    }
+
+    /// Counts the changes that would follow the rumors. O(rows · recent changes).
+    pub(super) fn count_changes(&self) -> u64 {
+        let missing = |(id, row): (RowId, &Row)| Some(row.frontier.saturating_sub(self.start_of(id)?));
+        self.replica.causality.rows.awake(self.all).filter_map(missing).fold(0, u64::saturating_add)
+    }
+
+    /// The sequence number after which a row is sent; `None` if it has no recent change for the peer.
+    fn start_of(&self, id: RowId) -> Option<u64> {
+        let Some(recent) = self.recent else { return Some(self.known(id)) };
+        let news = recent.iter().filter(|range| range.row == id && range.is_news_to(self.peer, self.vector));
+        Some(news.map(|range| range.from).min()?.max(self.known(id)))
     }
 
     fn known(&self, id: RowId) -> u64 {

@@ -8,6 +8,7 @@ use super::*;
 use crate::causality::{Arg, Dot, Entry};
 use crate::gossip::Strategy;
 use crate::gossip::bench::{INCARNATION, members};
+use crate::replicated::Change;
 use crate::storage::Small;
 
 const ME: NodeIndex = NodeIndex(0);
@@ -103,6 +104,11 @@ impl Sender {
             self.replica.merge(Dot { row, seq }, &Entry::bare(Arg::Int(-(seq as i64))));
         }
         assert_eq!(self.replica.close(row), Some(row));
+    }
+
+    /// While the counter's timer runs, messages are not limited to the recent changes.
+    fn arm_tick(&mut self) {
+        self.gossip.news(Lane::Tick, DotRange { row: OWN_ROW, from: 0, to: 0, source: None }, NOW);
     }
 
     fn send(&mut self, peer: NodeIndex, delta: bool, burst: u8) {
@@ -348,6 +354,7 @@ fn a_full_window_holds_back_entries() {
 fn a_peer_without_a_recorded_vector_is_sent_what_it_requests() {
     for (heard, delta, entries) in [(true, false, 0), (true, true, 2), (false, false, 2), (false, true, 2)] {
         let mut sender = Sender::new(3, 2);
+        sender.arm_tick();
         if heard {
             sender.gossip.shared.peers.mark_heard(PEER, NOW);
         }
@@ -407,13 +414,41 @@ fn a_message_truncated_beyond_a_gap_resumes_after_its_last_entry() {
 }
 
 #[test]
-fn a_push_to_a_responsive_peer_includes_other_missing_rows() {
-    let mut sender = Sender::new(3, 0);
-    sender.merge(OTHER, 2);
-    sender.gossip.shared.peers.mark_heard(PEER, NOW);
-    sender.gossip.shared.peers.remember(PEER);
-    sender.change(7);
-    assert_eq!(pushed(&mut sender), [(0, 1), (1, 1), (1, 2)]);
+fn a_push_includes_older_changes_only_beside_the_counter() {
+    for (has_counter, entries) in [(false, &[(0, 1)][..]), (true, &[(0, 1), (1, 1), (1, 2)])] {
+        let mut sender = Sender::new(3, 0);
+        sender.merge(OTHER, 2);
+        sender.gossip.shared.peers.mark_heard(PEER, NOW);
+        sender.gossip.shared.peers.remember(PEER);
+        sender.change(7);
+        if has_counter {
+            sender.arm_tick();
+        }
+        assert_eq!(pushed(&mut sender), entries);
+    }
+}
+
+#[test]
+fn recent_changes_are_repeated_to_a_peer_that_answers() {
+    let mut sender = Sender::new(3, 2);
+    assert_eq!(pushed(&mut sender).len(), 2);
+    sender.gossip.shared.peers.suspect(OTHER);
+    [PEER, OTHER].into_iter().for_each(|peer| sender.send(peer, false, 6));
+    assert_eq!(sender.entries(9), [&[(0, 1), (0, 2)][..], &[]]);
+}
+
+#[test]
+fn a_push_in_a_large_cluster_lists_the_peers_row_the_rows_of_skips_and_four_more() {
+    for skips in [false, true] {
+        let mut sender = Sender::new(25, 0);
+        (1..25).for_each(|node| sender.merge(NodeIndex(node), 1));
+        let write = |key| Change::Write { key: Value::Int(key), value: Value::Int(0) };
+        [1, if skips { 1 } else { 2 }].into_iter().for_each(|key| _ = sender.replica.change(&write(key)).unwrap());
+        sender.gossip.news(Lane::Push, DotRange { row: OWN_ROW, from: 0, to: 2, source: None }, NOW);
+        sender.gossip.timeout(sender.replica.sum().short(), &sender.replica.causality.rows, NOW);
+        let Message { to, digest, .. } = sender.write(99, 99).unwrap();
+        assert_eq!(digest[..digest.len() - 4], [0, to.0][usize::from(!skips)..]);
+    }
 }
 
 #[test]
@@ -422,6 +457,7 @@ fn a_rumor_beyond_a_gap_is_sent_once_along_with_earlier_entries() {
     let row = merge_beyond(&mut sender, OTHER, &[3, 5]);
     sender.gossip.shared.peers.mark_heard(PEER, NOW);
     sender.gossip.shared.peers.remember(PEER);
+    sender.arm_tick();
     sender.gossip.news(Lane::Push, DotRange { row, from: 4, to: 5, source: None }, NOW);
     assert_eq!(pushed(&mut sender), [(1, 5), (1, 3)]);
 }

@@ -222,21 +222,27 @@ fn backoff_is_capped_by_the_time_since_the_last_change() {
 }
 
 #[test]
-fn hearing_a_silent_peer_resets_other_silent_peers_backoff() {
-    let mut peers = peers(3);
-    for _ in 0..10 {
-        peers.sent(A, 7, MS(100_000));
-        peers.sent(B, 7, MS(100_000));
+fn hearing_a_silent_peer_resets_the_backoff_of_others_unless_they_are_distant() {
+    for (was_heard, unanswered, is_reset) in [(true, 7, true), (true, 8, false), (false, 5, false)] {
+        let mut peers = peers(3);
+        if was_heard {
+            peers.mark_heard(B, MS(0));
+        }
+        for _ in 0..unanswered {
+            peers.sent(A, 7, MS(100_000));
+            peers.sent(B, 7, MS(100_000));
+        }
+        peers.mark_heard(A, MS(100_000));
+        assert_eq!([A, B].map(|peer| peers.next_push(peer, MS(0)) == Instant::ZERO), [true, is_reset]);
     }
-    peers.mark_heard(A, MS(100_000));
-    assert_eq!([peers.next_push(A, MS(0)), peers.next_push(B, MS(0))], [Instant::ZERO; 2]);
 }
 
 #[test]
 fn hearing_a_responsive_peer_resets_no_other_backoff() {
     let mut peers = peers(3);
     peers.sent(A, 7, MS(0));
-    (0..10).for_each(|_| peers.sent(B, 7, MS(100_000)));
+    peers.mark_heard(B, MS(0));
+    (0..7).for_each(|_| peers.sent(B, 7, MS(100_000)));
     peers.mark_heard(A, MS(100_000));
     assert!(peers.next_push(B, MS(0)) > MS(100_000));
 }
@@ -290,4 +296,16 @@ fn was_sent_matches_only_the_last_digest() {
     assert!(!peers.was_sent(A, 0));
     peers.sent(A, 7, MS(0));
     assert!(peers.was_sent(A, 7) && !peers.was_sent(A, 8));
+}
+
+#[test]
+fn a_queue_that_never_drains_drops_no_message() {
+    let mut peers = Peers::<Small>::uninit(3, &Small::LIMITS);
+    peers.init(3, &Small::LIMITS);
+    (1..3).for_each(|peer| peers.enqueue(NodeIndex(peer), Reasons::default()));
+    for peer in (0..100).map(|turn| NodeIndex(1 + turn % 2)) {
+        assert_eq!(peers.first().map(|first| first.0), Some(peer));
+        assert!(!peers.done());
+        peers.enqueue(peer, Reasons::default());
+    }
 }

@@ -1,6 +1,6 @@
 //! The digest exchanges of strategy `rumor`, which repair what the pushes missed.
 
-use super::{MAX_RETRY_INTERVAL_MS, Rumor};
+use super::{MAX_RETRY_INTERVAL_MS, Rumor, STALLED_AFTER_MS};
 use crate::causality::Rows;
 use crate::gossip::NEVER;
 use crate::gossip::fanout::Draw;
@@ -26,9 +26,10 @@ const MAX_PATIENCE_MS: u64 = 3_600;
 const IDLE_BACKOFF_DIVISOR: u64 = 8;
 /// After this long without a change, peers that already agree are polled too. See [`Rumor::ask_agreeing_peer`].
 const POLL_AGREEING_AFTER_MS: u64 = 2_000;
-/// After [`MAX_RETRY_INTERVAL_MS`] without a change, agreeing peers are polled only in one of this many rounds, because
-/// a member may be permanently down.
-const POLL_AGREEING_ONE_IN: u32 = 4;
+/// After [`MAX_RETRY_INTERVAL_MS`] without a change, agreeing peers are still polled in one of this many rounds.
+const POLL_AGREEING_ONE_IN: u32 = 8;
+/// A digest grows with the cluster. Under load, a node therefore leaves out one exchange for each this many peers.
+const PEERS_PER_SKIPPED_POLL: usize = 64;
 
 impl<S: Storage> Rumor<S> {
     /// Starts a digest exchange with one peer that is not known to have this node's state.
@@ -37,6 +38,11 @@ impl<S: Storage> Rumor<S> {
             return;
         }
         let left_ms = patience_ms(shared).saturating_sub(now.ms_since(self.last_change));
+        let is_busy = self.last_push.is_some_and(|last| now.ms_since(last) <= shared.interval(Lane::Push));
+        if is_busy && self.polls_to_skip > 0 {
+            self.polls_to_skip -= 1;
+            return self.arm_anti_entropy(shared, now);
+        }
         if self.may_wait() && left_ms > 0 {
             // The timer keeps running, so that a node that loses its patience polls as soon as one under load would.
             let interval = shared.interval(Lane::Push);
@@ -44,6 +50,7 @@ impl<S: Storage> Rumor<S> {
             self.set(Timer::AntiEntropy, now.plus_ms(delay_ms));
             return;
         }
+        self.polls_to_skip = u8::try_from(shared.peer_count() / PEERS_PER_SKIPPED_POLL).unwrap_or(u8::MAX);
         let mut earliest = now.plus_ms(MAX_RETRY_INTERVAL_MS);
         let mut draw = Draw::default();
         let mut asked = false;
@@ -53,44 +60,79 @@ impl<S: Storage> Rumor<S> {
             self.set(Timer::AntiEntropy, next);
             return;
         }
+        // The fewer peers answer, the more rounds rely on the neighbours instead of a probe.
+        let prefers_neighbour = shared.draw_probes() == 0;
+        let is_stalled = now.ms_since(self.last_change) >= STALLED_AFTER_MS;
+        // Former neighbours get a probe of their own, because they are far more likely to answer.
+        let mut may_probe = [!prefers_neighbour || is_stalled; 2];
         while let Some(peer) = shared.draw(&mut draw) {
-            if shared.agreement.contains(peer) {
+            // A stalled node also probes peers that agree, because one of them may be its only link to the others.
+            let is_probe = if is_stalled { !shared.peers.is_neighbour(peer) } else { shared.peers.is_distant(peer) };
+            if shared.agreement.contains(peer) && !(is_stalled && is_probe) {
                 continue;
             }
             let at = shared.peers.next_digest(peer, shared.key(), self.last_change);
-            if at <= now {
+            earliest = earliest.min(at);
+            if at <= now && (!is_probe || core::mem::take(&mut may_probe[usize::from(shared.peers.was_in_range(peer))]))
+            {
                 self.ask(shared, peer);
                 asked = true;
-                break;
+                if !is_probe {
+                    break;
+                }
             }
-            earliest = earliest.min(at);
         }
         let pause = self.pause_ms(shared, Lane::Push, now);
-        if asked {
+        if asked || prefers_neighbour {
             self.ask_agreeing_peer(shared, now);
         }
         let next = now.plus_ms(shared.jittered(pause));
-        self.set(Timer::AntiEntropy, if asked { next } else { next.max(earliest) });
+        self.set(Timer::AntiEntropy, next.max(earliest));
     }
 
-    /// Polls a peer that agrees if all peers that do not are silent, because it may know that the cluster has
-    /// converged. Otherwise a node with no direct link to some members, such as a sensor behind a gateway, would poll
-    /// them forever. It accompanies a message to a silent peer, and so shares that peer's backoff.
+    /// Polls a neighbour that agrees if all peers that do not are silent, because it may know that they agree too.
+    /// Otherwise a node with no direct link to some members, such as a sensor behind a gateway, would poll them forever.
     pub(super) fn ask_agreeing_peer(&mut self, shared: &mut Shared<S>, now: Instant) {
-        let answers = |peer| !shared.agreement.contains(peer) && !shared.peers.is_silent(peer);
         let quiet = now.ms_since(self.last_change);
-        let is_rare = quiet >= MAX_RETRY_INTERVAL_MS;
+        let may_answer =
+            |peer| !shared.peers.is_silent(peer) && (quiet < STALLED_AFTER_MS || shared.peers.was_in_range(peer));
         if quiet < POLL_AGREEING_AFTER_MS
-            || shared.peers_by_rank().any(answers)
-            || is_rare && !shared.once_in(POLL_AGREEING_ONE_IN)
+            || shared.peers_by_rank().any(|peer| !shared.agreement.contains(peer) && may_answer(peer))
         {
             return;
         }
+        // The more members are neighbours, the likelier it is that the others are down, and that polls are in vain.
+        if quiet >= MAX_RETRY_INTERVAL_MS
+            && shared.draw(&mut Draw::default()).is_some_and(|peer| shared.peers.is_neighbour(peer))
+            && !shared.once_in(POLL_AGREEING_ONE_IN)
+        {
+            return;
+        }
+        // A neighbour that was heard recently has little to add.
+        let is_stale = |at| now.ms_since(at) >= (quiet / 2).min(MAX_RETRY_INTERVAL_MS);
         let mut draw = Draw::default();
         while let Some(peer) = shared.draw(&mut draw) {
-            if shared.agreement.contains(peer) && !shared.peers.is_silent(peer) {
+            let peers = &shared.peers;
+            if shared.agreement.contains(peer) && peers.is_neighbour(peer) && peers.heard_at(peer).is_none_or(is_stale)
+            {
                 self.ask(shared, peer);
                 return;
+            }
+        }
+    }
+
+    /// If `from` has just completed the agreement and some members are distant, passes that on like a rumor. The
+    /// neighbours would otherwise learn it by polling, one slow hop at a time.
+    pub(super) fn announce_convergence(&self, shared: &mut Shared<S>, from: NodeIndex) {
+        if shared.is_settled() && self.is_armed(Timer::AntiEntropy) && shared.peers.any_distant() {
+            let (mut left, mut draw) = (shared.round_size, Draw::default());
+            while left > 0
+                && let Some(peer) = shared.draw(&mut draw)
+            {
+                if peer != from && shared.peers.is_neighbour(peer) {
+                    shared.peers.enqueue(peer, Reasons::default());
+                    left -= 1;
+                }
             }
         }
     }
@@ -110,6 +152,10 @@ impl<S: Storage> Rumor<S> {
         now: Instant,
     ) {
         let Observed { from, can_pull, want, .. } = *observed;
+        // During the pause after a burst, the answer could carry none of the entries that the peer wants.
+        if want == Want::Gap && shared.has_flow_control() && !shared.peers.may_burst(from, now) {
+            return;
+        }
         let elsewhere = shared.exclusive_source(now).is_some_and(|source| source != from);
         // Two nodes with full stores miss each other's entries forever. If each answered a request with another
         // request, they would exchange messages nonstop. So do not answer a gap request with a request unless it

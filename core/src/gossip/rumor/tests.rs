@@ -182,7 +182,35 @@ fn a_manual_round_includes_pending_rumors() {
     assert_eq!(bench.policy.round_now(&mut bench.shared, &bench.rows, now), (2, 2));
     assert_eq!(bench.policy.rumors().len(), 1);
     assert_eq!(receivers(&pushes(bench.drain())), [1, 2]);
-    assert!(bench.policy.rumors.is_empty());
+    assert_eq!(bench.policy.pushed, bench.policy.rumors.len(), "no rumor should still be pending");
+}
+
+#[test]
+fn rumors_stay_recent_for_four_pushes_and_the_last_sixteen_for_longer() {
+    for (per_push, kept) in [(1, 16), (10, 27)] {
+        let mut bench = bench(25, &[]);
+        for change in 1..=50 * per_push {
+            bench.change(1 + change % 2, Some(1), Lane::Push);
+            if change % per_push == 0 {
+                bench.run(200);
+            }
+        }
+        assert_eq!((bench.policy.rumors.len(), bench.policy.forgotten), (kept, 0));
+    }
+}
+
+#[test]
+fn pushes_go_to_the_peers_that_answer_and_rarely_probe_another() {
+    let (mut bench, mut probes) = (bench(25, &[]), 0);
+    (3..25).for_each(|peer| bench.shared.peers.suspect(NodeIndex(peer)));
+    for _ in 0..240 {
+        (1..3).for_each(|peer| bench.shared.peers.mark_heard(NodeIndex(peer), bench.now));
+        bench.write();
+        let pushed = receivers(&pushes(bench.run(200)));
+        assert_eq!(pushed[..2], [1, 2]);
+        probes += pushed.len() - 2;
+    }
+    assert!((10..=30).contains(&probes), "{probes}");
 }
 
 // Tick.
