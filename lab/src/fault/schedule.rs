@@ -8,11 +8,13 @@ use rumormill_core::Strategy;
 use super::active::ActiveFaults;
 use crate::settings::{ClockChange, DiskState, Micros, PartitionKind, Planned, SECOND, Scheduled, Tuning};
 
-const EVENTS: &str = "partition, isolate, one-way, ring, cut, heal, kill, lose-disk, backup, restore, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace";
+const EVENTS: &str = "partition, isolate, one-way, ring, layout, cut, heal, kill, lose-disk, backup, restore, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace";
 const TUNING: &str = "configure needs a node or all, and then fanout, interval or strategy, each followed by its value";
 const KINDS: &str = "one, majority, minority-third and majorities-ring";
 /// About thirty years: longer than any run, and far from overflowing [`Micros`].
 const SECONDS_MAX: f64 = 1e9;
+/// A layout takes one event for each blocked link.
+const LAYOUT_NODES_MAX: usize = 100;
 
 /// Reads a schedule file.
 ///
@@ -27,6 +29,7 @@ const SECONDS_MAX: f64 = 1e9;
 /// 5   isolate n1 n2                # isolates both from the rest; replaces the previous partition
 /// 5   one-way n1 n2                # nothing gets from n1 and n2 to the rest; replaces the previous partition
 /// 5   ring n3 n1 n0 n4 n2          # each sees its neighbours in this ring, so that it sees a majority
+/// 5   layout grid                  # or star, line: only neighbours are linked; replaces the previous partition
 /// 6   cut n1 n4                    # nothing from n1 to n4, in addition to the current partition
 /// 7   heal                         # all links work again
 /// 8   kill n1
@@ -58,8 +61,11 @@ pub fn parse_schedule(text: &str, nodes: usize) -> Result<Vec<Scheduled>, String
     let mut events = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
         let line = line.split('#').next().unwrap_or_default();
-        let event = parse_event(line).map_err(|why| format!("line {number}: {why}"))?;
-        events.extend(event.map(|event| (number, event)));
+        let parsed = match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [seconds, "layout", ref shape @ ..] => layout(seconds, shape, nodes),
+            _ => parse_event(line).map(Vec::from_iter),
+        };
+        events.extend(parsed.map_err(|why| format!("line {number}: {why}"))?.into_iter().map(|event| (number, event)));
     }
     events.sort_by_key(|(_, event)| event.at_us);
     let mut active = ActiveFaults::new(nodes);
@@ -67,6 +73,24 @@ pub fn parse_schedule(text: &str, nodes: usize) -> Result<Vec<Scheduled>, String
         active.apply(&event.what).map_err(|why| format!("line {number}: {why}"))?;
     }
     Ok(events.into_iter().map(|(_, event)| event).collect())
+}
+
+/// Expands a layout into the events that block every link between nodes that are not neighbours.
+fn layout(seconds: &str, shape: &[&str], nodes: usize) -> Result<Vec<Scheduled>, String> {
+    if nodes > LAYOUT_NODES_MAX {
+        return Err(format!("a layout has at most {LAYOUT_NODES_MAX} nodes, not {nodes}"));
+    }
+    let width = nodes.saturating_sub(1).isqrt() + 1;
+    let is_linked: &dyn Fn(usize, usize) -> bool = match shape {
+        ["star"] => &|a, b| a == 0 || b == 0,
+        ["line"] => &|a, b| a.abs_diff(b) == 1,
+        ["grid"] => &|a, b| (a / width).abs_diff(b / width) + (a % width).abs_diff(b % width) == 1,
+        _ => return Err("a layout must be star, line or grid, such as 0 layout grid".to_owned()),
+    };
+    let at_us = micros(seconds)?;
+    let links = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+    let cuts = links.filter(|&(from, to)| from != to && !is_linked(from, to)).map(|(from, to)| Planned::Cut(from, to));
+    Ok(std::iter::once(Planned::Heal).chain(cuts).map(|what| Scheduled { at_us, what }).collect())
 }
 
 /// Parses one line, without its comment. Returns `None` for a blank line. Does not check that the nodes exist.
@@ -268,6 +292,22 @@ fn share(word: Option<&str>) -> Result<f64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_layout_leaves_only_the_links_between_neighbours() {
+        let neighbours = |shape: &str, from: usize| -> Vec<usize> {
+            let events = parse_schedule(&format!("2 layout {shape} # of eight"), 8).unwrap();
+            assert_eq!(events[0], Scheduled { at_us: 2 * SECOND, what: Planned::Heal });
+            (0..8)
+                .filter(|to| *to != from && events.iter().all(|event| event.what != Planned::Cut(from, *to)))
+                .collect()
+        };
+        assert_eq!([0, 4].map(|node| neighbours("star", node)), [vec![1, 2, 3, 4, 5, 6, 7], vec![0]]);
+        assert_eq!([0, 4].map(|node| neighbours("line", node)), [vec![1], vec![3, 5]]);
+        assert_eq!([2, 4].map(|node| neighbours("grid", node)), [vec![1, 5], vec![1, 3, 5, 7]]);
+        assert!(parse_schedule("0 layout", 8).unwrap_err().contains("star, line or grid"));
+        assert!(parse_schedule("0 layout line", 101).unwrap_err().contains("at most 100 nodes"));
+    }
 
     #[test]
     fn every_event_round_trips() {
