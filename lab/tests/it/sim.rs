@@ -252,16 +252,16 @@ fn nodes_can_have_individual_options() {
 #[test]
 fn wall_clocks_can_differ_and_jump() {
     let writes = Settings { clocks_us: vec![(1, 30_000_000)], ..settings(Workload::Kv, 1) };
-    let (done, judgement) = started(writes, |_| {});
+    let (_, judgement) = started(writes.clone(), |_| {});
     assert!(!wrong(&judgement).contains(&"lww"), "{:#?}", judgement.findings);
-    let latest = |node: usize| {
-        done.history.ops.iter().filter(move |op| op.node == node).filter_map(|op| match op.answer() {
-            Some(Answer::Stamp(stamp)) => Some(*stamp),
-            _ => None,
-        })
-    };
-    let first = |node: usize| latest(node).next().unwrap();
-    assert!(first(1) > first(0) + 20_000_000 || first(0) > 1_700_000_025_000_000, "n1 should be 30 s ahead");
+    // Nodes adopt the timestamps of their peers, so only an isolated node shows whose clock is ahead.
+    let schedule = vec![Scheduled { at_us: 0, what: Planned::Isolate(vec![1]) }];
+    let (done, _) = started(Settings { faults: FaultPlan { schedule, ..FaultPlan::default() }, ..writes }, |_| {});
+    let offsets_s = done.history.ops.iter().filter_map(|op| match op.answer() {
+        Some(Answer::Stamp(stamp)) => Some((op.node, (stamp - op.invoked_us + SECOND / 2) / SECOND - 1_700_000_000)),
+        _ => None,
+    });
+    assert_eq!(std::collections::BTreeSet::from_iter(offsets_s), [(0, 0), (1, 30), (2, 0), (3, 0), (4, 0)].into());
     let schedule = vec![Scheduled { at_us: SECOND, what: Planned::Clock(0, ClockChange::Jump(10_000_000)) }];
     let jump = FaultPlan { schedule, ..FaultPlan::default() };
     let (done, _) = started(Settings { faults: jump, ..settings(Workload::Kv, 1) }, |_| {});
