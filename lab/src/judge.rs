@@ -42,30 +42,37 @@ pub fn checkers() -> Vec<Checker> {
 pub fn judge(settings: &Settings, history: &History, trace: &Trace) -> Judgement {
     let view = View::new(settings, history, trace);
     let mut judgement = figures::plain(&view, |call| settings.workload.request(call));
-    let was_stalled = machine::was_stalled(&view);
+    let was_stalled = machine::was_stalled(trace);
     let is_ignored = |name: &str| settings.ignore.iter().any(|ignored| ignored == name);
     // Missing results prove nothing in an aborted run.
     let softened = |validity: Validity| if trace.is_cut_short { validity.min(Validity::Unknown) } else { validity };
     let nothing_acknowledged = history.ops.iter().all(|op| op.answer().is_none());
     // A protocol violation explains why nothing was acknowledged, and a node failure explains unfinished work.
     let explains = |complaint: &Complaint| {
-        nothing_acknowledged && complaint.what != Misdeed::TooEarly || complaint.what.is_failure()
+        (nothing_acknowledged || trace.is_cut_short) && complaint.what != Misdeed::TooEarly
+            || complaint.what.is_failure()
     };
-    let has_failed = !is_ignored(PROTOCOL) && trace.complaints.iter().any(explains);
+    let mut has_failed = !is_ignored(PROTOCOL) && trace.complaints.iter().any(explains);
     for checker in settings.workload.checkers() {
         let found = (checker.run)(&view);
-        let follows = has_failed && ![PROTOCOL, Finding::MACHINE].contains(&checker.name);
-        if found.notes.is_empty() && found.warnings.is_empty() {
+        // A kind of request that never succeeds explains the findings of the later checkers.
+        let is_root_cause =
+            checker.name == Finding::ACKNOWLEDGED && matches!(found.notes[..], [(Validity::Invalid, ..)]);
+        has_failed |= is_root_cause && !is_ignored(checker.name);
+        let is_certain = is_root_cause || [PROTOCOL, Finding::MACHINE].contains(&checker.name);
+        let follows = has_failed && !is_certain;
+        if found.notes.is_empty() && found.warnings.is_empty() && found.causes.is_empty() {
             judgement.passed.push(checker.name);
         }
-        for (validity, message) in found.notes {
+        for (validity, is_warning, message) in found.notes {
             let proves_nothing =
                 validity == Validity::Invalid && was_stalled && TIMING_CHECKERS.contains(&checker.name);
             let validity = if proves_nothing { Validity::Unknown } else { validity };
-            let validity = if checker.name == PROTOCOL { validity } else { softened(validity) };
-            judgement.findings.push(Finding { checker: checker.name, validity, is_warning: false, follows, message });
+            let validity = if is_certain { validity } else { softened(validity) };
+            judgement.findings.push(Finding { checker: checker.name, validity, is_warning, follows, message });
         }
-        for message in found.warnings {
+        let causes = found.causes.into_iter().map(|cause| (false, cause));
+        for (follows, message) in causes.chain(found.warnings.into_iter().map(|warning| (follows, warning))) {
             let validity = Validity::Valid;
             judgement.findings.push(Finding { checker: checker.name, validity, is_warning: true, follows, message });
         }
@@ -73,12 +80,13 @@ pub fn judge(settings: &Settings, history: &History, trace: &Trace) -> Judgement
     }
     judgement
         .findings
-        .sort_by_key(|finding| (finding.follows, std::cmp::Reverse((finding.validity, finding.is_warning))));
+        .sort_by_key(|finding| (finding.follows, std::cmp::Reverse((finding.validity, finding.only_warns()))));
     if is_silent(&view)
-        && let Some(worst) = judgement
-            .findings
-            .first_mut()
-            .filter(|worst| worst.validity == Validity::Invalid && worst.checker != PROTOCOL && !worst.follows)
+        && let Some(worst) = judgement.findings.first_mut().filter(|worst| {
+            worst.validity == Validity::Invalid
+                && ![PROTOCOL, Finding::ACKNOWLEDGED].contains(&worst.checker)
+                && !worst.follows
+        })
     {
         worst.message = format!("No node ever sent a message to another. {}", worst.message);
     }

@@ -1,6 +1,7 @@
 //! The result of a run: the verdict, the findings and the statistics.
 
 use serde::Serialize;
+use serde::ser::{SerializeMap as _, Serializer};
 
 use crate::settings::Micros;
 
@@ -17,16 +18,16 @@ pub enum Validity {
 }
 
 /// One finding of a checker.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug)]
 pub struct Finding {
     /// The checker's name, as `--ignore` accepts it, or `exception` for an exception in a node's log.
     pub checker: &'static str,
     /// The severity. `Valid` marks a remark.
     pub validity: Validity,
-    /// Whether to show the finding prominently, although it does not make the run invalid.
+    /// Whether to show the finding prominently, although it fails no challenge. With the severity `Invalid`, it marks a
+    /// rule of the lab in a checker that otherwise applies Maelstrom's rules.
     pub is_warning: bool,
     /// Whether the finding may be a mere consequence of a node failure. Such findings do not affect the verdict.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub follows: bool,
     /// A human-readable sentence with the first examples: "3 values were lost: 17 (acknowledged by n3 at 4.21 s), …".
     pub message: String,
@@ -37,11 +38,18 @@ impl Finding {
     pub(crate) const EXCEPTION: &str = "exception";
     /// The `checker` that reports an overloaded machine.
     pub(crate) const MACHINE: &str = "machine";
-    /// Ends the message of a finding that is stricter than Maelstrom, if its checker also applies Maelstrom's rules.
-    pub(crate) const LAB_ONLY: &str = " Maelstrom does not fail a run for this alone.";
+    /// The `checker` that reports requests that never succeed.
+    pub(crate) const ACKNOWLEDGED: &str = "acknowledged";
 
-    /// Whether the finding has no bearing on a Gossip Glomers challenge.
-    pub(crate) fn is_lab_only(&self) -> bool {
+    /// Whether the finding is a warning for the lab too.
+    pub(crate) fn only_warns(&self) -> bool {
+        self.is_warning && self.validity == Validity::Valid
+    }
+
+    /// Whether Maelstrom also fails a run for this, so that the finding decides a challenge. In JSON, this is the field
+    /// `checked_by_maelstrom`.
+    #[must_use]
+    pub fn is_checked_by_maelstrom(&self) -> bool {
         // Set-full misses a value that only some final reads lack, unless one of those happens to be invoked last.
         // `convergence` is the same rule for every order of these reads.
         const MAELSTROM: [&str; 10] = [
@@ -56,7 +64,22 @@ impl Finding {
             "kafka",
             "txn",
         ];
-        !MAELSTROM.contains(&self.checker) || self.message.ends_with(Self::LAB_ONLY)
+        MAELSTROM.contains(&self.checker) && self.validity != Validity::Valid && !self.is_warning
+    }
+}
+
+impl Serialize for Finding {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(Some(5 + usize::from(self.follows)))?;
+        map.serialize_entry("checker", self.checker)?;
+        map.serialize_entry("validity", &self.validity)?;
+        map.serialize_entry("is_warning", &self.only_warns())?;
+        map.serialize_entry("checked_by_maelstrom", &self.is_checked_by_maelstrom())?;
+        if self.follows {
+            map.serialize_entry("follows", &true)?;
+        }
+        map.serialize_entry("message", &self.message)?;
+        map.end()
     }
 }
 

@@ -32,6 +32,7 @@
 //! | [`mod@judge`] | selects and orders the checkers |
 //! | [`judgement`] | the result |
 //! | [`report`] | terminal, file and HTML output |
+//! | `samples` | the sample conversations of an exercise page |
 //! | [`explore`] | exhaustive search over a few nodes |
 //! | `studies::experiments` | answers four questions about the built-in node |
 //! | [`studies::sweep`] | compares node settings |
@@ -49,6 +50,7 @@ pub mod net;
 pub mod process;
 pub mod recording;
 pub mod report;
+mod samples;
 pub mod settings;
 pub mod shrink;
 pub mod sim;

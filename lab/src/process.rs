@@ -6,6 +6,7 @@
 mod backup;
 mod cause;
 mod clocks;
+pub(crate) mod conversation;
 mod examine;
 mod stdin;
 
@@ -161,6 +162,7 @@ pub fn run(mut bench: Bench, program: &Program, output: &mut Output<'_>) -> io::
     // Each node takes at least three descriptors.
     rumormill::platform::raise_open_files_limit();
     bench.start_as_in_maelstrom();
+    bench.keep_messages();
     let (to_lab, from_nodes) = mpsc::sync_channel(MAX_QUEUED_LINES);
     let nodes = bench.settings().seats();
     let running = (0..nodes).map(|_| None).collect();
@@ -201,6 +203,7 @@ impl Processes<'_, '_> {
                 shown = Instant::now();
                 self.children.iter_mut().flatten().for_each(|process| process.stdin.poll());
                 self.clocks.as_ref().map_or(Ok(()), |clocks| clocks.update_drift(now()))?;
+                bench.check_stop_rule();
                 match (self.output.progress)(&bench.progress()) {
                     Go::On => {}
                     Go::WithoutClients => bench.stop_clients(now()),

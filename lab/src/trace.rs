@@ -2,6 +2,8 @@
 //! violations.
 
 mod journeys;
+pub(crate) mod log;
+mod patterns;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,6 +57,18 @@ pub enum Misdeed {
 }
 
 impl Misdeed {
+    /// Whether a single such violation fails a run in Maelstrom. Others at most leave an outcome unknown there.
+    pub(crate) fn fails_maelstrom(self) -> bool {
+        use Misdeed::{EnvelopeKey, Exit, LateReply, MalformedLine, NoInit, NoTopology, UnknownDestination};
+        matches!(self, MalformedLine | EnvelopeKey | UnknownDestination | NoTopology | LateReply | Exit | NoInit)
+    }
+
+    /// Whether a client cannot accept such a line as a reply.
+    pub(crate) fn is_malformed(self) -> bool {
+        use Misdeed::{BadReply, EnvelopeKey, ExtraKey, MalformedLine, UnknownDestination, UnknownRequest};
+        matches!(self, MalformedLine | EnvelopeKey | UnknownDestination | ExtraKey | BadReply | UnknownRequest)
+    }
+
     /// Whether the process failed. Most later findings are consequences of such a failure.
     #[must_use]
     pub fn is_failure(self) -> bool {
@@ -272,7 +286,7 @@ pub struct Trace {
     pub final_us: Micros,
     /// When the run ended.
     pub end_us: Micros,
-    /// Whether the user aborted the run, so that its final state cannot be judged.
+    /// Whether the run was aborted, so that its final state cannot be judged.
     pub is_cut_short: bool,
     /// Messages between nodes, in order of sending.
     pub messages: Vec<PeerMessage>,

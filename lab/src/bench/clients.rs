@@ -173,6 +173,26 @@ impl Clients {
         Some((at, self.requests.get(at)?))
     }
 
+    /// The client and the body of the line that was built last.
+    pub(super) fn latest_request<'a>(&self, line: &'a [u8]) -> (usize, &'a [u8]) {
+        let inner = &line[1..line.len() - 1];
+        (self.requests.last().map_or(0, |sent| sent.client), &inner[memchr::memchr(b'{', inner).unwrap_or(0)..])
+    }
+
+    /// The nodes that have not answered `init`, in order of asking.
+    pub(super) fn awaiting_init(&self) -> Vec<usize> {
+        let waiting = self.requests.iter().filter(|sent| (sent.what, sent.state) == (Purpose::Init, State::Waiting));
+        waiting.map(|sent| sent.node).collect()
+    }
+
+    /// Moves the deadlines of a node's requests.
+    pub(super) fn set_deadlines(&mut self, node: usize, new_us: Micros) {
+        let moved = |Reverse((us, at)): Reverse<(Micros, usize)>| {
+            Reverse((if self.requests[at].node == node { new_us } else { us }, at))
+        };
+        self.deadlines = self.deadlines.drain().map(moved).collect();
+    }
+
     pub(super) fn in_flight(&self) -> usize {
         self.waiting + self.next.len()
     }

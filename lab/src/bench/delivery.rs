@@ -5,6 +5,7 @@ use rumormill_sim::Arrival;
 use super::{Action, Bench, Payload};
 use crate::settings::Micros;
 use crate::trace::End;
+use crate::trace::log::{Logged, Party};
 
 /// A restarted process receives at most this many of the messages that arrived while its node was down.
 const MAX_BACKLOG: usize = 10;
@@ -17,11 +18,31 @@ impl Bench {
         self.backlogs = (!self.settings.members_change()).then(|| backlogs.collect());
     }
 
+    pub(crate) fn keep_messages(&mut self) {
+        self.keeps_messages = true;
+    }
+
+    /// Logs a message that is about to be sent, and returns its index in the log.
+    pub(super) fn log(&mut self, from: Party, to: Party, body: &[u8]) -> Option<usize> {
+        if !self.keeps_messages {
+            return None;
+        }
+        let message = matches!((from, to), (Party::Server(_), Party::Server(_))).then_some(self.trace.messages.len());
+        self.trace.journeys.log.push(Logged { sent_us: self.now, from, to, message, body: body.into() })
+    }
+
+    pub(super) fn log_arrival(&mut self, logged: Option<usize>) {
+        if let Some(entry) = logged {
+            self.trace.journeys.log.events.push((entry, self.now));
+        }
+    }
+
     pub(super) fn deliver(&mut self) {
         while let Some(arrival) = self.network.poll(self.now) {
             let Arrival { from, to, ref payload } = arrival;
             if to >= self.settings.seats() {
                 self.note_end(payload.message, End::Arrived);
+                self.log_arrival(payload.logged);
                 from.into_iter().for_each(|from| self.serve(to, from, &payload.line));
                 continue;
             }
@@ -50,6 +71,7 @@ impl Bench {
             && from.is_none_or(|from| !self.operator.is_gone(from));
         self.cluster.deliver(to, payload.carried.as_ref().filter(|_| is_stored), self.now);
         self.note_end(payload.message, End::Arrived);
+        self.log_arrival(payload.logged);
         let sent_us = payload.message.map(|message| self.trace.messages[message].sent_us);
         self.operator.arrives(from.zip(sent_us));
         self.actions.push_back(Action::Deliver(to, payload.line));

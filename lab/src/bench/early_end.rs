@@ -1,4 +1,4 @@
-//! Ends the recovery time of a set workload once every node has every value.
+//! Ends a run by its caller's rule, or the recovery time of a set workload once every node has every value.
 //!
 //! Polling would help a node that only gossips when it receives a request. The bench therefore waits until messages
 //! have carried every value to every node, and confirms that with one read per node. If a read misses a value, the
@@ -8,12 +8,16 @@ use std::collections::HashSet;
 
 use super::clients::Purpose;
 use super::{Bench, Stage, reply};
-use crate::history::{Answer, Call};
-use crate::settings::{Micros, SECOND};
+use crate::history::{Answer, Call, History};
+use crate::settings::{Micros, SECOND, Settings};
+use crate::trace::Trace;
 use crate::workload::Fields;
 
 /// The time that nodes get to apply the last message.
 const APPLY_DELAY_US: Micros = SECOND / 5;
+
+/// Decides from a run so far and the time whether to abort the run.
+pub(super) type StopRule = fn(&Settings, &History, &Trace, Micros) -> bool;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum EarlyEnd {
@@ -25,6 +29,19 @@ pub(super) enum EarlyEnd {
 }
 
 impl Bench {
+    pub(crate) fn stop_when(&mut self, rule: StopRule) {
+        self.stop_rule = Some(rule);
+    }
+
+    /// The driver calls this a few times per second.
+    pub(crate) fn check_stop_rule(&mut self) {
+        if matches!(self.stage, Stage::Starting | Stage::Load)
+            && self.stop_rule.is_some_and(|rule| rule(&self.settings, &self.clients.history, &self.trace, self.now))
+        {
+            self.interrupt(self.now);
+        }
+    }
+
     /// Enables the early end. It sets no timer, so it needs a driver that calls [`Bench::handle_timeout`] periodically.
     pub(crate) fn end_when_converged(&mut self) {
         self.early_end = EarlyEnd::AwaitingDelivery;

@@ -6,6 +6,7 @@ use rumormill_sim::Frame;
 
 use crate::history::{Answer, Outcome};
 use crate::settings::{Micros, Service};
+use crate::trace::log::Party;
 use crate::trace::{End, Misdeed, PeerMessage};
 use crate::workload::Fields;
 
@@ -32,7 +33,10 @@ impl Bench {
         }
         let envelope = match reply::envelope(line) {
             Ok(envelope) => envelope,
-            Err((what, why)) => return self.complain(node, what, format!("{why}: {}", shown(line))),
+            Err((what, why)) => {
+                self.log(Party::Server(node), Party::Nobody, line);
+                return self.complain(node, what, format!("{why}: {}", shown(line)));
+            }
         };
         if number(&envelope.src, 'n') != Some(node) {
             let why = format!("\"src\" is \"{}\": {}", envelope.src, shown(line));
@@ -41,14 +45,18 @@ impl Bench {
                 || number(&envelope.src, 'c').is_some();
             self.complain(node, if exists { Misdeed::WrongSource } else { Misdeed::MalformedLine }, why);
         }
+        let body = envelope.body.get();
         if let Some(to) = number(&envelope.dest, 'n').filter(|to| *to < self.settings.seats()) {
-            self.forward(node, to, line, compact);
+            self.forward(node, to, line, body, compact);
         } else if let Some(client) = number(&envelope.dest, 'c').filter(|client| self.clients.is_client(*client)) {
             self.network.count_client();
-            self.handle_reply(node, client, envelope.body.get(), line);
+            let logged = self.log(Party::Server(node), Party::Client(client), body.as_bytes());
+            self.log_arrival(logged);
+            self.handle_reply(node, client, body, line);
         } else if let Some(service) = Service::ALL.iter().position(|service| service.name() == envelope.dest) {
-            self.send_between(node, self.settings.seats() + service, line.to_vec());
+            self.send_between(node, self.settings.seats() + service, line.to_vec(), body);
         } else {
+            self.log(Party::Server(node), Party::Nobody, line);
             let services = if number(&envelope.dest, 'n').is_none() && number(&envelope.dest, 'c').is_none() {
                 ", and the services are seq-kv, lin-kv, lww-kv and lin-tso"
             } else {
@@ -61,9 +69,14 @@ impl Bench {
     }
 
     /// Forwards a message between nodes.
-    fn forward(&mut self, from: usize, to: usize, line: &[u8], compact: Option<&[u8]>) {
+    fn forward(&mut self, from: usize, to: usize, line: &[u8], body: &str, compact: Option<&[u8]>) {
         if self.is_measured() {
             return;
+        }
+        let logged = self.log(Party::Server(from), Party::Server(to), body.as_bytes());
+        if !self.cluster.is_up(from) {
+            // The sender may need a reply before it answers `init`.
+            self.resume_start(to);
         }
         if !self.cluster.may_talk(from, self.now) {
             self.complain(from, Misdeed::TooEarly, shown(line));
@@ -83,6 +96,7 @@ impl Bench {
         if let Some(wrong) = self.numbers.sends(from, self.cluster.incarnation(from), &seen) {
             self.complain(from, Misdeed::NumberTwice, format!("{wrong}: {}", shown(line)));
         }
+        self.trace.journeys.by_relay += usize::from(seen.is_by_relay);
         let carried = self.cluster.holdings.sends(from, seen);
         self.trace.journeys.leaves(carried.values().to_vec());
         let message = Some(self.trace.messages.len() - 1);
@@ -94,7 +108,7 @@ impl Bench {
                 framed
             }
         };
-        let payload = Payload { line, carried: Some(Arc::new(carried)), message, incarnation: None };
+        let payload = Payload { line, carried: Some(Arc::new(carried)), message, logged, incarnation: None };
         let lost = self.network.counts().lost;
         self.network.send(self.now, from, to, bytes, payload);
         if self.network.counts().lost > lost {
@@ -108,14 +122,16 @@ impl Bench {
         let Ok(envelope) = reply::envelope(line) else { return };
         if let Some(body) = self.services.handle(service, node, envelope.body.get()) {
             let (src, dest) = (service.name(), self.settings.id(node));
-            let reply = serde_json::json!({"src": src, "dest": dest, "body": body});
-            self.send_between(at, node, reply.to_string().into_bytes());
+            let body = body.to_string();
+            let reply = format!(r#"{{"src":"{src}","dest":"{dest}","body":{body}}}"#);
+            self.send_between(at, node, reply.into_bytes(), &body);
         }
     }
 
     /// Sends a message to or from a service. As in Maelstrom, it counts as a message between nodes and has the same
     /// delay, but faults do not affect it.
-    fn send_between(&mut self, from: usize, to: usize, line: Vec<u8>) {
+    fn send_between(&mut self, from: usize, to: usize, line: Vec<u8>, body: &str) {
+        let logged = self.log(Party::Server(from), Party::Server(to), body.as_bytes());
         let bytes = line.len() + 1;
         let sent = PeerMessage {
             sent_us: self.now,
@@ -131,7 +147,7 @@ impl Bench {
             from,
             to,
             bytes,
-            Payload { line, carried: None, message, incarnation: None },
+            Payload { line, carried: None, message, logged, incarnation: None },
         );
     }
 
@@ -149,7 +165,8 @@ impl Bench {
         let msg_id = text.as_ref().map_or_else(|| fields.int("in_reply_to"), |text| text.parse().ok());
         let found = msg_id.and_then(|msg_id| self.clients.request(msg_id));
         let Some((at, request)) = found.filter(|(_, request)| request.client == client && request.node == node) else {
-            return self.complain(node, Misdeed::UnknownRequest, shown(line));
+            let detail = format!("\"in_reply_to\" is not the \"msg_id\" of a request from c{client}: {}", shown(line));
+            return self.complain(node, Misdeed::UnknownRequest, detail);
         };
         let (what, sent_us) = (request.what, request.sent_us);
         if text.is_some() && request.state == State::Waiting {
@@ -205,6 +222,8 @@ impl Bench {
     }
 
     fn init_answered(&mut self, node: usize, fields: &Fields<'_>, line: &[u8]) {
+        // The reply may have been in the pipe when the process was suspended.
+        self.resume_start(node);
         if !reply::is_kind(fields, "init_ok") {
             self.complain(node, Misdeed::NoInit, format!("expected init_ok: {}", shown(line)));
             let name = self.settings.id(node);

@@ -29,9 +29,12 @@ mod probes;
 mod reply;
 mod services;
 mod stages;
+mod startup;
+#[cfg(test)]
+mod tests;
 mod topology;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use rumormill_sim::{Arrival, Network, Traffic};
 
@@ -40,11 +43,12 @@ use crate::history::{Call, History, Outcome, Phase};
 use crate::net;
 use crate::recording::Request;
 use crate::settings::{ClockChange, DiskState, Micros, SECOND, Scheduled, Settings};
+use crate::trace::log::Party;
 use crate::trace::{Complaint, Misdeed, Trace};
 
 use clients::{Clients, Purpose};
 use cluster::Cluster;
-use early_end::EarlyEnd;
+use early_end::{EarlyEnd, StopRule};
 use holdings::Carried;
 use numbers::Numbers;
 use operator::Operator;
@@ -55,8 +59,6 @@ pub(crate) use probes::{Probe, Sample};
 
 /// The timeout for the reply to `init`, as in Maelstrom.
 pub const INIT_TIMEOUT_US: Micros = 10 * SECOND;
-/// Limits the `init` requests in flight, so that a cluster of 10,000 nodes does not start at the same instant.
-const MAX_CONCURRENT_INITS: usize = 64;
 /// The number of complaints kept per kind and node. Further ones are only counted.
 const MAX_COMPLAINTS_PER_KIND: usize = 100;
 /// A complaint quotes at most this many bytes of a line.
@@ -108,6 +110,8 @@ struct Payload {
     carried: Option<std::sync::Arc<Carried>>,
     /// For a message between nodes, its index in the trace.
     message: Option<usize>,
+    /// Its index in the log.
+    logged: Option<usize>,
     /// The process that a client is connected to. The connection closes when that process exits.
     incarnation: Option<usize>,
 }
@@ -147,6 +151,10 @@ pub struct Bench {
     operator: Operator,
     probes: Option<Probes>,
     early_end: EarlyEnd,
+    stop_rule: Option<StopRule>,
+    keeps_messages: bool,
+    /// Once `init` has been late, the nodes that wait for their turn to start.
+    suspended: Option<BTreeSet<usize>>,
     actions: VecDeque<Action>,
     trace: Trace,
     /// The number of complaints per node and kind.
@@ -178,6 +186,9 @@ impl Bench {
             operator: Operator::new(&settings),
             probes: None,
             early_end: EarlyEnd::Off,
+            stop_rule: None,
+            keeps_messages: false,
+            suspended: None,
             actions: VecDeque::new(),
             trace: Trace::default(),
             complaints: HashMap::new(),
@@ -401,18 +412,6 @@ impl Bench {
         (self.settings, self.clients.history, self.trace)
     }
 
-    /// Starts further nodes, up to [`MAX_CONCURRENT_INITS`] at a time.
-    fn start_nodes(&mut self) {
-        while self.stage == Stage::Starting
-            && self.abort.is_none()
-            && self.next_init < self.settings.nodes
-            && self.next_init - self.cluster.up_count() < MAX_CONCURRENT_INITS
-        {
-            self.start_node(self.next_init);
-            self.next_init += 1;
-        }
-    }
-
     fn start_node(&mut self, node: usize) {
         self.cluster.start(node);
         self.operator.starts(node, self.now);
@@ -422,10 +421,12 @@ impl Bench {
     }
 
     fn send_request(&mut self, node: usize, line: Vec<u8>) {
+        let (client, body) = self.clients.latest_request(&line);
+        let logged = self.log(Party::Client(client), Party::Server(node), body);
         self.network.send_from_client(
             self.now,
             node,
-            Payload { line, carried: None, message: None, incarnation: Some(self.cluster.incarnation(node)) },
+            Payload { line, carried: None, message: None, logged, incarnation: Some(self.cluster.incarnation(node)) },
         );
     }
 
@@ -440,13 +441,7 @@ impl Bench {
                     let line = self.clients.init(self.now, node, self.operator.list(node), &self.settings);
                     self.send_request(node, line);
                 }
-                Purpose::Init => {
-                    let name = self.settings.id(node);
-                    let why = "no `init_ok` arrived within 10 s. The reply must be one line on stdout, and each line must \
-                         be flushed";
-                    self.complain(node, Misdeed::NoInit, why.to_owned());
-                    self.abort.get_or_insert_with(|| format!("{name} did not answer init within 10 s"));
-                }
+                Purpose::Init => self.init_timed_out(node),
                 // A process drops its queued input after a long suspension.
                 Purpose::Topology if self.cluster.was_stopped_since(node, since) => {
                     let line = self.clients.topology(self.now, node, &self.settings);

@@ -31,6 +31,8 @@ pub(super) struct Observed {
     pub incarnation: Option<u64>,
     /// Whether the sender has switched to feature level 1.
     pub is_level_1: bool,
+    /// Whether the sender uses the strategy `relay`, the only one that writes `ord`.
+    pub is_by_relay: bool,
     /// The sender's epochs that its digest lists, each with its number of changes.
     pub own_rows: Vec<(u64, u64)>,
 }
@@ -84,6 +86,7 @@ pub(super) fn inspect_message(line: &[u8], values: bool, two_cells: bool) -> Obs
         let sender = Observed {
             incarnation: Some(header.incarnation),
             is_level_1: header.level.is_some(),
+            is_by_relay: message.get(Key::Ordinal).is_some(),
             ..Observed::default()
         };
         // The lists of a probe describe dots, and transfer none.

@@ -208,19 +208,18 @@ impl Sequential {
 
 /// Parses a request and its key, which can be any JSON value.
 fn kv_request(body: &Map<String, Value>) -> Result<(String, KvRequest), (u64, String)> {
-    let field = |name: &str| {
-        body.get(name).cloned().ok_or_else(|| (MALFORMED, format!("the request lacks the key \"{name}\"")))
-    };
+    // Maelstrom reads a missing field as `null`.
+    let field = |name: &str| body.get(name).cloned().unwrap_or_default();
     let kv_request = match body.get("type").and_then(Value::as_str) {
         Some("read") => KvRequest::Read,
-        Some("write") => KvRequest::Write(field("value")?),
+        Some("write") => KvRequest::Write(field("value")),
         Some("cas") => {
             let creates = body.get("create_if_not_exists").and_then(Value::as_bool).unwrap_or(false);
-            KvRequest::Cas { from: field("from")?, to: field("to")?, creates }
+            KvRequest::Cas { from: field("from"), to: field("to"), creates }
         }
         Some(_) | None => return Err(not_supported(body)),
     };
-    Ok((field("key")?.to_string(), kv_request))
+    Ok((field("key").to_string(), kv_request))
 }
 
 fn read(value: Option<Value>, key: &str) -> Answer {
@@ -347,7 +346,7 @@ mod tests {
         for (service, body, code) in [
             (Service::LinTso, READ, 10),
             (Service::SeqKv, r#"{"type":"ts"}"#, 10),
-            (Service::SeqKv, r#"{"type":"write","key":1}"#, 12),
+            (Service::SeqKv, r#"{"type":"cas","key":"absent"}"#, 20),
             (Service::LinKv, "[]", 12),
         ] {
             assert_eq!(ask(&mut services, service, 0, body)["code"], code, "{body}");
@@ -379,5 +378,12 @@ mod tests {
         services.begin_final_reads(2);
         let first_hit = (0..99).position(|_| ask(&mut services, Service::SeqKv, 1, READ)["type"] == "read_ok");
         assert!(first_hit >= Some(STALE_FINAL_REQUESTS.into()), "{first_hit:?}");
+    }
+
+    #[test]
+    fn cas_without_from_creates_its_key() {
+        let mut services = Services::new(0);
+        services.handle(Service::LinKv, 0, r#"{"type":"cas","key":1,"to":7,"create_if_not_exists":true}"#);
+        assert_eq!(services.handle(Service::LinKv, 0, r#"{"type":"read","key":1}"#).unwrap()["value"], 7);
     }
 }

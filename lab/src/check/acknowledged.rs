@@ -1,6 +1,7 @@
-//! Checks that at least one operation was acknowledged; otherwise the run cannot be judged.
+//! Checks that each kind of request succeeds. A run without any acknowledged operation cannot be judged otherwise.
 
 use super::Found;
+use super::unanswered::{Unanswered, unanswered};
 use super::view::View;
 use crate::history::Phase;
 use crate::trace::Misdeed;
@@ -8,14 +9,15 @@ use crate::trace::Misdeed;
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let mut main = view.history.ops.iter().filter(|op| op.phase == Phase::Main).peekable();
-    if main.peek().is_none() {
+    if let Some(Unanswered { kind, first, mistake }) = unanswered(view.settings, view.history, view.trace, None) {
+        let (node, at) = (view.node(first.node), view.time(first.invoked_us));
+        found.invalid(format!("No `{kind}` succeeded: {mistake}. The first went to {node} at {at}."));
+    } else if main.peek().is_none() {
         // The `protocol` checker reports nodes that failed to start.
         if view.trace.complaints.iter().any(|complaint| matches!(complaint.what, Misdeed::NoInit | Misdeed::Exit)) {
             return found;
         }
-        found.unknown(
-            "No operation was invoked. Check that the nodes started, or raise the time limit or the rate.".to_owned(),
-        );
+        found.unknown("No operation was invoked. The nodes did not start, or the run was too short.".to_owned());
     } else if main.all(|op| op.answer().is_none()) {
         found.unknown(
             "No operation was acknowledged. Does the node answer requests of this workload, and does it flush after \

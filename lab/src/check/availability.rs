@@ -47,10 +47,7 @@ fn refused(view: &View<'_>) -> Option<String> {
     let (&(code, text), max) = refusals.iter().max_by_key(|(_, count)| **count)?;
     (count > WARN_COUNT && count as f64 > WARN_FRACTION * all as f64).then(|| {
         let which = if *max == count { "with" } else { "most of them with" };
-        format!(
-            "Nodes rejected {count} of {all} operations, {which} error {code}: \"{text}\". With --availability 0.99 \
-             that is invalid."
-        )
+        format!("Nodes rejected {count} of {all} operations, {which} error {code}: \"{text}\".")
     })
 }
 

@@ -15,7 +15,7 @@ const NO_FAULT_BOUND_US: Micros = 4 * SECOND;
 /// The bound after a partition, measured from the last operation.
 const PARTITION_BOUND_US: Micros = 6 * SECOND;
 /// Between [`IMPATIENT_NODES`] and [`NODES`] nodes, these two bounds rise to this one, because a larger cluster waits
-/// longer before it exchanges digests.
+/// longer before it exchanges digests. The strategy `relay` does not wait.
 const PATIENT_BOUND_US: Micros = 10 * SECOND;
 const IMPATIENT_NODES: usize = 5;
 /// The bound after message loss or a pause, measured from the last operation; a paused process may drop its queued
@@ -69,7 +69,11 @@ impl Deadline {
             | FaultChange::Member { .. } => None,
         });
         let configured_us = configured.max().map_or(0, |ms| Micros::from(ms) * 1_000);
-        let scaled = |bound: Micros| scaled_for(bound, settings, settings.interval_us.max(configured_us));
+        let is_relay = trace.journeys.by_relay >= trace.messages.len().max(1);
+        let scaled = |bound: Micros| {
+            let bound = if is_relay { bound } else { patient(bound, settings) };
+            scaled_for(bound, settings, settings.interval_us.max(configured_us))
+        };
         let mut longest = (calm + scaled(NO_FAULT_BOUND_US), "after the last operation");
         let mut extend = |until: Micros, why| {
             if until > longest.0 {
@@ -167,7 +171,12 @@ pub fn recovery_us(settings: &Settings) -> Micros {
 }
 
 fn scaled(bound: Micros, settings: &Settings) -> Micros {
-    scaled_for(bound, settings, settings.interval_us)
+    scaled_for(patient(bound, settings), settings, settings.interval_us)
+}
+
+fn patient(bound: Micros, settings: &Settings) -> Micros {
+    let size = (settings.nodes.clamp(IMPATIENT_NODES, NODES) - IMPATIENT_NODES) as Micros;
+    bound + PATIENT_BOUND_US.saturating_sub(bound) * size / (NODES - IMPATIENT_NODES) as Micros
 }
 
 /// Scales a bound to this interval and to the run's delay and node count.
@@ -180,8 +189,6 @@ fn scaled_for(bound: Micros, settings: &Settings, interval_us: Micros) -> Micros
             // One message in 3,000 takes longer.
             LatencyDist::Exponential => 8,
         };
-    let size = (settings.nodes.clamp(IMPATIENT_NODES, NODES) - IMPATIENT_NODES) as Micros;
-    let bound = bound + PATIENT_BOUND_US.saturating_sub(bound) * size / (NODES - IMPATIENT_NODES) as Micros;
     let rounds = (settings.nodes.max(NODES) as f64).ln() / (NODES as f64).ln();
     let longest = (bound as f64 * rounds) as Micros;
     longest * (interval + ACK_DELAY_US) / (INTERVAL_US + ACK_DELAY_US) + MAX_HOPS * slowest.saturating_sub(DELAY_US)

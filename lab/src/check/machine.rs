@@ -4,6 +4,7 @@ use super::Found;
 use super::view::View;
 use super::words::{millis, seconds};
 use crate::settings::{Micros, SECOND};
+use crate::trace::Trace;
 
 /// Warn if the lab ran at least this late.
 const WARN_DELAY_US: Micros = SECOND / 4;
@@ -27,8 +28,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
 }
 
 /// Whether the machine stalled for so long that timing findings prove nothing.
-pub(crate) fn was_stalled(view: &View<'_>) -> bool {
-    view.trace.lateness.worst_us >= STALL_US
+pub(crate) fn was_stalled(trace: &Trace) -> bool {
+    trace.lateness.worst_us >= STALL_US
 }
 
 #[cfg(test)]

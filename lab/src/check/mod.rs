@@ -19,6 +19,7 @@ mod silence;
 pub(crate) mod staleness;
 mod storm;
 mod throughput;
+mod unanswered;
 mod uptime;
 pub(crate) mod view;
 pub(crate) mod words;
@@ -28,6 +29,7 @@ pub(crate) mod testing;
 
 use crate::judgement::{Finding, Judgement, MemberFigures, Quantiles, SetFigures, Slow, Validity};
 pub use deadline::recovery_us;
+pub(crate) use unanswered::{cannot_pass, trial_is_over};
 use view::View;
 
 /// A checker's name and the property that it checks.
@@ -43,8 +45,8 @@ pub struct Checker {
 /// The general checkers whose findings come before those of the data type.
 pub(crate) const BEFORE: [Checker; 2] = [
     Checker {
-        name: "acknowledged",
-        meaning: "at least one operation was acknowledged, so the run can be judged",
+        name: Finding::ACKNOWLEDGED,
+        meaning: "each kind of request succeeds at least once",
         run: acknowledged::check,
     },
     Checker { name: "protocol", meaning: "every line, reply and process follows the protocol", run: protocol::check },
@@ -67,8 +69,10 @@ pub(crate) const AFTER: [Checker; 6] = [
 /// A checker's result.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    /// The findings, each with its severity.
-    pub(crate) notes: Vec<(Validity, String)>,
+    /// The findings, each with its severity and whether its rule is stricter than Maelstrom's version of the checker.
+    pub(crate) notes: Vec<(Validity, bool, String)>,
+    /// Warnings that name the likely cause of a failure. They apply even if a node has failed.
+    pub(crate) causes: Vec<String>,
     /// Messages that are shown prominently but do not make the run invalid.
     pub(crate) warnings: Vec<String>,
     pub(crate) figures: Figures,
@@ -76,7 +80,7 @@ pub(crate) struct Found {
 
 impl Found {
     pub(crate) fn note(&mut self, validity: Validity, message: String) {
-        self.notes.push((validity, message));
+        self.notes.push((validity, false, message));
     }
 
     pub(crate) fn invalid(&mut self, message: String) {
@@ -85,7 +89,7 @@ impl Found {
 
     /// Makes the run invalid without failing a challenge.
     pub(crate) fn lab_only(&mut self, message: String) {
-        self.invalid(message + Finding::LAB_ONLY);
+        self.notes.push((Validity::Invalid, true, message));
     }
 
     pub(crate) fn unknown(&mut self, message: String) {

@@ -3,21 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Found;
+use super::unanswered::unanswered;
 use super::view::View;
 use super::words::examples;
 use crate::trace::{Complaint, Misdeed};
-
-/// The violations that Maelstrom ignores, or that only leave operations with an unknown outcome there.
-const TOLERATED: [Misdeed; 8] = [
-    Misdeed::WrongSource,
-    Misdeed::ExtraKey,
-    Misdeed::BadReply,
-    Misdeed::UnknownRequest,
-    Misdeed::SecondReply,
-    Misdeed::NumberTwice,
-    Misdeed::Silent,
-    Misdeed::Unsafe,
-];
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
@@ -29,16 +18,19 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     // A process exit comes first, because it states its cause. A node that only stopped answering may be a consequence
     // of something else.
     kinds.sort_by_key(|(what, _)| (*what != Misdeed::Exit, *what));
+    // Maelstrom tolerates a malformed or missing reply only if other requests of its kind succeed.
+    let never_succeeds =
+        || view.history.ops.is_empty() || unanswered(view.settings, view.history, view.trace, None).is_some();
     for (what, complaints) in kinds {
         let message = describe(view, what, &complaints);
         if what == Misdeed::NoInit && no_node_started(view, &complaints) {
             found.unknown(format!("No node came up. {message}"));
         } else if what == Misdeed::TooEarly {
             found.warn(message);
-        } else if TOLERATED.contains(&what) {
-            found.lab_only(message);
-        } else {
+        } else if what.fails_maelstrom() || (what.is_malformed() || what == Misdeed::Silent) && never_succeeds() {
             found.invalid(message);
+        } else {
+            found.lab_only(message);
         }
     }
     let kept = view.trace.complaints.len() as u64;

@@ -26,6 +26,18 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let before = view.trace.messages.partition_point(|message| message.sent_us <= view.trace.final_us);
     let last = view.trace.messages[..before].last().map(|message| message.sent_us).filter(|&at| at > calm);
     let mut found = Found { figures: Figures::LastMessage(last.map(|at| millis(at - calm))), ..Found::default() };
+    if !view.settings.falls_silent
+        && let Some(endless) = view.trace.forwarding_loop()
+    {
+        let (from, to, value, times) =
+            (view.node(endless.from), view.node(endless.to), endless.value, endless.crossings);
+        found.causes.push(format!(
+            "{from} delivered value {value} to {to} {times} times, and was still sending it when the run ended. Likely \
+             cause: an endless forwarding loop. Forward a value only if it is new, and stop retrying once the peer has \
+             acknowledged it."
+        ));
+        return found;
+    }
     let ended_early = view.trace.final_us < view.trace.healed_us + view.settings.recovery_us;
     if view.settings.recovery_us == 0 || ended_early && !view.settings.falls_silent {
         return found;
@@ -78,7 +90,7 @@ fn quiet(view: &View<'_>, found: &mut Found) {
 fn note(view: &View<'_>, found: &mut Found, validity: Validity, message: String) {
     match view.settings.falls_silent {
         true => found.note(validity, message),
-        false => found.warn(format!("{message} With --interval that is invalid.")),
+        false => found.warn(message),
     }
 }
 
@@ -191,7 +203,7 @@ mod tests {
         let mut run = send_until(45_000, &[]);
         run.finds("silence", Validity::Invalid, &["were still sending", "n1"]);
         run.settings.falls_silent = false;
-        run.warns("silence", &["were still sending", "n1", "With --interval that is invalid"]);
+        run.warns("silence", &["were still sending", "n1"]);
     }
 
     /// Tests each bound of the protocol at its limit and half a second beyond it.

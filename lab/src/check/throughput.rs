@@ -40,7 +40,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     } else {
         format!(
             "Each client waits for a reply before its next request, and half of the replies took {:.*} ms or \
-             longer. Use more clients (--concurrency) to raise the load.",
+             longer.",
             usize::from(latency.median < 10.0),
             latency.median
         )

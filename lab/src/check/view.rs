@@ -113,6 +113,20 @@ impl<'a> View<'a> {
         format!(": it was killed, restarted at {}, and never requested the data it had lost", self.time(event.at_us))
     }
 
+    /// Describes a read and a write on a store that overwrote another update, if the run has one.
+    pub(crate) fn lost_update(&self) -> Option<String> {
+        let updates = self.trace.lost_update(self.settings)?;
+        let [[_, read, first], [.., second]] =
+            updates.map(|update| update.map(|at| &self.trace.journeys.log.entries[at]));
+        let [value, key] = [&read.json()["value"], &first.json()["key"]].map(ToString::to_string);
+        let [store, a, b] = [first.to, first.from, second.from].map(|party| party.name(self.settings));
+        Some(format!(
+            "Likely cause: a read and then a write loses updates; use `cas`, and retry if it fails. {a} read \
+             {value:.40} from {key:.40} in {store} and wrote a new value. {b} read the same, and overwrote that at {}.",
+            self.time(second.sent_us)
+        ))
+    }
+
     /// A suffix for a finding about the final state, if that state cannot be judged.
     pub(crate) fn recovery_hint(&self) -> String {
         if self.had_time_to_converge() { String::new() } else { self.deadline.hint() }

@@ -98,13 +98,11 @@ pub(super) fn compared(text: &str, run: &RunOptions, settings: Settings) -> Resu
 /// The node that is built into this executable.
 fn built_in(settings: &Settings, args: &[OsString]) -> Result<(String, Program), String> {
     if settings.workload == Workload::Kafka {
-        let path = std::env::current_exe().map_err(|error| format!("cannot locate this executable: {error}"))?;
         let args = [&["log-node".into()], args].concat();
-        return Ok(("the lab's log node".to_owned(), Program { path, args, others: Vec::new() }));
+        return Ok(("the lab's log node".to_owned(), this_program(args)?));
     }
     // Validate the arguments here, so that an error is reported once and not by every process.
     node_options(args)?;
-    let path = std::env::current_exe().map_err(|error| format!("cannot locate this executable: {error}"))?;
     let given = |name: &str| args.iter().any(|arg| arg.to_string_lossy().starts_with(name));
     let mut all = vec![OsString::from("node")];
     if !given("--workload") && !given("-w") {
@@ -116,10 +114,15 @@ fn built_in(settings: &Settings, args: &[OsString]) -> Result<(String, Program),
     all.extend(args.iter().cloned());
     let shown: Vec<_> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
     let name = std::iter::once(BUILT_IN.to_owned()).chain(shown).collect::<Vec<_>>().join(" ");
-    Ok((name, Program { path, args: all, others: Vec::new() }))
+    Ok((name, this_program(all)?))
 }
 
-fn program(path: &Path, args: Vec<OsString>) -> Result<Program, String> {
+pub(super) fn this_program(args: Vec<OsString>) -> Result<Program, String> {
+    let path = std::env::current_exe().map_err(|error| format!("cannot locate this executable: {error}"))?;
+    Ok(Program { path, args, others: Vec::new() })
+}
+
+pub(super) fn program(path: &Path, args: Vec<OsString>) -> Result<Program, String> {
     if path.file_stem().is_some_and(|name| name == "go") && args.first().is_some_and(|arg| arg == "run") {
         eprintln!(
             "note: `go run` compiles whenever a node starts, and `init` must be answered within 10 s. Build once \

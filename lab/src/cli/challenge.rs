@@ -11,6 +11,7 @@ use super::output::{link_latest, print, width};
 use super::test::{self, Tested};
 use super::{End, fresh_seed, interrupt, parse, replay};
 use crate::bench::Bench;
+use crate::check::cannot_pass;
 use crate::fault::parse_schedule;
 use crate::report::text::{printable, wrap};
 use crate::report::{CHALLENGES, Challenge};
@@ -73,6 +74,15 @@ fn run_part(options: &Options, part: &Challenge, seed: u64, stop: &AtomicUsize) 
     let (candidate, settings) =
         first(&Selection { run, bin, bin_for: &[], interval: None, args: &options.args }, run.settings()?)?;
     print(&format!("Challenge {}, seed {seed}: {}\n", part.id(), part.options()))?;
+    // Under a partition, a missing handler looks like a node that waits for its peers. A large challenge has already
+    // had a run without faults.
+    if part.is_partitioned
+        && part.is_small()
+        && bin.is_some()
+        && let Some(tested) = test::trial(&test, &Settings { seed, ..settings.clone() }, &candidate, stop)?
+    {
+        return report(part, "no faults", &tested, &test::show(&tested, run)?);
+    }
     let run_one = |schedule: &str| {
         let mut settings =
             Settings { seed, falls_silent: false, recovery_us: MAELSTROM_RECOVERY_US, ..settings.clone() };
@@ -80,6 +90,7 @@ fn run_part(options: &Options, part: &Challenge, seed: u64, stop: &AtomicUsize) 
             settings.faults.schedule = parse_schedule(schedule, settings.nodes).map_err(|error| error.to_string())?;
         }
         let mut bench = Bench::new(settings);
+        bench.stop_when(cannot_pass);
         if part.only_needs_convergence() {
             bench.end_when_converged();
         }
@@ -87,7 +98,7 @@ fn run_part(options: &Options, part: &Challenge, seed: u64, stop: &AtomicUsize) 
     };
     let schedules = if part.is_partitioned { &SCHEDULES[..] } else { &[("no faults", "")] };
     // Heavier runs would slow each other down.
-    for batch in schedules.chunks(if part.only_needs_convergence() { schedules.len() } else { 1 }) {
+    for batch in schedules.chunks(if part.is_small() { schedules.len() } else { 1 }) {
         let runs: Vec<_> = std::thread::scope(|scope| {
             let threads: Vec<_> = batch.iter().map(|(_, schedule)| scope.spawn(|| run_one(schedule))).collect();
             threads.into_iter().map(std::thread::ScopedJoinHandle::join).collect()
@@ -121,9 +132,10 @@ fn report(part: &Challenge, schedule: &str, tested: &Tested, screen: &str) -> Re
         return Ok(validity.into());
     }
     print(&format!("With {schedule}: ok, {}\n", part.figures(&run)))?;
-    let warnings = run.judgement.findings.iter().filter(|finding| finding.is_warning);
-    let warnings =
-        warnings.flat_map(|found| wrap(&format!("Warning: {}", printable(&found.message)), usize::from(width()) - 2));
+    let warnings = run.judgement.findings.iter().filter(|finding| finding.only_warns());
+    let warnings = warnings.flat_map(|found| {
+        wrap(&format!("Warning, not checked by Maelstrom: {}", printable(&found.message)), usize::from(width()) - 2)
+    });
     warnings.chain(notes.lines().map(str::to_owned)).try_for_each(|line| print(&format!("  {line}\n")))?;
     Ok(End::Valid)
 }

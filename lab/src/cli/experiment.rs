@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 use clap::{Args, ValueEnum};
 
 use super::candidate::{Selection, first};
-use super::options::RunOptions;
 use super::output::{link_latest, new_folder, print, width};
 use super::{End, interrupt, parse, sweep, test, this_command, units};
 use crate::process::{Go, exception};
+use crate::report::headline;
 use crate::report::text::wrap;
 use crate::settings::Settings;
 use crate::studies::experiments::{Answer, Driver, broadcast, counter, fanout, kv};
@@ -29,6 +29,17 @@ enum Experiment {
     Counter,
     /// What does a partition do to the key-value store?
     Kv,
+}
+
+impl Experiment {
+    fn requests(self) -> &'static str {
+        match self {
+            Self::Broadcast => "`topology`, `broadcast` and `read`",
+            Self::Fanout => "`topology`, `broadcast`, `read` and `configure`",
+            Self::Counter => "`add` and `read`",
+            Self::Kv => "`bench_write` and `kv_read`",
+        }
+    }
 }
 
 #[derive(Clone, Debug, Args)]
@@ -116,15 +127,31 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
 
 fn with_processes(
     experiment: fn(&Settings, Driver<'_>) -> Result<Answer, String>,
-    run: &RunOptions,
-    Options { bin, args, .. }: &Options,
+    options: &test::Options,
+    Options { bin, args, experiment: kind, .. }: &Options,
 ) -> Result<(Answer, PathBuf), String> {
+    let run = &options.run;
     let selection = Selection { run, bin: bin.as_deref(), bin_for: &[], interval: None, args };
     let (candidate, mut settings) = first(&selection, run.settings()?)?;
     settings.falls_silent = candidate.falls_silent;
     // As in a sweep, a setting that keeps sending for long is measured, not rejected.
     settings.ignore.push("silence".to_owned());
-    let (folder, stop) = (new_folder(&run.results, &settings)?, interrupt::listen()?);
+    let stop = interrupt::listen()?;
+    if bin.is_some() {
+        print(&format!("The node must answer {}.\n", kind.requests()))?;
+        // The requests of `kv` are not those of a workload, so it tries them itself.
+        if !matches!(kind, Experiment::Kv)
+            && let Some(tested) = test::trial(options, &settings, &candidate, &stop)?
+        {
+            test::show(&tested, run)?;
+            let trial = tested.run("");
+            if trial.history.ops.is_empty() || trial.judgement.operations.iter().any(|kind| kind.ok == 0) {
+                print(&test::report_line(&tested))?;
+                return Err(format!("this experiment needs {}. A trial run was {}", kind.requests(), headline(&trial)));
+            }
+        }
+    }
+    let folder = new_folder(&run.results, &settings)?;
     let mut answer = experiment(&settings, &|bench| {
         let go = || if stop.load(Ordering::Relaxed) == 0 { Go::On } else { Go::ToTheEnd };
         let (settings, history, trace) = test::run_with_progress(&folder, bench, &candidate, false, None, &go)?;

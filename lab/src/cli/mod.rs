@@ -3,6 +3,7 @@
 mod about;
 mod candidate;
 mod challenge;
+mod check;
 mod coverage;
 mod executable;
 mod experiment;
@@ -26,6 +27,7 @@ use std::ffi::OsString;
 use std::hash::{BuildHasher as _, RandomState};
 use std::process::ExitCode;
 
+use clap::error::{ContextKind, ErrorKind};
 use clap::{Args, Command, CommandFactory as _, Parser, Subcommand};
 
 /// A test bench for gossip nodes: real processes or simulated ones, faults, checkers, plots. Nothing else needs to be
@@ -48,6 +50,11 @@ enum Subcommands {
     /// Only Maelstrom's rules and the challenge's limits decide. Exit status: 0 passed, 1 not passed, 2 could not
     /// judge.
     Challenge(challenge::Options),
+    /// Plays the sample conversations of an exercise page, each with a fresh process
+    ///
+    /// The expected lines must appear in order, and are compared as JSON. Exit status: 0 passed, 1 not passed, 2 could
+    /// not judge.
+    Check(check::Options),
     /// Tests real node processes in real time: any program that speaks the Maelstrom protocol on stdin and stdout
     ///
     /// Exit status: 0 valid, 1 invalid, 2 could not judge. The options have the same names as in Maelstrom.
@@ -129,7 +136,11 @@ pub fn main() -> ExitCode {
 fn run() -> Result<ExitCode, String> {
     let (words, notes) = maelstrom::translate(std::env::args_os().collect())?;
     notes.iter().for_each(|note| eprintln!("note: {note}"));
-    let done = match Lab::parse_from(words).command {
+    let done = match Lab::try_parse_from(words)
+        .map_err(|error| bare_argument(&error).unwrap_or_else(|| error.exit()))?
+        .command
+    {
+        Subcommands::Check(options) => check::run(&options),
         Subcommands::Challenge(options) => challenge::run(&options),
         Subcommands::Experiment(options) => experiment::run(&options),
         Subcommands::Test(options) => test::run(&options),
@@ -147,6 +158,14 @@ fn run() -> Result<ExitCode, String> {
         Subcommands::Node(options) => return Ok(rumormill::main(&options)),
     };
     done.map(ExitCode::from)
+}
+
+/// Explains a word that is not an option, which Maelstrom would pass to the node.
+fn bare_argument(error: &clap::Error) -> Option<String> {
+    let word = error.get(ContextKind::InvalidArg)?.to_string();
+    let takes_arguments = error.get(ContextKind::Usage)?.to_string().contains("[-- ");
+    (error.kind() == ErrorKind::UnknownArgument && takes_arguments && !word.starts_with('-'))
+        .then(|| format!("unexpected argument {}. If it is for the node, put it last, after \"--\"", quoted(&word)))
 }
 
 /// Parses the options of another subcommand, in order to share its defaults and checks.

@@ -153,9 +153,9 @@ pub(super) struct RunOptions {
     #[arg(long, default_value_t = 5.0, value_name = "SECONDS", value_parser = units::seconds, allow_negative_numbers = true, help_heading = "Clients")]
     pub timeout: f64,
 
-    /// Fraction of operations that are writes, 0 to 1
-    #[arg(long, default_value_t = 0.5, value_name = "SHARE", value_parser = units::share, allow_negative_numbers = true, help_heading = "Clients")]
-    pub write_share: f64,
+    /// Fraction of operations that are writes, 0 to 1 [default: a third for g-counter, otherwise half]
+    #[arg(long, value_name = "SHARE", value_parser = units::share, allow_negative_numbers = true, help_heading = "Clients")]
+    pub write_share: Option<f64>,
 
     /// Encoding of set and kv values: integers, strings that need escapes, or both
     #[arg(long, value_enum, default_value = "int", help_heading = "Clients")]
@@ -305,7 +305,9 @@ impl RunOptions {
         window(self.diagram.as_deref(), self.node_count)?;
         let positive = (1e-6, 86_400.0);
         let concurrency = self.concurrency(nodes)?;
-        if self.writers > 0 && self.write_share > 0.0 && concurrency == 0 {
+        // Maelstrom's g-counter is its pn-counter without the negative half of the adds.
+        let write_share = self.write_share.unwrap_or(if self.workload == Workload::GCounter { 1.0 / 3.0 } else { 0.5 });
+        if self.writers > 0 && write_share > 0.0 && concurrency == 0 {
             return Err("--concurrency must be at least 1".to_owned());
         }
         let mut settings = Settings {
@@ -339,7 +341,7 @@ impl RunOptions {
             disk_us: micros("disk", self.disk.unwrap_or(10.0), 1_000, (0.0, 60_000.0))?,
             recovery_us: 0,
             timeout_us: micros("timeout", self.timeout, SECOND, positive)?,
-            write_share: share("write-share", self.write_share)?,
+            write_share: share("write-share", write_share)?,
             delete_share: share("delete-share", self.delete_share)?,
             writers: self.writers,
             keys,

@@ -18,13 +18,14 @@ use super::output::{is_coloured, link_latest, new_folder, print, width};
 use super::shrink::{self, Time, Trials};
 use super::{End, fresh_seed, replay, this_command};
 use crate::bench::{Bench, Progress};
+use crate::check::trial_is_over;
 use crate::history::History;
 use crate::judge;
 use crate::judgement::{Finding, Judgement, Validity};
 use crate::process::{self, Go, Output, Program};
 use crate::recording::{self, Event, Request};
 use crate::report::{self, CHALLENGES, Challenge, Run};
-use crate::settings::{MAELSTROM_RECOVERY_US, Planned, Settings};
+use crate::settings::{FaultPlan, MAELSTROM_RECOVERY_US, Planned, Settings};
 use crate::shrink::{Case, Complaint};
 use crate::trace::Trace;
 
@@ -33,6 +34,9 @@ const PROGRESS_STEPS: u64 = 1_000;
 /// The limits on parallel runs and processes while shrinking. Runs spend most of their time waiting.
 const MAX_CONCURRENT_RUNS: usize = 16;
 const MAX_PROCESSES: usize = 60;
+/// The load of a trial, which usually ends within a second.
+const TRIAL_TIMEOUT_US: u64 = 20_000_000;
+const MIN_TRIAL_RATE: f64 = 50.0;
 /// The subfolder of the results that holds the logs of the nodes.
 const LOGS: &str = "nodes";
 
@@ -110,11 +114,7 @@ fn run_with(options: &Options, events: Option<Vec<Event>>) -> Result<End, String
     let mut settings = options.run.settings()?;
     settings.seed = options.run.seed.unwrap_or_else(fresh_seed);
     let requests = events.map(|events| replay::apply(events, &mut settings)).transpose()?;
-    if settings.has_wrong_clocks() && process::faketime().is_none() {
-        return Err(
-            "wrong clocks in real processes need libfaketime: apt-get install faketime, or use `sim`".to_owned()
-        );
-    }
+    require_faketime(&settings, process::faketime)?;
     if settings.faults.kinds.iter().any(|kind| kind.is_of_disk())
         || settings.faults.schedule.iter().any(|event| matches!(event.what, Planned::Disk(..)))
     {
@@ -138,6 +138,13 @@ fn run_with(options: &Options, events: Option<Vec<Event>>) -> Result<End, String
         candidates.push(candidate);
     }
     test_each(options, &settings, requests.as_deref(), &candidates, interrupt::listen()?.as_ref())
+}
+
+fn require_faketime(settings: &Settings, find: fn() -> Option<PathBuf>) -> Result<(), &'static str> {
+    match settings.has_wrong_clocks() && find().is_none() {
+        true => Err("wrong clocks in real processes need libfaketime: apt-get install faketime, or use `sim`"),
+        false => Ok(()),
+    }
 }
 
 /// Runs each program with the same seeds and prints the results. Without `requests`, the requests are random.
@@ -165,7 +172,7 @@ fn test_each(
             if challenge.is_some_and(Challenge::only_needs_convergence) {
                 bench.end_when_converged();
             }
-            let tested = test(options, bench, candidate.clone(), stop)?;
+            let mut tested = test(options, bench, candidate.clone(), stop)?;
             let screen = show(&tested, &options.run)?;
             let seed = settings.seed;
             let shown = match options.seeds {
@@ -183,6 +190,8 @@ fn test_each(
             }
             shrink_failure(options, &tested, stop)?;
             print(&report::challenges(&tested.run("")))?;
+            // The report has the messages, and many runs may follow.
+            tested.trace.journeys.log = Default::default();
             side.push(tested);
         }
     }
@@ -249,6 +258,27 @@ pub(super) fn test(
     warn_of(&exceptions, &mut judgement);
     let raised = exceptions.first().map(|(node, _)| *node);
     Ok(Tested { candidate, settings, history, trace, judgement, folder, raised })
+}
+
+/// Runs a program without faults until each kind of request has succeeded. Returns the run only if it failed.
+pub(super) fn trial(
+    options: &Options,
+    settings: &Settings,
+    candidate: &Candidate,
+    stop: &AtomicUsize,
+) -> Result<Option<Tested>, String> {
+    let (faults, time_limit_us, rate) = (FaultPlan::default(), TRIAL_TIMEOUT_US, settings.rate.max(MIN_TRIAL_RATE));
+    let mut bench = Bench::new(Settings { faults, time_limit_us, rate, falls_silent: false, ..settings.clone() });
+    bench.stop_when(trial_is_over);
+    let tested = test(options, bench, candidate.clone(), stop)?;
+    if stop.load(Ordering::Relaxed) > 0 {
+        return Err("interrupted before there was a verdict".to_owned());
+    }
+    let fails = |finding: &Finding| finding.validity == Validity::Invalid && finding.is_checked_by_maelstrom();
+    if tested.history.ops.is_empty() || tested.judgement.findings.iter().any(fails) {
+        return Ok(Some(tested));
+    }
+    fs::remove_dir_all(&tested.folder).map(|()| None).map_err(|error| format!("{}: {error}", tested.folder.display()))
 }
 
 /// Adds a warning that quotes the first node's exception, unless the reason for the verdict already quotes it. The
@@ -405,4 +435,17 @@ fn show_progress(bar: &ProgressBar, progress: &Progress) {
         "{}: {} operations, {} acknowledged, {per_op:.2} msgs/op{complaints}",
         progress.stage, progress.invoked, progress.acknowledged
     ));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wrong_clocks_without_libfaketime_say_what_to_install() {
+        let skewed = Settings { clocks_us: vec![(0, 1)], ..Settings::default() };
+        assert!(require_faketime(&skewed, || None).unwrap_err().contains("apt-get install faketime"));
+        assert_eq!(require_faketime(&skewed, || Some(PathBuf::new())), Ok(()));
+        assert_eq!(require_faketime(&Settings::default(), || None), Ok(()));
+    }
 }

@@ -59,6 +59,11 @@ impl Stdin {
         self.last_read.map(|at| at.elapsed())
     }
 
+    /// Closes the pipe once the queued input is written.
+    pub(super) fn finish(&mut self) {
+        self.lines = None;
+    }
+
     /// Closes the pipe, and returns the input that the process has not read.
     pub(super) fn close(&mut self) -> Vec<u8> {
         let mut unread = Vec::new();

@@ -1,15 +1,16 @@
 //! Determines which Gossip Glomers challenges a run matches, and whether it passed them.
 
 use super::limits::{Limit, Verdict, limits, maelstrom_failure};
-use super::text::{cut, printable, ratio, seconds};
+use super::text::{cut_at_word, printable, ratio, seconds};
 use super::{Run, facts};
 use crate::judgement::{Finding, Validity};
 use crate::settings::{Consistency, MAELSTROM_RECOVERY_US, Micros, Planned, SECOND, Settings, Workload};
+use crate::trace::Misdeed;
 
 /// A run passes only if the cluster was split for at least as long as Maelstrom's mean partition lasts.
 const MIN_SPLIT_US: Micros = 10 * SECOND;
 /// The maximum length of a quoted finding.
-const MAX_REASON_CHARS: usize = 120;
+const MAX_REASON_CHARS: usize = 200;
 
 /// The settings that a challenge requires.
 pub(crate) struct Challenge {
@@ -113,9 +114,14 @@ impl Challenge {
         options.into_iter().filter_map(|(is_used, option)| is_used.then_some(option)).collect()
     }
 
+    /// Whether several runs can share a machine.
+    pub(crate) fn is_small(&self) -> bool {
+        self.nodes < FAST.nodes
+    }
+
     /// Whether the challenge is a small broadcast, whose verdict depends neither on speed nor on the message count.
     pub(crate) fn only_needs_convergence(&self) -> bool {
-        self.workload == Workload::Broadcast && self.nodes < FAST.nodes
+        self.workload == Workload::Broadcast && self.is_small()
     }
 
     pub(crate) fn matches(&self, settings: &Settings) -> bool {
@@ -135,17 +141,31 @@ impl Challenge {
             let missed = self.limit(run).filter(|limit| limit.verdict == Verdict::Missed)?;
             Some((Validity::Invalid, missed.details().join(" · ")))
         })?;
-        let word = if validity == Validity::Invalid { "not passed" } else { "not judged" };
         let is_overloaded = run.judgement.findings.iter().any(|finding| finding.checker == Finding::MACHINE);
+        let validity = if is_overloaded && self.is_only_slow(run) { Validity::Unknown } else { validity };
+        let word = if validity == Validity::Invalid { "not passed" } else { "not judged" };
         let doubt = if is_overloaded { " on an overloaded machine" } else { "" };
-        Some((validity, format!("{word}{doubt}: {}", cut(&reason, MAX_REASON_CHARS))))
+        Some((validity, format!("{word}{doubt}: {}", cut_at_word(&reason, MAX_REASON_CHARS))))
+    }
+
+    /// Whether a slow machine alone can explain a failed run.
+    fn is_only_slow(&self, run: &Run<'_>) -> bool {
+        let Run { judgement, history, trace, settings, .. } = run;
+        if maelstrom_failure(run).is_none() {
+            // The first part of a limit is the cost per operation, which rises if clients miss their rate.
+            return self.limit(run).is_some_and(|limit| limit.parts[0].is_met)
+                || !judgement.passed.contains(&"throughput");
+        }
+        let timed_out = history.ops.iter().any(|op| op.completed_us >= op.invoked_us + settings.timeout_us);
+        let is_late = |what| matches!(what, Misdeed::LateReply | Misdeed::Silent | Misdeed::NoInit | Misdeed::TooEarly);
+        (timed_out || history.ops.is_empty()) && trace.complaints.iter().all(|complaint| is_late(complaint.what))
     }
 
     /// One line for each failed check that is not part of any challenge.
     pub(crate) fn lab_only(run: &Run<'_>) -> String {
         let findings = run.judgement.findings.iter().filter(|found| !found.follows && !facts::ignored(run, found));
-        let failed = findings.filter(|found| found.validity != Validity::Valid && found.is_lab_only());
-        let text = |found: &Finding| printable(&cut(&found.message, MAX_REASON_CHARS));
+        let failed = findings.filter(|found| found.validity != Validity::Valid && !found.is_checked_by_maelstrom());
+        let text = |found: &Finding| printable(&cut_at_word(&found.message, MAX_REASON_CHARS));
         failed.map(|found| format!("Checked only by the lab ({}): {}\n", found.checker, text(found))).collect()
     }
 
@@ -207,7 +227,6 @@ mod tests {
     use super::super::testing;
     use super::*;
     use crate::settings::{FaultKind, Scheduled};
-    use crate::trace::Misdeed;
 
     fn split_at(second: Micros) -> Vec<Scheduled> {
         vec![Scheduled { at_us: second * SECOND, what: Planned::Isolate(vec![0]) }]
@@ -288,5 +307,25 @@ mod tests {
         assert!(text.contains("3a: passed\nChecked only by the lab (protocol)") && text.contains("lab (duplicates)"));
         assert!(verdict(&[], Misdeed::Silent).contains("3a: not passed: 1 value was lost"));
         assert!(verdict(&[7], Misdeed::Exit).contains("3a: not passed: n0 exited"));
+    }
+
+    #[test]
+    fn an_overloaded_machine_excuses_latency_but_not_cost() {
+        let mut sample = testing::quiet_run();
+        let verdict = |sample: &testing::Sample| CHALLENGES[5].failure(&sample.run()).unwrap().0;
+        sample.judgement.set.as_mut().unwrap().stable_latency_ms.max = 4_000.0;
+        assert_eq!(verdict(&sample), Validity::Invalid);
+        sample.judgement.passed.push("throughput");
+        let (checker, validity, message) = (Finding::MACHINE, Validity::Valid, String::new());
+        sample.judgement.findings.push(Finding { checker, validity, is_warning: true, follows: false, message });
+        assert_eq!(verdict(&sample), Validity::Unknown);
+        sample.judgement.messages_per_op = 50.0;
+        assert_eq!(verdict(&sample), Validity::Invalid);
+    }
+
+    #[test]
+    fn a_reason_is_cut_after_a_word() {
+        assert_eq!(cut_at_word("one value was lost", 12), "one value …");
+        assert_eq!(cut_at_word("one value", 9), "one value");
     }
 }

@@ -5,7 +5,7 @@ use super::limits::latency;
 use super::text::{count, grouped, ms, percent, plural, printable, seconds, share};
 use super::timeline::{intervals, kind_name, totals};
 use crate::judgement::{Finding, SetFigures, Slow, Validity};
-use crate::settings::NetworkMode;
+use crate::settings::{NetworkMode, SECOND};
 
 /// The verdict in capitals.
 pub(super) const fn word(validity: Validity) -> &'static str {
@@ -21,6 +21,17 @@ pub(super) fn ignored(run: &Run<'_>, finding: &Finding) -> bool {
     run.settings.ignore.iter().any(|name| name == finding.checker)
 }
 
+/// The label that says whether a finding also fails a run in Maelstrom.
+pub(super) fn scope(finding: &Finding) -> &'static str {
+    if finding.is_checked_by_maelstrom() { "[Maelstrom checks this]" } else { "[not checked by Maelstrom]" }
+}
+
+/// The finding that [`reason`] quotes.
+pub(super) fn deciding<'a>(run: &Run<'a>) -> Option<&'a Finding> {
+    let (_, others) = reason(run);
+    run.judgement.findings.iter().find(|finding| !others.iter().any(|other| std::ptr::eq(*other, *finding)))
+}
+
 /// The reason for the verdict, and the remaining findings.
 pub(super) fn reason<'a>(run: &Run<'a>) -> (String, Vec<&'a Finding>) {
     let judgement = run.judgement;
@@ -30,7 +41,7 @@ pub(super) fn reason<'a>(run: &Run<'a>) -> (String, Vec<&'a Finding>) {
     match (judgement.validity, decides) {
         (Validity::Valid, _) => {
             let warning =
-                findings.iter().position(|finding| finding.is_warning && !finding.follows && !ignored(run, finding));
+                findings.iter().position(|finding| finding.only_warns() && !finding.follows && !ignored(run, finding));
             match warning.map(|place| findings.remove(place)) {
                 Some(finding) => (format!("But: {}", printable(&finding.message)), findings),
                 None => (passed_reason(run), findings),
@@ -144,13 +155,13 @@ pub(super) fn stale_reads(run: &Run<'_>) -> Option<String> {
     let counts = run.settings.workload.is_replicated() && judgement.reads > 0;
     let part = percent(share(judgement.stale_reads, judgement.reads));
     counts.then(|| {
-        let normal = if judgement.stale_reads > 0 && judgement.validity == Validity::Valid {
+        let normal = if judgement.stale_reads > 0 && run.settings.seats() > 1 && judgement.validity == Validity::Valid {
             ", which is normal while changes are in flight"
         } else {
             ""
         };
         let (stale, all) = (count(judgement.stale_reads), count(judgement.reads));
-        format!("{part} ({stale} of {all}) missed a change that another node had acknowledged{normal}")
+        format!("{part} ({stale} of {all}) missed a change that was already acknowledged{normal}")
     })
 }
 
@@ -168,9 +179,16 @@ pub(super) fn catch_up(run: &Run<'_>) -> Option<String> {
     })
 }
 
+/// Whether the run lasted long enough after its last message to call the nodes silent.
+pub(super) fn fell_silent(run: &Run<'_>) -> bool {
+    let last = run.trace.messages.iter().rev().find(|message| message.sent_us <= run.trace.final_us);
+    last.is_none_or(|last| last.sent_us + SECOND <= run.trace.final_us)
+}
+
 /// The time until the nodes went quiet, if they sent any messages.
 pub(super) fn silence(run: &Run<'_>) -> Option<String> {
     (run.trace.net.peer_sent > 0 || run.judgement.messages_per_op > 0.0).then(|| match run.judgement.last_message_ms {
+        _ if !fell_silent(run) => "messages until the last second of the run".to_owned(),
         Some(last) => format!("last message {} after the load", ms(last)),
         None => "no message after the load".to_owned(),
     })

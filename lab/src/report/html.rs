@@ -81,11 +81,11 @@ fn class(validity: Validity) -> &'static str {
 fn verdict(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
     let validity = run.judgement.validity;
     let (reason, others) = facts::reason(run);
-    let decides =
-        run.judgement.findings.iter().find(|finding| !others.iter().any(|other| std::ptr::eq(*other, *finding)));
+    let decides = facts::deciding(run);
+    let scope = decides.map_or("", facts::scope);
     let reason = links::linked(run, with.diagram, decides.map(|finding| finding.checker), &reason);
     add(out, format_args!("<header class=\"verdict {}\">\n", class(validity)));
-    add(out, format_args!("<h1>{}</h1>\n<p>{reason}</p>\n", facts::word(validity)));
+    add(out, format_args!("<h1>{}</h1>\n<p>{reason} <small>{scope}</small></p>\n", facts::word(validity)));
     for line in super::challenges(run).lines() {
         add(out, format_args!("<p>{}</p>\n", escape(line)));
     }
@@ -130,7 +130,13 @@ fn findings(out: &mut String, run: &Run<'_>, with: &Extras<'_>, findings: &[&Fin
         let class = if facts::ignored(run, finding) { "" } else { class(finding.validity) };
         let name = escape(finding.checker);
         let text = links::linked(run, with.diagram, Some(finding.checker), &finding.message);
-        add(out, format_args!("<li><b class=\"{class}\">{name}, {word}:</b> {text}</li>\n"));
+        add(
+            out,
+            format_args!(
+                "<li><b class=\"{class}\">{name}, {word}:</b> {text} <small>{}</small></li>\n",
+                facts::scope(finding)
+            ),
+        );
     }
     out.push_str("</ul>\n");
 }
@@ -179,7 +185,9 @@ fn tiles(out: &mut String, run: &Run<'_>) {
     }
     if facts::silence(run).is_some() {
         let figure = judgement.last_message_ms.map_or_else(|| "immediately".to_owned(), ms);
-        tile(out, "Silent after", &figure, "last message between nodes after the load and all faults ended");
+        if facts::fell_silent(run) {
+            tile(out, "Silent after", &figure, "last message between nodes after the load and all faults ended");
+        }
         let second = format!("of all messages; peak of {} per second", count(judgement.worst_second as usize));
         tile(out, "Busiest node", &percent(judgement.busiest_node_share), &second);
     }
@@ -238,7 +246,7 @@ fn spacetime(out: &mut String, with: &Extras<'_>) {
     let Some(diagram) = with.diagram else { return };
     let (title, caption) = (escape(&diagram.title), escape(&diagram.caption));
     add(out, format_args!("<h2 id=\"{NAME}\">Spacetime diagram</h2>\n<figure class=\"card\">\n<h3>{title}</h3>\n"));
-    add(out, format_args!("<figcaption>{caption} Use <code>--diagram</code> to show a different part."));
+    add(out, format_args!("<figcaption>{caption}"));
     add(out, format_args!("</figcaption>\n<div class=\"scroll\">\n{}</div>\n</figure>\n", diagram.inline()));
 }
 

@@ -107,7 +107,7 @@ pub(super) fn maelstrom_failure(run: &Run<'_>) -> Option<(Validity, String)> {
     let judgement = run.judgement;
     let failures = || judgement.findings.iter().filter(|finding| finding.validity != Validity::Valid);
     let unanswered: usize = judgement.operations.iter().map(|op| op.fail + op.info).sum();
-    if let Some(finding) = failures().find(|finding| !finding.is_lab_only()) {
+    if let Some(finding) = failures().find(|finding| finding.is_checked_by_maelstrom()) {
         // A node that fails before it can be judged has not passed.
         let validity = if finding.follows { judgement.validity.max(finding.validity) } else { finding.validity };
         Some((validity, printable(&finding.message)))

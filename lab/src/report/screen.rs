@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table, presets};
 
 use super::limits::{Limit, Verdict, limits};
-use super::text::{bytes, count, cut, ms, pack, percent, plural, printable, ratio, wrap};
+use super::text::{bytes, count, cut_at_word, ms, pack, percent, plural, printable, ratio, wrap};
 use super::{Run, facts};
 use crate::judgement::{Finding, Quantiles, Validity};
 use crate::trace::Misdeed;
@@ -52,7 +52,7 @@ pub fn headline(run: &Run<'_>) -> String {
     let messages: Vec<String> = worst
         .into_iter()
         .chain(exception)
-        .map(|finding| printable(&cut(&finding.message, MAX_HEADLINE_CHARS)))
+        .map(|finding| printable(&cut_at_word(&finding.message, MAX_HEADLINE_CHARS)))
         .collect();
     if messages.is_empty() { word.to_owned() } else { format!("{word}. {}", messages.join(" ")) }
 }
@@ -112,13 +112,27 @@ impl Page {
         if lines.len() > max {
             lines.truncate(max);
             if let Some(last) = lines.last_mut() {
-                *last = cut(&format!("{last} …"), self.width - indent);
+                *last = cut_at_word(&format!("{last} …"), self.width - indent);
             }
         }
         for (i, line) in lines.iter().enumerate() {
             let left = if i == 0 { name } else { "" };
             let gap = " ".repeat(indent - left.chars().count());
             self.lines.push(format!("{}{gap}{line}", self.paint(left, paint)));
+        }
+    }
+
+    /// Ends the last paragraph with whether Maelstrom checks its finding.
+    fn scope(&mut self, finding: &Finding, indent: usize) {
+        let text = facts::scope(finding);
+        let label = self.paint(text, Paint::Dim);
+        match self
+            .lines
+            .last_mut()
+            .filter(|last| last.starts_with(' ') && last.chars().count() + text.len() < self.width)
+        {
+            Some(last) => *last += &format!(" {label}"),
+            None => self.lines.push(" ".repeat(indent.min(self.width - text.len())) + &label),
         }
     }
 
@@ -177,12 +191,18 @@ fn verdict(page: &mut Page, run: &Run<'_>) {
     let validity = run.judgement.validity;
     let (reason, mut others) = facts::reason(run);
     page.entry(facts::word(validity), Paint::of(validity), &reason, 6);
+    facts::deciding(run).into_iter().for_each(|finding| page.scope(finding, LABEL_WIDTH));
     for cause in others.extract_if(.., |finding| [Finding::EXCEPTION, Finding::MACHINE].contains(&finding.checker)) {
         page.entry(cause.checker, Paint::Bad, &printable(&cause.message), 4);
+        page.scope(cause, LABEL_WIDTH);
     }
     page.entry("", Paint::Plain, &printable(&facts::settings(run)), 2);
     page.entry("", Paint::Plain, &printable(run.program), 1);
-    let (after, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|finding| finding.follows);
+    let (after, mut others): (Vec<_>, Vec<_>) = others.into_iter().partition(|finding| finding.follows);
+    // The first warning often names the cause, so further failures must not displace it.
+    if let Some(warning) = others.iter().position(|finding| finding.only_warns()) {
+        others[..=warning].rotate_right(1);
+    }
     let shown: Vec<_> = others.iter().take(MAX_FINDINGS).map(|finding| (mark(run, finding), finding)).collect();
     let names = shown.iter().map(|((sign, _), finding)| format!("{sign} {}", finding.checker));
     let names: Vec<String> = names.collect();
@@ -192,8 +212,9 @@ fn verdict(page: &mut Page, run: &Run<'_>) {
             &format!("{name:<widest$}"),
             paint,
             &printable(&finding.message),
-            if finding.is_warning { 4 } else { 2 },
+            if finding.only_warns() { 4 } else { 2 },
         );
+        page.scope(finding, widest + 1);
     }
     if others.len() > MAX_FINDINGS {
         page.entry("", Paint::Plain, &format!("… and {} more, see report", others.len() - MAX_FINDINGS), 1);

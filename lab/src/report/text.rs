@@ -129,6 +129,12 @@ pub(crate) fn cut(text: &str, max: usize) -> String {
     short
 }
 
+/// Like [`cut`], but ends after a word.
+pub(crate) fn cut_at_word(text: &str, max: usize) -> String {
+    let short = cut(text, max);
+    short.rsplit_once(' ').filter(|_| short != text).map_or_else(|| short.clone(), |(words, _)| format!("{words} …"))
+}
+
 /// Escapes a string for HTML and XML content and attributes.
 pub(crate) fn escape(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());

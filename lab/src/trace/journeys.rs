@@ -4,6 +4,7 @@
 //! A run may have millions of messages, so memory is limited to 24 MB for messages and 16 MB for values. Messages
 //! beyond these limits are not recorded.
 
+use super::log::Log;
 use crate::settings::Micros;
 
 /// The maximum number of messages whose outcome is recorded.
@@ -49,6 +50,10 @@ pub struct Journeys {
     with_values: usize,
     /// The additional arrivals of duplicated messages, as (message, delay), in order of arrival.
     copies: Vec<(u32, u32)>,
+    /// Empty in a simulation.
+    pub(crate) log: Log,
+    /// The number of messages in the format of the strategy `relay`.
+    pub(crate) by_relay: usize,
 }
 
 impl Journeys {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use rand::RngExt as _;
 use rand_xorshift::XorShiftRng;
 
 use super::fields::Fields;
@@ -118,6 +119,11 @@ pub(crate) trait Calls: fmt::Debug {
 
     /// The calls with which the lab reads a node's whole final state, if no client has done so.
     fn inspection(&self) -> Vec<Call>;
+}
+
+/// Picks one of `count` keys as Maelstrom does: each is twice as likely as the one before it.
+pub(super) fn exponential_index(count: usize, rng: &mut XorShiftRng) -> usize {
+    count - 1 - rng.random::<u64>().trailing_zeros() as usize % count
 }
 
 /// An operation that took effect.

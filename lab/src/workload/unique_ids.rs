@@ -106,6 +106,10 @@ fn check(view: &View<'_>) -> Found {
     if !same.is_empty() {
         found.invalid(format!("{} issued twice: {}.", were(same.len(), "id"), examples(same)));
     }
+    let is_object = |id: &Scalar| matches!(id, Scalar::Text(text) if text.strip_prefix(JSON).is_some_and(|json| json.starts_with('{')));
+    if let Some((id, _)) = ids.iter().find(|(id, _)| is_object(id)) {
+        found.unknown(format!("Maelstrom cannot sort ids that are JSON objects, such as {}. Use strings.", show(id)));
+    }
     let number = ids.iter().find(|(id, _)| matches!(id, Scalar::Int(_)));
     let text = ids.iter().find(|(id, _)| matches!(id, Scalar::Text(text) if !text.starts_with(JSON)));
     if let (Some((a, first)), Some((b, second))) = (number, text) {
@@ -161,5 +165,12 @@ mod tests {
     #[test]
     fn mixed_id_types_are_invalid() {
         run(&[text("1"), Scalar::Int(1)]).finds("unique-ids", Validity::Invalid, &["two types", "\"1\" by n0"]);
+    }
+
+    #[test]
+    fn objects_cannot_be_judged() {
+        let mut run = Run::new(Workload::UniqueIds, 1);
+        run.ok(0, 1, 2, Call::Generate, Answer::Id(Scalar::Text("json:{}".to_owned())));
+        run.finds("unique-ids", Validity::Unknown, &["JSON objects"]);
     }
 }

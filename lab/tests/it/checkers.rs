@@ -131,3 +131,15 @@ fn python_and_built_in_nodes_pass_side_by_side() {
     let verdicts = output.lines().find(|line| line.trim_start().starts_with("verdict")).unwrap();
     assert_eq!(verdicts.split_whitespace().collect::<Vec<_>>(), ["verdict", "VALID", "VALID"], "{output}");
 }
+
+#[test]
+fn relay_has_a_shorter_deadline_than_rumor() {
+    for (strategy, is_short) in [("relay", true), ("rumor", false)] {
+        let command = format!(
+            "sim --node-count 25 --latency 100 --time-limit 1 --recovery 0.1 --results deadline -- --strategy {strategy}"
+        );
+        let (_, out, err) = crate::cli::lab(&command.split(' ').collect::<Vec<_>>());
+        let out = out.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(out.contains("nodes may need") && out.contains("may need 4.0 s") == is_short, "{out}{err}");
+    }
+}

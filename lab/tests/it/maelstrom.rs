@@ -4,7 +4,7 @@ use crate::cli::lab;
 use crate::learners::run;
 
 /// Sends each value once to all peers. It uses a service before it answers `init`, and exits on an unknown request.
-const FLOOD: &str = r#"
+pub(crate) const FLOOD: &str = r#"
 import json, sys
 seen = []
 def send(dest, **body): print(json.dumps({"src": me, "dest": dest, "body": body}), flush=True)
@@ -23,7 +23,7 @@ for message in map(json.loads, sys.stdin):
     if "msg_id" in body: send(message["src"], type=body["type"] + "_ok", in_reply_to=body["msg_id"], **more)
 "#;
 
-fn result_file(name: &str, file: &str) -> String {
+pub(crate) fn result_file(name: &str, file: &str) -> String {
     std::fs::read_to_string(format!("{}/learners/{name}/latest/{file}", env!("CARGO_TARGET_TMPDIR"))).unwrap()
 }
 

@@ -17,3 +17,4 @@ mod replay;
 mod scale;
 mod sim;
 mod templates;
+mod unfinished;

@@ -30,6 +30,12 @@ pub(super) fn row(cells: &[&str]) -> Vec<String> {
 }
 
 impl Answer {
+    /// Turns the answer into a "No" if the nodes made a mistake, whatever their figures.
+    pub(super) fn unless(self, mistake: Option<String>) -> Self {
+        let Some(mistake) = mistake else { return self };
+        Self { verdict: format!("No: the run is not valid. {mistake}"), reason: String::new(), passed: false, ..self }
+    }
+
     /// The table, the notes and, last, the verdict.
     pub(crate) fn screen(&self, width: u16) -> String {
         let mut table = Table::new();

@@ -1,8 +1,11 @@
 //! Does broadcast stay under 30 messages per operation under partitions?
 
+use std::collections::BTreeSet;
+
 use super::answer::{Answer, row};
-use super::observation::{Driver, MESSAGE_TOLERANCE, Observation, audit, final_probes};
+use super::observation::{Driver, Observation, audit, final_probes};
 use crate::bench::Bench;
+use crate::history::{self, Call};
 use crate::report::text::{NONE, count, grouped, percent, plural, ratio};
 use crate::report::{MESSAGES_PER_OP_LIMIT, plot};
 use crate::settings::{PartitionKind, Planned, Scheduled, Settings};
@@ -19,7 +22,7 @@ fn partitioned(settings: &Settings) -> Settings {
 
 pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, String> {
     let probes = final_probes(settings, "gossip_stats");
-    let run = Observation::new(Bench::new(partitioned(settings)), probes, driver)?.valid()?;
+    let run = Observation::new(Bench::new(partitioned(settings)), probes, driver)?;
     let total = |field| run.reported("gossip_stats", field).sum::<f64>();
     let messages = [run.trace.net.peer_sent as f64, total("gossip_messages_sent")];
     let broadcasts =
@@ -37,10 +40,14 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
     };
     let remedy = " To send fewer, batch values over a longer interval or through one node; the built-in node does \
                   both with its option --profile low-traffic.";
-    let figures = [
-        ("gossip_messages_sent", messages[1] - messages[0], MESSAGE_TOLERANCE * messages[0]),
-        ("broadcasts_received", broadcasts[1] - broadcasts[0], 0.0),
-    ];
+    let ops = |node| run.history.ops.iter().filter(move |op| op.node == node);
+    let fields = ["broadcasts_received", "gossip_messages_sent", "messages_per_op"];
+    let mut figures =
+        run.compare_cost("gossip_stats", fields, |node| ops(node).filter(|op| op.call != Call::Read).count());
+    figures.extend(run.compare("gossip_stats", "unique_messages", |node| {
+        let history::Answer::Elements(values) = ops(node).next_back()?.answer()? else { return None };
+        Some((BTreeSet::from_iter(values.to_vec()).len() as f64, 0.0))
+    }));
     Ok(Answer {
         table: vec![
             row(&["", "lab", "nodes (gossip_stats)"]),
@@ -67,5 +74,6 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
         warnings: run.warnings(),
         passed,
         sheets,
-    })
+    }
+    .unless(run.mistake()))
 }

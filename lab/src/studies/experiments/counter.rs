@@ -41,8 +41,12 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
     // No node can know of convergence before it happens, which the lab sees up to one round of polls late.
     let late_ms = figures.reported_ms - figures.observed_ms;
     let tolerance_ms = if late_ms < 0.0 { 2.0 * poll_round_ms(settings) } else { TOLERANCE_MS + 4.0 * delay_ms };
-    let audited = [("local_value", error(furthest), 0.0), ("convergence_ms", late_ms, tolerance_ms)];
-    let mut audits = vec![audit("gossip_status", &audited)];
+    let reads = reads_by_node(&run);
+    let mut audited =
+        run.compare("gossip_status", "local_value", |node| Some((reads[node].last()?.reply["value"].as_f64()?, 0.0)));
+    audited.extend(figures.observed_ms.is_finite().then_some(("convergence_ms", late_ms, tolerance_ms)));
+    let mut audits =
+        vec![audit("gossip_status", &audited), "The lab cannot observe gossip_rounds and peers_synced.".to_owned()];
     audits.extend((late_ms > 0.0).then(|| "A node's time also includes the wait for acknowledgements.".to_owned()));
     let sent = run.trace.messages.partition_point(|message| message.sent_us <= figures.last_increment_us);
     let per_second = sent as f64 / settings.nodes as f64 / in_seconds(settings.time_limit_us);
@@ -73,7 +77,8 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
         warnings: run.warnings(),
         passed,
         sheets: vec![sheet(&run, &figures)],
-    })
+    }
+    .unless(run.mistake()))
 }
 
 pub(super) fn observe(settings: &Settings, driver: Driver<'_>) -> Result<Observation, String> {
@@ -84,7 +89,7 @@ pub(super) fn observe(settings: &Settings, driver: Driver<'_>) -> Result<Observa
     };
     let bench = Bench::repeating(settings.clone(), operation_times(settings).map(increment).collect());
     let probes = polls(settings, "read", Value::Null).chain(final_probes(settings, "gossip_status"));
-    Observation::new(bench, probes, driver)?.valid()
+    Observation::new(bench, probes, driver)
 }
 
 impl Figures {

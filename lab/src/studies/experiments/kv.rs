@@ -5,13 +5,15 @@
 //! does not count as a read. A node without `txn` is polled with `kv_read`, one key at a time, and gets strings as keys
 //! and values.
 
+use std::collections::BTreeSet;
+
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
 use serde_json::{Value, json};
 
 use super::answer::{Answer, row};
 use super::observation::{
-    Driver, MESSAGE_TOLERANCE, Observation, audit, elapsed_ms, final_probes, operation_times, polls, supports,
+    Driver, Observation, audit, elapsed_ms, final_probes, operation_times, polls, require, supports,
 };
 use crate::bench::{Bench, Probe, Sample};
 use crate::check::figures::quantiles;
@@ -37,11 +39,9 @@ pub(super) struct Figures {
 
 pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, String> {
     let has_txn = supports(settings, driver, "txn", json!({"txn": [["r", 0, null]]}))?;
-    let observe = |settings| {
-        observe(settings, has_txn, driver)
-            .map_err(|error| format!("{error}\nThis experiment needs bench_write and kv_read."))
-    };
-    let runs = [observe(settings)?, observe(&partitioned(settings))?];
+    require(settings, driver, "bench_write", json!({"key": encode(0, has_txn), "value": encode(0, has_txn)}))?;
+    require(settings, driver, "kv_read", json!({"key": encode(0, has_txn)}))?;
+    let runs = [observe(settings, has_txn, driver)?, observe(&partitioned(settings), has_txn, driver)?];
     let columns = runs.each_ref().map(|run| [Figures::observed(run), Figures::reported(run)]);
     let line = |name: &str, cell: fn(&Figures) -> String| {
         std::iter::once(name.to_owned()).chain(columns.as_flattened().iter().map(cell)).collect()
@@ -49,12 +49,18 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
     let [[calm, _], [split, _]] = &columns;
     let passed = calm.max_ms.is_finite() && split.max_ms.is_finite();
     let (mut stats, mut report) = (Vec::new(), Vec::new());
-    for [lab, nodes] in &columns {
+    for (run, [lab, nodes]) in runs.iter().zip(&columns) {
         stats.push(("convergence_ms_median", nodes.median_ms - lab.median_ms, MEDIAN_TOLERANCE_MS));
         stats.push(("convergence_ms_max", nodes.max_ms - lab.max_ms, MAX_TOLERANCE_MS));
         stats.extend(has_txn.then_some(("stale_reads", nodes.stale_share - lab.stale_share, STALE_TOLERANCE)));
-        let error = nodes.messages_per_write - lab.messages_per_write;
-        report.push(("total_gossip_msgs / total_writes", error, MESSAGE_TOLERANCE * lab.messages_per_write));
+        let count = |kind, node| run.samples(kind).filter(|sample| sample.probe.node == node).count();
+        stats.extend(run.compare("bench_stats", "reads", |node| Some((count("kv_read", node) as f64, 0.0))));
+        let keys = run.samples("bench_write").map(key).collect::<BTreeSet<_>>().len() as f64;
+        for (kind, figures) in [("bench_stats", &mut stats), ("bench_report", &mut report)] {
+            let fields = ["total_writes", "total_gossip_msgs", "msgs_per_write"];
+            figures.extend(run.compare_cost(kind, fields, |node| count("bench_write", node)));
+            figures.extend(run.compare(kind, "keys_stored", |_| lab.max_ms.is_finite().then_some((keys, 0.0))));
+        }
     }
     let mut audits = vec![audit("bench_stats", &stats), audit("bench_report", &report)];
     if !has_txn {
@@ -71,8 +77,9 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             line("stale reads (bench_stats)", |figures| percent(figures.stale_share)),
         ],
         verdict: format!(
-            "With the partition, {} of the reads were stale instead of {}, and the slowest write took {} instead of \
+            "{}With the partition, {} of the reads were stale instead of {}, and the slowest write took {} instead of \
              {}. Every write was accepted, {}.",
+            if passed { "" } else { "No. " },
             percent(split.stale_share),
             percent(calm.stale_share),
             if split.max_ms.is_finite() { ms(split.max_ms) } else { "longer than the run".to_owned() },
@@ -92,7 +99,8 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
         warnings: runs.iter().flat_map(Observation::warnings).collect(),
         passed,
         sheets: vec![sheet(&runs)],
-    })
+    }
+    .unless(runs.iter().find_map(Observation::mistake)))
 }
 
 /// Splits the cluster in halves, except for the first and the last tenth of the load.
@@ -105,7 +113,7 @@ pub(super) fn partitioned(settings: &Settings) -> Settings {
 
 pub(super) fn observe(settings: &Settings, has_txn: bool, driver: Driver<'_>) -> Result<Observation, String> {
     let mut rng = XorShiftRng::seed_from_u64(settings.seed);
-    let encode = |number: usize| if has_txn { json!(number) } else { json!(number.to_string()) };
+    let encode = |number| encode(number, has_txn);
     let operations = operation_times(settings).enumerate().map(|(index, at_us)| {
         let (node, key) = (rng.random_range(0..settings.nodes), encode(rng.random_range(0..KEYS)));
         match index % 2 {
@@ -155,6 +163,10 @@ impl Figures {
             stale_share: total("bench_stats", "stale_reads") / total("bench_stats", "reads"),
         }
     }
+}
+
+fn encode(number: usize, has_txn: bool) -> Value {
+    if has_txn { json!(number) } else { json!(number.to_string()) }
 }
 
 fn number(value: &Value) -> Option<u64> {

@@ -1,6 +1,6 @@
 //! Runs a bench with probes, collects what it observed, and compares that with what the nodes report.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 
@@ -10,8 +10,8 @@ use crate::judge::judge;
 use crate::judgement::{Finding, Judgement, Validity};
 use crate::report::Run;
 use crate::report::text::printable;
-use crate::settings::{FaultPlan, Micros, SECOND, Settings};
-use crate::trace::{Misdeed, Trace};
+use crate::settings::{FaultPlan, Micros, SECOND, Service, Settings};
+use crate::trace::Trace;
 
 /// The time between two polls of any nodes. Each of five nodes is thus polled every 10 ms.
 const POLL_INTERVAL_US: Micros = 2_000;
@@ -23,7 +23,9 @@ const MAX_REPORTED: f64 = 1e15;
 const NO_SUCH_KEY: u64 = 20;
 
 /// A node's count of its messages may be off by this fraction, because it can send more before it is asked.
-pub(super) const MESSAGE_TOLERANCE: f64 = 0.02;
+const MESSAGE_TOLERANCE: f64 = 0.02;
+/// A node may round a ratio to one decimal.
+const ROUNDING_TOLERANCE: f64 = 0.05;
 
 /// Runs a bench to completion, with real or simulated nodes.
 pub(crate) type Driver<'a> = &'a dyn Fn(Bench) -> Result<(Settings, History, Trace), String>;
@@ -78,33 +80,64 @@ pub(super) fn supports(
     kind: &'static str,
     fields: Value,
 ) -> Result<bool, String> {
-    let brief = Settings { time_limit_us: 1, recovery_us: 0, keys: 0, ..settings.clone() };
-    let bench = Bench::repeating(Settings { nodes: 2, concurrency: 2, faults: FaultPlan::default(), ..brief }, vec![]);
-    let run = Observation::new(
-        bench,
-        std::iter::once(Probe { at_us: Micros::MAX, node: 0, is_poll: false, kind, fields }),
-        driver,
-    )?;
+    let run = briefly(settings, driver, Micros::MAX, kind, fields)?;
     Ok(run.samples(kind).any(|sample| sample.reply["type"] == format!("{kind}_ok")))
+}
+
+/// Fails unless the node answers a request that the experiment needs.
+pub(super) fn require(
+    settings: &Settings,
+    driver: Driver<'_>,
+    kind: &'static str,
+    fields: Value,
+) -> Result<(), String> {
+    let run = briefly(settings, driver, 0, kind, fields)?;
+    let mistake = run.mistake().filter(|_| run.samples(kind).all(is_rejected));
+    mistake.map_or(Ok(()), |mistake| Err(format!("this experiment needs a node that answers `{kind}`. {mistake}")))
+}
+
+/// A run that consists of one request.
+fn briefly(
+    settings: &Settings,
+    driver: Driver<'_>,
+    at_us: Micros,
+    kind: &'static str,
+    fields: Value,
+) -> Result<Observation, String> {
+    let brief = Settings {
+        time_limit_us: SECOND / 5,
+        recovery_us: 0,
+        keys: 0,
+        faults: FaultPlan::default(),
+        ..settings.clone()
+    };
+    let probe = Probe { at_us, node: 0, is_poll: false, kind, fields };
+    Observation::new(Bench::repeating(brief, Vec::new()), std::iter::once(probe), driver)
+}
+
+fn is_rejected(Sample { reply, .. }: &Sample) -> bool {
+    reply["type"] == "error" && reply["code"] != NO_SUCH_KEY
 }
 
 /// States whether the figures in the nodes' replies to `kind` are right. Each figure is its field, the difference
 /// between the nodes' value and the lab's, which is NaN if they report none, and the tolerance.
 pub(super) fn audit(kind: &str, figures: &[(&str, f64, f64)]) -> String {
-    let fields = |select: fn(f64, f64) -> bool| {
-        let selected = figures.iter().filter(|(_, error, tolerance)| select(error.abs(), *tolerance));
-        selected.map(|(field, ..)| *field).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ")
-    };
-    let (wrong, missing) = (fields(|error, tolerance| error > tolerance), fields(|error, _| error.is_nan()));
-    match (wrong.is_empty(), missing.is_empty()) {
-        (false, _) => format!("The nodes' {kind} differs from the lab's measurement in {wrong}."),
-        (true, false) => format!("The nodes do not report {missing} in {kind}."),
-        (true, true) => format!("The nodes' {kind} is right, within the lab's tolerance."),
+    // A field that occurs several times gets its worst result.
+    let mut ranks = BTreeMap::new();
+    for (field, error, tolerance) in figures {
+        let rank = if error.abs() > *tolerance { 0 } else { 2 - usize::from(error.is_nan()) };
+        ranks.entry(*field).and_modify(|worst| *worst = rank.min(*worst)).or_insert(rank);
     }
+    let results = ["differs from the lab's measurement in", "does not report", "is right in"].into_iter().enumerate();
+    let results = results.filter_map(|(rank, result)| {
+        let fields: Vec<&str> = ranks.keys().copied().filter(|field| ranks[field] == rank).collect();
+        (!fields.is_empty()).then(|| format!("{result} {}", fields.join(", ")))
+    });
+    format!("The nodes' {kind} {}.", results.collect::<Vec<_>>().join("; it "))
 }
 
 impl Observation {
-    /// Fails if a node violates the protocol or rejects a probe other than the final ones.
+    /// Fails if the nodes do not start.
     pub(super) fn new(
         mut bench: Bench,
         probes: impl Iterator<Item = Probe>,
@@ -112,33 +145,62 @@ impl Observation {
     ) -> Result<Self, String> {
         let samples = bench.probe(probes.collect());
         let (settings, history, trace) = driver(bench)?;
-        let judgement = judge(&settings, &history, &trace);
-        let this = Self { settings, history, trace, judgement, samples: samples.try_iter().collect() };
-        if this.trace.complaints.iter().any(|complaint| complaint.what != Misdeed::TooEarly) {
-            return Err(this.failure());
-        }
-        let mut required = this.samples.iter().filter(|sample| sample.probe.at_us != Micros::MAX);
-        match required.find(|Sample { reply, .. }| reply["type"] == "error" && reply["code"] != NO_SUCH_KEY) {
-            Some(Sample { probe, reply, .. }) => {
-                Err(format!("n{} rejected {}: {}", probe.node, probe.kind, reply["text"]))
+        let mut judgement = judge(&settings, &history, &trace);
+        // An experiment has no option for the recovery time.
+        for Finding { message, .. } in &mut judgement.findings {
+            if let Some((head, advice)) = message.split_once("; --recovery") {
+                *message = head.to_owned() + advice.trim_start_matches(|c| c != ')');
             }
-            None => Ok(this),
         }
+        let this = Self { settings, history, trace, judgement, samples: samples.try_iter().collect() };
+        this.mistake().filter(|_| this.trace.main_until_us == 0).map_or(Ok(this), Err)
     }
 
-    /// Fails unless the checkers accept the operations, because the figures of a broken run mean nothing.
-    pub(super) fn valid(self) -> Result<Self, String> {
-        if self.judgement.validity == Validity::Valid { Ok(self) } else { Err(self.failure()) }
+    /// The worst thing that the nodes did wrong, if any.
+    pub(super) fn mistake(&self) -> Option<String> {
+        // A run that consists of probes has no operations to judge.
+        let is_judged = |found: &&Finding| found.checker == "protocol" || !self.history.ops.is_empty();
+        let worst = self.findings().filter(is_judged).find(|found| found.validity != Validity::Valid);
+        let rejected = self.samples.iter().find(|sample| sample.probe.at_us != Micros::MAX && is_rejected(sample));
+        let rejected = rejected
+            .map(|Sample { probe, reply, .. }| format!("n{} rejected {}: {}.", probe.node, probe.kind, reply["text"]));
+        worst.map(|worst| worst.message.clone()).or(rejected).map(|text| printable(&text))
     }
 
-    /// The worst finding, followed by the warnings, which may name its cause.
-    fn failure(&self) -> String {
-        let worst = self.findings().take(1).map(|worst| format!("the run is not valid. {}", worst.message));
-        worst.chain(self.warnings()).map(|line| printable(&line)).collect::<Vec<_>>().join("\nWarning: ")
+    /// For [`audit`], compares a field of each node with the lab's figure and tolerance, where the lab has one.
+    pub(super) fn compare(
+        &self,
+        kind: &'static str,
+        field: &'static str,
+        measured: impl Fn(usize) -> Option<(f64, f64)>,
+    ) -> Vec<(&'static str, f64, f64)> {
+        let compare =
+            |(node, reported): (usize, f64)| measured(node).map(|(lab, tolerance)| (field, reported - lab, tolerance));
+        self.reported(kind, field).enumerate().filter_map(compare).collect()
+    }
+
+    /// Compares the fields in which each node reports its writes, its messages and their ratio.
+    pub(super) fn compare_cost(
+        &self,
+        kind: &'static str,
+        fields: [&'static str; 3],
+        writes: impl Fn(usize) -> usize,
+    ) -> Vec<(&'static str, f64, f64)> {
+        let mut sent = vec![0.0; self.settings.seats() + Service::ALL.len()];
+        self.trace.messages.iter().for_each(|message| sent[message.from as usize] += 1.0);
+        let per = |node: usize, count: f64| {
+            (count > 0.0).then(|| (sent[node] / count, MESSAGE_TOLERANCE * sent[node] / count + ROUNDING_TOLERANCE))
+        };
+        [
+            self.compare(kind, fields[0], |node| Some((writes(node) as f64, 0.0))),
+            self.compare(kind, fields[1], |node| per(node, 1.0)),
+            self.compare(kind, fields[2], |node| per(node, writes(node) as f64)),
+        ]
+        .concat()
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.findings().filter(|finding| finding.is_warning).map(|finding| finding.message.clone()).collect()
+        self.findings().filter(|finding| finding.only_warns()).map(|finding| finding.message.clone()).collect()
     }
 
     fn findings(&self) -> impl Iterator<Item = &Finding> {

@@ -41,6 +41,9 @@ fn broadcast_is_judged_against_the_limit_and_nodes_count_exactly() {
         let answer = broadcast::run(&settings, &simulated(Config { fanout, ..Config::default() })).unwrap();
         assert!(answer.verdict.starts_with(verdict) && answer.passed == (verdict == "Yes"), "{}", answer.verdict);
         assert_eq!(answer.verdict.contains("--profile"), !answer.passed, "only a No should suggest --profile");
+        assert!(answer.audits[0].ends_with(
+            "stats is right in broadcasts_received, gossip_messages_sent, messages_per_op, unique_messages."
+        ));
         assert!(answer.table[1..4].iter().all(|row| row[1] == row[2]), "{:?}", answer.table);
     }
 }
@@ -102,8 +105,8 @@ fn broadcast_is_mostly_partitioned_and_shows_its_warnings() {
 #[test]
 fn an_audit_names_wrong_and_missing_figures() {
     let audited = |error| audit("stats", &[("a", 1.0, 1.0), ("b", error, 1.0)]);
-    assert_eq!(audited(-2.0), "The nodes' stats differs from the lab's measurement in b.");
-    assert_eq!(audited(f64::NAN), "The nodes do not report b in stats.");
+    assert_eq!(audited(-2.0), "The nodes' stats differs from the lab's measurement in b; it is right in a.");
+    assert_eq!(audited(f64::NAN), "The nodes' stats does not report b; it is right in a.");
 }
 
 #[test]

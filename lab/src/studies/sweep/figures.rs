@@ -49,7 +49,7 @@ impl Figures {
             warnings: judgement
                 .findings
                 .iter()
-                .filter(|found| found.is_warning)
+                .filter(|found| found.only_warns())
                 .map(|found| found.message.clone())
                 .collect(),
             messages_per_op: judgement.messages_per_op,

@@ -32,7 +32,7 @@ fn ends(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
     let sums = Sums::new(view);
     let last: Vec<_> = totals.iter().filter(|(op, _)| op.phase != Phase::Main).collect();
     if sums.acknowledged == 0 {
-        found.unknown("No increment was acknowledged: does the node answer? A longer time limit may help.".to_owned());
+        found.unknown("No increment was acknowledged: does the node answer?".to_owned());
     } else if last.is_empty() {
         found.unknown("No final read was acknowledged, so the sum is not known.".to_owned());
     }
@@ -44,7 +44,9 @@ fn ends(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
         let message = format!("{n} showed an impossible sum: {}; {sum}{hint}.", examples(wrong));
         found.note(view.final_validity(), message);
         let uses_seq_kv = view.trace.messages.iter().any(|sent| view.node(sent.to as usize) == Service::SeqKv.name());
-        if uses_seq_kv && last.iter().any(|(_, total)| sums.allow(i128::from(*total))) {
+        if last.iter().all(|(_, total)| !sums.allow(i128::from(*total))) {
+            found.causes.extend(view.lost_update());
+        } else if uses_seq_kv {
             found.warn(
                 "The nodes use seq-kv, and some final reads were right. Likely cause: stale reads. Only a request \
                  that changes seq-kv, such as a write of a new value, advances a node to the newest state."

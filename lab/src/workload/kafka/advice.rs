@@ -14,6 +14,9 @@ const COMMIT_PROPAGATION_US: Micros = 2 * SECOND;
 const LARGE_OFFSET: i64 = 100_000;
 
 pub(super) fn check(records: &Records<'_>, found: &mut Found) {
+    if !found.notes.is_empty() {
+        found.causes.extend(swapped(records).or_else(|| failed_commit(records)).or_else(|| records.view.lost_update()));
+    }
     let highest = Highest::new(records);
     committed(records, found);
     order(records, &highest, found);
@@ -21,10 +24,35 @@ pub(super) fn check(records: &Records<'_>, found: &mut Found) {
     form(records, found);
 }
 
+/// Explains the anomalies if most polled pairs match an acknowledged `send` only in reverse.
+fn swapped(records: &Records<'_>) -> Option<String> {
+    let was_sent = |key, offset, value| {
+        records.sent.get(&(key, value)).is_some_and(|sent| sent.is_acknowledged && sent.offset == Some(offset))
+    };
+    let pairs =
+        records.polls.iter().flat_map(|poll| poll.list.iter().map(move |&(first, second)| (poll, first, second)));
+    let mut reversed = pairs.clone().filter(|&(poll, a, b)| was_sent(poll.key, b, a) && !was_sent(poll.key, a, b));
+    let (poll, value, offset) = reversed.next()?;
+    (2 * (reversed.count() + 1) > pairs.count()).then(|| format!(
+            "Likely cause: offset and message are swapped in `poll_ok`; each pair must be [offset, message]. k{}={value} \
+             got offset {offset}, but was returned as [{value}, {offset}] by {}.",
+poll.key, records.place(poll.op)))
+}
+
+fn failed_commit(records: &Records<'_>) -> Option<String> {
+    let commit =
+        records.polls.iter().find_map(|poll| poll.failed_commit.filter(|commit| !commit.may_have_happened()))?;
+    Some(format!(
+        "Likely cause: `commit_offsets` was rejected, first by {}. The client then moves on, but the messages of its \
+         poll count as unread. Retry inside the node instead of returning an error.",
+        records.place(commit)
+    ))
+}
+
 fn warn(what: &str, list: Vec<String>, found: &mut Found) {
     if !list.is_empty() {
         let n = count(list.len(), "time");
-        found.warn(format!("{what}, {n}: {}. Maelstrom does not check that.", examples(list)));
+        found.warn(format!("{what}, {n}: {}.", examples(list)));
     }
 }
 

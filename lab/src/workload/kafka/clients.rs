@@ -7,7 +7,7 @@ use rand_xorshift::XorShiftRng;
 
 use crate::history::{Answer, Call, Op, Outcome};
 use crate::settings::Settings;
-use crate::workload::Calls;
+use crate::workload::data_type::{Calls, exponential_index};
 
 /// The number of messages sent to a key before a new key replaces it.
 const MESSAGES_PER_KEY: i64 = 16;
@@ -28,7 +28,7 @@ pub(super) struct Readers {
     positions: BTreeMap<usize, BTreeMap<u64, i64>>,
     /// The highest offset of each key that some client has seen.
     highest: BTreeMap<u64, i64>,
-    /// The highest offset that was polled.
+    /// The highest offset that was polled and committed.
     polled: BTreeMap<u64, i64>,
     /// The fraction of operations before which a client crashes.
     crashes: f64,
@@ -49,14 +49,8 @@ impl Readers {
         }
     }
 
-    /// Picks an index in the pool: the last with probability 1/2, the one before with 1/4, and so on.
-    fn place(&self, rng: &mut XorShiftRng) -> usize {
-        let last = self.pool.len() - 1;
-        last - (rng.random::<u64>().trailing_zeros() as usize).min(last)
-    }
-
     fn send(&mut self, rng: &mut XorShiftRng) -> Call {
-        let place = self.place(rng);
+        let place = exponential_index(self.pool.len(), rng);
         let (key, before) = self.pool[place];
         let value = before + 1;
         self.pool[place].1 = value;
@@ -68,7 +62,7 @@ impl Readers {
     }
 
     fn assign_keys(&self, rng: &mut XorShiftRng) -> Call {
-        let mut keys = BTreeSet::from([self.pool[self.place(rng)].0]);
+        let mut keys = BTreeSet::from([self.pool[exponential_index(self.pool.len(), rng)].0]);
         if rng.random_range(0..ASSIGN_UNSEEN_PERIOD) == 0 {
             let is_unseen = |(key, highest): &(&u64, &i64)| self.polled.get(key).is_none_or(|polled| polled < highest);
             keys.extend(self.highest.iter().filter(is_unseen).map(|(key, _)| *key));
@@ -87,13 +81,15 @@ impl Readers {
         let read: Vec<(u64, i64)> = messages.iter().filter_map(|(key, list)| Some((*key, highest(list)?))).collect();
         for (key, offset) in &read {
             self.positions.entry(client).or_default().insert(*key, offset.saturating_add(1));
-            for known in [&mut self.highest, &mut self.polled] {
-                let known = known.entry(*key).or_insert(*offset);
-                *known = (*known).max(*offset);
-            }
+            raise(&mut self.highest, *key, *offset);
         }
         read
     }
+}
+
+fn raise(offsets: &mut BTreeMap<u64, i64>, key: u64, offset: i64) {
+    let known = offsets.entry(key).or_insert(offset);
+    *known = offset.max(*known);
 }
 
 impl Calls for Readers {
@@ -116,10 +112,8 @@ impl Calls for Readers {
             return None;
         };
         match (&op.call, answer) {
-            (Call::Send { key, .. }, Answer::Offset(offset)) => {
-                let highest = self.highest.entry(*key).or_insert(*offset);
-                *highest = (*highest).max(*offset);
-            }
+            (Call::Send { key, .. }, Answer::Offset(offset)) => raise(&mut self.highest, *key, *offset),
+            (Call::Commit(read), _) => read.iter().for_each(|(key, offset)| raise(&mut self.polled, *key, *offset)),
             (Call::Poll(_), Answer::Messages(messages)) => {
                 let read = self.receive(op.client, messages);
                 return (!read.is_empty()).then_some(Call::Commit(read));

@@ -44,8 +44,15 @@ fn between_replies(records: &Records<'_>, found: &mut Found) {
     for poll in &records.polls {
         let (Some((first, _)), Some((end, _))) = (poll.list.first(), poll.list.last()) else { continue };
         let highest = poll.list.iter().map(|(offset, _)| *offset).max().unwrap_or(*end);
-        let before = last.insert((poll.op.client, poll.key), (*end, highest.saturating_add(1)));
-        let Some((from, _)) = before.filter(|(_, next)| poll.from == Some(*next)) else { continue };
+        let (reader, next) = ((poll.op.client, poll.key), highest.saturating_add(1));
+        let before = last.remove(&reader).filter(|(_, next)| poll.from == Some(*next));
+        if let Some(commit) = poll.failed_commit {
+            // The client moves past the unread messages. After an unknown outcome, a new client replaces it.
+            last.extend(before.filter(|_| !commit.may_have_happened()).map(|(read, _)| (reader, (read, next))));
+            continue;
+        }
+        last.insert(reader, (*end, next));
+        let Some((from, _)) = before else { continue };
         let (key, place) = (poll.key, records.place(poll.op));
         match records.step(key, from, *first) {
             1 => {}

@@ -35,7 +35,7 @@ fn offsets(records: &Records<'_>, found: &mut Found) {
 
 fn missing(records: &Records<'_>, found: &mut Found) {
     let mut polled: BTreeMap<u64, i64> = BTreeMap::new();
-    for poll in &records.polls {
+    for poll in records.polls.iter().filter(|poll| poll.failed_commit.is_none()) {
         for (offset, _) in poll.list {
             let highest = polled.entry(poll.key).or_insert(*offset);
             *highest = (*highest).max(*offset);

@@ -26,6 +26,8 @@ pub(super) struct Polled<'a> {
     pub(super) from: Option<i64>,
     /// Offsets and messages, in the order of the reply.
     pub(super) list: &'a [(i64, i64)],
+    /// A poll and its commit are one operation, so if the commit does not succeed, the messages count as unread.
+    pub(super) failed_commit: Option<&'a Op>,
 }
 
 /// All observations of a run.
@@ -64,8 +66,14 @@ impl<'a> Records<'a> {
                 for (key, list) in messages {
                     list.iter().for_each(|(offset, value)| self.occupy(*key, *offset, *value));
                     let from = asked.iter().find(|(asked, _)| asked == key).map(|(_, offset)| *offset);
-                    self.polls.push(Polled { op, key: *key, from, list });
+                    self.polls.push(Polled { op, key: *key, from, list, failed_commit: None });
                 }
+            }
+            // A commit that was not sent, because the node was down, does not count.
+            (Call::Commit(_), Outcome::Fail { code: 0.., .. } | Outcome::Info { .. }) => {
+                let mut own = self.polls.iter_mut().rev().filter(|poll| poll.op.client == op.client).peekable();
+                let latest = own.peek().map(|poll| poll.op.index);
+                own.take_while(|poll| Some(poll.op.index) == latest).for_each(|poll| poll.failed_commit = Some(op));
             }
             _ => {}
         }
@@ -76,7 +84,7 @@ impl<'a> Records<'a> {
     }
 
     fn find_in_polls(&mut self) {
-        for poll in &self.polls {
+        for poll in self.polls.iter().filter(|poll| poll.failed_commit.is_none()) {
             for (offset, value) in poll.list {
                 let Some(sent) = self.sent.get_mut(&(poll.key, *value)) else { continue };
                 sent.offset.get_or_insert(*offset);

@@ -112,3 +112,21 @@ fn order_between_clients_only_warns() {
     assert_eq!(names(&run), [""; 0]);
     assert!(run.findings("kafka").iter().any(|found| found.message.contains("lower offset")));
 }
+
+#[test]
+fn a_poll_whose_commit_is_rejected_has_read_nothing() {
+    let mut run = run(&["S a0", "S b1", "S c2", "P a0", "P b1"]);
+    run.fail(0, 510, Call::Commit(vec![(3, 1)]));
+    assert_eq!(names(&run), ["unseen"]);
+    run.ok(0, 600, 601, Call::Poll(vec![(3, 2)]), Answer::Messages(vec![(3, vec![(2, 3)])]));
+    assert_eq!(names(&run), ["lost-write", "poll-skip"]);
+    assert!(run.findings("kafka").iter().any(|found| found.message.contains("`commit_offsets` was rejected")));
+}
+
+#[test]
+fn swapped_pairs_are_named_as_the_cause() {
+    let is_named = |poll| {
+        run(&["S a3", "S b4", poll]).findings("kafka").iter().any(|found| found.message.contains("returned as [1, 3]"))
+    };
+    assert!(is_named("P c1 d2") && !is_named("P b4"));
+}

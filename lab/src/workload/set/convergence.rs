@@ -2,7 +2,7 @@
 //!
 //! A node has a value if its last final read returns it. If the node was not read, observed arrivals count instead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::sets::{Element, sets};
 use crate::check::figures::quantiles;
@@ -10,7 +10,7 @@ use crate::check::view::View;
 use crate::check::words::{count, examples, millis};
 use crate::check::{Figures, Found};
 use crate::history::Phase;
-use crate::judgement::Slow;
+use crate::judgement::{Slow, Validity};
 use crate::settings::Micros;
 use crate::trace::{End, FaultChange, FaultEvent, NEVER};
 
@@ -65,7 +65,9 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let missing =
         missing_by_node.iter().flat_map(|(node, values)| values.iter().take(SLOWEST).map(move |value| (*node, *value)));
-    found.warnings.extend(missing.take(MAX_TRACED).find_map(|(node, value)| never_resent(view, node, value)));
+    let mut missing = missing.take(MAX_TRACED);
+    let dropped = missing.clone().find_map(|(node, value)| never_resent(view, node, value));
+    found.warnings.extend(dropped.or_else(|| missing.find_map(|(node, value)| never_sent(view, node, value))));
     report(view, missing_by_node, "was still missing", &mut found);
     report(view, unseen, "was never seen to receive", &mut found);
     let incomplete = slowest.len() - latencies.len();
@@ -115,6 +117,25 @@ fn never_resent(view: &View<'_>, node: usize, value: i64) -> Option<String> {
         view.time(last_us),
         view.time(heal.at_us)
     ))
+}
+
+/// Explains why a node is missing a value, if messages carry values but none carried this one there.
+fn never_sent(view: &View<'_>, node: usize, value: i64) -> Option<String> {
+    let (trace, mut receivers, mut sees_values) = (view.trace, BTreeSet::new(), false);
+    trace.arrivals.get(&value)?.get(node).filter(|at_us| **at_us == NEVER)?;
+    for (at, message) in trace.messages.iter().enumerate() {
+        sees_values |= trace.journeys.values(at)?.len() > 0;
+        receivers.extend(trace.journeys.carried(at, value).then_some(message.to as usize));
+    }
+    let others = examples(receivers.iter().map(|other| view.node(*other)));
+    let others = if others.is_empty() { "nor to any other node".to_owned() } else { format!("only to {others}") };
+    (view.final_validity() == Validity::Invalid && sees_values && !receivers.contains(&node)).then(|| {
+        format!(
+            "No node ever sent value {value} to {}, {others}. Likely cause: forwarding stops too early. Forward values \
+             from peers too, and if you push to random peers, also compare sets periodically.",
+            view.node(node)
+        )
+    })
 }
 
 /// Reports the values that took longer than the settings allow. `slowest` is sorted, slowest first.

@@ -81,16 +81,11 @@ fn report(view: &View<'_>, figures: &SetFigures, lost: &[(usize, usize)], unread
         found.note(view.final_validity(), format!("{} lost{hint}: {list}.", were(lost.len(), "value")));
     } else if figures.acknowledged == 0 {
         found.unknown(format!(
-            "{} submitted and none was acknowledged: does the node answer? If it does, raise the time limit or the \
-             share of writes.",
+            "{} submitted and none was acknowledged: does the node answer?",
             were(figures.attempted, "value")
         ));
     } else if figures.stable == 0 {
-        found.unknown(
-            "No value was observed to be stable. More reads are needed: raise the time limit or lower the share of \
-             writes."
-                .to_owned(),
-        );
+        found.unknown("No value was observed to be stable. More reads are needed after the writes.".to_owned());
     }
     if unread > 0 {
         let what = were(unread, "acknowledged value");

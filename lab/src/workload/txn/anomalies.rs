@@ -20,7 +20,7 @@ use crate::check::Found;
 use crate::check::view::View;
 use crate::check::words::{count, examples};
 use crate::history::{Answer, Call, Micro, Op};
-use crate::judgement::{Finding, Validity};
+use crate::judgement::Validity;
 use crate::settings::Consistency;
 
 /// Fewer empty reads than this do not suggest that a store forgets its writes.
@@ -45,8 +45,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     g1c.retain(|cycle| !cycle.iter().all(|edge| overwritten.contains(&(edge.from, edge.to))));
     let mut found = Found::default();
     if txns == 0 {
-        found
-            .unknown("No transaction was acknowledged: does the node answer? A longer time limit may help.".to_owned());
+        found.unknown("No transaction was acknowledged: does the node answer?".to_owned());
     }
     found.warnings.extend(forgotten(view));
     let format_cycles = |list: &[Vec<Edge>]| list.iter().map(|cycle| show(cycle)).collect::<Vec<_>>();
@@ -59,11 +58,11 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let before = found.notes.len();
     report("Transactions that do not read their own writes", &seen.internal, committed, &mut found);
     // Maelstrom forbids this only from read-atomic on.
-    found.notes[before..].iter_mut().for_each(|(_, message)| message.push_str(Finding::LAB_ONLY));
+    found.notes[before..].iter_mut().for_each(|(validity, is_stricter, _)| *is_stricter = *validity != Validity::Valid);
     report("Replies that do not match the requested transaction", &seen.foreign, always, &mut found);
     report("G1a, reads of values whose transaction failed", &seen.aborted, committed, &mut found);
     report("G1b, reads of values that their transaction overwrote", &seen.intermediate, committed, &mut found);
-    report("G1c, cycles of writes and reads", &format_cycles(&g1c), committed, &mut found);
+    report("G1c, cycles of writes and reads", &[seen.future, format_cycles(&g1c)].concat(), committed, &mut found);
     report("Two reads of one key in a transaction that differ", &seen.unrepeatable, Validity::Valid, &mut found);
     found
 }
@@ -84,8 +83,7 @@ fn forgotten(view: &View<'_>) -> Option<String> {
     (empty >= MIN_EMPTY_READS).then(|| {
         format!(
             "No read ever returned a written value: all {empty} reads of written keys returned null. Likely cause: \
-             the node does not store writes, or does not fill in reads.{}",
-            Finding::LAB_ONLY
+             the node does not store writes, or does not fill in reads."
         )
     })
 }
@@ -147,6 +145,8 @@ struct Anomalies {
     aborted: Vec<String>,
     intermediate: Vec<String>,
     internal: Vec<String>,
+    /// Reads of the transaction's own later write, which are cycles of one transaction.
+    future: Vec<String>,
     unrepeatable: Vec<String>,
     foreign: Vec<String>,
 }
@@ -224,7 +224,7 @@ fn read(txn: usize, key: u64, value: i64, writer: Option<&Writer>, seen: &mut An
     let Some(writer) = writer else { return };
     let from = writer.txn;
     if from == txn {
-        seen.internal.push(format!("T{txn} read k{key}={value} before it wrote it"));
+        seen.future.push(format!("T{txn} read k{key}={value} before it wrote it"));
     } else if writer.failed {
         seen.aborted.push(format!("T{txn} read k{key}={value} of T{from}"));
     } else {

@@ -13,7 +13,7 @@ use rumormill_core::Workload;
 use self::reads::micros;
 #[cfg(test)]
 use super::data_type::Done;
-use super::data_type::{Calls, DataType, Effect, Wrong};
+use super::data_type::{Calls, DataType, Effect, Wrong, exponential_index};
 use super::fields::Fields;
 use crate::check::{Checker, final_state, phantom};
 use crate::history::{Answer, Call, Micro};
@@ -146,7 +146,7 @@ impl Calls for Txns {
     fn draw(&mut self, _: usize, rng: &mut XorShiftRng, _: bool) -> Call {
         let length = rng.random_range(1..=LENGTH_MAX);
         let micros = (0..length).map(|_| {
-            let place = rng.random_range(0..self.pool.len());
+            let place = exponential_index(self.pool.len(), rng);
             let (key, written) = self.pool[place];
             if rng.random::<bool>() {
                 return Micro::Read(key, None);

@@ -40,8 +40,7 @@ fn differ(view: &View<'_>, found: &mut Found) {
                 found.warn(format!("{message} Read uncommitted allows it, but such nodes never agree."));
             }
             Consistency::ReadCommitted => {
-                let relaxed = "Maelstrom does not check that; --ignore final-state accepts it.";
-                found.note(view.final_validity(), format!("{message} {relaxed}"));
+                found.note(view.final_validity(), message);
             }
         }
     }
@@ -90,7 +89,7 @@ mod tests {
             let call = Call::Txn(vec![Micro::Read(3, None)]);
             run.ok(node, 20_600, 20_601, call, Answer::Txn(vec![Micro::Read(3, value)]));
         }
-        run.finds("final-state", Validity::Invalid, &["k3 is 5 at n0; no value at n1", "--ignore final-state"]);
+        run.finds("final-state", Validity::Invalid, &["k3 is 5 at n0; no value at n1"]);
         run.settings.consistency = Consistency::ReadUncommitted;
         run.warns("final-state", &["k3 is 5 at n0; no value at n1"]);
     }

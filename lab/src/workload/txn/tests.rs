@@ -215,3 +215,16 @@ fn a_store_that_forgets_every_write_gets_a_warning() {
     run.ok(0, 200, 201, Call::Txn(vec![Micro::Read(0, None)]), Answer::Txn(vec![Micro::Read(0, Some(1))]));
     run.is_silent("txn");
 }
+
+#[test]
+fn maelstrom_checks_a_read_of_a_later_write_but_not_a_missed_own_write() {
+    for (micros, is_checked) in
+        [([Micro::Read(1, Some(6)), Micro::Write(1, 6)], true), ([Micro::Write(1, 6), Micro::Read(1, None)], false)]
+    {
+        let mut run = Run::new(Workload::TxnRwRegister, 1);
+        run.ok(0, 1, 2, Call::Txn(micros.to_vec()), Answer::Txn(micros.to_vec()));
+        let finding = serde_json::to_value(&run.findings("txn")[0]).unwrap();
+        assert!(finding["validity"] == "invalid" && finding["is_warning"] == false, "{finding}");
+        assert_eq!(finding["checked_by_maelstrom"], is_checked);
+    }
+}

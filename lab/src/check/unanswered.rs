@@ -1,0 +1,84 @@
+//! Maelstrom requires one success of each kind of request. This module finds a kind without any, also during a run, so
+//! that a challenge that cannot pass ends early.
+
+use std::collections::BTreeMap;
+
+use super::machine::was_stalled;
+use crate::history::{History, Op, Outcome};
+use crate::settings::{Micros, SECOND, Settings};
+use crate::trace::{Complaint, Misdeed, Trace};
+
+/// How long a run continues after a malformed reply, because the node may get later ones right.
+const MALFORMED_TIMEOUT_US: Micros = 2 * SECOND;
+/// How long requests may time out or be rejected before the first success.
+const SUCCESS_TIMEOUT_US: Micros = 10 * SECOND;
+/// With this many operations, a trial has almost certainly tried both reads and writes.
+const TRIAL_OPERATIONS: usize = 20;
+const NOT_SUPPORTED: i64 = 10;
+
+/// A kind of request that never succeeded.
+pub(super) struct Unanswered<'a> {
+    pub kind: &'static str,
+    pub first: &'a Op,
+    pub mistake: String,
+}
+
+/// The first operation of each kind that has not succeeded.
+fn without_success<'a>(settings: &Settings, history: &'a History) -> Vec<(&'static str, &'a Op)> {
+    let mut kinds = BTreeMap::new();
+    for op in history.counted() {
+        kinds.entry(settings.workload.request(&op.call)).or_insert(Some(op)).take_if(|_| op.answer().is_some());
+    }
+    kinds.into_iter().filter_map(|(kind, first)| Some((kind, first?))).collect()
+}
+
+/// `now` is `None` after the run.
+pub(super) fn unanswered<'a>(
+    settings: &Settings,
+    history: &'a History,
+    trace: &Trace,
+    now: Option<Micros>,
+) -> Option<Unanswered<'a>> {
+    // Other faults excuse a node, and an exit has its own finding.
+    if !settings.faults.has_only_partitions() || trace.complaints.iter().any(|seen| seen.what == Misdeed::Exit) {
+        return None;
+    }
+    without_success(settings, history).into_iter().find_map(|(kind, first)| {
+        let reply = format!("\"{kind}_ok\"");
+        let is_reply = |seen: &&Complaint| {
+            seen.what.is_malformed()
+                && seen.node == first.node
+                && (seen.at_us == first.completed_us || seen.detail.contains(&reply))
+        };
+        let (is_malformed, mistake) = match (trace.complaints.iter().find(is_reply), &first.outcome) {
+            (Some(seen), _) => (true, seen.detail.clone()),
+            (None, Outcome::Fail { code, text }) => (*code == NOT_SUPPORTED, format!("error {code}: {text}")),
+            (None, Outcome::Info { why }) => (false, why.clone()),
+            (None, Outcome::Ok { .. }) => return None,
+        };
+        let is_decided = match is_malformed {
+            true => now.is_none_or(|now| now >= first.invoked_us + MALFORMED_TIMEOUT_US),
+            false => now.unwrap_or(trace.main_until_us) > first.invoked_us + SUCCESS_TIMEOUT_US && !was_stalled(trace),
+        };
+        is_decided.then_some(Unanswered { kind, first, mistake })
+    })
+}
+
+/// Whether a run in progress can no longer pass by Maelstrom's rules.
+pub(crate) fn cannot_pass(settings: &Settings, history: &History, trace: &Trace, now: Micros) -> bool {
+    let is_fatal = |seen: &Complaint| {
+        let blocks_start = history.ops.is_empty()
+            && seen.what.is_malformed()
+            && ["\"init_ok\"", "\"topology_ok\""].iter().any(|reply| seen.detail.contains(reply));
+        (seen.what.fails_maelstrom() || blocks_start) && now >= seen.at_us + MALFORMED_TIMEOUT_US
+    };
+    // A correct node may be unavailable until a partition heals.
+    trace.complaints.iter().any(is_fatal)
+        || trace.faults.is_empty() && unanswered(settings, history, trace, Some(now)).is_some()
+}
+
+/// Whether a run has shown if the node implements the workload's requests.
+pub(crate) fn trial_is_over(settings: &Settings, history: &History, trace: &Trace, now: Micros) -> bool {
+    history.ops.len() >= TRIAL_OPERATIONS && without_success(settings, history).is_empty()
+        || cannot_pass(settings, history, trace, now)
+}

@@ -1,0 +1,50 @@
+//! Sample conversations, by which exercises are graded: lines for a node, and the lines that it must print. This
+//! module does no I/O.
+
+mod page;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+pub(crate) use page::cases;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Case {
+    pub title: String,
+    pub timeout: Option<Duration>,
+    pub input: Vec<String>,
+    pub expected: Vec<Value>,
+}
+
+/// Whether a line answers the same request as the expected one.
+pub(crate) fn is_same_reply(expected: &Value, line: &Value) -> bool {
+    let request = &expected["body"]["in_reply_to"];
+    !request.is_null() && *request == line["body"]["in_reply_to"] && expected["dest"] == line["dest"]
+}
+
+/// Describes each field that differs. The order of keys does not matter, and 1 equals 1.0.
+pub(crate) fn differences(path: &str, expected: Option<&Value>, actual: Option<&Value>) -> Vec<String> {
+    match (expected, actual) {
+        (Some(Value::Object(expected)), Some(Value::Object(actual))) => {
+            let keys = expected.keys().chain(actual.keys().filter(|key| !expected.contains_key(*key)));
+            let dot = if path.is_empty() { "" } else { "." };
+            keys.flat_map(|key| differences(&format!("{path}{dot}{key}"), expected.get(key), actual.get(key))).collect()
+        }
+        (Some(Value::Array(expected)), Some(Value::Array(actual))) if expected.len() == actual.len() => (0..expected
+            .len())
+            .flat_map(|at| differences(&format!("{path}[{at}]"), expected.get(at), actual.get(at)))
+            .collect(),
+        (Some(Value::Number(a)), Some(Value::Number(b))) if (a.is_f64() || b.is_f64()) && a.as_f64() == b.as_f64() => {
+            Vec::new()
+        }
+        _ if expected == actual => Vec::new(),
+        _ => {
+            let [expected, actual] =
+                [expected, actual].map(|value| value.map_or("no such field".to_owned(), Value::to_string));
+            vec![format!("{path}: expected {expected}, got {actual}")]
+        }
+    }
+}

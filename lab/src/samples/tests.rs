@@ -1,0 +1,62 @@
+//! Tests of pages as people paste and save them.
+
+use proptest::prelude::*;
+use serde_json::json;
+
+use super::*;
+
+const PAGE: &str = "Input\nA node reads lines like\n{\"x\": …}\nFirstTimeout: 2000ms\nInput\n{\"a\":1}\n{\"a\":2}\n\
+                    Expected Output\n{\"b\":1}\n\nSecond\nInput\n{\"a\":3}\nExpected Output\n{\"b\":2}\nTips\n{\"c\":1}\n";
+
+#[test]
+fn every_form_of_a_page_has_the_same_cases() {
+    let case = |title: &str, timeout, input: &[u8], b: u8| Case {
+        title: title.to_owned(),
+        timeout,
+        input: input.iter().map(|a| json!({"a": a}).to_string()).collect(),
+        expected: vec![json!({"b": b})],
+    };
+    let expected = vec![case("First", Some(Duration::from_secs(2)), &[1, 2], 1), case("Second", None, &[3], 2)];
+    let forms = [
+        PAGE.to_owned(),
+        PAGE.replace('\n', "\r\n\r\n\t\u{a0}"),
+        PAGE.replace('\n', "\r"),
+        PAGE.replace("Input", "### INPUT:\n```json").replace("Expected Output", "```\n**expected output**\nCopy"),
+        PAGE.replace("Timeout: 2000ms", "\ntimeout: 2 s").replace("\"b\":", "\n  \"b\": "),
+        PAGE.replace("put\n{", "put{").replace("}\n\n", "}"),
+        format!("<html>{}</html>", PAGE.replace('"', "<span>&quot;</span>").replace('\n', "<br>")),
+    ];
+    for form in forms {
+        let marked = format!("\u{feff}{form}");
+        for bytes in [marked.encode_utf16().flat_map(u16::to_le_bytes).collect(), marked.into_bytes()] {
+            assert_eq!(cases(&bytes).as_ref(), Ok(&expected), "{form}");
+        }
+    }
+}
+
+#[test]
+fn a_damaged_case_is_refused_with_its_line() {
+    for (from, to, line) in [("{\"a\":2}", "{\"a\":", "line 7:"), ("{\"b\":1}", "", "line 12:")] {
+        assert!(cases(PAGE.replace(from, to).as_bytes()).unwrap_err().starts_with(line));
+    }
+}
+
+#[test]
+fn lines_are_compared_as_json() {
+    let (expected, actual) =
+        (json!({"a": 0, "b": {"c": [1, u64::MAX]}}), json!({"b": {"c": [1, u64::MAX - 1], "d": null}, "a": 0.0}));
+    let found = differences("", Some(&expected), Some(&actual));
+    assert!(found[0].starts_with("b.c[1]: "), "{found:?}");
+    assert_eq!(found[1..], ["b.d: expected no such field, got null"]);
+}
+
+proptest! {
+    #[test]
+    fn any_page_has_complete_cases_or_an_error(
+        page in r"(Input\n|Output\n|\{\}|Timeout: [0-9.,]{1,25}m?s\n|</html>|[{}<>`\n]|\PC){0,30}"
+    ) {
+        for case in cases(page.as_bytes()).unwrap_or_default() {
+            prop_assert!(!case.input.is_empty() && !case.expected.is_empty());
+        }
+    }
+}
