@@ -9,7 +9,7 @@ use super::deadline::Deadline;
 use super::uptime::Uptime;
 use super::words::seconds;
 use crate::history::{History, Op, Phase};
-use crate::judgement::Validity;
+use crate::judgement::{Finding, Validity};
 use crate::settings::{MAELSTROM_RECOVERY_US, Micros, Settings};
 use crate::trace::{FaultChange, FaultEvent, Trace};
 
@@ -99,6 +99,11 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Identifies an operation, even among many in the same hundredth of a second: `n1 at 4.21 s [op 17]`.
+    pub(crate) fn place(&self, op: &Op) -> String {
+        format!("{} at {} [op {}]", self.node(op.node), self.time(op.completed_us), op.index)
+    }
+
     /// A suffix for a finding about a node with missing data, if the node restarted empty and sent nothing before the
     /// final reads.
     pub(crate) fn never_synced_hint(&self, node: usize) -> String {
@@ -121,8 +126,9 @@ impl<'a> View<'a> {
         let [value, key] = [&read.json()["value"], &first.json()["key"]].map(ToString::to_string);
         let [store, a, b] = [first.to, first.from, second.from].map(|party| party.name(self.settings));
         Some(format!(
-            "Likely cause: a read and then a write loses updates; use `cas`, and retry if it fails. {a} read \
-             {value:.40} from {key:.40} in {store} and wrote a new value. {b} read the same, and overwrote that at {}.",
+            "{}; use `cas`, and retry if it fails. {a} read {value:.40} from {key:.40} in {store} and wrote a new \
+             value. {b} read the same, and overwrote that at {}.",
+            Finding::LOST_UPDATE,
             self.time(second.sent_us)
         ))
     }

@@ -103,12 +103,18 @@ fn run_part(options: &Options, part: &Challenge, seed: u64, stop: &AtomicUsize) 
             let threads: Vec<_> = batch.iter().map(|(_, schedule)| scope.spawn(|| run_one(schedule))).collect();
             threads.into_iter().map(std::thread::ScopedJoinHandle::join).collect()
         });
-        if stop.load(Ordering::Relaxed) > 0 {
-            return Err("interrupted before the challenge had a verdict".to_owned());
-        }
         let mut results = Vec::new();
-        for tested in runs {
-            let tested = tested.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        for (tested, (_, schedule)) in runs.into_iter().zip(batch) {
+            let mut tested = tested.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            let fails = |tested: &Tested| part.failure(&tested.run("")).is_some();
+            // The other runs may have caused a timeout, so the run that decides is repeated alone.
+            let decides = fails(&tested) && !results.iter().any(|(_, earlier)| fails(earlier));
+            if decides && batch.len() > 1 && !part.only_needs_convergence() && part.is_only_slow(&tested.run("")) {
+                tested = run_one(schedule)?;
+            }
+            if stop.load(Ordering::Relaxed) > 0 {
+                return Err("interrupted before the challenge had a verdict".to_owned());
+            }
             results.push((test::show(&tested, run)?, tested));
         }
         for ((name, _), (screen, tested)) in batch.iter().zip(results) {
@@ -134,7 +140,7 @@ fn report(part: &Challenge, schedule: &str, tested: &Tested, screen: &str) -> Re
     print(&format!("With {schedule}: ok, {}\n", part.figures(&run)))?;
     let warnings = run.judgement.findings.iter().filter(|finding| finding.only_warns());
     let warnings = warnings.flat_map(|found| {
-        wrap(&format!("Warning, not checked by Maelstrom: {}", printable(&found.message)), usize::from(width()) - 2)
+        wrap(&format!("Warning: {} {}", printable(&found.message), found.scope()), usize::from(width()) - 2)
     });
     warnings.chain(notes.lines().map(str::to_owned)).try_for_each(|line| print(&format!("  {line}\n")))?;
     Ok(End::Valid)

@@ -122,7 +122,13 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         .map_err(|error| format!("{}: {error}", folder.display()))?;
     link_latest(&options.results, &folder);
     print(&format!("Report: {}\n\n{}", folder.join("report.html").display(), answer.screen(width())))?;
-    Ok(if answer.passed { End::Valid } else { End::Invalid })
+    Ok(if answer.passed {
+        End::Valid
+    } else if answer.is_unknown() {
+        End::Unknown
+    } else {
+        End::Invalid
+    })
 }
 
 fn with_processes(

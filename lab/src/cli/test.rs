@@ -78,7 +78,7 @@ pub(super) struct Options {
     #[arg(long, display_order = 10)]
     log_stderr: bool,
 
-    /// Write every message that nodes receive and send to messages.log in the results
+    /// Write every line that nodes receive and send to messages.log in the results, during the run and without a limit
     #[arg(long, visible_alias = "log-net-recv", help_heading = "Results")]
     log_net_send: bool,
 
@@ -304,7 +304,7 @@ pub(super) fn log(folder: &Path, node: usize) -> PathBuf {
     process::log_path(&folder.join(LOGS), node)
 }
 
-/// Like [`run_in`], with a progress bar. `go` decides whether the run continues.
+/// Like [`run_in`], with a progress bar and a file of the messages. `go` decides whether the run continues.
 pub(super) fn run_with_progress(
     folder: &Path,
     bench: Bench,
@@ -319,7 +319,14 @@ pub(super) fn run_with_progress(
         go()
     });
     bar.finish_and_clear();
-    done.map_err(|error| format!("{name} could not be run: {error}"))
+    let (settings, history, trace) = done.map_err(|error| format!("{name} could not be run: {error}"))?;
+    // The runs of an experiment share a folder.
+    let names = (1..).map(|run| if run == 1 { "messages.tsv".to_owned() } else { format!("messages-{run}.tsv") });
+    let path = names.map(|name| folder.join(name)).find(|path| !path.exists()).unwrap_or_default();
+    File::create(&path)
+        .and_then(|file| report::sequence::write_log(&mut BufWriter::new(file), &settings, &trace))
+        .map_err(|error| format!("{}: {error}", path.display()))?;
+    Ok((settings, history, trace))
 }
 
 /// Runs the processes, with their logs and data in this folder.

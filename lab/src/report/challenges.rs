@@ -149,8 +149,12 @@ impl Challenge {
     }
 
     /// Whether a slow machine alone can explain a failed run.
-    fn is_only_slow(&self, run: &Run<'_>) -> bool {
+    pub(crate) fn is_only_slow(&self, run: &Run<'_>) -> bool {
         let Run { judgement, history, trace, settings, .. } = run;
+        // A forwarding loop overloads any machine.
+        if trace.forwarding_loop().is_some() {
+            return false;
+        }
         if maelstrom_failure(run).is_none() {
             // The first part of a limit is the cost per operation, which rises if clients miss their rate.
             return self.limit(run).is_some_and(|limit| limit.parts[0].is_met)

@@ -21,11 +21,6 @@ pub(super) fn ignored(run: &Run<'_>, finding: &Finding) -> bool {
     run.settings.ignore.iter().any(|name| name == finding.checker)
 }
 
-/// The label that says whether a finding also fails a run in Maelstrom.
-pub(super) fn scope(finding: &Finding) -> &'static str {
-    if finding.is_checked_by_maelstrom() { "[Maelstrom checks this]" } else { "[not checked by Maelstrom]" }
-}
-
 /// The finding that [`reason`] quotes.
 pub(super) fn deciding<'a>(run: &Run<'a>) -> Option<&'a Finding> {
     let (_, others) = reason(run);

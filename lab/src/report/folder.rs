@@ -69,7 +69,11 @@ pub fn write_folder(folder: &Path, run: &Run<'_>, about: &About) -> io::Result<(
 fn files(folder: &Path, nodes: usize) -> Files {
     let length = |node| fs::metadata(folder.join(format!("nodes/n{node}.log"))).ok().map(|log| log.len());
     let logs = if folder.join("nodes").is_dir() { (0..nodes).map(length).collect() } else { Vec::new() };
-    Files { logs, has_messages: folder.join("messages.log").is_file() }
+    Files {
+        logs,
+        has_messages: folder.join("messages.log").is_file(),
+        has_bodies: folder.join("messages.tsv").is_file(),
+    }
 }
 
 /// Writes all messages between nodes as comma-separated values.

@@ -11,7 +11,7 @@ use super::spacetime::{Diagram, NAME};
 use super::text::{NONE, bytes, count, cut, escape, ms, ms_or_none, percent, plural, ratio, seconds};
 use super::timeline::{Interval, intervals, kind_name};
 use super::uptime::uptime_chart;
-use super::{About, Run, facts, links};
+use super::{About, Run, facts, links, sequence};
 use crate::judgement::{Finding, Quantiles, Validity};
 use crate::trace::{Complaint, Death};
 
@@ -30,6 +30,8 @@ pub(super) struct Files {
     pub(super) logs: Vec<Option<u64>>,
     /// `messages.log`
     pub(super) has_messages: bool,
+    /// `messages.tsv`
+    pub(super) has_bodies: bool,
 }
 
 /// What the page shows in addition to the run.
@@ -57,6 +59,7 @@ pub(super) fn page(run: &Run<'_>, with: &Extras<'_>) -> io::Result<String> {
     verdict(&mut out, run, with);
     tiles(&mut out, run);
     limits_table(&mut out, run);
+    out.push_str(&sequence::section(run));
     spacetime(&mut out, with);
     plots(&mut out, with.sheets)?;
     nodes_table(&mut out, run, with, &faults);
@@ -82,7 +85,7 @@ fn verdict(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
     let validity = run.judgement.validity;
     let (reason, others) = facts::reason(run);
     let decides = facts::deciding(run);
-    let scope = decides.map_or("", facts::scope);
+    let scope = decides.map_or("", Finding::scope);
     let reason = links::linked(run, with.diagram, decides.map(|finding| finding.checker), &reason);
     add(out, format_args!("<header class=\"verdict {}\">\n", class(validity)));
     add(out, format_args!("<h1>{}</h1>\n<p>{reason} <small>{scope}</small></p>\n", facts::word(validity)));
@@ -134,7 +137,7 @@ fn findings(out: &mut String, run: &Run<'_>, with: &Extras<'_>, findings: &[&Fin
             out,
             format_args!(
                 "<li><b class=\"{class}\">{name}, {word}:</b> {text} <small>{}</small></li>\n",
-                facts::scope(finding)
+                finding.scope()
             ),
         );
     }
@@ -461,7 +464,8 @@ fn repeat(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
     out.push_str(&lines.join("\n"));
     out.push_str("</code></pre>\n</details>\n");
     let mut files = vec![("results.json", "all figures"), ("history.jsonl", "every client operation")];
-    files.extend(with.files.has_messages.then_some(("messages.log", "every message")));
+    files.extend(with.files.has_bodies.then_some(("messages.tsv", "every message, with its outcome")));
+    files.extend(with.files.has_messages.then_some(("messages.log", "every line in and out")));
     files.extend((!with.files.logs.is_empty()).then_some(("nodes/", "what nodes printed on stderr")));
     let files: Vec<String> = files.iter().map(|(file, what)| format!("{} ({what})", link(file, Some(file)))).collect();
     add(out, format_args!("<p class=\"small\">In the same folder: {}.</p>\n</div>\n", files.join(", ")));

@@ -9,6 +9,7 @@
 //! | `parts` | its tables and lists |
 //! | `nodes`, `uptime` | each node's activity and uptime |
 //! | `spacetime` | the spacetime diagram |
+//! | `sequence` | the message log, its sequence diagram, and the messages behind a failure |
 //! | `mentions`, `links` | links from findings to the diagram |
 //! | `svg` | SVG output for diagrams |
 //! | `page` | the template for pages about several runs |
@@ -30,6 +31,7 @@ pub(crate) mod page;
 mod parts;
 pub mod plot;
 mod screen;
+pub(crate) mod sequence;
 mod spacetime;
 mod svg;
 #[cfg(test)]

@@ -6,7 +6,7 @@ use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table, presets
 
 use super::limits::{Limit, Verdict, limits};
 use super::text::{bytes, count, cut_at_word, ms, pack, percent, plural, printable, ratio, wrap};
-use super::{Run, facts};
+use super::{CHALLENGES, Run, facts, sequence};
 use crate::judgement::{Finding, Quantiles, Validity};
 use crate::trace::Misdeed;
 
@@ -27,6 +27,10 @@ const LABEL_WIDTH: usize = 11;
 pub fn screen(run: &Run<'_>, width: u16, colour: bool) -> String {
     let mut page = Page { width: usize::from(width.max(40)), colour, lines: Vec::new() };
     verdict(&mut page, run);
+    let mut challenges = CHALLENGES.iter().filter(|challenge| challenge.matches(run.settings));
+    if run.judgement.validity != Validity::Valid || challenges.any(|challenge| challenge.failure(run).is_some()) {
+        page.lines.extend(sequence::terminal(run, page.width));
+    }
     operations(&mut page, run);
     values(&mut page, run);
     network(&mut page, run);
@@ -124,7 +128,7 @@ impl Page {
 
     /// Ends the last paragraph with whether Maelstrom checks its finding.
     fn scope(&mut self, finding: &Finding, indent: usize) {
-        let text = facts::scope(finding);
+        let text = finding.scope();
         let label = self.paint(text, Paint::Dim);
         match self
             .lines
@@ -199,11 +203,10 @@ fn verdict(page: &mut Page, run: &Run<'_>) {
     page.entry("", Paint::Plain, &printable(&facts::settings(run)), 2);
     page.entry("", Paint::Plain, &printable(run.program), 1);
     let (after, mut others): (Vec<_>, Vec<_>) = others.into_iter().partition(|finding| finding.follows);
-    // The first warning often names the cause, so further failures must not displace it.
-    if let Some(warning) = others.iter().position(|finding| finding.only_warns()) {
-        others[..=warning].rotate_right(1);
-    }
-    let shown: Vec<_> = others.iter().take(MAX_FINDINGS).map(|finding| (mark(run, finding), finding)).collect();
+    // The cause comes first, and does not count towards the limit.
+    others.sort_by_key(|finding| !finding.is_cause());
+    let max = MAX_FINDINGS + others.iter().filter(|finding| finding.is_cause()).count();
+    let shown: Vec<_> = others.iter().take(max).map(|finding| (mark(run, finding), finding)).collect();
     let names = shown.iter().map(|((sign, _), finding)| format!("{sign} {}", finding.checker));
     let names: Vec<String> = names.collect();
     let widest = names.iter().map(|name| name.chars().count()).max().unwrap_or(0).max(LABEL_WIDTH - 1);
@@ -216,8 +219,8 @@ fn verdict(page: &mut Page, run: &Run<'_>) {
         );
         page.scope(finding, widest + 1);
     }
-    if others.len() > MAX_FINDINGS {
-        page.entry("", Paint::Plain, &format!("… and {} more, see report", others.len() - MAX_FINDINGS), 1);
+    if others.len() > max {
+        page.entry("", Paint::Plain, &format!("… and {} more, see report", others.len() - max), 1);
     }
     if !after.is_empty() {
         let names: BTreeSet<&str> = after.iter().map(|finding| finding.checker).collect();

@@ -43,12 +43,15 @@ impl Trace {
                 requests.insert((entry.from, body["msg_id"].clone()), (at, key));
             } else if body["type"] == "write"
                 && let Some((request, reply, read)) = reads.get_mut(&(entry.from, key.clone())).and_then(Vec::pop)
-                // Creating a key with 0, or adding 0, is not an update.
-                && read != body["value"] && body["value"] != 0
-                && let Some((first, first_read)) = latest.insert(key, ([request, reply, at], read.clone()))
-                && first_read == read
             {
-                return Some([first, [request, reply, at]]);
+                // Creating a key with 0, or adding 0, is not an update.
+                let is_update = read != body["value"] && body["value"] != 0;
+                match latest.insert(key, ([request, reply, at], read.clone(), is_update)) {
+                    Some((first, first_read, true)) if is_update && first_read == read => {
+                        return Some([first, [request, reply, at]]);
+                    }
+                    Some(_) | None => {}
+                }
             }
         }
         None

@@ -94,13 +94,7 @@ fn check(view: &View<'_>) -> Found {
         .filter(|pair| pair[0].0 == pair[1].0)
         .map(|pair| {
             let [(id, first), (_, second)] = [pair[0], pair[1]];
-            let (a, b) = (view.node(first.node), view.node(second.node));
-            format!(
-                "{} (by {a} at {} and by {b} at {})",
-                show(id),
-                view.time(first.completed_us),
-                view.time(second.completed_us)
-            )
+            format!("{} (by {} and by {})", show(id), view.place(first), view.place(second))
         })
         .collect();
     if !same.is_empty() {

@@ -58,6 +58,11 @@ fn a_lost_update_is_named() {
         &output,
         &["a read and then a write loses updates", r#""total" in seq-kv"#, "[not checked by Maelstrom]"],
     );
+    let messages = output.split_once("The messages behind the failure:").unwrap().1;
+    for kind in [r#""type": "read""#, "seq-kv → n", r#""type": "write""#] {
+        assert_eq!(messages.matches(kind).count(), 2, "{output}");
+    }
+    assert_contains(&result_file("lost-update", "spacetime.svg"), &[">seq-kv<", "n0 to seq-kv"]);
 }
 
 #[test]
@@ -106,7 +111,16 @@ fn under_partitions_a_correct_node_passes_and_a_lossy_one_gets_its_figures() {
         &output,
         &["No: ", "were lost", "messages per operation", "measurement in messages_per_op, unique_messages"],
     );
-    assert_contains(&result_file("lossy", "report.html"), &["were lost", "<table"]);
+    assert_contains(&result_file("lossy", "report.html"), &["were lost", "<table", "\tdropped by a partition\t"]);
     let (status, out, err) = correct.join().unwrap();
     assert!(status == Some(0) && out.ends_with("Gossip Glomers 3c: passed\n"), "{out}{err}");
+}
+
+#[test]
+fn the_terminal_shows_the_very_replies_that_a_finding_names() {
+    let generate =
+        "elif kind == 'generate': seen.append(0); more = {'id': len(seen) - (len(seen) == 3)}\n    elif kind !=";
+    let command = "test -w unique-ids --node-count 1 --concurrency 4 --rate 1000 --time-limit 1";
+    let output = run("twice", command, &FLOOD.replace("elif kind !=", generate));
+    assert_eq!([r#""id": 2}"#, r#""id": "#].map(|text| output.matches(text).count()), [2, 2], "{output}");
 }

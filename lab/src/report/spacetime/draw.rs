@@ -46,7 +46,7 @@ impl<'a> Picture<'a> {
     pub(super) fn new(run: &'a Run<'a>, focus: &'a Focus, scene: &'a Scene) -> Self {
         let is_inside = |fault: &Interval| fault.from_us <= focus.until_us && fault.until_us >= focus.from_us;
         let faults: Vec<Interval> = intervals(run.trace).into_iter().filter(is_inside).collect();
-        let names = scene.nodes.iter().map(|node| width(&format!("n{node}"), TEXT));
+        let names = scene.nodes.iter().map(|node| width(&run.settings.id(*node), TEXT));
         let kinds =
             faults.iter().filter(|fault| !is_of_process(fault)).map(|fault| width(kind_name(fault.kind), SMALL));
         let left = names.chain(kinds).fold(0.0, f64::max) + 18.0;
@@ -213,7 +213,7 @@ impl<'a> Picture<'a> {
     fn nodes(&mut self) {
         for (row, node) in self.scene.nodes.iter().enumerate() {
             let y = self.y(row);
-            self.svg.text((self.left - 8.0, y), &format!("n{node}"), TEXT, Colour::Ink, Anchor::End);
+            self.svg.text((self.left - 8.0, y), &self.run.settings.id(*node), TEXT, Colour::Ink, Anchor::End);
             self.svg.line((self.left, y), (WIDTH - RIGHT, y), Pen::new(Colour::Muted, 1.4));
             for fault in self.faults.iter().filter(|fault| is_of_process(fault) && fault.node == Some(*node)) {
                 let (from, to) = (self.x_inside(fault.from_us), self.x_inside(fault.until_us));

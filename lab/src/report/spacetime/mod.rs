@@ -11,7 +11,7 @@ mod draw;
 mod scene;
 #[cfg(test)]
 mod tests;
-mod window;
+pub(super) mod window;
 
 use std::collections::BTreeMap;
 
@@ -65,7 +65,7 @@ pub(super) fn diagram(run: &Run<'_>, window: Option<&Window>, places: &[(usize, 
     let title = format!("Messages from {} to {}", at(run, focus.from_us), at(run, focus.until_us));
     let mut caption = vec![
         focus.why.clone(),
-        "Each node has a line, and time runs to the right. An arrow is a message, from its sender to its receiver."
+        "Each node or service has a line, and time runs to the right. An arrow is a message, from its sender to its receiver."
             .to_owned(),
     ];
     caption.extend(scene.notes);

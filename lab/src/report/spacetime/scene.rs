@@ -113,7 +113,7 @@ pub(super) fn scene(run: &Run<'_>, focus: &Focus) -> Scene {
     let seen = messages(run, focus);
     let nodes = chosen(run, focus, &seen);
     let mut scene = Scene { nodes, ..Scene::default() };
-    let left = run.settings.seats().saturating_sub(scene.nodes.len());
+    let left = run.settings.seats().saturating_sub(scene.nodes.partition_point(|node| *node < run.settings.seats()));
     if left > 0 {
         let all = plural(run.settings.seats(), "node");
         scene.notes.push(format!("{} of {all} are not shown, nor are their messages.", count(left)));
@@ -150,7 +150,7 @@ fn messages(run: &Run<'_>, focus: &Focus) -> Vec<Observed> {
 }
 
 /// Selects the nodes to show, sorted: those in focus, those that relayed the value, and those with the most relevant
-/// messages.
+/// messages. The services in use come last.
 fn chosen(run: &Run<'_>, focus: &Focus, seen: &[Observed]) -> Vec<usize> {
     let mut nodes: Vec<usize> = Vec::new();
     let mut add = |node: usize, max: usize| {
@@ -185,6 +185,8 @@ fn chosen(run: &Run<'_>, focus: &Focus, seen: &[Observed]) -> Vec<usize> {
         busy.sort_by_key(|(node, messages)| (std::cmp::Reverse(*messages), *node));
         busy.into_iter().for_each(|(node, _)| add(node, MAX_NODES));
     }
+    let ends = seen.iter().map(|seen| seen.message.from.max(seen.message.to) as usize);
+    nodes.extend(ends.filter(|end| *end >= run.settings.seats()).collect::<BTreeSet<_>>());
     nodes.sort_unstable();
     nodes
 }
@@ -235,7 +237,8 @@ fn arrow(run: &Run<'_>, focus: &Focus, seen: &Observed, nodes: &[usize]) -> Opti
     };
     let (label, list) = contents(run, seen.index);
     let (from, to, sent) = (message.from, message.to, at(run, message.sent_us));
-    let title = format!("n{from} to n{to}, sent at {sent}, {end}, {}{list}", bytes(f64::from(message.bytes)));
+    let [sender, receiver] = [from, to].map(|end| run.settings.id(end as usize));
+    let title = format!("{sender} to {receiver}, sent at {sent}, {end}, {}{list}", bytes(f64::from(message.bytes)));
     Some(Arrow {
         from: row(nodes, from as usize)?,
         to: row(nodes, to as usize)?,

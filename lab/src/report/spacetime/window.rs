@@ -9,10 +9,12 @@ use super::super::{Run, facts};
 use crate::history::{Answer, Call, Op};
 use crate::judgement::{Finding, Validity};
 use crate::settings::{Micros, SECOND};
+use crate::trace::log::Party;
 use crate::trace::{Complaint, FaultChange, Misdeed, NEVER};
 
 /// With fewer messages than this, the range is widened.
 const FEW_MESSAGES: usize = 4;
+const LOOP_MESSAGES: usize = 10;
 
 /// A requested part of a run.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -27,18 +29,20 @@ pub struct Window {
 
 /// The subject of a diagram.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Focus {
+pub(crate) struct Focus {
     /// Microseconds since the start of the run.
-    pub(super) from_us: Micros,
-    pub(super) until_us: Micros,
+    pub from_us: Micros,
+    pub until_us: Micros,
     /// The nodes that must be shown, the most important first.
-    pub(super) nodes: Vec<usize>,
+    pub nodes: Vec<usize>,
     /// Whether only these nodes are shown.
-    pub(super) is_complete: bool,
+    pub is_complete: bool,
     /// The tracked value.
-    pub(super) value: Option<i64>,
+    pub value: Option<i64>,
     /// A sentence that explains the choice of this range.
-    pub(super) why: String,
+    pub why: String,
+    /// The log entries that show a known mistake.
+    pub entries: Vec<usize>,
 }
 
 /// The focus for a range that the user requested.
@@ -50,15 +54,21 @@ pub(super) fn requested(run: &Run<'_>, window: &Window) -> Focus {
     let value = first_finding(run).and_then(|finding| named_value(run, finding)).or_else(|| slowest(run));
     let value = value.filter(|value| added(run, *value).filter(is_inside).is_some());
     let why = "This is the range selected by --diagram.".to_owned();
-    Focus { from_us, until_us, nodes: window.nodes.clone(), is_complete: !window.nodes.is_empty(), value, why }
+    Focus {
+        from_us,
+        until_us,
+        nodes: window.nodes.clone(),
+        is_complete: !window.nodes.is_empty(),
+        value,
+        why,
+        entries: Vec::new(),
+    }
 }
 
 /// The focus that best explains the run: the first failure, else the slowest value, else the first partition, else the
 /// start.
-pub(super) fn best(run: &Run<'_>) -> Focus {
-    if run.judgement.validity == Validity::Invalid
-        && let Some(focus) = first_finding(run).and_then(|finding| around_finding(run, finding))
-    {
+pub(crate) fn best(run: &Run<'_>) -> Focus {
+    if let Some(focus) = known_mistake(run).or_else(|| around_finding(run, first_finding(run)?)) {
         return focus;
     }
     if let Some(value) = slowest(run)
@@ -77,9 +87,38 @@ pub(super) fn best(run: &Run<'_>) -> Focus {
     around(run, at_us, Vec::new(), why)
 }
 
-fn first_finding<'a>(run: &Run<'a>) -> Option<&'a Finding> {
-    let findings = &run.judgement.findings;
-    findings.iter().find(|finding| finding.validity == Validity::Invalid && !facts::ignored(run, finding))
+/// The failure that decides a challenge, or else the first one.
+pub(crate) fn first_finding<'a>(run: &Run<'a>) -> Option<&'a Finding> {
+    let failures = run.judgement.findings.iter().filter(|finding| finding.validity == run.judgement.validity);
+    let failures = failures.filter(|finding| finding.validity != Validity::Valid && !facts::ignored(run, finding));
+    failures.min_by_key(|finding| (finding.follows, !finding.is_checked_by_maelstrom()))
+}
+
+/// Focuses on a lost update or a forwarding loop that a finding names.
+fn known_mistake(run: &Run<'_>) -> Option<Focus> {
+    let (journeys, log) = (&run.trace.journeys, &run.trace.journeys.log.entries);
+    let cause = run.judgement.findings.iter().find(|finding| finding.is_cause())?;
+    let (entries, why) = if cause.message.starts_with(Finding::LOST_UPDATE) {
+        (
+            run.trace.lost_update(run.settings)?.concat(),
+            "Two updates read the same value, and the second write overwrites the first.".to_owned(),
+        )
+    } else {
+        let endless = (cause.checker == "silence").then(|| run.trace.forwarding_loop())??;
+        let (value, node) = (endless.value, Party::Server(endless.from));
+        let carries = |at: &usize| {
+            [log[*at].from, log[*at].to].contains(&node)
+                && log[*at].message.is_some_and(|message| journeys.carried(message, value))
+        };
+        (
+            (0..log.len()).filter(carries).take(LOOP_MESSAGES).collect(),
+            format!("The value {value} is forwarded endlessly."),
+        )
+    };
+    let (from_us, until_us) = (log[*entries.iter().min()?].sent_us, log[*entries.iter().max()?].sent_us);
+    let margin_us = (until_us - from_us) / 8 + run.settings.latency_us + 1_000;
+    let focus = around(run, from_us, nodes(run, &cause.message), why);
+    Some(Focus { from_us: from_us.saturating_sub(margin_us), until_us: until_us + margin_us, entries, ..focus })
 }
 
 /// Focuses on the value, time, node or fault that a finding names.
@@ -103,6 +142,9 @@ fn around_finding(run: &Run<'_>, finding: &Finding) -> Option<Focus> {
         let why = format!("{begins} is about messages after the load. These are the last ones.");
         let focus = around(run, last.sent_us, named, why);
         return Some(Focus { from_us: last.sent_us.saturating_sub(4 * span(run)), ..focus });
+    }
+    if let Some(op) = run.history.ops.iter().find(|op| named.is_empty() && op.answer().is_none()) {
+        return Some(around(run, op.invoked_us, vec![op.node], "The first request that did not succeed.".to_owned()));
     }
     let node = *named.first()?;
     let fault = run.trace.faults.iter().find(|fault| node_of(&fault.what) == Some(node))?;
@@ -166,6 +208,7 @@ fn propagation_of(run: &Run<'_>, value: i64, why: String) -> Option<Focus> {
         is_complete: false,
         value: Some(value),
         why,
+        entries: Vec::new(),
     })
 }
 
@@ -179,7 +222,7 @@ fn around(run: &Run<'_>, at_us: Micros, nodes: Vec<usize>, why: String) -> Focus
     let spans = [1, 2, 4, 8, 16].map(|times| part(times * span(run)));
     let is_busy = |(from_us, until_us): &&(Micros, Micros)| sent_by(*until_us) - sent_by(*from_us) >= FEW_MESSAGES;
     let (from_us, until_us) = *spans.iter().find(is_busy).unwrap_or(&spans[0]);
-    Focus { from_us, until_us, nodes, is_complete: false, value: None, why }
+    Focus { from_us, until_us, nodes, is_complete: false, value: None, why, entries: Vec::new() }
 }
 
 /// A range length at which messages are long enough to see, and several of them fit.

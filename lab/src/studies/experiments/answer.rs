@@ -5,11 +5,13 @@ use std::{fs, io};
 
 use comfy_table::{CellAlignment, Table, presets};
 
+use super::observation::Observation;
+use crate::judgement::Validity;
 use crate::report::page::{Page, table};
 use crate::report::plot::Sheet;
+use crate::report::sequence;
 use crate::report::text::{escape, printable, wrap};
 
-#[derive(Debug)]
 pub(crate) struct Answer {
     /// The table's header, followed by its rows. All columns but the first are numeric.
     pub table: Vec<Vec<String>>,
@@ -23,6 +25,8 @@ pub(crate) struct Answer {
     /// Whether the node meets the experiment's limit.
     pub passed: bool,
     pub sheets: Vec<Sheet>,
+    /// The runs whose messages the report shows, each with its name.
+    pub(super) runs: Vec<(String, Observation)>,
 }
 
 pub(super) fn row(cells: &[&str]) -> Vec<String> {
@@ -30,10 +34,21 @@ pub(super) fn row(cells: &[&str]) -> Vec<String> {
 }
 
 impl Answer {
+    /// The first run in which the nodes made a mistake.
+    fn failed(&self) -> Option<&(String, Observation)> {
+        self.runs.iter().find(|(_, run)| run.mistake().is_some())
+    }
+
+    /// Whether the only run could not be judged, for example because the nodes had too little time to converge.
+    pub(crate) fn is_unknown(&self) -> bool {
+        matches!(&self.runs[..], [(_, run)] if run.judgement.validity == Validity::Unknown)
+    }
+
     /// Turns the answer into a "No" if the nodes made a mistake, whatever their figures.
-    pub(super) fn unless(self, mistake: Option<String>) -> Self {
-        let Some(mistake) = mistake else { return self };
-        Self { verdict: format!("No: the run is not valid. {mistake}"), reason: String::new(), passed: false, ..self }
+    pub(super) fn checked(self) -> Self {
+        let Some(mistake) = self.failed().and_then(|(_, run)| run.mistake()) else { return self };
+        let word = if self.is_unknown() { "Not judged." } else { "No: the run is not valid." };
+        Self { verdict: format!("{word} {mistake}"), reason: String::new(), passed: false, ..self }
     }
 
     /// The table, the notes and, last, the verdict.
@@ -45,7 +60,27 @@ impl Answer {
         let paragraphs =
             [self.audits.join(" "), self.reason.clone()].into_iter().chain(warnings).chain([self.verdict.clone()]);
         let wrapped = |text: String| format!("\n{}\n", wrap(&printable(&text), usize::from(width)).join("\n"));
-        format!("{}\n{}", table.trim_fmt(), paragraphs.filter(|text| !text.is_empty()).map(wrapped).collect::<String>())
+        let messages = self.failed().into_iter().flat_map(|(_, run)| sequence::terminal(&run.run(), width.into()));
+        let messages: String = messages.map(|line| line + "\n").collect();
+        format!(
+            "{}\n{messages}{}",
+            table.trim_fmt(),
+            paragraphs.filter(|text| !text.is_empty()).map(wrapped).collect::<String>()
+        )
+    }
+
+    /// Adds the messages of the failed run, or of the last one. Each other run gets a page of its own.
+    fn messages(&self, folder: &Path, page: &mut Page) -> io::Result<()> {
+        let Some((shown, run)) = self.failed().or(self.runs.last()) else { return Ok(()) };
+        page.html(&sequence::section(&run.run()));
+        page.html(&format!("<p class=\"small\">These are the messages of the run: {}.</p>\n", escape(shown)));
+        for (number, (name, run)) in (1..).zip(&self.runs).filter(|(_, (name, _))| name != shown) {
+            let (mut other, name) = (Page::new(name), escape(name));
+            other.html(&format!("<h1>Run: {name}</h1>\n{}", sequence::section(&run.run())));
+            fs::write(folder.join(format!("run-{number}.html")), other.end())?;
+            page.html(&format!("<p class=\"small\">Another run: <a href=\"run-{number}.html\">{name}</a></p>\n"));
+        }
+        Ok(())
     }
 
     /// Writes `report.html` and each plot into an existing folder.
@@ -65,6 +100,7 @@ impl Answer {
              {figures}<p class=\"small\">{audits}</p>\n</div>\n<h2>Plots</h2>\n"
         ));
         page.figures(&self.sheets)?;
+        self.messages(folder, &mut page)?;
         page.html(&format!("<h2>Reproduce</h2>\n<div class=\"card\">\n<pre><code>{command}</code></pre>\n</div>\n"));
         for sheet in &self.sheets {
             fs::write(folder.join(format!("{}.svg", sheet.name)), sheet.standalone()?)?;

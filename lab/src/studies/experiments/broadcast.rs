@@ -74,6 +74,7 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
         warnings: run.warnings(),
         passed,
         sheets,
+        runs: vec![("partitioned".to_owned(), run)],
     }
-    .unless(run.mistake()))
+    .checked())
 }

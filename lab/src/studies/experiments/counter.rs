@@ -77,8 +77,9 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
         warnings: run.warnings(),
         passed,
         sheets: vec![sheet(&run, &figures)],
+        runs: vec![("calm".to_owned(), run)],
     }
-    .unless(run.mistake()))
+    .checked())
 }
 
 pub(super) fn observe(settings: &Settings, driver: Driver<'_>) -> Result<Observation, String> {

@@ -11,6 +11,7 @@ use crate::report::plot::{Axis, Colour, Layer, Panel, Sheet};
 use crate::report::text::{ms, ms_or_none, ratio};
 use crate::settings::{Planned, Scheduled, Settings, Tuning};
 use crate::studies::sweep::{Cell, Condition, Point, Sweep};
+use crate::trace::log::MAX_LOGGED_BYTES;
 
 pub(crate) const FANOUTS: [u8; 4] = [1, 2, 3, 6];
 pub(crate) const INTERVALS_MS: [u32; 3] = [50, 100, 200];
@@ -22,7 +23,8 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
                     `gossip_interval_ms`, with `configure_ok`"
             .to_owned());
     }
-    let (mut points, mut warnings) = (Vec::new(), Vec::new());
+    let (mut points, mut warnings, mut runs) = (Vec::new(), Vec::new(), Vec::new());
+    let mut bytes = 0;
     for (fanout, interval_ms) in FANOUTS.into_iter().flat_map(|fanout| INTERVALS_MS.map(|ms| (fanout, ms))) {
         for (condition, mut settings) in
             [(Condition::Calm, settings.clone()), (Condition::Partition, partitioned(settings))]
@@ -34,11 +36,18 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             let run = Observation::new(bench, std::iter::empty(), driver)?;
             let cell = Cell { strategy: "rumor".to_owned(), fanout, interval_ms, condition };
             warnings.extend(run.warnings().into_iter().map(|warning| cell.labelled(&warning)));
+            let name = format!("{}, {condition:?}", cell.label()).to_lowercase();
             points.push(Point::of_run(cell, &run.run()));
+            bytes += run.trace.net.peer_bytes as usize;
+            if bytes <= MAX_LOGGED_BYTES {
+                runs.push((name, run));
+            } else {
+                warnings.push(format!("The messages of {name} are only in its .tsv file, because the report is full."));
+            }
         }
     }
     let sweep = Sweep { settings: settings.clone(), seeds: 1, command: String::new(), points, counter: None };
-    Ok(answer(&sweep, warnings))
+    Ok(Answer { runs, ..answer(&sweep, warnings) })
 }
 
 /// Summarizes a sweep of one strategy, with and without partitions.
@@ -82,7 +91,7 @@ pub(crate) fn answer(sweep: &Sweep, mut warnings: Vec<String>) -> Answer {
         ms(sweep.settings.latency_us as f64 / 1e3)
     );
     let sheets = vec![sheet(sweep, Condition::Calm), sheet(sweep, Condition::Partition)];
-    Answer { table, verdict, reason, audits: Vec::new(), warnings, passed, sheets }
+    Answer { table, verdict, reason, audits: Vec::new(), warnings, passed, sheets, runs: Vec::new() }
 }
 
 fn points(sweep: &Sweep, condition: Condition) -> impl Iterator<Item = &Point> {

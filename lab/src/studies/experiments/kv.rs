@@ -77,13 +77,13 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             line("stale reads (bench_stats)", |figures| percent(figures.stale_share)),
         ],
         verdict: format!(
-            "{}With the partition, {} of the reads were stale instead of {}, and the slowest write took {} instead of \
-             {}. Every write was accepted, {}.",
+            "{}With the partition, {} of the reads were stale instead of {}, and the slowest write took {}{}. \
+             Every write was accepted, {}.",
             if passed { "" } else { "No. " },
             percent(split.stale_share),
             percent(calm.stale_share),
             if split.max_ms.is_finite() { ms(split.max_ms) } else { "longer than the run".to_owned() },
-            ms(calm.max_ms),
+            if calm.max_ms.is_finite() { format!(" instead of {}", ms(calm.max_ms)) } else { String::new() },
             if passed {
                 "and the nodes converged"
             } else {
@@ -99,8 +99,9 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
         warnings: runs.iter().flat_map(Observation::warnings).collect(),
         passed,
         sheets: vec![sheet(&runs)],
+        runs: ["calm", "partitioned"].map(str::to_owned).into_iter().zip(runs).collect(),
     }
-    .unless(runs.iter().find_map(Observation::mistake)))
+    .checked())
 }
 
 /// Splits the cluster in halves, except for the first and the last tenth of the load.

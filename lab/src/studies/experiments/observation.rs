@@ -115,6 +115,10 @@ fn briefly(
     Observation::new(Bench::repeating(brief, Vec::new()), std::iter::once(probe), driver)
 }
 
+fn labelled(finding: &Finding) -> String {
+    format!("{} {}", finding.message, finding.scope())
+}
+
 fn is_rejected(Sample { reply, .. }: &Sample) -> bool {
     reply["type"] == "error" && reply["code"] != NO_SUCH_KEY
 }
@@ -164,7 +168,7 @@ impl Observation {
         let rejected = self.samples.iter().find(|sample| sample.probe.at_us != Micros::MAX && is_rejected(sample));
         let rejected = rejected
             .map(|Sample { probe, reply, .. }| format!("n{} rejected {}: {}.", probe.node, probe.kind, reply["text"]));
-        worst.map(|worst| worst.message.clone()).or(rejected).map(|text| printable(&text))
+        worst.map(labelled).or(rejected).map(|text| printable(&text))
     }
 
     /// For [`audit`], compares a field of each node with the lab's figure and tolerance, where the lab has one.
@@ -200,7 +204,7 @@ impl Observation {
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.findings().filter(|finding| finding.only_warns()).map(|finding| finding.message.clone()).collect()
+        self.findings().filter(|finding| finding.only_warns()).map(labelled).collect()
     }
 
     fn findings(&self) -> impl Iterator<Item = &Finding> {

@@ -22,8 +22,12 @@ fn offsets(records: &Records<'_>, found: &mut Found) {
         for (offset, values) in log {
             values.iter().for_each(|value| places.entry(*value).or_default().push(offset.to_string()));
             if values.len() > 1 {
+                let sends = values.iter().filter_map(|value| records.sent.get(&(*key, *value)));
+                let sends: Vec<String> = sends.take(2).map(|sent| records.place(sent.op)).collect();
+                let sends =
+                    if sends.is_empty() { String::new() } else { format!(" (sent to {})", sends.join(" and ")) };
                 let values: Vec<String> = values.iter().map(i64::to_string).collect();
-                two.push(format!("k{key} has {} at {offset}", values.join(" and ")));
+                two.push(format!("k{key} has {} at {offset}{sends}", values.join(" and ")));
             }
         }
         let places = places.into_iter().filter(|(_, offsets)| offsets.len() > 1);

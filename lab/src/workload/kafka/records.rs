@@ -107,8 +107,7 @@ impl<'a> Records<'a> {
         if all.len() > 3 { format!("{}, …", all[..3].join(", ")) } else { all.join(", ") }
     }
 
-    /// `n1 at 4.21 s`
     pub(super) fn place(&self, op: &Op) -> String {
-        format!("{} at {}", self.view.node(op.node), self.view.time(op.completed_us))
+        self.view.place(op)
     }
 }

@@ -63,8 +63,11 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         slowest.push(Slow { value: element.value, node: element.node, acknowledged_us, latency_ms, last_node });
     }
     let mut found = Found::default();
-    let missing =
-        missing_by_node.iter().flat_map(|(node, values)| values.iter().take(SLOWEST).map(move |value| (*node, *value)));
+    // The last node comes first, because its read is the one that set-full quotes.
+    let missing = missing_by_node
+        .iter()
+        .rev()
+        .flat_map(|(node, values)| values.iter().take(SLOWEST).map(move |value| (*node, *value)));
     let mut missing = missing.take(MAX_TRACED);
     let dropped = missing.clone().find_map(|(node, value)| never_resent(view, node, value));
     found.warnings.extend(dropped.or_else(|| missing.find_map(|(node, value)| never_sent(view, node, value))));
