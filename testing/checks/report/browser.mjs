@@ -115,7 +115,7 @@ async function measure() {
   const address = await report(
     "noisy",
     "--node-count 25 --write-share 1 --latency 100 --time-limit 10 --recovery 1",
-    "45",
+    "60",
   );
   await page.setViewportSize({ width: 1280, height: 900 });
   const steps = {
