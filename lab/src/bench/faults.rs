@@ -8,7 +8,7 @@ use super::{Action, Bench};
 
 impl Bench {
     pub(super) fn apply(&mut self, fault: Fault) {
-        let label = fault.label();
+        let mut label = fault.label();
         let what = match fault {
             Fault::Partition { cuts, .. } => {
                 *self.network.cuts_mut() = cuts;
@@ -87,6 +87,14 @@ impl Bench {
             }
             Fault::Replace(node) => self.replace(node),
         };
+        // Links that are cut at the same instant are one partition.
+        let is_simultaneous =
+            |last: &mut FaultEvent| last.at_us == self.now && matches!(last.what, FaultChange::Partition { .. });
+        if let FaultChange::Partition { cuts } = what
+            && self.trace.faults.pop_if(is_simultaneous).is_some()
+        {
+            label = format!("{cuts} one-way links blocked");
+        }
         self.trace.faults.push(FaultEvent { at_us: self.now, what, label });
     }
 

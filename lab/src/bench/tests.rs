@@ -81,3 +81,13 @@ fn nodes_that_never_start_cost_one_timeout() {
     let (end_us, _, finding) = run(5, Micros::MAX, |_, _| true);
     assert!(end_us == INIT_TIMEOUT_US && finding.starts_with("No node came up"), "{end_us}: {finding}");
 }
+
+#[test]
+fn simultaneous_cuts_are_one_partition_but_replay_separately() {
+    let cut = |(at_us, to)| Scheduled { at_us, what: crate::settings::Planned::Cut(0, to) };
+    let mut settings = Settings::default();
+    settings.faults.schedule = [(0, 1), (0, 2), (0, 3), (SECOND, 4)].map(cut).into();
+    let trace = crate::sim::run(settings, &crate::sim::Program::default()).unwrap().trace;
+    assert_eq!(trace.faults[0].label, "3 one-way links blocked");
+    assert_eq!((trace.faults.len(), trace.schedule.len()), (3, 4));
+}
