@@ -49,7 +49,7 @@ pub(super) struct Options {
     #[arg(long, default_value_t = 0, value_name = "N")]
     losses: u8,
 
-    /// Maximum number of duplicated messages
+    /// Maximum number of messages that arrive twice, or that a third node overhears
     #[arg(long, default_value_t = 0, value_name = "N")]
     duplicates: u8,
 

@@ -162,7 +162,7 @@ pub struct Options {
     pub writes: Vec<Kind>,
     /// Messages that may be lost.
     pub losses: u8,
-    /// Messages that may arrive twice.
+    /// Messages that may arrive twice, or that a third node may overhear.
     pub duplicates: u8,
     /// Crashes after which the node has a higher incarnation number.
     pub crashes: u8,

@@ -2,7 +2,7 @@
 
 use rumormill_core::data_type::Application;
 use rumormill_core::id::Members;
-use rumormill_core::{Member, Node, NodeIndex};
+use rumormill_core::{Instant, Member, Node, NodeIndex};
 
 use super::NODES_MAX;
 
@@ -35,8 +35,18 @@ pub(super) fn number<S: Application>(members: &Members<S>, node: NodeIndex) -> u
 
 /// A bitmap of the members that a node knows.
 pub(super) fn members<S: Application>(node: &Node<S>) -> u8 {
-    let members = &member(node).replica().causality.members;
-    members.ranks().iter().fold(0, |all, node| all | 1_u8.checked_shl(number(members, node) as u32).unwrap_or(0))
+    bitmap(member(node), |_| true)
+}
+
+/// A bitmap of the members that a node reports as having its state.
+pub(super) fn agreeing<S: Application>(node: &Node<S>) -> u8 {
+    bitmap(member(node), |peer| member(node).standing(*peer, Instant::ZERO).agrees)
+}
+
+fn bitmap<S: Application>(member: &Member<S>, is_included: impl Fn(&NodeIndex) -> bool) -> u8 {
+    let members = &member.replica().causality.members;
+    let bit = |node| 1_u8.checked_shl(number(members, node) as u32).unwrap_or(0);
+    members.ranks().iter().filter(is_included).fold(0, |all, node| all | bit(node))
 }
 
 /// The node's current epoch and the number of changes that it has made in it, including those waiting for the disk.

@@ -1,6 +1,8 @@
 //! A message, and the fields that the search inspects.
 
 use rumormill_core::causality::Sum;
+use rumormill_core::wire::gossip::{Compact, Inbound, Name, RowName};
+use rumormill_core::wire::{Kind, Message};
 
 use super::hash;
 
@@ -50,6 +52,17 @@ impl Packet {
             }
         }
         packet
+    }
+
+    /// The message in the compact form, with full names.
+    pub(super) fn compact(&self) -> Option<Vec<u8>> {
+        let mut message = Message::new();
+        message.decode(&self.line).ok()?;
+        let Inbound::Ours(received) = Inbound::decode(Kind::Gossip, &message) else { return None };
+        Some(rumormill_sim::rewrite::<Compact, _>(Kind::Gossip, &received, ["", ""], |name| match name {
+            RowName::Text(text) => (text.chars().collect(), Name::full("", 0)),
+            RowName::Own(_) | RowName::Rank(..) => unreachable!("JSON has only full names"),
+        }))
     }
 
     /// Extends the hash of earlier inputs by this message.

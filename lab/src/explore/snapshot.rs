@@ -44,6 +44,8 @@ pub(super) struct Snapshot<S: Application> {
     pub(super) clock_us: u64,
     pub(super) sum: Sum,
     pub(super) is_settled: bool,
+    /// A bitmap of the members that the node reports as having its state. Programs wait for that.
+    pub(super) agreeing: u8,
     pub(super) tombstones: usize,
     /// Its next timer deadline, on its own clock.
     pub(super) due_us: Option<u64>,
@@ -83,6 +85,8 @@ pub(super) struct Held {
 pub(super) enum Input<'a> {
     Line(&'a [u8]),
     Packet(&'a Packet),
+    /// A message to another node.
+    Overheard(&'a Packet),
     Timer,
     /// The batch in flight became durable.
     Durable,
@@ -259,6 +263,7 @@ impl<S: Application> Snapshot<S> {
             clock_us: 0,
             sum: Sum::default(),
             is_settled: false,
+            agreeing: 0,
             tombstones: 0,
             due_us: None,
             newest: [(0, 0); NODES_MAX],
@@ -307,6 +312,7 @@ impl<S: Application> Snapshot<S> {
         match input {
             Input::Line(line) => hash::bytes(history, line),
             Input::Packet(packet) => packet.after(history),
+            Input::Overheard(packet) => packet.after(hash::word(history, 1 << 61)),
             Input::Timer => hash::word(history, 1 << 63),
             Input::Durable => hash::word(history, 1 << 62),
         }
@@ -324,7 +330,7 @@ impl<S: Application> Snapshot<S> {
         self.history = history;
         self.refresh();
         self.other_shown = None;
-        if let Input::Packet(packet) = input {
+        if let Input::Packet(packet) | Input::Overheard(packet) = input {
             self.note_packet(packet);
         }
         collector.output
@@ -341,6 +347,7 @@ impl<S: Application> Snapshot<S> {
             self.own = observe::own_changes(node);
             self.clock_us = observe::clock_us(node);
             self.is_settled = node.is_settled();
+            self.agreeing = observe::agreeing(node);
             self.tombstones = observe::member(node).store().map.tombstones();
             self.due_us = node.poll_timeout().map(|wakeup| wakeup.at.as_micros());
             if self.sum != before {
@@ -395,12 +402,18 @@ impl Collector<'_> {
         let now = Now { at: Instant::from_micros(clock_us), wall_us: Some(EPOCH_US + clock_us) };
         let line = match input {
             Input::Line(line) => Some(*line),
-            Input::Packet(packet) => Some(&*packet.line),
+            Input::Packet(packet) | Input::Overheard(packet) => Some(&*packet.line),
             Input::Timer | Input::Durable => None,
         };
-        match line.map(|line| (line, node.handle_line(now, line))) {
+        let mut handle = |line| match (input, node.member_mut()) {
+            (Input::Overheard(packet), Some(member)) => {
+                member.handle_overheard(now, &format!("n{}", packet.from), &packet.compact().unwrap_or_default())
+            }
+            _ => node.handle_line(now, line),
+        };
+        match line.map(|line| (line, handle(line))) {
             // Messages from a node that is not a member, or not yet, are ignored.
-            Some((_, Err(Rejected::Stranger))) if matches!(input, Input::Packet(_)) => {}
+            Some((_, Err(Rejected::Stranger))) if matches!(input, Input::Packet(_) | Input::Overheard(_)) => {}
             Some((line, Err(why))) => {
                 let line = String::from_utf8_lossy(line).into_owned();
                 self.output.rejected = Some(Violation::Rejected { node: at, why: format!("{why:?}"), line });

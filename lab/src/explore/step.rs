@@ -12,8 +12,24 @@ pub struct Parcel {
     pub from: u8,
     /// The receiver.
     pub to: u8,
-    /// The number, from 1.
+    /// The number, from 1. In [`Step::Repeat`], the highest byte can name a listener: see [`Parcel::overheard_by`].
     pub number: u32,
+}
+
+const LISTENER_SHIFT: u32 = 24;
+
+impl Parcel {
+    /// The copy of this message that a third node overhears.
+    #[must_use]
+    pub const fn overheard_by(self, listener: u8) -> Self {
+        Self { number: self.number | (listener.saturating_add(1) as u32) << LISTENER_SHIFT, ..self }
+    }
+
+    /// The inverse of [`Parcel::overheard_by`].
+    pub(super) const fn split(self) -> (Self, Option<u8>) {
+        let listener = ((self.number >> LISTENER_SHIFT) as u8).checked_sub(1);
+        (Self { number: self.number % (1 << LISTENER_SHIFT), ..self }, listener)
+    }
 }
 
 /// One event in a trail.
@@ -31,7 +47,7 @@ pub enum Step {
     Deliver(Parcel),
     /// A message is lost.
     Lose(Parcel),
-    /// A message arrives, and a copy stays in flight.
+    /// A message arrives or is overheard, and a copy stays in flight.
     Repeat(Parcel),
     /// The clock of one node moves to its next timer, which fires.
     Fire(u8),
@@ -71,7 +87,10 @@ impl fmt::Display for Step {
             Self::Remove(at, who) => write!(f, "remove n{at} n{who}"),
             Self::Deliver(parcel) => write!(f, "deliver {parcel}"),
             Self::Lose(parcel) => write!(f, "lose {parcel}"),
-            Self::Repeat(parcel) => write!(f, "repeat {parcel}"),
+            Self::Repeat(parcel) => match parcel.split() {
+                (parcel, Some(listener)) => write!(f, "overhear {parcel} n{listener}"),
+                (parcel, None) => write!(f, "repeat {parcel}"),
+            },
             Self::Fire(node) => write!(f, "fire n{node}"),
             Self::Wait => f.write_str("wait"),
             Self::Persist(node) => write!(f, "persist n{node}"),
@@ -101,6 +120,9 @@ impl FromStr for Step {
             ["deliver", link, number] => parcel(link, number).map(Self::Deliver),
             ["lose", link, number] => parcel(link, number).map(Self::Lose),
             ["repeat", link, number] => parcel(link, number).map(Self::Repeat),
+            ["overhear", link, number, at] => {
+                parcel(link, number).zip(node(at)).map(|(parcel, at)| Self::Repeat(parcel.overheard_by(at)))
+            }
             ["fire", at] => node(at).map(Self::Fire),
             ["wait"] => Some(Self::Wait),
             ["persist", at] => node(at).map(Self::Persist),
@@ -116,9 +138,9 @@ impl FromStr for Step {
         step.ok_or_else(|| {
             format!(
                 "unknown step \"{text}\"; the steps are \"write set|counter|store|delete n0\", \"join n0 n1\", \
-                 \"leave n0\", \"remove n0 n1\", \"deliver n0>n1 1\", \"lose n0>n1 1\", \"repeat n0>n1 1\", \"fire \
-                 n0\", \"wait\", \"persist n0\", \"crash n0\", \"crash-written n0\", \"crash-disk n0\", \
-                 \"crash-behind n0\", \"kill n0\", \"cut n0\" and \"heal n0\""
+                 \"leave n0\", \"remove n0 n1\", \"deliver n0>n1 1\", \"lose n0>n1 1\", \"repeat n0>n1 1\", \
+                 \"overhear n0>n1 1 n2\", \"fire n0\", \"wait\", \"persist n0\", \"crash n0\", \"crash-written n0\", \
+                 \"crash-disk n0\", \"crash-behind n0\", \"kill n0\", \"cut n0\" and \"heal n0\""
             )
         })
     }
@@ -149,6 +171,7 @@ mod tests {
             Step::Deliver(parcel),
             Step::Lose(parcel),
             Step::Repeat(parcel),
+            Step::Repeat(parcel.overheard_by(1)),
             Step::Fire(3),
             Step::Wait,
             Step::Persist(1),

@@ -131,7 +131,7 @@ impl fmt::Display for Violation {
                 write!(f, "n{node} and n{other} have the same digest but different states")
             }
             Self::Settled { node, member, session: incarnation, holds } => {
-                write!(f, "n{node} reports being settled with {holds}, but n{member} never had that state")?;
+                write!(f, "n{node} reports agreement on {holds}, but n{member} never had that state")?;
                 match incarnation {
                     Some(incarnation) => write!(f, " in incarnation {incarnation}"),
                     None => write!(f, " in any incarnation"),

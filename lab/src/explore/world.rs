@@ -235,10 +235,13 @@ impl<S: Application> World<S> {
                 self.input(usize::from(parcel.to), &Input::Packet(&packet), recipe, cache)?;
             }
             Step::Repeat(parcel) => {
-                let Some(at) = self.find(parcel).filter(|_| self.left.duplicates > 0) else { return Ok(false) };
+                let (parcel, listener) = parcel.split();
+                let is_possible = self.left.duplicates > 0 && listener.is_none_or(|at| self.may_overhear(at, parcel));
+                let Some(at) = self.find(parcel).filter(|_| is_possible) else { return Ok(false) };
                 self.left.duplicates -= 1;
                 let packet = Rc::clone(&self.net[at].packet);
-                self.input(usize::from(parcel.to), &Input::Packet(&packet), recipe, cache)?;
+                let input = if listener.is_some() { Input::Overheard(&packet) } else { Input::Packet(&packet) };
+                self.input(usize::from(listener.unwrap_or(parcel.to)), &input, recipe, cache)?;
             }
             Step::Lose(parcel) => {
                 let Some(at) = self.find(parcel).filter(|_| self.left.losses > 0) else { return Ok(false) };
@@ -353,6 +356,10 @@ impl<S: Application> World<S> {
     /// Whether the node exists and is not dead.
     fn is_alive(&self, at: u8) -> bool {
         usize::from(at) < self.snapshots.len() && !self.is_dead(usize::from(at))
+    }
+
+    fn may_overhear(&self, at: u8, parcel: Parcel) -> bool {
+        self.is_alive(at) && self.cut >> at & 1 == 0 && at != parcel.from && at != parcel.to
     }
 
     fn is_dead(&self, at: usize) -> bool {

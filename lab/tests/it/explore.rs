@@ -88,6 +88,14 @@ fn small_spaces_with_loss_have_no_violation() {
 }
 
 #[test]
+fn a_third_node_learns_a_write_by_overhearing() {
+    let steps = vec![Step::Write(Kind::Set, 0), "overhear n0>n1 1 n2".parse().unwrap()];
+    let replayed = replay(&Trail { options: calm(), steps }, true).unwrap();
+    assert_eq!((replayed.violation, replayed.skipped), (None, Vec::new()));
+    assert!(replayed.told.contains("n1@10 nothing | n2@10 set"), "{}", replayed.told);
+}
+
+#[test]
 fn states_do_not_depend_on_the_thread_count() {
     let distinct = |jobs| assert_complete(&Options { jobs, reach: depth(4), ..calm() }).progress.distinct;
     assert_eq!(distinct(1), distinct(3));

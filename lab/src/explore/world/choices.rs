@@ -1,5 +1,6 @@
 //! The steps that are possible in a state.
 
+use rumormill_core::Strategy;
 use rumormill_core::data_type::Application;
 
 use super::{Left, World};
@@ -29,6 +30,10 @@ impl<S: Application> World<S> {
         }
         if self.left.duplicates > 0 {
             all.extend(parcels().map(Step::Repeat));
+            for at in nodes.clone().filter(|at| recipe.configs[usize::from(*at)].strategy == Strategy::Rumor) {
+                let audible = parcels().filter(|parcel| self.may_overhear(at, *parcel));
+                all.extend(audible.map(|parcel| Step::Repeat(parcel.overheard_by(at))));
+            }
         }
         for kind in Kind::ALL.into_iter().filter(|kind| self.left.writes[*kind as usize] > 0) {
             all.extend(nodes.clone().filter(|at| self.may_write(*at, recipe)).map(|at| Step::Write(kind, at)));

@@ -148,7 +148,7 @@ impl<S: Application> World<S> {
                 return Err(Violation::SameSum { node: at, other });
             }
         }
-        if snapshot.is_settled && !recipe.lenient { self.check_settled(at) } else { Ok(()) }
+        if recipe.lenient { Ok(()) } else { self.check_agreement(at) }
     }
 
     /// Checks that a node that restarted from its disk still stores its own visible writes of this epoch, or newer
@@ -176,13 +176,14 @@ impl<S: Application> World<S> {
         invented.map_or(Ok(()), |what| Err(Violation::Invented { node: at, what }))
     }
 
-    /// Checks that every member, in the incarnation that a settled node's view names, has had that node's state.
-    fn check_settled(&self, at: usize) -> Result<(), Violation> {
+    /// Checks that each member that a node counts as agreeing has had its state, in the incarnation that its view names.
+    fn check_agreement(&self, at: usize) -> Result<(), Violation> {
         let snapshot = &self.snapshots[at];
-        if let Some(member) = snapshot.other_shown {
+        if let Some(member) = snapshot.other_shown.filter(|_| snapshot.is_settled) {
             return Err(Violation::Overruled { node: at, member });
         }
-        let is_other = |member: &usize| *member != at && snapshot.members >> member & 1 == 1;
+        let claimed = if snapshot.is_settled { snapshot.members } else { snapshot.agreeing };
+        let is_other = |member: &usize| *member != at && claimed >> member & 1 == 1;
         for (member, other) in self.snapshots.iter().enumerate().filter(|(member, _)| is_other(member)) {
             let incarnation = snapshot.view[member];
             let is_meant = |of: u64| incarnation.is_none_or(|incarnation| incarnation == of);
