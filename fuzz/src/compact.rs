@@ -187,6 +187,7 @@ impl<S: Application> InView<S> {
         message.extend([0; 16]);
         message.extend(self.node.gossip().view_name().to_le_bytes());
         message.extend(lists);
+        let _ = self.node.clone().handle_overheard(self.now, "b", &message);
         let _ = self.node.handle_compact(self.now, "b", &message);
     }
 }

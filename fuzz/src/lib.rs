@@ -9,6 +9,7 @@ pub mod decode;
 pub mod log;
 pub mod lua;
 pub mod node;
+pub mod overheard;
 pub mod resp;
 pub mod script;
 pub mod seal;
@@ -76,6 +77,11 @@ mod tests {
     #[test]
     fn typed_keys_match_their_model() {
         replay("typed", |script| _ = crate::typed::check(script));
+    }
+
+    #[test]
+    fn overhearing_loses_nothing_and_ends_no_wait_early() {
+        replay("overheard", crate::overheard::check);
     }
 
     #[test]

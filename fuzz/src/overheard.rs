@@ -1,0 +1,197 @@
+//! Checks that overhearing loses no change, and makes no claim of agreement or of copies false.
+//!
+//! The first byte chooses the number of diskless sensors. Each further three bytes are a step: a change, a timer, a
+//! restart, or any earlier frame arriving at any node. Node 0 is a gateway that stays on. A sensor restarts only when
+//! it reports that the gateway has its state, so the final state is known exactly.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+const IDS: [&str; 10] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
+const STEPS_MAX: usize = 200;
+
+/// The set, the counter and the keys of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Contents {
+    pub set: BTreeSet<i64>,
+    pub counter: i128,
+    pub keys: BTreeMap<i64, i64>,
+}
+
+#[derive(Clone, Copy)]
+pub enum Input<'a> {
+    Broadcast(i64),
+    Add,
+    Write(i64, i64),
+    Delete(i64),
+    Timer,
+    Receive(&'a str, &'a [u8]),
+    Overhear(&'a str, &'a [u8]),
+}
+
+/// A node of any version of the core.
+pub trait Sensor {
+    /// Returns the frames that the node then sends, with their recipients.
+    fn handle(&mut self, ms: u64, input: Input<'_>) -> Vec<(usize, Vec<u8>)>;
+    fn due_ms(&self) -> Option<u64>;
+    fn sum(&self) -> (u64, u64);
+    fn contents(&self) -> Contents;
+    /// The incarnation of a peer, if the node reports that it has the same state.
+    fn agreeing(&self, peer: usize) -> Option<u64>;
+    /// How many members are known to have all changes of this node.
+    fn reported_copies(&mut self) -> usize;
+}
+
+/// Starts node `at` of these ids in an incarnation, at a time in milliseconds.
+pub type Boot = fn(usize, &[&str], u64, u64) -> Box<dyn Sensor>;
+
+/// The nodes of this checkout. `testing/campaigns/simulation/overheard` includes the same file for a released core.
+pub mod current {
+    use rumormill_core as version;
+
+    include!("overheard/sensor.rs");
+
+    fn overhear(node: &mut Member<Field>, now: Now, from: &str, frame: &[u8]) {
+        node.handle_overheard(now, from, frame).expect("the frame is valid");
+    }
+}
+
+/// # Panics
+/// If an invariant is violated.
+pub fn check(script: &[u8]) {
+    check_with(script, current::boot);
+}
+
+/// Like [`check`], with other nodes.
+pub fn check_with(script: &[u8], boot: Boot) {
+    let Some((size, steps)) = script.split_first() else { return };
+    let ids = &IDS[..[3, 3, 4, 10][usize::from(size % 4)]];
+    let mut world = World { nodes: (0..ids.len()).map(|at| boot(at, ids, 1, 0)).collect(), ..World::default() };
+    world.incarnations = vec![1; ids.len()];
+    world.held = (0..ids.len()).map(|at| (at, 1, world.nodes[at].sum())).collect();
+    for (number, &[kind, at, argument]) in (0..).zip(steps.as_chunks().0).take(STEPS_MAX) {
+        let at = usize::from(at) % ids.len();
+        world.ms += 2;
+        match kind % 16 {
+            0..=3 => world.change(at, argument, number),
+            4 if at > 0 && world.nodes[at].agreeing(0).is_some() => world.restart(at, boot),
+            4 | 5 => world.run(20 * u64::from(argument), |to, listener| to == listener && to != at),
+            6 => world.run(20 * u64::from(argument), |to, listener| to != at || listener != at),
+            7 | 8 => {
+                world.ms = world.ms.max(world.nodes[at].due_ms().unwrap_or(0));
+                world.input(at, Input::Timer);
+            }
+            9 => world.in_flight_from = world.frames.len(),
+            kind => {
+                let age = usize::from(if kind == 10 { argument } else { argument % 8 });
+                world.frames.len().checked_sub(age + 1).into_iter().for_each(|frame| world.deliver(frame, at));
+            }
+        }
+    }
+    world.run(3_600_000, |_, _| true);
+    for (at, node) in world.nodes.iter().enumerate() {
+        assert_eq!(node.contents(), world.expected, "node {at}");
+        assert_eq!(node.due_ms(), None, "node {at} should be quiet");
+        assert!((0..ids.len()).all(|peer| peer == at || node.agreeing(peer).is_some()), "node {at} should be settled");
+    }
+}
+
+#[derive(Default)]
+struct World {
+    nodes: Vec<Box<dyn Sensor>>,
+    incarnations: Vec<u64>,
+    ms: u64,
+    /// All frames so far, with sender and recipient.
+    frames: Vec<(usize, usize, Vec<u8>)>,
+    in_flight_from: usize,
+    /// Each state that each node has had, by incarnation.
+    held: HashSet<(usize, u64, (u64, u64))>,
+    /// For each value of the set whose writer has not restarted: the writer, and a bitmap of the nodes that have had it.
+    holders: BTreeMap<i64, (usize, u16)>,
+    expected: Contents,
+}
+
+impl World {
+    /// Each key has one writer, so that its last change wins.
+    fn change(&mut self, at: usize, choice: u8, number: i64) {
+        let key = 2 * at as i64 + i64::from(choice / 4 % 2);
+        let input = match choice % 4 {
+            0 => {
+                self.expected.set.insert(number);
+                self.holders.insert(number, (at, 0));
+                Input::Broadcast(number)
+            }
+            // The counter changes what all messages carry, so it is rarer.
+            1 if choice < 64 => {
+                self.expected.counter += 1;
+                Input::Add
+            }
+            1 | 2 => {
+                self.expected.keys.insert(key, number);
+                Input::Write(key, number)
+            }
+            _ => {
+                self.expected.keys.remove(&key);
+                Input::Delete(key)
+            }
+        };
+        self.input(at, input);
+    }
+
+    fn restart(&mut self, at: usize, boot: Boot) {
+        self.incarnations[at] += 1;
+        self.nodes[at] = boot(at, &IDS[..self.nodes.len()], self.incarnations[at], self.ms);
+        self.holders.retain(|_, (writer, _)| *writer != at);
+        self.input(at, Input::Timer);
+        // From its fourth start on, a sensor continues a row, which is safe only if it reaches its peers.
+        if self.incarnations[at] > 3 {
+            self.run(15_000, |_, _| true);
+        }
+    }
+
+    fn deliver(&mut self, frame: usize, at: usize) {
+        let (from, to, bytes) = self.frames[frame].clone();
+        if at != from {
+            self.input(
+                at,
+                if at == to { Input::Receive(IDS[from], &bytes) } else { Input::Overhear(IDS[from], &bytes) },
+            );
+        }
+    }
+
+    /// Runs the timers, and passes each frame in flight to the listeners for which `hears(recipient, listener)` is true.
+    fn run(&mut self, ms: u64, hears: impl Fn(usize, usize) -> bool) {
+        let (end, nodes) = (self.ms + ms, 0..self.nodes.len());
+        loop {
+            assert!(self.frames.len() < 1_000_000, "the nodes should not answer each other forever");
+            if let Some(&(_, to, _)) = self.frames.get(self.in_flight_from) {
+                nodes.clone().filter(|at| hears(to, *at)).for_each(|at| self.deliver(self.in_flight_from, at));
+                self.in_flight_from += 1;
+                continue;
+            }
+            let next = nodes.clone().filter_map(|at| Some((self.nodes[at].due_ms()?, at))).min();
+            let Some((due, at)) = next.filter(|next| next.0 <= end) else { return };
+            self.ms = self.ms.max(due);
+            self.input(at, Input::Timer);
+        }
+    }
+
+    /// Passes an input to a node, and checks what the node then claims.
+    fn input(&mut self, at: usize, input: Input<'_>) {
+        let node = &mut self.nodes[at];
+        self.frames.extend(node.handle(self.ms, input).into_iter().map(|(to, bytes)| (at, to, bytes)));
+        let sum = node.sum();
+        if self.held.insert((at, self.incarnations[at], sum)) {
+            for value in node.contents().set {
+                self.holders.entry(value).and_modify(|(_, holders)| *holders |= 1 << at);
+            }
+        }
+        for peer in 0..self.incarnations.len() {
+            let is_true = node.agreeing(peer).is_none_or(|incarnation| self.held.contains(&(peer, incarnation, sum)));
+            assert!(is_true, "node {peer} has never had the state of node {at}");
+        }
+        let copies = node.reported_copies();
+        for (value, (_, holders)) in self.holders.iter().filter(|(_, (writer, _))| *writer == at) {
+            assert!(copies <= holders.count_ones() as usize, "{value} has fewer than {copies} copies");
+        }
+    }
+}
