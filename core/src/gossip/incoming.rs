@@ -346,6 +346,7 @@ impl<S: Product> Gossip<S> {
             self.shared.peers.end_pause_if_acknowledged(from);
         }
         self.shared.note_refusals(incoming.refused, agreed.equal, now);
+        self.record_holders(from, header, replica);
         if self.is_restarting() || !self.shared.peers.has_caught_up(from) {
             self.check_caught_up(&incoming, theirs, agreed.same_view, replica);
         }
@@ -409,12 +410,10 @@ impl<S: Product> Gossip<S> {
 
     /// Records whether this node has everything that the sender has.
     fn check_caught_up(&mut self, incoming: &Incoming, theirs: Option<Sum>, same_view: bool, replica: &Replica<S>) {
-        let (from, rows) = (incoming.from, &replica.causality.rows);
-        let withheld = replica.own_row().filter(|_| self.is_restarting()).map(|row| rows.get(row));
-        let mine = rows.vector_hash().wrapping_sub(withheld.map_or(0, |row| row.term(row.frontier)));
+        let from = incoming.from;
         let report = match theirs {
             Some(RESTARTING) if !incoming.is_behind() => Report::Restarting,
-            Some(Sum { vector, .. }) if vector == mine || self.covers_peer(from, vector, rows) => {
+            Some(Sum { vector, .. }) if self.covers_sender(from, vector, replica) => {
                 self.shared.peers.catch_up(from);
                 Report::Complete
             }

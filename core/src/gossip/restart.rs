@@ -1,9 +1,12 @@
 //! Polls the peers after a diskless restart, until this node has all changes of its earlier incarnations that it can
-//! reach. `engine/level0/restart.rs` then chooses the row for its new changes.
+//! reach. `engine/level0/restart.rs` then chooses the row for its new changes. The peers' reports also answer
+//! `Member::may_overwrite`, with or without a disk.
 
 use super::{Gossip, NEVER};
 use crate::causality::Sum;
+use crate::header::{Header, Holders};
 use crate::id::NodeIndex;
+use crate::replicated::{Product, Replica};
 use crate::storage::Storage;
 use crate::time::Instant;
 
@@ -15,6 +18,8 @@ const POLL_INTERVAL_MS: u64 = 400;
 const UNANSWERED_POLLS_MAX: u8 = 5;
 /// Polling ends after a minute of responses that decide nothing.
 const POLLS_MAX: u8 = 150;
+/// Larger clusters record only direct reports, because a record for each member would cost every node O(n) memory.
+const INDIRECT_REPORTS_MEMBERS_MAX: usize = 256;
 
 /// What a peer has reported since it learned of this node's incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,13 +48,18 @@ pub(super) struct Polling {
     unanswered: u8,
     /// 0 unless this node is polling.
     left: u8,
+    /// The program is waiting for a member that has not reported, so a partial result is not final.
+    is_held: bool,
 }
 
 impl Polling {
-    pub(super) const OFF: Self = Self { next_at: NEVER, unanswered: 0, left: 0 };
+    pub(super) const OFF: Self = Self { next_at: NEVER, unanswered: 0, left: 0, is_held: false };
 }
 
 impl<S: Storage> Gossip<S> {
+    /// Whether a change can depend on earlier ones. The values of the set do not, so the smallest nodes save this code.
+    const NEEDS_HISTORY: bool = S::ADJUSTABLE || S::COUNTER || S::LIMITS.keys > 0 || size_of::<S::Own>() > 0;
+
     pub(crate) fn begin_restart(&mut self) {
         self.polling.left = POLLS_MAX;
     }
@@ -63,6 +73,19 @@ impl<S: Storage> Gossip<S> {
     pub(crate) fn end_restart(&mut self) {
         self.polling = Polling::OFF;
         self.set_wake();
+    }
+
+    /// Sets whether polling must not end while some members have not reported.
+    pub(crate) fn hold_restart(&mut self, is_held: bool, now: Instant) {
+        if self.is_restarting() && core::mem::replace(&mut self.polling.is_held, is_held) && !is_held {
+            self.polling.next_at = self.polling.next_at.min(now);
+            self.set_wake();
+        }
+    }
+
+    /// Whether this node has everything that a member had at some time after it learned of this incarnation.
+    pub(crate) fn has_complete_report(&self, member: NodeIndex) -> bool {
+        self.shared.peers.report(member) == Report::Complete
     }
 
     /// Records a message from a peer. `has_refused` is set if this node could not store its entries.
@@ -88,14 +111,16 @@ impl<S: Storage> Gossip<S> {
             return None;
         }
         let (reached, has_timed_out) = (self.reached(), self.polling.unanswered >= UNANSWERED_POLLS_MAX);
-        if has_timed_out && matches!(reached, Reached::Nobody) {
+        let is_over = has_timed_out || matches!(reached, Reached::All) || self.polling.left == 1;
+        let is_held = Self::NEEDS_HISTORY && self.polling.is_held && !matches!(reached, Reached::All);
+        if has_timed_out && matches!(reached, Reached::Nobody) || is_held && is_over {
             self.polling.next_at = NEVER;
-        } else if has_timed_out || matches!(reached, Reached::All) || self.polling.left == 1 {
+        } else if is_over {
             return Some(reached);
         } else {
-            let Polling { unanswered, left, .. } = self.polling;
-            self.polling =
-                Polling { next_at: now.plus_ms(POLL_INTERVAL_MS), unanswered: unanswered + 1, left: left - 1 };
+            self.polling.next_at = now.plus_ms(POLL_INTERVAL_MS);
+            self.polling.unanswered += 1;
+            self.polling.left -= 1;
             self.request_reports();
         }
         self.set_wake();
@@ -121,5 +146,50 @@ impl<S: Storage> Gossip<S> {
             }
         }
         if is_any_missing { first.map_or(Reached::Nobody, Reached::Part) } else { Reached::All }
+    }
+}
+
+impl<S: Product> Gossip<S> {
+    /// Whether this node has all dots of a sender whose version vector has this hash. O(rows).
+    #[inline(always)]
+    pub(super) fn covers_sender(&self, from: NodeIndex, vector: u64, replica: &Replica<S>) -> bool {
+        let rows = &replica.causality.rows;
+        let withheld = replica.own_row().filter(|_| self.is_restarting()).map(|row| rows.get(row));
+        let mine = rows.vector_hash().wrapping_sub(withheld.map_or(0, |row| row.term(row.frontier)));
+        vector == mine || self.covers_peer(from, vector, rows)
+    }
+
+    /// If this node has everything that the sender of a message has, records a complete report for each member that the
+    /// message lists with the same state. That is how the report of a member out of range arrives.
+    #[inline(always)]
+    pub(super) fn record_holders(&mut self, from: NodeIndex, header: &Header<'_>, replica: &Replica<S>) {
+        // A message from another view may predate this start.
+        let is_current = Self::NEEDS_HISTORY && header.view == Some(self.view_name());
+        let Some(theirs) = header.sum.filter(|_| is_current) else { return };
+        let members = self.shared.ranks.len();
+        let holders = if members <= INDIRECT_REPORTS_MEMBERS_MAX { header.holders } else { Holders::Sender };
+        if matches!(holders, Holders::Sender) && self.has_complete_report(from) {
+            return;
+        }
+        // Continuing a row skips dots, so the version vector may then cover entries that this node is missing.
+        if theirs != replica.sum() && (replica.continued_seq > 0 || !self.covers_sender(from, theirs.vector, replica)) {
+            return;
+        }
+        let shared = &mut self.shared;
+        shared.peers.record_report(from, Report::Complete);
+        let record = |rank| {
+            if let Some(holder) = shared.ranks.node(rank).filter(|holder| *holder != shared.me()) {
+                shared.peers.record_report(holder, Report::Complete);
+            }
+        };
+        let ranks = 0..members as u32;
+        match holders {
+            Holders::Sender => {}
+            Holders::All => ranks.for_each(record),
+            Holders::Listed(digits) => {
+                let bits = digits.iter().flat_map(|digit| (0..4).map(move |bit| digit >> bit & 1 == 1));
+                ranks.zip(bits).filter_map(|(rank, is_set)| is_set.then_some(rank)).for_each(record);
+            }
+        }
     }
 }
