@@ -85,6 +85,9 @@ pub struct Config {
     /// truncated at an entry boundary. The default is too large for UDP, where a packet carries 1,400 bytes on most
     /// networks. The minimum is [`Config::min_message_bytes`]: with default capacities, 555 for `Tiny`, 699 for `Small`
     /// and 1,211 for `Heap`.
+    ///
+    /// [`Member::poll_compact`](crate::Member::poll_compact) has its own limit, and ignores this one. A storage without
+    /// [`Limits::clients`] also accepts sizes down to [`Config::min_compact_bytes`], and then sends no JSON.
     pub max_message_bytes: usize,
     /// The maximum clock skew in milliseconds; 60,000 by default. A peer's timestamp that is further ahead of the local
     /// wall clock does not advance this node's clock. A client-supplied timestamp that is further ahead is rejected.
@@ -253,8 +256,8 @@ impl core::fmt::Display for ConfigError {
             Self::Incarnation => write!(f, "incarnation must be from 0 to {INCARNATION_MAX}"),
             Self::MessageBytes { min } => write!(
                 f,
-                "max_message_bytes must be from {min} to {MESSAGE_BYTES_MAX}: the header of a message, one row of \
-                 the digest and the largest entry have to fit; with a smaller max_text_bytes and max_id_bytes it may be smaller"
+                "max_message_bytes must be from {min} to {MESSAGE_BYTES_MAX}; lower text_bytes or id_bytes to reduce the \
+                 minimum, or keep the default if the node sends only compact messages"
             ),
             Self::Capacity { name, min, max } => write!(f, "{name} must be from {min} to {max}"),
             Self::NoStrategy => f.write_str("strategy must be rumor with this storage"),
@@ -310,7 +313,7 @@ impl Config {
         if self.incarnation > INCARNATION_MAX {
             return Err(ConfigError::Incarnation);
         }
-        let min = self.min_message_bytes(limits);
+        let min = if limits.clients > 0 { self.min_message_bytes(limits) } else { self.min_compact_bytes(limits) };
         if !(min..=MESSAGE_BYTES_MAX).contains(&self.max_message_bytes) {
             return Err(ConfigError::MessageBytes { min });
         }
@@ -345,7 +348,10 @@ mod tests {
             (ConfigError::Fanout, &["fanout must be from "][..]),
             (ConfigError::Interval, &["gossip_interval_ms must be from "]),
             (ConfigError::Incarnation, &["incarnation must be from 0 to 9007199254740991"]),
-            (ConfigError::MessageBytes { min: 635 }, &["max_message_bytes must be from 635 to ", "max_text_bytes"]),
+            (
+                ConfigError::MessageBytes { min: 635 },
+                &["max_message_bytes must be from 635 to ", " text_bytes or id_bytes"],
+            ),
             (ConfigError::Capacity { name: "rows", min: 1, max: 16 }, &["rows must be from 1 to 16"]),
         ] {
             let text = error.to_string();

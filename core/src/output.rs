@@ -3,14 +3,17 @@
 use crate::id::NodeIndex;
 use crate::time::Instant;
 
-/// The sink is full.
+/// A message or batch did not fit into the sink, or the size limit of a message is below the minimum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct SinkFull;
 
 impl core::fmt::Display for SinkFull {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("the sink is full")
+        f.write_str(
+            "the buffer or frame is too small; a compact message needs at least Config::min_compact_bytes, and a JSON \
+             message Config::min_message_bytes",
+        )
     }
 }
 
@@ -59,6 +62,7 @@ mod on_heap {
 /// The destination of a message that [`Member::poll_transmit`](crate::Member::poll_transmit) wrote. The message
 /// includes its newline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 // The enum is exhaustive: a driver that does not know a variant would lose the message.
 pub enum Transmit {
     /// The message is a reply to the sender of the most recently handled line. On a node with a disk it may answer an
@@ -70,6 +74,7 @@ pub enum Transmit {
 
 /// The timers of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub enum Timer {
     /// The next push of rumors.
@@ -94,6 +99,7 @@ impl Timer {
 
 /// When and why [`Member::handle_timeout`](crate::Member::handle_timeout) has to be called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct Wakeup {
     /// The deadline. An early call does nothing. A late call is allowed and runs each overdue timer once.
     pub at: Instant,

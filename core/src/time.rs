@@ -5,6 +5,7 @@
 
 /// A point on the driver's monotonic clock, in microseconds since an arbitrary origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct Instant(u64);
 
 impl Instant {
@@ -67,6 +68,7 @@ const fn long_division<const DIVISOR: u16>(mut int: u64) -> (u64, u64) {
 
 /// The time of one input: both clocks, read together by the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct Now {
     /// Monotonic time, for timers. A value earlier than the previous input's is clamped to that input's time.
     pub at: Instant,

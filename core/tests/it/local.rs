@@ -384,7 +384,7 @@ fn unanswered_lines_are_counted_in_stats() {
     ] {
         assert_eq!(stats[name], count, "{name}: {stats}");
     }
-    assert_eq!(SinkFull.to_string(), "the sink is full");
+    assert!(SinkFull.to_string().starts_with("the buffer or frame is too small; "));
     bench.ask(&json!({"type": "add", "delta": 5}));
     assert_eq!(bench.ask(&json!({"type": "read"}))["value"], 5);
 }
