@@ -3,28 +3,39 @@
 use rumormill_core::storage::Tiny;
 use rumormill_core::{Change, Config, Member, Now, Value};
 
-const IDS: [&str; 2] = ["ann", "bob"];
+const IDS: [&str; 2] = ["gateway", "sensor"];
+const STAY_ON: &[&str] = &["gateway"];
 const BYTES: usize = 1_024;
 
 fn main() {
     let mut now = Now::monotonic_ms(0);
     // The incarnation must increase with each start.
     let config = Config { incarnation: 1, max_message_bytes: BYTES, ..Config::default() };
-    let [mut ann, mut bob] = IDS.map(|me| Member::<Tiny>::join(config, me, IDS, now).expect("valid settings"));
-    ann.update(now, Change::Broadcast(Value::Text("hello"))).expect("the set is not full");
-    bob.update(now, Change::Add(42)).expect("no overflow");
+    let [mut gateway, mut sensor] = IDS.map(|me| Member::<Tiny>::join(config, me, IDS, now).expect("valid settings"));
 
-    while !(ann.is_settled() && bob.is_settled()) {
-        if !deliver(&mut ann, &mut bob, now) && !deliver(&mut bob, &mut ann, now) {
-            // A device sleeps here until a datagram arrives or its timer is due.
-            let timers = [&ann, &bob].into_iter().filter_map(Member::poll_timeout);
-            now.at = timers.map(|wakeup| wakeup.at).min().expect("an unconverged node has a timer");
-            ann.handle_timeout(now);
-            bob.handle_timeout(now);
-        }
+    while !sensor.may_overwrite(now, STAY_ON) {
+        step(&mut sensor, &mut gateway, &mut now);
     }
-    assert!(bob.store().set.contains(Value::Text("hello")));
-    println!("the counter is {}", ann.store().counter.value());
+    let (key, value) = (Value::Text("celsius"), Value::Int(21));
+    sensor.update(now, Change::Write { key, value }).expect("the store is not full");
+    sensor.update(now, Change::Add(42)).expect("no overflow");
+    while !sensor.may_power_down(now, STAY_ON) {
+        step(&mut sensor, &mut gateway, &mut now);
+    }
+
+    assert!(gateway.store().map.get(key).is_some_and(|(found, _)| found == value));
+    println!("the counter is {}", gateway.store().counter.value());
+}
+
+/// One turn of both event loops.
+fn step(one: &mut Member<Tiny>, other: &mut Member<Tiny>, now: &mut Now) {
+    if !deliver(one, other, *now) && !deliver(other, one, *now) {
+        // A device sleeps here until a datagram arrives or its timer is due.
+        let timers = [one.poll_timeout(), other.poll_timeout()].into_iter().flatten();
+        now.at = timers.map(|wakeup| wakeup.at).min().expect("an unconverged node has a timer");
+        one.handle_timeout(*now);
+        other.handle_timeout(*now);
+    }
 }
 
 /// Stands in for the network. Returns whether there was a message.

@@ -80,16 +80,19 @@
 //!    [`Member::poll_timeout`] is reached, and [`Member::update`] for each local change. ([`Member::handle_line`] also
 //!    answers clients.)
 //! 2. After each of these, call [`Member::poll_transmit`] until it returns `None`, and send each message to the peer
-//!    that it names.
+//!    that it names. On a slow link, poll one message whenever the radio is free, and keep no queue: the node merges
+//!    pending messages, and builds each from its latest state.
 //! 3. Call [`Member::poll_timeout`] to get the next deadline.
 //! 4. If [`Config::events`] is set, [`Member::poll_event`] reports what changed and who changed it.
 //! 5. With a disk ([`Config::durable`]), store each batch from [`Member::poll_persist`] with a checksum, sync it, and
 //!    call [`Member::handle_persisted`]. [`Member::is_durable`] reports whether a change is on disk. On startup, pass
 //!    all complete batches to [`Node::recover`]. Each batch names the oldest one still needed; reserve enough space for
 //!    [`Member::compact_log`] even after repeated power cuts. `rumormill-store` and `rumormill-device` do all this.
-//! 6. To shut down, run the loop until [`Member::is_handed_over`] or your own timeout. That takes 5 s if only one peer
-//!    answers, and never completes if none does. Storage with fixed members has no handover: wait until
-//!    [`Member::changes_only_here`] is 0. Then call [`Member::finish`] and drain [`Member::poll_transmit`].
+//! 6. After a start without a wall clock, run the loop until [`Member::may_overwrite`] before you write or delete a key.
+//! 7. To shut down, run the loop until [`Member::may_power_down`], which waits for each member that stays on, or until
+//!    your own timeout. A server on the heap whose peers all stay on can wait for [`Member::is_handed_over`] instead,
+//!    which accepts any two of them, or one after 5 s. Then call [`Member::finish`] and drain
+//!    [`Member::poll_transmit`].
 //!
 //! The example `service.rs` in the repository is a complete program: three nodes that gossip over UDP.
 //!
@@ -151,7 +154,7 @@
 //! | `fast` | yes | faster parsing and encoding, at a cost of 784 bytes per node and 3.6 KB of code |
 //! | `serde` | yes | `Serialize` for [`Config`], [`Limits`](storage::Limits) and [`Stats`], and the request `stats` |
 //! | `alloc` | no | [`Heap`](storage::Heap): storage whose capacities are chosen at start, and [`typed`] keys |
-//! | `defmt` | no | `defmt::Format` for errors, events and statistics |
+//! | `defmt` | no | `defmt::Format` for errors, events, statistics and all that the event loop returns |
 //! | `ablation` | no | switches that disable individual gossip rules, for simulations |
 //! | `rare` | no | coverage counters for rarely executed code paths, for simulations |
 //!

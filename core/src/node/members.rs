@@ -107,10 +107,13 @@ impl<S: Application> Member<S> {
     /// Whether this node has caught up with `member` at least once since this node started, that is, stored everything
     /// that the member had at the time. At feature level 1 the node must also have dropped the values that the member
     /// knew to be deleted. A driver that knows which members are reachable can use this to decide whether the node is
-    /// ready.
+    /// ready; a device uses [`Member::may_overwrite`].
+    ///
+    /// The member may be out of range. At feature level 1, with more than 256 members, or on storage with only the set,
+    /// such a member counts only while it [agrees](crate::Standing::agrees).
     #[must_use]
     pub fn has_caught_up_with(&self, member: NodeIndex) -> bool {
-        self.engine.has_caught_up(member)
+        self.engine.has_caught_up(member) || self.has_state_of(member)
     }
 
     /// Whether the process can exit without losing data. `since` is the time of the first call.
@@ -123,7 +126,8 @@ impl<S: Application> Member<S> {
         self.engine.is_handed_over(now, since)
     }
 
-    /// The number of this node's changes that no other member is known to store.
+    /// The number of this node's changes that no other member is known to store. That member may power down next, so a
+    /// device waits for [`Member::may_power_down`] instead.
     #[must_use]
     pub fn changes_only_here(&self) -> u64 {
         let Engine { replica, gossip, .. } = &self.engine;

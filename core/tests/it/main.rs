@@ -43,4 +43,5 @@ mod sim;
 mod sites;
 mod sizes;
 mod support;
+mod waits;
 mod wire;

@@ -1,0 +1,226 @@
+//! `may_overwrite`, `may_power_down` and `has_caught_up_with` on diskless sensors. `rumormill-device` tests them with
+//! flash.
+
+use rumormill_core::storage::Limits;
+use rumormill_core::{Change, Config, Member, NodeIndex, Now, SinkFull, Value, fixed_storage};
+use rumormill_sim::{Cluster, Delay, Links, Speaker};
+
+use crate::support::{Rng, for_seeds, sample};
+
+fixed_storage! {
+    struct Field { nodes: 8, rows: 32, known_peers: 8, keys: 8, rumors: 8, ..Limits::LEAST }
+}
+
+type Radio = Cluster<Speaker<Field>>;
+type Wait = fn(&mut Member<Field>, Now, &[&str]) -> bool;
+
+const IDS: [&str; 8] = ["s0", "s1", "s2", "s3", "s4", "s5", "s6", "s7"];
+const GATEWAY: &[&str] = &["s0"];
+const SENSOR: usize = 7;
+const KEY: Value<'_> = Value::Int(0);
+const MINUTE_MS: u64 = 60_000;
+
+/// Starts the first `running` members, without wall clocks.
+fn radio(running: usize, loss: f64, seed: u64) -> Radio {
+    let links = Links { delay: Delay::Uniform { least_us: 10_000, most_us: 30_000 }, loss, ..Links::default() };
+    let mut radio = Radio::vacant(IDS, links, seed);
+    (0..8).for_each(|at| radio.set_clock(at, None));
+    (0..running).for_each(|at| boot(&mut radio, at));
+    radio
+}
+
+fn boot(radio: &mut Radio, at: usize) {
+    radio.start(at, |seat| Speaker::new(seat.member(Config::default()), |_| true, 222));
+}
+
+/// Leaves only the links between members whose positions differ by at most one.
+fn place(radio: &mut Radio, positions: [usize; 8]) {
+    radio.heal();
+    for (from, to) in (0..8).flat_map(|from| (0..8).map(move |to| (from, to))) {
+        if positions[from].abs_diff(positions[to]) > 1 {
+            radio.cuts_mut().add(from, to);
+        }
+    }
+}
+
+fn update(radio: &mut Radio, at: usize, change: Change<'_>) {
+    radio.with(at, |node, now| node.update(now, change)).unwrap();
+}
+
+fn write(radio: &mut Radio, at: usize, value: i64) {
+    update(radio, at, Change::Write { key: KEY, value: Value::Int(value) });
+}
+
+fn read<'r>(radio: &'r Radio, key: Value<'_>) -> Option<Value<'r>> {
+    radio.node(0).store().map.get(key).map(|found| found.0)
+}
+
+/// Returns the milliseconds that a node has waited, or `None` after ten minutes.
+fn wait(radio: &mut Radio, at: usize, stay_on: &[&str], is_over: Wait) -> Option<u64> {
+    let start_us = radio.now_us();
+    while !radio.with(at, |node, now| is_over(node, now, stay_on)) {
+        radio.step(start_us + 10 * MINUTE_MS * 1_000)?;
+    }
+    Some((radio.now_us() - start_us) / 1_000)
+}
+
+/// The last member of a line wakes ten times, and replaces what the gateway has written or deleted meanwhile. Returns
+/// the lengths of its waits.
+fn waits_on_a_line(hops: usize, seed: u64) -> Vec<u64> {
+    let (mut radio, mut waits) = (radio(hops, 0.2, seed), Vec::new());
+    place(&mut radio, [0, 1, 2, 3, 4, 5, 6, 7]);
+    if seed % 2 == 1 {
+        radio.set_clock(0, Some(0));
+    }
+    for start in 1..=10 {
+        (1..5).for_each(|value| write(&mut radio, 0, -value));
+        if start % 3 == 0 {
+            update(&mut radio, 0, Change::Delete { key: KEY });
+        }
+        boot(&mut radio, hops);
+        waits.push(wait(&mut radio, hops, GATEWAY, Member::may_overwrite).expect("it should catch up"));
+        write(&mut radio, hops, start);
+        update(&mut radio, hops, Change::Add(1));
+        assert!(
+            radio.with(hops, |node, now| node.may_overwrite(now, GATEWAY) && node.has_caught_up_with(NodeIndex(0)))
+        );
+        waits.push(wait(&mut radio, hops, GATEWAY, Member::may_power_down).expect("it should get a confirmation"));
+        radio.crash(hops);
+        assert_eq!((read(&radio, KEY), radio.node(0).store().counter.value()), (Some(Value::Int(start)), start.into()));
+        radio.run_for_ms(MINUTE_MS);
+    }
+    waits
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn both_waits_end_over_several_hops_and_never_early() {
+    for hops in [1, 3, 6, 7] {
+        let seeds = (0..sample(10)).inspect(|seed| eprintln!("seed {seed}"));
+        let mut waits: Vec<_> = seeds.flat_map(|seed| waits_on_a_line(hops, seed)).collect();
+        waits.sort_unstable();
+        println!("{hops} hops: median {} ms, longest {} ms", waits[waits.len() / 2], waits[waits.len() - 1]);
+    }
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn sensors_that_reach_the_gateway_through_sleeping_neighbours_lose_nothing() {
+    for_seeds(sample(5), |seed| {
+        let (mut radio, mut rng) = (radio(1, 0.2, seed), Rng(seed));
+        place(&mut radio, [0, 1, 1, 1, 2, 2, 2, 2]);
+        // For each sensor that is awake, whether it has written its key.
+        let (mut awake, mut starts) = ([None; 8], [0; 8]);
+        while starts[1..].iter().any(|starts| *starts < 8) || awake.iter().any(Option::is_some) {
+            assert!(radio.now_us() < 120 * MINUTE_MS * 1_000, "{starts:?} starts, and awake are {awake:?}");
+            for at in 1..8 {
+                let [key, value] = [at as i64, starts[at]].map(Value::Int);
+                match awake[at] {
+                    None if rng.below(300) == 0 && (at < 4 || starts[at] < 8) => {
+                        boot(&mut radio, at);
+                        update(&mut radio, at, Change::Add(1));
+                        (awake[at], starts[at]) = (Some(false), starts[at] + 1);
+                    }
+                    Some(false) if radio.with(at, |node, now| node.may_overwrite(now, GATEWAY)) => {
+                        update(&mut radio, at, Change::Write { key, value });
+                        awake[at] = Some(true);
+                    }
+                    Some(true) if radio.with(at, |node, now| node.may_power_down(now, GATEWAY)) => {
+                        assert_eq!(read(&radio, key), Some(value));
+                        radio.crash(at);
+                        awake[at] = None;
+                    }
+                    None | Some(_) => {}
+                }
+            }
+            radio.run_for_ms(100);
+        }
+        assert_eq!(radio.node(0).store().counter.value(), starts.iter().sum::<i64>().into());
+    });
+}
+
+#[test]
+fn a_sensor_that_wakes_next_to_an_outdated_neighbour_loses_no_addition() {
+    let mut radio = radio(2, 0.0, 0);
+    for start in 1..=9 {
+        if start == 6 {
+            radio.partition(&[1]);
+        }
+        boot(&mut radio, SENSOR);
+        update(&mut radio, SENSOR, Change::Add(1));
+        if start == 9 {
+            place(&mut radio, [0, 2, 9, 9, 9, 9, 9, 2]);
+            assert_eq!(wait(&mut radio, SENSOR, GATEWAY, Member::may_power_down), None);
+            place(&mut radio, [0, 1, 9, 9, 9, 9, 9, 2]);
+        }
+        wait(&mut radio, SENSOR, GATEWAY, Member::may_power_down).unwrap();
+        assert_eq!(radio.node(0).store().counter.value(), start);
+    }
+}
+
+#[test]
+fn both_waits_end_next_to_a_gateway_that_never_pauses() {
+    let mut radio = radio(3, 0.2, 0);
+    for start in 1..=6 {
+        boot(&mut radio, SENSOR);
+        update(&mut radio, SENSOR, Change::Add(1));
+        for is_over in [Member::may_overwrite as Wait, Member::may_power_down] {
+            let has_ended = (0..600).any(|step| {
+                write(&mut radio, step as usize % 3, step);
+                radio.run_for_ms(100);
+                radio.with(SENSOR, |node, now| is_over(node, now, GATEWAY))
+            });
+            assert!(has_ended, "start {start}");
+        }
+        assert_eq!(radio.node(0).store().counter.value(), start);
+    }
+}
+
+#[test]
+fn every_listed_member_is_needed_and_a_diskless_node_needs_one() {
+    let mut radio = radio(2, 0.0, 0);
+    write(&mut radio, 1, 1);
+    radio.run_for_ms(MINUTE_MS);
+    let mut ask = |ids| radio.with(1, |node, now| (node.may_overwrite(now, ids), node.may_power_down(now, ids)));
+    assert_eq!([ask(GATEWAY), ask(&["s0", "s1"])], [(true, true); 2]);
+    assert_eq!([ask(&["s0", "s2"]), ask(&["s0", "stranger"])], [(false, false); 2]);
+    assert_eq!([ask(&[]), ask(&["s1"])], [(true, false); 2]);
+}
+
+#[test]
+fn a_message_from_before_the_start_does_not_end_the_wait() {
+    let mut now = Now::monotonic_ms(0);
+    let [mut gateway, mut sensor] = ["s0", "s1"].map(|me| {
+        Member::<Field>::join(Config { incarnation: 2, ..Config::default() }, me, ["s0", "s1"], now).unwrap()
+    });
+    now.at = gateway.poll_timeout().unwrap().at;
+    gateway.handle_timeout(now);
+    let mut delayed = Vec::new();
+    gateway.poll_compact(now, 222, &mut delayed).unwrap().unwrap();
+    sensor.handle_compact(now, "s0", &delayed).unwrap();
+    assert!(!sensor.may_overwrite(now, GATEWAY));
+}
+
+#[test]
+fn a_node_that_has_settled_stays_caught_up_with_every_member() {
+    let mut radio = radio(8, 0.0, 0);
+    for at in 1..8 {
+        boot(&mut radio, at);
+        radio.fall_silent(MINUTE_MS);
+        write(&mut radio, at, 1);
+        assert!((0..8).all(|member| radio.node(at).has_caught_up_with(NodeIndex(member))), "node {at}");
+    }
+}
+
+#[test]
+fn a_message_size_that_fits_only_compact_frames_is_accepted() {
+    let now = Now::monotonic_ms(0);
+    let join =
+        |max_message_bytes| Member::<Field>::join(Config { max_message_bytes, ..Config::default() }, "s0", IDS, now);
+    assert!(join(149).unwrap_err().to_string().starts_with("max_message_bytes must be from 150 to "));
+    let mut node = join(222).unwrap();
+    node.update(now, Change::Write { key: KEY, value: KEY }).unwrap();
+    assert_eq!(node.poll_transmit(now, &mut Vec::new()), Err(SinkFull));
+    assert!(node.poll_compact(now, 51, &mut Vec::new()).unwrap_err().to_string().contains("min_compact_bytes"));
+    assert!(node.poll_compact(now, 222, &mut Vec::new()).unwrap().is_some());
+}
