@@ -8,5 +8,8 @@ fn main() {
     println!("cargo:rustc-link-arg-bins=-Tlink.x");
     println!("cargo:rustc-link-arg-bins=--nmagic");
     println!("cargo:rustc-link-arg-bins=--icf=all");
+    if env!("CARGO_PKG_NAME") == "rumormill-embassy" {
+        println!("cargo:rustc-link-arg-bins=-Tdefmt.x");
+    }
     println!("cargo:rerun-if-env-changed=PARTS");
 }

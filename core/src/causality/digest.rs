@@ -6,6 +6,7 @@
 /// order and its author crashed, or if an entry was superseded and its successor never arrived. Such nodes need a
 /// repair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct Sum {
     /// Hash of all frontiers.
     pub vector: u64,

@@ -21,6 +21,7 @@ use crate::storage::{Limits, Storage};
 
 /// The id of a change: the `seq`-th change of a row, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct Dot {
     /// The node and epoch that made the change.
     pub row: RowId,

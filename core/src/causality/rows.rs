@@ -15,6 +15,7 @@ pub const WINDOW: u64 = 64;
 
 /// The index of a row in this node's table. It is never sent, because indices differ between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct RowId(pub u32);
 
 impl RowId {

@@ -56,6 +56,7 @@ const SLACK_BATCHES: u64 = 4;
 
 /// A batch that the driver has to write. See [`Member::poll_persist`](crate::Member::poll_persist).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct Batch {
     /// The batch number. Numbers are consecutive.
     pub number: u64,

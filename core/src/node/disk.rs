@@ -17,6 +17,7 @@ pub(super) const OLDER_DATA: Problem = Problem::Own {
 
 /// Identifies a local change. Get it from [`Member::ticket`] and pass it to [`Member::is_durable`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct Ticket(u64);
 
 /// # Disk

@@ -16,6 +16,7 @@ use crate::wire::Key;
 
 /// The result of a write. Pass it to [`Member::is_committed`] and [`Member::copies_of`] to track the write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
 #[non_exhaustive]
 pub struct Receipt {
     /// The timestamp of a put or delete in microseconds; 0 for other operations.

@@ -2,8 +2,9 @@
 
 use rumormill_core::typed::TypeError;
 use rumormill_core::{
-    ConfigError, DeletionStats, Event, JoinError, Malformed, OperationError, OwnedEvent, Recovered, RecoveryError,
-    Rejected, SinkFull, Skipped, Standing, Stats, Undone, UpdateError,
+    Batch, ConfigError, DeletionStats, Dot, Event, Instant, JoinError, Malformed, NodeIndex, Now, OperationError,
+    OwnedEvent, Receipt, Recovered, RecoveryError, Rejected, SinkFull, Skipped, Standing, Stats, Sum, Ticket, Timer,
+    Transmit, Undone, UpdateError, Wakeup,
 };
 use rumormill_device::{Refused, StartError};
 use rumormill_seal::LeaseError;
@@ -15,5 +16,7 @@ const _: () = {
     implements_format::<(OperationError, TypeError, Undone, UpdateError)>();
     implements_format::<(Event<'_>, OwnedEvent)>();
     implements_format::<(DeletionStats, Recovered, Skipped, Standing, Stats)>();
+    implements_format::<(Dot, Instant, NodeIndex, Now, Timer, Transmit, Wakeup)>();
+    implements_format::<(Batch, Receipt, Sum, Ticket)>();
     implements_format::<(LeaseError, Refused, StartError)>();
 };

@@ -6,6 +6,7 @@
 #![no_main]
 
 mod board;
+mod logger;
 
 use core::future::pending;
 use core::net::{Ipv4Addr, SocketAddrV4};
@@ -101,10 +102,16 @@ async fn node(stack: Stack<'static>, flash: Flash) -> ! {
         // Changes may stay pending during the first second after a start.
         let change = async { if device.is_waiting() { pending().await } else { CHANGES.receive().await } };
         match select3(socket.recv_from(&mut datagram), change, due).await {
-            // Forged and replayed datagrams are ignored.
-            Either3::First(received) => drop(received.map(|(len, _)| device.receive(now(), &mut datagram[..len]))),
-            Either3::Second(change) => drop(device.update(now(), change).expect("the flash write should succeed")),
-            Either3::Third(()) => {}
+            Either3::First(Ok((len, _))) => {
+                if let Err(why) = device.receive(now(), &mut datagram[..len]) {
+                    defmt::println!("ignored a datagram: {}", why);
+                }
+            }
+            Either3::Second(change) => {
+                let dot = device.update(now(), change).expect("the flash write should succeed");
+                defmt::println!("made change {}; the next timer is {}", dot, device.poll_timeout());
+            }
+            Either3::First(Err(_)) | Either3::Third(()) => {}
         }
         device.handle_timeout(now());
     }
