@@ -1,7 +1,7 @@
 //! Checks sealed datagrams: only bytes that a node sealed can be opened, and no input prevents the next valid datagram
-//! from being opened.
+//! from being opened. The same holds for a node that overhears.
 
-use rumormill_seal::{Seal, ShortTag};
+use rumormill_seal::{Overheard, Seal, ShortTag};
 
 /// Checks truncated, corrupted and arbitrary datagrams. The first byte selects where a valid datagram is truncated. The
 /// other bytes corrupt the datagram, and are also tried as a datagram of their own.
@@ -14,6 +14,10 @@ pub fn check(bytes: &[u8]) {
     let mut one = Seal::<ShortTag, 2>::new(secret, 1, 5).expect("the secret and session are valid");
     let mut two = Seal::<ShortTag, 2>::new(secret, 2, 300).expect("the secret and session are valid");
     assert!(two.open(&mut bytes.to_vec()).is_err(), "a forged datagram was opened");
+    let listener = Seal::<ShortTag, 2>::new(secret, 0, 1).expect("the secret and session are valid");
+    let mut overheard = Overheard::<3>::new();
+    let mut overhears = |datagram: &[u8]| listener.overhear(&mut overheard, 2, &mut datagram.to_vec()).is_ok();
+    assert!(!overhears(bytes), "a forged datagram was overheard");
     for turn in 0..3_u8 {
         let mut datagram = [0; 64];
         let len = one.seal(2, &[turn; 7], &mut datagram).expect("there is enough capacity");
@@ -22,9 +26,12 @@ pub fn check(bytes: &[u8]) {
             changed.truncate(len - usize::from(*cut) % 8);
             changed.iter_mut().rev().zip(changes).for_each(|(byte, change)| *byte ^= change);
             if changed != datagram[..len] {
+                assert!(!overhears(&changed), "a modified datagram was overheard");
                 assert!(two.open(&mut changed).is_err(), "a modified datagram was opened");
             }
         }
+        assert!(overhears(&datagram[..len]), "a valid datagram was not overheard");
+        assert!(!overhears(&datagram[..len]), "a replay was overheard");
         assert_eq!(two.open(&mut datagram[..len]), Ok((1, &[turn; 7][..])));
         let len = two.seal(1, &[], &mut datagram).expect("there is enough capacity");
         assert_eq!(one.open(&mut datagram[..len]), Ok((2, &[][..])));

@@ -23,6 +23,9 @@
 //! state and get no answer. Anyone with the secret can impersonate any node; for per-node keys, use the service. An
 //! eavesdropper sees who talks to whom, how often, and how much.
 //!
+//! Every node has the secret, so it can also read datagrams between other nodes. [`Seal::overhear`] does that with the
+//! same guarantees, and needs no support from the sender.
+//!
 //! # Sessions
 //!
 //! Each start of a node is a numbered *session*; a gossip node uses its incarnation as the number.
@@ -53,6 +56,7 @@
 #![no_std]
 
 mod lease;
+mod overheard;
 mod window;
 
 use aes::Aes128Enc as Aes128;
@@ -65,6 +69,7 @@ use cmac::{Cmac, Mac as _};
 
 pub use ccm::consts::{U8 as ShortTag, U16 as LongTag};
 pub use lease::{CELL_BYTES, Cells, LeaseError, next_session};
+pub use overheard::Overheard;
 use window::Window;
 
 /// A node's address within its cluster, assigned by the driver.
@@ -311,17 +316,7 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         if session == 0 || !window.record(number) {
             return Err(Dropped::Repeated);
         }
-        let (header, rest) = datagram.split_at_mut_checked(read.len).ok_or(Dropped::Malformed)?;
-        let end = rest.len().checked_sub(Self::TAG).ok_or(Dropped::Malformed)?;
-        let (text, tag) = rest.split_at_mut_checked(end).ok_or(Dropped::Malformed)?;
-        let tag = <&Tag<Ccm<Aes128, M, U13>>>::try_from(&*tag).map_err(|_| Dropped::Malformed)?;
-        let opened = cipher::<M>(&key).decrypt_inout_detached(
-            &nonce::<M>(self.me, number),
-            header,
-            InOutBuf::from(&mut *text),
-            tag,
-        );
-        opened.map_err(|_| Dropped::Forged)?;
+        let text = decrypt::<M>(&key, self.me, number, read.len, datagram)?;
         let knows_me = read.knows == Some(self.session as u8 & KNOWN_BITS);
         // The peer table's capacity was checked above.
         let peer = self.peer(read.from).ok_or(Dropped::TooManyPeers)?;
@@ -336,6 +331,25 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         let at = found.or_else(|| self.peers.iter().position(Option::is_none))?;
         Some(self.peers.get_mut(at)?.get_or_insert(Peer::new(address)))
     }
+}
+
+/// Authenticates and decrypts a datagram in place, and returns the message.
+#[inline(always)]
+fn decrypt<'d, M: TagLen>(
+    key: &Key,
+    to: Address,
+    number: u64,
+    header_len: usize,
+    datagram: &'d mut [u8],
+) -> Result<&'d [u8], Dropped> {
+    let (header, rest) = datagram.split_at_mut_checked(header_len).ok_or(Dropped::Malformed)?;
+    let end = rest.len().checked_sub(M::USIZE).ok_or(Dropped::Malformed)?;
+    let (text, tag) = rest.split_at_mut_checked(end).ok_or(Dropped::Malformed)?;
+    let tag = <&Tag<Ccm<Aes128, M, U13>>>::try_from(&*tag).map_err(|_| Dropped::Malformed)?;
+    let opened =
+        cipher::<M>(key).decrypt_inout_detached(&nonce::<M>(to, number), header, InOutBuf::from(&mut *text), tag);
+    opened.map_err(|_| Dropped::Forged)?;
+    Ok(text)
 }
 
 fn key_of(root: &Key, sender: Address, session: u64) -> Key {

@@ -10,6 +10,11 @@ pub(crate) struct Window {
 }
 
 impl Window {
+    /// A window that has seen all numbers up to `highest`.
+    pub(crate) const fn up_to(highest: u64) -> Self {
+        Self { highest, seen: u64::MAX }
+    }
+
     /// Records a number. Returns false if it is a replay or older than the window.
     pub(crate) fn record(&mut self, number: u64) -> bool {
         if number == 0 {
@@ -30,7 +35,7 @@ impl Window {
     /// Expands the low eight bits to a full number, between 63 below the highest and 192 above it.
     pub(crate) fn expand(&self, short: u8) -> u64 {
         let lowest = self.highest.saturating_sub(63);
-        lowest + u64::from(short.wrapping_sub(lowest as u8))
+        lowest.wrapping_add(u64::from(short.wrapping_sub(lowest as u8)))
     }
 }
 

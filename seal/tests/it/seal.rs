@@ -1,7 +1,7 @@
 //! Tests which datagrams a node accepts and which it drops.
 
 use proptest::prelude::*;
-use rumormill_seal::{Address, Dropped, LongTag, Seal, SealError, ShortTag};
+use rumormill_seal::{Address, Dropped, LongTag, Overheard, Seal, SealError, ShortTag};
 
 const SECRET: &[u8] = b"sixteen or more bytes";
 
@@ -162,6 +162,51 @@ fn the_overhead_of_the_next_message_is_predicted() {
         if round % 3 == 0 {
             let answer = sealed(&mut two, 1, b"");
             opened(&mut one, &answer).unwrap();
+        }
+    }
+}
+
+fn overhear(by: &Node, state: &mut Overheard<4>, to: Address, datagram: &[u8]) -> Result<(Address, Vec<u8>), Dropped> {
+    by.overhear(state, to, &mut datagram.to_vec()).map(|(from, message)| (from, message.to_vec()))
+}
+
+#[test]
+fn a_datagram_is_overheard_once_and_only_with_its_receiver() {
+    let (mut one, mut three, state) = (node(1, 1), node(3, 1), &mut Overheard::new());
+    // All three have the sequence number 1.
+    let [to_zero, to_two, to_three] = [0, 2, 3].map(|to| sealed(&mut one, to, b"hi"));
+    assert_eq!(overhear(&three, state, 0, &to_two), Err(Dropped::Forged));
+    assert_eq!(overhear(&three, state, 4, &to_two), Err(Dropped::TooManyPeers));
+    for (to, datagram) in [(0, &to_zero), (2, &to_two)] {
+        assert_eq!(overhear(&three, state, to, datagram), Ok((1, b"hi".to_vec())));
+        assert_eq!(overhear(&three, state, to, datagram), Err(Dropped::Repeated));
+        assert_eq!(opened(&mut three, datagram), Err(Dropped::Forged));
+    }
+    assert!(opened(&mut three, &to_three).is_ok());
+    assert_eq!(overhear(&three, state, 3, &to_three), Err(Dropped::Repeated));
+    assert_eq!(overhear(&one, &mut Overheard::new(), 2, &to_two), Err(Dropped::Repeated));
+    assert_eq!(size_of::<Overheard<8>>(), 704);
+}
+
+#[test]
+fn an_outdated_session_is_not_overheard() {
+    let (mut three, state) = (node(3, 1), &mut Overheard::new());
+    let [first, second, third] = [1, 2, 3].map(|session| sealed(&mut node(1, session), 2, b""));
+    assert!(overhear(&three, state, 2, &first).is_ok() && overhear(&three, state, 2, &second).is_ok());
+    assert_eq!(overhear(&three, state, 2, &first), Err(Dropped::OldSession));
+    opened(&mut three, &sealed(&mut node(1, 4), 3, b"")).unwrap();
+    assert_eq!(overhear(&three, state, 2, &third), Err(Dropped::OldSession));
+}
+
+#[test]
+fn a_late_listener_follows_from_the_next_full_header() {
+    let (mut one, mut two, three, state) = (node(1, 1), node(2, 1), node(3, 1), &mut Overheard::new());
+    for number in 1..600 {
+        let datagram = sealed(&mut one, 2, b"");
+        opened(&mut two, &datagram).unwrap();
+        opened(&mut one, &sealed(&mut two, 1, b"")).unwrap();
+        if number > 300 {
+            assert_eq!(overhear(&three, state, 2, &datagram).is_ok(), number >= 320, "datagram {number}");
         }
     }
 }

@@ -1,0 +1,82 @@
+//! Opens datagrams that are addressed to other nodes.
+
+use crate::window::Window;
+use crate::{Address, Dropped, KEY_BYTES, Key, ParsedHeader, Seal, TagLen, decrypt, key_of};
+
+/// The replay protection of [`Seal::overhear`], for a cluster whose addresses are below `NODES`. It takes
+/// `NODES × (24 + 8 × NODES)` bytes. Keep one for as long as its [`Seal`].
+#[derive(Clone)]
+pub struct Overheard<const NODES: usize> {
+    senders: [Sender<NODES>; NODES],
+}
+
+#[derive(Clone, Copy)]
+struct Sender<const NODES: usize> {
+    /// The newest session with an overheard datagram; 0 for none.
+    session: u64,
+    key: Key,
+    /// The highest sequence number of that session for each receiver.
+    highest: [u64; NODES],
+}
+
+impl<const NODES: usize> Overheard<NODES> {
+    /// Creates the state of a node that has overheard nothing.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self { senders: [Sender { session: 0, key: [0; KEY_BYTES], highest: [0; NODES] }; NODES] }
+    }
+}
+
+impl<const NODES: usize> Default for Overheard<NODES> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// Omits the keys.
+impl<const NODES: usize> core::fmt::Debug for Overheard<NODES> {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_struct("Overheard").finish_non_exhaustive()
+    }
+}
+
+impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
+    /// Like [`Seal::open`], for a datagram between two other nodes. `to` is its receiver according to the radio, and is
+    /// authenticated with the datagram.
+    ///
+    /// Each datagram is accepted at most once, and never after a later one between the same nodes. A node that has
+    /// missed many of those has to wait for a full header, which every 64th has.
+    ///
+    /// # Errors
+    /// As [`Seal::open`]. A datagram from or to this node is [`Dropped::Repeated`], and an address of `NODES` or more is
+    /// [`Dropped::TooManyPeers`].
+    pub fn overhear<'d, const NODES: usize>(
+        &self,
+        overheard: &mut Overheard<NODES>,
+        to: Address,
+        datagram: &'d mut [u8],
+    ) -> Result<(Address, &'d [u8]), Dropped> {
+        let read = ParsedHeader::of(datagram).ok_or(Dropped::Malformed)?;
+        if to == self.me || read.from == self.me {
+            return Err(Dropped::Repeated);
+        }
+        let known = overheard.senders.get_mut(usize::from(read.from)).ok_or(Dropped::TooManyPeers)?;
+        let newest = known.session.max(self.session_of(read.from).unwrap_or(0));
+        let session = read.full.map_or(newest, |(session, _)| session);
+        // Only an authentic datagram may change the state, so this is a copy.
+        let mut sender = match session {
+            0 => return Err(Dropped::Unheard),
+            _ if session < newest => return Err(Dropped::OldSession),
+            _ if session == known.session => *known,
+            _ => Sender { session, key: key_of(&self.root, read.from, session), highest: [0; NODES] },
+        };
+        let highest = sender.highest.get_mut(usize::from(to)).ok_or(Dropped::TooManyPeers)?;
+        let number = read.full.map_or_else(|| Window::up_to(*highest).expand(read.short), |(_, number)| number);
+        if number <= core::mem::replace(highest, number) {
+            return Err(Dropped::Repeated);
+        }
+        let message = decrypt::<M>(&sender.key, to, number, read.len, datagram)?;
+        *known = sender;
+        Ok((read.from, message))
+    }
+}
