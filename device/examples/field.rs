@@ -1,5 +1,5 @@
 //! A cluster of five sensors in QEMU, a gateway and two processes. The radio loses every fifth datagram, and the
-//! sensors suffer power cuts.
+//! sensors suffer power cuts. The first board that powers down never wakes again, and is replaced by one with blank flash.
 //!
 //! ```sh
 //! cargo run -p rumormill-device --example field -- firmware/sensor/run target/release/rumormill DIRECTORY [SEED]
@@ -58,13 +58,6 @@ impl Node {
         Ok(Self { child, input })
     }
 
-    fn sensor(script: &str, directory: &str, at: usize, to: &Sender<Input>) -> Result<Self, Failure> {
-        let (id, to) = (IDS[at], to.clone());
-        Self::start(Command::new(script).args([id, &format!("{directory}/{id}")]), move |output| {
-            read_frames(output, &to);
-        })
-    }
-
     fn process(program: &str, to: &Sender<Input>) -> Result<Self, Failure> {
         let to = to.clone();
         Self::start(&mut Command::new(program), move |output| {
@@ -82,6 +75,28 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.kill();
+    }
+}
+
+/// Starts the sensors' boards.
+struct Boards {
+    script: String,
+    directory: String,
+    to: Sender<Input>,
+    /// The sensor whose board was replaced.
+    replaced: Option<usize>,
+}
+
+impl Boards {
+    fn flash(&self, at: usize) -> String {
+        format!("{}/{}", self.directory, IDS[at])
+    }
+
+    fn start(&self, at: usize) -> Result<Node, Failure> {
+        let (predecessors, to) = (if self.replaced == Some(at) { "1" } else { "0" }, self.to.clone());
+        Node::start(Command::new(&self.script).args([IDS[at], &self.flash(at), predecessors]), move |output| {
+            read_frames(output, &to);
+        })
     }
 }
 
@@ -122,6 +137,7 @@ struct Field {
     seal: Seal<ShortTag, 8>,
     /// All nodes except the gateway.
     nodes: Vec<Node>,
+    boards: Boards,
     inputs: Receiver<Input>,
     started: Instant,
     random: u64,
@@ -192,6 +208,23 @@ impl Field {
         Ok(())
     }
 
+    /// Wakes the sensors that have powered down, and replaces the first one.
+    fn wake_sensors(&mut self) -> Result<(), Failure> {
+        for (at, id) in IDS.iter().enumerate().skip(FIRST_SENSOR) {
+            let Some(status) = self.nodes[at - 1].child.try_wait()? else { continue };
+            if !status.success() {
+                return Err(format!("INVALID: {id} has failed with {status}").into());
+            }
+            if self.boards.replaced.is_none() {
+                std::fs::remove_file(self.boards.flash(at))?;
+                self.boards.replaced = Some(at);
+                println!("replaced the board of {id}");
+            }
+            self.nodes[at - 1] = self.boards.start(at)?;
+        }
+        Ok(())
+    }
+
     /// Runs the cluster for `time`.
     fn run(&mut self, time: Duration) -> Result<(), Failure> {
         let end = Instant::now() + time;
@@ -205,7 +238,7 @@ impl Field {
             self.gate.handle_timeout(self.now());
             self.flush_gateway()?;
         }
-        Ok(())
+        self.wake_sensors()
     }
 
     fn request(&mut self, process: usize, body: &str) -> Result<(), Failure> {
@@ -253,6 +286,7 @@ impl Field {
             )
             .into());
         }
+        self.boards.replaced.ok_or("INVALID: no sensor has powered down")?;
         println!("VALID: {all} values and as many additions, the same on {} nodes", IDS.len());
         Ok(())
     }
@@ -270,19 +304,30 @@ fn main() -> Result<(), Failure> {
     let seed = rest.first().map_or(Ok(1), |seed| seed.parse())?;
     std::fs::create_dir_all(directory)?;
     let (to, inputs) = channel();
+    let boards = Boards { script: sensor.clone(), directory: directory.clone(), to, replaced: None };
     let mut nodes = Vec::new();
-    for (at, id) in IDS.iter().enumerate().skip(1) {
-        let _ = std::fs::remove_file(format!("{directory}/{id}"));
-        let is_sensor = at >= FIRST_SENSOR;
-        nodes.push(if is_sensor { Node::sensor(sensor, directory, at, &to)? } else { Node::process(process, &to)? });
+    for at in 1..IDS.len() {
+        let _ = std::fs::remove_file(boards.flash(at));
+        nodes.push(if at >= FIRST_SENSOR { boards.start(at)? } else { Node::process(process, &boards.to)? });
     }
     let config = Config { incarnation: wall_us(), seed, ..Config::default() };
     let limits = Limits { id_bytes: 8, text_bytes: 24, ..Heap::LIMITS };
     let seal = Seal::new(SECRET, 0, config.incarnation)?;
     let gate = Member::join_with_limits(config, limits, "gate", IDS, Now::monotonic_ms(0))?;
     let started = Instant::now();
-    let mut field =
-        Field { gate, seal, nodes, inputs, started, random: seed, datagrams: 0, bytes: 0, lost: 0, acknowledged: 0 };
+    let mut field = Field {
+        gate,
+        seal,
+        nodes,
+        boards,
+        inputs,
+        started,
+        random: seed,
+        datagrams: 0,
+        bytes: 0,
+        lost: 0,
+        acknowledged: 0,
+    };
     for (at, id) in IDS.iter().enumerate().take(FIRST_SENSOR).skip(1) {
         field.request(at, &format!(r#""type":"init","msg_id":1,"node_id":"{id}","node_ids":{IDS:?}"#))?;
     }
@@ -295,7 +340,7 @@ fn main() -> Result<(), Failure> {
         field.run(time)?;
         let at = FIRST_SENSOR + field.random() % (IDS.len() - FIRST_SENSOR);
         field.nodes[at - 1].kill();
-        field.nodes[at - 1] = Node::sensor(sensor, directory, at, &to)?;
+        field.nodes[at - 1] = field.boards.start(at)?;
     }
     println!("{CUTS} power cuts in {:.1} s", started.elapsed().as_secs_f64());
     field.check()

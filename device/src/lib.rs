@@ -62,7 +62,11 @@
 //!
 //! 1. Call [`Device::receive`] for each datagram, [`Device::update`] for each change, and [`Device::handle_timeout`] at
 //!    the deadline from [`Device::poll_timeout`].
-//! 2. After each of these, call [`Device::poll`] until it returns `None`, and send each datagram to its peer.
+//! 2. Whenever the radio is free, call [`Device::poll`] and send the datagram to its peer. Keep no queue of datagrams:
+//!    the node merges pending messages, and builds each from its latest state. Sleep only after `poll` has returned
+//!    `None`.
+//! 3. After a start, wait for [`Device::may_overwrite`] before you write a key. Wait for [`Device::may_power_down`]
+//!    before you switch off.
 //!
 //! Start all nodes with the same member list. A node's radio address is its index among the sorted ids.
 //!
@@ -71,22 +75,28 @@
 //! The device splits the flash it is given into two banks. Each must fit the state, some changes, and `BUFFER` more
 //! bytes. When one is full, the state is copied to the other. No power cut loses durable data.
 //!
-//! If the flash is erased or replaced, the device needs a new id. Under the old one it would reuse incarnation numbers,
-//! so peers would ignore it and its messages could be decrypted.
-//!
 //! After a reset, an attacker can replay each recorded datagram once. The node has already merged them, so this has no
 //! effect.
 //!
+//! # Replacing and adding boards
+//!
+//! A board whose flash is new or erased takes over the old id, with a [`Config::incarnation`] above all that the id has
+//! used. Use `n << 32` for the nth replacement; the device counts its starts from there. **With a number that was used
+//! before, peers ignore the device, and its messages can be decrypted.**
+//!
+//! A new member gets an id that sorts after all others, so that no address changes. Restart each existing node with the
+//! longer list, and then start the new one. `docs/guides/devices.md` in the repository has both procedures.
+//!
 //! # Features
 //!
-//! With `defmt`, the errors of this crate and the errors, events and statistics of the core implement `defmt::Format`.
+//! With `defmt`, errors, events, statistics and all that the event loop returns implement `defmt::Format`.
 
 #![no_std]
 
 mod log;
 
 use embedded_storage::nor_flash::NorFlash;
-use rumormill_core::config::min_compact_bytes;
+use rumormill_core::config::{MESSAGE_BYTES_MAX, min_compact_bytes};
 use rumormill_core::data_type::Application;
 use rumormill_core::id::NodeIndex;
 use rumormill_core::storage::{ID_BYTES_MAX, INCARNATION_MAX, Limits};
@@ -129,13 +139,17 @@ impl core::fmt::Display for StartError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Self::Join(error) => error.fmt(f),
+            Self::Recovery(RecoveryError::OtherMembers) => f.write_str(
+                "the member list must have all ids that are stored in flash, and new ids must sort after them; to replace \
+                 a board, keep its id and raise Config::incarnation",
+            ),
             Self::Recovery(error) => error.fmt(f),
             Self::Seal(error) => error.fmt(f),
             Self::Flash => f.write_str(NO_FLASH),
             Self::Buffer => f.write_str("a stored batch does not fit; restore the previous BUFFER size"),
             Self::NameUsedUp => f.write_str("this node's incarnation numbers are exhausted; give it a new id"),
             Self::FrameBytes { min } => {
-                write!(f, "a frame must carry at least {min} bytes; use larger frames, or lower text_bytes or id_bytes")
+                write!(f, "a frame must carry at least {min} bytes; raise frame_bytes, or lower text_bytes or id_bytes")
             }
         }
     }
@@ -228,7 +242,9 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         if frame_bytes < min {
             return Err(StartError::FrameBytes { min });
         }
-        let config = Config { durable: true, incarnation: config.incarnation.max(1), ..config };
+        // A device sends no JSON, so only `frame_bytes` limits its messages.
+        let max_message_bytes = MESSAGE_BYTES_MAX;
+        let config = Config { durable: true, incarnation: config.incarnation.max(1), max_message_bytes, ..config };
         let node = Node::new_in(place, config)?;
         let mut recovery = node.recover(me, ids).map_err(StartError::Join)?;
         let mut buffer = [0; BUFFER];
@@ -325,7 +341,22 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         self.member.stats().staged > 0
     }
 
+    /// Whether this node has received everything that the members in `stay_on` had when it started, so that a write
+    /// replaces their value. See [`Member::may_overwrite`].
+    #[must_use]
+    pub fn may_overwrite(&mut self, now: Now, stay_on: &[&str]) -> bool {
+        self.member.may_overwrite(now, stay_on)
+    }
+
+    /// Whether this node's changes are in its flash and on the members in `stay_on`, which may be empty. See
+    /// [`Member::may_power_down`].
+    #[must_use]
+    pub fn may_power_down(&mut self, now: Now, stay_on: &[&str]) -> bool {
+        self.member.may_power_down(now, stay_on)
+    }
+
     /// Writes the next pending datagram, and returns its destination and length. A peer's index is its radio address.
+    /// Call this only when the radio is free.
     ///
     /// `datagram` must have the `frame_bytes` of [`Device::new`]. With less than [`Config::min_compact_bytes`] plus
     /// [`Seal::OVERHEAD_MAX`], messages may stay pending, which [`Stats::sink_full`](rumormill_core::Stats) counts.

@@ -1,6 +1,7 @@
 //! Integration tests of a device, one module per subject.
 #![allow(clippy::unwrap_used)]
 
+mod fleet;
 #[cfg(feature = "defmt")]
 mod formats;
 mod power;

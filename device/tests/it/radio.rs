@@ -152,8 +152,14 @@ impl Machine for Node {
 
 /// Starts a node. A sensor recovers from its flash.
 fn make(seat: Seat<'_>, flash: &[Flash]) -> Node {
+    make_with_list(seat, flash, &IDS)
+}
+
+fn make_with_list(seat: Seat<'_>, flash: &[Flash], ids: &[&str]) -> Node {
+    let ids = ids.iter().copied();
     let Some(flash) = seat.at.checked_sub(FIRST_SENSOR).map(|sensor| flash[sensor].clone()) else {
-        let member = Box::new(seat.member_with::<Heap>(Config::default(), LIMITS));
+        let config = seat.config(Config::default());
+        let member = Box::new(Member::join_with_limits(config, LIMITS, seat.id, ids, seat.now).unwrap());
         return if seat.at == 0 {
             Node::Gate(member, Box::new(Seal::new(SECRET, 0, seat.life).unwrap()))
         } else {
@@ -164,7 +170,7 @@ fn make(seat: Seat<'_>, flash: &[Flash]) -> Node {
     // A device keeps its node in static memory.
     let place = Box::leak(Box::new(None));
     let config = Config { seed: seat.seed, ..Config::default() };
-    let device = Device::new(place, config, seat.id, seat.ids(), SECRET, flash.clone(), RADIO_BYTES, seat.now).unwrap();
+    let device = Device::new(place, config, seat.id, ids, SECRET, flash.clone(), RADIO_BYTES, seat.now).unwrap();
     Node::Sensor(Box::new(device), flash)
 }
 
@@ -174,18 +180,22 @@ fn next(random: &mut u64) -> usize {
     rumormill_core::id::mix(*random) as usize
 }
 
-fn survive(seed: u64) {
-    let delay = Delay::Uniform { least_us: 1_000, most_us: 60_000 };
-    let links = Links { delay, loss: 0.2, duplicates: 0.1, ..Links::default() };
-    let mut cluster = Cluster::<Node>::vacant(IDS, links, seed);
-    let flash: Vec<_> = (FIRST_SENSOR..IDS.len()).map(|_| Flash::new(16)).collect();
-    (0..IDS.len()).for_each(|at| cluster.start(at, |seat| make(seat, &flash)));
+fn separate_processes_from_sensors(cluster: &mut Cluster<Node>) {
     for (process, sensor) in
         (1..FIRST_SENSOR).flat_map(|process| (FIRST_SENSOR..8).map(move |sensor| (process, sensor)))
     {
         cluster.cuts_mut().add(process, sensor);
         cluster.cuts_mut().add(sensor, process);
     }
+}
+
+fn survive(seed: u64) {
+    let delay = Delay::Uniform { least_us: 1_000, most_us: 60_000 };
+    let links = Links { delay, loss: 0.2, duplicates: 0.1, ..Links::default() };
+    let mut cluster = Cluster::<Node>::vacant(IDS, links, seed);
+    let flash: Vec<_> = (FIRST_SENSOR..IDS.len()).map(|_| Flash::new(16)).collect();
+    (0..IDS.len()).for_each(|at| cluster.start(at, |seat| make(seat, &flash)));
+    separate_processes_from_sensors(&mut cluster);
     let (mut random, mut tried, mut known, mut cuts) = (seed, Vec::new(), BTreeSet::new(), 0);
     for op in 0..60 {
         let at = next(&mut random) % IDS.len();
@@ -242,4 +252,19 @@ fn survive(seed: u64) {
 fn sensors_and_processes_converge_through_a_gateway() {
     let seeds = if std::env::var_os("RUMORMILL_FULL").is_some() { 60 } else { 4 };
     (0..seeds).for_each(survive);
+}
+
+#[test]
+fn a_sensor_is_added_beside_members_on_the_heap() {
+    let mut cluster = Cluster::<Node>::vacant(IDS, Links::default(), 0);
+    let flash: Vec<_> = (FIRST_SENSOR..IDS.len()).map(|_| Flash::new(16)).collect();
+    separate_processes_from_sensors(&mut cluster);
+    (0..7).for_each(|at| cluster.start(at, |seat| make_with_list(seat, &flash, &IDS[..7])));
+    for at in [3, 1, 4, 0, 5, 2, 6, 7] {
+        cluster.start(at, |seat| make(seat, &flash));
+        cluster.with(at, |node, now| node.update(now, Change::Add(1)));
+        cluster.run_for_ms(5_000);
+    }
+    cluster.fall_silent(300_000);
+    assert!(cluster.nodes().all(|node| node.counted() == 8 && node.is_settled()));
 }

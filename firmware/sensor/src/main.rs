@@ -30,6 +30,8 @@ fixed_storage! {
 
 /// The member list, identical on every node.
 const IDS: [&str; 8] = ["gate", "p1", "p2", "s1", "s2", "s3", "s4", "s5"];
+/// The members that never power down.
+const STAY_ON: &[&str] = &["gate"];
 /// A real device gets its cluster's secret from its manufacturer.
 const SECRET: &[u8] = b"a secret for the test bench";
 /// The radio's maximum datagram size.
@@ -38,20 +40,25 @@ const DATAGRAM: usize = 222;
 const EVENT_INTERVAL_MS: u64 = 500;
 /// The number of events to count.
 const EVENTS: i64 = 8;
+/// The sensor powers down after each series of this many events.
+const SERIES: i64 = 4;
 
 #[board::entry]
 fn main() -> ! {
     let mut radio = Radio::start();
     let mut memory = [0; 160];
     let mut words = host::command_line(&mut memory).unwrap_or("").split_ascii_whitespace().skip(1);
-    let (Some(id), Some(flash)) = (words.next(), words.next().and_then(Flash::open)) else {
-        host::fail("the arguments are an id and a file for the flash")
+    // A real device gets its id, and the number of boards that have had this id before, when it is programmed.
+    let (Some(id), Some(flash), Some(&[predecessors @ b'0'..=b'9'])) =
+        (words.next(), words.next().and_then(Flash::open), words.next().map(str::as_bytes))
+    else {
+        host::fail("the arguments are an id, a file for the flash, and the number of predecessors")
     };
     let mut now = board::now();
     let (mut node, mut datagram) = (None, [0; DATAGRAM]);
     let Ok(mut device) = Device::<Sensor, Flash, 7, { buffer_bytes(&Sensor::LIMITS) }>::new(
         &mut node,
-        Config { seed: u64::from(id.as_bytes()[1]), ..Config::default() },
+        Config { incarnation: u64::from(predecessors - b'0') << 32, ..Config::default() },
         id,
         IDS,
         SECRET,
@@ -62,12 +69,19 @@ fn main() -> ! {
         host::fail("the frames are too small, or the flash is corrupt or of another cluster")
     };
     let mut next = now.at.plus_ms(EVENT_INTERVAL_MS);
+    let mut is_series_over = false;
     loop {
         while let Some(len) = radio.receive(&mut datagram) {
             // Forged and replayed datagrams are ignored.
             let _ = device.receive(now, &mut datagram[..len]);
         }
-        if now.at >= next && !device.is_waiting() {
+        if is_series_over {
+            if device.may_power_down(now, STAY_ON) {
+                // A real device sets an alarm and switches off.
+                host::succeed();
+            }
+        } else if now.at >= next && !device.is_waiting() && device.may_overwrite(now, STAY_ON) {
+            // A replacement board now has the events of its predecessor, and continues after them.
             next = now.at.plus_ms(EVENT_INTERVAL_MS);
             #[cfg(feature = "footprint")]
             board::log_stack();
@@ -76,13 +90,15 @@ fn main() -> ! {
             if let Some(event) = (1..=EVENTS).find(|event| !seen(event)) {
                 let changes = [Change::Add(1), Change::Broadcast(Value::Int(number + event))];
                 device.update_all(now, &changes).unwrap_or_else(|_| host::fail("an event was not counted"));
+                is_series_over = event % SERIES == 0;
             }
         }
         device.handle_timeout(now);
-        while let Some((to, len)) = device.poll(now, &mut datagram) {
-            radio.send(to.0 as u8, &datagram[..len]);
+        // The radio is free here, because `send` blocks.
+        match device.poll(now, &mut datagram) {
+            Some((to, len)) => radio.send(to.0 as u8, &datagram[..len]),
+            None => board::sleep(),
         }
-        board::sleep();
         now = board::now();
     }
 }

@@ -7,11 +7,12 @@ use embedded_storage::nor_flash::{
     ErrorType, NorFlash, NorFlashErrorKind, ReadNorFlash, check_erase, check_read, check_write,
 };
 
-const PAGE: usize = 512;
+/// A chip with small pages, which fill quickly.
+pub(crate) type Flash = PagedFlash<512>;
 
 /// A handle to the chip, whose contents survive power cuts.
 #[derive(Clone, Debug)]
-pub(crate) struct Flash(Rc<RefCell<Chip>>);
+pub(crate) struct PagedFlash<const PAGE: usize>(Rc<RefCell<Chip>>);
 
 #[derive(Debug)]
 struct Chip {
@@ -19,12 +20,13 @@ struct Chip {
     /// The number of bytes that can be written before power fails. Erasing 32 bytes counts as one.
     power: Option<usize>,
     written: usize,
+    erased_pages: usize,
 }
 
-impl Flash {
+impl<const PAGE: usize> PagedFlash<PAGE> {
     /// Returns an erased chip.
     pub(crate) fn new(pages: usize) -> Self {
-        Self(Rc::new(RefCell::new(Chip { bytes: vec![0xff; pages * PAGE], power: None, written: 0 })))
+        Self(Rc::new(RefCell::new(Chip { bytes: vec![0xff; pages * PAGE], power: None, written: 0, erased_pages: 0 })))
     }
 
     /// Cuts the power after `bytes` more bytes. `None` restores it.
@@ -47,6 +49,11 @@ impl Flash {
         self.0.borrow().written
     }
 
+    /// Total page erases.
+    pub(crate) fn erased_pages(&self) -> usize {
+        self.0.borrow().erased_pages
+    }
+
     fn change(&self, from: u32, bytes: impl Iterator<Item = u8>, is_erasure: bool) -> Result<(), NorFlashErrorKind> {
         let chip = &mut *self.0.borrow_mut();
         for (at, (place, byte)) in chip.bytes[from as usize..].iter_mut().zip(bytes).enumerate() {
@@ -61,11 +68,11 @@ impl Flash {
     }
 }
 
-impl ErrorType for Flash {
+impl<const PAGE: usize> ErrorType for PagedFlash<PAGE> {
     type Error = NorFlashErrorKind;
 }
 
-impl ReadNorFlash for Flash {
+impl<const PAGE: usize> ReadNorFlash for PagedFlash<PAGE> {
     const READ_SIZE: usize = 4;
 
     fn read(&mut self, offset: u32, bytes: &mut [u8]) -> Result<(), Self::Error> {
@@ -79,12 +86,13 @@ impl ReadNorFlash for Flash {
     }
 }
 
-impl NorFlash for Flash {
+impl<const PAGE: usize> NorFlash for PagedFlash<PAGE> {
     const WRITE_SIZE: usize = 8;
     const ERASE_SIZE: usize = PAGE;
 
     fn erase(&mut self, from: u32, to: u32) -> Result<(), Self::Error> {
         check_erase(self, from, to)?;
+        self.0.borrow_mut().erased_pages += (to - from) as usize / PAGE;
         self.change(from, (from..to).map(|_| 0xff), true)
     }
 
