@@ -276,6 +276,7 @@ pub const fn min_message_bytes(limits: &Limits) -> usize {
 
 /// The smallest compact message size that fits the header, one digest row and any single entry.
 #[must_use]
+#[inline(always)]
 pub const fn min_compact_bytes(limits: &Limits, strategy: Strategy) -> usize {
     Compact::min_bytes(limits, strategy.sends_control())
 }
@@ -295,6 +296,7 @@ impl Config {
 
     /// The minimum size limit for compact messages: see [`Member::poll_compact`](crate::Member::poll_compact).
     #[must_use]
+    #[inline(always)]
     pub const fn min_compact_bytes(&self, limits: &Limits) -> usize {
         min_compact_bytes(limits, self.strategy)
     }
@@ -303,6 +305,8 @@ impl Config {
     ///
     /// # Errors
     /// Reports the first field that is out of range.
+    // Inlined with the minimum sizes, so that the check of a constant configuration takes no flash.
+    #[inline(always)]
     pub fn check(&self, limits: &Limits) -> Result<(), ConfigError> {
         if !(FANOUT.0..=FANOUT.1).contains(&u32::from(self.fanout)) {
             return Err(ConfigError::Fanout);

@@ -97,11 +97,13 @@ pub struct Compact;
 impl Compact {
     /// The smallest message size that fits the header, one digest row and any single entry.
     #[must_use]
+    #[inline(always)]
     pub const fn min_bytes(limits: &Limits, relay: bool) -> usize {
         let control = if relay { 4 * SHORT + SHORT + LONG + limits.id_bytes + 1 } else { 0 };
         2 + SHORT + LONG + SUM + VIEW + control + Self::part_sizes(limits).must
     }
 
+    #[inline(always)]
     const fn part_sizes(limits: &Limits) -> Sizes {
         let name = 2 + limits.id_bytes + 1 + INCARNATION;
         let digest_row = name + LONG;
