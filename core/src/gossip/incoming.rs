@@ -346,7 +346,6 @@ impl<S: Product> Gossip<S> {
             self.shared.peers.end_pause_if_acknowledged(from);
         }
         self.shared.note_refusals(incoming.refused, agreed.equal, now);
-        self.record_holders(from, header, replica);
         if self.is_restarting() || !self.shared.peers.has_caught_up(from) {
             self.check_caught_up(&incoming, theirs, agreed.same_view, replica);
         }
@@ -459,6 +458,7 @@ impl<S: Product> Gossip<S> {
         if equal {
             self.shared.peers.record_same_state(from);
         }
+        self.record_holders(from, header, replica);
         Comparison { equal, same_view, newest, by_all }
     }
 
