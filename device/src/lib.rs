@@ -61,7 +61,8 @@
 //! # The event loop
 //!
 //! 1. Call [`Device::receive`] for each datagram, [`Device::update`] for each change, and [`Device::handle_timeout`] at
-//!    the deadline from [`Device::poll_timeout`].
+//!    the deadline from [`Device::poll_timeout`]. If the radio also delivers datagrams for other members, call
+//!    [`Device::overhear`] instead of `receive`.
 //! 2. Whenever the radio is free, call [`Device::poll`] and send the datagram to its peer. Keep no queue of datagrams:
 //!    the node merges pending messages, and builds each from its latest state. Sleep only after `poll` has returned
 //!    `None`.
@@ -104,6 +105,7 @@ use rumormill_core::{
     Bound, Change, Config, ConfigError, Dot, JoinError, Member, Node, Now, RecoveryError, Rejected, Sink, SinkFull,
     Strategy, UpdateError, Wakeup,
 };
+pub use rumormill_seal::Overheard;
 use rumormill_seal::{Dropped, Seal, SealError, ShortTag};
 
 use log::{HEAD, Log, NotWritten, Unreadable};
@@ -291,11 +293,46 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     #[inline(never)]
     pub fn receive(&mut self, now: Now, datagram: &mut [u8]) -> Result<(), Refused> {
         let (from, message) = self.seal.open(datagram).map_err(Refused::Dropped)?;
+        self.deliver(now, from, message, Member::handle_compact)
+    }
+
+    /// Like [`Device::receive`], for a radio that also delivers the datagrams between other members. The node learns
+    /// from those without answering, which saves frames: see [`Member::handle_overheard`].
+    ///
+    /// `to` is the address in the radio's header, and may be this node's. Pass the same `overheard` to every call.
+    ///
+    /// # Errors
+    /// The reason why the datagram was ignored.
+    #[inline(never)]
+    pub fn overhear<const NODES: usize>(
+        &mut self,
+        now: Now,
+        overheard: &mut Overheard<NODES>,
+        to: NodeIndex,
+        datagram: &mut [u8],
+    ) -> Result<(), Refused> {
+        const { assert!(NODES >= S::LIMITS.nodes, "NODES is too small: it must be at least the storage's `nodes`") }
+        if to == self.member.me() {
+            return self.receive(now, datagram);
+        }
+        let (from, message) = self.seal.overhear(overheard, address(to), datagram).map_err(Refused::Dropped)?;
+        self.deliver(now, from, message, Member::handle_overheard)
+    }
+
+    /// Passes an authentic message to `handle`, with the id of its sender.
+    #[inline(always)]
+    fn deliver(
+        &mut self,
+        now: Now,
+        from: u16,
+        message: &[u8],
+        handle: impl FnOnce(&mut Member<S>, Now, &str, &[u8]) -> Result<(), Rejected>,
+    ) -> Result<(), Refused> {
         let mut id_buffer = [0; ID_BYTES_MAX];
         let id = self.member.id(NodeIndex(from.into()));
         let place = id_buffer.get_mut(..id.len()).unwrap_or_default();
         place.copy_from_slice(id.as_bytes());
-        let done = self.member.handle_compact(now, core::str::from_utf8(place).unwrap_or(""), message);
+        let done = handle(self.member, now, core::str::from_utf8(place).unwrap_or(""), message);
         self.persist(now);
         done.map_err(Refused::Rejected)
     }

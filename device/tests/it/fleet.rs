@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rumormill_core::storage::{Limits, Storage as _};
 use rumormill_core::{Change, Config, NodeIndex, Now, RecoveryError, Value, fixed_storage};
-use rumormill_device::{Device, StartError, buffer_bytes};
+use rumormill_device::{Device, Overheard, StartError, buffer_bytes};
 
 use crate::support::PagedFlash;
 
@@ -31,6 +31,8 @@ fn start(me: &str, ids: &[&str], flash: &Flash, incarnation: u64, now: Now) -> R
 struct Fleet {
     boards: Vec<Board>,
     flash: Vec<Flash>,
+    /// The state of the boards that overhear, which are the first ones.
+    overheard: Vec<Overheard<8>>,
     now: Now,
     airtime_ms: fn(usize) -> u64,
     turn: usize,
@@ -42,8 +44,16 @@ struct Fleet {
 impl Fleet {
     fn new(members: usize, pages: usize) -> Self {
         let (flash, now) = (IDS.map(|_| Flash::new(pages)).into(), Now::monotonic_ms(0));
-        let mut fleet =
-            Self { boards: Vec::new(), flash, now, airtime_ms: |_| 5, turn: 0, frames: 0, keys: BTreeSet::new() };
+        let mut fleet = Self {
+            boards: Vec::new(),
+            overheard: Vec::new(),
+            flash,
+            now,
+            airtime_ms: |_| 5,
+            turn: 0,
+            frames: 0,
+            keys: BTreeSet::new(),
+        };
         (0..members).for_each(|at| fleet.start(at, members, 0));
         fleet
     }
@@ -68,9 +78,14 @@ impl Fleet {
         self.now.at = self.now.at.plus_ms((self.airtime_ms)(len));
         self.turn = from + 1;
         self.frames += 1;
-        if let Some(board) = self.boards.get_mut(to.at()) {
+        for (at, board) in self.boards.iter_mut().enumerate() {
+            let mut copy = frame;
             // After a restart, a board cannot open short headers.
-            let _ = board.receive(self.now, &mut frame[..len]);
+            let _ = match self.overheard.get_mut(at) {
+                Some(overheard) => board.overhear(self.now, overheard, to, &mut copy[..len]),
+                None if at == to.at() => board.receive(self.now, &mut copy[..len]),
+                None => continue,
+            };
         }
         true
     }
@@ -111,12 +126,12 @@ impl Fleet {
         self.boards[at].update(self.now, Change::Write { key, value }).unwrap();
     }
 
-    /// The boards take turns to write their keys. Each reading must reach all of them before the next one.
-    fn take_readings(&mut self, count: usize, period_ms: u64) {
+    /// The boards take turns to write one reading a minute, which must reach all of them within that minute.
+    fn take_readings(&mut self, count: usize) {
         for reading in 0..count {
             let at = reading % self.boards.len();
             self.write(at, at, reading);
-            self.run(period_ms);
+            self.run(MINUTE_MS);
             assert!(self.boards.iter().all(|board| has(board, at, reading)), "reading {reading} is late");
         }
     }
@@ -210,7 +225,24 @@ fn no_reading_is_late_on_a_slow_channel_that_is_polled_when_free() {
     let mut fleet = Fleet::new(8, 2);
     // About 1,700 bit/s, like LoRa with spreading factor 9.
     fleet.airtime_ms = |bytes| 100 + 46 * bytes as u64 / 10;
-    fleet.take_readings(24, MINUTE_MS);
+    fleet.take_readings(24);
+}
+
+#[test]
+fn boards_that_overhear_save_frames_also_beside_boards_that_do_not() {
+    let [none, half, all] = [0, 4, 8].map(|listeners| {
+        let mut fleet = Fleet::new(8, 2);
+        fleet.overheard = vec![Overheard::new(); listeners];
+        fleet.take_readings(8);
+        assert!(fleet.is_quiet());
+        fleet.write(0, 0, 8);
+        assert!(fleet.boards[0].may_overwrite(fleet.now, &IDS));
+        fleet.start(1, 8, 0);
+        assert!((0..8).all(|key| has(&fleet.boards[1], key, key)), "overheard readings should be in flash");
+        fleet.frames
+    });
+    println!("{none} frames without overhearing, {half} if half of the boards overhear, and {all} if all do");
+    assert!(all < half && half < none);
 }
 
 #[test]
@@ -222,7 +254,7 @@ fn flash_wears_as_the_guide_says() {
         let mut fleet = Fleet::new(8, pages);
         // Timestamps from a wall clock are the longest.
         fleet.now.wall_us = Some(1_800_000_000_000_000);
-        fleet.take_readings(writes, MINUTE_MS);
+        fleet.take_readings(writes);
         // The first start erases one bank.
         let erased = fleet.flash.iter().map(Flash::erased_pages).max().unwrap() - pages / 2;
         let before = fleet.flash[0].erased_pages();
