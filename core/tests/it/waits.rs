@@ -158,15 +158,17 @@ fn a_sensor_that_wakes_next_to_an_outdated_neighbour_loses_no_addition() {
     }
 }
 
-#[test]
-fn both_waits_end_next_to_a_gateway_that_never_pauses() {
-    let mut radio = radio(3, 0.2, 0);
+/// The sensor wakes six times, while two members write in turn, once per `period` steps of 100 ms.
+fn wake_beside_writers(mut radio: Radio, writers: [usize; 2], period: usize, within_steps: usize) {
+    let mut steps = 0..;
     for start in 1..=6 {
         boot(&mut radio, SENSOR);
         update(&mut radio, SENSOR, Change::Add(1));
         for is_over in [Member::may_overwrite as Wait, Member::may_power_down] {
-            let has_ended = (0..600).any(|step| {
-                write(&mut radio, step as usize % 3, step);
+            let has_ended = steps.by_ref().take(within_steps).any(|step: usize| {
+                if step.is_multiple_of(period) {
+                    write(&mut radio, writers[step / period % 2], step as i64);
+                }
                 radio.run_for_ms(100);
                 radio.with(SENSOR, |node, now| is_over(node, now, GATEWAY))
             });
@@ -174,6 +176,18 @@ fn both_waits_end_next_to_a_gateway_that_never_pauses() {
         }
         assert_eq!(radio.node(0).store().counter.value(), start);
     }
+}
+
+#[test]
+fn the_waits_end_next_to_a_gateway_that_never_pauses() {
+    wake_beside_writers(radio(3, 0.2, 0), [0, 1], 1, 600);
+}
+
+#[test]
+fn the_waits_end_over_seven_hops_with_eight_writes_a_minute() {
+    let mut radio = radio(7, 0.2, 0);
+    place(&mut radio, [0, 1, 2, 3, 4, 5, 6, 7]);
+    wake_beside_writers(radio, [2, 5], 75, 6_000);
 }
 
 #[test]
