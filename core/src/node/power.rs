@@ -11,6 +11,9 @@ use crate::time::{Instant, Now};
 /// wait for all of these members and for no other, and stay false if an id is not a member's. Pass the same list in
 /// every start. Make the call that you are waiting for after each input, before [`Member::poll_timeout`].
 ///
+/// Without a disk, make the first call directly after joining. It keeps the node from taking its previous counter total
+/// from a neighbour that is out of date.
+///
 /// The members may be several hops away. Their confirmation travels back from neighbour to neighbour, and a change or a
 /// start of any member makes it begin again. If your cluster never pauses for that long, list a member within range.
 impl<S: Application> Member<S> {

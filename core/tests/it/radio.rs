@@ -1,7 +1,7 @@
 //! The rules and figures of `docs/guides/devices.md`, for diskless sensors on a radio.
 
 use rumormill_core::storage::Limits;
-use rumormill_core::{Change, Config, NodeIndex, Value, fixed_storage};
+use rumormill_core::{Change, Config, Value, fixed_storage};
 use rumormill_sim::{Cluster, Delay, Links, Seat, Speaker};
 
 use crate::parts::Broadcast;
@@ -40,9 +40,8 @@ fn wake_and_add(radio: &mut Radio, at: usize) {
     radio.with(at, |node, now| node.update(now, Change::Add(1))).unwrap();
 }
 
-/// The guide's rule for powering down.
-fn gateway_agrees(radio: &mut Radio, sensor: usize, gateway: usize) -> bool {
-    radio.with(sensor, |node, now| node.standing(NodeIndex(gateway as u32), now.at).agrees)
+fn may_power_down(radio: &mut Radio, sensor: usize, gateway: usize) -> bool {
+    radio.with(sensor, |node, now| node.may_power_down(now, &[&format!("s{gateway}")]))
 }
 
 /// Wakes seven sensors at random, and powers each down by a rule. Returns how many additions the gateway is missing.
@@ -68,7 +67,7 @@ fn lost_by_sleepers(seed: u64, additions: i128, may_sleep: fn(&mut Radio, usize)
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn sensors_that_wait_for_the_gateway_lose_no_addition() {
-    for_seeds(sample(2), |seed| assert_eq!(lost_by_sleepers(seed, 1_000, |radio, at| gateway_agrees(radio, at, 0)), 0));
+    for_seeds(sample(2), |seed| assert_eq!(lost_by_sleepers(seed, 1_000, |radio, at| may_power_down(radio, at, 0)), 0));
 }
 
 #[test]
@@ -90,7 +89,7 @@ fn counted_after_roaming(members: usize, gateways: [usize; 2], seed: u64) -> i12
         }
         wake_and_add(&mut radio, sensor);
         radio.run_for_ms(30_000);
-        assert!(gateway_agrees(&mut radio, sensor, gateway), "start {start}");
+        assert!(may_power_down(&mut radio, sensor, gateway), "start {start}");
         radio.crash(sensor);
         radio.run_for_ms(1_000);
     }

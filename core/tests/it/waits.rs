@@ -139,23 +139,30 @@ fn sensors_that_reach_the_gateway_through_sleeping_neighbours_lose_nothing() {
     });
 }
 
-#[test]
-fn a_sensor_that_wakes_next_to_an_outdated_neighbour_loses_no_addition() {
-    let mut radio = radio(2, 0.0, 0);
+/// The sensor adds 1 in each of nine starts. In the last, it at first reaches only a neighbour that has missed three of
+/// them. Returns the gateway's count.
+fn counted_after_an_outdated_neighbour(is_over: Wait) -> i128 {
+    let mut radio = radio(3, 0.0, 0);
     for start in 1..=9 {
-        if start == 6 {
-            radio.partition(&[1]);
+        match start {
+            6 => radio.partition(&[2]),
+            9 => place(&mut radio, [0, 0, 2, 9, 9, 9, 9, 2]),
+            _ => {}
         }
         boot(&mut radio, SENSOR);
         update(&mut radio, SENSOR, Change::Add(1));
-        if start == 9 {
-            place(&mut radio, [0, 2, 9, 9, 9, 9, 9, 2]);
-            assert_eq!(wait(&mut radio, SENSOR, GATEWAY, Member::may_power_down), None);
-            place(&mut radio, [0, 1, 9, 9, 9, 9, 9, 2]);
-        }
-        wait(&mut radio, SENSOR, GATEWAY, Member::may_power_down).unwrap();
-        assert_eq!(radio.node(0).store().counter.value(), start);
+        assert_eq!(wait(&mut radio, SENSOR, GATEWAY, is_over).is_some(), start < 9);
     }
+    place(&mut radio, [0, 0, 1, 9, 9, 9, 9, 2]);
+    wait(&mut radio, SENSOR, GATEWAY, is_over).unwrap();
+    radio.node(0).store().counter.value()
+}
+
+#[test]
+fn a_sensor_that_wakes_next_to_an_outdated_neighbour_loses_no_addition() {
+    assert_eq!(counted_after_an_outdated_neighbour(Member::may_power_down), 9);
+    // Waiting for agreement alone does not keep the sensor from continuing the neighbour's total.
+    assert_eq!(counted_after_an_outdated_neighbour(|node, now, _| node.standing(NodeIndex(0), now.at).agrees), 8);
 }
 
 /// The sensor wakes six times, while two members write in turn, once per `period` steps of 100 ms.
