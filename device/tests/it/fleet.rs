@@ -159,9 +159,9 @@ fn a_replacement_takes_over_the_id_with_a_higher_incarnation() {
 fn a_sensor_is_added_after_a_rolling_restart_with_the_longer_list() {
     let mut fleet = Fleet::new(3, 2);
     fleet.count_to(3);
-    for at in 0..3 {
+    for (at, id) in IDS[..3].iter().enumerate() {
         fleet.start(at, 4, 0);
-        assert!(start(IDS[at], &IDS[..3], &fleet.flash[at], 0, fleet.now).is_err(), "the new list should be stored");
+        assert!(start(id, &IDS[..3], &fleet.flash[at], 0, fleet.now).is_err(), "the new list should be stored");
         fleet.count_to(6 + 3 * at as i128);
     }
     fleet.start(3, 4, 0);
