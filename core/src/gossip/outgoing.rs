@@ -344,6 +344,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
     }
 
     /// Whether the message is a push that starts no digest exchange, and so lists only a few rows and incarnations.
+    #[inline(always)]
     fn is_brief(&self) -> bool {
         // This only saves flash.
         if !S::ADJUSTABLE && S::LIMITS.nodes <= FULLY_LISTED_MEMBERS {
