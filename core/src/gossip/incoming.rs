@@ -455,7 +455,8 @@ impl<S: Product> Gossip<S> {
         } else if newest && self.shared.keeps(Rule::ShowsAnother) && (!equal || shown.is_some()) {
             self.shared.agreement.remove(from);
         }
-        if equal {
+        // Only a handover needs this, and a fixed membership has none.
+        if S::MEMBERS_CHANGE && equal {
             self.shared.peers.record_same_state(from);
         }
         self.record_holders(from, header, replica);
