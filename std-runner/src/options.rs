@@ -221,6 +221,12 @@ impl Options {
             return Err(format!("--max-message-bytes must not be above --max-line-bytes, which is {line}"));
         }
         Node::with_options(self.of_node()).map_err(|error| {
+            if let ConfigError::MessageBytes { min } = error {
+                return format!(
+                    "--max-message-bytes must be from {min} to {MESSAGE_BYTES_MAX}; lower --max-text-bytes or \
+                     --max-id-bytes to reduce the minimum"
+                );
+            }
             let ConfigError::Capacity { name, min, max } = error else {
                 return format!("--{}", error.to_string().replace('_', "-"));
             };
