@@ -407,12 +407,12 @@ mod tests {
             ),
             (
                 "1",
-                "line 1: no event at 1; the events are partition, isolate, one-way, ring, cut, heal, kill, \
+                "line 1: no event at 1; the events are partition, isolate, one-way, ring, layout, cut, heal, kill, \
                  lose-disk, backup, restore, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace",
             ),
             (
                 "1 explode",
-                "line 1: unknown event 'explode'; the events are partition, isolate, one-way, ring, cut, heal, kill, \
+                "line 1: unknown event 'explode'; the events are partition, isolate, one-way, ring, layout, cut, heal, kill, \
                  lose-disk, backup, restore, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace",
             ),
             ("1 partition", "line 1: a partition needs a kind: one, majority, minority-third and majorities-ring"),
