@@ -222,8 +222,8 @@ fn backoff_is_capped_by_the_time_since_the_last_change() {
 }
 
 #[test]
-fn hearing_a_silent_peer_resets_the_backoff_of_others_unless_they_are_distant() {
-    for (was_heard, unanswered, is_reset) in [(true, 7, true), (true, 8, false), (false, 5, false)] {
+fn hearing_a_silent_peer_resets_the_backoff_of_others_that_were_in_range() {
+    for (was_heard, unanswered, is_reset) in [(true, 7, true), (true, 10, true), (false, 5, false)] {
         let mut peers = peers(3);
         if was_heard {
             peers.mark_heard(B, MS(0));
