@@ -67,6 +67,12 @@ impl Plan {
         self.is_withheld = true;
     }
 
+    /// Sends each row as one range that starts at the peer's frontier. A rumor could lie beyond a gap.
+    pub(crate) const fn avoid_gaps(&mut self) {
+        self.reasons.delta |= self.reasons.rumors;
+        self.reasons.rumors = false;
+    }
+
     /// The receiver.
     #[must_use]
     pub const fn to(&self) -> NodeIndex {
