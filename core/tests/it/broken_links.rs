@@ -212,3 +212,41 @@ fn a_dead_member_causes_bounded_traffic() {
         assert!(idle <= nodes as u64 * 14 * 20);
     }
 }
+
+#[test]
+fn writes_are_fast_again_ten_seconds_after_all_nodes_have_stuttered() {
+    const NODES: usize = 16;
+    for_seeds(seeds().div_ceil(8), |seed| {
+        let (mut sim, mut rng) = (cluster(&[0; NODES], &[], seed, service()), Rng(seed));
+        // As in the service, members have membership entries. A new relay then sends silent ones a notice.
+        sim.let_members_change();
+        for at in 1..NODES {
+            sim.with(0, |node, now| node.forget(now, &format!("n{at}")).is_ok());
+            assert_eq!(sim.ask(0, &format!(r#""type":"join","node_id":"n{at}""#))["type"], "join_ok");
+            sim.run_for_ms(1_000);
+        }
+        let all: Vec<_> = (0..NODES).collect();
+        let writers: Vec<_> = (0..500).map(|_| rng.below(NODES as u64) as usize).collect();
+        assert!(slowest_write_ms(&mut sim, &writers, 100, &all) <= 4 * STEP_MS);
+        // Each node runs for 30 ms between pauses of 100 to 800 ms.
+        let mut resumes_at_ms = [0; NODES];
+        for ms in (0..8_000).step_by(10) {
+            for (at, resumes_at_ms) in resumes_at_ms.iter_mut().enumerate() {
+                if ms == *resumes_at_ms {
+                    sim.resume(at);
+                    if rng.chance(100) {
+                        write(&mut sim, at);
+                    }
+                } else if ms == *resumes_at_ms + 30 {
+                    sim.pause(at);
+                    *resumes_at_ms = ms + 100 + 10 * rng.below(70);
+                }
+            }
+            sim.run_for_ms(10);
+        }
+        (0..NODES).for_each(|at| sim.resume(at));
+        sim.run_for_ms(10_000);
+        let slowest_ms = slowest_write_ms(&mut sim, &writers, 500, &all);
+        assert!(slowest_ms <= 4 * STEP_MS, "a write took {slowest_ms} ms");
+    });
+}

@@ -101,7 +101,12 @@ impl<S: Storage> Relay<S> {
         } else if !delivery.gap_asked {
             let is_stable = observed.control.is_some_and(|control| control.stable);
             let wait_us = if observed.full && !elsewhere {
-                if path.var_us() > JITTER_THRESHOLD_US { 4 * path.var_us() } else { 0 }
+                // On an ordered transport the deviation comes from pauses, and can be as old as the peer's last turn as relay.
+                if shared.fast_transfers.is_none() && path.var_us() > JITTER_THRESHOLD_US {
+                    4 * path.var_us()
+                } else {
+                    0
+                }
             } else if is_stable || observed.control.is_some_and(|control| control.random) {
                 alert_wait_us
             } else {

@@ -363,7 +363,7 @@ fn the_first_change_reaches_the_relay_immediately() {
 }
 
 #[test]
-fn a_new_incarnation_has_no_contacts() {
+fn a_new_incarnation_that_has_not_heard_its_relay_pulls_from_a_peer() {
     let mut one = joined(Strategy::Relay, &["n2", "n1", "n3"]);
     one.run_for_ms(1_500);
     assert!(one.sent.iter().any(|sent| sent.body["want"] == 2), "a request should be sent by now: {:?}", one.sent);

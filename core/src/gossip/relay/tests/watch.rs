@@ -230,7 +230,10 @@ fn a_node_that_suspects_a_needed_peer_sends_random_digests() {
             assert!((1_125..=1_885).contains(&first), "{first}");
             assert!(random.iter().all(|message| message.to != 1), "no random digest should go to the suspect");
             let pauses = pauses(&random);
-            assert!(pauses.windows(2).all(|pair| pair[1] * 10 > pair[0] * 8), "pauses should grow: {pauses:?}");
+            assert!(pauses.len() >= 5, "{pauses:?}");
+            for (pause, expected) in pauses.iter().zip([1_500, 2_250, 3_375, 5_062, 7_593]) {
+                assert!(pause.abs_diff(expected) <= expected / 4 + 10, "pauses should grow by half: {pauses:?}");
+            }
         }
     }
 }
