@@ -239,6 +239,8 @@ pub use config::{Config, ConfigError, Options, Strategy, Workload};
 #[cfg(feature = "alloc")]
 #[doc(inline)]
 pub use engine::OwnedEvent;
+#[doc(hidden)]
+pub use engine::Unconfirmed;
 #[doc(inline)]
 pub use engine::{DeletionStats, Event, Expiry, FEATURE_LEVEL_MAX};
 #[doc(inline)]

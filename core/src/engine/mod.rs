@@ -57,7 +57,8 @@ use full_tables::FullTables;
 pub use level0::Expiry;
 use level0::Level0;
 use level1::Level1;
-pub use level1::{DeletionStats, FEATURE_LEVEL_MAX};
+use level1::unconfirmed::{text_bytes, text_len};
+pub use level1::{DeletionStats, FEATURE_LEVEL_MAX, Unconfirmed};
 use members::Departure;
 #[cfg(feature = "alloc")]
 pub use owned::OwnedEvent;
@@ -253,6 +254,7 @@ impl<S: Product> Engine<S> {
         match *change {
             Change::Write { key, value } if S::ADJUSTABLE => return Ok(self.write_key(key, Some(value), None, now)?.0),
             Change::Delete { key } if S::ADJUSTABLE => return Ok(self.write_key(key, None, None, now)?.0),
+            Change::Broadcast(value) if S::ADJUSTABLE => self.count_written(|| text_len(value)),
             _ => {}
         }
         let accepted = self.evicting(now, |engine| engine.replica.change(change))?;
@@ -274,6 +276,7 @@ impl<S: Product> Engine<S> {
     ) -> Result<(Option<Accepted>, u64), WriteError> {
         #[cfg(feature = "alloc")]
         if self.is_level_1() {
+            self.count_written(|| text_len(key) + value.map_or(0, text_len));
             return self.write_over_heads(key, value, stamp_us, now);
         }
         let Some(stamp_us) = stamp_us else {
@@ -334,6 +337,7 @@ impl<S: Product> Engine<S> {
 
     /// Applies an entry as a local change. The caller passes it on with [`Engine::on_accepted`].
     pub(crate) fn apply(&mut self, entry: &Entry<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
+        self.count_written(|| text_bytes(entry));
         self.evicting(now, |engine| engine.replica.apply(entry))
     }
 

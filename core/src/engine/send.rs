@@ -1,5 +1,6 @@
 //! Writes the message that gossip has planned for a peer, from the current state.
 
+use core::cell::Cell;
 use core::marker::PhantomData;
 
 use super::Engine;
@@ -31,6 +32,23 @@ impl<S: Product> Engine<S> {
         self.next_probe().or_else(|| self.gossip.next_peer())
     }
 
+    /// See [`Member::limit_entries`](crate::Member::limit_entries).
+    pub(crate) fn limit_entries(&mut self, bytes: usize) {
+        if let Some(state) = self.level1.as_deref_mut() {
+            (state.allowed_bytes, state.needed_bytes) = (bytes, 0);
+        }
+    }
+
+    #[inline(always)]
+    fn allowed_bytes(&self) -> usize {
+        self.level1.as_deref().map_or(usize::MAX, |state| state.allowed_bytes)
+    }
+
+    /// See [`Member::needed_bytes`](crate::Member::needed_bytes).
+    pub(crate) fn needed_bytes(&self) -> usize {
+        self.level1.as_deref().map_or(0, |state| state.needed_bytes)
+    }
+
     /// Writes the next message to a peer from the current state, in at most `max` bytes. Returns the peer, or `None`
     /// if no message is pending. `head` is the prefix of this node's lines, and `number` is the message id.
     ///
@@ -51,11 +69,19 @@ impl<S: Product> Engine<S> {
         }
         let Some(mut plan) = self.gossip.plan(&self.replica, max, now.at) else { return Ok(None) };
         let to = plan.to();
-        if self.is_in_outage(to) {
+        if self.is_in_outage(to) || self.allowed_bytes() == 0 {
             plan.withhold_entries();
         }
+        if self.is_primary() {
+            plan.avoid_gaps();
+        }
         let mut out = Out::new(sink);
-        let (named, ended) = self.draft(&plan, level).write(&mut out, size_limit, head, number);
+        let draft = self.draft(&plan, level);
+        let (named, ended) = draft.write(&mut out, size_limit, head, number);
+        let needed_bytes = draft.needed_bytes.get();
+        if let Some(state) = self.level1.as_deref_mut() {
+            state.needed_bytes = needed_bytes;
+        }
         let done = out.finish();
         self.stats.gossip_messages_sent += 1;
         self.gossip.written(plan, named, ended, *done.as_ref().unwrap_or(&0), &mut self.replica);
@@ -85,6 +111,7 @@ impl<S: Product> Engine<S> {
             lane: plan.lane(),
             level,
             is_unsaved,
+            needed_bytes: Cell::new(0),
             form: PhantomData,
         }
     }
@@ -102,6 +129,8 @@ pub(super) struct Draft<'t, S: Product, F: Form> {
     is_unsaved: bool,
     /// Whether members are named by their ranks.
     ranked: bool,
+    /// See [`Engine::needed_bytes`].
+    needed_bytes: Cell<usize>,
     form: PhantomData<F>,
 }
 
@@ -155,10 +184,17 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         self.engine.has_large_entries().then(|| self.engine.huge_entry_bytes())
     }
 
-    /// The encoded length of each entry in a range.
-    fn lengths(&self, range: Range) -> impl Iterator<Item = usize> {
-        let mut entries = self.engine.replica.entries(range);
-        core::iter::from_fn(move || entries.next().map(|(_, entry, _)| F::entry_len(&entry)))
+    /// The number of entries in a range and their size in a message, unless that exceeds `bytes_max`.
+    fn measure(&self, range: Range, bytes_max: usize) -> Option<Size> {
+        let (mut entries, mut size) = (self.engine.replica.entries(range), Size { entries: 0, bytes: 0 });
+        while let Some((_, entry, _)) = entries.next() {
+            size.entries += 1;
+            size.bytes += F::entry_len(&entry) + framing_bytes::<F>();
+            if size.bytes > bytes_max {
+                return None;
+            }
+        }
+        Some(size)
     }
 
     /// Whether entries and skips carry notes, and transactions stay together.
@@ -234,6 +270,27 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
     }
 }
 
+/// What an entry can take besides its own length: notes and a skip.
+const fn framing_bytes<F: Form>() -> usize {
+    F::FRAMING.entry + F::FRAMING.skip + F::LEVEL.notes
+}
+
+/// The size of changes in a message.
+#[derive(Clone, Copy)]
+struct Size {
+    entries: usize,
+    bytes: usize,
+}
+
+impl Size {
+    /// An upper bound for a range that takes `log_bytes` in the log. JSON needs at most 6 bytes for each byte. The
+    /// compact form differs from the log only in its numbers.
+    const fn at_most<F: Form>(range: Range, log_bytes: usize) -> Self {
+        let entries = (range.last - range.after) as usize;
+        Self { entries, bytes: log_bytes * if F::IS_LINE { 6 } else { 2 } + entries * framing_bytes::<F>() }
+    }
+}
+
 /// Writes the entries of a message row by row, with the rows' wire names.
 struct EntryWriter<'o, 'w, 'n, S: Product, W: Sink, F: Form> {
     draft: &'n Draft<'n, S, F>,
@@ -245,6 +302,8 @@ struct EntryWriter<'o, 'w, 'n, S: Product, W: Sink, F: Form> {
     seq: u64,
     /// The end of the last transaction for which space was checked.
     reserved_to: u64,
+    /// The changes of the chunk's row after this one are unconfirmed.
+    confirmed: u64,
     /// The horizon of the chunk's row; 0 once a note has stated it.
     horizon: u64,
 }
@@ -256,7 +315,7 @@ impl<'o, 'w, 'n, S: Product, W: Sink, F: Form> EntryWriter<'o, 'w, 'n, S, W, F> 
             data.reserve_huge_entry(huge_bytes);
         }
         let entries_left = draft.engine.fast_transfers.as_ref().and_then(|_| S::Chosen::new(MESSAGE_ENTRIES_MAX));
-        Self { draft, data, entries_left, row: RowId(0), seq: 0, horizon: 0, reserved_to: 0 }
+        Self { draft, data, entries_left, row: RowId(0), seq: 0, horizon: 0, reserved_to: 0, confirmed: 0 }
     }
 
     /// Writes a skip and an entry with the notes of feature level 1.
@@ -274,58 +333,88 @@ impl<'o, 'w, 'n, S: Product, W: Sink, F: Form> EntryWriter<'o, 'w, 'n, S, W, F> 
         self.data.annotated([horizon, note], superseded, entry)
     }
 
-    /// Whether the entry after `superseded` dots may be written. A transaction that does not fit waits for the next
-    /// message, unless it starts this one.
-    fn may_start(&mut self, superseded: u64) -> bool {
-        let (row, seq) = (self.row, self.seq + superseded + 1);
-        let Some(transactions) = self.draft.engine.transactions().filter(|_| seq > self.reserved_to) else {
-            return true;
-        };
-        self.reserved_to = transactions.end_of(Dot { row, seq });
-        if self.reserved_to == seq {
-            return true;
+    /// Whether the entry after `superseded` dots may be written. Changes that belong together and do not fit wait for
+    /// the next message, unless they start this one.
+    fn may_start(&mut self, superseded: u64, entry: &Entry<'_>) -> bool {
+        let (engine, dot) = (self.draft.engine, Dot { row: self.row, seq: self.seq + superseded + 1 });
+        let Some(transactions) = engine.transactions().filter(|_| dot.seq > self.reserved_to) else { return true };
+        if !self.data.has_data() && !self.is_allowed(F::entry_len(entry)) {
+            return false;
         }
-        let last = self.reserved_to;
-        let has_count = self.entries_left.as_deref().is_none_or(|left| last - seq < *left as u64);
-        let has_space = |bytes| self.data.has_space((last - seq) as usize + 1, bytes);
-        if has_count && transactions.bytes_max(Dot { row, seq }).is_some_and(has_space) {
-            return true;
-        }
-        let range = Range { row, after: seq - 1, last };
-        if self.data.has_data() {
-            return has_count && self.data.reserve(self.draft.lengths(range));
-        }
-        if let Some((entries, bytes)) = self.enlarge(range)
-            && entries < superseded + last - range.after
+        if dot.seq > self.confirmed
+            && let Some(fits) = self.start_unconfirmed(dot)
         {
-            // Later changes have superseded a part of the transaction, which is incomplete without them.
-            let frontier = self.draft.engine.replica.causality.rows.get(row).frontier.max(last);
-            let mut later = self.draft.lengths(Range { row, after: last, last: frontier });
-            if later.try_fold(2 * bytes, usize::checked_sub).is_some() {
-                self.enlarge(Range { last: frontier, ..range });
-            }
+            return fits;
         }
-        true
+        self.reserved_to = transactions.end_of(dot);
+        let range = Range { last: self.reserved_to, ..Range::of(dot) };
+        let is_small = |bytes| self.has_space(Size::at_most::<F>(range, bytes));
+        if range.last == dot.seq || transactions.bytes_max(dot).is_some_and(is_small) {
+            return true;
+        }
+        // A transaction that exceeds every message is split.
+        let Some(size) = self.draft.measure(range, self.data.space()) else { return !self.data.has_data() };
+        // If later changes have superseded a part of the transaction, it is incomplete without them.
+        if !self.data.has_data()
+            && (size.entries as u64) < superseded + range.last - range.after
+            && let Some(rest) = self.draft.measure(self.rest_from(dot), self.data.space().min(3 * size.bytes))
+        {
+            return self.reserve(self.rest_from(dot), rest);
+        }
+        self.reserve(range, size)
     }
 
-    /// Makes an empty message large enough for a range, if the peer accepts that size. Returns its entries and bytes.
-    fn enlarge(&mut self, range: Range) -> Option<(u64, usize)> {
-        let (mut entries, mut bytes) = (0, 0);
-        let lengths = self.draft.lengths(range).inspect(|len| (entries, bytes) = (entries + 1, bytes + len));
-        self.data.reserve(lengths).then_some(())?;
-        self.entries_left.as_deref_mut().into_iter().for_each(|left| *left = entries.max(*left));
+    /// Like [`EntryWriter::may_start`], for the first unconfirmed change. Returns `None` if they have to be split.
+    fn start_unconfirmed(&mut self, dot: Dot) -> Option<bool> {
+        let (engine, range, space) = (self.draft.engine, self.rest_from(dot), self.data.space());
+        let unconfirmed = engine.unconfirmed_in(dot.row)?;
+        self.confirmed = u64::MAX;
+        let estimate = unconfirmed.bytes.map(|bytes| Size::at_most::<F>(range, bytes));
+        let is_small = |size: &Size| size.bytes <= space.min(engine.allowed_bytes());
+        match estimate.filter(is_small).or_else(|| self.draft.measure(range, space.min(unconfirmed.bytes_max))) {
+            Some(size) => Some(self.reserve(range, size)),
+            None => self.data.has_data().then_some(false),
+        }
+    }
+
+    /// The changes from `dot` up to the frontier of its row.
+    fn rest_from(&self, dot: Dot) -> Range {
+        Range { last: self.draft.engine.replica.causality.rows.get(dot.row).frontier.max(dot.seq), ..Range::of(dot) }
+    }
+
+    fn has_space(&self, size: Size) -> bool {
+        self.entries_left.as_deref().is_none_or(|left| size.entries <= *left) && self.data.has_space(size.bytes)
+    }
+
+    /// Whether the driver has the memory for a message of this size. If not, the size is reported to the driver.
+    fn is_allowed(&self, bytes: usize) -> bool {
+        let is_allowed = bytes <= self.draft.engine.allowed_bytes();
+        self.draft.needed_bytes.set(if is_allowed { 0 } else { bytes });
+        is_allowed
+    }
+
+    /// Returns whether a range fits. An empty message grows for it.
+    fn reserve(&mut self, range: Range, size: Size) -> bool {
         self.reserved_to = range.last;
-        Some((entries as u64, bytes))
+        if self.data.has_data() {
+            return self.has_space(size);
+        }
+        self.data.reserve(size.bytes);
+        self.entries_left.as_deref_mut().into_iter().for_each(|left| *left = size.entries.max(*left));
+        self.is_allowed(size.bytes)
     }
 }
 
 impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
     fn bound(&mut self, bytes: usize) {
-        self.data.bound(bytes);
+        self.data.bound(bytes.min(self.draft.engine.allowed_bytes()));
     }
 
     fn begin(&mut self, row: RowId, from: u64) {
         (self.row, self.reserved_to) = (row, 0);
+        if self.draft.has_notes() {
+            self.confirmed = self.draft.engine.unconfirmed_in(row).map_or(u64::MAX, |unconfirmed| unconfirmed.after);
+        }
         (self.seq, self.horizon) = (from, self.draft.engine.replica.store.map.horizon(row));
         self.data.begin(self.draft.name(row), from);
     }
@@ -336,7 +425,7 @@ impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
 
     #[inline]
     fn entry_until(&mut self, superseded: u64, entry: &Entry<'_>, deadline_us: Option<u64>) -> bool {
-        if self.draft.has_notes() && !self.may_start(superseded) {
+        if self.draft.has_notes() && !self.may_start(superseded, entry) {
             return false;
         }
         match self.entries_left.as_deref_mut() {

@@ -7,6 +7,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Engine;
+use super::level1::unconfirmed::ENTRY_BYTES;
 use crate::causality::Dot;
 use crate::id::Value;
 use crate::replicated::raw::Raw;
@@ -47,10 +48,11 @@ fn is_full(error: WriteError) -> bool {
 
 /// An upper bound on the bytes that the open transaction needs in the staging buffer.
 fn staged_bytes(overlay: &Overlay) -> usize {
-    /// Lengths, the timestamp, and an integer or a TTL.
-    const ENTRY_BYTES: usize = 40;
-    let bytes = |Pending { edit, .. }| ENTRY_BYTES + edit.id.encoded_len() + edit.value.map_or(0, Raw::encoded_len);
-    overlay.all_pending().map(bytes).sum()
+    overlay.all_pending().map(|Pending { edit, .. }| ENTRY_BYTES + encoded_len(&edit)).sum()
+}
+
+fn encoded_len(edit: &Edit<'_>) -> usize {
+    edit.id.encoded_len() + edit.value.map_or(0, Raw::encoded_len)
 }
 
 impl<S: Product> Engine<S> {
@@ -174,6 +176,7 @@ impl<S: Product> Engine<S> {
     }
 
     fn put(&mut self, edit: &mut Edit<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
+        self.count_written(|| encoded_len(edit));
         Ok(self.write_with(now, |replica| Ok((replica.put(edit)?.map(pushed), 0)))?.0)
     }
 

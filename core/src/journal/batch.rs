@@ -11,8 +11,8 @@ use crate::time::Instant;
 
 impl<S: Storage> Journal<S> {
     /// Writes the next batch: the incarnation if it is new, the local changes, and as much unsaved state as fits.
-    /// `clocks` are present from feature level 1 on. A checkpoint ends with the bounds of `transactions`, because it
-    /// replaces the records that show them. O(batch length + non-dormant rows).
+    /// `clocks` are present from feature level 1 on. The bounds of each local one of the `transactions` follow its
+    /// changes, and a checkpoint ends with the bounds of all. O(batch length + non-dormant rows).
     ///
     /// # Errors
     /// The sink is full. The batch counts as unwritten and will be rewritten from the start.
@@ -70,6 +70,9 @@ impl<S: Storage> Journal<S> {
         let is_checked = self.unchecked_until.is_none_or(|until| until <= now);
         if let Some(own) = replica.own_row().filter(|_| is_checked && replica.staged() > 0) {
             writer.changes(self.places.name(&replica.causality, own), replica.own_seq() + 1, replica.staged_bytes());
+            for range in transactions.iter().filter(|range| range.row == own && range.after >= replica.own_seq()) {
+                writer.range([holes::transaction(&replica.causality, *range)].into_iter());
+            }
         }
         if complete {
             self.write_frontiers(&mut writer, replica);

@@ -29,8 +29,6 @@ pub use record::{
     Clock, Clocks, Entries, Ids, Incarnation, Record, Records, RowName, VERSION, VERSION_LEVEL_1, VERSION_LEVEL_2,
 };
 
-/// Changes of this size in the log may exceed the smallest window of a peer.
-pub(crate) const LARGE_BYTES: usize = 16 << 10;
 /// Maximum delay before a peer's change is written, in milliseconds. A local change causes an earlier write.
 const WRITE_DELAY_MS: u64 = 250;
 /// After recovery, local changes are not written for this many milliseconds, or until all peers have reported which of

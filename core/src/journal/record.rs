@@ -3,7 +3,6 @@
 //! A batch is a sequence of records, and a log is a sequence of batches. This module only encodes and decodes; it does
 //! not decide what is written.
 
-use super::LARGE_BYTES;
 use crate::causality::Entry;
 use crate::causality::packed::{Unpacker, VARINT_MAX, pack, varint};
 use crate::output::{Sink, SinkFull};
@@ -158,11 +157,6 @@ impl Entries<'_> {
     #[must_use]
     pub const fn next_seq(&self) -> u64 {
         self.next
-    }
-
-    /// Whether the entries exceed [`LARGE_BYTES`].
-    pub(crate) const fn is_large(&self) -> bool {
-        self.from.left() > LARGE_BYTES
     }
 
     /// The deadline of the entry that was returned last, on the uptime clock.

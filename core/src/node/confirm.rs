@@ -2,6 +2,7 @@
 
 use super::Member;
 use crate::causality::RowId;
+use crate::engine::Unconfirmed;
 use crate::id::NodeIndex;
 use crate::service::Application;
 use crate::time::Now;
@@ -18,6 +19,18 @@ impl<S: Application> Member<S> {
     #[must_use]
     pub fn is_saved(&self, ticket: u64) -> bool {
         self.engine.journal.as_deref().is_none_or(|journal| journal.has_saved(ticket))
+    }
+
+    /// Sets the changes that are sent in one message, and accepted only in order.
+    pub fn set_unconfirmed(&mut self, unconfirmed: Option<Unconfirmed>) {
+        self.engine.set_unconfirmed(unconfirmed);
+    }
+
+    /// A wrapping count of the bytes that local writes take in the log. It advances while there are [`Unconfirmed`]
+    /// changes.
+    #[must_use]
+    pub fn written_bytes(&self) -> usize {
+        self.engine.written_bytes()
     }
 
     /// The highest frontier of a row that a peer has reported. O(members).

@@ -15,6 +15,7 @@
 //! | `ranges` | the lists of dots in those messages |
 //! | `peers` | the state kept per member |
 //! | `transactions` | keeps the entries of a transaction in one message |
+//! | `unconfirmed` | the changes of a primary that travel in one message |
 //! | `level2` | what feature level 2 adds |
 
 mod check_in;
@@ -26,6 +27,7 @@ mod ranges;
 mod resync;
 mod switch;
 mod transactions;
+pub(super) mod unconfirmed;
 mod uptime;
 mod wall_clocks;
 
@@ -46,6 +48,7 @@ use probe::Outbox;
 use resync::Resync;
 pub(super) use switch::{Disposition, announcements};
 pub(super) use transactions::Transactions;
+pub use unconfirmed::Unconfirmed;
 use uptime::Uptime;
 use wall_clocks::WallClocks;
 
@@ -96,6 +99,11 @@ pub(super) struct Level1<S: Storage> {
     received_holes: u64,
     wall_clocks: WallClocks<S>,
     transactions: Transactions<S>,
+    unconfirmed: Option<Unconfirmed>,
+    written_bytes: usize,
+    /// See [`Member::limit_entries`](crate::Member::limit_entries).
+    pub(super) allowed_bytes: usize,
+    pub(super) needed_bytes: usize,
     /// The highest feature level that the options allow.
     allowed_level: u8,
     /// The map's string limit at levels 1 and 2.
@@ -125,6 +133,10 @@ impl<S: Storage> Level1<S> {
             received_holes: 0,
             wall_clocks: WallClocks::new(tables),
             transactions: Transactions::new(),
+            unconfirmed: None,
+            written_bytes: 0,
+            allowed_bytes: usize::MAX,
+            needed_bytes: 0,
             allowed_level: allowed_level.min(FEATURE_LEVEL_MAX),
             text_bytes,
             is_held: false,

@@ -1,12 +1,11 @@
 //! Remembers which of this node's recent changes belong to one transaction, so that a message does not end between
 //! them. Peers then have all of a transaction or none of it, even if this node is lost.
 //!
-//! Messages and batches do not mark transactions. For other rows, a node therefore keeps together what has arrived in
-//! one oversized message, or was recovered from one large batch. A checkpoint records these ranges.
+//! Messages do not mark transactions. For other rows, a node therefore keeps together what has arrived in one oversized
+//! message. The log records these ranges, and those of this node's large transactions.
 
 use super::{Engine, Level1};
 use crate::causality::{Dot, Range, RowId};
-use crate::journal::LARGE_BYTES;
 use crate::replicated::Product;
 use crate::storage::{Buf, Storage};
 
@@ -14,8 +13,11 @@ use crate::storage::{Buf, Storage};
 const WINDOW: u64 = 1 << 20;
 /// Up to this size, a transaction is measured only near the end of a message.
 const SMALL_BYTES: usize = 4 << 10;
-/// How many large transactions are remembered as ranges.
-const RANGES_MAX: usize = 16;
+/// A transaction of this size in the log may exceed the smallest window of a peer.
+const LARGE_BYTES: usize = 16 << 10;
+/// How many large transactions are remembered as ranges: the latest ones, and the longest of the earlier ones.
+const LATEST_RANGES: usize = 16;
+const LONGEST_RANGES: usize = 16;
 
 /// One bit per change of this node, set if it continues the transaction of the previous change.
 #[derive(Clone)]
@@ -25,8 +27,8 @@ pub(in crate::engine) struct Transactions<S: Storage> {
     last: Dot,
     /// All transactions after this change have at most [`SMALL_BYTES`].
     last_large: u64,
-    /// The latest large transactions of all rows, oldest first.
-    ranges: heapless::Vec<Range, RANGES_MAX>,
+    /// Large transactions of all rows, oldest first.
+    ranges: heapless::Vec<Range, { LATEST_RANGES + LONGEST_RANGES }>,
 }
 
 impl<S: Storage> Transactions<S> {
@@ -64,8 +66,11 @@ impl<S: Storage> Transactions<S> {
     }
 
     fn keep_together(&mut self, range: Range) {
+        // A checkpoint repeats the ranges of earlier batches.
+        self.ranges.retain(|known| *known != range);
         if self.ranges.is_full() {
-            self.ranges.remove(0);
+            let earlier = self.ranges.iter().take(LONGEST_RANGES + 1).enumerate();
+            self.ranges.remove(earlier.min_by_key(|(_, range)| range.last - range.after).map_or(0, |(at, _)| at));
         }
         let _ = self.ranges.push(range);
     }

@@ -241,25 +241,21 @@ impl<'n, W: Sink, F: Form> Data<'_, '_, 'n, W, F> {
         self.end = self.hard_end.saturating_sub(LARGE_ENTRY_BYTES + huge_bytes);
     }
 
-    /// Returns whether all of `entries` fit, each with notes and a skip. At the start of a message they may use the
-    /// space that [`Data::bound`] and [`Data::reserve_huge_entry`] withhold.
-    pub(crate) fn reserve(&mut self, mut entry_lengths: impl Iterator<Item = usize>) -> bool {
+    /// The bytes that are left for a transaction. At the start of a message it may use the space that [`Data::bound`]
+    /// and [`Data::reserve_huge_entry`] withhold.
+    pub(crate) fn space(&self) -> usize {
         let limit = if *self.has_data { self.end } else { self.hard_end };
-        let mut end = self.out.written() + self.head_len();
-        let fits = entry_lengths.all(|len| {
-            end += len + F::FRAMING.entry + F::FRAMING.skip + F::LEVEL.notes;
-            end <= limit
-        });
-        self.end = if fits { self.end.max(end) } else { self.end };
-        fits
+        limit.saturating_sub(self.out.written() + self.head_len())
     }
 
-    /// Whether [`Data::reserve`] would certainly succeed for `entries` entries that take `log_bytes` in the log.
-    pub(crate) fn has_space(&self, entries: usize, log_bytes: usize) -> bool {
-        // JSON needs at most 6 bytes for each byte. The compact form differs from the log only in its numbers.
-        let bytes = log_bytes * if F::IS_LINE { 6 } else { 2 };
-        let framing = self.head_len() + entries * (F::FRAMING.entry + F::FRAMING.skip + F::LEVEL.notes);
-        self.out.written() + bytes + framing <= self.end
+    /// Makes sure that entries of this size can be written, as far as [`Data::space`] allows.
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.end = self.end.max(self.out.written() + self.head_len() + bytes).min(self.hard_end);
+    }
+
+    /// Whether entries of this size fit without [`Data::reserve`].
+    pub(crate) fn has_space(&self, bytes: usize) -> bool {
+        self.out.written() + self.head_len() + bytes <= self.end
     }
 
     /// Whether any entry or skip was written.

@@ -1,5 +1,7 @@
 //! A transaction that exceeds an ordinary message arrives whole. The checks follow every message.
 
+use rumormill_core::Unconfirmed;
+
 use super::*;
 
 const MEMBERS: usize = 4_200;
@@ -67,4 +69,70 @@ fn a_large_transaction_arrives_with_the_write_that_has_superseded_a_member() {
     sim.run_for_ms(100);
     sim.heal();
     await_whole(&mut sim, 1, MEMBERS);
+}
+
+#[test]
+fn ordinary_writes_do_not_displace_the_record_of_a_large_transaction() {
+    for command in ["set page", "sadd pages a"] {
+        let mut sim = after_swap(Strategy::Relay, MEMBERS, 0);
+        for number in 0..40 {
+            sim.send(0, &format!("{command} {number}{}", "x".repeat(20_000)));
+            sim.send(0, "set other 1");
+            sim.run_for_ms(20);
+        }
+        sim.restart(0);
+        sim.heal();
+        await_whole(&mut sim, 1, MEMBERS);
+    }
+}
+
+/// Makes node 0 a primary that has only its first transaction confirmed.
+fn leave_unconfirmed(sim: &mut Sim) {
+    let (node, epoch) = (sim.member(0).me(), sim.member(0).incarnation());
+    let rows = &sim.member(2).replica().causality.rows;
+    let after = rows.get(rows.find(node, epoch).unwrap()).frontier;
+    for at in 0..3 {
+        let unconfirmed = Unconfirmed { node, epoch, after, bytes: (at == 0).then_some(4 << 20), bytes_max: 8 << 20 };
+        sim.with(at, |watched, _| watched.node.member_mut().unwrap().set_unconfirmed(Some(unconfirmed)));
+    }
+}
+
+#[test]
+fn unconfirmed_changes_arrive_together_also_when_they_are_forwarded() {
+    for strategy in Strategy::ALL {
+        let mut sim = after_swap(strategy, 100, 0);
+        leave_unconfirmed(&mut sim);
+        (0..3).for_each(|page| _ = sim.send(0, &format!("set {page} {}", "x".repeat(100_000))));
+        sim.send(0, "sadd s 7");
+        sim.run_for_ms(100);
+        sim.heal();
+        sim.partition(&[2]);
+        await_whole(&mut sim, 1, 100);
+        sim.crash(0);
+        sim.heal();
+        await_whole(&mut sim, 2, 100);
+    }
+}
+
+#[test]
+fn unconfirmed_changes_are_not_accepted_after_a_lost_message() {
+    for strategy in Strategy::ALL {
+        let mut sim = after_swap(strategy, 1, 0);
+        leave_unconfirmed(&mut sim);
+        sim.run_for_ms(20);
+        sim.heal();
+        sim.send(0, &(0..100).fold("del s & sadd s".into(), |line: String, at| line + &format!(" {at}")));
+        await_whole(&mut sim, 1, 100);
+    }
+}
+
+#[test]
+fn a_transaction_waits_whole_until_the_driver_has_memory_for_it() {
+    let mut sim = after_swap(Strategy::Relay, 50, 10_000);
+    sim.with(0, |watched, _| watched.node.member_mut().unwrap().limit_entries(100_000));
+    sim.heal();
+    sim.run_for_ms(2_000);
+    assert!(sim.take_longest() < 10_000);
+    sim.with(0, |watched, _| watched.node.member_mut().unwrap().limit_entries(600_000));
+    await_whole(&mut sim, 1, 50);
 }
