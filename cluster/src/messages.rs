@@ -6,16 +6,17 @@
 //! On the wire, a *frame* is `!` followed by messages. A message is its topic in one byte, the length of its body in
 //! four bytes, little-endian, and the body. A receiver skips topics that it does not know.
 
+mod queue;
+
 use std::collections::HashMap;
 use std::fmt::{self, Debug, Formatter};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-
-use tokio::sync::mpsc;
 
 use crate::counts::{Count, Counts};
 use crate::pool::Reservation;
 use crate::transport::Bytes;
+pub(crate) use queue::Queue;
 
 /// The size limit of a message other than a [`Publication`].
 pub(crate) const BODY_BYTES_MAX: usize = (1 << 20) + (32 << 10);
@@ -23,8 +24,6 @@ pub(crate) const BODY_BYTES_MAX: usize = (1 << 20) + (32 << 10);
 pub(crate) const QUEUED_BYTES_MAX: usize = 8 << 20;
 /// What a queued message takes in addition to its bytes.
 pub(crate) const OVERHEAD_BYTES: usize = 96;
-/// Messages are joined into frames of up to this size.
-const FRAME_BYTES: usize = 256 << 10;
 const FRAME_MARKER: u8 = b'!';
 /// A frame without messages, which costs its receiver nothing but the transport's acknowledgement.
 pub(crate) const EMPTY_FRAME: &[u8] = &[FRAME_MARKER];
@@ -64,19 +63,6 @@ impl Publication {
     }
 }
 
-/// The bytes in one connection's queue. Publications count separately, so that they never displace a vote.
-#[derive(Default)]
-struct Queued {
-    published: AtomicUsize,
-    others: AtomicUsize,
-}
-
-impl Queued {
-    fn of(&self, frame: &[u8]) -> &AtomicUsize {
-        if frame.get(1) == Some(&(Topic::Publish as u8)) { &self.published } else { &self.others }
-    }
-}
-
 /// A received message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Message<'a> {
@@ -109,8 +95,13 @@ type Listener = Box<dyn Fn(&Arc<str>, &[u8]) + Send + Sync>;
 /// The sending end of one connection's queue.
 struct Link {
     id: u64,
-    queue: mpsc::UnboundedSender<Bytes>,
-    queued_bytes: Arc<Queued>,
+    queue: Arc<Queue>,
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.queue.close();
+    }
 }
 
 /// Sends and receives the peer messages of a node. Any task may use it.
@@ -186,17 +177,26 @@ impl Messenger {
 
     /// The size of the longest queue, without publications. Peers share the buffers of broadcasts. O(peers).
     pub(crate) fn queued_bytes(&self) -> usize {
-        read(&self.links).values().map(|link| link.queued_bytes.others.load(Relaxed)).max().unwrap_or(0)
+        read(&self.links).values().map(|link| link.queue.unpublished_bytes()).max().unwrap_or(0)
+    }
+
+    /// Whether a long message is in flight, which votes cannot overtake. O(peers).
+    pub(crate) fn is_transmitting(&self) -> bool {
+        read(&self.links).values().any(|link| link.queue.is_transmitting())
+    }
+
+    /// See [`Queue::drop_stale`].
+    pub(crate) fn drop_stale(&self) {
+        let dropped: usize = read(&self.links).values().map(|link| link.queue.drop_stale()).sum();
+        self.counts.add(Count::PeerMessageDropped, dropped as u64);
     }
 
     fn enqueue(&self, link: &Link, message: Bytes, limit: usize) -> bool {
-        let cost = message.len() + OVERHEAD_BYTES;
-        let add = |queued: usize| Some(queued + cost).filter(|queued| *queued <= limit.max(cost));
-        if link.queued_bytes.of(&message).fetch_update(Relaxed, Relaxed, add).is_err() {
+        let is_queued = link.queue.push(message, limit);
+        if !is_queued {
             self.counts.one(Count::PeerMessageDropped);
-            return false;
         }
-        link.queue.send(message).is_ok()
+        is_queued
     }
 
     /// Passes a received message to its listener, if there is one.
@@ -208,15 +208,13 @@ impl Messenger {
 
     /// Makes connection `id` carry a peer's messages until the registration is dropped. Unless the peer `accepts`
     /// messages, the queue is closed from the start.
-    pub(crate) fn register(self: &Arc<Self>, peer: &Arc<str>, id: u64, accepts: bool) -> (Registration, Outgoing) {
-        let ((queue, messages), queued_bytes) = (mpsc::unbounded_channel(), Arc::default());
+    pub(crate) fn register(self: &Arc<Self>, peer: &Arc<str>, id: u64, accepts: bool) -> (Registration, Arc<Queue>) {
+        let queue = Queue::new();
+        let link = Link { id, queue: Arc::clone(&queue) };
         if accepts {
-            write(&self.links).insert(Arc::clone(peer), Link { id, queue, queued_bytes: Arc::clone(&queued_bytes) });
+            write(&self.links).insert(Arc::clone(peer), link);
         }
-        (
-            Registration { messenger: Arc::clone(self), peer: Arc::clone(peer), id },
-            Outgoing { messages, next: None, queued_bytes },
-        )
+        (Registration { messenger: Arc::clone(self), peer: Arc::clone(peer), id }, queue)
     }
 
     /// Whether a connection is the peer's latest. The rest of an earlier one would arrive out of order.
@@ -251,40 +249,13 @@ impl Drop for Registration {
     }
 }
 
-/// The receiving end of one connection's queue.
-pub(crate) struct Outgoing {
-    messages: mpsc::UnboundedReceiver<Bytes>,
-    /// The message that did not fit into the previous frame.
-    next: Option<Bytes>,
-    queued_bytes: Arc<Queued>,
-}
-
-impl Outgoing {
-    /// Waits for messages, and joins them into a frame. Returns `None` once the queue is closed and empty. Cancelling
-    /// the call loses nothing.
-    pub(crate) async fn next_frame(&mut self) -> Option<Bytes> {
-        if self.next.is_none() {
-            self.next = Some(self.messages.recv().await?);
-        }
-        let mut frame = Vec::new();
-        while let Some(message) = self.next.take_if(|next| frame.is_empty() || frame.len() + next.len() <= FRAME_BYTES)
-        {
-            self.queued_bytes.of(&message).fetch_sub(message.len() + OVERHEAD_BYTES, Relaxed);
-            if message.len() > FRAME_BYTES {
-                return Some(message);
-            }
-            frame.extend_from_slice(&message[usize::from(!frame.is_empty())..]);
-            self.next = self.messages.try_recv().ok();
-        }
-        Some(frame.into())
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
     use proptest::prelude::*;
     use rumormill_core::storage::LARGE_ENTRY_BYTES;
 
+    use super::queue::FRAME_BYTES;
     use super::*;
     use crate::pool::{Direction, Pool};
 
@@ -293,7 +264,7 @@ mod tests {
     #[tokio::test]
     async fn queued_messages_share_a_frame_in_order() {
         let messenger = Messenger::new(&Arc::default());
-        let (registration, mut outgoing) = messenger.register(&"n2".into(), 1, true);
+        let (registration, outgoing) = messenger.register(&"n2".into(), 1, true);
         for body in [&b"a"[..], b""] {
             let memory = Reservation::new(&Pool::new(0), Direction::Output);
             assert_eq!(messenger.broadcast_after(AFTER, Publication::new(&[body]), memory, QUEUED_BYTES_MAX), body);
@@ -310,7 +281,7 @@ mod tests {
     async fn a_full_queue_drops_and_counts_until_it_drains() {
         let counts = Arc::default();
         let (messenger, body) = (Messenger::new(&counts), vec![0; BODY_BYTES_MAX + 1]);
-        let (_registration, mut outgoing) = messenger.register(&"n2".into(), 1, true);
+        let (_registration, outgoing) = messenger.register(&"n2".into(), 1, true);
         assert!(!messenger.send("n2", Topic::Publish, &body));
         assert_eq!((0..10).filter(|_| messenger.send("n2", Topic::Publish, &body[1..])).count(), 7);
         assert_eq!(counts.get(Count::PeerMessageDropped), 3);
@@ -324,10 +295,30 @@ mod tests {
         let (first, second) = (messenger.register(&peer, 1, true), messenger.register(&peer, 2, true));
         drop(first);
         assert!(messenger.is_current("n2", 2) && !messenger.is_current("n2", 1));
-        let (_released, mut outgoing) = messenger.register(&peer, 3, false);
+        let (_released, outgoing) = messenger.register(&peer, 3, false);
         drop(second);
         assert!(!messenger.send("n2", Topic::Publish, b"a"));
         assert_eq!(outgoing.next_frame().await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_link_takes_few_frames_passes_votes_and_returns_its_memory() {
+        let (messenger, pool) = (Messenger::new(&Arc::default()), Pool::new(0));
+        let (_registration, queue) = messenger.register(&"n2".into(), 1, true);
+        for vote in 0..10 {
+            let memory = Reservation::new(&pool, Direction::Output);
+            messenger.broadcast_after(AFTER, Publication::new(&[&vec![0; 100_000]]), memory, QUEUED_BYTES_MAX);
+            messenger.send("n2", Topic::Quorum, &[vote]);
+        }
+        let in_flight: Vec<_> = std::iter::from_fn(|| queue.next_frame().now_or_never()).collect();
+        let votes = queue.next_votes().await.unwrap();
+        let votes: Vec<_> = parse_frame(&votes).unwrap().map(|message| message.body[0]).collect();
+        assert_eq!((in_flight.len(), votes), (4, vec![6, 7, 8, 9]));
+        for waiting in [6, 0] {
+            messenger.drop_stale();
+            assert_eq!(pool.used() / 100_000, waiting);
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        }
     }
 
     proptest! {

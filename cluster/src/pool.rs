@@ -5,6 +5,12 @@
 //!
 //! Memory that is not in use can always be taken back, and a request that will fit waits its turn. Owners return idle
 //! memory by themselves, at the latest when the pool [is tight](Pool::is_tight).
+//!
+//! Reservations are counted by size class, so that a request [does not wait](Reservation::try_set) behind larger ones.
+//! Requests that grow without knowing their final size [take turns](Reservation::is_crowded) long before the pool is
+//! full, or each would get a part and none could finish.
+
+mod turns;
 
 use std::collections::HashMap;
 use std::fmt::{self, Debug, Formatter};
@@ -18,13 +24,24 @@ use bytes::Bytes;
 use tokio::sync::{self as sync, Notify};
 use tokio::time::{Instant, sleep};
 
+pub(crate) use turns::Turn;
+use turns::Turns;
+
 /// How long a task waits while the queue does not move.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A link or a client that needs this long for its turn is slow, and the next one no longer waits for it.
+pub(crate) const SLOW_TIME: Duration = Duration::from_millis(500);
 /// How often the first task of a queue tries again, and how often the others do.
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 const QUEUED_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A smaller reservation is never revoked.
 const REVOCABLE_BYTES_MIN: usize = 256 << 10;
+/// The first size class ends at 32 KiB, and each further one at twice the size.
+const SIZE_CLASSES: usize = 16;
+
+fn size_class(bytes: usize) -> usize {
+    ((bytes >> 14).max(1).ilog2() as usize).min(SIZE_CLASSES - 1)
+}
 
 /// The pools of a node.
 #[derive(Debug)]
@@ -74,6 +91,8 @@ pub(crate) struct Pool {
     /// By [`Direction`].
     used: [AtomicUsize; 2],
     queues: [Queue; 2],
+    used_by_class: [[AtomicUsize; SIZE_CLASSES]; 2],
+    pub(crate) turns: Turns,
     /// The free bytes that other work occupies for a short time. Reservations wait for them.
     withheld: AtomicUsize,
     /// The free bytes that caches occupy.
@@ -139,14 +158,23 @@ impl Pool {
         self.free().saturating_sub(self.withheld()).min(self.capacity().saturating_sub(self.used_for(direction)))
     }
 
-    /// The free bytes that are kept for the first waiting task.
-    pub(crate) fn claimed(&self, direction: Direction) -> usize {
-        self.queues[direction as usize].claimed.load(Relaxed)
+    /// The free bytes that are kept for the first waiting task. Beyond its guaranteed share, a direction also leaves
+    /// what the other one waits for.
+    fn claimed(&self, direction: Direction) -> usize {
+        let claims = self.queues.each_ref().map(|queue| queue.claimed.load(Relaxed));
+        let is_borrowing = self.used_for(direction) > self.guaranteed.load(Relaxed);
+        if is_borrowing { claims[0].max(claims[1]) } else { claims[direction as usize] }
+    }
+
+    /// The bytes that a request of any size may take without [`Reservation::try_set`].
+    pub(crate) fn uncontended(&self, direction: Direction) -> usize {
+        let margin = self.used_for(direction).min(self.capacity() / 16);
+        self.free_for(direction).saturating_sub(self.claimed(direction).max(margin))
     }
 
     /// Whether connections should stop using memory that only makes them faster.
     pub(crate) fn is_tight(&self) -> bool {
-        self.used() + self.claimed(Direction::Input) + self.claimed(Direction::Output) > self.capacity() / 2
+        self.used() + self.queues.iter().map(|queue| queue.claimed.load(Relaxed)).sum::<usize>() > self.capacity() / 2
     }
 
     /// By how much the reservations exceed a pool that has shrunk.
@@ -224,6 +252,9 @@ impl Reservation {
     fn change(&mut self, bytes: usize) {
         let (pool, before) = (&self.pool, std::mem::replace(&mut self.bytes, bytes));
         pool.used[self.direction as usize].fetch_add(bytes.wrapping_sub(before), Relaxed);
+        let classes = &pool.used_by_class[self.direction as usize];
+        classes[size_class(before)].fetch_sub(before, Relaxed);
+        classes[size_class(bytes)].fetch_add(bytes, Relaxed);
         if bytes > before && pool.free() < pool.lent.load(Relaxed) {
             pool.recalled.notify_one();
         }
@@ -236,14 +267,34 @@ impl Reservation {
         }
     }
 
-    /// Changes the size, unless it grows by more than is free.
+    /// What the other reservations have in this size class and the larger ones.
+    fn others_from(&self, class: usize) -> usize {
+        let classes = self.pool.used_by_class[self.direction as usize].iter().skip(class);
+        let own = if size_class(self.bytes) >= class { self.bytes } else { 0 };
+        classes.map(|used| used.load(Relaxed)).sum::<usize>().saturating_sub(own)
+    }
+
+    /// Whether an unfinished request needs a [`Turn`] to grow to this size: the requests up to that size would take
+    /// more than an eighth of what the larger ones leave.
+    pub(crate) fn is_crowded(&self, bytes: usize) -> bool {
+        let larger = self.others_from(size_class(bytes) + 1);
+        bytes > 0
+            && self.others_from(0).saturating_sub(larger) + bytes > self.pool.capacity().saturating_sub(larger) / 8
+    }
+
+    /// Changes the size, unless it grows by more than is free, or could starve the first waiting task. That task can
+    /// count on the memory of larger reservations, because this same rule keeps them from being replaced.
     pub(crate) fn try_set(&mut self, bytes: usize) -> bool {
         // The owner of a reservation may have to grow it before it can return it.
-        self.try_set_leaving(bytes, if self.bytes == 0 { self.pool.claimed(self.direction) } else { 0 })
+        let claimed = if self.bytes == 0 { self.pool.claimed(self.direction) } else { 0 };
+        self.try_set_leaving(bytes, claimed.saturating_sub(self.others_from(size_class(bytes) + 1)))
     }
 
     fn try_set_leaving(&mut self, bytes: usize, left: usize) -> bool {
-        let fits = bytes.saturating_sub(self.bytes) <= self.pool.free_for(self.direction).saturating_sub(left);
+        // Requests of one size never fill the pool so far that a much smaller one has to wait for them.
+        let margin = self.others_from(size_class(bytes)).min(bytes / 2).min(self.pool.capacity() / 16);
+        let free = self.pool.free_for(self.direction).saturating_sub(left.max(margin));
+        let fits = bytes.saturating_sub(self.bytes) <= free;
         if fits {
             self.set(bytes);
         }
@@ -289,7 +340,7 @@ impl Reservation {
     /// Keeps the size of `buffer` reserved until its last clone is dropped.
     pub(crate) fn attach(mut self, buffer: impl AsRef<[u8]> + Send + 'static) -> Bytes {
         self.set(buffer.as_ref().len());
-        Bytes::from_owner(Reserved { buffer, _reservation: self })
+        guarded(buffer, self)
     }
 }
 
@@ -311,12 +362,17 @@ impl Drop for Claim<'_> {
     }
 }
 
-struct Reserved<B> {
-    buffer: B,
-    _reservation: Reservation,
+/// Keeps `guard` until the last clone of `buffer` is dropped.
+pub(crate) fn guarded(buffer: impl AsRef<[u8]> + Send + 'static, guard: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(Guarded { buffer, _guard: guard })
 }
 
-impl<B: AsRef<[u8]>> AsRef<[u8]> for Reserved<B> {
+struct Guarded<B, G> {
+    buffer: B,
+    _guard: G,
+}
+
+impl<B: AsRef<[u8]>, G> AsRef<[u8]> for Guarded<B, G> {
     fn as_ref(&self) -> &[u8] {
         self.buffer.as_ref()
     }

@@ -17,6 +17,8 @@ mod lossy;
 mod messages;
 #[cfg(feature = "redis-scripts")]
 mod redis;
+#[cfg(feature = "redis")]
+mod slow_links;
 mod suspend;
 #[cfg(feature = "redis")]
 mod world;

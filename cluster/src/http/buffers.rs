@@ -100,6 +100,7 @@ pub(super) async fn buffer_request<B: RequestBody>(
     let mut reservation = Reservation::new(&app.handle.status().pools.clients, Direction::Input);
     let read = async {
         let (mut body, mut bytes, mut received) = (pin!(body), Some(Vec::new()), 0);
+        let mut turn = None;
         while received <= limit {
             let frame = body.frame().await.transpose().map_err(|error| {
                 Problem::bad(format!("the request body is incomplete or malformed: {}", error.into()))
@@ -111,6 +112,12 @@ pub(super) async fn buffer_request<B: RequestBody>(
             let Some(buffer) = &mut bytes else { continue };
             if received > buffer.capacity() {
                 let capacity = (size.lower() as usize).max(2 * buffer.capacity()).min(limit).max(received);
+                if size.exact().is_none()
+                    && turn.is_none()
+                    && reservation.is_crowded(capacity.saturating_sub(OWN_BYTES))
+                {
+                    turn = Some(reservation.pool().turns.wait().await);
+                }
                 if !reservation.wait_for_up_to(capacity.saturating_sub(OWN_BYTES)).await {
                     bytes = None;
                     continue;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::sync::{Mutex, mpsc};
+use tokio::time::{Instant, sleep};
 
 use super::clock_skew::ClockSample;
 use super::detector::Liveness;
@@ -11,8 +11,8 @@ use super::join::Origin;
 use super::{Established, Event, PeerManager};
 use crate::address::Target;
 use crate::counts::{Count, Counts};
-use crate::messages::{Messenger, Outgoing, parse_frame};
-use crate::pool::{Direction, Pool, Reservation};
+use crate::messages::{Messenger, Queue, parse_frame};
+use crate::pool::{Direction, Pool, Reservation, SLOW_TIME, guarded};
 use crate::protocol::{ControlMessage, Hello, decode, encode, is_compact};
 use crate::replica::NetworkEvent;
 use crate::transport::{BULK_BYTES, Bytes, CloseReason, Connection, Disconnect, HUGE_BYTES, Inbox, Transport};
@@ -101,6 +101,7 @@ impl<T: Transport> PeerManager<T> {
             network: self.wiring.network.clone(),
             events: self.events.clone(),
             pool: Arc::clone(&self.wiring.status.pools.peers),
+            exempt: Arc::default(),
             huge_bytes: self.wiring.status.value_bytes_max() / 3 * 4,
             counts: Arc::clone(&self.counts),
         };
@@ -155,34 +156,30 @@ impl<T: Transport> PeerManager<T> {
     }
 }
 
-/// Sends `hello`, and then the three queues until all have closed or the connection fails. The reader reports a failure.
+/// Sends `hello`, and then the queues in the order of their priority, until all have closed or the connection fails.
+/// The reader reports a failure.
 async fn write(
     connection: Arc<impl Connection>,
     hello: Option<Vec<u8>>,
     mut control: mpsc::Receiver<Vec<u8>>,
     mut gossip: mpsc::Receiver<Bytes>,
-    mut messages: Outgoing,
+    messages: Arc<Queue>,
 ) {
     let mut sent = match hello {
         Some(hello) => connection.send_reliable(hello.into()).await,
         None => Ok(()),
     };
     while sent.is_ok() {
-        // Neither gossip nor peer messages may starve the other.
-        let data = async {
-            tokio::select! {
-                Some(message) = gossip.recv() => Some((message, false)),
-                Some(frame) = messages.next_frame() => Some((frame, true)),
-                else => None,
-            }
-        };
         sent = tokio::select! {
             biased;
             Some(message) = control.recv() => connection.send_reliable(message.into()).await,
-            Some((message, is_reliable)) = data => match is_reliable {
-                true => connection.send_reliable(message).await,
-                false => connection.send_unreliable(message).await,
+            Some(votes) = messages.next_votes() => match (connection.send_reliable(votes).await, gossip.try_recv()) {
+                // Rounds alone can fill a slow link, and are useless without their data.
+                (Ok(()), Ok(message)) => connection.send_unreliable(message).await,
+                (sent, _) => sent,
             },
+            Some(message) = gossip.recv() => connection.send_unreliable(message).await,
+            Some(frame) = messages.next_frame() => connection.send_reliable(frame).await,
             else => return,
         };
     }
@@ -199,6 +196,8 @@ struct Reader<C> {
     network: mpsc::Sender<NetworkEvent>,
     events: mpsc::Sender<Event<C>>,
     pool: Arc<Pool>,
+    /// One ordinary message at a time need not wait for the pool.
+    exempt: Arc<Mutex<()>>,
     /// The size of a message with the largest value.
     huge_bytes: usize,
     counts: Arc<Counts>,
@@ -210,13 +209,17 @@ impl<C: Connection> Reader<C> {
         let _ = self.events.send(Event::Closed { name: Arc::clone(&self.peer), id: self.id, why }).await;
     }
 
-    /// Waits for memory, which slows the sender down. After a timeout the message is accepted anyway, because control
-    /// messages wait behind it.
-    async fn reserve_bytes(&self, bytes: usize) -> Reservation {
+    /// Waits for memory, which slows the sender down, or else for an `exemption` from the pool's limit.
+    async fn reserve_or<T>(&self, bytes: usize, exemption: impl Future<Output = T>) -> (Reservation, Option<T>) {
         let mut reservation = Reservation::new(&self.pool, Direction::Input);
-        reservation.wait_for_up_to(bytes).await;
+        // After a timeout the message is accepted anyway, because control messages wait behind it.
+        let exemption = tokio::select! {
+            biased;
+            _ = reservation.wait_for_up_to(bytes) => None,
+            exemption = exemption => Some(exemption),
+        };
         reservation.set(bytes);
-        reservation
+        (reservation, exemption)
     }
 
     /// Delivers the messages of a frame that need not wait for writes, and returns whether others are left. Returns
@@ -237,14 +240,21 @@ impl<C: Connection> Reader<C> {
 
 impl<C: Connection> Inbox for Reader<C> {
     async fn reserve(&self) -> impl Send {
-        self.reserve_bytes(self.huge_bytes).await
+        // The memory may be taken by a message that arrives over a slow link.
+        let turn = async {
+            sleep(SLOW_TIME).await;
+            self.pool.turns.wait().await
+        };
+        self.reserve_or(self.huge_bytes, turn).await
     }
 
     /// A peer may only send gossip under its own name, and never client requests.
     async fn deliver(&self, message: Bytes) -> bool {
         let message = match message.len() {
             ..BULK_BYTES => message,
-            bytes @ BULK_BYTES..HUGE_BYTES => self.reserve_bytes(bytes).await.attach(message),
+            bytes @ BULK_BYTES..HUGE_BYTES => {
+                guarded(message, self.reserve_or(bytes, Arc::clone(&self.exempt).lock_owned()).await)
+            }
             _ => Reservation::new(&self.pool, Direction::Input).attach(message),
         };
         let kind = message.strip_prefix(self.json_prefix.as_bytes());

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Now};
+use rumormill_core::{Member, Now, Unconfirmed};
 
 use super::record::{Record, random_id};
 use super::wire::{Answer, Request, Round, Vote, frontiers, push, stores};
@@ -24,6 +24,8 @@ struct Source {
     frontier: u64,
     /// The highest frontier that any member has reported.
     reported: u64,
+    /// See [`Round::confirmed`].
+    confirmed: Option<u64>,
 }
 
 /// See the [module](self).
@@ -58,6 +60,13 @@ impl Follower {
         self.source.as_ref().is_none_or(|source| source.frontier < source.reported)
     }
 
+    /// The changes that the latest primary had not got confirmed. This outlasts its term, for its successor's sake.
+    pub(super) fn unconfirmed(&self, member: &Member<Heap>, bytes_max: impl Fn() -> usize) -> Option<Unconfirmed> {
+        let source = self.source.as_ref()?;
+        let node = member.replica().causality.members.find(&source.name)?;
+        Some(Unconfirmed { node, epoch: source.epoch, after: source.confirmed?, bytes: None, bytes_max: bytes_max() })
+    }
+
     /// Returns a refusal if this node has seen a later term, or has already voted in this one.
     pub(super) fn receive(
         &mut self,
@@ -86,8 +95,10 @@ impl Follower {
             return None;
         };
         if self.source.as_ref().is_none_or(|source| (&source.name, source.epoch) != (from, round.epoch)) {
-            self.source = Some(Source { name: Arc::clone(from), epoch: round.epoch, frontier: 0, reported: 0 });
+            self.source =
+                Some(Source { name: Arc::clone(from), epoch: round.epoch, frontier: 0, reported: 0, confirmed: None });
         }
+        self.source.iter_mut().for_each(|source| source.confirmed = round.confirmed);
         self.voted = None;
         let age_us = id.saturating_sub(self.sample.0);
         if age_us >= SAMPLE_INTERVAL_US && stores(member, &self.sample.1) {

@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Now, Ticket};
+use rumormill_core::{Member, Now, Ticket, Unconfirmed};
 use tokio::sync::{oneshot, watch};
 
 use super::record::{Record, random_id};
+use super::window::{Mark, Window};
 use super::wire::{Answer, Request, Round, frontiers, push, stores};
 use crate::ballot::{VoterSet, Voters};
 use crate::status::Names;
@@ -26,8 +27,8 @@ const RETRY_INTERVAL_US: u64 = 50_000;
 const BATCH_INTERVAL_US: u64 = 2_000;
 /// A full member that has been behind for this long is not expected to catch up.
 const FULL_TIMEOUT_US: u64 = 2_000_000;
-/// All writers pause while an answering quorum is this far behind, because a member confirms only once it has caught up.
-const LAG_MAX_US: u64 = 1_000_000;
+/// Writes that no Redis client waits for start a round once they fill this much of the window.
+const ROUND_PERCENT: u64 = 25;
 /// How far a new ceiling is ahead of the clock. It is renewed halfway.
 const CEILING_MARGIN_US: u64 = 4_000_000;
 /// The timestamps that are reserved for one command or transaction.
@@ -64,8 +65,9 @@ pub(super) struct Leader {
     answers: BTreeMap<Arc<str>, Answer>,
     /// The voters whose frontiers this node has reached, by storage, and whether it also has the entries behind them.
     merged: BTreeMap<u64, bool>,
-    /// See [`LAG_MAX_US`].
-    pub(super) is_lagging: bool,
+    window: Window,
+    /// The latest change that a round has included.
+    sent_seq: u64,
     has_taken_over: bool,
     /// Full stores prevent the take-over, or any confirmation.
     pub(super) is_blocked: bool,
@@ -97,9 +99,17 @@ pub(super) struct Leader {
     pub(super) copies: watch::Sender<Vec<u64>>,
 }
 
+fn latest(member: &Member<Heap>) -> Mark {
+    Mark { seq: member.latest_change(), bytes: member.written_bytes() }
+}
+
+fn own_epoch(member: &Member<Heap>) -> u64 {
+    member.replica().own_row().map_or(0, |row| member.replica().causality.rows.get(row).epoch)
+}
+
 impl Leader {
-    pub(super) fn new(term: u64, now: u64) -> Self {
-        Self { term, claim: random_id(), is_urgent: true, started_at: now, written_at: now, ..Self::default() }
+    pub(super) fn new(term: u64, window: Window, now: u64) -> Self {
+        Self { term, window, claim: random_id(), is_urgent: true, started_at: now, written_at: now, ..Self::default() }
     }
 
     pub(super) fn serves(&self) -> bool {
@@ -108,6 +118,35 @@ impl Leader {
 
     pub(super) fn holds_replies(&self) -> bool {
         !self.unsent.is_empty() || !self.sent.is_empty()
+    }
+
+    fn is_confirming(&self) -> bool {
+        self.has_taken_over && !self.is_blocked
+    }
+
+    pub(super) fn is_window_full(&self, member: &Member<Heap>) -> bool {
+        self.is_confirming() && self.window.percent_used(latest(member)) >= 100
+    }
+
+    fn is_window_filling(&self, member: &Member<Heap>) -> bool {
+        member.replica().own_seq() > self.sent_seq
+            && self.is_confirming()
+            && self.window.percent_used(latest(member)) >= ROUND_PERCENT
+    }
+
+    /// Accounts for the latest changes, and returns those that have to travel together.
+    pub(super) fn unconfirmed(&mut self, member: &Member<Heap>) -> Option<Unconfirmed> {
+        if !self.is_confirming() {
+            self.window.confirm(member.latest_change());
+        }
+        self.window.record(latest(member));
+        self.is_confirming().then(|| Unconfirmed {
+            node: member.me(),
+            epoch: own_epoch(member),
+            after: self.window.confirmed(),
+            bytes: Some(self.window.bytes(latest(member))),
+            bytes_max: usize::MAX,
+        })
     }
 
     /// Whether a command may take its timestamps now.
@@ -131,7 +170,8 @@ impl Leader {
 
     /// When the next request is due.
     pub(super) fn due_at(&self, member: &Member<Heap>) -> u64 {
-        let has_writes = self.unsent.front().is_some_and(|waiter| member.is_durable(waiter.change) != Ok(false));
+        let has_writes = self.unsent.front().is_some_and(|waiter| member.is_durable(waiter.change) != Ok(false))
+            || self.is_window_filling(member);
         let is_waiting = !self.is_blocked && (self.confirmed < self.awaited || self.awaits_ceiling);
         self.sent_at
             + match (has_writes, is_waiting) {
@@ -149,7 +189,7 @@ impl Leader {
         if self.has_taken_over && self.sent_at < self.written_at + IDLE_TIMEOUT_US {
             self.awaits_ceiling &= !self.renew_ceiling(record, member, now);
         }
-        if std::mem::take(&mut self.is_urgent) {
+        if std::mem::take(&mut self.is_urgent) || self.is_window_filling(member) {
             self.awaited = self.last;
         }
         while let Some(waiter) = self.unsent.pop_front_if(|waiter| member.is_durable(waiter.change) != Ok(false)) {
@@ -166,10 +206,11 @@ impl Leader {
                 voters = Arc::clone(&record.voters);
             }
         }
-        let replica = member.replica();
+        self.sent_seq = member.replica().own_seq();
         let round = self.has_taken_over.then(|| Round {
-            epoch: replica.own_row().map_or(0, |row| replica.causality.rows.get(row).epoch),
-            seq: replica.own_seq(),
+            epoch: own_epoch(member),
+            seq: self.sent_seq,
+            confirmed: self.is_confirming().then(|| self.window.confirmed()),
             challenges: self.answers.values().filter_map(|answer| answer.challenge).collect(),
             frontiers: frontiers(member, false),
         });
@@ -232,9 +273,6 @@ impl Leader {
             self.progress_at = now;
         }
         let heard_at = self.reached(&voters, |_, answer| answer.heard).max(self.transmitted_at);
-        let is_waiting = self.has_taken_over && self.confirmed < self.awaited && !self.is_blocked;
-        self.is_lagging =
-            is_waiting && (self.confirmed.max(self.started_at)..heard_at).contains(&now.saturating_sub(LAG_MAX_US));
         let deadline = heard_at.min(self.progress_at).max(self.started_at).max(self.transmitted_at) + STALL_TIMEOUT_US;
         let unconfirmed = member.latest_change().saturating_sub(self.reached(&voters, |_, answer| answer.stored.1));
         let extension_us = if self.confirmed > 0 { unconfirmed.saturating_mul(EXTENSION_PER_CHANGE_US) } else { 0 };
@@ -295,6 +333,7 @@ impl Leader {
         let stored = self.reached(&voters, |_, it| if is_current(it) { it.stored.0 } else { 0 });
         let ceiling_us = self.reached(&voters, |_, it| if is_current(it) { it.ceiling_us } else { 0 });
         (self.confirmed, self.ceiling_us) = (self.confirmed.max(stored), self.ceiling_us.max(ceiling_us));
+        self.window.confirm(self.reached(&voters, |_, it| if is_current(it) { it.stored.1 } else { 0 }));
         let is_recent = |id: u64| self.last.saturating_sub(id) < FULL_TIMEOUT_US;
         let is_stuck = |answer: &Answer| answer.is_full && !is_recent(answer.stored.0.max(since));
         self.is_blocked = is_recent(self.reached(&voters, |_, it| it.heard))

@@ -6,6 +6,7 @@
 mod follower;
 mod leader;
 mod record;
+mod window;
 mod wire;
 
 use std::io;
@@ -24,10 +25,12 @@ use crate::ballot::{Standing, Voters};
 use crate::clock::Clock;
 use crate::messages::{Messenger, Topic};
 use crate::status::{CatchUp, Status};
+use crate::transport::HUGE_BYTES;
 use follower::Follower;
 pub(crate) use leader::Roster;
 use leader::{Leader, STALL_TIMEOUT_US, Waiter};
 use record::Record;
+use window::Window;
 use wire::{Answer, Message};
 pub(crate) use wire::{frontiers, push, stores};
 
@@ -163,7 +166,8 @@ impl Quorum {
         if std::mem::replace(&mut self.term, term) != term {
             let now = self.clock.now();
             member.raise_clock(now, None);
-            self.leader = term.map(|term| Leader::new(term, now.at.as_micros()));
+            self.leader =
+                term.map(|term| Leader::new(term, Window::new(self.status.value_bytes_max()), now.at.as_micros()));
         }
         if let Some(leader) = &mut self.leader {
             leader.roster = roster;
@@ -175,9 +179,9 @@ impl Quorum {
         self.is_required && !self.leader.as_ref().is_some_and(Leader::serves)
     }
 
-    /// Whether all writers have to pause, so that the voters catch up.
-    pub(crate) fn is_lagging(&self) -> bool {
-        self.leader.as_ref().is_some_and(|leader| leader.is_lagging)
+    /// Whether all writers have to pause until more changes are confirmed.
+    pub(crate) fn is_window_full(&self, member: &Member<Heap>) -> bool {
+        self.leader.as_ref().is_some_and(|leader| leader.is_window_full(member))
     }
 
     /// Called in primary mode before each command that may write.
@@ -232,6 +236,17 @@ impl Quorum {
 
     /// Does everything that follows from an input of the replica task. Gossip and a disk write may be due afterwards.
     pub(crate) fn poll(&mut self, member: &mut Member<Heap>, now: Now, is_transmitting: impl Fn() -> bool) {
+        self.exchange(member, now, is_transmitting);
+        let unconfirmed = self.leader.as_mut().and_then(|leader| leader.unconfirmed(member)).or_else(|| {
+            // A full member has gaps, and needs the deletions behind them.
+            self.follower
+                .unconfirmed(member, || 3 * self.status.value_bytes_max() / 2 + HUGE_BYTES)
+                .filter(|_| !self.is_full())
+        });
+        member.set_unconfirmed(unconfirmed);
+    }
+
+    fn exchange(&mut self, member: &mut Member<Heap>, now: Now, is_transmitting: impl Fn() -> bool) {
         let is_due = |it: &Leader, member: &_| it.due_at(member) <= now.at.as_micros();
         let mut has_news = !self.received.is_empty();
         for (peer, message) in std::mem::take(&mut self.received) {

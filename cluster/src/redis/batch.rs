@@ -13,7 +13,7 @@ use super::clients::Profile;
 use super::context::Shared;
 use super::parser::Requests;
 use super::session::{Pause, Session};
-use crate::pool::{Direction, Reservation};
+use crate::pool::{Direction, Reservation, Turn};
 use crate::replica::{Job, JobContext};
 
 /// The first size of the input buffer.
@@ -41,6 +41,8 @@ pub(super) struct Batch {
     reservation: Reservation,
     /// What the next command has waited for.
     pub(super) grant: Option<Reservation>,
+    /// Lets the current request or transaction grow in a crowded pool.
+    pub(super) turn: Option<Turn>,
     /// In primary mode, becomes true when the term in which the client has connected ends.
     stops: watch::Receiver<bool>,
     /// The way back to the connection. The channel closes if the replica task drops the batch.
@@ -66,6 +68,7 @@ impl Batch {
                 output,
                 reservation,
                 grant: None,
+                turn: None,
                 stops,
                 connection,
             }),
@@ -79,7 +82,8 @@ impl Batch {
 
     /// Records the current size of the buffers in the pool.
     pub(super) fn account(&mut self) {
-        self.output.set(self.session.replies.bytes.capacity().saturating_sub(CONNECTION_BYTES));
+        // Large replies count in full, as they will in the outbox.
+        self.output.set(Some(self.session.replies.bytes.capacity()).filter(|it| *it > CONNECTION_BYTES).unwrap_or(0));
         self.reservation.set(self.reserved_with(0));
     }
 
@@ -94,6 +98,18 @@ impl Batch {
         let awaited = self.requests.awaited_len().filter(|len| *len > READ_AHEAD_BYTES);
         let missing = awaited.map_or(0, |len| (len + INPUT_BYTES_MIN).saturating_sub(capacity));
         capacity.clamp(INPUT_BYTES_MIN, INPUT_GROWTH_BYTES_MAX).max(missing)
+    }
+
+    /// Whether an unfinished request or transaction has to wait for its turn before more of it is read.
+    pub(super) fn needs_turn(&mut self) -> bool {
+        let is_full = self.requests.input().len() == self.requests.input().capacity();
+        let grows = is_full && self.requests.is_incomplete() && !self.requests.is_skipping();
+        let growth = if grows { self.input_growth() } else { 0 };
+        // Such a request holds next to nothing while it waits for all of its memory.
+        let is_reserved_at_once = || self.reserved() <= 2 * READ_AHEAD_BYTES && self.requests.is_size_known();
+        (grows && !is_reserved_at_once() || self.session.queued().is_some())
+            && self.turn.is_none()
+            && self.reservation.is_crowded(self.reserved_with(growth))
     }
 
     /// Like [`Batch::reserve_input`] after it has failed, but waits for other clients to return memory.
@@ -123,7 +139,7 @@ impl Batch {
 
     /// Whether an open transaction takes memory from the pool.
     pub(super) fn has_large_transaction(&self) -> bool {
-        self.reserved() > 0 && self.session.client.profile.activity().queued.is_some()
+        self.reserved() > 0 && self.session.queued().is_some()
     }
 
     /// The bytes that the buffers take from the pool.
@@ -163,12 +179,14 @@ impl Job for Batch {
         // Batches run one at a time, so two of them never count on the same free memory.
         let reserved = self.session.unfinished_memory().min(self.reservation.bytes());
         let (pool, granted) = (self.reservation.pool(), self.grant.as_ref().map_or(0, Reservation::bytes));
-        let free = pool.free_for(Direction::Output).saturating_sub(pool.claimed(Direction::Output));
+        let free = pool.uncontended(Direction::Output);
         let own = OWN_OUTPUT_BYTES + reserved + granted;
         self.session.replies.limit = own + free + self.output.bytes();
         self.session.queue_limit = own + pool.free_for(Direction::Input) + pool.withheld();
         self.session.input_bytes = self.reservation.bytes();
+        let queued = self.session.queued();
         self.session.run_batch(&mut self.requests, node);
+        self.turn.take_if(|_| self.session.queued() < queued.or(Some(0)));
         self.grant.take_if(|_| self.session.attempts.awaited_bytes == 0);
         self.confirmation = node.quorum.end_batch(!self.session.replies.bytes.is_empty(), node.member);
         self.copies = self.session.pause.and_then(|_| node.quorum.copies());

@@ -194,6 +194,9 @@ impl Connection<'_> {
         } else {
             batch.trim();
         }
+        if is_authenticated && batch.needs_turn() {
+            Box::pin(self.await_turn_to_grow(batch)).await?;
+        }
         if !batch.reserve_input(self.is_busy) && !Box::pin(batch.await_input_memory(self.input_timeout(batch))).await {
             if is_authenticated && batch.requests.skip_request() {
                 return Ok(());
@@ -228,6 +231,23 @@ impl Connection<'_> {
         }
     }
 
+    /// Earlier replies are written meanwhile.
+    async fn await_turn_to_grow(&mut self, batch: &mut Batch) -> io::Result<()> {
+        // Too many unread streams would fill their tunnel, and block the client whose turn it is.
+        let Ok(_permit) = self.stalled.map(Semaphore::try_acquire).transpose() else { return Ok(()) };
+        let mut turn = pin!(self.shared.pool.turns.wait());
+        while batch.needs_turn() {
+            tokio::select! {
+                biased;
+                turn = &mut turn => batch.turn = Some(turn),
+                result = self.transfer(batch, false) => result?,
+                () = sleep(STALL_TIMEOUT) => {}
+            }
+        }
+        self.request_deadline = None;
+        Ok(())
+    }
+
     /// Like [`Connection::transfer`], but fails if others need the memory of output that the client does not read, or
     /// of a transaction that it does not continue.
     async fn transfer_or_give_way(&mut self, batch: &mut Batch, reads: bool) -> io::Result<()> {
@@ -236,7 +256,8 @@ impl Connection<'_> {
             if let Ok(result) = timeout(std::mem::replace(&mut delay, STALL_TIME), self.transfer(batch, reads)).await {
                 return result;
             }
-            if (batch.has_large_transaction() || !self.outbox.is_written()) && self.shared.pool.is_tight() {
+            let is_needed = self.shared.pool.is_tight() || self.shared.pool.turns.is_awaited();
+            if (batch.has_large_transaction() || !self.outbox.is_written()) && is_needed {
                 tracing::warn!(
                     "disconnecting Redis client {}, which has stalled for 15 s while others need its memory; read \
                      replies and finish transactions sooner, or raise --max-memory",

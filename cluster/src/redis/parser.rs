@@ -219,6 +219,13 @@ impl Requests {
         Some(start + usize::try_from(length).ok().filter(|length| *length <= ARGUMENT_BYTES_MAX)? + 2)
     }
 
+    /// Whether the request ends with the argument that is arriving, or with a few options after it.
+    pub(super) fn is_size_known(&self) -> bool {
+        let first = self.commands.ends.last().map_or(0, |end| *end as usize);
+        let args = Args { bytes: &self.commands.bytes, spans: self.commands.spans.get(first..).unwrap_or_default() };
+        self.missing == 1 || args.len() == 2 && args.get(0).eq_ignore_ascii_case(b"set")
+    }
+
     pub(super) fn is_skipping(&self) -> bool {
         self.is_skipping
     }

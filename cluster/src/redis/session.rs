@@ -138,6 +138,11 @@ impl Session {
             + self.client.pubsub.subscription_bytes()
     }
 
+    /// The number of commands in the open transaction.
+    pub(super) fn queued(&self) -> Option<usize> {
+        self.queue.as_ref().map(Queue::len)
+    }
+
     pub(super) fn shrink(&mut self) {
         self.replies.bytes.shrink_to_fit();
         self.uncommitted.shrink_to_fit();
@@ -218,7 +223,7 @@ impl Session {
 
     fn publish_activity(&self, latest_command: Option<&'static str>) {
         let mut activity = self.client.publish_activity(&self.replies, latest_command);
-        (activity.queued, activity.memory) = (self.queue.as_ref().map(Queue::len), self.memory());
+        (activity.queued, activity.memory) = (self.queued(), self.memory());
         let count = |scope| self.client.pubsub.names(scope).len();
         activity.subscriptions = (count(Scope::Channel) + count(Scope::Shard), count(Scope::Pattern));
         activity.is_blocked = matches!(self.pause, Some(Pause::Copies { .. }));

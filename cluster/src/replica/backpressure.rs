@@ -32,7 +32,8 @@ impl Replica {
         let latest = self.node.member().map_or(0, rumormill_core::Member::latest_change);
         // Both checks keep state, so neither may be skipped.
         let (is_paced, has_space) = (self.throttle.admits(latest), self.disk_admits());
-        is_paced && has_space && self.deferred.is_none() && !self.quorum.is_lagging()
+        let is_window_full = self.node.member().is_some_and(|member| self.quorum.is_window_full(member));
+        is_paced && has_space && self.deferred.is_none() && !is_window_full
     }
 
     fn disk_admits(&mut self) -> bool {

@@ -213,11 +213,15 @@ impl Replica {
         (self.balance.workspace, self.balance.has_lent) = (workspace, lent > 0);
     }
 
-    /// Disconnects the clients that keep memory which data has needed since the last tick.
+    /// Drops the published messages that keep memory from clients, and disconnects the clients that keep memory which
+    /// data has needed since the last tick.
     pub(super) fn reclaim_memory(&mut self) {
         self.balance.list_bytes = self.keyspace.lists().memory();
         self.balance.measured_bytes = self.balance.list_bytes + self.evictor.memory() + self.messenger.queued_bytes();
         let pool = &self.status.pools.clients;
+        if pool.is_tight() {
+            self.messenger.drop_stale();
+        }
         let has_excess = pool.has_excess();
         if std::mem::replace(&mut self.balance.had_excess, has_excess)
             && has_excess

@@ -17,6 +17,7 @@ mod held;
 mod jobs;
 mod level;
 mod lines;
+mod links;
 mod operations;
 mod outbox;
 mod pending;
@@ -398,6 +399,7 @@ impl Replica {
         self.lines.drop_abandoned();
         self.measure_lag();
         self.reclaim_memory();
+        self.outbox.retry_starved();
         self.keyspace.release_if_idle();
         self.outbox.retain_members(&self.status.replica().members);
     }

@@ -2,137 +2,58 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use rumormill_core::storage::Heap;
 use rumormill_core::{Call, Member, NodeIndex, Now, Rejected, Sum, Transmit};
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::time::Instant;
 
 use super::Replica;
 use super::command::NetworkEvent;
+use super::links::{Link, Links, SUPPLY_BYTES};
 use crate::counts::Count;
-use crate::pool::{Direction, Pool, Reservation};
 use crate::protocol::{Form, is_compact};
-use crate::status::Names;
-use crate::transport::{BULK_BYTES, Bytes, HUGE_BYTES};
+use crate::status::{Names, Status};
+use crate::transport::{Bytes, HUGE_BYTES};
 
 /// The longest message that is buffered for a disconnected peer.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
-/// A message of this size to a member that is catching up counts as supplying it. It is half the core's smallest
-/// window.
-const SUPPLY_BYTES: usize = 8 << 10;
-/// The places in a queue that only bulk messages may take during a transfer. Digests pile up behind it and are soon
-/// repeated, but a dropped part would be sent again only after a long timeout.
-const BULK_RESERVE: usize = 2;
-
-/// A huge message is dropped if that many bytes of them are queued or in flight to its peer.
-const HUGE_BYTES_IN_FLIGHT_MAX: usize = 48 << 20;
-/// How long gossip waits for messages in flight to return their memory. After that, one slow link no longer delays the
-/// others, and messages that do not fit are dropped.
-const MEMORY_TIMEOUT: Duration = Duration::from_secs(1);
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(2);
-
-/// The connection to a peer.
-struct Link {
-    id: u64,
-    queue: mpsc::Sender<Bytes>,
-    /// Each bulk message that is queued or in flight has a clone. It counts the bytes of the huge ones.
-    token: Arc<AtomicUsize>,
-    /// A message of at least [`SUPPLY_BYTES`] was queued since the last tick.
-    has_supplied: bool,
-}
-
-impl Link {
-    fn is_transmitting(&self) -> bool {
-        Arc::strong_count(&self.token) > 1
-    }
-
-    /// Takes the buffer of a huge message, and copies any other.
-    fn send(&mut self, message: &mut Vec<u8>, pool: &Arc<Pool>) -> Result<(), TrySendError<()>> {
-        if message.len() >= HUGE_BYTES && self.token.load(Relaxed) >= HUGE_BYTES_IN_FLIGHT_MAX {
-            return Err(TrySendError::Full(()));
-        }
-        if message.len() < BULK_BYTES && self.is_transmitting() && self.queue.capacity() <= BULK_RESERVE {
-            return Err(TrySendError::Full(()));
-        }
-        // Replication must progress with any pool: one ordinary message per peer, and one huge message in total.
-        let is_guaranteed = match message.len() {
-            ..BULK_BYTES => true,
-            BULK_BYTES..HUGE_BYTES => !self.is_transmitting(),
-            _ => pool.used_for(Direction::Output) < message.len() / 2,
-        };
-        if !is_guaranteed && message.len() > pool.free_for(Direction::Output) {
-            return Err(TrySendError::Full(()));
-        }
-        let bulk = |bytes| {
-            Reservation::new(pool, Direction::Output).attach(BulkMessage { bytes, token: Arc::clone(&self.token) })
-        };
-        let permit = self.queue.try_reserve()?;
-        self.has_supplied |= message.len() >= SUPPLY_BYTES;
-        permit.send(match message.len() {
-            ..BULK_BYTES => Bytes::copy_from_slice(message),
-            BULK_BYTES..HUGE_BYTES => bulk(message.clone()),
-            huge_bytes => {
-                self.token.fetch_add(huge_bytes, Relaxed);
-                bulk(std::mem::take(message))
-            }
-        });
-        Ok(())
-    }
-}
-
-/// The buffer of a bulk message, which the transport drops after the delivery.
-struct BulkMessage {
-    bytes: Vec<u8>,
-    token: Arc<AtomicUsize>,
-}
-
-impl Drop for BulkMessage {
-    fn drop(&mut self) {
-        if self.bytes.len() >= HUGE_BYTES {
-            self.token.fetch_sub(self.bytes.len(), Relaxed);
-        }
-    }
-}
-
-impl AsRef<[u8]> for BulkMessage {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
 
 #[derive(Default)]
 pub(super) struct Outbox {
-    connections: HashMap<Arc<str>, Link>,
+    pub(super) links: Links,
     /// The last message for each disconnected peer, with this node's digest at the time. It is sent on connect, so that
     /// neither side has to wait for a timer.
     buffered: HashMap<Arc<str>, (Bytes, Sum)>,
     scratch: Vec<u8>,
     /// The message in `scratch` is a probe, which no other member can send instead.
     is_probe: bool,
-    /// Since when gossip has been short of memory.
-    short_since: Option<Instant>,
-    is_postponing: bool,
+    /// The [allowance](Links::allowance) for that message.
+    allowance: usize,
+    /// The peers whose next entries wait for memory, each with the allowance that it needs.
+    starved: HashMap<NodeIndex, usize>,
     /// Bytes of gossip since the last tick.
     pub(super) sent_bytes: usize,
 }
 
 impl Outbox {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.is_postponing.then(|| Instant::now() + MEMORY_RETRY_INTERVAL)
+        (!self.starved.is_empty()).then(|| Instant::now() + MEMORY_RETRY_INTERVAL)
     }
 
     pub(super) fn peers(&self) -> impl ExactSizeIterator<Item = &Arc<str>> {
-        self.connections.keys()
+        self.links.0.keys()
     }
 
     pub(super) fn is_connected(&self, peer: &str) -> bool {
-        self.connections.contains_key(peer)
+        self.links.0.contains_key(peer)
     }
 
-    pub(super) fn is_transmitting(&self) -> bool {
-        self.connections.values().any(Link::is_transmitting)
+    /// Called once per tick, because the entries that did not fit may have been superseded or sent by another member.
+    pub(super) fn retry_starved(&mut self) {
+        self.starved.values_mut().for_each(|needed| *needed = 0);
     }
 
     /// The peers to which a long message was in flight at any time since the last call.
@@ -140,12 +61,20 @@ impl Outbox {
         let receives = |(name, link): (&Arc<str>, &mut Link)| {
             (std::mem::take(&mut link.has_supplied) || link.is_transmitting()).then(|| Arc::clone(name))
         };
-        self.connections.iter_mut().filter_map(receives).collect()
+        self.links.0.iter_mut().filter_map(receives).collect()
     }
 
     pub(super) fn retain_members(&mut self, members: &Names) {
         self.buffered.retain(|peer, _| members.contains(peer));
     }
+}
+
+fn allowance(links: &Links, status: &Status, member: &Member<Heap>, peer: NodeIndex) -> usize {
+    links.allowance(member.id(peer), &status.pools.peers, || {
+        let peers = links.0.keys().filter_map(|name| member.replica().causality.members.find(name));
+        let ahead = peers.filter(|other| member.acknowledged_by(*other) > member.acknowledged_by(peer));
+        ahead.count() < member.members().count() / 2
+    })
 }
 
 impl Replica {
@@ -154,11 +83,11 @@ impl Replica {
             NetworkEvent::Connected { peer, id, queue } => {
                 self.resume(&peer, &queue);
                 self.evictor.on_connected(&peer);
-                self.outbox.connections.insert(peer, Link { id, queue, token: Arc::default(), has_supplied: false });
+                self.outbox.links.0.insert(peer, Link::new(id, queue));
             }
             NetworkEvent::Disconnected { peer, id } => {
-                if self.outbox.connections.get(&peer).is_some_and(|link| link.id == id) {
-                    self.outbox.connections.remove(&peer);
+                if self.outbox.links.0.get(&peer).is_some_and(|link| link.id == id) {
+                    self.outbox.links.0.remove(&peer);
                 }
             }
             NetworkEvent::Messages { peer, frame } => self.hold_messages(&peer, &frame),
@@ -204,7 +133,7 @@ impl Replica {
     /// Keeps the core from retransmitting the entries that a slow connection is still delivering. Called once per tick.
     pub(super) fn report_transmissions(&mut self, now: Now) {
         let Some(member) = self.node.member_mut() else { return };
-        for (name, _) in self.outbox.connections.iter().filter(|(_, link)| link.is_transmitting()) {
+        for (name, _) in self.outbox.links.0.iter().filter(|(_, link)| link.is_transmitting()) {
             if let Some(peer) = member.replica().causality.members.find(name) {
                 member.note_transmitting(now, peer);
             }
@@ -220,6 +149,7 @@ impl Replica {
 
     /// Sends all replies and gossip that the core has queued.
     pub(super) fn transmit(&mut self, now: Now) {
+        self.resume_starved();
         while let Some(message) = self.poll_message(now) {
             match message {
                 Transmit::Reply => {
@@ -232,26 +162,25 @@ impl Replica {
         }
     }
 
-    /// Whether the next message is gossip that has to wait for memory. Its size is unknown until it is written.
-    fn must_postpone(&mut self) -> bool {
-        let pools = &self.status.pools;
-        let needed = pools.entry_bytes.load(Relaxed).max(HUGE_BYTES / 2);
-        if pools.peers.used_for(Direction::Output) == 0 || pools.peers.free_for(Direction::Output) >= needed {
-            self.outbox.short_since = None;
-            return false;
-        }
-        self.node.next_peer().is_some()
-            && self.outbox.short_since.get_or_insert_with(Instant::now).elapsed() < MEMORY_TIMEOUT
+    fn resume_starved(&mut self) {
+        let (Outbox { links, starved, .. }, Some(member)) = (&mut self.outbox, self.node.member_mut()) else { return };
+        starved.retain(|peer, needed| {
+            let is_starved = allowance(links, &self.status, member, *peer) < *needed;
+            if !is_starved {
+                member.copy_now_to(*peer);
+            }
+            is_starved
+        });
     }
 
     /// Writes the next message to the scratch buffer. Writing to a `Vec` cannot fail.
     fn poll_message(&mut self, now: Now) -> Option<Transmit> {
-        self.outbox.is_postponing = self.must_postpone();
         let (node, out) = (&mut self.node, &mut self.outbox.scratch);
         out.clear();
         out.shrink_to(HUGE_BYTES);
-        if self.outbox.is_postponing {
-            return None;
+        if let Some((peer, member)) = node.next_peer().zip(node.member_mut()) {
+            self.outbox.allowance = allowance(&self.outbox.links, &self.status, member, peer);
+            member.limit_entries(if self.outbox.starved.contains_key(&peer) { 0 } else { self.outbox.allowance });
         }
         self.outbox.is_probe = node.member().is_some_and(Member::has_probe);
         if self.form == Form::Compact && node.next_peer().is_some() {
@@ -265,6 +194,13 @@ impl Replica {
         let Some(member) = self.node.member_mut() else { return };
         let (peer, message) = (member.id(to), &mut self.outbox.scratch);
         self.outbox.sent_bytes = self.outbox.sent_bytes.saturating_add(message.len());
+        if member.needed_bytes() > 0 && self.outbox.links.0.contains_key(peer) {
+            self.outbox.starved.entry(to).or_insert(member.needed_bytes());
+        }
+        // The core does not limit probes.
+        if message.len() > self.outbox.allowance.saturating_add(HUGE_BYTES / 4) {
+            return self.counts.one(Count::QueueFull);
+        }
         // A member may have been replaced by an older version, which does not accept a message with a large entry.
         let is_large = message.len() > member.config().max_message_bytes;
         if is_large && self.status.level_allowed_by(peer).is_none_or(|level| level == 0) {
@@ -273,7 +209,7 @@ impl Replica {
         if message.len() >= SUPPLY_BYTES && !self.outbox.is_probe && self.status.is_supplied_by_another(peer) {
             return;
         }
-        let mut link = self.outbox.connections.get_mut(peer);
+        let mut link = self.outbox.links.0.get_mut(peer);
         match link.as_mut().map(|link| link.send(message, &self.status.pools.peers)) {
             Some(Ok(())) => {}
             // To the core this is packet loss, and it retransmits.
@@ -301,7 +237,7 @@ mod tests {
     use crate::config::Config;
     use crate::keyspace::{Index, Keyspace};
     use crate::replica::{OpenBatches, Wiring};
-    use crate::status::{CatchUp, PeerStatus, Status};
+    use crate::status::{CatchUp, PeerStatus};
 
     fn replica(name: &str, members: &[&str], strategy: Strategy) -> Replica {
         let core =
@@ -343,26 +279,6 @@ mod tests {
     fn write(replica: &mut Replica, value: i64) {
         let now = replica.clock.now();
         replica.node.member_mut().unwrap().update(now, Change::Broadcast(Value::Int(value))).unwrap();
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn huge_messages_in_flight_are_limited_per_peer_and_in_total() {
-        let mut replica = replica("n1", &["n1", "n2", "n3", "n4"], Strategy::Rumor);
-        let mut queues = ["n2", "n3", "n4"].map(|peer| {
-            let (queue, sent) = mpsc::channel(16);
-            replica.handle_network(NetworkEvent::Connected { peer: peer.into(), id: 1, queue });
-            (peer, sent)
-        });
-        let mut send = |peer: &str| {
-            let to = replica.node.member().unwrap().replica().causality.members.find(peer).unwrap();
-            replica.outbox.scratch = vec![0; 43 << 20];
-            replica.send(to, replica.clock.now());
-        };
-        queues.iter().for_each(|(peer, _)| (0..3).for_each(|_| send(peer)));
-        assert_eq!(queues.each_ref().map(|(_, sent)| sent.len()), [2, 1, 0]);
-        drop(queues[0].1.try_recv());
-        send("n4");
-        assert_eq!(queues[2].1.len(), 1);
     }
 
     /// Connects a peer briefly, and returns the messages that it is sent.

@@ -29,13 +29,13 @@ impl World {
 
     /// Starts nodes, and waits until all running nodes are the voters.
     #[track_caller]
-    fn restart(&mut self, nodes: impl IntoIterator<Item = usize>) {
+    pub(super) fn restart(&mut self, nodes: impl IntoIterator<Item = usize>) {
         nodes.into_iter().for_each(|at| self.revive(at));
         self.until(120, Self::is_settled);
     }
 
     #[track_caller]
-    fn until(&mut self, seconds: u64, holds: impl Fn(&Self) -> bool) {
+    pub(super) fn until(&mut self, seconds: u64, holds: impl Fn(&Self) -> bool) {
         let deadline = self.step + seconds * STEPS_PER_SECOND;
         while !holds(self) {
             assert!(self.step < deadline, "the condition should hold within {seconds} s");
@@ -43,7 +43,7 @@ impl World {
         }
     }
 
-    fn run(&mut self, seconds: u64) {
+    pub(super) fn run(&mut self, seconds: u64) {
         (0..seconds * STEPS_PER_SECOND).for_each(|_| self.advance());
     }
 
@@ -72,7 +72,7 @@ impl World {
 
     /// Repeats a command while the connection closes without a reply.
     #[track_caller]
-    fn ask(&mut self, at: usize, command: &str) -> String {
+    pub(super) fn ask(&mut self, at: usize, command: &str) -> String {
         for _ in 0..3 {
             let reply = self.send(at, command).unwrap();
             self.until(20, |_| reply.is_finished());
@@ -223,7 +223,7 @@ fn no_acknowledged_write_is_lost_in_random_faults() {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn a_crash_at_any_point_of_a_large_transaction_leaves_the_old_set_or_the_new_one() {
-    for seed in seeds(1) {
+    for seed in seeds(4) {
         let (_log, size) = (Log::capture(), if seed % 2 == 0 { 3 } else { 5 });
         let mut world = World::new(size, seed % 4 < 2, seed);
         world.configure = |config| config.core.config.strategy = Strategy::Relay;

@@ -36,6 +36,10 @@ struct Shared {
     latency: Duration,
     /// The bytes per second of each connection of a node, per direction. Unlimited for nodes that are not listed.
     bandwidths: HashMap<Key, u64>,
+    /// The same for the connections between two nodes.
+    link_bandwidths: HashMap<[Key; 2], u64>,
+    /// How many further messages of a node arrive.
+    messages_left: HashMap<Key, usize>,
     sent_bytes: u64,
 }
 
@@ -48,6 +52,15 @@ impl Shared {
         self.group_of(from).is_some_and(|group| self.group_of(to) == Some(group))
             && !self.blocked.contains(&(from, to))
             && !self.blocked.contains(&(to, from))
+    }
+
+    fn bandwidth(&self, ends: [Key; 2]) -> Option<u64> {
+        ends.iter().filter_map(|key| self.bandwidths.get(key)).chain(self.link_bandwidths.get(&ends)).min().copied()
+    }
+
+    /// Counts a message, and returns whether it arrives.
+    fn delivers_from(&mut self, sender: &Key) -> bool {
+        self.messages_left.get_mut(sender).is_none_or(|left| std::mem::replace(left, left.saturating_sub(1)) > 0)
     }
 
     fn close_partitioned(&mut self) {
@@ -90,6 +103,22 @@ impl Network {
     /// open but never deliver another message.
     pub fn set_bandwidth(&self, key: Key, bytes_per_second: u64) {
         self.with(|shared| shared.bandwidths.insert(key, bytes_per_second));
+    }
+
+    /// Like [`Network::set_bandwidth`], for the connections between two nodes.
+    pub fn set_link_bandwidth(&self, one: Key, other: Key, bytes_per_second: u64) {
+        self.with(|shared| {
+            shared.link_bandwidths.extend([[one, other], [other, one]].map(|it| (it, bytes_per_second)))
+        });
+    }
+
+    /// Loses all but the next `messages` messages of a node, as if it crashed after those.
+    pub fn silence_after(&self, key: Key, messages: usize) {
+        self.with(|shared| shared.messages_left.insert(key, messages));
+    }
+
+    pub fn is_silenced(&self, key: Key) -> bool {
+        self.with(|shared| shared.messages_left.get(&key) == Some(&0))
     }
 
     /// The bytes of all messages that any connection has begun to transmit.
@@ -289,13 +318,13 @@ impl Connection for MemoryConnection {
             while self.network.with(|shared| self.keys.iter().any(|own| shared.blocked.contains(&(*own, self.key)))) {
                 sleep(Duration::from_millis(50)).await;
             }
-            match self
-                .network
-                .with(|shared| self.keys.iter().filter_map(|key| shared.bandwidths.get(key)).min().copied())
-            {
+            match self.network.with(|shared| shared.bandwidth(self.keys)) {
                 Some(0) => std::future::pending().await,
                 Some(bandwidth) => sleep(Duration::from_micros(message.len() as u64 * 1_000_000 / bandwidth)).await,
                 None => {}
+            }
+            if !self.network.with(|shared| shared.delivers_from(&self.keys[usize::from(self.keys[0] == self.key)])) {
+                return Ok(());
             }
             self.out.send((deadline_after(self.network.with(|shared| shared.latency)), message)).await
         };

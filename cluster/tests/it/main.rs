@@ -436,7 +436,8 @@ async fn a_killed_process_becomes_unreachable() {
     // All of its tasks end without closing their connections.
     process.shutdown_background();
     let is_gone = async { while members.next().await.unwrap().iter().all(rumormill_cluster::Member::is_reachable) {} };
-    timeout(MINUTE, is_gone).await.expect("the failure should be detected");
+    // The detector needs 4 s. The limit is well below QUIC's idle timeout of a minute, which would close the connection too.
+    timeout(MINUTE / 2, is_gone).await.expect("the failure should be detected");
 }
 
 #[tokio::test(start_paused = true)]

@@ -106,11 +106,27 @@ impl Port {
         Self(router)
     }
 
-    /// Runs one command per line on a new connection, and returns the last reply. It is empty if there is none.
-    pub(crate) async fn ask(self, command: String) -> String {
+    pub(crate) fn connect(self) -> DuplexStream {
         let (ours, theirs) = tokio::io::duplex(SOCKET_BYTES);
         tokio::spawn(async move { self.0.serve(Box::new(theirs), None, watch::channel(false).1).await });
-        let (mut client, mut reply) = (Client(BufReader::new(ours)), String::new());
+        ours
+    }
+
+    /// Sends all commands before it reads their replies.
+    pub(crate) async fn pipeline(self, commands: &[Vec<&[u8]>]) -> Vec<String> {
+        let (mut client, mut replies) = (Client(BufReader::new(self.connect())), Vec::new());
+        for command in commands {
+            let _ = client.0.write_all(&encode(command)).await;
+        }
+        for _ in commands {
+            replies.push(client.reply().await);
+        }
+        replies
+    }
+
+    /// Runs one command per line on a new connection, and returns the last reply. It is empty if there is none.
+    pub(crate) async fn ask(self, command: String) -> String {
+        let (mut client, mut reply) = (Client(BufReader::new(self.connect())), String::new());
         for line in command.lines() {
             let request = encode(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
             // A closed connection shows in the reply.

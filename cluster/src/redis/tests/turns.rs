@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rumormill_core::id::mix;
 use tokio::io::AsyncReadExt as _;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::memory::{start, write_pages};
 use super::{Client, Server, encode};
@@ -126,4 +126,65 @@ async fn a_reply_is_refused_if_the_queue_never_moves() {
     let mut others = Reservation::new(&server.shared.pool, Direction::Output);
     others.set(server.shared.pool.capacity());
     server.connect().expect("GET page:0 => -OOM the buffers...\nSTRLEN page:0 => :100000").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_reply_does_not_wait_for_slow_readers_of_large_ones() {
+    let (server, mut client) = start(32, Policy::NoEviction).await;
+    write_pages(&mut client, 155).await;
+    client.expect("SETRANGE row 19999 x => :20000").await;
+    for pages in 1..=10 {
+        let slow = join_all((0..60 / pages).map(async |_| read_pages(&mut server.connect(), pages, 2 * SECOND).await));
+        let small = async {
+            sleep(SECOND / 2).await;
+            let started = Instant::now();
+            assert_eq!(server.connect().ask(&[b"GET", b"row"]).await.len(), 20_000);
+            assert_eq!(started.elapsed(), Duration::ZERO, "beside readers of {pages} pages");
+        };
+        tokio::select! {
+            _ = slow => panic!("the small reply should come first"),
+            () = small => sleep(SECOND).await,
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn growing_requests_take_turns_and_do_not_wait_for_a_slow_one() {
+    let (server, _client) = start(32, Policy::NoEviction).await;
+    let name = vec![b'k'; 10_000];
+    let count = server.shared.pool.capacity() / 5 / name.len();
+    let transaction = [&b"MULTI\r\n"[..], &encode(&[b"EXISTS", &name]).repeat(count), b"EXEC\r\n"].concat();
+    let command = encode(&[vec![&b"EXISTS"[..]], vec![&name[..]; count]].concat());
+    for (request, replies) in [(transaction, count + 2), (command, 1)] {
+        let (mut slow, started) = (server.connect(), Instant::now());
+        slow.send(&request[..request.len() - 1]).await;
+        let work = async |_| {
+            let mut client = server.connect();
+            for part in request.chunks(50_000) {
+                client.send(part).await;
+                sleep(SECOND / 500).await;
+            }
+            for _ in 0..replies {
+                let reply = client.reply().await;
+                assert!(reply.starts_with(['+', '*', ':']), "{reply}");
+            }
+        };
+        join_all((0..30).map(work)).await;
+        assert!(started.elapsed() < 4 * SECOND, "{:?}", started.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_of_single_values_need_no_turn() {
+    let (server, _client) = start(32, Policy::NoEviction).await;
+    let (request, started) = (encode(&[b"SET", b"key", &vec![b'v'; 500_000], b"EX", b"9"]), Instant::now());
+    let upload = async |_| {
+        let mut client = server.connect();
+        client.send(&request[..400_000]).await;
+        sleep(SECOND).await;
+        client.send(&request[400_000..]).await;
+        assert_eq!(client.reply().await, "+OK");
+    };
+    join_all((0..8).map(upload)).await;
+    assert_eq!(started.elapsed(), SECOND);
 }

@@ -1,0 +1,153 @@
+//! The peer messages that wait for one connection. Votes have their own queue, and overtake all others.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::Instant;
+
+use super::{OVERHEAD_BYTES, Topic};
+use crate::pool::guarded;
+use crate::transport::Bytes;
+
+/// Messages are joined into frames of up to this size.
+pub(super) const FRAME_BYTES: usize = 128 << 10;
+/// The transport sends in order, so these frames are all that a vote or gossip can have to wait for.
+const FRAMES_IN_FLIGHT_MAX: usize = 4;
+/// A further vote replaces the oldest one, which it makes obsolete.
+const VOTES_MAX: usize = 4;
+/// See [`Queue::drop_stale`].
+const STALE_TIME: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+struct State {
+    votes: VecDeque<Bytes>,
+    /// Each with the time at which it was queued.
+    others: VecDeque<(Instant, Bytes)>,
+    /// The cost of `others`. Publications count separately, because they take the clients' memory.
+    published_bytes: usize,
+    unpublished_bytes: usize,
+    is_closed: bool,
+}
+
+fn is_about(topic: Topic, frame: &[u8]) -> bool {
+    frame.get(1) == Some(&(topic as u8))
+}
+
+impl State {
+    fn bytes_like(&mut self, message: &[u8]) -> &mut usize {
+        if is_about(Topic::Publish, message) { &mut self.published_bytes } else { &mut self.unpublished_bytes }
+    }
+
+    fn pop_if(&mut self, condition: impl FnOnce(Instant, usize) -> bool) -> Option<Bytes> {
+        let (_, message) = self.others.pop_front_if(|(queued_at, message)| condition(*queued_at, message.len()))?;
+        *self.bytes_like(&message) -= message.len() + OVERHEAD_BYTES;
+        if self.others.is_empty() {
+            self.others.shrink_to(64);
+        }
+        Some(message)
+    }
+}
+
+/// See the [module](self). Cancelling a call loses nothing.
+pub(crate) struct Queue {
+    state: Mutex<State>,
+    has_vote: Notify,
+    has_other: Notify,
+    window: Arc<Semaphore>,
+    /// Each message in flight that exceeds a frame has a clone.
+    oversized: Arc<()>,
+}
+
+impl Queue {
+    pub(super) fn new() -> Arc<Self> {
+        let (state, has_vote, has_other, oversized) = Default::default();
+        Arc::new(Self { state, has_vote, has_other, window: Semaphore::new(FRAMES_IN_FLIGHT_MAX).into(), oversized })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns false if messages of this kind would exceed `bytes_max`.
+    pub(super) fn push(&self, message: Bytes, bytes_max: usize) -> bool {
+        let (mut state, cost) = (self.state(), message.len() + OVERHEAD_BYTES);
+        if is_about(Topic::Quorum, &message) {
+            if state.votes.len() == VOTES_MAX {
+                state.votes.pop_front();
+            }
+            state.votes.push_back(message);
+            self.has_vote.notify_one();
+            return true;
+        }
+        let fits = *state.bytes_like(&message) + cost <= bytes_max.max(cost);
+        if fits {
+            *state.bytes_like(&message) += cost;
+            state.others.push_back((Instant::now(), message));
+            self.has_other.notify_one();
+        }
+        fits
+    }
+
+    pub(super) fn close(&self) {
+        self.state().is_closed = true;
+        self.has_vote.notify_one();
+        self.has_other.notify_one();
+    }
+
+    pub(super) fn unpublished_bytes(&self) -> usize {
+        self.state().unpublished_bytes
+    }
+
+    pub(super) fn is_transmitting(&self) -> bool {
+        Arc::strong_count(&self.oversized) > 1
+    }
+
+    /// Drops the messages that a slow or broken link has kept waiting, and returns their number.
+    pub(super) fn drop_stale(&self) -> usize {
+        let (mut state, now) = (self.state(), Instant::now());
+        std::iter::from_fn(|| state.pop_if(|queued_at, _| now >= queued_at + STALE_TIME)).count()
+    }
+
+    /// Waits until `take` returns something. Returns `None` if the queue is closed instead.
+    async fn next<T>(&self, changed: &Notify, take: impl Fn(&mut State) -> Option<T>) -> Option<T> {
+        loop {
+            let is_closed = self.state().is_closed;
+            let taken = take(&mut self.state());
+            if taken.is_some() || is_closed {
+                return taken;
+            }
+            changed.notified().await;
+        }
+    }
+
+    /// Waits for votes, and joins them into a frame.
+    pub(crate) async fn next_votes(&self) -> Option<Bytes> {
+        let first = self.next(&self.has_vote, |state| state.votes.pop_front()).await?;
+        Some(join(first, |space| self.state().votes.pop_front_if(|vote| vote.len() <= space)))
+    }
+
+    /// The same for the other messages. It also waits until the transport has dropped enough earlier frames.
+    pub(crate) async fn next_frame(&self) -> Option<Bytes> {
+        let len = self.next(&self.has_other, |state| Some(state.others.front()?.1.len())).await?;
+        let frames = len.div_ceil(FRAME_BYTES).min(FRAMES_IN_FLIGHT_MAX);
+        let permit = Arc::clone(&self.window).acquire_many_owned(frames as u32).await.ok()?;
+        let first = self.next(&self.has_other, |state| state.pop_if(|_, _| true)).await?;
+        let frame = join(first, |space| self.state().pop_if(|_, len| len <= space));
+        let oversized = (frame.len() > FRAME_BYTES).then(|| Arc::clone(&self.oversized));
+        Some(guarded(frame, (permit, oversized)))
+    }
+}
+
+/// Appends messages to the first one. `next` returns one that has at most the given size.
+fn join(first: Bytes, mut next: impl FnMut(usize) -> Option<Bytes>) -> Bytes {
+    if first.len() > FRAME_BYTES {
+        return first;
+    }
+    let mut frame = first.to_vec();
+    while let Some(message) = next(FRAME_BYTES - frame.len()) {
+        frame.extend_from_slice(&message[1..]);
+    }
+    frame.into()
+}

@@ -1,0 +1,62 @@
+//! Keeps the primary's unconfirmed changes few enough for one message.
+
+use std::collections::VecDeque;
+
+/// A member merges a message in one step, and its queue of events has twice this capacity.
+const CHANGES_MAX: u64 = 8_192;
+/// The bytes of a window are a quarter of the largest value, within these limits.
+const BYTES: (usize, usize) = (1 << 20, 4 << 20);
+
+/// A sequence number of this node, and [`Member::written_bytes`](rumormill_core::Member::written_bytes) at that change.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Mark {
+    pub(super) seq: u64,
+    pub(super) bytes: usize,
+}
+
+/// See the [module](self). The batch of commands that fills the window may exceed it.
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    bytes_max: usize,
+    /// The latest change that a quorum stores. Its bytes are those of the last mark up to that change.
+    confirmed: Mark,
+    /// The later marks, oldest first.
+    marks: VecDeque<Mark>,
+}
+
+impl Window {
+    pub(super) fn new(value_bytes_max: usize) -> Self {
+        Self { bytes_max: (value_bytes_max / 4).clamp(BYTES.0, BYTES.1), ..Self::default() }
+    }
+
+    pub(super) fn confirmed(&self) -> u64 {
+        self.confirmed.seq
+    }
+
+    pub(super) fn record(&mut self, latest: Mark) {
+        // Sequence numbers go back when a full disk rolls changes back, and in a new epoch.
+        while self.marks.pop_back_if(|mark| mark.seq >= latest.seq).is_some() {}
+        if latest.seq <= self.confirmed.seq {
+            self.confirmed = latest;
+        } else {
+            self.marks.truncate(CHANGES_MAX as usize);
+            self.marks.push_back(latest);
+        }
+    }
+
+    pub(super) fn confirm(&mut self, seq: u64) {
+        self.confirmed.seq = self.confirmed.seq.max(seq);
+        while let Some(mark) = self.marks.pop_front_if(|mark| mark.seq <= seq) {
+            self.confirmed.bytes = mark.bytes;
+        }
+    }
+
+    pub(super) fn bytes(&self, latest: Mark) -> usize {
+        latest.bytes.wrapping_sub(self.confirmed.bytes)
+    }
+
+    pub(super) fn percent_used(&self, latest: Mark) -> u64 {
+        let changes = latest.seq.saturating_sub(self.confirmed.seq);
+        (100 * changes / CHANGES_MAX).max(100 * self.bytes(latest) as u64 / self.bytes_max.max(1) as u64)
+    }
+}

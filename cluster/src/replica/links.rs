@@ -1,0 +1,150 @@
+//! Divides the memory for outgoing gossip among the connections.
+//!
+//! A message may always use what the pool has free. Replication must progress with any pool, so an idle link may also
+//! send one ordinary message, and the links take turns with huge ones. A slow link does not keep that turn from the
+//! others. The core is told the limit before it writes a message, so nothing is written only to be dropped.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+
+use tokio::sync::mpsc::{self, error::TrySendError};
+use tokio::time::Instant;
+
+use crate::pool::{Direction, Pool, Reservation, SLOW_TIME};
+use crate::transport::{BULK_BYTES, Bytes, HUGE_BYTES};
+
+/// A message of this size to a member that is catching up counts as supplying it. It is half the core's smallest
+/// window.
+pub(super) const SUPPLY_BYTES: usize = 8 << 10;
+/// The places in a queue that only bulk messages may take during a transfer. Digests pile up behind it and are soon
+/// repeated, but a dropped part would be sent again only after a long timeout.
+const BULK_RESERVE: usize = 2;
+
+/// The connection to a peer.
+pub(super) struct Link {
+    pub(super) id: u64,
+    queue: mpsc::Sender<Bytes>,
+    /// Whether the previous huge message was slow. Each bulk message that is queued or in flight has a clone.
+    was_slow: Arc<AtomicBool>,
+    /// When the latest huge message was queued, until it is delivered.
+    huge: Weak<Instant>,
+    /// A message of at least [`SUPPLY_BYTES`] was queued since the last tick.
+    pub(super) has_supplied: bool,
+}
+
+impl Link {
+    pub(super) fn new(id: u64, queue: mpsc::Sender<Bytes>) -> Self {
+        Self { id, queue, was_slow: Arc::default(), huge: Weak::new(), has_supplied: false }
+    }
+
+    pub(super) fn is_transmitting(&self) -> bool {
+        Arc::strong_count(&self.was_slow) > 1
+    }
+
+    fn has_huge(&self) -> bool {
+        self.huge.strong_count() > 0
+    }
+
+    fn is_slow(&self) -> bool {
+        self.was_slow.load(Relaxed) || self.huge.upgrade().is_some_and(|queued_at| queued_at.elapsed() >= SLOW_TIME)
+    }
+
+    /// Takes the buffer of a huge message, and copies any other.
+    pub(super) fn send(&mut self, message: &mut Vec<u8>, pool: &Arc<Pool>) -> Result<(), TrySendError<()>> {
+        if message.len() < BULK_BYTES && self.is_transmitting() && self.queue.capacity() <= BULK_RESERVE {
+            return Err(TrySendError::Full(()));
+        }
+        let bulk = |bytes, queued_at| {
+            let message = BulkMessage { bytes, queued_at, was_slow: Arc::clone(&self.was_slow) };
+            Reservation::new(pool, Direction::Output).attach(message)
+        };
+        let permit = self.queue.try_reserve()?;
+        self.has_supplied |= message.len() >= SUPPLY_BYTES;
+        permit.send(match message.len() {
+            ..BULK_BYTES => Bytes::copy_from_slice(message),
+            BULK_BYTES..HUGE_BYTES => bulk(message.clone(), None),
+            _ => {
+                let queued_at = Arc::new(Instant::now());
+                self.huge = Arc::downgrade(&queued_at);
+                bulk(std::mem::take(message), Some(queued_at))
+            }
+        });
+        Ok(())
+    }
+}
+
+/// The buffer of a bulk message, which the transport drops after the delivery.
+struct BulkMessage {
+    bytes: Vec<u8>,
+    /// Only a huge message is timed.
+    queued_at: Option<Arc<Instant>>,
+    was_slow: Arc<AtomicBool>,
+}
+
+impl Drop for BulkMessage {
+    fn drop(&mut self) {
+        if let Some(queued_at) = &self.queued_at {
+            self.was_slow.store(queued_at.elapsed() >= SLOW_TIME, Relaxed);
+        }
+    }
+}
+
+impl AsRef<[u8]> for BulkMessage {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// The connections, by peer.
+#[derive(Default)]
+pub(super) struct Links(pub(super) HashMap<Arc<str>, Link>);
+
+impl Links {
+    pub(super) fn is_transmitting(&self) -> bool {
+        self.0.values().any(Link::is_transmitting)
+    }
+
+    /// The bytes of entries that the next message to a peer may have. `is_needed` returns whether the peer belongs to
+    /// the most advanced majority. O(peers) while a huge message is in flight.
+    pub(super) fn allowance(&self, peer: &str, pool: &Pool, is_needed: impl FnOnce() -> bool) -> usize {
+        let Some(link) = self.0.get(peer) else { return HUGE_BYTES / 2 };
+        let (used, free) = (pool.used_for(Direction::Output), pool.free_for(Direction::Output));
+        if link.is_transmitting() {
+            return free.clamp(BULK_BYTES, if link.has_huge() { HUGE_BYTES / 2 } else { usize::MAX });
+        }
+        let holders = || self.0.values().filter(|link| link.has_huge());
+        let has_turn = used < HUGE_BYTES
+            || holders().count() == 0
+            || holders().all(Link::is_slow)
+                && (holders().count() == 1 || used <= pool.capacity())
+                && (!link.is_slow() || is_needed());
+        if has_turn { usize::MAX } else { free.max(HUGE_BYTES - BULK_BYTES) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn links_take_turns_with_huge_messages_and_a_slow_one_loses_its_turn() {
+        let (pool, mut links) = (Pool::new(HUGE_BYTES), Links::default());
+        let mut queues = ["a", "b", "c"].map(|peer| {
+            let (queue, sent) = mpsc::channel(16);
+            links.0.insert(peer.into(), Link::new(1, queue));
+            sent
+        });
+        let mut sends = |peer: &str, is_needed| {
+            links.allowance(peer, &pool, || is_needed) >= HUGE_BYTES
+                && links.0.get_mut(peer).unwrap().send(&mut vec![0; HUGE_BYTES], &pool).is_ok()
+        };
+        assert_eq!(["a", "a", "b"].map(|peer| sends(peer, false)), [true, false, false]);
+        tokio::time::sleep(SLOW_TIME).await;
+        assert_eq!(["a", "b", "c"].map(|peer| sends(peer, false)), [false, true, false]);
+        tokio::time::sleep(SLOW_TIME).await;
+        assert!(!sends("c", true), "at most two messages should exceed the pool");
+        drop(queues[1].try_recv());
+        assert_eq!([sends("b", false), sends("b", true)], [false, true], "a second slow link should have to be needed");
+    }
+}

@@ -1,0 +1,147 @@
+//! One slow link or client harms only itself, and a successor has a state that its primary has had.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use rumormill_core::Strategy;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::key;
+use super::world::{NAMES, World};
+use crate::config::Config;
+use crate::eviction::Policy;
+use crate::memory::{Memory, MemoryOptions};
+use crate::redis::tests::Port;
+use crate::test_log::Log;
+use crate::test_seeds::seeds;
+
+const SECOND: Duration = Duration::from_secs(1);
+const FAILOVER_TIME: Duration = Duration::from_secs(4);
+/// The members of the leaderboard, and those whose scores change after it was rebuilt.
+const MEMBERS: usize = 100;
+const UPDATED: usize = 10;
+static VALUE: [u8; 720_000] = [b'v'; 720_000];
+
+fn configure(config: &mut Config) {
+    let options = MemoryOptions { max_memory: Some(40 << 20), ..Default::default() };
+    config.memory = config.core.limits.as_mut().map(|limits| Memory::derive(options, limits));
+    (config.eviction, config.core.config.strategy) = (Policy::VolatileLru, Strategy::Relay);
+    (config.core.config.gossip_interval_ms, config.core.adaptive_interval) = (None, true);
+}
+
+fn words(line: &str) -> Vec<&[u8]> {
+    line.split(' ').map(str::as_bytes).collect()
+}
+
+fn set(key: &str, bytes: usize) -> Vec<&[u8]> {
+    vec![b"SET", key.as_bytes(), &VALUE[..bytes], b"EX", b"999"]
+}
+
+/// Only a large command may be refused, when the slow readers have kept its memory for too long.
+async fn succeed(port: &Port, commands: &[Vec<&[u8]>]) {
+    for (command, reply) in commands.iter().zip(port.clone().pipeline(commands).await) {
+        let is_large = command.iter().any(|word| word.len() > 100_000);
+        let is_right = reply.starts_with(['+', ':', '*', '\0']) || is_large && reply.starts_with("-OOM the buffers");
+        assert!(is_right, "{}: {reply:?}", command[0].escape_ascii());
+    }
+}
+
+/// Rebuilds the leaderboard with an even score, writes a page, and raises some of the scores by one.
+async fn rebuild_leaderboards(port: Port, acknowledged: Arc<AtomicUsize>) {
+    let add = |score, count| (0..count).fold("ZADD board".to_owned(), |line, at| line + &format!(" {score} {at}"));
+    for score in (0..).step_by(2) {
+        let (all, some) = (add(score, MEMBERS), add(score + 1, UPDATED));
+        let transaction = ["MULTI", "DEL board", &all, "EXEC"].map(words);
+        succeed(&port, &[&transaction[..], &[set("front", 500_000), set("back", 600_000), words(&some)]].concat())
+            .await;
+        acknowledged.store(score + 1, Relaxed);
+        sleep(SECOND / 4).await;
+    }
+}
+
+/// Starts the clients of the primary. None of them ends unless it fails.
+fn start_clients(world: &World, primary: usize, acknowledged: &Arc<AtomicUsize>) -> Vec<JoinHandle<()>> {
+    let process = world.processes[primary].as_ref().unwrap();
+    let repeat = |commands: Vec<Vec<&'static [u8]>>, pause, limit| {
+        let port = process.port.clone();
+        process.runtime.spawn(async move {
+            loop {
+                let result = timeout(limit, succeed(&port, &commands)).await;
+                assert!(result.is_ok(), "{} has waited for {limit:?}", commands[0][0].escape_ascii());
+                sleep(pause).await;
+            }
+        })
+    };
+    let read_slowly = async |port: Port| {
+        sleep(2 * SECOND).await;
+        let mut stream = port.connect();
+        stream.write_all(b"GET report\r\n").await.unwrap();
+        while stream.read_exact(&mut [0; 20_000]).await.is_ok() {
+            sleep(SECOND).await;
+        }
+    };
+    let huge = [words("MSET")].into_iter().chain(["a", "b", "c"].map(|key| vec![key.as_bytes(), &VALUE])).flatten();
+    let mut clients = vec![
+        repeat(vec![words("INCR visits")], SECOND / 10, FAILOVER_TIME),
+        repeat(vec![words("GET row")], SECOND / 10, FAILOVER_TIME),
+        repeat(vec![vec![b"PUBLISH", b"news", &VALUE[..20_000]]; 20], SECOND / 5, FAILOVER_TIME),
+        repeat(vec![huge.collect()], 2 * SECOND, Duration::MAX),
+        process.runtime.spawn(rebuild_leaderboards(process.port.clone(), Arc::clone(acknowledged))),
+    ];
+    clients.extend((0..12).map(|_| process.runtime.spawn(read_slowly(process.port.clone()))));
+    clients
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn a_slow_link_and_slow_clients_delay_no_others_and_a_crash_tears_nothing() {
+    // Any 16 consecutive seeds cover all configurations.
+    for seed in seeds(16) {
+        let [has_five, has_disks, is_full, is_broken] = [1, 2, 4, 8].map(|bit| seed & bit > 0);
+        let (_log, size) = (Log::capture(), if has_five { 5 } else { 3 });
+        let mut world = World::new(size, has_disks, seed);
+        world.configure = configure;
+        world.restart(0..size);
+        let (primary, network) = (world.primaries()[0], world.cluster.network.clone());
+        world.ask(primary, "ZADD level-2 1 a\nSETRANGE row 20000 x\nSETRANGE report 700000 x");
+        for page in 0..if is_full { 24 } else { 0 } {
+            assert_eq!(world.ask(primary, &format!("SETRANGE {page} 850000 x\nEXPIRE {page} 999")), ":1");
+        }
+        world.run(1);
+
+        NAMES.iter().for_each(|name| network.set_bandwidth(key(name), 10_000_000));
+        let one = if world.below(4) > 0 { primary } else { world.below(size) };
+        let ends = [one, (one + 1 + world.below(size - 1)) % size].map(|at| key(NAMES[at]));
+        network.set_link_bandwidth(ends[0], ends[1], if is_broken { 0 } else { 50_000 << world.below(4) });
+        let acknowledged = Arc::default();
+        let clients = start_clients(&world, primary, &acknowledged);
+        world.run(7);
+        network.silence_after(key(NAMES[primary]), world.below(100));
+        world.until(20, |_| network.is_silenced(key(NAMES[primary])));
+        world.advance();
+        assert!(!clients.iter().any(JoinHandle::is_finished), "a client has failed");
+        world.crash(primary);
+
+        // The two survivors of three need their link, and a real one would not stay open while it is broken.
+        if one != primary {
+            network.set_link_bandwidth(ends[0], ends[1], 2_000_000);
+            network.partition([vec![ends[0]]].into_iter());
+            network.heal_all();
+        }
+        world.until(30, |world| !world.primaries().is_empty());
+        for _ in 0..5 {
+            let board = world.ask(world.primaries()[0], "ZRANGE board 0 -1 WITHSCORES");
+            let scores: Vec<usize> = board.split(' ').step_by(2).skip(1).map(|it| it.parse().unwrap()).collect();
+            assert_eq!(scores.len(), MEMBERS, "{board}");
+            let latest = scores[MEMBERS - 1];
+            assert_eq!(scores, [vec![latest / 2 * 2; MEMBERS - UPDATED], vec![latest; UPDATED]].concat());
+            assert!(
+                (1..=latest).contains(&acknowledged.load(Relaxed)),
+                "{latest}, but {acknowledged:?} was acknowledged"
+            );
+        }
+    }
+}
