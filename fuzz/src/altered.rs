@@ -16,6 +16,9 @@
 //! After a false frontier, each node may permanently miss entries of the other, because a node is not sent entries that
 //! it is believed to store. docs/internals/attacks.md lists this attack.
 //!
+//! At feature level 2 the digest omits the values of string keys. After an alteration, the third invariant therefore
+//! ignores different values under an equal string key and timestamp.
+//!
 //! The third invariant applies only if no node rejected an entry because a table was full. The nodes need not *know*
 //! that their states are equal: after some of the attacks in docs/internals/attacks.md, a node distrusts a peer's agreement until
 //! the peer restarts. The two therefore need not be settled or silent. The false claim that all members have a node's
@@ -103,6 +106,8 @@ struct Exchange {
     /// The set values added at each node.
     added: [BTreeSet<String>; 2],
     is_altered: bool,
+    /// Whether a message was delivered with other content than it was sent with.
+    has_changed_message: bool,
 }
 
 impl Exchange {
@@ -123,6 +128,7 @@ impl Exchange {
             forged: false,
             added: Default::default(),
             is_altered: true,
+has_changed_message: false,
         };
         for at in [FIRST, SECOND] {
             options.config.seed = at as u64;
@@ -206,6 +212,7 @@ impl Exchange {
         let sent = edits.into_iter().flatten().try_fold(line.clone(), |line, edit| edit.apply(line, &self.history));
         if from == FIRST && self.is_altered {
             self.history.push(line);
+self.has_changed_message |= sent.as_ref().is_some_and(|sent| !self.history.contains(sent));
         }
         if let Some(line) = sent {
             if from == FIRST && self.is_altered {
@@ -228,7 +235,7 @@ impl Exchange {
         let (until_us, before) = (self.now_us + CONVERGENCE_TIMEOUT_US, self.network.counts().sent);
         // A key expires at slightly different times on the two nodes, and leaves a digest only when a timer fires.
         while self.node(FIRST).digest() != self.node(SECOND).digest()
-            || State::of(self.node(FIRST)) != State::of(self.node(SECOND))
+            || self.state(FIRST) != self.state(SECOND)
         {
             if self.is_full() {
                 return;
@@ -239,7 +246,7 @@ impl Exchange {
                 break;
             }
         }
-        let [first, second] = [FIRST, SECOND].map(|at| State::of(self.node(at)));
+        let [first, second] = [FIRST, SECOND].map(|at| self.state(at));
         let is_equal = self.node(FIRST).digest() == self.node(SECOND).digest();
         assert!(!is_equal || first == second, "equal digests but different states: {}", self.difference());
         for (at, state) in [&first, &second].into_iter().enumerate() {
@@ -250,6 +257,15 @@ impl Exchange {
                 self.difference()
             );
         }
+    }
+
+    /// The part of a node's state on which the nodes must agree.
+    fn state(&self, at: usize) -> State {
+        let mut state = State::of(self.node(at));
+        if self.has_changed_message && self.node(at).feature_level() == 2 {
+            state.map.iter_mut().filter(|(key, _)| key.starts_with("Text(")).for_each(|(_, (value, _))| value.clear());
+        }
+        state
     }
 
     /// Whether a full table rejected an entry, so that the nodes cannot converge.
@@ -293,6 +309,24 @@ mod tests {
     use rumormill_sim::EPOCH_US;
 
     use super::*;
+
+    #[test]
+    fn only_a_string_key_at_level_2_keeps_an_altered_value_until_it_is_written_again() {
+        for (level, key, keeps_it) in [(2, "k", true), (2, "5", false), (1, "k", false)] {
+            // One of the numbers in the message is the value.
+            let differs = |number: usize, rewrite: &str| {
+                let script = format!("!v{level}\n~60000\n#{number},0\na{key}:9\n~60000\n{rewrite}\n~60000");
+                let mut exchange = Exchange::new(&Setup::of(script.as_bytes()));
+                steps(script.as_bytes()).for_each(|step| exchange.step(step));
+                let differs = State::of(exchange.node(FIRST)) != State::of(exchange.node(SECOND));
+                exchange.end();
+                differs
+            };
+            let found: Vec<_> = (0..16).filter(|number| differs(*number, "")).collect();
+            assert_eq!(!found.is_empty(), keeps_it, "level {level}, key {key}");
+            assert!(!found.into_iter().any(|number| differs(number, "ak:9")));
+        }
+    }
 
     #[test]
     fn a_script_uses_the_wall_clock_of_the_simulator() {
