@@ -128,7 +128,7 @@ impl Exchange {
             forged: false,
             added: Default::default(),
             is_altered: true,
-has_changed_message: false,
+            has_changed_message: false,
         };
         for at in [FIRST, SECOND] {
             options.config.seed = at as u64;
@@ -212,7 +212,7 @@ has_changed_message: false,
         let sent = edits.into_iter().flatten().try_fold(line.clone(), |line, edit| edit.apply(line, &self.history));
         if from == FIRST && self.is_altered {
             self.history.push(line);
-self.has_changed_message |= sent.as_ref().is_some_and(|sent| !self.history.contains(sent));
+            self.has_changed_message |= sent.as_ref().is_some_and(|sent| !self.history.contains(sent));
         }
         if let Some(line) = sent {
             if from == FIRST && self.is_altered {
@@ -234,9 +234,7 @@ self.has_changed_message |= sent.as_ref().is_some_and(|sent| !self.history.conta
         self.is_altered = false;
         let (until_us, before) = (self.now_us + CONVERGENCE_TIMEOUT_US, self.network.counts().sent);
         // A key expires at slightly different times on the two nodes, and leaves a digest only when a timer fires.
-        while self.node(FIRST).digest() != self.node(SECOND).digest()
-            || self.state(FIRST) != self.state(SECOND)
-        {
+        while self.node(FIRST).digest() != self.node(SECOND).digest() || self.state(FIRST) != self.state(SECOND) {
             if self.is_full() {
                 return;
             }

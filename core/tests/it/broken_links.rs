@@ -221,8 +221,8 @@ fn writes_are_fast_again_ten_seconds_after_all_nodes_have_stuttered() {
         // As in the service, members have membership entries. A new relay then sends silent ones a notice.
         sim.let_members_change();
         for at in 1..NODES {
-            sim.with(0, |node, now| node.forget(now, &format!("n{at}")).is_ok());
-            assert_eq!(sim.ask(0, &format!(r#""type":"join","node_id":"n{at}""#))["type"], "join_ok");
+            let id = format!("n{at}");
+            sim.with(0, |node, now| node.forget(now, &id).and_then(|()| node.add_member(now, &id))).unwrap();
             sim.run_for_ms(1_000);
         }
         let all: Vec<_> = (0..NODES).collect();
