@@ -108,7 +108,7 @@ impl Network {
     /// Like [`Network::set_bandwidth`], for the connections between two nodes.
     pub fn set_link_bandwidth(&self, one: Key, other: Key, bytes_per_second: u64) {
         self.with(|shared| {
-            shared.link_bandwidths.extend([[one, other], [other, one]].map(|it| (it, bytes_per_second)))
+            shared.link_bandwidths.extend([[one, other], [other, one]].map(|it| (it, bytes_per_second)));
         });
     }
 
