@@ -274,7 +274,7 @@ impl Leader {
         }
         let heard_at = self.reached(&voters, |_, answer| answer.heard).max(self.transmitted_at);
         let deadline = heard_at.min(self.progress_at).max(self.started_at).max(self.transmitted_at) + STALL_TIMEOUT_US;
-        let unconfirmed = member.latest_change().saturating_sub(self.reached(&voters, |_, answer| answer.stored.1));
+        let unconfirmed = member.latest_change().saturating_sub(self.window.confirmed());
         let extension_us = if self.confirmed > 0 { unconfirmed.saturating_mul(EXTENSION_PER_CHANGE_US) } else { 0 };
         // The changes can be confirmed before the ceiling is.
         self.extension_us = if now < deadline { extension_us } else { extension_us.max(self.extension_us) };
