@@ -1,6 +1,5 @@
 //! Writes the message that gossip has planned for a peer, from the current state.
 
-use core::cell::Cell;
 use core::marker::PhantomData;
 
 use super::Engine;
@@ -76,9 +75,7 @@ impl<S: Product> Engine<S> {
             plan.avoid_gaps();
         }
         let mut out = Out::new(sink);
-        let draft = self.draft(&plan, level);
-        let (named, ended) = draft.write(&mut out, size_limit, head, number);
-        let needed_bytes = draft.needed_bytes.get();
+        let (named, ended, needed_bytes) = self.draft(&plan, level).write(&mut out, size_limit, head, number);
         if let Some(state) = self.level1.as_deref_mut() {
             state.needed_bytes = needed_bytes;
         }
@@ -111,7 +108,6 @@ impl<S: Product> Engine<S> {
             lane: plan.lane(),
             level,
             is_unsaved,
-            needed_bytes: Cell::new(0),
             form: PhantomData,
         }
     }
@@ -129,20 +125,18 @@ pub(super) struct Draft<'t, S: Product, F: Form> {
     is_unsaved: bool,
     /// Whether members are named by their ranks.
     ranked: bool,
-    /// See [`Engine::needed_bytes`].
-    needed_bytes: Cell<usize>,
     form: PhantomData<F>,
 }
 
 impl<S: Product, F: Form> Draft<'_, S, F> {
-    /// Writes the message, in the order of docs/internals/wire.md.
+    /// Writes the message, in the order of docs/internals/wire.md. Also returns [`Engine::needed_bytes`].
     fn write<W: Sink>(
         &self,
         out: &mut Out<'_, W>,
         size_limit: SizeLimit<F>,
         head: &[u8],
         number: u64,
-    ) -> (Named, Ended) {
+    ) -> (Named, Ended, usize) {
         let Self { engine, outgoing, .. } = self;
         let causality = &engine.replica.causality;
         let kind = match self.lane {
@@ -173,10 +167,11 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         if outgoing.control().is_some_and(|control| control.random) {
             writer.random();
         }
-        let ended = outgoing.entries(listed, &mut EntryWriter::new(self, writer.data()));
+        let mut entries = EntryWriter::new(self, writer.data());
+        let (ended, needed_bytes) = (outgoing.entries(listed, &mut entries), entries.needed_bytes);
         (header.full, header.want, header.number) = (ended.full, ended.want, Some(number.cast_signed()));
         writer.finish(&header);
-        (named, ended)
+        (named, ended, needed_bytes)
     }
 
     /// Present if the message has extra space for a large entry: the bytes that it has beyond that for a huge value.
@@ -306,6 +301,8 @@ struct EntryWriter<'o, 'w, 'n, S: Product, W: Sink, F: Form> {
     confirmed: u64,
     /// The horizon of the chunk's row; 0 once a note has stated it.
     horizon: u64,
+    /// See [`Engine::needed_bytes`].
+    needed_bytes: usize,
 }
 
 impl<'o, 'w, 'n, S: Product, W: Sink, F: Form> EntryWriter<'o, 'w, 'n, S, W, F> {
@@ -315,7 +312,17 @@ impl<'o, 'w, 'n, S: Product, W: Sink, F: Form> EntryWriter<'o, 'w, 'n, S, W, F> 
             data.reserve_huge_entry(huge_bytes);
         }
         let entries_left = draft.engine.fast_transfers.as_ref().and_then(|_| S::Chosen::new(MESSAGE_ENTRIES_MAX));
-        Self { draft, data, entries_left, row: RowId(0), seq: 0, horizon: 0, reserved_to: 0, confirmed: 0 }
+        Self {
+            draft,
+            data,
+            entries_left,
+            row: RowId(0),
+            seq: 0,
+            horizon: 0,
+            reserved_to: 0,
+            confirmed: 0,
+            needed_bytes: 0,
+        }
     }
 
     /// Writes a skip and an entry with the notes of feature level 1.
@@ -387,9 +394,9 @@ impl<'o, 'w, 'n, S: Product, W: Sink, F: Form> EntryWriter<'o, 'w, 'n, S, W, F> 
     }
 
     /// Whether the driver has the memory for a message of this size. If not, the size is reported to the driver.
-    fn is_allowed(&self, bytes: usize) -> bool {
+    fn is_allowed(&mut self, bytes: usize) -> bool {
         let is_allowed = bytes <= self.draft.engine.allowed_bytes();
-        self.draft.needed_bytes.set(if is_allowed { 0 } else { bytes });
+        self.needed_bytes = if is_allowed { 0 } else { bytes };
         is_allowed
     }
 
