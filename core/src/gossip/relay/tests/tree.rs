@@ -670,10 +670,9 @@ fn a_flush_does_not_go_to_a_peer_that_agrees() {
 }
 
 #[test]
-fn a_single_node_arms_no_timer() {
-    let mut bench = bench(1, 0, &[]);
-    bench.write();
-    assert_eq!(bench.policy.next_timeout(), None);
+fn a_single_node_arms_no_timer_when_it_starts() {
+    assert_eq!(bench(1, 0, &[]).policy.next_timeout(), None);
+    assert_ne!(bench(2, 1, &[]).policy.next_timeout(), None);
 }
 
 #[test]
