@@ -22,14 +22,14 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # The compatibility checks build past releases from the history.
           fetch-depth: 0
           persist-credentials: false
       - name: Install Rust
         run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cargo/registry
@@ -46,12 +46,12 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - name: Install Rust
         run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cargo/registry
@@ -61,3 +61,6 @@ jobs:
         run: cargo run --locked --bin rumormill-net -- demo
       - name: Run the tests
         run: cargo test --locked --no-fail-fast
+      - name: Run the slow tests
+        # The skipped tests need a small file system.
+        run: cargo test --locked --no-fail-fast --tests -- --ignored --skip endpoint_agree_with_a_full_disk --skip until_space_is_freed
