@@ -6,15 +6,12 @@ program (target/release/rumormill-lab).
 """
 
 import argparse
-import json
 import math
-import os
-import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
-LAB = os.environ.get("LAB") or Path(__file__).resolve().parents[3] / "target/release/rumormill-lab"
+from figures import judge
+
 LIMIT = 30
 # The default's limits that differ from LIMIT, by rate.
 LIMITS = {1: 40, 5: 26}
@@ -27,11 +24,7 @@ Costs = dict[str, dict[int, list[float]]]
 def simulate(profile: str, rate: int, seed: int) -> tuple[float, float]:
     options = f"sim --node-count 25 --latency 100 --time-limit 200 --nemesis partition --rate {rate} --seed {seed}"
     node = [] if profile == "default" else ["--", "--profile", profile]
-    with tempfile.TemporaryDirectory() as folder:
-        done = subprocess.run([LAB, *options.split(), "--results", folder, *node], capture_output=True, text=True)
-        if done.returncode != 0:
-            sys.exit(f"{profile}, {options}:\n{done.stdout}{done.stderr}")
-        run = json.loads(Path(folder, "latest/results.json").read_text())["judgement"]
+    run = judge(options, *node)
     return run["messages_per_op"], run["messages_per_op"] * run["invocations"] / run["set"]["attempted"]
 
 
