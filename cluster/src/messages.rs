@@ -1,11 +1,12 @@
 //! Peer messages: notifications between connected nodes that are neither stored nor replicated.
 //!
 //! Delivery is at most once, and in order per sender and [`Topic`]. Nothing is forwarded, or sent again after a
-//! reconnection. A node only sends to peers that announce [support](crate::protocol::NodeMetadata::accepts_messages).
+//! reconnection. A node only sends to peers that announce [support](NodeMetadata::accepts_messages).
 //!
 //! On the wire, a *frame* is `!` followed by messages. A message is its topic in one byte, the length of its body in
 //! four bytes, little-endian, and the body. A receiver skips topics that it does not know.
 
+mod parts;
 mod queue;
 
 use std::collections::HashMap;
@@ -13,9 +14,13 @@ use std::fmt::{self, Debug, Formatter};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use tokio::sync::Notify;
+
 use crate::counts::{Count, Counts};
 use crate::pool::Reservation;
+use crate::protocol::NodeMetadata;
 use crate::transport::Bytes;
+pub(crate) use parts::{Assembler, Part};
 pub(crate) use queue::Queue;
 
 /// The size limit of a message other than a [`Publication`].
@@ -40,6 +45,8 @@ pub(crate) enum Topic {
     Touch = 2,
     /// Votes and confirmations for the Redis primary.
     Quorum = 3,
+    /// A [part](parts) of a long frame.
+    Part = 4,
 }
 
 /// A change of the sender, by epoch and sequence number.
@@ -96,6 +103,7 @@ type Listener = Box<dyn Fn(&Arc<str>, &[u8]) + Send + Sync>;
 struct Link {
     id: u64,
     queue: Arc<Queue>,
+    abandon: Arc<Notify>,
 }
 
 impl Drop for Link {
@@ -180,9 +188,16 @@ impl Messenger {
         read(&self.links).values().map(|link| link.queue.unpublished_bytes()).max().unwrap_or(0)
     }
 
-    /// Whether a long message is in flight, which votes cannot overtake. O(peers).
+    /// Whether a long message is in flight in one piece, which votes cannot overtake. O(peers).
     pub(crate) fn is_transmitting(&self) -> bool {
         read(&self.links).values().any(|link| link.queue.is_transmitting())
+    }
+
+    /// Makes the connection to a peer [abandon](crate::transport::Connection::abandon_signal) its huge messages.
+    pub(crate) fn abandon_huge(&self, peer: &str) {
+        if let Some(link) = read(&self.links).get(peer) {
+            link.abandon.notify_waiters();
+        }
     }
 
     /// See [`Queue::drop_stale`].
@@ -206,12 +221,18 @@ impl Messenger {
         }
     }
 
-    /// Makes connection `id` carry a peer's messages until the registration is dropped. Unless the peer `accepts`
+    /// Makes connection `id` carry a peer's messages until the registration is dropped. Unless the peer accepts
     /// messages, the queue is closed from the start.
-    pub(crate) fn register(self: &Arc<Self>, peer: &Arc<str>, id: u64, accepts: bool) -> (Registration, Arc<Queue>) {
-        let queue = Queue::new();
-        let link = Link { id, queue: Arc::clone(&queue) };
-        if accepts {
+    pub(crate) fn register(
+        self: &Arc<Self>,
+        peer: &Arc<str>,
+        id: u64,
+        metadata: Option<&NodeMetadata>,
+        abandon: Arc<Notify>,
+    ) -> (Registration, Arc<Queue>) {
+        let queue = Queue::new(metadata.is_some_and(|metadata| metadata.accepts_parts));
+        let link = Link { id, queue: Arc::clone(&queue), abandon };
+        if metadata.is_some_and(|metadata| metadata.accepts_messages) {
             write(&self.links).insert(Arc::clone(peer), link);
         }
         (Registration { messenger: Arc::clone(self), peer: Arc::clone(peer), id }, queue)
@@ -261,10 +282,15 @@ mod tests {
 
     const AFTER: Position = Position { epoch: 2, seq: 3 };
 
+    fn register(messenger: &Arc<Messenger>, id: u64) -> (Registration, Arc<Queue>) {
+        let metadata = NodeMetadata { accepts_messages: true, ..NodeMetadata::default() };
+        messenger.register(&"n2".into(), id, Some(&metadata), Arc::default())
+    }
+
     #[tokio::test]
     async fn queued_messages_share_a_frame_in_order() {
         let messenger = Messenger::new(&Arc::default());
-        let (registration, outgoing) = messenger.register(&"n2".into(), 1, true);
+        let (registration, outgoing) = register(&messenger, 1);
         for body in [&b"a"[..], b""] {
             let memory = Reservation::new(&Pool::new(0), Direction::Output);
             assert_eq!(messenger.broadcast_after(AFTER, Publication::new(&[body]), memory, QUEUED_BYTES_MAX), body);
@@ -281,7 +307,7 @@ mod tests {
     async fn a_full_queue_drops_and_counts_until_it_drains() {
         let counts = Arc::default();
         let (messenger, body) = (Messenger::new(&counts), vec![0; BODY_BYTES_MAX + 1]);
-        let (_registration, outgoing) = messenger.register(&"n2".into(), 1, true);
+        let (_registration, outgoing) = register(&messenger, 1);
         assert!(!messenger.send("n2", Topic::Publish, &body));
         assert_eq!((0..10).filter(|_| messenger.send("n2", Topic::Publish, &body[1..])).count(), 7);
         assert_eq!(counts.get(Count::PeerMessageDropped), 3);
@@ -292,10 +318,10 @@ mod tests {
     #[tokio::test]
     async fn only_the_latest_connection_of_a_peer_that_accepts_messages_is_used() {
         let (messenger, peer) = (Messenger::new(&Arc::default()), "n2".into());
-        let (first, second) = (messenger.register(&peer, 1, true), messenger.register(&peer, 2, true));
+        let (first, second) = (register(&messenger, 1), register(&messenger, 2));
         drop(first);
         assert!(messenger.is_current("n2", 2) && !messenger.is_current("n2", 1));
-        let (_released, outgoing) = messenger.register(&peer, 3, false);
+        let (_released, outgoing) = messenger.register(&peer, 3, None, Arc::default());
         drop(second);
         assert!(!messenger.send("n2", Topic::Publish, b"a"));
         assert_eq!(outgoing.next_frame().await, None);
@@ -304,7 +330,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stalled_link_takes_few_frames_passes_votes_and_returns_its_memory() {
         let (messenger, pool) = (Messenger::new(&Arc::default()), Pool::new(0));
-        let (_registration, queue) = messenger.register(&"n2".into(), 1, true);
+        let (_registration, queue) = register(&messenger, 1);
         for vote in 0..10 {
             let memory = Reservation::new(&pool, Direction::Output);
             messenger.broadcast_after(AFTER, Publication::new(&[&vec![0; 100_000]]), memory, QUEUED_BYTES_MAX);

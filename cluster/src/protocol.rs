@@ -94,6 +94,9 @@ pub struct NodeMetadata {
     /// The node understands peer messages (`messages.rs`). Version 0.1.2 and earlier would count them as foreign.
     #[serde(default, rename = "messages", skip_serializing_if = "is_default")]
     pub accepts_messages: bool,
+    /// The node joins the parts of a long peer message. Version 0.1.5 and earlier need it in one piece.
+    #[serde(default, rename = "parts", skip_serializing_if = "is_default")]
+    pub accepts_parts: bool,
     /// The node sends and understands [`ControlMessage::Suspect`]. Version 0.1.4 and earlier probe all peers instead.
     #[serde(default, rename = "suspects", skip_serializing_if = "is_default")]
     pub reports_silence: bool,
@@ -291,6 +294,7 @@ mod tests {
             outside_seeds: OutsideSeeds::Unavailable,
             supplies: (0..SUPPLIED_MAX).map(|at| format!("{at:064}").into()).collect(),
             accepts_messages: true,
+            accepts_parts: true,
             reports_silence: true,
             ready: false,
             confirms_writes: true,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
-use super::{OVERHEAD_BYTES, Topic};
+use super::{OVERHEAD_BYTES, Part, Topic};
 use crate::pool::guarded;
 use crate::transport::Bytes;
 
@@ -20,9 +20,18 @@ const VOTES_MAX: usize = 4;
 /// See [`Queue::drop_stale`].
 const STALE_TIME: Duration = Duration::from_secs(1);
 
+/// A message that is being sent in parts.
+struct Split {
+    message: Bytes,
+    offset: usize,
+    advanced_at: Instant,
+}
+
 #[derive(Default)]
 struct State {
     votes: VecDeque<Bytes>,
+    /// It precedes `others`.
+    split: Option<Split>,
     /// Each with the time at which it was queued.
     others: VecDeque<(Instant, Bytes)>,
     /// The cost of `others`. Publications count separately, because they take the clients' memory.
@@ -48,6 +57,14 @@ impl State {
         }
         Some(message)
     }
+
+    fn next_part(&mut self) -> Option<Bytes> {
+        let Split { message, offset, .. } = self.split.take()?;
+        let end = message.len().min(offset + FRAME_BYTES);
+        let part = Part { total: message.len(), offset, bytes: &message[offset..end] }.to_frame();
+        self.split = (end < message.len()).then(|| Split { message, offset: end, advanced_at: Instant::now() });
+        Some(part)
+    }
 }
 
 /// See the [module](self). Cancelling a call loses nothing.
@@ -58,12 +75,16 @@ pub(crate) struct Queue {
     window: Arc<Semaphore>,
     /// Each message in flight that exceeds a frame has a clone.
     oversized: Arc<()>,
+    /// A longer message is sent in parts.
+    whole_bytes_max: usize,
 }
 
 impl Queue {
-    pub(super) fn new() -> Arc<Self> {
+    pub(super) fn new(accepts_parts: bool) -> Arc<Self> {
         let (state, has_vote, has_other, oversized) = Default::default();
-        Arc::new(Self { state, has_vote, has_other, window: Semaphore::new(FRAMES_IN_FLIGHT_MAX).into(), oversized })
+        let window = Semaphore::new(FRAMES_IN_FLIGHT_MAX).into();
+        let whole_bytes_max = if accepts_parts { FRAME_BYTES } else { usize::MAX };
+        Arc::new(Self { state, has_vote, has_other, window, oversized, whole_bytes_max })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -107,7 +128,13 @@ impl Queue {
     /// Drops the messages that a slow or broken link has kept waiting, and returns their number.
     pub(super) fn drop_stale(&self) -> usize {
         let (mut state, now) = (self.state(), Instant::now());
-        std::iter::from_fn(|| state.pop_if(|queued_at, _| now >= queued_at + STALE_TIME)).count()
+        let stalled = state.split.take_if(|split| !split.message.is_empty() && now >= split.advanced_at + STALE_TIME);
+        if stalled.is_some() {
+            // An empty part makes the peer release the earlier ones.
+            state.split = Some(Split { message: Bytes::new(), offset: 0, advanced_at: now });
+        }
+        let waiting = std::iter::from_fn(|| state.pop_if(|queued_at, _| now >= queued_at + STALE_TIME));
+        usize::from(stalled.is_some()) + waiting.count()
     }
 
     /// Waits until `take` returns something. Returns `None` if the queue is closed instead.
@@ -130,10 +157,23 @@ impl Queue {
 
     /// The same for the other messages. It also waits until the transport has dropped enough earlier frames.
     pub(crate) async fn next_frame(&self) -> Option<Bytes> {
-        let len = self.next(&self.has_other, |state| Some(state.others.front()?.1.len())).await?;
-        let frames = len.div_ceil(FRAME_BYTES).min(FRAMES_IN_FLIGHT_MAX);
+        let next_len = |state: &mut State| match state.split {
+            Some(_) => Some(FRAME_BYTES),
+            None => Some(state.others.front()?.1.len().min(self.whole_bytes_max)),
+        };
+        let frames = self.next(&self.has_other, next_len).await?.div_ceil(FRAME_BYTES).min(FRAMES_IN_FLIGHT_MAX);
         let permit = Arc::clone(&self.window).acquire_many_owned(frames as u32).await.ok()?;
-        let first = self.next(&self.has_other, |state| state.pop_if(|_, _| true)).await?;
+        let take = |state: &mut State| {
+            if state.split.is_none() {
+                let long = state.pop_if(|_, len| len > self.whole_bytes_max);
+                state.split = long.map(|message| Split { message, offset: 0, advanced_at: Instant::now() });
+            }
+            state.next_part().or_else(|| state.pop_if(|_, _| true))
+        };
+        let first = self.next(&self.has_other, take).await?;
+        if is_about(Topic::Part, &first) {
+            return Some(guarded(first, permit));
+        }
         let frame = join(first, |space| self.state().pop_if(|_, len| len <= space));
         let oversized = (frame.len() > FRAME_BYTES).then(|| Arc::clone(&self.oversized));
         Some(guarded(frame, (permit, oversized)))

@@ -11,7 +11,7 @@ use super::join::Origin;
 use super::{Established, Event, PeerManager};
 use crate::address::Target;
 use crate::counts::{Count, Counts};
-use crate::messages::{Messenger, Queue, parse_frame};
+use crate::messages::{Assembler, Messenger, Part, Queue, parse_frame};
 use crate::pool::{Direction, Pool, Reservation, SLOW_TIME, guarded};
 use crate::protocol::{ControlMessage, Hello, decode, encode, is_compact};
 use crate::replica::NetworkEvent;
@@ -90,8 +90,8 @@ impl<T: Transport> PeerManager<T> {
         let (queue, gossip_queue) = mpsc::channel(GOSSIP_QUEUE_CAPACITY);
         let (control, control_queue) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
         let reply = (!is_outgoing).then(|| encode(&self.hello(&name, connection.address())));
-        let accepts_messages = hello.metadata.as_ref().is_some_and(|metadata| metadata.accepts_messages);
-        let (registration, messages) = self.wiring.messenger.register(&name, id, accepts_messages);
+        let (registration, messages) =
+            self.wiring.messenger.register(&name, id, hello.metadata.as_deref(), connection.abandon_signal());
         let writer = tokio::spawn(write(Arc::clone(&connection), reply, control_queue, gossip_queue, messages));
         let reader = Reader {
             id,
@@ -102,6 +102,7 @@ impl<T: Transport> PeerManager<T> {
             events: self.events.clone(),
             pool: Arc::clone(&self.wiring.status.pools.peers),
             exempt: Arc::default(),
+            assembler: Assembler::new(&self.wiring.status.pools.clients).into(),
             huge_bytes: self.wiring.status.value_bytes_max() / 3 * 4,
             counts: Arc::clone(&self.counts),
         };
@@ -198,6 +199,7 @@ struct Reader<C> {
     pool: Arc<Pool>,
     /// One ordinary message at a time need not wait for the pool.
     exempt: Arc<Mutex<()>>,
+    assembler: Mutex<Assembler>,
     /// The size of a message with the largest value.
     huge_bytes: usize,
     counts: Arc<Counts>,
@@ -251,6 +253,10 @@ impl<C: Connection> Inbox for Reader<C> {
     /// A peer may only send gossip under its own name, and never client requests.
     async fn deliver(&self, message: Bytes) -> bool {
         let message = match message.len() {
+            _ if let Some(part) = Part::parse(&message) => {
+                let Some(frame) = self.assembler.lock().await.add(part, &self.counts).await else { return true };
+                frame
+            }
             ..BULK_BYTES => message,
             bytes @ BULK_BYTES..HUGE_BYTES => {
                 guarded(message, self.reserve_or(bytes, Arc::clone(&self.exempt).lock_owned()).await)

@@ -180,6 +180,7 @@ impl<T: Transport> PeerManager<T> {
             confirms_writes: true,
             ballot,
             accepts_messages: true,
+            accepts_parts: true,
             reports_silence: true,
         };
         if *directory.own != own {

@@ -186,6 +186,9 @@ impl Job for Batch {
         self.session.input_bytes = self.reservation.bytes();
         let queued = self.session.queued();
         self.session.run_batch(&mut self.requests, node);
+        if self.session.queued() > queued && self.session.unfinished_memory() > self.session.queue_limit {
+            self.requests.release_executed();
+        }
         self.turn.take_if(|_| self.session.queued() < queued.or(Some(0)));
         self.grant.take_if(|_| self.session.attempts.awaited_bytes == 0);
         self.confirmation = node.quorum.end_batch(!self.session.replies.bytes.is_empty(), node.member);

@@ -293,25 +293,33 @@ impl Requests {
         if self.next < self.commands.len() {
             return Ok(true);
         }
-        self.discard_input();
+        self.discard_input(self.start);
         self.error.map_or(Ok(false), Err)
+    }
+
+    /// Releases the memory of the executed commands, even if others are left.
+    #[cold]
+    pub(super) fn release_executed(&mut self) {
+        self.discard_executed();
+        self.discard_input(self.commands.spans.first().map_or(self.start, |span| self.start.min(span.start as usize)));
+        self.shrink();
     }
 
     fn discard_executed(&mut self) {
         let Commands { spans, ends, .. } = &mut self.commands;
-        spans.drain(..ends.last().map_or(0, |end| *end as usize));
-        ends.clear();
-        self.next = 0;
+        let executed = ends.drain(..std::mem::take(&mut self.next).min(ends.len())).next_back().unwrap_or(0);
+        spans.drain(..executed as usize);
+        ends.iter_mut().for_each(|end| *end -= executed);
     }
 
-    /// Moves the incomplete request to the start of the buffer. No parsed command may be left.
-    fn discard_input(&mut self) {
-        let start = std::mem::take(&mut self.start);
-        if start > 0 {
-            self.commands.bytes.drain(..start);
-            self.position -= start;
+    /// Removes the first `len` bytes of the input, to which no command may refer.
+    fn discard_input(&mut self, len: usize) {
+        if len > 0 {
+            self.commands.bytes.drain(..len);
+            self.start -= len;
+            self.position -= len;
             for span in &mut self.commands.spans {
-                *span = Span { start: span.start - start as u32, end: span.end - start as u32 };
+                *span = Span { start: span.start - len as u32, end: span.end - len as u32 };
             }
         }
     }

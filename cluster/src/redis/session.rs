@@ -32,6 +32,8 @@ use crate::replica::{Capacity, JobContext, LevelWait, require_level_1, require_l
 const BATCH_OUTPUT_BYTES: usize = 256 << 10;
 /// A batch also ends when its writes have this size, because the free memory was computed before it.
 const BATCH_WRITTEN_BYTES: usize = 1 << 20;
+/// A larger command needs no free memory to move into a transaction.
+const MOVED_BYTES_MIN: usize = 64 << 10;
 /// A batch also ends after this time, so that other clients and the core's timers get their turn.
 const BATCH_TIME_US: u64 = 1_000;
 /// The same for a batch that will wait for the disk, which would otherwise idle for most of a pipeline's time.
@@ -324,9 +326,15 @@ impl Session {
                 return self.exec(class, node);
             }
             (_, Some(queue)) => {
-                if let Err(error) = queue.push(class, args, self.queue_limit) {
+                // A large command takes its memory from the input buffer, which is released when this batch ends.
+                // Waiting for memory beside that buffer could deadlock with other uploads.
+                let moved = Some(args.size()).filter(|size| *size > MOVED_BYTES_MIN).unwrap_or(0);
+                if let Err(error) = queue.push(class, args, self.queue_limit.saturating_add(moved)) {
                     let step = self.await_buffers(Direction::Input, args.size()).ok_or(error);
                     return step.inspect_err(|_| self.queue.iter_mut().for_each(Queue::fail));
+                }
+                if moved > 0 && queue.memory() > self.queue_limit {
+                    self.pause = Some(Pause::Memory(Duration::ZERO));
                 }
                 self.replies.status(b"QUEUED");
             }

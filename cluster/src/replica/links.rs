@@ -5,8 +5,9 @@
 //! others. The core is told the limit before it writes a message, so nothing is written only to be dropped.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::time::Instant;
@@ -20,13 +21,18 @@ pub(super) const SUPPLY_BYTES: usize = 8 << 10;
 /// The places in a queue that only bulk messages may take during a transfer. Digests pile up behind it and are soon
 /// repeated, but a dropped part would be sent again only after a long timeout.
 const BULK_RESERVE: usize = 2;
+/// A link may have recovered since a transfer that ended this long ago.
+const RECOVERY_TIME: Duration = Duration::from_secs(10);
+
+/// From queueing a huge message until it was delivered or abandoned.
+type Transfer = Range<Instant>;
 
 /// The connection to a peer.
 pub(super) struct Link {
     pub(super) id: u64,
     queue: mpsc::Sender<Bytes>,
-    /// Whether the previous huge message was slow. Each bulk message that is queued or in flight has a clone.
-    was_slow: Arc<AtomicBool>,
+    /// The previous huge message. Each bulk message that is queued or in flight has a clone.
+    previous: Arc<Mutex<Option<Transfer>>>,
     /// When the latest huge message was queued, until it is delivered.
     huge: Weak<Instant>,
     /// A message of at least [`SUPPLY_BYTES`] was queued since the last tick.
@@ -35,19 +41,26 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn new(id: u64, queue: mpsc::Sender<Bytes>) -> Self {
-        Self { id, queue, was_slow: Arc::default(), huge: Weak::new(), has_supplied: false }
+        Self { id, queue, previous: Arc::default(), huge: Weak::new(), has_supplied: false }
     }
 
     pub(super) fn is_transmitting(&self) -> bool {
-        Arc::strong_count(&self.was_slow) > 1
+        Arc::strong_count(&self.previous) > 1
     }
 
     fn has_huge(&self) -> bool {
         self.huge.strong_count() > 0
     }
 
+    /// How long the previous huge message took, or zero unless it ended within `age_max`.
+    fn took(&self, age_max: Duration) -> Duration {
+        let previous = self.previous.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        previous.filter(|it| it.end.elapsed() < age_max).map_or(Duration::ZERO, |it| it.end - it.start)
+    }
+
     fn is_slow(&self) -> bool {
-        self.was_slow.load(Relaxed) || self.huge.upgrade().is_some_and(|queued_at| queued_at.elapsed() >= SLOW_TIME)
+        self.took(Duration::MAX) >= SLOW_TIME
+            || self.huge.upgrade().is_some_and(|queued_at| queued_at.elapsed() >= SLOW_TIME)
     }
 
     /// Takes the buffer of a huge message, and copies any other.
@@ -56,7 +69,7 @@ impl Link {
             return Err(TrySendError::Full(()));
         }
         let bulk = |bytes, queued_at| {
-            let message = BulkMessage { bytes, queued_at, was_slow: Arc::clone(&self.was_slow) };
+            let message = BulkMessage { bytes, queued_at, previous: Arc::clone(&self.previous) };
             Reservation::new(pool, Direction::Output).attach(message)
         };
         let permit = self.queue.try_reserve()?;
@@ -79,13 +92,13 @@ struct BulkMessage {
     bytes: Vec<u8>,
     /// Only a huge message is timed.
     queued_at: Option<Arc<Instant>>,
-    was_slow: Arc<AtomicBool>,
+    previous: Arc<Mutex<Option<Transfer>>>,
 }
 
 impl Drop for BulkMessage {
     fn drop(&mut self) {
         if let Some(queued_at) = &self.queued_at {
-            self.was_slow.store(queued_at.elapsed() >= SLOW_TIME, Relaxed);
+            *self.previous.lock().unwrap_or_else(PoisonError::into_inner) = Some(**queued_at..Instant::now());
         }
     }
 }
@@ -120,6 +133,16 @@ impl Links {
                 && (holders().count() == 1 || used <= pool.capacity())
                 && (!link.is_slow() || is_needed());
         if has_turn { usize::MAX } else { free.max(HUGE_BYTES - BULK_BYTES) }
+    }
+
+    /// The peer whose huge message should be abandoned if the majority needs `waiting`. It has already taken twice as
+    /// long as any recent one to `waiting`. The oldest message in flight is exempt, so one always gets through.
+    pub(super) fn obstacle(&self, waiting: &str) -> Option<&str> {
+        let patience =
+            SLOW_TIME.max(2 * self.0.get(waiting).filter(|link| !link.is_transmitting())?.took(RECOVERY_TIME));
+        let holders = || self.0.iter().filter_map(|(peer, link)| Some((*link.huge.upgrade()?, &**peer)));
+        let (queued_at, peer) = holders().max()?;
+        (holders().count() > 1 && queued_at.elapsed() >= patience).then_some(peer)
     }
 }
 

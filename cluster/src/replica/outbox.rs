@@ -69,12 +69,15 @@ impl Outbox {
     }
 }
 
+/// Whether a peer belongs to the most advanced majority.
+fn is_needed(links: &Links, member: &Member<Heap>, peer: NodeIndex) -> bool {
+    let peers = links.0.keys().filter_map(|name| member.replica().causality.members.find(name));
+    let ahead = peers.filter(|other| member.acknowledged_by(*other) > member.acknowledged_by(peer));
+    ahead.count() < member.members().count() / 2
+}
+
 fn allowance(links: &Links, status: &Status, member: &Member<Heap>, peer: NodeIndex) -> usize {
-    links.allowance(member.id(peer), &status.pools.peers, || {
-        let peers = links.0.keys().filter_map(|name| member.replica().causality.members.find(name));
-        let ahead = peers.filter(|other| member.acknowledged_by(*other) > member.acknowledged_by(peer));
-        ahead.count() < member.members().count() / 2
-    })
+    links.allowance(member.id(peer), &status.pools.peers, || is_needed(links, member, peer))
 }
 
 impl Replica {
@@ -168,6 +171,8 @@ impl Replica {
             let is_starved = allowance(links, &self.status, member, *peer) < *needed;
             if !is_starved {
                 member.copy_now_to(*peer);
+            } else if let Some(slow) = links.obstacle(member.id(*peer)).filter(|_| is_needed(links, member, *peer)) {
+                self.messenger.abandon_huge(slow);
             }
             is_starved
         });

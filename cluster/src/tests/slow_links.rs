@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use rumormill_core::Strategy;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
@@ -14,6 +15,7 @@ use super::world::{NAMES, World};
 use crate::config::Config;
 use crate::eviction::Policy;
 use crate::memory::{Memory, MemoryOptions};
+use crate::messages::Topic;
 use crate::redis::tests::Port;
 use crate::test_log::Log;
 use crate::test_seeds::seeds;
@@ -30,6 +32,8 @@ fn configure(config: &mut Config) {
     config.memory = config.core.limits.as_mut().map(|limits| Memory::derive(options, limits));
     (config.eviction, config.core.config.strategy) = (Policy::VolatileLru, Strategy::Relay);
     (config.core.config.gossip_interval_ms, config.core.adaptive_interval) = (None, true);
+    // As with the default budget, the window of unconfirmed changes has the size of four messages.
+    config.core.config.max_message_bytes = 256 << 10;
 }
 
 fn words(line: &str) -> Vec<&[u8]> {
@@ -40,23 +44,27 @@ fn set(key: &str, bytes: usize) -> Vec<&[u8]> {
     vec![b"SET", key.as_bytes(), &VALUE[..bytes], b"EX", b"999"]
 }
 
-/// Only a large command may be refused, when the slow readers have kept its memory for too long.
+/// A transaction that needs a huge message.
+fn huge_transaction() -> Vec<Vec<&'static [u8]>> {
+    vec![words("MULTI"), set("a", VALUE.len()), words("COPY a b REPLACE"), words("COPY a c REPLACE"), words("EXEC")]
+}
+
 async fn succeed(port: &Port, commands: &[Vec<&[u8]>]) {
     for (command, reply) in commands.iter().zip(port.clone().pipeline(commands).await) {
-        let is_large = command.iter().any(|word| word.len() > 100_000);
-        let is_right = reply.starts_with(['+', ':', '*', '\0']) || is_large && reply.starts_with("-OOM the buffers");
+        let is_right = reply.starts_with(['+', ':', '*', '\0']) && !reply.contains(" -");
         assert!(is_right, "{}: {reply:?}", command[0].escape_ascii());
     }
 }
 
-/// Rebuilds the leaderboard with an even score, writes a page, and raises some of the scores by one.
+/// Rebuilds the leaderboard with an even score between two large writes, and raises some of the scores by one.
 async fn rebuild_leaderboards(port: Port, acknowledged: Arc<AtomicUsize>) {
     let add = |score, count| (0..count).fold("ZADD board".to_owned(), |line, at| line + &format!(" {score} {at}"));
     for score in (0..).step_by(2) {
         let (all, some) = (add(score, MEMBERS), add(score + 1, UPDATED));
         let transaction = ["MULTI", "DEL board", &all, "EXEC"].map(words);
-        succeed(&port, &[&transaction[..], &[set("front", 500_000), set("back", 600_000), words(&some)]].concat())
-            .await;
+        // Short requests share a batch, so the scores change before the transaction is sent.
+        let (front, back) = ([set("front", 200_000)], ["COPY report back REPLACE", &some].map(words));
+        succeed(&port, &[&front[..], &transaction, &back].concat()).await;
         acknowledged.store(score + 1, Relaxed);
         sleep(SECOND / 4).await;
     }
@@ -83,16 +91,69 @@ fn start_clients(world: &World, primary: usize, acknowledged: &Arc<AtomicUsize>)
             sleep(SECOND).await;
         }
     };
-    let huge = [words("MSET")].into_iter().chain(["a", "b", "c"].map(|key| vec![key.as_bytes(), &VALUE])).flatten();
+
     let mut clients = vec![
+        repeat(vec![vec![b"PUBLISH", b"video", &VALUE]], 2 * SECOND, Duration::MAX),
         repeat(vec![words("INCR visits")], SECOND / 10, FAILOVER_TIME),
         repeat(vec![words("GET row")], SECOND / 10, FAILOVER_TIME),
         repeat(vec![vec![b"PUBLISH", b"news", &VALUE[..20_000]]; 20], SECOND / 5, FAILOVER_TIME),
-        repeat(vec![huge.collect()], 2 * SECOND, Duration::MAX),
+        repeat(huge_transaction(), 2 * SECOND, Duration::MAX),
         process.runtime.spawn(rebuild_leaderboards(process.port.clone(), Arc::clone(acknowledged))),
     ];
     clients.extend((0..12).map(|_| process.runtime.spawn(read_slowly(process.port.clone()))));
     clients
+}
+
+fn start(size: usize, has_disks: bool, is_full: bool, seed: u64) -> World {
+    let mut world = World::new(size, has_disks, seed);
+    world.configure = configure;
+    world.restart(0..size);
+    let primary = world.primaries()[0];
+    world.ask(primary, "ZADD level-2 1 a\nSETRANGE row 20000 x\nSETRANGE report 700000 x");
+    for page in 0..if is_full { 24 } else { 0 } {
+        assert_eq!(world.ask(primary, &format!("SETRANGE {page} 850000 x\nEXPIRE {page} 999")), ":1");
+    }
+    world.run(1);
+    NAMES.iter().for_each(|name| world.cluster.network.set_bandwidth(key(name), 10_000_000));
+    world
+}
+
+/// Runs commands on the first node, which must answer them in time.
+#[track_caller]
+fn succeed_within(world: &mut World, seconds: u64, commands: Vec<Vec<&'static [u8]>>) {
+    let process = world.processes[0].as_ref().unwrap();
+    let port = process.port.clone();
+    let client = process.runtime.spawn(async move { succeed(&port, &commands).await });
+    world.until(seconds, |_| client.is_finished());
+    client.now_or_never().unwrap().unwrap();
+}
+
+#[test]
+fn writes_overtake_a_long_published_message() {
+    let mut world = start(3, false, false, 0);
+    let received = Arc::new(AtomicUsize::new(0));
+    let (process, count) = (world.processes[1].as_ref().unwrap(), Arc::clone(&received));
+    process.node.handle.messenger().listen(Topic::Publish, move |_, body| {
+        count.fetch_add(body.ends_with(&VALUE).into(), Relaxed);
+    });
+    world.cluster.network.set_bandwidth(key(NAMES[0]), 150_000);
+    succeed_within(&mut world, 2, vec![vec![b"PUBLISH", b"video", &VALUE]]);
+    succeed_within(&mut world, 2, vec![words("INCR visits")]);
+    assert_eq!(received.load(Relaxed), 0);
+    world.until(10, |_| received.load(Relaxed) == 1);
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn two_slow_followers_of_five_members_do_not_delay_a_huge_write() {
+    let mut world = start(5, false, true, 0);
+    for slow in [[1, 2], [3, 4], [1, 3]] {
+        for (at, name) in NAMES.iter().enumerate() {
+            world.cluster.network.set_bandwidth(key(name), if slow.contains(&at) { 200_000 } else { 10_000_000 });
+        }
+        succeed_within(&mut world, FAILOVER_TIME.as_secs(), huge_transaction());
+        world.run(40);
+    }
 }
 
 #[test]
@@ -102,24 +163,20 @@ fn a_slow_link_and_slow_clients_delay_no_others_and_a_crash_tears_nothing() {
     for seed in seeds(16) {
         let [has_five, has_disks, is_full, is_broken] = [1, 2, 4, 8].map(|bit| seed & bit > 0);
         let (_log, size) = (Log::capture(), if has_five { 5 } else { 3 });
-        let mut world = World::new(size, has_disks, seed);
-        world.configure = configure;
-        world.restart(0..size);
+        let mut world = start(size, has_disks, is_full, seed);
         let (primary, network) = (world.primaries()[0], world.cluster.network.clone());
-        world.ask(primary, "ZADD level-2 1 a\nSETRANGE row 20000 x\nSETRANGE report 700000 x");
-        for page in 0..if is_full { 24 } else { 0 } {
-            assert_eq!(world.ask(primary, &format!("SETRANGE {page} 850000 x\nEXPIRE {page} 999")), ":1");
-        }
-        world.run(1);
 
-        NAMES.iter().for_each(|name| network.set_bandwidth(key(name), 10_000_000));
         let one = if world.below(4) > 0 { primary } else { world.below(size) };
         let ends = [one, (one + 1 + world.below(size - 1)) % size].map(|at| key(NAMES[at]));
         network.set_link_bandwidth(ends[0], ends[1], if is_broken { 0 } else { 50_000 << world.below(4) });
         let acknowledged = Arc::default();
         let clients = start_clients(&world, primary, &acknowledged);
         world.run(7);
-        network.silence_after(key(NAMES[primary]), world.below(100));
+        // The crash falls among the messages that carry the next leaderboard.
+        let before = acknowledged.load(Relaxed);
+        world.until(20, |_| acknowledged.load(Relaxed) > before);
+        (0..4).for_each(|_| world.advance());
+        network.silence_after(key(NAMES[primary]), world.below(4 * size));
         world.until(20, |_| network.is_silenced(key(NAMES[primary])));
         world.advance();
         assert!(!clients.iter().any(JoinHandle::is_finished), "a client has failed");

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::io::{AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split};
-use tokio::sync::{Mutex as AsyncMutex, mpsc, watch};
+use tokio::sync::{Mutex as AsyncMutex, Notify, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{Bytes, CloseReason, Connection, Disconnect, Inbox, Key, Stream, Transport};
+use super::{Bytes, CloseReason, Connection, Disconnect, HUGE_BYTES, Inbox, Key, Stream, Transport};
 use crate::clock::deadline_after;
 
 /// Messages in flight on a connection, per direction.
@@ -216,6 +216,7 @@ impl Transport for Memory {
             opens,
             accepts: AsyncMutex::new(accepts),
             end,
+            abandon: Arc::default(),
         };
         let theirs = link(self.key, self.address, (back.0, there.1), (returned.0, opened.1), Arc::clone(&end));
         peer.send(theirs).await.map_err(|_| failed("the node has stopped"))?;
@@ -268,6 +269,7 @@ pub struct MemoryConnection {
     opens: mpsc::Sender<Stream>,
     accepts: AsyncMutex<mpsc::Receiver<Stream>>,
     end: End,
+    abandon: Arc<Notify>,
 }
 
 /// Carries one direction of a stream, without latency.
@@ -314,6 +316,7 @@ impl Connection for MemoryConnection {
 
     async fn send_reliable(&self, message: Bytes) -> Result<(), Disconnect> {
         self.network.with(|shared| shared.sent_bytes += message.len() as u64);
+        let is_huge = message.len() >= HUGE_BYTES;
         let send = async {
             while self.network.with(|shared| self.keys.iter().any(|own| shared.blocked.contains(&(*own, self.key)))) {
                 sleep(Duration::from_millis(50)).await;
@@ -331,12 +334,17 @@ impl Connection for MemoryConnection {
         tokio::select! {
             biased;
             why = self.ended() => Err(why),
+            () = self.abandon.notified(), if is_huge => Ok(()),
             sent = send => sent.map_err(|_| Disconnect::Failed("the peer has disconnected".into())),
         }
     }
 
     async fn send_unreliable(&self, message: Bytes) -> Result<(), Disconnect> {
         self.send_reliable(message).await
+    }
+
+    fn abandon_signal(&self) -> Arc<Notify> {
+        Arc::clone(&self.abandon)
     }
 
     async fn receive_first(&self, max: usize) -> Result<Bytes, Disconnect> {

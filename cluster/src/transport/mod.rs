@@ -17,6 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quinn::VarInt;
+use tokio::sync::Notify;
 
 pub use stream::Stream;
 
@@ -197,6 +198,11 @@ pub trait Connection: Send + Sync + 'static {
 
     /// Sends a message that may be lost, subject to flow control.
     fn send_unreliable(&self, message: Bytes) -> impl Future<Output = Result<(), Disconnect>> + Send;
+
+    /// `notify_waiters` makes the connection drop the huge messages in flight. The peer gets all of each, or nothing.
+    fn abandon_signal(&self) -> Arc<Notify> {
+        Arc::default()
+    }
 
     /// Receives the peer's first message, of at most `max` bytes. Call it before [`Connection::receive`].
     fn receive_first(&self, max: usize) -> impl Future<Output = Result<Bytes, Disconnect>> + Send;

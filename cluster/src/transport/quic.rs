@@ -21,7 +21,7 @@ use quinn::{
 use rumormill_core::storage::HUGE_ENTRY_BYTES;
 use rustls::pki_types::CertificateDer;
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio::sync::{Mutex, Semaphore, mpsc};
+use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::resolver::Resolver;
@@ -342,6 +342,7 @@ pub struct QuicConnection {
     connection: quinn::Connection,
     /// The number of unacknowledged messages of at least [`BULK_BYTES`].
     bulk_in_flight: Arc<AtomicU64>,
+    abandon: Arc<Notify>,
     common: Common,
 }
 
@@ -359,7 +360,8 @@ impl From<ConnectionError> for Disconnect {
 impl QuicConnection {
     fn new(connection: quinn::Connection, key_generation: u64, common: &Common) -> Result<Self, Disconnect> {
         let key = key_of(&connection).ok_or_else(|| Disconnect::Failed("it has no key".into()))?;
-        Ok(Self { key, key_generation, connection, bulk_in_flight: Arc::default(), common: common.clone() })
+        let (bulk_in_flight, abandon) = Default::default();
+        Ok(Self { key, key_generation, connection, bulk_in_flight, abandon, common: common.clone() })
     }
 
     /// The connection's close reason, or else the error of a single message.
@@ -411,6 +413,13 @@ impl QuicConnection {
     }
 }
 
+async fn abandoned(signal: Option<&Notify>) {
+    match signal {
+        Some(signal) => signal.notified().await,
+        None => std::future::pending().await,
+    }
+}
+
 impl Connection for QuicConnection {
     fn key(&self) -> Key {
         self.key
@@ -441,14 +450,22 @@ impl Connection for QuicConnection {
         self.common.counts.one(Count::SentStream);
         self.common.counts.add(Count::SentBytes, message.len() as u64);
         let bulk = (message.len() >= BULK_BYTES).then(|| message.clone());
-        stream.write_chunk(message).await.map_err(|error| self.lost(&error))?;
+        let signal = (message.len() >= HUGE_BYTES).then(|| Arc::clone(&self.abandon));
+        tokio::select! {
+            biased;
+            written = stream.write_chunk(message) => written.map_err(|error| self.lost(&error))?,
+            () = abandoned(signal.as_deref()) => return stream.reset(0_u8.into()).map_err(|error| self.lost(&error)),
+        }
         stream.finish().map_err(|error| self.lost(&error))?;
         if let Some(message) = bulk {
             let in_flight = Arc::clone(&self.bulk_in_flight);
             in_flight.fetch_add(1, Relaxed);
             // The stream limit bounds the number of these tasks, and they end with the connection.
             tokio::spawn(async move {
-                let _ = stream.stopped().await;
+                tokio::select! {
+                    _ = stream.stopped() => {}
+                    () = abandoned(signal.as_deref()) => drop(stream.reset(0_u8.into())),
+                }
                 in_flight.fetch_sub(1, Relaxed);
                 drop(message);
             });
@@ -475,6 +492,10 @@ impl Connection for QuicConnection {
             }
             Err(error) => Err(self.lost(&error)),
         }
+    }
+
+    fn abandon_signal(&self) -> Arc<Notify> {
+        Arc::clone(&self.abandon)
     }
 
     async fn receive_first(&self, max: usize) -> Result<Bytes, Disconnect> {
@@ -511,85 +532,4 @@ impl Connection for QuicConnection {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const LISTEN: [&str; 2] = ["127.0.0.1:0", "[::1]:0"];
-
-    /// A node with its public key.
-    fn node(secret: u8, listen: &[&str]) -> (Quic, Key) {
-        let listen: Vec<_> = listen.iter().map(|address| address.parse().unwrap()).collect();
-        let key = ed25519_dalek::SigningKey::from_bytes(&[secret; 32]).verifying_key().to_bytes();
-        (Quic::bind(&[secret; 32], &listen, 1_000, Arc::default()).unwrap(), key)
-    }
-
-    impl Inbox for mpsc::Sender<usize> {
-        async fn deliver(&self, message: Bytes) -> bool {
-            self.send(message.len()).await.is_ok()
-        }
-    }
-
-    #[tokio::test]
-    async fn short_messages_do_not_overtake_a_bulk_transfer() {
-        let ((one, _), (two, key)) = (node(1, &LISTEN[..1]), node(2, &LISTEN[..1]));
-        let (keys, addresses) = ([key], two.addresses());
-        let (made, taken) = tokio::join!(one.dial(&keys, &addresses), two.accept());
-        let (made, taken) = (made.unwrap(), taken.unwrap());
-        let (inbox, mut received) = mpsc::channel(8);
-        tokio::spawn(async move { taken.receive(Arc::new(inbox)).await });
-        let sizes = [200_000, 100_000, 5_000, 10];
-        for size in sizes {
-            made.send_unreliable(vec![0; size].into()).await.unwrap();
-        }
-        for size in sizes {
-            assert_eq!(received.recv().await, Some(size));
-        }
-    }
-
-    #[tokio::test]
-    async fn unread_streams_are_bounded_and_delay_no_other_traffic() {
-        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-
-        let ((one, _), (two, key)) = (node(1, &LISTEN[..1]), node(2, &LISTEN[..1]));
-        let (keys, addresses) = ([key], two.addresses());
-        let (gossip, gossip_end) = tokio::join!(one.dial(&keys, &addresses), two.accept());
-        let (tunnel, tunnel_end) = tokio::join!(one.dial_tunnel(key, addresses[0]), two.accept());
-        let (tunnel, tunnel_end) = (tunnel.unwrap(), tunnel_end.unwrap());
-        tunnel_end.allow_streams();
-        let window = STREAM_WINDOW_BYTES as usize;
-        let mut streams = Vec::new();
-        for _ in 0..8 {
-            let mut opened = tunnel.open_stream().await.unwrap();
-            opened.write_all(&vec![1; window]).await.unwrap();
-            assert!(timeout(Duration::from_millis(20), opened.write_u8(1)).await.is_err());
-            let mut accepted = tunnel_end.accept_stream().await.unwrap();
-            accepted.write_all(&vec![7; window]).await.unwrap();
-            assert!(timeout(Duration::from_millis(20), accepted.write_u8(7)).await.is_err());
-            streams.push((opened, accepted));
-        }
-        gossip_end.as_ref().unwrap().send_reliable(Bytes::from_static(b"hello")).await.unwrap();
-        assert_eq!(gossip.unwrap().receive_first(5).await.unwrap(), "hello");
-        let (mut last, accepted) = streams.pop().unwrap();
-        drop(accepted);
-        assert_eq!(last.read_to_end(&mut Vec::new()).await.unwrap(), window);
-    }
-
-    #[tokio::test]
-    async fn a_node_is_reached_at_any_address_but_only_with_its_key() {
-        let ((one, key), (two, its_key)) = (node(1, &LISTEN), node(2, &LISTEN));
-        let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        for address in two.addresses() {
-            let (keys, addresses) = ([key, its_key], [silent, address]);
-            let (made, taken) = tokio::join!(one.dial(&keys, &addresses), two.accept());
-            let (made, taken) = (made.unwrap(), taken.unwrap());
-            assert_eq!((made.key(), made.address(), taken.key()), (its_key, Some(address), key));
-            made.send_reliable(Bytes::from_static(b"hello")).await.unwrap();
-            assert_eq!(taken.receive_first(5).await.unwrap(), "hello");
-            made.close(CloseReason::Duplicate);
-            assert_eq!(taken.receive_first(5).await, Err(Disconnect::Closed(CloseReason::Duplicate)));
-        }
-        assert_eq!(one.dial(&[key], &two.addresses()).await.unwrap_err(), Disconnect::Closed(CloseReason::Stranger));
-        let (narrow, _) = node(3, &LISTEN[..1]);
-        assert!(matches!(narrow.dial(&[its_key], &two.addresses()[1..]).await, Err(Disconnect::Failed(_))));
-    }
-}
+mod tests;

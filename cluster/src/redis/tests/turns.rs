@@ -188,3 +188,24 @@ async fn uploads_of_single_values_need_no_turn() {
     join_all((0..8).map(upload)).await;
     assert_eq!(started.elapsed(), SECOND);
 }
+
+#[tokio::test(start_paused = true)]
+async fn beside_slow_readers_a_transaction_takes_one_value_of_the_largest_size_and_no_more() {
+    let (server, mut client) = start(32, Policy::NoEviction).await;
+    write_pages(&mut client, 155).await;
+    let mut readers = Reservation::new(&server.shared.pool, Direction::Output);
+    readers.set(server.shared.pool.capacity());
+    let set = encode(&[b"SET", b"key", &vec![b'v'; 1 << 20], b"XX"]);
+    client.send(&[&b"MULTI\r\n"[..], &set, b"ECHO 'a b'\r\n*1\r\n$4\r\nEX"].concat()).await;
+    for reply in ["+OK", "+QUEUED", "+QUEUED"] {
+        assert_eq!(client.reply().await, reply);
+    }
+    assert!(server.shared.pool.used() <= server.shared.pool.size());
+    client.send(b"EC\r\n").await;
+    assert_eq!(client.reply().await, "*2 $-1 a b");
+
+    client.send(&[&b"MULTI\r\n"[..], &set, &set, b"EXEC\r\n"].concat()).await;
+    for reply in ["+OK", "+QUEUED", "-OOM the buffers", "-EXECABORT"] {
+        assert!(client.reply().await.starts_with(reply), "{reply}");
+    }
+}

@@ -1,0 +1,129 @@
+//! Carries a long frame in parts, so that votes and gossip can pass between them.
+//!
+//! A part is a frame with one message of [`Topic::Part`]. Its body is the length of the long frame and the offset of
+//! the part, each in four bytes, little-endian, followed by the bytes. Offset 0 discards an unfinished frame.
+
+use std::sync::Arc;
+
+use tokio::time::timeout;
+
+use super::{Topic, encode, parse_frame};
+use crate::counts::{Count, Counts};
+use crate::pool::{Direction, Pool, Reservation, SLOW_TIME};
+use crate::transport::{Bytes, HUGE_BYTES};
+
+/// See the [module](self).
+pub(crate) struct Part<'a> {
+    pub(super) total: usize,
+    pub(super) offset: usize,
+    pub(super) bytes: &'a [u8],
+}
+
+impl<'a> Part<'a> {
+    pub(crate) fn parse(frame: &'a [u8]) -> Option<Self> {
+        let message = parse_frame(frame)?.next().filter(|message| message.topic == Topic::Part as u8)?;
+        let (total, rest) = message.body.split_first_chunk()?;
+        let (offset, bytes) = rest.split_first_chunk()?;
+        let [total, offset] = [total, offset].map(|number| u32::from_le_bytes(*number) as usize);
+        Some(Self { total, offset, bytes })
+    }
+
+    pub(super) fn to_frame(&self) -> Bytes {
+        let header = [self.total, self.offset].map(|number| (number as u32).to_le_bytes());
+        encode(Topic::Part, 0, &[header.as_flattened(), self.bytes]).into()
+    }
+}
+
+/// Joins the parts that arrive on one connection.
+pub(crate) struct Assembler {
+    /// The clients' pool, so that a published message does not take the memory for gossip.
+    pool: Arc<Pool>,
+    /// The start of a frame, and the memory for all of it.
+    unfinished: Option<(Vec<u8>, Reservation)>,
+}
+
+impl Assembler {
+    pub(crate) fn new(pool: &Arc<Pool>) -> Self {
+        Self { pool: Arc::clone(pool), unfinished: None }
+    }
+
+    /// Returns the frame that this part completes. A huge frame is dropped unless it gets its memory soon.
+    pub(crate) async fn add(&mut self, part: Part<'_>, counts: &Counts) -> Option<Bytes> {
+        if part.offset == 0 {
+            self.unfinished = None;
+            let mut memory = Reservation::new(&self.pool, Direction::Input);
+            if part.total >= HUGE_BYTES && timeout(SLOW_TIME, memory.wait_for(part.total, SLOW_TIME)).await != Ok(true)
+            {
+                counts.one(Count::PeerMessageDropped);
+                return None;
+            }
+            memory.set(part.total);
+            self.unfinished = Some((Vec::with_capacity(part.total), memory));
+        }
+        let (mut frame, memory) = self.unfinished.take()?;
+        if part.offset != frame.len() || !(1..=memory.bytes() - frame.len()).contains(&part.bytes.len()) {
+            return None;
+        }
+        frame.extend_from_slice(part.bytes);
+        if frame.len() == memory.bytes() {
+            return Some(memory.attach(frame));
+        }
+        self.unfinished = Some((frame, memory));
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use proptest::prelude::*;
+
+    use super::super::Queue;
+    use super::*;
+
+    async fn pass(queue: &Queue, assembler: &mut Assembler, counts: &Counts) -> Option<Bytes> {
+        assembler.add(Part::parse(&queue.next_frame().await.unwrap()).unwrap(), counts).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_frame_arrives_whole_or_is_dropped_and_counted() {
+        let frame: Bytes = (0..3_000_000).map(|at| (at % 251 + 9) as u8).collect();
+        for (size, expected) in [(frame.len(), vec![frame.clone()]), (frame.len() - 1, vec![])] {
+            let (queue, pool, counts) = (Queue::new(true), Pool::new(size), Counts::default());
+            let (mut assembler, mut arrived) = (Assembler::new(&pool), Vec::new());
+            assert!(queue.push(frame.clone(), usize::MAX) && queue.push("!next".into(), usize::MAX));
+            for _ in 0..23 {
+                arrived.extend(pass(&queue, &mut assembler, &counts).await);
+            }
+            assert!(arrived == expected);
+            assert_eq!(counts.get(Count::PeerMessageDropped), 1 - expected.len() as u64);
+            assert_eq!(queue.next_frame().await.unwrap(), "!next");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn both_ends_release_a_frame_that_is_dropped_halfway() {
+        let (queue, pool, counts) = (Queue::new(true), Pool::new(0), Counts::default());
+        let mut assembler = Assembler::new(&pool);
+        queue.push(Reservation::new(&pool, Direction::Output).attach(vec![0; 1_000_000]), usize::MAX);
+        assert_eq!((pass(&queue, &mut assembler, &counts).await, queue.drop_stale()), (None, 0));
+        assert_eq!(pool.used(), 2_000_000);
+        tokio::time::sleep(2 * SLOW_TIME).await;
+        assert_eq!([queue.drop_stale(), queue.drop_stale()], [1, 0]);
+        assert_eq!((pass(&queue, &mut assembler, &counts).await, pool.used()), (None, 0));
+    }
+
+    proptest! {
+        #[test]
+        fn any_parts_yield_only_frames_without_gaps(parts in prop::collection::vec([0..6_usize, 0..4, 0..4], 0..40)) {
+            let (mut assembler, counts, mut announced) = (Assembler::new(&Pool::new(0)), Counts::default(), 0);
+            for [total, offset, len] in parts {
+                let frame = Part { total, offset, bytes: &b"abcdef"[offset..][..len] }.to_frame();
+                prop_assert!((0..frame.len()).all(|len| Part::parse(&frame[..len]).is_none()));
+                announced = if offset == 0 { total } else { announced };
+                let joined = assembler.add(Part::parse(&frame).unwrap(), &counts).now_or_never().unwrap();
+                prop_assert!(joined.is_none_or(|joined| joined == b"abcdef"[..announced]));
+            }
+        }
+    }
+}

@@ -1,0 +1,98 @@
+use super::*;
+
+const LISTEN: [&str; 2] = ["127.0.0.1:0", "[::1]:0"];
+
+/// A node with its public key.
+fn node(secret: u8, listen: &[&str]) -> (Quic, Key) {
+    let listen: Vec<_> = listen.iter().map(|address| address.parse().unwrap()).collect();
+    let key = ed25519_dalek::SigningKey::from_bytes(&[secret; 32]).verifying_key().to_bytes();
+    (Quic::bind(&[secret; 32], &listen, 1_000, Arc::default()).unwrap(), key)
+}
+
+impl Inbox for mpsc::Sender<usize> {
+    async fn deliver(&self, message: Bytes) -> bool {
+        self.send(message.len()).await.is_ok()
+    }
+}
+
+#[tokio::test]
+async fn short_messages_do_not_overtake_a_bulk_transfer() {
+    let ((one, _), (two, key)) = (node(1, &LISTEN[..1]), node(2, &LISTEN[..1]));
+    let (keys, addresses) = ([key], two.addresses());
+    let (made, taken) = tokio::join!(one.dial(&keys, &addresses), two.accept());
+    let (made, taken) = (made.unwrap(), taken.unwrap());
+    let (inbox, mut received) = mpsc::channel(8);
+    tokio::spawn(async move { taken.receive(Arc::new(inbox)).await });
+    let sizes = [200_000, 100_000, 5_000, 10];
+    for size in sizes {
+        made.send_unreliable(vec![0; size].into()).await.unwrap();
+    }
+    for size in sizes {
+        assert_eq!(received.recv().await, Some(size));
+    }
+}
+
+#[tokio::test]
+async fn an_abandoned_message_is_released_and_no_part_of_it_is_delivered() {
+    let ((one, _), (two, key)) = (node(1, &LISTEN[..1]), node(2, &LISTEN[..1]));
+    let (keys, addresses) = ([key], two.addresses());
+    let (made, taken) = tokio::join!(one.dial(&keys, &addresses), two.accept());
+    let (made, taken, (guard, released)) = (made.unwrap(), taken.unwrap(), tokio::sync::oneshot::channel::<()>());
+    // The peer does not read yet, so flow control keeps the call from finishing.
+    let mut sent = std::pin::pin!(made.send_unreliable(crate::pool::guarded(vec![0; HUGE_BYTES], guard)));
+    assert!(timeout(Duration::from_millis(20), &mut sent).await.is_err());
+    made.abandon_signal().notify_waiters();
+    assert_eq!(futures_util::FutureExt::now_or_never(sent), Some(Ok(())));
+    let (inbox, mut received) = mpsc::channel(8);
+    tokio::spawn(async move { taken.receive(Arc::new(inbox)).await });
+    made.send_reliable(vec![0; 10].into()).await.unwrap();
+    assert_eq!(received.recv().await, Some(10));
+    assert!(released.await.is_err());
+}
+
+#[tokio::test]
+async fn unread_streams_are_bounded_and_delay_no_other_traffic() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let ((one, _), (two, key)) = (node(1, &LISTEN[..1]), node(2, &LISTEN[..1]));
+    let (keys, addresses) = ([key], two.addresses());
+    let (gossip, gossip_end) = tokio::join!(one.dial(&keys, &addresses), two.accept());
+    let (tunnel, tunnel_end) = tokio::join!(one.dial_tunnel(key, addresses[0]), two.accept());
+    let (tunnel, tunnel_end) = (tunnel.unwrap(), tunnel_end.unwrap());
+    tunnel_end.allow_streams();
+    let window = STREAM_WINDOW_BYTES as usize;
+    let mut streams = Vec::new();
+    for _ in 0..8 {
+        let mut opened = tunnel.open_stream().await.unwrap();
+        opened.write_all(&vec![1; window]).await.unwrap();
+        assert!(timeout(Duration::from_millis(20), opened.write_u8(1)).await.is_err());
+        let mut accepted = tunnel_end.accept_stream().await.unwrap();
+        accepted.write_all(&vec![7; window]).await.unwrap();
+        assert!(timeout(Duration::from_millis(20), accepted.write_u8(7)).await.is_err());
+        streams.push((opened, accepted));
+    }
+    gossip_end.as_ref().unwrap().send_reliable(Bytes::from_static(b"hello")).await.unwrap();
+    assert_eq!(gossip.unwrap().receive_first(5).await.unwrap(), "hello");
+    let (mut last, accepted) = streams.pop().unwrap();
+    drop(accepted);
+    assert_eq!(last.read_to_end(&mut Vec::new()).await.unwrap(), window);
+}
+
+#[tokio::test]
+async fn a_node_is_reached_at_any_address_but_only_with_its_key() {
+    let ((one, key), (two, its_key)) = (node(1, &LISTEN), node(2, &LISTEN));
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    for address in two.addresses() {
+        let (keys, addresses) = ([key, its_key], [silent, address]);
+        let (made, taken) = tokio::join!(one.dial(&keys, &addresses), two.accept());
+        let (made, taken) = (made.unwrap(), taken.unwrap());
+        assert_eq!((made.key(), made.address(), taken.key()), (its_key, Some(address), key));
+        made.send_reliable(Bytes::from_static(b"hello")).await.unwrap();
+        assert_eq!(taken.receive_first(5).await.unwrap(), "hello");
+        made.close(CloseReason::Duplicate);
+        assert_eq!(taken.receive_first(5).await, Err(Disconnect::Closed(CloseReason::Duplicate)));
+    }
+    assert_eq!(one.dial(&[key], &two.addresses()).await.unwrap_err(), Disconnect::Closed(CloseReason::Stranger));
+    let (narrow, _) = node(3, &LISTEN[..1]);
+    assert!(matches!(narrow.dial(&[its_key], &two.addresses()[1..]).await, Err(Disconnect::Failed(_))));
+}
