@@ -27,6 +27,7 @@ from pathlib import Path
 
 from pages import LEVELS, ROOT, PageError, script
 
+PAGES = ["README.md", "firmware/README.md", "docs/start.md", "docs/guides/*.md"]
 HERE = Path(__file__).resolve().parent
 PAGE_TIMEOUT_S = {"gate": 180, "campaign": 1_800, "build": 7_200}
 # A command may be waiting for a program that is still being compiled.
@@ -113,7 +114,7 @@ def main() -> int:
     parser.add_argument("--level", choices=LEVELS, default="gate")
     parser.add_argument("--programs", type=Path, default=ROOT / "target/debug", metavar="FOLDER")
     options = parser.parse_args()
-    pages = options.pages or [ROOT / "README.md", ROOT / "docs/start.md", *sorted(ROOT.glob("docs/guides/*.md"))]
+    pages = options.pages or [page for pattern in PAGES for page in sorted(ROOT.glob(pattern))]
     try:
         scripts = {page: script(page, options.level) for page in pages}
     except PageError as error:
