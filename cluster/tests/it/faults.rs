@@ -203,7 +203,7 @@ async fn is_ready_and_the_ready_endpoint_agree_with_a_full_disk() {
         }
     };
     assert!(matches!(why, Error::Full { table: "disk", .. }), "{why:?}");
-    assert_eq!(node.is_ready(), status_of(&node, "/ready").await == 200);
+    assert_eq!((node.is_ready(), status_of(&node, "/ready").await), (false, 503));
 }
 
 #[tokio::test(start_paused = true)]
