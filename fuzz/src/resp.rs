@@ -21,6 +21,9 @@ fn parse(input: &[u8], read_bytes: usize, is_authenticated: bool) -> (Vec<Comman
                 Err(error) => return (commands, Some(error)),
             }
             requests.advance();
+            if read_bytes.is_multiple_of(2) {
+                requests.release_executed();
+            }
         }
         assert!(requests.memory() <= 64 + 16 * input.len(), "a declared length should not drive allocation");
     }
