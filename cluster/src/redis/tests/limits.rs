@@ -108,7 +108,9 @@ async fn an_exhausted_pool_rejects_large_requests_and_replies() {
         MULTI => +OK";
     client.expect(cases).await;
     assert_eq!(client.ask(&[b"SET", b"b", &value]).await, "+QUEUED");
-    assert!(client.ask(&[b"SET", b"c", &value]).await.starts_with("-OOM"));
+    assert_eq!(client.ask(&[b"SET", b"c", &value]).await, "+QUEUED");
+    assert!(server.shared.pool.used() <= POOL_BYTES);
+    assert!(client.ask(&[b"SET", b"d", &value]).await.starts_with("-OOM"));
     client.expect("EXEC => -EXECABORT ...").await;
     assert!(client.ask(&[b"MSET", b"a", &value, b"b", &value, b"c", &value]).await.starts_with("-OOM"));
     client.expect("EXISTS b => :0").await;
