@@ -68,7 +68,7 @@ impl<S: Product> Engine<S> {
         }
         let Some(mut plan) = self.gossip.plan(&self.replica, max, now.at) else { return Ok(None) };
         let to = plan.to();
-        if self.is_in_outage(to) || self.allowed_bytes() == 0 {
+        if self.is_in_outage(to) || self.has_doubtful_deadlines() || self.allowed_bytes() == 0 {
             plan.withhold_entries();
         }
         if self.is_primary() {

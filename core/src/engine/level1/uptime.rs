@@ -33,6 +33,8 @@ pub(super) struct Uptime {
     base_us: u64,
     /// The clocks from the log, kept until the downtime has been checked against the peers' wall clocks.
     unverified: Option<Clocks>,
+    /// The log has deadlines, and no peer has had the chance to contradict the downtime yet.
+    has_doubtful_deadlines: bool,
     /// Present if this node's clock has gone back, and so could not measure the downtime: the hash of the version vector
     /// when the clocks were saved. The uptime may jump ahead only while that is unchanged, or new values would expire.
     unmeasured: Option<u64>,
@@ -93,7 +95,10 @@ impl<S: Product> Context<'_, S> {
         self.state.uptime =
             Uptime { base_at: self.now, base_us, unverified, unmeasured, advanced_at: self.now, ..Uptime::default() };
         self.set_map_time();
-        self.replica.store.map.rewind(&self.replica.causality, |_| {});
+        let map = &mut self.replica.store.map;
+        map.rewind(&self.replica.causality, |_| {});
+        self.state.uptime.has_doubtful_deadlines =
+            unverified.is_some() && map.hidden() + map.queued(Stage::Expiring) > 0;
     }
 
     /// Checks the downtime against the peers' wall clocks. If it was overestimated, sets the uptime back, which can
@@ -101,7 +106,10 @@ impl<S: Product> Context<'_, S> {
     pub(super) fn verify_downtime(&mut self) -> bool {
         let needs_second_opinion = self.state.needs_second_opinion();
         let (uptime, offsets) = (&mut self.state.uptime, self.state.wall_clocks.offsets());
-        let Some((Clocks { cluster, .. }, latest)) = uptime.unverified.zip(offsets.last()) else { return true };
+        let Some((Clocks { cluster, .. }, latest)) = uptime.unverified.zip(offsets.last()) else {
+            uptime.has_doubtful_deadlines = false;
+            return true;
+        };
         let running_us = self.now.as_micros().saturating_sub(uptime.base_at.as_micros());
         let estimate = |offset: &i64| {
             let by_peer = uptime_by_wall(cluster, wall_at(*offset, self.now))?;
@@ -117,7 +125,7 @@ impl<S: Product> Context<'_, S> {
         {
             return false;
         }
-        (uptime.unverified, uptime.disputed_until) = (None, None);
+        (uptime.unverified, uptime.disputed_until, uptime.has_doubtful_deadlines) = (None, None, false);
         uptime.confirmed = by_peers.is_some_and(|it| it.abs_diff(now_us) <= CLOCK_TOLERANCE_US).then_some(cluster);
         if let Some(base_us) = later_us.filter(|_| offsets.len() > 1) {
             (uptime.base_at, uptime.base_us) = (self.now, base_us);
@@ -216,6 +224,13 @@ impl<S: Product> Engine<S> {
         } else {
             self.begin_input(now);
         }
+    }
+
+    /// Whether entries have to wait for the check of the downtime. A peer would keep remaining times that are too short,
+    /// and the values that it frees would then count as deleted everywhere.
+    #[inline]
+    pub(in crate::engine) fn has_doubtful_deadlines(&self) -> bool {
+        self.level1.as_deref().is_some_and(|state| state.uptime.has_doubtful_deadlines)
     }
 
     /// See [`Member::awaits_renewals`](crate::Member::awaits_renewals).

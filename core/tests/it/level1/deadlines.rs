@@ -76,6 +76,23 @@ fn one_wrong_clock_expires_nothing_early() {
 }
 
 #[test]
+fn a_clock_that_jumps_ahead_during_a_restart_expires_no_key_on_a_peer_that_is_behind() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 100);
+        sim.partition(&[0]);
+        sim.put(0, 1, Some(HOUR_MS));
+        sim.run_for_ms(1_000);
+        sim.crash(0);
+        sim.heal();
+        sim.set_clock(0, Some(DAY_US));
+        sim.restart(0);
+        sim.put(0, 2, None);
+        sim.run_for_ms(30_000);
+        sim.assert_keys([1, 2]);
+    }
+}
+
+#[test]
 fn a_resumed_node_hides_expired_keys_and_fetches_renewals() {
     // The second suspension ends just after the deadline.
     for (strategy, suspended_ms) in
