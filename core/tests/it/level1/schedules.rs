@@ -116,6 +116,18 @@ impl Run {
         self.sim.partition(&side);
     }
 
+    /// Waits until a node has asked `peer` about its holes, and has saved the answers.
+    fn resolve_holes(&mut self, at: usize, peer: usize) {
+        let peer = self.sim.member(at).replica().causality.members.find(&self.sim.ids()[peer]).unwrap();
+        let mut starts = true;
+        self.sim.run_until_true(600_000, "the peer has answered for the holes", |sim| {
+            sim.with(at, |watched, now| {
+                let member = watched.node.member_mut().unwrap();
+                member.repair_from(now, peer, std::mem::take(&mut starts)) && !member.is_waiting_for_disk()
+            })
+        });
+    }
+
     /// Replaces a node's disk by an old or an empty one, once another node has everything that it stores.
     fn lose_disk(&mut self, at: usize) {
         let Some(other) = self.pick(State::Running).filter(|other| *other != at) else { return };
@@ -125,6 +137,10 @@ impl Run {
             let is_saved = !sim.member(other).is_waiting_for_disk();
             sim.member(at).digest() == sim.member(other).digest() && is_saved
         });
+        // Equal digests do not show whether the other node has only a hole where this one knows of a deletion.
+        if self.sim.member(other).deletion_stats().holes > 0 {
+            self.resolve_holes(other, at);
+        }
         // A digest does not cover dots behind a gap. If such a dot was deleted and its tombstone evicted, this disk is
         // the only record of the deletion.
         let rows = &self.sim.member(at).replica().causality.rows;
