@@ -126,6 +126,8 @@ pub struct Ended {
     ord: u32,
     /// Whether the message is part of a repair.
     repairs: bool,
+    /// Whether the message may carry more than its rumors. Not set on fixed storage.
+    has_rows: bool,
     /// Whether the message contains everything the sender has for the peer. Set only by strategy `relay`.
     pub full: bool,
     /// What the message asks for.
@@ -165,13 +167,15 @@ impl<S: Product> Gossip<S> {
     ///
     /// If either node is not a member, only this entry is sent. A new member may not know the cluster yet, and joins
     /// when it receives the entry. The same applies to a member that has restarted and stopped responding. A member
-    /// with a known incarnation counts as heard, because it has responded to some other member.
+    /// with a known incarnation counts as heard, because it has responded to some other member. That does not help a
+    /// newcomer that no member knows.
     fn notice(&self, to: NodeIndex, is_member: bool, replica: &Replica<S>, now: Instant) -> Option<DotRange> {
         let members = &replica.store.members;
         let has_left = !is_member && members.status(self.shared.me()) == Some(Status::Out);
         let dot = members.dot(if has_left { self.shared.me() } else { to })?;
         let peers = &self.shared.peers;
-        let was_heard = peers.was_heard(to) || self.shared.view.incarnation(to).is_some();
+        let may_be_unknown = || self.shared.converged.is_none() && !peers.any_heard(now, RESTART_AFTER_SILENCE_MS);
+        let was_heard = peers.was_heard(to) || self.shared.view.incarnation(to).is_some() && !may_be_unknown();
         let answers = was_heard
             && (peers.unanswered_count(to) < RESTART_AFTER_UNANSWERED
                 || peers.is_fresh(to, now, RESTART_AFTER_SILENCE_MS));
@@ -260,7 +264,7 @@ impl<S: Product> Gossip<S> {
     fn may_send_unrequested(&self, &Plan { to, now, .. }: &Plan, selection: &Selection<'_, S>) -> bool {
         let peers = &self.shared.peers;
         let is_useful = match selection.recent {
-            Some(_) => !peers.is_silent(to) && !peers.is_half_full(to),
+            Some(_) => !peers.is_silent(to) && !peers.is_half_full(to) && !peers.is_catching_up(to),
             None => peers.is_fresh(to, now, RECENTLY_HEARD_MS) && (peers.vector(to).is_some() || !peers.was_heard(to)),
         };
         is_useful && !self.is_bulk(selection)
@@ -303,7 +307,13 @@ impl<S: Product> Gossip<S> {
             return;
         }
         let Sending { burst, bytes, .. } = self.sending;
+        if reasons.delta && ended.has_rows && ended.ord == 0 {
+            self.shared.peers.set_catching_up(to, ended.end.phase != Phase::Done);
+        }
+        // A peer cannot acknowledge rumors behind its gap, so they would fill the window that it needs for the gap.
+        let is_behind_gap = !reasons.delta && !ended.has_rows && self.shared.peers.is_catching_up(to);
         if bytes > 0
+            && !is_behind_gap
             && let Some(last) = ended.last
         {
             let last = Goal { row: last.0, seq: last.1, ord: ended.ord };
@@ -528,6 +538,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
             listed,
             ord: self.control.map_or(0, |control| control.ord),
             repairs: self.selection.repair_from.is_some(),
+            has_rows: S::ADJUSTABLE && self.selection.rows,
             full: delta && self.control.is_some() && done && !self.selection.digest_first,
             want,
         }

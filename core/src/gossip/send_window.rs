@@ -68,6 +68,8 @@ pub(super) struct SendWindow {
     shown: (RowId, u32),
     /// The end of the pause after a burst. No burst or delta is sent before then.
     paused_until: Instant,
+    /// See `Peers::is_catching_up`.
+    pub(super) is_catching_up: bool,
 }
 
 impl SendWindow {
@@ -85,6 +87,7 @@ impl SendWindow {
         tries: 0,
         shown: (RowId(0), 0),
         paused_until: Instant::ZERO,
+        is_catching_up: false,
     };
 
     pub(super) fn goal(&self) -> Option<Goal> {
@@ -194,12 +197,22 @@ impl SendWindow {
     }
 
     /// Records that the peer has not reached the goal, and that its frontier in the goal's row is `frontier`. If the
-    /// frontier has advanced, the peer accepts entries and some were merely lost, so the backoff is reset.
-    pub(super) fn short_of_goal(&mut self, row: RowId, frontier: u64) {
-        if self.shown.0 == row && self.shown.1 != frontier as u32 {
+    /// frontier has advanced, the peer accepts entries and some were merely lost, so the backoff is reset and the
+    /// result is true.
+    pub(super) fn short_of_goal(&mut self, row: RowId, frontier: u64) -> bool {
+        let has_advanced = self.shown.0 == row && self.shown.1 != frontier as u32;
+        if has_advanced {
             self.tries = 0;
         }
         self.shown = (row, frontier as u32);
+        has_advanced
+    }
+
+    /// Expects the next progress to take no longer than the one just seen. The time of a whole window is too long for
+    /// that if it included a loss.
+    pub(super) fn restart_timeout(&mut self, now: Instant) {
+        self.expected_ms = self.expected_ms.min(u32::try_from(now.ms_since(self.at)).unwrap_or(u32::MAX));
+        self.at = self.at.max(now);
     }
 
     /// Records that the goal and everything before it have arrived, and resizes the window.
@@ -311,6 +324,15 @@ mod tests {
         assert_eq!(flow.loss_timeout_ms(), 2 * first_ms);
         flow.short_of_goal(LAST.row, 4);
         assert_eq!(flow.loss_timeout_ms(), first_ms);
+    }
+
+    #[test]
+    fn progress_corrects_a_timeout_that_a_loss_has_inflated() {
+        let mut flow = SendWindow::NEW;
+        let window = after(&mut flow, WINDOW, 6_000);
+        flow.sent(LAST, window, 1, false, MS(10_000));
+        flow.restart_timeout(MS(10_200));
+        assert!(!flow.may_send(MS(11_799)) && flow.may_send(MS(11_800)));
     }
 
     #[test]

@@ -94,6 +94,34 @@ fn a_joining_node_gets_all_data_and_the_cluster_goes_quiet() {
     }
 }
 
+#[test]
+fn a_newcomer_introduces_itself_if_the_only_member_that_knows_it_dies() {
+    crate::support::for_seeds(3, |seed| {
+        for strategy in Strategy::ALL {
+            let mut cluster = cluster(25, 24, with(strategy), seed);
+            broadcast(&mut cluster, 0, 1);
+            cluster.fall_silent(60_000);
+            cluster.partition(&[0, 24]);
+            start_alone(&mut cluster, 24, with(strategy));
+            ask(&mut cluster, 0, json!({"type": "join", "node_id": "n24"}));
+            assert!(until_it_has_all_members(&mut cluster, 24, 60_000), "{strategy:?}");
+            cluster.run_for_ms(1_000);
+            cluster.crash(0);
+            cluster.run_for_ms(100);
+            cluster.heal();
+            assert!(until_it_has_all_members(&mut cluster, 1, 15_000), "{strategy:?}");
+        }
+    });
+}
+
+/// Returns false if that takes longer than `within_ms`.
+fn until_it_has_all_members(cluster: &mut Sim, at: usize, within_ms: u64) -> bool {
+    (0..within_ms / 10).any(|_| {
+        cluster.run_for_ms(10);
+        members(cluster, at).len() == cluster.len()
+    })
+}
+
 /// `RUMORMILL_NODES` overrides the cluster sizes.
 #[test]
 fn a_join_costs_a_few_messages_per_node() {

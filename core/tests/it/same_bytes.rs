@@ -30,10 +30,10 @@ const EXPECTED: [u64; SAMPLES] = [
     0x539e_ba6d_9d5b_a493,
     0xa671_4725_364a_8dcd,
     0x89b6_8721_7c48_a0c1,
-    0x1ba1_2ed2_6480_40b8,
-    0x92ac_2936_18c0_6c49,
+    0x7f97_8b52_e61f_83ad,
+    0x06f1_fe3d_b643_d400,
     0xef32_795b_3af9_769c,
-    0x9cf1_d827_07c6_4e44,
+    0xe9dc_ae87_cb94_c27d,
     0x00f2_952e_9786_97a2,
 ];
 

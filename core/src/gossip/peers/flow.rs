@@ -53,6 +53,23 @@ impl<S: Storage> Peers<S> {
         now: Instant,
     ) {
         self.peers.get_mut(peer).flow.sent(last, bytes, messages, truncated, now);
+        if self.is_catching_up(peer) {
+            // A transfer changes its row with each part, and progress shows only against the frontier before that part.
+            let frontier = self.vector(peer).and_then(|vector| vector.get(last.row.at())).copied();
+            self.peers.get_mut(peer).flow.short_of_goal(last.row, frontier.unwrap_or(0));
+        }
+    }
+
+    /// Whether the last answer to a peer was truncated, so that the peer will ask for more. Always false on fixed
+    /// storage, to save flash.
+    pub(in crate::gossip) fn is_catching_up(&self, peer: NodeIndex) -> bool {
+        S::ADJUSTABLE && self.peers.get(peer).flow.is_catching_up
+    }
+
+    pub(in crate::gossip) fn set_catching_up(&mut self, peer: NodeIndex, is_catching_up: bool) {
+        if S::ADJUSTABLE {
+            self.peers.get_mut(peer).flow.is_catching_up = is_catching_up;
+        }
     }
 
     /// Checks whether the entries in flight to a peer have arrived. `echoed` is the ordinal that the peer's message
@@ -65,8 +82,8 @@ impl<S: Storage> Peers<S> {
         let flow = &mut self.peers.get_mut(peer).flow;
         if frontier.is_some_and(|frontier| frontier >= seq) || (ord > 0 && echoed >= ord) {
             flow.arrived(now);
-        } else {
-            flow.short_of_goal(row, frontier.unwrap_or(0));
+        } else if flow.short_of_goal(row, frontier.unwrap_or(0)) && S::ADJUSTABLE && flow.is_catching_up {
+            flow.restart_timeout(now);
         }
     }
 

@@ -150,7 +150,9 @@ fn nodes_agree_when_only_some_have_a_writes_tombstone() {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn a_node_catches_up_over_short_lossy_messages_under_load() {
-    crate::support::for_seeds(scale("RUMORMILL_SEEDS", 4), |seed| {
+    let mut with_recent_changes_ms = Vec::new();
+    for seed in schedules::seeds(4).take(300) {
+        println!("seed {seed}");
         for (strategy, level) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 0), (strategy, 1)]) {
             let mut options = options(strategy, 5_000);
             (options.config.max_message_bytes, options.config.durable, options.feature_level) = (1_400, false, level);
@@ -171,6 +173,11 @@ fn a_node_catches_up_over_short_lossy_messages_under_load() {
                 tick % 50 == 0 && (0..2_000).all(|key| sim.has(2, key))
             });
             println!("{strategy:?}, level {level}: {took_ms} ms");
+            if (strategy, level) == (Strategy::Rumor, 0) {
+                with_recent_changes_ms.push(took_ms);
+            }
         }
-    });
+    }
+    let mean_ms = with_recent_changes_ms.iter().sum::<u64>() / with_recent_changes_ms.len() as u64;
+    assert!(mean_ms < 60_000, "pushes should leave the window to the transfer, which took {mean_ms} ms");
 }
