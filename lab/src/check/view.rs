@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::deadline::Deadline;
 use super::uptime::Uptime;
 use super::words::seconds;
-use crate::history::{History, Op, Phase};
+use crate::history::{Call, History, Op, Phase};
 use crate::judgement::{Finding, Validity};
 use crate::settings::{MAELSTROM_RECOVERY_US, Micros, Settings};
 use crate::trace::{FaultChange, FaultEvent, Trace};
@@ -32,6 +32,8 @@ pub(crate) struct View<'a> {
     pub(crate) deadline: Deadline,
     /// Acknowledged operations that may be lost with a killed process, by index.
     died: BTreeMap<usize, Fate>,
+    /// The values that those operations have added.
+    died_values: BTreeMap<i64, Fate>,
     shared: OnceCell<Box<dyn Any>>,
 }
 
@@ -44,6 +46,10 @@ impl<'a> View<'a> {
         for death in &trace.deaths {
             died.extend(death.unsent.iter().map(|&op| (op, Fate::Unsent)));
         }
+        let added = |(op, fate): (&usize, &Fate)| {
+            if let Call::Add(value) = history.ops.get(*op)?.call { Some((value, *fate)) } else { None }
+        };
+        let died_values = died.iter().filter_map(added).collect();
         let deadline = Deadline::new(settings, history, trace);
         Self {
             settings,
@@ -52,18 +58,19 @@ impl<'a> View<'a> {
             uptime: Uptime::new(trace, settings.nodes, settings.seats()),
             deadline,
             died,
+            died_values,
             shared: OnceCell::new(),
         }
     }
 
     /// Whether an acknowledged operation may be lost with a killed process, and how.
     pub(crate) fn died(&self, op: &Op) -> Option<Fate> {
-        self.fate(op.index)
+        self.died.get(&op.index).copied()
     }
 
-    /// Like [`View::died`], for an operation's index.
-    pub(crate) fn fate(&self, op: usize) -> Option<Fate> {
-        self.died.get(&op).copied()
+    /// Like [`View::died`], for a value of a set. A death names only one of the operations that have added it.
+    pub(crate) fn fate_of_value(&self, value: i64) -> Option<Fate> {
+        self.died_values.get(&value).copied()
     }
 
     /// Returns data that the data type's checkers share, creating it on first use. A run has one data type, so all

@@ -1,6 +1,6 @@
 //! Checks that a node restarted from its disk has the state of the crashed process before it receives any message.
 
-use rumormill_core::causality::Dot;
+use rumormill_core::causality::{Arg, Dot};
 use rumormill_core::replicated::LwwMap;
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Node};
@@ -37,7 +37,15 @@ pub(super) fn broken(dead: &Node<Heap>, recovered: &Member<Heap>, feature_level:
             let on_disk = after.store.next(&mut after.store.seek(kept, seq - 1), &after.causality);
             on_disk.is_some_and(|(at, write)| at == seq && LwwMap::<Heap>::deletion_of(&write) == Some(entry))
         };
-        if !after.store.covers(&after.causality, Dot { row: kept, seq }, &entry) && !is_learned() {
+        let dot = Dot { row: kept, seq };
+        // Two nodes that remove an element of a named set write the same tombstone. If all members had the other node's,
+        // its purge in the log also removes this one.
+        let is_purged = || {
+            LwwMap::<Heap>::deletion_of(&entry).is_none()
+                && after.store.map.may_be_deleted(&after.causality, dot, &entry)
+                && entry.args().first().and_then(Arg::as_value).is_some_and(|key| after.store.map.get(key).is_none())
+        };
+        if !after.store.covers(&after.causality, dot, &entry) && !is_learned() && !is_purged() {
             broken.push(format!("its change {seq} is not on its disk: {entry:?}"));
         }
     }

@@ -199,6 +199,17 @@ fn value_lost_with_its_only_node_is_counted_separately() {
 }
 
 #[test]
+fn value_that_was_added_twice_can_be_lost_with_its_only_node() {
+    let mut run = seven();
+    let second = run.info(1, 105, Call::Add(7));
+    run.add(1, 120, 130, 8);
+    run.trace.arrivals.insert(7, vec![110_000, Micros::MAX]);
+    run.kill(0, 200, &[second], &[]);
+    run.end(&[8]);
+    assert_eq!((figures(&run).lost, figures(&run).died_unsent), (vec![], vec![7]));
+}
+
+#[test]
 fn replicated_value_that_vanishes_is_lost() {
     let mut run = seven();
     run.add(1, 100, 110, 8);

@@ -150,8 +150,8 @@ impl Sets {
     /// Whether the loss of an acknowledged element is excused: only a killed process had it, no final read returns it,
     /// and every process that received it later was killed too.
     pub(crate) fn excused(&self, view: &View<'_>, element: usize) -> Option<Fate> {
-        let Element { op, node: author, value, .. } = self.elements[element];
-        let fate = view.fate(op)?;
+        let Element { node: author, value, .. } = self.elements[element];
+        let fate = view.fate_of_value(value)?;
         if self.shown_at_end(element) {
             return None;
         }
