@@ -31,6 +31,8 @@ pub(super) struct OwnIncarnation {
     /// No bump happens before this time. Set by [`OwnIncarnation::postpone`].
     held_until: Instant,
     exhausted: bool,
+    /// Whether this process has converged with other members, which shows that they know it.
+    pub(super) is_known: bool,
 }
 
 impl OwnIncarnation {
@@ -45,6 +47,7 @@ impl OwnIncarnation {
             pause_ms: INITIAL_BUMP_BACKOFF_MS,
             held_until: Instant::ZERO,
             exhausted: false,
+            is_known: false,
         }
     }
 

@@ -126,7 +126,7 @@ pub struct Ended {
     ord: u32,
     /// Whether the message is part of a repair.
     repairs: bool,
-    /// Whether the message may carry more than its rumors. Not set on fixed storage.
+    /// Whether the message may carry more than its rumors.
     has_rows: bool,
     /// Whether the message contains everything the sender has for the peer. Set only by strategy `relay`.
     pub full: bool,
@@ -174,7 +174,7 @@ impl<S: Product> Gossip<S> {
         let has_left = !is_member && members.status(self.shared.me()) == Some(Status::Out);
         let dot = members.dot(if has_left { self.shared.me() } else { to })?;
         let peers = &self.shared.peers;
-        let may_be_unknown = || self.shared.converged.is_none() && !peers.any_heard(now, RESTART_AFTER_SILENCE_MS);
+        let may_be_unknown = || !self.shared.own.is_known && !peers.any_heard(now, RESTART_AFTER_SILENCE_MS);
         let was_heard = peers.was_heard(to) || self.shared.view.incarnation(to).is_some() && !may_be_unknown();
         let answers = was_heard
             && (peers.unanswered_count(to) < RESTART_AFTER_UNANSWERED
@@ -538,7 +538,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
             listed,
             ord: self.control.map_or(0, |control| control.ord),
             repairs: self.selection.repair_from.is_some(),
-            has_rows: S::ADJUSTABLE && self.selection.rows,
+            has_rows: self.selection.rows,
             full: delta && self.control.is_some() && done && !self.selection.digest_first,
             want,
         }

@@ -61,9 +61,6 @@ pub(super) struct Shared<S: Storage> {
     pub(super) adaptive_interval: bool,
     /// Present if a bulk transfer continues as soon as the previous part is acknowledged.
     pub(super) fast_transfers: Option<S::Chosen<()>>,
-    /// Present once this process has converged with other members, which shows that they know it. Fixed storage does
-    /// not record that, and may send a few more membership notices.
-    pub(super) converged: Option<S::Chosen<()>>,
     me: NodeIndex,
     pub(super) rng: XorShiftRng,
 }
@@ -89,7 +86,6 @@ impl<S: Storage> Shared<S> {
             interval_ms: None,
             adaptive_interval: false,
             fast_transfers: None,
-            converged: None,
             me,
             rng,
         }
@@ -331,7 +327,7 @@ impl<S: Storage> Shared<S> {
         if !S::MEMBERS_CHANGE {
             return;
         }
-        self.converged = S::Chosen::new(()).filter(|_| self.has_peers());
+        self.own.is_known = self.has_peers();
         let has_many_past_rows = self.has_many_past_rows(rows);
         let Self { peers, ranks, me, view, .. } = self;
         let others = || ranks.iter().filter(|peer| peer != me);

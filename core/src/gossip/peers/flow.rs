@@ -60,14 +60,14 @@ impl<S: Storage> Peers<S> {
         }
     }
 
-    /// Whether the last answer to a peer was truncated, so that the peer will ask for more. Always false on fixed
-    /// storage, to save flash.
+    /// Whether the last answer to a peer was truncated, so that the peer will ask for more. Always false with a
+    /// fixed member list, to save flash on the smallest devices.
     pub(in crate::gossip) fn is_catching_up(&self, peer: NodeIndex) -> bool {
-        S::ADJUSTABLE && self.peers.get(peer).flow.is_catching_up
+        S::MEMBERS_CHANGE && self.peers.get(peer).flow.is_catching_up
     }
 
     pub(in crate::gossip) fn set_catching_up(&mut self, peer: NodeIndex, is_catching_up: bool) {
-        if S::ADJUSTABLE {
+        if S::MEMBERS_CHANGE {
             self.peers.get_mut(peer).flow.is_catching_up = is_catching_up;
         }
     }
@@ -82,7 +82,7 @@ impl<S: Storage> Peers<S> {
         let flow = &mut self.peers.get_mut(peer).flow;
         if frontier.is_some_and(|frontier| frontier >= seq) || (ord > 0 && echoed >= ord) {
             flow.arrived(now);
-        } else if flow.short_of_goal(row, frontier.unwrap_or(0)) && S::ADJUSTABLE && flow.is_catching_up {
+        } else if flow.short_of_goal(row, frontier.unwrap_or(0)) && S::MEMBERS_CHANGE && flow.is_catching_up {
             flow.restart_timeout(now);
         }
     }
