@@ -337,8 +337,12 @@ fn argument<'a>(cursor: &mut Cursor<'a>) -> Option<Token<'a>> {
     match (bits & 3, bits >> 2) {
         (arg::INT, int) => Some(Token::Int(unzigzag(int))),
         (arg::TEXT, len) => core::str::from_utf8(cursor.take(len)?).ok().map(|text| Token::Text(Str::literal(text))),
-        (arg::WIDE, 0) => cursor.word().map(|int| Token::Int(int.cast_signed())),
-        (arg::WIDE, 1) => cursor.word().map(Token::Big),
+        (arg::WIDE, unsigned @ (0 | 1)) => {
+            // As in JSON, a number is `Big` only above the range of `i64`.
+            let word = cursor.word()?;
+            Some(if unsigned & (word >> 63) == 1 { Token::Big(word) } else { Token::Int(word.cast_signed()) })
+        }
+
         _ => None,
     }
 }
