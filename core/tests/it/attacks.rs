@@ -644,6 +644,32 @@ fn a_conflicting_entry_under_a_used_dot_still_converges() {
 }
 
 #[test]
+fn repairs_of_a_full_node_back_off() {
+    for (strategy, capacity) in Strategy::ALL.into_iter().flat_map(|it| [(it, 2), (it, 3)]) {
+        let mut sim = cluster(strategy, 2);
+        for (at, values) in [(0, 2), (1, capacity)] {
+            sim.replace(at, Limits { values, ..limits(2) });
+        }
+        sim.cuts_mut().add(0, 1);
+        broadcast(&mut sim, 0, 1);
+        let inc = sim.node(0).incarnation();
+        forge(&mut sim, 0, 1, &format!(r#""inc":{inc},"digest":{{"n0@{inc}":1}},"data":[["n0@{inc}",0,99]]"#));
+        broadcast(&mut sim, 1, 2);
+        sim.heal();
+        sim.run_for_ms(120_000);
+        assert_eq!(sim.node(0).digest().vector, sim.node(1).digest().vector);
+        assert_eq!([0, 1].map(|at| sim.node(at).store().set.len()), [2, capacity]);
+        let incarnations = |sim: &Sim| [0, 1].map(|at| sim.node(at).incarnation());
+        let before = (sim.counts().sent, incarnations(&sim));
+        sim.run_for_ms(600_000);
+        let sent = (sim.counts().sent - before.0) / 10;
+        eprintln!("{strategy:?}, capacity {capacity}: {sent} messages per minute");
+        assert!(sent <= 60);
+        assert_eq!(incarnations(&sim), before.1);
+    }
+}
+
+#[test]
 fn two_values_under_one_dot_and_timestamp_converge() {
     for (strategy, forged) in Strategy::ALL.into_iter().flat_map(|it| (0..8).map(move |forged| (it, forged))) {
         let mut sim = cluster(strategy, 3);

@@ -139,7 +139,9 @@ impl<S: Storage> Relay<S> {
         let gap = observed.want == Want::Gap && !answered;
         let is_missing_data =
             random && !delivery.in_flight(path, now) && self.digest_is_missing_data(shared, from, rows);
-        let repair = shared.peers.is_diverged(from);
+        // A full node stays diverged after its repair has arrived, and must not answer each acknowledgement with another.
+        let repair = shared.peers.is_diverged(from) && !shared.refuses(now);
+
         if may_send_entries && (gap || is_missing_data || repair) {
             let delivery = self.delivery_mut(from);
             delivery.snapshot = 0;
