@@ -350,10 +350,7 @@ impl<S: Product> Gossip<S> {
             self.check_caught_up(&incoming, theirs, agreed.same_view, replica);
         }
         let same_vector = theirs.is_some_and(|theirs| theirs.vector == mine.vector) && !agreed.equal;
-        // The repair of a full peer would never end. It is tried again when the peer's refusal has expired.
-        let needs_repair = same_vector && incoming.may_repair && !refuses;
-        let repair_begins = self.shared.peers.note_divergence(from, needs_repair, mine.short());
-
+        let repair_begins = self.shared.peers.note_divergence(from, same_vector && incoming.may_repair, mine.short());
         reached(Rare::EqualVectorsDiffer, repair_begins);
         // The sender assumes that this node's epoch equals its incarnation, which is wrong if an earlier epoch was
         // continued.

@@ -645,27 +645,44 @@ fn a_conflicting_entry_under_a_used_dot_still_converges() {
 
 #[test]
 fn repairs_of_a_full_node_back_off() {
-    for (strategy, capacity) in Strategy::ALL.into_iter().flat_map(|it| [(it, 2), (it, 3)]) {
-        let mut sim = cluster(strategy, 2);
-        for (at, values) in [(0, 2), (1, capacity)] {
+    // A repair of the larger states takes several messages.
+    let cases = |strategy| [[2, 2], [2, 3], [500, 500], [500, 501]].map(|capacities| (strategy, capacities));
+    for (strategy, capacities) in Strategy::ALL.into_iter().flat_map(cases) {
+        let config = Config { strategy, max_message_bytes: 2_000, ..Config::default() };
+        let mut sim = Sim::with_limits(2, 7, CALM, config, limits(2));
+        for (at, values) in capacities.into_iter().enumerate() {
             sim.replace(at, Limits { values, ..limits(2) });
         }
         sim.cuts_mut().add(0, 1);
         broadcast(&mut sim, 0, 1);
         let inc = sim.node(0).incarnation();
         forge(&mut sim, 0, 1, &format!(r#""inc":{inc},"digest":{{"n0@{inc}":1}},"data":[["n0@{inc}",0,99]]"#));
-        broadcast(&mut sim, 1, 2);
+        (1..capacities[0] as u64).for_each(|value| broadcast(&mut sim, 1, value << 20));
         sim.heal();
         sim.run_for_ms(120_000);
         assert_eq!(sim.node(0).digest().vector, sim.node(1).digest().vector);
-        assert_eq!([0, 1].map(|at| sim.node(at).store().set.len()), [2, capacity]);
+        assert_eq!([0, 1].map(|at| sim.node(at).store().set.len()), capacities);
         let incarnations = |sim: &Sim| [0, 1].map(|at| sim.node(at).incarnation());
         let before = (sim.counts().sent, incarnations(&sim));
         sim.run_for_ms(600_000);
         let sent = (sim.counts().sent - before.0) / 10;
-        eprintln!("{strategy:?}, capacity {capacity}: {sent} messages per minute");
+        eprintln!("{strategy:?}, capacities {capacities:?}: {sent} messages per minute");
         assert!(sent <= 60);
         assert_eq!(incarnations(&sim), before.1);
+    }
+}
+
+#[test]
+fn a_node_that_has_recently_refused_an_entry_is_still_repaired() {
+    for strategy in Strategy::ALL {
+        let mut sim = cluster(strategy, 2);
+        sim.replace(1, Limits { values: 1, ..limits(2) });
+        sim.cuts_mut().add(0, 1);
+        sim.ask(0, r#""type":"write","key":"k","value":9"#);
+        forge(&mut sim, 0, 1, r#""inc":1000000,"digest":{"n0@1000000":1},"data":[["n0@1000000",0,98,99]]"#);
+        assert_eq!(sim.node(1).stats().refused_full, 1);
+        sim.heal();
+        sim.converge(20_000);
     }
 }
 

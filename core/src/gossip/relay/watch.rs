@@ -139,8 +139,12 @@ impl<S: Storage> Relay<S> {
         let gap = observed.want == Want::Gap && !answered;
         let is_missing_data =
             random && !delivery.in_flight(path, now) && self.digest_is_missing_data(shared, from, rows);
-        // A full node stays diverged after its repair has arrived, and must not answer each acknowledgement with another.
-        let repair = shared.peers.is_diverged(from) && !shared.refuses(now);
+        // If either node is full, the two may still differ after a repair, and would answer each one with another.
+        let is_request = observed.want != Want::Nothing && !observed.data;
+        if !is_request && (observed.refuses || shared.refuses(now)) {
+            shared.peers.pause_repair(from);
+        }
+        let repair = shared.peers.is_diverged(from);
 
         if may_send_entries && (gap || is_missing_data || repair) {
             let delivery = self.delivery_mut(from);
