@@ -158,42 +158,24 @@ fn micros(token: Token<'_>) -> Option<u64> {
         }
     };
     let (mantissa, exponent) = split(text, |byte| matches!(byte, b'e' | b'E')).unwrap_or((text, "0"));
-    let (whole, fraction) = split(mantissa, |byte| byte == b'.').unwrap_or((mantissa, ""));
-    // In units of 10^scale microseconds.
-    let mut scale = i32::try_from(exponent.parse::<i64>().ok()?)
-        .ok()?
-        .checked_add(6)?
-        .checked_sub(i32::try_from(fraction.len()).ok()?)?;
-    let mut units: u128 = 0;
-    for digit in whole.bytes().chain(fraction.bytes()) {
-        if digit == b'-' {
-            continue;
+    let whole = mantissa.bytes().take_while(u8::is_ascii_digit).count();
+    // The number of digits before the decimal point, in microseconds.
+    let mut places = i32::try_from(exponent.parse::<i64>().ok()?).ok()?.checked_add(i32::try_from(whole + 6).ok()?)?;
+    let mut us: u64 = 0;
+    for digit in mantissa.bytes().filter(u8::is_ascii_digit).map(|digit| digit - b'0') {
+        match places {
+            _ if text.starts_with('-') && digit > 0 => return None,
+            1.. => us = us.checked_mul(10)?.checked_add(digit.into())?,
+            0 => us = us.checked_add((digit >= 5).into())?,
+            _ => {}
         }
-        if units > u128::MAX / 100 {
-            // The remaining digits are either far below a microsecond or belong to a number that is out of range.
-            scale = scale.checked_add(1)?;
-        } else {
-            units = units * 10 + u128::from(digit - b'0');
-        }
+        places = places.saturating_sub(1);
     }
-    if text.starts_with('-') && units > 0 {
-        return None;
+    // Twenty zeros overflow every number but 0.
+    for _ in 0..places.min(20) {
+        us = us.checked_mul(10)?;
     }
-    for _ in 0..scale.clamp(0, 40) {
-        units = units.checked_mul(10)?;
-    }
-    if scale > 40 && units > 0 {
-        return None;
-    }
-    let mut down = -scale.clamp(-40, 0);
-    while down > 1 {
-        units /= 10;
-        down -= 1;
-    }
-    if down == 1 {
-        units = (units + 5) / 10;
-    }
-    u64::try_from(units).ok().filter(|us| *us <= HybridClock::STAMP_MAX_US)
+    (us <= HybridClock::STAMP_MAX_US).then_some(us)
 }
 
 /// Splits at the first separator, which must be an ASCII byte.
