@@ -18,12 +18,11 @@ ENVIRONMENT = {
     "CARGO_TARGET_DIR": str(KEPT / "build"),
     "CARGO_INCREMENTAL": "0",
     "CARGO_PROFILE_DEV_DEBUG": "0",
-        "CARGO_PROFILE_DEV_OPT_LEVEL": "0",
+    "CARGO_PROFILE_DEV_OPT_LEVEL": "0",
     # As in the programs that users run. The options of 0.1.2 fail one of clap's debug assertions.
     "CARGO_PROFILE_DEV_DEBUG_ASSERTIONS": "false",
     "CARGO_PROFILE_DEV_OVERFLOW_CHECKS": "false",
 }
-
 
 
 def versions():
@@ -64,7 +63,7 @@ def of_release(version):
         if (workspace / "Cargo.lock").exists():
             shutil.copyfile(ROOT / "Cargo.lock", workspace / "Cargo.lock")
             manifest = workspace / "Cargo.toml"
-            manifest.write_text(manifest.read_text().partition("\n[profile.")[0] )
+            manifest.write_text(manifest.read_text().partition("\n[profile.")[0])
     build = ["cargo", "build", "--quiet", "--manifest-path", "net-runner/Cargo.toml"]
     if subprocess.run([*build, *packages(NODES)], cwd=tree, env=ENVIRONMENT).returncode != 0:
         raise Failed(f"commit {commit} does not build")
