@@ -145,7 +145,6 @@ impl<S: Storage> Relay<S> {
             shared.peers.pause_repair(from);
         }
         let repair = shared.peers.is_diverged(from);
-
         if may_send_entries && (gap || is_missing_data || repair) {
             let delivery = self.delivery_mut(from);
             delivery.snapshot = 0;

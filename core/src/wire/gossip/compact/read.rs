@@ -342,7 +342,6 @@ fn argument<'a>(cursor: &mut Cursor<'a>) -> Option<Token<'a>> {
             let word = cursor.word()?;
             Some(if unsigned & (word >> 63) == 1 { Token::Big(word) } else { Token::Int(word.cast_signed()) })
         }
-
         _ => None,
     }
 }
