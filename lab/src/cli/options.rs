@@ -302,7 +302,6 @@ impl RunOptions {
             return Err(format!("--writers must be at most --node-count, which is {nodes}, not {}", self.writers));
         }
         self.check_ignored()?;
-        window(self.diagram.as_deref(), self.node_count)?;
         let positive = (1e-6, 86_400.0);
         let concurrency = self.concurrency(nodes)?;
         // Maelstrom's g-counter is its pn-counter without the negative half of the adds.
@@ -349,6 +348,7 @@ impl RunOptions {
             seed: self.seed.unwrap_or(0),
             ignore: self.ignore.clone(),
         };
+        window(self.diagram.as_deref(), settings.seats())?;
         settings.recovery_us = self.recovery_us(&settings)?;
         Ok(settings)
     }

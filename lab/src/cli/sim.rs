@@ -251,7 +251,7 @@ fn save(
         trace: &done.trace,
         judgement,
     };
-    report::write_folder(&folder, &run, &about(&options.run, 0)?)
+    report::write_folder(&folder, &run, &about(&options.run, &done.settings, 0)?)
         .map_err(|error| format!("{}: {error}", folder.display()))?;
     replay::write(&folder, &replay::record(&done.settings, &done.history, &done.trace, program))?;
     link_latest(&options.run.results, &folder);

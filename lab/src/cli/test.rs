@@ -215,7 +215,7 @@ fn compare(options: &Options, all: &[Vec<Tested>]) -> Result<(), String> {
     let reports: Vec<Vec<String>> = all.iter().map(|side| side.iter().map(link).collect()).collect();
     let file = last.folder.join("comparison.html");
     let failed = |error: io::Error| format!("{}: {error}", file.display());
-    let page = report::compare_page(&sides, &reports, &about(&options.run, 0)?.date).map_err(failed)?;
+    let page = report::compare_page(&sides, &reports, &about(&options.run, &last.settings, 0)?.date).map_err(failed)?;
     fs::write(&file, page).map_err(failed)?;
     print(&format!("Comparison: {}\n", file.display()))
 }
@@ -398,7 +398,7 @@ pub(super) fn show(tested: &Tested, options: &RunOptions) -> Result<String, Stri
     }
     let command = words.join(" ");
     let run = tested.run(&command);
-    let about = about(options, tested.trace.end_us)?;
+    let about = about(options, &tested.settings, tested.trace.end_us)?;
     report::write_folder(&tested.folder, &run, &about)
         .map_err(|error| format!("{}: {error}", tested.folder.display()))?;
     let Tested { candidate, settings, history, trace, folder, .. } = tested;

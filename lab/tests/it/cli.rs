@@ -155,3 +155,18 @@ fn ctrl_c_stops_the_clients_and_reports() {
     assert!(out.starts_with("VALID") && out.contains("Interrupted"), "{out}");
     assert!(results.join("latest/report.html").is_file(), "{out}");
 }
+
+#[test]
+fn diagram_can_select_a_node_that_joins() {
+    let run = |range: &str| {
+        let command = "sim --node-count 2 --rolling-replacement --time-limit 4 --results joined --diagram";
+        lab(&command.split(' ').chain([range]).collect::<Vec<_>>())
+    };
+    let (status, out, error) = run("0..4,n3");
+    assert_eq!(status, Some(0), "{out}{error}");
+    let diagram = Path::new(env!("CARGO_TARGET_TMPDIR")).join("joined/latest/spacetime.svg");
+    let diagram = std::fs::read_to_string(diagram).unwrap();
+    assert!(diagram.contains(">n3<"), "{diagram}");
+    let (_, _, error) = run("0..4,n4");
+    assert!(error.contains("nodes from n0 to n3"), "{error}");
+}
