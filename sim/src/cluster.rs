@@ -7,6 +7,7 @@ use rumormill_core::id::{hash_bytes, mix2};
 use rumormill_core::{Now, Rejected, Transmit};
 
 use crate::Micros;
+use crate::channel::Channel;
 use crate::cuts::Cuts;
 use crate::disk::Disk;
 use crate::machine::Machine;
@@ -43,7 +44,10 @@ pub struct Sent {
 pub struct Cluster<N> {
     roster: Roster,
     nodes: Nodes<N>,
-    network: Network<Arc<[u8]>>,
+    /// Each message travels with the seat that it is addressed to.
+    network: Network<(usize, Arc<[u8]>)>,
+    channel: Channel,
+    overhears: bool,
     /// The number of starts in each seat.
     incarnations: Vec<u64>,
     seed: u64,
@@ -74,6 +78,8 @@ impl<N: Machine> Cluster<N> {
             roster,
             nodes: Nodes::new(count),
             network: Network::new(count, links, seed),
+            channel: Channel::default(),
+            overhears: false,
             incarnations: vec![0; count],
             seed,
             now_us: 0,
@@ -203,7 +209,7 @@ impl<N: Machine> Cluster<N> {
     pub fn deliver(&mut self, at: usize, line: &[u8]) -> Result<Option<String>, Rejected> {
         match self.nodes.handle_line(self.now_us, at, line.trim_ascii_end()) {
             Fate::Refused(why) => Err(why),
-            Fate::Taken => Ok(self.drain(at)),
+            Fate::Taken => Ok(self.take_turn(at)),
             Fate::NotRecovered(why) => panic!("{} cannot recover from its disk: {why}", self.roster.ids()[at]),
             Fate::Waits | Fate::Lost => Ok(None),
         }
@@ -219,6 +225,19 @@ impl<N: Machine> Cluster<N> {
     /// See [`Network::set_extra_delay`].
     pub fn set_extra_delay(&mut self, from: usize, to: usize, delay_us: Micros) {
         self.network.set_extra_delay(from, to, delay_us);
+    }
+
+    /// Also delivers each message to all other nodes whose link from the sender is not blocked, as a radio does. Each
+    /// copy is lost and delayed independently, counts as delivered but not as sent, and goes to
+    /// [`Machine::overhear_line`]. A [`Member`](rumormill_core::Member) overhears only compact messages.
+    pub fn let_nodes_overhear(&mut self) {
+        self.overhears = true;
+    }
+
+    /// Makes all nodes share one channel, which a message of n bytes occupies for `airtime_us(n)` before its delay
+    /// starts. The nodes take turns, and are polled for gossip only while the channel is free.
+    pub fn set_airtime(&mut self, airtime_us: fn(usize) -> Micros) {
+        self.channel.airtime_us = Some(airtime_us);
     }
 
     /// Returns the blocked links for modification.
@@ -267,12 +286,28 @@ impl<N: Machine> Cluster<N> {
         loop {
             let arrival = self.network.poll_timeout();
             let timer = self.nodes.poll_timeout();
+            let turn = self.channel.next_turn_us().filter(|due| *due <= until_us);
+            if let Some(due) = turn
+                && arrival.is_none_or(|arrival| due < arrival)
+                && timer.is_none_or(|(timer, _)| due < timer)
+            {
+                self.now_us = self.now_us.max(due);
+                let at = self.channel.take_turn()?;
+                self.take_turn(at);
+                return Some(at);
+            }
             match (arrival, timer) {
                 (Some(due), timer) if due <= until_us && timer.is_none_or(|(timer, _)| due <= timer) => {
                     self.now_us = self.now_us.max(due);
                     // A partition may drop the due message.
                     let Some(arrived) = self.network.poll(self.now_us) else { continue };
-                    self.deliver_from_peer(arrived.to, &arrived.payload);
+                    let (to, line) = arrived.payload;
+                    if to == arrived.to {
+                        self.deliver_from_peer(to, &line);
+                    } else if !self.nodes.is_paused(arrived.to) {
+                        self.nodes.with(self.now_us, arrived.to, |node, now| node.overhear_line(now, to, &line));
+                        self.drain(arrived.to);
+                    }
                     return Some(arrived.to);
                 }
                 (_, Some((due, at))) if due <= until_us => {
@@ -344,7 +379,7 @@ impl<N: Machine> Cluster<N> {
     /// Returns whether any message is in flight.
     #[must_use]
     pub fn is_under_way(&self) -> bool {
-        self.next_arrival_us().is_some()
+        self.next_arrival_us().or(self.channel.next_turn_us()).is_some()
     }
 
     /// Returns the arrival time of the next message.
@@ -406,12 +441,12 @@ impl<N: Machine> Cluster<N> {
     /// Delivers a peer's message to a node, dropping any reply.
     fn deliver_from_peer(&mut self, at: usize, line: &[u8]) {
         match self.nodes.handle_line(self.now_us, at, line) {
-            Fate::Taken => drop(self.drain(at)),
+            Fate::Taken => self.drain(at),
             Fate::Waits => {}
             Fate::Lost => self.network.count_to_dead(),
             Fate::NotRecovered(why) => panic!("{} cannot recover from its disk: {why}", self.roster.ids()[at]),
             // With membership changes, the receiver may not know the sender yet.
-            Fate::Refused(Rejected::Stranger) if self.members_change => drop(self.drain(at)),
+            Fate::Refused(Rejected::Stranger) if self.members_change => self.drain(at),
             Fate::Refused(why) => {
                 panic!("{} refused ({why:?}): {}", self.roster.ids()[at], String::from_utf8_lossy(line))
             }
@@ -423,8 +458,24 @@ impl<N: Machine> Cluster<N> {
         self.drain(at);
     }
 
-    /// Sends a node's pending messages, and returns its reply, if any.
-    fn drain(&mut self, at: usize) -> Option<String> {
+    /// Sends a node's pending messages as soon as the channel allows.
+    fn drain(&mut self, at: usize) {
+        if self.may_send(at) {
+            self.take_turn(at);
+        }
+    }
+
+    /// Returns whether the channel is free. Otherwise the node waits for its turn, with its timer running.
+    fn may_send(&mut self, at: usize) -> bool {
+        let is_free = self.channel.request(self.now_us, at);
+        if !is_free {
+            self.nodes.end_input(self.now_us, at);
+        }
+        is_free
+    }
+
+    /// Sends a node's next message, and further ones while the channel is free. Returns its reply, if any.
+    fn take_turn(&mut self, at: usize) -> Option<String> {
         let mut reply = None;
         let mut line = std::mem::take(&mut self.line);
         while let Some(sent) = self.nodes.poll_transmit(self.now_us, at, &mut line) {
@@ -443,6 +494,9 @@ impl<N: Machine> Cluster<N> {
                     }
                 }
             }
+            if !self.may_send(at) {
+                break;
+            }
         }
         self.line = line;
         reply
@@ -457,7 +511,16 @@ impl<N: Machine> Cluster<N> {
         if let Some(log) = &mut self.log {
             log.push(Sent { at_us: self.now_us, from, to, bytes });
         }
-        self.network.send(self.now_us, from, to, bytes, Arc::from(line.trim_ascii_end()));
+        let sent_us = self.channel.transmit(self.now_us, bytes);
+        let payload = (to, Arc::from(line.trim_ascii_end()));
+        if self.overhears {
+            for listener in (0..self.len()).filter(|at| *at != from && *at != to) {
+                if !self.network.cuts().is_cut(from, listener) {
+                    self.network.carry(sent_us, from, listener, bytes, payload.clone());
+                }
+            }
+        }
+        self.network.send(sent_us, from, to, bytes, payload);
     }
 }
 

@@ -258,7 +258,7 @@ mod tests {
 
     /// Returns the hash and count of all messages in a run with writes, loss, a partition and two restarts.
     fn messages<S: Application>(strategy: Strategy, nodes: usize, beside: bool) -> (u64, u64) {
-        let seed = 11;
+        let seed = crate::seeds::reseed(11);
         let links = Links { delay: Delay::Uniform { least_us: 0, most_us: 90_000 }, loss: 0.05, ..Links::default() };
         let limits = Limits { nodes, rows: 32, known_peers: 8, values: 64, keys: 16, ..Heap::LIMITS };
         let config = Config { strategy, ..Config::default() };

@@ -41,6 +41,7 @@
 //! Any type that implements [`Machine`] can be a node: [`rumormill_core::Member`] and [`rumormill_core::Node`] with any
 //! storage, a `Box<dyn …>` for mixed clusters, or your own. The [`Crowd`] storage allows clusters of 100,000 members.
 
+mod channel;
 mod cluster;
 mod crowd;
 mod cuts;
@@ -52,6 +53,8 @@ mod network;
 mod nodes;
 mod rewrite;
 mod seat;
+#[doc(hidden)]
+pub mod seeds;
 mod speaker;
 mod state;
 #[cfg(test)]

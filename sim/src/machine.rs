@@ -16,6 +16,9 @@ pub trait Machine {
     /// The node rejected the input.
     fn handle_line(&mut self, now: Now, line: &[u8]) -> Result<(), Rejected>;
 
+    /// Handles a message for the node in seat `to`. See [`Cluster::let_nodes_overhear`](crate::Cluster::let_nodes_overhear).
+    fn overhear_line(&mut self, _now: Now, _to: usize, _line: &[u8]) {}
+
     /// Runs due timers.
     fn handle_timeout(&mut self, now: Now);
 
@@ -138,6 +141,13 @@ impl<S: Application> Machine for Node<S> {
 impl<S: Application> Machine for Member<S> {
     driven!();
 
+    fn overhear_line(&mut self, now: Now, _: usize, line: &[u8]) {
+        if let Some((from, message)) = Frame::open(line) {
+            let heard = self.handle_overheard(now, from, message);
+            assert!(matches!(heard, Ok(()) | Err(Rejected::Stranger)), "an overheard message was refused: {heard:?}");
+        }
+    }
+
     fn peer(&self, peer: NodeIndex, seats: usize) -> Option<&str> {
         let members = &self.replica().causality.members;
         (members.listed() != seats || members.known() > seats).then(|| self.id(peer))
@@ -173,6 +183,10 @@ impl<S: Application> Machine for Member<S> {
 impl<M: Machine + ?Sized> Machine for Box<M> {
     fn handle_line(&mut self, now: Now, line: &[u8]) -> Result<(), Rejected> {
         (**self).handle_line(now, line)
+    }
+
+    fn overhear_line(&mut self, now: Now, to: usize, line: &[u8]) {
+        (**self).overhear_line(now, to, line);
     }
 
     fn handle_timeout(&mut self, now: Now) {

@@ -283,6 +283,11 @@ impl<P: Clone> Network<P> {
         self.traffic[from].sent_bytes += bytes as u64;
         self.traffic[to].addressed += 1;
         self.traffic[to].addressed_bytes += bytes as u64;
+        self.carry(now, from, to, bytes, payload);
+    }
+
+    /// Carries a message that was already counted as sent to one receiver.
+    pub(crate) fn carry(&mut self, now: Micros, from: usize, to: usize, bytes: usize, payload: P) {
         if self.links.delivery == Delivery::Precise && self.cuts.is_cut(from, to) {
             self.counts.cut += 1;
             return;

@@ -224,10 +224,17 @@ impl<N: Machine> Nodes<N> {
         let process = self.running(at)?;
         let sent = process.node.poll_transmit(clock, line);
         if sent.is_none() {
+            self.end_input(now, at);
+        }
+        sent
+    }
+
+    /// Starts any due disk write and arms the node's timer.
+    pub(crate) fn end_input(&mut self, now: Micros, at: usize) {
+        if self.running(at).is_some() {
             self.persist(now, at);
             self.set_timer(now, at);
         }
-        sent
     }
 
     /// Hands the next batch to the disk, if the disk is idle and a batch is due.

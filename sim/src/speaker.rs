@@ -52,6 +52,10 @@ impl<S: Application> Machine for Speaker<S> {
         Machine::handle_line(&mut self.member, now, line)
     }
 
+    fn overhear_line(&mut self, now: Now, to: usize, line: &[u8]) {
+        self.member.overhear_line(now, to, line);
+    }
+
     fn handle_timeout(&mut self, now: Now) {
         self.member.handle_timeout(now);
     }

@@ -42,6 +42,10 @@ impl Machine for Toy {
         Ok(())
     }
 
+    fn overhear_line(&mut self, now: Now, to: usize, line: &[u8]) {
+        self.happened.push((now, format!("{} for {to}", String::from_utf8_lossy(line))));
+    }
+
     fn handle_timeout(&mut self, now: Now) {
         if self.due_us.is_some_and(|due| due <= now.at.as_micros()) {
             self.due_us = None;

@@ -5,6 +5,7 @@
 
 use rand_core::SeedableRng;
 use rand_xorshift::XorShiftRng;
+use rumormill_sim::seeds::reseed;
 use std::format;
 use std::string::String;
 use std::vec::Vec;
@@ -82,7 +83,7 @@ pub(super) fn members(nodes: usize, me: u32) -> Members<Small> {
 
 /// Creates a `Shared` in which all peers are in their first incarnation and the rules in `off` are disabled.
 pub(super) fn shared(nodes: usize, me: u32, off: &[Rule]) -> Shared<Small> {
-    let rng = XorShiftRng::seed_from_u64(1);
+    let rng = XorShiftRng::seed_from_u64(reseed(1));
     let mut shared = Shared::uninit(nodes, NodeIndex(me), &Small::LIMITS, rng, INCARNATION);
     shared.init(&members(nodes, me), &Small::LIMITS);
     off.iter().for_each(|rule| shared.rules.switch_off(*rule));

@@ -381,7 +381,7 @@ fn long_hostile_lines_change_no_more_than_they_carry() {
     }
     assert!(one.rows() <= 2_048 && one.values() == values, "{} rows, {} values", one.rows(), one.values());
     // 200,000 entries at random dots, each in its own run, in lines of one megabyte.
-    let mut rng = Rng(1);
+    let mut rng = Rng::new(1);
     for _ in 0..4 {
         let entries: Vec<String> =
             (0..50_000).map(|_| rng.below(1 << 40)).map(|dot| format!(r#"["n2@1",{dot},{}]"#, dot ^ 1)).collect();

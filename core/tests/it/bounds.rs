@@ -3,10 +3,9 @@
 use rumormill_core::data_type::Application;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::time::UNIX_EPOCH;
 
 use proptest::prelude::*;
-use proptest::test_runner::{RngSeed, TestCaseError};
+use proptest::test_runner::TestCaseError;
 use rumormill_core::causality::{RowId, Sum};
 use rumormill_core::config::{INCARNATION_MAX, min_message_bytes};
 use rumormill_core::id::json_len;
@@ -19,6 +18,8 @@ use rumormill_core::{
 };
 use rumormill_sim::{Cluster, Delay, EPOCH_US, Links, Machine};
 use serde_json::json;
+
+use crate::support::{reseed, reseeded, seeded};
 
 #[test]
 fn a_local_write_to_a_full_table_fails_and_uses_no_dot() {
@@ -296,18 +297,6 @@ proptest! {
     }
 }
 
-/// A configuration whose seed is printed on failure. Setting the printed environment variable repeats the run.
-fn seeded() -> ProptestConfig {
-    let mut config = ProptestConfig { failure_persistence: None, max_shrink_iters: 2_000, ..ProptestConfig::default() };
-    config.cases = crate::support::sample(config.cases.into()) as u32;
-    if config.rng_seed == RngSeed::Random {
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-        config.rng_seed = RngSeed::Fixed(now.as_nanos() as u64);
-    }
-    println!("PROPTEST_RNG_SEED={}", config.rng_seed);
-    config
-}
-
 fn same<T: PartialEq + Debug>(what: &str, one: T, other: T) -> Result<(), TestCaseError> {
     prop_assert_eq!(one, other, "{}", what);
     Ok(())
@@ -402,7 +391,7 @@ impl Sink for Bytes {
 }
 
 fn started<S: Application>(me: &str, ids: &[&str], config: Config) -> Member<S> {
-    Member::join(config, me, ids.iter().copied(), NOW).expect("the configuration and member list are valid")
+    Member::join(reseeded(config), me, ids.iter().copied(), NOW).expect("the configuration and member list are valid")
 }
 
 /// Sends a client request and returns the body of the reply.
@@ -467,7 +456,7 @@ struct Net(Cluster<Box<dyn Resident>>);
 
 impl Net {
     fn new<'a>(ids: impl IntoIterator<Item = &'a str>) -> Self {
-        let mut cluster = Cluster::vacant(ids, Links { delay: Delay::Constant(1_000), ..Links::default() }, 0);
+        let mut cluster = Cluster::vacant(ids, Links { delay: Delay::Constant(1_000), ..Links::default() }, reseed(0));
         (0..cluster.len()).for_each(|at| cluster.set_clock(at, Some(WALL_AHEAD_US)));
         Self(cluster)
     }
@@ -476,7 +465,7 @@ impl Net {
     fn add<S: Application + 'static>(&mut self, id: &str, config: Config) {
         let at = self.at(id);
         self.0.start(at, |seat| {
-            let joined = Member::<S>::join(config, id, seat.ids(), seat.now);
+            let joined = Member::<S>::join(reseeded(config), id, seat.ids(), seat.now);
             Box::new(joined.expect("the configuration and member list are valid"))
         });
     }

@@ -4,18 +4,13 @@ use rumormill_core::storage::Limits;
 use rumormill_core::{Change, Config, Member, Options, Strategy, Value};
 use rumormill_sim::{Delay, Links};
 
-use crate::support::{CALM, Rng, Sim, for_seeds, limits};
+use crate::support::{CALM, Rng, Sim, for_seeds, limits, sample};
 
 const LIMIT_MS: u64 = 10_000;
 const STEP_MS: u64 = 50;
 const LOCAL_US: u64 = 200;
 /// The additional delay between sites.
 const LINK_US: u64 = 40_000;
-
-/// `RUMORMILL_SEEDS` sets how many seeds run. See testing/campaigns/simulation/relay.
-fn seeds() -> u64 {
-    std::env::var("RUMORMILL_SEEDS").map_or(crate::support::sample(24), |seeds| seeds.parse().unwrap())
-}
 
 /// The options of the service.
 fn service() -> Options {
@@ -127,8 +122,8 @@ fn a_node_without_writers_is_reached_through_a_third_node() {
 #[test]
 fn writes_cross_every_connected_network_in_time() {
     let slowest_ms = std::sync::atomic::AtomicU64::new(0);
-    for_seeds(seeds(), |seed| {
-        let mut rng = Rng(seed);
+    for_seeds(sample(24), |seed| {
+        let mut rng = Rng::new(seed);
         let nodes = 3 + rng.below(5) as usize;
         let sites: Vec<u64> = (0..nodes).map(|_| rng.below(1 + seed % 3)).collect();
         let mut sim = cluster(&sites, &[], seed, service());
@@ -216,8 +211,8 @@ fn a_dead_member_causes_bounded_traffic() {
 #[test]
 fn writes_are_fast_again_ten_seconds_after_all_nodes_have_stuttered() {
     const NODES: usize = 16;
-    for_seeds(seeds().div_ceil(8), |seed| {
-        let (mut sim, mut rng) = (cluster(&[0; NODES], &[], seed, service()), Rng(seed));
+    for_seeds(sample(3), |seed| {
+        let (mut sim, mut rng) = (cluster(&[0; NODES], &[], seed, service()), Rng::new(seed));
         // As in the service, members have membership entries. A new relay then sends silent ones a notice.
         sim.let_members_change();
         for at in 1..NODES {

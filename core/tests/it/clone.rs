@@ -7,6 +7,8 @@ use rumormill_core::{Change, Config, Node, Now, Strategy, Value};
 
 use rumormill_sim::{Joined as _, Machine as _};
 
+use crate::support::reseed;
+
 /// Returns the messages that a node sends during `rounds` timers.
 fn lines<S: Application>(node: &mut Node<S>, from_ms: u64, rounds: u64) -> Vec<u8> {
     let mut out = Vec::new();
@@ -19,7 +21,7 @@ fn lines<S: Application>(node: &mut Node<S>, from_ms: u64, rounds: u64) -> Vec<u
 }
 
 fn assert_same_output<S: Application>(strategy: Strategy) {
-    let mut node = Node::<S>::new(Config { strategy, seed: 7, ..Config::default() }).unwrap();
+    let mut node = Node::<S>::new(Config { strategy, seed: reseed(7), ..Config::default() }).unwrap();
     node.join("n0", ["n0", "n1", "n2"], Now::monotonic_ms(0)).unwrap();
     node.update(Now::monotonic_ms(1), Change::Broadcast(Value::Int(5))).unwrap();
     node.update(Now::monotonic_ms(1), Change::Broadcast(Value::Text("five"))).unwrap();

@@ -4,6 +4,8 @@ use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Change, Config, Member, Now, Strategy, Transmit, Value};
 use rumormill_sim::{Cluster, Delay, Links, Seat, Speaker, State};
 
+use crate::support::reseed;
+
 type Sim = Cluster<Speaker<Heap>>;
 
 const LIMITS: Limits = Limits {
@@ -59,7 +61,7 @@ fn ends_equal(cluster: &mut Sim, seed: u64, silent_within_ms: u64) {
 /// messages that could not be read.
 fn survive(seed: u64, strategy: Strategy, loss: f64, max: usize) -> u64 {
     let make = |seat: Seat<'_>| speaker(seat, strategy, max);
-    let mut cluster = Sim::new(5, links(loss), seed, make);
+    let mut cluster = Sim::new(5, links(loss), reseed(seed), make);
     for op in 0..60 {
         change(&mut cluster, (op * 7 + seed) as usize % 5, op);
         cluster.run_for_ms(100 + (op * 37 + seed) % 300);
@@ -94,7 +96,7 @@ fn sensors_and_processes_converge_through_a_gateway() {
     let ids = ["gate", "p1", "p2", "s1", "s2", "s3", "s4", "s5"];
     let is_sensor = |id: &str| id.starts_with('s');
     for (seed, strategy) in (0..20).flat_map(|seed| Strategy::ALL.map(|strategy| (seed, strategy))) {
-        let mut cluster = Sim::vacant(ids, links(0.2), seed);
+        let mut cluster = Sim::vacant(ids, links(0.2), reseed(seed));
         let make = |seat: Seat<'_>| {
             let member = seat.member_with(Config { strategy, ..Config::default() }, LIMITS);
             // A sensor reads only the compact form, and a process only lines.
@@ -121,7 +123,7 @@ fn sensors_and_processes_converge_through_a_gateway() {
 fn ranks_follow_a_join_and_a_leave() {
     for (seed, strategy) in (0..20).flat_map(|seed| Strategy::ALL.map(|strategy| (seed, strategy))) {
         let ids = ["b", "d", "f", "a", "c", "e"];
-        let mut cluster = Sim::vacant(ids, links(0.1), seed);
+        let mut cluster = Sim::vacant(ids, links(0.1), reseed(seed));
         cluster.let_members_change();
         let config = Config { strategy, ..Config::default() };
         for at in 0..ids.len() {

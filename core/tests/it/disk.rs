@@ -146,7 +146,7 @@ fn a_full_disk_fails_pending_writes_and_is_retried_after_1_s() {
 #[test]
 fn a_log_with_many_deleted_keys_fits_a_small_node() {
     let few = Limits { keys: 8, ..limits() };
-    let (mut disk, mut rng) = (Disk::default(), Rng(5));
+    let (mut disk, mut rng) = (Disk::default(), Rng::new(5));
     let mut held: BTreeMap<i64, i64> = BTreeMap::new();
     for life in 0..40 {
         let mut node = node_with(few, &disk, 5 + life, r#"["n1"]"#, at(life * 100));
@@ -390,7 +390,7 @@ impl Crashes {
     fn new(seed: u64) -> Self {
         Self {
             seed,
-            rng: Rng(seed),
+            rng: Rng::new(seed),
             ms: 1,
             id: 1,
             told: Acknowledged::default(),

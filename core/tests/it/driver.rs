@@ -4,10 +4,11 @@ use rumormill_core::storage::{Heap, Limits, Tiny};
 use rumormill_core::{Applied, Change, Config, Event, Member, Node, OwnedEvent, Rejected, Undone, UpdateError, Value};
 
 use crate::support::disk::{DURABLE, Disk, at, begun, drain_output, limits, sync, write};
+use crate::support::reseeded;
 
 fn member(me: &str, ids: &[&str]) -> Member<Heap> {
     let config = Config { incarnation: 1, events: true, ..Config::default() };
-    Member::join_with_limits(config, Limits { nodes: 4, ..limits() }, me, ids.iter().copied(), at(0)).unwrap()
+    Member::join_with_limits(reseeded(config), Limits { nodes: 4, ..limits() }, me, ids.iter().copied(), at(0)).unwrap()
 }
 
 /// Lets the members gossip for two seconds.
@@ -185,7 +186,7 @@ fn recovered_members_produce_no_events() {
     before.member_mut().unwrap().add_member(at(1), "n3").unwrap();
     sync(&mut before, &mut disk, at(1));
     let config = Config { events: true, incarnation: 6, ..DURABLE };
-    let mut after = Node::<Heap>::with_limits(config, limits()).unwrap();
+    let mut after = Node::<Heap>::with_limits(reseeded(config), limits()).unwrap();
     let mut recovery = after.recover("n1", ["n1", "n2"]).unwrap();
     for (number, batch) in &disk.0 {
         recovery.read(*number, batch).unwrap();

@@ -7,7 +7,7 @@ use rumormill_core::{Applied, Change, Config, Event, Instant, Member, Now, Optio
 use rumormill_sim::{Cluster, Delay, Links};
 
 use crate::support::disk::limits;
-use crate::support::{for_seeds, sample};
+use crate::support::{for_seeds, reseed, sample};
 
 type Keys = BTreeMap<i64, i64>;
 
@@ -38,7 +38,7 @@ fn events_report_every_change_despite_a_lost_message() {
             let links =
                 Links { delay: Delay::Uniform { least_us: 1_000, most_us: 60_000 }, loss: 0.2, ..Links::default() };
             let ids = ["n0", "n1", "n2"];
-            let mut cluster = Cluster::<Member<Heap>>::vacant(ids.map(String::from), links, seed);
+            let mut cluster = Cluster::<Member<Heap>>::vacant(ids.map(String::from), links, reseed(seed));
             for at in 0..ids.len() {
                 cluster.start(at, |seat| {
                     let mut options = Options::new(seat.config(Config { strategy, events: true, ..Config::default() }));

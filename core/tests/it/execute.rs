@@ -4,7 +4,7 @@ use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Bound, Config, Member, Node, Operation, OperationErrorKind as Kind, Value};
 
 use crate::support::disk::{Disk, at, begun, sync};
-use crate::support::limits;
+use crate::support::{limits, reseeded};
 
 const KEY: Value<'_> = Value::Text("key");
 
@@ -13,7 +13,7 @@ fn large_limits() -> Limits {
 }
 
 fn diskless(members: &[&str]) -> Member<Heap> {
-    Member::join_with_limits(Config::default(), large_limits(), "n1", members.iter().copied(), at(0)).unwrap()
+    Member::join_with_limits(reseeded(Config::default()), large_limits(), "n1", members.iter().copied(), at(0)).unwrap()
 }
 
 fn member(node: &mut Node<Heap>) -> &mut Member<Heap> {

@@ -232,7 +232,7 @@ fn truncation_and_loss_cause_no_storm() {
         let mut sim = Sim::with_limits(5, 1, links, Config { max_message_bytes, ..config(strategy) }, small);
         sim.switch_off(without);
         sim.keep_log();
-        let mut rng = Rng(1);
+        let mut rng = Rng::new(1);
         // 250 writes a second, for four seconds.
         for op in 0..2_000 {
             let (at, key) = (rng.below(5) as usize, rng.below(40));

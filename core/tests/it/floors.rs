@@ -9,7 +9,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Change, Config, Dot, Member, Strategy, Value};
 use rumormill_sim::{Cluster, Delay, Links};
 
-use crate::support::Rng;
+use crate::support::{Rng, reseed, seeds};
 
 const KEYS: i64 = 100;
 const USUAL: Delay = Delay::Uniform { least_us: 1_000, most_us: 60_000 };
@@ -25,7 +25,7 @@ struct World {
 impl World {
     fn new(seed: u64, strategy: Strategy, without: &'static [Rule]) -> Self {
         let links = Links { delay: USUAL, ..Links::default() };
-        let mut sim = Cluster::vacant((0..5).map(|at| format!("n{at}")), links, seed);
+        let mut sim = Cluster::vacant((0..5).map(|at| format!("n{at}")), links, reseed(seed));
         sim.let_members_change();
         Self { sim, strategy, without }
     }
@@ -353,7 +353,8 @@ impl Run {
 }
 
 fn random_run(seed: u64, strategy: Strategy, without: &'static [Rule]) -> Result<(), String> {
-    let mut run = Run { world: World::new(seed, strategy, without), rng: Rng(seed), last: 0, writes: BTreeMap::new() };
+    let mut run =
+        Run { world: World::new(seed, strategy, without), rng: Rng::new(seed), last: 0, writes: BTreeMap::new() };
     run.world.cluster(&[0, 1, 2, 3, 4]);
     for _ in 0..40 {
         run.clients();
@@ -364,13 +365,9 @@ fn random_run(seed: u64, strategy: Strategy, without: &'static [Rule]) -> Result
     run.end()
 }
 
-/// Returns up to `max` failing random runs. `RUMORMILL_SEEDS` sets the number of runs per strategy, and
-/// `RUMORMILL_SEED` the first seed.
+/// Returns up to `max` failing random runs.
 fn failures(without: &'static [Rule], max: usize) -> Vec<String> {
-    let number = |name: &str, usual: u64| std::env::var(name).map_or(usual, |number| number.parse().unwrap());
-    let first = number("RUMORMILL_SEED", 0);
-    let seeds = first..first + number("RUMORMILL_SEEDS", 20);
-    let runs = seeds.flat_map(|seed| Strategy::ALL.map(|strategy| (seed, strategy)));
+    let runs = seeds(20).flat_map(|seed| Strategy::ALL.map(|strategy| (seed, strategy)));
     let failures: Vec<String> = runs
         .filter_map(|(seed, strategy)| {
             let why = random_run(seed, strategy, without).err()?;

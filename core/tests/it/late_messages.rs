@@ -4,7 +4,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Change, Config, Member, Strategy, Transmit, Value};
 use rumormill_sim::{Delivery, Links, Network, Nodes};
 
-use crate::support::{CALM, Rng, Sim, for_seeds, limits};
+use crate::support::{CALM, Rng, Sim, for_seeds, limits, reseed};
 
 const LOW_LATENCY_MS: u32 = 350;
 const LOW_TRAFFIC_MS: u32 = 1_650;
@@ -103,13 +103,14 @@ impl Challenge {
         let ids: Vec<String> = (0..NODES).map(|at| format!("n{at:02}")).collect();
         let mut nodes = Nodes::new(NODES);
         for (at, id) in ids.iter().enumerate() {
-            let mut options = rumormill_core::Options::new(Config { seed: seed ^ at as u64, ..relay(interval_ms) });
+            let mut options =
+                rumormill_core::Options::new(Config { seed: reseed(seed) ^ at as u64, ..relay(interval_ms) });
             (options.limits, options.config.incarnation) = (Some(limits(NODES)), 1_000_000 + at as u64);
             let member = Member::join_with_options(options, id, ids.iter().map(String::as_str), nodes.clock(0, at));
             nodes.start(at, member.unwrap());
         }
-        let network = Network::new(NODES, Links { delivery: Delivery::Compat, ..CALM }, seed);
-        Self { nodes, network, rng: Rng(seed), elements: Vec::new(), is_busy: [false; NODES], operations: 0 }
+        let network = Network::new(NODES, Links { delivery: Delivery::Compat, ..CALM }, reseed(seed));
+        Self { nodes, network, rng: Rng::new(seed), elements: Vec::new(), is_busy: [false; NODES], operations: 0 }
     }
 
     /// Sends a node's pending messages, and delays 2 % of them by up to 50 ms more.
@@ -202,9 +203,8 @@ impl Challenge {
     }
 }
 
-/// `RUMORMILL_SEEDS` sets how many seeds run. See testing/campaigns/simulation/relay.
 fn assert_limits(interval_ms: u32, max_messages: f64, median_limit_ms: u64, max_limit_ms: u64) {
-    for_seeds(std::env::var("RUMORMILL_SEEDS").map_or(3, |seeds| seeds.parse().unwrap()), |seed| {
+    for_seeds(3, |seed| {
         let (messages, median_ms, max_ms) = Challenge::new(interval_ms, seed).run();
         eprintln!("T = {interval_ms} ms, seed {seed}: {messages:.3} messages per operation, {median_ms} / {max_ms} ms");
         assert!(messages <= max_messages && median_ms < median_limit_ms && max_ms < max_limit_ms);

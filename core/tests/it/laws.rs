@@ -10,10 +10,9 @@ mod subjects;
 
 use rumormill_core::data_type::Product;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::UNIX_EPOCH;
 
 use proptest::prelude::*;
-use proptest::test_runner::{RngSeed, TestCaseError};
+use proptest::test_runner::TestCaseError;
 use rumormill_core::causality::{Arg, Dot, Entry, RowId, RowRefused, Sum, Tag, WINDOW};
 use rumormill_core::id::NodeIndex;
 use rumormill_core::replicated::{Bound, Lane, Outcome, Refused, Replica, Replicated as _, Sign, Store, WriteError};
@@ -21,6 +20,8 @@ use rumormill_core::storage::{Storage as _, Tiny};
 use rumormill_core::{Value, fixed_storage};
 
 use subjects::{BroadcastSet, Counter, LwwMap, Together};
+
+use crate::support::seeded;
 
 /// Makes one module of property tests per data type and storage.
 macro_rules! laws {
@@ -310,18 +311,6 @@ fn dots_beyond_the_window_are_not_marked<T: Subject, S: Product>(
     prop_assert_eq!(deliver(&mut replica, &dotted), Outcome::Covered);
     prop_assert_eq!(replica.causality.rows.get(id).frontier, beyond);
     Ok(())
-}
-
-/// A configuration whose seed is printed on failure. Setting the printed environment variable repeats the run.
-fn seeded() -> ProptestConfig {
-    let mut config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
-    config.cases = crate::support::sample(config.cases.into()) as u32;
-    if config.rng_seed == RngSeed::Random {
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
-        config.rng_seed = RngSeed::Fixed(now.as_nanos() as u64);
-    }
-    println!("PROPTEST_RNG_SEED={}", config.rng_seed);
-    config
 }
 
 fn value() -> impl Strategy<Value = Field> + Clone {

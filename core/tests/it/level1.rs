@@ -25,6 +25,8 @@ use rumormill_core::{
 };
 use rumormill_sim::{Cluster, Delay, Disk, Frame, Links, Machine};
 
+use crate::support::reseed;
+
 const LAN: Links = Links { delay: Delay::Uniform { least_us: 500, most_us: 3_000 }, ..crate::support::CALM };
 const DAY_US: i64 = 86_400_000_000;
 
@@ -182,10 +184,10 @@ impl Sim {
     }
 
     fn start_with(options: Vec<Options>, links: Links, seed: u64, is_compact: bool) -> Self {
-        let cluster = Cluster::vacant((0..options.len()).map(|at| format!("n{at}")), links, seed);
+        let cluster = Cluster::vacant((0..options.len()).map(|at| format!("n{at}")), links, reseed(seed));
         let mut sim = Self { cluster, options, is_compact, budget: None };
         for at in 0..sim.len() {
-            sim.restore(at, Disk::new(2_000, seed ^ at as u64));
+            sim.restore(at, Disk::new(2_000, reseed(seed ^ at as u64)));
         }
         sim
     }

@@ -10,6 +10,8 @@ use serde_json::{Value as Json, json};
 
 use rumormill_sim::{Joined as _, Machine as _};
 
+use crate::support::reseeded;
+
 /// The initial wall time.
 const WALL_US: u64 = 1_700_000_000_000_000;
 
@@ -29,7 +31,7 @@ impl Bench {
 
     fn new(config: Config) -> Self {
         let now = Now { at: Instant::ZERO, wall_us: Some(WALL_US) };
-        Self { node: Node::new(config).unwrap(), now }
+        Self { node: Node::new(reseeded(config)).unwrap(), now }
     }
 
     /// Advances time. The wall clock may go back.

@@ -171,7 +171,7 @@ fn overwrites_reuse_the_arena_many_times() {
         let links = Links { delay: Delay::Uniform { least_us: 1_000, most_us: 5_000 }, ..CALM };
         let mut sim =
             Sim::with_limits(3, 3, links, Config { gossip_interval_ms: Some(20), ..config(strategy) }, limits);
-        let mut rng = Rng(1);
+        let mut rng = Rng::new(1);
         let mut written = 0;
         while written < 40 * limits.store_text_bytes {
             // Strings of very different lengths, from a few bytes to 32 KiB.

@@ -10,6 +10,8 @@ use rumormill_core::{Change, Config, Node, Rejected, Strategy, Value};
 use rumormill_sim::{Cluster, Condition, Delay, Disk, Links};
 use serde_json::{Value as Json, json};
 
+use crate::support::reseed;
+
 type Sim = Cluster<Node<Heap>>;
 
 /// The maximum time until a batch is durable, in milliseconds.
@@ -18,10 +20,10 @@ const DISK_MS: u64 = 20;
 /// A cluster of up to `seats` nodes, of which the first `members` start as members.
 fn cluster(seats: usize, members: usize, config: Config, seed: u64) -> Sim {
     let links = Links { delay: Delay::Uniform { least_us: 1_000, most_us: 60_000 }, ..Links::default() };
-    let mut cluster = Sim::vacant((0..seats).map(|at| format!("n{at}")), links, seed);
+    let mut cluster = Sim::vacant((0..seats).map(|at| format!("n{at}")), links, reseed(seed));
     cluster.let_members_change();
     if config.durable {
-        (0..seats).for_each(|at| cluster.set_disk(at, Disk::new(DISK_MS * 1_000, seed ^ at as u64)));
+        (0..seats).for_each(|at| cluster.set_disk(at, Disk::new(DISK_MS * 1_000, reseed(seed ^ at as u64))));
     }
     let ids: Vec<String> = cluster.ids()[..members].to_vec();
     for at in 0..members {
@@ -129,7 +131,7 @@ fn a_join_costs_a_few_messages_per_node() {
     for (strategy, nodes) in sizes.iter().flat_map(|nodes| Strategy::ALL.map(|strategy| (strategy, *nodes))) {
         let limits = Limits { nodes: nodes + 1, rows: 2 * nodes + 2, ..Heap::LIMITS };
         let links = Links { delay: Delay::Constant(50_000), ..Links::default() };
-        let mut cluster = Sim::vacant((0..=nodes).map(|at| format!("n{at}")), links, 1);
+        let mut cluster = Sim::vacant((0..=nodes).map(|at| format!("n{at}")), links, reseed(1));
         cluster.let_members_change();
         let ids = cluster.ids().to_vec();
         let begin = |cluster: &mut Sim, at: usize, ids: &[String]| {

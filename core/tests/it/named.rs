@@ -204,7 +204,7 @@ fn counters_and_sets_stay_exact_under_faults() {
 
 fn random_run(seed: u64, strategy: Strategy) {
     let mut sim = cluster(5, seed, HOSTILE, strategy);
-    let mut rng = Rng(seed ^ 0x5e75);
+    let mut rng = Rng::new(seed ^ 0x5e75);
     for node in 0..5 {
         sim.set_clock(node, Some(rng.below(40_000_000) as i64 - 20_000_000));
     }

@@ -9,6 +9,8 @@ use rumormill_core::storage::{Buf as _, Heap, Limits, Storage, Tiny};
 use rumormill_core::{Change, Config, Event, Instant, Member, Node, Now, Strategy, Transmit, UpdateError, Value};
 use rumormill_sim::{Cluster, Delay, Links, Seat};
 
+use crate::support::{reseed, sample};
+
 /// Maximum number of names per node.
 const NAMES_MAX: usize = 8;
 const FULL: Bound = Bound::Own(&"scores full: there are at most 8 names");
@@ -188,7 +190,7 @@ fn converges<S: Storage>(strategy: Strategy, seed: u64) {
     let delay = Delay::Uniform { least_us: 1_000, most_us: 200_000 };
     let links = Links { delay, loss: 0.1, duplicates: 0.1, ..Links::default() };
     let make = |seat: Seat<'_>| seat.member(config(strategy));
-    let mut cluster = Cluster::<Member<Own<S>>>::new(4, links, seed, make);
+    let mut cluster = Cluster::<Member<Own<S>>>::new(4, links, reseed(seed), make);
     cluster.partition(&[2, 3]);
     for turn in 0..40 {
         let (name, score) = (["ann", "b\"ob\n", "cé"][turn % 3], (turn * 7 % 11) as i64);
@@ -210,7 +212,7 @@ fn converges<S: Storage>(strategy: Strategy, seed: u64) {
 #[test]
 fn a_custom_table_converges_with_any_storage_and_strategy() {
     for strategy in Strategy::ALL {
-        for seed in 0..crate::support::sample(20) {
+        for seed in 0..sample(20) {
             println!("{} with seed {seed}", strategy.name());
             converges::<Tiny>(strategy, seed);
             converges::<Heap>(strategy, seed);
@@ -221,7 +223,7 @@ fn a_custom_table_converges_with_any_storage_and_strategy() {
 #[test]
 fn a_restarted_device_refuses_changes_until_peers_accept_its_row() {
     let make = |seat: Seat<'_>| seat.member(config(Strategy::Rumor));
-    let (mut cluster, mut refusals) = (Cluster::<Member<Own<Tiny>>>::new(3, crate::support::CALM, 0, make), 0);
+    let (mut cluster, mut refusals) = (Cluster::<Member<Own<Tiny>>>::new(3, crate::support::CALM, reseed(0), make), 0);
     cluster.partition(&[1]);
     for start in 1..30 {
         cluster.start(2, make);

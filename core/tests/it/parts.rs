@@ -6,6 +6,8 @@ use rumormill_core::{
     fixed_storage,
 };
 
+use crate::support::reseeded;
+
 fixed_storage! {
     /// A node with only the counter: no set, store, clients or strategy `relay`.
     struct Counting { nodes: 4, rows: 8, known_peers: 2, id_bytes: 8, rumors: 4, ..Limits::LEAST }
@@ -23,7 +25,7 @@ fixed_storage! {
 }
 
 fn config() -> Config {
-    Config { incarnation: 1, max_message_bytes: 1_024, ..Config::default() }
+    reseeded(Config { incarnation: 1, max_message_bytes: 1_024, ..Config::default() })
 }
 
 /// Delivers all pending messages from one node to the other. Returns their number.

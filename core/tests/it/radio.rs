@@ -5,7 +5,7 @@ use rumormill_core::{Change, Config, Value, fixed_storage};
 use rumormill_sim::{Cluster, Delay, Links, Seat, Speaker};
 
 use crate::parts::Broadcast;
-use crate::support::{Rng, for_seeds, sample};
+use crate::support::{Rng, for_seeds, reseed, sample};
 
 fixed_storage! {
     /// Four rows for each of eight nodes.
@@ -25,7 +25,7 @@ fn links(loss: f64) -> Links {
 
 /// Returns a cluster in which no node runs yet.
 fn radio(members: usize, loss: f64, seed: u64) -> Radio {
-    let mut radio = Radio::vacant((0..members).map(|at| format!("s{at}")), links(loss), seed);
+    let mut radio = Radio::vacant((0..members).map(|at| format!("s{at}")), links(loss), reseed(seed));
     (0..members).for_each(|at| radio.set_clock(at, None));
     radio
 }
@@ -46,7 +46,7 @@ fn may_power_down(radio: &mut Radio, sensor: usize, gateway: usize) -> bool {
 
 /// Wakes seven sensors at random, and powers each down by a rule. Returns how many additions the gateway is missing.
 fn lost_by_sleepers(seed: u64, additions: i128, may_sleep: fn(&mut Radio, usize) -> bool) -> i128 {
-    let (mut radio, mut rng, mut awake, mut left) = (radio(8, 0.2, seed), Rng(seed), Vec::new(), additions);
+    let (mut radio, mut rng, mut awake, mut left) = (radio(8, 0.2, seed), Rng::new(seed), Vec::new(), additions);
     boot(&mut radio, 0, None);
     while left > 0 || !awake.is_empty() {
         assert!(radio.now_us() < additions as u64 * MINUTE_MS * 1_000, "sensors {awake:?} should be asleep by now");
@@ -118,7 +118,7 @@ fn a_set_keeps_the_values_of_a_roaming_sensor_with_one_row_and_the_smallest_fram
     assert_eq!(Config::default().min_compact_bytes(&Limits::LEAST), MIN_FRAME_BYTES);
     let make = |seat: Seat<'_>| Speaker::<Broadcast>::new(seat.member(Config::default()), |_| true, MIN_FRAME_BYTES);
     for_seeds(sample(5), |seed| {
-        let (mut radio, mut rng) = (Cluster::new(8, links(0.2), seed, make), Rng(seed));
+        let (mut radio, mut rng) = (Cluster::new(8, links(0.2), reseed(seed), make), Rng::new(seed));
         for value in 0..20 {
             let gateway = rng.below(2) as usize;
             radio.heal();

@@ -60,8 +60,7 @@ fn overwritten_and_deleted_keys_catch_up_within_7_s_of_a_heal() {
 }
 
 fn check_catch_up(cluster: fn(u64) -> Sim, partition_us: fn(&mut Sim) -> u64, write: fn(&mut Sim, usize, usize)) {
-    let seeds = std::env::var("RUMORMILL_SEEDS").map_or(5, |seeds| seeds.parse().unwrap());
-    for_seeds(seeds, |seed| {
+    for_seeds(5, |seed| {
         let mut sim = cluster(seed);
         let mut order: Vec<usize> = (0..NODES).collect();
         order.sort_by_cached_key(|_| sim.rng.next());

@@ -81,7 +81,7 @@ fn mixed_strategies_survive_network_faults() {
 fn switching_strategy_at_runtime_loses_nothing() {
     for_seeds(sample(50), |seed| {
         let mut sim = Sim::new(5, seed, HOSTILE, RELAY);
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let mut total = 0;
         for op in 0..150 {
             sim.run_for_ms(40);
@@ -126,7 +126,7 @@ fn a_quiet_cluster_stays_quiet() {
 /// Load of 100 operations per second, half broadcasts and half reads. Returns the messages per operation, and the
 /// milliseconds to the last message.
 fn load(sim: &mut Sim, seed: u64, secs: u64) -> (f64, u64) {
-    let mut rng = Rng(seed);
+    let mut rng = Rng::new(seed);
     let nodes = sim.len() as u64;
     let (mut op, start) = (0, sim.now_us());
     while sim.now_us() < start + secs * 1_000_000 {
@@ -161,7 +161,7 @@ fn twenty_five_nodes_at_rate_100_meet_the_targets() {
 fn two_consecutive_restarts_lose_no_sent_data() {
     for_seeds(sample(50), |seed| {
         let mut sim = Sim::new(5, seed, CALM, RELAY);
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         for op in 0..60 {
             let at = rng.below(5) as usize;
             sim.ask(at, &format!(r#""type":"broadcast","message":{op}"#));
@@ -250,9 +250,9 @@ const LINK_MAX: usize = 12;
 #[test]
 fn no_fault_causes_a_storm() {
     let nodes = 25;
-    let mut rng = Rng(21);
+    let mut rng = Rng::new(21);
     let (mut link, mut node) = (0, 0);
-    for seed in 0..crate::support::sample(12) {
+    for seed in 0..sample(12) {
         let lossy = Links { loss: 0.1, ..CALM };
         let mut sim = Sim::new(nodes, seed, if seed % 3 == 0 { lossy } else { CALM }, RELAY);
         sim.keep_log();
@@ -293,7 +293,7 @@ fn busy(sim: &mut Sim, rng: &mut Rng, ms: u64) {
 fn the_relay_role_rotates_without_a_burst() {
     let near = Links { delay: Delay::Constant(10_000), ..CALM };
     let mut sim = Sim::new(10, 4, near, Config { gossip_interval_ms: Some(100), ..RELAY });
-    let mut rng = Rng(4);
+    let mut rng = Rng::new(4);
     let (mut op, mut busiest_second, mut total) = (0_u64, 0, 0);
     // 64 flushes take 6.4 s, so every node is the relay once.
     for _ in 0..70 {

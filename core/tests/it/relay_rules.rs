@@ -40,7 +40,7 @@ fn load(sim: &mut Sim, rng: &mut Rng, ms: u64) -> usize {
 fn cut_to_a_ring(sim: &mut Sim) {
     let reach = NODES / 4 + 1;
     let mut place: Vec<usize> = (0..NODES).collect();
-    let mut rng = Rng(sim.rng.0);
+    let mut rng = Rng::new(sim.rng.0);
     (1..NODES).rev().for_each(|at| place.swap(at, rng.below(at as u64 + 1) as usize));
     for a in 0..NODES {
         for b in 0..NODES {
@@ -57,7 +57,7 @@ fn messages_per_op(links: Links, without: Option<Rule>, fault: impl Fn(&mut Sim)
     let (mut sent, mut ops) = (0, 0);
     for seed in 0..8 {
         let mut sim = sim(seed, links, without);
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         ops += load(&mut sim, &mut rng, 6_000);
         fault(&mut sim);
         ops += load(&mut sim, &mut rng, 10_000);
@@ -91,7 +91,7 @@ fn without_alignment_uplinks_are_not_batched() {
 fn without_pacing_every_value_is_sent_to_a_dead_relay() {
     let sent_up = |without| {
         let mut sim = slow_sim(3, CALM, without, 1_730);
-        let mut rng = Rng(3);
+        let mut rng = Rng::new(3);
         load(&mut sim, &mut rng, 6_000);
         sim.partition(&[0]);
         let before = sim.counts().sent;
@@ -118,7 +118,7 @@ fn data_in_every_ack_causes_extra_messages() {
     costs_more_without(Rule::EmptyAcknowledgements, 1.05, CALM, |sim| {
         // The relay is partitioned for a while. Another node takes over the role and later returns it.
         sim.partition(&[0, 4, 8]);
-        load(sim, &mut Rng(sim.rng.0), 4_000);
+        load(sim, &mut Rng::new(sim.rng.0), 4_000);
         sim.heal();
     });
 }
@@ -127,7 +127,7 @@ fn data_in_every_ack_causes_extra_messages() {
 fn without_probes_a_partitioned_relay_does_not_return() {
     let converges = |without| {
         let mut sim = sim(1, CALM, without);
-        let mut rng = Rng(1);
+        let mut rng = Rng::new(1);
         load(&mut sim, &mut rng, 4_000);
         sim.partition(&[0]);
         load(&mut sim, &mut rng, 6_000);
@@ -145,7 +145,7 @@ fn without_random_digests_two_roots_diverge_under_load() {
     let apart = |without| -> usize {
         let behind = |seed| {
             let mut sim = sim(seed, CALM, without);
-            let mut rng = Rng(seed);
+            let mut rng = Rng::new(seed);
             load(&mut sim, &mut rng, 3_000);
             // Every other node reaches both, and is the child of one of them.
             sim.cuts_mut().add(0, 1);
@@ -188,7 +188,7 @@ fn the_last_changes_cross_a_partial_partition_in_seconds() {
 fn without_echo_checks_a_lost_value_waits_for_quiescence() {
     let caught_up_ms = |without| {
         let mut sim = sim(6, CALM, without);
-        load(&mut sim, &mut Rng(6), 4_000);
+        load(&mut sim, &mut Rng::new(6), 4_000);
         sim.converge(5_000);
         sim.fall_silent(10_000);
         // n7 misses a flush, and just before the next one its own uplink is lost.
@@ -217,7 +217,7 @@ fn without_gap_requests_lost_entries_wait_for_a_deadline() {
         (0..20)
             .map(|seed| {
                 let mut sim = sim(seed, LOSS, without);
-                load(&mut sim, &mut Rng(seed), 6_000);
+                load(&mut sim, &mut Rng::new(seed), 6_000);
                 sim.converge(120_000)
             })
             .sum()
@@ -248,7 +248,7 @@ fn without_stable_a_flush_lost_with_its_relay_stays_lost() {
 fn without_takeover_a_new_relay_retransmits_everything() {
     let longest_line = |without| {
         let mut sim = sim(2, CALM, without);
-        let mut rng = Rng(2);
+        let mut rng = Rng::new(2);
         load(&mut sim, &mut rng, 20_000);
         sim.take_longest();
         sim.partition(&[0]);

@@ -4,7 +4,7 @@ use rumormill_core::storage::Tiny;
 use rumormill_core::{Change, Config, Event, Member, Strategy, UpdateError, Value};
 use rumormill_sim::{Cluster, Delay, Links, Seat};
 
-use crate::support::{CALM, Rng, for_seeds};
+use crate::support::{CALM, Rng, for_seeds, reseed, sample};
 
 type Devices = Cluster<Member<Tiny>>;
 
@@ -14,17 +14,13 @@ const DEVICE: usize = 2;
 /// The rows that one of three `Tiny` nodes takes before it continues them: those of incarnations 2 to 7.
 const DEVICE_ROWS: u64 = 6;
 
-fn seeds() -> u64 {
-    std::env::var("RUMORMILL_SEEDS").map_or(crate::support::sample(6), |seeds| seeds.parse().unwrap())
-}
-
 fn member(seat: Seat<'_>, strategy: Strategy) -> Member<Tiny> {
     let config = seat.config(Config { strategy, max_message_bytes: 1_024, events: true, ..Config::default() });
     Member::join(config, seat.id, seat.ids(), seat.now).unwrap()
 }
 
 fn devices(strategy: Strategy, links: Links, seed: u64) -> Devices {
-    let mut cluster = Cluster::new(3, links, seed, |seat| member(seat, strategy));
+    let mut cluster = Cluster::new(3, links, reseed(seed), |seat| member(seat, strategy));
     (0..3).for_each(|at| cluster.set_clock(at, None));
     cluster
 }
@@ -148,8 +144,8 @@ fn a_device_recovers_in_a_cluster_whose_rows_it_has_exhausted() {
 #[test]
 fn first_changes_of_every_type_survive_lossy_links() {
     const STARTS: i64 = 40;
-    for_seeds(seeds(), |seed| {
-        let (mut cluster, mut rng) = (devices(Strategy::ALL[seed as usize % 2], LOSSY, seed), Rng(seed));
+    for_seeds(sample(6), |seed| {
+        let (mut cluster, mut rng) = (devices(Strategy::ALL[seed as usize % 2], LOSSY, seed), Rng::new(seed));
         let (key, mut total) = (Value::Text("k"), 0);
         for start in 1..=STARTS {
             restart_and_add(&mut cluster, DEVICE);
@@ -177,9 +173,9 @@ fn first_changes_of_every_type_survive_lossy_links() {
 
 #[test]
 fn a_reset_at_any_moment_loses_no_addition_that_a_peer_has_confirmed() {
-    for_seeds(seeds(), |seed| {
+    for_seeds(sample(6), |seed| {
         let strategy = Strategy::ALL[seed as usize % 2];
-        let (mut cluster, mut rng, mut confirmed) = (devices(strategy, LOSSY, seed), Rng(seed), 0);
+        let (mut cluster, mut rng, mut confirmed) = (devices(strategy, LOSSY, seed), Rng::new(seed), 0);
         for start in 0..60 {
             // A reboot takes longer than a message.
             cluster.crash(DEVICE);
@@ -206,9 +202,10 @@ fn a_reset_at_any_moment_loses_no_addition_that_a_peer_has_confirmed() {
 
 #[test]
 fn restarts_during_one_outage_at_a_time_lose_no_addition() {
-    for_seeds(seeds(), |seed| {
+    for_seeds(sample(6), |seed| {
         let links = Links { loss: 0.0, ..LOSSY };
-        let (mut cluster, mut rng, mut total) = (devices(Strategy::ALL[seed as usize % 2], links, seed), Rng(seed), 0);
+        let (mut cluster, mut rng, mut total) =
+            (devices(Strategy::ALL[seed as usize % 2], links, seed), Rng::new(seed), 0);
         for _ in 0..12 {
             let (peer, starts) = (rng.below(2) as usize, [rng.below(3), 1 + rng.below(3)]);
             // The outage can begin while this peer alone has the last addition.

@@ -143,7 +143,7 @@ fn a_dead_member_is_probed_at_most_twice_a_second() {
 fn a_restart_loses_no_sent_data() {
     for_seeds(sample(50), |seed| {
         let mut sim = Sim::new(5, seed, CALM, Config::default());
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         for op in 0..60 {
             let at = rng.below(5) as usize;
             sim.ask(at, &format!(r#""type":"broadcast","message":{op}"#));
@@ -202,7 +202,7 @@ fn twenty_five_nodes_at_rate_100_meet_the_rumor_targets() {
     let mut worst = (0.0_f64, 0, 0);
     (0..sample(10)).for_each(|seed| {
         let mut sim = Sim::new(25, seed, CALM, Config::default());
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let mut delays = Vec::new();
         let mut waiting: Vec<(u64, u64, usize)> = Vec::new();
         let mut ops = 0;

@@ -6,7 +6,7 @@ use rumormill_core::storage::Limits;
 use rumormill_core::{Change, Config, Options, Strategy, Value};
 use rumormill_sim::{Delay, Links};
 
-use crate::support::{CALM, Rng, Sim, for_seeds, limits, operate};
+use crate::support::{CALM, Rng, Sim, for_seeds, limits, operate, sample};
 
 const LOCAL_US: u64 = 200;
 const LINK_US: u64 = 40_000;
@@ -296,11 +296,6 @@ fn tombstones_are_purged_across_sites() {
     assert!(sites.nodes().all(|node| node.store().map.tombstones() == 0));
 }
 
-/// `RUMORMILL_SEEDS` sets how many seeds run. See testing/campaigns/simulation/sites.
-fn seeds() -> u64 {
-    std::env::var("RUMORMILL_SEEDS").map_or(crate::support::sample(8), |seeds| seeds.parse().unwrap())
-}
-
 /// Two or three sites of random sizes.
 fn random_sites(rng: &mut Rng, seed: u64) -> Sites {
     let of: Vec<usize> = (0..4 + rng.below(6)).map(|_| rng.below(2 + seed % 2) as usize).collect();
@@ -315,8 +310,8 @@ fn mislead(sites: &mut Sites, rng: &mut Rng, at: usize) {
 
 #[test]
 fn nodes_that_disagree_about_sites_still_receive_every_write() {
-    for_seeds(seeds(), |seed| {
-        let mut rng = Rng(seed);
+    for_seeds(sample(8), |seed| {
+        let mut rng = Rng::new(seed);
         let mut sites = random_sites(&mut rng, seed);
         (0..sites.len()).for_each(|at| mislead(&mut sites, &mut rng, at));
         let writer = rng.below(sites.len() as u64) as usize;
@@ -329,8 +324,8 @@ fn nodes_that_disagree_about_sites_still_receive_every_write() {
 
 #[test]
 fn sites_converge_despite_faults_and_wrong_round_trips() {
-    for_seeds(seeds(), |seed| {
-        let mut rng = Rng(seed);
+    for_seeds(sample(8), |seed| {
+        let mut rng = Rng::new(seed);
         let mut sites = random_sites(&mut rng, seed);
         (0..sites.len()).for_each(|at| sites.measure(at));
         let delay = Delay::Uniform { least_us: 100, most_us: 5_000 };

@@ -102,7 +102,7 @@ fn events_that_conflict_with_the_settings_are_rejected() {
 fn replay_reproduces_every_reply() {
     use FaultKind::{DiskFail, DiskFull, DiskSlow, DiskStall, Duplicate, Kill, KillDisk, Loss, Partition, Pause};
     // Four seeds cover each value of each setting below, and twelve their combinations.
-    let seeds = if std::env::var_os("RUMORMILL_FULL").is_some() { 12 } else { 4 };
+    let seeds = if rumormill_sim::seeds::is_full() { 12 } else { 4 };
     for workload in Workload::value_variants() {
         for seed in 0..seeds {
             let has_disks = seed % 3 == 0;

@@ -2,11 +2,10 @@
 
 use std::ops::Range;
 
-pub(crate) fn is_full() -> bool {
-    std::env::var_os("RUMORMILL_FULL").is_some()
-}
+pub(crate) use rumormill_sim::seeds::is_full;
+use rumormill_sim::seeds::sample;
 
 /// A fifth of `count` seeds, or all in a campaign.
 pub(crate) fn seeds(count: u64) -> Range<u64> {
-    0..if is_full() { count } else { count.div_ceil(5) }
+    0..sample(count)
 }

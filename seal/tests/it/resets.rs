@@ -49,7 +49,7 @@ impl Cells for Flash {
 
 #[test]
 fn resets_reuse_no_nonce_and_accept_no_replay() {
-    let resets = if std::env::var_os("RUMORMILL_FULL").is_some() { 1_000_000 } else { 4_000 };
+    let resets = if rumormill_sim::seeds::is_full() { 1_000_000 } else { 4_000 };
     let mut flash = Flash { cells: [[0xff; CELL_BYTES]; 2], rng: Rng(7), has_power: true };
     let mut receiver = Seal::<ShortTag, 1>::new(SECRET, 2, 1).unwrap();
     let (mut seen, mut sent, mut accepted) = (HashSet::new(), Vec::new(), 0_u64);

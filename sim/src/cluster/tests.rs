@@ -5,17 +5,18 @@ use super::*;
 use crate::disk::Condition;
 use crate::joined::Joined as _;
 use crate::network::Delay;
+use crate::seeds::reseed;
 use crate::state::State;
 use crate::toy::{BYTES_MAX, REFUSED, Toy};
 
 const MS: Micros = 1_000;
 
 fn toys(links: Links) -> Cluster<Toy> {
-    Cluster::new(3, links, 7, |_| Toy::default())
+    Cluster::new(3, links, reseed(7), |_| Toy::default())
 }
 
 fn nodes(count: usize, links: Links, seed: u64) -> Cluster<Member<Tiny>> {
-    Cluster::new(count, links, seed, |seat| seat.member(Config::default()))
+    Cluster::new(count, links, reseed(seed), |seat| seat.member(Config::default()))
 }
 
 fn broadcast(cluster: &mut Cluster<Member<Tiny>>, at: usize, value: i64) {
@@ -40,6 +41,35 @@ fn events_run_in_time_order_with_messages_first() {
     assert_eq!(cluster.node(0).log(), [(150 * MS, "timer")]);
     assert_eq!(cluster.now_us(), 150 * MS);
     assert!(cluster.is_silent());
+}
+
+#[test]
+fn nodes_in_range_overhear_a_message() {
+    let mut cluster = toys(Links::default());
+    cluster.let_nodes_overhear();
+    cluster.with(0, |toy, _| toy.say(1, "near"));
+    cluster.run_for_ms(100);
+    cluster.cuts_mut().add(0, 2);
+    cluster.with(0, |toy, _| toy.say(1, "far"));
+    cluster.run_for_ms(100);
+    assert_eq!(cluster.node(1).log(), [(100 * MS, "near"), (200 * MS, "far")]);
+    assert_eq!(cluster.node(2).log(), [(100 * MS, "near for 1")]);
+    assert_eq!((cluster.node(0).log().len(), cluster.counts().sent), (0, 2));
+}
+
+#[test]
+fn nodes_take_turns_on_a_shared_channel_and_are_polled_when_it_is_free() {
+    let mut cluster = toys(Links::default());
+    cluster.set_airtime(|bytes| bytes as Micros * MS);
+    cluster.with(0, |toy, _| ["a", "b", "c"].map(|line| toy.say(2, line)));
+    cluster.with(1, |toy, _| {
+        toy.say(2, "long");
+        toy.due_us = Some(MS);
+    });
+    assert_eq!([0, 1].map(|at| cluster.node(at).outbox.len()), [2, 1]);
+    cluster.fall_silent(1_000);
+    assert_eq!(cluster.node(1).log(), [(MS, "timer")]);
+    assert_eq!(cluster.node(2).log(), [(102 * MS, "a"), (104 * MS, "b"), (109 * MS, "long"), (111 * MS, "c")]);
 }
 
 #[test]
@@ -108,7 +138,7 @@ fn wall_clocks_can_be_skewed_or_absent() {
 #[test]
 fn peers_are_indexed_in_id_order() {
     // Nodes number each other by the order of their ids, in which n10 comes before n2.
-    let mut cluster = Cluster::vacant(["n2", "n10", "b"], Links::default(), 0);
+    let mut cluster = Cluster::vacant(["n2", "n10", "b"], Links::default(), reseed(0));
     (0..3).for_each(|at| {
         cluster.start(at, |seat| {
             assert!(seat.ids().eq(["b", "n10", "n2"]));
@@ -172,7 +202,7 @@ fn fall_silent_panics_on_timeout() {
 #[test]
 #[should_panic(expected = "two nodes of the cluster have the same id")]
 fn duplicate_ids_panic() {
-    drop(Cluster::<Toy>::vacant(["a", "b", "a"], Links::default(), 0));
+    drop(Cluster::<Toy>::vacant(["a", "b", "a"], Links::default(), reseed(0)));
 }
 
 // Tests with nodes.
@@ -223,7 +253,7 @@ fn muted_node_receives_but_cannot_send() {
 
 #[test]
 fn mixed_storages_and_strategies_converge() {
-    let mut cluster = Cluster::<Box<dyn Machine>>::new(3, Links::default(), 1, |seat| match seat.at {
+    let mut cluster = Cluster::<Box<dyn Machine>>::new(3, Links::default(), reseed(1), |seat| match seat.at {
         0 => Box::new(seat.member::<Tiny>(Config::default())),
         1 => Box::new(seat.member::<Small>(Config { strategy: Strategy::Relay, ..Config::default() })),
         _ => Box::new(seat.member_with::<Heap>(Config::default(), Small::LIMITS)),
@@ -243,9 +273,9 @@ fn restart_recovers_only_durable_changes() {
         let config = Config { durable: true, ..Config::default() };
         seat.node::<Heap>(config, Limits { nodes: 4, staged_bytes: 1_024, held_replies: 16, ..Heap::LIMITS })
     };
-    let mut cluster = Cluster::<Node<Heap>>::vacant(["n0"], Links::default(), 7);
+    let mut cluster = Cluster::<Node<Heap>>::vacant(["n0"], Links::default(), reseed(7));
     let values = |cluster: &Cluster<Node<Heap>>| cluster.node(0).store().set.len();
-    cluster.set_disk(0, Disk::new(1_000, 7));
+    cluster.set_disk(0, Disk::new(1_000, reseed(7)));
     cluster.start(0, make);
     cluster.run_for_ms(10);
     cluster.with(0, |node, now| node.update(now, Change::Broadcast(Value::Int(1)))).unwrap();
@@ -260,7 +290,7 @@ fn restart_recovers_only_durable_changes() {
     cluster.start(0, make);
     assert_eq!(values(&cluster), 1);
 
-    cluster.set_disk(0, Disk::new(1_000, 8));
+    cluster.set_disk(0, Disk::new(1_000, reseed(8)));
     cluster.start(0, make);
     assert_eq!(values(&cluster), 0);
 }

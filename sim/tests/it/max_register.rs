@@ -7,6 +7,7 @@ mod example;
 
 use example::{MaxRegister, Node, ask, simulate};
 use rumormill_core::{Applied, Config, Event, Strategy};
+use rumormill_sim::seeds::reseed;
 use rumormill_sim::{Cluster, Links};
 
 #[test]
@@ -14,7 +15,7 @@ fn custom_type_converges_under_both_strategies() {
     for strategy in Strategy::ALL {
         for seed in 0..50 {
             println!("{} with seed {seed}", strategy.name());
-            simulate(strategy, seed);
+            simulate(strategy, reseed(seed));
         }
     }
 }
@@ -25,7 +26,7 @@ fn custom_type_converges_under_both_strategies() {
 fn foreign_vector_does_not_cover_a_custom_type() {
     for (has_register, is_settled) in [(false, true), (true, false)] {
         let config = Config { max_message_bytes: 1_024, ..Config::default() };
-        let mut two = Cluster::<Node>::new(2, Links::default(), 1, |seat| seat.member(config));
+        let mut two = Cluster::<Node>::new(2, Links::default(), reseed(1), |seat| seat.member(config));
         if has_register {
             ask(&mut two, 0, r#""type": "max_write", "value": 5"#);
         }
@@ -38,7 +39,7 @@ fn foreign_vector_does_not_cover_a_custom_type() {
 
 fn alone() -> Cluster<Node> {
     let config = Config { max_message_bytes: 1_024, events: true, ..Config::default() };
-    Cluster::new(1, Links::default(), 1, |seat| seat.member(config))
+    Cluster::new(1, Links::default(), reseed(1), |seat| seat.member(config))
 }
 
 fn body(cluster: &mut Cluster<Node>, fields: &str) -> String {

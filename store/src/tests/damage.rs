@@ -4,8 +4,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
+use rumormill_sim::seeds::{reseed, seeds};
 
-use super::{MemoryDisk, SECTOR, as_disk, records, seeds};
+use super::{MemoryDisk, SECTOR, as_disk, records};
 use crate::fragment::HEAD;
 use crate::front::{self, Seal};
 use crate::log::{Log, Refusal};
@@ -49,7 +50,7 @@ fn rejected_or_correct(damaged: &[u8], expected: &[(u64, Vec<u8>)], how: &str) -
 #[test]
 fn a_changed_byte_is_rejected_or_harmless() {
     let (file, expected) = file(1_000);
-    let mut rng = XorShiftRng::seed_from_u64(1);
+    let mut rng = XorShiftRng::seed_from_u64(reseed(1));
     let mut refused = 0;
     for (sector, bytes) in file.chunks(SECTOR).enumerate() {
         // Unused space is uniform, so one byte represents it.
@@ -67,7 +68,7 @@ fn a_changed_byte_is_rejected_or_harmless() {
 fn a_lost_or_misplaced_sector_is_rejected_or_harmless() {
     let (file, expected) = file(20_000);
     let sectors = file.len() / SECTOR;
-    let mut rng = XorShiftRng::seed_from_u64(2);
+    let mut rng = XorShiftRng::seed_from_u64(reseed(2));
     for sector in 0..sectors {
         let place = sector * SECTOR..(sector + 1) * SECTOR;
         let other = rng.random_range(0..sectors) * SECTOR;
@@ -130,12 +131,12 @@ fn a_torn_seal_is_not_corruption() {
     }
 }
 
-/// Corrupts many bytes per run. `RUMORMILL_STORE_SEEDS` sets the number of seeds.
+/// Corrupts many bytes per run. `RUMORMILL_SEEDS` sets the number of seeds.
 #[test]
 fn random_damage_is_rejected_or_harmless() {
     let (file, expected) = file(20_000);
-    for seed in 0..seeds(2_000) {
-        let mut rng = XorShiftRng::seed_from_u64(seed);
+    for seed in seeds(2_000) {
+        let mut rng = XorShiftRng::seed_from_u64(reseed(seed));
         let mut damaged = file.clone();
         // Most of the file's metadata is in its first pages.
         let end = if rng.random_range(0..2) == 0 { 8_192 } else { file.len() };

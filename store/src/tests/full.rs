@@ -4,8 +4,9 @@ use std::io::ErrorKind;
 
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
+use rumormill_sim::seeds::{reseed, seeds};
 
-use super::{Event, MemoryDisk, after_power_cut, apply, as_disk, records, seeds};
+use super::{Event, MemoryDisk, after_power_cut, apply, as_disk, records};
 use crate::AppendError;
 use crate::fragment::SEGMENT;
 use crate::front;
@@ -14,9 +15,9 @@ use crate::log::Log;
 #[test]
 fn a_full_disk_rejects_records_until_space_is_freed() {
     let (mut accepted, mut refused) = (0, 0);
-    for seed in 0..seeds(100) {
+    for seed in seeds(100) {
         println!("seed {seed}");
-        let mut rng = XorShiftRng::seed_from_u64(seed);
+        let mut rng = XorShiftRng::seed_from_u64(reseed(seed));
         let disk = MemoryDisk::with_log();
         let mut log = Log::open(as_disk(&disk), "n1").unwrap();
         let mut expected: Vec<(u64, Vec<u8>)> = Vec::new();

@@ -179,11 +179,6 @@ fn after_power_cut(durable: &[u8], unsynced: &[Event], rng: &mut XorShiftRng) ->
     file
 }
 
-/// Returns the number of seeds: `RUMORMILL_STORE_SEEDS`, or `default`.
-fn seeds(default: u64) -> u64 {
-    std::env::var("RUMORMILL_STORE_SEEDS").map_or(default, |seeds| seeds.parse().unwrap())
-}
-
 fn records(log: &Log) -> Result<Vec<(u64, Vec<u8>)>, Refusal> {
     let mut records = Vec::new();
     log.read(

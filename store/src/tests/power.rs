@@ -2,12 +2,13 @@
 //!
 //! A log is opened, appended to and killed several times on one disk. After each run, a power cut is simulated at every
 //! recorded operation. The surviving file must contain every durable record, and no other except the one in flight. The
-//! next run starts from one of these files. `RUMORMILL_STORE_SEEDS` sets the number of seeds.
+//! next run starts from one of these files. `RUMORMILL_SEEDS` sets the number of seeds.
 
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
+use rumormill_sim::seeds::{is_full, reseed, seeds};
 
-use super::{Event, MemoryDisk, after_power_cut, apply, as_disk, records, seeds};
+use super::{Event, MemoryDisk, after_power_cut, apply, as_disk, records};
 use crate::log::Log;
 
 /// All records ever appended to a log, and which of them it may drop.
@@ -110,7 +111,7 @@ fn cut_everywhere(
 }
 
 fn run_seed(seed: u64, cuts: &mut u64) {
-    let mut rng = XorShiftRng::seed_from_u64(seed);
+    let mut rng = XorShiftRng::seed_from_u64(reseed(seed));
     let mut history = History::default();
     let synced = MemoryDisk::with_log().state().bytes.clone();
     let mut end = Crash { synced, unsynced: Vec::new(), durable: 0, is_in_flight: false };
@@ -139,7 +140,7 @@ fn run_seed(seed: u64, cuts: &mut u64) {
 #[test]
 fn durable_records_survive_a_power_cut_at_any_event() {
     let mut cuts = 0;
-    for seed in 0..seeds(if std::env::var_os("RUMORMILL_FULL").is_some() { 100 } else { 10 }) {
+    for seed in seeds(if is_full() { 100 } else { 10 }) {
         println!("seed {seed}");
         run_seed(seed, &mut cuts);
     }

@@ -2,18 +2,19 @@
 
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
+use rumormill_sim::seeds::{reseed, seeds};
 
-use super::{MemoryDisk, as_disk, seeds};
+use super::{MemoryDisk, as_disk};
 use crate::log::Log;
 
-/// `RUMORMILL_STORE_SEEDS` sets the number of thousands of records.
+/// `RUMORMILL_SEEDS` sets the number of thousands of records.
 #[test]
 fn the_space_of_dropped_records_is_reused() {
     let disk = MemoryDisk::with_log();
     let mut log = Log::open(as_disk(&disk), "n1").unwrap();
-    let mut rng = XorShiftRng::seed_from_u64(1);
+    let mut rng = XorShiftRng::seed_from_u64(reseed(1));
     let mut longest = 0;
-    let rounds = seeds(20);
+    let rounds = seeds(20).end;
     for round in 0..rounds {
         for _ in 0..1_000 {
             let number = log.next_number();

@@ -2,6 +2,7 @@
 
 use rand_core::SeedableRng;
 use rand_xorshift::XorShiftRng;
+use rumormill_sim::seeds::reseed;
 
 use super::*;
 use crate::causality::{Arg, Dot, Entry};
@@ -18,7 +19,7 @@ fn cluster() -> (Gossip<Small>, Replica<Small>) {
     let mut replica = Replica::<Small>::new(&Small::LIMITS, 0);
     replica.causality.members = members(3, ME.0);
     replica.begin(INCARNATION).unwrap();
-    let mut gossip = Gossip::uninit(3, ME, &Small::LIMITS, XorShiftRng::seed_from_u64(1), INCARNATION);
+    let mut gossip = Gossip::uninit(3, ME, &Small::LIMITS, XorShiftRng::seed_from_u64(reseed(1)), INCARNATION);
     gossip.init(&replica.causality.members, NOW);
     gossip.start(NOW);
     (gossip, replica)

@@ -2,6 +2,7 @@
 
 use rand_core::SeedableRng;
 use rand_xorshift::XorShiftRng;
+use rumormill_sim::seeds::reseed;
 use std::vec::Vec;
 
 use super::*;
@@ -83,7 +84,7 @@ impl Sender {
         let mut replica = Replica::<Small>::new(&Small::LIMITS, 0);
         replica.causality.members = members(nodes, ME.0);
         replica.begin(INCARNATION).unwrap();
-        let rng = XorShiftRng::seed_from_u64(1);
+        let rng = XorShiftRng::seed_from_u64(reseed(1));
         let mut gossip = Gossip::uninit(nodes, ME, &Small::LIMITS, rng, INCARNATION);
         gossip.init(&replica.causality.members, NOW);
         gossip.start(NOW);

@@ -1,6 +1,7 @@
 //! A TTL is a deadline.
 
 use super::*;
+use crate::support::reseed;
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -31,7 +32,7 @@ fn a_deadline_survives_full_restarts_and_state_transfers() {
             (0..3).for_each(|at| sim.crash(at));
             sim.run_for_ms(HOUR_MS / 2);
             (0..3).for_each(|at| sim.restart(at));
-            sim.restore(hour % 3, Disk::new(2_000, 1));
+            sim.restore(hour % 3, Disk::new(2_000, reseed(1)));
         }
         sim.run_until(deadline_us - 100_000);
         sim.assert_keys([1]);

@@ -5,6 +5,7 @@
 
 use super::turnover::resident_kib;
 use super::*;
+use crate::support::reseed;
 
 const MEMBERS: usize = 5;
 /// Enough for several hand-overs of the relay.
@@ -36,7 +37,7 @@ impl Fleet {
         let mut options = options(Strategy::Relay, 16);
         let config = &mut options.config;
         (config.durable, config.events) = (false, false);
-        (config.seed, config.incarnation) = (self.starts, self.now().wall_us.unwrap());
+        (config.seed, config.incarnation) = (reseed(self.starts), self.now().wall_us.unwrap());
         options.fast_transfers = true;
         options.limits = Some(Limits { id_bytes: 64, values: 1, dense_values: 0, ..crate::support::limits(8) });
         // As long as the name of a Pod.

@@ -1,6 +1,7 @@
 //! Deleted values stay deleted and acknowledged writes survive, whichever node returns.
 
 use super::*;
+use crate::support::seeds;
 
 /// Runs until node 2 is ready, while node 0 keeps writing. Returns the milliseconds that took.
 fn wait_under_load(sim: &mut Sim) -> u64 {
@@ -151,7 +152,7 @@ fn nodes_agree_when_only_some_have_a_writes_tombstone() {
 #[ignore = "slow; the gate runs it"]
 fn a_node_catches_up_over_short_lossy_messages_under_load() {
     let mut with_recent_changes_ms = Vec::new();
-    for seed in schedules::seeds(4).take(300) {
+    for seed in seeds(4).take(300) {
         println!("seed {seed}");
         for (strategy, level) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 0), (strategy, 1)]) {
             let mut options = options(strategy, 5_000);

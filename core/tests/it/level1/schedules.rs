@@ -5,7 +5,7 @@
 //! Each addition to a counter is a distinct bit, so a total tells which additions it contains.
 
 use super::*;
-use crate::support::Rng;
+use crate::support::{Rng, sample, seeds};
 
 const LIVE_KEYS_MAX: usize = 12;
 const SHORT_TTL_MS: u64 = 400;
@@ -37,7 +37,7 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn new(seed: u64, strategy: Strategy, level: u8, tight_per_mille: u64) -> Self {
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let (nodes, is_tight) = (2 + rng.below(4) as usize, rng.chance(tight_per_mille));
         let mut options = options(strategy, if is_tight { 48 } else { 4_000 });
         let mut limits = options.limits.unwrap();
@@ -228,12 +228,6 @@ fn run(seed: u64, strategy: Strategy) {
     run.finish();
 }
 
-/// `RUMORMILL_SEEDS` seeds, by default `count`, from `RUMORMILL_FIRST_SEED` on.
-pub(super) fn seeds(count: u64) -> std::ops::Range<u64> {
-    let first = scale("RUMORMILL_FIRST_SEED", 0);
-    first..first + scale("RUMORMILL_SEEDS", count)
-}
-
 /// Runs each seed with each strategy.
 pub(super) fn run_seeds(count: u64, run: fn(u64, Strategy)) {
     let runs = seeds(count).flat_map(|seed| Strategy::ALL.map(|strategy| (seed, strategy)));
@@ -244,5 +238,5 @@ pub(super) fn run_seeds(count: u64, run: fn(u64, Strategy)) {
 
 #[test]
 fn no_acknowledged_write_is_lost_and_no_deletion_is_undone() {
-    run_seeds(crate::support::sample(30), run);
+    run_seeds(sample(30), run);
 }

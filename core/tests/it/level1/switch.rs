@@ -1,6 +1,7 @@
 //! The switch to a higher feature level.
 
 use super::*;
+use crate::support::reseed;
 
 fn levels(sim: &Sim) -> Vec<u8> {
     sim.nodes().map(|watched| watched.node.member().unwrap().feature_level()).collect()
@@ -97,7 +98,7 @@ fn refuses(allowed: u8, level: u8) {
     assert_eq!(read, Err(RecoveryError::Version { found: u64::from(level) + 1 }));
 
     sim.options[2] = limited;
-    sim.restore(2, Disk::new(2_000, 1));
+    sim.restore(2, Disk::new(2_000, reseed(1)));
     sim.put(2, 2, None);
     sim.run_for_ms(10_000);
     assert!(!sim.has(2, 1) && !sim.has(0, 2));
@@ -147,7 +148,7 @@ fn the_longest_entry_with_notes_fits_the_shortest_message() {
         let (key, value) = ("k".repeat(96), "v".repeat(84));
         let put = Operation::Put { key: Value::Text(&key), value: Value::Text(&value), ttl_ms: Some(100_000_000) };
         sim.execute(0, put).unwrap();
-        sim.restore(2, Disk::new(2_000, 1));
+        sim.restore(2, Disk::new(2_000, reseed(1)));
         sim.run_until_true(60_000, "the entry arrives", |sim| sim.member(2).store().map.len() == 1);
 
         options.config.max_message_bytes -= 1;

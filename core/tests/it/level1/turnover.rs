@@ -1,6 +1,7 @@
 //! Restarts and departed instances reach no limit. The tables of these nodes are configured for 8 names and 32 rows.
 
 use super::*;
+use crate::support::reseed;
 
 /// The resident memory of this process in KiB, where the system reports it.
 pub(super) fn resident_kib() -> u64 {
@@ -80,7 +81,7 @@ fn daily_turnover_rejects_nothing_with_a_member_down() {
         let seats = INSTANCES * (days + 1) + 1;
         let mut options = options(strategy, seats + 100);
         options.config.durable = false;
-        let cluster = Cluster::vacant((0..seats).map(|at| format!("n{at}")), LAN, 1);
+        let cluster = Cluster::vacant((0..seats).map(|at| format!("n{at}")), LAN, reseed(1));
         let mut sim = Sim { cluster, options: vec![options; seats], is_compact: true, budget: None };
         sim.let_members_change();
         let absent = seats - 1;
@@ -140,7 +141,7 @@ fn the_limit_on_nodes_applies_to_members() {
 
 #[test]
 fn a_message_in_flight_does_not_undo_a_newcomers_removal() {
-    let cluster = Cluster::vacant(["seed", "newcomer"].map(String::from), crate::support::CALM, 1);
+    let cluster = Cluster::vacant(["seed", "newcomer"].map(String::from), crate::support::CALM, reseed(1));
     let mut options = options(Strategy::Relay, 10);
     options.config.durable = false;
     let mut sim = Sim { cluster, options: vec![options; 2], is_compact: true, budget: None };

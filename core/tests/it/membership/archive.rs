@@ -7,6 +7,7 @@ use rand_xorshift::XorShiftRng;
 use rumormill_core::{Applied, Event, Member, Now};
 
 use super::*;
+use crate::support::{reseed, sample, seeds};
 
 /// Number of nodes per archive.
 const BATCH: usize = 64;
@@ -32,9 +33,9 @@ struct Turnover {
 impl Turnover {
     fn new(seats: usize, config: Config, seed: u64) -> Self {
         let links = Links { delay: Delay::Uniform { least_us: 1_000, most_us: 30_000 }, ..Links::default() };
-        let mut cluster = Sim::vacant((0..seats).map(|at| format!("n{at}")), links, seed);
+        let mut cluster = Sim::vacant((0..seats).map(|at| format!("n{at}")), links, reseed(seed));
         cluster.let_members_change();
-        let rng = XorShiftRng::seed_from_u64(seed);
+        let rng = XorShiftRng::seed_from_u64(reseed(seed));
         let (present, keys, once) = Default::default();
         let mut new = Self { cluster, config, rng, present, next: STAY.len(), keys, counted: 0, once };
         for at in STAY {
@@ -468,12 +469,9 @@ fn storm(turnover: &mut Turnover) -> usize {
     archives
 }
 
-/// `RUMORMILL_SEEDS` sets how many seeds are tried, from `RUMORMILL_FIRST_SEED` on.
 #[test]
 fn faults_during_archiving_neither_lose_nor_revive_keys() {
-    let number = |name, default| std::env::var(name).map_or(default, |number| number.parse().unwrap());
-    let first: u64 = number("RUMORMILL_FIRST_SEED", 0);
-    for seed in first..first + number("RUMORMILL_SEEDS", crate::support::sample(4)) {
+    for seed in seeds(sample(4)) {
         println!("seed {seed}");
         let strategy = Strategy::ALL[seed as usize % 2];
         // With short messages, an archive arrives in parts.

@@ -6,6 +6,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_xorshift::XorShiftRng;
 
 use super::*;
+use crate::support::{reseed, sample, seeds};
 
 /// A cluster with random membership changes, and its expected final state.
 struct Churn {
@@ -33,7 +34,7 @@ struct Churn {
 
 impl Churn {
     fn new(seed: u64, config: Config) -> Self {
-        let mut rng = XorShiftRng::seed_from_u64(seed);
+        let mut rng = XorShiftRng::seed_from_u64(reseed(seed));
         let begun = rng.random_range(3..6);
         let cluster = cluster(12, begun, config, seed);
         let list = cluster.ids()[..begun].to_vec();
@@ -258,11 +259,8 @@ impl Churn {
     }
 }
 
-/// `RUMORMILL_SEEDS` sets how many seeds run, and `RUMORMILL_SEED` the first one.
 fn churn(durable: bool) {
-    let number = |name: &str, usual: u64| std::env::var(name).map_or(usual, |number| number.parse().unwrap());
-    let first = number("RUMORMILL_SEED", 0);
-    for seed in first..first + number("RUMORMILL_SEEDS", crate::support::sample(100)) {
+    for seed in seeds(sample(100)) {
         for strategy in Strategy::ALL {
             println!("seed {seed}, {strategy:?}");
             let mut churn = Churn::new(seed, Config { durable, ..with(strategy) });

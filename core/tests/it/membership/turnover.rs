@@ -1,6 +1,7 @@
 //! Many nodes join and leave, one after the other.
 
 use super::*;
+use crate::support::reseed;
 
 /// The number of concurrent members.
 const MEMBERS: usize = 5;
@@ -42,7 +43,7 @@ fn message_count_and_size_do_not_grow_with_departures() {
         let limits = Limits { nodes, rows: 2 * nodes, known_peers: 16, values: 1 << 16, ..Heap::LIMITS };
         let links = Links { delay: Delay::Constant(5_000), ..Links::default() };
         // All ids have the same length, so that they do not affect message sizes.
-        let mut cluster = Sim::vacant((0..nodes).map(|at| format!("n{at:05}")), links, 1);
+        let mut cluster = Sim::vacant((0..nodes).map(|at| format!("n{at:05}")), links, reseed(1));
         cluster.let_members_change();
         let ids = cluster.ids().to_vec();
         (0..MEMBERS).for_each(|at| start_with_limits(&mut cluster, at, &ids[..MEMBERS], strategy, limits));

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Batch, Config, Member, Node, Now, Strategy};
 
+use crate::support::reseeded;
+
 pub(crate) const DURABLE: Config = Config {
     incarnation: 1_000,
     durable: true,
@@ -50,7 +52,7 @@ pub(crate) fn node(disk: &Disk, incarnation: u64, ids: &str, now: Now) -> Node<H
 }
 
 pub(crate) fn node_with(limits: Limits, disk: &Disk, incarnation: u64, ids: &str, now: Now) -> Node<Heap> {
-    recovered(Node::with_limits(Config { incarnation, ..DURABLE }, limits).unwrap(), disk, ids, now)
+    recovered(Node::with_limits(reseeded(Config { incarnation, ..DURABLE }), limits).unwrap(), disk, ids, now)
 }
 
 /// Initializes a new node as `n1` and recovers it from the disk.
@@ -77,7 +79,7 @@ pub(crate) fn begun(limits: Limits, disk: &mut Disk, ids: &str) -> Node<Heap> {
 /// The node `n2`, which has no disk.
 pub(crate) fn peer() -> Member<Heap> {
     let config = Config { incarnation: 3, durable: false, ..DURABLE };
-    Member::join_with_limits(config, limits(), "n2", ["n1", "n2"], at(0)).unwrap()
+    Member::join_with_limits(reseeded(config), limits(), "n2", ["n1", "n2"], at(0)).unwrap()
 }
 
 /// Writes the next batch if one is due, and returns its number.

@@ -11,6 +11,7 @@ use std::path::Path;
 use rumormill_core::gossip::Rule;
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Config, Member, Options};
+pub(crate) use rumormill_sim::seeds::{reseed, sample, seeds};
 use rumormill_sim::{Cluster, Delay, Delivery, Links, Seat, State};
 
 /// The root of the repository.
@@ -47,6 +48,10 @@ pub(crate) fn limits(nodes: usize) -> Limits {
 pub(crate) struct Rng(pub(crate) u64);
 
 impl Rng {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(reseed(seed))
+    }
+
     pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         rumormill_core::id::mix(self.0)
@@ -112,6 +117,7 @@ impl Sim {
     }
 
     pub(crate) fn with_options(nodes: usize, seed: u64, links: Links, options: Options) -> Self {
+        let seed = reseed(seed);
         let mut options = vec![options; nodes];
         for (at, options) in (0..).zip(&mut options) {
             (options.config.seed, options.config.incarnation) = (seed ^ at, 1_000_000 + at);
@@ -214,14 +220,9 @@ pub(crate) fn operate(sim: &mut Sim, rng: &mut Rng, op: u64) -> i128 {
     0
 }
 
-/// How many of a test's `count` seeds to run: a fifth, or all if `RUMORMILL_FULL` is set.
-pub(crate) fn sample(count: u64) -> u64 {
-    if std::env::var_os("RUMORMILL_FULL").is_some() { count } else { count.div_ceil(5) }
-}
-
-/// Runs a test for `count` seeds from 0, and reports the one that fails.
+/// Runs a test for `count` seeds, and reports the one that fails.
 pub(crate) fn for_seeds(count: u64, run: impl Fn(u64) + std::panic::RefUnwindSafe) {
-    for seed in 0..count {
+    for seed in seeds(count) {
         if let Err(panic) = std::panic::catch_unwind(|| run(seed)) {
             eprintln!("failing seed: {seed}");
             std::panic::resume_unwind(panic);
@@ -250,4 +251,16 @@ pub(crate) fn abuse(sim: &mut Sim, ops: u64, mean_gap_us: u64, cuts: impl Fn(&mu
         total += operate(sim, &mut rng, op);
     }
     total
+}
+
+/// The configuration of a property test, with a sample of the usual cases.
+pub(crate) fn seeded() -> proptest::test_runner::Config {
+    let usual = proptest::test_runner::Config::default();
+    let (cases, rng_seed) = (sample(usual.cases.into()) as u32, proptest::test_runner::RngSeed::Fixed(reseed(0)));
+    proptest::test_runner::Config { cases, rng_seed, failure_persistence: None, max_shrink_iters: 2_000, ..usual }
+}
+
+/// A node's configuration with its seed for this run.
+pub(crate) fn reseeded(config: Config) -> Config {
+    Config { seed: reseed(config.seed), ..config }
 }

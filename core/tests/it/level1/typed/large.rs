@@ -3,15 +3,16 @@
 use rumormill_core::StoreBudget;
 
 use super::*;
+use crate::support::{reseed, seeds};
 
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn a_node_matches_the_model_of_the_merge_rules() {
     let mut evicted = 0;
     // With seed 245, a plain write finds space for its value, but not for the deletion of a staged head.
-    for seed in super::super::schedules::seeds(36).chain([245]) {
+    for seed in seeds(36).chain([245]) {
         println!("seed {seed}");
-        let bytes = (0..600).map(|at| rumormill_core::id::mix2(seed, at) as u8);
+        let bytes = (0..600).map(|at| rumormill_core::id::mix2(reseed(seed), at) as u8);
         evicted += model::check(&[seed as u8].into_iter().chain(bytes).collect::<Vec<_>>());
     }
     assert!(evicted > 0);

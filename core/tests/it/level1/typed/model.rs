@@ -460,7 +460,8 @@ pub fn check(script: &[u8]) -> u64 {
     let mut options = Options::new(Config { durable: true, ..Config::default() });
     (options.limits, options.feature_level) = (Some(LIMITS), 1 + setup % 2);
     options.packed_sizes = setup / 6 % 3 == 2;
-    let cluster = Cluster::vacant(["n1", "n2"].into_iter().take(nodes), Links::default(), 1);
+    let cluster =
+        Cluster::vacant(["n1", "n2"].into_iter().take(nodes), Links::default(), rumormill_sim::seeds::reseed(1));
     let model = std::array::from_fn(|_| History(Vec::new(), options.feature_level == 2));
     let mut run = Run { cluster, options, model, oldest_us: 1_000, has_peer: running > 1 };
     for at in 0..nodes {

@@ -3,7 +3,7 @@
 use rumormill_core::OperationErrorKind;
 
 use super::*;
-use crate::support::Rng;
+use crate::support::{Rng, seeds};
 
 #[derive(Clone)]
 enum Content {
@@ -116,8 +116,8 @@ fn lone_node(durable: bool, keys: usize, seed: u64) -> Sim {
 
 #[test]
 fn random_commands_get_the_replies_of_a_plain_map() {
-    for seed in 0..scale("RUMORMILL_SEEDS", 20) {
-        let (mut sim, mut rng, mut model) = (lone_node(seed % 4 > 0, 1_000, seed), Rng(seed), Model::default());
+    for seed in seeds(20) {
+        let (mut sim, mut rng, mut model) = (lone_node(seed % 4 > 0, 1_000, seed), Rng::new(seed), Model::default());
         for step in 0..1_000 {
             let lines: Vec<_> = (0..[1, 1, 4][rng.below(3) as usize]).map(|_| random_command(&mut rng)).collect();
             let expected: Vec<_> = lines.iter().map(|line| model.command(sim.now_us() / 1_000, line)).collect();

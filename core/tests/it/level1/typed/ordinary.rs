@@ -10,9 +10,9 @@
 
 mod faults;
 
-use super::super::schedules::{State, seeds};
+use super::super::schedules::State;
 use super::*;
-use crate::support::Rng;
+use crate::support::{Rng, seeds};
 use faults::Fault;
 
 const SLOTS: usize = 240;
@@ -114,7 +114,7 @@ fn add_members(id: usize, first: usize) -> String {
 
 impl World {
     fn new(seed: u64, level: u8, scenario: Scenario) -> Self {
-        let mut rng = Rng(seed);
+        let mut rng = Rng::new(seed);
         let nodes = [3, 3, 3, 4, 5][rng.below(5) as usize];
         // In the service, the budget runs out long before the slots do.
         let budget = StoreBudget { bytes: SLOTS, headroom: 0, entry_bytes: 1, key_copies: 0, value_copies: 0 };

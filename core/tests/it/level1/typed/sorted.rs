@@ -1,8 +1,7 @@
 //! Sorted sets: a sliding-window limiter, and the index of large sets.
 
-use super::super::schedules::seeds;
 use super::*;
-use crate::support::Rng;
+use crate::support::{Rng, seeds};
 
 impl Sim {
     /// Checks that the ranking of `z` has what reading all its members returns. Returns their number.
@@ -42,7 +41,7 @@ fn the_index_follows_local_remote_staged_and_aborted_writes() {
     // A seed takes seconds, so a campaign runs only the first ones.
     for seed in seeds(4).take(30) {
         println!("seed {seed}");
-        let (mut sim, mut rng, mut largest) = (Sim::three(Strategy::ALL[seed as usize % 2], 2_000), Rng(seed), 0);
+        let (mut sim, mut rng, mut largest) = (Sim::three(Strategy::ALL[seed as usize % 2], 2_000), Rng::new(seed), 0);
         for _ in 0..1_500 {
             let (at, name, score) = (rng.below(3) as usize, rng.below(90), rng.below(20) as f64 / 4.0 - 2.0);
             let line = match rng.below(400) {
@@ -122,7 +121,8 @@ fn every_node_indexes_a_large_sorted_set_before_its_first_read() {
 fn a_sliding_window_limiter_on_three_nodes_loses_no_hit() {
     const WINDOW_MS: u64 = 8_000;
     for seed in seeds(6) {
-        let (mut sim, mut rng, mut hits) = (Sim::three(Strategy::ALL[seed as usize % 2], 2_000), Rng(seed), Vec::new());
+        let (mut sim, mut rng, mut hits) =
+            (Sim::three(Strategy::ALL[seed as usize % 2], 2_000), Rng::new(seed), Vec::new());
         for round in 0..12 {
             let isolated = rng.chance(500).then(|| rng.below(3) as usize);
             isolated.into_iter().for_each(|at| sim.partition(&[at]));
