@@ -362,10 +362,6 @@ impl<'e, S: Product> Outgoing<'e, S> {
     /// Whether the message is a push that starts no digest exchange, and so lists only a few rows and incarnations.
     #[inline(always)]
     fn is_brief(&self) -> bool {
-        // This only saves flash.
-        if !S::ADJUSTABLE && S::LIMITS.nodes <= FULLY_LISTED_MEMBERS {
-            return false;
-        }
         let is_push = self.selection.recent.is_some() && self.selection.rows && !self.selection.rumors.is_empty();
         is_push && self.plan.reasons.want == Want::Nothing && self.gossip.shared.ranks.len() > FULLY_LISTED_MEMBERS
     }

@@ -60,16 +60,13 @@ impl<S: Storage> Peers<S> {
         }
     }
 
-    /// Whether the last answer to a peer was truncated, so that the peer will ask for more. Always false with a
-    /// fixed member list, to save flash on the smallest devices.
+    /// Whether the last answer to a peer was truncated, so that the peer will ask for more.
     pub(in crate::gossip) fn is_catching_up(&self, peer: NodeIndex) -> bool {
-        S::MEMBERS_CHANGE && self.peers.get(peer).flow.is_catching_up
+        self.peers.get(peer).flow.is_catching_up
     }
 
     pub(in crate::gossip) fn set_catching_up(&mut self, peer: NodeIndex, is_catching_up: bool) {
-        if S::MEMBERS_CHANGE {
-            self.peers.get_mut(peer).flow.is_catching_up = is_catching_up;
-        }
+        self.peers.get_mut(peer).flow.is_catching_up = is_catching_up;
     }
 
     /// Checks whether the entries in flight to a peer have arrived. `echoed` is the ordinal that the peer's message
@@ -82,7 +79,7 @@ impl<S: Storage> Peers<S> {
         let flow = &mut self.peers.get_mut(peer).flow;
         if frontier.is_some_and(|frontier| frontier >= seq) || (ord > 0 && echoed >= ord) {
             flow.arrived(now);
-        } else if flow.short_of_goal(row, frontier.unwrap_or(0)) && S::MEMBERS_CHANGE && flow.is_catching_up {
+        } else if flow.short_of_goal(row, frontier.unwrap_or(0)) && flow.is_catching_up {
             flow.restart_timeout(now);
         }
     }

@@ -24,17 +24,12 @@ const GATHER_US: u64 = 1_000;
 const MIN_SPACING_DIVISOR: u64 = 20;
 
 impl<S: Storage> Relay<S> {
-    /// Devices with a fixed membership do not link this module, which saves flash memory.
-    const HAS_EXTRA_FLUSHES: bool = S::MEMBERS_CHANGE;
-
-    #[inline(always)]
     fn uses_extra_flushes(&self) -> bool {
-        Self::HAS_EXTRA_FLUSHES && self.interval_us >= MIN_INTERVAL_US
+        self.interval_us >= MIN_INTERVAL_US
     }
 
     /// Adjusts the margin by which an uplink precedes its flush. The minimum avoids most extra flushes. Extra flushes
     /// cover jitter above the maximum, where giving up alignment would delay changes by up to a third of an interval.
-    #[inline(always)]
     pub(super) fn covered_guard_us(&self, guard_us: u64) -> u64 {
         let is_covered = self.uses_extra_flushes() && guard_us <= MAX_COVERED_GUARD_US;
         if is_covered { guard_us.max(MIN_GUARD_US).min(self.interval_us / 10) } else { guard_us }
@@ -42,7 +37,6 @@ impl<S: Storage> Relay<S> {
 
     /// Measures how late a flush is that announces the next one for `next_at`. Call before storing the announcement.
     /// Earlier flushes may have been skipped or extra ones, so only the phase counts.
-    #[inline(always)]
     pub(super) fn measure_flush_delay(&mut self, next_at: Instant) {
         if self.uses_extra_flushes() {
             // The delay is 0 if no flush has arrived before.
@@ -53,13 +47,11 @@ impl<S: Storage> Relay<S> {
     }
 
     /// How much earlier an uplink is sent because the flush from which it is timed was late.
-    #[inline(always)]
     pub(super) fn flush_delay_us(&self) -> u64 {
         if self.uses_extra_flushes() { self.uplink.flush_delay_us.into() } else { 0 }
     }
 
     /// Records that an uplink sent at `slot` should arrive just before a flush.
-    #[inline(always)]
     pub(super) fn time_uplink(&mut self, slot: Instant) {
         if self.uses_extra_flushes() {
             self.uplink.timed_slot = slot;
@@ -67,7 +59,6 @@ impl<S: Storage> Relay<S> {
     }
 
     /// Marks the uplink that is about to be queued, if it was timed for a flush.
-    #[inline(always)]
     pub(super) fn mark_uplink(&mut self) {
         if self.uses_extra_flushes() {
             self.uplink.is_marked = self.uplink.timed_slot == self.uplink.slot;
@@ -75,29 +66,23 @@ impl<S: Storage> Relay<S> {
     }
 
     /// Called after a message to `to` was written.
-    #[inline(always)]
     pub(super) fn unmark_uplink(&mut self, to: NodeIndex) {
-        if Self::HAS_EXTRA_FLUSHES {
-            self.uplink.is_marked &= to != self.relay;
-        }
+        self.uplink.is_marked &= to != self.relay;
     }
 
     /// The `flush` field of a message to `to` that is not part of a flush.
-    #[inline(always)]
     pub(super) fn uplink_mark(&self, to: NodeIndex) -> Option<u32> {
-        (Self::HAS_EXTRA_FLUSHES && self.uplink.is_marked && to == self.relay).then_some(0)
+        (self.uplink.is_marked && to == self.relay).then_some(0)
     }
 
     /// Whether the scheduled flush is an extra one.
-    #[inline(always)]
     pub(super) fn is_extra_flush(&self) -> bool {
-        Self::HAS_EXTRA_FLUSHES && unless_never(self.flush.extra_at) == Some(self.flush.at)
+        unless_never(self.flush.extra_at) == Some(self.flush.at)
     }
 
     /// Schedules an extra flush if a marked uplink with new entries has missed its flush. A punctual uplink arrives in
     /// the last eighth of an interval. The spacing grows with the lateness, which allows six extra flushes per
     /// interval.
-    #[inline(always)]
     pub(super) fn handle_late_uplink(&mut self, observed: &Observed, now: Instant) {
         let (me, interval_us, scheduled_at) = (self.me, self.interval_us, self.flush.at);
         let Some(last) = unless_never(self.flush.last).filter(|_| self.uses_extra_flushes()) else { return };

@@ -39,9 +39,7 @@ impl<S: Storage> Rumor<S> {
         }
         let left_ms = patience_ms(shared).saturating_sub(now.ms_since(self.last_change));
         let is_busy = self.last_push.is_some_and(|last| now.ms_since(last) <= shared.interval(Lane::Push));
-        // Small storages never skip an exchange, and save the code.
-        let may_skip = S::ADJUSTABLE || S::LIMITS.nodes > PEERS_PER_SKIPPED_POLL;
-        if may_skip && is_busy && self.polls_to_skip > 0 {
+        if is_busy && self.polls_to_skip > 0 {
             self.polls_to_skip -= 1;
             return self.arm_anti_entropy(shared, now);
         }
@@ -52,9 +50,7 @@ impl<S: Storage> Rumor<S> {
             self.set(Timer::AntiEntropy, now.plus_ms(delay_ms));
             return;
         }
-        if may_skip {
-            self.polls_to_skip = u8::try_from(shared.peer_count() / PEERS_PER_SKIPPED_POLL).unwrap_or(u8::MAX);
-        }
+        self.polls_to_skip = u8::try_from(shared.peer_count() / PEERS_PER_SKIPPED_POLL).unwrap_or(u8::MAX);
         let mut earliest = now.plus_ms(MAX_RETRY_INTERVAL_MS);
         let mut draw = Draw::default();
         let mut asked = false;
