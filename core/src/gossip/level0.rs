@@ -118,11 +118,12 @@ impl<S: Storage> Gossip<S> {
         gc.map_or(u32::MAX, |gc| gc.done(rounds))
     }
 
-    /// Whether `epoch` has ended, because the member has reported a higher epoch.
+    /// Whether `epoch` may have ended, because its member has started again. The view reaches every node, whereas only
+    /// the member itself could report that it has continued the epoch.
     #[must_use]
     pub fn is_past(&self, node: NodeIndex, epoch: u64) -> bool {
         let is_me = node == self.shared.me();
-        let present = if is_me { self.shared.own.epoch() } else { self.shared.peers.stated_epoch(node) };
+        let present = if is_me { self.shared.own.epoch() } else { self.shared.epoch(node).unwrap_or(0) };
         self.keeps(Rule::PastLives) && epoch < present
     }
 }
@@ -146,11 +147,10 @@ impl<S: Product> Gossip<S> {
         same_view: bool,
         replica: &Replica<S>,
     ) -> bool {
-        let Some((GcRound { round, epoch, reached }, theirs)) = header.gc_round.zip(header.sum) else { return false };
+        let Some((GcRound { round, reached, .. }, theirs)) = header.gc_round.zip(header.sum) else { return false };
         if self.shared.gc.is_none() {
             return false;
         }
-        self.shared.peers.set_stated_epoch(from, epoch);
         let rows = &replica.causality.rows;
         let shown = self.shared.peers.vector(from).unwrap_or(&[]);
         let covers = theirs.vector == rows.vector_hash() || rows.cover(shown, theirs.vector);
