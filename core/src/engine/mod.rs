@@ -394,6 +394,7 @@ impl<S: Product> Engine<S> {
         if let Some(reached) = self.gossip.poll_restart(now.at) {
             self.end_restart(reached, now.at);
         }
+        self.gossip.ask_again(self.journal.as_deref().is_some_and(|it| it.waits_for_peers_at(now.at)), now.at);
         // These two can make changes, whose push is then due.
         self.advance_departure(now.at);
         self.publish_initial_members(now.at);

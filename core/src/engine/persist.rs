@@ -36,8 +36,15 @@ impl<S: Product> Engine<S> {
         number: u64,
         mut committed: impl FnMut(u64, Result<Merged, Refused>),
     ) -> bool {
-        if !self.journal.as_deref_mut().is_some_and(|journal| journal.confirm(number)) {
+        let is_first = !self.has_logged_start();
+        let Some(journal) = self.journal.as_deref_mut() else { return false };
+        if !journal.confirm(number) {
             return false;
+        }
+        if is_first && journal.waits_for_peers() {
+            // The requests could not be sent before this batch, so a slow disk must not use up the wait.
+            journal.wait_for_peers(now.at);
+            self.gossip.expect_answers(now.at);
         }
         self.stats.batches += 1;
         self.begin_input(now);

@@ -36,9 +36,9 @@ const WRITE_DELAY_MS: u64 = 250;
 /// dot.
 const PEER_CHECK_TIMEOUT_MS: u64 = 1_000;
 /// Once one peer has responded, the others are presumed down after `PEER_TIMEOUT_FACTOR` times its response time, but
-/// no sooner than `MIN_PEER_TIMEOUT_MS` after its response.
+/// no sooner than `MIN_PEER_TIMEOUT_MS` after its response, which lets them answer a repeated request.
 const PEER_TIMEOUT_FACTOR: u64 = 4;
-const MIN_PEER_TIMEOUT_MS: u64 = 50;
+const MIN_PEER_TIMEOUT_MS: u64 = 250;
 /// Delay before a write is retried on a full disk, in milliseconds.
 const RETRY_INTERVAL_MS: u64 = 1_000;
 /// Maximum bytes of state per batch, excluding local changes. It bounds their latency, because they wait for the whole
@@ -241,6 +241,11 @@ impl<S: Storage> Journal<S> {
     #[inline]
     pub fn waits_for_peers(&self) -> bool {
         self.unchecked_until.is_some()
+    }
+
+    /// Like [`Journal::waits_for_peers`], but false once the wait has timed out.
+    pub(crate) fn waits_for_peers_at(&self, now: Instant) -> bool {
+        self.unchecked_until.is_some_and(|until| now < until)
     }
 
     /// Shortens the wait after a peer has reported which of this node's dots it has.
