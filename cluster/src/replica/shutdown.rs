@@ -23,7 +23,8 @@ impl Replica {
             // With a single connection, the core would wait for unreachable members that cannot take the data anyway.
             let only_peer = self.outbox.peers().next().filter(|_| self.outbox.peers().len() == 1);
             let only_peer = only_peer.and_then(|peer| member.replica().causality.members.find(peer));
-            let only_peer_agrees = only_peer.is_some_and(|peer| member.standing(peer, now.at).agrees);
+            let only_peer_agrees = only_peer
+                .is_some_and(|peer| member.standing(peer, now.at).agrees && member.has_handed_deletions_to(peer));
             if member.is_handed_over(now, rumormill_core::Instant::from_micros(since_us)) || only_peer_agrees {
                 // A sole member has nobody to hand over to.
                 self.is_handed_over = member.members().count() > 1;

@@ -125,13 +125,28 @@ impl<S: Product> Engine<S> {
             self.gossip.begin_hand_over();
             self.record_handover_frontiers();
         }
-        let (sum, rows) = (self.replica.sum().short(), &self.replica.causality.rows);
-        !self.gossip.has_peers()
-            || self.gossip.is_handed_over((sum, now.at), since, rows, &self.departure.frontiers, |_| true)
+        !self.gossip.has_peers() || self.has_enough_holders(since, true, now.at)
+    }
+
+    /// Whether enough peers have this node's entries and deletions. Queries them until they do.
+    fn has_enough_holders(&mut self, since: Instant, counts_leaving: bool, now: Instant) -> bool {
+        let (has_deletions, incarnation) = (self.must_hand_over_deletions(), self.gossip.incarnation());
+        let mut level1 = self.level1.as_deref_mut().filter(|_| has_deletions);
+        self.gossip.is_handed_over(
+            (self.replica.sum().short(), now),
+            since,
+            &self.replica.causality.rows,
+            &self.departure.frontiers,
+            |peer| counts_leaving || self.replica.store.members.status(peer) != Some(Status::Leaving),
+            |peer| level1.as_mut().is_none_or(|state| state.hand_over_deletions(*peer, incarnation, now)),
+        )
     }
 
     /// Records the frontiers to hand over. Entries received later need no handover, because their senders store them.
     fn record_handover_frontiers(&mut self) {
+        if let Some(state) = self.level1.as_deref_mut() {
+            state.restart_handover();
+        }
         let rows = &self.replica.causality.rows;
         self.departure.frontiers = S::Changing::with_limit(rows.len());
         for (_, row) in rows.iter() {
@@ -174,10 +189,7 @@ impl<S: Product> Engine<S> {
                 self.members_changed(now);
             }
             Step::HandingOver(since) => {
-                let rows = &self.replica.causality.rows;
-                let hands_over = self.gossip.keeps(Rule::HandOver);
-                if hands_over && !self.gossip.is_handed_over((sum, now), since, rows, &self.departure.frontiers, stays)
-                {
+                if self.gossip.keeps(Rule::HandOver) && !self.has_enough_holders(since, false, now) {
                     return;
                 }
                 self.replica.retire(false);

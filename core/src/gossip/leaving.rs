@@ -73,7 +73,8 @@ impl<S: Storage> Gossip<S> {
     ///
     /// Two peers are required. One is enough if some time has passed after `since` and no other peer was heard
     /// recently. A peer counts only if this node has all changes that the peer is known to have made, because one of
-    /// them could announce that the peer is leaving too. `sum` is this node's short digest. O(peers · rows).
+    /// them could announce that the peer is leaving too. `confirms` is the last condition, and is called only for
+    /// peers that meet all others. `sum` is this node's short digest. O(peers · rows).
     #[must_use]
     pub fn is_handed_over(
         &mut self,
@@ -82,6 +83,7 @@ impl<S: Storage> Gossip<S> {
         rows: &Rows<S>,
         held: &[u64],
         stays: impl Fn(NodeIndex) -> bool,
+        confirms: impl FnMut(&NodeIndex) -> bool,
     ) -> bool {
         self.shared.refresh(sum);
         let shared = &self.shared;
@@ -101,7 +103,7 @@ impl<S: Storage> Gossip<S> {
         let is_fresh = |peer: &NodeIndex| {
             is_early || shared.peers.heard_at(*peer).is_some_and(|at| now.ms_since(at) <= HOLDER_TIMEOUT_MS)
         };
-        let holders = staying().filter(has).filter(is_fresh).count();
+        let holders = staying().filter(has).filter(is_fresh).filter(confirms).count();
         let is_done = holders > 0 && holders >= answering.min(2);
         if !is_done {
             self.for_each_peer(|peers, peer| {

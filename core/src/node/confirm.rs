@@ -52,6 +52,12 @@ impl<S: Application> Member<S> {
         self.engine.repair_from(member, starts, now.at)
     }
 
+    /// Whether `member` has confirmed this node's deletions, as far as [`Member::is_handed_over`] requires that.
+    #[must_use]
+    pub fn has_handed_deletions_to(&self, member: NodeIndex) -> bool {
+        self.engine.has_handed_deletions_to(member)
+    }
+
     /// Keeps timestamps above `floor_us`, however far that is ahead of the wall clock, until a call with `None`.
     /// Returns the clock's time.
     pub fn raise_clock(&mut self, now: Now, floor_us: Option<u64>) -> u64 {

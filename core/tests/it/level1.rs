@@ -4,6 +4,7 @@
 
 mod counters;
 mod deadlines;
+mod handover;
 mod large_entries;
 mod redeploys;
 mod resync;

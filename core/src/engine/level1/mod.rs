@@ -11,6 +11,7 @@
 //! | `freeing` | expires, purges and evicts entries |
 //! | `check_in` | confirms that all reachable members store what is about to be purged |
 //! | `resync` | finds and removes values that were deleted elsewhere |
+//! | `handover` | passes deletions on before this node departs |
 //! | `probe` | reads and writes the messages of `check_in` and `resync` |
 //! | `ranges` | the lists of dots in those messages |
 //! | `peers` | the state kept per member |
@@ -20,6 +21,7 @@
 
 mod check_in;
 mod freeing;
+mod handover;
 mod level2;
 mod peers;
 mod probe;
@@ -112,6 +114,8 @@ pub(super) struct Level1<S: Storage> {
     is_held: bool,
     /// When members that have not announced their level are asked again.
     survey_at: Instant,
+    /// When a departure has to be advanced, because a handover request is due or was answered.
+    handover_at: Instant,
     /// See [`Engine::may_adopt_parts`].
     adopts_parts: Option<bool>,
     is_finished: bool,
@@ -141,6 +145,7 @@ impl<S: Storage> Level1<S> {
             text_bytes,
             is_held: false,
             survey_at: Instant::ZERO,
+            handover_at: NEVER,
             adopts_parts: None,
             is_finished: false,
             wake_at: NEVER,
@@ -187,7 +192,7 @@ impl<S: Product> Context<'_, S> {
         if self.replica.store.map.is_level_1() {
             let passes = self.state.resync.wake_at().min(self.state.inquiry.wake_at());
             let freeing = self.next_expiry().min(self.next_purge()).min(self.next_closing());
-            due = due.min(passes).min(freeing).min(self.next_check_in());
+            due = due.min(passes).min(freeing).min(self.next_check_in()).min(self.state.handover_at);
         }
         // A timer that is about to fire is kept, or a steady stream of inputs would postpone it forever.
         if self.state.wake_at > soonest {
@@ -213,7 +218,7 @@ impl<S: Product> Context<'_, S> {
             }
         }
         self.survey();
-        self.state.wake_at = NEVER;
+        (self.state.wake_at, self.state.handover_at) = (NEVER, NEVER);
         self.schedule();
     }
 }
@@ -282,6 +287,9 @@ impl<S: Product> Engine<S> {
     pub(super) fn run_level_1_timers(&mut self, now: Now) {
         if let Some(mut cx) = self.context(now.at).filter(|cx| cx.state.wake_at <= now.at && !cx.state.is_finished) {
             cx.run_timers();
+            if self.is_level_1() {
+                self.advance_departure(now.at);
+            }
             self.switch_if_all_support(now);
             self.note_settled();
         }

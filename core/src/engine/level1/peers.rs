@@ -1,5 +1,6 @@
 //! The state that feature level 1 keeps for each other member.
 
+use super::handover::{ReceivedRequest, SentRequest};
 use crate::causality::Sum;
 use crate::gossip::Gossip;
 use crate::id::{Members, NodeIndex};
@@ -94,10 +95,12 @@ pub(super) struct Peer {
     pub(super) required_inquiry: u64,
     /// The last inquiry in which the peer has answered for all holes.
     pub(super) answered_inquiry: u64,
-    /// The task and the inquiry that complete the repair which the driver has requested.
+    /// The task and the inquiry that complete the repair which the driver or a handover has requested.
     pub(super) repair: Option<(u64, u64)>,
     /// A hash of the outages in the peer's last confirmation; `None` if they did not include all of this node's.
     pub(super) outages: Option<u64>,
+    pub(super) sent_handover: Option<SentRequest>,
+    pub(super) received_handover: Option<ReceivedRequest>,
 }
 
 impl Peer {
@@ -119,7 +122,14 @@ impl Peer {
             answered_inquiry: 0,
             repair: None,
             outages: None,
+            sent_handover: None,
+            received_handover: None,
         }
+    }
+
+    /// Whether an inquiry should ask the peer. One that departs may never catch up, and so never confirm a check-in.
+    pub(super) fn answers_inquiries(&self) -> bool {
+        self.check_in.has_confirmed || self.received_handover.is_some() && !self.check_in.is_unreachable()
     }
 }
 

@@ -110,12 +110,13 @@ impl<S: Product> Context<'_, S> {
                 ranges(causality, &message.lists, |hole| has_space(outbox) && outbox.ranges.push(hole).is_ok());
                 outbox.push_page(from, Probe { kind: ProbeKind::Fates, id }, (start..outbox.ranges.len(), false));
             }
+            ProbeKind::Dead | ProbeKind::DeadSoFar if self.is_handover(from, id) => self.handle_handover_response(from),
             ProbeKind::Dead | ProbeKind::DeadSoFar => self.handle_dead(from, id, kind == ProbeKind::Dead, message),
         }
     }
 
-    /// Writes the digest and ranges of a probe. Returns true only for a response that has all the dead ranges of the
-    /// requested page. A truncated digest does not affect the result.
+    /// Writes the digest and ranges of a probe. Returns true only for a handover request, and for a response that has
+    /// all the dead ranges of the requested page. A truncated digest does not affect the result.
     fn write_lists<W: Sink, F: Form>(
         &mut self,
         queued: &Queued,
@@ -159,6 +160,10 @@ impl<S: Product> Context<'_, S> {
         if kind == ProbeKind::Holes {
             self.write_holes(id, &mut ranges);
         }
+        let is_handover = kind == ProbeKind::Holdings && self.is_handover(queued.to, id);
+        if is_handover {
+            self.write_dead_beyond_gaps(&mut ranges);
+        }
         match self.state.resync.cursor(id).filter(|_| kind == ProbeKind::Holdings) {
             Some(Cursor::Start) => self.state.resync.listed(Cursor::FIRST),
             Some(Cursor::After(start)) => self.state.resync.listed(ranges.holdings(&self.replica.store.map, start)),
@@ -166,7 +171,7 @@ impl<S: Product> Context<'_, S> {
         }
         let fits = page.iter().all(|range| ranges.push(*range));
         ranges.data.end();
-        is_whole && fits
+        is_handover || is_whole && fits
     }
 }
 

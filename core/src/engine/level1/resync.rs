@@ -28,7 +28,7 @@ pub(super) const ATTEMPTS_MAX: u8 = 10;
 /// While catching up with the source: the polling interval, and the timeout after which the page is requested again.
 pub(super) const POLL_MS: u64 = 10;
 pub(super) const CATCH_UP_TIMEOUT_MS: u64 = 3_000;
-/// The pause between two passes, unless readiness depends on the next one.
+/// The pause between two passes, unless readiness or a repair depends on the next one.
 const PASS_INTERVAL_MS: u64 = 1_000;
 /// The time between two passes with a peer whose entries this node refuses, usually because its store is full.
 const FULL_INTERVAL_MS: u64 = 5_000;
@@ -267,7 +267,8 @@ impl<S: Product> Context<'_, S> {
             resync.completed = resync.completed.max(completed);
         }
         let due_at = |peer: &Peer| {
-            let is_urgent = peer.resync.required.is_some() && !resync.is_synced(peer);
+            let is_awaited = peer.repair.is_some_and(|(task, _)| peer.resync.completed < task);
+            let is_urgent = is_awaited || peer.resync.required.is_some() && !resync.is_synced(peer);
             let for_task =
                 resync.is_pending(&peer.resync).then_some(if is_urgent { self.now } else { resync.next_pass_at });
             for_task.into_iter().chain(peer.resync.full_pass_at.filter(|_| peer.resync.is_reachable)).min()

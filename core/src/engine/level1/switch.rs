@@ -202,6 +202,9 @@ impl<S: Product> Engine<S> {
             }
             match level.probe {
                 Some(Probe { kind: ProbeKind::Fates, id }) => self.handle_fates(from, id, &message.lists, now.at),
+                Some(Probe { kind: ProbeKind::Holdings, id }) if message.header.full => {
+                    self.handle_handover(from, id, &message.lists, now.at);
+                }
                 Some(probe) => cx.read_probe(from, probe, message),
                 None => {}
             }

@@ -29,6 +29,8 @@ pub(super) struct Run {
     is_tight: bool,
     /// No node was suspended or had a wrong clock, either of which can delay expiry.
     pub(super) is_punctual: bool,
+    /// A node leaves the cluster before it loses its disk.
+    leaves: bool,
     live: BTreeMap<i64, i64>,
     next: i64,
     /// Per counter: how many additions were made, and the bits of those that no reset has seen.
@@ -55,7 +57,7 @@ impl Run {
         sim.wait_for_switch();
         let (states, backups) = (vec![State::Running; nodes], vec![None; nodes]);
         let (live, counters) = Default::default();
-        Self { sim, rng, states, backups, is_tight, is_punctual: true, live, next: 0, counters }
+        Self { sim, rng, states, backups, is_tight, is_punctual: true, leaves: false, live, next: 0, counters }
     }
 
     pub(super) fn pick(&mut self, state: State) -> Option<usize> {
@@ -128,6 +130,18 @@ impl Run {
         });
     }
 
+    /// Lets a node leave, and admits it again with an empty disk. Only the handover protects its deletions.
+    fn replace_after_leave(&mut self, at: usize, other: usize) {
+        self.sim.start_leaving(at);
+        self.sim.finish_leaving(at);
+        self.backups[at] = None;
+        self.sim.restore(at, Disk::new(2_000, self.rng.next()));
+        let (id, incarnation) = (self.sim.ids()[at].clone(), self.sim.member(at).incarnation());
+        self.sim.with(other, |it, now| it.node.member_mut().unwrap().admit_session(now, &id, incarnation)).unwrap();
+        self.sim.run_until_true(600_000, "the node has rejoined", |sim| sim.is_ready(at, other));
+        self.partition();
+    }
+
     /// Replaces a node's disk by an old or an empty one, once another node has everything that it stores.
     fn lose_disk(&mut self, at: usize) {
         let Some(other) = self.pick(State::Running).filter(|other| *other != at) else { return };
@@ -137,6 +151,9 @@ impl Run {
             let is_saved = !sim.member(other).is_waiting_for_disk();
             sim.member(at).digest() == sim.member(other).digest() && is_saved
         });
+        if self.leaves {
+            return self.replace_after_leave(at, other);
+        }
         // Equal digests do not show whether the other node has only a hole where this one knows of a deletion.
         if self.sim.member(other).deletion_stats().holes > 0 {
             self.resolve_holes(other, at);
@@ -214,8 +231,8 @@ impl Run {
     }
 }
 
-fn run(seed: u64, strategy: Strategy) {
-    let mut run = Run::new(seed, strategy, if seed % 4 == 3 { 1 } else { 2 }, 600);
+fn run(seed: u64, strategy: Strategy, leaves: bool) {
+    let mut run = Run { leaves, ..Run::new(seed, strategy, if seed % 4 == 3 { 1 } else { 2 }, 600) };
     for _ in 0..16 {
         run.fault();
         let pause_ms = [20, 100, 600][run.rng.below(3) as usize];
@@ -238,5 +255,10 @@ pub(super) fn run_seeds(count: u64, run: fn(u64, Strategy)) {
 
 #[test]
 fn no_acknowledged_write_is_lost_and_no_deletion_is_undone() {
-    run_seeds(sample(30), run);
+    run_seeds(sample(30), |seed, strategy| run(seed, strategy, false));
+}
+
+#[test]
+fn a_clean_leave_loses_no_write_and_undoes_no_deletion() {
+    run_seeds(10, |seed, strategy| run(seed, strategy, true));
 }

@@ -9,6 +9,7 @@
 
 use super::super::check_in::Confirmed;
 use super::super::freeing::may_be_renewed;
+use super::super::peers::Peer;
 use super::super::ranges::{PAGE_ENTRIES, PAGE_RANGES, RangeWriter, Target, dead_in, find_row, name};
 use super::super::resync::{ATTEMPTS_MAX, CATCH_UP_TIMEOUT_MS, POLL_MS, RETRY_INTERVAL_MS, SILENT_ATTEMPTS};
 use super::{BATCH_SIZE, Context, Engine, NEVER};
@@ -183,7 +184,7 @@ impl<S: Product> Context<'_, S> {
         if inquiry.listed.is_empty() {
             return false;
         }
-        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.is_asked = peer.check_in.has_confirmed);
+        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.is_asked = peer.answers_inquiries());
         let inquiry = &mut self.state.inquiry;
         inquiry.run = Some(Run {
             verdict,
@@ -219,7 +220,7 @@ impl<S: Product> Context<'_, S> {
             self.state.inquiry.overdue_at = self.now.plus_ms(OVERDUE_PERIODS * self.period_ms());
         } else if self.state.inquiry.overdue_at <= self.now {
             self.state.inquiry.overdue_at = self.now.plus_ms(self.period_ms());
-            if self.state.peers.all().iter().any(|peer| peer.check_in.has_confirmed) {
+            if self.state.peers.all().iter().any(Peer::answers_inquiries) {
                 self.start_inquiry(None);
             }
         }

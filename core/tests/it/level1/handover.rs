@@ -1,0 +1,111 @@
+//! A node that leaves, or stops without a disk, takes no deletion with it.
+//!
+//! Node 0 deletes key 0, evicts the tombstone and departs. Node 1 stays. Node 2 has the key, and returns afterwards.
+
+use super::*;
+
+impl Sim {
+    pub(super) fn start_leaving(&mut self, at: usize) {
+        self.let_members_change();
+        self.with(at, |watched, now| watched.node.member_mut().unwrap().leave(now)).unwrap();
+    }
+
+    /// Stops a leaving node as soon as it may exit.
+    pub(super) fn finish_leaving(&mut self, at: usize) {
+        self.run_until_true(600_000, "the node has left", |sim| sim.member(at).members().count() == 1);
+        self.crash(at);
+    }
+}
+
+/// `store` writes the key. Node 1 is cut off during the deletion, and `reconnect` ends that during the handover.
+fn the_key_stays_deleted(strategies: &[Strategy], store: fn(&mut Sim), reconnect: fn(&mut Sim)) {
+    for (strategy, seed) in strategies.iter().flat_map(|strategy| (0..8).map(move |seed| (*strategy, seed))) {
+        println!("{strategy:?}, seed {seed}");
+        let mut usual = options(strategy, 200);
+        usual.config.max_message_bytes = usual.min_message_bytes(&usual.limits.unwrap());
+        let (leaves, mut options) = (seed < 4, vec![usual; 3]);
+        options[0].config.durable = leaves;
+        let delay = Delay::Uniform { least_us: 500, most_us: 60_000 };
+        let mut sim = Sim::start_with(options, Links { delay, ..LAN }, seed, false);
+        sim.wait_for_switch();
+        store(&mut sim);
+        assert!(sim.has(0, 0));
+        sim.crash(2);
+        sim.partition(&[1]);
+        for key in [0].into_iter().chain(100..350) {
+            sim.delete(0, key);
+            sim.run_for_ms(20);
+        }
+        if leaves {
+            sim.start_leaving(0);
+        }
+        // From now on, one peer is enough.
+        sim.run_for_ms(6_000);
+        reconnect(&mut sim);
+        if leaves {
+            sim.finish_leaving(0);
+        } else {
+            sim.run_until_true(60_000, "the data is handed over", |sim| {
+                sim.with(0, |watched, now| watched.node.member_mut().unwrap().is_handed_over(now, Instant::ZERO))
+            });
+            sim.crash(0);
+        }
+        sim.restart(1);
+        sim.restart(2);
+        sim.run_for_ms(60_000);
+        assert!(!sim.has(1, 0) && !sim.has(2, 0), "{}", sim.summary());
+    }
+}
+
+#[test]
+fn a_peer_that_still_has_the_key_resynchronizes_first() {
+    let store = |sim: &mut Sim| {
+        sim.put(2, 0, None);
+        sim.fall_silent(60_000);
+    };
+    the_key_stays_deleted(&Strategy::ALL, store, |sim| sim.heal());
+}
+
+#[test]
+fn a_peer_resolves_its_holes_first() {
+    let store = |sim: &mut Sim| {
+        sim.partition(&[1]);
+        sim.put(0, 0, None);
+        sim.run_for_ms(10_000);
+    };
+    // After a restart, catching up no longer closes the holes of an interrupted transfer.
+    let reconnect = |sim: &mut Sim| {
+        sim.heal();
+        sim.run_until_true(60_000, "a hole opens", |sim| sim.member(1).deletion_stats().holes > 0);
+        sim.partition(&[1]);
+        sim.run_for_ms(2_000);
+        sim.restart(1);
+        sim.heal();
+    };
+    the_key_stays_deleted(&Strategy::ALL, store, reconnect);
+}
+
+#[test]
+fn a_peer_learns_of_a_deleted_dot_beyond_a_gap() {
+    let store = |sim: &mut Sim| {
+        let has_gap =
+            |sim: &Sim| sim.member(0).replica().causality.rows.iter().any(|(_, it)| it.highest() > it.frontier);
+        let mut attempt = 0;
+        // One push is lost, and the next one has to arrive before the repair.
+        sim.run_until_true(600_000, "the key is beyond a gap", |sim| {
+            sim.heal();
+            sim.delete(2, 0);
+            sim.fall_silent(60_000);
+            sim.partition(&[2]);
+            attempt += 1;
+            sim.put(2, 1, None);
+            sim.run_for_ms(50 * attempt);
+            sim.heal();
+            sim.partition(&[1]);
+            sim.put(2, 0, None);
+            sim.run_until_true(60_000, "the key arrives", |sim| sim.has(0, 0));
+            has_gap(sim)
+        });
+    };
+    the_key_stays_deleted(&[Strategy::Rumor], store, |sim| sim.heal());
+}
