@@ -339,11 +339,22 @@ mod tests {
         let in_flight: Vec<_> = std::iter::from_fn(|| queue.next_frame().now_or_never()).collect();
         let votes = queue.next_votes().await.unwrap();
         let votes: Vec<_> = parse_frame(&votes).unwrap().map(|message| message.body[0]).collect();
-        assert_eq!((in_flight.len(), votes), (4, vec![6, 7, 8, 9]));
-        for waiting in [6, 0] {
+        assert_eq!((in_flight.len(), votes), (3, vec![6, 7, 8, 9]));
+        for waiting in [4, 0] {
             messenger.drop_stale();
             assert_eq!(pool.used() / 100_000, waiting);
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        }
+    }
+
+    #[test]
+    fn messages_of_any_size_fill_the_window() {
+        for (size, accepts_parts) in (1..80).flat_map(|step| [(step * 7_000, true), (step * 3_000, false)]) {
+            let (queue, message) = (Queue::new(accepts_parts), encode(Topic::Publish, size, &[]));
+            while queue.push(message.clone().into(), 2 << 20) {}
+            let in_flight: Vec<_> = std::iter::from_fn(|| queue.next_frame().now_or_never()?).collect();
+            let bytes: usize = in_flight.iter().map(Bytes::len).sum();
+            assert!((512 << 10..768 << 10).contains(&bytes), "{bytes} bytes of messages of {size}");
         }
     }
 

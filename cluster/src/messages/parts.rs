@@ -92,7 +92,7 @@ mod tests {
             let (queue, pool, counts) = (Queue::new(true), Pool::new(size), Counts::default());
             let (mut assembler, mut arrived) = (Assembler::new(&pool), Vec::new());
             assert!(queue.push(frame.clone(), usize::MAX) && queue.push("!next".into(), usize::MAX));
-            for _ in 0..23 {
+            for _ in 0..22 {
                 arrived.extend(pass(&queue, &mut assembler, &counts).await);
             }
             assert!(arrived == expected);

@@ -4,17 +4,20 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::{OVERHEAD_BYTES, Part, Topic};
 use crate::pool::guarded;
 use crate::transport::Bytes;
 
-/// Messages are joined into frames of up to this size.
+/// Waiting messages are joined or split so that a frame has at least this size, and at most twice as much.
 pub(super) const FRAME_BYTES: usize = 128 << 10;
-/// The transport sends in order, so these frames are all that a vote or gossip can have to wait for.
-const FRAMES_IN_FLIGHT_MAX: usize = 4;
+const FRAME_BYTES_MAX: usize = 2 * FRAME_BYTES;
+/// A frame waits while this much is in flight. The transport sends in order, so votes and gossip wait behind it.
+const WINDOW_BYTES: usize = 512 << 10;
+/// Each frame takes a stream of the transport, which must have some left for votes and gossip.
+const WINDOW_FRAMES: usize = WINDOW_BYTES / FRAME_BYTES;
 /// A further vote replaces the oldest one, which it makes obsolete.
 const VOTES_MAX: usize = 4;
 /// See [`Queue::drop_stale`].
@@ -60,10 +63,19 @@ impl State {
 
     fn next_part(&mut self) -> Option<Bytes> {
         let Split { message, offset, .. } = self.split.take()?;
-        let end = message.len().min(offset + FRAME_BYTES);
+        let end = if message.len() - offset <= FRAME_BYTES_MAX { message.len() } else { offset + FRAME_BYTES };
         let part = Part { total: message.len(), offset, bytes: &message[offset..end] }.to_frame();
         self.split = (end < message.len()).then(|| Split { message, offset: end, advanced_at: Instant::now() });
         Some(part)
+    }
+}
+
+/// Removes a frame's size from [`Queue::in_flight`] when the transport drops the frame.
+struct InFlight(watch::Sender<Vec<usize>>, usize);
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.0.send_modify(|sizes| _ = sizes.iter().position(|size| *size == self.1).map(|at| sizes.swap_remove(at)));
     }
 }
 
@@ -72,19 +84,17 @@ pub(crate) struct Queue {
     state: Mutex<State>,
     has_vote: Notify,
     has_other: Notify,
-    window: Arc<Semaphore>,
-    /// Each message in flight that exceeds a frame has a clone.
-    oversized: Arc<()>,
+    /// The sizes of the frames that the transport has.
+    in_flight: watch::Sender<Vec<usize>>,
     /// A longer message is sent in parts.
     whole_bytes_max: usize,
 }
 
 impl Queue {
     pub(super) fn new(accepts_parts: bool) -> Arc<Self> {
-        let (state, has_vote, has_other, oversized) = Default::default();
-        let window = Semaphore::new(FRAMES_IN_FLIGHT_MAX).into();
-        let whole_bytes_max = if accepts_parts { FRAME_BYTES } else { usize::MAX };
-        Arc::new(Self { state, has_vote, has_other, window, oversized, whole_bytes_max })
+        let (state, has_vote, has_other, in_flight) = Default::default();
+        let whole_bytes_max = if accepts_parts { FRAME_BYTES_MAX } else { usize::MAX };
+        Arc::new(Self { state, has_vote, has_other, in_flight, whole_bytes_max })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -122,7 +132,7 @@ impl Queue {
     }
 
     pub(super) fn is_transmitting(&self) -> bool {
-        Arc::strong_count(&self.oversized) > 1
+        self.whole_bytes_max == usize::MAX && self.in_flight.borrow().iter().any(|size| *size > FRAME_BYTES_MAX)
     }
 
     /// Drops the messages that a slow or broken link has kept waiting, and returns their number.
@@ -157,12 +167,9 @@ impl Queue {
 
     /// The same for the other messages. It also waits until the transport has dropped enough earlier frames.
     pub(crate) async fn next_frame(&self) -> Option<Bytes> {
-        let next_len = |state: &mut State| match state.split {
-            Some(_) => Some(FRAME_BYTES),
-            None => Some(state.others.front()?.1.len().min(self.whole_bytes_max)),
-        };
-        let frames = self.next(&self.has_other, next_len).await?.div_ceil(FRAME_BYTES).min(FRAMES_IN_FLIGHT_MAX);
-        let permit = Arc::clone(&self.window).acquire_many_owned(frames as u32).await.ok()?;
+        self.next(&self.has_other, |state| (state.split.is_some() || !state.others.is_empty()).then_some(())).await?;
+        let has_space = |sizes: &Vec<usize>| sizes.len() < WINDOW_FRAMES && sizes.iter().sum::<usize>() < WINDOW_BYTES;
+        self.in_flight.subscribe().wait_for(has_space).await.ok()?;
         let take = |state: &mut State| {
             if state.split.is_none() {
                 let long = state.pop_if(|_, len| len > self.whole_bytes_max);
@@ -171,22 +178,22 @@ impl Queue {
             state.next_part().or_else(|| state.pop_if(|_, _| true))
         };
         let first = self.next(&self.has_other, take).await?;
-        if is_about(Topic::Part, &first) {
-            return Some(guarded(first, permit));
-        }
         let frame = join(first, |space| self.state().pop_if(|_, len| len <= space));
-        let oversized = (frame.len() > FRAME_BYTES).then(|| Arc::clone(&self.oversized));
-        Some(guarded(frame, (permit, oversized)))
+        let guard = InFlight(self.in_flight.clone(), frame.len());
+        self.in_flight.send_modify(|sizes| sizes.push(frame.len()));
+        Some(guarded(frame, guard))
     }
 }
 
 /// Appends messages to the first one. `next` returns one that has at most the given size.
 fn join(first: Bytes, mut next: impl FnMut(usize) -> Option<Bytes>) -> Bytes {
-    if first.len() > FRAME_BYTES {
+    if first.len() > FRAME_BYTES_MAX || is_about(Topic::Part, &first) {
         return first;
     }
     let mut frame = first.to_vec();
-    while let Some(message) = next(FRAME_BYTES - frame.len()) {
+    while frame.len() < FRAME_BYTES
+        && let Some(message) = next(FRAME_BYTES_MAX - frame.len())
+    {
         frame.extend_from_slice(&message[1..]);
     }
     frame.into()
