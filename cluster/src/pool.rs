@@ -7,8 +7,8 @@
 //! memory by themselves, at the latest when the pool [is tight](Pool::is_tight).
 //!
 //! Reservations are counted by size class, so that a request [does not wait](Reservation::try_set) behind larger ones.
-//! Requests that grow without knowing their final size [take turns](Reservation::is_crowded) long before the pool is
-//! full, or each would get a part and none could finish.
+//! Requests that grow without knowing their final size [take turns](Reservation::is_crowded) once about half of the
+//! pool is in use, or each would get a part and none could finish.
 
 mod turns;
 
@@ -33,7 +33,7 @@ pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const SLOW_TIME: Duration = Duration::from_millis(500);
 /// How often the first task of a queue tries again, and how often the others do.
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
-const QUEUED_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const QUEUED_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A smaller reservation is never revoked.
 const REVOCABLE_BYTES_MIN: usize = 256 << 10;
 /// The first size class ends at 32 KiB, and each further one at twice the size.
@@ -274,12 +274,19 @@ impl Reservation {
         classes.map(|used| used.load(Relaxed)).sum::<usize>().saturating_sub(own)
     }
 
-    /// Whether an unfinished request needs a [`Turn`] to grow to this size: the requests up to that size would take
-    /// more than an eighth of what the larger ones leave.
-    pub(crate) fn is_crowded(&self, bytes: usize) -> bool {
-        let larger = self.others_from(size_class(bytes) + 1);
-        bytes > 0
-            && self.others_from(0).saturating_sub(larger) + bytes > self.pool.capacity().saturating_sub(larger) / 8
+    /// Whether an unfinished request needs a [`Turn`] to grow to this size. `since` records when it began to take memory.
+    ///
+    /// About half of the pool is kept for the request whose turn it is. Slow requests stop an eighth earlier than the
+    /// others, which can thus pass them. Small requests can also use an eighth of what the larger ones leave.
+    pub(crate) fn is_crowded(&self, bytes: usize, since: &mut Option<Instant>) -> bool {
+        if bytes == 0 {
+            return false;
+        }
+        let (capacity, larger) = (self.pool.capacity(), self.others_from(size_class(bytes) + 1));
+        let since = *since.get_or_insert_with(Instant::now);
+        let kept = || capacity / 16 * if since.elapsed() < SLOW_TIME { 7 } else { 9 };
+        self.others_from(0).saturating_sub(larger) + bytes > capacity.saturating_sub(larger) / 8
+            && self.pool.free_for(self.direction) + self.bytes < bytes + kept()
     }
 
     /// Changes the size, unless it grows by more than is free, or could starve the first waiting task. That task can

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::problem::Problem;
 use super::{App, REQUEST_TIMEOUT, Request, RequestBody};
-use crate::pool::{Direction, Reservation, WAIT_TIMEOUT};
+use crate::pool::{Direction, QUEUED_RETRY_INTERVAL, Reservation, WAIT_TIMEOUT};
 
 /// A body up to this size needs no reservation, so small requests work while the pool is exhausted.
 pub(super) const OWN_BYTES: usize = 32 << 10;
@@ -97,10 +97,11 @@ pub(super) async fn buffer_request<B: RequestBody>(
         return Ok((request.map(Either::Left), None));
     }
     let (limit, (head, body)) = (limit(request.uri().path()), request.into_parts());
-    let mut reservation = Reservation::new(&app.handle.status().pools.clients, Direction::Input);
+    let pool = &app.handle.status().pools.clients;
+    let mut reservation = Reservation::new(pool, Direction::Input);
     let read = async {
         let (mut body, mut bytes, mut received) = (pin!(body), Some(Vec::new()), 0);
-        let mut turn = None;
+        let (mut turn, mut since) = (None, None);
         while received <= limit {
             let frame = body.frame().await.transpose().map_err(|error| {
                 Problem::bad(format!("the request body is incomplete or malformed: {}", error.into()))
@@ -112,12 +113,14 @@ pub(super) async fn buffer_request<B: RequestBody>(
             let Some(buffer) = &mut bytes else { continue };
             if received > buffer.capacity() {
                 let capacity = (size.lower() as usize).max(2 * buffer.capacity()).min(limit).max(received);
-                if size.exact().is_none()
+                let mut queued = Box::pin(pool.turns.wait());
+                while size.exact().is_none()
                     && turn.is_none()
-                    && reservation.is_crowded(capacity.saturating_sub(OWN_BYTES))
+                    && reservation.is_crowded(capacity.saturating_sub(OWN_BYTES), &mut since)
                 {
-                    turn = Some(reservation.pool().turns.wait().await);
+                    turn = timeout(QUEUED_RETRY_INTERVAL, &mut queued).await.ok();
                 }
+                drop(queued);
                 if !reservation.wait_for_up_to(capacity.saturating_sub(OWN_BYTES)).await {
                     bytes = None;
                     continue;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use rumormill_core::Member;
 use rumormill_core::storage::Heap;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 use super::budget::CONNECTION_BYTES;
 use super::clients::Profile;
@@ -43,6 +44,7 @@ pub(super) struct Batch {
     pub(super) grant: Option<Reservation>,
     /// Lets the current request or transaction grow in a crowded pool.
     pub(super) turn: Option<Turn>,
+    growing_since: Option<Instant>,
     /// In primary mode, becomes true when the term in which the client has connected ends.
     stops: watch::Receiver<bool>,
     /// The way back to the connection. The channel closes if the replica task drops the batch.
@@ -69,6 +71,7 @@ impl Batch {
                 reservation,
                 grant: None,
                 turn: None,
+                growing_since: None,
                 stops,
                 connection,
             }),
@@ -109,7 +112,7 @@ impl Batch {
         let is_reserved_at_once = || self.reserved() <= 2 * READ_AHEAD_BYTES && self.requests.is_size_known();
         (grows && !is_reserved_at_once() || self.session.queued().is_some())
             && self.turn.is_none()
-            && self.reservation.is_crowded(self.reserved_with(growth))
+            && self.reservation.is_crowded(self.reserved_with(growth), &mut self.growing_since)
     }
 
     /// Like [`Batch::reserve_input`] after it has failed, but waits for other clients to return memory.
@@ -189,7 +192,9 @@ impl Job for Batch {
         if self.session.queued() > queued && self.session.unfinished_memory() > self.session.queue_limit {
             self.requests.release_executed();
         }
-        self.turn.take_if(|_| self.session.queued() < queued.or(Some(0)));
+        if self.growing_since.is_some() && self.session.queued() < queued.or(Some(0)) {
+            (self.turn, self.growing_since) = (None, None);
+        }
         self.grant.take_if(|_| self.session.attempts.awaited_bytes == 0);
         self.confirmation = node.quorum.end_batch(!self.session.replies.bytes.is_empty(), node.member);
         self.copies = self.session.pause.and_then(|_| node.quorum.copies());

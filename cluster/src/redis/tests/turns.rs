@@ -175,6 +175,37 @@ async fn growing_requests_take_turns_and_do_not_wait_for_a_slow_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn slow_uploads_delay_no_fast_transaction_and_each_other_only_in_a_crowded_pool() {
+    let (server, _client) = start(128, Policy::NoEviction).await;
+    let part = encode(&[b"EXISTS", &[b'k'; 1_000]]).repeat(20);
+    // Returns how long the transaction has waited.
+    let upload = async |pause: Duration| {
+        let (mut client, started) = (server.connect(), Instant::now());
+        client.expect("MULTI => +OK").await;
+        for _ in 0..25 {
+            client.send(&part).await;
+            for _ in 0..20 {
+                assert_eq!(client.reply().await, "+QUEUED");
+            }
+            sleep(pause).await;
+        }
+        client.expect("EXEC => *500 ...").await;
+        started.elapsed().saturating_sub(25 * pause)
+    };
+    // A third of the pool, and all of it.
+    for (count, fits) in [(20, true), (60, false)] {
+        let fast = async {
+            for _ in 0..15 {
+                sleep(SECOND).await;
+                assert_eq!(upload(Duration::ZERO).await, Duration::ZERO, "beside {count} uploads");
+            }
+        };
+        let (waits, ()) = tokio::join!(join_all((0..count).map(|_| upload(SECOND * 2 / 5))), fast);
+        assert_eq!(waits.iter().all(Duration::is_zero), fits, "{waits:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn uploads_of_single_values_need_no_turn() {
     let (server, _client) = start(32, Policy::NoEviction).await;
     let (request, started) = (encode(&[b"SET", b"key", &vec![b'v'; 500_000], b"EX", b"9"]), Instant::now());
