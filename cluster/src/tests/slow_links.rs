@@ -160,7 +160,7 @@ fn two_slow_followers_of_five_members_do_not_delay_a_huge_write() {
 #[ignore = "slow; the gate runs it"]
 fn a_slow_link_and_slow_clients_delay_no_others_and_a_crash_tears_nothing() {
     // Any 16 consecutive seeds cover all configurations.
-    for seed in seeds(if std::env::var_os("RUMORMILL_FULL").is_some() { 16 } else { 4 }) {
+    for seed in seeds(16) {
         let [has_five, has_disks, is_full, is_broken] = [1, 2, 4, 8].map(|bit| seed & bit > 0);
         let (_log, size) = (Log::capture(), if has_five { 5 } else { 3 });
         let mut world = start(size, has_disks, is_full, seed);
