@@ -343,6 +343,7 @@ fn no_usage_error_repeats_a_password() {
     assert!(String::from_utf8(done.stderr).unwrap().contains("at ***@127.0.0.1"));
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 #[ignore = "needs Debian, as the image's build does; the gate runs it"]
 fn the_image_has_the_root_certificates_of_its_build_system() {
