@@ -114,6 +114,9 @@ pub struct Standing {
     /// The member may be missing entries that it cannot fetch quickly.
     #[serde(rename = "incomplete")]
     pub is_incomplete: bool,
+    /// Version 0.1.6 and earlier omit and ignore this.
+    #[serde(rename = "disk_full", skip_serializing_if = "std::ops::Not::not")]
+    pub is_disk_full: bool,
     /// While the member reaches no primary: the term and the id of the latest round that its process has confirmed.
     pub confirmed: Option<(u64, u64)>,
 }

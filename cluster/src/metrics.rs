@@ -124,7 +124,7 @@ pub async fn render(handle: &Handle) -> Result<String, OpError> {
     let text = encode(
         (&stats, tables, keys.iter().sum(), sizes, deletion),
         (connections, departed, unreplicated),
-        (health.problem.is_none(), health.clock_ahead_s),
+        (health.is_ok(), health.clock_ahead_s),
         (handle.name(), &labels),
         handle.counts(),
     );

@@ -372,7 +372,8 @@ impl Handle {
         let problem = if is_alive { self.status().health().err() } else { Some(NotReady::Unresponsive) };
         let members = self.status().replica().members.len();
         let throttled_by = self.status().replica().throttled_by.clone();
-        Health { problem, members, throttled_by, clock_ahead_s: self.status().peers().clock_ahead_s }
+        let full_disks = self.status().process().election.full_disks.clone();
+        Health { problem, members, throttled_by, full_disks, clock_ahead_s: self.status().peers().clock_ahead_s }
     }
 
     /// [`Status::readiness`], preceded by a probe of the replica task.

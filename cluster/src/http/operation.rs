@@ -66,7 +66,7 @@ pub(super) async fn metrics(State(app): State<App>, headers: HeaderMap) -> Reply
 
 pub(super) async fn health(State(app): State<App>) -> Response<Body> {
     let health = app.handle.health().await;
-    probe_response(&app, health.problem.is_none(), health.name(), &health.to_string())
+    probe_response(&app, health.is_ok(), health.name(), &health.to_string())
 }
 
 /// Liveness: whether the process responds, regardless of its data and its connections.
@@ -89,6 +89,7 @@ pub(super) async fn ready(State(app): State<App>, uri: Uri) -> Response<Body> {
             let detail = "the node has not caught up with any member; it serves its local data, which may be stale";
             (true, "ok", detail.to_owned())
         }
+        Ok(()) if let Some(disks) = app.handle.status().process().election.full_disks.clone() => (true, "ok", disks),
         Ok(()) => (true, "ok", "the node has caught up and accepts writes".to_owned()),
         Err(why) => (false, "no", why.to_string()),
     };

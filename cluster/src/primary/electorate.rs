@@ -1,6 +1,6 @@
 //! Which rules are in force, and whose votes a claim needs: when voters are founded, and when they are dissolved.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use rumormill_core::storage::Heap;
 use tokio::time::Instant;
 
 use crate::ballot::{Ballot, Claim, Standing, Voters};
-use crate::quorum::{Mandate, Quorum};
+use crate::quorum::{FullDisks, Mandate, Quorum};
 use crate::status::{Peer, Status};
 
 /// How long an operator's removal may take to change the membership.
@@ -84,6 +84,16 @@ impl Electorate {
     /// Whether this node may have lost its data, and the cluster that has it may be behind its silent seeds.
     pub(super) fn awaits_seeds(&self, ballots: &Ballots, status: &Status) -> bool {
         self.standing.voters.rank == (0, 0) && !self.predates_voters && status.peers().silent_seeds > ballots.len() + 1
+    }
+
+    pub(super) fn full_disks(&self, ballots: &Ballots, me: &str) -> FullDisks {
+        let standing =
+            |name: &str| if name == me { Some(&self.standing) } else { ballots.get(name)?.standing.as_ref() };
+        let voters = &self.standing.voters;
+        let names: BTreeSet<_> =
+            voters.names().filter(|name| standing(name).is_some_and(|it| it.is_disk_full)).cloned().collect();
+        let has_space = |name: &str| standing(name).map(|it| (Some(it.storage), u64::from(!it.is_disk_full)));
+        FullDisks { block_writes: !names.is_empty() && voters.reached(has_space) == 0, names }
     }
 
     /// What an operator can do if no primary is elected.

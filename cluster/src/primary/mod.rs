@@ -20,7 +20,7 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::counts::Count;
 use crate::handle::Handle;
-use crate::quorum::{Mandate, Roster, frontiers, push, stores};
+use crate::quorum::{FullDisks, Mandate, Roster, frontiers, push, stores};
 use crate::status::{NotReady, Phase, Primary, ProcessStatus};
 use electorate::{Ballots, Electorate};
 use rules::{Election, Link, View, WAIT_TIMEOUT, Withdrawal};
@@ -173,7 +173,13 @@ impl Elector {
         // A node that has given up on its seeds is not a majority of their cluster.
         let is_seeking_cluster = status.peers().is_seeking_cluster;
         let is_unfit = is_seeking_cluster || is_disk_stalled || self.electorate.awaits_seeds(&self.ballots, &status);
-        let is_ready = matches!(status.readiness(), Ok(()) | Err(NotReady::NotVoting(_))) && !(is_majority && is_unfit);
+        let full_disks = self.electorate.full_disks(&self.ballots, &status.name);
+        // No successor could write either, and a node with a full disk can serve reads.
+        let readiness = match status.readiness() {
+            Err(NotReady::DiskFull) if confirms && full_disks.block_writes => status.readiness_if_healthy(),
+            readiness => readiness,
+        };
+        let is_ready = matches!(readiness, Ok(()) | Err(NotReady::NotVoting(_))) && !(is_majority && is_unfit);
         let view = View {
             is_linked_to_all: links.len() + 1 >= members.len() && (members.len() > 1 || is_ready),
             voters: confirms.then(|| self.electorate.standing.voters.or_founders(&members)),
@@ -195,21 +201,24 @@ impl Elector {
         let impediment = own.filter(|_| is_majority).or((is_behind && self.primary().is_some()).then_some(BEHIND));
         self.process.send_if_modified(|it| std::mem::replace(&mut it.election.impediment, impediment) != impediment);
         if is_majority {
-            self.publish_problems(confirms);
+            self.publish_problems(confirms, &full_disks);
             let (term, claim) = (self.election.chosen_term().filter(|_| confirms), &self.election.ballot.follows);
             let followers = view.links.into_iter().filter(|link| claim.iter().any(|claim| link.ballot.supports(claim)));
             let followers = followers.map(|link| link.name).chain([Arc::clone(&status.name)]).collect();
-            let roster = Roster { members, departed: Arc::clone(&status.peers().departed), followers };
+            let roster = Roster { members, departed: Arc::clone(&status.peers().departed), followers, full_disks };
             self.handle.with_quorum(move |quorum, member| quorum.direct(confirms, term, roster, member)).await;
         }
     }
 
     /// Publishes and logs what keeps this node from having a primary that confirms writes.
-    fn publish_problems(&mut self, confirms: bool) {
+    fn publish_problems(&mut self, confirms: bool, full_disks: &FullDisks) {
         let advice = self.electorate.advice(&self.ballots, self.handle.status()).filter(|_| confirms);
-        let mut warning = None;
+        let mut warning = full_disks.block_writes.then(|| {
+            let names = full_disks.names.iter().cloned().collect::<Vec<_>>().join(", ");
+            format!("no majority can store Redis writes, because the disk is full on {names}; free some space there")
+        });
         self.process.send_if_modified(|ProcessStatus { election, .. }| {
-            election.advice = advice;
+            (election.advice, election.full_disks) = (advice, warning.clone());
             if election.primary.is_ok() && !confirms {
                 warning = Some("Redis writes are not confirmed until all members are connected and run 0.1.4".into());
             } else if election.is_vacant() && election.advice.is_some() {

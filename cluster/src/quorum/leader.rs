@@ -46,6 +46,14 @@ pub(super) struct Waiter {
     pub(super) reply: oneshot::Sender<()>,
 }
 
+/// The connected voters whose disks are full.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FullDisks {
+    pub(crate) names: BTreeSet<Arc<str>>,
+    /// The other connected voters are no quorum.
+    pub(crate) block_writes: bool,
+}
+
 /// The membership, as the election sees it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Roster {
@@ -53,6 +61,7 @@ pub(crate) struct Roster {
     pub(crate) departed: Names,
     /// The connected members that follow the claim, including this node.
     pub(crate) followers: BTreeSet<Arc<str>>,
+    pub(crate) full_disks: FullDisks,
 }
 
 /// See the [module](self).
@@ -69,7 +78,7 @@ pub(super) struct Leader {
     /// The latest change that a round has included.
     sent_seq: u64,
     has_taken_over: bool,
-    /// Full stores prevent the take-over, or any confirmation.
+    /// Full stores prevent the take-over, or full stores or disks any confirmation.
     pub(super) is_blocked: bool,
     /// The voters in force, and the lowest id of a request that was sent under them.
     voters: Arc<Voters>,
@@ -110,6 +119,13 @@ fn own_epoch(member: &Member<Heap>) -> u64 {
 impl Leader {
     pub(super) fn new(term: u64, window: Window, now: u64) -> Self {
         Self { term, window, claim: random_id(), is_urgent: true, started_at: now, written_at: now, ..Self::default() }
+    }
+
+    pub(super) fn set_roster(&mut self, roster: Roster) {
+        if self.has_taken_over && roster.full_disks.block_writes != self.roster.full_disks.block_writes {
+            self.is_blocked = roster.full_disks.block_writes;
+        }
+        self.roster = roster;
     }
 
     pub(super) fn serves(&self) -> bool {
@@ -261,7 +277,7 @@ impl Leader {
         let now = now.at.as_micros();
         while let Some((id, waiter)) = self.sent.pop_front_if(|(id, _)| *id <= self.confirmed || self.is_blocked) {
             self.round_trip_us = now.saturating_sub(id);
-            if id <= self.confirmed || waiter.only_deletes {
+            if id <= self.confirmed || waiter.only_deletes && !self.roster.full_disks.block_writes {
                 // The connection may have closed.
                 let _ = waiter.reply.send(());
             }
@@ -273,7 +289,9 @@ impl Leader {
             self.progress_at = now;
         }
         let heard_at = self.reached(&voters, |_, answer| answer.heard).max(self.transmitted_at);
-        let deadline = heard_at.min(self.progress_at).max(self.started_at).max(self.transmitted_at) + STALL_TIMEOUT_US;
+        // If a voter fails while another one's disk is full, the failure detector has to report that first.
+        let progress_at = self.progress_at + if self.roster.full_disks.names.is_empty() { 0 } else { STALL_TIMEOUT_US };
+        let deadline = heard_at.min(progress_at).max(self.started_at).max(self.transmitted_at) + STALL_TIMEOUT_US;
         let unconfirmed = member.latest_change().saturating_sub(self.window.confirmed());
         let extension_us = if self.confirmed > 0 { unconfirmed.saturating_mul(EXTENSION_PER_CHANGE_US) } else { 0 };
         // The changes can be confirmed before the ceiling is.
@@ -335,9 +353,13 @@ impl Leader {
         (self.confirmed, self.ceiling_us) = (self.confirmed.max(stored), self.ceiling_us.max(ceiling_us));
         self.window.confirm(self.reached(&voters, |_, it| if is_current(it) { it.stored.1 } else { 0 }));
         let is_recent = |id: u64| self.last.saturating_sub(id) < FULL_TIMEOUT_US;
-        let is_stuck = |answer: &Answer| answer.is_full && !is_recent(answer.stored.0.max(since));
-        self.is_blocked = is_recent(self.reached(&voters, |_, it| it.heard))
-            && !is_recent(self.reached(&voters, |_, it| if is_stuck(it) { 0 } else { it.heard }));
+        let disks = &self.roster.full_disks;
+        let is_stuck =
+            |name: &str, it: &Answer| (it.is_full || disks.names.contains(name)) && !is_recent(it.stored.0.max(since));
+        self.is_blocked = disks.block_writes
+            || self.answers.values().any(|answer| answer.is_full)
+                && is_recent(self.reached(&voters, |_, it| it.heard))
+                && !is_recent(self.reached(&voters, |name, it| if is_stuck(name, it) { 0 } else { it.heard }));
         self.awaits_ceiling &= !self.is_blocked;
         let others = self.answers.iter().filter(|(name, it)| ***name != *member.id(member.me()) && it.stored.0 > 0);
         self.copies.send_replace(others.map(|(_, answer)| answer.stored.1).collect());
@@ -348,7 +370,7 @@ impl Leader {
             tracing::info!("the voters are {}", voters.new.keys().cloned().collect::<Vec<_>>().join(", "));
             return self.issue(record, voters.rank.1 + 1, voters.new.clone(), voters.new.clone());
         }
-        let Roster { members, departed, followers } = &self.roster;
+        let Roster { members, departed, followers, .. } = &self.roster;
         self.answers.retain(|name, _| members.contains(name));
         let active = |name: &str| self.answers.get(name).filter(|it| followers.contains(name) && is_current(it));
         let id = |name: &str| active(name).map(|answer| answer.storage).or_else(|| voters.new.get(name).copied());

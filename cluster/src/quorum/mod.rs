@@ -27,7 +27,7 @@ use crate::messages::{Messenger, Topic};
 use crate::status::{CatchUp, Status};
 use crate::transport::HUGE_BYTES;
 use follower::Follower;
-pub(crate) use leader::Roster;
+pub(crate) use leader::{FullDisks, Roster};
 use leader::{Leader, STALL_TIMEOUT_US, Waiter};
 use record::Record;
 use window::Window;
@@ -37,6 +37,8 @@ pub(crate) use wire::{frontiers, push, stores};
 /// Further messages are dropped, and later ones replace them.
 const INBOX_CAPACITY: usize = 256;
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// What a disk needs beside a batch, because the log grows in steps.
+const DISK_MARGIN_BYTES: usize = 1 << 20;
 
 /// Whether the primary may execute a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +48,8 @@ pub(crate) enum Permit {
     Later,
     /// Only deletions run, because full stores prevent confirmations.
     Full,
+    /// Nothing runs, because full disks prevent confirmations.
+    DisksFull,
 }
 
 /// The progress of this node in the term that it leads.
@@ -75,6 +79,9 @@ pub(crate) struct Quorum {
     /// Since when the record has been waiting for the disk, and since when a batch of the log has.
     unsaved_since: Option<Instant>,
     pub(crate) logging_since: Option<Instant>,
+    /// After the disk has rejected a batch: the space that it has yet to show. Smaller batches may still fit, so without
+    /// this, members with equally full disks would keep passing the role to each other.
+    missing_disk_bytes: usize,
     follower: Follower,
     leader: Option<Leader>,
     /// The latest arguments of [`Quorum::direct`].
@@ -112,6 +119,7 @@ impl Quorum {
             saving: None,
             unsaved_since: None,
             logging_since: None,
+            missing_disk_bytes: 0,
             follower: Follower::default(),
             leader: None,
             is_required: false,
@@ -125,8 +133,25 @@ impl Quorum {
         self.status.replica().is_full
     }
 
+    /// Records the result of writing a batch of the log.
+    pub(crate) fn note_logged(&mut self, bytes: usize, is_disk_full: bool) {
+        let missing =
+            if is_disk_full { bytes + DISK_MARGIN_BYTES } else { self.missing_disk_bytes.saturating_sub(bytes) };
+        (self.logging_since, self.missing_disk_bytes) = (None, missing);
+    }
+
+    fn is_disk_full(&self) -> bool {
+        let is_short = |(folder, _): &(PathBuf, _)| {
+            rustix::fs::statvfs(folder)
+                .is_ok_and(|it| it.f_bavail.saturating_mul(it.f_frsize) < self.missing_disk_bytes as u64)
+        };
+        self.status.replica().is_disk_full || self.missing_disk_bytes > 0 && self.disk.as_ref().is_some_and(is_short)
+    }
+
     pub(crate) fn is_disk_stalled(&self) -> bool {
-        let mut waits = self.unsaved_since.iter().chain(&self.logging_since);
+        // A full copy-on-write file system cannot even overwrite the record.
+        let mut waits =
+            self.unsaved_since.iter().filter(|_| !self.status.replica().is_disk_full).chain(&self.logging_since);
         waits.any(|since| since.elapsed() >= Duration::from_micros(STALL_TIMEOUT_US))
     }
 
@@ -137,8 +162,9 @@ impl Quorum {
 
     pub(crate) fn standing(&self) -> Standing {
         let (Record { term, voters, .. }, storage) = (self.record.clone(), self.storage);
-        let is_incomplete = self.follower.is_torn() || self.is_full();
-        Standing { storage, term, voters, is_incomplete, confirmed: self.follower.confirmed }
+        let is_disk_full = self.is_disk_full();
+        let is_incomplete = self.follower.is_torn() || self.is_full() || is_disk_full;
+        Standing { storage, term, voters, is_incomplete, is_disk_full, confirmed: self.follower.confirmed }
     }
 
     pub(crate) fn mandate(&self) -> Mandate {
@@ -170,7 +196,7 @@ impl Quorum {
                 term.map(|term| Leader::new(term, Window::new(self.status.value_bytes_max()), now.at.as_micros()));
         }
         if let Some(leader) = &mut self.leader {
-            leader.roster = roster;
+            leader.set_roster(roster);
         }
     }
 
@@ -191,6 +217,9 @@ impl Quorum {
             return Permit::Later;
         }
         let Some(leader) = &mut self.leader else { return Permit::Now };
+        if leader.is_blocked && leader.roster.full_disks.block_writes {
+            return Permit::DisksFull;
+        }
         if leader.is_blocked && !is_deletion {
             return Permit::Full;
         }

@@ -378,6 +378,7 @@ impl Session {
                 Ok(Step::Yield)
             }
             Permit::Full => Err(self.reject(args, Error::VOTERS_FULL)),
+            Permit::DisksFull => Err(self.reject(args, Error::DISKS_FULL)),
         }
     }
 

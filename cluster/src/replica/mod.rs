@@ -427,8 +427,9 @@ impl Replica {
     }
 
     fn handle_written(&mut self, written: Written) -> io::Result<()> {
-        self.quorum.logging_since = None;
+        let bytes = self.disk.bytes_in_flight();
         self.disk.handle_written(&mut self.node, self.clock.now(), written)?;
+        self.quorum.note_logged(bytes, self.disk.is_full());
         self.awaits_resync |= self.apply_events();
         Ok(())
     }

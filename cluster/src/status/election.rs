@@ -32,6 +32,8 @@ pub(crate) struct ElectionStatus {
     pub(crate) last_primary: Option<Primary>,
     /// While there is no primary: the cause and the remedy, if they are known.
     pub(crate) advice: Option<String>,
+    /// While full disks keep the primary from confirming writes: their members and the remedy.
+    pub(crate) full_disks: Option<String>,
     /// Why the node must not be ready as a voter.
     pub(crate) impediment: Option<&'static str>,
     /// While this node is the primary: becomes true when it must stop executing.
@@ -47,6 +49,7 @@ impl Default for ElectionStatus {
             primary: Err(Instant::now()),
             last_primary: None,
             advice: None,
+            full_disks: None,
             impediment: None,
             term_ended: None,
             is_resigning: false,

@@ -65,7 +65,10 @@ impl Status {
     /// # Errors
     /// The main reason why not.
     pub fn readiness(&self) -> Result<(), NotReady> {
-        self.health()?;
+        self.health().and_then(|()| self.readiness_if_healthy())
+    }
+
+    pub(crate) fn readiness_if_healthy(&self) -> Result<(), NotReady> {
         if self.process().phase > Phase::Serving || self.has_stopped() {
             return Err(NotReady::Stopping);
         }
@@ -149,16 +152,22 @@ pub struct Health {
     pub(crate) members: usize,
     pub(crate) clock_ahead_s: i64,
     pub(crate) throttled_by: Option<Arc<str>>,
+    /// Unlike a `problem`, this leaves the node ready, so that clients can still read.
+    pub(crate) full_disks: Option<String>,
 }
 
 impl Health {
+    pub fn is_ok(&self) -> bool {
+        self.problem.is_none() && self.full_disks.is_none()
+    }
+
     /// A stable keyword for programs.
     pub fn name(&self) -> &'static str {
         match self.problem {
-            None => "ok",
+            None if self.is_ok() => "ok",
             Some(NotReady::Joining(_)) => "joining",
             Some(NotReady::Left { .. }) => "left",
-            Some(NotReady::DiskFull) => "disk_full",
+            None | Some(NotReady::DiskFull) => "disk_full",
             Some(NotReady::Replaced) => "replaced",
             Some(_) => "lags",
         }
@@ -176,6 +185,7 @@ impl Display for Health {
                 write!(to, "the node is one of {members} members, but the clock of this machine is {skew}")
             }
         }?;
+        self.full_disks.iter().try_for_each(|disks| write!(to, "; {disks}"))?;
         self.throttled_by.as_ref().map_or(Ok(()), |member| write!(to, "; {}", describe_throttling(member)))
     }
 }

@@ -8,6 +8,8 @@ mod configuration;
 mod data_model;
 mod demo;
 mod discovery;
+#[cfg(target_os = "linux")]
+mod full_disks;
 mod keys;
 mod large_values;
 mod memory;
