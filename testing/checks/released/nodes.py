@@ -1,16 +1,17 @@
 """Nodes that a check has started, and how it asks them: a process on stdin and stdout, and a service on loopback."""
 
-import contextlib
 import http.client
 import itertools
 import json
 import os
 import random
+import resource
 import socket
 import subprocess
 import tempfile
 import threading
 import time
+from pathlib import Path
 
 # A node that does not do what it should within so many seconds never will.
 PATIENCE_S = 30
@@ -22,6 +23,9 @@ LATER = 11
 # Below the ports that the system assigns, so that no connection takes one while its node starts or restarts.
 PORTS = range(23_000, 32_000)
 NEXT_PORT = itertools.count(random.randrange(len(PORTS)))
+# One socket per reserved port, which can exceed the usual limit of 1,024 open files.
+RESERVATIONS = []
+resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
 
 
 class Failed(Exception):
@@ -108,7 +112,7 @@ class Service(Node):
 
     def __init__(self, program, directory, name, address, options=()):
         self.program, self.directory, self.address = program, directory, address
-        self.port = free_ports(1, socket.SOCK_STREAM)[0]
+        self.port = free_ports(1)[0]
         command = [program, *(["--data-dir", directory] if directory else []), "--name", name, "--listen", address]
         super().__init__(name, [*command, "--http", f"127.0.0.1:{self.port}", *options])
 
@@ -143,14 +147,29 @@ class Service(Node):
         return json.loads(text)["body"]
 
 
-def free_ports(count, kind=socket.SOCK_DGRAM):
-    """Ports of loopback that no program uses now, and that no other check of this run gets."""
+def free_ports(count):
+    """Reserves loopback ports for TCP or UDP until this process exits.
+
+    A bound TCP socket keeps each number from all other checks and runs. It does not listen, so Linux lets a node bind
+    the port with SO_REUSEADDR. UDP ports are only looked up: a child that another thread is starting would inherit a
+    probing socket, and could still have it when the node binds.
+    """
+    tables = [table.read_text().splitlines()[1:] for table in Path("/proc/net").glob("udp*")]
+    used_for_udp = {int(line.split()[1].rpartition(":")[2], 16) for table in tables for line in table}
     ports = []
     for _ in PORTS:
         if len(ports) == count:
             return ports
         port = PORTS[next(NEXT_PORT) % len(PORTS)]
-        with socket.socket(socket.AF_INET, kind) as probe, contextlib.suppress(OSError):
-            probe.bind(("127.0.0.1", port))
-            ports.append(port)
+        if port in used_for_udp:
+            continue
+        reservation = socket.socket()
+        try:
+            reservation.bind(("127.0.0.1", port))
+        except OSError:
+            reservation.close()
+            continue
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        RESERVATIONS.append(reservation)
+        ports.append(port)
     raise Failed(f"loopback has no free port in {PORTS}")

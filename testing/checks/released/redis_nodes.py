@@ -49,7 +49,7 @@ class RedisService(Service):
     """`rumormill-net` with one Redis connection."""
 
     def __init__(self, program: Path, directory: Path | None, name: str, address: str, options: Sequence[str] = ()):
-        self.redis_port = free_ports(1, socket.SOCK_STREAM)[0]
+        self.redis_port = free_ports(1)[0]
         self.connection: socket.socket | None = None
         super().__init__(program, directory, name, address, [*options, f"--redis=127.0.0.1:{self.redis_port}"])
 
