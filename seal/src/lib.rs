@@ -51,7 +51,8 @@
 //! | 2 to 20, or 1 | if full, the session and sequence number as varints; otherwise the low 8 bits of the sequence number |
 //!
 //! The ciphertext and the tag follow: 8 bytes with [`ShortTag`], 16 with [`LongTag`]. Once two nodes have heard each
-//! other, the overhead with a short tag is 11 bytes.
+//! other, the overhead with a short tag is 11 bytes. Headers are full again while a peer does not answer, and for 16
+//! messages after a long absence.
 
 #![no_std]
 
@@ -86,6 +87,10 @@ const KNOWS: u8 = 0b0001_0000;
 const KNOWN_BITS: u8 = 0b0000_1111;
 /// After this many unanswered messages, full headers are sent again, because the peer may have restarted.
 const UNCONFIRMED_MAX: u8 = 16;
+/// After this many, the peer may have missed more than a short sequence number can bridge. Its next message does not
+/// prove otherwise, so [`FULL_AFTER_ABSENCE`] more headers are full, in case the first answers are lost.
+const ABSENT_AFTER: u8 = 64;
+const FULL_AFTER_ABSENCE: u8 = 16;
 /// Every nth message has a full header, so that a peer can resynchronize after the short sequence number has wrapped.
 const FULL_EVERY: u64 = 64;
 
@@ -166,8 +171,10 @@ struct Peer {
     window: Window,
     /// Number of messages sealed for this peer.
     sent: u64,
-    /// Messages sealed since the peer last confirmed this node's session; [`UNCONFIRMED_MAX`] if it has not.
+    /// Messages sealed since the peer last confirmed this node's session; at least [`UNCONFIRMED_MAX`] if it has not.
     unconfirmed: u8,
+    /// The number of full headers that are still due because the peer was absent.
+    full_due: u8,
 }
 
 impl Peer {
@@ -179,6 +186,7 @@ impl Peer {
             window: Window::default(),
             sent: 0,
             unconfirmed: UNCONFIRMED_MAX,
+            full_due: 0,
         }
     }
 }
@@ -287,7 +295,9 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         text.copy_from_slice(message);
         let made = cipher::<M>(&key).encrypt_inout_detached(&nonce::<M>(to, number), header, InOutBuf::from(text));
         tag.copy_from_slice(&made.map_err(|_| SealError::NoRoom)?);
-        (peer.sent, peer.unconfirmed) = (number, (peer.unconfirmed + 1).min(UNCONFIRMED_MAX));
+        (peer.sent, peer.unconfirmed) = (number, peer.unconfirmed.saturating_add(1));
+        peer.full_due =
+            if peer.unconfirmed >= ABSENT_AFTER { FULL_AFTER_ABSENCE } else { peer.full_due.saturating_sub(1) };
         Ok(len)
     }
 
@@ -392,7 +402,7 @@ impl Header {
     /// Builds the header of the next message to `peer`.
     fn next(me: Address, session: u64, peer: &Peer) -> Self {
         let number = peer.sent + 1;
-        let is_full = peer.unconfirmed >= UNCONFIRMED_MAX || number.is_multiple_of(FULL_EVERY);
+        let is_full = peer.unconfirmed >= UNCONFIRMED_MAX || peer.full_due > 0 || number.is_multiple_of(FULL_EVERY);
         let known = if peer.session > 0 { KNOWS | peer.session as u8 & KNOWN_BITS } else { 0 };
         let mut header = Self::default();
         header.push(VERSION | if is_full { FULL } else { 0 } | known);

@@ -82,6 +82,20 @@ fn a_peer_that_missed_hundreds_of_messages_catches_up() {
 }
 
 #[test]
+fn a_peer_that_returns_from_an_absence_opens_the_first_answer_that_arrives() {
+    let (mut gateway, mut sensor) = (node(1, 1), node(2, 1));
+    for (missed, lost) in [0, 20, 63, 191, 193, 700].into_iter().flat_map(|missed| [(missed, 0), (missed, 15)]) {
+        (0..missed).for_each(|_| drop(sealed(&mut gateway, 2, b"")));
+        for answer in 0..20 {
+            opened(&mut gateway, &sealed(&mut sensor, 1, b"")).unwrap();
+            let datagram = sealed(&mut gateway, 2, b"");
+            assert!(answer < lost || opened(&mut sensor, &datagram).is_ok(), "{missed} missed, answer {answer}");
+        }
+    }
+    assert_eq!(gateway.overhead(2), 11);
+}
+
+#[test]
 fn invalid_input_is_rejected_with_a_reason() {
     assert_eq!(Node::new(b"short", 1, 1).unwrap_err(), SealError::ShortSecret);
     assert_eq!(Node::new(SECRET, 1, 0).unwrap_err(), SealError::NoSession);
