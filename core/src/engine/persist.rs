@@ -168,10 +168,12 @@ impl<S: Product> Engine<S> {
 
     /// Whether gossip must be withheld: the incarnation is not durable yet, or this node started alone and its peers'
     /// names are not durable yet. Otherwise it could crash and restart alone while its peers assume that it is up to
-    /// date.
+    /// date. A driver can ask for the same until the peers' changes are durable.
     #[inline]
     pub(crate) fn withholds_gossip(&self) -> bool {
-        self.has_unsaved_peer_names() || !self.is_incarnation_saved()
+        self.has_unsaved_peer_names()
+            || !self.is_incarnation_saved()
+            || self.journal.as_deref().is_some_and(Journal::withholds_digest)
     }
 
     /// Whether this node started alone and has not written its peers' names to disk yet.

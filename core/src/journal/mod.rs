@@ -123,6 +123,8 @@ pub struct Journal<S: Storage> {
     wants_checkpoint: bool,
     /// Like `wants_checkpoint`, but also restarts a checkpoint that is in progress.
     wants_restart: bool,
+    /// See [`Member::save_before_sending`](crate::Member::save_before_sending).
+    saves_before_sending: bool,
     /// Packed tombstones that were purged from memory but are still in the log. The first `purged_in_flight` bytes are
     /// part of the batch in flight.
     purged: S::StagedBytes,
@@ -163,6 +165,7 @@ impl<S: Storage> Journal<S> {
             purged_in_flight: 0,
             wants_checkpoint: false,
             wants_restart: false,
+            saves_before_sending: false,
             demand: None,
         }
     }
@@ -210,6 +213,22 @@ impl<S: Storage> Journal<S> {
     #[cold]
     pub fn expedite(&mut self, now: Instant) {
         self.progress.save_at = Some(now);
+    }
+
+    /// Makes the next batch due immediately if any state is waiting for it.
+    pub(crate) fn flush(&mut self, now: Instant) {
+        self.progress.save_at = self.progress.save_at.map(|at| at.min(now));
+    }
+
+    pub(crate) fn save_before_sending(&mut self, now: Instant) {
+        self.saves_before_sending = true;
+        self.flush(now);
+    }
+
+    /// Whether gossip has to wait, because its digest would confirm changes that are not durable.
+    #[inline]
+    pub(crate) fn withholds_digest(&self) -> bool {
+        self.saves_before_sending && !self.is_saved()
     }
 
     /// Whether the disk has the first incarnation of this process.
@@ -318,7 +337,7 @@ impl<S: Storage> Journal<S> {
         if let Some(logged) = self.demand.as_deref_mut().and_then(|it| it.logged.as_mut()?.get_mut(row.at())) {
             *logged = (*logged).min(from);
         }
-        self.progress.save_at.get_or_insert(now.plus_ms(WRITE_DELAY_MS));
+        self.progress.save_at.get_or_insert(now.plus_ms(if self.saves_before_sending { 0 } else { WRITE_DELAY_MS }));
     }
 
     /// Records that a dormant row changed, so that the next batch scans all rows.
@@ -386,15 +405,21 @@ impl<S: Storage> Journal<S> {
 
     /// Rolls back the batch in flight because the disk was full. Returns false if `number` is not the batch in flight.
     pub fn reject(&mut self, number: u64, now: Instant) -> bool {
-        let Some(InFlight { before, .. }) = self.in_flight.take_if(|in_flight| in_flight.batch.number == number) else {
-            return false;
-        };
-        self.undo(before);
-        self.purged_in_flight = 0;
-        self.next = number;
-        self.retry_at = Some(now.plus_ms(RETRY_INTERVAL_MS));
-        self.begin_deferred_checkpoint();
-        true
+        let is_in_flight = self.in_flight.is_some_and(|in_flight| in_flight.batch.number == number);
+        if is_in_flight {
+            self.cancel();
+            self.retry_at = Some(now.plus_ms(RETRY_INTERVAL_MS));
+        }
+        is_in_flight
+    }
+
+    /// Rolls back the batch in flight, if any.
+    pub(crate) fn cancel(&mut self) {
+        if let Some(InFlight { before, batch, .. }) = self.in_flight.take() {
+            self.undo(before);
+            (self.purged_in_flight, self.next) = (0, batch.number);
+            self.begin_deferred_checkpoint();
+        }
     }
 
     /// Starts a checkpoint that was deferred while a batch was in flight.

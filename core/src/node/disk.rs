@@ -53,6 +53,35 @@ impl<S: Application> Member<S> {
         }
     }
 
+    /// Makes this node confirm only what its disk has, whoever made the change. Call it after each recovery on a node
+    /// that sleeps, and on a gateway that others name in [`Member::may_power_down`]. Does nothing without a disk.
+    ///
+    /// By default, a node confirms a peer's change immediately and saves it within 250 ms. After this call, the batch
+    /// is due immediately, and no gossip is sent until it is durable. Write all due batches and poll the messages before
+    /// the next input, or a steady stream of changes can keep the node silent. So does a full disk.
+    pub fn save_before_sending(&mut self, now: Now) {
+        if let Some(journal) = self.engine.journal.as_deref_mut() {
+            journal.save_before_sending(now.at);
+        }
+    }
+
+    /// Makes a batch due, even an empty one.
+    #[doc(hidden)]
+    pub fn request_batch(&mut self, now: Now) {
+        if let Some(journal) = self.engine.journal.as_deref_mut() {
+            journal.expedite(now.at);
+        }
+    }
+
+    /// Takes back the batch in flight, if any. Its changes stay staged for the next one. For fixed storage only.
+    #[doc(hidden)]
+    pub fn cancel_batch(&mut self) {
+        if let Some(journal) = self.engine.journal.as_deref_mut() {
+            journal.cancel();
+            self.engine.replica.return_staged();
+        }
+    }
+
     /// Returns a ticket for this node's latest change. Call it after [`Member::update`] or a similar method has made a
     /// change.
     #[must_use]
