@@ -8,8 +8,8 @@
 //! # use embedded_storage::nor_flash::{ErrorType, NorFlash, ReadNorFlash};
 //! use rumormill_core::storage::{Limits, Storage};
 //! use rumormill_core::{Change, Config, Now, fixed_storage};
-//! use rumormill_device::{Device, buffer_bytes};
-//! # struct Flash([u8; 1_024]);
+//! use rumormill_device::{Device, Partition, buffer_bytes};
+//! # struct Flash([u8; 0x8400]);
 //! # impl ErrorType for Flash { type Error = core::convert::Infallible; }
 //! # impl ReadNorFlash for Flash {
 //! #     const READ_SIZE: usize = 1;
@@ -26,7 +26,7 @@
 //! #         Ok(self.0[at as usize..][..from.len()].copy_from_slice(from))
 //! #     }
 //! # }
-//! # let (one, two) = (Flash([0xff; 1_024]), Flash([0xff; 1_024]));
+//! # let chips = [Flash([0xff; 0x8400]), Flash([0xff; 0x8400])];
 //!
 //! fixed_storage! {
 //!     /// A node with only the counter.
@@ -38,9 +38,11 @@
 //!
 //! let mut now = Now::monotonic_ms(0);
 //! let (secret, ids) = (b"what only the meters know", ["cellar", "roof"]);
+//! // The driver exposes the whole chip, and the firmware is below these pages.
+//! let [one, two] = chips.map(|chip| Partition::new(chip, 0x8000..0x8400).expect("whole pages of the chip"));
 //! let mut places = (None, None);
-//! let mut cellar = Node::new(&mut places.0, Config::default(), "cellar", ids, secret, one, FRAME_BYTES, now)?;
-//! let mut roof = Node::new(&mut places.1, Config::default(), "roof", ids, secret, two, FRAME_BYTES, now)?;
+//! let mut cellar = Node::open(&mut places.0, Config::default(), "cellar", ids, secret, one, FRAME_BYTES, now)?;
+//! let mut roof = Node::open(&mut places.1, Config::default(), "roof", ids, secret, two, FRAME_BYTES, now)?;
 //! cellar.update(now, Change::Add(7))?;
 //! while roof.member().store().counter.value() != 7 {
 //!     // This stands in for the radio.
@@ -73,8 +75,19 @@
 //!
 //! # Flash
 //!
-//! The device splits the flash it is given into two banks. Each must fit the state, some changes, and `BUFFER` more
-//! bytes. When one is full, the state is copied to the other. No power cut loses durable data.
+//! **The device erases and writes all the flash that it is given.** Most drivers, including embassy's, expose the whole
+//! chip with the firmware on it, so pass a [`Partition`]. [`Device::open`] refuses an area that is neither blank nor a
+//! log. The flash must erase to ones, and the area must keep its place and size in later firmware.
+//!
+//! The area is split into two banks. Each must fit the state, some changes, and `BUFFER` more bytes. When one is full,
+//! the state is copied to the other. A change, whoever made it, is saved before the device confirms or forwards it. No
+//! power cut loses durable data, and a failed write is repeated once, in the other bank.
+//!
+//! A damaged log never repeats an incarnation. If a power cut could explain the damage, the device skips ahead, and
+//! otherwise it refuses to start. Only flash that was erased or restored from a copy is beyond detection.
+//!
+//! Each call to the driver erases one page, writes one batch, or reads up to 128 bytes, so the driver can feed a
+//! watchdog. On flash with ECC, it must return an error for a word that it cannot correct.
 //!
 //! After a reset, an attacker can replay each recorded datagram once. The node has already merged them, so this has no
 //! effect.
@@ -94,7 +107,9 @@
 
 #![no_std]
 
+mod error;
 mod log;
+mod partition;
 
 use embedded_storage::nor_flash::NorFlash;
 use rumormill_core::config::{MESSAGE_BYTES_MAX, min_compact_bytes};
@@ -102,90 +117,15 @@ use rumormill_core::data_type::Application;
 use rumormill_core::id::NodeIndex;
 use rumormill_core::storage::{ID_BYTES_MAX, INCARNATION_MAX, Limits};
 use rumormill_core::{
-    Bound, Change, Config, ConfigError, Dot, JoinError, Member, Node, Now, RecoveryError, Rejected, Sink, SinkFull,
-    Strategy, UpdateError, Wakeup,
+    Bound, Change, Config, Dot, JoinError, Member, Node, Now, Rejected, Sink, SinkFull, Strategy, UpdateError, Wakeup,
 };
 pub use rumormill_seal::Overheard;
-use rumormill_seal::{Dropped, Seal, SealError, ShortTag};
+use rumormill_seal::{Seal, ShortTag};
 
-use log::{HEAD, Log, NotWritten, Unreadable};
-
-/// The message for a flash failure.
-const NO_FLASH: &str = "the flash is too small for the state, or does not retain writes";
-
-/// Why a device cannot start. The data in flash is left unchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "defmt", derive(defmt::Format))]
-#[non_exhaustive]
-pub enum StartError {
-    /// The configuration or member list is invalid.
-    Join(JoinError),
-    /// The stored data belongs to another cluster, exceeds the capacities, or is corrupt.
-    Recovery(RecoveryError),
-    /// The secret is too short.
-    Seal(SealError),
-    /// The flash is too small for the state, or does not retain writes.
-    Flash,
-    /// `BUFFER` was reduced, and a stored batch no longer fits.
-    Buffer,
-    /// This node's id was seen with the maximum incarnation number. The node needs a new id.
-    NameUsedUp,
-    /// The radio's frames are too small for the longest entry that the capacities allow.
-    FrameBytes {
-        /// The minimum frame size for these capacities and this strategy.
-        min: usize,
-    },
-}
-
-impl core::fmt::Display for StartError {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            Self::Join(error) => error.fmt(f),
-            Self::Recovery(RecoveryError::OtherMembers) => f.write_str(
-                "the member list must have all ids that are stored in flash, and new ids must sort after them; to replace \
-                 a board, keep its id and raise Config::incarnation",
-            ),
-            Self::Recovery(error) => error.fmt(f),
-            Self::Seal(error) => error.fmt(f),
-            Self::Flash => f.write_str(NO_FLASH),
-            Self::Buffer => f.write_str("a stored batch does not fit; restore the previous BUFFER size"),
-            Self::NameUsedUp => f.write_str("this node's incarnation numbers are exhausted; give it a new id"),
-            Self::FrameBytes { min } => {
-                write!(f, "a frame must carry at least {min} bytes; raise frame_bytes, or lower text_bytes or id_bytes")
-            }
-        }
-    }
-}
-
-impl core::error::Error for StartError {}
-
-impl From<ConfigError> for StartError {
-    fn from(error: ConfigError) -> Self {
-        Self::Join(JoinError::Config(error))
-    }
-}
-
-/// Why a datagram was ignored. The sender must not be notified.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "defmt", derive(defmt::Format))]
-#[non_exhaustive]
-pub enum Refused {
-    /// The datagram is not authentic, or is a replay.
-    Dropped(Dropped),
-    /// The node rejected the message.
-    Rejected(Rejected),
-}
-
-impl core::fmt::Display for Refused {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            Self::Dropped(why) => why.fmt(f),
-            Self::Rejected(why) => why.fmt(f),
-        }
-    }
-}
-
-impl core::error::Error for Refused {}
+use error::NO_FLASH;
+pub use error::{Refused, StartError};
+use log::{HEAD, Log, NotWritten, OtherData};
+pub use partition::Partition;
 
 /// Returns the minimum `BUFFER` of a [`Device`]: the larger of a flash batch and the minimum message size. A batch
 /// holds all member ids, the staged changes, as much again of the state, one more entry, and 16 bytes per row. Larger
@@ -207,7 +147,7 @@ pub struct Device<'n, S: Application, F, const PEERS: usize, const BUFFER: usize
     seal: Seal<ShortTag, PEERS>,
     log: Log<F>,
     buffer: [u8; BUFFER],
-    /// A flash write failed.
+    /// See [`Device::has_failed`].
     is_broken: bool,
 }
 
@@ -222,10 +162,32 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// the cluster secret: at least 16 unguessable bytes. `frame_bytes` is the longest datagram that the radio carries,
     /// and the length of the buffer for [`Device::poll`].
     ///
+    /// The device uses all of `flash`, so pass a [`Partition`] that excludes the firmware. It must be blank or hold this
+    /// node's log.
+    ///
     /// # Errors
     /// See [`StartError`].
-    // Not inlined, here and below, so that these large stack frames are released on return.
-    #[inline(never)]
+    #[inline(always)]
+    #[expect(clippy::too_many_arguments, reason = "none of them has a safe default")]
+    pub fn open<'a>(
+        place: &'n mut Option<Node<S>>,
+        config: Config,
+        me: &str,
+        ids: impl IntoIterator<Item = &'a str>,
+        secret: &[u8],
+        flash: F,
+        frame_bytes: usize,
+        now: Now,
+    ) -> Result<Self, StartError> {
+        Self::recover(place, config, me, ids, secret, flash, frame_bytes, now, OtherData::Refuse)
+    }
+
+    /// Like [`Device::open`], but **erases flash that holds anything other than a log**. If the driver exposes the whole
+    /// chip, that includes the firmware.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    #[inline(always)]
     #[expect(clippy::too_many_arguments, reason = "none of them has a safe default")]
     pub fn new<'a>(
         place: &'n mut Option<Node<S>>,
@@ -236,6 +198,23 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         flash: F,
         frame_bytes: usize,
         now: Now,
+    ) -> Result<Self, StartError> {
+        Self::recover(place, config, me, ids, secret, flash, frame_bytes, now, OtherData::Erase)
+    }
+
+    // Not inlined, here and below, so that these large stack frames are released on return.
+    #[inline(never)]
+    #[expect(clippy::too_many_arguments, reason = "none of them has a safe default")]
+    fn recover<'a>(
+        place: &'n mut Option<Node<S>>,
+        config: Config,
+        me: &str,
+        ids: impl IntoIterator<Item = &'a str>,
+        secret: &[u8],
+        flash: F,
+        frame_bytes: usize,
+        now: Now,
+        other_data: OtherData,
     ) -> Result<Self, StartError> {
         const { assert!(!S::MEMBERS_CHANGE, "changing_members must be 0: an address is an index into the member list") }
         const { assert!(PEERS + 1 >= S::LIMITS.nodes, "PEERS is too small: a node may write to each other node") }
@@ -250,18 +229,15 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         let node = Node::new_in(place, config)?;
         let mut recovery = node.recover(me, ids).map_err(StartError::Join)?;
         let mut buffer = [0; BUFFER];
-        let log = Log::open(flash, &mut buffer, |number, batch| recovery.read(number.into(), batch));
-        let log = log.map_err(|why| match why {
-            Unreadable::Flash => StartError::Flash,
-            Unreadable::Damaged => StartError::Recovery(RecoveryError::Damaged),
-            Unreadable::TooLong => StartError::Buffer,
-            Unreadable::Refused(why) => StartError::Recovery(why),
-        })?;
+        let (log, skipped) =
+            Log::open(flash, other_data, &mut buffer, &mut |number, batch| recovery.read(number.into(), batch))?;
+        recovery.skip_incarnations(skipped);
         recovery.finish(now).map_err(StartError::Recovery)?;
         let Some(member) = node.member_mut() else { return Err(StartError::Join(JoinError::Absent)) };
         if member.incarnation() >= INCARNATION_MAX {
             return Err(StartError::NameUsedUp);
         }
+        member.save_before_sending(now);
         let address = address(member.me());
         let seal = Seal::new(secret, address, member.incarnation()).map_err(StartError::Seal)?;
         let mut device = Self { member, seal, log, buffer, is_broken: false };
@@ -346,16 +322,15 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// Returns when to call [`Device::handle_timeout`] next, or `None` if no timer is armed.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Wakeup> {
-        self.member.poll_timeout()
+        self.member.poll_timeout().filter(|_| !self.is_broken)
     }
 
     /// Makes a change, which is durable and visible when this returns. In the first second after a start the change may
     /// stay pending, because peers may still report that this node's flash is out of date.
     ///
     /// # Errors
-    /// The change was rejected and nothing changed. The exception is a flash failure ([`Bound::Disk`]), after which the
-    /// change may appear on the next start. Until then the device rejects changes and sends nothing, so that peers
-    /// never see data that it could lose.
+    /// The change was rejected and nothing changed. The exception is a [failure](Device::has_failed)
+    /// ([`Bound::Disk`]), after which the change may appear on the next start.
     pub fn update(&mut self, now: Now, change: Change<'_>) -> Result<Option<Dot>, UpdateError> {
         let made = self.member.update(now, change)?;
         self.persist(now);
@@ -382,29 +357,31 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// replaces their value. See [`Member::may_overwrite`].
     #[must_use]
     pub fn may_overwrite(&mut self, now: Now, stay_on: &[&str]) -> bool {
-        self.member.may_overwrite(now, stay_on)
+        self.member.may_overwrite(now, stay_on) && !self.is_broken
     }
 
     /// Whether this node's changes are in its flash and on the members in `stay_on`, which may be empty. See
     /// [`Member::may_power_down`].
     #[must_use]
     pub fn may_power_down(&mut self, now: Now, stay_on: &[&str]) -> bool {
-        self.member.may_power_down(now, stay_on)
+        self.member.may_power_down(now, stay_on) && !self.is_broken
+    }
+
+    /// Whether the state no longer fits into a bank, or the flash has failed twice in a row. Until the next start, the
+    /// device then rejects changes and sends nothing, and neither wait ends.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.is_broken
     }
 
     /// Writes the next pending datagram, and returns its destination and length. A peer's index is its radio address.
     /// Call this only when the radio is free.
     ///
-    /// `datagram` must have the `frame_bytes` of [`Device::new`]. With less than [`Config::min_compact_bytes`] plus
+    /// `datagram` must have the `frame_bytes` of [`Device::open`]. With less than [`Config::min_compact_bytes`] plus
     /// [`Seal::OVERHEAD_MAX`], messages may stay pending, which [`Stats::sink_full`](rumormill_core::Stats) counts.
     #[inline(never)]
     pub fn poll(&mut self, now: Now, datagram: &mut [u8]) -> Option<(NodeIndex, usize)> {
         let to = self.member.next_peer().filter(|_| !self.is_broken)?;
-        let incarnation = self.member.incarnation();
-        if self.seal.session() != incarnation {
-            // The new incarnation is already in flash; otherwise no message would be pending.
-            self.seal.begin(incarnation);
-        }
         let max_bytes = datagram.len().saturating_sub(self.seal.overhead(address(to))).min(BUFFER);
         let mut message = SliceSink { bytes: &mut self.buffer, len: 0 };
         let to = self.member.poll_compact(now, max_bytes, &mut message).ok()??;
@@ -421,23 +398,43 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
 
     /// Writes all due batches to flash. No change is gossiped or acknowledged before this returns.
     fn persist(&mut self, now: Now) {
-        if !self.is_broken {
-            self.is_broken = self.write_batches(now).is_err();
+        if self.is_broken {
+            return;
         }
+        let mut written = self.write_batches(now);
+        if written == Err(NotWritten::Flash) {
+            // A half-written word cannot be written again without an erase.
+            self.member.cancel_batch();
+            self.log.rewrite();
+            written = self.write_batches(now);
+        }
+        self.is_broken = written.is_err();
     }
 
     fn write_batches(&mut self, now: Now) -> Result<(), NotWritten> {
         // While the state is being copied to the other bank: the number of the first batch there.
         let mut first = None;
-        // This terminates: the state is copied at most once, and the staged changes are bounded.
+        let mut may_extend = true;
+        // This terminates: each reason for a copy arises at most once, and the staged changes are bounded.
         loop {
-            if first.is_none() && !self.log.has_space(BUFFER) {
+            if first.is_none() && self.seal.session() < self.member.incarnation() {
+                // A peer has made the node raise its incarnation, possibly by more than a start would skip.
+                self.seal.begin(self.member.incarnation());
+                self.log.rewrite();
+            }
+            if first.is_none() && self.log.needs_copy(BUFFER) {
                 self.log.change_bank()?;
                 self.member.restart_log();
                 first = Some(u64::MAX);
             }
             let mut batch = SliceSink { bytes: self.buffer.get_mut(HEAD..).unwrap_or_default(), len: 0 };
-            let Some(due) = self.member.poll_persist(now, &mut batch).map_err(|_| NotWritten)? else { return Ok(()) };
+            let Some(due) = self.member.poll_persist(now, &mut batch).map_err(|_| NotWritten::NoSpace)? else {
+                if self.log.is_at_page_end() && core::mem::take(&mut may_extend) {
+                    self.member.request_batch(now);
+                    continue;
+                }
+                return Ok(());
+            };
             let len = batch.len;
             self.log.append(due.number as u32, &mut self.buffer, len)?;
             first = first.map(|first| due.number.min(first));
@@ -446,7 +443,7 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
                 first = None;
                 if !self.log.has_space(BUFFER) {
                     // The state alone fills the bank.
-                    return Err(NotWritten);
+                    return Err(NotWritten::NoSpace);
                 }
             }
             self.member.handle_persisted(now, due.number);

@@ -1,0 +1,95 @@
+//! The errors of a device.
+
+use rumormill_core::{ConfigError, JoinError, RecoveryError, Rejected};
+use rumormill_seal::{Dropped, SealError};
+
+/// The message for a flash failure.
+pub(crate) const NO_FLASH: &str = "the flash is too small for the state, or does not retain writes";
+
+/// Why a device cannot start. The data in flash is left unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
+#[non_exhaustive]
+pub enum StartError {
+    /// The configuration or member list is invalid.
+    Join(JoinError),
+    /// The stored data belongs to another cluster, exceeds the capacities, or is corrupt.
+    Recovery(RecoveryError),
+    /// The secret is too short.
+    Seal(SealError),
+    /// The flash is too small for the state, or does not retain writes.
+    Flash,
+    /// `BUFFER` was reduced, and a stored batch no longer fits.
+    Buffer,
+    /// This node's id was seen with the maximum incarnation number. The node needs a new id.
+    NameUsedUp,
+    /// The radio's frames are too small for the longest entry that the capacities allow.
+    FrameBytes {
+        /// The minimum frame size for these capacities and this strategy.
+        min: usize,
+    },
+    /// The flash is neither blank nor a log, so it may hold the firmware.
+    OtherData,
+    /// The log was written to a flash area of another size.
+    Resized,
+}
+
+impl core::fmt::Display for StartError {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        match self {
+            Self::Join(error) => error.fmt(f),
+            Self::Recovery(RecoveryError::OtherMembers) => f.write_str(
+                "the member list must have all ids that are stored in flash, and new ids must sort after them; to replace \
+                 a board, keep its id and raise Config::incarnation",
+            ),
+            Self::Recovery(RecoveryError::Damaged) => f.write_str(
+                "the log is damaged, or its flash area has changed; restore the area, or erase it and raise \
+                 Config::incarnation",
+            ),
+            Self::Recovery(error) => error.fmt(f),
+            Self::Seal(error) => error.fmt(f),
+            Self::Flash => f.write_str(NO_FLASH),
+            Self::OtherData => f.write_str(
+                "the flash is neither blank nor a log; pass a partition that excludes the firmware, and erase it once",
+            ),
+            Self::Resized => f.write_str(
+                "the flash area has changed its size; restore the size, or erase the area and raise Config::incarnation",
+            ),
+            Self::Buffer => f.write_str("a stored batch does not fit; restore the previous BUFFER size"),
+            Self::NameUsedUp => f.write_str("this node's incarnation numbers are exhausted; give it a new id"),
+            Self::FrameBytes { min } => {
+                write!(f, "a frame must carry at least {min} bytes; raise frame_bytes, or lower text_bytes or id_bytes")
+            }
+        }
+    }
+}
+
+impl core::error::Error for StartError {}
+
+impl From<ConfigError> for StartError {
+    fn from(error: ConfigError) -> Self {
+        Self::Join(JoinError::Config(error))
+    }
+}
+
+/// Why a datagram was ignored. The sender must not be notified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
+#[non_exhaustive]
+pub enum Refused {
+    /// The datagram is not authentic, or is a replay.
+    Dropped(Dropped),
+    /// The node rejected the message.
+    Rejected(Rejected),
+}
+
+impl core::fmt::Display for Refused {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        match self {
+            Self::Dropped(why) => why.fmt(f),
+            Self::Rejected(why) => why.fmt(f),
+        }
+    }
+}
+
+impl core::error::Error for Refused {}
