@@ -42,6 +42,12 @@ pub(super) struct Sending {
     bytes: usize,
 }
 
+impl Sending {
+    pub(super) const fn is_in_burst(&self) -> bool {
+        self.place.is_some()
+    }
+}
+
 /// The receiver and purpose of the next message.
 #[derive(Debug)]
 #[must_use = "the peer waits until the message was written"]

@@ -27,8 +27,11 @@ pub(super) enum Report {
     Missing,
     /// The peer is polling too, so its state says little about the past.
     Restarting,
-    /// This node has everything that the peer had.
+    /// This node's version vector covers the one that the peer had.
     Complete,
+    /// This node has had the same state as the peer. A vector proves less: it omits entries behind a gap, and it covers
+    /// a superseded entry even if the successor has not arrived.
+    Equal,
 }
 
 /// The result of polling.
@@ -85,7 +88,12 @@ impl<S: Storage> Gossip<S> {
 
     /// Whether this node has everything that a member had at some time after it learned of this incarnation.
     pub(crate) fn has_complete_report(&self, member: NodeIndex) -> bool {
-        self.shared.peers.report(member) == Report::Complete
+        self.shared.peers.report(member) >= Report::Complete
+    }
+
+    /// Whether this node has had the state that a member had at some time after it learned of this incarnation.
+    pub(crate) fn has_equal_report(&self, member: NodeIndex) -> bool {
+        self.shared.peers.report(member) == Report::Equal
     }
 
     /// Records a message from a peer. `has_refused` is set if this node could not store its entries.
@@ -129,7 +137,7 @@ impl<S: Storage> Gossip<S> {
 
     pub(crate) fn request_reports(&mut self) {
         for peer in (0..self.known_nodes() as u32).map(NodeIndex) {
-            if self.shared.peers.report(peer) != Report::Complete {
+            if !self.has_complete_report(peer) {
                 self.request_digest(peer);
             }
         }
@@ -142,7 +150,7 @@ impl<S: Storage> Gossip<S> {
             match self.shared.peers.report(peer) {
                 Report::Missing => is_any_missing = true,
                 Report::Restarting => {}
-                Report::Complete => first = first.or(Some(peer)),
+                Report::Complete | Report::Equal => first = first.or(Some(peer)),
             }
         }
         if is_any_missing { first.map_or(Reached::Nobody, Reached::Part) } else { Reached::All }
@@ -168,18 +176,19 @@ impl<S: Product> Gossip<S> {
         let Some(theirs) = header.sum.filter(|_| is_current) else { return };
         let members = self.shared.ranks.len();
         let holders = if members <= INDIRECT_REPORTS_MEMBERS_MAX { header.holders } else { Holders::Sender };
-        if matches!(holders, Holders::Sender) && self.has_complete_report(from) {
+        let report = if theirs == replica.sum() { Report::Equal } else { Report::Complete };
+        if matches!(holders, Holders::Sender) && self.shared.peers.report(from) >= report {
             return;
         }
         // Continuing a row skips dots, so the version vector may then cover entries that this node is missing.
-        if theirs != replica.sum() && (replica.continued_seq > 0 || !self.covers_sender(from, theirs.vector, replica)) {
+        if report != Report::Equal && (replica.continued_seq > 0 || !self.covers_sender(from, theirs.vector, replica)) {
             return;
         }
         let shared = &mut self.shared;
-        shared.peers.record_report(from, Report::Complete);
+        shared.peers.record_report(from, report);
         let record = |rank| {
             if let Some(holder) = shared.ranks.node(rank).filter(|holder| *holder != shared.me()) {
-                shared.peers.record_report(holder, Report::Complete);
+                shared.peers.record_report(holder, report);
             }
         };
         let ranks = 0..members as u32;

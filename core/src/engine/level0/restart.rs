@@ -46,7 +46,7 @@ impl<S: Product> Engine<S> {
 
     /// Chooses this node's row if it is still tentative, and sends the changes that were withheld.
     #[inline(never)]
-    pub(in crate::engine) fn end_restart(&mut self, reached: Reached, now: Instant) {
+    pub(crate) fn end_restart(&mut self, reached: Reached, now: Instant) {
         let Some(tentative) = self.replica.own_row().filter(|_| self.gossip.is_restarting()) else { return };
         self.gossip.end_restart();
         let mut range = DotRange { row: tentative, from: 0, to: 0, source: None };
