@@ -282,6 +282,11 @@ impl<S: Storage> Journal<S> {
         self.unchecked_until = None;
     }
 
+    /// Like [`Journal::heard_from_peers`], outside of an input: the timer makes the driver poll the batch.
+    pub(crate) fn end_wait_for_peers(&mut self, now: Instant) {
+        self.unchecked_until = self.unchecked_until.map(|until| until.min(now));
+    }
+
     /// When the next batch is due if no input arrives; `None` while a batch is in flight. `changes` is whether local
     /// changes are staged.
     #[must_use]

@@ -1,6 +1,7 @@
 //! The two waits of a node that wakes, makes changes and powers down again.
 
 use super::Member;
+use crate::engine::Engine;
 use crate::id::NodeIndex;
 use crate::service::Application;
 use crate::time::{Instant, Now};
@@ -9,43 +10,66 @@ use crate::time::{Instant, Now};
 ///
 /// Both calls take `stay_on`, the ids of the members that keep the data while this node is off, such as a gateway. They
 /// wait for all of these members and for no other, and stay false if an id is not a member's. Pass the same list in
-/// every start. Make the call that you are waiting for after each input, before [`Member::poll_timeout`].
+/// every start. Make the call that you are waiting for after each input, before you poll messages and the timer.
 ///
-/// Without a disk, make the first call directly after joining. It keeps the node from taking its previous counter total
-/// from a neighbour that is out of date.
+/// A call that returns false asks the members that it is waiting for, whatever the gossip interval, and retries with a
+/// backoff from 250 ms to 8 s. While they answer, the node sends nothing to peers that it has not heard.
+///
+/// Make the first call directly after joining. That saves a message to each sleeping peer, and keeps a diskless node
+/// from taking its previous counter total from a neighbour that is out of date.
 ///
 /// The members may be several hops away. Their confirmation travels back from neighbour to neighbour, and a change or a
 /// start of any member makes it begin again. If your cluster never pauses for that long, list a member within range.
 impl<S: Application> Member<S> {
     /// Whether this node has received everything that the members in `stay_on` had when it started. From then on, a
-    /// write or deletion replaces their value of its key, even without a wall clock. O(`stay_on`).
+    /// write or deletion replaces their value of its key, even without a wall clock. O(members).
+    ///
+    /// The proof is a message with the same state as this node's. Changes that this node makes meanwhile have to reach
+    /// the members first, so leave a round trip between them.
     ///
     /// Also wait for this before a change that depends on the state, and before the first change of a custom data type.
     #[must_use]
     pub fn may_overwrite(&mut self, now: Now, stay_on: &[&str]) -> bool {
-        self.catch_up(now, stay_on) && !self.engine.gossip.is_restarting()
+        self.wait_for(now, stay_on, Self::has_matched) && !self.engine.gossip.is_restarting()
     }
 
     /// Whether this node can lose power without losing a change: the members in `stay_on` have all changes that it has
-    /// made since it started, and so has its disk if there is one. O(`stay_on`).
+    /// made since it started, and its disk, if there is one, has its whole state. O(members).
+    ///
+    /// The changes survive a power cut of those members only if they use [`Member::save_before_sending`].
     ///
     /// A node with a disk may pass an empty list, and sends the rest after its next start. A node without a disk may
     /// withhold its changes until it has caught up with `stay_on`. If you give up waiting, call [`Member::finish`] and
     /// send the remaining messages.
     #[must_use]
     pub fn may_power_down(&mut self, now: Now, stay_on: &[&str]) -> bool {
-        self.catch_up(now, stay_on);
-        let engine = &self.engine;
+        let is_confirmed = self.wait_for(now, stay_on, Self::is_confirmed_by);
+        let is_kept = match self.engine.journal.as_deref_mut() {
+            Some(journal) => {
+                journal.flush(now.at);
+                journal.is_saved()
+            }
+            None => stay_on.iter().any(|id| *id != self.id(self.me())),
+        };
+        is_confirmed && is_kept && self.engine.replica.staged() == 0
+    }
+
+    /// Whether a member has all changes of this start.
+    fn is_confirmed_by(&self, member: NodeIndex) -> bool {
+        let Engine { replica, stats, .. } = &self.engine;
         // An acknowledgement names only dots. It proves nothing if an earlier start may have used the same dots, or if
         // this start has left changes in another row. Equal states are proof in any case.
-        let has_unique_dots =
-            engine.replica.continued_seq == 0 && engine.stats.impostors == 0 && engine.stats.sessions_taken == 0;
-        let has_changes = |member| {
-            has_unique_dots && self.acknowledged_by(member) >= engine.replica.own_seq()
-                || self.standing(member, now.at).agrees
-        };
-        let has_keeper = engine.journal.is_some() || stay_on.iter().any(|id| *id != self.id(self.me()));
-        has_keeper && engine.replica.staged() == 0 && self.is_true_of_all(stay_on, has_changes)
+        let has_unique_dots = replica.continued_seq == 0 && stats.impostors == 0 && stats.sessions_taken == 0;
+        let has_committed_changes = has_unique_dots && self.acknowledged_by(member) >= replica.own_seq()
+            || self.standing(member, Instant::ZERO).agrees;
+        // After a start, staged changes wait for the member's report.
+        has_committed_changes && (replica.staged() == 0 || self.has_state_of(member))
+    }
+
+    /// Like [`Member::has_state_of`], but only equal states count as proof.
+    fn has_matched(&self, member: NodeIndex) -> bool {
+        self.standing(member, Instant::ZERO).agrees
+            || self.engine.gossip.has_equal_report(member) && self.has_state_of(member)
     }
 
     /// Whether this node has everything that a member had at some time after it learned of this start.
@@ -55,17 +79,48 @@ impl<S: Application> Member<S> {
             || engine.gossip.has_complete_report(member) && (!engine.is_level_1() || engine.has_caught_up(member))
     }
 
-    /// Returns whether this node has caught up with `stay_on`, and keeps it from continuing an earlier row until then.
-    /// A neighbour that has slept may have an outdated copy of that row.
-    fn catch_up(&mut self, now: Now, stay_on: &[&str]) -> bool {
-        let has_caught_up = self.is_true_of_all(stay_on, |member| self.has_state_of(member));
+    /// Returns whether `is_done` holds for all of `stay_on`, and asks the others.
+    fn wait_for(&mut self, now: Now, stay_on: &[&str], is_done: fn(&Self, NodeIndex) -> bool) -> bool {
+        self.check_history(now, stay_on);
+        let awaited = |node: &Self, id: &str| node.index_of_listed(id).filter(|member| !is_done(node, *member));
+        let heard = stay_on.iter().filter_map(|id| Some(self.engine.gossip.last_heard(awaited(self, id)?).1));
+        let Some(heard_at) = heard.min() else { return self.is_true_of_all(stay_on, |_| true) };
+        let turn = self.engine.gossip.advance_wait(heard_at, self.engine.replica.sum().short(), now.at);
+        for id in stay_on.iter().filter(|_| turn.asks) {
+            if let Some(member) = awaited(self, id) {
+                self.engine.gossip.ask_awaited(member);
+            }
+        }
+        if turn.is_direct {
+            let Engine { gossip, replica, .. } = &mut self.engine;
+            gossip.skip_sleepers(|peer| stay_on.contains(&replica.causality.members.id(peer)));
+        }
+        false
+    }
+
+    /// After a start, a node withholds its changes until its peers have reported its earlier ones. The members in
+    /// `stay_on` have all that were confirmed, so their reports are required, and those of sleeping peers are not.
+    fn check_history(&mut self, now: Now, stay_on: &[&str]) {
         // Two listed members that restart together must not wait for each other.
-        let is_listed = stay_on.contains(&self.id(self.me()));
-        self.engine.gossip.hold_restart(!has_caught_up && !is_listed, now.at);
-        has_caught_up
+        let relies_on_list = !stay_on.is_empty() && !stay_on.contains(&self.id(self.me()));
+        let has_caught_up = self.is_true_of_all(stay_on, |member| self.has_state_of(member));
+        let engine = &mut self.engine;
+        engine.gossip.hold_restart(relies_on_list && !has_caught_up, now.at);
+        let journal = engine.journal.as_deref_mut().filter(|journal| journal.waits_for_peers());
+        let is_withholding = journal.is_some() || engine.gossip.is_restarting();
+        if relies_on_list && has_caught_up && is_withholding && engine.gossip.has_reports_of_neighbours() {
+            match journal {
+                Some(journal) => journal.end_wait_for_peers(now.at),
+                None => engine.end_restart(engine.gossip.reached(), now.at),
+            }
+        }
     }
 
     fn is_true_of_all(&self, ids: &[&str], condition: impl Fn(NodeIndex) -> bool) -> bool {
-        ids.iter().all(|id| self.engine.replica.causality.members.find(id).is_some_and(&condition))
+        ids.iter().all(|id| self.index_of_listed(id).is_some_and(&condition))
+    }
+
+    fn index_of_listed(&self, id: &str) -> Option<NodeIndex> {
+        self.engine.replica.causality.members.find(id)
     }
 }

@@ -1,0 +1,105 @@
+//! Asks the members that `Member::may_overwrite` and `Member::may_power_down` are waiting for.
+//!
+//! A strategy chooses its peers at random and at its own pace, and most peers of a sensor are asleep. A wait therefore
+//! sends its own requests, with its own backoff, and knows nothing of the strategy. The program repeats its call after
+//! each input, so nothing here stores the list, and the requests end when the calls do.
+
+use super::{Gossip, NEVER};
+use crate::id::NodeIndex;
+use crate::storage::Storage;
+use crate::time::Instant;
+
+/// The interval doubles with each request that brings no progress.
+const INITIAL_RETRY_INTERVAL_MS: u64 = 250;
+const MAX_RETRY_INTERVAL_MS: u64 = 8_000;
+/// A member counts as out of range after this many requests if it was never heard, and after twice as many otherwise.
+const DIRECT_REQUESTS: u8 = 2;
+
+/// The requests of the current wait.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Wait {
+    /// When the program has to repeat its call; [`NEVER`] once that time has passed.
+    pub(super) wake_at: Instant,
+    asked_at: Instant,
+    /// A hash of this node's state and view at that time.
+    asked_with: u32,
+    /// The number of requests since the last progress.
+    requests: u8,
+}
+
+impl Wait {
+    pub(super) const NONE: Self = Self { wake_at: NEVER, asked_at: Instant::ZERO, asked_with: 0, requests: 0 };
+
+    fn retry_at(&self) -> Instant {
+        let interval_ms = (INITIAL_RETRY_INTERVAL_MS / 2) << self.requests.min(8);
+        self.asked_at.plus_ms(interval_ms.min(MAX_RETRY_INTERVAL_MS))
+    }
+}
+
+/// What one call of a wait does.
+#[derive(Clone, Copy)]
+pub(crate) struct Turn {
+    /// Whether the awaited members are due for [`Gossip::ask_awaited`].
+    pub(crate) asks: bool,
+    /// Whether they are probably in range, so that no other peer is needed.
+    pub(crate) is_direct: bool,
+}
+
+impl<S: Storage> Gossip<S> {
+    /// Advances a wait that is not over. `heard_at` is when the most silent of the awaited members was last heard, and
+    /// `sum` is this node's short digest.
+    pub(crate) fn advance_wait(&mut self, heard_at: Option<Instant>, sum: u64, now: Instant) -> Turn {
+        let (state, wait) = ((sum ^ self.view_name()) as u32, &mut self.wait);
+        // An answer alone is no progress: a member with a full store would be asked nonstop.
+        let has_progressed = heard_at >= Some(wait.asked_at) && state != wait.asked_with;
+        let was_abandoned = now.ms_since(wait.retry_at()) > MAX_RETRY_INTERVAL_MS;
+        if has_progressed || was_abandoned {
+            wait.requests = 0;
+        }
+        let asks = wait.requests == 0 || wait.retry_at() <= now;
+        if asks {
+            (wait.asked_at, wait.asked_with, wait.requests) = (now, state, wait.requests.saturating_add(1));
+        }
+        wait.wake_at = wait.retry_at();
+        let is_direct = wait.requests <= DIRECT_REQUESTS << u8::from(heard_at.is_some());
+        if asks && heard_at.is_none() && wait.requests == DIRECT_REQUESTS + 1 {
+            // Look for a neighbour, which also makes up for the discarded messages.
+            self.ask_all();
+        }
+        self.set_wake();
+        Turn { asks, is_direct }
+    }
+
+    /// Queues a request. It carries this node's changes once it is known which of them the member is missing.
+    pub(crate) fn ask_awaited(&mut self, member: NodeIndex) {
+        if self.has_complete_report(member) { self.copy_to_one(member) } else { self.request_digest(member) }
+    }
+
+    /// Discards the queued messages to peers that were never heard and are not `awaited`, as if they had been lost. On a
+    /// slow radio, each would delay the wait by its airtime. O(queued messages).
+    pub(crate) fn skip_sleepers(&mut self, is_awaited: impl Fn(NodeIndex) -> bool) {
+        let (peers, mut first_kept) = (&mut self.shared.peers, None);
+        // The head of the queue may be in the middle of a burst.
+        let mut is_sending = self.sending.is_in_burst();
+        while let Some((peer, reasons)) = peers.first().filter(|(peer, _)| Some(*peer) != first_kept) {
+            peers.done();
+            if core::mem::take(&mut is_sending) || peers.was_heard(peer) || is_awaited(peer) {
+                first_kept.get_or_insert(peer);
+                peers.enqueue(peer, reasons);
+            }
+        }
+    }
+
+    /// Whether this node has everything that the peers had which it has heard. O(peers).
+    pub(crate) fn has_reports_of_neighbours(&self) -> bool {
+        self.shared.peers_by_rank().all(|peer| !self.shared.peers.was_heard(peer) || self.has_complete_report(peer))
+    }
+
+    /// Disarms the timer if it is due. The next call of a wait that is not over arms it again.
+    pub(super) fn expire_wait(&mut self, now: Instant) {
+        if self.wait.wake_at <= now {
+            self.wait.wake_at = NEVER;
+            self.set_wake();
+        }
+    }
+}
