@@ -54,8 +54,9 @@ impl<'f, F: NorFlash> Reader<'f, F> {
     /// contents as fits into `buffer`.
     pub(super) fn batch(&mut self, at: usize, end: usize, buffer: &mut [u8]) -> Option<(u32, usize)> {
         let space = end.checked_sub(at + HEAD)?;
+        let number = self.word(at)?;
         let len = self.word(at + 4).map(|len| len as usize).filter(|len| *len <= space)?;
-        let (number, check) = (self.word(at)?, self.word(at + 8)?);
+        let check = self.word(at + 8)?;
         let mut sum = checksum(number, &[]);
         for offset in (0..len).step_by(4) {
             let word = self.word(at + HEAD + offset)?.to_le_bytes();

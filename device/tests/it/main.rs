@@ -1,9 +1,11 @@
 //! Integration tests of a device, one module per subject.
 #![allow(clippy::unwrap_used)]
 
+mod flash;
 mod fleet;
 #[cfg(feature = "defmt")]
 mod formats;
 mod power;
 mod radio;
+mod sleep;
 mod support;

@@ -10,7 +10,7 @@ use rumormill_device::{Device, Refused, buffer_bytes};
 use rumormill_seal::{Seal, ShortTag};
 use rumormill_sim::{Cluster, Delay, Links, Machine, Seat, State};
 
-use crate::support::Flash;
+use crate::support::{Flash, next};
 
 fixed_storage! {
     /// Counter and set for eight nodes.
@@ -172,12 +172,6 @@ fn make_with_list(seat: Seat<'_>, flash: &[Flash], ids: &[&str]) -> Node {
     let config = Config { seed: seat.seed, ..Config::default() };
     let device = Device::new(place, config, seat.id, ids, SECRET, flash.clone(), RADIO_BYTES, seat.now).unwrap();
     Node::Sensor(Box::new(device), flash)
-}
-
-/// SplitMix64.
-fn next(random: &mut u64) -> usize {
-    *random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    rumormill_core::id::mix(*random) as usize
 }
 
 fn separate_processes_from_sensors(cluster: &mut Cluster<Node>) {
