@@ -60,9 +60,6 @@ impl Polling {
 }
 
 impl<S: Storage> Gossip<S> {
-    /// Whether a change can depend on earlier ones. The values of the set do not, so the smallest nodes save this code.
-    const NEEDS_HISTORY: bool = S::ADJUSTABLE || S::COUNTER || S::LIMITS.keys > 0 || size_of::<S::Own>() > 0;
-
     pub(crate) fn begin_restart(&mut self) {
         self.polling.left = POLLS_MAX;
     }
@@ -120,7 +117,7 @@ impl<S: Storage> Gossip<S> {
         }
         let (reached, has_timed_out) = (self.reached(), self.polling.unanswered >= UNANSWERED_POLLS_MAX);
         let is_over = has_timed_out || matches!(reached, Reached::All) || self.polling.left == 1;
-        let is_held = Self::NEEDS_HISTORY && self.polling.is_held && !matches!(reached, Reached::All);
+        let is_held = self.polling.is_held && !matches!(reached, Reached::All);
         if has_timed_out && matches!(reached, Reached::Nobody) || is_held && is_over {
             self.polling.next_at = NEVER;
         } else if is_over {
@@ -172,7 +169,7 @@ impl<S: Product> Gossip<S> {
     #[inline(always)]
     pub(super) fn record_holders(&mut self, from: NodeIndex, header: &Header<'_>, replica: &Replica<S>) {
         // A message from another view may predate this start.
-        let is_current = Self::NEEDS_HISTORY && header.view == Some(self.view_name());
+        let is_current = header.view == Some(self.view_name());
         let Some(theirs) = header.sum.filter(|_| is_current) else { return };
         let members = self.shared.ranks.len();
         let holders = if members <= INDIRECT_REPORTS_MEMBERS_MAX { header.holders } else { Holders::Sender };

@@ -83,7 +83,7 @@ impl<S: Storage> Gossip<S> {
         let mut is_sending = self.sending.is_in_burst();
         while let Some((peer, reasons)) = peers.first().filter(|(peer, _)| Some(*peer) != first_kept) {
             peers.done();
-            if core::mem::take(&mut is_sending) || peers.was_heard(peer) || is_awaited(peer) {
+            if core::mem::take(&mut is_sending) || peers.heard_at(peer).is_some() || is_awaited(peer) {
                 first_kept.get_or_insert(peer);
                 peers.enqueue(peer, reasons);
             }
@@ -92,7 +92,7 @@ impl<S: Storage> Gossip<S> {
 
     /// Whether this node has everything that the peers had which it has heard. O(peers).
     pub(crate) fn has_reports_of_neighbours(&self) -> bool {
-        self.shared.peers_by_rank().all(|peer| !self.shared.peers.was_heard(peer) || self.has_complete_report(peer))
+        self.shared.peers_by_rank().all(|peer| self.last_heard(peer).1.is_none() || self.has_complete_report(peer))
     }
 
     /// Disarms the timer if it is due. The next call of a wait that is not over arms it again.

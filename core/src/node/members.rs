@@ -109,8 +109,8 @@ impl<S: Application> Member<S> {
     /// knew to be deleted. A driver that knows which members are reachable can use this to decide whether the node is
     /// ready; a device uses [`Member::may_overwrite`].
     ///
-    /// The member may be out of range. At feature level 1, with more than 256 members, or on storage with only the set,
-    /// such a member counts only while it [agrees](crate::Standing::agrees).
+    /// The member may be out of range. At feature level 1 or with more than 256 members, such a member counts
+    /// only while it [agrees](crate::Standing::agrees).
     #[must_use]
     pub fn has_caught_up_with(&self, member: NodeIndex) -> bool {
         self.engine.has_caught_up(member) || self.has_state_of(member)
