@@ -1,37 +1,19 @@
 //! A gossip node as a state machine: no I/O, no clock, no threads, no allocator.
 //!
-//! # The design
+//! Each node has a full copy of a set, a counter and a key-value map, and the nodes keep these in sync over any network
+//! that carries datagrams. The crate is `no_std`, and needs a target with at least 32 bits.
 //!
-//! | part | source | what it does |
-//! |---|---|---|
-//! | bounded parser | `Parser` in `wire/parser.rs` | reads a line in one pass, without copying it |
-//! | seen set | `SeenSet` in `replicated/seen.rs` | recognizes duplicates exactly, up to a fixed capacity |
-//! | fanout selection | `Fanout::choose` in `gossip/fanout.rs` | chooses K random peers in O(K) |
+//! | your program supplies | as |
+//! |---|---|
+//! | capacities, which fix the node's size | [`Tiny`](storage::Tiny), [`Small`](storage::Small) or your own [`fixed_storage!`]; on a server, `storage::Heap` (feature `alloc`) |
+//! | a monotonic clock | [`Now`] |
+//! | a number that grows with each start | [`Config::incarnation`] |
+//! | a buffer for one message | a [`Sink`], such as `heapless::Vec<u8, N>` of heapless 0.9 |
+//! | the [event loop](#driving-a-node) | calls to a [`Member`] |
 //!
-//! A `broadcast` takes these steps:
-//!
-//! 1. The driver reads a line from stdin and calls [`Node::handle_line`]. The **parser** turns it into a message.
-//! 2. The [`BroadcastSet`] asks its **seen set**. A duplicate is only acknowledged. A new value is stored, and becomes a
-//!    *rumor*.
-//! 3. When the push timer is due, which on an idle node is immediately, **fanout selection** chooses K peers that may be
-//!    missing a rumor.
-//! 4. [`Node::poll_transmit`] encodes the reply and one message for each of these peers, and the driver writes them to
-//!    stdout. Each peer continues at step 1.
-//!
-//! # The model in three minutes
-//!
-//! A cluster is a list of nodes, which can change while it runs. Each node has a full copy of three data types: a
-//! *broadcast set*, a *PN-counter* and a *last-writer-wins map*. A local change gets a *dot* (node, epoch, sequence
-//! number) and is applied immediately; an *entry* carries it to the other nodes. Merging entries is commutative,
-//! associative and idempotent, so lost, duplicated and reordered messages cannot make nodes diverge permanently.
-//!
-//! A node's *version vector* records what it has seen. For each *row* (one node in one epoch), it stores the sequence
-//! number up to which all changes were applied. The vector and a hash of the state form the node's *digest*. A node
-//! computes what a peer is missing from the peer's digest, so there is no per-peer queue.
-//!
-//! New changes are pushed to `fanout` random peers (*rumor mongering*); digests find and repair what the pushes missed
-//! (*anti-entropy*). A node that knows that all members have its state has converged and sends nothing. (Demers et al.,
-//! "Epidemic algorithms for replicated database maintenance", 1987.)
+//! For a board with flash and a radio, start with `rumormill-device`, which adds a log and encryption. A board that
+//! sleeps needs [`Member::may_overwrite`] and [`Member::may_power_down`]. Turn off the default [features](#features) to
+//! save flash. `docs/guides/devices.md` in the repository is the guide, and [the design](#the-design) follows below.
 //!
 //! # Two nodes
 //!
@@ -50,7 +32,7 @@
 //!
 //! while !(ann.is_settled() && bob.is_settled()) {
 //!     // Deliver each node's messages to the other. A real program sends them over a network.
-//!     let mut line = Vec::new();
+//!     let mut line = heapless::Vec::<u8, 1_024>::new();
 //!     while let Some(Transmit::Gossip(_)) = ann.poll_transmit(now, &mut line)? {
 //!         bob.handle_gossip(now, &line)?;
 //!         line.clear();
@@ -88,6 +70,7 @@
 //!    call [`Member::handle_persisted`]. [`Member::is_durable`] reports whether a change is on disk. On startup, pass
 //!    all complete batches to [`Node::recover`]. Each batch names the oldest one still needed; reserve enough space for
 //!    [`Member::compact_log`] even after repeated power cuts. `rumormill-store` and `rumormill-device` do all this.
+//!    A gateway of sleeping sensors also calls [`Member::save_before_sending`].
 //! 6. After a start without a wall clock, run the loop until [`Member::may_overwrite`] before you write or delete a key.
 //! 7. To shut down, run the loop until [`Member::may_power_down`], which waits for each member that stays on, or until
 //!    your own timeout. A server on the heap whose peers all stay on can wait for [`Member::is_handed_over`] instead,
@@ -103,8 +86,38 @@
 //!
 //! [`Node`] waits for an `init` message and then becomes a member, as the Maelstrom protocol requires.
 //!
-//! For storage, use [`Heap`](storage::Heap) on a server (feature `alloc`). On a device, use [`Tiny`](storage::Tiny),
-//! [`Small`](storage::Small) or a storage declared with [`fixed_storage!`].
+//! # The design
+//!
+//! | part | source | what it does |
+//! |---|---|---|
+//! | bounded parser | `Parser` in `wire/parser.rs` | reads a line in one pass, without copying it |
+//! | seen set | `SeenSet` in `replicated/seen.rs` | recognizes duplicates exactly, up to a fixed capacity |
+//! | fanout selection | `Fanout::choose` in `gossip/fanout.rs` | chooses K random peers in O(K) |
+//!
+//! A `broadcast` takes these steps:
+//!
+//! 1. The driver reads a line from stdin and calls [`Node::handle_line`]. The **parser** turns it into a message.
+//! 2. The [`BroadcastSet`] asks its **seen set**. A duplicate is only acknowledged. A new value is stored, and becomes a
+//!    *rumor*.
+//! 3. When the push timer is due, which on an idle node is immediately, **fanout selection** chooses K peers that may be
+//!    missing a rumor.
+//! 4. [`Node::poll_transmit`] encodes the reply and one message for each of these peers, and the driver writes them to
+//!    stdout. Each peer continues at step 1.
+//!
+//! # The model in three minutes
+//!
+//! A cluster is a list of nodes, which can change while it runs. Each node has a full copy of three data types: a
+//! *broadcast set*, a *PN-counter* and a *last-writer-wins map*. A local change gets a *dot* (node, epoch, sequence
+//! number) and is applied immediately; an *entry* carries it to the other nodes. Merging entries is commutative,
+//! associative and idempotent, so lost, duplicated and reordered messages cannot make nodes diverge permanently.
+//!
+//! A node's *version vector* records what it has seen. For each *row* (one node in one epoch), it stores the sequence
+//! number up to which all changes were applied. The vector and a hash of the state form the node's *digest*. A node
+//! computes what a peer is missing from the peer's digest, so there is no per-peer queue.
+//!
+//! New changes are pushed to `fanout` random peers (*rumor mongering*); digests find and repair what the pushes missed
+//! (*anti-entropy*). A node that knows that all members have its state has converged and sends nothing. (Demers et al.,
+//! "Epidemic algorithms for replicated database maintenance", 1987.)
 //!
 //! # Terms
 //!
@@ -141,7 +154,7 @@
 //! | a node | [`Member`], [`Node`], [`Config`] with [`Strategy`] and [`Workload`], [`Options`] |
 //! | its capacities | [`storage`]: [`Storage`](storage::Storage), [`Limits`](storage::Limits), [`fixed_storage!`] |
 //! | inputs | [`Now`], [`Instant`], [`Change`], [`Operation`], [`Value`] |
-//! | outputs | [`Sink`], [`Transmit`], [`NodeIndex`], [`Wakeup`], [`Timer`], [`Event`], [`OwnedEvent`], [`Applied`], [`Ticket`], [`Receipt`], [`Bound`] |
+//! | outputs | [`Sink`], [`Transmit`], [`NodeIndex`], [`Wakeup`], [`Timer`], [`Event`], `OwnedEvent`, [`Applied`], [`Ticket`], [`Receipt`], [`Bound`] |
 //! | the disk | [`Batch`], [`Recovery`], [`Recovered`] |
 //! | state and status | [`Store`] with [`BroadcastSet`], [`Counter`], [`LwwMap`] and [`Membership`]; [`Sum`], [`Stats`] with [`Skipped`], [`Standing`] of a member |
 //! | custom data types | [`data_type`]: [`Replicated`](data_type::Replicated), [`Requests`](data_type::Requests), [`With`](data_type::With) |
@@ -153,7 +166,7 @@
 //! |---|---|---|
 //! | `fast` | yes | faster parsing and encoding, at a cost of 784 bytes per node and 3.6 KB of code |
 //! | `serde` | yes | `Serialize` for [`Config`], [`Limits`](storage::Limits) and [`Stats`], and the request `stats` |
-//! | `alloc` | no | [`Heap`](storage::Heap): storage whose capacities are chosen at start, and [`typed`] keys |
+//! | `alloc` | no | `storage::Heap`: storage whose capacities are chosen at start, and `typed` keys |
 //! | `defmt` | no | `defmt::Format` for errors, events, statistics and all that the event loop returns |
 //! | `ablation` | no | switches that disable individual gossip rules, for simulations |
 //! | `rare` | no | coverage counters for rarely executed code paths, for simulations |
@@ -177,7 +190,7 @@
 //! | `data_type` | re-exports for custom data types |
 //! | `rare` | coverage counters for simulations |
 //!
-//! Except for [`storage`], [`typed`] and [`data_type`], these modules are hidden. They are public only for this project's tests
+//! Except for [`storage`], `typed` and [`data_type`], these modules are hidden. They are public only for this project's tests
 //! and tools, and may change in any version.
 
 #![no_std]

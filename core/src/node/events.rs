@@ -8,7 +8,7 @@ use crate::time::Now;
 
 /// # Events and shutdown
 impl<S: Application> Member<S> {
-    /// The next event, if [`Config::events`](crate::Config::events) is on. To keep it, call [`Event::to_owned`].
+    /// The next event, if [`Config::events`](crate::Config::events) is on. To keep it, call `Event::to_owned`.
     pub fn poll_event(&mut self) -> Option<Event<'_>> {
         self.engine.poll_event()
     }

@@ -6,7 +6,7 @@ use crate::storage::{Limits, Storage};
 
 /// A storage whose custom data type, if any, is [`Replicated`]. The trait is implemented for every such storage.
 ///
-/// [`Heap`](crate::storage::Heap) and storages declared with [`fixed_storage!`](crate::fixed_storage) use `()`, meaning
+/// `Heap` and storages declared with [`fixed_storage!`](crate::fixed_storage) use `()`, meaning
 /// no custom type. [`With`](crate::storage::With) adds one.
 pub trait Product: Storage<Own: Replicated<Self>> {}
 
