@@ -3,17 +3,25 @@
 //! The boards share their keys. A board changes a key only if the previous change was its own, or was confirmed before
 //! the board started. If both waits keep their promises, the changes of a key thus take effect in the recorded order.
 
-use rumormill_core::{Change, Config, Now, Value};
+use rumormill_core::storage::{Limits, Storage as _};
+use rumormill_core::{Change, Config, Value, fixed_storage};
+use rumormill_device::buffer_bytes;
+use rumormill_sim::seeds::{reseed, sample, seeds};
 use rumormill_sim::{Delay, Links};
 
-use super::{Field, Node, int, open, read};
 use crate::support::PagedFlash;
+use crate::support::field::{Field, Node, int, read};
 
+fixed_storage! {
+    struct Sensor { nodes: 4, rows: 4, known_peers: 2, keys: 8, id_bytes: 4, rumors: 8, staged_bytes: 64, ..Limits::LEAST }
+}
+
+const BUFFER: usize = buffer_bytes(&Sensor::LIMITS);
 const BOARDS: usize = 4;
 const KEYS: usize = 8;
 const TICK_US: u64 = 100_000;
 
-type Flash<const WORD: usize> = PagedFlash<1_024, WORD>;
+type Flash<const WORD: usize> = PagedFlash<512, WORD>;
 
 /// What `may_power_down` has confirmed: the position of each key's latest change, and the number of additions.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,7 +42,7 @@ enum Phase {
 }
 
 struct Trial<const WORD: usize> {
-    field: Field<Flash<WORD>>,
+    field: Field<Sensor, Flash<WORD>, BUFFER>,
     phases: [Phase; BOARDS],
     /// For each key, the author and the value of each change.
     history: [Vec<(usize, Option<Value<'static>>)>; KEYS],
@@ -50,7 +58,7 @@ impl<const WORD: usize> Trial<WORD> {
     }
 
     /// Checks that a board has nothing older than `least`.
-    fn check(&self, device: &Node<Flash<WORD>>, least: Confirmed, when: &str) {
+    fn check(&self, device: &Node<Sensor, Flash<WORD>, BUFFER>, least: Confirmed, when: &str) {
         for (key, history) in self.history.iter().enumerate() {
             let (found, allowed) = (read(device, key), &history[least.changes[key]..]);
             assert!(
@@ -90,7 +98,7 @@ impl<const WORD: usize> Trial<WORD> {
             Phase::Off | Phase::Idle => {}
             _ if self.field.radio.node(at).wait.is_some() => {}
             Phase::Waking(known) => {
-                self.check(&self.field.radio.node(at).device, known, "may_overwrite");
+                self.check(self.field.device(at), known, "may_overwrite");
                 self.work(at, known);
                 self.advance(at);
             }
@@ -98,14 +106,8 @@ impl<const WORD: usize> Trial<WORD> {
                 if let Some(key) = key {
                     self.confirmed.changes[key] = self.history[key].len() - 1;
                     self.confirmed.count += 1;
-                    let saved = open(
-                        self.field.radio.ids(),
-                        0,
-                        Config::default(),
-                        self.field.flash[0].copy(),
-                        Now::monotonic_ms(0),
-                    );
-                    self.check(&saved.unwrap(), self.confirmed, "may_power_down, in the gateway's flash");
+                    let saved = self.field.saved(0, self.field.flash[0].copy());
+                    self.check(&saved, self.confirmed, "may_power_down, in the gateway's flash");
                 }
                 self.phases[at] = Phase::Idle;
                 if at > 0 && self.below(2) == 0 {
@@ -121,7 +123,7 @@ impl<const WORD: usize> Trial<WORD> {
             (_, 0) => flash.cut_after(Some(1 + self.below(200))),
             (_, 1) => flash.fail_after(self.below(20)),
             (Phase::Off, 2..20) => {
-                let started = self.field.start(at);
+                let started = self.field.wake(at);
                 assert!(started.is_ok() || flash.is_off(), "{started:?}");
                 self.phases[at] = Phase::Waking(self.confirmed);
             }
@@ -136,13 +138,13 @@ impl<const WORD: usize> Trial<WORD> {
         let delay = Delay::Uniform { least_us: 1_000, most_us: 60_000 };
         let links = Links { delay, loss: 0.2, duplicates: 0.05, ..Links::default() };
         let mut trial = Self {
-            field: Field::new(BOARDS - 1, || Flash::new(6).with_ecc(), Config::default(), links, seed),
-            phases: std::array::from_fn(|at| if at == 0 { Phase::Idle } else { Phase::Off }),
+            field: Field::new((0..BOARDS).map(|_| Flash::new(6).with_ecc()), Config::default(), links, seed),
+            phases: [Phase::Off; BOARDS],
             history: std::array::from_fn(|_| vec![(0, None)]),
             additions: 0,
             confirmed: Confirmed::default(),
             power_cuts: [0; BOARDS],
-            random: seed,
+            random: reseed(seed),
         };
         while trial.confirmed.count < 40 || trial.power_cuts.contains(&0) {
             let until_us = trial.field.radio.now_us() + TICK_US;
@@ -155,7 +157,7 @@ impl<const WORD: usize> Trial<WORD> {
         }
         for at in 0..BOARDS {
             trial.switch_off(at);
-            trial.field.start(at).unwrap();
+            trial.field.start(at);
         }
         trial.field.radio.converge(600_000);
         trial.field.radio.nodes().for_each(|board| trial.check(&board.device, trial.confirmed, "at the end"));
@@ -166,10 +168,8 @@ impl<const WORD: usize> Trial<WORD> {
 fn both_waits_keep_their_promises_and_no_nonce_repeats() {
     let trials =
         [Trial::<1>::run, Trial::<2>::run, Trial::<4>::run, Trial::<8>::run, Trial::<16>::run, Trial::<32>::run];
-    let n: u64 = std::env::var("N").map_or(6, |n| n.parse().unwrap());
-    for seed in 0..n {
-        if std::panic::catch_unwind(|| trials[seed as usize % 6](seed)).is_err() {
-            println!("FAILED {seed}");
-        }
+    for seed in seeds(sample(30)) {
+        eprintln!("seed {seed}");
+        trials[seed as usize % trials.len()](seed);
     }
 }

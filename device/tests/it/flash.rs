@@ -2,10 +2,10 @@
 
 use embedded_storage::nor_flash::NorFlash;
 use rumormill_core::storage::{Limits, Storage};
-use rumormill_core::{Change, Config, Node, Now, RecoveryError, fixed_storage};
+use rumormill_core::{Change, Node, Now, RecoveryError, fixed_storage};
 use rumormill_device::{Device, Partition, StartError, buffer_bytes};
 
-use crate::support::{Flash, PagedFlash};
+use crate::support::{Flash, PagedFlash, config};
 
 fixed_storage! {
     struct Meter { nodes: 2, rows: 4, id_bytes: 8, rumors: 4, staged_bytes: 32, ..Limits::LEAST }
@@ -24,13 +24,13 @@ const DAMAGED: StartError = StartError::Recovery(RecoveryError::Damaged);
 const RELEASED: &[u8] = include_bytes!("flash-0.1.6.bin");
 
 fn open<F: NorFlash>(flash: F, place: &mut Option<Node<Meter>>) -> Result<Board<'_, F>, StartError> {
-    Board::open(place, Config::default(), "meter", IDS, SECRET, flash, 222, START)
+    Board::open(place, config(), "meter", IDS, SECRET, flash, 222, START)
 }
 
 /// Starts with the constructor that refuses less, and adds to the counter. Returns the incarnation and the count.
 fn run(flash: &Flash, additions: usize) -> Result<(u64, i128), StartError> {
     let mut place = None;
-    let mut board = Board::new(&mut place, Config::default(), "meter", IDS, SECRET, flash.clone(), 222, START)?;
+    let mut board = Board::new(&mut place, config(), "meter", IDS, SECRET, flash.clone(), 222, START)?;
     (0..additions).for_each(|_| board.update_all(LATER, &[Change::Add(1)]).unwrap());
     Ok((board.member().incarnation(), board.member().store().counter.value()))
 }

@@ -4,7 +4,7 @@ use rumormill_core::storage::{Limits, Storage};
 use rumormill_core::{Change, Config, Now, RecoveryError, fixed_storage};
 use rumormill_device::{Device, StartError, buffer_bytes};
 
-use crate::support::Flash;
+use crate::support::{Flash, config};
 
 fixed_storage! {
     /// A meter, which has only the counter.
@@ -53,7 +53,7 @@ fn power_cuts_keep_the_count_and_reuse_no_incarnation() {
 }
 
 fn start_meter<'n>(flash: &Flash, place: &'n mut Option<rumormill_core::Node<Meter>>) -> Result<Node<'n>, StartError> {
-    Node::new(place, Config::default(), "meter", IDS, SECRET, flash.clone(), FRAME_BYTES, Now::monotonic_ms(0))
+    Node::new(place, config(), "meter", IDS, SECRET, flash.clone(), FRAME_BYTES, Now::monotonic_ms(0))
 }
 
 #[test]
@@ -67,6 +67,7 @@ fn small_or_worn_flash_is_rejected_and_nothing_is_sent() {
     let refused = node.update(Now::monotonic_ms(1), Change::Add(1)).unwrap_err();
     assert!(refused.to_string().starts_with("the flash is too small"), "{refused}");
     assert_eq!(node.member().store().counter.value(), 5);
+    assert!(node.has_failed() && node.poll_timeout().is_none() && !node.may_power_down(Now::monotonic_ms(1), &[]));
     node.handle_timeout(Now::monotonic_ms(60_000));
     assert_eq!(node.poll(Now::monotonic_ms(60_000), &mut [0; FRAME_BYTES]), None);
     flash.cut_after(None);
@@ -84,12 +85,12 @@ fn a_frame_that_is_too_small_is_rejected_and_the_minimum_works() {
     let start = |me, flash: &Flash, frame_bytes| {
         let (place, now) = (Box::leak(Box::new(None)), Now::monotonic_ms(0));
         // The highest incarnations have the longest headers.
-        let config = Config { incarnation: 1 << 40, ..Config::default() };
+        let config = Config { incarnation: 1 << 40, ..config() };
         Node::new(place, config, me, IDS, SECRET, flash.clone(), frame_bytes, now)
     };
     let flash = Flash::new(4);
     let Err(StartError::FrameBytes { min }) = start("meter", &flash, 51) else { panic!("51 bytes should fail") };
-    assert_eq!(min, Config::default().min_compact_bytes(&Meter::LIMITS) + 32);
+    assert_eq!(min, config().min_compact_bytes(&Meter::LIMITS) + 32);
     let refused = start("meter", &flash, min - 1).unwrap_err();
     assert!(refused.to_string().starts_with(&format!("a frame must carry at least {min} bytes")), "{refused}");
     assert_eq!(flash.written(), 0);
@@ -133,7 +134,7 @@ fn a_state_that_fills_its_bank_fails_without_flash_wear() {
     let (flash, mut place, mut now) = (Flash::new(8), None, Now::monotonic_ms(0));
     let started = Device::<Wide, Flash, 3, { buffer_bytes(&Wide::LIMITS) }>::new(
         &mut place,
-        Config::default(),
+        config(),
         "meter",
         IDS,
         SECRET,
@@ -158,7 +159,7 @@ fn flash_of_another_cluster_is_rejected_unchanged() {
     let flash = Flash::new(4);
     let start = |ids: [&'static str; 2], place: &mut Option<_>| {
         let started =
-            Node::new(place, Config::default(), "meter", ids, SECRET, flash.clone(), FRAME_BYTES, Now::monotonic_ms(0));
+            Node::new(place, config(), "meter", ids, SECRET, flash.clone(), FRAME_BYTES, Now::monotonic_ms(0));
         started
             .map(|mut node| node.update(Now::monotonic_ms(0), Change::Add(3)).map(drop).unwrap())
             .map_err(check_message)
@@ -168,16 +169,7 @@ fn flash_of_another_cluster_is_rejected_unchanged() {
     assert_eq!(start(["meter", "other"], &mut None), Err(StartError::Recovery(RecoveryError::OtherMembers)));
     assert_eq!(flash.written(), written);
     let mut place = None;
-    let node = Node::new(
-        &mut place,
-        Config::default(),
-        "meter",
-        IDS,
-        SECRET,
-        flash.clone(),
-        FRAME_BYTES,
-        Now::monotonic_ms(0),
-    );
+    let node = Node::new(&mut place, config(), "meter", IDS, SECRET, flash.clone(), FRAME_BYTES, Now::monotonic_ms(0));
     assert_eq!(node.unwrap().member().store().counter.value(), 3);
 }
 

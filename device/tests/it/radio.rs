@@ -8,6 +8,7 @@ use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Change, Config, Instant, Member, Now, Rejected, Transmit, Value, fixed_storage};
 use rumormill_device::{Device, Refused, buffer_bytes};
 use rumormill_seal::{Seal, ShortTag};
+use rumormill_sim::seeds::{is_full, reseed, seeds};
 use rumormill_sim::{Cluster, Delay, Links, Machine, Seat, State};
 
 use crate::support::{Flash, next};
@@ -186,11 +187,11 @@ fn separate_processes_from_sensors(cluster: &mut Cluster<Node>) {
 fn survive(seed: u64) {
     let delay = Delay::Uniform { least_us: 1_000, most_us: 60_000 };
     let links = Links { delay, loss: 0.2, duplicates: 0.1, ..Links::default() };
-    let mut cluster = Cluster::<Node>::vacant(IDS, links, seed);
+    let mut cluster = Cluster::<Node>::vacant(IDS, links, reseed(seed));
     let flash: Vec<_> = (FIRST_SENSOR..IDS.len()).map(|_| Flash::new(16)).collect();
     (0..IDS.len()).for_each(|at| cluster.start(at, |seat| make(seat, &flash)));
     separate_processes_from_sensors(&mut cluster);
-    let (mut random, mut tried, mut known, mut cuts) = (seed, Vec::new(), BTreeSet::new(), 0);
+    let (mut random, mut tried, mut known, mut cuts) = (reseed(seed), Vec::new(), BTreeSet::new(), 0);
     for op in 0..60 {
         let at = next(&mut random) % IDS.len();
         let value = i64::from(op) * 10 + at as i64;
@@ -244,13 +245,12 @@ fn survive(seed: u64) {
 
 #[test]
 fn sensors_and_processes_converge_through_a_gateway() {
-    let seeds = if std::env::var_os("RUMORMILL_FULL").is_some() { 60 } else { 4 };
-    (0..seeds).for_each(survive);
+    seeds(if is_full() { 60 } else { 4 }).for_each(survive);
 }
 
 #[test]
 fn a_sensor_is_added_beside_members_on_the_heap() {
-    let mut cluster = Cluster::<Node>::vacant(IDS, Links::default(), 0);
+    let mut cluster = Cluster::<Node>::vacant(IDS, Links::default(), reseed(0));
     let flash: Vec<_> = (FIRST_SENSOR..IDS.len()).map(|_| Flash::new(16)).collect();
     separate_processes_from_sensors(&mut cluster);
     (0..7).for_each(|at| cluster.start(at, |seat| make_with_list(seat, &flash, &IDS[..7])));

@@ -1,78 +1,70 @@
-//! What a waking costs in time, frames and flash wear.
+//! Sensors that wake in turn beside a gateway, and what that costs in time, frames and flash wear.
 
-use rumormill_core::{Change, Config};
-use rumormill_sim::{Delay, Links};
+use rumormill_core::storage::{Limits, Storage as _};
+use rumormill_core::{Change, Config, fixed_storage};
+use rumormill_device::buffer_bytes;
+use rumormill_sim::seeds::is_full;
 
-use super::{Field, int, read};
 use crate::support::PagedFlash;
+use crate::support::field::{Field, MINUTE_MS, int, links, read, slow_airtime_us, write};
 
-type Flash = PagedFlash<4_096>;
-
-const MINUTE_MS: u64 = 60_000;
-
-fn links(loss: f64) -> Links {
-    Links { delay: Delay::Uniform { least_us: 9_000, most_us: 11_000 }, loss, ..Links::default() }
+fixed_storage! {
+    struct Sensor { nodes: 24, rows: 24, known_peers: 4, keys: 24, id_bytes: 4, rumors: 8, staged_bytes: 64, ..Limits::LEAST }
 }
 
-impl Field<Flash> {
-    fn wait(&mut self, at: usize) {
-        let end_us = self.radio.now_us() + 30 * MINUTE_MS * 1_000;
-        while self.radio.node(at).wait.is_some() {
-            self.radio.step(end_us).expect("the wait should end");
-        }
-    }
+type Flash = PagedFlash<4_096>;
+type Sleepers = Field<Sensor, Flash, { buffer_bytes(&Sensor::LIMITS) }>;
 
-    /// The sensors wake in turn and write a reading. Returns the milliseconds, and the frames that the sensor has sent
-    /// and received, for each waking.
-    fn take_readings(&mut self, count: usize, pause_ms: u64) -> Vec<[usize; 3]> {
-        let sensors = self.flash.len() - 1;
-        let wake = |reading| {
-            let (at, start_us) = (1 + reading % sensors, self.radio.now_us());
-            self.start(at).unwrap();
-            self.wait(at);
-            self.work(at, &[Change::Write { key: int(at), value: int(reading) }]);
-            self.wait(at);
-            assert_eq!(read(&self.radio.node(0).device, at), Some(int(reading)));
-            let board = self.radio.node(at);
-            let cost = [(self.radio.now_us() - start_us) as usize / 1_000, board.sent, board.received];
-            self.radio.crash(at);
-            self.radio.run_for_ms(pause_ms);
-            cost
-        };
-        (0..count).map(wake).collect()
-    }
+/// Starts the gateway, on a channel of 250 kbit/s with 2 ms between frames.
+fn sleepers(sensors: usize, pages: usize, gossip_interval_ms: Option<u32>, loss: f64) -> Sleepers {
+    let config = Config { gossip_interval_ms, ..Config::default() };
+    let mut field = Field::new((0..=sensors).map(|_| Flash::new(pages)), config, links(loss), 0);
+    field.radio.set_airtime(|bytes| 2_000 + 32 * bytes as u64);
+    field.start(0);
+    field
+}
+
+/// In each round, the sensors wake in turn and write a reading. For each waking, returns its milliseconds and the frames
+/// that the sensor has sent and received.
+fn take_readings(field: &mut Sleepers, rounds: usize, pause_ms: u64) -> Vec<[usize; 3]> {
+    let sensors = field.listed - 1;
+    let wake = |reading| {
+        let (at, start_us) = (1 + reading % sensors, field.radio.now_us());
+        field.wake(at).unwrap();
+        field.wait(at, 30 * MINUTE_MS);
+        field.work(at, &[write(at, reading)]);
+        field.wait(at, 30 * MINUTE_MS);
+        assert_eq!(read(field.device(0), at), Some(int(reading)));
+        let board = field.radio.node(at);
+        let cost = [(field.radio.now_us() - start_us) as usize / 1_000, board.sent, board.received];
+        field.radio.crash(at);
+        field.radio.run_for_ms(pause_ms);
+        cost
+    };
+    (0..rounds * sensors).map(wake).collect()
 }
 
 #[test]
 fn a_sensor_is_awake_for_under_a_second_at_any_interval() {
-    for (sensors, gossip_interval_ms) in
-        [7, 23].into_iter().flat_map(|sensors| [None, Some(5_000), Some(60_000)].map(|ms| (sensors, ms)))
-    {
-        let config = Config { gossip_interval_ms, ..Config::default() };
-        let costs = Field::new(sensors, || Flash::new(4), config, links(0.0), 0).take_readings(3 * sensors, 1_000);
-        println!("{costs:?}");
-        assert!(costs.iter().all(|[ms, ..]| *ms < 1_000), "{sensors} sensors, {gossip_interval_ms:?}: {costs:?}");
+    for sensors in [7, 23] {
+        for interval_ms in [None, Some(5_000), Some(60_000)] {
+            let costs = take_readings(&mut sleepers(sensors, 4, interval_ms, 0.0), 2, 1_000);
+            assert!(costs.iter().all(|[ms, ..]| *ms < 1_000), "{sensors} sensors, {interval_ms:?}: {costs:?}");
+            assert!(costs.iter().all(|[_, sent, _]| *sent < sensors), "it should send nothing to sleepers: {costs:?}");
+        }
     }
 }
 
 #[test]
 fn a_deleted_key_stays_deleted_on_a_board_that_only_reads() {
     for work_ms in [0, 100, 200] {
-        let mut field = Field::new(1, || Flash::new(2), Config::default(), links(0.0), 0);
-        field.take_readings(1, 5_000);
+        let mut field = sleepers(1, 2, None, 0.0);
+        take_readings(&mut field, 1, 5_000);
         field.work(0, &[Change::Delete { key: int(1) }]);
         for _ in 0..5 {
-            field.start(1).unwrap();
-            field.wait(1);
-            assert_eq!(read(&field.radio.node(1).device, 1), None);
-            let saved = super::open(
-                field.radio.ids(),
-                1,
-                Config::default(),
-                field.flash[1].copy(),
-                rumormill_core::Now::monotonic_ms(0),
-            );
-            assert_eq!(read(&saved.unwrap(), 1), None);
+            field.wake(1).unwrap();
+            field.wait(1, 1_000);
+            assert_eq!([read(field.device(1), 1), read(&field.saved(1, field.flash[1].copy()), 1)], [None; 2]);
             field.radio.run_for_ms(work_ms);
             field.radio.crash(1);
             field.radio.run_for_ms(5_000);
@@ -82,17 +74,66 @@ fn a_deleted_key_stays_deleted_on_a_board_that_only_reads() {
 
 #[test]
 fn a_sensor_that_keeps_its_ram_is_confirmed_within_a_second_of_its_return() {
-    let mut field = Field::new(1, || Flash::new(2), Config::default(), links(0.0), 0);
-    field.start(1).unwrap();
+    let mut field = sleepers(1, 2, None, 0.0);
+    field.start(1);
     for reading in 0..4 {
         field.radio.heal();
-        field.work(1, &[Change::Write { key: int(1), value: int(reading) }]);
-        field.radio.run_for_ms(1_000);
-        assert!(field.radio.node(1).wait.is_none(), "reading {reading}");
+        field.work(1, &[write(1, reading)]);
+        field.wait(1, 1_000);
         field.radio.partition(&[1]);
-        for minute in 0..30 {
-            field.work(0, &[Change::Write { key: int(0), value: int(minute) }]);
+        for minute in 0..60 {
+            field.work(0, &[write(0, minute)]);
             field.radio.run_for_ms(MINUTE_MS);
         }
+    }
+}
+
+/// Prints the table for `docs/results.md`.
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn every_waking_ends_with_loss_and_on_a_slow_channel() {
+    let channels = [
+        (false, 0, None),
+        (false, 0, Some(5_000)),
+        (false, 20, None),
+        (true, 0, None),
+        (true, 0, Some(5_000)),
+        (true, 20, None),
+    ];
+    for (sensors, (is_slow, percent, interval_ms)) in [7, 23].into_iter().flat_map(|n| channels.map(|it| (n, it))) {
+        let mut field = sleepers(sensors, 4, interval_ms, f64::from(percent) / 100.0);
+        if is_slow {
+            field.radio.set_airtime(slow_airtime_us);
+        }
+        take_readings(&mut field, 1, MINUTE_MS);
+        let before = field.radio.node(0).sent;
+        let mut costs = take_readings(&mut field, if is_full() { 161 / sensors } else { 1 }, MINUTE_MS);
+        costs.sort_unstable();
+        let [median, longest] = [costs.len() / 2, costs.len() - 1].map(|at| costs[at][0] as f64 / 1_000.0);
+        let [sent, received] =
+            [1, 2].map(|at| costs.iter().map(|cost| cost[at] as f64).sum::<f64>() / costs.len() as f64);
+        let of_gateway = (field.radio.node(0).sent - before) / costs.len();
+        let (rate, interval) =
+            (if is_slow { 1.7 } else { 250.0 }, interval_ms.map_or("default".into(), |ms| format!("{} s", ms / 1_000)));
+        println!(
+            "| {sensors} | {rate} | {percent} % | {interval} | {median:.2} | {longest:.2} | {sent:.1} | {received:.1} | {of_gateway} |"
+        );
+    }
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn flash_wears_as_the_guide_says_on_sleeping_sensors() {
+    for (sensors, pages) in [(7, 2), (7, 12), (23, 2), (23, 12)] {
+        let (mut field, rounds) = (sleepers(sensors, pages, None, 0.0), if is_full() { 3_220 / sensors } else { 4 });
+        // Timestamps from a wall clock are the longest.
+        (0..=sensors).for_each(|at| field.radio.set_clock(at, Some(0)));
+        let costs = take_readings(&mut field, rounds, 100);
+        let per_write = field.flash[0].erased_pages() as f64 / costs.len() as f64;
+        let per_waking = field.flash[1..].iter().map(Flash::erased_pages).sum::<usize>() as f64 / costs.len() as f64;
+        let longest_ms = costs.iter().map(|[ms, ..]| *ms).max().unwrap();
+        println!(
+            "{sensors} sensors, {pages} pages: the gateway erases {per_write:.3} per write, and a sensor {per_waking:.3} per waking of up to {longest_ms} ms"
+        );
     }
 }

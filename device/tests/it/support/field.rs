@@ -1,53 +1,57 @@
-//! Boards that wake, wait for their gateway, and sleep again, as `docs/guides/devices.md` describes.
-
-mod faults;
-mod wakings;
+//! Boards on a simulated radio, with the event loop of `docs/guides/devices.md`.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use embedded_storage::nor_flash::NorFlash;
-use rumormill_core::storage::{Limits, Storage as _};
-use rumormill_core::{Config, Instant, Now, Rejected, Sum, Transmit, Value, fixed_storage};
-use rumormill_device::{Device, StartError, buffer_bytes};
-use rumormill_sim::{Cluster, Links, Machine};
+use rumormill_core::data_type::Application;
+use rumormill_core::{Change, Config, Instant, NodeIndex, Now, Rejected, Sum, Transmit, Value};
+use rumormill_device::{Device, Overheard, StartError};
+use rumormill_sim::seeds::reseed;
+use rumormill_sim::{Cluster, Delay, Links, Machine};
 
-fixed_storage! {
-    struct Sensor { nodes: 24, rows: 24, known_peers: 4, keys: 24, id_bytes: 4, rumors: 8, staged_bytes: 64, ..Limits::LEAST }
-}
-
-type Node<F> = Device<'static, Sensor, F, 23, { buffer_bytes(&Sensor::LIMITS) }>;
-type Wait<F> = fn(&mut Node<F>, Now, &[&str]) -> bool;
+pub(crate) type Node<S, F, const BUFFER: usize> = Device<'static, S, F, 23, BUFFER>;
+pub(crate) type Wait<S, F, const BUFFER: usize> = fn(&mut Node<S, F, BUFFER>, Now, &[&str]) -> bool;
 /// The receiver of each frame with a full header, and that header's sender, session and sequence number.
 type Nonces = Rc<RefCell<BTreeSet<(u32, Vec<u8>)>>>;
 
 const GATEWAY: &[&str] = &["s00"];
+const SECRET: &[u8] = b"sixteen or more bytes";
+pub(crate) const MINUTE_MS: u64 = 60_000;
 const FRAME_BYTES: usize = 222;
 
 /// A device with its event loop.
-struct Board<F> {
-    device: Node<F>,
+pub(crate) struct Board<S: Application + 'static, F: NorFlash, const BUFFER: usize> {
+    pub(crate) device: Node<S, F, BUFFER>,
     /// The call that the program repeats until it returns true.
-    wait: Option<Wait<F>>,
-    sent: usize,
-    received: usize,
+    pub(crate) wait: Option<Wait<S, F, BUFFER>>,
+    pub(crate) overheard: Option<Box<Overheard<24>>>,
+    pub(crate) sent: usize,
+    pub(crate) received: usize,
     nonces: Nonces,
 }
 
-impl<F: NorFlash> Board<F> {
+impl<S: Application + 'static, F: NorFlash, const BUFFER: usize> Board<S, F, BUFFER> {
     fn repeat_call(&mut self, now: Now) {
         self.wait.take_if(|is_over| is_over(&mut self.device, now, GATEWAY));
     }
 }
 
-impl<F: NorFlash> Machine for Board<F> {
+impl<S: Application + 'static, F: NorFlash, const BUFFER: usize> Machine for Board<S, F, BUFFER> {
     fn handle_line(&mut self, now: Now, line: &[u8]) -> Result<(), Rejected> {
         self.received += 1;
         // After a start, a board cannot open short headers.
         let _ = self.device.receive(now, &mut line[..line.len() - 1].to_vec());
         self.repeat_call(now);
         Ok(())
+    }
+
+    fn overhear_line(&mut self, now: Now, to: usize, line: &[u8]) {
+        if let Some(overheard) = &mut self.overheard {
+            let _ = self.device.overhear(now, overheard, NodeIndex(to as u32), &mut line[..line.len() - 1].to_vec());
+            self.repeat_call(now);
+        }
     }
 
     fn handle_timeout(&mut self, now: Now) {
@@ -64,20 +68,6 @@ impl<F: NorFlash> Machine for Board<F> {
             assert!(self.nonces.borrow_mut().insert((to.0, nonce)), "a nonce is used twice");
         }
         self.sent += 1;
-        if std::env::var_os("T").is_some() {
-            let m = self.device.member();
-            println!(
-                "TRACE {} {}->{} len {len} applied {} known {} view {:x} sum {:x} ov {}",
-                now.at.as_micros() / 1000,
-                m.me().0,
-                to.0,
-                m.stats().entries_applied,
-                m.stats().entries_known,
-                m.gossip().view_name() as u16,
-                m.digest().vector as u16,
-                m.stats().other_views
-            );
-        }
         // The simulator would remove a final newline.
         line.extend(frame[..len].iter().chain(b"."));
         Some(Transmit::Gossip(to))
@@ -101,38 +91,65 @@ impl<F: NorFlash> Machine for Board<F> {
 }
 
 /// A gateway and its sensors, without wall clocks.
-struct Field<F: NorFlash> {
-    radio: Cluster<Board<F>>,
-    flash: Vec<F>,
-    config: Config,
+pub(crate) struct Field<S: Application + 'static, F: NorFlash, const BUFFER: usize> {
+    pub(crate) radio: Cluster<Board<S, F, BUFFER>>,
+    pub(crate) flash: Vec<F>,
+    pub(crate) config: Config,
+    /// The length of the member list with which boards start.
+    pub(crate) listed: usize,
     nonces: Nonces,
 }
 
-impl<F: NorFlash + Clone> Field<F> {
-    /// Starts only the gateway.
-    fn new(sensors: usize, flash: fn() -> F, config: Config, links: Links, seed: u64) -> Self {
-        let mut radio = Cluster::vacant((0..=sensors).map(|at| format!("s{at:02}")), links, seed);
-        (0..=sensors).for_each(|at| radio.set_clock(at, None));
-        let mut field =
-            Self { radio, flash: (0..=sensors).map(|_| flash()).collect(), config, nonces: Nonces::default() };
-        field.start(0).unwrap();
-        field
+impl<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize> Field<S, F, BUFFER> {
+    /// Starts no board yet.
+    pub(crate) fn new(flash: impl Iterator<Item = F>, config: Config, links: Links, seed: u64) -> Self {
+        let flash: Vec<_> = flash.collect();
+        let mut radio = Cluster::vacant((0..flash.len()).map(|at| format!("s{at:02}")), links, reseed(seed));
+        (0..flash.len()).for_each(|at| radio.set_clock(at, None));
+        Self { radio, listed: flash.len(), flash, config, nonces: Nonces::default() }
+    }
+
+    /// Starts a board that stays on.
+    pub(crate) fn start(&mut self, at: usize) {
+        self.boot(at, None).unwrap();
     }
 
     /// Starts a board, which then waits until it may overwrite.
-    fn start(&mut self, at: usize) -> Result<(), StartError> {
-        let ids = self.radio.ids().to_vec();
+    pub(crate) fn wake(&mut self, at: usize) -> Result<(), StartError> {
+        self.boot(at, Some(Device::may_overwrite))
+    }
+
+    fn boot(&mut self, at: usize, wait: Option<Wait<S, F, BUFFER>>) -> Result<(), StartError> {
         self.radio.try_start(at, |seat| {
-            let device = open(&ids, at, Config { seed: seat.seed, ..self.config }, self.flash[at].clone(), seat.now)?;
-            let mut board =
-                Board { device, wait: Some(Node::may_overwrite), sent: 0, received: 0, nonces: self.nonces.clone() };
+            let (ids, config) = (seat.ids().take(self.listed), Config { seed: seat.seed, ..self.config });
+            let (place, flash) = (Box::leak(Box::new(None)), self.flash[at].clone());
+            let device = Device::open(place, config, seat.id, ids, SECRET, flash, FRAME_BYTES, seat.now)?;
+            let mut board = Board { device, wait, overheard: None, sent: 0, received: 0, nonces: self.nonces.clone() };
             board.repeat_call(seat.now);
             Ok(board)
         })
     }
 
+    /// Returns what a board would start with from this flash.
+    pub(crate) fn saved(&self, at: usize, flash: F) -> Node<S, F, BUFFER> {
+        let ids = self.radio.ids();
+        open(&ids[at], ids.iter().take(self.listed).map(String::as_str), flash).unwrap()
+    }
+
+    pub(crate) fn device(&self, at: usize) -> &Node<S, F, BUFFER> {
+        &self.radio.node(at).device
+    }
+
+    /// Runs until a board's wait is over.
+    pub(crate) fn wait(&mut self, at: usize, within_ms: u64) {
+        let end_us = self.radio.now_us() + within_ms * 1_000;
+        while self.radio.node(at).wait.is_some() {
+            self.radio.step(end_us).expect("the wait should end");
+        }
+    }
+
     /// Lets a board make its changes, and wait until it may power down.
-    fn work(&mut self, at: usize, changes: &[rumormill_core::Change<'_>]) {
+    pub(crate) fn work(&mut self, at: usize, changes: &[Change<'_>]) {
         self.radio.with(at, |board, now| {
             let made = board.device.update_all(now, changes);
             assert!(made.is_ok() || board.device.has_failed(), "{made:?}");
@@ -142,15 +159,45 @@ impl<F: NorFlash + Clone> Field<F> {
     }
 }
 
-fn open<F: NorFlash>(ids: &[String], at: usize, config: Config, flash: F, now: Now) -> Result<Node<F>, StartError> {
-    let (place, secret) = (Box::leak(Box::new(None)), b"sixteen or more bytes");
-    Node::open(place, config, &ids[at], ids.iter().map(String::as_str), secret, flash, FRAME_BYTES, now)
+/// Starts a board without a radio.
+pub(crate) fn open<'a, S: Application + 'static, F: NorFlash, const BUFFER: usize>(
+    me: &str,
+    ids: impl IntoIterator<Item = &'a str>,
+    flash: F,
+) -> Result<Node<S, F, BUFFER>, StartError> {
+    Device::open(
+        Box::leak(Box::new(None)),
+        Config::default(),
+        me,
+        ids,
+        SECRET,
+        flash,
+        FRAME_BYTES,
+        Now::monotonic_ms(0),
+    )
 }
 
-fn int(number: usize) -> Value<'static> {
+/// Links for a channel on which all delay is airtime.
+pub(crate) fn links(loss: f64) -> Links {
+    Links { delay: Delay::Uniform { least_us: 0, most_us: 0 }, loss, ..Links::default() }
+}
+
+/// About 1,700 bit/s, like LoRa with spreading factor 9.
+pub(crate) fn slow_airtime_us(bytes: usize) -> u64 {
+    100_000 + 4_600 * bytes as u64
+}
+
+pub(crate) fn write(key: usize, value: usize) -> Change<'static> {
+    Change::Write { key: int(key), value: int(value) }
+}
+
+pub(crate) fn int(number: usize) -> Value<'static> {
     Value::Int(number as i64)
 }
 
-fn read<F: NorFlash>(device: &Node<F>, key: usize) -> Option<Value<'_>> {
+pub(crate) fn read<S: Application + 'static, F: NorFlash, const BUFFER: usize>(
+    device: &Node<S, F, BUFFER>,
+    key: usize,
+) -> Option<Value<'_>> {
     device.member().store().map.get(int(key)).map(|(value, _)| value)
 }

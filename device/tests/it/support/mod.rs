@@ -1,5 +1,7 @@
 //! The flash of a simulated chip.
 
+pub(crate) mod field;
+
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -7,6 +9,8 @@ use std::rc::Rc;
 use embedded_storage::nor_flash::{
     ErrorType, NorFlash, NorFlashErrorKind, ReadNorFlash, check_erase, check_read, check_write,
 };
+use rumormill_core::Config;
+use rumormill_sim::seeds::reseed;
 
 /// A chip with small pages, which fill quickly.
 pub(crate) type Flash = PagedFlash<512>;
@@ -173,4 +177,9 @@ impl<const PAGE: usize, const WORD: usize> NorFlash for PagedFlash<PAGE, WORD> {
 pub(crate) fn next(random: &mut u64) -> usize {
     *random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
     rumormill_core::id::mix(*random) as usize
+}
+
+/// The default configuration, with the seed of this run.
+pub(crate) fn config() -> Config {
+    Config { seed: reseed(0), ..Config::default() }
 }
