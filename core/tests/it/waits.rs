@@ -1,11 +1,11 @@
 //! `may_overwrite`, `may_power_down` and `has_caught_up_with` on diskless sensors. `rumormill-device` tests them with
 //! flash.
 
-use rumormill_core::storage::Limits;
-use rumormill_core::{Change, Config, Member, NodeIndex, Now, SinkFull, Value, fixed_storage};
+use rumormill_core::storage::{Heap, Limits};
+use rumormill_core::{Change, Config, Member, Node, NodeIndex, Now, SinkFull, Strategy, Value, fixed_storage};
 use rumormill_sim::{Cluster, Delay, Links, Speaker};
 
-use crate::support::{Rng, for_seeds, sample};
+use crate::support::{Rng, for_seeds, reseed, reseeded, sample, seeds};
 
 fixed_storage! {
     struct Field { nodes: 8, rows: 32, known_peers: 8, keys: 8, rumors: 8, ..Limits::LEAST }
@@ -23,7 +23,7 @@ const MINUTE_MS: u64 = 60_000;
 /// Starts the first `running` members, without wall clocks.
 fn radio(running: usize, loss: f64, seed: u64) -> Radio {
     let links = Links { delay: Delay::Uniform { least_us: 10_000, most_us: 30_000 }, loss, ..Links::default() };
-    let mut radio = Radio::vacant(IDS, links, seed);
+    let mut radio = Radio::vacant(IDS, links, reseed(seed));
     (0..8).for_each(|at| radio.set_clock(at, None));
     (0..running).for_each(|at| boot(&mut radio, at));
     radio
@@ -96,7 +96,7 @@ fn waits_on_a_line(hops: usize, seed: u64) -> Vec<u64> {
 #[ignore = "slow; the gate runs it"]
 fn both_waits_end_over_several_hops_and_never_early() {
     for hops in [1, 3, 6, 7] {
-        let seeds = (0..sample(10)).inspect(|seed| eprintln!("seed {seed}"));
+        let seeds = seeds(sample(10)).inspect(|seed| eprintln!("seed {seed}"));
         let mut waits: Vec<_> = seeds.flat_map(|seed| waits_on_a_line(hops, seed)).collect();
         waits.sort_unstable();
         println!("{hops} hops: median {} ms, longest {} ms", waits[waits.len() / 2], waits[waits.len() - 1]);
@@ -107,7 +107,7 @@ fn both_waits_end_over_several_hops_and_never_early() {
 #[ignore = "slow; the gate runs it"]
 fn sensors_that_reach_the_gateway_through_sleeping_neighbours_lose_nothing() {
     for_seeds(sample(5), |seed| {
-        let (mut radio, mut rng) = (radio(1, 0.2, seed), Rng(seed));
+        let (mut radio, mut rng) = (radio(1, 0.2, seed), Rng::new(seed));
         place(&mut radio, [0, 1, 1, 1, 2, 2, 2, 2]);
         // For each sensor that is awake, whether it has written its key.
         let (mut awake, mut starts) = ([None; 8], [0; 8]);
@@ -212,7 +212,7 @@ fn every_listed_member_is_needed_and_a_diskless_node_needs_one() {
 fn a_message_from_before_the_start_does_not_end_the_wait() {
     let mut now = Now::monotonic_ms(0);
     let [mut gateway, mut sensor] = ["s0", "s1"].map(|me| {
-        Member::<Field>::join(Config { incarnation: 2, ..Config::default() }, me, ["s0", "s1"], now).unwrap()
+        Member::<Field>::join(reseeded(Config { incarnation: 2, ..Config::default() }), me, ["s0", "s1"], now).unwrap()
     });
     now.at = gateway.poll_timeout().unwrap().at;
     gateway.handle_timeout(now);
@@ -244,4 +244,184 @@ fn a_message_size_that_fits_only_compact_frames_is_accepted() {
     assert_eq!(node.poll_transmit(now, &mut Vec::new()), Err(SinkFull));
     assert!(node.poll_compact(now, 51, &mut Vec::new()).unwrap_err().to_string().contains("min_compact_bytes"));
     assert!(node.poll_compact(now, 222, &mut Vec::new()).unwrap().is_some());
+}
+
+#[test]
+fn a_diskless_sensor_is_awake_for_under_a_second_at_any_interval() {
+    for gossip_interval_ms in [None, Some(60_000)] {
+        let (mut radio, config) = (radio(0, 0.0, 0), Config { gossip_interval_ms, ..Config::default() });
+        radio.start(0, |seat| Speaker::new(seat.member(config), |_| true, 222));
+        for start in 1..=42 {
+            let at = 1 + start as usize % 7;
+            radio.start(at, |seat| Speaker::new(seat.member(config), |_| true, 222));
+            let first_ms = wait(&mut radio, at, GATEWAY, Member::may_overwrite).unwrap();
+            write(&mut radio, at, start);
+            let awake_ms = first_ms + wait(&mut radio, at, GATEWAY, Member::may_power_down).unwrap();
+            assert!(awake_ms < 1_000 && read(&radio, KEY) == Some(Value::Int(start)), "start {start}: {awake_ms} ms");
+            radio.crash(at);
+            radio.run_for_ms(1_000);
+        }
+    }
+}
+
+/// The clock of the scenarios that pass messages by hand, so that no timer helps.
+const NOW: Now = Now::monotonic_ms(0);
+
+fn join(me: &str, config: Config) -> Member<Heap> {
+    Member::join_with_limits(reseeded(config), crate::support::limits(3), me, ["s0", "s1", "s2"], NOW).unwrap()
+}
+
+/// Delivers the pending messages for `to`, and loses the others.
+fn pass(from: &mut Member<Heap>, to: &mut Member<Heap>) {
+    let mut message = Vec::new();
+    while let Some(peer) = from.poll_compact(NOW, 4_096, &mut message).unwrap() {
+        if peer == to.me() {
+            to.handle_compact(NOW, from.id(from.me()), &message).unwrap();
+        }
+        message.clear();
+    }
+}
+
+/// Returns the receivers of the lost messages.
+fn lose(from: &mut Member<Heap>, now: Now) -> Vec<NodeIndex> {
+    std::iter::from_fn(|| from.poll_compact(now, 4_096, &mut Vec::new()).unwrap()).collect()
+}
+
+#[test]
+fn each_wait_takes_one_round_trip_with_either_strategy() {
+    for strategy in [Strategy::Rumor, Strategy::Relay] {
+        let [mut gateway, mut sensor] = ["s0", "s2"].map(|me| join(me, Config { strategy, ..Config::default() }));
+        gateway.update(NOW, Change::Add(1)).unwrap();
+        for is_over in [Member::may_overwrite, Member::may_power_down] {
+            assert!(!is_over(&mut sensor, NOW, GATEWAY));
+            pass(&mut sensor, &mut gateway);
+            pass(&mut gateway, &mut sensor);
+            assert!(is_over(&mut sensor, NOW, GATEWAY), "{strategy:?}, count {}", sensor.store().counter.value());
+            sensor.update(NOW, Change::Add(1)).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_wait_backs_off_while_its_member_is_silent() {
+    let mut sensor = join("s2", Config { gossip_interval_ms: Some(60_000), ..Config::default() });
+    let (mut now, mut asked_ms) = (NOW, Vec::new());
+    while asked_ms.len() < 8 {
+        assert!(!sensor.may_overwrite(now, GATEWAY));
+        let asked = lose(&mut sensor, now);
+        asked_ms.extend(asked.contains(&NodeIndex(0)).then(|| now.at.ms_since(NOW.at)));
+        assert_eq!(asked.contains(&NodeIndex(1)), asked_ms.len() == 3, "it should look for a neighbour once");
+        now.at = sensor.poll_timeout().unwrap().at;
+        sensor.handle_timeout(now);
+    }
+    assert_eq!(asked_ms, [0, 250, 750, 1_750, 3_750, 7_750, 15_750, 23_750]);
+}
+
+#[test]
+fn a_gateway_with_a_disk_confirms_only_what_it_has_saved() {
+    let config = reseeded(Config { durable: true, ..Config::default() });
+    let mut node = Node::<Heap>::with_limits(config, crate::support::disk::limits()).unwrap();
+    node.recover("s0", ["s0", "s1", "s2"]).unwrap().finish(NOW).unwrap();
+    let (gateway, mut sensor) = (node.member_mut().unwrap(), join("s2", Config::default()));
+    gateway.save_before_sending(NOW);
+    let start = gateway.poll_persist(NOW, &mut Vec::new()).unwrap().unwrap();
+    gateway.handle_persisted(NOW, start.number);
+    sensor.update(NOW, Change::Write { key: KEY, value: KEY }).unwrap();
+    assert!(!sensor.may_power_down(NOW, GATEWAY));
+    pass(&mut sensor, gateway);
+    assert_eq!(gateway.next_peer(), None);
+    let batch = gateway.poll_persist(NOW, &mut Vec::new()).unwrap().expect("the batch should be due");
+    assert_eq!(gateway.next_peer(), None);
+    gateway.handle_persisted(NOW, batch.number);
+    pass(gateway, &mut sensor);
+    assert!(sensor.may_power_down(NOW, GATEWAY));
+}
+
+#[test]
+fn a_covering_vector_does_not_allow_overwriting() {
+    let [mut gateway, mut sensor] = ["s0", "s2"].map(|me| join(me, Config::default()));
+    assert!(!sensor.may_overwrite(NOW, GATEWAY));
+    // The gateway has a write behind a gap, which its vector does not show.
+    let late = br#"{"src":"s1","dest":"s0","body":{"type":"gossip","inc":1,"data":[["s1@1",100,["w",0,7,99]]]}}"#;
+    gateway.handle_gossip(NOW, late).unwrap();
+    lose(&mut gateway, NOW);
+    pass(&mut sensor, &mut gateway);
+    pass(&mut gateway, &mut sensor);
+    assert!(gateway.store().map.get(KEY).is_some() && sensor.store().map.get(KEY).is_none());
+    assert!(sensor.has_caught_up_with(NodeIndex(0)) && !sensor.may_overwrite(NOW, GATEWAY));
+}
+
+#[test]
+fn an_empty_new_row_does_not_confirm_the_changes_in_the_previous_one() {
+    let [mut gateway, mut earlier, mut sensor] = [("s0", 1), ("s2", 9), ("s2", 2)]
+        .map(|(me, incarnation)| join(me, Config { incarnation, ..Config::default() }));
+    for start in [&mut earlier, &mut sensor] {
+        assert!(!start.may_overwrite(NOW, GATEWAY));
+        pass(start, &mut gateway);
+    }
+    sensor.update(NOW, Change::Add(1)).unwrap();
+    pass(&mut gateway, &mut sensor);
+    assert_eq!((sensor.incarnation(), gateway.store().counter.value()), (10, 0));
+    assert!(!sensor.may_power_down(NOW, GATEWAY));
+}
+
+/// Leaves only these one-way links.
+fn connect(radio: &mut Radio, links: &[(usize, usize)]) {
+    radio.heal();
+    let all = (0..8).flat_map(|from| (0..8).map(move |to| (from, to)));
+    all.filter(|link| !links.contains(link)).for_each(|(from, to)| radio.cuts_mut().add(from, to));
+}
+
+const STRANDED: Value<'_> = Value::Int(1);
+
+/// The sensor's previous start has written [`STRANDED`], which only members 1 and 2 have. Its current start has used the
+/// same dot to write -1 to [`KEY`], which nobody has yet.
+fn with_a_reused_dot() -> Radio {
+    let mut radio = radio(3, 0.0, 0);
+    let wake_and_write = |radio: &mut Radio, key, value| {
+        connect(radio, &[(0, SENSOR), (SENSOR, 0)]);
+        boot(radio, SENSOR);
+        wait(radio, SENSOR, GATEWAY, Member::may_overwrite).unwrap();
+        connect(radio, &[]);
+        radio
+            .with(SENSOR, |node, now| node.update(now, Change::Write { key, value: Value::Int(value) }))
+            .unwrap()
+            .unwrap()
+            .seq
+    };
+    for start in 0..5 {
+        wake_and_write(&mut radio, KEY, start);
+        radio.heal();
+        wait(&mut radio, SENSOR, &IDS[..3], Member::may_power_down).unwrap();
+    }
+    let seq = wake_and_write(&mut radio, STRANDED, 1);
+    place(&mut radio, [9, 0, 0, 0, 0, 0, 0, 0]);
+    wait(&mut radio, SENSOR, &IDS[1..3], Member::may_power_down).unwrap();
+    radio.run_for_ms(100);
+    assert_eq!(wake_and_write(&mut radio, KEY, -1), seq);
+    radio
+}
+
+#[test]
+fn an_acknowledgement_of_a_reused_dot_does_not_allow_powering_down() {
+    let mut radio = with_a_reused_dot();
+    connect(&mut radio, &[(0, 1), (1, 0), (0, SENSOR)]);
+    assert_eq!(wait(&mut radio, SENSOR, GATEWAY, Member::may_power_down), None);
+    assert!(read(&radio, STRANDED).is_some());
+    radio.heal();
+    wait(&mut radio, SENSOR, GATEWAY, Member::may_power_down).unwrap();
+    assert_eq!(read(&radio, KEY), Some(Value::Int(-1)));
+}
+
+#[test]
+fn a_continued_row_does_not_cover_what_a_distant_member_has() {
+    let mut radio = with_a_reused_dot();
+    // Members 1 and 2 learn of the start through the gateway, and then agree with each other.
+    connect(&mut radio, &[(0, 1), (1, 2), (2, 1)]);
+    radio.run_for_ms(10 * MINUTE_MS);
+    connect(&mut radio, &[(1, SENSOR)]);
+    radio.with(1, |node, now| assert!(!node.may_overwrite(now, &[IDS[SENSOR]])));
+    radio.run_for_ms(100);
+    assert!(radio.node(SENSOR).store().map.get(STRANDED).is_none(), "the request should carry only a digest");
+    assert!(!radio.node(SENSOR).has_caught_up_with(NodeIndex(2)));
 }
