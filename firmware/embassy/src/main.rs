@@ -10,6 +10,7 @@ mod logger;
 
 use core::future::pending;
 use core::net::{Ipv4Addr, SocketAddrV4};
+use core::ops::Range;
 
 use embassy_executor::Spawner;
 use embassy_futures::select::{Either3, select3};
@@ -20,7 +21,7 @@ use embassy_sync::channel::Channel;
 use embassy_time::{Duration, Instant, Timer, with_timeout};
 use rumormill_core::storage::{Limits, Storage as _};
 use rumormill_core::{Change, Config, Now, fixed_storage};
-use rumormill_device::{Device, buffer_bytes};
+use rumormill_device::{Device, Partition, buffer_bytes};
 use static_cell::StaticCell;
 
 use board::{Ethernet, Flash};
@@ -39,6 +40,8 @@ const ADDRESSES: [SocketAddrV4; 3] = [
 ];
 /// This node's index in `IDS`.
 const ME: usize = 0;
+/// The pages for the log. The driver exposes the whole chip, and the device would erase the firmware below them.
+const LOG_AREA: Range<u32> = 0x1000..0x2000;
 /// A real device gets its cluster's secret from its manufacturer.
 const SECRET: &[u8] = b"a secret for the test bench";
 const DATAGRAM: usize = 1_024;
@@ -48,7 +51,8 @@ static CHANGES: Channel<CriticalSectionRawMutex, Change<'static>, 4> = Channel::
 
 #[embassy_executor::main]
 async fn main(spawner: Spawner) {
-    let (ethernet, flash) = board::start();
+    let (ethernet, chip) = board::start();
+    let flash = Partition::new(chip, LOG_AREA).expect("LOG_AREA must be whole pages of the chip");
     let address = Ipv4Cidr::new(*ADDRESSES[ME].ip(), 24);
     let config = StaticConfigV4 { address, gateway: None, dns_servers: Default::default() };
     static RESOURCES: StaticCell<StackResources<2>> = StaticCell::new();
@@ -68,13 +72,13 @@ async fn network(mut runner: Runner<'static, Ethernet>) -> ! {
 }
 
 #[embassy_executor::task]
-async fn node(stack: Stack<'static>, flash: Flash) -> ! {
+async fn node(stack: Stack<'static>, flash: Partition<Flash>) -> ! {
     let (mut packets, mut bytes) = ([PacketMetadata::EMPTY; 4], [0; 2 * DATAGRAM]);
     let mut socket = UdpSocket::new(stack, &mut packets, &mut bytes, &mut [], &mut []);
     socket.bind(ADDRESSES[ME].port()).expect("no other socket uses the port");
 
     let (mut place, mut datagram, mut sum) = (None, [0; DATAGRAM], 0);
-    let mut device = Device::<Meter, Flash, 3, { buffer_bytes(&Meter::LIMITS) }>::new(
+    let mut device = Device::<Meter, _, 3, { buffer_bytes(&Meter::LIMITS) }>::open(
         &mut place,
         Config::default(),
         IDS[ME],

@@ -7,14 +7,14 @@ use embedded_storage::nor_flash::{
 use super::File;
 
 const PAGE: usize = 1_024;
-const PAGES: usize = 4;
+const PAGES: usize = 8;
 
-/// Four pages of 1,024 bytes.
+/// A whole chip with eight pages of 1,024 bytes, of which the first four stand for the firmware.
 #[derive(Debug)]
 pub struct Flash(File);
 
 impl Flash {
-    /// Opens an existing file of 4,096 bytes.
+    /// Opens an existing file of 8,192 bytes.
     pub fn open(name: &str) -> Option<Self> {
         File::open(name).map(Self)
     }

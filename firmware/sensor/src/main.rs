@@ -7,9 +7,11 @@
 
 mod board;
 
+use core::ops::Range;
+
 use rumormill_core::storage::{Limits, Storage};
 use rumormill_core::{Change, Config, Value, fixed_storage};
-use rumormill_device::{Device, buffer_bytes};
+use rumormill_device::{Device, Partition, buffer_bytes};
 use rumormill_semihosting::Flash;
 
 use board::{Radio, host};
@@ -32,6 +34,8 @@ fixed_storage! {
 const IDS: [&str; 8] = ["gate", "p1", "p2", "s1", "s2", "s3", "s4", "s5"];
 /// The members that never power down.
 const STAY_ON: &[&str] = &["gate"];
+/// The pages for the log. The driver exposes the whole chip, and the device would erase the firmware below them.
+const LOG_AREA: Range<u32> = 0x1000..0x2000;
 /// A real device gets its cluster's secret from its manufacturer.
 const SECRET: &[u8] = b"a secret for the test bench";
 /// The radio's maximum datagram size.
@@ -49,14 +53,15 @@ fn main() -> ! {
     let mut memory = [0; 160];
     let mut words = host::command_line(&mut memory).unwrap_or("").split_ascii_whitespace().skip(1);
     // A real device gets its id, and the number of boards that have had this id before, when it is programmed.
-    let (Some(id), Some(flash), Some(&[predecessors @ b'0'..=b'9'])) =
+    let (Some(id), Some(chip), Some(&[predecessors @ b'0'..=b'9'])) =
         (words.next(), words.next().and_then(Flash::open), words.next().map(str::as_bytes))
     else {
         host::fail("the arguments are an id, a file for the flash, and the number of predecessors")
     };
+    let Ok(flash) = Partition::new(chip, LOG_AREA) else { host::fail("LOG_AREA must be whole pages of the chip") };
     let mut now = board::now();
     let (mut node, mut datagram) = (None, [0; DATAGRAM]);
-    let Ok(mut device) = Device::<Sensor, Flash, 7, { buffer_bytes(&Sensor::LIMITS) }>::new(
+    let Ok(mut device) = Device::<Sensor, _, 7, { buffer_bytes(&Sensor::LIMITS) }>::open(
         &mut node,
         Config { incarnation: u64::from(predecessors - b'0') << 32, ..Config::default() },
         id,
@@ -75,12 +80,13 @@ fn main() -> ! {
             // Forged and replayed datagrams are ignored.
             let _ = device.receive(now, &mut datagram[..len]);
         }
+        device.handle_timeout(now);
         if is_series_over {
             if device.may_power_down(now, STAY_ON) {
                 // A real device sets an alarm and switches off.
                 host::succeed();
             }
-        } else if now.at >= next && !device.is_waiting() && device.may_overwrite(now, STAY_ON) {
+        } else if device.may_overwrite(now, STAY_ON) && now.at >= next && !device.is_waiting() {
             // A replacement board now has the events of its predecessor, and continues after them.
             next = now.at.plus_ms(EVENT_INTERVAL_MS);
             #[cfg(feature = "footprint")]
@@ -91,9 +97,10 @@ fn main() -> ! {
                 let changes = [Change::Add(1), Change::Broadcast(Value::Int(number + event))];
                 device.update_all(now, &changes).unwrap_or_else(|_| host::fail("an event was not counted"));
                 is_series_over = event % SERIES == 0;
+                // A wait must see each input before the next frame is polled.
+                continue;
             }
         }
-        device.handle_timeout(now);
         // The radio is free here, because `send` blocks.
         match device.poll(now, &mut datagram) {
             Some((to, len)) => radio.send(to.0 as u8, &datagram[..len]),
