@@ -60,8 +60,12 @@ impl<S: Storage> Gossip<S> {
 
     /// Queues a request for the digest of `peer`. Does nothing if `peer` is this node or is not a member.
     pub(crate) fn request_digest(&mut self, peer: NodeIndex) {
+        self.request(peer, Want::Reply);
+    }
+
+    pub(super) fn request(&mut self, peer: NodeIndex, want: Want) {
         if peer != self.shared.me() && self.shared.ranks.contains(peer) {
-            let why = Reasons { lane: Some(Lane::Push), want: Want::Reply, ..Reasons::default() };
+            let why = Reasons { lane: Some(Lane::Push), want, ..Reasons::default() };
             self.shared.peers.enqueue(peer, why);
         }
     }

@@ -4,7 +4,7 @@
 //! sends its own requests, with its own backoff, and knows nothing of the strategy. The program repeats its call after
 //! each input, so nothing here stores the list, and the requests end when the calls do.
 
-use super::{Gossip, NEVER};
+use super::{Gossip, NEVER, Want};
 use crate::id::NodeIndex;
 use crate::storage::Storage;
 use crate::time::Instant;
@@ -72,7 +72,13 @@ impl<S: Storage> Gossip<S> {
 
     /// Queues a request. It carries this node's changes once it is known which of them the member is missing.
     pub(crate) fn ask_awaited(&mut self, member: NodeIndex) {
-        if self.has_complete_report(member) { self.copy_to_one(member) } else { self.request_digest(member) }
+        if self.has_complete_report(member) {
+            self.copy_to_one(member);
+        }
+        // A plain request is always answered, but a strategy may leave the entries to its next round.
+        let may_be_behind = !self.has_caught_up(member) || self.wait.requests > DIRECT_REQUESTS;
+        let want = if may_be_behind && self.last_heard(member).1.is_some() { Want::Gap } else { Want::Reply };
+        self.request(member, want);
     }
 
     /// Discards the queued messages to peers that were never heard and are not `awaited`, as if they had been lost. On a

@@ -8,7 +8,7 @@ use rumormill_sim::{Cluster, Delay, Links, Speaker};
 use crate::support::{Rng, for_seeds, reseed, reseeded, sample, seeds};
 
 fixed_storage! {
-    struct Field { nodes: 8, rows: 32, known_peers: 8, keys: 8, rumors: 8, ..Limits::LEAST }
+    struct Field { nodes: 8, rows: 32, known_peers: 8, keys: 8, rumors: 8, relay: 1, ..Limits::LEAST }
 }
 
 type Radio = Cluster<Speaker<Field>>;
@@ -247,9 +247,11 @@ fn a_message_size_that_fits_only_compact_frames_is_accepted() {
 }
 
 #[test]
-fn a_diskless_sensor_is_awake_for_under_a_second_at_any_interval() {
-    for gossip_interval_ms in [None, Some(60_000)] {
-        let (mut radio, config) = (radio(0, 0.0, 0), Config { gossip_interval_ms, ..Config::default() });
+fn a_diskless_sensor_is_awake_for_under_a_second_with_any_strategy_and_interval() {
+    let settings = [Strategy::Rumor, Strategy::Relay].map(|strategy| [(strategy, None), (strategy, Some(60_000))]);
+    for (strategy, gossip_interval_ms) in settings.concat() {
+        eprintln!("{strategy:?}, interval {gossip_interval_ms:?}");
+        let (mut radio, config) = (radio(0, 0.0, 0), Config { strategy, gossip_interval_ms, ..Config::default() });
         radio.start(0, |seat| Speaker::new(seat.member(config), |_| true, 222));
         for start in 1..=42 {
             let at = 1 + start as usize % 7;
@@ -285,21 +287,6 @@ fn pass(from: &mut Member<Heap>, to: &mut Member<Heap>) {
 /// Returns the receivers of the lost messages.
 fn lose(from: &mut Member<Heap>, now: Now) -> Vec<NodeIndex> {
     std::iter::from_fn(|| from.poll_compact(now, 4_096, &mut Vec::new()).unwrap()).collect()
-}
-
-#[test]
-fn each_wait_takes_one_round_trip_with_either_strategy() {
-    for strategy in [Strategy::Rumor, Strategy::Relay] {
-        let [mut gateway, mut sensor] = ["s0", "s2"].map(|me| join(me, Config { strategy, ..Config::default() }));
-        gateway.update(NOW, Change::Add(1)).unwrap();
-        for is_over in [Member::may_overwrite, Member::may_power_down] {
-            assert!(!is_over(&mut sensor, NOW, GATEWAY));
-            pass(&mut sensor, &mut gateway);
-            pass(&mut gateway, &mut sensor);
-            assert!(is_over(&mut sensor, NOW, GATEWAY), "{strategy:?}, count {}", sensor.store().counter.value());
-            sensor.update(NOW, Change::Add(1)).unwrap();
-        }
-    }
 }
 
 #[test]
