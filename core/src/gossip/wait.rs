@@ -9,8 +9,9 @@ use crate::id::NodeIndex;
 use crate::storage::Storage;
 use crate::time::Instant;
 
-/// The interval doubles with each request that brings no progress.
-const INITIAL_RETRY_INTERVAL_MS: u64 = 250;
+/// The interval doubles with each request that brings no progress. The second retry directly follows the 600 ms for
+/// which a peer pauses after its longest burst.
+const INITIAL_RETRY_INTERVAL_MS: u64 = 200;
 const MAX_RETRY_INTERVAL_MS: u64 = 8_000;
 /// A member counts as out of range after this many requests if it was never heard, and after twice as many otherwise.
 const DIRECT_REQUESTS: u8 = 2;

@@ -13,7 +13,7 @@ use crate::time::{Instant, Now};
 /// every start. Make the call that you are waiting for after each input, before you poll messages and the timer.
 ///
 /// A call that returns false asks the members that it is waiting for, whatever the gossip interval, and retries with a
-/// backoff from 250 ms to 8 s. While they answer, the node sends nothing to peers that it has not heard.
+/// backoff from 200 ms to 8 s. While they answer, the node sends nothing to peers that it has not heard.
 ///
 /// Make the first call directly after joining. That saves a message to each sleeping peer, and keeps a diskless node
 /// from taking its previous counter total from a neighbour that is out of date.

@@ -301,7 +301,7 @@ fn a_wait_backs_off_while_its_member_is_silent() {
         now.at = sensor.poll_timeout().unwrap().at;
         sensor.handle_timeout(now);
     }
-    assert_eq!(asked_ms, [0, 250, 750, 1_750, 3_750, 7_750, 15_750, 23_750]);
+    assert_eq!(asked_ms, [0, 200, 600, 1_400, 3_000, 6_200, 12_600, 20_600]);
 }
 
 #[test]

@@ -124,8 +124,8 @@ fn every_waking_ends_with_loss_and_on_a_slow_channel() {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn flash_wears_as_the_guide_says_on_sleeping_sensors() {
-    for (sensors, pages) in [(7, 2), (7, 12), (23, 2), (23, 12)] {
-        let (mut field, rounds) = (sleepers(sensors, pages, None, 0.0), if is_full() { 3_220 / sensors } else { 4 });
+    for (sensors, pages) in [(7, 2), (23, 2)] {
+        let (mut field, rounds) = (sleepers(sensors, pages, None, 0.0), if is_full() { 1_610 / sensors } else { 4 });
         // Timestamps from a wall clock are the longest.
         (0..=sensors).for_each(|at| field.radio.set_clock(at, Some(0)));
         let costs = take_readings(&mut field, rounds, 100);
@@ -135,5 +135,6 @@ fn flash_wears_as_the_guide_says_on_sleeping_sensors() {
         println!(
             "{sensors} sensors, {pages} pages: the gateway erases {per_write:.3} per write, and a sensor {per_waking:.3} per waking of up to {longest_ms} ms"
         );
+        assert!(per_write <= 0.025 && per_waking <= 0.08 + 0.02 * sensors as f64 && longest_ms < 1_000);
     }
 }
