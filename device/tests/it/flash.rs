@@ -49,7 +49,7 @@ fn never_repeats(damage: impl Fn(&Flash, usize) -> Vec<Flash>, lost_max: i128) {
             let before = copy.bytes();
             match run(copy, 0) {
                 Ok((next, kept)) => {
-                    assert!(next > used && count - kept <= lost_max, "turn {turn}, case {case}: {next}, {kept}")
+                    assert!(next > used && count - kept <= lost_max, "turn {turn}, case {case}: {next}, {kept}");
                 }
                 Err(_) => assert!(copy.bytes() == before, "turn {turn}, case {case}: a refusal should write nothing"),
             }
