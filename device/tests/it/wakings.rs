@@ -138,3 +138,16 @@ fn flash_wears_as_the_guide_says_on_sleeping_sensors() {
         assert!(per_write <= 0.025 && per_waking <= 0.08 + 0.02 * sensors as f64 && longest_ms < 1_000);
     }
 }
+
+#[test]
+fn a_sensor_accepts_additions_while_truncated_digests_omit_its_row() {
+    let mut field = sleepers(23, 4, None, 0.0);
+    take_readings(&mut field, 1, 100);
+    field.wake(23).unwrap();
+    while field.radio.node(23).received == 0 {
+        field.radio.step(u64::MAX);
+    }
+    field.work(23, &[Change::Add(1)]);
+    field.wait(23, MINUTE_MS);
+    assert_eq!(field.device(0).member().store().counter.value(), 1);
+}
