@@ -353,12 +353,12 @@ impl<S: Product> Gossip<S> {
         let repair_begins = self.shared.peers.note_divergence(from, same_vector && incoming.may_repair, mine.short());
         reached(Rare::EqualVectorsDiffer, repair_begins);
         // The sender assumes that this node's epoch equals its incarnation, which is wrong if an earlier epoch was
-        // continued. A truncated digest may omit the row, so an earlier acknowledgement counts too, and a node's only row
-        // is within its quota.
-        let is_only_row = || self.epoch() != self.incarnation() && rows.places_of(self.shared.me()).len() == 1;
-        let has_row = incoming.lists_own || no_row && is_only_row() || self.shared.peers.own_acked(from) > 0;
-        let no_row = no_row && !has_row && !rows.has_private_row;
-        let changed = (agreed.newest || has_row) && self.shared.peers.set_no_row(from, no_row);
+        // continued. A truncated digest may omit that row, but an acknowledgement proves that it fits, and so does the
+        // quota if it is this node's only one.
+        let fits = self.epoch() != self.incarnation()
+            && (self.shared.peers.own_acked(from) > 0 || rows.places_of(self.shared.me()).len() == 1);
+        let no_row = no_row && !fits && !incoming.lists_own && !rows.has_private_row;
+        let changed = (agreed.newest || fits) && self.shared.peers.set_no_row(from, no_row);
         let is_without_row = changed.then(|| self.shared.peers.any_without_row());
         let observed = Observed {
             from,
