@@ -8,7 +8,7 @@ import java.util.function.Consumer;
 public class Node {
     static String id; // this node's id, from init
     static List<Object> ids; // the ids of all nodes, including this one
-    static long lastId = 0;
+    static long nextId = 0; // exercises number all messages of a node from 0
     static final Map<Long, Consumer<Map<String, Object>>> callbacks = new HashMap<>(); // by msg_id of the request
     static final Timer timer = new Timer(true);
 
@@ -25,9 +25,11 @@ public class Node {
         }
     }
 
-    /** Sends a message that needs no reply. */
+    /** Sends a message without waiting for a reply. */
     static void send(String dest, Map<String, Object> body) {
-        System.out.println(Json.write(Map.of("src", id, "dest", dest, "body", body)));
+        Map<String, Object> all = new HashMap<>(body);
+        all.put("msg_id", nextId++);
+        System.out.println(Json.write(Map.of("src", id, "dest", dest, "body", all)));
         System.out.flush();
     }
 
@@ -43,10 +45,8 @@ public class Node {
      * Do not wait for it in `handle`: the reply is only read when `handle` has returned.
      */
     static void request(String dest, Map<String, Object> body, Consumer<Map<String, Object>> then) {
-        Map<String, Object> all = new HashMap<>(body);
-        all.put("msg_id", ++lastId);
-        callbacks.put(lastId, then);
-        send(dest, all);
+        callbacks.put(nextId, then);
+        send(dest, body);
     }
 
     /** Runs a function after a delay, for example to retry a request that got no reply. */

@@ -23,9 +23,10 @@ type Message struct {
 }
 
 var (
-	nodeID    string   // this node's id, from init
-	nodeIDs   []string // the ids of all nodes, including this one
-	lastID    float64
+	nodeID  string   // this node's id, from init
+	nodeIDs []string // the ids of all nodes, including this one
+	nextID  float64  // exercises number all messages of a node from 0
+
 	callbacks = map[float64]func(Body){} // the reply callback of each pending request
 	lock      sync.Mutex                 // only one function runs at a time
 )
@@ -43,8 +44,10 @@ var handlers = map[string]func(Message){
 	},
 }
 
-// send sends a message that needs no reply.
+// send sends a message without waiting for a reply.
 func send(dest string, body Body) {
+	body["msg_id"] = nextID
+	nextID++
 	line, err := json.Marshal(Message{nodeID, dest, body})
 	if err != nil {
 		panic(err)
@@ -61,9 +64,7 @@ func reply(m Message, body Body) {
 // request sends a request to a node, or a service such as "seq-kv". then gets the reply's body, if one arrives.
 // Do not wait for it in a handler: the reply is only read when the handler has returned.
 func request(dest string, body Body, then func(Body)) {
-	lastID++
-	callbacks[lastID] = then
-	body["msg_id"] = lastID
+	callbacks[nextID] = then
 	send(dest, body)
 }
 

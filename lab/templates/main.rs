@@ -2,6 +2,7 @@
 //!
 //! `handle` has an arm for each type of request. Use `eprintln!` for debugging: the lab saves its output.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::io::BufRead;
 use std::sync::mpsc;
@@ -19,7 +20,8 @@ struct Node {
     id: String,
     /// The ids of all nodes, including this one.
     ids: Vec<String>,
-    last_id: u64,
+    /// Exercises number all messages of a node from 0.
+    next_id: Cell<u64>,
     /// The reply callback of each pending request.
     callbacks: HashMap<u64, Then>,
     timers: Vec<(Instant, Then)>,
@@ -41,8 +43,10 @@ impl Node {
         }
     }
 
-    /// Sends a message that needs no reply.
+    /// Sends a message without waiting for a reply.
     fn send(&self, dest: &str, body: &Value) {
+        let mut body = body.clone();
+        body["msg_id"] = self.next_id.replace(self.next_id.get() + 1).into();
         println!("{}", json!({"src": self.id, "dest": dest, "body": body}));
     }
 
@@ -54,10 +58,8 @@ impl Node {
 
     /// Sends a request to another node, or to a service such as "seq-kv". `then` receives the reply's body, if one
     /// arrives.
-    fn request(&mut self, dest: &str, mut body: Value, then: impl FnOnce(&mut Self, &Value) + 'static) {
-        self.last_id += 1;
-        self.callbacks.insert(self.last_id, Box::new(then));
-        body["msg_id"] = self.last_id.into();
+    fn request(&mut self, dest: &str, body: Value, then: impl FnOnce(&mut Self, &Value) + 'static) {
+        self.callbacks.insert(self.next_id.get(), Box::new(then));
         self.send(dest, &body);
     }
 

@@ -6,12 +6,12 @@
 
 let nodeId = null; // this node's id, from init
 let nodeIds = []; // the ids of all nodes, including this one
-let lastId = 0;
+let nextId = 0; // exercises number all messages of a node from 0
 const callbacks = new Map(); // the reply callback of each pending request
 
-// Sends a message that needs no reply.
+// Sends a message without waiting for a reply.
 function send(dest, body) {
-  process.stdout.write(JSON.stringify({ src: nodeId, dest, body }) + '\n');
+  process.stdout.write(JSON.stringify({ src: nodeId, dest, body: { ...body, msg_id: nextId++ } }) + '\n');
 }
 
 // Answers a request.
@@ -22,9 +22,8 @@ function reply(message, body) {
 // Sends a request to a node, or a service such as 'seq-kv'. `then` gets the reply's body, if one arrives.
 // Use setTimeout to retry.
 function request(dest, body, then) {
-  lastId += 1;
-  callbacks.set(lastId, then);
-  send(dest, { ...body, msg_id: lastId });
+  callbacks.set(nextId, then);
+  send(dest, body);
 }
 
 const handlers = {

@@ -15,7 +15,7 @@ node_ids = []  # the ids of all nodes, including this one
 handlers = {}  # functions by type of request
 callbacks = {}  # the reply callback of each pending request
 lock = threading.RLock()  # only one function runs at a time
-last_id = 0
+next_id = 0  # exercises number all messages of a node from 0
 
 
 def on(kind):
@@ -29,8 +29,10 @@ def on(kind):
 
 
 def send(dest, body):
-    """Sends a message that needs no reply."""
-    print(json.dumps({"src": node_id, "dest": dest, "body": body}), flush=True)
+    """Sends a message without waiting for a reply."""
+    global next_id
+    print(json.dumps({"src": node_id, "dest": dest, "body": {**body, "msg_id": next_id}}), flush=True)
+    next_id += 1
 
 
 def reply(message, body):
@@ -43,10 +45,8 @@ def request(dest, body, then):
 
     Do not wait for it here: the reply is only read when the current function has returned.
     """
-    global last_id
-    last_id += 1
-    callbacks[last_id] = then
-    send(dest, {**body, "msg_id": last_id})
+    callbacks[next_id] = then
+    send(dest, body)
 
 
 def later(seconds, function, *args):
