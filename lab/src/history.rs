@@ -245,6 +245,13 @@ pub struct Op {
 }
 
 impl Op {
+    /// The reason for the unknown outcome that an operation has until it completes.
+    pub(crate) const IN_FLIGHT: &str = "still in flight when the run ended";
+
+    pub(crate) fn is_in_flight(&self) -> bool {
+        matches!(&self.outcome, Outcome::Info { why } if why == Self::IN_FLIGHT)
+    }
+
     /// The reply, if the operation was acknowledged.
     #[must_use]
     pub fn answer(&self) -> Option<&Answer> {

@@ -18,7 +18,7 @@ pub enum Validity {
 }
 
 /// One finding of a checker.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The checker's name, as `--ignore` accepts it, or `exception` for an exception in a node's log.
     pub checker: &'static str,
@@ -38,19 +38,12 @@ impl Finding {
     pub(crate) const EXCEPTION: &str = "exception";
     /// The `checker` that reports an overloaded machine.
     pub(crate) const MACHINE: &str = "machine";
-    /// Begins the finding about a lost update.
-    pub(crate) const LOST_UPDATE: &str = "Likely cause: a read and then a write loses updates";
     /// The `checker` that reports requests that never succeed.
     pub(crate) const ACKNOWLEDGED: &str = "acknowledged";
 
     /// The label that says whether the finding also fails a run in Maelstrom.
     pub(crate) fn scope(&self) -> &'static str {
         if self.is_checked_by_maelstrom() { "[Maelstrom checks this]" } else { "[not checked by Maelstrom]" }
-    }
-
-    /// Whether the finding names the cause of another.
-    pub(crate) fn is_cause(&self) -> bool {
-        self.only_warns() && self.message.contains("Likely cause")
     }
 
     /// Whether the finding is a warning for the lab too.

@@ -8,11 +8,12 @@ mod cause;
 mod clocks;
 pub(crate) mod conversation;
 mod examine;
+mod stderr;
 mod stdin;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
@@ -30,6 +31,7 @@ use crate::trace::Trace;
 use cause::Cause;
 use clocks::Clocks;
 use examine::{Late, Silent, watch};
+use stderr::Tail;
 use stdin::Stdin;
 
 pub use clocks::library as faketime;
@@ -40,6 +42,8 @@ const MAX_QUEUED_LINES: usize = 65_536;
 const LINE_MAX: u64 = 64 << 20;
 /// The maximum time between checks of the clock.
 const TICK: Duration = Duration::from_millis(100);
+/// A node's stderr is read before each of its messages, and at this interval, which grows in a large cluster.
+const STDERR_INTERVAL: Duration = Duration::from_millis(20);
 /// The lab counts as late when it wakes this long after its deadline.
 const LATE_US: Micros = 20_000;
 /// The environment variable that names a node's data directory. The built-in node reads it.
@@ -135,6 +139,7 @@ struct Process {
     child: Child,
     number: u64,
     stdin: Stdin,
+    stderr: Tail,
     /// Whether it has printed a complete line.
     has_printed: bool,
     /// The offset in the log at which its output starts.
@@ -159,7 +164,7 @@ struct Processes<'a, 'b> {
 /// # Errors
 /// The program cannot be started, or a log cannot be written. Any started processes have been killed.
 pub fn run(mut bench: Bench, program: &Program, output: &mut Output<'_>) -> io::Result<(Settings, History, Trace)> {
-    // Each node takes at least three descriptors.
+    // Each node takes at least four descriptors.
     rumormill::platform::raise_open_files_limit();
     bench.start_as_in_maelstrom();
     bench.keep_messages();
@@ -180,6 +185,7 @@ pub fn run(mut bench: Bench, program: &Program, output: &mut Output<'_>) -> io::
         began_us: None,
     };
     processes.run(&mut bench, &from_nodes)?;
+    (0..nodes).for_each(|node| processes.read_stderr(&mut bench, 0, node, true));
     processes.write_early(0)?;
     processes.examine(&mut bench, &from_nodes);
     drop(processes);
@@ -192,10 +198,16 @@ impl Processes<'_, '_> {
         let now = || started.elapsed().as_micros() as Micros;
         let mut shown = Instant::now();
         let mut awaited_us = 0;
+        let stderr_interval = STDERR_INTERVAL.max(Duration::from_millis(self.children.len() as u64));
+        let mut stderr_read = Instant::now();
         while let Some(due) = bench.poll_timeout() {
             let late_us = now().saturating_sub(awaited_us);
             if late_us >= LATE_US && awaited_us > 0 {
                 bench.note_late(now(), late_us);
+            }
+            if stderr_read.elapsed() >= stderr_interval {
+                stderr_read = Instant::now();
+                (0..self.children.len()).for_each(|node| self.read_stderr(bench, now(), node, false));
             }
             bench.handle_timeout(now());
             self.act(bench, now())?;
@@ -214,7 +226,7 @@ impl Processes<'_, '_> {
                 }
             }
             let due = bench.poll_timeout().unwrap_or(due);
-            let wait = Duration::from_micros(due.saturating_sub(now())).min(TICK);
+            let wait = Duration::from_micros(due.saturating_sub(now())).min(TICK).min(stderr_interval);
             awaited_us = now() + wait.as_micros() as Micros;
             // The lab itself holds a sender, so the only possible error is a timeout.
             let first = from_nodes.recv_timeout(wait).ok();
@@ -231,6 +243,7 @@ impl Processes<'_, '_> {
             match action {
                 Action::Start(node) => self.start(node, bench.settings())?,
                 Action::Kill(node) => {
+                    self.read_stderr(bench, now, node, true);
                     self.kill(node);
                 }
                 Action::Pause(node) => self.signal(node, Signal::STOP),
@@ -263,17 +276,25 @@ impl Processes<'_, '_> {
         match &line.event {
             StdoutEvent::Line(text) => {
                 process.has_printed = true;
+                self.read_stderr(bench, now, line.node, false);
                 self.note_message(bench, now, "<-", line.node, text)?;
                 bench.handle_line(now, line.node, text);
             }
             // As in Maelstrom, a line without a newline is ignored.
             StdoutEvent::Unterminated => {}
             StdoutEvent::End => {
+                self.read_stderr(bench, now, line.node, true);
                 let how = self.end_of(line.node);
                 bench.handle_exit(now, line.node, &how);
             }
         }
         self.act(bench, now)
+    }
+
+    fn read_stderr(&mut self, bench: &mut Bench, now: Micros, node: usize, has_ended: bool) {
+        if let Some(process) = self.children[node].as_mut().filter(|_| bench.keeps_stderr()) {
+            process.stderr.lines(has_ended).into_iter().for_each(|line| bench.note_stderr(now, node, line));
+        }
     }
 
     fn note_message(&mut self, bench: &Bench, now: Micros, way: &str, node: usize, line: &[u8]) -> io::Result<()> {
@@ -299,6 +320,7 @@ impl Processes<'_, '_> {
         self.kill(node);
         let log = OpenOptions::new().create(true).append(true).open(self.log(node))?;
         let log_from = log.metadata()?.len();
+        let stderr = Tail::open(&self.log(node))?;
         let program = self.program.of(node);
         let mut command = Command::new(&program.path);
         let data = self.data(node);
@@ -330,9 +352,9 @@ impl Processes<'_, '_> {
         thread::spawn(move || read_lines(stdout, node, number, &to_lab));
         if let Some(stderr) = child.stderr.take() {
             let id = settings.id(node);
-            thread::spawn(move || show_stderr(stderr, log, &id));
+            thread::spawn(move || stderr::show(stderr, log, &id));
         }
-        self.children[node] = Some(Process { child, number, stdin, has_printed: false, log_from });
+        self.children[node] = Some(Process { child, number, stdin, stderr, has_printed: false, log_from });
         Ok(())
     }
 
@@ -397,7 +419,10 @@ impl Processes<'_, '_> {
         }
         let (mut found, mut logs) = (Vec::new(), Vec::new());
         for (node, cpu) in nodes.into_iter().zip(watch(&pids)) {
-            found.push((node, Silent { cpu, cause: self.cause(node), ..Silent::default() }));
+            found.push((
+                node,
+                Silent { cpu, cause: self.cause(node), service: bench.service_load(node), ..Silent::default() },
+            ));
             logs.push((node, fs::metadata(self.log(node)).map_or(0, |log| log.len())));
         }
         self.collect_output(&mut found, from_nodes, Duration::ZERO);
@@ -424,7 +449,8 @@ impl Processes<'_, '_> {
             let _ = log.and_then(|log| log.set_len(length));
         }
         for (node, silent) in found {
-            bench.note_silence(node, &silent.describe());
+            let (observed, cause) = silent.describe();
+            bench.note_examined(node, &observed, cause);
         }
     }
 
@@ -526,13 +552,5 @@ fn read_lines(stdout: ChildStdout, node: usize, incarnation: u64, to_lab: &SyncS
         if to_lab.send(Line { node, incarnation, event }).is_err() || is_end {
             return;
         }
-    }
-}
-
-fn show_stderr(stderr: std::process::ChildStderr, mut log: File, id: &str) {
-    for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-        // Nothing can be done about a log that cannot be written.
-        let _ = writeln!(log, "{line}");
-        eprintln!("{id}: {line}");
     }
 }

@@ -3,7 +3,7 @@
 
 mod journeys;
 pub(crate) mod log;
-mod patterns;
+pub(crate) mod patterns;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -329,6 +329,11 @@ pub struct Trace {
 }
 
 impl Trace {
+    /// Whether the network has passed on a logged message.
+    pub(crate) fn was_delivered(&self, entry: &log::Logged) -> bool {
+        entry.message.is_none_or(|message| matches!(self.journeys.end(message), Some((End::Arrived, _))))
+    }
+
     /// Converts a time to seconds since the clients started, as reports show it. Earlier times are negative.
     #[must_use]
     pub fn seconds(&self, at_us: Micros) -> f64 {

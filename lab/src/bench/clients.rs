@@ -45,7 +45,7 @@ pub(super) enum State {
     TimedOut,
 }
 
-/// A request. Its `msg_id` is its index in the list plus 1.
+/// A request. The `id` of its envelope is its index in the list plus 1.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sent {
     /// Number of the client id: `c<number>`.
@@ -78,6 +78,8 @@ pub(super) struct Clients {
     turn: usize,
     next_id: usize,
     requests: Vec<Sent>,
+    /// The indices of each client's requests. As in Maelstrom, each client numbers its own from 1, in `msg_id`.
+    by_client: Vec<Vec<usize>>,
     deadlines: BinaryHeap<Reverse<(Micros, usize)>>,
     waiting: usize,
     timeout_us: Micros,
@@ -120,6 +122,7 @@ impl Clients {
             turn: 0,
             next_id: settings.concurrency + 1,
             requests: Vec::new(),
+            by_client: Vec::new(),
             deadlines: BinaryHeap::new(),
             waiting: 0,
             timeout_us: settings.timeout_us,
@@ -167,9 +170,9 @@ impl Clients {
         number < self.next_id
     }
 
-    /// The request with this `msg_id`.
-    pub(super) fn request(&self, msg_id: i64) -> Option<(usize, &Sent)> {
-        let at = usize::try_from(msg_id.checked_sub(1)?).ok()?;
+    /// A client's request with this `msg_id`.
+    pub(super) fn request(&self, client: usize, msg_id: i64) -> Option<(usize, &Sent)> {
+        let at = *self.by_client.get(client)?.get(usize::try_from(msg_id.checked_sub(1)?).ok()?)?;
         Some((at, self.requests.get(at)?))
     }
 
@@ -233,14 +236,14 @@ impl Clients {
         let listed = members.map(|members| ids(members.iter().copied()));
         let all = listed.as_ref().unwrap_or(&self.all_ids);
         let body = format!(r#"{{"type":"init","node_id":"{id}","node_ids":[{all}],"msg_id":{msg_id}}}"#);
-        line(msg_id, 0, &id, &body)
+        line(self.requests.len(), 0, &id, &body)
     }
 
     pub(super) fn topology(&mut self, now: Micros, node: usize, settings: &Settings) -> Vec<u8> {
         let msg_id = self.register(now, 0, node, Purpose::Topology, INIT_TIMEOUT_US);
         let neighbours = topology::json(settings, node);
         let body = format!(r#"{{"type":"topology","topology":{neighbours},"msg_id":{msg_id}}}"#);
-        line(msg_id, 0, &settings.id(node), &body)
+        line(self.requests.len(), 0, &settings.id(node), &body)
     }
 
     /// Builds the requests that preload the first node with values.
@@ -281,7 +284,7 @@ impl Clients {
         settings: &Settings,
     ) -> Vec<u8> {
         let msg_id = self.register(now, 0, node, what, INIT_TIMEOUT_US);
-        line(msg_id, 0, &settings.id(node), &format!(r#"{{"type":"{kind}"{fields},"msg_id":{msg_id}}}"#))
+        line(self.requests.len(), 0, &settings.id(node), &format!(r#"{{"type":"{kind}"{fields},"msg_id":{msg_id}}}"#))
     }
 
     /// The next operation, if one is due and a client is free.
@@ -332,7 +335,7 @@ impl Clients {
     ) -> Option<Vec<u8>> {
         let index = self.history.ops.len();
         let outcome = if is_up {
-            Outcome::Info { why: "still in flight when the run ended".to_owned() }
+            Outcome::Info { why: Op::IN_FLIGHT.to_owned() }
         } else {
             Outcome::Fail { code: -1, text: format!("{} is down", settings.id(node)) }
         };
@@ -349,15 +352,18 @@ impl Clients {
             worker.is_busy = true;
         }
         let body = format!(r#"{{"type":"{kind}"{fields},"msg_id":{msg_id}}}"#);
-        Some(line(msg_id, id, &settings.id(node), &body))
+        Some(line(self.requests.len(), id, &settings.id(node), &body))
     }
 
+    /// Returns the request's `msg_id`.
     fn register(&mut self, now: Micros, client: usize, node: usize, what: Purpose, timeout_us: Micros) -> usize {
         let at = self.requests.len();
         self.requests.push(Sent { client, node, what, state: State::Waiting, sent_us: now });
         self.deadlines.push(Reverse((now + timeout_us, at)));
         self.waiting += 1;
-        at + 1
+        self.by_client.resize_with(self.next_id, Vec::new);
+        self.by_client[client].push(at);
+        self.by_client[client].len()
     }
 
     /// Records that a request was answered.

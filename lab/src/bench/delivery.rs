@@ -28,7 +28,14 @@ impl Bench {
             return None;
         }
         let message = matches!((from, to), (Party::Server(_), Party::Server(_))).then_some(self.trace.messages.len());
-        self.trace.journeys.log.push(Logged { sent_us: self.now, from, to, message, body: body.into() })
+        self.trace.journeys.log.push(Logged { sent_us: self.now, from, to, message, op: None, body: body.into() })
+    }
+
+    /// Records that a logged message is the request or the reply of an operation.
+    pub(super) fn log_op(&mut self, logged: Option<usize>, op: usize) {
+        if let Some(entry) = logged {
+            self.trace.journeys.log.entries[entry].op = Some(op);
+        }
     }
 
     pub(super) fn log_arrival(&mut self, logged: Option<usize>) {

@@ -17,7 +17,14 @@ use crate::workload::Fields;
 const APPLY_DELAY_US: Micros = SECOND / 5;
 
 /// Decides from a run so far and the time whether to abort the run.
-pub(super) type StopRule = fn(&Settings, &History, &Trace, Micros) -> bool;
+type Condition = fn(&Settings, &History, &Trace, Micros) -> bool;
+
+#[derive(Debug)]
+pub(super) struct StopRule {
+    condition: Condition,
+    interval_us: Micros,
+    due_us: Micros,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum EarlyEnd {
@@ -29,15 +36,19 @@ pub(super) enum EarlyEnd {
 }
 
 impl Bench {
-    pub(crate) fn stop_when(&mut self, rule: StopRule) {
-        self.stop_rule = Some(rule);
+    /// Aborts the run once a condition holds, which is evaluated at most once per interval.
+    pub(crate) fn stop_when(&mut self, condition: Condition, interval_us: Micros) {
+        self.stop_rules.push(StopRule { condition, interval_us, due_us: 0 });
     }
 
     /// The driver calls this a few times per second.
     pub(crate) fn check_stop_rule(&mut self) {
-        if matches!(self.stage, Stage::Starting | Stage::Load)
-            && self.stop_rule.is_some_and(|rule| rule(&self.settings, &self.clients.history, &self.trace, self.now))
-        {
+        let mut due = self.stop_rules.iter_mut().filter(|rule| rule.due_us <= self.now);
+        let holds = |rule: &mut StopRule| {
+            rule.due_us = self.now + rule.interval_us;
+            (rule.condition)(&self.settings, &self.clients.history, &self.trace, self.now)
+        };
+        if matches!(self.stage, Stage::Starting | Stage::Load) && due.any(holds) {
             self.interrupt(self.now);
         }
     }

@@ -52,7 +52,7 @@ impl Bench {
             self.network.count_client();
             let logged = self.log(Party::Server(node), Party::Client(client), body.as_bytes());
             self.log_arrival(logged);
-            self.handle_reply(node, client, body, line);
+            self.handle_reply(node, client, body, line, logged);
         } else if let Some(service) = Service::ALL.iter().position(|service| service.name() == envelope.dest) {
             self.send_between(node, self.settings.seats() + service, line.to_vec(), body);
         } else {
@@ -151,7 +151,7 @@ impl Bench {
         );
     }
 
-    fn handle_reply(&mut self, node: usize, client: usize, body: &str, line: &[u8]) {
+    fn handle_reply(&mut self, node: usize, client: usize, body: &str, line: &[u8], logged: Option<usize>) {
         let Ok(fields) = serde_json::from_str::<Fields<'_>>(body) else {
             return self.complain(node, Misdeed::BadReply, format!("the body is not an object: {}", shown(line)));
         };
@@ -163,12 +163,15 @@ impl Bench {
         // waiting for the timeout.
         let text = fields.text("in_reply_to");
         let msg_id = text.as_ref().map_or_else(|| fields.int("in_reply_to"), |text| text.parse().ok());
-        let found = msg_id.and_then(|msg_id| self.clients.request(msg_id));
-        let Some((at, request)) = found.filter(|(_, request)| request.client == client && request.node == node) else {
+        let found = msg_id.and_then(|msg_id| self.clients.request(client, msg_id));
+        let Some((at, &request)) = found.filter(|(_, request)| request.node == node) else {
             let detail = format!("\"in_reply_to\" is not the \"msg_id\" of a request from c{client}: {}", shown(line));
             return self.complain(node, Misdeed::UnknownRequest, detail);
         };
         let (what, sent_us) = (request.what, request.sent_us);
+        if let Purpose::Op(op) = what {
+            self.log_op(logged, op);
+        }
         if text.is_some() && request.state == State::Waiting {
             return self.answered_with_text(node, at, what, line);
         }

@@ -151,7 +151,7 @@ pub struct Bench {
     operator: Operator,
     probes: Option<Probes>,
     early_end: EarlyEnd,
-    stop_rule: Option<StopRule>,
+    stop_rules: Vec<StopRule>,
     keeps_messages: bool,
     /// Once `init` has been late, the nodes that wait for their turn to start.
     suspended: Option<BTreeSet<usize>>,
@@ -186,7 +186,7 @@ impl Bench {
             operator: Operator::new(&settings),
             probes: None,
             early_end: EarlyEnd::Off,
-            stop_rule: None,
+            stop_rules: Vec::new(),
             keeps_messages: false,
             suspended: None,
             actions: VecDeque::new(),
@@ -420,7 +420,8 @@ impl Bench {
         self.send_request(node, line);
     }
 
-    fn send_request(&mut self, node: usize, line: Vec<u8>) {
+    /// Returns the request's index in the log.
+    fn send_request(&mut self, node: usize, line: Vec<u8>) -> Option<usize> {
         let (client, body) = self.clients.latest_request(&line);
         let logged = self.log(Party::Client(client), Party::Server(node), body);
         self.network.send_from_client(
@@ -428,6 +429,7 @@ impl Bench {
             node,
             Payload { line, carried: None, message: None, logged, incarnation: Some(self.cluster.incarnation(node)) },
         );
+        logged
     }
 
     fn expire_requests(&mut self) {
@@ -454,9 +456,9 @@ impl Bench {
                 // A node that the lab suspended cannot answer in time.
                 Purpose::Lab(_) if self.cluster.was_stopped_since(node, since) => {}
                 Purpose::Lab(kind) => {
-                    self.complain(node, Misdeed::BadReply, format!("no {kind}_ok within 10 s"));
+                    self.complain(node, Misdeed::Silent, format!("no {kind}_ok within 10 s"));
                 }
-                Purpose::Probe(_) => self.complain(node, Misdeed::BadReply, "no reply within 10 s".to_owned()),
+                Purpose::Probe(index) => self.probe_timed_out(index),
                 Purpose::Convergence => {}
                 // The operator retries.
                 Purpose::Operator(_) | Purpose::Op(_) => {}
@@ -492,7 +494,8 @@ impl Bench {
             self.cluster.holdings.watch(value, self.clients.history.ops.len(), node);
         }
         if let Some(line) = self.clients.invoke(self.now, client, node, phase, call, is_up, &self.settings) {
-            self.send_request(node, line);
+            let logged = self.send_request(node, line);
+            self.log_op(logged, self.clients.history.ops.len() - 1);
         }
     }
 

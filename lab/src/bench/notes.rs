@@ -3,8 +3,9 @@
 
 use crate::settings::Micros;
 use crate::trace::Misdeed;
+use crate::trace::patterns::ServiceLoad;
 
-use super::Bench;
+use super::{Bench, Stage};
 
 impl Bench {
     /// Records which values of the last delivered message the node stored, and its frontier for each node and epoch. A
@@ -32,11 +33,33 @@ impl Bench {
 
     /// Records that the driver ran `late_us` late, because the machine was busy or suspended.
     pub fn note_late(&mut self, now: Micros, late_us: Micros) {
-        let late = &mut self.trace.lateness;
-        late.sum_us += late_us;
-        if late_us > late.worst_us {
-            (late.worst_us, late.at_us) = (late_us, now);
+        let during_load = (self.stage == Stage::Load).then_some(&mut self.trace.journeys.lateness);
+        for late in during_load.into_iter().chain([&mut self.trace.lateness]) {
+            late.sum_us += late_us;
+            if late_us > late.worst_us {
+                (late.worst_us, late.at_us) = (late_us, now);
+            }
         }
+    }
+
+    /// Whether the log still has capacity for lines of stderr.
+    pub(crate) fn keeps_stderr(&self) -> bool {
+        !self.trace.journeys.log.is_stderr_full()
+    }
+
+    pub(crate) fn note_stderr(&mut self, now: Micros, node: usize, line: String) {
+        self.trace.journeys.log.push_stderr(self.now.max(now), node, line);
+    }
+
+    /// The service that a node has been busy with since it stopped answering, if any.
+    pub(crate) fn service_load(&self, node: usize) -> Option<ServiceLoad> {
+        self.trace.service_load(&self.settings, node, self.cluster.silent_since(node)?..=self.now)
+    }
+
+    /// Like [`Bench::note_silence`], with the likely cause apart from the observation.
+    pub(crate) fn note_examined(&mut self, node: usize, observed: &str, cause: Option<String>) {
+        self.note_silence(node, observed);
+        self.trace.journeys.silence_causes.extend(cause.map(|cause| (node, cause)));
     }
 
     /// Records a sample of a replica's counter. For drivers with access to node state.

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::clients::Purpose;
 use super::{Bench, Stage};
 use crate::settings::Micros;
+use crate::trace::Misdeed;
 
 /// A scheduled request.
 #[derive(Clone, Debug)]
@@ -80,6 +81,11 @@ impl Bench {
         let line = self.clients.request_of_lab(self.now, node, (kind, &fields), purpose, &self.settings);
         self.send_request(node, line);
         Some(())
+    }
+
+    pub(super) fn probe_timed_out(&mut self, index: usize) {
+        let Some(&Probe { node, kind, .. }) = self.probes.as_ref().map(|probes| &probes.all[index]) else { return };
+        self.complain(node, Misdeed::Silent, format!("`{kind}` got no answer within 10 s"));
     }
 
     pub(super) fn probe_answered(&self, index: usize, sent_us: Micros, body: &str) {

@@ -13,7 +13,7 @@ const STEP_US: Micros = 50_000;
 fn run(nodes: usize, start_us: Micros, edit: fn(&mut Value, Micros) -> bool) -> (Micros, bool, String) {
     let mut bench =
         Bench::new(Settings { nodes, concurrency: nodes, time_limit_us: 20 * SECOND, ..Settings::default() });
-    bench.stop_when(cannot_pass);
+    bench.stop_when(cannot_pass, 0);
     let (mut work, mut paused, mut inbox, mut seen) = (vec![start_us; nodes], vec![false; nodes], vec![], vec![]);
     for now in (0..200 * SECOND).step_by(STEP_US as usize) {
         bench.handle_timeout(now);

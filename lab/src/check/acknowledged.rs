@@ -9,21 +9,35 @@ use crate::trace::Misdeed;
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let mut main = view.history.ops.iter().filter(|op| op.phase == Phase::Main).peekable();
-    if let Some(Unanswered { kind, first, mistake }) = unanswered(view.settings, view.history, view.trace, None) {
+    if let Some(Unanswered { kind, first, mistake, violation }) =
+        unanswered(view.settings, view.history, view.trace, None)
+    {
         let (node, at) = (view.node(first.node), view.time(first.invoked_us));
-        found.invalid(format!("No `{kind}` succeeded: {mistake}. The first went to {node} at {at}."));
+        let failure = found
+            .invalid("never-succeeds", format!("No `{kind}` succeeded: {mistake}. The first went to {node} at {at}."));
+        let (evidence, cause) = violation.map_or_else(|| view.failed(first), |at| view.violation(at));
+        let examined = view
+            .trace
+            .journeys
+            .silence_causes
+            .get(&first.node)
+            .filter(|_| violation.is_none() && view.timed_out(first));
+        (failure.evidence, failure.cause) = (evidence, examined.cloned().or(cause));
+        failure.label = Some(format!("no valid `{kind}_ok`"));
     } else if main.peek().is_none() {
         // The `protocol` checker reports nodes that failed to start.
         if view.trace.complaints.iter().any(|complaint| matches!(complaint.what, Misdeed::NoInit | Misdeed::Exit)) {
             return found;
         }
-        found.unknown("No operation was invoked. The nodes did not start, or the run was too short.".to_owned());
-    } else if main.all(|op| op.answer().is_none()) {
         found.unknown(
+            "no-operations",
+            "No operation was invoked. The nodes did not start, or the run was too short.".to_owned(),
+        );
+    } else if main.all(|op| op.answer().is_none()) {
+        found.unknown("no-acknowledgement", 
             "No operation was acknowledged. Does the node answer requests of this workload, and does it flush after \
              each line?"
-                .to_owned(),
-        );
+                .to_owned(),).evidence = view.failed(&view.history.ops[0]).0;
     }
     found
 }

@@ -14,17 +14,28 @@ const WARN_COUNT: usize = 5;
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let Some(wanted) = view.settings.availability else {
-        found.warnings.extend(refused(view));
+        if let Some(symptom) = refused(view) {
+            found.warn("rejections", symptom);
+        }
         return found;
     };
-    let all = view.history.counted().count();
+    let completed = || view.history.counted().filter(|op| !op.is_in_flight());
+    let all = completed().count();
     let ok = view.history.counted().filter(|op| op.answer().is_some()).count();
     if all == 0 {
-        found.unknown("No operation was invoked, so availability is not known.".to_owned());
+        found.unknown("no-operations", "No operation was invoked, so availability is not known.".to_owned());
     } else if (ok as f64) < wanted * all as f64 - 1e-9 {
         let share = 100.0 * ok as f64 / all as f64;
         let wanted = 100.0 * wanted;
-        found.invalid(format!("{ok} of {all} operations succeeded, {share:.2} %; {wanted:.2} % are required."));
+        let failure = found.invalid(
+            "unavailable",
+            format!("{ok} of {all} operations succeeded, {share:.2} %; {wanted:.2} % are required."),
+        );
+        if let Some(first) = completed().find(|op| op.answer().is_none()) {
+            (failure.evidence, failure.cause) = view.failed(first);
+            // An overloaded machine may yet excuse a timeout.
+            failure.is_irreversible = wanted >= 100.0 && !view.timed_out(first);
+        }
     }
     found
 }

@@ -125,15 +125,15 @@ impl Deadline {
     }
 
     /// A suffix ` (…)` for findings about a final state that cannot be judged; otherwise empty.
-    pub(crate) fn hint(&self) -> String {
+    pub(crate) fn hint(&self, has_option: bool) -> String {
         if !self.exceeds_recovery() {
             return String::new();
         }
         let (allowed, quiet) = (self.until_us - self.healed_us, self.final_us.saturating_sub(self.healed_us));
         let enough = allowed.div_ceil(SECOND) + 1;
+        let advice = if has_option { format!("; --recovery {enough} is enough") } else { String::new() };
         format!(
-            " (this could not be judged: {}, nodes may need {:.1} s, and the recovery time was {:.1} s; --recovery \
-             {enough} is enough)",
+            " (this could not be judged: {}, nodes may need {:.1} s, and the recovery time was {:.1} s{advice})",
             self.why,
             seconds(allowed),
             seconds(quiet)

@@ -3,12 +3,16 @@
 //!
 //! Each data type compares its own results. This module has the parts that all data types share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::view::View;
 use super::words::{count, examples};
 use super::{Checker, Found};
-use crate::history::Call;
+use crate::diagnostic::{Event, Evidence, Example};
+use crate::history::{Call, Op};
+
+/// The maximum number of nodes whose last write of a key is evidence.
+const MAX_WRITERS: usize = 5;
 
 /// Wraps a data type's implementation of this checker.
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
@@ -22,7 +26,7 @@ pub(crate) fn common(view: &View<'_>, is_read: impl Fn(&Call) -> bool, found: &m
         let (n, hint) = (count(view.trace.diverged.len(), "node"), view.recovery_hint());
         let list = examples(view.trace.diverged.iter().cloned());
         let message = format!("In the end {n} had a different state from the first{hint}: {list}.");
-        found.note(view.final_validity(), message);
+        found.note("different-memory", view.final_validity(), message);
     }
     silent(view, is_read, found);
 }
@@ -33,36 +37,58 @@ fn silent(view: &View<'_>, is_read: impl Fn(&Call) -> bool, found: &mut Found) {
     for op in view.closing().filter(|op| is_read(&op.call)) {
         *answered.entry(op.node).or_default() |= op.answer().is_some();
     }
-    let silent: Vec<String> = answered
+    let silent: Vec<Example> = answered
         .iter()
         .filter(|&(&node, &answered)| !answered && view.uptime.alive_at_end(node))
-        .map(|(&node, _)| view.node(node))
+        .filter_map(|(&node, _)| view.closing().find(|op| op.node == node && is_read(&op.call)))
+        .map(|read| {
+            let (evidence, cause) = view.failed(read);
+            Example { text: view.node(read.node), evidence, cause }
+        })
         .collect();
     if !silent.is_empty() {
         let n = count(silent.len(), "node");
-        found.invalid(format!("{n} answered no final read after all faults had ended: {}.", examples(silent)));
+        found
+            .invalid("silent-nodes", format!("{n} answered no final read after all faults had ended"))
+            .examples(silent);
     } else if !answered.values().any(|&answered| answered) {
-        found.unknown("No final read was answered, so the final state is unknown.".to_owned());
+        found.unknown("no-final-read", "No final read was answered, so the final state is unknown.".to_owned());
     }
 }
 
 /// Returns the parts of a finding: a description of each key on which nodes disagree, the number of these keys, and a
 /// hint if the final state cannot be judged.
-pub(crate) fn differing(view: &View<'_>, keys: BTreeMap<u64, Vec<(String, usize)>>) -> (Vec<String>, String, String) {
-    let differ: Vec<String> = keys
-        .into_iter()
-        .filter_map(|(key, shown)| disagreement(view, shown).map(|who| format!("k{key} is {who}")))
-        .collect();
+/// `writes` tells whether an operation changes a key.
+pub(crate) fn differing(
+    view: &View<'_>,
+    keys: BTreeMap<u64, Vec<(String, &Op)>>,
+    writes: impl Fn(&Op, u64) -> bool,
+) -> (Vec<Example>, String, String) {
+    let mut differ = Vec::new();
+    for (key, shown) in keys {
+        let Some(mut example) = disagreement(view, &format!("k{key} is "), shown) else { continue };
+        if differ.is_empty() {
+            let changes = view.history.ops.iter().filter(|op| op.may_have_happened() && writes(op, key));
+            let last: BTreeMap<usize, usize> = changes.map(|op| (op.node, op.index)).collect();
+            let note = |(node, op)| (Event::Request(op), format!("last write of k{key} at {}", view.node(node)));
+            example.evidence.events.splice(0..0, last.into_iter().take(MAX_WRITERS).map(note));
+        }
+        differ.push(example);
+    }
     let n = count(differ.len(), "key");
     (differ, n, view.recovery_hint())
 }
 
 /// Lists the distinct results and the nodes that returned them, most frequent first:
 /// `41 at n0, n1, n2 and 4 more; 40 at n3`. `None` if all agree.
-pub(crate) fn disagreement(view: &View<'_>, shown: impl IntoIterator<Item = (String, usize)>) -> Option<String> {
-    let mut groups: BTreeMap<String, BTreeSet<usize>> = BTreeMap::new();
-    for (what, node) in shown {
-        groups.entry(what).or_default().insert(node);
+pub(crate) fn disagreement<'a>(
+    view: &View<'_>,
+    prefix: &str,
+    shown: impl IntoIterator<Item = (String, &'a Op)>,
+) -> Option<Example> {
+    let mut groups: BTreeMap<String, BTreeMap<usize, usize>> = BTreeMap::new();
+    for (what, read) in shown {
+        groups.entry(what).or_default().insert(read.node, read.index);
     }
     if groups.len() < 2 {
         return None;
@@ -70,13 +96,19 @@ pub(crate) fn disagreement(view: &View<'_>, shown: impl IntoIterator<Item = (Str
     let mut groups: Vec<_> = groups.into_iter().collect();
     groups.sort_by_key(|(_, nodes)| std::cmp::Reverse(nodes.len()));
     let rest = groups.len().saturating_sub(3);
+    let reads = groups
+        .iter()
+        .take(3)
+        .filter_map(|(what, reads)| Some((Event::Reply(*reads.values().next()?), format!("{prefix}{what}"))));
+    let evidence = Evidence { events: reads.collect(), value: None };
     let list: Vec<String> = groups
         .into_iter()
         .take(3)
-        .map(|(what, nodes)| format!("{what} at {}", examples(nodes.into_iter().map(|node| view.node(node)))))
+        .map(|(what, nodes)| format!("{what} at {}", examples(nodes.into_keys().map(|node| view.node(node)))))
         .collect();
     let list = list.join("; ");
-    Some(if rest == 0 { list } else { format!("{list}; and {rest} more") })
+    let more = if rest == 0 { String::new() } else { format!("; and {rest} more") };
+    Some(Example { text: format!("{prefix}{list}{more}"), evidence, cause: view.no_replication() })
 }
 
 #[cfg(test)]

@@ -16,13 +16,16 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let late = view.trace.lateness;
     // Many short delays count too, if they add up to a tenth of the run.
     if late.worst_us >= WARN_DELAY_US || late.sum_us >= STALL_US.max(view.trace.end_us / 10) {
-        found.warn(format!(
-            "The machine was overloaded or suspended: the lab itself ran up to {:.0} ms late ({}; {:.1} s in \
+        found.warn(
+            "overloaded",
+            format!(
+                "The machine was overloaded or suspended: the lab itself ran up to {:.0} ms late ({}; {:.1} s in \
              total). This, and not the nodes, may have caused slow replies and timeouts.",
-            millis(late.worst_us),
-            view.time(late.at_us),
-            seconds(late.sum_us)
-        ));
+                millis(late.worst_us),
+                view.time(late.at_us),
+                seconds(late.sum_us)
+            ),
+        );
     }
     found
 }

@@ -18,7 +18,10 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         let list = examples(views.returned.iter().map(|(at_us, node, member)| {
             format!("{} listed {} at {}", view.node(*node), view.node(*member), view.time(*at_us))
         }));
-        found.invalid(format!("Nodes listed members again after learning of their departure: {list}."));
+        found.invalid(
+            "returned-members",
+            format!("Nodes listed members again after learning of their departure: {list}."),
+        );
     }
     if !views.is_judged {
         return found;
@@ -30,11 +33,12 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             "In the end the nodes were split into {} groups that no longer know each other: {list}.",
             views.parts.len()
         );
-        found.note(view.final_validity(), message);
+        found.note("split", view.final_validity(), message);
     }
     if !views.unfinished.is_empty() {
         let list = names(&mut views.unfinished.iter().copied());
         found.note(
+            "unfinished-changes",
             view.final_validity(),
             format!(
                 "Two minutes after the load, these nodes had not finished joining, leaving or being removed: {list}."
@@ -59,13 +63,16 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     if !wrong.is_empty() {
         let n = count(wrong.len(), "node");
         let message = format!("In the end {n} listed the wrong members{}: {}.", view.recovery_hint(), examples(wrong));
-        found.note(view.final_validity(), message);
+        found.note("wrong-members", view.final_validity(), message);
     }
     if views.repeated > 0 {
-        found.remark(format!(
-            "{} retried at the end, because the process that accepted the change died before replicating it.",
-            were(views.repeated, "request")
-        ));
+        found.remark(
+            "retried-changes",
+            format!(
+                "{} retried at the end, because the process that accepted the change died before replicating it.",
+                were(views.repeated, "request")
+            ),
+        );
     }
     found
 }

@@ -8,6 +8,7 @@ mod acknowledged;
 mod availability;
 pub(crate) mod bits;
 mod deadline;
+pub(crate) mod explain;
 pub(crate) mod figures;
 pub(crate) mod final_state;
 pub(crate) mod machine;
@@ -27,6 +28,7 @@ pub(crate) mod words;
 #[cfg(test)]
 pub(crate) mod testing;
 
+use crate::diagnostic::Diagnostic;
 use crate::judgement::{Finding, Judgement, MemberFigures, Quantiles, SetFigures, Slow, Validity};
 pub use deadline::recovery_us;
 pub(crate) use unanswered::{cannot_pass, trial_is_over};
@@ -52,6 +54,9 @@ pub(crate) const BEFORE: [Checker; 2] = [
     Checker { name: "protocol", meaning: "every line, reply and process follows the protocol", run: protocol::check },
 ];
 
+pub(crate) const AVAILABILITY: Checker =
+    Checker { name: "availability", meaning: "enough of the operations succeed", run: availability::check };
+
 /// The general checkers whose findings come after those of the data type.
 pub(crate) const AFTER: [Checker; 6] = [
     Checker {
@@ -59,7 +64,7 @@ pub(crate) const AFTER: [Checker; 6] = [
         meaning: "all members end with the same member list, and no departed member reappears",
         run: members::check,
     },
-    Checker { name: "availability", meaning: "enough of the operations succeed", run: availability::check },
+    AVAILABILITY,
     Checker { name: "throughput", meaning: "clients achieved the requested rate", run: throughput::check },
     Checker { name: Finding::MACHINE, meaning: "the lab itself was not delayed", run: machine::check },
     Checker { name: "storm", meaning: "no node floods a peer: messages per second are bounded", run: storm::check },
@@ -69,39 +74,38 @@ pub(crate) const AFTER: [Checker; 6] = [
 /// A checker's result.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    /// The findings, each with its severity and whether its rule is stricter than Maelstrom's version of the checker.
-    pub(crate) notes: Vec<(Validity, bool, String)>,
-    /// Warnings that name the likely cause of a failure. They apply even if a node has failed.
-    pub(crate) causes: Vec<String>,
-    /// Messages that are shown prominently but do not make the run invalid.
-    pub(crate) warnings: Vec<String>,
+    pub(crate) diagnostics: Vec<Diagnostic>,
     pub(crate) figures: Figures,
 }
 
+/// Each method returns the new diagnostic, so that the checker can add its examples, evidence and cause.
 impl Found {
-    pub(crate) fn note(&mut self, validity: Validity, message: String) {
-        self.notes.push((validity, false, message));
+    pub(crate) fn note(&mut self, rule: &'static str, validity: Validity, symptom: String) -> &mut Diagnostic {
+        self.diagnostics.push_mut(Diagnostic::new(rule, validity, symptom))
     }
 
-    pub(crate) fn invalid(&mut self, message: String) {
-        self.note(Validity::Invalid, message);
+    pub(crate) fn invalid(&mut self, rule: &'static str, symptom: String) -> &mut Diagnostic {
+        self.note(rule, Validity::Invalid, symptom)
     }
 
     /// Makes the run invalid without failing a challenge.
-    pub(crate) fn lab_only(&mut self, message: String) {
-        self.notes.push((Validity::Invalid, true, message));
+    pub(crate) fn lab_only(&mut self, rule: &'static str, symptom: String) -> &mut Diagnostic {
+        self.invalid(rule, symptom).lab_only()
     }
 
-    pub(crate) fn unknown(&mut self, message: String) {
-        self.note(Validity::Unknown, message);
+    pub(crate) fn unknown(&mut self, rule: &'static str, symptom: String) -> &mut Diagnostic {
+        self.note(rule, Validity::Unknown, symptom)
     }
 
-    pub(crate) fn warn(&mut self, message: String) {
-        self.warnings.push(message);
+    /// A warning is shown prominently, but does not make the run invalid.
+    pub(crate) fn warn(&mut self, rule: &'static str, symptom: String) -> &mut Diagnostic {
+        let warning = self.remark(rule, symptom);
+        warning.is_warning = true;
+        warning
     }
 
-    pub(crate) fn remark(&mut self, message: String) {
-        self.note(Validity::Valid, message);
+    pub(crate) fn remark(&mut self, rule: &'static str, symptom: String) -> &mut Diagnostic {
+        self.note(rule, Validity::Valid, symptom)
     }
 }
 

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use super::view::View;
-use super::words::{count, examples};
+use super::words::count;
 use super::{Checker, Found};
+use crate::diagnostic::Example;
 use crate::history::Op;
 
 /// Wraps a data type's implementation of this checker, which ends by calling [`findings`].
@@ -16,14 +17,22 @@ pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
 }
 
 /// Builds the finding for reads that returned less than an earlier read from the same process.
-pub(crate) fn findings(broken: Vec<String>) -> Found {
+pub(crate) fn findings(broken: Vec<Example>) -> Found {
     let mut found = Found::default();
     if !broken.is_empty() {
         let what = count(broken.len(), "read");
         found
-            .invalid(format!("{what} returned less than an earlier read from the same process: {}.", examples(broken)));
+            .invalid("regression", format!("{what} returned less than an earlier read from the same process"))
+            .examples(broken);
     }
     found
+}
+
+/// Adds a read to the list of those that returned less. The first also gets the earlier read, which `has_more` selects.
+pub(crate) fn add(view: &View<'_>, broken: &mut Vec<Example>, text: String, read: &Op, has_more: impl Fn(&Op) -> bool) {
+    let before = &view.history.ops[..if broken.is_empty() { read.index } else { 0 }];
+    let earlier = before.iter().rfind(|op| op.node == read.node && op.completed_us < read.invoked_us && has_more(op));
+    broken.push(Example::of(text, std::iter::once(read).chain(earlier).map(|op| op.index)));
 }
 
 /// The acknowledged operations of one incarnation, sorted both by invocation and by completion.

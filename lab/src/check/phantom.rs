@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::view::View;
-use super::words::{count, examples};
+use super::words::count;
 use super::{Checker, Found};
+use crate::diagnostic::Example;
 use crate::history::Op;
 use crate::settings::Micros;
 
@@ -18,11 +19,11 @@ pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
 #[derive(Debug, Default)]
 pub(crate) struct Phantoms {
     /// The value was never written.
-    pub(crate) never: Vec<String>,
+    pub(crate) never: Vec<Example>,
     /// The value's write had failed.
-    pub(crate) failed: Vec<String>,
+    pub(crate) failed: Vec<Example>,
     /// The value's write had not been invoked yet.
-    pub(crate) early: Vec<String>,
+    pub(crate) early: Vec<Example>,
 }
 
 impl Phantoms {
@@ -34,7 +35,7 @@ impl Phantoms {
             (self.early, "before its write was invoked"),
         ] {
             if !list.is_empty() {
-                found.invalid(format!("{} a value {what}: {}.", shows(list.len()), examples(list)));
+                found.invalid(what, format!("{} a value {what}", shows(list.len()))).examples(list);
             }
         }
         found
@@ -66,7 +67,12 @@ pub(crate) fn under_keys(
     let mut phantoms = Phantoms::default();
     for op in &view.history.ops {
         for (key, value) in shown(op) {
-            let describe = || format!("k{key}={value} by {} at {}", view.node(op.node), view.time(op.completed_us));
+            let describe = || {
+                Example::of(
+                    format!("k{key}={value} by {} at {}", view.node(op.node), view.time(op.completed_us)),
+                    [op.index],
+                )
+            };
             match writes.get(&(key, value)) {
                 None => phantoms.never.push(describe()),
                 Some((_, false)) => phantoms.failed.push(describe()),

@@ -23,19 +23,25 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         || view.history.ops.is_empty() || unanswered(view.settings, view.history, view.trace, None).is_some();
     for (what, complaints) in kinds {
         let message = describe(view, what, &complaints);
-        if what == Misdeed::NoInit && no_node_started(view, &complaints) {
-            found.unknown(format!("No node came up. {message}"));
+        let (rule, _) = explanation(what);
+        let diagnostic = if what == Misdeed::NoInit && no_node_started(view, &complaints) {
+            found.unknown(rule, format!("No node came up. {message}"))
         } else if what == Misdeed::TooEarly {
-            found.warn(message);
+            found.warn(rule, message)
         } else if what.fails_maelstrom() || (what.is_malformed() || what == Misdeed::Silent) && never_succeeds() {
-            found.invalid(message);
+            found.invalid(rule, message)
         } else {
-            found.lab_only(message);
-        }
+            found.lab_only(rule, message)
+        };
+        let first = view.trace.complaints.iter().position(|complaint| complaint.what == what);
+        (diagnostic.evidence, diagnostic.cause) = first.map(|first| view.violation(first)).unwrap_or_default();
     }
     let kept = view.trace.complaints.len() as u64;
     if view.trace.complaints_total > kept {
-        found.remark(format!("Only the first {kept} of {} such violations were kept.", view.trace.complaints_total));
+        found.remark(
+            "more-violations",
+            format!("Only the first {kept} of {} such violations were kept.", view.trace.complaints_total),
+        );
     }
     found
 }

@@ -9,6 +9,7 @@ use super::deadline::MAX_PROBE_INTERVAL_US;
 use super::view::View;
 use super::words::{examples, millis, seconds};
 use super::{Figures, Found};
+use crate::diagnostic::{Diagnostic, Event, Evidence};
 use crate::judgement::Validity;
 use crate::settings::{Micros, SECOND};
 
@@ -19,6 +20,8 @@ const PROBE_LIMITS: [(u64, u64, usize); 4] = [(3, 8, 10), (8, 16, 8), (16, 32, 6
 const MAX_LATE_PROBES: usize = 2;
 /// The maximum messages from one node to all peers in any 30 s: a probe, a digest, and replies to those of its peers.
 const MAX_LATE_MESSAGES: usize = 6;
+/// The number of messages that show unwanted traffic.
+const MAX_EVIDENCE: usize = 8;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let calm = view.calm_from_us();
@@ -31,11 +34,19 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     {
         let (from, to, value, times) =
             (view.node(endless.from), view.node(endless.to), endless.value, endless.crossings);
-        found.causes.push(format!(
-            "{from} delivered value {value} to {to} {times} times, and was still sending it when the run ended. Likely \
-             cause: an endless forwarding loop. Forward a value only if it is new, and stop retrying once the peer has \
+        let symptom = format!(
+            "{from} delivered value {value} to {to} {times} times, and was still sending it when the run ended."
+        );
+        let carriers = view.trace.messages.iter().enumerate().filter(|(at, sent)| {
+            [sent.from, sent.to].contains(&(endless.from as u32)) && view.trace.journeys.carried(*at, value)
+        });
+        let warning = found.warn("forwarding-loop", symptom);
+        warning.evidence = Evidence::default().with(carriers.take(MAX_EVIDENCE).map(|(at, _)| Event::Message(at)));
+        warning.cause = Some(
+            "an endless forwarding loop. Forward a value only if it is new, and stop retrying once the peer has \
              acknowledged it."
-        ));
+                .to_owned(),
+        );
         return found;
     }
     let ended_early = view.trace.final_us < view.trace.healed_us + view.settings.recovery_us;
@@ -83,14 +94,21 @@ fn quiet(view: &View<'_>, found: &mut Found) {
         seconds(last - trace.healed_us),
         view.recovery_hint(),
     );
-    note(view, found, view.final_validity(), message);
+    let latest = (start..start + total).rev().take(MAX_EVIDENCE).map(Event::Message);
+    note(view, found, "still-sending", view.final_validity(), message).evidence = Evidence::default().with(latest);
 }
 
 /// Reports a finding, or only a warning if the nodes are not required to go quiet.
-fn note(view: &View<'_>, found: &mut Found, validity: Validity, message: String) {
+fn note<'a>(
+    view: &View<'_>,
+    found: &'a mut Found,
+    rule: &'static str,
+    validity: Validity,
+    message: String,
+) -> &'a mut Diagnostic {
     match view.settings.falls_silent {
-        true => found.note(validity, message),
-        false => found.warn(message),
+        true => found.note(rule, validity, message),
+        false => found.warn(rule, message),
     }
 }
 
@@ -134,9 +152,9 @@ fn probes(view: &View<'_>, calm: Micros, down: &[usize], found: &mut Found) {
     let names = examples(down.iter().map(|&node| view.node(node)));
     if !excesses.is_empty() {
         let message = format!("While {names} was down, the others probed it too often: {}.", examples(excesses));
-        note(view, found, Validity::Invalid, message);
+        note(view, found, "probes", Validity::Invalid, message);
     } else if !probes.is_empty() {
-        found.remark(format!("The others probed {names}, which was down, at an acceptable rate."));
+        found.remark("probes", format!("The others probed {names}, which was down, at an acceptable rate."));
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use super::view::View;
 use super::words::examples;
 use super::{Figures, Found};
+use crate::diagnostic::{Event, Evidence};
 use crate::settings::{Micros, SECOND, Settings};
 
 /// The maximum messages per second from one node to one peer, if rounds are at least [`INTERVAL_US`] apart.
@@ -48,7 +49,19 @@ pub(crate) fn check(view: &View<'_>) -> Found {
                 view.time(at)
             )
         }));
-        found.invalid(format!("More than {bound} messages from one node to one peer within a second: {list}."));
+        let (link, (_, until_us)) = worst[0];
+        let sent = view
+            .trace
+            .messages
+            .iter()
+            .enumerate()
+            .rev()
+            .filter(|(_, sent)| sent.sent_us <= until_us && (sent.from, sent.to) == link);
+        let evidence =
+            Evidence::default().with(sent.take(max.min(LINK_SECOND_MAX) as usize).map(|(at, _)| Event::Message(at)));
+        found
+            .invalid("storm", format!("More than {bound} messages from one node to one peer within a second: {list}."))
+            .evidence = evidence;
     }
     found
 }

@@ -4,8 +4,10 @@
 
 use proptest::prelude::*;
 
+use super::view::View;
+use crate::diagnostic::Diagnostic;
 use crate::history::{Answer, Call, History, Op, Outcome, Phase};
-use crate::judge::judge;
+use crate::judge::{diagnose, judge};
 use crate::judgement::{Finding, Judgement, Validity};
 use crate::settings::{Micros, SECOND, Settings, Workload};
 use crate::trace::{Complaint, Death, FaultChange, FaultEvent, Misdeed, PeerMessage, Trace};
@@ -119,6 +121,12 @@ impl Run {
 
     pub(crate) fn judge(&self) -> Judgement {
         judge(&self.settings, &self.history, &self.trace)
+    }
+
+    /// The worst diagnostic of one checker.
+    pub(crate) fn diagnostic(&self, checker: &str) -> Diagnostic {
+        let all = diagnose(&View::new(&self.settings, &self.history, &self.trace)).diagnostics;
+        all.into_iter().find(|found| found.checker == checker).unwrap()
     }
 
     /// The findings of one checker.

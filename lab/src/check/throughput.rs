@@ -47,9 +47,9 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     };
     let message = format!("Clients invoked {} of about {wanted:.0} operations. {why}", main.len());
     if settings.throughput.is_some() {
-        found.invalid(message);
+        found.invalid("low-rate", message);
     } else {
-        found.warn(message);
+        found.warn("low-rate", message);
     }
     found
 }

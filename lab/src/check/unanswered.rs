@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::machine::was_stalled;
-use crate::history::{History, Op, Outcome};
+use crate::history::{Call, History, Op, Outcome};
 use crate::settings::{Micros, SECOND, Settings};
 use crate::trace::{Complaint, Misdeed, Trace};
 
@@ -21,12 +21,15 @@ pub(super) struct Unanswered<'a> {
     pub kind: &'static str,
     pub first: &'a Op,
     pub mistake: String,
+    /// The index of the complaint about a malformed reply.
+    pub violation: Option<usize>,
 }
 
 /// The first operation of each kind that has not succeeded.
 fn without_success<'a>(settings: &Settings, history: &'a History) -> Vec<(&'static str, &'a Op)> {
     let mut kinds = BTreeMap::new();
-    for op in history.counted() {
+    // In Maelstrom, `list_committed_offsets` is part of `assign`, and the final `assign` succeeds without it.
+    for op in history.counted().filter(|op| !matches!(op.call, Call::Committed(_))) {
         kinds.entry(settings.workload.request(&op.call)).or_insert(Some(op)).take_if(|_| op.answer().is_some());
     }
     kinds.into_iter().filter_map(|(kind, first)| Some((kind, first?))).collect()
@@ -45,12 +48,13 @@ pub(super) fn unanswered<'a>(
     }
     without_success(settings, history).into_iter().find_map(|(kind, first)| {
         let reply = format!("\"{kind}_ok\"");
-        let is_reply = |seen: &&Complaint| {
+        let is_reply = |seen: &Complaint| {
             seen.what.is_malformed()
                 && seen.node == first.node
                 && (seen.at_us == first.completed_us || seen.detail.contains(&reply))
         };
-        let (is_malformed, mistake) = match (trace.complaints.iter().find(is_reply), &first.outcome) {
+        let violation = trace.complaints.iter().position(is_reply);
+        let (is_malformed, mistake) = match (violation.map(|at| &trace.complaints[at]), &first.outcome) {
             (Some(seen), _) => (true, seen.detail.clone()),
             (None, Outcome::Fail { code, text }) => (*code == NOT_SUPPORTED, format!("error {code}: {text}")),
             (None, Outcome::Info { why }) => (false, why.clone()),
@@ -60,7 +64,7 @@ pub(super) fn unanswered<'a>(
             true => now.is_none_or(|now| now >= first.invoked_us + MALFORMED_TIMEOUT_US),
             false => now.unwrap_or(trace.main_until_us) > first.invoked_us + SUCCESS_TIMEOUT_US && !was_stalled(trace),
         };
-        is_decided.then_some(Unanswered { kind, first, mistake })
+        is_decided.then_some(Unanswered { kind, first, mistake, violation })
     })
 }
 

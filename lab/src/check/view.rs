@@ -9,7 +9,7 @@ use super::deadline::Deadline;
 use super::uptime::Uptime;
 use super::words::seconds;
 use crate::history::{Call, History, Op, Phase};
-use crate::judgement::{Finding, Validity};
+use crate::judgement::Validity;
 use crate::settings::{MAELSTROM_RECOVERY_US, Micros, Settings};
 use crate::trace::{FaultChange, FaultEvent, Trace};
 
@@ -30,6 +30,8 @@ pub(crate) struct View<'a> {
     pub(crate) uptime: Uptime,
     /// When nodes must have converged and stopped sending.
     pub(crate) deadline: Deadline,
+    /// Whether findings may advise the option `--recovery`.
+    pub(crate) has_recovery_option: bool,
     /// Acknowledged operations that may be lost with a killed process, by index.
     died: BTreeMap<usize, Fate>,
     /// The values that those operations have added.
@@ -57,6 +59,7 @@ impl<'a> View<'a> {
             trace,
             uptime: Uptime::new(trace, settings.nodes, settings.seats()),
             deadline,
+            has_recovery_option: true,
             died,
             died_values,
             shared: OnceCell::new(),
@@ -125,24 +128,9 @@ impl<'a> View<'a> {
         format!(": it was killed, restarted at {}, and never requested the data it had lost", self.time(event.at_us))
     }
 
-    /// Describes a read and a write on a store that overwrote another update, if the run has one.
-    pub(crate) fn lost_update(&self) -> Option<String> {
-        let updates = self.trace.lost_update(self.settings)?;
-        let [[_, read, first], [.., second]] =
-            updates.map(|update| update.map(|at| &self.trace.journeys.log.entries[at]));
-        let [value, key] = [&read.json()["value"], &first.json()["key"]].map(ToString::to_string);
-        let [store, a, b] = [first.to, first.from, second.from].map(|party| party.name(self.settings));
-        Some(format!(
-            "{}; use `cas`, and retry if it fails. {a} read {value:.40} from {key:.40} in {store} and wrote a new \
-             value. {b} read the same, and overwrote that at {}.",
-            Finding::LOST_UPDATE,
-            self.time(second.sent_us)
-        ))
-    }
-
     /// A suffix for a finding about the final state, if that state cannot be judged.
     pub(crate) fn recovery_hint(&self) -> String {
-        if self.had_time_to_converge() { String::new() } else { self.deadline.hint() }
+        if self.had_time_to_converge() { String::new() } else { self.deadline.hint(self.has_recovery_option) }
     }
 
     /// The severity of a diverged final state: unknown if the nodes had too little time to converge.

@@ -1,5 +1,6 @@
 //! Formats numbers, times and lists for findings.
 
+pub(crate) use crate::diagnostic::listed as examples;
 use crate::settings::Micros;
 
 /// Microseconds as seconds.
@@ -22,14 +23,4 @@ pub(crate) fn count(n: usize, what: &str) -> String {
 /// `3 values were`
 pub(crate) fn were(n: usize, what: &str) -> String {
     format!("{} {}", count(n, what), if n == 1 { "was" } else { "were" })
-}
-
-/// The first few of a list: `a, b, c and 4 more`.
-pub(crate) fn examples(items: impl IntoIterator<Item = String>) -> String {
-    const SHOWN: usize = 3;
-    let mut items = items.into_iter();
-    let shown: Vec<String> = items.by_ref().take(SHOWN).collect();
-    let rest = items.count();
-    let list = shown.join(", ");
-    if rest == 0 { list } else { format!("{list} and {rest} more") }
 }

@@ -2,20 +2,24 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Args;
 
 use super::candidate::{Selection, first};
-use super::output::{link_latest, print, width};
+use super::output::{print, width};
 use super::test::{self, Tested};
 use super::{End, fresh_seed, interrupt, parse, replay};
 use crate::bench::Bench;
 use crate::check::cannot_pass;
 use crate::fault::parse_schedule;
-use crate::report::text::{printable, wrap};
-use crate::report::{CHALLENGES, Challenge};
-use crate::settings::{MAELSTROM_RECOVERY_US, Settings, Topology};
+use crate::judge::has_failed;
+use crate::process::Go;
+use crate::report::text::{plural, printable, wrap};
+use crate::report::{BUILT_IN, CHALLENGES, Challenge, brief};
+use crate::settings::{MAELSTROM_RECOVERY_US, Micros, SECOND, Settings, Topology};
+use crate::trace::Misdeed;
 
 /// Maelstrom can produce each of these schedules. The last two end with the load, so that no later request prompts a
 /// node to retry.
@@ -24,6 +28,11 @@ const SCHEDULES: [(&str, &str); 3] = [
     ("a ring", "0 partition majorities-ring\n9 heal\n11 partition majorities-ring"),
     ("n0 isolated", "0 partition one n0\n7 heal\n10 partition one n0"),
 ];
+
+/// The output of a failed challenge fits on a screen of this height.
+const MAX_LINES: usize = 25;
+/// How often a run is searched for an irreversible failure. The clients pause meanwhile.
+const CHECK_INTERVAL_US: Micros = 2 * SECOND;
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Options {
@@ -46,6 +55,10 @@ pub(super) struct Options {
     #[arg(long, default_value = "results", value_name = "FOLDER")]
     results: PathBuf,
 
+    /// Show the nodes' stderr, which is always saved in the results. The runs then take turns
+    #[arg(long)]
+    log_stderr: bool,
+
     /// Arguments of the program under test
     #[arg(last = true, value_name = "ARG")]
     args: Vec<OsString>,
@@ -57,23 +70,34 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         return Err(format!("unknown challenge \"{id}\"; choose 1, 2, 3a to 3e, 4, 5a to 5c, or 6a to 6c"));
     }
     let (seed, stop) = (options.seed.unwrap_or_else(fresh_seed), interrupt::listen()?);
+    let mut screen = Screen::default();
+    if options.bin.is_none() {
+        screen.built_in = format!("{BUILT_IN}\n");
+    }
     for part in CHALLENGES.iter().filter(|part| part.id() == id) {
-        let end = run_part(options, part, seed, &stop)?;
+        let end = run_part(options, part, seed, &stop, &mut screen)?;
         if end != End::Valid {
             return Ok(end);
         }
     }
-    print(&format!("\nGossip Glomers {id}: passed\n")).map(|()| End::Valid)
+    print(&format!("\n{}\n{}Gossip Glomers {id}: passed\n", screen.notes, screen.built_in)).map(|()| End::Valid)
 }
 
 /// Runs one official command under each schedule, up to the first failure.
-fn run_part(options: &Options, part: &Challenge, seed: u64, stop: &AtomicUsize) -> Result<End, String> {
+fn run_part(
+    options: &Options,
+    part: &Challenge,
+    seed: u64,
+    stop: &AtomicUsize,
+    screen: &mut Screen,
+) -> Result<End, String> {
     let mut test: test::Options = parse(&part.options().split(' ').map(OsString::from).collect::<Vec<_>>())?;
     (test.run.results, test.run.topology, test.run.seed) = (options.results.clone(), options.topology, options.seed);
+    test.log_stderr = options.log_stderr;
     let (run, bin) = (&test.run, options.bin.as_deref());
     let (candidate, settings) =
         first(&Selection { run, bin, bin_for: &[], interval: None, args: &options.args }, run.settings()?)?;
-    print(&format!("Challenge {}, seed {seed}: {}\n", part.id(), part.options()))?;
+    screen.print(&format!("Challenge {}, seed {seed}: {}\n", part.id(), part.options()))?;
     // Under a partition, a missing handler looks like a node that waits for its peers. A large challenge has already
     // had a run without faults.
     if part.is_partitioned
@@ -81,67 +105,109 @@ fn run_part(options: &Options, part: &Challenge, seed: u64, stop: &AtomicUsize) 
         && bin.is_some()
         && let Some(tested) = test::trial(&test, &Settings { seed, ..settings.clone() }, &candidate, stop)?
     {
-        return report(part, "no faults", &tested, &test::show(&tested, run)?);
+        test::save(&tested, run, Some(part))?;
+        return screen.report(part, "no faults", &tested);
     }
-    let run_one = |schedule: &str| {
+    // The schedule of a run that has failed early, so that the others need not finish.
+    let decided = OnceLock::new();
+    let run_one = |schedule: &'static str| {
         let mut settings =
             Settings { seed, falls_silent: false, recovery_us: MAELSTROM_RECOVERY_US, ..settings.clone() };
         if part.is_partitioned {
             settings.faults.schedule = parse_schedule(schedule, settings.nodes).map_err(|error| error.to_string())?;
         }
         let mut bench = Bench::new(settings);
-        bench.stop_when(cannot_pass);
+        bench.stop_when(cannot_pass, 0);
+        bench.stop_when(has_failed, CHECK_INTERVAL_US);
         if part.only_needs_convergence() {
             bench.end_when_converged();
         }
-        test::test(&test, bench, candidate.clone(), stop)
+        let go = || if decided.get().is_some() { Go::ToTheEnd } else { Go::after(stop.load(Ordering::Relaxed)) };
+        let tested = test::test_while(&test, bench, candidate.clone(), &go)?;
+        let report = tested.report("", Some(part));
+        let has_ended_early =
+            report.trace.is_cut_short || report.trace.complaints.iter().any(|seen| seen.what == Misdeed::Exit);
+        if has_ended_early && !part.is_only_slow(&report) {
+            decided.get_or_init(|| schedule);
+        }
+        Ok::<_, String>(tested)
     };
     let schedules = if part.is_partitioned { &SCHEDULES[..] } else { &[("no faults", "")] };
     // Heavier runs would slow each other down.
-    for batch in schedules.chunks(if part.is_small() { schedules.len() } else { 1 }) {
+    for batch in schedules.chunks(if part.is_small() && !options.log_stderr { schedules.len() } else { 1 }) {
         let runs: Vec<_> = std::thread::scope(|scope| {
             let threads: Vec<_> = batch.iter().map(|(_, schedule)| scope.spawn(|| run_one(schedule))).collect();
             threads.into_iter().map(std::thread::ScopedJoinHandle::join).collect()
         });
-        let mut results = Vec::new();
-        for (tested, (_, schedule)) in runs.into_iter().zip(batch) {
+        let (mut end, decided) = (End::Valid, decided.get().copied());
+        for (tested, (name, schedule)) in runs.into_iter().zip(batch) {
             let mut tested = tested.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-            let fails = |tested: &Tested| part.failure(&tested.run("")).is_some();
+            if end != End::Valid || decided.is_some_and(|decided| decided != *schedule) {
+                // Nothing refers to this run, and a folder that remains is harmless.
+                let _ = std::fs::remove_dir_all(&tested.folder);
+                continue;
+            }
             // The other runs may have caused a timeout, so the run that decides is repeated alone.
-            let decides = fails(&tested) && !results.iter().any(|(_, earlier)| fails(earlier));
-            if decides && batch.len() > 1 && !part.only_needs_convergence() && part.is_only_slow(&tested.run("")) {
+            let report = tested.report("", Some(part));
+            if batch.len() > 1
+                && !part.only_needs_convergence()
+                && part.failure(&report).is_some()
+                && part.is_only_slow(&report)
+            {
                 tested = run_one(schedule)?;
             }
             if stop.load(Ordering::Relaxed) > 0 {
                 return Err("interrupted before the challenge had a verdict".to_owned());
             }
-            results.push((test::show(&tested, run)?, tested));
+            test::save(&tested, run, Some(part))?;
+            end = screen.report(part, name, &tested)?;
         }
-        for ((name, _), (screen, tested)) in batch.iter().zip(results) {
-            link_latest(&run.results, &tested.folder);
-            let end = report(part, name, &tested, &screen)?;
-            if end != End::Valid {
-                return Ok(end);
-            }
+        if end != End::Valid {
+            return Ok(end);
         }
     }
     Ok(End::Valid)
 }
 
-/// Prints the whole `screen` of a run that fails the challenge, and only the warnings of one that does not.
-fn report(part: &Challenge, schedule: &str, tested: &Tested, screen: &str) -> Result<End, String> {
-    let run = tested.run("");
-    let notes = Challenge::lab_only(&run) + &test::report_line(tested);
-    if let Some((validity, verdict)) = part.failure(&run) {
-        let (id, repeat) = (part.id(), replay::hint("test", &tested.folder));
-        print(&format!("With {schedule}:\n\n{screen}{notes}\nGossip Glomers {id}: {verdict}\n{repeat}"))?;
-        return Ok(validity.into());
+/// The output of a challenge.
+#[derive(Default)]
+struct Screen {
+    printed_lines: usize,
+    /// The warnings and reports of the runs so far. They are printed only if all runs pass.
+    notes: String,
+    /// The line before the verdict, if the user gave no program.
+    built_in: String,
+}
+
+impl Screen {
+    fn print(&mut self, text: &str) -> Result<(), String> {
+        self.printed_lines += text.lines().count();
+        print(text)
     }
-    print(&format!("With {schedule}: ok, {}\n", part.figures(&run)))?;
-    let warnings = run.judgement.findings.iter().filter(|finding| finding.only_warns());
-    let warnings = warnings.flat_map(|found| {
-        wrap(&format!("Warning: {} {}", printable(&found.message), found.scope()), usize::from(width()) - 2)
-    });
-    warnings.chain(notes.lines().map(str::to_owned)).try_for_each(|line| print(&format!("  {line}\n")))?;
-    Ok(End::Valid)
+
+    /// Prints one line for a run that passes, and the diagnostic and the verdict for one that does not.
+    fn report(&mut self, part: &Challenge, schedule: &str, tested: &Tested) -> Result<End, String> {
+        let (report, width) = (tested.report("", Some(part)), usize::from(width()));
+        let (lead, files) = (report.lead(), test::report_line(tested));
+        if End::from(lead.validity) == End::Valid {
+            self.print(&format!("With {schedule}: ok, {}\n", part.figures(&report)))?;
+            self.notes += &files;
+            let warnings = report.judgement.findings.iter().filter(|finding| finding.only_warns());
+            let warnings = warnings.map(|found| format!("Warning: {} {}", printable(&found.message), found.scope()));
+            for note in warnings.chain(Challenge::lab_only(&report).lines().map(str::to_owned)) {
+                self.notes.extend(wrap(&note, width - 2).iter().map(|line| format!("  {line}\n")));
+            }
+            return Ok(End::Valid);
+        }
+        self.print(&format!("With {schedule}:\n\n"))?;
+        let more = match lead.others.len() {
+            0 => String::new(),
+            count => format!(", with {}", plural(count, "more finding")),
+        };
+        let repeat = replay::hint("test", &tested.folder);
+        let end = format!("{}{more}\n\n{}{}\n{repeat}", files.trim_end(), self.built_in, lead.verdict);
+        let height = MAX_LINES.saturating_sub(self.printed_lines + end.lines().count());
+        self.print(&format!("{}\n{end}", brief(&report, &lead, width, height).join("\n")))?;
+        Ok(lead.validity.into())
+    }
 }

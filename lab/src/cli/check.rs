@@ -11,9 +11,10 @@ use serde_json::Value;
 
 use super::output::print;
 use super::{End, candidate, interrupt, node_options};
-use crate::process::conversation::{Played, play};
+use crate::process::conversation::{Close, Played, play};
+use crate::report::BUILT_IN;
 use crate::report::text::{cut, plural, printable};
-use crate::samples::{self, differences, is_same_reply};
+use crate::samples::{self, Case, Page, differences, is_same_reply};
 
 const MAX_PAGE_BYTES: u64 = 16 << 20;
 /// The limits of each list in the output.
@@ -28,7 +29,7 @@ Expected Output
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Options {
-    /// An exercise page whose cases have the headings "Input" and "Expected Output" [default: stdin]
+    /// An exercise page with sample input and expected output [default: stdin]
     file: Option<PathBuf>,
 
     /// The program under test, which receives the arguments after `--` [default: the built-in node]
@@ -48,33 +49,76 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
     let file = file.as_ref().filter(|file| file.as_os_str() != "-");
     let name = file.map_or("stdin".to_owned(), |file| file.display().to_string());
     let page = read(file).map_err(|error| format!("{name}: {error}"))?;
-    let cases = samples::cases(&page).map_err(|error| format!("{name}, {error}"))?;
+    let Page { cases, skipped } = samples::parse(&page).map_err(|error| format!("{name}, {error}"))?;
+    if !skipped.is_empty() {
+        let lines: Vec<String> = skipped.iter().map(|line| format!("line {line}")).collect();
+        print(&format!(
+            "Skipped, because the message is damaged or in no case: {}\n",
+            cut(&lines.join(", "), MAX_LINE_CHARS)
+        ))?;
+    }
     if cases.is_empty() {
         return Err(format!(
-            "{name} has no cases. A case looks like this; its first two lines are optional:\n\n{EXAMPLE}"
+            "{name} has no cases. A case looks like this; only its messages are required:\n\n{EXAMPLE}"
         ));
     }
-    let (stop, mut passed) = (interrupt::listen()?, 0);
+    let stop = interrupt::listen()?;
     let is_interrupted = || stop.load(Ordering::Relaxed) > 0;
+    let play = |case, close| match play(case, &program, close, is_interrupted) {
+        _ if is_interrupted() => Err("interrupted before every case had a verdict".to_owned()),
+        played => played.map_err(|error| format!("{} could not be run: {error}", program.path.display())),
+    };
+    let (mut passed, mut unanswered) = (Vec::new(), 0);
     for (number, case) in (1..).zip(&cases) {
-        let played = play(case, &program, is_interrupted)
-            .map_err(|error| format!("{} could not be run: {error}", program.path.display()))?;
-        if is_interrupted() {
-            return Err("interrupted before every case had a verdict".to_owned());
+        let played = play(case, Close::IfNeeded)?;
+        let has_passed = played.matched == case.expected.len() && played.failure.is_none();
+        let head = format!("Case {number} {}  {}", if has_passed { "passed" } else { "FAILED" }, case.title);
+        for line in std::iter::once(head).chain(details(case, &played, has_passed)) {
+            print(&(printable(&cut(line.trim_end(), MAX_LINE_CHARS)) + "\n"))?;
         }
-        let missing = case.expected.get(played.matched);
-        passed += usize::from(missing.is_none());
-        let mut lines = vec![format!("Case {number} {}  {}", missing.map_or("passed", |_| "FAILED"), case.title)];
-        lines.extend(missing.iter().flat_map(|expected| explain(expected, &played)));
-        lines.extend(played.others.iter().take(MAX_LINES).map(|line| format!("  other line: {line}")));
-        lines
-            .extend((played.other_count > MAX_LINES).then(|| format!("  and {} more", played.other_count - MAX_LINES)));
-        let stderr: Vec<&str> = played.stderr.lines().rev().take(missing.map_or(0, |_| MAX_LINES)).collect();
-        lines.extend(stderr.iter().rev().map(|line| format!("  stderr: {line}")));
-        lines.iter().try_for_each(|line| print(&(printable(&cut(line.trim_end(), MAX_LINE_CHARS)) + "\n")))?;
+        if has_passed {
+            unanswered += played.unanswered.len();
+            passed.push((number, case, played.unanswered.len()));
+        }
     }
-    print(&format!("\n{passed} of {} passed\n", plural(cases.len(), "case")))?;
-    Ok(if passed == cases.len() { End::Valid } else { End::Invalid })
+    // These runs come last, so that the files they may leave cannot affect a verdict.
+    for (number, case, unanswered) in &passed {
+        let piped = play(case, Close::Immediately)?;
+        if piped.has_exited && piped.unanswered.len() > *unanswered {
+            print(&format!(
+                "\nWarning: the node loses replies in case {number} if stdin closes directly after the input, as in a \
+                 pipe.\nWait for running handlers before exiting.\n"
+            ))?;
+            break;
+        }
+    }
+    let built_in = if bin.is_none() { format!("{BUILT_IN}\n") } else { String::new() };
+    let mut verdict = format!("\n{built_in}{} of {} passed", passed.len(), plural(cases.len(), "case"));
+    verdict.extend((unanswered > 0).then(|| format!("; {} got no reply", plural(unanswered, "request"))));
+    verdict.extend((!skipped.is_empty()).then(|| format!("; {} skipped", plural(skipped.len(), "message"))));
+    print(&(verdict + "\n"))?;
+    Ok(if passed.len() == cases.len() { End::Valid } else { End::Invalid })
+}
+
+/// The lines below the verdict on a case.
+fn details(case: &Case, played: &Played, has_passed: bool) -> Vec<String> {
+    let mut lines = case.expected.get(played.matched).map(|expected| explain(expected, played)).unwrap_or_default();
+    lines.extend(played.failure.iter().map(|failure| format!("  {failure}")));
+    let more = |count: usize| (count > MAX_LINES).then(|| format!("  and {} more", count - MAX_LINES));
+    let mut others: Vec<_> = played.others.iter().collect();
+    // Gossip must not displace the replies.
+    others.sort_by_key(|(_, is_reply)| !is_reply);
+    for (line, is_reply) in others.into_iter().take(MAX_LINES) {
+        lines.push(format!("  {}: {line}", if *is_reply { "not compared" } else { "other line" }));
+    }
+    lines.extend(more(played.other_count));
+    if played.matched == case.expected.len() {
+        lines.extend(played.unanswered.iter().take(MAX_LINES).map(|request| format!("  no reply to: {request}")));
+        lines.extend(more(played.unanswered.len()));
+    }
+    let stderr: Vec<&str> = played.stderr.lines().rev().take(if has_passed { 0 } else { MAX_LINES }).collect();
+    lines.extend(stderr.iter().rev().map(|line| format!("  stderr: {line}")));
+    lines
 }
 
 fn read(file: Option<&PathBuf>) -> io::Result<Vec<u8>> {
@@ -93,7 +137,7 @@ fn read(file: Option<&PathBuf>) -> io::Result<Vec<u8>> {
 
 /// Compares a missing line with the most similar one that the node printed.
 fn explain(expected: &Value, played: &Played) -> Vec<String> {
-    let lines = played.others.iter().filter_map(|line| line.parse::<Value>().ok().filter(Value::is_object));
+    let lines = played.others.iter().filter_map(|(line, _)| line.parse::<Value>().ok().filter(Value::is_object));
     let similar =
         lines.filter(|line| is_same_reply(expected, line) || line["body"]["type"] == expected["body"]["type"]);
     let compared = similar.map(|line| (!is_same_reply(expected, &line), differences("", Some(expected), Some(&line))));

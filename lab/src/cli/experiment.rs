@@ -149,7 +149,7 @@ fn with_processes(
         if !matches!(kind, Experiment::Kv)
             && let Some(tested) = test::trial(options, &settings, &candidate, &stop)?
         {
-            test::show(&tested, run)?;
+            test::save(&tested, run, None)?;
             let trial = tested.run("");
             if trial.history.ops.is_empty() || trial.judgement.operations.iter().any(|kind| kind.ok == 0) {
                 print(&test::report_line(&tested))?;

@@ -52,8 +52,8 @@ enum Subcommands {
     Challenge(challenge::Options),
     /// Plays the sample conversations of an exercise page, each with a fresh process
     ///
-    /// The expected lines must appear in order, and are compared as JSON. Exit status: 0 passed, 1 not passed, 2 could
-    /// not judge.
+    /// The expected lines must appear in order, and are compared as JSON. A crash or a "not supported" error on a later
+    /// request also fails a case. Exit status: 0 passed, 1 not passed, 2 could not judge.
     Check(check::Options),
     /// Tests real node processes in real time: any program that speaks the Maelstrom protocol on stdin and stdout
     ///
@@ -136,8 +136,8 @@ pub fn main() -> ExitCode {
 fn run() -> Result<ExitCode, String> {
     let (words, notes) = maelstrom::translate(std::env::args_os().collect())?;
     notes.iter().for_each(|note| eprintln!("note: {note}"));
-    let done = match Lab::try_parse_from(words)
-        .map_err(|error| bare_argument(&error).unwrap_or_else(|| error.exit()))?
+    let done = match Lab::try_parse_from(&words)
+        .map_err(|error| bare_argument(&error, &words).unwrap_or_else(|| error.exit()))?
         .command
     {
         Subcommands::Check(options) => check::run(&options),
@@ -161,11 +161,19 @@ fn run() -> Result<ExitCode, String> {
 }
 
 /// Explains a word that is not an option, which Maelstrom would pass to the node.
-fn bare_argument(error: &clap::Error) -> Option<String> {
+fn bare_argument(error: &clap::Error, words: &[OsString]) -> Option<String> {
     let word = error.get(ContextKind::InvalidArg)?.to_string();
     let takes_arguments = error.get(ContextKind::Usage)?.to_string().contains("[-- ");
-    (error.kind() == ErrorKind::UnknownArgument && takes_arguments && !word.starts_with('-'))
-        .then(|| format!("unexpected argument {}. If it is for the node, put it last, after \"--\"", quoted(&word)))
+    if error.kind() != ErrorKind::UnknownArgument || !takes_arguments || word.starts_with('-') {
+        return None;
+    }
+    let has_bin = words.iter().any(|word| word == "--bin" || word.to_string_lossy().starts_with("--bin="));
+    let takes_bin =
+        words.get(1).is_some_and(|name| ["challenge", "check", "experiment", "test"].iter().any(|known| name == known));
+    let word = quoted(&word);
+    let advice =
+        if takes_bin && !has_bin { format!(" If it is your node, write --bin {word}.") } else { String::new() };
+    Some(format!("unexpected argument {word}.{advice} If it is an argument for the node, put it last, after \"--\""))
 }
 
 /// Parses the options of another subcommand, in order to share its defaults and checks.

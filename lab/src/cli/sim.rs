@@ -17,13 +17,15 @@ use super::output::{is_coloured, link_latest, new_folder, print, width};
 use super::shrink::{self, Time, Trials};
 use super::summary::{RunSummary, summary, write_counts};
 use super::{End, node_options, replay, this_command};
+use crate::check::view::View;
+use crate::diagnostic::Diagnosis;
 use crate::explore::{rule_name, rule_named};
 use crate::judge;
-use crate::judgement::{Judgement, Validity};
+use crate::judgement::Validity;
 use crate::recording::{self, Event, Request};
 use crate::report::{self, Run, Tuning};
 use crate::settings::{Micros, Settings, Workload};
-use crate::shrink::{Case, Complaint};
+use crate::shrink::{Case, Failure};
 use crate::sim::log_node::Defect;
 use crate::sim::{self, Program, Simulated};
 
@@ -193,22 +195,22 @@ fn simulate(
     settings: Settings,
     requests: Option<Vec<Request>>,
     program: &Program,
-) -> Result<(Simulated, Judgement), String> {
+) -> Result<(Simulated, Diagnosis), String> {
     let done = match requests {
         None => sim::run(settings, program),
         Some(requests) => sim::repeat(settings, requests, program),
     };
     let done = done.map_err(|error| format!("the built-in node: {error}"))?;
-    let judgement = judge::judge(&done.settings, &done.history, &done.trace);
-    Ok((done, judgement))
+    let diagnosis = judge::diagnose(&View::new(&done.settings, &done.history, &done.trace));
+    Ok((done, diagnosis))
 }
 
 fn one(options: &Options, task: &Task) -> Result<End, String> {
     let started = Instant::now();
-    let (done, judgement) = simulate(task.settings.clone(), task.requests.clone(), &task.program)?;
+    let (done, diagnosis) = simulate(task.settings.clone(), task.requests.clone(), &task.program)?;
     let took = started.elapsed().as_secs_f64();
     let tuning = tuning(&task.program);
-    let (folder, screen) = save(options, &done, &judgement, recorded(options), tuning)?;
+    let (folder, screen) = save(options, &done, &diagnosis, recorded(options), tuning)?;
     print(&screen)?;
     if is_interrupted(&task.program.interrupts) {
         print("Interrupted: these results are partial.\n")?;
@@ -221,18 +223,18 @@ fn one(options: &Options, task: &Task) -> Result<End, String> {
         memory(done.settings.nodes),
         folder.join("report.html").display(),
     ))?;
-    if judgement.validity != Validity::Valid {
+    if diagnosis.judgement.validity != Validity::Valid {
         print(&replay::hint("sim", &folder))?;
-        shrink_failure(options, &done, &judgement)?;
+        shrink_failure(options, &done, &diagnosis)?;
     }
-    Ok(judgement.validity.into())
+    Ok(diagnosis.judgement.validity.into())
 }
 
 /// Writes a run's results into a new folder. Returns the folder and the terminal output.
 fn save(
     options: &Options,
     done: &Simulated,
-    judgement: &Judgement,
+    diagnosis: &Diagnosis,
     program: recording::Program,
     tuning: Option<Tuning>,
 ) -> Result<(PathBuf, String), String> {
@@ -249,13 +251,15 @@ fn save(
         command: &command,
         history: &done.history,
         trace: &done.trace,
-        judgement,
+        judgement: &diagnosis.judgement,
     };
-    report::write_folder(&folder, &run, &about(&options.run, &done.settings, 0)?)
+    let report = report::Report::new(run, &diagnosis.diagnostics);
+    report
+        .write_folder(&folder, &about(&options.run, &done.settings, 0)?)
         .map_err(|error| format!("{}: {error}", folder.display()))?;
     replay::write(&folder, &replay::record(&done.settings, &done.history, &done.trace, program))?;
     link_latest(&options.run.results, &folder);
-    Ok((folder, report::screen(&run, width(), is_coloured())))
+    Ok((folder, report.screen(width(), is_coloured())))
 }
 
 /// The nodes' settings, if all nodes have the same.
@@ -278,9 +282,9 @@ fn recorded(options: &Options) -> recording::Program {
 }
 
 /// With `--shrink`, searches for the fewest events that reproduce the failure.
-fn shrink_failure(options: &Options, done: &Simulated, judgement: &Judgement) -> Result<(), String> {
+fn shrink_failure(options: &Options, done: &Simulated, diagnosis: &Diagnosis) -> Result<(), String> {
     let Some(limit_s) = options.again.shrink else { return Ok(()) };
-    let Some(complaint) = Complaint::of(&done.settings, judgement) else { return Ok(()) };
+    let Some(failure) = Failure::of(&done.settings, diagnosis) else { return Ok(()) };
     let whole = recorded(options);
     let run = |case: &Case| {
         let (settings, requests) = case.parts();
@@ -288,12 +292,12 @@ fn shrink_failure(options: &Options, done: &Simulated, judgement: &Judgement) ->
         let program = programs(&settings, options, &node_for)?;
         simulate(settings, Some(requests), &program)
     };
-    let fails = |case: &Case, _| run(case).map(|(_, judgement)| complaint.is_in(&judgement));
+    let fails = |case: &Case, _| run(case).map(|(_, diagnosis)| failure.is_in(&diagnosis));
     let first = Case::new(&done.settings, recording::events(&done.history, &done.trace));
     let (found, text) = Trials::new(limit_s, jobs(options), Time::Virtual, fails).smallest(first)?;
-    let (done, judgement) = run(&found.case)?;
-    let (folder, _) = save(options, &done, &judgement, shrink::for_nodes(&whole, &found.case.nodes), None)?;
-    print(&(text + &complaint.shown(&judgement) + &replay::hint("sim", &folder)))
+    let (done, diagnosis) = run(&found.case)?;
+    let (folder, _) = save(options, &done, &diagnosis, shrink::for_nodes(&whole, &found.case.nodes), None)?;
+    print(&(text + &failure.shown(&diagnosis) + &replay::hint("sim", &folder)))
 }
 
 /// The maximum number of parallel runs.
@@ -332,11 +336,11 @@ fn many(options: &Options, task: &Task) -> Result<End, String> {
                     match simulate(settings, task.requests.clone(), &task.program) {
                         // The verdict of an aborted run would be arbitrary.
                         Ok(_) if is_interrupted(&task.program.interrupts) => return,
-                        Ok((done, judgement)) => {
+                        Ok((done, diagnosis)) => {
                             summaries
                                 .lock()
                                 .unwrap_or_else(PoisonError::into_inner)
-                                .push(RunSummary::of(&done, &judgement));
+                                .push(RunSummary::of(&done, &diagnosis.judgement));
                         }
                         Err(error) => {
                             *failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
@@ -366,8 +370,8 @@ fn many(options: &Options, task: &Task) -> Result<End, String> {
         && let Some(failing) = summaries.iter().find(|run| run.validity != Validity::Valid)
     {
         let settings = Settings { seed: failing.seed, ..task.settings.clone() };
-        let (done, judgement) = simulate(settings, task.requests.clone(), &task.program)?;
-        shrink_failure(options, &done, &judgement)?;
+        let (done, diagnosis) = simulate(settings, task.requests.clone(), &task.program)?;
+        shrink_failure(options, &done, &diagnosis)?;
     }
     let counts = |run: &&RunSummary| !(options.unjudged_ok && run.validity == Validity::Unknown);
     Ok(summaries.iter().filter(counts).map(|run| End::from(run.validity)).max().unwrap_or(End::Unknown))

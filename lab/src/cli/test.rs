@@ -19,14 +19,16 @@ use super::shrink::{self, Time, Trials};
 use super::{End, fresh_seed, replay, this_command};
 use crate::bench::{Bench, Progress};
 use crate::check::trial_is_over;
+use crate::check::view::View;
+use crate::diagnostic::{Diagnosis, Diagnostic};
 use crate::history::History;
 use crate::judge;
-use crate::judgement::{Finding, Judgement, Validity};
+use crate::judgement::{Finding, Validity};
 use crate::process::{self, Go, Output, Program};
 use crate::recording::{self, Event, Request};
-use crate::report::{self, CHALLENGES, Challenge, Run};
+use crate::report::{self, CHALLENGES, Challenge, Report, Run};
 use crate::settings::{FaultPlan, MAELSTROM_RECOVERY_US, Planned, Settings};
-use crate::shrink::{Case, Complaint};
+use crate::shrink::{Case, Failure};
 use crate::trace::Trace;
 
 /// Steps of the progress bar.
@@ -76,7 +78,7 @@ pub(super) struct Options {
 
     /// Show the nodes' stderr, which is always saved in the results
     #[arg(long, display_order = 10)]
-    log_stderr: bool,
+    pub log_stderr: bool,
 
     /// Write every line that nodes receive and send to messages.log in the results, during the run and without a limit
     #[arg(long, visible_alias = "log-net-recv", help_heading = "Results")]
@@ -93,7 +95,7 @@ pub(super) struct Tested {
     settings: Settings,
     history: History,
     trace: Trace,
-    judgement: Judgement,
+    diagnosis: Diagnosis,
     pub folder: PathBuf,
     /// The first node with an exception in its log.
     raised: Option<usize>,
@@ -173,23 +175,27 @@ fn test_each(
                 bench.end_when_converged();
             }
             let mut tested = test(options, bench, candidate.clone(), stop)?;
-            let screen = show(&tested, &options.run)?;
+            save(&tested, &options.run, None)?;
             let seed = settings.seed;
             let shown = match options.seeds {
-                1 => screen,
+                1 => tested.report("", None).screen(width(), is_coloured()),
                 _ => format!("{}, seed {seed}: {}\n", candidate.name, report::headline(&tested.run(""))),
             };
             print(&(shown + &report_line(&tested)))?;
-            if tested.judgement.validity != Validity::Valid {
+            if tested.diagnosis.judgement.validity != Validity::Valid {
                 print(&replay::hint("test", &tested.folder))?;
             }
             if stop.load(Ordering::Relaxed) > 0 {
                 let what = if tested.trace.is_cut_short { "the run was aborted" } else { "clients stopped early" };
                 print(&format!("Interrupted: {what}, and nothing else is run.\n"))?;
-                return Ok(tested.judgement.validity.into());
+                return Ok(tested.diagnosis.judgement.validity.into());
             }
             shrink_failure(options, &tested, stop)?;
-            print(&report::challenges(&tested.run("")))?;
+            print(&if options.seeds == 1 {
+                tested.report("", None).challenges()
+            } else {
+                report::challenges(&tested.run(""))
+            })?;
             // The report has the messages, and many runs may follow.
             tested.trace.journeys.log = Default::default();
             side.push(tested);
@@ -198,7 +204,7 @@ fn test_each(
     if candidates.len() > 1 || options.seeds > 1 {
         compare(options, &all)?;
     }
-    Ok(all.iter().flatten().map(|tested| End::from(tested.judgement.validity)).max().unwrap_or(End::Unknown))
+    Ok(all.iter().flatten().map(|tested| End::from(tested.diagnosis.judgement.validity)).max().unwrap_or(End::Unknown))
 }
 
 /// Shows the programs side by side, and writes the page `comparison.html` beside the results of the last run.
@@ -229,8 +235,15 @@ impl Tested {
             command,
             history: &self.history,
             trace: &self.trace,
-            judgement: &self.judgement,
+            judgement: &self.diagnosis.judgement,
         }
+    }
+
+    pub(super) fn report<'a>(&'a self, command: &'a str, challenge: Option<&'a Challenge>) -> Report<'a> {
+        let mut report = Report::new(self.run(command), &self.diagnosis.diagnostics);
+        let program = &self.candidate.recorded;
+        (report.challenge, report.is_built_in) = (challenge, program.bin.is_none() && program.bin_for.is_empty());
+        report
     }
 }
 
@@ -240,24 +253,33 @@ pub(super) fn test(
     candidate: Candidate,
     stop: &AtomicUsize,
 ) -> Result<Tested, String> {
+    test_while(options, bench, candidate, &|| Go::after(stop.load(Ordering::Relaxed)))
+}
+
+/// Like [`test()`], but `go` decides whether the run continues.
+pub(super) fn test_while(
+    options: &Options,
+    bench: Bench,
+    candidate: Candidate,
+    go: &dyn Fn() -> Go,
+) -> Result<Tested, String> {
     let folder = new_folder(&options.run.results, bench.settings())?;
     let failed = |error: io::Error| format!("{}: {error}", folder.display());
     let mut messages = match options.log_net_send {
         true => Some(BufWriter::new(File::create(folder.join("messages.log")).map_err(failed)?)),
         false => None,
     };
-    let go = || Go::after(stop.load(Ordering::Relaxed));
     let (settings, history, trace) =
-        run_with_progress(&folder, bench, &candidate, options.log_stderr, messages.as_mut(), &go)?;
+        run_with_progress(&folder, bench, &candidate, options.log_stderr, messages.as_mut(), go)?;
     if let Some(messages) = &mut messages {
         messages.flush().map_err(failed)?;
     }
-    let mut judgement = judge::judge(&settings, &history, &trace);
+    let mut diagnosis = judge::diagnose(&View::new(&settings, &history, &trace));
     let exceptions = (0..settings.seats()).filter_map(|node| Some((node, process::exception(&log(&folder, node))?)));
     let exceptions: Vec<(usize, String)> = exceptions.collect();
-    warn_of(&exceptions, &mut judgement);
+    warn_of(&exceptions, &trace, &mut diagnosis);
     let raised = exceptions.first().map(|(node, _)| *node);
-    Ok(Tested { candidate, settings, history, trace, judgement, folder, raised })
+    Ok(Tested { candidate, settings, history, trace, diagnosis, folder, raised })
 }
 
 /// Runs a program without faults until each kind of request has succeeded. Returns the run only if it failed.
@@ -269,13 +291,13 @@ pub(super) fn trial(
 ) -> Result<Option<Tested>, String> {
     let (faults, time_limit_us, rate) = (FaultPlan::default(), TRIAL_TIMEOUT_US, settings.rate.max(MIN_TRIAL_RATE));
     let mut bench = Bench::new(Settings { faults, time_limit_us, rate, falls_silent: false, ..settings.clone() });
-    bench.stop_when(trial_is_over);
+    bench.stop_when(trial_is_over, 0);
     let tested = test(options, bench, candidate.clone(), stop)?;
     if stop.load(Ordering::Relaxed) > 0 {
         return Err("interrupted before there was a verdict".to_owned());
     }
     let fails = |finding: &Finding| finding.validity == Validity::Invalid && finding.is_checked_by_maelstrom();
-    if tested.history.ops.is_empty() || tested.judgement.findings.iter().any(fails) {
+    if tested.history.ops.is_empty() || tested.diagnosis.judgement.findings.iter().any(fails) {
         return Ok(Some(tested));
     }
     fs::remove_dir_all(&tested.folder).map(|()| None).map_err(|error| format!("{}: {error}", tested.folder.display()))
@@ -283,20 +305,19 @@ pub(super) fn trial(
 
 /// Adds a warning that quotes the first node's exception, unless the reason for the verdict already quotes it. The
 /// warning does not change the verdict.
-fn warn_of(exceptions: &[(usize, String)], judgement: &mut Judgement) {
+fn warn_of(exceptions: &[(usize, String)], trace: &Trace, diagnosis: &mut Diagnosis) {
     let Some(((node, exception), others)) = exceptions.split_first() else { return };
-    let quotes = |worst: &Finding| worst.validity == judgement.validity && worst.message.contains(exception);
-    if judgement.findings.first().is_some_and(quotes) {
+    let quotes = |worst: &Diagnostic| {
+        worst.evidence.violation().is_some_and(|at| trace.complaints[at].detail.contains(exception))
+    };
+    if diagnosis.diagnostics.first().is_some_and(quotes) {
         return;
     }
     let others = match others.len() {
         0 => String::new(),
         count => format!(" {} also logged one.", report::text::plural(count, "other node")),
     };
-    let message = format!("n{node} logged an exception: {exception}.{others}");
-    let at = judgement.findings.iter().take_while(|worse| worse.validity != Validity::Valid && !worse.follows).count();
-    let (checker, validity) = (Finding::EXCEPTION, Validity::Valid);
-    judgement.findings.insert(at, Finding { checker, validity, is_warning: true, follows: false, message });
+    diagnosis.warn(Finding::EXCEPTION, format!("n{node} logged an exception: {exception}.{others}"));
 }
 
 /// The log of a node in the results folder of a run.
@@ -352,7 +373,7 @@ fn run_in(
 /// With `--shrink`, searches for the fewest events that reproduce the failure.
 fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Result<(), String> {
     let Some(limit_s) = options.again.shrink else { return Ok(()) };
-    let Some(complaint) = Complaint::of(&tested.settings, &tested.judgement) else { return Ok(()) };
+    let Some(failure) = Failure::of(&tested.settings, &tested.diagnosis) else { return Ok(()) };
     let program = &tested.candidate.program;
     let make = |case: &Case| {
         let (settings, requests) = case.parts();
@@ -372,7 +393,7 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
         let done = run_in(&folder, bench, &program, false, None, &mut |_| Go::On);
         let (settings, history, trace) = done.map_err(failed)?;
         fs::remove_dir_all(&folder).map_err(failed)?;
-        Ok(complaint.is_in(&judge::judge(&settings, &history, &trace)))
+        Ok(failure.is_in(&judge::diagnose(&View::new(&settings, &history, &trace))))
     };
     let first = Case::new(&tested.settings, recording::events(&tested.history, &tested.trace));
     let parallelism = (MAX_PROCESSES / first.nodes.len()).clamp(1, MAX_CONCURRENT_RUNS);
@@ -384,12 +405,12 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
     let (bench, program) = make(&found.case);
     let recorded = shrink::for_nodes(&tested.candidate.recorded, &found.case.nodes);
     let smallest = test(options, bench, Candidate { program, recorded, ..tested.candidate.clone() }, stop)?;
-    show(&smallest, &options.run)?;
-    print(&(text + &again + &complaint.shown(&smallest.judgement) + &replay::hint("test", &smallest.folder)))
+    save(&smallest, &options.run, None)?;
+    print(&(text + &again + &failure.shown(&smallest.diagnosis) + &replay::hint("test", &smallest.folder)))
 }
 
-/// Writes a run's results, and returns the terminal output.
-pub(super) fn show(tested: &Tested, options: &RunOptions) -> Result<String, String> {
+/// Writes a run's results. The report has the verdict of the `challenge`, if there is one.
+pub(super) fn save(tested: &Tested, options: &RunOptions, challenge: Option<&Challenge>) -> Result<(), String> {
     let command = this_command();
     let mut words: Vec<&str> = command.splitn(3, ' ').collect();
     let seed = format!("--seed {}", tested.settings.seed);
@@ -397,14 +418,15 @@ pub(super) fn show(tested: &Tested, options: &RunOptions) -> Result<String, Stri
         words.insert(words.len().min(2), &seed);
     }
     let command = words.join(" ");
-    let run = tested.run(&command);
     let about = about(options, &tested.settings, tested.trace.end_us)?;
-    report::write_folder(&tested.folder, &run, &about)
+    tested
+        .report(&command, challenge)
+        .write_folder(&tested.folder, &about)
         .map_err(|error| format!("{}: {error}", tested.folder.display()))?;
     let Tested { candidate, settings, history, trace, folder, .. } = tested;
     replay::write(folder, &replay::record(settings, history, trace, candidate.recorded.clone()))?;
     link_latest(&options.results, folder);
-    Ok(report::screen(&run, width(), is_coloured()))
+    Ok(())
 }
 
 /// Returns the path of the report, and of the first failed node's log if that is not empty.

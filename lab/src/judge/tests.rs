@@ -4,7 +4,8 @@ use clap::ValueEnum as _;
 
 use super::checkers;
 use crate::check::testing::Run;
-use crate::history::Call;
+use crate::diagnostic::Event;
+use crate::history::{Answer, Call, Micro, Op, Outcome};
 use crate::judgement::Validity;
 use crate::settings::Workload;
 
@@ -74,4 +75,31 @@ fn ignored_checker_is_shown_but_does_not_count() {
     let judgement = run.judge();
     assert_eq!(judgement.validity, Validity::Valid);
     assert_eq!(judgement.findings.len(), 1);
+}
+
+#[test]
+fn an_operation_in_flight_is_not_unavailable() {
+    let mut run = Run::new(Workload::UniqueIds, 1);
+    run.settings.availability = Some(1.0);
+    let has_failed = |run: &Run| super::has_failed(&run.settings, &run.history, &run.trace, 0);
+    run.op(0, 1, 1, Call::Generate, Outcome::Info { why: Op::IN_FLIGHT.to_owned() });
+    assert!(!has_failed(&run));
+    run.fail(0, 2, Call::Generate);
+    assert!(has_failed(&run));
+}
+
+#[test]
+fn the_evidence_of_a_diverged_key_is_its_write_and_its_final_reads() {
+    let mut run = Run::new(Workload::TxnRwRegister, 2);
+    let steps = [
+        (0, 1, Micro::Write(3, 1)),
+        (0, 2, Micro::Write(4, 1)),
+        (0, 20_500, Micro::Read(3, Some(1))),
+        (1, 20_500, Micro::Read(3, None)),
+    ];
+    for (node, at, step) in steps {
+        run.ok(node, at, at + 1, Call::Txn(vec![step.clone()]), Answer::Txn(vec![step]));
+    }
+    let events: Vec<Event> = run.diagnostic("final-state").evidence.events.iter().map(|(event, _)| *event).collect();
+    assert_eq!(events, [Event::Request(0), Event::Reply(2), Event::Reply(3)]);
 }

@@ -8,14 +8,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use serde_json::Value;
 
+use super::cause::Cause;
 use super::stdin::Stdin;
 use super::{DATA_DIR, LOG_SEARCH_BYTES, Program, StdoutEvent, TICK, read_lines, signal_group, wait_briefly};
-use crate::samples::{Case, differences, is_same_reply};
+use crate::samples::{Case, answers, differences, is_same_reply};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A node gets this long to correct a wrong reply, and to answer its input before its stdin is closed.
+/// A node gets this long to correct a wrong reply, to answer its input before its stdin is closed, and to crash on an
+/// input that needs no reply.
 const GRACE_PERIOD: Duration = Duration::from_millis(500);
+const NOT_SUPPORTED: i64 = 10;
 const MAX_OTHER_LINES: usize = 1_000;
 const MAX_OTHER_BYTES: usize = 64 << 10;
 
@@ -23,16 +27,63 @@ const MAX_OTHER_BYTES: usize = 64 << 10;
 pub(crate) struct Played {
     /// How many of the expected lines appeared.
     pub matched: usize,
-    /// The first of the other lines, and their total number.
-    pub others: Vec<String>,
+    /// The first of the other lines, each with whether it answers a request that has no expected reply, and their number.
+    pub others: Vec<(String, bool)>,
     pub other_count: usize,
     /// Why no further line was awaited, if one is missing.
     pub ended: String,
+    /// The requests of clients that got no reply.
+    pub unanswered: Vec<Value>,
+    /// A crash, or an unexpected error "not supported".
+    pub failure: Option<String>,
+    pub has_exited: bool,
     pub stderr: String,
 }
 
+impl Played {
+    /// Records a line of the node. Returns whether it is a wrong version of the next expected line.
+    fn take(&mut self, case: &Case, text: &[u8]) -> bool {
+        let line: Value = serde_json::from_slice(text).unwrap_or_default();
+        let request =
+            self.unanswered.iter().position(|request| answers(&line, request)).map(|at| self.unanswered.remove(at));
+        let expected = &case.expected[self.matched..];
+        if expected.first().is_some_and(|expected| differences("", Some(expected), Some(&line)).is_empty()) {
+            self.matched += 1;
+            return false;
+        }
+        let listed = expected.iter().position(|expected| is_same_reply(expected, &line));
+        if listed.is_none() && line["body"]["type"] == "error" && line["body"]["code"] == NOT_SUPPORTED {
+            let kind = request.as_ref().map_or("a message".to_owned(), |request| request["body"]["type"].to_string());
+            self.failure.get_or_insert(format!("the node answered {kind} with error 10, not supported"));
+        }
+        if listed == Some(0) {
+            // The report needs this line more than the last of the others.
+            self.others.truncate(MAX_OTHER_LINES - 1);
+        }
+        let text = String::from_utf8_lossy(&text[..text.len().min(MAX_OTHER_BYTES)]).into_owned();
+        self.others.push((text, request.is_some() && listed.is_none()));
+        self.others.truncate(MAX_OTHER_LINES);
+        self.other_count += 1;
+        listed == Some(0)
+    }
+}
+
+/// When the node's stdin is closed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Close {
+    /// Only if an expected line does not arrive otherwise.
+    IfNeeded,
+    /// Directly after the input, as in a pipe.
+    Immediately,
+}
+
 /// Runs a fresh process until the case is decided or `is_interrupted`, and kills it.
-pub(crate) fn play(case: &Case, program: &Program, is_interrupted: impl Fn() -> bool) -> io::Result<Played> {
+pub(crate) fn play(
+    case: &Case,
+    program: &Program,
+    close: Close,
+    is_interrupted: impl Fn() -> bool,
+) -> io::Result<Played> {
     let ((mut stdin, input), (mut errors, stderr)) = (Stdin::open()?, io::pipe()?);
     let mut child = Command::new(&program.path)
         .args(&program.args)
@@ -54,37 +105,51 @@ pub(crate) fn play(case: &Case, program: &Program, is_interrupted: impl Fn() -> 
     stdin.send((case.input.join("\n") + "\n").into_bytes());
 
     let (started, timeout) = (Instant::now(), case.timeout.unwrap_or(DEFAULT_TIMEOUT));
-    let mut played = Played { ended: format!("within {} ms", timeout.as_millis()), ..Played::default() };
-    let (mut limit, mut unterminated) = (timeout, "");
-    while let Some(expected) = case.expected.get(played.matched)
-        && let Some(left) = limit.checked_sub(started.elapsed())
+    let mut played = Played {
+        ended: format!("within {} ms", timeout.as_millis()),
+        unanswered: case.requests(),
+        ..Played::default()
+    };
+    let ends_with_request = case.input.last().and_then(|line| line.parse().ok()).as_ref() == played.unanswered.last();
+    let linger = if ends_with_request { TICK } else { GRACE_PERIOD };
+    let (mut limit, mut unterminated, mut is_closed) = (timeout, "", false);
+    while let Some(left) = limit.checked_sub(started.elapsed())
         && !is_interrupted()
     {
+        let is_matched = played.matched == case.expected.len();
         // Some nodes print only at the end of their input, and others exit there without waiting for their threads.
-        if stdin.idle().is_some_and(|idle| idle >= GRACE_PERIOD.min(timeout / 2)) {
+        if close == Close::Immediately
+            || !is_matched && stdin.idle().is_some_and(|idle| idle >= GRACE_PERIOD.min(timeout / 2))
+        {
             stdin.finish();
+            is_closed = true;
         }
         match lines.recv_timeout(left.min(TICK)).map(|line| line.event) {
             Ok(StdoutEvent::Line(text)) => {
-                let line = serde_json::from_slice(&text).unwrap_or_default();
-                if differences("", Some(expected), Some(&line)).is_empty() {
-                    (played.matched, limit) = (played.matched + 1, timeout);
-                    continue;
+                let before = played.matched;
+                let is_wrong = played.take(case, &text);
+                if played.matched > before {
+                    limit = timeout;
                 }
-                if is_same_reply(expected, &line) {
-                    limit = limit.min(started.elapsed() + GRACE_PERIOD);
-                    // The report needs this line more than the last of the others.
-                    played.others.truncate(MAX_OTHER_LINES - 1);
-                }
-                played.other_count += 1;
-                played.others.push(String::from_utf8_lossy(&text[..text.len().min(MAX_OTHER_BYTES)]).into_owned());
-                played.others.truncate(MAX_OTHER_LINES);
+                let wait = match played.matched == case.expected.len() {
+                    true if played.unanswered.is_empty() => linger,
+                    true => DEFAULT_TIMEOUT,
+                    false if is_wrong => GRACE_PERIOD,
+                    false => timeout,
+                };
+                limit = limit.min(started.elapsed() + wait);
             }
             Ok(StdoutEvent::Unterminated) => unterminated = "; its last line has no newline",
             Ok(StdoutEvent::End) => {
-                let how =
-                    wait_briefly(&mut child).map_or("closed its stdout".to_owned(), |how| format!("exited ({how})"));
-                played.ended = format!("before the node {how}{unterminated}");
+                let status = wait_briefly(&mut child);
+                let how = status.map_or("closed its stdout".to_owned(), |how| format!("exited ({how})"));
+                (played.ended, played.has_exited) = (format!("before the node {how}{unterminated}"), true);
+                // A node may fail at the end of its input, which Maelstrom never lets it see, if its work is done.
+                let (has_failed, has_work) =
+                    (status.is_none_or(|status| !status.success()), !played.unanswered.is_empty());
+                if is_matched && if is_closed { has_failed && has_work } else { has_failed || has_work } {
+                    played.failure = Some(format!("the node {how}{unterminated}"));
+                }
                 break;
             }
             Err(_) => {}
@@ -93,5 +158,11 @@ pub(crate) fn play(case: &Case, program: &Program, is_interrupted: impl Fn() -> 
     signal_group(&child, Signal::KILL);
     child.wait()?;
     played.stderr = String::from_utf8_lossy(&log.recv_timeout(DEFAULT_TIMEOUT).unwrap_or_default()).into_owned();
+    if !played.unanswered.is_empty()
+        && !played.has_exited
+        && let Some(cause) = Cause::find(&played.stderr).filter(|cause| cause.is_error)
+    {
+        played.failure.get_or_insert(format!("a handler crashed: {}", cause.describe()));
+    }
     Ok(played)
 }

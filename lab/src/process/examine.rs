@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::cause::Cause;
+use crate::trace::patterns::ServiceLoad;
 
 /// The time between two samples of a process.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(300);
@@ -53,14 +54,22 @@ pub(super) struct Silent {
     /// The error on its stderr.
     pub(super) cause: Option<Cause>,
     pub(super) late: Late,
+    /// Its requests to a service until the run ended. Without replies, such a node is idle afterwards.
+    pub(super) service: Option<ServiceLoad>,
 }
 
 impl Silent {
     /// States what was observed, and the likely cause.
-    pub(super) fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> (String, Option<String>) {
         const SLOW: &str = "it is too slow for its messages, or the machine is overloaded";
         if let Some(cause) = self.cause.as_ref().filter(|cause| cause.is_error) {
-            return format!("one of its threads failed: {}", cause.describe());
+            return (format!("one of its threads failed: {}", cause.describe()), None);
+        }
+        if let Some(load) = self.service.as_ref().filter(|load| self.unread.is_empty() || load.error.is_some()) {
+            return (
+                format!("it keeps sending requests to {}, but no reply to its client", load.service),
+                load.cause(),
+            );
         }
         let (evidence, cause) = match (self.unread.is_empty(), self.idle) {
             _ if self.cpu == Cpu::Starved => {
@@ -89,10 +98,10 @@ impl Silent {
                 "a missing handler, a thread that waits for a lock or a reply, or a task that failed silently",
             ),
         };
-        format!("{evidence}. Likely cause: {cause}")
+        (evidence.to_owned(), Some(format!("{cause}.")))
     }
 
-    fn describe_blocked(&self, idle: Duration) -> String {
+    fn describe_blocked(&self, idle: Duration) -> (String, Option<String>) {
         let lines = || self.unread.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
         let repliers = lines().filter_map(|line| {
             let message: serde_json::Value = serde_json::from_slice(line).ok()?;
@@ -114,10 +123,11 @@ impl Silent {
             None => "a long sleep, or a wait for a lock or for a message that never arrives".to_owned(),
         };
         let (seconds, unread, replies) = (idle.as_secs_f64(), lines().count(), repliers.len());
-        format!(
+        let observed = format!(
             "it {state} and has read nothing for {seconds:.1} s (unread messages: {unread}, of which replies: \
-             {replies}). Likely cause: {cause}"
-        )
+             {replies})"
+        );
+        (observed, Some(cause + "."))
     }
 }
 
@@ -204,7 +214,9 @@ mod tests {
             (silent(), "sends no reply"),
         ];
         for (silent, expected) in rows {
-            assert!(silent.describe().contains(expected), "{expected}: {}", silent.describe());
+            let (observed, cause) = silent.describe();
+            let text = format!("{observed}. Likely cause: {}", cause.unwrap_or_default());
+            assert!(text.contains(expected), "{expected}: {text}");
         }
     }
 

@@ -1,8 +1,10 @@
 //! Determines which Gossip Glomers challenges a run matches, and whether it passed them.
 
-use super::limits::{Limit, Verdict, limits, maelstrom_failure};
-use super::text::{cut_at_word, printable, ratio, seconds};
-use super::{Run, facts};
+use super::limits::{Broken, Limit, Verdict, limits, maelstrom_failure};
+use super::text::{cut_at_word, plural, printable, ratio, seconds};
+use super::{BUILT_IN, Report, Run, facts};
+use crate::diagnostic::route::slow_value;
+use crate::diagnostic::{Diagnostic, Evidence, Example};
 use crate::judgement::{Finding, Validity};
 use crate::settings::{Consistency, MAELSTROM_RECOVERY_US, Micros, Planned, SECOND, Settings, Workload};
 use crate::trace::Misdeed;
@@ -11,11 +13,35 @@ use crate::trace::Misdeed;
 const MIN_SPLIT_US: Micros = 10 * SECOND;
 /// The maximum length of a quoted finding.
 const MAX_REASON_CHARS: usize = 200;
+/// One value may be delayed by several stalls of the lab, or miss a batch because of one.
+const STALLS_PER_VALUE: Micros = 3;
+
+/// Why a run has not passed a challenge.
+pub(crate) struct Failure {
+    pub validity: Validity,
+    is_overloaded: bool,
+    pub diagnostic: Diagnostic,
+    /// The diagnostic in one line.
+    reason: String,
+}
+
+impl Failure {
+    /// The text after the name of the challenge. It gives the reason unless that is `shown` already.
+    pub(super) fn verdict(&self, shown: Option<&Diagnostic>) -> String {
+        let word = if self.validity == Validity::Invalid { "not passed" } else { "not judged" };
+        let doubt = if self.is_overloaded { " on an overloaded machine" } else { "" };
+        let is_shown = shown.is_some_and(|shown| shown.is_like(&self.diagnostic));
+        match if is_shown { self.diagnostic.label.as_ref() } else { Some(&self.reason) } {
+            Some(reason) => format!("{word}{doubt}: {}", printable(&cut_at_word(reason, MAX_REASON_CHARS))),
+            None => format!("{word}{doubt}"),
+        }
+    }
+}
 
 /// The settings that a challenge requires.
 pub(crate) struct Challenge {
     name: &'static str,
-    workload: Workload,
+    pub(super) workload: Workload,
     nodes: usize,
     latency_ms: Micros,
     pub is_partitioned: bool,
@@ -78,10 +104,24 @@ pub(crate) const CHALLENGES: [Challenge; 16] = [
 /// limits, and one for each failed check that only the lab makes. Empty for other runs.
 #[must_use]
 pub fn challenges(run: &Run<'_>) -> String {
-    let matching = CHALLENGES.iter().filter(|challenge| challenge.matches(run.settings));
-    let lines: String =
-        matching.map(|challenge| format!("Gossip Glomers {}: {}\n", challenge.name, challenge.result(run))).collect();
+    let lines = results(&Report::of(run), None);
     if lines.is_empty() { lines } else { lines + &Challenge::lab_only(run) }
+}
+
+/// One line for each challenge that the run matches. They do not repeat the diagnostic that is `shown`.
+pub(super) fn results(report: &Report<'_>, shown: Option<&Diagnostic>) -> String {
+    let matching = CHALLENGES.iter().filter(|challenge| challenge.matches(report.settings));
+    matching
+        .map(|challenge| format!("Gossip Glomers {}: {}\n", challenge.name, challenge.result(report, shown)))
+        .collect()
+}
+
+impl Report<'_> {
+    /// The verdicts of the matching challenges, to follow the terminal summary.
+    pub(crate) fn challenges(&self) -> String {
+        let lines = results(self, self.lead().subject.as_ref());
+        if self.is_built_in && !lines.is_empty() { format!("{BUILT_IN}\n{lines}") } else { lines }
+    }
 }
 
 /// The longest time for which some nodes had no path to the others. A ring leaves them connected.
@@ -135,24 +175,56 @@ impl Challenge {
             && self.consistency.is_none_or(|consistency| settings.consistency == consistency)
     }
 
-    /// The verdict on a run that breaks one of Maelstrom's rules or misses a limit, and its text.
-    pub(crate) fn failure(&self, run: &Run<'_>) -> Option<(Validity, String)> {
-        let (validity, reason) = maelstrom_failure(run).or_else(|| {
-            let missed = self.limit(run).filter(|limit| limit.verdict == Verdict::Missed)?;
-            Some((Validity::Invalid, missed.details().join(" · ")))
-        })?;
-        let is_overloaded = run.judgement.findings.iter().any(|finding| finding.checker == Finding::MACHINE);
-        let validity = if is_overloaded && self.is_only_slow(run) { Validity::Unknown } else { validity };
-        let word = if validity == Validity::Invalid { "not passed" } else { "not judged" };
-        let doubt = if is_overloaded { " on an overloaded machine" } else { "" };
-        Some((validity, format!("{word}{doubt}: {}", cut_at_word(&reason, MAX_REASON_CHARS))))
+    /// The verdict on a run that breaks one of Maelstrom's rules or misses a limit.
+    pub(crate) fn failure(&self, run: &Report<'_>) -> Option<Failure> {
+        let mut is_overloaded = run.diagnostics.iter().any(|found| found.checker == Finding::MACHINE);
+        let (validity, reason, diagnostic) = if let Some((validity, broken)) = maelstrom_failure(run) {
+            let diagnostic = match broken {
+                Broken::Finding(at) => run.diagnostics[at].clone(),
+                Broken::Incomplete => Diagnostic::new("incomplete", validity, "The run is incomplete.".to_owned()),
+                Broken::Echo(count) => Diagnostic {
+                    evidence: Evidence::default().ops(run.history.ops.iter().position(|op| op.answer().is_none())),
+                    ..Diagnostic::new("no-echo", validity, format!("{} got no valid echo.", plural(count, "request")))
+                },
+            };
+            (validity, diagnostic.details.clone(), diagnostic)
+        } else {
+            let limit = self.limit(run).filter(|limit| limit.verdict == Verdict::Missed)?;
+            let (diagnostic, is_within_delay) = self.missed(run, &limit);
+            is_overloaded |= is_within_delay;
+            (Validity::Invalid, limit.details().join(" · "), diagnostic)
+        };
+        let is_excused = is_overloaded && self.is_only_slow(run);
+        let validity = if is_excused { Validity::Unknown } else { validity };
+        let diagnostic = Diagnostic { cause: diagnostic.cause.filter(|_| !is_excused), ..diagnostic };
+        Some(Failure { validity, is_overloaded: is_overloaded && !diagnostic.is_fatal(), diagnostic, reason })
+    }
+
+    /// Describes a missed limit, and returns whether it was missed by less than the lab's own delay.
+    fn missed(&self, run: &Report<'_>, limit: &Limit) -> (Diagnostic, bool) {
+        let symptom = format!("The run misses the limits of {}: {}.", self.name, limit.details().join(" · "));
+        let mut diagnostic = Diagnostic::new(self.name, Validity::Invalid, symptom);
+        let missed = || limit.parts.iter().filter(|part| !part.is_met).map(|part| part.latency_ms);
+        let late = run.trace.journeys.lateness;
+        let delay_ms = (late.sum_us.min(STALLS_PER_VALUE * late.worst_us) / 1_000) as f64;
+        if missed().all(|latency| latency.is_some_and(|(value, bound)| value - bound < delay_ms)) {
+            diagnostic.append(&format!(" Stalls of the lab itself may have added {delay_ms} ms."));
+            return (diagnostic, true);
+        }
+        let bound = missed().flatten().map(|(_, bound)| bound).reduce(f64::max);
+        if let Some((slow, bound)) = run.judgement.slowest.first().zip(bound)
+            && let Some(route) = slow_value(run.history, run.trace, slow, bound)
+        {
+            diagnostic.show(Example { text: format!("{} {}", diagnostic.symptom, route.text), ..route });
+        }
+        (diagnostic, false)
     }
 
     /// Whether a slow machine alone can explain a failed run.
-    pub(crate) fn is_only_slow(&self, run: &Run<'_>) -> bool {
-        let Run { judgement, history, trace, settings, .. } = run;
+    pub(crate) fn is_only_slow(&self, run: &Report<'_>) -> bool {
+        let Run { judgement, history, trace, settings, .. } = **run;
         // A forwarding loop overloads any machine.
-        if trace.forwarding_loop().is_some() {
+        if run.diagnostics.iter().any(Diagnostic::is_fatal) || trace.forwarding_loop().is_some() {
             return false;
         }
         if maelstrom_failure(run).is_none() {
@@ -167,7 +239,8 @@ impl Challenge {
 
     /// One line for each failed check that is not part of any challenge.
     pub(crate) fn lab_only(run: &Run<'_>) -> String {
-        let findings = run.judgement.findings.iter().filter(|found| !found.follows && !facts::ignored(run, found));
+        let findings =
+            run.judgement.findings.iter().filter(|found| !found.follows && !facts::ignored(run, found.checker));
         let failed = findings.filter(|found| found.validity != Validity::Valid && !found.is_checked_by_maelstrom());
         let text = |found: &Finding| printable(&cut_at_word(&found.message, MAX_REASON_CHARS));
         failed.map(|found| format!("Checked only by the lab ({}): {}\n", found.checker, text(found))).collect()
@@ -183,9 +256,9 @@ impl Challenge {
         limits(run).into_iter().find(|limit| limit.name.strip_prefix("Gossip Glomers ") == Some(self.name))
     }
 
-    fn result(&self, run: &Run<'_>) -> String {
-        if let Some((_, text)) = self.failure(run) {
-            return text;
+    fn result(&self, run: &Report<'_>, shown: Option<&Diagnostic>) -> String {
+        if let Some(failure) = self.failure(run) {
+            return failure.verdict(shown);
         }
         let (settings, limit) = (run.settings, self.limit(run));
         let mut missing = Vec::new();
@@ -316,7 +389,7 @@ mod tests {
     #[test]
     fn an_overloaded_machine_excuses_latency_but_not_cost() {
         let mut sample = testing::quiet_run();
-        let verdict = |sample: &testing::Sample| CHALLENGES[5].failure(&sample.run()).unwrap().0;
+        let verdict = |sample: &testing::Sample| CHALLENGES[5].failure(&Report::of(&sample.run())).unwrap().validity;
         sample.judgement.set.as_mut().unwrap().stable_latency_ms.max = 4_000.0;
         assert_eq!(verdict(&sample), Validity::Invalid);
         sample.judgement.passed.push("throughput");
@@ -331,5 +404,35 @@ mod tests {
     fn a_reason_is_cut_after_a_word() {
         assert_eq!(cut_at_word("one value was lost", 12), "one value …");
         assert_eq!(cut_at_word("one value", 9), "one value");
+    }
+
+    #[test]
+    fn short_stalls_excuse_only_a_narrow_miss() {
+        let mut sample = testing::quiet_run();
+        sample.trace.journeys.lateness = crate::trace::Lateness { worst_us: 200_000, at_us: 0, sum_us: 2 * SECOND };
+        for (max_ms, validity) in [(790.0, Validity::Unknown), (1_900.0, Validity::Invalid)] {
+            sample.judgement.set.as_mut().unwrap().stable_latency_ms.max = max_ms;
+            assert_eq!(CHALLENGES[5].failure(&Report::of(&sample.run())).unwrap().validity, validity);
+        }
+    }
+
+    #[test]
+    fn a_missed_latency_has_the_hops_and_waits_of_the_slowest_value() {
+        let cause = |hops: u32, wait_ms: u64| {
+            let mut run = crate::check::testing::Run::new(Workload::Broadcast, 25);
+            run.add(0, 0, 0, 7);
+            for hop in 0..hops {
+                run.message(u64::from(hop) * (100 + wait_ms) + wait_ms, hop);
+                run.trace.journeys.leaves(vec![7]);
+                run.trace.journeys.ends(hop as usize, crate::trace::End::Arrived, 100_000);
+            }
+            let mut sample = testing::Sample { history: run.history, trace: run.trace, ..testing::quiet_run() };
+            sample.judgement.set.as_mut().unwrap().stable_latency_ms.max = 800.0;
+            (sample.judgement.slowest[0].value, sample.judgement.slowest[0].last_node) = (7, hops as usize);
+            CHALLENGES[5].failure(&Report::of(&sample.run())).unwrap().diagnostic.cause
+        };
+        assert!(cause(8, 1).unwrap().starts_with("7 needed 8 hops, which took 800 ms, and waited 8 ms"));
+        assert!(cause(2, 300).unwrap().starts_with("nodes kept 7 for 600 ms"));
+        assert_eq!(cause(2, 1), None, "a fast route does not explain slow reads");
     }
 }

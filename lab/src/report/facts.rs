@@ -2,10 +2,10 @@
 
 use super::Run;
 use super::limits::latency;
-use super::text::{count, grouped, ms, percent, plural, printable, seconds, share};
+use super::text::{count, grouped, ms, percent, plural, seconds, share};
 use super::timeline::{intervals, kind_name, totals};
-use crate::judgement::{Finding, SetFigures, Slow, Validity};
-use crate::settings::{NetworkMode, SECOND};
+use crate::judgement::{Quantiles, SetFigures, Slow, Validity};
+use crate::settings::{Micros, NetworkMode, SECOND};
 
 /// The verdict in capitals.
 pub(super) const fn word(validity: Validity) -> &'static str {
@@ -16,54 +16,22 @@ pub(super) const fn word(validity: Validity) -> &'static str {
     }
 }
 
-/// Whether the settings ignore a finding's checker.
-pub(super) fn ignored(run: &Run<'_>, finding: &Finding) -> bool {
-    run.settings.ignore.iter().any(|name| name == finding.checker)
+/// Whether the settings ignore a checker.
+pub(super) fn ignored(run: &Run<'_>, checker: &str) -> bool {
+    run.settings.ignore.iter().any(|name| name == checker)
 }
 
-/// The finding that [`reason`] quotes.
-pub(super) fn deciding<'a>(run: &Run<'a>) -> Option<&'a Finding> {
-    let (_, others) = reason(run);
-    run.judgement.findings.iter().find(|finding| !others.iter().any(|other| std::ptr::eq(*other, *finding)))
-}
-
-/// The reason for the verdict, and the remaining findings.
-pub(super) fn reason<'a>(run: &Run<'a>) -> (String, Vec<&'a Finding>) {
-    let judgement = run.judgement;
-    let mut findings: Vec<&Finding> = judgement.findings.iter().collect();
-    findings.sort_by_key(|finding| (ignored(run, finding) || finding.follows, std::cmp::Reverse(finding.validity)));
-    let decides = findings.iter().position(|f| f.validity == judgement.validity && !f.follows && !ignored(run, f));
-    match (judgement.validity, decides) {
-        (Validity::Valid, _) => {
-            let warning =
-                findings.iter().position(|finding| finding.only_warns() && !finding.follows && !ignored(run, finding));
-            match warning.map(|place| findings.remove(place)) {
-                Some(finding) => (format!("But: {}", printable(&finding.message)), findings),
-                None => (passed_reason(run), findings),
-            }
-        }
-        (_, Some(place)) => {
-            let finding = findings.remove(place);
-            (printable(&finding.message), findings)
-        }
-        (Validity::Unknown, None) if judgement.invocations == 0 => ("no operation was invoked".to_owned(), findings),
-        (Validity::Unknown, None) => ("nothing was acknowledged".to_owned(), findings),
-        (Validity::Invalid, None) => ("a required property was violated".to_owned(), findings),
+/// Formats a time as findings do: seconds since the clients started.
+pub(super) fn at(run: &Run<'_>, at_us: Micros) -> String {
+    match at_us.checked_sub(run.trace.main_from_us) {
+        Some(since_us) => seconds(since_us),
+        None => format!("-{}", seconds(run.trace.main_from_us - at_us)),
     }
 }
 
-/// The reason for a valid verdict: what was checked, and which findings were ignored.
-fn passed_reason(run: &Run<'_>) -> String {
-    let mut text = "all checks passed".to_owned();
-    let left_out = |finding: &&Finding| ignored(run, finding) && finding.validity != Validity::Valid;
-    let ignored = run.judgement.findings.iter().filter(left_out).count();
-    if ignored > 0 {
-        text.push_str(&format!(", except for {}", plural(ignored, "ignored finding")));
-    }
-    if !run.judgement.passed.is_empty() {
-        text.push_str(&format!(" ({})", run.judgement.passed.join(", ")));
-    }
-    text
+/// Whether a latency has samples, and all of them are finite.
+pub(super) fn is_measured(latency: &Quantiles) -> bool {
+    latency.count > 0 && latency.max.is_finite()
 }
 
 /// The settings of a run in one line: `broadcast · 25 nodes · …`.
@@ -164,7 +132,7 @@ pub(super) fn stale_reads(run: &Run<'_>) -> Option<String> {
 pub(super) fn catch_up(run: &Run<'_>) -> Option<String> {
     let mut sorted = run.judgement.catch_up_ms.clone();
     sorted.sort_by(f64::total_cmp);
-    let (middle, last) = (sorted.get(sorted.len() / 2)?, sorted.last()?);
+    let (middle, last) = (sorted.get(sorted.len() / 2)?, sorted.last().filter(|last| last.is_finite())?);
     let (n, all) = (sorted.len(), run.judgement.heals.max(sorted.len()));
     let heals = if n == all { plural(n, "heal") } else { format!("{n} of {}", plural(all, "heal")) };
     Some(match n {

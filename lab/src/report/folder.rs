@@ -7,10 +7,12 @@ use std::path::Path;
 use serde::Serialize;
 
 use super::html::{Extras, Files};
-use super::{About, Run, html, links, plot, spacetime};
+use super::{About, Report, Run, html, plot, spacetime};
 use crate::judgement::Judgement;
 use crate::settings::{Micros, Settings};
 use crate::trace::{Complaint, Death, FaultEvent, NetCounts, Trace};
+
+const MAX_LINK_TARGETS: usize = 600;
 
 /// `results.json`.
 #[derive(Serialize)]
@@ -50,19 +52,35 @@ struct Times {
 /// # Errors
 /// A file cannot be written. Files already written remain.
 pub fn write_folder(folder: &Path, run: &Run<'_>, about: &About) -> io::Result<()> {
-    write_results(&folder.join("results.json"), run, about)?;
-    write_history(&folder.join("history.jsonl"), run)?;
-    let sheets = plot::sheets(run);
-    for sheet in &sheets {
-        fs::write(folder.join(format!("{}.svg", sheet.name)), sheet.standalone()?)?;
+    Report::of(run).write_folder(folder, about)
+}
+
+impl Report<'_> {
+    /// See [`write_folder`].
+    pub(crate) fn write_folder(&self, folder: &Path, about: &About) -> io::Result<()> {
+        let (run, lead) = (self, self.lead());
+        write_results(&folder.join("results.json"), run, about)?;
+        write_history(&folder.join("history.jsonl"), run)?;
+        let sheets = plot::sheets(run);
+        for sheet in &sheets {
+            fs::write(folder.join(format!("{}.svg", sheet.name)), sheet.standalone()?)?;
+        }
+        let diagram = spacetime::diagram(run, lead.subject.as_ref(), about.window.as_ref(), &places(run));
+        if let Some(diagram) = &diagram {
+            fs::write(folder.join(format!("{}.svg", spacetime::NAME)), diagram.standalone())?;
+        }
+        let files = files(folder, run.settings.seats());
+        let with = Extras { about, sheets: &sheets, diagram: diagram.as_ref(), files: &files };
+        fs::write(folder.join("report.html"), html::page(run, &lead, &with)?)
     }
-    let diagram = spacetime::diagram(run, about.window.as_ref(), &links::places(run));
-    if let Some(diagram) = &diagram {
-        fs::write(folder.join(format!("{}.svg", spacetime::NAME)), diagram.standalone())?;
-    }
-    let files = files(folder, run.settings.seats());
-    let with = Extras { about, sheets: &sheets, diagram: diagram.as_ref(), files: &files };
-    fs::write(folder.join("report.html"), html::page(run, &with)?)
+}
+
+/// The nodes and times that the page links to, so that the spacetime diagram can mark them.
+fn places(run: &Report<'_>) -> Vec<(usize, Micros)> {
+    let evidence = run.diagnostics.iter().flat_map(|found| found.evidence.places(run.history, run.trace));
+    let slowest = run.judgement.slowest.iter().map(|slow| (slow.node, slow.acknowledged_us));
+    let complaints = run.trace.complaints.iter().map(|complaint| (complaint.node, complaint.at_us));
+    evidence.chain(slowest).chain(complaints).take(MAX_LINK_TARGETS).collect()
 }
 
 /// The files that were written during the run.

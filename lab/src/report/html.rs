@@ -2,8 +2,8 @@
 
 use std::io;
 
-use super::limits::{Limit, Verdict, by_difference, limits};
-use super::mentions::at;
+use super::facts::at;
+use super::limits::{Limit, Verdict, by_difference, limits, maelstrom_failure};
 use super::nodes::{FinalState, Node, nodes};
 use super::parts::{add, link, linked_table, list, safe, table, tile};
 use super::plot::{Sheet, theme};
@@ -11,17 +11,14 @@ use super::spacetime::{Diagram, NAME};
 use super::text::{NONE, bytes, count, cut, escape, ms, ms_or_none, percent, plural, ratio, seconds};
 use super::timeline::{Interval, intervals, kind_name};
 use super::uptime::uptime_chart;
-use super::{About, Run, facts, links, sequence};
-use crate::judgement::{Finding, Quantiles, Validity};
+use super::{About, Lead, Report, Run, facts, header, sequence};
+use crate::judgement::{Quantiles, Validity};
 use crate::trace::{Complaint, Death};
 
 const STYLE: &str = include_str!("report.css");
 
 /// Shows tooltips immediately. Without it the browser shows them after a delay.
 const SCRIPT: &str = include_str!("report.js");
-
-/// The number of findings shown initially. The rest are collapsed.
-const FIRST_FINDINGS: usize = 8;
 
 /// The neighbouring files that the page links to, if they exist.
 #[derive(Clone, Debug, Default)]
@@ -44,10 +41,9 @@ pub(super) struct Extras<'a> {
 }
 
 /// Renders the report of a run.
-pub(super) fn page(run: &Run<'_>, with: &Extras<'_>) -> io::Result<String> {
+pub(super) fn page(run: &Report<'_>, lead: &Lead<'_>, with: &Extras<'_>) -> io::Result<String> {
     let mut out = String::new();
-    let word = facts::word(run.judgement.validity);
-    let title = format!("{word}: {}", facts::settings(run));
+    let title = format!("{}: {}", lead.verdict, facts::settings(run));
     out.push_str("<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\"/>\n");
     out.push_str("<meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"/>\n");
     out.push_str("<link rel=\"icon\" href=\"data:,\"/>\n");
@@ -56,11 +52,28 @@ pub(super) fn page(run: &Run<'_>, with: &Extras<'_>) -> io::Result<String> {
     add(&mut out, format_args!("<style>\n{STYLE}@media (prefers-color-scheme: dark) {{ {rules} }}\n</style>\n"));
     out.push_str("</head>\n<body>\n<main>\n");
     let faults = intervals(run.trace);
-    verdict(&mut out, run, with);
+    header::verdict(&mut out, run, lead);
+    let messages = sequence::section(run, lead.subject.as_ref());
+    let has_failed = lead.validity != Validity::Valid || lead.subject.as_ref().is_some_and(|found| !found.only_warns());
+    // A failure is followed by one diagram. A simulation has no log for the sequence diagram.
+    let leads_with_spacetime = has_failed && messages.is_empty();
+    if leads_with_spacetime {
+        spacetime(&mut out, with);
+    } else if has_failed {
+        out.push_str(&messages);
+    }
+    header::findings(&mut out, run, lead, with.diagram);
+    if has_failed {
+        out.push_str("<details class=\"fold\"><summary>Figures, plots, nodes and files</summary>\n");
+    }
     tiles(&mut out, run);
     limits_table(&mut out, run);
-    out.push_str(&sequence::section(run));
-    spacetime(&mut out, with);
+    if !has_failed {
+        out.push_str(&messages);
+    }
+    if !leads_with_spacetime {
+        spacetime(&mut out, with);
+    }
     plots(&mut out, with.sheets)?;
     nodes_table(&mut out, run, with, &faults);
     operations(&mut out, run);
@@ -69,79 +82,11 @@ pub(super) fn page(run: &Run<'_>, with: &Extras<'_>) -> io::Result<String> {
     faults_table(&mut out, run, &faults);
     misdeeds(&mut out, run, with);
     repeat(&mut out, run, with);
-    add(&mut out, format_args!("</main>\n<script>\n{SCRIPT}</script>\n</body>\n</html>\n"));
-    Ok(out)
-}
-
-fn class(validity: Validity) -> &'static str {
-    match validity {
-        Validity::Valid => "good",
-        Validity::Unknown => "unsure",
-        Validity::Invalid => "bad",
-    }
-}
-
-fn verdict(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
-    let validity = run.judgement.validity;
-    let (reason, others) = facts::reason(run);
-    let decides = facts::deciding(run);
-    let scope = decides.map_or("", Finding::scope);
-    let reason = links::linked(run, with.diagram, decides.map(|finding| finding.checker), &reason);
-    add(out, format_args!("<header class=\"verdict {}\">\n", class(validity)));
-    add(out, format_args!("<h1>{}</h1>\n<p>{reason} <small>{scope}</small></p>\n", facts::word(validity)));
-    for line in super::challenges(run).lines() {
-        add(out, format_args!("<p>{}</p>\n", escape(line)));
-    }
-    add(out, format_args!("<p class=\"small\">{}</p>\n", escape(&facts::settings(run))));
-    add(out, format_args!("<p class=\"small\"><code>{}</code></p>\n", safe(run.program)));
-    let date = if with.about.date.is_empty() { String::new() } else { format!("{}, ", escape(&with.about.date)) };
-    let version = env!("CARGO_PKG_VERSION");
-    add(out, format_args!("<p class=\"small\">{date}rumormill-lab {version}, produced by</p>\n"));
-    add(out, format_args!("<p class=\"small\"><code>{}</code></p>\n</header>\n", safe(run.command)));
-    if others.is_empty() && run.trace.diverged.is_empty() {
-        return;
-    }
-    let title = if validity == Validity::Invalid { "Other findings" } else { "Findings" };
-    add(out, format_args!("<h2>{title}</h2>\n<div class=\"card\">\n"));
-    let (first, rest) = others.split_at(others.len().min(FIRST_FINDINGS));
-    findings(out, run, with, first);
-    if !rest.is_empty() {
-        add(out, format_args!("<details><summary>and {} more</summary>\n", count(rest.len())));
-        findings(out, run, with, rest);
+    if has_failed {
         out.push_str("</details>\n");
     }
-    let differ: Vec<Vec<String>> = run.trace.diverged.iter().map(|line| vec![line.clone()]).collect();
-    if !differ.is_empty() {
-        table(out, &["node states that differ at the end"], &differ);
-    }
-    out.push_str("</div>\n");
-}
-
-fn findings(out: &mut String, run: &Run<'_>, with: &Extras<'_>, findings: &[&Finding]) {
-    if findings.is_empty() {
-        return;
-    }
-    out.push_str("<ul class=\"findings\">\n");
-    for finding in findings {
-        let word = match finding.validity {
-            _ if facts::ignored(run, finding) => "ignored",
-            _ if finding.follows => "may be a consequence",
-            Validity::Valid => "remark",
-            Validity::Unknown => "not judged",
-            Validity::Invalid => "wrong",
-        };
-        let class = if facts::ignored(run, finding) { "" } else { class(finding.validity) };
-        let name = escape(finding.checker);
-        let text = links::linked(run, with.diagram, Some(finding.checker), &finding.message);
-        add(
-            out,
-            format_args!(
-                "<li><b class=\"{class}\">{name}, {word}:</b> {text} <small>{}</small></li>\n",
-                finding.scope()
-            ),
-        );
-    }
-    out.push_str("</ul>\n");
+    add(&mut out, format_args!("</main>\n<script>\n{SCRIPT}</script>\n</body>\n</html>\n"));
+    Ok(out)
 }
 
 fn tiles(out: &mut String, run: &Run<'_>) {
@@ -197,7 +142,7 @@ fn tiles(out: &mut String, run: &Run<'_>) {
     if let Some(converged) = judgement.converged_ms {
         tile(out, "All equal after", &ms(converged), "same state everywhere, counted from the last operation or heal");
     }
-    if let Some(worst) = judgement.catch_up_ms.iter().copied().reduce(f64::max) {
+    if let Some(worst) = judgement.catch_up_ms.iter().copied().reduce(f64::max).filter(|worst| worst.is_finite()) {
         let heals = plural(judgement.catch_up_ms.len(), "heal");
         tile(
             out,
@@ -211,14 +156,14 @@ fn tiles(out: &mut String, run: &Run<'_>) {
 
 /// A tile with the median of a latency.
 fn tile_of(out: &mut String, name: &str, q: &Quantiles, meaning: &str) {
-    let figure = if q.count > 0 { ms(q.median) } else { NONE.to_owned() };
-    let max = if q.count > 0 { format!("median, at most {}: ", ms(q.max)) } else { String::new() };
-    tile(out, name, &figure, &format!("{max}{meaning}"));
+    if facts::is_measured(q) {
+        tile(out, name, &ms(q.median), &format!("median, at most {}: {meaning}", ms(q.max)));
+    }
 }
 
 fn limits_table(out: &mut String, run: &Run<'_>) {
     let limits = limits(run);
-    if limits.is_empty() {
+    if limits.is_empty() || maelstrom_failure(run).is_some() {
         return;
     }
     out.push_str("<h2>Limits</h2>\n<div class=\"card\">\n");
@@ -268,6 +213,9 @@ fn plots(out: &mut String, sheets: &[Sheet]) -> io::Result<()> {
 }
 
 fn nodes_table(out: &mut String, run: &Run<'_>, with: &Extras<'_>, faults: &[Interval]) {
+    if run.judgement.invocations == 0 {
+        return;
+    }
     let nodes = nodes(run, faults);
     out.push_str("<h2 id=\"nodes\">Nodes</h2>\n");
     if let Some(([wide, narrow], caption)) = uptime_chart(run, faults) {
@@ -355,17 +303,18 @@ fn quantiles(q: &Quantiles) -> Vec<String> {
 }
 
 fn values(out: &mut String, run: &Run<'_>) {
-    let Some(set) = &run.judgement.set else { return };
+    let Some(set) = run.judgement.set.as_ref().filter(|set| set.attempted > 0) else { return };
     out.push_str("<h2 id=\"values\">Values</h2>\n<div class=\"card\">\n");
     let row = |name: &str, q: &Quantiles| {
         let mut row = vec![name.to_owned(), count(q.count)];
         row.extend(quantiles(q));
-        row
+        facts::is_measured(q).then_some(row)
     };
     let rows = [
         row("stable, as Maelstrom computes it", &set.stable_latency_ms),
         row("true, until the last node has it", &set.true_latency_ms),
     ];
+    let rows: Vec<_> = rows.into_iter().flatten().collect();
     table(out, &["latency", "#values", "#min", "#median", "#95 %", "#99 %", "#max"], &rows);
     let mut parts = vec![format!("{} acknowledged of {}", count(set.acknowledged), count(set.attempted))];
     parts.extend(facts::values(set).into_iter().map(|(what, n)| format!("{} {what}", count(n))));
@@ -405,6 +354,9 @@ fn slowest(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
 }
 
 fn faults_table(out: &mut String, run: &Run<'_>, all: &[Interval]) {
+    if all.is_empty() && run.trace.deaths.is_empty() && facts::dropped(run).is_none() {
+        return;
+    }
     out.push_str("<h2 id=\"faults\">Faults</h2>\n<div class=\"card\">\n");
     add(out, format_args!("<p>{}</p>\n", escape(&facts::faults(run).join(" · "))));
     if let Some(dropped) = facts::dropped(run) {
@@ -458,6 +410,12 @@ fn misdeeds(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
 
 fn repeat(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
     out.push_str("<h2>Settings and files</h2>\n<div class=\"card\">\n");
+    let date = if with.about.date.is_empty() { String::new() } else { format!("{}, ", escape(&with.about.date)) };
+    let (version, command) = (env!("CARGO_PKG_VERSION"), safe(run.command));
+    add(
+        out,
+        format_args!("<p class=\"small\">{date}rumormill-lab {version}, produced by <code>{command}</code></p>\n"),
+    );
     let settings = serde_json::to_string_pretty(run.settings).unwrap_or_default();
     let lines: Vec<String> = settings.lines().map(escape).collect();
     out.push_str("<details><summary>all settings</summary>\n<pre><code>");

@@ -1,6 +1,6 @@
 //! Checks a run against Maelstrom's rules, the limits of the Gossip Glomers and the targets of this project.
 
-use super::text::{grouped, ms, plural, printable, ratio, seconds};
+use super::text::{grouped, ms, plural, ratio, seconds};
 use super::{Run, Tuning};
 use crate::judgement::Validity;
 use crate::settings::{FaultKind, LatencyDist, SECOND, Workload};
@@ -23,6 +23,8 @@ pub(super) struct Part {
     pub(super) is_met: bool,
     /// `median 311 < 400 ms`. The value is rounded up, so that it never looks better than it is.
     pub(super) text: String,
+    /// For a stable latency: its value and its bound.
+    pub(super) latency_ms: Option<(f64, f64)>,
 }
 
 /// A limit evaluated for a run.
@@ -40,7 +42,7 @@ impl Limit {
             return Self { name, verdict: Verdict::NotComparable(differs.join(", ")), parts: Vec::new() };
         }
         if !valid {
-            parts.insert(0, Part { is_met: false, text: "the run is not valid".to_owned() });
+            parts.insert(0, Part { latency_ms: None, is_met: false, text: "the run is not valid".to_owned() });
         }
         let verdict = if parts.iter().all(|part| part.is_met) { Verdict::Passed } else { Verdict::Missed };
         Self { name, verdict, parts }
@@ -102,19 +104,30 @@ pub(super) fn by_difference(limits: &[Limit]) -> Vec<(String, Vec<&'static str>)
     reasons
 }
 
-/// The verdict by Maelstrom's rules alone, which `--ignore` does not relax, and its reason. `None` if the run is valid.
-pub(super) fn maelstrom_failure(run: &Run<'_>) -> Option<(Validity, String)> {
+/// Why a run is not valid by Maelstrom's rules.
+pub(super) enum Broken {
+    /// The index of the finding.
+    Finding(usize),
+    Incomplete,
+    /// The number of requests without a valid echo.
+    Echo(usize),
+}
+
+/// The verdict by Maelstrom's rules alone, which `--ignore` does not relax. `None` if the run is valid.
+pub(super) fn maelstrom_failure(run: &Run<'_>) -> Option<(Validity, Broken)> {
     let judgement = run.judgement;
     let failures = || judgement.findings.iter().filter(|finding| finding.validity != Validity::Valid);
     let unanswered: usize = judgement.operations.iter().map(|op| op.fail + op.info).sum();
-    if let Some(finding) = failures().find(|finding| finding.is_checked_by_maelstrom()) {
+    if let Some((at, finding)) =
+        judgement.findings.iter().enumerate().find(|(_, finding)| finding.is_checked_by_maelstrom())
+    {
         // A node that fails before it can be judged has not passed.
         let validity = if finding.follows { judgement.validity.max(finding.validity) } else { finding.validity };
-        Some((validity, printable(&finding.message)))
+        Some((validity, Broken::Finding(at)))
     } else if run.trace.is_cut_short || judgement.validity != Validity::Valid && failures().next().is_none() {
-        Some((judgement.validity, "the run is incomplete".to_owned()))
+        Some((judgement.validity, Broken::Incomplete))
     } else if run.settings.workload == Workload::Echo && unanswered > 0 {
-        Some((Validity::Invalid, format!("{} got no valid echo", plural(unanswered, "request"))))
+        Some((Validity::Invalid, Broken::Echo(unanswered)))
     } else {
         None
     }
@@ -151,8 +164,11 @@ fn broadcast(run: &Run<'_>) -> Vec<Limit> {
 
 fn partitions(run: &Run<'_>, differs: &[String], valid: bool) -> Limit {
     let worst = run.judgement.catch_up_ms.iter().copied().reduce(f64::max).unwrap_or(0.0);
-    let caught_up =
-        Part { is_met: worst <= 1400.0, text: format!("caught up {} ≤ 1,400 ms after a heal", ms(worst)) };
+    let caught_up = Part {
+        latency_ms: None,
+        is_met: worst <= 1400.0,
+        text: format!("caught up {} ≤ 1,400 ms after a heal", ms(worst)),
+    };
     Limit::new("target: partitions", differs, valid, vec![cost(run, (1.7, true)), caught_up])
 }
 
@@ -175,7 +191,7 @@ fn silence(run: &Run<'_>, valid: bool) -> Limit {
     let is_met = last <= bound_ms;
     let bound = seconds((bound_ms * 1000.0) as u64);
     let text = format!("last message {} {} {bound} after the load", ms(last), sign(is_met, true));
-    Limit::new("target: silence", &differs, valid, vec![Part { is_met, text }])
+    Limit::new("target: silence", &differs, valid, vec![Part { latency_ms: None, is_met, text }])
 }
 
 fn counter(run: &Run<'_>) -> Limit {
@@ -188,7 +204,7 @@ fn counter(run: &Run<'_>) -> Limit {
     let is_met = converged < 1000.0;
     let text = format!("converged {} {} 1,000 ms after the last add", ms(converged), sign(is_met, false));
     let valid = run.judgement.validity == Validity::Valid;
-    Limit::new("target: PN-counter", &differs, valid, vec![Part { is_met, text }])
+    Limit::new("target: PN-counter", &differs, valid, vec![Part { latency_ms: None, is_met, text }])
 }
 
 /// How the settings, apart from faults, differ from 25 nodes, 100 ms, 100 operations per second and 20 s.
@@ -251,15 +267,15 @@ fn cost(run: &Run<'_>, (limit, or_equal): (f64, bool)) -> Part {
     let value = run.judgement.messages_per_op;
     let is_met = value < limit || or_equal && value <= limit;
     let sign = sign(is_met, or_equal);
-    Part { is_met, text: format!("{} {sign} {} msgs/op", ratio(value), bound(limit)) }
+    Part { latency_ms: None, is_met, text: format!("{} {sign} {} msgs/op", ratio(value), bound(limit)) }
 }
 
 fn stable(run: &Run<'_>, what: &str, limit: f64) -> Part {
     let latency = run.judgement.set.as_ref().map(|set| set.stable_latency_ms).unwrap_or_default();
     let value = if what == "max" { latency.max } else { latency.median };
-    let is_met = latency.count > 0 && value < limit;
+    let (is_met, latency_ms) = (latency.count > 0 && value < limit, Some((value, limit)));
     let value = if latency.count > 0 { grouped(value.ceil()) } else { super::text::NONE.to_owned() };
-    Part { is_met, text: format!("{what} {value} {} {} ms", sign(is_met, false), grouped(limit)) }
+    Part { latency_ms, is_met, text: format!("{what} {value} {} {} ms", sign(is_met, false), grouped(limit)) }
 }
 
 /// The comparison operator between a statistic and its bound.

@@ -2,15 +2,16 @@
 //!
 //! | module | responsibility |
 //! |---|---|
+//! | `lead` | selects the verdict and the diagnostic that decides it |
+//! | `brief` | the terminal output of a failed challenge |
 //! | `screen`, `compare` | the terminal summary |
 //! | `facts` | sentences shared by the summary and the report |
 //! | `folder` | the result files |
-//! | `html` | the HTML report |
+//! | `html`, `header` | the HTML report |
 //! | `parts` | its tables and lists |
 //! | `nodes`, `uptime` | each node's activity and uptime |
 //! | `spacetime` | the spacetime diagram |
 //! | `sequence` | the message log, its sequence diagram, and the messages behind a failure |
-//! | `mentions`, `links` | links from findings to the diagram |
 //! | `svg` | SVG output for diagrams |
 //! | `page` | the template for pages about several runs |
 //! | [`plot`] | plots and their building blocks |
@@ -18,14 +19,15 @@
 //! | `timeline` | faults as intervals |
 //! | `text` | formatting of numbers and escaping of external text |
 
+mod brief;
 mod challenges;
 mod compare;
 mod facts;
 mod folder;
+mod header;
 mod html;
+mod lead;
 mod limits;
-mod links;
-mod mentions;
 mod nodes;
 pub(crate) mod page;
 mod parts;
@@ -42,10 +44,12 @@ pub(crate) mod text;
 pub(crate) mod timeline;
 mod uptime;
 
+pub(crate) use brief::brief;
 pub use challenges::challenges;
 pub(crate) use challenges::{CHALLENGES, Challenge};
 pub use compare::{compare, compare_page};
 pub use folder::{write_folder, write_messages};
+pub(crate) use lead::{BUILT_IN, Lead, Report};
 pub(crate) use limits::MESSAGES_PER_OP_LIMIT;
 pub use screen::{headline, screen};
 pub use spacetime::Window;

@@ -44,8 +44,8 @@ pub(super) fn tile(out: &mut String, name: &str, figure: &str, meaning: &str) {
     add(out, format_args!("<dd class=\"meaning\">{meaning}</dd></div>\n"));
 }
 
-/// Renders a table. On a phone each row becomes a paragraph whose cells are labelled with their column. Columns whose
-/// name starts with `#` are numeric.
+/// Renders a table, unless it has no rows. On a phone each row becomes a paragraph whose cells are labelled with their
+/// column. Columns whose name starts with `#` are numeric.
 pub(super) fn table(out: &mut String, columns: &[&str], rows: &[Vec<String>]) {
     linked_table(out, columns, rows, |_, _| None);
 }
@@ -57,6 +57,9 @@ pub(super) fn linked_table(
     rows: &[Vec<String>],
     links: impl Fn(usize, usize) -> Option<String>,
 ) {
+    if rows.is_empty() {
+        return;
+    }
     let (first, rest) = rows.split_at(rows.len().min(MAX_ROWS));
     part(out, columns, first, &links);
     if rest.is_empty() {

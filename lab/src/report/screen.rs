@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table, presets};
 
-use super::limits::{Limit, Verdict, limits};
-use super::text::{bytes, count, cut_at_word, ms, pack, percent, plural, printable, ratio, wrap};
-use super::{CHALLENGES, Run, facts, sequence};
+use super::limits::{Limit, Verdict, limits, maelstrom_failure};
+use super::text::{bytes, count, cut_at_word, ms, pack, percent, plural, printable, ratio, wrap_at_most};
+use super::{Lead, Report, Run, facts, sequence};
+use crate::diagnostic::Diagnostic;
 use crate::judgement::{Finding, Quantiles, Validity};
 use crate::trace::Misdeed;
 
@@ -25,21 +26,32 @@ const LABEL_WIDTH: usize = 11;
 /// The layout is designed for 60 columns or more. The minimum width is 40.
 #[must_use]
 pub fn screen(run: &Run<'_>, width: u16, colour: bool) -> String {
-    let mut page = Page { width: usize::from(width.max(40)), colour, lines: Vec::new() };
-    verdict(&mut page, run);
-    let mut challenges = CHALLENGES.iter().filter(|challenge| challenge.matches(run.settings));
-    if run.judgement.validity != Validity::Valid || challenges.any(|challenge| challenge.failure(run).is_some()) {
-        page.lines.extend(sequence::terminal(run, page.width));
+    Report::of(run).screen(width, colour)
+}
+
+impl Report<'_> {
+    /// See [`screen`].
+    pub(crate) fn screen(&self, width: u16, colour: bool) -> String {
+        let mut page = Page { width: usize::from(width.max(40)), colour, lines: Vec::new() };
+        let (run, lead) = (self, self.lead());
+        verdict(&mut page, run, &lead);
+        page.lines.extend(sequence::behind_failure(run, lead.subject.as_ref(), page.width));
+        operations(&mut page, run);
+        values(&mut page, run);
+        network(&mut page, run);
+        against_limits(&mut page, run);
+        faults(&mut page, run);
+        let slow: Vec<String> = run
+            .judgement
+            .slowest
+            .iter()
+            .filter(|_| lead.validity == Validity::Valid)
+            .take(MAX_SLOW_VALUES)
+            .map(|slow| facts::slow(run, slow))
+            .collect();
+        page.list("slowest", &slow);
+        page.lines.join("\n") + "\n"
     }
-    operations(&mut page, run);
-    values(&mut page, run);
-    network(&mut page, run);
-    against_limits(&mut page, run);
-    faults(&mut page, run);
-    let slow: Vec<String> =
-        run.judgement.slowest.iter().take(MAX_SLOW_VALUES).map(|slow| facts::slow(run, slow)).collect();
-    page.list("slowest", &slow);
-    page.lines.join("\n") + "\n"
 }
 
 /// Returns the verdict in one line, with the first failure and any exception that a node logged.
@@ -50,7 +62,7 @@ pub fn headline(run: &Run<'_>) -> String {
     let worst = judgement
         .findings
         .iter()
-        .find(|finding| finding.validity == judgement.validity && !facts::ignored(run, finding));
+        .find(|finding| finding.validity == judgement.validity && !facts::ignored(run, finding.checker));
     let worst = worst.filter(|_| judgement.validity != Validity::Valid);
     let exception = judgement.findings.iter().find(|finding| finding.checker == Finding::EXCEPTION);
     let messages: Vec<String> = worst
@@ -112,13 +124,7 @@ impl Page {
     /// Adds a paragraph with a label on its left. Beyond `max` lines it is truncated with an ellipsis.
     fn entry(&mut self, name: &str, paint: Paint, text: &str, max: usize) {
         let indent = LABEL_WIDTH.max(name.chars().count() + 1);
-        let mut lines = wrap(text, self.width - indent);
-        if lines.len() > max {
-            lines.truncate(max);
-            if let Some(last) = lines.last_mut() {
-                *last = cut_at_word(&format!("{last} …"), self.width - indent);
-            }
-        }
+        let lines = wrap_at_most(text, self.width - indent, max);
         for (i, line) in lines.iter().enumerate() {
             let left = if i == 0 { name } else { "" };
             let gap = " ".repeat(indent - left.chars().count());
@@ -127,8 +133,8 @@ impl Page {
     }
 
     /// Ends the last paragraph with whether Maelstrom checks its finding.
-    fn scope(&mut self, finding: &Finding, indent: usize) {
-        let text = finding.scope();
+    fn scope(&mut self, finding: &Diagnostic, indent: usize) {
+        let text = finding.finding().scope();
         let label = self.paint(text, Paint::Dim);
         match self
             .lines
@@ -154,6 +160,9 @@ impl Page {
 
     /// Adds a table without borders.
     fn table(&mut self, header: &[&str], rows: Vec<Vec<Cell>>) {
+        if rows.is_empty() {
+            return;
+        }
         let mut table = plain_table(self.width as u16, self.colour);
         let title = |(i, text): (usize, &&str)| {
             let cell = Cell::new(text).add_attribute(comfy_table::Attribute::Bold);
@@ -191,36 +200,49 @@ fn wrong(n: usize) -> Cell {
     if n > 0 { cell.fg(Color::Yellow) } else { cell }
 }
 
-fn verdict(page: &mut Page, run: &Run<'_>) {
-    let validity = run.judgement.validity;
-    let (reason, mut others) = facts::reason(run);
-    page.entry(facts::word(validity), Paint::of(validity), &reason, 6);
-    facts::deciding(run).into_iter().for_each(|finding| page.scope(finding, LABEL_WIDTH));
-    for cause in others.extract_if(.., |finding| [Finding::EXCEPTION, Finding::MACHINE].contains(&finding.checker)) {
-        page.entry(cause.checker, Paint::Bad, &printable(&cause.message), 4);
-        page.scope(cause, LABEL_WIDTH);
+fn verdict(page: &mut Page, run: &Report<'_>, lead: &Lead<'_>) {
+    page.entry(&lead.verdict, Paint::of(lead.validity), &printable(&lead.reason), 6);
+    if let Some(subject) = &lead.subject {
+        // The limits of a challenge belong to no checker.
+        if lead.caveat.is_none() && !subject.checker.is_empty() {
+            page.scope(subject, LABEL_WIDTH);
+        }
+        subject
+            .likely_cause()
+            .iter()
+            .chain(&lead.caveat)
+            .for_each(|text| page.entry("", Paint::Plain, &printable(text), 4));
+    }
+    for found in &lead.context {
+        page.entry(&format!("! {}", found.checker), Paint::Unsure, &printable(&found.finding().message), 4);
     }
     page.entry("", Paint::Plain, &printable(&facts::settings(run)), 2);
-    page.entry("", Paint::Plain, &printable(run.program), 1);
-    let (after, mut others): (Vec<_>, Vec<_>) = others.into_iter().partition(|finding| finding.follows);
-    // The cause comes first, and does not count towards the limit.
-    others.sort_by_key(|finding| !finding.is_cause());
-    let max = MAX_FINDINGS + others.iter().filter(|finding| finding.is_cause()).count();
-    let shown: Vec<_> = others.iter().take(max).map(|finding| (mark(run, finding), finding)).collect();
+    let built_in = if run.is_built_in { "the built-in node: " } else { "" };
+    page.entry("", Paint::Plain, &printable(&format!("{built_in}{}", run.program)), 1);
+    let (after, mut others): (Vec<&Diagnostic>, Vec<_>) = lead.others.iter().partition(|finding| finding.follows);
+    // Several checkers may have noticed the same mistake.
+    others.retain(|found| {
+        lead.subject.as_ref().is_none_or(|subject| subject.rule != found.rule || subject.checker == found.checker)
+    });
+    let shown: Vec<_> = others.iter().take(MAX_FINDINGS).map(|finding| (mark(run, finding), finding)).collect();
     let names = shown.iter().map(|((sign, _), finding)| format!("{sign} {}", finding.checker));
     let names: Vec<String> = names.collect();
     let widest = names.iter().map(|name| name.chars().count()).max().unwrap_or(0).max(LABEL_WIDTH - 1);
+    let mut causes: BTreeSet<_> = lead.subject.iter().map(|subject| &subject.cause).collect();
     for (((_, paint), finding), name) in shown.into_iter().zip(names) {
         page.entry(
             &format!("{name:<widest$}"),
             paint,
-            &printable(&finding.message),
+            &printable(&finding.symptom),
             if finding.only_warns() { 4 } else { 2 },
         );
         page.scope(finding, widest + 1);
+        if let Some(cause) = finding.likely_cause().filter(|_| causes.insert(&finding.cause)) {
+            page.entry(&" ".repeat(widest), Paint::Plain, &printable(&cause), 4);
+        }
     }
-    if others.len() > max {
-        page.entry("", Paint::Plain, &format!("… and {} more, see report", others.len() - max), 1);
+    if others.len() > MAX_FINDINGS {
+        page.entry("", Paint::Plain, &format!("… and {} more, see report", others.len() - MAX_FINDINGS), 1);
     }
     if !after.is_empty() {
         let names: BTreeSet<&str> = after.iter().map(|finding| finding.checker).collect();
@@ -234,9 +256,9 @@ fn verdict(page: &mut Page, run: &Run<'_>) {
 }
 
 /// The symbol and style for a finding's severity.
-fn mark(run: &Run<'_>, finding: &Finding) -> (&'static str, Paint) {
+fn mark(run: &Run<'_>, finding: &Diagnostic) -> (&'static str, Paint) {
     match finding.validity {
-        _ if facts::ignored(run, finding) => ("(ignored)", Paint::Dim),
+        _ if facts::ignored(run, finding.checker) => ("(ignored)", Paint::Dim),
         Validity::Valid if finding.is_warning => ("!", Paint::Unsure),
         Validity::Valid => ("·", Paint::Dim),
         Validity::Unknown => ("?", Paint::Unsure),
@@ -267,14 +289,14 @@ fn operations(page: &mut Page, run: &Run<'_>) {
 }
 
 fn values(page: &mut Page, run: &Run<'_>) {
-    let Some(set) = &run.judgement.set else { return };
+    let Some(set) = run.judgement.set.as_ref().filter(|set| set.attempted > 0) else { return };
     page.gap();
     let row = |name: &str, q: &Quantiles| {
-        let cell = |value| if q.count > 0 { right(ms(value)) } else { right("–") };
-        vec![Cell::new(name), cell(q.median), cell(q.p95), cell(q.p99), cell(q.max)]
+        let cell = |value| right(ms(value));
+        facts::is_measured(q).then(|| vec![Cell::new(name), cell(q.median), cell(q.p95), cell(q.p99), cell(q.max)])
     };
-    let rows = vec![row("stable (Maelstrom)", &set.stable_latency_ms), row("true (last node)", &set.true_latency_ms)];
-    page.table(&["latency of values", "0.5", "0.95", "0.99", "1"], rows);
+    let rows = [row("stable (Maelstrom)", &set.stable_latency_ms), row("true (last node)", &set.true_latency_ms)];
+    page.table(&["latency of values", "0.5", "0.95", "0.99", "1"], rows.into_iter().flatten().collect());
     let mut parts = vec![format!("{} acknowledged of {}", count(set.acknowledged), count(set.attempted))];
     let named = facts::values(set).into_iter().filter(|(what, n)| *n > 0 || matches!(*what, "lost" | "never read"));
     parts.extend(named.map(|(what, n)| format!("{} {what}", count(n))));
@@ -310,7 +332,7 @@ fn against_limits(page: &mut Page, run: &Run<'_>) {
     // The HTML report lists the limits that apply to other settings.
     let limits = limits(run);
     let comparable: Vec<&Limit> = limits.iter().filter(|limit| !limit.is_not_comparable()).collect();
-    if comparable.is_empty() {
+    if comparable.is_empty() || maelstrom_failure(run).is_some() {
         return;
     }
     page.gap();

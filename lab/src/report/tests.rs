@@ -72,7 +72,7 @@ fn ignored_finding_is_not_the_reason() {
     let mut sample = testing::invalid_run();
     sample.settings.ignore = vec!["set-full".to_owned()];
     let text = screen(&sample.run(), 300, false);
-    assert!(text.starts_with("INVALID    n1 ended with other values"), "{text}");
+    assert!(text.starts_with("INVALID    n2 printed a line"), "{text}");
     sample.judgement.validity = Validity::Valid;
     let text = screen(&sample.run(), 300, false);
     assert!(text.starts_with("VALID      all checks passed, except for 4 ignored findings"), "{text}");
@@ -376,4 +376,28 @@ fn merged_moment_labels_do_not_overlap() {
     let sheet = Sheet::new("moments", "Moments", Axis::linear("s", 0.0, 100.0)).moments(moments);
     let [_, narrow] = sheet.panel(Panel::new(Axis::up_to("n", 1.0))).inline().unwrap();
     assert!(narrow.contains("load ends · healed · all equal"), "{narrow}");
+}
+
+#[test]
+fn a_latency_without_a_value_is_omitted() {
+    let mut sample = testing::invalid_run();
+    let set = sample.judgement.set.as_mut().unwrap();
+    (set.true_latency_ms.max, set.stable_latency_ms.count) = (f64::INFINITY, 0);
+    sample.judgement.catch_up_ms.push(f64::INFINITY);
+    let text = page("never", &sample) + &screen(&sample.run(), 100, false);
+    for part in ["at most never", ">never<", "worst never", "latency of values", "<tbody>\n</tbody>"] {
+        assert!(!text.contains(part), "{part}");
+    }
+}
+
+#[test]
+fn a_missed_limit_has_no_green_header() {
+    let (mut sample, folder) = (testing::quiet_run(), Folder::new("missed"));
+    sample.judgement.messages_per_op = 31.0;
+    assert!(page("missed-test", &sample).contains("verdict unsure"));
+    let mut report = super::Report::of(&sample.run());
+    report.challenge = Some(&super::CHALLENGES[5]);
+    report.write_folder(&folder.0, &About::default()).unwrap();
+    let page = fs::read_to_string(folder.0.join("report.html")).unwrap();
+    assert!(page.contains("verdict bad\">\n<h1>Gossip Glomers 3d: not passed</h1>") && !page.contains("VALID"));
 }

@@ -181,6 +181,18 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
+/// Like [`wrap`], but ends with an ellipsis after `max` lines.
+pub(crate) fn wrap_at_most(text: &str, width: usize, max: usize) -> Vec<String> {
+    let mut lines = wrap(text, width);
+    if lines.len() > max {
+        lines.truncate(max);
+        if let Some(last) = lines.last_mut() {
+            *last = cut_at_word(&format!("{last} …"), width);
+        }
+    }
+    lines
+}
+
 /// Joins parts with dots into lines of at most `width` characters, breaking between parts where possible.
 pub(super) fn pack(parts: &[String], width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();

@@ -1,7 +1,7 @@
 //! A chart of when each node was up, paused or down during the run.
 
 use super::Run;
-use super::mentions::at;
+use super::facts::at;
 use super::plot::{Axis, Colour, fault_colour, time_axis};
 use super::svg::{Anchor, Pen, SMALL, Svg, width};
 use super::text::{count, plural};

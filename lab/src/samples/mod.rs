@@ -1,6 +1,7 @@
 //! Sample conversations, by which exercises are graded: lines for a node, and the lines that it must print. This
 //! module does no I/O.
 
+mod loose;
 mod page;
 #[cfg(test)]
 mod tests;
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-pub(crate) use page::cases;
+pub(crate) use page::parse;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Case {
@@ -17,6 +18,30 @@ pub(crate) struct Case {
     pub timeout: Option<Duration>,
     pub input: Vec<String>,
     pub expected: Vec<Value>,
+}
+
+impl Case {
+    /// The inputs from clients that expect a reply.
+    pub(crate) fn requests(&self) -> Vec<Value> {
+        let is_client = |name: &str| matches!(name.trim_end_matches(|c: char| !c.is_alphabetic()), "c" | "client");
+        let is_request = |line: &Value| {
+            line["src"].as_str().is_some_and(is_client)
+                && !line["body"]["msg_id"].is_null()
+                && line["body"]["in_reply_to"].is_null()
+        };
+        self.input.iter().filter_map(|line| line.parse().ok()).filter(is_request).collect()
+    }
+}
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Page {
+    pub cases: Vec<Case>,
+    /// The line numbers of the messages that belong to no case.
+    pub skipped: Vec<usize>,
+}
+
+pub(crate) fn answers(line: &Value, request: &Value) -> bool {
+    line["dest"] == request["src"] && line["body"]["in_reply_to"] == request["body"]["msg_id"]
 }
 
 /// Whether a line answers the same request as the expected one.

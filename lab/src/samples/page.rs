@@ -4,72 +4,153 @@ use std::time::Duration;
 
 use serde_json::{Deserializer, Value};
 
-use super::Case;
+use super::loose::{self, Loose};
+use super::{Case, Page};
 
 const MAX_TIMEOUT_S: f64 = 3_600.0;
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Default, PartialEq)]
 enum Section {
+    #[default]
     Prose,
     Input,
     Expected,
 }
 
 /// Fails on a damaged case, because skipping it could pass a wrong node.
-pub(crate) fn cases(page: &[u8]) -> Result<Vec<Case>, String> {
+pub(crate) fn parse(page: &[u8]) -> Result<Page, String> {
     let page = decode(page);
-    let (mut cases, mut case, mut section) = (Vec::new(), Case::default(), Section::Prose);
-    let mut rest = page.as_str();
+    let (mut parser, mut rest) = (Parser { line: 1, ..Parser::default() }, page.as_str());
+    let mut length = 0;
     loop {
-        rest = rest.trim_start_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}`>".contains(c));
-        let error = |why: &str| format!("line {}: {why}", page[..page.len() - rest.len()].split('\n').count());
-        if section != Section::Prose && rest.starts_with('{') {
-            let mut values = Deserializer::from_str(rest).into_iter::<Value>();
-            let Some(Ok(value)) = values.next() else {
-                return Err(error(
-                    "this message is not valid JSON; check that it is complete, with plain quotes and spaces",
-                ));
-            };
-            let (text, after) = rest.split_at(values.byte_offset());
-            match section == Section::Input {
-                true => case.input.push(text.replace('\n', " ")),
-                false => case.expected.push(value),
-            }
-            rest = after.trim_start_matches(',');
-            continue;
+        let next = rest[length..].trim_start_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}`>,".contains(c));
+        parser.line += rest[..rest.len() - next.len()].matches('\n').count();
+        rest = next;
+        let read = if rest.is_empty() { parser.end_case().map(|()| 0) } else { parser.read(rest) };
+        length = read.map_err(|why| format!("line {}: {why}", parser.line))?;
+        if rest.is_empty() {
+            return Ok(parser.finish());
         }
-        // Copying from a browser can join a heading and its first message.
-        let (line, _) = rest.split_once('\n').unwrap_or((rest, ""));
-        let line = line.split_once('{').map(|(text, _)| text).filter(|text| heading(text).is_some()).unwrap_or(line);
-        let next = heading(line);
-        let is_text = line.contains(char::is_alphabetic);
-        if (is_text || rest.is_empty()) && !case.expected.is_empty() {
-            cases.push(std::mem::take(&mut case));
-            section = Section::Prose;
-        }
-        match next {
-            _ if (rest.is_empty() || next == Some(Section::Input)) && !case.input.is_empty() => {
-                return Err(error("the case before this line has no message under the heading \"Expected Output\""));
-            }
-            _ if rest.is_empty() => return Ok(cases),
-            Some(Section::Expected) if case.input.is_empty() => section = Section::Prose,
-            Some(next) => section = next,
-            None if !is_text || matches!(&*letters(line), "json" | "jsonl" | "text" | "copy") => {}
-            None if !case.input.is_empty() && line.contains("\"body\"") => {
-                return Err(error("a message must start its line"));
-            }
-            None if !case.input.is_empty() => {}
-            None => {
-                let (title, timeout) = timeout(line).map_or((line, case.timeout), |(title, time)| (title, Some(time)));
-                let title = title.trim_matches(|c: char| c.is_whitespace() || "#*(-".contains(c));
-                if !title.is_empty() {
-                    title.clone_into(&mut case.title);
-                }
-                (case.timeout, section) = (timeout, Section::Prose);
-            }
-        }
-        rest = &rest[line.len()..];
     }
+}
+
+#[derive(Default)]
+struct Parser {
+    page: Page,
+    case: Case,
+    section: Section,
+    line: usize,
+    loose: Vec<Loose>,
+    /// The number of loose messages in the latest block. Those before a heading "Expected Output" are its input.
+    block: usize,
+    /// Whether text has followed the last loose message.
+    is_after_text: bool,
+}
+
+impl Parser {
+    /// Reads a message or a line of text, and returns its length.
+    fn read(&mut self, rest: &str) -> Result<usize, &'static str> {
+        if self.section != Section::Prose && rest.starts_with('{') {
+            let (text, message) = json(rest)
+                .ok_or("this message is not valid JSON; check that it is complete, with plain quotes and spaces")?;
+            match self.section == Section::Input {
+                true => self.case.input.push(text.replace('\n', " ")),
+                false => self.case.expected.push(message),
+            }
+            return Ok(text.len());
+        }
+        // Copying from a browser can join a heading or a title with the next message.
+        let (before, after) = rest.split_at(rest.find(['{', '\n']).unwrap_or(rest.len()));
+        if let Some(next) = heading(before) {
+            return self.enter(next).map(|()| before.len());
+        }
+        let envelope = json(after).filter(|(_, message)| message["body"].is_object() && message["src"].is_string());
+        let line = if envelope.is_some() { before } else { rest.lines().next().unwrap_or(rest) };
+        if !self.case.input.is_empty() && self.case.expected.is_empty() {
+            let has_message = envelope.is_some() || line.contains("\"body\"");
+            return if has_message { Err("a message must start its line") } else { Ok(line.len()) };
+        }
+        let is_label = envelope.is_some() && line.trim_end().ends_with(':');
+        if !is_label {
+            self.text(line)?;
+        }
+        let Some((text, message)) = envelope else {
+            self.page.skipped.extend(is_damaged_message(line).then_some(self.line));
+            return Ok(line.len());
+        };
+        if self.section == Section::Prose {
+            let after_text = std::mem::take(&mut self.is_after_text).then(|| self.case.clone());
+            self.block = if after_text.is_some() { 1 } else { self.block + 1 };
+            self.loose.push(Loose { line: self.line, text: text.replace('\n', " "), message, after_text });
+        } else {
+            self.page.skipped.push(self.line);
+        }
+        Ok(line.len() + text.len())
+    }
+
+    fn enter(&mut self, next: Section) -> Result<(), &'static str> {
+        if next == Section::Input || !self.case.expected.is_empty() {
+            self.end_case()?;
+        }
+        let block = std::mem::take(&mut self.block);
+        if next == Section::Expected && self.case.input.is_empty() && !self.is_after_text {
+            self.case.input.extend(self.loose.drain(self.loose.len() - block..).map(|message| message.text));
+        }
+        self.section = if next == Section::Expected && self.case.input.is_empty() { Section::Prose } else { next };
+        Ok(())
+    }
+
+    /// Text ends a case, and may be the title or the timeout of the next.
+    fn text(&mut self, line: &str) -> Result<(), &'static str> {
+        if matches!(&*letters(line), "" | "json" | "jsonl" | "text" | "copy") {
+            return Ok(());
+        }
+        self.end_case()?;
+        if self.block > 0 && !self.is_after_text {
+            self.case = Case::default();
+        }
+        let (title, timeout) = timeout(line).map_or((line, self.case.timeout), |(title, time)| (title, Some(time)));
+        let title = title.trim_matches(|c: char| c.is_whitespace() || "#*(-".contains(c));
+        // A heading in another language is not a title.
+        if !title.is_empty() && (self.case.title.is_empty() || !title.ends_with([':', '：'])) {
+            title.clone_into(&mut self.case.title);
+        }
+        (self.case.timeout, self.section, self.is_after_text) = (timeout, Section::Prose, true);
+        Ok(())
+    }
+
+    fn end_case(&mut self) -> Result<(), &'static str> {
+        if !self.case.expected.is_empty() {
+            self.page.cases.push(std::mem::take(&mut self.case));
+        }
+        self.case
+            .input
+            .is_empty()
+            .then_some(())
+            .ok_or("the case before this line has no message under the heading \"Expected Output\"")
+    }
+
+    /// On a page with headings, the other messages are the examples of its text.
+    fn finish(mut self) -> Page {
+        match self.page.cases.is_empty() {
+            true => loose::add(&mut self.page, &self.loose),
+            false => self.page.skipped.extend(self.loose.iter().map(|message| message.line)),
+        }
+        self.page.skipped.sort_unstable();
+        self.page
+    }
+}
+
+/// The JSON object at the start of a text, with its source.
+fn json(text: &str) -> Option<(&str, Value)> {
+    let mut values = Deserializer::from_str(text).into_iter::<Value>();
+    let value = text.starts_with('{').then(|| values.next())??.ok()?;
+    Some((&text[..values.byte_offset()], value))
+}
+
+/// Whether a line that is not valid JSON names a sender. In source code, the sender is a variable instead.
+fn is_damaged_message(line: &str) -> bool {
+    line.replace(['“', '”'], "\"").replace([' ', '\u{a0}', '\\'], "").contains("\"src\":\"")
 }
 
 fn letters(line: &str) -> String {

@@ -8,6 +8,10 @@ use super::*;
 const PAGE: &str = "Input\nA node reads lines like\n{\"x\": …}\nFirstTimeout: 2000ms\nInput\n{\"a\":1}\n{\"a\":2}\n\
                     Expected Output\n{\"b\":1}\n\nSecond\nInput\n{\"a\":3}\nExpected Output\n{\"b\":2}\nTips\n{\"c\":1}\n";
 
+fn cases(page: &[u8]) -> Result<Vec<Case>, String> {
+    parse(page).map(|page| page.cases)
+}
+
 #[test]
 fn every_form_of_a_page_has_the_same_cases() {
     let case = |title: &str, timeout, input: &[u8], b: u8| Case {
@@ -50,7 +54,38 @@ fn lines_are_compared_as_json() {
     assert_eq!(found[1..], ["b.d: expected no such field, got null"]);
 }
 
+const INIT: &str = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1}}"#;
+const INIT_OK: &str = r#"{"src":"n1","dest":"c0","body":{"type":"init_ok","in_reply_to":1}}"#;
+const READ: &str = r#"{"src":"c1","dest":"n1","body":{"type":"read","msg_id":1}}"#;
+
+#[test]
+fn a_page_without_headings_has_the_same_cases() {
+    let page = format!("A Timeout: 2 s\nInput\n{INIT}\n{READ}\nOutput\n{INIT_OK}\nB\nInput\n{INIT}\nOutput\n{INIT_OK}");
+    for (input, output) in
+        [("", ""), ("```json\n", "```\n\n```\n"), ("输入：\n", "期望输出：\n"), ("", "Output\n"), ("In: ", "Out: ")]
+    {
+        let clipped = page.replace("Input\n", input).replace("Output\n", output);
+        assert_eq!(parse(clipped.as_bytes()), parse(page.as_bytes()), "{clipped}");
+    }
+}
+
+#[test]
+fn a_message_outside_the_cases_is_reported() {
+    let page = format!("Like {READ}\nInput\n{INIT}\nOutput\n{INIT_OK}\nand\n{INIT_OK}\n{}", READ.replace('"', "“"));
+    assert_eq!(parse(page.as_bytes()).unwrap().skipped, [1, 7, 8]);
+}
+
 proptest! {
+    #[test]
+    fn every_message_is_played_or_reported(
+        lines in prop::collection::vec(prop::sample::select(&[INIT, INIT_OK, READ, "Input", "Output", "A"]), 0..12)
+    ) {
+        if let Ok(Page { cases, skipped }) = parse(lines.join("\n").as_bytes()) {
+            let played: usize = cases.iter().map(|case| case.input.len() + case.expected.len()).sum();
+            prop_assert_eq!(played + skipped.len(), lines.iter().filter(|line| line.starts_with('{')).count());
+        }
+    }
+
     #[test]
     fn any_page_has_complete_cases_or_an_error(
         page in r"(Input\n|Output\n|\{\}|Timeout: [0-9.,]{1,25}m?s\n|</html>|[{}<>`\n]|\PC){0,30}"

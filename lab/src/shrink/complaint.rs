@@ -1,4 +1,5 @@
-//! Identifies a run's failure, in order to decide whether another run fails in the same way.
+//! Compares failures for users of the library, who have only a [`Judgement`] and therefore only the wording of its
+//! findings. The lab itself compares rules, in `failure`.
 
 use std::collections::BTreeSet;
 

@@ -6,9 +6,11 @@
 
 mod case;
 mod complaint;
+mod failure;
 
 pub use case::Case;
 pub use complaint::Complaint;
+pub(crate) use failure::Failure;
 
 use crate::settings::{Micros, SECOND};
 

@@ -4,6 +4,9 @@
 //! A run may have millions of messages, so memory is limited to 24 MB for messages and 16 MB for values. Messages
 //! beyond these limits are not recorded.
 
+use std::collections::BTreeMap;
+
+use super::Lateness;
 use super::log::Log;
 use crate::settings::Micros;
 
@@ -54,6 +57,10 @@ pub struct Journeys {
     pub(crate) log: Log,
     /// The number of messages in the format of the strategy `relay`.
     pub(crate) by_relay: usize,
+    /// The likely cause for each node that stopped answering, from an examination of its process.
+    pub(crate) silence_causes: BTreeMap<usize, String>,
+    /// The lab's delays during the load, which add to the latency of messages.
+    pub(crate) lateness: Lateness,
 }
 
 impl Journeys {

@@ -1,18 +1,25 @@
 //! Finds classic mistakes in a run's messages. Checkers name them as causes, and reports show their messages.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::RangeInclusive;
 
 use serde_json::Value;
 
 use super::Trace;
 use super::journeys::End;
-use super::log::Party;
-use crate::settings::{SECOND, Settings};
+use super::log::{Logged, Party};
+use crate::settings::{Micros, SECOND, Service, Settings};
 
 /// A value circles if it crosses one link this often, and another value does so too.
 const LOOP_CROSSINGS: usize = 10;
 /// Without a second value it takes this many crossings, because the integer could be a constant in a heartbeat.
 const SINGLE_LOOP_CROSSINGS: usize = 5_000;
+/// A node is busy with a service if it sends it this many requests for each one that it receives from a client.
+const BUSY_REQUESTS: usize = 10;
+/// A node that pauses for longer between a reply and its next request may only be polling in the background.
+const BUSY_PAUSE_US: Micros = SECOND / 20;
+/// The number of messages that show a node's work with a service.
+const SERVICE_MESSAGES: usize = 6;
 
 /// The log entries of a read from a store, its reply, and the write that followed.
 pub(crate) type Update = [usize; 3];
@@ -25,14 +32,108 @@ pub(crate) struct Loop {
     pub crossings: usize,
 }
 
+/// The requests of a node to a service while a client was waiting.
+#[derive(Debug)]
+pub(crate) struct ServiceLoad {
+    pub service: String,
+    pub requests: usize,
+    /// The code of the latest error, if many requests failed.
+    pub error: Option<i64>,
+    /// Whether the requests followed each other without pauses.
+    pub is_continuous: bool,
+    /// The last of the requests and replies in the log.
+    pub entries: Vec<usize>,
+}
+
+impl ServiceLoad {
+    pub(crate) fn cause(&self) -> Option<String> {
+        let Self { service, requests, .. } = self;
+        let busy = format!("the node is busy with {service}, and sent it {requests} requests while a client waited.");
+        let advice = match self.error {
+            Some(22) => "Its `cas` keeps failing with error 22: read the current value before each retry.".to_owned(),
+            _ if !self.is_continuous => return None,
+            Some(20) => "They keep failing with error 20: create the key, or treat a missing one as empty.".to_owned(),
+            Some(code) => format!("They keep failing with error {code}."),
+            None => "Use fewer requests for each operation, and check that every loop ends.".to_owned(),
+        };
+        Some(format!("{busy} {advice}"))
+    }
+}
+
 impl Trace {
-    /// The first two updates of a store's key that started from the same value.
-    pub(crate) fn lost_update(&self, settings: &Settings) -> Option<[Update; 2]> {
+    /// The service that a node was busy with until the end of a period, if any.
+    pub(crate) fn service_load(
+        &self,
+        settings: &Settings,
+        node: usize,
+        period: RangeInclusive<Micros>,
+    ) -> Option<ServiceLoad> {
+        let (node, from_us, until_us) = (Party::Server(node), *period.start(), *period.end());
+        let inputs: Vec<_> = self.journeys.log.during(period.clone()).filter(|(_, entry)| entry.to == node).collect();
+        let replies = |service| inputs.iter().map(|(_, entry)| *entry).filter(move |entry| entry.from == service);
+        let services = (0..Service::ALL.len()).map(|service| Party::Server(settings.seats() + service));
+        let service = services.max_by_key(|service| replies(*service).count())?;
+        let requests = replies(service).count();
+        let asked = inputs.iter().filter(|(_, entry)| entry.message.is_none()).count();
+        if requests < BUSY_REQUESTS * asked.max(1) || replies(service).next_back()?.sent_us + SECOND < until_us {
+            return None;
+        }
+        let latest = replies(service).rev().take(BUSY_REQUESTS);
+        let errors: Vec<i64> = latest.filter_map(|reply| reply.json()["code"].as_i64()).collect();
+        let is_between = |entry: &Logged| [(node, service), (service, node)].contains(&(entry.from, entry.to));
+        let exchanged = self.journeys.log.during(period).rev().filter(|(_, entry)| is_between(entry));
+        Some(ServiceLoad {
+            service: service.name(settings),
+            requests,
+            error: errors.first().copied().filter(|_| 4 * errors.len() >= BUSY_REQUESTS),
+            is_continuous: requests as u64 * (2 * settings.latency_us + BUSY_PAUSE_US) >= until_us - from_us,
+            entries: exchanged.take(SERVICE_MESSAGES).map(|(at, _)| at).collect(),
+        })
+    }
+
+    /// Finds a key of `seq-kv` whose last read by a node returned an old value, although the load had ended. Returns the
+    /// log entries of the reply, the newest write and the read.
+    pub(crate) fn stale_read(&self, settings: &Settings, node: usize, until_us: Micros) -> Option<[usize; 3]> {
+        let store =
+            Party::Server(settings.seats() + Service::ALL.iter().position(|service| *service == Service::SeqKv)?);
+        let (mut requests, mut written, mut newest) = (HashMap::new(), HashSet::new(), HashMap::new());
+        let mut stale = BTreeMap::new();
+        for (at, entry) in
+            self.journeys.log.during(0..=until_us).filter(|(_, entry)| [entry.from, entry.to].contains(&store))
+        {
+            let body = entry.json();
+            if entry.to == store {
+                requests.insert((entry.from, body["msg_id"].clone()), (at, body));
+                continue;
+            }
+            let Some((request, asked)) = requests.remove(&(entry.to, body["in_reply_to"].clone())) else { continue };
+            let key = asked["key"].to_string();
+            if asked["type"] != "read" {
+                let value = &asked[if asked["type"] == "cas" { "to" } else { "value" }];
+                // A write of an earlier value may have taken effect in an old state.
+                if body["type"] != "error" && written.insert((key.clone(), value.clone())) {
+                    newest.insert(key, (request, value.clone()));
+                }
+            } else if entry.to == Party::Server(node) && entry.sent_us >= self.healed_us {
+                let newer = newest.get(&key).filter(|(_, value)| *value != body["value"]);
+                stale.insert(key, newer.map(|(write, _)| [at, *write, request]));
+            }
+        }
+        stale.into_values().flatten().next()
+    }
+
+    /// The first two updates of a store's key that started from the same value, and whose writes are relevant.
+    pub(crate) fn lost_update(
+        &self,
+        settings: &Settings,
+        period: RangeInclusive<Micros>,
+        is_relevant: impl Fn(&Logged, &Logged) -> bool,
+    ) -> Option<[Update; 2]> {
         let is_service = |party| matches!(party, Party::Server(server) if server >= settings.seats());
         let (mut requests, mut latest) = (HashMap::new(), HashMap::new());
         let mut reads: HashMap<_, Vec<(usize, usize, Value)>> = HashMap::new();
-        let entries = self.journeys.log.entries.iter().enumerate();
-        for (at, entry) in entries.filter(|(_, entry)| is_service(entry.from) || is_service(entry.to)) {
+        let log = &self.journeys.log;
+        for (at, entry) in log.during(period).filter(|(_, entry)| is_service(entry.from) || is_service(entry.to)) {
             let body = entry.json();
             let key = (entry.to, body["key"].clone());
             if is_service(entry.from) {
@@ -47,7 +148,9 @@ impl Trace {
                 // Creating a key with 0, or adding 0, is not an update.
                 let is_update = read != body["value"] && body["value"] != 0;
                 match latest.insert(key, ([request, reply, at], read.clone(), is_update)) {
-                    Some((first, first_read, true)) if is_update && first_read == read => {
+                    Some((first, first_read, true))
+                        if is_update && first_read == read && is_relevant(&log.entries[first[2]], entry) =>
+                    {
                         return Some([first, [request, reply, at]]);
                     }
                     Some(_) | None => {}

@@ -17,6 +17,7 @@ use super::kv::{self, Kv};
 use crate::check::view::View;
 use crate::check::words::count;
 use crate::check::{Checker, Found, final_state, phantom};
+use crate::diagnostic::Evidence;
 use crate::history::{Answer, Call, Op, Outcome};
 use crate::settings::{Settings, ValueKind};
 
@@ -143,13 +144,18 @@ fn capacity(view: &View<'_>) -> Found {
     let earlier = || ops.iter().filter(|op| op.invoked_us <= first.completed_us);
     let written = earlier().filter(|op| matches!(op.call, Call::Write { .. }) && op.may_have_happened()).count();
     let deleted = earlier().filter(|op| matches!(op.call, Call::Delete(_)) && op.answer().is_some()).count();
-    found.invalid(format!(
-        "A full store rejected {}, first at {} at {}, when at most {} of {} were live.",
-        count(ops.iter().filter(is_full).count(), "operation"),
-        view.node(first.node),
-        view.time(first.completed_us),
-        written.saturating_sub(deleted),
-        count(written, "key"),
-    ));
+    found
+        .invalid(
+            "store-full",
+            format!(
+                "A full store rejected {}, first at {} at {}, when at most {} of {} were live.",
+                count(ops.iter().filter(is_full).count(), "operation"),
+                view.node(first.node),
+                view.time(first.completed_us),
+                written.saturating_sub(deleted),
+                count(written, "key")
+            ),
+        )
+        .evidence = Evidence::default().ops([first.index]);
     found
 }

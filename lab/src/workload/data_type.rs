@@ -80,6 +80,12 @@ pub(crate) trait DataType: Sync {
     /// The checkers of the data type, in the order in which their findings are listed.
     fn checkers(&self) -> &'static [Checker];
 
+    /// How many of the latest operations are searched for an irreversible failure while a challenge runs. The lab
+    /// delivers no messages meanwhile.
+    fn lookback(&self) -> usize {
+        0
+    }
+
     /// Checkers that only compute statistics and never fail a run. They run last.
     fn statistics(&self) -> &'static [Checker] {
         &[]

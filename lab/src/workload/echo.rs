@@ -6,8 +6,9 @@ use rumormill_core::Workload;
 use super::data_type::{Calls, DataType, Effect, Wrong};
 use super::fields::Fields;
 use crate::check::view::View;
-use crate::check::words::{examples, were};
+use crate::check::words::were;
 use crate::check::{Checker, Found};
+use crate::diagnostic::Example;
 use crate::history::{Answer, Call};
 use crate::settings::{Settings, ValueKind};
 
@@ -58,6 +59,10 @@ impl DataType for Echo {
         Ok(Answer::Echo(text.into_owned()))
     }
 
+    fn lookback(&self) -> usize {
+        usize::MAX
+    }
+
     fn checkers(&self) -> &'static [Checker] {
         &[Checker { name: "echo", meaning: "every echo is the value that was sent", run: check }]
     }
@@ -84,7 +89,7 @@ impl Calls for Texts {
 /// Checks that every echo equals the value that was sent.
 fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
-    let wrong: Vec<String> = view
+    let wrong: Vec<Example> = view
         .history
         .ops
         .iter()
@@ -93,17 +98,23 @@ fn check(view: &View<'_>) -> Found {
             (Call::Echo(sent), Some(answer)) => {
                 let back =
                     if let Answer::Echo(back) = answer { format!("{back:?}") } else { "something else".to_owned() };
-                Some(format!(
-                    "{} got {sent:?} and sent back {back} at {}",
-                    view.node(op.node),
-                    view.time(op.completed_us)
+                Some(Example::of(
+                    format!(
+                        "{} got {sent:?} and sent back {back} at {}",
+                        view.node(op.node),
+                        view.time(op.completed_us)
+                    ),
+                    [op.index],
                 ))
             }
             (_, _) => None,
         })
         .collect();
     if !wrong.is_empty() {
-        found.invalid(format!("{} not what had been sent: {}.", were(wrong.len(), "echo"), examples(wrong)));
+        found
+            .invalid("wrong-echo", format!("{} not what had been sent", were(wrong.len(), "echo")))
+            .examples(wrong)
+            .is_irreversible = true;
     }
     found
 }

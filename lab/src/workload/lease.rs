@@ -12,8 +12,9 @@ use super::data_type::{Calls, DataType, Effect, Wrong};
 use super::fields::Fields;
 use super::kv::Kv;
 use crate::check::view::View;
-use crate::check::words::{count, examples};
+use crate::check::words::count;
 use crate::check::{Checker, Found, final_state, phantom};
+use crate::diagnostic::Example;
 use crate::history::{Answer, Call, Op};
 use crate::settings::{Micros, SECOND, Settings, ValueKind};
 
@@ -142,12 +143,13 @@ fn check(view: &View<'_>) -> Found {
         let (&Call::KvRead(key), Some(answer)) = (&read.call, read.answer()) else { continue };
         let writes = by_key.get(&key).map_or(&[][..], Vec::as_slice);
         let describe_read = |op: &Op| {
-            format!(
+            let text = format!(
                 "k{key} of {} at {} {}",
                 view.time(op.completed_us),
                 view.node(read.node),
                 view.time(read.completed_us)
-            )
+            );
+            Example::of(text, [read.index, op.index])
         };
         match answer {
             Answer::Missing => {
@@ -165,14 +167,17 @@ fn check(view: &View<'_>) -> Found {
     }
     if !early.is_empty() {
         let n = count(early.len(), "read");
-        found.invalid(format!("{n} showed no value although the ttl had not elapsed: {}.", examples(early)));
+        found.invalid("early-expiry", format!("{n} showed no value although the ttl had not elapsed")).examples(early);
     }
     if !late.is_empty() {
         let (n, hint) = (count(late.len(), "read"), view.recovery_hint());
-        found.note(
-            view.final_validity(),
-            format!("{n} showed a value long after its ttl had elapsed{hint}: {}.", examples(late)),
-        );
+        found
+            .note(
+                "late-expiry",
+                view.final_validity(),
+                format!("{n} showed a value long after its ttl had elapsed{hint}"),
+            )
+            .examples(late);
     }
     found
 }

@@ -13,6 +13,7 @@ use super::fields::Fields;
 use crate::check::view::View;
 use crate::check::words::{count, examples};
 use crate::check::{Checker, Found, final_state};
+use crate::diagnostic::Example;
 use crate::history::{Answer, Call, Op, Outcome};
 use crate::settings::{Micros, Settings, ValueKind};
 
@@ -140,10 +141,10 @@ impl Calls for Changes {
 }
 
 /// Each member's last final read.
-fn last_lists(view: &View<'_>) -> BTreeMap<usize, BTreeSet<i64>> {
+fn last_lists(view: &View<'_>) -> BTreeMap<usize, (usize, BTreeSet<i64>)> {
     let lists = view.closing().filter_map(|op| match op.answer() {
         Some(Answer::Elements(values)) if view.uptime.is_member_at(op.node, op.completed_us) => {
-            Some((op.node, values.to_vec().into_iter().collect()))
+            Some((op.node, (op.index, values.to_vec().into_iter().collect())))
         }
         Some(_) | None => None,
     });
@@ -153,17 +154,17 @@ fn last_lists(view: &View<'_>) -> BTreeMap<usize, BTreeSet<i64>> {
 fn differ(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let lists = last_lists(view);
-    let all: BTreeSet<i64> = lists.values().flatten().copied().collect();
-    let missing_by_node = lists.iter().filter_map(|(node, list)| {
+    let all: BTreeSet<i64> = lists.values().flat_map(|(_, list)| list).copied().collect();
+    let missing_by_node = lists.iter().filter_map(|(node, (read, list))| {
         let missing: Vec<String> = all.difference(list).map(i64::to_string).collect();
-        (!missing.is_empty()).then(|| format!("{} was missing {}", view.node(*node), examples(missing)))
+        (!missing.is_empty())
+            .then(|| Example::of(format!("{} was missing {}", view.node(*node), examples(missing)), [*read]))
     });
-    let missing_by_node: Vec<String> = missing_by_node.collect();
+    let missing_by_node: Vec<Example> = missing_by_node.collect();
     if !missing_by_node.is_empty() {
         let (n, hint) = (count(missing_by_node.len(), "node"), view.recovery_hint());
-        let message =
-            format!("In the end {n} missed values that others returned{hint}: {}.", examples(missing_by_node));
-        found.note(view.final_validity(), message);
+        let message = format!("In the end {n} missed values that others returned{hint}");
+        found.note("missing-values", view.final_validity(), message).examples(missing_by_node);
     }
     final_state::common(view, |call| matches!(call, Call::Read), &mut found);
     found
@@ -193,12 +194,12 @@ fn check(view: &View<'_>) -> Found {
     }
     let seen = Seen::new(view);
     let (mut lost, mut back, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
-    for (node, list) in last_lists(view) {
+    for (node, (read, list)) in last_lists(view) {
         let at = view.node(node);
         for (value, fate) in &fates {
             let is_lost = fate.removed.is_empty() && fate.added.iter().any(|op| is_certain(view, op));
             if is_lost && !list.contains(value) {
-                lost.push(format!("{value} at {at}"));
+                lost.push(Example::of(format!("{value} at {at}"), [fate.added[0].index, read]));
             }
             let saw = |op: &&&Op| {
                 is_certain(view, op)
@@ -206,14 +207,17 @@ fn check(view: &View<'_>) -> Found {
                     && fate.added.iter().all(|added| added.invoked_us <= op.invoked_us)
             };
             if let Some(op) = fate.removed.iter().find(saw).filter(|_| list.contains(value)) {
-                back.push(format!(
-                    "{value} at {at}, removed by {} at {}",
-                    view.node(op.node),
-                    view.time(op.invoked_us)
+                back.push(Example::of(
+                    format!("{value} at {at}, removed by {} at {}", view.node(op.node), view.time(op.invoked_us)),
+                    [op.index, read],
                 ));
             }
         }
-        unknown.extend(list.iter().filter(|value| !fates.contains_key(value)).map(|value| format!("{value} at {at}")));
+        unknown.extend(
+            list.iter()
+                .filter(|value| !fates.contains_key(value))
+                .map(|value| Example::of(format!("{value} at {at}"), [read])),
+        );
     }
     let hint = view.recovery_hint();
     for (list, what) in [
@@ -223,7 +227,7 @@ fn check(view: &View<'_>) -> Found {
     ] {
         if !list.is_empty() {
             let n = count(list.len(), "time");
-            found.note(view.final_validity(), format!("An element {what}{hint}, {n}: {}.", examples(list)));
+            found.note(what, view.final_validity(), format!("An element {what}{hint}, {n}")).examples(list);
         }
     }
     found

@@ -6,13 +6,16 @@ use rumormill_core::Workload;
 use super::data_type::{Calls, DataType, Effect, Wrong};
 use super::fields::Fields;
 use crate::check::view::View;
-use crate::check::words::{examples, were};
+use crate::check::words::were;
 use crate::check::{Checker, Found};
+use crate::diagnostic::{Evidence, Example};
 use crate::history::{Answer, Call, Op, Scalar};
 use crate::settings::{Settings, ValueKind};
 
 /// An id may be any JSON. One that is neither a string nor an `i64` is recorded as its text with this prefix.
 const JSON: &str = "json:";
+const ROUNDED: &str = "ids above 2^53 are rounded to floating-point numbers, as in JavaScript and in `Reply` of Go's \
+                       Maelstrom library. Send the id as a string.";
 
 /// The unique-ids workload. Nodes replicate nothing.
 #[derive(Debug)]
@@ -61,6 +64,10 @@ impl DataType for UniqueIds {
         Ok(Answer::Id(id.unwrap_or_else(|| Scalar::Text(format!("{JSON}{}", reply.raw("id"))))))
     }
 
+    fn lookback(&self) -> usize {
+        usize::MAX
+    }
+
     fn checkers(&self) -> &'static [Checker] {
         &[Checker { name: "unique-ids", meaning: "all ids are unique and of one type", run: check }]
     }
@@ -89,31 +96,47 @@ fn check(view: &View<'_>) -> Found {
         }
     }
     ids.sort_by_key(|&(id, op)| (id, op.index));
-    let same: Vec<String> = ids
-        .windows(2)
-        .filter(|pair| pair[0].0 == pair[1].0)
-        .map(|pair| {
-            let [(id, first), (_, second)] = [pair[0], pair[1]];
-            format!("{} (by {} and by {})", show(id), view.place(first), view.place(second))
-        })
-        .collect();
-    if !same.is_empty() {
-        found.invalid(format!("{} issued twice: {}.", were(same.len(), "id"), examples(same)));
+    let mut same: Vec<_> =
+        ids.windows(2).filter(|pair| pair[0].0 == pair[1].0).map(|pair| (pair[0].0, pair[0].1, pair[1].1)).collect();
+    same.sort_by_key(|(.., second)| second.index);
+    if let Some(&(id, first, second)) = same.first() {
+        let examples = same.iter().map(|(id, first, second)| {
+            let text = format!("{} (by {} and by {})", show(id), view.place(first), view.place(second));
+            Example::of(text, [first.index, second.index])
+        });
+        let failure =
+            found.invalid("duplicate-id", format!("{} issued twice", were(same.len(), "id"))).examples(examples);
+        failure.is_irreversible = true;
+        if is_rounded(id) == Some(true) && ids.iter().all(|(id, _)| is_rounded(id) != Some(false)) {
+            failure.cause = Some(ROUNDED.to_owned());
+        } else if first.node != second.node {
+            failure.cause =
+                Some("different nodes can generate the same id. Make the node's name a part of it.".to_owned());
+        }
     }
     let is_object = |id: &Scalar| matches!(id, Scalar::Text(text) if text.strip_prefix(JSON).is_some_and(|json| json.starts_with('{')));
-    if let Some((id, _)) = ids.iter().find(|(id, _)| is_object(id)) {
-        found.unknown(format!("Maelstrom cannot sort ids that are JSON objects, such as {}. Use strings.", show(id)));
+    if let Some((id, op)) = ids.iter().find(|(id, _)| is_object(id)) {
+        found
+            .unknown(
+                "object-id",
+                format!("Maelstrom cannot sort ids that are JSON objects, such as {}. Use strings.", show(id)),
+            )
+            .evidence = Evidence::default().ops([op.index]);
     }
     let number = ids.iter().find(|(id, _)| matches!(id, Scalar::Int(_)));
     let text = ids.iter().find(|(id, _)| matches!(id, Scalar::Text(text) if !text.starts_with(JSON)));
     if let (Some((a, first)), Some((b, second))) = (number, text) {
-        found.invalid(format!(
-            "Ids are of two types, integers and strings: {} by {} and {} by {}.",
-            show(a),
-            view.node(first.node),
-            show(b),
-            view.node(second.node)
-        ));
+        let failure = found.invalid(
+            "mixed-ids",
+            format!(
+                "Ids are of two types, integers and strings: {} by {} and {} by {}.",
+                show(a),
+                view.node(first.node),
+                show(b),
+                view.node(second.node)
+            ),
+        );
+        (failure.evidence, failure.is_irreversible) = (Evidence::default().ops([first.index, second.index]), true);
     }
     found
 }
@@ -123,6 +146,14 @@ fn show(id: &Scalar) -> String {
         Scalar::Int(id) => id.to_string(),
         Scalar::Text(id) => id.strip_prefix(JSON).map_or_else(|| format!("{id:?}"), str::to_owned),
     }
+}
+
+/// Whether an id is written as a 64-bit float is printed: with only the digits that identify it. `None` unless the id
+/// is a number of at least 2^53.
+fn is_rounded(id: &Scalar) -> Option<bool> {
+    let text = show(id);
+    let float = text.parse::<f64>().ok().filter(|float| float.abs() >= (1_u64 << f64::MANTISSA_DIGITS) as f64)?;
+    Some(text == float.to_string() || text.contains(['.', 'e', 'E']))
 }
 
 #[cfg(test)]
@@ -166,5 +197,15 @@ mod tests {
         let mut run = Run::new(Workload::UniqueIds, 1);
         run.ok(0, 1, 2, Call::Generate, Answer::Id(Scalar::Text("json:{}".to_owned())));
         run.finds("unique-ids", Validity::Unknown, &["JSON objects"]);
+    }
+
+    #[test]
+    fn rounding_is_the_cause_only_if_all_large_ids_are_floats() {
+        let is_blamed = |ids: [i64; 3]| {
+            run(&ids.map(Scalar::Int)).diagnostic("unique-ids").cause.as_deref() == Some(super::ROUNDED)
+        };
+        let float = 1_152_921_504_606_847_000;
+        assert!(is_blamed([float, float, 7]));
+        assert!(!is_blamed([float, float, float + 1]) && !is_blamed([7, 7, float]) && !is_blamed([1 << 60; 3]));
     }
 }

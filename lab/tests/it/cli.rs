@@ -25,7 +25,8 @@ fn file(name: &str, text: &str) -> String {
 fn invalid_option_explains_what_is_allowed() {
     let schedule = file("bad.schedule", "1 partition one n2\n2 explode n1\n");
     let plain = file("not-executable", "x");
-    let rows: [(&[&str], &[&str]); 37] = [
+    let rows: [(&[&str], &[&str]); 38] = [
+        (&["challenge", "1", "node.py"], &["--bin node.py"]),
         (&["test", "--bin", "python3", "node.py"], &["node.py", "after \"--\""]),
         (&["test", "--log-stderr", "true"], &["after \"--\""]),
         (&["test", "-w", "lin-kv"], &["use Maelstrom"]),

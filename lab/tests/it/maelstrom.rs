@@ -30,10 +30,15 @@ pub(crate) fn result_file(name: &str, file: &str) -> String {
 #[test]
 fn a_failed_challenge_names_the_cause_and_ends_with_its_replay() {
     let output = run("flood", "challenge 3c --seed 0", FLOOD);
-    assert!(output.contains("no node sent it again") && output.contains("3c: not passed"), "{output}");
-    let lost = output.split_once("were lost: ").unwrap().1.split(' ').next().unwrap();
-    let attempt = format!(r#"→ n4 ✗ dropped by a partition {{"type": "push", "message": {lost}}}"#);
-    assert!(output.contains(&attempt) && output.contains(&format!("value {lost} to n4")), "{output}");
+    let lost = output.split_once("Likely cause: no node sent ").unwrap().1.split(' ').next().unwrap();
+    let parts = [
+        "values never reached n4.".to_owned(),
+        format!("✗ n4 push {lost} dropped by a partition"),
+        format!("without {lost} "),
+        format!("{lost} to n4 again after the heal"),
+        "3c: not passed To reproduce".to_owned(),
+    ];
+    parts.iter().for_each(|part| assert_eq!(output.matches(part).count(), 1, "{part}: {output}"));
     assert!(result_file("flood", "messages.tsv").contains("\tn0\tseq-kv\tdelivered\t"));
     assert!(output.rsplit_once(' ').unwrap().0.ends_with("rumormill-lab test --replay"), "{output}");
 }

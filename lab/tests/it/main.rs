@@ -5,6 +5,7 @@ mod checkers;
 mod cli;
 mod clocks;
 mod deletion;
+mod diagnostics;
 mod disks;
 mod experiments;
 mod explore;

@@ -17,7 +17,7 @@ Expected Output
 "#;
 
 #[track_caller]
-fn assert_contains(output: &str, parts: &[&str]) {
+pub(crate) fn assert_contains(output: &str, parts: &[&str]) {
     parts.iter().for_each(|part| assert!(output.contains(part), "{part} is not in {output}"));
 }
 
@@ -30,11 +30,27 @@ fn check_plays_each_case_with_a_fresh_process() {
         assert_contains(&(out + &err), parts);
     };
     let script = |text| ["--bin", "sh", "--", "-c", text];
-    check(&(PAGE.replace('7', "8") + PAGE), &[], 0, &["2 of 2 cases passed", "other line:", "broadcast_ok"]);
+    check(
+        &(PAGE.replace('7', "8") + PAGE),
+        &[],
+        0,
+        &["2 of 2 cases passed", "not compared:", "broadcast_ok", "The built-in node ran"],
+    );
     check(&PAGE.replace("[7]", "[8]"), &[], 1, &["body.messages[0]: expected 8, got 7"]);
     check(PAGE, &script("sed -n 8p page.txt; sed -n 7p page.txt"), 1, &["before a line that must precede it"]);
     check(PAGE, &script("cat >/dev/null; echo broken >&2; exit 3"), 1, &["exit status: 3", "stderr: broken"]);
     check(&PAGE.replace("60 s", "50ms"), &script("sleep 999"), 1, &["within 50 ms"]);
+    let only_init = PAGE.split_once(r#"{"dest""#).unwrap().0;
+    let reply = |body: &str| format!(r#"echo '{{"src":"n1","dest":"c1","body":{{{body}}}}}'"#);
+    let after_init = |then: &str, status, parts: &[&str]| {
+        check(only_init, &["--bin", "sh", "--", "-c", &format!("sed -n 7p page.txt; {then}")], status, parts)
+    };
+    after_init("echo broken >&2; exit 3", 1, &["exit status: 3", "stderr: broken"]);
+    after_init("cat >/dev/null", 0, &["1 of 1 case passed; 2 requests got no reply\n"]);
+    let (first, error) = (reply(r#""in_reply_to":2"#), reply(r#""type":"error","code":10,"in_reply_to":3"#));
+    after_init(&format!("{first}; {error}"), 1, &[r#""read" with error 10"#]);
+    let late = format!("(sleep 2; {first}; {}) & cat >/dev/null; kill $!", reply(r#""in_reply_to":3"#));
+    after_init(&late, 0, &["loses replies in case 1", "1 of 1 case passed\n"]);
     check("Only prose", &[], 2, &["has no cases", "Expected Output"]);
 }
 
@@ -43,8 +59,8 @@ fn a_wrong_key_is_named_before_the_long_runs() {
     let source = FLOOD.replace(r#"{"messages":"#, r#"{"message":"#);
     let mistake = r#"No `read` succeeded: read_ok has the key "message" and lacks "messages""#;
     let output = run("wrong-key", "challenge 3c", &source);
-    assert_contains(&output, &["With no faults", "[Maelstrom checks this]"]);
-    assert_contains(output.split_once("3c: not passed").unwrap().1, &[mistake]);
+    assert_contains(&output, &["With no faults", mistake]);
+    assert_contains(output.split_once("3c: not passed").unwrap().1, &["no valid `read_ok`"]);
     assert!(!output.contains("Checked only by the lab"), "{output}");
     assert_contains(&run("wrong-key", "experiment broadcast --node-count 2", &source), &["experiment needs", mistake]);
     assert_contains(&run("wrong-key", "experiment kv --node-count 2", &source), &["node that answers `bench_write`"]);
@@ -53,13 +69,16 @@ fn a_wrong_key_is_named_before_the_long_runs() {
 #[test]
 fn a_lost_update_is_named() {
     let command = "test -w g-counter --node-count 3 --rate 200 --time-limit 1 --latency 5 --recovery 0 --seed 1";
-    let output = run("lost-update", command, include_str!("../nodes/lost_update.py"));
+    let source = include_str!("../nodes/lost_update.py");
+    assert_contains(&run("lost-update", command, source), &["a read and then a write loses updates"]);
+    // With time to converge, the wrong total decides, and so supplies the evidence.
+    let output = run("lost-update", &format!("{command} --recovery 4.1"), source);
     assert_contains(
         &output,
-        &["a read and then a write loses updates", r#""total" in seq-kv"#, "[not checked by Maelstrom]"],
+        &["a read and then a write loses updates", r#""total" in seq-kv"#, "[Maelstrom checks this]"],
     );
     let messages = output.split_once("The messages behind the failure:").unwrap().1;
-    for kind in [r#""type": "read""#, "seq-kv → n", r#""type": "write""#] {
+    for kind in ["→ seq-kv read ", "seq-kv → n", "seq-kv write key"] {
         assert_eq!(messages.matches(kind).count(), 2, "{output}");
     }
     assert_contains(&result_file("lost-update", "spacetime.svg"), &[">seq-kv<", "n0 to seq-kv"]);
@@ -69,7 +88,7 @@ fn a_lost_update_is_named() {
 fn a_value_that_nobody_sent_is_named() {
     let source = FLOOD.replace("- {me}", r#"- {me, "n2"}"#);
     let output = run("unsent", "test --node-count 3 --write-share 1 --time-limit 0.5 --recovery 4.1", &source);
-    assert_contains(&output, &["No node ever sent value 0 to n2, only to n1"]);
+    assert_contains(&output, &["no node ever sent 0 to n2, only to n1"]);
 }
 
 #[test]
@@ -109,9 +128,9 @@ fn under_partitions_a_correct_node_passes_and_a_lossy_one_gets_its_figures() {
     let output = run("lossy", "experiment broadcast --node-count 3 --rate 10", &FLOOD.replace("elif kind !=", stats));
     assert_contains(
         &output,
-        &["No: ", "were lost", "messages per operation", "measurement in messages_per_op, unique_messages"],
+        &["No: ", "never reached", "messages per operation", "measurement in messages_per_op, unique_messages"],
     );
-    assert_contains(&result_file("lossy", "report.html"), &["were lost", "<table", "\tdropped by a partition\t"]);
+    assert_contains(&result_file("lossy", "report.html"), &["never reached", "<table", "\tdropped by a partition\t"]);
     let (status, out, err) = correct.join().unwrap();
     assert!(status == Some(0) && out.ends_with("Gossip Glomers 3c: passed\n"), "{out}{err}");
 }
@@ -122,5 +141,5 @@ fn the_terminal_shows_the_very_replies_that_a_finding_names() {
         "elif kind == 'generate': seen.append(0); more = {'id': len(seen) - (len(seen) == 3)}\n    elif kind !=";
     let command = "test -w unique-ids --node-count 1 --concurrency 4 --rate 1000 --time-limit 1";
     let output = run("twice", command, &FLOOD.replace("elif kind !=", generate));
-    assert_eq!([r#""id": 2}"#, r#""id": "#].map(|text| output.matches(text).count()), [2, 2], "{output}");
+    assert_eq!(["generate_ok 2 ", "generate_ok "].map(|text| output.matches(text).count()), [2, 2], "{output}");
 }

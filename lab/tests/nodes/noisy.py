@@ -18,6 +18,7 @@ for message in map(json.loads, sys.stdin):
         send(me, "n1", type="</script><!--<img src=x onerror=fail()>%3C")
         send(me, "n1", type={"toString": 1}, in_reply_to={"toString": 1})
         send(me, "n1", type="long", text="x" * (1 << 20))
+        sys.stderr.write("debug </script><img src=x>%3C\t\x1b\n")
         sys.stdout.buffer.write(b"raw \x1b\r\t\x00\xff\xe2\x80\xae\n")
     if "message" in body:
         seen.add(body["message"])

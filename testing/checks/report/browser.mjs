@@ -25,7 +25,7 @@ function report(node, options, argument = "1") {
 
 rmSync(RESULTS, { recursive: true, force: true });
 const [counter, noisy, browser] = await Promise.all([
-  report("lost_update", "-w g-counter --node-count 3 --rate 200 --time-limit 1 --latency 5 --recovery 0"),
+  report("lost_update", "-w g-counter --node-count 3 --rate 200 --time-limit 1 --latency 5 --recovery 4.1"),
   report(
     "noisy",
     "--node-count 3 --write-share 1 --time-limit 1 --recovery 0 --schedule testing/checks/report/isolated.schedule",
@@ -53,9 +53,9 @@ async function assertAll(selector, pattern) {
 
 async function opensAtTheLostUpdateAndLinksReplies() {
   await page.goto(counter);
-  assert.match(await part("count"), /^6 of /);
+  assert.match(await part("count"), /^7 of /);
   assert((await texts(".head .lanes > *")).includes("seq-kv"));
-  await rows.last().click();
+  await rows.filter({ hasText: "overwrites" }).last().click();
   assert.equal((await body()).type, "write");
   assert.match(await part("summary"), /sent at [\d.]+ s, arrived at [\d.]+ s/);
   const request = await body();
@@ -99,10 +99,34 @@ async function showsDropsAndKeepsBodiesAsText() {
   assert.equal((await body()).text.length, 1 << 20);
 }
 
+async function showsStderrAsTextBetweenMessages() {
+  await page.goto(noisy);
+  await page.selectOption("#seq-type", "(stderr)");
+  assert.equal(await part("body"), "debug </script><img src=x>%3C\\u0009\\u001b");
+  assert.equal(await page.locator("img").count(), 0);
+  await page.selectOption("#seq-type", "");
+  await page.selectOption("#seq-node", "n0");
+  await page.locator("#seq-scroller").press("Home");
+  assert.match((await texts(".row")).join(), /c0 → n0topology.*n0 logs.*topology_ok/s);
+  await page.fill("#seq-text", "debug");
+  assert.match(await part("count"), /^0 of .*, 1 from stderr/);
+}
+
+async function leadsWithTheCauseAndFoldsTheRest() {
+  for (const width of [1280, 360]) {
+    await page.setViewportSize({ width, height: 900 });
+    await page.goto(counter);
+    await assertAll("header", /Likely cause/);
+    assert(await rows.first().evaluate((row) => row.getBoundingClientRect().bottom <= innerHeight), `${width} px`);
+    assert.equal(await page.locator("table:visible, .tile:visible, .findings:visible").count(), 0);
+  }
+}
+
 async function fitsAPhoneInDarkMode() {
   await page.setViewportSize({ width: 360, height: 740 });
   await page.emulateMedia({ colorScheme: "dark" });
   await page.goto(counter);
+  await page.getByText("Figures, plots").click();
   assert(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth));
   assert(await page.locator("#seq-scroller").evaluate((element) => element.scrollWidth <= element.clientWidth));
   assert.equal(
@@ -137,6 +161,8 @@ const tests = [
   opensAtTheLostUpdateAndLinksReplies,
   filtersAndScrolls,
   showsDropsAndKeepsBodiesAsText,
+  showsStderrAsTextBetweenMessages,
+  leadsWithTheCauseAndFoldsTheRest,
   fitsAPhoneInDarkMode,
 ];
 try {

@@ -10,6 +10,7 @@
  * @property {number} bytes
  * @property {number[]} times When it was sent and each time that it arrived, in microseconds.
  * @property {number} row Its first row under the current filters, or -1.
+ * @property {boolean} [isStderr] Whether this is a line that `from` logged, and not a message.
  * @property {Message} [request]
  * @property {Message} [reply]
  */
@@ -61,6 +62,9 @@ function fields(body) {
   }
 }
 
+/** @param {string[]} columns */
+const decode = (columns) => columns.join("\t").replace(/%../g, decodeURIComponent);
+
 /** Parses the log, and links each reply to its request. */
 function load() {
   /** @type {Map<string, Message>} */
@@ -70,7 +74,7 @@ function load() {
   const lines = part("lines").textContent.split("\n").slice(0, -1);
   return lines.map((line) => {
     const [, from, to, outcome, bytes, ...rest] = line.split("\t");
-    const body = rest.join("\t").replace(/%../g, decodeURIComponent);
+    const body = decode(rest);
     const found = fields(body);
     const type = printable(scalar(found.type).slice(0, MAX_TYPE_CHARS)) || "(no type)";
     const request = scalar(found.in_reply_to) ? requests.get(`${to} ${from} ${found.in_reply_to}`) : undefined;
@@ -82,13 +86,41 @@ function load() {
   });
 }
 
-/** @type {{start: number, faults: [number, string][], evidence: number[]}} */
+/**
+ * Appends the lines of stderr to the messages, and returns the events with theirs in between.
+ * @param {[number, number][]} events
+ */
+function withStderr(events) {
+  /** @type {[number, number][]} */
+  const merged = [];
+  let next = 0;
+  for (const line of part("stderr").textContent.split("\n").slice(0, -1)) {
+    const [position, at, from, ...rest] = line.split("\t");
+    while (next < Number(position)) merged.push(events[next++]);
+    merged.push([messages.length, Number(at)]);
+    messages.push({
+      from,
+      to: from,
+      type: "(stderr)",
+      body: decode(rest),
+      outcome: "",
+      bytes: 0,
+      times: [],
+      row: -1,
+      isStderr: true,
+    });
+  }
+  return merged.concat(events.slice(next));
+}
+
+/** @type {{start: number, faults: [number, string][], evidence: [number, string][]}} */
 const data = JSON.parse(part("data").textContent);
-/** A message's first event is its sending, and the others are arrivals. @type {[number, number][]} */
-const events = JSON.parse(part("events").textContent);
 const messages = load();
+const sentCount = messages.length;
+// A message's first event is its sending, and the others are arrivals.
+const events = withStderr(JSON.parse(part("events").textContent));
 for (const [index, at] of events) messages[index].times.push(at);
-const evidence = new Set(data.evidence.map((index) => messages[index]));
+const evidence = new Map(data.evidence.map(([index, note]) => [messages[index], note]));
 
 /** @type {Row[]} */
 let rows = [];
@@ -158,16 +190,20 @@ function filter(current = rows[selected]?.message) {
   scroller.style.cssText = `--lanes: ${lanes.length}; height: ${height + 20}px`;
   part("spacer").style.height =
     `${height + (rows.length > VISIBLE_ROWS ? (rows.length - VISIBLE_ROWS) * rowStep() + 20 : 0)}px`;
-  part("count").textContent =
-    `${shown.length.toLocaleString("en")} of ${messages.length.toLocaleString("en")} messages`;
+  const logged = shown.filter((message) => message.isStderr).length;
+  const [some, all, lines] = [shown.length - logged, sentCount, logged].map((count) => count.toLocaleString("en"));
+  part("count").textContent = `${some} of ${all} messages${logged > 0 ? `, ${lines} from stderr` : ""}`;
   const row = current && current.row >= 0 ? current.row : (shown[0]?.row ?? 0);
   scroller.scrollTop = (row - 3) * rowStep();
   select(row);
 }
 
+/** @param {Message} message */
+const link = ({ from, to, isStderr }) => (isStderr ? `${from} logs` : `${from} → ${to}`);
+
 /** @param {Row} row @param {number} index */
 function drawRow({ at, message, fault, step }, index) {
-  const row = div("row", div("when", seconds(at), message ? `\n${message.from} → ${message.to}` : ""));
+  const row = div("row", div("when", seconds(at), message ? `\n${link(message)}` : ""));
   Object.assign(row, { id: `seq-row-${index}`, role: "option", ariaSelected: String(index === selected) });
   row.onclick = () => select(index);
   if (!message) {
@@ -176,15 +212,25 @@ function drawRow({ at, message, fault, step }, index) {
     return row;
   }
   const [from, to] = [message.from, message.to].map((name) => (Math.max(0, lanes.indexOf(name)) + 0.5) / lanes.length);
+  const preview = printable(message.body.slice(0, PREVIEW_CHARS));
+  row.classList.toggle("evidence", evidence.has(message));
+  if (message.isStderr) {
+    const mark = div("logs", "stderr");
+    mark.style.left = `${100 * from}%`;
+    row.classList.add("stderr");
+    row.append(div("lanes", mark), div("text", preview));
+    return row;
+  }
   const isDropped = message.times.length === 1;
   const arrow = div(`arrow ${isDropped ? "dropped" : (step ?? "")}`, div("", message.type, step ? ` (${step})` : ""));
   arrow.classList.toggle("back", to < from);
   arrow.classList.toggle("far", Math.min(from, to) > 0.5);
   arrow.style.cssText = `left: ${100 * Math.min(from, to)}%; width: ${100 * Math.abs(to - from)}%`;
-  const preview = printable(message.body.slice(0, PREVIEW_CHARS));
-  row.append(div("lanes", arrow), div("text", isDropped ? `${message.outcome} · ` : "", preview));
+
+  const note = isDropped ? message.outcome : evidence.get(message);
+  row.append(div("lanes", arrow), div("text", div("note", note ? `${note} · ` : ""), preview));
   const current = rows[selected]?.message;
-  row.classList.toggle("evidence", evidence.has(message));
+
   row.classList.toggle("linked", [current, current?.request, current?.reply].includes(message));
   return row;
 }
@@ -206,9 +252,8 @@ function select(index) {
   const { message, fault } = rows[selected] ?? {};
   const [sent, ...arrived] = message?.times.map(seconds) ?? [];
   const outcome = arrived.length > 0 ? `arrived at ${arrived.join(" and ")}` : message?.outcome;
-  part("summary").textContent = message
-    ? `${message.from} → ${message.to}: sent at ${sent}, ${outcome}; ${message.bytes} bytes`
-    : (fault ?? "");
+  const times = message?.isStderr ? `read at ${sent}` : `sent at ${sent}, ${outcome}; ${message?.bytes} bytes`;
+  part("summary").textContent = message ? `${link(message)}: ${times}` : (fault ?? "");
   part("body").textContent = printable(message?.body ?? "");
   part("partner").hidden = !message?.request && !message?.reply;
   part("partner").textContent = message?.request ? "Go to request" : "Go to reply";
@@ -255,4 +300,5 @@ scroller.onkeydown = (event) => {
   select(selected + move);
 };
 onlyEvidence.checked = evidence.size > 0;
+onlyEvidence.disabled = evidence.size === 0;
 filter();

@@ -1,113 +1,93 @@
-//! Selects the logged messages that explain a run.
+//! Finds the events of a diagnostic in the log, and the lines of stderr that belong to them.
 
 use std::collections::HashSet;
 
 use super::super::Run;
-use super::super::mentions::{Mention, mentions};
-use super::super::spacetime::window::{Focus, first_finding};
-use crate::history::{Answer, Call, Op};
-use crate::settings::Micros;
-use crate::trace::log::{Logged, Party};
-use crate::trace::{End, NEVER};
+use crate::diagnostic::{Event, Evidence};
+use crate::settings::{Micros, SECOND};
+use crate::trace::log::{Log, Logged, Party};
 
-/// The number of messages that show a repeated event, such as the attempts to deliver a value.
-const MAX_EXAMPLES: usize = 6;
-/// Findings round their times, so an operation may be this far from its mention.
-const ROUNDING_US: Micros = 10_000;
+/// A line of stderr that is further from a message than this does not belong to it.
+const NEARBY_US: Micros = SECOND / 10;
+const MAX_LINES_PER_EVENT: usize = 3;
 
-/// Returns indices into the log, the most important first. If nothing is more specific, they are the last messages in
-/// focus.
-pub(super) fn select(run: &Run<'_>, focus: &Focus) -> Vec<usize> {
-    let mut chosen = match focus.value {
-        _ if !focus.entries.is_empty() => focus.entries.clone(),
-        Some(value) => of_value(run, value, focus).unwrap_or_default(),
-        None => of_finding(run).unwrap_or_default(),
+/// An index into the log's entries, the trace's faults or the log's stderr.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Row {
+    Message(usize),
+    Fault(usize),
+    Stderr(usize),
+}
+
+/// The messages and faults of the evidence with their notes, the most important first.
+pub(super) fn rows<'a>(run: &Run<'_>, evidence: &'a Evidence) -> Vec<(Row, &'a str)> {
+    let find = |is_wanted: &dyn Fn(&Logged) -> bool| {
+        run.trace.journeys.log.entries.iter().position(is_wanted).map(Row::Message)
     };
-    if chosen.is_empty() {
-        chosen.extend(find(run, |entry| entry.sent_us <= focus.until_us).rev().take(MAX_EXAMPLES));
-    }
+    let row = |event: Event| match event {
+        Event::Request(op) => find(&|entry| entry.op == Some(op) && entry.to.server().is_some()),
+        Event::Reply(op) => find(&|entry| entry.op == Some(op) && entry.from.server().is_some()),
+        Event::Message(message) => find(&|entry| entry.message == Some(message)),
+        Event::Logged(entry) => Some(Row::Message(entry)),
+        Event::Fault(fault) => Some(Row::Fault(fault)),
+        Event::Violation(_) => None,
+    };
     let mut seen = HashSet::new();
-    chosen.retain(|at| seen.insert(*at));
-    chosen
+    let rows = evidence.events.iter().filter_map(|(event, note)| Some((row(*event)?, note.as_str())));
+    rows.filter(|(row, _)| seen.insert(*row)).collect()
 }
 
-fn find(run: &Run<'_>, is_wanted: impl Fn(&Logged) -> bool) -> impl DoubleEndedIterator<Item = usize> {
-    let entries = &run.trace.journeys.log.entries;
-    (0..entries.len()).filter(move |at| is_wanted(&entries[*at]))
+/// What nodes logged before a violation, before they sent one of these messages, and after they received one. The
+/// closest line of each event comes first.
+pub(super) fn stderr(run: &Run<'_>, evidence: &Evidence, rows: &[(Row, &str)]) -> Vec<usize> {
+    let log = &run.trace.journeys.log;
+    if log.stderr.is_empty() {
+        return Vec::new();
+    }
+    let (mut before, mut after): (Vec<Vec<usize>>, Vec<Vec<usize>>) = Default::default();
+    if let Some(complaint) = evidence.violation().map(|at| &run.trace.complaints[at]) {
+        let lines = near(log, Party::Server(complaint.node), complaint.at_us);
+        before.push(lines.filter(|at| log.stderr[*at].at_us <= complaint.at_us).rev().collect());
+    }
+    for (row, _) in rows {
+        let Row::Message(entry) = *row else { continue };
+        let Logged { from, to, .. } = log.entries[entry];
+        let mut events = (0..log.events.len()).filter(|at| log.events[*at].0 == entry);
+        if let Some(sent) = events.next() {
+            let mut lines: Vec<usize> =
+                turn(log, from, sent).filter(|at| log.stderr[*at].position <= sent).rev().collect();
+            // A node often logs several messages before the lab has read the first.
+            lines.sort_by_key(|at| !log.stderr[*at].text.contains(&to.name(run.settings)));
+            before.push(lines);
+        }
+        after.extend(events.next().map(|arrived| turn(log, to, arrived).collect()));
+    }
+    before.extend(after);
+    let mut seen = HashSet::new();
+    let by_rank =
+        (0..MAX_LINES_PER_EVENT).flat_map(|rank| before.iter().filter_map(move |lines| lines.get(rank).copied()));
+    by_rank.filter(|line| seen.insert(*line)).collect()
 }
 
-/// The request of an operation, and its reply if there was one.
-fn exchange(run: &Run<'_>, op: &Op) -> Vec<usize> {
-    let (entries, node) = (&run.trace.journeys.log.entries, Party::Server(op.node));
-    let earlier = run.history.ops[..op.index].iter().rev().take_while(|other| other.invoked_us == op.invoked_us);
-    let mut requests = find(run, |entry| entry.sent_us == op.invoked_us && entry.to == node && entry.message.is_none());
-    let Some(request) = requests.nth(earlier.filter(|other| other.node == op.node).count()) else { return Vec::new() };
-    let reply =
-        (request..entries.len()).find(|at| (entries[*at].from, entries[*at].to) == (node, entries[request].from));
-    std::iter::once(request).chain(reply).collect()
+fn near(log: &Log, node: Party, at_us: Micros) -> impl DoubleEndedIterator<Item = usize> {
+    let [from, until] = [at_us.saturating_sub(NEARBY_US), at_us + NEARBY_US]
+        .map(|us| log.stderr.partition_point(|line| line.at_us < us));
+    (from..until).filter(move |at| Party::Server(log.stderr[*at].node) == node)
 }
 
-/// The request that added a value, the last attempts to bring it to the node that got it last or never, the read that
-/// misses it there, and its first delivery and first drop at each node.
-fn of_value(run: &Run<'_>, value: i64, focus: &Focus) -> Option<Vec<usize>> {
-    let (ops, journeys, arrivals) = (&run.history.ops, &run.trace.journeys, run.trace.arrivals.get(&value)?);
-    let is_missing =
-        |op: &&Op| matches!(op.answer(), Some(Answer::Elements(all)) if !all.with(|all| all.contains(&value)));
-    let read = ops.iter().rev().take_while(|op| op.invoked_us >= run.trace.final_us).find(is_missing);
-    let last = read.map(|op| op.node).or_else(|| focus.nodes.iter().copied().max_by_key(|node| arrivals.get(*node)))?;
-    let until_us = if read.is_some() { NEVER } else { *arrivals.get(last)? };
-    let carriers =
-        find(run, |entry| entry.sent_us <= until_us && entry.message.is_some_and(|at| journeys.carried(at, value)));
-    let carriers: Vec<(usize, &Logged)> = carriers.map(|at| (at, &journeys.log.entries[at])).collect();
-    let attempts = carriers.iter().rev().filter(|(_, entry)| entry.to == Party::Server(last)).take(MAX_EXAMPLES);
-    let mut reached = HashSet::new();
-    let others = carriers.iter().filter(|(_, entry)| {
-        let end = entry.message.and_then(|at| journeys.end(at));
-        reached.insert((entry.to, matches!(end, Some((End::Arrived, _)))))
-    });
-    let clients = ops.iter().find(|op| op.call == Call::Add(value)).into_iter().chain(read);
-    Some(clients.flat_map(|op| exchange(run, op)).chain(attempts.chain(others).map(|(at, _)| *at)).collect())
-}
-
-/// The lines and operations that the first finding and its cause mention, or else the first operation that failed.
-fn of_finding(run: &Run<'_>) -> Option<Vec<usize>> {
-    let finding = first_finding(run)?;
-    let cause = run.judgement.findings.iter().find(|other| other.checker == finding.checker && other.is_cause());
-    let (mut chosen, mut ops) = (Vec::new(), Vec::new());
-    for text in cause.into_iter().chain([finding]).map(|finding| &finding.message) {
-        for mention in mentions(run, text) {
-            if finding.checker == "protocol" {
-                let node = Party::Server(mention.node);
-                let before =
-                    find(run, |entry| entry.sent_us <= mention.at_us && [entry.from, entry.to].contains(&node));
-                chosen.extend(before.rev().take(MAX_EXAMPLES));
-            } else {
-                ops.extend(mentioned(run, text, &mention));
-            }
+/// The lines that a node logged between its last input up to an event and its next one.
+fn turn(log: &Log, node: Party, event: usize) -> impl DoubleEndedIterator<Item = usize> {
+    let (mut sent, mut from, mut until) = (0, 0, log.events.len());
+    for (at, (entry, _)) in log.events.iter().enumerate() {
+        // An entry's first event is its sending, and the others are arrivals.
+        if *entry == sent {
+            sent += 1;
+        } else if log.entries[*entry].to == node && at <= event {
+            from = at + 1;
+        } else if log.entries[*entry].to == node {
+            until = at;
+            break;
         }
     }
-    if chosen.is_empty() && ops.is_empty() {
-        ops.extend(run.history.ops.iter().find(|op| op.answer().is_none()));
-    }
-    chosen.extend(ops.iter().flat_map(|op| exchange(run, op)));
-    for op in ops {
-        let is_meanwhile = |entry: &Logged| {
-            (op.invoked_us..=op.completed_us).contains(&entry.sent_us)
-                && entry.message.is_some()
-                && [entry.from, entry.to].contains(&Party::Server(op.node))
-        };
-        chosen.extend(find(run, is_meanwhile).take(MAX_EXAMPLES));
-    }
-    Some(chosen)
-}
-
-/// The operation that a mention gives by its index, or else the nearest one, preferably of a kind that the text names.
-fn mentioned<'a>(run: &Run<'a>, text: &str, mention: &Mention) -> Option<&'a Op> {
-    let bracketed = text[mention.words.end..].strip_prefix(" [op ").and_then(|rest| rest.split(']').next());
-    if let Some(index) = bracketed.or(text[mention.words.clone()].strip_prefix('T')) {
-        return run.history.ops.get(index.parse::<usize>().ok()?);
-    }
-    let distance = |op: &Op| op.completed_us.abs_diff(mention.at_us).min(op.invoked_us.abs_diff(mention.at_us));
-    let near = run.history.ops.iter().filter(|op| op.node == mention.node && distance(op) <= ROUNDING_US);
-    near.min_by_key(|op| (!text.contains(run.settings.workload.request(&op.call)), distance(op)))
+    near(log, node, log.events[event].1).filter(move |at| (from..=until).contains(&log.stderr[*at].position))
 }

@@ -1,7 +1,8 @@
 //! Shows the logged messages of a run: as a file, as the data of the sequence diagram, and in the terminal.
-//! `diagram.js` draws the diagram. Its subject is the focus of the spacetime diagram.
+//! `diagram.js` draws the diagram.
 
 mod evidence;
+mod terminal;
 #[cfg(test)]
 mod tests;
 
@@ -11,17 +12,21 @@ use std::io::{self, Write};
 use serde_json::json;
 
 use super::Run;
-use super::spacetime::window;
-use super::text::{count, cut, escape, plural, printable};
+use super::text::{count, escape, plural};
+use crate::diagnostic::route::slow_value;
+use crate::diagnostic::{Diagnostic, Evidence};
 use crate::settings::Settings;
-use crate::trace::log::{Logged, MAX_LOGGED_BYTES, MAX_LOGGED_MESSAGES, Party};
+use crate::trace::log::{Logged, MAX_LOGGED_BYTES, MAX_LOGGED_MESSAGES, MAX_STDERR_BYTES, MAX_STDERR_LINES, Party};
 use crate::trace::{End, Trace};
+use evidence::Row;
+
+pub(super) use terminal::terminal;
 
 /// The longest bodies are shortened until all fit into this many bytes of the page.
 const MAX_PAGE_BYTES: usize = 48 << 20;
 /// A shortened body keeps at least this much, which usually includes its type and ids.
 const MIN_BODY_BYTES: usize = 128;
-const MAX_TERMINAL_MESSAGES: usize = 10;
+const MAX_TERMINAL_LINES: usize = 14;
 
 /// Why each entry was not delivered, if it was not.
 fn drops(trace: &Trace) -> Vec<Option<&'static str>> {
@@ -78,7 +83,7 @@ fn write_encoded(out: &mut dyn Write, mut text: &[u8]) -> io::Result<()> {
 }
 
 /// The section of a page with the diagram. Empty if the run has no log.
-pub(crate) fn section(run: &Run<'_>) -> String {
+pub(crate) fn section(run: &Run<'_>, subject: Option<&Diagnostic>) -> String {
     let Run { settings, trace, .. } = *run;
     let log = &trace.journeys.log;
     if log.entries.is_empty() {
@@ -90,8 +95,18 @@ pub(crate) fn section(run: &Run<'_>) -> String {
     {
         max /= 2;
     }
-    let focus = window::best(run);
-    let mut caption = focus.why.clone();
+    let (mut caption, evidence) = opening(run, subject);
+    if !log.stderr.is_empty() {
+        caption += " The order of stdout and stderr is approximate.";
+    }
+    if let Some(last) = log.stderr.last().filter(|_| log.is_stderr_full()) {
+        caption += &format!(
+            " From {:.2} s on, stderr is only in the folder nodes: a run keeps at most {} lines and {} MiB of it.",
+            trace.seconds(last.at_us),
+            count(MAX_STDERR_LINES),
+            MAX_STDERR_BYTES >> 20
+        );
+    }
     if let Some(last) = log.entries.last().filter(|_| log.omitted > 0) {
         caption += &format!(
             " The log is missing the last {}, from {:.2} s on: a run keeps at most {} messages and {} MiB.",
@@ -108,11 +123,24 @@ pub(crate) fn section(run: &Run<'_>) -> String {
         );
     }
     let faults: Vec<_> = trace.faults.iter().map(|fault| (fault.at_us, &fault.label)).collect();
-    let data = json!({"start": trace.main_from_us, "faults": faults, "evidence": evidence::select(run, &focus)});
+    let rows = evidence::rows(run, &evidence);
+    let messages =
+        rows.iter().filter_map(|(row, note)| if let Row::Message(at) = row { Some((*at, *note)) } else { None });
+    // On the page, the lines of stderr are numbered after the messages.
+    let logged = evidence::stderr(run, &evidence, &rows).into_iter().map(|line| (log.entries.len() + line, ""));
+    let data =
+        json!({"start": trace.main_from_us, "faults": faults, "evidence": messages.chain(logged).collect::<Vec<_>>()});
     let events: Vec<String> = log.events.iter().map(|(entry, at_us)| format!("[{entry},{at_us}]")).collect();
     let mut lines = Vec::new();
     // Writing to a vector cannot fail.
     let _ = write_lines(&mut lines, settings, trace, &|out, body| write_encoded(out, &shortened(body, max)));
+    let mut stderr = Vec::new();
+    for line in &log.stderr {
+        let _ = write_encoded(
+            &mut stderr,
+            format!("{}\t{}\tn{}\t{}\n", line.position, line.at_us, line.node, line.text).as_bytes(),
+        );
+    }
     format!(
         include_str!("section.html"),
         style = include_str!("diagram.css"),
@@ -121,27 +149,26 @@ pub(crate) fn section(run: &Run<'_>) -> String {
         data = data.to_string().replace('<', "\\u003c"),
         events = events.join(","),
         lines = String::from_utf8_lossy(&lines),
+        stderr = String::from_utf8_lossy(&stderr),
     )
 }
 
-/// The messages behind a failure, under a heading, in lines of at most `width` characters.
-pub(crate) fn terminal(run: &Run<'_>, width: usize) -> Vec<String> {
-    let entries = &run.trace.journeys.log.entries;
-    if entries.is_empty() {
-        return Vec::new();
+/// The caption and the messages that the diagram opens at. A failure gets no messages other than its evidence.
+fn opening(run: &Run<'_>, subject: Option<&Diagnostic>) -> (String, Evidence) {
+    if let Some(subject) = subject.filter(|subject| !subject.only_warns() || subject.cause.is_some()) {
+        return (String::new(), subject.evidence.clone());
     }
-    let focus = window::best(run);
-    let heading = if window::first_finding(run).is_some() { "The messages behind the failure:" } else { &focus.why };
-    let (mut chosen, drops) = (evidence::select(run, &focus), drops(run.trace));
-    chosen.truncate(MAX_TERMINAL_MESSAGES);
-    chosen.sort_unstable();
-    let line = |at: usize| {
-        let Logged { sent_us, from, to, body, .. } = &entries[at];
-        let link = format!("{} → {}", from.name(run.settings), to.name(run.settings));
-        let drop = drops[at].map(|why| format!("✗ {why}  ")).unwrap_or_default();
-        let head = format!("{:>8.3} s {link:<12} {drop}", run.trace.seconds(*sent_us));
-        let body = shortened(body, width.saturating_sub(head.chars().count() + 1));
-        cut(&printable(&(head + &String::from_utf8_lossy(&body))), width)
-    };
-    [String::new(), cut(heading, width)].into_iter().chain(chosen.into_iter().map(line)).collect()
+    let route = run.judgement.slowest.first().and_then(|slow| slow_value(run.history, run.trace, slow, 0.0));
+    route.map(|route| (route.text, route.evidence)).unwrap_or_default()
+}
+
+/// The evidence of a failure, under a heading, in lines of at most `width` characters.
+pub(crate) fn behind_failure(run: &Run<'_>, subject: Option<&Diagnostic>, width: usize) -> Vec<String> {
+    let failure = subject.filter(|subject| !subject.only_warns());
+    let mut lines =
+        failure.map(|failure| terminal(run, &failure.evidence, width, MAX_TERMINAL_LINES)).unwrap_or_default();
+    if !lines.is_empty() {
+        lines.splice(0..0, [String::new(), "The messages behind the failure:".to_owned()]);
+    }
+    lines
 }

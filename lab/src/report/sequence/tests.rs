@@ -2,6 +2,7 @@
 
 use super::super::testing::{self, Sample};
 use super::*;
+use crate::diagnostic::Event;
 
 fn with_bodies(bodies: Vec<Vec<u8>>) -> Sample {
     let mut sample = testing::empty_run();
@@ -11,6 +12,7 @@ fn with_bodies(bodies: Vec<Vec<u8>>) -> Sample {
             from: Party::Server(0),
             to: Party::Nobody,
             message: None,
+            op: None,
             body: body.into(),
         });
     }
@@ -20,7 +22,7 @@ fn with_bodies(bodies: Vec<Vec<u8>>) -> Sample {
 #[test]
 fn the_page_says_what_it_and_the_log_omit() {
     let sizes = [MAX_PAGE_BYTES, 1, MAX_LOGGED_BYTES, 1];
-    let page = section(&with_bodies(sizes.map(|size| vec![0; size]).into()).run());
+    let page = section(&with_bodies(sizes.map(|size| vec![0; size]).into()).run(), None);
     assert!(page.len() < MAX_PAGE_BYTES);
     assert!(
         page.contains("missing the last 2 messages") && page.contains("omits the middle of bodies over 25,165,824")
@@ -33,6 +35,24 @@ fn a_body_is_exact_in_the_file_and_inert_elsewhere() {
     let (sample, mut file) = (with_bodies(vec![body.to_vec()]), Vec::new());
     write_log(&mut file, &sample.settings, &sample.trace).unwrap();
     assert!(file.trim_ascii_end().ends_with(body));
-    assert!(section(&sample.run()).contains("\t%3C/script>%25%0D\x1b\u{fffd}\n"));
-    assert!(terminal(&sample.run(), 100)[2].ends_with("</script>% ·\u{fffd}"));
+    assert!(section(&sample.run(), None).contains("\t%3C/script>%25%0D\x1b\u{fffd}\n"));
+    let evidence = Evidence::default().with([Event::Logged(0)]);
+    assert!(terminal(&sample.run(), &evidence, 100, 9)[0].contains("</script>% ·\u{fffd}"));
+}
+
+#[test]
+fn a_failure_without_evidence_shows_no_messages() {
+    let sample = with_bodies(vec![b"{}".to_vec()]);
+    let failure = Diagnostic::new("rule", crate::judgement::Validity::Invalid, "n0 at 0.00 s".to_owned());
+    assert!(behind_failure(&sample.run(), Some(&failure), 100).is_empty());
+    assert!(section(&sample.run(), Some(&failure)).contains(r#""evidence":[]"#));
+}
+
+#[test]
+fn stderr_is_bounded_and_leaves_the_capacity_for_messages() {
+    let mut sample = with_bodies(vec![b"{}".to_vec()]);
+    let log = &mut sample.trace.journeys.log;
+    (0..3).for_each(|_| log.push_stderr(0, 0, "x".repeat(MAX_STDERR_BYTES / 2)));
+    assert_eq!((log.stderr.len(), log.push(log.entries[0].clone())), (2, Some(1)));
+    assert!(section(&sample.run(), None).contains("stderr is only in the folder nodes"));
 }

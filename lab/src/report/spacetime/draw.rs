@@ -2,7 +2,7 @@
 //! appears as a tooltip on its line instead.
 
 use super::super::Run;
-use super::super::mentions::at;
+use super::super::facts::at;
 use super::super::plot::{Axis, Colour, fault_colour};
 use super::super::svg::{Anchor, Pen, Point, SMALL, Svg, TEXT, width};
 use super::super::timeline::{Interval, KINDS, intervals, kind_name};

@@ -11,13 +11,14 @@ mod draw;
 mod scene;
 #[cfg(test)]
 mod tests;
-pub(super) mod window;
+mod window;
 
 use std::collections::BTreeMap;
 
 use super::Run;
-use super::mentions::at;
+use super::facts::at;
 use super::svg::{Point, Svg};
+use crate::diagnostic::Diagnostic;
 use crate::judgement::Validity;
 use crate::settings::{Micros, SECOND};
 
@@ -43,12 +44,17 @@ pub(super) struct Diagram {
 
 /// Draws the requested range, or the one that best explains the run. `places` are the nodes and times that the page
 /// mentions. `None` if nodes sent no messages, unless that may be the failure.
-pub(super) fn diagram(run: &Run<'_>, window: Option<&Window>, places: &[(usize, Micros)]) -> Option<Diagram> {
+pub(super) fn diagram(
+    run: &Run<'_>,
+    subject: Option<&Diagnostic>,
+    window: Option<&Window>,
+    places: &[(usize, Micros)],
+) -> Option<Diagram> {
     let expects_messages = run.judgement.validity == Validity::Invalid && run.settings.workload.is_replicated();
     if run.trace.messages.is_empty() && !(expects_messages && run.judgement.invocations > 0) {
         return None;
     }
-    let focus = window.map_or_else(|| window::best(run), |window| window::requested(run, window));
+    let focus = window.map_or_else(|| window::best(run, subject), |window| window::requested(run, subject, window));
     let scene = scene::scene(run, &focus);
     if scene.nodes.is_empty() {
         return None;

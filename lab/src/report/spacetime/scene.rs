@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::Run;
-use super::super::mentions::at;
+use super::super::facts::at;
 use super::super::plot::thinned;
 use super::super::text::{bytes, count, cut, ms, plural};
 use super::window::{Focus, node_of};

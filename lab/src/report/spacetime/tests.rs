@@ -4,8 +4,9 @@ use super::super::testing::{self, Sample, assert_well_formed};
 use super::draw::Picture;
 use super::scene::{Part, Reply, scene};
 use super::*;
+use crate::diagnostic::{Event, Evidence};
 use crate::history::{Answer, Call, Op, Outcome, Phase};
-use crate::judgement::{Finding, Slow, Validity};
+use crate::judgement::{Slow, Validity};
 use crate::trace::{Complaint, End, FaultChange, FaultEvent, Misdeed, NEVER, PeerMessage};
 
 const MS: Micros = 1_000;
@@ -55,9 +56,14 @@ fn sample() -> Sample {
     sample
 }
 
+/// Its text names another node, time and value than any evidence.
+fn failure(evidence: Evidence) -> Diagnostic {
+    Diagnostic { evidence, ..Diagnostic::new("rule", Validity::Invalid, "n1 at 0.10 s lost 23 in T2.".to_owned()) }
+}
+
 fn scene_of(sample: &Sample) -> scene::Scene {
     let run = sample.run();
-    scene(&run, &window::best(&run))
+    scene(&run, &window::best(&run, None))
 }
 
 #[test]
@@ -90,24 +96,20 @@ fn invalid_run_focuses_on_its_first_finding() {
     let at_us = 5 * SECOND;
     sample.trace.complaints.push(Complaint { at_us, node: 3, what: Misdeed::MalformedLine, detail: "<x>".to_owned() });
     sample.judgement.validity = Validity::Invalid;
-    let message = "n3 printed a line that is not a message at 4.95 s: <x>.".to_owned();
-    sample.judgement.findings =
-        vec![Finding { checker: "protocol", validity: Validity::Invalid, message, is_warning: false, follows: false }];
+    let failure = failure(Evidence::default().with([Event::Violation(0)]));
     let run = sample.run();
-    let focus = window::best(&run);
-    assert!(focus.from_us < at_us && at_us < focus.until_us && focus.nodes == [3, 3], "{focus:?}");
-    let diagram = diagram(&run, None, &[(3, at_us), (3, 60 * SECOND)]).unwrap();
+    let focus = window::best(&run, Some(&failure));
+    assert!(focus.from_us < at_us && at_us < focus.until_us && focus.nodes == [3], "{focus:?}");
+    let diagram = diagram(&run, Some(&failure), None, &[(3, at_us), (3, 60 * SECOND)]).unwrap();
     assert_eq!((diagram.link(3, at_us), diagram.link(3, 60 * SECOND)), (Some("#n3-500".to_owned()), None));
     assert!(diagram.inline().contains("id=\"n3-500\""));
 }
 
 #[test]
 fn lost_value_is_tracked() {
-    let mut sample = testing::invalid_run();
-    let run = sample.run();
-    assert_eq!(window::best(&run).value, Some(17));
-    sample.settings.ignore = vec!["set-full".to_owned()];
-    assert_ne!(window::best(&sample.run()).value, Some(17));
+    let (sample, failure) = (testing::invalid_run(), failure(Evidence { value: Some(17), events: Vec::new() }));
+    assert_eq!(window::best(&sample.run(), Some(&failure)).value, Some(17));
+    assert_ne!(window::best(&sample.run(), None).value, Some(17));
 }
 
 #[test]
@@ -115,9 +117,9 @@ fn requested_range_shows_only_its_nodes() {
     let sample = sample();
     let window = Window { from_us: 0, until_us: 100 * MS, nodes: vec![2, 0] };
     let run = sample.run();
-    let scene = scene(&run, &window::requested(&run, &window));
+    let scene = scene(&run, &window::requested(&run, None, &window));
     assert_eq!((scene.nodes, scene.arrows.len()), (vec![0, 2], 1));
-    let diagram = diagram(&run, Some(&window), &[]).unwrap();
+    let diagram = diagram(&run, None, Some(&window), &[]).unwrap();
     assert_eq!(diagram.title, "Messages from 0 s to 0.10 s");
     assert!(diagram.caption.contains("3 of 5 nodes are not shown"), "{}", diagram.caption);
 }
@@ -127,7 +129,7 @@ fn large_run_is_limited_and_labels_do_not_overlap() {
     for sample in [testing::wide_run(), testing::faulty_run(), testing::counter_run()] {
         let run = sample.run();
         let whole = Window { from_us: 0, until_us: 30 * SECOND, nodes: Vec::new() };
-        for focus in [window::best(&run), window::requested(&run, &whole)] {
+        for focus in [window::best(&run, None), window::requested(&run, None, &whole)] {
             let scene = scene(&run, &focus);
             assert!(scene.nodes.len() <= 9 && scene.arrows.len() <= 160 && scene.requests.len() <= 200);
             let picture = Picture::new(&run, &focus, &scene);
@@ -138,7 +140,7 @@ fn large_run_is_limited_and_labels_do_not_overlap() {
                 }
             }
         }
-        let diagram = diagram(&run, Some(&whole), &[]).unwrap();
+        let diagram = diagram(&run, None, Some(&whole), &[]).unwrap();
         assert!(diagram.caption.contains("are omitted"), "{}", diagram.caption);
         assert_well_formed(&diagram.standalone());
         assert_well_formed(&diagram.inline());
@@ -147,5 +149,5 @@ fn large_run_is_limited_and_labels_do_not_overlap() {
 
 #[test]
 fn no_messages_means_no_diagram() {
-    assert!(diagram(&testing::echo_run().run(), None, &[]).is_none());
+    assert!(diagram(&testing::echo_run().run(), None, None, &[]).is_none());
 }

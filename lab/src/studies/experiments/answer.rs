@@ -60,7 +60,10 @@ impl Answer {
         let paragraphs =
             [self.audits.join(" "), self.reason.clone()].into_iter().chain(warnings).chain([self.verdict.clone()]);
         let wrapped = |text: String| format!("\n{}\n", wrap(&printable(&text), usize::from(width)).join("\n"));
-        let messages = self.failed().into_iter().flat_map(|(_, run)| sequence::terminal(&run.run(), width.into()));
+        let messages = self
+            .failed()
+            .into_iter()
+            .flat_map(|(_, run)| sequence::behind_failure(&run.run(), run.failure(), width.into()));
         let messages: String = messages.map(|line| line + "\n").collect();
         format!(
             "{}\n{messages}{}",
@@ -72,11 +75,11 @@ impl Answer {
     /// Adds the messages of the failed run, or of the last one. Each other run gets a page of its own.
     fn messages(&self, folder: &Path, page: &mut Page) -> io::Result<()> {
         let Some((shown, run)) = self.failed().or(self.runs.last()) else { return Ok(()) };
-        page.html(&sequence::section(&run.run()));
+        page.html(&sequence::section(&run.run(), run.failure()));
         page.html(&format!("<p class=\"small\">These are the messages of the run: {}.</p>\n", escape(shown)));
         for (number, (name, run)) in (1..).zip(&self.runs).filter(|(_, (name, _))| name != shown) {
             let (mut other, name) = (Page::new(name), escape(name));
-            other.html(&format!("<h1>Run: {name}</h1>\n{}", sequence::section(&run.run())));
+            other.html(&format!("<h1>Run: {name}</h1>\n{}", sequence::section(&run.run(), run.failure())));
             fs::write(folder.join(format!("run-{number}.html")), other.end())?;
             page.html(&format!("<p class=\"small\">Another run: <a href=\"run-{number}.html\">{name}</a></p>\n"));
         }

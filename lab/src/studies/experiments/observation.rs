@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::bench::{Bench, Probe, Sample};
+use crate::check::view::View;
+use crate::diagnostic::{Diagnosis, Diagnostic};
 use crate::history::History;
-use crate::judge::judge;
-use crate::judgement::{Finding, Judgement, Validity};
+use crate::judge::diagnose;
+use crate::judgement::{Judgement, Validity};
 use crate::report::Run;
 use crate::report::text::printable;
 use crate::settings::{FaultPlan, Micros, SECOND, Service, Settings};
@@ -36,6 +38,7 @@ pub(super) struct Observation {
     pub history: History,
     pub trace: Trace,
     pub judgement: Judgement,
+    diagnostics: Vec<Diagnostic>,
     samples: Vec<Sample>,
 }
 
@@ -115,7 +118,8 @@ fn briefly(
     Observation::new(Bench::repeating(brief, Vec::new()), std::iter::once(probe), driver)
 }
 
-fn labelled(finding: &Finding) -> String {
+fn labelled(found: &Diagnostic) -> String {
+    let finding = Diagnostic { details: found.symptom.clone(), ..found.clone() }.finding();
     format!("{} {}", finding.message, finding.scope())
 }
 
@@ -149,26 +153,26 @@ impl Observation {
     ) -> Result<Self, String> {
         let samples = bench.probe(probes.collect());
         let (settings, history, trace) = driver(bench)?;
-        let mut judgement = judge(&settings, &history, &trace);
-        // An experiment has no option for the recovery time.
-        for Finding { message, .. } in &mut judgement.findings {
-            if let Some((head, advice)) = message.split_once("; --recovery") {
-                *message = head.to_owned() + advice.trim_start_matches(|c| c != ')');
-            }
-        }
-        let this = Self { settings, history, trace, judgement, samples: samples.try_iter().collect() };
+        let mut view = View::new(&settings, &history, &trace);
+        view.has_recovery_option = false;
+        let Diagnosis { judgement, diagnostics } = diagnose(&view);
+        let this = Self { settings, history, trace, judgement, diagnostics, samples: samples.try_iter().collect() };
         this.mistake().filter(|_| this.trace.main_until_us == 0).map_or(Ok(this), Err)
+    }
+
+    /// The worst failure that a checker has found.
+    pub(super) fn failure(&self) -> Option<&Diagnostic> {
+        // A run that consists of probes has no operations to judge.
+        let is_judged = |found: &&Diagnostic| found.checker == "protocol" || !self.history.ops.is_empty();
+        self.findings().filter(is_judged).find(|found| found.validity != Validity::Valid)
     }
 
     /// The worst thing that the nodes did wrong, if any.
     pub(super) fn mistake(&self) -> Option<String> {
-        // A run that consists of probes has no operations to judge.
-        let is_judged = |found: &&Finding| found.checker == "protocol" || !self.history.ops.is_empty();
-        let worst = self.findings().filter(is_judged).find(|found| found.validity != Validity::Valid);
         let rejected = self.samples.iter().find(|sample| sample.probe.at_us != Micros::MAX && is_rejected(sample));
         let rejected = rejected
             .map(|Sample { probe, reply, .. }| format!("n{} rejected {}: {}.", probe.node, probe.kind, reply["text"]));
-        worst.map(labelled).or(rejected).map(|text| printable(&text))
+        self.failure().map(labelled).or(rejected).map(|text| printable(&text))
     }
 
     /// For [`audit`], compares a field of each node with the lab's figure and tolerance, where the lab has one.
@@ -207,9 +211,9 @@ impl Observation {
         self.findings().filter(|finding| finding.only_warns()).map(labelled).collect()
     }
 
-    fn findings(&self) -> impl Iterator<Item = &Finding> {
-        let is_ignored = |finding: &Finding| self.settings.ignore.iter().any(|name| name == finding.checker);
-        self.judgement.findings.iter().filter(move |finding| !finding.follows && !is_ignored(finding))
+    fn findings(&self) -> impl Iterator<Item = &Diagnostic> {
+        let is_ignored = |finding: &Diagnostic| self.settings.ignore.iter().any(|name| name == finding.checker);
+        self.diagnostics.iter().filter(move |finding| !finding.follows && !is_ignored(finding))
     }
 
     pub(super) fn run(&self) -> Run<'_> {

@@ -6,6 +6,7 @@ use crate::check::final_state::disagreement;
 use crate::check::monotonic::replay;
 use crate::check::view::View;
 use crate::check::{Found, final_state, monotonic, staleness};
+use crate::diagnostic::Example;
 use crate::history::{Answer, Call, Op, Phase};
 use crate::settings::Micros;
 
@@ -18,12 +19,12 @@ pub(super) fn final_state(view: &View<'_>) -> Found {
 
 fn differ(view: &View<'_>, found: &mut Found) {
     let totals = view.closing().filter_map(|op| match op.answer() {
-        Some(Answer::Total(total)) => Some((total.to_string(), op.node)),
+        Some(Answer::Total(total)) => Some((total.to_string(), op)),
         Some(_) | None => None,
     });
-    if let Some(who) = disagreement(view, totals) {
-        let message = format!("In the end nodes showed different totals{}: {who}.", view.recovery_hint());
-        found.note(view.final_validity(), message);
+    if let Some(who) = disagreement(view, "", totals) {
+        let message = format!("In the end nodes showed different totals{}", view.recovery_hint());
+        found.note("final-total", view.final_validity(), message).examples([who]);
     }
 }
 
@@ -32,7 +33,7 @@ pub(super) fn monotonic(view: &View<'_>) -> Found {
 }
 
 /// Describes the reads that returned less than an earlier read from the same process.
-fn decreases(view: &View<'_>) -> Vec<String> {
+fn decreases(view: &View<'_>) -> Vec<Example> {
     let total = |op: &Op| match op.answer() {
         Some(Answer::Total(total)) => Some(*total),
         Some(_) | None => None,
@@ -47,7 +48,8 @@ fn decreases(view: &View<'_>) -> Vec<String> {
                 && now < max
             {
                 let (node, at) = (view.node(op.node), view.time(op.completed_us));
-                broken.push(format!("{node} showed {now} at {at} after {max}"));
+                let text = format!("{node} showed {now} at {at} after {max}");
+                monotonic::add(view, &mut broken, text, op, |earlier| total(earlier) == Some(max));
             }
         },
     );

@@ -8,8 +8,10 @@ use crate::check::Found;
 use crate::check::bits::has;
 use crate::check::view::View;
 use crate::check::words::{count, examples};
+use crate::diagnostic::{Diagnostic, Event, Evidence, Example, Maelstrom};
 use crate::history::{Answer, Call, Op, Outcome, Phase};
-use crate::settings::{Micros, Service};
+use crate::settings::Micros;
+use crate::trace::log::Logged;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
@@ -29,37 +31,65 @@ pub(crate) fn check(view: &View<'_>) -> Found {
 
 /// Checks the totals after the main phase.
 fn ends(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
-    let sums = Sums::new(view);
+    let sums = Sums::new(view, false);
     let last: Vec<_> = totals.iter().filter(|(op, _)| op.phase != Phase::Main).collect();
     if sums.acknowledged == 0 {
-        found.unknown("No increment was acknowledged: does the node answer?".to_owned());
+        found.unknown("no-acknowledgement", "No increment was acknowledged: does the node answer?".to_owned());
     } else if last.is_empty() {
-        found.unknown("No final read was acknowledged, so the sum is not known.".to_owned());
+        found.unknown("no-final-read", "No final read was acknowledged, so the sum is not known.".to_owned());
     }
-    let wrong = last.iter().filter(|(_, total)| !sums.allow(i128::from(*total)));
-    let wrong: Vec<String> = wrong.map(|(op, total)| describe_read(view, op, *total)).collect();
+    let mut wrong: Vec<_> = last.iter().filter(|(_, total)| !sums.allow(i128::from(*total))).collect();
     if !wrong.is_empty() {
-        let n = count(wrong.len(), "final read");
-        let (sum, hint) = (sums.describe(), view.recovery_hint());
-        let message = format!("{n} showed an impossible sum: {}; {sum}{hint}.", examples(wrong));
-        found.note(view.final_validity(), message);
-        let uses_seq_kv = view.trace.messages.iter().any(|sent| view.node(sent.to as usize) == Service::SeqKv.name());
-        if last.iter().all(|(_, total)| !sums.allow(i128::from(*total))) {
-            found.causes.extend(view.lost_update());
-        } else if uses_seq_kv {
-            found.warn(
-                "The nodes use seq-kv, and some final reads were right. Likely cause: stale reads. Only a request \
-                 that changes seq-kv, such as a write of a new value, advances a node to the newest state."
-                    .to_owned(),
-            );
+        // For Maelstrom, every error in reply to `add` is an unknown outcome.
+        let lenient = Sums::new(view, true);
+        wrong.sort_by_key(|(_, total)| lenient.allow(i128::from(*total)));
+        let (read, total) = **wrong[0];
+        let (n, sum, hint) = (count(wrong.len(), "final read"), sums.describe(), view.recovery_hint());
+        let list = examples(wrong.iter().map(|(op, total)| describe_read(view, op, *total)));
+        let failure = found.note(
+            "final-total",
+            view.final_validity(),
+            format!("{n} showed an impossible sum: {list}; {sum}{hint}."),
+        );
+        failure.symptom = format!("The final read of {} returned {total}, but {sum}{hint}.", view.node(read.node));
+        if lenient.allow(i128::from(total)) {
+            failure.lab_only().append(" The total is possible if rejected increments took effect.");
+        } else {
+            explain(view, read, wrong.len() == last.len(), failure);
         }
+        failure
+            .evidence
+            .events
+            .insert(failure.evidence.events.len().min(1), (Event::Reply(read.index), "the final read".to_owned()));
     }
     if sums.died > 0 {
-        found.remark(format!(
-            "{} may have been lost with a killed process before any message with them had arrived; sums with and \
+        found.remark(
+            "lost-in-crash",
+            format!(
+                "{} may have been lost with a killed process before any message with them had arrived; sums with and \
              without them are allowed.",
-            count(sums.died, "acknowledged increment")
-        ));
+                count(sums.died, "acknowledged increment")
+            ),
+        );
+    }
+}
+
+/// Looks for the cause of a wrong final read. A lost update makes every node's total wrong.
+fn explain(view: &View<'_>, read: &Op, are_all_wrong: bool, failure: &mut Diagnostic) {
+    let is_total = |write: &Logged, _: &Logged| !write.json()["value"].is_string();
+    if are_all_wrong && let Some(lost) = view.lost_update(0..=view.trace.final_us, is_total) {
+        (failure.evidence, failure.cause) = lost;
+    } else if let Some(entries) = view.trace.stale_read(view.settings, read.node, read.completed_us) {
+        let [reply, write, request] = entries.map(Event::Logged);
+        failure.evidence = Evidence::default().noted(reply, "stale").noted(write, "the newest value").with([request]);
+        failure.cause = Some(
+            "a stale read. Only a request that changes seq-kv, such as a write of a new value, advances a node to the \
+             newest state."
+                .to_owned(),
+        );
+        failure.maelstrom = Maelstrom::OftenMisses("its seq-kv is stale in the final reads only by chance");
+    } else {
+        failure.cause = view.no_replication();
     }
 }
 
@@ -70,12 +100,17 @@ fn between(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
     for (op, total) in totals.iter().filter(|(op, _)| op.phase == Phase::Main) {
         let (min, max) = asked.until(op.completed_us);
         if !(min..=max).contains(&i128::from(*total)) {
-            wrong.push(format!("{}, possible range {min} to {max}", describe_read(view, op, *total)));
+            wrong.push(Example::of(
+                format!("{}, possible range {min} to {max}", describe_read(view, op, *total)),
+                [op.index],
+            ));
         }
     }
     if !wrong.is_empty() {
         let n = count(wrong.len(), "read");
-        found.lab_only(format!("{n} showed a total outside the range of the invoked increments: {}.", examples(wrong)));
+        found
+            .lab_only("total-out-of-range", format!("{n} showed a total outside the range of the invoked increments"))
+            .examples(wrong);
     }
 }
 
@@ -125,10 +160,15 @@ struct Sums {
 }
 
 impl Sums {
-    fn new(view: &View<'_>) -> Self {
+    fn new(view: &View<'_>, includes_rejected: bool) -> Self {
         let (mut acknowledged, mut died, mut certain) = (0, 0, 0);
         let mut optional = Vec::new();
         for op in &view.history.ops {
+            if let (true, Call::Increment(delta), Outcome::Fail { code: 0.., .. }) =
+                (includes_rejected, &op.call, &op.outcome)
+            {
+                optional.push(i128::from(*delta));
+            }
             let Some(delta) = increment(op) else { continue };
             match (&op.outcome, view.died(op)) {
                 (Outcome::Ok { .. }, None) => {
@@ -314,6 +354,18 @@ mod tests {
             for sum in -800..800 {
                 prop_assert_eq!(subsets.contain(sum), all.contains(&sum), "{}", sum);
             }
+        }
+    }
+
+    #[test]
+    fn only_the_lab_forbids_a_rejected_increment_to_take_effect() {
+        for (total, is_checked) in [(5, false), (6, true)] {
+            let mut run = Run::new(Workload::GCounter, 1);
+            run.increment(0, 100, 3);
+            run.fail(0, 200, Call::Increment(2));
+            run.end_total(total);
+            run.finds("counter", Validity::Invalid, &[]);
+            assert_eq!(run.findings("counter")[0].is_checked_by_maelstrom(), is_checked);
         }
     }
 }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::records::Records;
 use crate::check::Found;
-use crate::check::words::{count, examples};
+use crate::check::words::count;
+use crate::diagnostic::Example;
 use crate::history::{Answer, Call, Op};
 use crate::settings::{Micros, SECOND};
 
@@ -14,9 +15,6 @@ const COMMIT_PROPAGATION_US: Micros = 2 * SECOND;
 const LARGE_OFFSET: i64 = 100_000;
 
 pub(super) fn check(records: &Records<'_>, found: &mut Found) {
-    if !found.notes.is_empty() {
-        found.causes.extend(swapped(records).or_else(|| failed_commit(records)).or_else(|| records.view.lost_update()));
-    }
     let highest = Highest::new(records);
     committed(records, found);
     order(records, &highest, found);
@@ -24,35 +22,10 @@ pub(super) fn check(records: &Records<'_>, found: &mut Found) {
     form(records, found);
 }
 
-/// Explains the anomalies if most polled pairs match an acknowledged `send` only in reverse.
-fn swapped(records: &Records<'_>) -> Option<String> {
-    let was_sent = |key, offset, value| {
-        records.sent.get(&(key, value)).is_some_and(|sent| sent.is_acknowledged && sent.offset == Some(offset))
-    };
-    let pairs =
-        records.polls.iter().flat_map(|poll| poll.list.iter().map(move |&(first, second)| (poll, first, second)));
-    let mut reversed = pairs.clone().filter(|&(poll, a, b)| was_sent(poll.key, b, a) && !was_sent(poll.key, a, b));
-    let (poll, value, offset) = reversed.next()?;
-    (2 * (reversed.count() + 1) > pairs.count()).then(|| format!(
-            "Likely cause: offset and message are swapped in `poll_ok`; each pair must be [offset, message]. k{}={value} \
-             got offset {offset}, but was returned as [{value}, {offset}] by {}.",
-poll.key, records.place(poll.op)))
-}
-
-fn failed_commit(records: &Records<'_>) -> Option<String> {
-    let commit =
-        records.polls.iter().find_map(|poll| poll.failed_commit.filter(|commit| !commit.may_have_happened()))?;
-    Some(format!(
-        "Likely cause: `commit_offsets` was rejected, first by {}. The client then moves on, but the messages of its \
-         poll count as unread. Retry inside the node instead of returning an error.",
-        records.place(commit)
-    ))
-}
-
-fn warn(what: &str, list: Vec<String>, found: &mut Found) {
+fn warn(what: &'static str, list: Vec<Example>, found: &mut Found) {
     if !list.is_empty() {
         let n = count(list.len(), "time");
-        found.warn(format!("{what}, {n}: {}.", examples(list)));
+        found.warn(what, format!("{what}, {n}")).examples(list);
     }
 }
 
@@ -108,10 +81,10 @@ fn committed(records: &Records<'_>, found: &mut Found) {
                     first.is_some_and(|first| first + COMMIT_PROPAGATION_US < op.invoked_us)
                 }) =>
                 {
-                    forgotten.push(format!("k{key} by {}", records.place(op)));
+                    forgotten.push(Example::of(format!("k{key} by {}", records.place(op)), [op.index]));
                 }
                 Some(offset) if known.is_none_or(|(_, all)| !all.contains(offset)) => {
-                    invented.push(format!("k{key} at {offset} by {}", records.place(op)));
+                    invented.push(Example::of(format!("k{key} at {offset} by {}", records.place(op)), [op.index]));
                 }
                 Some(_) | None => {}
             }
@@ -127,7 +100,10 @@ fn order(records: &Records<'_>, highest: &Highest, found: &mut Found) {
     for ((key, value), sent) in &records.sent {
         let before = highest.before(*key, sent.op.invoked_us);
         if let Some((offset, before)) = sent.offset.zip(before).filter(|(offset, before)| offset < before) {
-            back.push(format!("k{key}={value} got {offset} after {before} by {}", records.place(sent.op)));
+            back.push(Example::of(
+                format!("k{key}={value} got {offset} after {before} by {}", records.place(sent.op)),
+                [sent.op.index],
+            ));
         }
     }
     warn("A message got a lower offset than one that another client had sent before", back, found);
@@ -145,7 +121,10 @@ fn polls(records: &Records<'_>, highest: &Highest, found: &mut Found) {
         let mut log = records.logs.get(&poll.key).into_iter().flat_map(|log| log.range(from..));
         if let Some((offset, _)) = log.next().filter(|(offset, values)| is_left_out(offset, values)) {
             let place = records.place(poll.op);
-            late.push(format!("k{} from {from} began with {first} instead of {offset} by {place}", poll.key));
+            late.push(Example::of(
+                format!("k{} from {from} began with {first} instead of {offset} by {place}", poll.key),
+                [poll.op.index],
+            ));
         }
     }
     warn("A reply to `poll` did not begin with the first message from the requested offset", late, found);
@@ -159,10 +138,10 @@ fn polls(records: &Records<'_>, highest: &Highest, found: &mut Found) {
         old += usize::from(asked.iter().any(|(key, from)| misses_latest(op, *key, *from, messages, highest)));
     }
     if old > 0 {
-        found.remark(format!(
-            "{old} of {} missed a previously acknowledged message, which is allowed.",
-            count(all, "poll")
-        ));
+        found.remark(
+            "stale-polls",
+            format!("{old} of {} missed a previously acknowledged message, which is allowed.", count(all, "poll")),
+        );
     }
 }
 
@@ -177,18 +156,24 @@ fn misses_latest(op: &Op, key: u64, from: i64, messages: &[(u64, Vec<(i64, i64)>
 fn form(records: &Records<'_>, found: &mut Found) {
     let empty = records.polls.iter().find(|poll| poll.list.is_empty());
     if let Some(poll) = empty {
-        found.warn(format!(
-            "A reply to `poll` has an empty list, first for k{} by {}. Omit such keys: they can crash Maelstrom's \
+        found.warn(
+            "empty-list",
+            format!(
+                "A reply to `poll` has an empty list, first for k{} by {}. Omit such keys: they can crash Maelstrom's \
              checker or hide later skips from it.",
-            poll.key,
-            records.place(poll.op)
-        ));
+                poll.key,
+                records.place(poll.op)
+            ),
+        );
     }
     let largest = records.logs.iter().filter_map(|(key, log)| Some((*log.keys().next_back()?, *key))).max();
     let messages = 10 * records.sent.len() as i64;
     if let Some((offset, key)) = largest.filter(|(offset, _)| *offset > LARGE_OFFSET.max(messages)) {
-        found.warn(format!(
-            "Offsets are large: {offset} for k{key}. Maelstrom's checker needs memory for each offset from 0 on."
-        ));
+        found.warn(
+            "large-offsets",
+            format!(
+                "Offsets are large: {offset} for k{key}. Maelstrom's checker needs memory for each offset from 0 on."
+            ),
+        );
     }
 }

@@ -7,9 +7,11 @@
 //! | `records` | the observed offsets, messages, sends and polls of each key |
 //! | `order` | skipped and non-monotonic offsets |
 //! | `reads` | messages that were lost, duplicated or read too early |
+//! | `causes` | the likely causes of anomalies |
 //! | `advice` | checks that Maelstrom does not perform |
 
 mod advice;
+mod causes;
 mod clients;
 mod order;
 mod reads;
@@ -23,8 +25,10 @@ use rumormill_core::Workload;
 
 use super::data_type::{Calls, DataType, Effect, Wrong};
 use super::fields::Fields;
-use crate::check::words::{count, examples};
+use crate::check::explain::Explanation;
+use crate::check::words::count;
 use crate::check::{Checker, Found};
+use crate::diagnostic::Example;
 use crate::history::{Answer, Call};
 use crate::settings::{Settings, ValueKind};
 
@@ -113,6 +117,10 @@ impl DataType for Kafka {
         }
     }
 
+    fn lookback(&self) -> usize {
+        2_500
+    }
+
     fn checkers(&self) -> &'static [Checker] {
         &[Checker { name: "kafka", meaning: "no anomaly that Maelstrom forbids in a log", run: check }]
     }
@@ -129,14 +137,28 @@ fn check(view: &crate::check::view::View<'_>) -> Found {
     let mut found = Found::default();
     reads::check(&records, &mut found);
     order::check(&records, &mut found);
+    if let Some(first) = found.diagnostics.first_mut()
+        && let Some(example) = causes::swapped(&records)
+    {
+        first.details += &format!(" {}", example.text);
+        first.show(example);
+    }
     advice::check(&records, &mut found);
     found
 }
 
 /// Reports an anomaly under its name in Maelstrom's results, with the first examples.
-fn report(name: &str, what: &str, list: Vec<String>, found: &mut Found) {
+fn report(name: &'static str, what: &str, list: Vec<Example>, found: &mut Found) {
     if !list.is_empty() {
         let n = count(list.len(), "time");
-        found.invalid(format!("{name}, {n}: {what}. {}.", examples(list)));
+        let failure = found.invalid(name, format!("{name}, {n}: {what}")).examples(list);
+        // A later poll may return a missing message, and a later send may explain an unknown one.
+        failure.is_irreversible = !["lost-write", "unseen", "unknown message"].contains(&name);
     }
+}
+
+/// Adds an example to a list. Only the first is shown, so only that one is explained, which may search the whole run.
+fn add(list: &mut Vec<Example>, text: String, explain: impl FnOnce() -> Explanation) {
+    let (evidence, cause) = if list.is_empty() { explain() } else { Explanation::default() };
+    list.push(Example { text, evidence, cause });
 }

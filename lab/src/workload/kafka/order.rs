@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::records::Records;
-use super::report;
+use super::{add, causes, report};
 use crate::check::Found;
+use crate::diagnostic::Example;
 use crate::history::{Call, Outcome};
 
 pub(super) fn check(records: &Records<'_>, found: &mut Found) {
@@ -18,12 +19,15 @@ fn within_replies(records: &Records<'_>, found: &mut Found) {
     for poll in &records.polls {
         for pair in poll.list.windows(2) {
             let (key, (from, _), (to, _)) = (poll.key, pair[0], pair[1]);
-            let place = records.place(poll.op);
+            let place = || records.place(poll.op);
             match records.step(key, from, to) {
                 1 => {}
-                2.. => skips
-                    .push(format!("k{key} from {from} to {to} without {} by {place}", records.between(key, from, to))),
-                _ => back.push(format!("k{key} from {from} to {to} by {place}")),
+                2.. => {
+                    let text =
+                        format!("k{key} from {from} to {to} without {} by {}", records.between(key, from, to), place());
+                    add(&mut skips, text, || causes::skipped(records, poll, from, None));
+                }
+                _ => back.push(Example::of(format!("k{key} from {from} to {to} by {}", place()), [poll.op.index])),
             }
         }
     }
@@ -40,7 +44,7 @@ fn within_replies(records: &Records<'_>, found: &mut Found) {
 /// has been reassigned the key.
 fn between_replies(records: &Records<'_>, found: &mut Found) {
     let (mut skips, mut back) = (Vec::new(), Vec::new());
-    let mut last: BTreeMap<(usize, u64), (i64, i64)> = BTreeMap::new();
+    let mut last: BTreeMap<(usize, u64), ((i64, usize), i64)> = BTreeMap::new();
     for poll in &records.polls {
         let (Some((first, _)), Some((end, _))) = (poll.list.first(), poll.list.last()) else { continue };
         let highest = poll.list.iter().map(|(offset, _)| *offset).max().unwrap_or(*end);
@@ -51,18 +55,20 @@ fn between_replies(records: &Records<'_>, found: &mut Found) {
             last.extend(before.filter(|_| !commit.may_have_happened()).map(|(read, _)| (reader, (read, next))));
             continue;
         }
-        last.insert(reader, (*end, next));
-        let Some((from, _)) = before else { continue };
+        last.insert(reader, ((*end, poll.op.index), next));
+        let Some(((from, previous), _)) = before else { continue };
         let (key, place) = (poll.key, records.place(poll.op));
         match records.step(key, from, *first) {
             1 => {}
             2.. => {
-                skips.push(format!(
-                    "k{key} from {from} to {first} without {} by {place}",
-                    records.between(key, from, *first)
-                ));
+                let text =
+                    format!("k{key} from {from} to {first} without {} by {place}", records.between(key, from, *first));
+                add(&mut skips, text, || causes::skipped(records, poll, from, Some(previous)));
             }
-            _ => back.push(format!("k{key} had reached {from}, and then got {first} by {place}")),
+            _ => {
+                let text = format!("k{key} had reached {from}, and then got {first} by {place}");
+                back.push(Example::of(text, [poll.op.index, previous]));
+            }
         }
     }
     report("poll-skip", "a client's poll skipped messages", skips, found);
@@ -71,16 +77,21 @@ fn between_replies(records: &Records<'_>, found: &mut Found) {
 
 fn sends(records: &Records<'_>, found: &mut Found) {
     let mut back = Vec::new();
-    let mut last: BTreeMap<(usize, u64), i64> = BTreeMap::new();
+    let mut last: BTreeMap<(usize, u64), (i64, usize)> = BTreeMap::new();
     for op in &records.view.history.ops {
         let client = op.client;
         match &op.call {
             Call::Send { key, value } => {
                 if let Some(offset) = records.sent.get(&(*key, *value)).and_then(|sent| sent.offset) {
-                    let before = last.insert((client, *key), offset);
-                    if let Some(before) = before.filter(|before| records.step(*key, *before, offset) < 1) {
+                    let before = last.insert((client, *key), (offset, op.index));
+                    if let Some((before, previous)) =
+                        before.filter(|(before, _)| records.step(*key, *before, offset) < 1)
+                    {
                         let place = records.place(op);
-                        back.push(format!("k{key}={value} got {offset} after {before} by {place}"));
+                        back.push(Example::of(
+                            format!("k{key}={value} got {offset} after {before} by {place}"),
+                            [op.index, previous],
+                        ));
                     }
                 }
             }

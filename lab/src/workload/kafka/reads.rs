@@ -1,10 +1,11 @@
 //! Checks the messages that polls returned or missed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::records::{Records, Sent};
-use super::report;
+use super::{add, causes, report};
 use crate::check::Found;
+use crate::diagnostic::{Evidence, Example};
 use crate::history::{Call, Op, Outcome, Phase};
 use crate::trace::FaultChange;
 
@@ -18,20 +19,27 @@ pub(super) fn check(records: &Records<'_>, found: &mut Found) {
 fn offsets(records: &Records<'_>, found: &mut Found) {
     let (mut twice, mut two) = (Vec::new(), Vec::new());
     for (key, log) in &records.logs {
-        let mut places: BTreeMap<i64, Vec<String>> = BTreeMap::new();
+        let mut places: BTreeMap<i64, Vec<i64>> = BTreeMap::new();
         for (offset, values) in log {
-            values.iter().for_each(|value| places.entry(*value).or_default().push(offset.to_string()));
+            values.iter().for_each(|value| places.entry(*value).or_default().push(*offset));
             if values.len() > 1 {
-                let sends = values.iter().filter_map(|value| records.sent.get(&(*key, *value)));
-                let sends: Vec<String> = sends.take(2).map(|sent| records.place(sent.op)).collect();
+                let sends: Vec<String> = records.sends(*key, *offset).take(2).map(|send| records.place(send)).collect();
                 let sends =
                     if sends.is_empty() { String::new() } else { format!(" (sent to {})", sends.join(" and ")) };
                 let values: Vec<String> = values.iter().map(i64::to_string).collect();
-                two.push(format!("k{key} has {} at {offset}{sends}", values.join(" and ")));
+                let text = format!("k{key} has {} at {offset}{sends}", values.join(" and "));
+                add(&mut two, text, || causes::shared_offset(records, *key, *offset));
             }
         }
-        let places = places.into_iter().filter(|(_, offsets)| offsets.len() > 1);
-        twice.extend(places.map(|(value, offsets)| format!("k{key}={value} is at {}", offsets.join(" and "))));
+        for (value, offsets) in places.into_iter().filter(|(_, offsets)| offsets.len() > 1) {
+            let list: Vec<String> = offsets.iter().map(i64::to_string).collect();
+            add(&mut twice, format!("k{key}={value} is at {}", list.join(" and ")), || {
+                let send = records.sent.get(&(*key, value)).map(|sent| sent.op.index);
+                let polls =
+                    offsets[..2].iter().filter_map(|offset| records.poll_with(*key, |pair| *pair == (*offset, value)));
+                (Evidence::default().ops(send).ops(polls), None)
+            });
+        }
     }
     report("inconsistent-offsets", "one offset has two messages", two, found);
     report("duplicate", "a message has two offsets", twice, found);
@@ -50,32 +58,36 @@ fn missing(records: &Records<'_>, found: &mut Found) {
         let Some(offset) = sent.offset.filter(|_| sent.is_acknowledged && sent.polled_us.is_none()) else { continue };
         let text = format!("k{key}={value} at offset {offset} by {}", records.place(sent.op));
         let is_passed = polled.get(key).is_some_and(|highest| *highest > offset);
-        if is_passed { &mut lost } else { &mut unseen }.push(text);
+        add(if is_passed { &mut lost } else { &mut unseen }, text, || causes::unread(records, sent.op, *key, offset));
     }
     report("lost-write", "an acknowledged message was never polled, although a later one was", lost, found);
     report("unseen", "a message was acknowledged, and no poll ever showed it", unseen, found);
 }
 
 fn early_and_refused(records: &Records<'_>, found: &mut Found) {
-    let (mut refused, mut early, mut unknown_values) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let (mut refused, mut early, mut unknown_values) = (Vec::new(), Vec::new(), BTreeMap::new());
     for ((key, value), Sent { op, has_failed, polled_us, .. }) in &records.sent {
         let Some(polled_us) = polled_us else { continue };
+        let explain =
+            || (Evidence::default().ops([op.index]).ops(records.poll_with(*key, |(_, polled)| polled == value)), None);
         if *has_failed {
-            refused.push(format!("k{key}={value}, rejected by {}", records.place(op)));
+            add(&mut refused, format!("k{key}={value}, rejected by {}", records.place(op)), explain);
         } else if *polled_us < op.invoked_us {
-            early.push(format!("k{key}={value}, sent at {}", records.view.time(op.invoked_us)));
+            add(&mut early, format!("k{key}={value}, sent at {}", records.view.time(op.invoked_us)), explain);
         }
     }
     for poll in &records.polls {
         let unknown = poll.list.iter().filter(|(_, value)| !records.sent.contains_key(&(poll.key, *value)));
-        unknown_values.extend(unknown.map(|(_, value)| format!("k{}={value} by {}", poll.key, records.place(poll.op))));
+        unknown_values.extend(
+            unknown.map(|(_, value)| (format!("k{}={value} by {}", poll.key, records.place(poll.op)), poll.op.index)),
+        );
     }
     report("G1a", "polls showed a message whose `send` had been rejected", refused, found);
     report("G1c-realtime", "a poll showed a message before it was sent", early, found);
     report(
         "unknown message",
         "polls showed a message that was never sent. Maelstrom's checker stops there, and its run counts as unknown",
-        unknown_values.into_iter().collect(),
+        unknown_values.into_iter().map(|(text, poll)| Example::of(text, [poll])).collect(),
         found,
     );
 }
@@ -100,13 +112,21 @@ fn successes(records: &Records<'_>, found: &mut Found) {
         let is_sent = |op: &&Op| !matches!(op.outcome, Outcome::Fail { code: -1, .. });
         let all = || ops().filter(|op| is_kind(&op.call)).filter(is_sent);
         if all().count() > few && all().all(|op| op.answer().is_none()) {
-            found.invalid(format!("stats: no `{name}` succeeded."));
+            let failure = found.invalid("stats", format!("stats: no `{name}` succeeded."));
+            (failure.evidence, failure.cause) = all().next().map(|op| records.view.failed(op)).unwrap_or_default();
+            // In Maelstrom, this request is part of `assign`, and the final `assign` succeeds without it.
+            if all().all(|op| matches!(op.call, Call::Committed(_))) {
+                failure.lab_only();
+            }
         }
     }
     let done = |op: &&Op| op.answer().is_some() && matches!(op.call, Call::Send { .. } | Call::Poll(_));
     let first_end = records.view.history.ops.iter().filter(done).map(|op| op.completed_us).min();
     let last_start = records.view.history.ops.iter().filter(done).map(|op| op.invoked_us).max();
     if first_end.zip(last_start).is_some_and(|(end, start)| start <= end) {
-        found.invalid("empty-transaction-graph: no `send` or `poll` began after another one had succeeded.".to_owned());
+        found.invalid(
+            "empty-transaction-graph",
+            "empty-transaction-graph: no `send` or `poll` began after another one had succeeded.".to_owned(),
+        );
     }
 }

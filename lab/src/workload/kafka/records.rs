@@ -100,6 +100,17 @@ impl<'a> Records<'a> {
         rank(to).zip(rank(from)).map_or(1, |(to, from)| to - from)
     }
 
+    /// The sends of the messages that were seen at an offset.
+    pub(super) fn sends(&self, key: u64, offset: i64) -> impl Iterator<Item = &'a Op> {
+        let values = self.logs.get(&key).and_then(|log| log.get(&offset)).into_iter().flatten();
+        values.filter_map(move |value| Some(self.sent.get(&(key, *value))?.op))
+    }
+
+    /// The first poll that returned a matching offset and message of a key.
+    pub(super) fn poll_with(&self, key: u64, matches: impl Fn(&(i64, i64)) -> bool) -> Option<usize> {
+        self.polls.iter().find(|poll| poll.key == key && poll.list.iter().any(&matches)).map(|poll| poll.op.index)
+    }
+
     /// Lists the occupied offsets strictly between two offsets.
     pub(super) fn between(&self, key: u64, from: i64, to: i64) -> String {
         let inside = self.logs.get(&key).into_iter().flat_map(|log| log.range(from.saturating_add(1)..to));

@@ -4,6 +4,7 @@ use crate::check::testing::Run;
 use crate::history::{Answer, Call, Outcome};
 use crate::judgement::Validity;
 use crate::settings::Workload;
+use crate::trace::log::{Logged, Party};
 
 /// Builds a run of one client from steps. `S a0` is a send of a that got offset 0, `S a` one that timed out, `S a!` one
 /// that was rejected, and `P a0 c2` a poll from the offset after the last poll.
@@ -129,4 +130,34 @@ fn swapped_pairs_are_named_as_the_cause() {
         run(&["S a3", "S b4", poll]).findings("kafka").iter().any(|found| found.message.contains("returned as [1, 3]"))
     };
     assert!(is_named("P c1 d2") && !is_named("P b4"));
+}
+
+#[test]
+fn only_the_lab_requires_list_committed_offsets() {
+    let mut run = run(&["S a0", "P a0"]);
+    run.op(0, 300, 301, Call::Committed(vec![3]), Outcome::Fail { code: 10, text: String::new() });
+    assert_eq!(names(&run), ["stats"]);
+    assert!(run.judge().findings.iter().all(|found| !found.is_checked_by_maelstrom()));
+}
+
+#[test]
+fn a_lost_update_is_the_cause_only_if_it_overwrote_the_missing_message() {
+    for (stored, is_blamed) in [("[1]", true), ("1", false)] {
+        let mut run = run(&["S a0", "S b1", "P b1"]);
+        let write = format!(r#"{{"type":"write","key":"x-3","value":{stored}}}"#);
+        let update = [(0, r#"{"type":"read","key":"x-3","msg_id":1}"#), (1, r#"{"in_reply_to":1}"#), (0, &write)];
+        for (from, body) in [update, update].concat() {
+            let (from, to, body) = (Party::Server(from), Party::Server(1 - from), body.as_bytes().into());
+            run.trace.journeys.log.push(Logged { sent_us: 100_000, from, to, message: None, op: None, body });
+        }
+        assert_eq!(run.diagnostic("kafka").cause.is_some(), is_blamed);
+    }
+}
+
+#[test]
+fn only_an_irreversible_anomaly_ends_a_run() {
+    for (steps, ends) in [(&["S a0", "S b0"][..], true), (&["S a0"], false), (&["S a0", "S b1", "P b1"], false)] {
+        let run = run(steps);
+        assert_eq!(crate::judge::has_failed(&run.settings, &run.history, &run.trace, 0), ends, "{steps:?}");
+    }
 }

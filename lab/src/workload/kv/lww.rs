@@ -8,15 +8,18 @@ use crate::check::Found;
 use crate::check::final_state::differing;
 use crate::check::monotonic::replay;
 use crate::check::view::View;
-use crate::check::words::{count, examples, were};
+use crate::check::words::{count, were};
+use crate::diagnostic::Example;
 use crate::history::{Answer, Call, Op};
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let written = view.history.ops.iter().any(|op| matches!(op.answer(), Some(Answer::Stamp(_))));
     if !written {
-        found
-            .unknown("No write was acknowledged: a longer time limit or a higher share of writes may help.".to_owned());
+        found.unknown(
+            "no-acknowledgement",
+            "No write was acknowledged: a longer time limit or a higher share of writes may help.".to_owned(),
+        );
     }
     one_winner(view, &mut found);
     maximal(view, &mut found);
@@ -55,16 +58,16 @@ fn describe_write(value: Option<i64>, stamp: u64) -> String {
 
 /// Checks that all nodes end with the same value and timestamp for each key.
 fn one_winner(view: &View<'_>, found: &mut Found) {
-    let mut keys: BTreeMap<u64, Vec<(String, usize)>> = BTreeMap::new();
+    let mut keys: BTreeMap<u64, Vec<(String, &Op)>> = BTreeMap::new();
     for op in view.closing() {
         if let Some((key, winner)) = shown(op) {
-            keys.entry(key).or_default().push((winner.map_or("no value".to_owned(), name), op.node));
+            keys.entry(key).or_default().push((winner.map_or("no value".to_owned(), name), op));
         }
     }
-    let (differ, n, hint) = differing(view, keys);
+    let (differ, n, hint) = differing(view, keys, |op, key| written(op).is_some_and(|(written, ..)| written == key));
     if !differ.is_empty() {
-        let message = format!("In the end nodes had different winners for {n}{hint}: {}.", examples(differ));
-        found.note(view.final_validity(), message);
+        let message = format!("In the end nodes had different winners for {n}{hint}");
+        found.note("different-winners", view.final_validity(), message).examples(differ);
     }
 }
 
@@ -82,7 +85,7 @@ fn maximal(view: &View<'_>, found: &mut Found) {
         }
     }
     latest.retain(|_, (_, op)| view.died(op).is_none());
-    let mut lost: BTreeMap<u64, String> = BTreeMap::new();
+    let mut lost: BTreeMap<u64, Example> = BTreeMap::new();
     for op in view.closing() {
         let Some((key, winner)) = shown(op) else { continue };
         let Some(&(stamp, write)) = latest.get(&key) else { continue };
@@ -98,13 +101,13 @@ fn maximal(view: &View<'_>, found: &mut Found) {
                 describe_write(value, stamp),
                 view.time(write.completed_us)
             );
-            lost.entry(key).or_insert(text);
+            lost.entry(key).or_insert(Example::of(text, [write.index, op.index]));
         }
     }
     if !lost.is_empty() {
         let (n, hint) = (count(lost.len(), "key"), view.recovery_hint());
-        let message = format!("The latest write did not win for {n}{hint}: {}.", examples(lost.into_values()));
-        found.note(view.final_validity(), message);
+        let message = format!("The latest write did not win for {n}{hint}");
+        found.note("outdated-winner", view.final_validity(), message).examples(lost.into_values());
     }
 }
 
@@ -146,16 +149,16 @@ fn authentic(view: &View<'_>, found: &mut Found) {
             known.push(stamp);
         } else if let Some(first) = known.first() {
             let (node, at) = (view.node(op.node), view.time(op.completed_us));
-            wrong.push(format!(
-                "{node} shows k{key}={} at {at}, elsewhere it has timestamp {first}",
-                name((value, stamp))
-            ));
+            let text =
+                format!("{node} shows k{key}={} at {at}, elsewhere it has timestamp {first}", name((value, stamp)));
+            wrong.push(Example::of(text, [op.index]));
         }
     }
     if !wrong.is_empty() {
         let n = count(wrong.len(), "read");
         found
-            .invalid(format!("{n} showed a value with a timestamp other than that of its write: {}.", examples(wrong)));
+            .invalid("changed-timestamp", format!("{n} showed a value with a timestamp other than that of its write"))
+            .examples(wrong);
     }
 }
 
@@ -184,19 +187,20 @@ fn advancing(view: &View<'_>, found: &mut Found) {
                 && stamp <= latest
             {
                 let (node, at) = (view.node(op.node), view.time(op.completed_us));
-                wrong.push(format!(
-                    "{node} wrote k{key}={} at {at} after timestamp {latest}",
-                    describe_write(value, stamp)
-                ));
+                let text =
+                    format!("{node} wrote k{key}={} at {at} after timestamp {latest}", describe_write(value, stamp));
+                wrong.push(Example::of(text, [op.index]));
             }
         },
     );
     if !wrong.is_empty() {
         let n = count(wrong.len(), "write");
-        found.invalid(format!(
-            "{n} got a timestamp no later than one that the same process had returned before: {}.",
-            examples(wrong)
-        ));
+        found
+            .invalid(
+                "old-timestamp",
+                format!("{n} got a timestamp no later than one that the same process had returned before"),
+            )
+            .examples(wrong);
     }
 }
 
@@ -211,12 +215,14 @@ fn distinct(view: &View<'_>, found: &mut Found) {
     // `advancing` covers writes that do not overlap.
     let overlap = |ops: &[&Op]| ops.windows(2).any(|pair| pair[1].invoked_us <= pair[0].completed_us);
     let twice = given.into_iter().filter(|(_, ops)| overlap(ops));
-    let twice: Vec<String> = twice
-        .map(|((node, _, stamp), ops)| format!("{stamp} by {} to {} writes", view.node(node), ops.len()))
+    let twice: Vec<Example> = twice
+        .map(|((node, _, stamp), ops)| {
+            Example::of(format!("{stamp} by {} to {} writes", view.node(node), ops.len()), [ops[0].index, ops[1].index])
+        })
         .collect();
     if !twice.is_empty() {
         let n = were(twice.len(), "timestamp");
-        found.invalid(format!("{n} given to more than one write of a process: {}.", examples(twice)));
+        found.invalid("duplicate-timestamp", format!("{n} given to more than one write of a process")).examples(twice);
     }
 }
 

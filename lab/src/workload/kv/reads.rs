@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use crate::check::monotonic::replay;
 use crate::check::view::View;
 use crate::check::{Found, final_state, monotonic, phantom, staleness};
+use crate::diagnostic::Example;
 use crate::history::{Answer, Call, Op, Phase};
 use crate::settings::Micros;
 
@@ -34,7 +35,7 @@ pub(super) fn monotonic(view: &View<'_>) -> Found {
 }
 
 /// Describes the reads that returned an older timestamp than an earlier read from the same process.
-fn regressions(view: &View<'_>) -> Vec<String> {
+fn regressions(view: &View<'_>) -> Vec<Example> {
     // A missing value counts as older than every timestamp, unless the key may have been deleted.
     let stamp = |op: &Op| match op.answer() {
         Some(Answer::Value(_, stamp)) => Some(*stamp),
@@ -71,7 +72,10 @@ fn regressions(view: &View<'_>) -> Vec<String> {
                 let (node, at) = (view.node(op.node), view.time(op.completed_us));
                 let now = stamp(op).map_or("no value".to_owned(), |stamp| format!("timestamp {stamp}"));
                 let key = if let Call::KvRead(key) = op.call { key } else { 0 };
-                broken.push(format!("{node} showed {now} for k{key} at {at} after timestamp {}", latest.unwrap_or(0)));
+                let text = format!("{node} showed {now} for k{key} at {at} after timestamp {}", latest.unwrap_or(0));
+                monotonic::add(view, &mut broken, text, op, |earlier| {
+                    earlier.call == op.call && stamp(earlier) == *latest
+                });
             }
         },
     );

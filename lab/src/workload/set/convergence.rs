@@ -2,22 +2,23 @@
 //!
 //! A node has a value if its last final read returns it. If the node was not read, observed arrivals count instead.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use super::missing;
 use super::sets::{Element, sets};
 use crate::check::figures::quantiles;
 use crate::check::view::View;
 use crate::check::words::{count, examples, millis};
 use crate::check::{Figures, Found};
+use crate::diagnostic::Maelstrom;
+use crate::diagnostic::route::slow_value;
 use crate::history::Phase;
-use crate::judgement::{Slow, Validity};
+use crate::judgement::Slow;
 use crate::settings::Micros;
-use crate::trace::{End, FaultChange, FaultEvent, NEVER};
+use crate::trace::{FaultChange, FaultEvent, NEVER};
 
 /// The number of slowest values listed.
 const SLOWEST: usize = 10;
-/// The maximum number of missing values whose messages are searched for a cause.
-const MAX_TRACED: usize = 50;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let (nodes, sets) = (view.settings.seats(), sets(view));
@@ -63,16 +64,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         slowest.push(Slow { value: element.value, node: element.node, acknowledged_us, latency_ms, last_node });
     }
     let mut found = Found::default();
-    // The last node comes first, because its read is the one that set-full quotes.
-    let missing = missing_by_node
-        .iter()
-        .rev()
-        .flat_map(|(node, values)| values.iter().take(SLOWEST).map(move |value| (*node, *value)));
-    let mut missing = missing.take(MAX_TRACED);
-    let dropped = missing.clone().find_map(|(node, value)| never_resent(view, node, value));
-    found.warnings.extend(dropped.or_else(|| missing.find_map(|(node, value)| never_sent(view, node, value))));
-    report(view, missing_by_node, "was still missing", &mut found);
-    report(view, unseen, "was never seen to receive", &mut found);
+    report(view, missing_by_node, &last_reads, "was still missing", &mut found);
+    report(view, unseen, &last_reads, "was never seen to receive", &mut found);
     let incomplete = slowest.len() - latencies.len();
     slowest.sort_by(|a, b| {
         let key = |slow: &Slow| slow.latency_ms.unwrap_or(f64::INFINITY);
@@ -87,70 +80,41 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     found
 }
 
-fn report(view: &View<'_>, nodes: BTreeMap<usize, Vec<i64>>, how: &str, found: &mut Found) {
-    if nodes.is_empty() {
-        return;
-    }
+fn report(
+    view: &View<'_>,
+    nodes: BTreeMap<usize, Vec<i64>>,
+    last_reads: &[Option<usize>],
+    how: &str,
+    found: &mut Found,
+) {
+    let Some((node, values)) = nodes.first_key_value() else { return };
+    let example = missing::explain(view, *node, values, last_reads[*node].map(|read| sets(view).reads[read].op));
     let hint = view.recovery_hint();
     let list = examples(nodes.into_iter().map(|(node, values)| {
         let what = count(values.len(), "acknowledged value");
         let silent = view.never_synced_hint(node);
         format!("{} {how} {what} ({}){silent}", view.node(node), examples(values.iter().map(i64::to_string)))
     }));
-    found.note(view.final_validity(), format!("In the end {list}{hint}."));
-}
-
-/// Explains why a node is missing a value, if partitions dropped every message that carried it there.
-fn never_resent(view: &View<'_>, node: usize, value: i64) -> Option<String> {
-    let (trace, mut dropped) = (view.trace, Vec::new());
-    for (at, message) in trace.messages.iter().enumerate().filter(|(_, message)| message.to as usize == node) {
-        if trace.journeys.values(at)?.any(|(first, last)| (first..=last).contains(&value)) {
-            trace.journeys.end(at).filter(|(end, _)| *end == End::Cut)?;
-            dropped.push(message.sent_us);
-        }
-    }
-    let last_us = *dropped.last()?;
-    let heal = trace.faults.iter().find(|event| event.what == FaultChange::Heal && event.at_us >= last_us)?;
-    Some(format!(
-        "A partition dropped every message with value {value} to {} ({} in all, the last at {}), and no node sent it \
-         again after the heal at {}. Likely cause: retries are missing or stop too early. Resend a value until the \
-         peer acknowledges it.",
-        view.node(node),
-        dropped.len(),
-        view.time(last_us),
-        view.time(heal.at_us)
-    ))
-}
-
-/// Explains why a node is missing a value, if messages carry values but none carried this one there.
-fn never_sent(view: &View<'_>, node: usize, value: i64) -> Option<String> {
-    let (trace, mut receivers, mut sees_values) = (view.trace, BTreeSet::new(), false);
-    trace.arrivals.get(&value)?.get(node).filter(|at_us| **at_us == NEVER)?;
-    for (at, message) in trace.messages.iter().enumerate() {
-        sees_values |= trace.journeys.values(at)?.len() > 0;
-        receivers.extend(trace.journeys.carried(at, value).then_some(message.to as usize));
-    }
-    let others = examples(receivers.iter().map(|other| view.node(*other)));
-    let others = if others.is_empty() { "nor to any other node".to_owned() } else { format!("only to {others}") };
-    (view.final_validity() == Validity::Invalid && sees_values && !receivers.contains(&node)).then(|| {
-        format!(
-            "No node ever sent value {value} to {}, {others}. Likely cause: forwarding stops too early. Forward values \
-             from peers too, and if you push to random peers, also compare sets periodically.",
-            view.node(node)
-        )
-    })
+    let failure = found.note(missing::RULE, view.final_validity(), format!("In the end {list}{hint}.")).show(example);
+    failure.maelstrom = Maelstrom::OftenMisses("it notices a missing value only in the very last read");
 }
 
 /// Reports the values that took longer than the settings allow. `slowest` is sorted, slowest first.
 fn report_slow(view: &View<'_>, slowest: &[Slow], found: &mut Found) {
     let Some(limit_ms) = view.settings.max_latency_us.map(millis) else { return };
     let late = || slowest.iter().filter_map(|slow| Some((slow, slow.latency_ms.filter(|ms| *ms > limit_ms)?)));
-    if late().next().is_some() {
+    if let Some((first, _)) = late().next() {
         let list = examples(late().map(|(slow, ms)| {
             let (from, to) = (view.node(slow.node), view.node(slow.last_node));
             format!("{} from {from} at {} reached {to} after {ms} ms", slow.value, view.time(slow.acknowledged_us))
         }));
-        found.lab_only(format!("{} took longer than {limit_ms} ms: {list}.", count(late().count(), "value")));
+        let failure = found.lab_only(
+            "slow-values",
+            format!("{} took longer than {limit_ms} ms: {list}.", count(late().count(), "value")),
+        );
+        if let Some(route) = slow_value(view.history, view.trace, first, limit_ms) {
+            (failure.evidence, failure.cause) = (route.evidence, route.cause);
+        }
     }
 }
 
@@ -223,6 +187,7 @@ fn caught_up(view: &View<'_>, heal_us: Micros) -> Micros {
 #[cfg(test)]
 mod tests {
     use crate::check::testing::Run;
+    use crate::diagnostic::Event;
     use crate::judgement::Validity;
     use crate::settings::Workload;
     use crate::trace::{FaultChange, NEVER};
@@ -367,9 +332,11 @@ mod tests {
         run.trace.journeys.leaves(vec![7]);
         run.fault(5_000, FaultChange::Heal);
         run.read(1, 20_000, 20_001, &[]);
-        let cause = "value 7 to n1 (1 in all, the last at 0.10 s), and no node sent it again after the heal at 5.00 s";
-        assert!(run.findings("convergence")[1].message.contains(cause));
-        run.trace.journeys.ends(0, super::End::Arrived, 0);
-        assert_eq!(run.findings("convergence").len(), 1, "a delivered value should not be blamed on a partition");
+        let found = run.diagnostic("convergence");
+        assert!(found.cause.unwrap().starts_with("no node sent 7 to n1 again after the heal"));
+        let events: Vec<Event> = found.evidence.events.iter().map(|(event, _)| *event).collect();
+        assert_eq!(events, [Event::Request(0), Event::Reply(1), Event::Fault(0), Event::Message(0)]);
+        run.trace.journeys.ends(0, crate::trace::End::Arrived, 0);
+        assert_eq!(run.diagnostic("convergence").cause, None, "a delivered value should not be blamed on a partition");
     }
 }

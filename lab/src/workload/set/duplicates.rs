@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use super::sets::sets;
 use crate::check::Found;
 use crate::check::view::View;
-use crate::check::words::{count, examples};
+use crate::check::words::count;
+use crate::diagnostic::Example;
 use crate::history::Call;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
@@ -13,15 +14,12 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let sets = sets(view);
     let repeated = &sets.repeated;
     if !repeated.is_empty() {
-        let list = examples(repeated.iter().map(|&(read, value)| {
+        let list = repeated.iter().map(|&(read, value)| {
             let read = &sets.reads[read];
-            format!("{value} by {} at {}", view.node(read.node), view.time(read.completed_us))
-        }));
-        let again = adds_again(view, repeated);
-        found.invalid(format!(
-            "A reply listed a value more than once, {}: {list}.{again}",
-            count(repeated.len(), "time")
-        ));
+            Example::of(format!("{value} by {} at {}", view.node(read.node), view.time(read.completed_us)), [read.op])
+        });
+        let symptom = format!("A reply listed a value more than once, {}", count(repeated.len(), "time"));
+        found.invalid("duplicate-value", symptom).examples(list).append(adds_again(view, repeated));
     }
     found
 }

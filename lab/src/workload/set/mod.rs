@@ -3,6 +3,7 @@
 mod convergence;
 mod duplicates;
 pub(crate) mod inside;
+mod missing;
 mod reads;
 mod set_full;
 #[cfg(test)]

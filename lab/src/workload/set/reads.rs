@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::missing;
 use super::sets::sets;
 use crate::check::bits::{for_each_bit, prefix};
 use crate::check::monotonic::replay;
@@ -10,6 +11,7 @@ use crate::check::phantom::Phantoms;
 use crate::check::view::View;
 use crate::check::words::{count, examples};
 use crate::check::{Found, final_state, monotonic, staleness};
+use crate::diagnostic::Example;
 use crate::history::{Call, Op, Phase};
 use crate::settings::Micros;
 
@@ -32,7 +34,7 @@ fn differ(view: &View<'_>, found: &mut Found) {
         unknown_values.entry(read).or_default().insert(value);
     }
     let all_unknown: BTreeSet<i64> = unknown_values.values().flatten().copied().collect();
-    let mut missing_by_node: BTreeMap<usize, Vec<i64>> = BTreeMap::new();
+    let mut missing_by_node: BTreeMap<usize, (usize, Vec<i64>)> = BTreeMap::new();
     for &read in &closing {
         let mut missing = Vec::new();
         for (place, (all, word)) in all.iter().zip(sets.row(read)).enumerate() {
@@ -41,17 +43,19 @@ fn differ(view: &View<'_>, found: &mut Found) {
         let own = unknown_values.get(&read);
         missing.extend(all_unknown.iter().filter(|value| own.is_none_or(|own| !own.contains(value))));
         if !missing.is_empty() {
-            missing_by_node.insert(sets.reads[read].node, missing);
+            missing_by_node.insert(sets.reads[read].node, (sets.reads[read].op, missing));
         }
     }
-    if !missing_by_node.is_empty() {
+    if let Some((node, (read, values))) = missing_by_node.first_key_value() {
+        let example = missing::explain(view, *node, values, Some(*read));
         let (n, hint) = (count(missing_by_node.len(), "node"), view.recovery_hint());
-        let list = examples(missing_by_node.into_iter().map(|(node, values)| {
+        let list = examples(missing_by_node.into_iter().map(|(node, (_, values))| {
             let what = count(values.len(), "value");
             let asked = view.never_synced_hint(node);
             format!("{} was missing {what} ({}){asked}", view.node(node), examples(values.iter().map(i64::to_string)))
         }));
-        found.note(view.final_validity(), format!("In the end {n} missed values that others returned{hint}: {list}."));
+        let details = format!("In the end {n} missed values that others returned{hint}: {list}.");
+        found.note(missing::RULE, view.final_validity(), details).show(example);
     }
 }
 
@@ -60,7 +64,7 @@ pub(super) fn phantom(view: &View<'_>) -> Found {
     let mut phantoms = Phantoms::default();
     let describe_read = |value: i64, read: usize| {
         let read = &sets.reads[read];
-        format!("{value} by {} at {}", view.node(read.node), view.time(read.completed_us))
+        Example::of(format!("{value} by {} at {}", view.node(read.node), view.time(read.completed_us)), [read.op])
     };
     phantoms.never.extend(sets.unknown_values.iter().map(|&(read, value)| describe_read(value, read)));
     let suspects: Vec<usize> = (0..sets.elements.len()).filter(|&element| !sets.elements[element].possible).collect();
@@ -85,7 +89,7 @@ pub(super) fn monotonic(view: &View<'_>) -> Found {
 }
 
 /// Describes the reads that miss a value which an earlier read from the same process returned.
-fn forgotten(view: &View<'_>) -> Vec<String> {
+fn forgotten(view: &View<'_>) -> Vec<Example> {
     let sets = sets(view);
     let numbers: BTreeMap<usize, usize> =
         sets.reads.iter().enumerate().map(|(number, read)| (read.op, number)).collect();
@@ -102,12 +106,15 @@ fn forgotten(view: &View<'_>) -> Vec<String> {
             let missing = shown.iter().zip(row(op)).enumerate().map(|(place, (all, word))| (place, all & !word));
             let mut values = Vec::new();
             for (place, word) in missing {
-                for_each_bit(place, word, |element| values.push(sets.elements[element].value.to_string()));
+                for_each_bit(place, word, |element| values.push(element));
             }
             if !values.is_empty() {
                 let what = count(values.len(), "value");
                 let (node, at) = (view.node(op.node), view.time(op.completed_us));
-                broken.push(format!("{node} at {at} was missing {what} ({})", examples(values)));
+                let list = examples(values.iter().map(|element| sets.elements[*element].value.to_string()));
+                let has_it =
+                    |earlier: &Op| numbers.get(&earlier.index).is_some_and(|read| sets.shows(*read, values[0]));
+                monotonic::add(view, &mut broken, format!("{node} at {at} was missing {what} ({list})"), op, has_it);
             }
         },
     );

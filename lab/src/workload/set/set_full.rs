@@ -8,6 +8,7 @@
 //! Reports state the two deviations from Maelstrom: latencies keep fractions of a millisecond, which Maelstrom
 //! truncates, and values lost with the only process that stored them are counted separately.
 
+use super::missing;
 use super::sets::{SetRead, Sets, sets};
 use crate::check::bits::{for_each_bit, prefix};
 use crate::check::figures::quantiles;
@@ -71,37 +72,54 @@ pub(crate) fn check(view: &View<'_>) -> Found {
 }
 
 fn report(view: &View<'_>, figures: &SetFigures, lost: &[(usize, usize)], unread: usize, found: &mut Found) {
-    if !lost.is_empty() {
+    if let Some(&(_, read)) = lost.first() {
+        let sets = sets(view);
+        let value = |(number, _): &(usize, usize)| sets.elements[*number].value;
+        let values: Vec<i64> = lost.iter().filter(|(_, other)| *other == read).map(value).collect();
+        let example = missing::explain(view, sets.reads[read].node, &values, Some(sets.reads[read].op));
+        let (mut lost, explained) = (lost.to_vec(), example.evidence.value);
+        lost.sort_by_key(|lost| Some(value(lost)) != explained);
         let first = lost[0].0;
         let list = examples(lost.iter().map(|&(number, read)| {
             let more = if number == first { format!("; {}", who_has(view, number)) } else { String::new() };
             describe(view, number, read, &more)
         }));
         let hint = view.recovery_hint();
-        found.note(view.final_validity(), format!("{} lost{hint}: {list}.", were(lost.len(), "value")));
+        found
+            .note(missing::RULE, view.final_validity(), format!("{} lost{hint}: {list}.", were(lost.len(), "value")))
+            .show(example);
     } else if figures.acknowledged == 0 {
-        found.unknown(format!(
-            "{} submitted and none was acknowledged: does the node answer?",
-            were(figures.attempted, "value")
-        ));
+        found.unknown(
+            "no-acknowledgement",
+            format!("{} submitted and none was acknowledged: does the node answer?", were(figures.attempted, "value")),
+        );
     } else if figures.stable == 0 {
-        found.unknown("No value was observed to be stable. More reads are needed after the writes.".to_owned());
+        found.unknown(
+            "nothing-stable",
+            "No value was observed to be stable. More reads are needed after the writes.".to_owned(),
+        );
     }
     if unread > 0 {
         let what = were(unread, "acknowledged value");
-        found.remark(format!("{what} never read after the acknowledgement, so nothing is known about them."));
+        found.remark(
+            "never-read",
+            format!("{what} never read after the acknowledgement, so nothing is known about them."),
+        );
     }
     for (list, how) in [
         (&figures.died_unsent, "before any message carried them"),
         (&figures.died_undelivered, "before any message with them had arrived"),
     ] {
         if !list.is_empty() {
-            found.remark(format!(
-                "{} lost with a process that was killed {how}: {}. Without a disk nothing could have kept them, so \
+            found.remark(
+                "lost-in-crash",
+                format!(
+                    "{} lost with a process that was killed {how}: {}. Without a disk nothing could have kept them, so \
                  they are not counted as lost.",
-                were(list.len(), "acknowledged value"),
-                examples(list.iter().map(i64::to_string)),
-            ));
+                    were(list.len(), "acknowledged value"),
+                    examples(list.iter().map(i64::to_string)),
+                ),
+            );
         }
     }
 }

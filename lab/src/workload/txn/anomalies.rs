@@ -18,7 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::cycle::{Edge, Why, cycles, show};
 use crate::check::Found;
 use crate::check::view::View;
-use crate::check::words::{count, examples};
+use crate::check::words::count;
+use crate::diagnostic::{Event, Evidence, Example};
 use crate::history::{Answer, Call, Micro, Op};
 use crate::judgement::Validity;
 use crate::settings::Consistency;
@@ -45,20 +46,27 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     g1c.retain(|cycle| !cycle.iter().all(|edge| overwritten.contains(&(edge.from, edge.to))));
     let mut found = Found::default();
     if txns == 0 {
-        found.unknown("No transaction was acknowledged: does the node answer?".to_owned());
+        found.unknown("no-acknowledgement", "No transaction was acknowledged: does the node answer?".to_owned());
     }
-    found.warnings.extend(forgotten(view));
-    let format_cycles = |list: &[Vec<Edge>]| list.iter().map(|cycle| show(cycle)).collect::<Vec<_>>();
+    if let Some(symptom) = forgotten(view) {
+        found.warn("empty-reads", symptom).cause =
+            Some("the node does not store writes, or does not fill in reads.".to_owned());
+    }
+    let format_cycles = |list: &[Vec<Edge>]| {
+        list.iter().map(|cycle| Example::of(show(cycle), cycle.iter().map(|edge| edge.from))).collect::<Vec<_>>()
+    };
     let committed = match view.settings.consistency {
         Consistency::ReadUncommitted => Validity::Valid,
         Consistency::ReadCommitted => Validity::Invalid,
     };
     let always = Validity::Invalid;
     report("G0, write cycles", &format_cycles(&g0), always, &mut found);
-    let before = found.notes.len();
+    let before = found.diagnostics.len();
     report("Transactions that do not read their own writes", &seen.internal, committed, &mut found);
     // Maelstrom forbids this only from read-atomic on.
-    found.notes[before..].iter_mut().for_each(|(validity, is_stricter, _)| *is_stricter = *validity != Validity::Valid);
+    for stricter in &mut found.diagnostics[before..] {
+        stricter.lab_only();
+    }
     report("Replies that do not match the requested transaction", &seen.foreign, always, &mut found);
     report("G1a, reads of values whose transaction failed", &seen.aborted, committed, &mut found);
     report("G1b, reads of values that their transaction overwrote", &seen.intermediate, committed, &mut found);
@@ -80,19 +88,16 @@ fn forgotten(view: &View<'_>) -> Option<String> {
             }
         }
     }
-    (empty >= MIN_EMPTY_READS).then(|| {
-        format!(
-            "No read ever returned a written value: all {empty} reads of written keys returned null. Likely cause: \
-             the node does not store writes, or does not fill in reads."
-        )
-    })
+    (empty >= MIN_EMPTY_READS)
+        .then(|| format!("No read ever returned a written value: all {empty} reads of written keys returned null."))
 }
 
-fn report(what: &str, list: &[String], validity: Validity, found: &mut Found) {
+fn report(what: &'static str, list: &[Example], validity: Validity, found: &mut Found) {
     if !list.is_empty() {
         let allowed = if validity == Validity::Valid { ", which the consistency model allows" } else { "" };
         let n = count(list.len(), "time");
-        found.note(validity, format!("{what}, {n}{allowed}: {}.", examples(list.iter().cloned())));
+        found.note(what, validity, format!("{what}, {n}{allowed}")).examples(list.iter().cloned()).is_irreversible =
+            true;
     }
 }
 
@@ -142,13 +147,13 @@ fn writers(view: &View<'_>) -> BTreeMap<(u64, i64), Writer> {
 #[derive(Default)]
 struct Anomalies {
     edges: Vec<Edge>,
-    aborted: Vec<String>,
-    intermediate: Vec<String>,
-    internal: Vec<String>,
+    aborted: Vec<Example>,
+    intermediate: Vec<Example>,
+    internal: Vec<Example>,
     /// Reads of the transaction's own later write, which are cycles of one transaction.
-    future: Vec<String>,
-    unrepeatable: Vec<String>,
-    foreign: Vec<String>,
+    future: Vec<Example>,
+    unrepeatable: Vec<Example>,
+    foreign: Vec<Example>,
 }
 
 /// What a transaction has observed of a key.
@@ -174,21 +179,25 @@ fn check_txn(
         (Micro::Read(..), Micro::Write(..)) | (Micro::Write(..), Micro::Read(..)) => false,
     };
     if asked.len() != answered.len() || !asked.iter().zip(answered).all(same) {
-        seen.foreign.push(format!("T{txn}"));
+        seen.foreign.push(Example::of(format!("T{txn}"), [txn]));
     }
     let mut known: BTreeMap<u64, Known> = BTreeMap::new();
     for micro in answered {
         match (micro, known.get(micro_key(micro)).copied()) {
             (&Micro::Read(key, value), Some(Known::Wrote(own, _))) => {
                 if value != Some(own) {
-                    seen.internal.push(format!("T{txn} wrote k{key}={own} and then read {}", text(value)));
+                    seen.internal
+                        .push(Example::of(format!("T{txn} wrote k{key}={own} and then read {}", text(value)), [txn]));
                 }
             }
             (&Micro::Read(key, value), before) => {
                 if let Some(Known::Read(before)) = before
                     && before != value
                 {
-                    seen.unrepeatable.push(format!("T{txn} read k{key} as {} and as {}", text(before), text(value)));
+                    seen.unrepeatable.push(Example::of(
+                        format!("T{txn} read k{key} as {} and as {}", text(before), text(value)),
+                        [txn],
+                    ));
                 }
                 known.insert(key, Known::Read(value));
                 if let Some(value) = value {
@@ -223,13 +232,25 @@ fn read(txn: usize, key: u64, value: i64, writer: Option<&Writer>, seen: &mut An
     // The `phantom` checker reports values that were never written.
     let Some(writer) = writer else { return };
     let from = writer.txn;
+    let foreign = |note: String, cause: &str| {
+        let evidence = Evidence::default()
+            .noted(Event::Reply(txn), format!("T{txn} reads k{key}={value}"))
+            .noted(Event::Request(from), note)
+            .ops([from, txn]);
+        Example { text: format!("T{txn} read k{key}={value} of T{from}"), evidence, cause: Some(cause.to_owned()) }
+    };
     if from == txn {
-        seen.future.push(format!("T{txn} read k{key}={value} before it wrote it"));
+        let cause = "writes are applied before earlier reads. Execute the steps of a transaction in order.";
+        let example = Example::of(format!("T{txn} read k{key}={value} before it wrote it"), [txn]);
+        seen.future.push(Example { cause: Some(cause.to_owned()), ..example });
     } else if writer.failed {
-        seen.aborted.push(format!("T{txn} read k{key}={value} of T{from}"));
+        let cause = "the writes of a rejected transaction are visible. Apply them only when it commits.";
+        seen.aborted.push(foreign(format!("T{from} fails"), cause));
     } else {
         if !writer.last {
-            seen.intermediate.push(format!("T{txn} read k{key}={value} of T{from}"));
+            let cause = "a transaction's intermediate write is visible. Apply and replicate only its last write of \
+                         each key.";
+            seen.intermediate.push(foreign(format!("T{from} overwrites k{key}={value}"), cause));
         }
         seen.edges.push(Edge { from, to: txn, key, why: Why::WriteRead(value) });
     }

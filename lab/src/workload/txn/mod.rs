@@ -72,6 +72,10 @@ impl DataType for Txn {
         filled_in(micros(call), reply.raw("txn")).map(Answer::Txn).ok_or(Wrong { key: "txn", wanted })
     }
 
+    fn lookback(&self) -> usize {
+        2_500
+    }
+
     fn checkers(&self) -> &'static [Checker] {
         const {
             &[

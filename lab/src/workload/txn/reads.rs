@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::check::final_state::differing;
 use crate::check::phantom::Phantoms;
 use crate::check::view::View;
-use crate::check::words::examples;
+
 use crate::check::{Found, final_state, phantom};
 use crate::history::{Answer, Call, Micro, Op};
 use crate::settings::Consistency;
@@ -22,25 +22,29 @@ fn only_reads(call: &Call) -> bool {
 }
 
 fn differ(view: &View<'_>, found: &mut Found) {
-    let mut keys: BTreeMap<u64, Vec<(String, usize)>> = BTreeMap::new();
+    let mut keys: BTreeMap<u64, Vec<(String, &Op)>> = BTreeMap::new();
     for op in view.closing().filter(|op| only_reads(&op.call)) {
         let Some(Answer::Txn(micros)) = op.answer() else { continue };
         for micro in micros {
             if let Micro::Read(key, value) = micro {
                 let value = value.map_or("no value".to_owned(), |value| value.to_string());
-                keys.entry(*key).or_default().push((value, op.node));
+                keys.entry(*key).or_default().push((value, op));
             }
         }
     }
-    let (differ, n, hint) = differing(view, keys);
+    let writes = |op: &Op, key| micros(&op.call).iter().filter_map(write).any(|(written, _)| written == key);
+    let (differ, n, hint) = differing(view, keys, writes);
     if !differ.is_empty() {
-        let message = format!("In the end nodes showed different values for {n}{hint}: {}.", examples(differ));
+        let message = format!("In the end nodes showed different values for {n}{hint}");
         match view.settings.consistency {
             Consistency::ReadUncommitted => {
-                found.warn(format!("{message} Read uncommitted allows it, but such nodes never agree."));
+                found
+                    .warn("different-values", message)
+                    .examples(differ)
+                    .append(" Read uncommitted allows it, but such nodes never agree.");
             }
             Consistency::ReadCommitted => {
-                found.note(view.final_validity(), message);
+                found.note("different-values", view.final_validity(), message).examples(differ);
             }
         }
     }

@@ -1,0 +1,174 @@
+//! What a checker has found, as data: a symptom, its evidence and its cause, which all concern one example. Reports
+//! render this data and never read its text. The public [`Finding`] is derived from it.
+
+mod evidence;
+pub(crate) mod route;
+
+use crate::judgement::{Finding, Judgement, Validity};
+
+pub(crate) use evidence::{Event, Evidence};
+
+/// The number of items that a finding lists.
+const MAX_LISTED: usize = 3;
+
+/// A judgement with the data behind it: `judgement.findings[i]` is derived from `diagnostics[i]`.
+#[derive(Clone, Debug)]
+pub(crate) struct Diagnosis {
+    pub judgement: Judgement,
+    pub diagnostics: Vec<Diagnostic>,
+}
+
+impl Diagnosis {
+    /// Adds a warning directly after the failures. It does not change the verdict.
+    pub(crate) fn warn(&mut self, checker: &'static str, symptom: String) {
+        let at =
+            self.diagnostics.iter().take_while(|worse| worse.validity != Validity::Valid && !worse.follows).count();
+        let warning = Diagnostic { checker, is_warning: true, ..Diagnostic::new(checker, Validity::Valid, symptom) };
+        self.judgement.findings.insert(at, warning.finding());
+        self.diagnostics.insert(at, warning);
+    }
+}
+
+/// Whether Maelstrom fails a run for the same mistake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Maelstrom {
+    Checks,
+    /// Maelstrom has the rule, but only sometimes provokes or notices the mistake, for this reason.
+    OftenMisses(&'static str),
+    Ignores,
+}
+
+/// One result of a checker. [`Finding`] documents the fields that the two share.
+#[derive(Clone, Debug)]
+pub(crate) struct Diagnostic {
+    pub checker: &'static str,
+    /// Identifies the kind of mistake. Checkers that notice the same mistake use the same name.
+    pub rule: &'static str,
+    pub validity: Validity,
+    pub is_warning: bool,
+    pub follows: bool,
+    pub maelstrom: Maelstrom,
+    /// Whether no later event can undo the failure, so that a part of a run proves it.
+    pub is_irreversible: bool,
+    /// What went wrong, with at most one example.
+    pub symptom: String,
+    /// The symptom with further examples and remarks.
+    pub details: String,
+    /// A few words for the verdict line, if the node does not yet implement a request.
+    pub label: Option<String>,
+    pub evidence: Evidence,
+    /// Continues "Likely cause: ", and ends with the remedy. `None` unless the evidence supports it.
+    pub cause: Option<String>,
+}
+
+/// One occurrence of a mistake.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Example {
+    pub text: String,
+    pub evidence: Evidence,
+    pub cause: Option<String>,
+}
+
+impl Example {
+    pub(crate) fn new(text: String, evidence: Evidence) -> Self {
+        Self { text, evidence, cause: None }
+    }
+
+    /// An example that these operations show.
+    pub(crate) fn of(text: String, ops: impl IntoIterator<Item = usize>) -> Self {
+        Self::new(text, Evidence::default().ops(ops))
+    }
+}
+
+impl Diagnostic {
+    /// The judge fills in the checker.
+    pub(crate) fn new(rule: &'static str, validity: Validity, symptom: String) -> Self {
+        Self {
+            checker: "",
+            rule,
+            validity,
+            is_warning: false,
+            follows: false,
+            maelstrom: if validity == Validity::Valid { Maelstrom::Ignores } else { Maelstrom::Checks },
+            is_irreversible: false,
+            details: symptom.clone(),
+            symptom,
+            label: None,
+            evidence: Evidence::default(),
+            cause: None,
+        }
+    }
+
+    /// Completes a symptom that has no full stop yet. The first example supplies the evidence and the cause.
+    pub(crate) fn examples(&mut self, examples: impl IntoIterator<Item = Example>) -> &mut Self {
+        let mut examples = examples.into_iter().peekable();
+        let Some(Example { text, evidence, cause }) = examples.next() else { return self };
+        let link = if examples.peek().is_some() { ". For example" } else { "" };
+        self.symptom += &format!("{link}: {text}.");
+        self.details += &format!(": {}.", listed(std::iter::once(text).chain(examples.map(|example| example.text))));
+        (self.evidence, self.cause) = (evidence, cause);
+        self
+    }
+
+    /// Replaces the symptom, the evidence and the cause together.
+    pub(crate) fn show(&mut self, Example { text, evidence, cause }: Example) -> &mut Self {
+        (self.symptom, self.evidence, self.cause) = (text, evidence, cause);
+        self
+    }
+
+    /// Appends text to both forms of the symptom.
+    pub(crate) fn append(&mut self, text: &str) {
+        self.symptom += text;
+        self.details += text;
+    }
+
+    /// Marks a rule that is stricter than Maelstrom's version of the checker.
+    pub(crate) fn lab_only(&mut self) -> &mut Self {
+        (self.is_warning, self.maelstrom) = (self.validity != Validity::Valid, Maelstrom::Ignores);
+        self
+    }
+
+    /// Whether both report the same kind of mistake, perhaps in different runs.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        (self.checker, self.rule, self.validity) == (other.checker, other.rule, other.validity)
+    }
+
+    pub(crate) fn only_warns(&self) -> bool {
+        self.is_warning && self.validity == Validity::Valid
+    }
+
+    /// Whether a run with this result fails a challenge, however it continues.
+    pub(crate) fn is_fatal(&self) -> bool {
+        self.is_irreversible && self.validity == Validity::Invalid && self.maelstrom != Maelstrom::Ignores
+    }
+
+    pub(crate) fn likely_cause(&self) -> Option<String> {
+        self.cause.as_ref().map(|cause| format!("Likely cause: {cause}"))
+    }
+
+    pub(crate) fn finding(&self) -> Finding {
+        let Self { checker, validity, is_warning, follows, .. } = *self;
+        let message =
+            self.likely_cause().map_or_else(|| self.details.clone(), |cause| format!("{} {cause}", self.details));
+        Finding { checker, validity, is_warning, follows, message }
+    }
+}
+
+/// A finding that a user of the library has written has no evidence.
+impl From<&Finding> for Diagnostic {
+    fn from(finding: &Finding) -> Self {
+        let Finding { checker, validity, is_warning, follows, .. } = *finding;
+        let maelstrom = if finding.is_checked_by_maelstrom() { Maelstrom::Checks } else { Maelstrom::Ignores };
+        Self { checker, is_warning, follows, maelstrom, ..Self::new(checker, validity, finding.message.clone()) }
+    }
+}
+
+/// The first few of a list: `a, b, c and 4 more`.
+pub(crate) fn listed(items: impl IntoIterator<Item = String>) -> String {
+    let mut items = items.into_iter();
+    let list = items.by_ref().take(MAX_LISTED).collect::<Vec<_>>().join(", ");
+    match items.count() {
+        0 => list,
+        rest => format!("{list} and {rest} more"),
+    }
+}

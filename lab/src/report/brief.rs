@@ -1,0 +1,29 @@
+//! The terminal output of a failed challenge: the symptom, its evidence and its cause.
+
+use super::text::{printable, wrap_at_most};
+use super::{Lead, Report, sequence};
+
+const MAX_PARAGRAPH_LINES: usize = 4;
+const MAX_CONTEXT_LINES: usize = 2;
+/// The evidence keeps this many lines, even if the text leaves fewer.
+const MIN_EVIDENCE_LINES: usize = 4;
+
+/// Omits the least important evidence to fit into `height` lines.
+pub(crate) fn brief(report: &Report<'_>, lead: &Lead<'_>, width: usize, height: usize) -> Vec<String> {
+    let paragraph = |text: &str, max| wrap_at_most(&printable(text), width, max);
+    let symptom = paragraph(&lead.reason, MAX_PARAGRAPH_LINES);
+    let Some(subject) = &lead.subject else { return symptom };
+    let mut notes: Vec<String> = lead
+        .context
+        .iter()
+        .flat_map(|found| paragraph(&format!("Warning: {}", found.finding().message), MAX_CONTEXT_LINES))
+        .collect();
+    notes.extend(
+        subject.likely_cause().iter().chain(&lead.caveat).flat_map(|text| paragraph(text, MAX_PARAGRAPH_LINES)),
+    );
+    let free = height.saturating_sub(symptom.len() + notes.len() + 2).max(MIN_EVIDENCE_LINES);
+    let mut paragraphs = vec![symptom, sequence::terminal(report, &subject.evidence, width, free)];
+    paragraphs.retain(|lines| !lines.is_empty());
+    paragraphs.push(notes);
+    paragraphs.join(&String::new())
+}

@@ -1,0 +1,90 @@
+//! The top of a run's HTML report, and its list of further findings.
+
+use super::parts::{add, link, safe, table};
+use super::spacetime::Diagram;
+use super::text::{escape, plural};
+use super::{BUILT_IN, Lead, Report, challenges, facts};
+use crate::diagnostic::Diagnostic;
+use crate::judgement::Validity;
+
+fn class(validity: Validity) -> &'static str {
+    match validity {
+        Validity::Valid => "good",
+        Validity::Unknown => "unsure",
+        Validity::Invalid => "bad",
+    }
+}
+
+pub(super) fn verdict(out: &mut String, report: &Report<'_>, lead: &Lead<'_>) {
+    let misses_limit =
+        lead.validity == Validity::Valid && lead.subject.as_ref().is_some_and(|found| !found.only_warns());
+    let class = if misses_limit { "unsure" } else { class(lead.validity) };
+    add(out, format_args!("<header class=\"verdict {class}\">\n<h1>{}</h1>\n", safe(&lead.verdict)));
+    add(out, format_args!("<p>{}</p>\n", safe(&lead.reason)));
+    if let Some(cause) = lead.subject.as_ref().and_then(|subject| subject.cause.as_ref()) {
+        add(out, format_args!("<p><b>Likely cause:</b> {}</p>\n", safe(cause)));
+    }
+    let matching =
+        if report.challenge.is_none() { challenges::results(report, lead.subject.as_ref()) } else { String::new() };
+    let context: Vec<String> =
+        lead.context.iter().map(|found| format!("Warning: {}", found.finding().message)).collect();
+    let notes = lead.caveat.iter().chain(&context).map(String::as_str);
+    for note in notes.chain(report.is_built_in.then_some(BUILT_IN)).chain(matching.lines()) {
+        add(out, format_args!("<p>{}</p>\n", safe(note)));
+    }
+    let (settings, program) = (escape(&facts::settings(report)), safe(report.program));
+    add(out, format_args!("<p class=\"small\">{settings} · <code>{program}</code></p>\n</header>\n"));
+}
+
+/// Lists the findings that the header does not show, folded.
+pub(super) fn findings(out: &mut String, report: &Report<'_>, lead: &Lead<'_>, diagram: Option<&Diagram>) {
+    if lead.others.is_empty() && report.trace.diverged.is_empty() {
+        return;
+    }
+    let title = match (lead.others.len(), &lead.subject) {
+        (0, _) => "Final states".to_owned(),
+        (count, Some(_)) => plural(count, "more finding"),
+        (count, None) => plural(count, "finding"),
+    };
+    add(
+        out,
+        format_args!(
+            "<details class=\"fold\"><summary>{title}</summary>\n<div class=\"card\">\n<ul class=\"findings\">\n"
+        ),
+    );
+    for found in &lead.others {
+        let (word, class) = match found.validity {
+            _ if facts::ignored(report, found.checker) => ("ignored", ""),
+            _ if found.follows => ("may be a consequence", ""),
+            Validity::Valid if found.is_warning => ("warning", "unsure"),
+            Validity::Valid => ("remark", ""),
+            Validity::Unknown => ("not judged", "unsure"),
+            Validity::Invalid => ("wrong", "bad"),
+        };
+        let (finding, links) = (found.finding(), links(report, found, diagram));
+        let (name, text, scope) = (escape(found.checker), safe(&finding.message), finding.scope());
+        add(
+            out,
+            format_args!("<li><b class=\"{class}\">{name}, {word}:</b> {text} <small>{scope} {links}</small></li>\n"),
+        );
+    }
+    out.push_str("</ul>\n");
+    let differ: Vec<Vec<String>> = report.trace.diverged.iter().map(|line| vec![line.clone()]).collect();
+    table(out, &["node states that differ at the end"], &differ);
+    out.push_str("</div>\n</details>\n");
+}
+
+/// Links to the evidence in the spacetime diagram, and to the section that lists all occurrences.
+fn links(report: &Report<'_>, found: &Diagnostic, diagram: Option<&Diagram>) -> String {
+    let places = found.evidence.places(report.history, report.trace);
+    let place = places.into_iter().find_map(|(node, at_us)| diagram?.link(node, at_us));
+    let list = match found.checker {
+        "protocol" => Some("#misdeeds"),
+        _ if found.evidence.events.is_empty() => None,
+        "set-full" => Some("#values"),
+        "final-state" | "convergence" => Some("#nodes"),
+        _ => None,
+    };
+    let targets = [("diagram", place.as_deref()), ("full list", list)].into_iter().filter(|(_, to)| to.is_some());
+    targets.map(|(text, to)| link(text, to)).collect::<Vec<_>>().join(" · ")
+}

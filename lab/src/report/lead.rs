@@ -1,0 +1,158 @@
+//! Selects what a report leads with: one verdict, and the one diagnostic that decides it.
+
+use std::borrow::Cow;
+use std::ops::Deref;
+
+use super::challenges::Failure;
+use super::text::plural;
+use super::{CHALLENGES, Challenge, Run, facts, limits};
+use crate::diagnostic::{Diagnostic, Maelstrom};
+use crate::judge::diagnostics_of;
+use crate::judgement::{Finding, Validity};
+use crate::settings::Workload;
+
+/// Precedes the verdict on a challenge if the user gave no program.
+pub(crate) const BUILT_IN: &str = "The built-in node ran. To test your own, add --bin PROGRAM.";
+
+/// A run with the data behind its findings.
+pub(crate) struct Report<'a> {
+    run: Run<'a>,
+    /// One for each finding, in the same order.
+    pub diagnostics: Cow<'a, [Diagnostic]>,
+    /// The challenge whose verdict replaces the lab's.
+    pub challenge: Option<&'a Challenge>,
+    pub is_built_in: bool,
+}
+
+impl<'a> Deref for Report<'a> {
+    type Target = Run<'a>;
+
+    fn deref(&self) -> &Run<'a> {
+        &self.run
+    }
+}
+
+/// The top of a report.
+pub(crate) struct Lead<'a> {
+    pub validity: Validity,
+    pub verdict: String,
+    /// The deciding failure. A valid run may have a missed limit or a warning here.
+    pub subject: Option<Diagnostic>,
+    /// The symptom of the subject, or else what was checked.
+    pub reason: String,
+    /// A sentence for a failure that Maelstrom would not report, or not always.
+    pub caveat: Option<String>,
+    /// Warnings that may explain any subject: an exception in a node's log, an overloaded machine, a forwarding loop.
+    pub context: Vec<&'a Diagnostic>,
+    /// The remaining diagnostics, the most important first.
+    pub others: Vec<&'a Diagnostic>,
+}
+
+impl<'a> Report<'a> {
+    pub(crate) fn new(run: Run<'a>, diagnostics: impl Into<Cow<'a, [Diagnostic]>>) -> Self {
+        Self { run, diagnostics: diagnostics.into(), challenge: None, is_built_in: false }
+    }
+
+    /// For the public functions, which receive only the findings.
+    pub(super) fn of(run: &Run<'a>) -> Self {
+        Self::new(*run, diagnostics_of(run.settings, run.history, run.trace, &run.judgement.findings))
+    }
+
+    fn counts(&self, found: &Diagnostic) -> bool {
+        !found.follows && !facts::ignored(self, found.checker)
+    }
+
+    /// The failure that decides the lab's verdict, preferably one that Maelstrom checks too.
+    pub(crate) fn deciding(&self) -> Option<&Diagnostic> {
+        let worst =
+            self.diagnostics.iter().filter(|found| self.counts(found) && found.validity == self.judgement.validity);
+        worst
+            .filter(|found| found.validity != Validity::Valid)
+            .min_by_key(|found| found.maelstrom == Maelstrom::Ignores)
+    }
+
+    pub(crate) fn lead(&self) -> Lead<'_> {
+        let warnings = self.diagnostics.iter().filter(|found| self.counts(found) && found.only_warns());
+        let warning = || warnings.min_by_key(|found| found.cause.is_none()).cloned();
+        let (validity, verdict, subject) = match self
+            .challenge
+            .map(|challenge| (challenge.id(), challenge.failure(self)))
+        {
+            Some((id, None)) => (Validity::Valid, format!("Gossip Glomers {id}: this run is ok"), warning()),
+            Some((id, Some(failure))) => {
+                // If a node has failed, that is the mistake to correct first.
+                let root = self.deciding().filter(|_| failure.diagnostic.follows).unwrap_or(&failure.diagnostic);
+                (failure.validity, format!("Gossip Glomers {id}: {}", failure.verdict(Some(root))), Some(root.clone()))
+            }
+            None => {
+                let (validity, missed) =
+                    (self.judgement.validity, || self.missed_limit().map(|failure| failure.diagnostic));
+                let subject =
+                    if validity == Validity::Valid { missed().or_else(warning) } else { self.deciding().cloned() };
+                (validity, facts::word(validity).to_owned(), subject)
+            }
+        };
+        let mut others: Vec<&Diagnostic> = self.diagnostics.iter().collect();
+        others.sort_by_key(|found| (!self.counts(found), std::cmp::Reverse(found.validity)));
+        if let Some(at) = others.iter().position(|found| subject.as_ref().is_some_and(|subject| subject.is_like(found)))
+        {
+            others.remove(at);
+        }
+        let is_context = |found: &mut &Diagnostic| {
+            [Finding::EXCEPTION, Finding::MACHINE].contains(&found.checker)
+                || found.only_warns() && found.cause.is_some()
+        };
+        let context = others.extract_if(.., is_context).collect();
+        let caveat =
+            subject.as_ref().filter(|_| validity == Validity::Invalid).and_then(|subject| self.caveat(subject));
+        Lead { validity, verdict, reason: self.reason(validity, subject.as_ref()), subject, caveat, context, others }
+    }
+
+    /// The first limit that a run misses, if it has the settings of a challenge and obeys Maelstrom's rules.
+    pub(super) fn missed_limit(&self) -> Option<Failure> {
+        let mut matching = CHALLENGES.iter().filter(|challenge| challenge.matches(self.settings));
+        matching.find_map(|challenge| challenge.failure(self)).filter(|_| limits::maelstrom_failure(self).is_none())
+    }
+
+    fn reason(&self, validity: Validity, subject: Option<&Diagnostic>) -> String {
+        match (validity, subject) {
+            (Validity::Valid, Some(subject)) => format!("But: {}", subject.symptom),
+            (_, Some(subject)) => subject.symptom.clone(),
+            (Validity::Valid, None) => {
+                self.challenge.map_or_else(|| self.checks(), |challenge| challenge.figures(self))
+            }
+            (Validity::Unknown, None) if self.judgement.invocations == 0 => "no operation was invoked".to_owned(),
+            (Validity::Unknown, None) => "the run is incomplete".to_owned(),
+            (Validity::Invalid, None) => "a required property was violated".to_owned(),
+        }
+    }
+
+    /// The reason for a valid verdict: what was checked, and which findings were ignored.
+    fn checks(&self) -> String {
+        let mut text = "all checks passed".to_owned();
+        let is_ignored = |found: &&Diagnostic| facts::ignored(self, found.checker) && found.validity != Validity::Valid;
+        let ignored = self.diagnostics.iter().filter(is_ignored).count();
+        if ignored > 0 {
+            text += &format!(", except for {}", plural(ignored, "ignored finding"));
+        }
+        if !self.judgement.passed.is_empty() {
+            text += &format!(" ({})", self.judgement.passed.join(", "));
+        }
+        text
+    }
+
+    fn caveat(&self, subject: &Diagnostic) -> Option<String> {
+        let workload = self.settings.workload;
+        let is_in_maelstrom = [Workload::GSet, Workload::PnCounter].contains(&workload)
+            || CHALLENGES.iter().any(|challenge| challenge.workload == workload);
+        let is_noticed = self.diagnostics.iter().any(|found| found.maelstrom == Maelstrom::Checks);
+        match subject.maelstrom {
+            Maelstrom::Checks => None,
+            _ if is_noticed || !is_in_maelstrom => None,
+            Maelstrom::OftenMisses(why) => Some(format!("Maelstrom often accepts such a node, because {why}.")),
+            Maelstrom::Ignores => limits::maelstrom_failure(self)
+                .is_none()
+                .then(|| "Maelstrom would accept this run: only the lab checks this.".to_owned()),
+        }
+    }
+}

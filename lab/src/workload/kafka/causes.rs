@@ -1,0 +1,116 @@
+//! Finds the evidence and the likely cause for one example of an anomaly.
+
+use super::records::{Polled, Records};
+use crate::check::explain::Explanation;
+use crate::diagnostic::{Event, Evidence, Example};
+use crate::history::{Answer, Call, Op};
+use crate::settings::SECOND;
+use crate::trace::log::{Logged, Party};
+
+/// Explains all anomalies if most polled pairs match an acknowledged `send` only in reverse.
+pub(super) fn swapped(records: &Records<'_>) -> Option<Example> {
+    let send = |key, offset, value| {
+        records.sent.get(&(key, value)).filter(|sent| sent.is_acknowledged && sent.offset == Some(offset))
+    };
+    let pairs =
+        records.polls.iter().flat_map(|poll| poll.list.iter().map(move |&(first, second)| (poll, first, second)));
+    let mut reversed =
+        pairs.clone().filter(|&(poll, a, b)| send(poll.key, b, a).is_some() && send(poll.key, a, b).is_none());
+    let (poll, value, offset) = reversed.next()?;
+    let (key, place) = (poll.key, records.place(poll.op));
+    (2 * (reversed.count() + 1) > pairs.count()).then_some(Example {
+        text: format!("k{key}={value} got offset {offset}, but was returned as [{value}, {offset}] by {place}."),
+        evidence: Evidence::default().ops([send(key, offset, value)?.op.index, poll.op.index]),
+        cause: Some("offset and message are swapped in `poll_ok`; each pair must be [offset, message].".to_owned()),
+    })
+}
+
+/// Explains an offset that has two messages.
+pub(super) fn shared_offset(records: &Records<'_>, key: u64, offset: i64) -> Explanation {
+    let sends: Vec<&Op> = records.sends(key, offset).take(2).collect();
+    let mut evidence = Evidence::default().ops(sends.iter().map(|send| send.index));
+    let got_it = |send: &Op| send.answer() == Some(&Answer::Offset(offset));
+    let (a, b) = match sends[..] {
+        [a, b] if got_it(a) && got_it(b) => (a, b),
+        _ => {
+            let values = records.logs[&key][&offset].iter().take(2);
+            return (
+                evidence.ops(values.filter_map(|value| records.poll_with(key, |pair| *pair == (offset, *value)))),
+                None,
+            );
+        }
+    };
+    // A node stores the log itself, its last offset or its next one.
+    let assigns = |write: &Logged, send| {
+        is_during(write, send) && write.json()["value"].as_i64().is_none_or(|stored| stored.abs_diff(offset) <= 1)
+    };
+    let is_relevant = |first: &Logged, second: &Logged| {
+        assigns(first, a) && assigns(second, b) || assigns(first, b) && assigns(second, a)
+    };
+    let period = a.invoked_us.min(b.invoked_us)..=a.completed_us.max(b.completed_us);
+    let (updates, cause) = records.view.lost_update(period, is_relevant).unwrap_or_default();
+    evidence.events.extend(updates.events);
+    (evidence, cause.or_else(|| records.view.no_replication().filter(|_| a.node != b.node)))
+}
+
+fn is_during(message: &Logged, op: &Op) -> bool {
+    message.from == Party::Server(op.node) && (op.invoked_us..=op.completed_us).contains(&message.sent_us)
+}
+
+/// Explains a poll that omits the message after the offset `from`. `previous` is the poll that returned `from`, if that
+/// is another one.
+pub(super) fn skipped(records: &Records<'_>, poll: &Polled<'_>, from: i64, previous: Option<usize>) -> Explanation {
+    let key = poll.key;
+    let Some(&offset) = records.logs[&key].keys().find(|offset| **offset > from) else { return Explanation::default() };
+    let send = records.sends(key, offset).next();
+    let mut evidence = without(Evidence::default(), poll.op, key, offset).ops(send.map(|send| send.index));
+    let rejected = previous.and_then(|_| rejected_commit(records, key, offset, Some(poll.op.client)));
+    let (more, cause) = rejected.or_else(|| overwritten(records, send?, key)).unwrap_or_default();
+    evidence.events.extend(more.events);
+    (evidence.with(previous.map(Event::Reply)), cause)
+}
+
+/// Explains an acknowledged message that no poll has read.
+pub(super) fn unread(records: &Records<'_>, send: &Op, key: u64, offset: i64) -> Explanation {
+    let mut evidence = Evidence::default().ops([send.index]);
+    let asks = |op: &&Op| matches!(&op.call, Call::Poll(asked) if asked.iter().any(|(of, from)| *of == key && *from <= offset));
+    let later = records.view.history.ops.iter().filter(|op| op.invoked_us > send.completed_us && op.answer().is_some());
+    if records.poll_with(key, |(polled, _)| *polled == offset).is_none()
+        && let Some(poll) = later.rev().find(asks)
+    {
+        evidence = without(evidence, poll, key, offset);
+    }
+    let (more, cause) =
+        rejected_commit(records, key, offset, None).or_else(|| overwritten(records, send, key)).unwrap_or_default();
+    evidence.events.extend(more.events);
+    (evidence, cause)
+}
+
+fn without(evidence: Evidence, poll: &Op, key: u64, offset: i64) -> Evidence {
+    evidence
+        .noted(Event::Reply(poll.index), format!("without offset {offset} of k{key}"))
+        .with([Event::Request(poll.index)])
+}
+
+/// Finds a poll that returned an offset, but does not count because its commit was rejected.
+fn rejected_commit(records: &Records<'_>, key: u64, offset: i64, client: Option<usize>) -> Option<Explanation> {
+    let polls =
+        records.polls.iter().filter(|poll| poll.key == key && client.is_none_or(|client| client == poll.op.client));
+    let (poll, commit) = polls
+        .filter(|poll| poll.list.iter().any(|(polled, _)| *polled == offset))
+        .find_map(|poll| Some((poll.op, poll.failed_commit.filter(|commit| !commit.may_have_happened())?)))?;
+    let cause = "`commit_offsets` was rejected. The client then moves on, but the messages of its poll count as \
+                 unread. Retry inside the node instead of returning an error.";
+    Some((Evidence::default().ops([commit.index]).with([Event::Reply(poll.index)]), Some(cause.to_owned())))
+}
+
+/// Finds a lost update of a log that a node stored while it handled `send`. A stored number is an offset, not a log.
+fn overwritten(records: &Records<'_>, send: &Op, key: u64) -> Option<Explanation> {
+    let stores_log = |write: &Logged, _: &Logged| {
+        let body = write.json();
+        let names_key =
+            body["key"].to_string().split(|c: char| !c.is_ascii_digit()).any(|number| number.parse() == Ok(key));
+        is_during(write, send) && names_key && (body["value"].is_array() || body["value"].is_object())
+    };
+    records.view.lost_update(send.invoked_us.saturating_sub(SECOND)..=send.completed_us + SECOND, stores_log)
+}

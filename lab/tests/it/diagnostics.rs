@@ -1,0 +1,68 @@
+//! A failure has one symptom, its evidence and its cause.
+
+use crate::cli::lab;
+use crate::learners::run;
+use crate::maelstrom::{FLOOD, result_file};
+use crate::unfinished::assert_contains;
+
+/// Runs a node of `mistakes.py` that must fail, and checks the output. Returns its number of lines.
+fn fails(mistake: &str, command: &str, parts: &[&str]) -> usize {
+    let node = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/nodes/mistakes.py");
+    let command = format!("{command} --results learners/{mistake} --bin python3 -- -IS");
+    let (status, out, err) = lab(&command.split(' ').chain([node, mistake]).collect::<Vec<_>>());
+    assert_eq!(status, Some(1), "{out}{err}");
+    assert_contains(&out.split_whitespace().collect::<Vec<_>>().join(" "), parts);
+    out.lines().count()
+}
+
+#[test]
+fn an_irreversible_failure_ends_a_challenge_early_and_fits_on_a_screen() {
+    for (mistake, id, cause) in [
+        ("request_id", "2", "different nodes can generate the same id"),
+        ("rounded_id", "2", "ids above 2^53"),
+        ("no_cas", "5b", "a read and then a write"),
+        ("first_write", "6c", "intermediate write"),
+    ] {
+        let verdict = format!("Gossip Glomers {id}: not passed");
+        assert!(fails(mistake, &format!("challenge {id}"), &[cause, &format!("{verdict} To reproduce")]) <= 25);
+        let page = result_file(mistake, "report.html");
+        assert_contains(page.split_once("</header>").unwrap().0, &["verdict bad", &verdict, cause]);
+        let results: serde_json::Value = result_file(mistake, "results.json").parse().unwrap();
+        assert!(results["settings"]["time_limit_us"].as_u64().unwrap() < 20_000_000, "{mistake} got the whole load");
+        assert_eq!(results["judgement"]["validity"], "invalid", "{mistake}");
+    }
+}
+
+#[test]
+fn stderr_appears_between_the_messages() {
+    std::fs::write(concat!(env!("CARGO_TARGET_TMPDIR"), "/split.schedule"), "0 partition one n1").unwrap();
+    let command = "test --node-count 2 --write-share 1 --time-limit 0.5 --recovery 10 --schedule split.schedule";
+    fails("no_retry", command, &["n0 logs forwarding 0 to n1", "n0 ✗ n1 broadcast 0", "stderr is approximate"]);
+    let output = run("log-stderr", "challenge 3a --log-stderr", &FLOOD.replace("seen or None", "1 / 0"));
+    assert_contains(&output, &["n0: topology", "ZeroDivisionError"]);
+}
+
+#[test]
+fn a_node_that_retries_forever_is_busy_with_its_service() {
+    let command = "test -w g-counter --node-count 1 --latency 5 --time-limit 0.1 --timeout 2 --recovery 0";
+    fails("endless_cas", command, &["keeps sending requests to lin-kv", "`cas` keeps failing", "error code=22"]);
+}
+
+#[test]
+fn one_sentence_says_that_maelstrom_is_more_lenient() {
+    let command = "test -w g-counter --node-count 5 --write-share 1 --rate 50 --time-limit 1 --recovery 4.1";
+    fails("stale_read", command, &["Likely cause: a stale read", "Maelstrom often accepts such a node"]);
+    let output = run(
+        "lenient",
+        "test --node-count 1 --write-share 1 --time-limit 0.1",
+        &FLOOD.replace("seen or None", "seen * 2"),
+    );
+    assert_contains(&output, &["INVALID", "Maelstrom would accept this run"]);
+}
+
+#[test]
+fn an_ignored_request_is_not_called_a_malformed_reply() {
+    let source = FLOOD.replace("elif kind !=", "elif kind == 'bench_write': continue\n    elif kind !=");
+    let output = run("ignored", "experiment kv --node-count 2", &source);
+    assert!(output.contains("stopped answering") && !output.contains("sent a reply"), "{output}");
+}
