@@ -27,7 +27,7 @@ const MAX_OTHER_BYTES: usize = 64 << 10;
 pub(crate) struct Played {
     /// How many of the expected lines appeared.
     pub matched: usize,
-    /// The first of the other lines, each with whether it answers a request that has no expected reply, and their number.
+    /// The first of the other lines, each with whether it answers a request that has no expected reply.
     pub others: Vec<(String, bool)>,
     pub other_count: usize,
     /// Why no further line was awaited, if one is missing.

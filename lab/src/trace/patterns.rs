@@ -91,8 +91,8 @@ impl Trace {
         })
     }
 
-    /// Finds a key of `seq-kv` whose last read by a node returned an old value, although the load had ended. Returns the
-    /// log entries of the reply, the newest write and the read.
+    /// Finds a key of `seq-kv` whose last read by a node returned an old value, although the load had ended. Returns
+    /// the log entries of the reply, the newest write and the read.
     pub(crate) fn stale_read(&self, settings: &Settings, node: usize, until_us: Micros) -> Option<[usize; 3]> {
         let store =
             Party::Server(settings.seats() + Service::ALL.iter().position(|service| *service == Service::SeqKv)?);

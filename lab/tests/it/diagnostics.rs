@@ -45,7 +45,7 @@ fn stderr_appears_between_the_messages() {
 #[test]
 fn a_node_that_retries_forever_is_busy_with_its_service() {
     let command = "test -w g-counter --node-count 1 --latency 5 --time-limit 0.1 --timeout 2 --recovery 0";
-    fails("endless_cas", command, &["keeps sending requests to lin-kv", "`cas` keeps failing", "error code=22"]);
+    fails("endless_cas", command, &["keeps sending requests to lin-kv", "`cas` keeps failing", r#""code":22"#]);
 }
 
 #[test]

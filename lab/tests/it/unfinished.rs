@@ -43,7 +43,7 @@ fn check_plays_each_case_with_a_fresh_process() {
     let only_init = PAGE.split_once(r#"{"dest""#).unwrap().0;
     let reply = |body: &str| format!(r#"echo '{{"src":"n1","dest":"c1","body":{{{body}}}}}'"#);
     let after_init = |then: &str, status, parts: &[&str]| {
-        check(only_init, &["--bin", "sh", "--", "-c", &format!("sed -n 7p page.txt; {then}")], status, parts)
+        check(only_init, &["--bin", "sh", "--", "-c", &format!("sed -n 7p page.txt; {then}")], status, parts);
     };
     after_init("echo broken >&2; exit 3", 1, &["exit status: 3", "stderr: broken"]);
     after_init("cat >/dev/null", 0, &["1 of 1 case passed; 2 requests got no reply\n"]);

@@ -73,7 +73,8 @@ pub(super) fn skipped(records: &Records<'_>, poll: &Polled<'_>, from: i64, previ
 /// Explains an acknowledged message that no poll has read.
 pub(super) fn unread(records: &Records<'_>, send: &Op, key: u64, offset: i64) -> Explanation {
     let mut evidence = Evidence::default().ops([send.index]);
-    let asks = |op: &&Op| matches!(&op.call, Call::Poll(asked) if asked.iter().any(|(of, from)| *of == key && *from <= offset));
+    let covers = |(of, from): &(u64, i64)| *of == key && *from <= offset;
+    let asks = |op: &&Op| matches!(&op.call, Call::Poll(asked) if asked.iter().any(covers));
     let later = records.view.history.ops.iter().filter(|op| op.invoked_us > send.completed_us && op.answer().is_some());
     if records.poll_with(key, |(polled, _)| *polled == offset).is_none()
         && let Some(poll) = later.rev().find(asks)

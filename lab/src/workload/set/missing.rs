@@ -21,14 +21,13 @@ pub(super) fn explain(view: &View<'_>, node: usize, values: &[i64], read: Option
     let mut traced = values.iter().take(MAX_TRACED).filter_map(|value| follow(view, node, *value, read));
     let (evidence, cause) =
         traced.clone().find(|(_, cause)| cause.is_some()).or_else(|| traced.next()).unwrap_or_default();
-    let how = match values {
-        _ if values.iter().all(|value| never_arrived(view, node, *value)) => "never reached",
-        [_] => "is missing from the last read of",
-        _ => "are missing from the last read of",
+    let some = format!("{} of {}", values.len(), count(sets(view).elements.len().max(values.len()), "value"));
+    let (name, hints) = (view.node(node), view.never_synced_hint(node) + &view.recovery_hint());
+    let text = match read.is_none() || values.iter().all(|value| never_arrived(view, node, *value)) {
+        true => format!("{some} never reached {name}{hints}."),
+        false => format!("The last read of {name} is missing {some}{hints}."),
     };
-    let all = count(sets(view).elements.len().max(values.len()), "value");
-    let hints = view.never_synced_hint(node) + &view.recovery_hint();
-    Example { text: format!("{} of {all} {how} {}{hints}.", values.len(), view.node(node)), evidence, cause }
+    Example { text, evidence, cause }
 }
 
 fn never_arrived(view: &View<'_>, node: usize, value: i64) -> bool {
