@@ -313,8 +313,10 @@ impl<S: Product> Gossip<S> {
             return;
         }
         let Sending { burst, bytes, .. } = self.sending;
-        if reasons.delta && ended.has_rows && ended.ord == 0 {
-            self.shared.peers.set_catching_up(to, ended.end.phase != Phase::Done);
+        // An answer that found the window closed counts as truncated. Otherwise the pushes would refill the window each
+        // time it opens, and no answer would ever get through.
+        if reasons.delta && ended.ord == 0 && (ended.has_rows || self.shared.is_missing_data(to, rows)) {
+            self.shared.peers.set_catching_up(to, !ended.has_rows || ended.end.phase != Phase::Done);
         }
         // A peer cannot acknowledge rumors behind its gap, so they would fill the window that it needs for the gap.
         let is_behind_gap = !reasons.delta && !ended.has_rows && self.shared.peers.is_catching_up(to);
