@@ -248,6 +248,16 @@ fn the_first_changes_are_checkpointed_once_durable() {
 
 #[test]
 fn a_restored_backup_starts_a_new_epoch_before_reusing_a_dot() {
+    restore_backup(5_000);
+}
+
+#[test]
+fn a_slow_first_write_does_not_use_up_the_check_for_a_backup() {
+    restore_backup(3_500);
+}
+
+/// The restored node's first batch is durable at 5 s, and its first request is lost.
+fn restore_backup(start_ms: u64) {
     let mut disk = Disk::default();
     let ids = r#"["n1","n2"]"#;
     let mut peer = peer();
@@ -262,7 +272,7 @@ fn a_restored_backup_starts_a_new_epoch_before_reusing_a_dot() {
     assert_eq!((peer.store().counter.value(), peer.store().set.len()), (13, 1));
 
     let mut disk = backup;
-    let mut restored = node(&disk, 900, ids, at(5_000));
+    let mut restored = node(&disk, 900, ids, at(start_ms));
     sync(&mut restored, &mut disk, at(5_000));
     assert!(drain_output(&mut restored, at(5_000))[0].contains("init_ok"));
     let refused = ask(&mut restored, at(5_001), r#""type":"add","delta":5"#);

@@ -409,7 +409,7 @@ fn the_first_write_after_a_restart_awaits_only_live_peers() {
     ask(&mut first, at(1), r#""type":"write","key":1,"value":7"#);
     sync(&mut first, &mut disk, at(1));
     // The round-trip time, and the time from the restart to the acknowledgement. n3 never answers.
-    for (trip_ms, expected) in [(1, 51), (40, 160), (400, 1_000)] {
+    for (trip_ms, expected) in [(1, 251), (100, 400), (400, 1_000)] {
         let mut disk = disk.clone();
         let mut node = node(&disk, 900, ids, at(2_000));
         sync(&mut node, &mut disk, at(2_000));

@@ -117,7 +117,7 @@ fn crash_loop(nodes: usize, strategy: Strategy, victim: usize) -> (Sim, Vec<usiz
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn a_node_killed_64_times_loses_nothing_it_had_sent() {
     for strategy in Strategy::ALL {
         for (nodes, victim) in [(5, 0), (5, 3), (25, 0), (25, 7)] {

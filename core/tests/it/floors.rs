@@ -99,7 +99,9 @@ fn keeps_all(case: fn(&mut World), without: &'static [Rule]) -> bool {
         assert!(maps().all(|map| map.tombstones() == 0), "{strategy:?}, seed {seed}");
         (0..KEYS).all(|key| maps().all(|map| map.get(Value::Int(key)).is_some()))
     };
-    Strategy::ALL.into_iter().all(|strategy| (0..5).all(|seed| run(strategy, seed)))
+    // Without a rule, only some orders of messages lose a key. The search ends with the first.
+    (0..if without.is_empty() { 5 } else { 100 })
+        .all(|seed| Strategy::ALL.into_iter().all(|strategy| run(strategy, seed)))
 }
 
 fn needs_the_rule(case: fn(&mut World)) {

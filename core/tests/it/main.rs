@@ -42,6 +42,7 @@ mod same_bytes;
 mod sim;
 mod sites;
 mod sizes;
+mod storages;
 mod support;
 mod waits;
 mod wire;

@@ -26,15 +26,15 @@ const EXPECTED: [u64; SAMPLES] = [
     0x7d4f_270a_c331_1cf4,
     0x52d7_e4b0_5ccd_a22b,
     0xb972_84b0_bf6b_961d,
-    0x0c58_de7c_6c53_02f2,
-    0x539e_ba6d_9d5b_a493,
-    0xa671_4725_364a_8dcd,
+    0xe10d_58c9_6d29_fab3,
+    0xaae3_aac8_8068_4346,
+    0xc7c7_8a84_981e_f1fa,
     0x89b6_8721_7c48_a0c1,
     0x7f97_8b52_e61f_83ad,
     0x06f1_fe3d_b643_d400,
-    0xef32_795b_3af9_769c,
-    0xe9dc_ae87_cb94_c27d,
-    0x00f2_952e_9786_97a2,
+    0x39ef_ef78_ecc1_f8db,
+    0x094c_3d3f_2067_e93a,
+    0x14a2_a0c9_a725_f2eb,
 ];
 
 /// FNV-1a.

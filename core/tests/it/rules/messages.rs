@@ -469,7 +469,8 @@ fn a_push_does_not_include_an_unrequested_bulk_transfer() {
     one.sent.clear();
     one.receive("n2", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}}"#));
     one.update(Change::Broadcast(Value::Int(6)));
-    one.run_for_ms(1_000);
+    // Five intervals and the most jitter.
+    one.run_for_ms(1_250);
     assert!(one.sent.len() > 1, "digests should follow the push");
     let handed: Vec<_> = one.sent.iter().flat_map(|sent| covered(sent, "n1@1")).collect();
     assert_eq!(handed, [(3_000, 3_001)]);

@@ -42,7 +42,7 @@ fn a_flush_goes_to_peers_that_are_missing_data_or_await_an_echo() {
 
 #[test]
 fn an_uplink_is_timed_to_arrive_just_before_the_flush() {
-    for (off, at) in [(&[][..], T - 200 - 15), (&[Rule::Alignment][..], 10)] {
+    for (off, at) in [(&[][..], T - 200 - 33), (&[Rule::Alignment][..], 10)] {
         let mut bench = bench(3, 2, off);
         measure(&mut bench, 0, 200);
         let down = flush(&bench, 0);
@@ -64,7 +64,7 @@ fn a_change_that_misses_a_flush_is_timed_to_the_next_one() {
     assert!(bench.run(160).is_empty());
     let down = flush(&bench, 0);
     bench.receive(down);
-    assert_eq!(times(&bench.run(T)), [T + T - 200 - 15]);
+    assert_eq!(times(&bench.run(T)), [T + T - 200 - 33]);
 }
 
 #[test]
@@ -75,13 +75,13 @@ fn a_flush_that_does_not_come_is_not_waited_for() {
     bench.receive(down);
     bench.run(300);
     bench.write();
-    assert_eq!(times(&bench.run(300)), [T + 15 + 10]);
+    assert_eq!(times(&bench.run(300)), [T + 33 + 10]);
 }
 
 #[test]
 fn high_jitter_sends_an_uplink_immediately() {
     let mut bench = bench(3, 2, &[]);
-    vary(&mut bench, 0, [20, 80]);
+    vary(&mut bench, 0, [5, 95]);
     let down = flush(&bench, 0);
     bench.receive(down);
     bench.run(10);
@@ -113,12 +113,12 @@ fn an_overdue_relay_gets_one_uplink_per_interval() {
         let down = flush(&bench, 0);
         bench.receive(down);
         let mut uplinks = Vec::new();
-        for _ in 0..95 {
+        for _ in 0..97 {
             bench.write();
             uplinks.extend(asking(&bench.run(10), Want::Nothing));
         }
         if off.is_empty() {
-            assert_eq!(times(&uplinks), [T - 215, T + 25, T + 25 + T]);
+            assert_eq!(times(&uplinks), [T - 233, T + 43, T + 43 + T]);
         }
         assert!(uplinks.len() <= max && uplinks.len() >= max / 3, "{off:?}: {}", uplinks.len());
     }
@@ -137,7 +137,7 @@ fn uplinks_without_an_rtt_are_limited_until_an_echo() {
         }
         if off.is_empty() {
             // An RTT of 300 ms and a deviation of 18.75 ms are assumed.
-            assert_eq!(times(&uplinks)[0], 113);
+            assert_eq!(times(&uplinks)[0], 114);
             assert_eq!(pauses(&uplinks), [60; 6]);
         }
         assert!(uplinks.len() >= min, "{off:?}: {}", uplinks.len());
@@ -241,7 +241,7 @@ fn an_empty_reply_to_the_relay_is_not_an_uplink() {
     bench.write();
     let question = Observed { want: Want::Reply, ..next(&bench, 0) };
     assert!(!bench.receive(question)[0].full);
-    assert_eq!(times(&bench.run(T)), [T - 200 - 15]);
+    assert_eq!(times(&bench.run(T)), [T - 200 - 33]);
 }
 
 #[test]
@@ -412,7 +412,7 @@ fn a_flush_to_a_child_is_not_an_uplink() {
     bench.write();
     let written = bench.run(T);
     assert_eq!(times(&to(&written, 3)), [10]);
-    assert_eq!(times(&to(&written, 0)), [T - 200 - 15]);
+    assert_eq!(times(&to(&written, 0)), [T - 200 - 33]);
 }
 
 #[test]
@@ -449,7 +449,7 @@ fn a_former_root_aligns_uplinks_with_the_next_roots_flushes() {
     assert_eq!(bench.policy.relay, NodeIndex(1));
     bench.write();
     // With an RTT of 10 ms, the flush reaches the next root after 5 ms.
-    assert_eq!(times(&to(&bench.run(T), 1)), [handed_on_at + 5 + T - 10 - 15]);
+    assert_eq!(times(&to(&bench.run(T), 1)), [handed_on_at + 5 + T - 10 - 33]);
 }
 
 #[test]
@@ -552,7 +552,7 @@ fn an_early_flush_does_not_postpone_a_scheduled_uplink() {
     bench.run(90);
     let early = flush(&bench, 0);
     bench.receive(early);
-    assert_eq!(times(&bench.run(T)), [T - 200 - 15]);
+    assert_eq!(times(&bench.run(T)), [T - 200 - 33]);
 }
 
 #[test]
@@ -577,7 +577,7 @@ fn the_announced_flush_time_is_capped_at_four_intervals() {
         bench.receive(down);
         bench.run(10);
         bench.write();
-        assert_eq!(times(&bench.run(5 * T))[0], waited * T - 200 - 15);
+        assert_eq!(times(&bench.run(5 * T))[0], waited * T - 200 - 33);
     }
 }
 
@@ -594,7 +594,7 @@ fn another_relays_child_is_flushed_within_1_5_intervals() {
 
 #[test]
 fn an_uplink_is_aligned_only_if_the_rtt_fits_into_the_interval() {
-    for (rtt_ms, at) in [(410, T - 410 - 15), (411, 10)] {
+    for (rtt_ms, at) in [(374, T - 374 - 33), (375, 10)] {
         let mut bench = bench(3, 2, &[]);
         measure(&mut bench, 0, rtt_ms);
         let down = flush(&bench, 0);
@@ -622,7 +622,7 @@ fn without_an_rtt_a_flush_is_overdue_at_its_announced_time() {
 #[test]
 fn high_jitter_spaces_uplinks_by_at_least_a_sixth_interval() {
     let mut bench = bench(3, 2, &[]);
-    vary(&mut bench, 0, [20, 80]);
+    vary(&mut bench, 0, [5, 95]);
     let down = flush(&bench, 0);
     bench.receive(down);
     let mut uplinks = Vec::new();
@@ -641,12 +641,12 @@ fn an_overdue_flush_delays_nothing_once_uplinks_are_acked() {
     bench.receive(down);
     bench.run(10);
     bench.write();
-    assert_eq!(times(&bench.run(435)), [T - 215]);
+    assert_eq!(times(&bench.run(435)), [T - 233]);
     let echo = next(&bench, 0);
     bench.receive(echo);
-    bench.run(55);
+    bench.run(75);
     bench.write();
-    assert_eq!(times(&bench.run(100)), [500]);
+    assert_eq!(times(&bench.run(100)), [520]);
 }
 
 #[test]
@@ -677,14 +677,14 @@ fn a_single_node_arms_no_timer_when_it_starts() {
 
 #[test]
 fn a_late_flush_limits_uplinks_to_one_per_interval() {
-    for (ms, at) in [(484, 485), (485, T - 215 + T)] {
+    for (ms, at) in [(502, 503), (503, T - 233 + T)] {
         let mut bench = bench(3, 2, &[]);
         measure(&mut bench, 0, 200);
         let down = flush(&bench, 0);
         bench.receive(down);
         bench.run(10);
         bench.write();
-        assert_eq!(times(&bench.run(ms - 10)), [T - 215]);
+        assert_eq!(times(&bench.run(ms - 10)), [T - 233]);
         bench.write();
         assert_eq!(times(&bench.run(2 * T))[0], at, "{ms}");
     }

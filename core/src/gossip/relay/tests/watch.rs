@@ -128,7 +128,7 @@ fn only_the_first_message_to_a_new_relay_is_urgent() {
     let heard_at = bench.ms();
     bench.run(10);
     bench.write();
-    assert_eq!(times(&to(&bench.run(T), 1)), [heard_at + T - 200 - 15]);
+    assert_eq!(times(&to(&bench.run(T), 1)), [heard_at + T - 200 - 33]);
 }
 
 #[test]

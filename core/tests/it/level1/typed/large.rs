@@ -158,7 +158,7 @@ fn a_small_set_keeps_its_order_and_a_large_one_is_renamed_whole() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn a_transaction_beyond_the_log_or_budget_is_refused_with_the_reason() {
     let mut sim = start(1, 100_000);
     for members in [25_000, 60_000] {
@@ -216,7 +216,7 @@ fn a_nearly_full_store_evicts_a_deleted_set_before_a_write_needs_its_space() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn the_tables_shrink_after_most_keys_are_gone() {
     let budget = StoreBudget { bytes: 1 << 30, headroom: 0, entry_bytes: 160, key_copies: 1, value_copies: 1 };
     let slots = |sim: &Sim| sim.member(0).keys(Now::monotonic_ms(0)).slots();
