@@ -179,7 +179,7 @@ async fn all_members_notice_a_crash_even_if_its_neighbours_crash_too() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 async fn both_sides_notice_a_partition_of_any_shape() {
     let fleet = Fleet::start(24, PrimaryMode::Off).await;
     let sides: [fn(u16) -> bool; 4] = [|port| port == 5, |port| port <= 2, |port| port <= 12, |port| port % 2 == 0];
@@ -248,7 +248,7 @@ async fn assert_fails_over_like_a_small_cluster(size: u16, followers: u16) {
 
 #[cfg(feature = "redis")]
 #[tokio::test(start_paused = true)]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 async fn a_failover_is_as_fast_as_in_a_small_cluster() {
     assert_fails_over_like_a_small_cluster(16, 0).await;
     assert_fails_over_like_a_small_cluster(16, 5).await;

@@ -33,7 +33,7 @@ fn run(settings: Settings, strategy: Strategy) -> (Trace, Judgement) {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn acknowledged_data_survives_crashes_and_disk_faults() {
     let kinds = [FaultKind::DiskSlow, FaultKind::DiskStall, FaultKind::DiskFull, FaultKind::DiskFail];
     let mut faults = 0;

@@ -26,7 +26,7 @@ fn assert_agree(out: &str, row: &str) {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn broadcast_ends_with_its_verdict() {
     let out = experiment("broadcast");
     assert_agree(&out, "messages between nodes");
@@ -47,7 +47,7 @@ fn counter_reaches_the_sum_of_its_increments() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn kv_counts_the_messages_of_both_runs() {
     assert_agree(&experiment("kv"), "messages per write (bench_report)");
 }

@@ -68,7 +68,7 @@ fn small_spaces_have_no_violation() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn small_spaces_with_a_crash_have_no_violation() {
     for strategies in [Strategies::Rumor, Strategies::Relay, Strategies::Mixed] {
         assert_complete(&Options { strategies, crashes: 1, reach: depth(4), ..calm() });
@@ -77,7 +77,7 @@ fn small_spaces_with_a_crash_have_no_violation() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn small_spaces_with_loss_have_no_violation() {
     let writes = Kind::ALL.to_vec();
     let two = Options { nodes: 2, writes, losses: 1, duplicates: 1, reach: depth(5), ..calm() };
@@ -134,7 +134,7 @@ fn detours(strategies: Strategies, detours: u8) -> Options {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn incarnation_rules_are_needed() {
     let rumor = Options { crashes: 1, reach: Reach::Depth(3), ..calm() };
     let behind = Options { crashes: 0, crashes_behind: 1, reach: Reach::Detours(1), ..calm() };
@@ -147,7 +147,7 @@ fn incarnation_rules_are_needed() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn rule_shows_another_is_needed() {
     let rumor = Options { writes: vec![Kind::Set], reach: Reach::Detours(3), ..calm() };
     let relay = Options { nodes: 2, strategies: Strategies::Relay, greeted: true, ..rumor.clone() };
@@ -158,7 +158,7 @@ fn rule_shows_another_is_needed() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn rule_every_change_is_needed() {
     let rumor = Options { nodes: 2, writes: vec![Kind::Store; 2], crashes: 1, reach: Reach::Depth(6), ..calm() };
     // The relay needs two more steps to go quiet before the late message, so the first steps are fixed.
@@ -172,7 +172,7 @@ fn rule_every_change_is_needed() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn rule_stable_by_all_is_needed() {
     let cut = Options { cuts: 1, time_limit_s: 30, ..detours(Strategies::Relay, 2) };
     let violation = assert_rule_is_needed(Rule::StableByAll, &cut);
@@ -181,7 +181,7 @@ fn rule_stable_by_all_is_needed() {
 
 /// The protocol's example: a state is declared stable without the partitioned member, and then the relay dies.
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn without_stable_by_all_a_dead_relay_loses_a_value() {
     let without = vec![Rule::StableByAll];
     let dies =
@@ -194,7 +194,7 @@ fn without_stable_by_all_a_dead_relay_loses_a_value() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn rule_fit_relay_is_needed() {
     let writes = vec![Kind::Set; 2];
     let small = Options { small: Some(0), recovery_s: 60, writes, ..detours(Strategies::Relay, 2) };
@@ -203,7 +203,7 @@ fn rule_fit_relay_is_needed() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn survivors_converge_despite_deaths_cuts_and_small_nodes() {
     for strategies in [Strategies::Rumor, Strategies::Relay, Strategies::Mixed] {
         let lost = Options { strategies, deaths: 1, cuts: 1, writes: vec![Kind::Set], reach: depth(4), ..calm() };
@@ -220,7 +220,7 @@ fn deletion(strategies: Strategies, detours: u8) -> Options {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn a_deleted_key_does_not_come_back() {
     for strategies in [Strategies::Rumor, Strategies::Relay, Strategies::Mixed] {
         assert_complete(&deletion(strategies, 2));
@@ -229,7 +229,7 @@ fn a_deleted_key_does_not_come_back() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn deletion_rules_are_needed() {
     assert_rule_is_needed(Rule::Cut, &deletion(Strategies::Rumor, 2));
     for rule in [Rule::Floor, Rule::DeletedAgain] {
@@ -244,7 +244,7 @@ fn membership(strategies: Strategies, reach: Reach) -> Options {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn membership_changes_lose_nothing() {
     for strategies in [Strategies::Rumor, Strategies::Relay, Strategies::Mixed] {
         assert_complete(&membership(strategies, Reach::Depth(5)));
@@ -281,7 +281,7 @@ fn parsed_trail_reproduces_on_both_storages() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn search_stops_at_its_limits() {
     let deep = Options { reach: Reach::Depth(30), ..calm() };
     let report = run(&Options { max_states: 20_000, ..deep.clone() }).unwrap();
@@ -295,7 +295,7 @@ fn search_stops_at_its_limits() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn command_reports_and_replays_a_trail() {
     let lab = |args: &[&str]| {
         let done = Command::new(env!("CARGO_BIN_EXE_rumormill-lab")).arg("explore").args(args).output().unwrap();

@@ -92,7 +92,7 @@ fn replaced_members_relearn_the_membership() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn row_of_an_unknown_node_causes_no_crash() {
     let faults = FaultPlan { kinds: vec![FaultKind::Membership], interval_us: SECOND / 2, ..FaultPlan::default() };
     for seed in 2_010..2_030 {

@@ -61,7 +61,7 @@ fn planted_bug_is_found_and_shrunk() {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn printed_commands_reproduce_seeds_and_schedules() {
     let folder = results("schedule");
     std::fs::create_dir_all(&folder).unwrap();

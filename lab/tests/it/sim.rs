@@ -49,7 +49,7 @@ fn assert_valid(settings: Settings) {
 }
 
 #[test]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 fn every_workload_is_valid_under_each_fault() {
     let two = 2 * SECOND;
     let plans = [

@@ -84,7 +84,7 @@ async fn sessions_that_another_node_reads_survive_a_flood_of_cold_pages() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow; a campaign runs it"]
+#[ignore = "slow; the gate runs it"]
 async fn sessions_also_survive_while_the_third_node_is_down() {
     let network = Network::default();
     let [one, two, _three] = three_nodes(&network, Policy::VolatileLru).await;
