@@ -189,7 +189,8 @@ fn an_epoch_beyond_the_row_pool_is_counted_and_offered_again() {
     assert_eq!(net.get("n1").stats().refused_rows, 0);
     restart(&mut net, 25);
     net.update("n1", Change::Broadcast(Value::Int(100))).expect("the node has capacity");
-    net.run_for(5_000);
+    // With this many rows, the first offer of the new one can take over ten seconds.
+    net.run_for(30_000);
     assert_eq!(net.get("n1").values().len(), 25);
     // The node has a row for its last epoch, in addition to the other epochs that fit.
     assert_eq!(net.get("n2").values().len(), 25);

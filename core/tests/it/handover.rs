@@ -109,8 +109,10 @@ fn an_empty_node_catches_up_when_it_has_all_data() {
 fn a_write_has_the_expected_copies_after_one_round_trip() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(5, 3, 0.0, strategy);
-        sim.run_for_ms(1_000);
         for members in 1..4 {
+            // With `relay`, a peer delays its reply if it has just sent another message.
+            sim.fall_silent(60_000);
+            sim.run_for_ms(1_000);
             sim.with(1, |node, now| node.update(now, Change::Broadcast(Value::Int(members)))).unwrap();
             let change = sim.node(1).latest_change();
             assert_eq!(sim.with(1, |node, _| node.copies(change)), 1, "{strategy:?}");
@@ -119,7 +121,6 @@ fn a_write_has_the_expected_copies_after_one_round_trip() {
             sim.run_for_ms(11);
             let copies = sim.with(1, |node, _| node.copies(change));
             assert!(copies > members as usize, "{strategy:?}: {copies} copies should exceed {members}");
-            sim.run_for_ms(1_000);
         }
         // A partitioned node has no copy.
         sim.partition(&[1]);

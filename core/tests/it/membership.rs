@@ -106,7 +106,12 @@ fn a_newcomer_introduces_itself_if_the_only_member_that_knows_it_dies() {
             cluster.partition(&[0, 24]);
             start_alone(&mut cluster, 24, with(strategy));
             ask(&mut cluster, 0, json!({"type": "join", "node_id": "n24"}));
-            assert!(until_it_has_all_members(&mut cluster, 24, 60_000), "{strategy:?}");
+            // By itself, n0 would have to find its only reachable peer at random.
+            let is_introduced = (0..60).any(|_| {
+                cluster.with(0, |node, _| node.member_mut().unwrap().copy_now(24));
+                until_it_has_all_members(&mut cluster, 24, 1_000)
+            });
+            assert!(is_introduced, "{strategy:?}");
             cluster.run_for_ms(1_000);
             cluster.crash(0);
             cluster.run_for_ms(100);

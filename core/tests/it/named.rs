@@ -318,8 +318,11 @@ fn a_renewed_key_stays_and_an_abandoned_one_expires() {
         assert!(sim.nodes().all(|node| node.store().map.get(key).is_none()), "{strategy:?}");
         assert!(renewed_us < sim.now_us());
 
+        // Every node must have the key before its writer dies.
+        sim.links_mut().loss = 0.0;
         sim.with(0, |member, now| member.write_with_ttl(now, key, Value::Int(2), 3)).unwrap();
         sim.run_for_ms(1_000);
+        sim.links_mut().loss = 0.1;
         sim.crash(0);
         let late_ms = gone_after(&mut sim, 4) + 1_000 - 3_000;
         assert!((500..=4_000).contains(&late_ms), "{strategy:?}: {late_ms} ms late, its writer being dead");

@@ -104,3 +104,10 @@ fn asking(messages: &[Message], want: Want) -> Vec<Message> {
 fn pauses(messages: &[Message]) -> Vec<u64> {
     times(messages).windows(2).map(|pair| pair[1] - pair[0]).collect()
 }
+
+/// Like [`bench`], without the pulls of a new incarnation, which go to random peers.
+fn bench_without_pulls(nodes: usize, me: u32, off: &[Rule]) -> Bench<Relay<Small>> {
+    let mut bench = bench(nodes, me, off);
+    bench.policy.ask_at = NEVER;
+    bench
+}

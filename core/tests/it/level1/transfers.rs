@@ -1,6 +1,7 @@
-//! Bulk transfers with `Options::fast_transfers`.
+//! Bulk transfers with `Options::fast_transfers`, and what a push carries.
 
-use rumormill_core::Strategy;
+use rumormill_core::storage::Limits;
+use rumormill_core::{Change, Strategy, Value};
 use rumormill_sim::Links;
 
 use super::{LAN, Sim, options};
@@ -47,4 +48,25 @@ fn entries_per_message_are_bounded_and_the_rest_follows() {
         sim.converge(60_000);
         sim.fall_silent(60_000);
     }
+}
+
+/// A receiver trusts the sender's skips if the digest shows nothing that it is missing, so a sample is not enough.
+#[test]
+fn a_push_among_many_members_lists_every_row() {
+    const NODES: usize = 12;
+    let mut options = options(Strategy::Rumor, 100);
+    options.config.durable = false;
+    options.limits = options.limits.map(|limits| Limits { nodes: NODES, known_peers: NODES, ..limits });
+    let mut sim = Sim::start_with(vec![options; NODES], LAN, 1, false);
+    sim.wait_for_switch();
+    (0..NODES).for_each(|at| sim.put(at, at as i64, None));
+    sim.run_for_ms(10_000);
+    let mut line = Vec::new();
+    sim.with(0, |watched, now| {
+        let member = watched.node.member_mut().unwrap();
+        member.update(now, Change::Broadcast(Value::Int(1))).unwrap();
+        member.poll_transmit(now, &mut line).unwrap();
+    });
+    let push: serde_json::Value = serde_json::from_slice(&line).unwrap();
+    assert_eq!(push["body"]["digest"].as_object().unwrap().len(), NODES, "{push}");
 }

@@ -286,6 +286,8 @@ fn an_unexplained_vector_mismatch_lists_all_rows() {
     {
         let mut one = with_past_lives();
         let sum = if equal { one.sum() } else { NOTHING.to_owned() };
+        // The first digest to a peer lists all rows in any case.
+        one.receive("n1", &format!(r#""inc":1,"sum":"{NOTHING}","digest":{{}},"want":1"#));
         one.run_for_ms(1_000);
         one.sent.clear();
         one.receive("n1", &format!(r#""inc":1,"sum":"{sum}","agree":"{:016}","digest":{{{shown}}},"want":1"#, 0));

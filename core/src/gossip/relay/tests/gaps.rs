@@ -25,7 +25,7 @@ fn high_jitter_delays_a_gap_request() {
 
 #[test]
 fn a_gap_after_a_partial_message_waits_for_the_relay() {
-    let mut bench = bench(5, 2, &[]);
+    let mut bench = bench_without_pulls(5, 2, &[]);
     bench.shows(4, 0, 5);
     let gap = Observed { behind: true, data: true, ..next(&bench, 4) };
     bench.receive(gap);
@@ -34,7 +34,7 @@ fn a_gap_after_a_partial_message_waits_for_the_relay() {
 
 #[test]
 fn gap_requests_back_off() {
-    let mut bench = bench(5, 2, &[]);
+    let mut bench = bench_without_pulls(5, 2, &[]);
     bench.shows(4, 0, 5);
     let gap = Observed { full: true, behind: true, data: true, ..next(&bench, 4) };
     let mut asked = asking(&bench.receive(gap), Want::Gap);
@@ -44,7 +44,7 @@ fn gap_requests_back_off() {
 
 #[test]
 fn a_closed_gap_is_not_requested_again() {
-    let mut bench = bench(5, 2, &[]);
+    let mut bench = bench_without_pulls(5, 2, &[]);
     bench.shows(4, 0, 1);
     let gap = Observed { full: true, behind: true, data: true, ..next(&bench, 4) };
     bench.receive(gap);
@@ -178,7 +178,7 @@ fn no_entries_are_sent_while_the_window_is_full() {
 
 #[test]
 fn a_change_that_comes_with_a_new_incarnation_counts_as_traffic() {
-    let mut bench = bench(5, 2, &[]);
+    let mut bench = bench_without_pulls(5, 2, &[]);
     bench.run(10_000);
     bench.shared.learn_incarnation(NodeIndex(4), INCARNATION + 1);
     bench.policy.view_changed(&mut bench.shared, NodeIndex(4), bench.now);

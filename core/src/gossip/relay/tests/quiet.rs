@@ -149,7 +149,7 @@ fn a_gap_in_unknown_rows_is_requested_again() {
 
 #[test]
 fn a_rotating_flush_is_acknowledged_to_the_next_relay() {
-    let mut bench = bench(4, 3, &[]);
+    let mut bench = bench_without_pulls(4, 3, &[]);
     let last = next_with(&bench, 0, |control| {
         (control.turn, control.relay, control.flush_ms) = (1, Some(NodeIndex(1)), Some(T as u32));
     });

@@ -99,7 +99,7 @@ fn any_message_from_a_suspect_clears_the_suspicion() {
 
 #[test]
 fn a_suspected_relay_fails_over_to_the_next_rank_immediately() {
-    let mut bench = bench(4, 2, &[]);
+    let mut bench = bench_without_pulls(4, 2, &[]);
     bench.write();
     let before = bench.run(T + 2 * RTO - 1);
     assert!(to(&before, 1).is_empty());
@@ -109,7 +109,7 @@ fn a_suspected_relay_fails_over_to_the_next_rank_immediately() {
 
 #[test]
 fn a_new_relay_is_contacted_even_if_it_is_missing_nothing() {
-    let mut bench = bench(4, 2, &[]);
+    let mut bench = bench_without_pulls(4, 2, &[]);
     bench.write();
     bench.shows(1, 2, 1);
     let written = bench.run(T + 2 * RTO);
@@ -118,7 +118,7 @@ fn a_new_relay_is_contacted_even_if_it_is_missing_nothing() {
 
 #[test]
 fn only_the_first_message_to_a_new_relay_is_urgent() {
-    let mut bench = bench(4, 2, &[]);
+    let mut bench = bench_without_pulls(4, 2, &[]);
     bench.write();
     assert_eq!(to(&bench.run(T + 2 * RTO), 1).len(), 1);
     measure(&mut bench, 1, 200);
@@ -220,7 +220,7 @@ fn a_non_root_probes_higher_ranked_suspects_with_backoff() {
 #[test]
 fn a_node_that_suspects_a_needed_peer_sends_random_digests() {
     for (off, digests) in [(&[][..], true), (&[Rule::RandomDigests][..], false)] {
-        let mut bench = bench(4, 0, off);
+        let mut bench = bench_without_pulls(4, 0, off);
         bench.write();
         let written = run_with(&mut bench, &[2, 3], A + 2 * RTO + 60_000);
         let random: Vec<_> = written.iter().filter(|message| message.control.unwrap().random).copied().collect();

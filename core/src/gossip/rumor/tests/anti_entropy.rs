@@ -71,8 +71,9 @@ fn after_changes_stop_digests_are_exchanged_every_interval() {
     let mut bench = bench(9, &[]);
     bench.write();
     bench.run(1_400);
-    let asked = questions(bench.run(200));
-    assert_eq!(asked.len(), 1, "{asked:?}");
+    let asked = times(&questions(bench.run(520)));
+    // One interval with its jitter. The backoff has added at most 8 ms.
+    assert!(asked[0] <= 1_650 && (150..=258).contains(&(asked[1] - asked[0])), "{asked:?}");
 }
 
 #[test]
@@ -217,7 +218,7 @@ fn the_first_poll_comes_after_five_intervals_with_jitter() {
     let mut bench = bench(5, &[]);
     bench.start();
     assert!(bench.run(749).is_empty());
-    assert_eq!(questions(bench.run(501)).len(), 1);
+    assert_eq!((0..501).map(|_| questions(bench.run(1)).len()).find(|polls| *polls > 0), Some(1));
 }
 
 #[test]
