@@ -11,8 +11,9 @@ fn templates_overwrite_nothing_and_the_python_one_passes_the_first_challenge() {
         assert!(status == Some(0) && out.contains("rumormill-lab challenge 1 --bin "), "{language}: {out}{err}");
         assert_eq!(lab(&command).0, Some(2), "{language}: existing files must not be overwritten");
     }
-    // The error for an empty page has the example.
-    std::fs::write(concat!(env!("CARGO_TARGET_TMPDIR"), "/new/page.txt"), lab(&["check"]).2).unwrap();
+    // The error for an empty page has the example. Its timeout would make this test depend on how fast Python starts.
+    let page = lab(&["check"]).2.replace("2000ms", "60 s");
+    std::fs::write(concat!(env!("CARGO_TARGET_TMPDIR"), "/new/page.txt"), page).unwrap();
     let (status, out, err) = lab(&["check", "new/page.txt", "--bin", "new/python/node.py"]);
     assert!(status == Some(0) && !out.contains("Warning"), "{out}{err}");
     let (status, out, err) = lab(&["challenge", "1", "--bin", "new/python/node.py", "--results", "new/results"]);

@@ -222,11 +222,17 @@ fn a_node_that_suspects_a_needed_peer_sends_random_digests() {
     for (off, digests) in [(&[][..], true), (&[Rule::RandomDigests][..], false)] {
         let mut bench = bench_without_pulls(4, 0, off);
         bench.write();
-        let written = run_with(&mut bench, &[2, 3], A + 2 * RTO + 60_000);
+        // The answers of the others shorten the RTO, so the suspicion starts earlier than it would without them.
+        while !bench.policy.delivery(NodeIndex(1)).suspected {
+            assert!(bench.ms() <= A + 2 * RTO);
+            run_with(&mut bench, &[2, 3], 10);
+        }
+        let suspected_after = bench.ms() - 10;
+        let written = run_with(&mut bench, &[2, 3], 60_000);
         let random: Vec<_> = written.iter().filter(|message| message.control.unwrap().random).copied().collect();
         assert_eq!(!random.is_empty(), digests, "{off:?}");
         if digests {
-            let first = random[0].at_ms - (A + 2 * RTO);
+            let first = random[0].at_ms - suspected_after;
             assert!((1_125..=1_885).contains(&first), "{first}");
             assert!(random.iter().all(|message| message.to != 1), "no random digest should go to the suspect");
             let pauses = pauses(&random);
