@@ -131,6 +131,15 @@ struct TrackedValue {
     /// Since when each node has stored the value; 0 if it was durable immediately, [`NEVER`] if the node is missing it.
     since: Vec<Micros>,
     sent: bool,
+    /// An earlier request for the value went unanswered, but may have reached a disk.
+    is_repeated: bool,
+}
+
+impl TrackedValue {
+    /// Whether a node that has the value has it from a client. Any node has, as long as no message has carried it.
+    fn is_made_by(&self, node: usize) -> bool {
+        self.by == Some(node) || self.is_repeated && !self.sent
+    }
 }
 
 /// What each node is known to store.
@@ -214,12 +223,15 @@ impl Holdings {
                 at: vec![NEVER; nodes],
                 since: vec![NEVER; nodes],
                 sent: false,
+                is_repeated: false,
             };
             match self.position(value) {
                 Err(index) => self.tracked.insert(index, unseen()),
                 // The value was requested before, perhaps from a node that was down. The node that accepts it now is
                 // its author.
-                Ok(index) if self.tracked[index].at.iter().all(|at| *at == NEVER) => self.tracked[index] = unseen(),
+                Ok(index) if self.tracked[index].at.iter().all(|at| *at == NEVER) => {
+                    self.tracked[index] = TrackedValue { is_repeated: true, ..unseen() };
+                }
                 Ok(_) => {}
             }
         }
@@ -267,11 +279,11 @@ impl Holdings {
         seen.values.retain(|value| {
             let Ok(index) = self.position(*value) else { return false };
             let tracked = &mut self.tracked[index];
-            tracked.sent = true;
             // A node with a disk sends its own changes only once they are durable, acknowledged or not.
-            if self.durability_lag_us.is_some() && tracked.by == Some(from) {
+            if self.durability_lag_us.is_some() && tracked.is_made_by(from) {
                 tracked.since[from] = 0;
             }
+            tracked.sent = true;
             true
         });
         let mut carried = Carried { values: seen.values, is_level_1: seen.is_level_1, ..Carried::default() };
@@ -337,7 +349,7 @@ impl Holdings {
     fn holds(&mut self, node: usize, value: i64, now: Micros, since: Micros) {
         if let Ok(index) = self.position(value) {
             let tracked = &mut self.tracked[index];
-            let since = if self.durability_lag_us.is_some() && tracked.by == Some(node) { 0 } else { since };
+            let since = if self.durability_lag_us.is_some() && tracked.is_made_by(node) { 0 } else { since };
             tracked.at[node] = tracked.at[node].min(now);
             tracked.since[node] = tracked.since[node].min(since);
         }
