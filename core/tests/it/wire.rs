@@ -67,14 +67,14 @@ impl Driven {
 }
 
 fn golden(name: &str) -> String {
-    let document = concat!(include_str!("../../../docs/internals/wire.md"), include_str!("wire.md"));
+    let document = include_str!("../../../docs/internals/wire.md");
     let block = document.split(&format!("```golden {name}\n")).nth(1).expect("wire.md has a golden block of this name");
     block.split("```").next().unwrap().to_owned()
 }
 
 fn assert_golden(name: &str, lines: &[String]) {
     let written = lines.concat();
-    assert!(golden(name) == written, "wire.md, golden {name}, should be:\n{written}");
+    assert!(golden(name) == written, "docs/internals/wire.md, golden {name}, should be:\n{written}");
 }
 
 #[test]
