@@ -161,7 +161,7 @@ pub enum Want {
 pub struct GcRound<'a> {
     /// The sender's current round.
     pub round: u32,
-    /// The epoch in which the sender creates dots.
+    /// The epoch in which the sender creates dots. Only version 0.1.6 and earlier use it, to recognize a past epoch.
     pub epoch: u64,
     /// The members that the sender has caught up with: it has everything that they had at the start of this round.
     pub reached: Holders<'a>,
