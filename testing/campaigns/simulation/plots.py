@@ -1,33 +1,14 @@
-"""Runs the lab and draws plots for the campaigns that publish figures. LAB is the program."""
+"""Draws the plots of publish.py as SVG."""
 
-import json
 import math
-import os
-import subprocess
-import sys
-import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Any
 
-ROOT = Path(__file__).resolve().parents[3]
-LAB = os.environ.get("LAB") or ROOT / "target/release/rumormill-lab"
 COLOURS = ["#0072b2", "#d55e00", "#009e73", "#555555"]
 PANEL_WIDTH = 310
-
-
-def judge(options: str, *more: str) -> Any:
-    """Returns the judgement of one run, or exits if the run is invalid."""
-    with tempfile.TemporaryDirectory() as folder:
-        done = subprocess.run([LAB, *options.split(), "--results", folder, *more], capture_output=True, text=True)
-        if done.returncode != 0:
-            sys.exit(f"{options} {' '.join(more)}:\n{done.stdout}{done.stderr}")
-        return json.loads(Path(folder, "latest/results.json").read_text())["judgement"]
-
-
-def print_row(*cells: object) -> None:
-    print("|", " | ".join(map(str, cells)), "|", flush=True)
+UNITS = [("operation", "none"), ("broadcast", "6 4")]
+# For each profile and rate, the messages per operation and per broadcast.
+Costs = dict[str, dict[int, list[float]]]
 
 
 @dataclass
@@ -75,3 +56,29 @@ def plot(panels: Sequence[Panel], ticks: Mapping[float, str], axis: str, *, join
         parts.append(f'<circle cx="{62 + 200 * index}" cy="311" r="4" fill="{colour}"/>')
         parts.append(f'<text x="{72 + 200 * index}" y="315">{name}</text>')
     return "\n".join([*parts, "</svg>\n"])
+
+
+def plot_rates(costs: Costs, rates: list[int], limit: int) -> str:
+    def x(rate: int) -> float:
+        return round(50 + 540 * math.log(rate) / math.log(max(2, *rates)), 1)
+
+    def y(messages: float) -> float:
+        return round(300 - 135 * math.log10(messages), 1)
+
+    parts = ['<rect width="620" height="350" fill="white"/>', '<text x="12" y="16">messages</text>']
+    parts.append('<text x="320" y="340" text-anchor="middle">operations per second</text>')
+    parts += [f'<text x="{x(rate)}" y="318" text-anchor="middle">{rate}</text>' for rate in rates]
+    for mark in (1, 3, 10, limit, 100):
+        parts.append(f'<path d="M50 {y(mark)}H590" stroke="{"black" if mark == limit else "#ddd"}"/>')
+        parts.append(f'<text x="42" y="{y(mark) + 4}" text-anchor="end">{mark}</text>')
+    parts.append(f'<text x="590" y="{y(limit) - 6}" text-anchor="end">limit per operation</text>')
+    legend_y = 222
+    for (profile, cells), colour in zip(costs.items(), COLOURS, strict=False):
+        for index, (unit, dashes) in enumerate(UNITS):
+            line = " ".join(f"{x(rate)},{y(cell[index])}" for rate, cell in cells.items())
+            style = f'fill="none" stroke="{colour}" stroke-width="2" stroke-dasharray="{dashes}"'
+            parts.append(f'<path d="M{line} M60 {legend_y}h26" {style}/>')
+            parts.append(f'<text x="92" y="{legend_y + 4}">{profile}, per {unit}</text>')
+            legend_y += 21
+    head = '<svg xmlns="http://www.w3.org/2000/svg" width="620" height="350" font-family="sans-serif" font-size="13">'
+    return "\n".join([head, *parts, "</svg>\n"])
