@@ -1,42 +1,20 @@
 //! Determines which Gossip Glomers challenges a run matches, and whether it passed them.
 
-use super::limits::{Broken, Limit, Verdict, limits, maelstrom_failure};
-use super::text::{cut_at_word, plural, printable, ratio, seconds};
+mod failure;
+
+use super::limits::{Limit, limits};
+use super::text::{cut_at_word, printable, ratio, seconds};
 use super::{BUILT_IN, Report, Run, facts};
-use crate::diagnostic::route::slow_value;
-use crate::diagnostic::{Diagnostic, Evidence, Example};
+use crate::diagnostic::Diagnostic;
 use crate::judgement::{Finding, Validity};
 use crate::settings::{Consistency, MAELSTROM_RECOVERY_US, Micros, Planned, SECOND, Settings, Workload};
-use crate::trace::Misdeed;
+
+pub(super) use failure::Failure;
 
 /// A run passes only if the cluster was split for at least as long as Maelstrom's mean partition lasts.
 const MIN_SPLIT_US: Micros = 10 * SECOND;
 /// The maximum length of a quoted finding.
 const MAX_REASON_CHARS: usize = 200;
-/// One value may be delayed by several stalls of the lab, or miss a batch because of one.
-const STALLS_PER_VALUE: Micros = 3;
-
-/// Why a run has not passed a challenge.
-pub(crate) struct Failure {
-    pub validity: Validity,
-    is_overloaded: bool,
-    pub diagnostic: Diagnostic,
-    /// The diagnostic in one line.
-    reason: String,
-}
-
-impl Failure {
-    /// The text after the name of the challenge. It gives the reason unless that is `shown` already.
-    pub(super) fn verdict(&self, shown: Option<&Diagnostic>) -> String {
-        let word = if self.validity == Validity::Invalid { "not passed" } else { "not judged" };
-        let doubt = if self.is_overloaded { " on an overloaded machine" } else { "" };
-        let is_shown = shown.is_some_and(|shown| shown.is_like(&self.diagnostic));
-        match if is_shown { self.diagnostic.label.as_ref() } else { Some(&self.reason) } {
-            Some(reason) => format!("{word}{doubt}: {}", printable(&cut_at_word(reason, MAX_REASON_CHARS))),
-            None => format!("{word}{doubt}"),
-        }
-    }
-}
 
 /// The settings that a challenge requires.
 pub(crate) struct Challenge {
@@ -175,68 +153,6 @@ impl Challenge {
             && self.consistency.is_none_or(|consistency| settings.consistency == consistency)
     }
 
-    /// The verdict on a run that breaks one of Maelstrom's rules or misses a limit.
-    pub(crate) fn failure(&self, run: &Report<'_>) -> Option<Failure> {
-        let mut is_overloaded = run.diagnostics.iter().any(|found| found.checker == Finding::MACHINE);
-        let (validity, reason, diagnostic) = if let Some((validity, broken)) = maelstrom_failure(run) {
-            let diagnostic = match broken {
-                Broken::Finding(at) => run.diagnostics[at].clone(),
-                Broken::Incomplete => Diagnostic::new("incomplete", validity, "The run is incomplete.".to_owned()),
-                Broken::Echo(count) => Diagnostic {
-                    evidence: Evidence::default().ops(run.history.ops.iter().position(|op| op.answer().is_none())),
-                    ..Diagnostic::new("no-echo", validity, format!("{} got no valid echo.", plural(count, "request")))
-                },
-            };
-            (validity, diagnostic.details.clone(), diagnostic)
-        } else {
-            let limit = self.limit(run).filter(|limit| limit.verdict == Verdict::Missed)?;
-            let (diagnostic, is_within_delay) = self.missed(run, &limit);
-            is_overloaded |= is_within_delay;
-            (Validity::Invalid, limit.details().join(" · "), diagnostic)
-        };
-        let is_excused = is_overloaded && self.is_only_slow(run);
-        let validity = if is_excused { Validity::Unknown } else { validity };
-        let diagnostic = Diagnostic { cause: diagnostic.cause.filter(|_| !is_excused), ..diagnostic };
-        Some(Failure { validity, is_overloaded: is_overloaded && !diagnostic.is_fatal(), diagnostic, reason })
-    }
-
-    /// Describes a missed limit, and returns whether it was missed by less than the lab's own delay.
-    fn missed(&self, run: &Report<'_>, limit: &Limit) -> (Diagnostic, bool) {
-        let symptom = format!("The run misses the limits of {}: {}.", self.name, limit.details().join(" · "));
-        let mut diagnostic = Diagnostic::new(self.name, Validity::Invalid, symptom);
-        let missed = || limit.parts.iter().filter(|part| !part.is_met).map(|part| part.latency_ms);
-        let late = run.trace.journeys.lateness;
-        let delay_ms = (late.sum_us.min(STALLS_PER_VALUE * late.worst_us) / 1_000) as f64;
-        if missed().all(|latency| latency.is_some_and(|(value, bound)| value - bound < delay_ms)) {
-            diagnostic.append(&format!(" Stalls of the lab itself may have added {delay_ms} ms."));
-            return (diagnostic, true);
-        }
-        let bound = missed().flatten().map(|(_, bound)| bound).reduce(f64::max);
-        if let Some((slow, bound)) = run.judgement.slowest.first().zip(bound)
-            && let Some(route) = slow_value(run.history, run.trace, slow, bound)
-        {
-            diagnostic.show(Example { text: format!("{} {}", diagnostic.symptom, route.text), ..route });
-        }
-        (diagnostic, false)
-    }
-
-    /// Whether a slow machine alone can explain a failed run.
-    pub(crate) fn is_only_slow(&self, run: &Report<'_>) -> bool {
-        let Run { judgement, history, trace, settings, .. } = **run;
-        // A forwarding loop overloads any machine.
-        if run.diagnostics.iter().any(Diagnostic::is_fatal) || trace.forwarding_loop().is_some() {
-            return false;
-        }
-        if maelstrom_failure(run).is_none() {
-            // The first part of a limit is the cost per operation, which rises if clients miss their rate.
-            return self.limit(run).is_some_and(|limit| limit.parts[0].is_met)
-                || !judgement.passed.contains(&"throughput");
-        }
-        let timed_out = history.ops.iter().any(|op| op.completed_us >= op.invoked_us + settings.timeout_us);
-        let is_late = |what| matches!(what, Misdeed::LateReply | Misdeed::Silent | Misdeed::NoInit | Misdeed::TooEarly);
-        (timed_out || history.ops.is_empty()) && trace.complaints.iter().all(|complaint| is_late(complaint.what))
-    }
-
     /// One line for each failed check that is not part of any challenge.
     pub(crate) fn lab_only(run: &Run<'_>) -> String {
         let findings =
@@ -304,6 +220,7 @@ mod tests {
     use super::super::testing;
     use super::*;
     use crate::settings::{FaultKind, Scheduled};
+    use crate::trace::Misdeed;
 
     fn split_at(second: Micros) -> Vec<Scheduled> {
         vec![Scheduled { at_us: second * SECOND, what: Planned::Isolate(vec![0]) }]
@@ -387,52 +304,8 @@ mod tests {
     }
 
     #[test]
-    fn an_overloaded_machine_excuses_latency_but_not_cost() {
-        let mut sample = testing::quiet_run();
-        let verdict = |sample: &testing::Sample| CHALLENGES[5].failure(&Report::of(&sample.run())).unwrap().validity;
-        sample.judgement.set.as_mut().unwrap().stable_latency_ms.max = 4_000.0;
-        assert_eq!(verdict(&sample), Validity::Invalid);
-        sample.judgement.passed.push("throughput");
-        let (checker, validity, message) = (Finding::MACHINE, Validity::Valid, String::new());
-        sample.judgement.findings.push(Finding { checker, validity, is_warning: true, follows: false, message });
-        assert_eq!(verdict(&sample), Validity::Unknown);
-        sample.judgement.messages_per_op = 50.0;
-        assert_eq!(verdict(&sample), Validity::Invalid);
-    }
-
-    #[test]
     fn a_reason_is_cut_after_a_word() {
         assert_eq!(cut_at_word("one value was lost", 12), "one value …");
         assert_eq!(cut_at_word("one value", 9), "one value");
-    }
-
-    #[test]
-    fn short_stalls_excuse_only_a_narrow_miss() {
-        let mut sample = testing::quiet_run();
-        sample.trace.journeys.lateness = crate::trace::Lateness { worst_us: 200_000, at_us: 0, sum_us: 2 * SECOND };
-        for (max_ms, validity) in [(790.0, Validity::Unknown), (1_900.0, Validity::Invalid)] {
-            sample.judgement.set.as_mut().unwrap().stable_latency_ms.max = max_ms;
-            assert_eq!(CHALLENGES[5].failure(&Report::of(&sample.run())).unwrap().validity, validity);
-        }
-    }
-
-    #[test]
-    fn a_missed_latency_has_the_hops_and_waits_of_the_slowest_value() {
-        let cause = |hops: u32, wait_ms: u64| {
-            let mut run = crate::check::testing::Run::new(Workload::Broadcast, 25);
-            run.add(0, 0, 0, 7);
-            for hop in 0..hops {
-                run.message(u64::from(hop) * (100 + wait_ms) + wait_ms, hop);
-                run.trace.journeys.leaves(vec![7]);
-                run.trace.journeys.ends(hop as usize, crate::trace::End::Arrived, 100_000);
-            }
-            let mut sample = testing::Sample { history: run.history, trace: run.trace, ..testing::quiet_run() };
-            sample.judgement.set.as_mut().unwrap().stable_latency_ms.max = 800.0;
-            (sample.judgement.slowest[0].value, sample.judgement.slowest[0].last_node) = (7, hops as usize);
-            CHALLENGES[5].failure(&Report::of(&sample.run())).unwrap().diagnostic.cause
-        };
-        assert!(cause(8, 1).unwrap().starts_with("7 needed 8 hops, which took 800 ms, and waited 8 ms"));
-        assert!(cause(2, 300).unwrap().starts_with("nodes kept 7 for 600 ms"));
-        assert_eq!(cause(2, 1), None, "a fast route does not explain slow reads");
     }
 }
