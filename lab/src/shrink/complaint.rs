@@ -1,5 +1,4 @@
-//! Compares failures for users of the library, who have only a [`Judgement`] and therefore only the wording of its
-//! findings. The lab itself compares rules, in `failure`.
+//! Compares failures for users of the library. The lab itself compares rules, in `failure`.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +9,10 @@ use crate::settings::Settings;
 const ACKNOWLEDGED: &str = "acknowledged";
 
 /// Identifies a failure. One checker can report several different failures.
+///
+/// A [`Judgement`] has only the text of its findings, so the comparison is a heuristic: two findings match if they have
+/// the same checker and severity, and mostly the same words. `--shrink` does not use this type, and compares the rule
+/// that each run breaks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Complaint {
     /// The name of the checker.
