@@ -40,6 +40,7 @@ struct Parser {
     case: Case,
     section: Section,
     line: usize,
+    has_started: bool,
     loose: Vec<Loose>,
     /// The number of loose messages in the latest block. Those before a heading "Expected Output" are its input.
     block: usize,
@@ -50,6 +51,12 @@ struct Parser {
 impl Parser {
     /// Reads a message or a line of text, and returns its length.
     fn read(&mut self, rest: &str) -> Result<usize, &'static str> {
+        if !std::mem::replace(&mut self.has_started, true)
+            && let Some(line) = rest.lines().next().filter(|line| is_end_of_message(line))
+        {
+            self.page.skipped.push(self.line);
+            return Ok(line.len());
+        }
         if self.section != Section::Prose && rest.starts_with('{') {
             let (text, message) = json(rest)
                 .ok_or("this message is not valid JSON; check that it is complete, with plain quotes and spaces")?;
@@ -151,6 +158,11 @@ fn json(text: &str) -> Option<(&str, Value)> {
 /// Whether a line that is not valid JSON names a sender. In source code, the sender is a variable instead.
 fn is_damaged_message(line: &str) -> bool {
     line.replace(['“', '”'], "\"").replace([' ', '\u{a0}', '\\'], "").contains("\"src\":\"")
+}
+
+/// Whether a line closes an object that it has not opened, as the first one does if a selection starts in a message.
+fn is_end_of_message(line: &str) -> bool {
+    line.trim_end().ends_with('}') && line.matches('}').count() > line.matches('{').count()
 }
 
 fn letters(line: &str) -> String {

@@ -75,6 +75,16 @@ fn a_message_outside_the_cases_is_reported() {
     assert_eq!(parse(page.as_bytes()).unwrap().skipped, [1, 7, 8]);
 }
 
+#[test]
+fn a_message_whose_start_was_clipped_is_reported() {
+    let rest = format!("{READ}\nOutput\n{INIT_OK}");
+    let cases = cases(rest.as_bytes()).unwrap();
+    for start in 1..INIT.len() {
+        let page = format!("\n{}\n{rest}", &INIT[start..]);
+        assert_eq!(parse(page.as_bytes()), Ok(Page { cases: cases.clone(), skipped: vec![2] }), "{page}");
+    }
+}
+
 proptest! {
     #[test]
     fn every_message_is_played_or_reported(
