@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use clap::Args;
 
 use super::candidate::{Selection, first};
-use super::output::{print, width};
+use super::output::{print, rows, width};
 use super::test::{self, Tested};
 use super::{End, fresh_seed, interrupt, parse, replay};
 use crate::bench::Bench;
@@ -30,7 +30,7 @@ const SCHEDULES: [(&str, &str); 3] = [
 ];
 
 /// The output of a failed challenge fits on a screen of this height.
-const MAX_LINES: usize = 25;
+const MAX_ROWS: usize = 25;
 /// How often a run is searched for an irreversible failure. The clients pause meanwhile.
 const CHECK_INTERVAL_US: Micros = 2 * SECOND;
 
@@ -172,7 +172,7 @@ fn run_part(
 /// The output of a challenge.
 #[derive(Default)]
 struct Screen {
-    printed_lines: usize,
+    printed_rows: usize,
     /// The warnings and reports of the runs so far. They are printed only if all runs pass.
     notes: String,
     /// The line before the verdict, if the user gave no program.
@@ -181,7 +181,7 @@ struct Screen {
 
 impl Screen {
     fn print(&mut self, text: &str) -> Result<(), String> {
-        self.printed_lines += text.lines().count();
+        self.printed_rows += rows(text, width().into());
         print(text)
     }
 
@@ -206,7 +206,7 @@ impl Screen {
         };
         let repeat = replay::hint("test", &tested.folder);
         let end = format!("{}{more}\n\n{}{}\n{repeat}", files.trim_end(), self.built_in, lead.verdict);
-        let height = MAX_LINES.saturating_sub(self.printed_lines + end.lines().count());
+        let height = MAX_ROWS.saturating_sub(self.printed_rows + rows(&end, width));
         self.print(&format!("{}\n{end}", brief(&report, &lead, width, height).join("\n")))?;
         Ok(lead.validity.into())
     }

@@ -32,6 +32,11 @@ pub(super) fn width() -> u16 {
     comfy_table::Table::new().width().unwrap_or(100).clamp(60, 120)
 }
 
+/// The number of rows that a text takes in a terminal, which wraps long lines.
+pub(super) fn rows(text: &str, width: usize) -> usize {
+    text.lines().map(|line| line.chars().count().div_ceil(width).max(1)).sum()
+}
+
 /// Creates a folder for a run, such as `broadcast-20251121-031500`, with a numeric suffix if that name is taken.
 pub(super) fn new_folder(results: &Path, settings: &Settings) -> Result<PathBuf, String> {
     let failed = |error: io::Error| format!("results cannot be written to {}: {error}", results.display());
@@ -68,6 +73,11 @@ pub(super) fn date(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_line_takes_several_rows() {
+        assert_eq!(["", "n0 → n1\n", "n0 → n10\n\nok"].map(|text| rows(text, 7)), [0, 1, 4]);
+    }
 
     #[test]
     fn dates_match_the_calendar() {
