@@ -188,7 +188,7 @@ impl Screen {
     /// Prints one line for a run that passes, and the diagnostic and the verdict for one that does not.
     fn report(&mut self, part: &Challenge, schedule: &str, tested: &Tested) -> Result<End, String> {
         let (report, width) = (tested.report("", Some(part)), usize::from(width()));
-        let (lead, files) = (report.lead(), test::report_line(tested));
+        let (lead, files) = (report.lead(), test::report_line(tested, Some(part)));
         if End::from(lead.validity) == End::Valid {
             self.print(&format!("With {schedule}: ok, {}\n", part.figures(&report)))?;
             self.notes += &files;

@@ -152,7 +152,7 @@ fn with_processes(
             test::save(&tested, run, None)?;
             let trial = tested.run("");
             if trial.history.ops.is_empty() || trial.judgement.operations.iter().any(|kind| kind.ok == 0) {
-                print(&test::report_line(&tested))?;
+                print(&test::report_line(&tested, None))?;
                 return Err(format!("this experiment needs {}. A trial run was {}", kind.requests(), headline(&trial)));
             }
         }

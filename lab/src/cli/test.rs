@@ -97,8 +97,8 @@ pub(super) struct Tested {
     trace: Trace,
     diagnosis: Diagnosis,
     pub folder: PathBuf,
-    /// The first node with an exception in its log.
-    raised: Option<usize>,
+    /// The nodes with an exception in their logs.
+    raised: Vec<usize>,
 }
 
 pub(super) fn run(given: &Options) -> Result<End, String> {
@@ -181,7 +181,7 @@ fn test_each(
                 1 => tested.report("", None).screen(width(), is_coloured()),
                 _ => format!("{}, seed {seed}: {}\n", candidate.name, report::headline(&tested.run(""))),
             };
-            print(&(shown + &report_line(&tested)))?;
+            print(&(shown + &report_line(&tested, None)))?;
             if tested.diagnosis.judgement.validity != Validity::Valid {
                 print(&replay::hint("test", &tested.folder))?;
             }
@@ -278,7 +278,7 @@ pub(super) fn test_while(
     let exceptions = (0..settings.seats()).filter_map(|node| Some((node, process::exception(&log(&folder, node))?)));
     let exceptions: Vec<(usize, String)> = exceptions.collect();
     warn_of(&exceptions, &trace, &mut diagnosis);
-    let raised = exceptions.first().map(|(node, _)| *node);
+    let raised = exceptions.iter().map(|(node, _)| *node).collect();
     Ok(Tested { candidate, settings, history, trace, diagnosis, folder, raised })
 }
 
@@ -429,13 +429,17 @@ pub(super) fn save(tested: &Tested, options: &RunOptions, challenge: Option<&Cha
     Ok(())
 }
 
-/// Returns the path of the report, and of the first failed node's log if that is not empty.
-pub(super) fn report_line(tested: &Tested) -> String {
+/// Returns the path of the report, and of the log of a node that has failed or logged an exception. The node of the
+/// deciding finding is preferred.
+pub(super) fn report_line(tested: &Tested, challenge: Option<&Challenge>) -> String {
     let log = |node| log(&tested.folder, node);
     let has_text = |node: &usize| fs::metadata(log(*node)).is_ok_and(|data| data.len() > 0);
-    let mut failed = tested.trace.complaints.iter().filter(|complaint| complaint.what.is_failure()).map(|c| c.node);
-    let stderr =
-        failed.find(has_text).or(tested.raised).map(|node| format!("Stderr of n{node}: {}\n", log(node).display()));
+    let failed = tested.trace.complaints.iter().filter(|complaint| complaint.what.is_failure()).map(|c| c.node);
+    let subject = tested.report("", challenge).lead().subject;
+    let places = subject.map_or_else(Vec::new, |subject| subject.evidence.places(&tested.history, &tested.trace));
+    let is_unrelated = |node: &usize| places.iter().all(|(place, _)| place != node);
+    let node = failed.filter(has_text).chain(tested.raised.iter().copied()).min_by_key(is_unrelated);
+    let stderr = node.map(|node| format!("Stderr of n{node}: {}\n", log(node).display()));
     format!("{}Report: {}\n", stderr.unwrap_or_default(), tested.folder.join("report.html").display())
 }
 

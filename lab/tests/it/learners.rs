@@ -102,3 +102,16 @@ fn exception_in_a_thread_is_shown_under_every_verdict() {
         assert!(output.contains("Stderr of n0: "), "{output}");
     }
 }
+
+#[test]
+fn the_path_of_the_log_belongs_to_the_node_of_the_verdict() {
+    let raise = "thread = threading.Thread(target=lambda: 1 / 0); thread.start(); thread.join()";
+    let command = "test -w echo --node-count 2 --rate 20 --time-limit 2 --timeout 0.3";
+    for (node, mistake) in [
+        ("n0", "if me == 'n1': print(0, file=sys.stderr, flush=True); continue\n        RAISE; answer['x'] = 1"),
+        ("n1", "RAISE\n        if me == 'n1': answer['echo'] = 'something else'"),
+    ] {
+        let output = run("two-logs", command, &LOOP.replace("MISTAKE", &mistake.replace("RAISE", raise)));
+        assert!(output.contains(&format!("Stderr of {node}: ")), "{output}");
+    }
+}
