@@ -55,6 +55,7 @@ pub(super) const fn message(from: u32) -> Observed {
     Observed {
         from: NodeIndex(from),
         lane: Lane::Push,
+        was_distant: false,
         equal: false,
         same_view: true,
         newest: true,
@@ -153,7 +154,7 @@ impl<T: Policy<Small>> Bench<T> {
     pub(super) fn receive(&mut self, observed: Observed) -> Vec<Message> {
         let from = observed.from;
         let view = self.shared.view_name();
-        self.shared.peers.mark_heard(from, self.now);
+        self.shared.peers.link_mut(from).heard(self.now);
         self.shared.peers.remember(from);
         if observed.same_view {
             self.shared.peers.record_peer_view(from, view, (view, self.shared.view.version()), 0, self.now);
@@ -200,9 +201,11 @@ impl<T: Policy<Small>> Bench<T> {
             let data = is_missing_data && (why.rumors || why.delta);
             let Self { shared, policy, rows, now, sum, .. } = self;
             shared.peers.record_view_sent(to, shared.view_name(), *now);
-            shared.peers.sent(to, shared.key(), *now);
+            let key = shared.key();
+            let became_distant = shared.peers.link_mut(to).sent(key, *now);
             let last = shared.peers.done();
-            let sent = Sent { to, data, delta: why.delta, full: why.delta, want: why.want, sum: *sum, last };
+            let sent =
+                Sent { to, data, delta: why.delta, full: why.delta, want: why.want, sum: *sum, last, became_distant };
             policy.sent(shared, sent, rows, *now);
             written.push(Message {
                 at_ms: self.ms(),

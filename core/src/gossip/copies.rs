@@ -29,7 +29,7 @@ impl<S: Storage> Gossip<S> {
         let mut before = None;
         for _ in 0..max {
             // Select the next peer in descending (last heard, index) order, which avoids allocating a sorted list.
-            let place = |peer| (shared.peers.heard_at(peer), peer);
+            let place = |peer| (shared.peers.link(peer).heard_at(), peer);
             let next =
                 shared.peers_by_rank().map(place).filter(|place| before.is_none_or(|before| *place < before)).max();
             let Some((_, peer)) = next else { return };

@@ -25,6 +25,8 @@ pub struct Incoming {
     /// The incarnation of the sender. `met` compares it with the newest known incarnation.
     incarnation: u64,
     met: Incarnation,
+    /// The sender was distant, and has not restarted since.
+    was_distant: bool,
     now: Instant,
     /// Whether the frontiers in the digest have already been recorded.
     digest_learned: bool,
@@ -63,6 +65,7 @@ impl Incoming {
             from,
             incarnation,
             met,
+            was_distant: false,
             now,
             digest_learned: met == Incarnation::Old,
             scans: 0,
@@ -178,7 +181,7 @@ struct Comparison {
 impl<S: Product> Gossip<S> {
     /// Records a message from another implementation, which only proves that the peer is alive.
     pub fn mark_heard(&mut self, peer: NodeIndex, now: Instant) {
-        self.shared.peers.mark_heard(peer, now);
+        self.shared.peers.link_mut(peer).heard(now);
     }
 
     /// Records that a peer has the same state as this node. `sum` is this node's short digest.
@@ -190,6 +193,7 @@ impl<S: Product> Gossip<S> {
     /// Starts processing a message from `incarnation` of `peer`. If that incarnation is newer than the known
     /// one, everything known about the peer's state is discarded and the view changes.
     pub fn meet(&mut self, peer: NodeIndex, incarnation: u64, now: Instant) -> Incoming {
+        let was_distant = self.shared.is_distant(peer);
         let met = self.shared.meet(peer, incarnation, now);
         match met {
             Incarnation::New => self.on_new_incarnation(peer, now),
@@ -199,7 +203,10 @@ impl<S: Product> Gossip<S> {
         if !old {
             self.shared.peers.remember(peer);
         }
-        Incoming::new(peer, incarnation, met, now)
+        Incoming {
+            was_distant: was_distant && met == Incarnation::Present,
+            ..Incoming::new(peer, incarnation, met, now)
+        }
     }
 
     /// Starts processing a message that refers to a different view. As with a stale incarnation, only its entries are
@@ -363,6 +370,7 @@ impl<S: Product> Gossip<S> {
         let observed = Observed {
             from,
             lane,
+            was_distant: incoming.was_distant,
             equal: agreed.equal,
             same_view: agreed.same_view,
             newest: agreed.newest,
@@ -395,8 +403,7 @@ impl<S: Product> Gossip<S> {
         }
         self.named(peer, incarnation, now);
         (self.incarnation_of(peer) == Some(incarnation)).then(|| {
-            // Hearing the peer does not prove that it hears this node.
-            self.shared.peers.retry(peer, self.shared.peers.unanswered_count(peer));
+            self.shared.peers.link_mut(peer).overheard();
             Incoming::new(peer, incarnation, Incarnation::Present, now)
         })
     }

@@ -96,12 +96,13 @@ impl<S: Storage> Gossip<S> {
         };
         let staying = || shared.peers_by_rank().filter(|peer| stays(*peer));
         let is_early = now.ms_since(since) <= CANDIDATE_TIMEOUT_MS;
-        let heard_recently =
-            |peer: &NodeIndex| shared.peers.heard_at(*peer).is_some_and(|at| now.ms_since(at) <= CANDIDATE_TIMEOUT_MS);
+        let heard_recently = |peer: &NodeIndex| {
+            shared.peers.link(*peer).heard_at().is_some_and(|at| now.ms_since(at) <= CANDIDATE_TIMEOUT_MS)
+        };
         let answering = staying().filter(|peer| is_early || heard_recently(peer)).count();
         // A peer that has been silent for a while may have restarted and lost its state.
         let is_fresh = |peer: &NodeIndex| {
-            is_early || shared.peers.heard_at(*peer).is_some_and(|at| now.ms_since(at) <= HOLDER_TIMEOUT_MS)
+            is_early || shared.peers.link(*peer).heard_at().is_some_and(|at| now.ms_since(at) <= HOLDER_TIMEOUT_MS)
         };
         let holders = staying().filter(has).filter(is_fresh).filter(confirms).count();
         let is_done = holders > 0 && holders >= answering.min(2);
@@ -118,7 +119,7 @@ impl<S: Storage> Gossip<S> {
     /// Whether members have responded before, but none has for a long time. O(peers).
     #[must_use]
     pub fn is_isolated(&self, now: Instant) -> bool {
-        let last = self.shared.peers_by_rank().filter_map(|peer| self.shared.peers.heard_at(peer)).max();
+        let last = self.shared.peers_by_rank().filter_map(|peer| self.shared.peers.link(peer).heard_at()).max();
         last.is_some_and(|last| now.ms_since(last) >= CLUSTER_GONE_TIMEOUT_MS)
     }
 }

@@ -6,6 +6,7 @@
 
 mod selection;
 
+use super::peers::Link;
 use super::policy::Assumed;
 use super::send_window::Goal;
 use super::{Agreement, Control, DotRange, Gossip, Offer, Reasons, Resume, Sent, Want};
@@ -179,12 +180,12 @@ impl<S: Product> Gossip<S> {
         let members = &replica.store.members;
         let has_left = !is_member && members.status(self.shared.me()) == Some(Status::Out);
         let dot = members.dot(if has_left { self.shared.me() } else { to })?;
-        let peers = &self.shared.peers;
-        let may_be_unknown = || !self.shared.own.is_known && !peers.any_heard(now, RESTART_AFTER_SILENCE_MS);
-        let was_heard = peers.was_heard(to) || self.shared.view.incarnation(to).is_some() && !may_be_unknown();
-        let answers = was_heard
-            && (peers.unanswered_count(to) < RESTART_AFTER_UNANSWERED
-                || peers.is_fresh(to, now, RESTART_AFTER_SILENCE_MS));
+        let (peers, link) = (&self.shared.peers, self.shared.peers.link(to));
+        let is_recent = |at| now.ms_since(at) <= RESTART_AFTER_SILENCE_MS;
+        let may_be_unknown = || !self.shared.own.is_known && !peers.links().filter_map(Link::heard_at).any(is_recent);
+        let was_heard = link.heard_at().is_some() || self.shared.view.incarnation(to).is_some() && !may_be_unknown();
+        let keeps_up = link.state().is_healthy() && link.unanswered() < RESTART_AFTER_UNANSWERED;
+        let answers = was_heard && (keeps_up || link.is_fresh(now, RESTART_AFTER_SILENCE_MS));
         (!is_member || !answers).then(|| DotRange::dot(dot, None))
     }
 
@@ -263,15 +264,18 @@ impl<S: Product> Gossip<S> {
     fn may_have_restarted(&self, plan: &Plan, replica: &Replica<S>) -> bool {
         let peers = &self.shared.peers;
         let has_history = replica.causality.rows.dormant() > 0 && !peers.is_missing_dormant(plan.to);
-        S::MEMBERS_CHANGE && plan.notice.is_some() && (peers.was_heard(plan.to) || has_history)
+        S::MEMBERS_CHANGE && plan.notice.is_some() && (peers.link(plan.to).heard_at().is_some() || has_history)
     }
 
     /// Recent changes are repeated to any peer that keeps up. For older ones, its last digest must be a good guess.
     fn may_send_unrequested(&self, &Plan { to, now, .. }: &Plan, selection: &Selection<'_, S>) -> bool {
         let peers = &self.shared.peers;
         let is_useful = match selection.recent {
-            Some(_) => !peers.is_silent(to) && !peers.is_half_full(to) && !peers.is_catching_up(to),
-            None => peers.is_fresh(to, now, RECENTLY_HEARD_MS) && (peers.vector(to).is_some() || !peers.was_heard(to)),
+            Some(_) => peers.link(to).state().is_healthy() && !peers.is_half_full(to) && !peers.is_catching_up(to),
+            None => {
+                peers.link(to).is_fresh(now, RECENTLY_HEARD_MS)
+                    && (peers.vector(to).is_some() || peers.link(to).heard_at().is_none())
+            }
         };
         is_useful && !self.is_bulk(selection)
     }
@@ -295,7 +299,8 @@ impl<S: Product> Gossip<S> {
         if let Some(past_from) = ended.listed.past_from {
             self.shared.peers.set_listed(to, ended.listed.rows.is_ok().then_some(version), past_from);
         }
-        self.shared.peers.sent(to, self.shared.key(), now);
+        let key = self.shared.key();
+        let became_distant = self.shared.peers.link_mut(to).sent(key, now);
         let sent = Sent {
             to,
             data: ended.last.is_some(),
@@ -303,6 +308,7 @@ impl<S: Product> Gossip<S> {
             full: ended.full,
             want: ended.want,
             sum,
+            became_distant,
             last: is_end && self.shared.peers.done(),
         };
         self.sent(sent, rows, now);

@@ -53,6 +53,8 @@ pub(super) struct Sent {
     pub sum: u64,
     /// Whether the send queue is now empty.
     pub last: bool,
+    /// Whether this message was the last attempt before the peer counts as distant.
+    pub became_distant: bool,
 }
 
 /// Describes a received message, after its entries were merged.
@@ -60,6 +62,8 @@ pub(super) struct Sent {
 pub(super) struct Observed {
     pub from: NodeIndex,
     pub lane: Lane,
+    /// Whether the sender was distant until this message.
+    pub was_distant: bool,
     /// Whether both nodes now have the same state.
     pub equal: bool,
     /// Whether both nodes have the same view.

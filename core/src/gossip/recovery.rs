@@ -22,7 +22,7 @@ impl<S: Storage> Gossip<S> {
             self.set_wake();
         } else if self.ask_again_at <= now {
             for peer in (0..self.known_nodes() as u32).map(NodeIndex) {
-                if self.shared.peers.heard_at(peer).is_none() {
+                if self.shared.peers.link(peer).heard_at().is_none() {
                     self.request_digest(peer);
                 }
             }

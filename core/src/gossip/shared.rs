@@ -6,7 +6,7 @@ use super::agreement::Agreement;
 use super::fanout::{Draw, Fanout, below};
 use super::incarnation::OwnIncarnation;
 use super::level0::TombstoneGc;
-use super::peers::{Incarnation, Peers};
+use super::peers::{Incarnation, Link, Peers};
 use super::rule::{Rule, Rules};
 use super::view::View;
 use crate::causality::Rows;
@@ -170,7 +170,7 @@ impl<S: Storage> Shared<S> {
             return Incarnation::Old;
         }
         let met = if self.learn_incarnation(peer, incarnation) { Incarnation::New } else { Incarnation::Present };
-        self.peers.mark_heard(peer, now);
+        self.peers.link_mut(peer).heard(now);
         met
     }
 
@@ -265,14 +265,32 @@ impl<S: Storage> Shared<S> {
         self.fanout.draw(drawn, self.peer_count(), &mut self.rng)
     }
 
-    /// How many distant peers a round may try, in addition to the peers that answer: one, with a probability equal to
-    /// the share of peers that are not distant. A node with few neighbours thus wastes few messages, and the larger
-    /// side of a partition notices the heal. A node that nobody answers tries a whole round.
-    pub(super) fn draw_probes(&mut self) -> u8 {
-        if !self.peers.any_distant() || self.peers_by_rank().all(|peer| self.peers.is_silent(peer)) {
-            return self.round_size;
+    pub(super) fn is_neighbour(&self, peer: NodeIndex) -> bool {
+        self.peers.link(peer).state().is_neighbour()
+    }
+
+    pub(super) fn is_distant(&self, peer: NodeIndex) -> bool {
+        self.peers.link(peer).state().is_distant()
+    }
+
+    pub(super) fn distant_peers(&self) -> impl Iterator<Item = NodeIndex> {
+        self.peers_by_rank().filter(|peer| self.is_distant(*peer))
+    }
+
+    /// Whether a peer may answer, and is not known to have this node's state.
+    pub(super) fn is_undecided(&self, peer: NodeIndex) -> bool {
+        !self.is_distant(peer) && !self.agreement.contains(peer)
+    }
+
+    /// A random peer that meets a condition. O(peers).
+    pub(super) fn pick(&mut self, is_wanted: impl Fn(&Self, NodeIndex) -> bool) -> Option<NodeIndex> {
+        let mut draw = Draw::default();
+        loop {
+            let peer = self.draw(&mut draw)?;
+            if is_wanted(self, peer) {
+                return Some(peer);
+            }
         }
-        self.draw(&mut Draw::default()).is_some_and(|peer| !self.peers.is_distant(peer)).into()
     }
 
     /// The configured interval between rounds in milliseconds, if any.
@@ -343,9 +361,9 @@ impl<S: Storage> Shared<S> {
             peers.hold_dormant(rows, |_| true, others());
         }
         if view.has_changed_members() {
-            // Every member is alive, even if only another member has heard it. Reset the backoff, or a member that
+            // Every member is alive, even if only another member has heard it. Reset the links, or a member that
             // looks unreachable would first be sent a membership notice.
-            others().for_each(|peer| peers.mark_alive(peer));
+            peers.links_mut().for_each(Link::confirmed);
         }
     }
 

@@ -98,7 +98,10 @@ fn a_listed_new_incarnation_resets_that_members_state() {
     gossip.shared.peers.learn_own(OTHER, 7);
     let before = gossip.shared.view_name();
     gossip.named(OTHER, 4, MS(0));
-    assert_eq!((gossip.shared.peers.own_acked(OTHER), gossip.shared.peers.was_heard(OTHER)), (0, false));
+    assert_eq!(
+        (gossip.shared.peers.own_acked(OTHER), gossip.shared.peers.link(OTHER).heard_at().is_some()),
+        (0, false)
+    );
     assert_ne!(gossip.shared.view_name(), before);
 }
 

@@ -90,7 +90,7 @@ impl<S: Storage> Gossip<S> {
         let mut is_sending = self.sending.is_in_burst();
         while let Some((peer, reasons)) = peers.first().filter(|(peer, _)| Some(*peer) != first_kept) {
             peers.done();
-            if core::mem::take(&mut is_sending) || peers.heard_at(peer).is_some() || is_awaited(peer) {
+            if core::mem::take(&mut is_sending) || peers.link(peer).heard_at().is_some() || is_awaited(peer) {
                 first_kept.get_or_insert(peer);
                 peers.enqueue(peer, reasons);
             }

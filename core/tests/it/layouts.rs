@@ -7,13 +7,13 @@ use rumormill_sim::{Cluster, Delay, Links, Speaker};
 use crate::support::{Rng, for_seeds, reseed, sample, seeds};
 
 const FRAME_BYTES: usize = 222;
-const MINUTE_MS: u64 = 60_000;
+pub(crate) const MINUTE_MS: u64 = 60_000;
 const LIMITS: Limits =
     Limits { nodes: 25, rows: 100, known_peers: 25, values: 64, keys: 32, rumors: 8, id_bytes: 3, ..Limits::LEAST };
 
-type Radio = Cluster<Speaker<Heap>>;
+pub(crate) type Radio = Cluster<Speaker<Heap>>;
 
-fn radio(nodes: usize, in_range: fn(usize, usize) -> bool, overhears: bool, seed: u64) -> Radio {
+pub(crate) fn radio(nodes: usize, in_range: fn(usize, usize) -> bool, overhears: bool, seed: u64) -> Radio {
     let links = Links { delay: Delay::Uniform { least_us: 10_000, most_us: 30_000 }, loss: 0.2, ..Links::default() };
     let mut radio = Radio::vacant((0..nodes).map(|at| format!("s{at:02}")), links, reseed(seed));
     if overhears {
@@ -27,11 +27,11 @@ fn radio(nodes: usize, in_range: fn(usize, usize) -> bool, overhears: bool, seed
     radio
 }
 
-fn boot(radio: &mut Radio, at: usize) {
+pub(crate) fn boot(radio: &mut Radio, at: usize) {
     radio.start(at, |seat| Speaker::new(seat.member_with(Config::default(), LIMITS), |_| true, FRAME_BYTES));
 }
 
-fn update(radio: &mut Radio, at: usize, change: Change<'_>) {
+pub(crate) fn update(radio: &mut Radio, at: usize, change: Change<'_>) {
     radio.with(at, |node, now| node.update(now, change)).unwrap();
 }
 
@@ -53,7 +53,7 @@ fn assert_quiet_after(radio: &mut Radio, ms: u64) {
     assert!(is_quiet && radio.is_converged(), "the cluster should be quiet {}", radio.summary());
 }
 
-fn link(radio: &mut Radio, a: usize, b: usize) {
+pub(crate) fn link(radio: &mut Radio, a: usize, b: usize) {
     radio.cuts_mut().remove(a, b);
     radio.cuts_mut().remove(b, a);
 }
@@ -84,23 +84,28 @@ fn connect(radio: &mut Radio, rng: &mut Rng) {
     }
 }
 
+pub(crate) fn line(a: usize, b: usize) -> bool {
+    a.abs_diff(b) == 1
+}
+
 struct Layout {
     name: &'static str,
     nodes: usize,
     in_range: fn(usize, usize) -> bool,
-    /// Without and with overhearing: the frames per reading, and the 95th percentile of its delay in seconds.
-    limits: [(u64, u64); 2],
+    /// Without and with overhearing: the frames per reading with all members and with one down, and the 95th percentile
+    /// of its delay in seconds.
+    limits: [([u64; 2], u64); 2],
 }
 
 const LAYOUTS: [Layout; 4] = [
-    Layout { name: "8 in range", nodes: 8, in_range: |_, _| true, limits: [(50, 3), (28, 1)] },
-    Layout { name: "star of 8", nodes: 8, in_range: |a, b| a == 0 || b == 0, limits: [(150, 13), (42, 4)] },
-    Layout { name: "line of 8", nodes: 8, in_range: |a, b| a.abs_diff(b) == 1, limits: [(195, 10), (160, 8)] },
+    Layout { name: "8 in range", nodes: 8, in_range: |_, _| true, limits: [([50, 80], 3), ([22, 55], 1)] },
+    Layout { name: "star of 8", nodes: 8, in_range: |a, b| a == 0 || b == 0, limits: [([60, 78], 8), ([42, 63], 4)] },
+    Layout { name: "line of 8", nodes: 8, in_range: line, limits: [([70, 95], 8), ([68, 92], 8)] },
     Layout {
         name: "5 × 5 grid",
         nodes: 25,
         in_range: |a, b| (a / 5).abs_diff(b / 5) + (a % 5).abs_diff(b % 5) == 1,
-        limits: [(520, 20), (220, 2)],
+        limits: [([290, 410], 20), ([175, 315], 2)],
     },
 ];
 
@@ -108,7 +113,7 @@ const LAYOUTS: [Layout; 4] = [
 /// that the others send per reading, and the sorted delays.
 fn measure(layout: &Layout, overhears: bool, dead: usize) -> (u64, Vec<u64>) {
     let (mut frames, mut delays, alive) = (0, Vec::new(), layout.nodes - dead);
-    for seed in seeds(sample(10)) {
+    for seed in seeds(10) {
         let mut radio = radio(layout.nodes, layout.in_range, overhears, seed);
         assert_quiet_after(&mut radio, 10 * MINUTE_MS);
         (alive..layout.nodes).for_each(|at| radio.crash(at));
@@ -126,18 +131,17 @@ fn measure(layout: &Layout, overhears: bool, dead: usize) -> (u64, Vec<u64>) {
     (frames / delays.len() as u64, delays)
 }
 
-/// `testing/campaigns/simulation/layouts.py` publishes the lines that this test prints.
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn a_reading_is_cheap_and_quick_in_each_layout() {
     for layout in &LAYOUTS {
         for (overhears, (frames_max, p95_max_s)) in [false, true].into_iter().zip(layout.limits) {
-            let [(frames, delays), (frames_with_dead, delays_with_dead)] =
-                [0, 1].map(|dead| measure(layout, overhears, dead));
-            let p95 = |delays: &[u64]| delays[delays.len() * 95 / 100];
-            let (name, median, max) = (layout.name, delays[delays.len() / 2], delays[delays.len() - 1]);
-            println!("layout;{name};{overhears};{frames};{frames_with_dead};{median};{};{max}", p95(&delays));
-            assert!(frames <= frames_max && p95(&delays).max(p95(&delays_with_dead)) <= 1_000 * p95_max_s);
+            for (dead, frames_max) in frames_max.into_iter().enumerate() {
+                let (frames, delays) = measure(layout, overhears, dead);
+                let p95_ms = delays[delays.len() * 95 / 100];
+                let case = format!("{}, {dead} down, overhearing {overhears}", layout.name);
+                assert!(frames <= frames_max && p95_ms <= 1_000 * p95_max_s, "{case}: {frames} frames, {p95_ms} ms");
+            }
         }
     }
 }

@@ -28,6 +28,7 @@ mod local;
 mod long_texts;
 mod membership;
 mod memory;
+mod missing;
 mod named;
 mod own_table;
 mod parts;

@@ -113,7 +113,7 @@ fn a_node_that_waits_for_copies_does_not_wait_out_the_patience() {
 }
 
 #[test]
-fn a_dead_member_of_eight_costs_at_most_six_times_the_bytes() {
+fn a_dead_member_of_eight_costs_at_most_twice_the_bytes() {
     let [all, one_dead] = [8, 7].map(|alive| {
         let mut sim = Sim::new(8, 1, rumormill_sim::Links { loss: 0.2, ..CALM }, Config::default());
         sim.run_for_ms(60_000);
@@ -125,5 +125,5 @@ fn a_dead_member_of_eight_costs_at_most_six_times_the_bytes() {
         }
         sim.traffic().iter().map(|traffic| traffic.addressed_bytes).sum::<u64>()
     });
-    assert!(one_dead <= 6 * all, "{one_dead} bytes against {all}");
+    assert!(one_dead <= 2 * all, "{one_dead} bytes against {all}");
 }

@@ -23,18 +23,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0x7d4f_270a_c331_1cf4,
+    0x2a9b_86cc_41a2_7ce5,
     0x52d7_e4b0_5ccd_a22b,
-    0xb972_84b0_bf6b_961d,
-    0xe10d_58c9_6d29_fab3,
+    0x3557_a604_5807_0fc0,
+    0xf7da_baf7_58d2_dbe9,
     0xaae3_aac8_8068_4346,
-    0xc7c7_8a84_981e_f1fa,
-    0x89b6_8721_7c48_a0c1,
+    0xbd04_e0dc_2080_1a49,
+    0x2caf_843b_6a00_a70c,
     0x7f97_8b52_e61f_83ad,
-    0x06f1_fe3d_b643_d400,
-    0x39ef_ef78_ecc1_f8db,
+    0x7150_21cc_78ff_dbfa,
+    0x9d80_9887_11ac_1e0a,
     0x094c_3d3f_2067_e93a,
-    0x14a2_a0c9_a725_f2eb,
+    0xaab9_924f_7975_dffb,
 ];
 
 /// FNV-1a.

@@ -357,7 +357,7 @@ fn a_peer_without_a_recorded_vector_is_sent_what_it_requests() {
         let mut sender = Sender::new(3, 2);
         sender.arm_tick();
         if heard {
-            sender.gossip.shared.peers.mark_heard(PEER, NOW);
+            sender.gossip.shared.peers.link_mut(PEER).heard(NOW);
         }
         sender.send(PEER, delta, 1);
         assert_eq!(sender.entries(9).concat().len(), entries, "{heard} {delta}");
@@ -419,7 +419,7 @@ fn a_push_includes_older_changes_only_beside_the_counter() {
     for (has_counter, entries) in [(false, &[(0, 1)][..]), (true, &[(0, 1), (1, 1), (1, 2)])] {
         let mut sender = Sender::new(3, 0);
         sender.merge(OTHER, 2);
-        sender.gossip.shared.peers.mark_heard(PEER, NOW);
+        sender.gossip.shared.peers.link_mut(PEER).heard(NOW);
         sender.gossip.shared.peers.remember(PEER);
         sender.change(7);
         if has_counter {
@@ -433,7 +433,7 @@ fn a_push_includes_older_changes_only_beside_the_counter() {
 fn recent_changes_are_repeated_to_a_peer_that_answers() {
     let mut sender = Sender::new(3, 2);
     assert_eq!(pushed(&mut sender).len(), 2);
-    sender.gossip.shared.peers.suspect(OTHER);
+    sender.gossip.shared.peers.link_mut(OTHER).suspected();
     [PEER, OTHER].into_iter().for_each(|peer| sender.send(peer, false, 6));
     assert_eq!(sender.entries(9), [&[(0, 1), (0, 2)][..], &[]]);
 }
@@ -456,7 +456,7 @@ fn a_push_in_a_large_cluster_lists_the_peers_row_the_rows_of_skips_and_four_more
 fn a_rumor_beyond_a_gap_is_sent_once_along_with_earlier_entries() {
     let mut sender = Sender::new(3, 0);
     let row = merge_beyond(&mut sender, OTHER, &[3, 5]);
-    sender.gossip.shared.peers.mark_heard(PEER, NOW);
+    sender.gossip.shared.peers.link_mut(PEER).heard(NOW);
     sender.gossip.shared.peers.remember(PEER);
     sender.arm_tick();
     sender.gossip.news(Lane::Push, DotRange { row, from: 4, to: 5, source: None }, NOW);
@@ -540,7 +540,7 @@ fn a_message_without_entries_does_not_use_the_window() {
 fn rumors_count_against_the_window() {
     let mut sender = Sender::new(3, 0);
     // No version vector is kept for the peer.
-    sender.gossip.shared.peers.mark_heard(PEER, NOW);
+    sender.gossip.shared.peers.link_mut(PEER).heard(NOW);
     sender.bytes = sender.gossip.shared.peers.window(PEER);
     sender.change(7);
     assert_eq!(pushed(&mut sender), [(0, 1)]);

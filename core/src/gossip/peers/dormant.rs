@@ -1,7 +1,7 @@
 //! Tracks which peers have the dormant rows, and decides which rows may become dormant. See [`Rows::make_dormant`].
 
 use super::record::Peer;
-use super::{Known, Peers, SILENT_AFTER};
+use super::{Known, Peers};
 use crate::causality::{RowId, Rows};
 use crate::id::{NodeIndex, Ranks};
 use crate::storage::Storage;
@@ -46,7 +46,7 @@ impl<S: Storage> Peers<S> {
         let dormant = || rows.iter().filter(|(id, _)| rows.is_dormant(*id));
         let mut all = true;
         for peer in others {
-            let Peer { holds_dormant, known, unanswered_count, .. } = *self.peers.get(peer);
+            let Peer { holds_dormant, known, link, .. } = *self.peers.get(peer);
             if holds_dormant {
                 continue;
             }
@@ -56,7 +56,7 @@ impl<S: Storage> Peers<S> {
                 true
             } else {
                 let holds = known.as_ref().is_some_and(|known| dormant().all(|(id, row)| known.holds(id, row)));
-                all &= holds || known.is_none() || unanswered_count >= SILENT_AFTER;
+                all &= holds || known.is_none() || !link.state().is_healthy();
                 holds
             };
             if holds {
@@ -76,7 +76,7 @@ impl<S: Storage> Peers<S> {
     ) {
         let Self { peers, known, .. } = self;
         let is_live = |known: &Known<S>| {
-            known.peer.is_some_and(|peer| ranks.contains(peer) && peers.get(peer).unanswered_count < SILENT_AFTER)
+            known.peer.is_some_and(|peer| ranks.contains(peer) && peers.get(peer).link.state().is_healthy())
         };
         let before = rows.dormant();
         let mut at = rows.next_awake(false, 0);
@@ -92,8 +92,8 @@ impl<S: Storage> Peers<S> {
         }
         if rows.dormant() > before {
             for peer in others {
-                let Peer { holds_dormant, known, unanswered_count, .. } = *peers.get(peer);
-                if holds_dormant && !agrees(peer) && (known.is_none() || unanswered_count >= SILENT_AFTER) {
+                let Peer { holds_dormant, known, link, .. } = *peers.get(peer);
+                if holds_dormant && !agrees(peer) && (known.is_none() || !link.state().is_healthy()) {
                     peers.get_mut(peer).holds_dormant = false;
                 }
             }

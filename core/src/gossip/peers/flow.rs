@@ -36,12 +36,6 @@ impl<S: Storage> Peers<S> {
         self.peers.get_mut(peer).flow.burst(messages, now);
     }
 
-    /// When the last message to a peer was sent.
-    #[must_use]
-    pub(in crate::gossip) fn sent_at(&self, peer: NodeIndex) -> Option<Instant> {
-        self.peers.get(peer).sent_at
-    }
-
     /// Records that a peer was sent entries. See `SendWindow::sent`.
     pub(in crate::gossip) fn record_entries_sent(
         &mut self,

@@ -1,6 +1,5 @@
 //! Peer state for a handover: which peers have this node's data, and which to poll again.
 
-use super::record::Peer;
 use super::{Peers, Reasons, Want};
 use crate::gossip::restart::Report;
 use crate::id::NodeIndex;
@@ -50,9 +49,9 @@ impl<S: Storage> Peers<S> {
     /// Asks a peer for its digest after `ms` milliseconds without a message in either direction. Backs off
     /// exponentially while the peer does not respond.
     pub(in crate::gossip) fn retry_digest_request(&mut self, peer: NodeIndex, ms: u64, now: Instant) {
-        let Peer { heard_at, sent_at, unanswered_count, .. } = *self.peers.get(peer);
-        let is_due = |at: Option<Instant>| at.is_none_or(|at| now.ms_since(at) > ms << unanswered_count.min(5));
-        if is_due(heard_at) && is_due(sent_at) {
+        let link = self.link(peer);
+        let is_due = |at: Option<Instant>| at.is_none_or(|at| now.ms_since(at) > ms << link.unanswered().min(5));
+        if is_due(link.heard_at()) && is_due(link.sent_at()) {
             self.enqueue(peer, Reasons { lane: Some(Lane::Push), want: Want::Reply, ..Reasons::default() });
         }
     }

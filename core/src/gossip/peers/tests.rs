@@ -22,8 +22,8 @@ const LOSS_TIMEOUT_US: u64 = 500_000;
 fn a_new_incarnation_resets_the_peer_state() {
     let mut peers = peers(3);
     peers.begin_incarnation(A);
-    peers.mark_heard(A, MS(10));
-    peers.sent(A, 7, MS(20));
+    peers.link_mut(A).heard(MS(10));
+    peers.link_mut(A).sent(7, MS(20));
     peers.learn(A, ROW, 9);
     peers.learn_own(A, 9);
     peers.is_newest(A, Some(50));
@@ -36,9 +36,9 @@ fn a_new_incarnation_resets_the_peer_state() {
     peers.record_entries_sent(A, goal(ROW, 12), 1 << 20, 1, false, MS(20));
 
     peers.begin_incarnation(A);
-    assert!(!peers.was_heard(A), "the peer should no longer count as heard");
+    assert!(peers.link(A).heard_at().is_none(), "the peer should no longer count as heard");
     assert!(
-        !peers.was_sent(A, 7) && peers.sent_at(A).is_none() && peers.unanswered_count(A) == 0,
+        !peers.link(A).was_sent(7) && peers.link(A).sent_at().is_none() && peers.link(A).unanswered() == 0,
         "the send history should be reset"
     );
     assert_eq!((peers.vector(A), peers.own_acked(A)), (Some(&[][..]), 0), "the acknowledged versions should be reset");
@@ -201,74 +201,6 @@ fn a_peer_that_has_everything_has_nothing_in_flight() {
 }
 
 #[test]
-fn a_silent_peer_gets_exponential_backoff() {
-    let mut peers = peers(3);
-    let mut pauses = Vec::new();
-    for _ in 0..12 {
-        peers.sent(A, 7, MS(100_000));
-        let next = peers.next_push(A, MS(0));
-        pauses.push(if next == Instant::ZERO { 0 } else { next.ms_since(MS(100_000)) });
-    }
-    assert_eq!(pauses, [0, 0, 0, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000, 30_000]);
-}
-
-#[test]
-fn backoff_is_capped_by_the_time_since_the_last_change() {
-    let mut peers = peers(3);
-    (0..20).for_each(|_| peers.sent(A, 7, MS(100_000)));
-    let pause = |last_change| peers.next_push(A, MS(last_change)).ms_since(MS(100_000));
-    assert_eq!([pause(100_000), pause(99_500), pause(95_000), pause(0)], [1_000, 1_000, 5_000, 30_000]);
-    assert_eq!(pause(160_000), 1_000, "a change after the last message should reset the backoff");
-}
-
-#[test]
-fn hearing_a_silent_peer_resets_the_backoff_of_others_that_were_in_range() {
-    for (was_heard, unanswered, is_reset) in [(true, 7, true), (true, 10, true), (false, 5, false)] {
-        let mut peers = peers(3);
-        if was_heard {
-            peers.mark_heard(B, MS(0));
-        }
-        for _ in 0..unanswered {
-            peers.sent(A, 7, MS(100_000));
-            peers.sent(B, 7, MS(100_000));
-        }
-        peers.mark_heard(A, MS(100_000));
-        assert_eq!([A, B].map(|peer| peers.next_push(peer, MS(0)) == Instant::ZERO), [true, is_reset]);
-    }
-}
-
-#[test]
-fn hearing_a_responsive_peer_resets_no_other_backoff() {
-    let mut peers = peers(3);
-    peers.sent(A, 7, MS(0));
-    peers.mark_heard(B, MS(0));
-    (0..7).for_each(|_| peers.sent(B, 7, MS(100_000)));
-    peers.mark_heard(A, MS(100_000));
-    assert!(peers.next_push(B, MS(0)) > MS(100_000));
-}
-
-#[test]
-fn an_unanswered_digest_is_not_repeated_within_500_ms() {
-    let mut peers = peers(3);
-    peers.sent(A, 7, MS(1_000));
-    assert_eq!(peers.next_digest(A, 7, MS(0)), MS(1_500));
-    assert_eq!(peers.next_digest(A, 8, MS(0)), Instant::ZERO, "a different digest should be due immediately");
-    peers.mark_heard(A, MS(1_100));
-    assert_eq!(peers.next_digest(A, 7, MS(0)), Instant::ZERO);
-}
-
-#[test]
-fn a_peer_is_fresh_if_recently_heard_or_not_yet_overdue() {
-    let mut peers = peers(3);
-    (0..3).for_each(|_| peers.sent(A, 7, MS(0)));
-    assert!(peers.is_fresh(A, MS(90_000), 1_000), "three unanswered messages should leave the peer fresh");
-    peers.sent(A, 7, MS(0));
-    assert!(!peers.is_fresh(A, MS(0), 1_000));
-    peers.mark_heard(A, MS(0));
-    assert!(peers.is_fresh(A, MS(1_000), 1_000) && !peers.is_fresh(A, MS(1_001), 1_000));
-}
-
-#[test]
 fn queued_requests_for_a_peer_merge_into_one_message() {
     let mut peers = peers(3);
     peers.enqueue(A, Reasons { rumors: true, lane: Some(Lane::Tick), want: Want::Gap, ..Reasons::default() });
@@ -279,23 +211,6 @@ fn queued_requests_for_a_peer_merge_into_one_message() {
     assert!(!peers.done());
     assert_eq!(peers.first(), Some((B, Reasons::default())));
     assert!(peers.done() && !peers.is_waiting());
-}
-
-#[test]
-fn the_shortest_backoff_is_not_reset() {
-    let mut peers = peers(3);
-    (0..10).for_each(|_| peers.sent(A, 7, MS(100_000)));
-    (0..SILENT_AFTER).for_each(|_| peers.sent(B, 7, MS(100_000)));
-    peers.mark_heard(A, MS(100_000));
-    assert_eq!(peers.unanswered_count(B), SILENT_AFTER);
-}
-
-#[test]
-fn was_sent_matches_only_the_last_digest() {
-    let mut peers = peers(3);
-    assert!(!peers.was_sent(A, 0));
-    peers.sent(A, 7, MS(0));
-    assert!(peers.was_sent(A, 7) && !peers.was_sent(A, 8));
 }
 
 #[test]

@@ -341,8 +341,8 @@ impl<S: Storage> Relay<S> {
     /// Asks a suspect for a reply. A suspect that has never been heard may not have this node in its member list yet,
     /// so it is also sent the membership notice.
     fn ask_suspect(shared: &mut Shared<S>, peer: NodeIndex) {
-        if !shared.peers.was_heard(peer) {
-            shared.peers.suspect(peer);
+        if shared.peers.link(peer).heard_at().is_none() {
+            shared.peers.link_mut(peer).suspected();
         }
         Self::write(shared, peer, Want::Reply);
     }

@@ -1,41 +1,49 @@
 //! The digest exchanges of strategy `rumor`, which repair what the pushes missed.
 
-use super::{MAX_RETRY_INTERVAL_MS, Rumor, STALLED_AFTER_MS};
+use super::{MAX_RETRY_INTERVAL_MS, Rumor, Task};
 use crate::causality::Rows;
 use crate::gossip::NEVER;
 use crate::gossip::fanout::Draw;
 use crate::gossip::outgoing::{MAX_UNREQUESTED_CHANGES, count_missing_changes};
-use crate::gossip::peers::Reasons;
+use crate::gossip::peers::{Link, LinkState, Reasons};
 use crate::gossip::policy::{Observed, Policy as _};
 use crate::gossip::rule::Rule;
 use crate::gossip::shared::{SOURCE_TIMEOUT_MS, Shared};
 use crate::header::Want;
 use crate::id::NodeIndex;
-use crate::output::Timer;
 use crate::replicated::Lane;
 use crate::storage::Storage;
 use crate::time::Instant;
 
 /// Under load, digests are exchanged once per this many intervals. The load has ended after as many without a change;
 /// shorter gaps are common at a few changes per second.
-const BUSY_INTERVALS: u64 = 5;
+pub(super) const BUSY_INTERVALS: u64 = 5;
 /// The limit of [`patience_ms`]. A repair after a partition may have to wait twice, and Maelstrom's final reads come
 /// after 10 s.
 const MAX_PATIENCE_MS: u64 = 3_600;
 /// When idle, the interval between digest exchanges is the time since the last change divided by this.
 const IDLE_BACKOFF_DIVISOR: u64 = 8;
-/// After this long without a change, peers that already agree are polled too. See [`Rumor::ask_agreeing_peer`].
-const POLL_AGREEING_AFTER_MS: u64 = 2_000;
-/// After [`MAX_RETRY_INTERVAL_MS`] without a change, agreeing peers are still polled in one of this many rounds.
-const POLL_AGREEING_ONE_IN: u32 = 8;
+/// The members that agree after this many intervals without a change are expected to agree on the next state too.
+const EXPECTATION_AFTER_INTERVALS: u64 = 100;
+/// After this long without a change, the cluster counts as idle.
+const IDLE_AFTER_MS: u64 = 60_000;
+/// The shortest pause between polls of neighbours that agree. Most of these polls are in vain.
+const MIN_POLL_PAUSE_MS: u64 = 1_000;
+/// A neighbour that agrees has little to add if it was heard within half the time since the last change, or these limits.
+const MIN_REPOLL_MS: u64 = 2_000;
+const MAX_REPOLL_MS: u64 = 60_000;
 /// A digest grows with the cluster. Under load, a node therefore leaves out one exchange for each this many peers.
 const PEERS_PER_SKIPPED_POLL: usize = 64;
 
 impl<S: Storage> Rumor<S> {
-    /// Starts a digest exchange with one peer that is not known to have this node's state.
+    /// Starts a digest exchange with one peer that may answer, preferably one that is not known to have this node's
+    /// state.
     pub(super) fn anti_entropy(&mut self, shared: &mut Shared<S>, now: Instant) {
         if self.settle(shared) {
             return;
+        }
+        if !self.is_armed(Task::Probe) {
+            self.arm_probe(shared, None, now);
         }
         let left_ms = patience_ms(shared).saturating_sub(now.ms_since(self.last_change));
         let is_busy = self.last_push.is_some_and(|last| now.ms_since(last) <= shared.interval(Lane::Push));
@@ -47,89 +55,71 @@ impl<S: Storage> Rumor<S> {
             // The timer keeps running, so that a node that loses its patience polls as soon as one under load would.
             let interval = shared.interval(Lane::Push);
             let delay_ms = left_ms.min((BUSY_INTERVALS - 1) * interval) + shared.jittered(interval);
-            self.set(Timer::AntiEntropy, now.plus_ms(delay_ms));
+            self.set(Task::Exchange, now.plus_ms(delay_ms));
             return;
         }
         self.polls_to_skip = u8::try_from(shared.peer_count() / PEERS_PER_SKIPPED_POLL).unwrap_or(u8::MAX);
-        let mut earliest = now.plus_ms(MAX_RETRY_INTERVAL_MS);
-        let mut draw = Draw::default();
-        let mut asked = false;
         if let Some(source) = shared.exclusive_source(now) {
             self.ask(shared, source);
             let next = now.plus_ms(shared.jittered(SOURCE_TIMEOUT_MS / 4));
-            self.set(Timer::AntiEntropy, next);
+            self.set(Task::Exchange, next);
             return;
         }
-        // The fewer peers answer, the more rounds rely on the neighbours instead of a probe.
-        let prefers_neighbour = shared.draw_probes() == 0;
-        let is_stalled = now.ms_since(self.last_change) >= STALLED_AFTER_MS;
-        // Former neighbours get a probe of their own, because they are far more likely to answer.
-        let mut may_probe = [!prefers_neighbour || is_stalled; 2];
-        while let Some(peer) = shared.draw(&mut draw) {
-            // A stalled node also probes peers that agree, because one of them may be its only link to the others.
-            let is_probe = if is_stalled { !shared.peers.is_neighbour(peer) } else { shared.peers.is_distant(peer) };
-            if shared.agreement.contains(peer) && !(is_stalled && is_probe) {
-                continue;
-            }
-            let at = shared.peers.next_digest(peer, shared.key(), self.last_change);
-            earliest = earliest.min(at);
-            if at <= now && (!is_probe || core::mem::take(&mut may_probe[usize::from(shared.peers.was_in_range(peer))]))
-            {
-                self.ask(shared, peer);
-                asked = true;
-                if !is_probe {
-                    break;
-                }
-            }
+        let mut pause = self.pause_ms(shared, Lane::Push, now);
+        let peer = if shared.peers_by_rank().any(|peer| shared.is_undecided(peer)) {
+            let is_due = |shared: &Shared<S>, peer| shared.peers.link(peer).next_digest(shared.key()) <= now;
+            shared.pick(|shared, peer| shared.is_undecided(peer) && is_due(shared, peer))
+        } else {
+            pause = pause.max(MIN_POLL_PAUSE_MS);
+            self.wait_for_distant_members(shared, now)
+        };
+        if let Some(peer) = peer {
+            self.ask(shared, peer);
         }
-        let pause = self.pause_ms(shared, Lane::Push, now);
-        if asked || prefers_neighbour {
-            self.ask_agreeing_peer(shared, now);
-        }
-        let next = now.plus_ms(shared.jittered(pause));
-        self.set(Timer::AntiEntropy, next.max(earliest));
+        self.set(Task::Exchange, now.plus_ms(shared.jittered(pause)));
     }
 
-    /// Polls a neighbour that agrees if all peers that do not are silent, because it may know that they agree too.
-    /// Otherwise a node with no direct link to some members, such as a sensor behind a gateway, would poll them forever.
-    pub(super) fn ask_agreeing_peer(&mut self, shared: &mut Shared<S>, now: Instant) {
-        let quiet = now.ms_since(self.last_change);
-        let may_answer =
-            |peer| !shared.peers.is_silent(peer) && (quiet < STALLED_AFTER_MS || shared.peers.was_in_range(peer));
-        if quiet < POLL_AGREEING_AFTER_MS
-            || shared.peers_by_rank().any(|peer| !shared.agreement.contains(peer) && may_answer(peer))
-        {
-            return;
+    /// Only distant members are not known to agree, and their agreement arrives through the other peers. Returns the one
+    /// to poll, if any. O(peers).
+    fn wait_for_distant_members(&mut self, shared: &mut Shared<S>, now: Instant) -> Option<NodeIndex> {
+        let (quiet, agreed) = (now.ms_since(self.last_change), shared.agreement.count() as u32);
+        if quiet >= EXPECTATION_AFTER_INTERVALS * shared.interval(Lane::Push) {
+            self.next_expected = agreed;
         }
-        // The more members are neighbours, the likelier it is that the others are down, and that polls are in vain.
-        if quiet >= MAX_RETRY_INTERVAL_MS
-            && shared.draw(&mut Draw::default()).is_some_and(|peer| shared.peers.is_neighbour(peer))
-            && !shared.once_in(POLL_AGREEING_ONE_IN)
-        {
-            return;
-        }
-        // A neighbour that was heard recently has little to add.
-        let is_stale = |at| now.ms_since(at) >= (quiet / 2).min(MAX_RETRY_INTERVAL_MS);
-        let mut draw = Draw::default();
-        while let Some(peer) = shared.draw(&mut draw) {
-            let peers = &shared.peers;
-            if shared.agreement.contains(peer) && peers.is_neighbour(peer) && peers.heard_at(peer).is_none_or(is_stale)
-            {
-                self.ask(shared, peer);
-                return;
+        // If so, the rest were missing the last time too, and waiting for them would multiply the cost of every change.
+        let is_as_expected = agreed == self.expected;
+        let polls = if quiet < IDLE_AFTER_MS {
+            !is_as_expected
+        } else {
+            // A member has left or returned, or it has moved and only a link that was never used leads to it.
+            if !is_as_expected {
+                self.sweep(shared, self.last_change.plus_ms(quiet / 2), now);
             }
-        }
+            // Polls never end, because a neighbour that has converged says so only once. But the more members are
+            // neighbours, the likelier it is that the others are down, and that the probes will notice their return.
+            let mut draws_other = || shared.draw(&mut Draw::default()).is_some_and(|peer| !shared.is_neighbour(peer));
+            draws_other() && (!is_as_expected || draws_other())
+        };
+        // A peer that has hardly been tried is rarely in range, but may be the only link to the others.
+        let tries_unknown = polls.then(|| shared.once_in(3))?;
+        let repoll_ms = (quiet / 2).clamp(MIN_REPOLL_MS, MAX_REPOLL_MS);
+        let is_worth_asking = |link: &Link| {
+            (link.state().is_neighbour() || tries_unknown && link.state() == LinkState::Unknown)
+                && link.heard_at().is_none_or(|at| now.ms_since(at) >= repoll_ms)
+        };
+        let link = |peer: &NodeIndex| shared.peers.link(*peer);
+        shared.peers_by_rank().filter(|peer| is_worth_asking(link(peer))).min_by_key(|peer| link(peer).sent_at())
     }
 
     /// If `from` has just completed the agreement and some members are distant, passes that on like a rumor. The
     /// neighbours would otherwise learn it by polling, one slow hop at a time.
     pub(super) fn announce_convergence(&self, shared: &mut Shared<S>, from: NodeIndex) {
-        if shared.is_settled() && self.is_armed(Timer::AntiEntropy) && shared.peers.any_distant() {
+        if shared.is_settled() && self.is_armed(Task::Exchange) && shared.distant_peers().next().is_some() {
             let (mut left, mut draw) = (shared.round_size, Draw::default());
             while left > 0
                 && let Some(peer) = shared.draw(&mut draw)
             {
-                if peer != from && shared.peers.is_neighbour(peer) {
+                if peer != from && shared.is_neighbour(peer) {
                     shared.peers.enqueue(peer, Reasons::default());
                     left -= 1;
                 }
@@ -137,7 +127,7 @@ impl<S: Storage> Rumor<S> {
         }
     }
 
-    fn ask(&mut self, shared: &mut Shared<S>, peer: NodeIndex) {
+    pub(super) fn ask(&mut self, shared: &mut Shared<S>, peer: NodeIndex) {
         self.rounds += 1;
         let why = Reasons { lane: Some(Lane::Push), rumors: false, delta: false, want: Want::Reply, burst: 0 };
         shared.peers.enqueue(peer, why);
@@ -171,11 +161,17 @@ impl<S: Storage> Rumor<S> {
         let offers = observed.want == Want::Reply
             && want == Want::Nothing
             && shared.has_flow_control()
-            && !shared.peers.was_sent(from, shared.key())
+            && !shared.peers.link(from).was_sent(shared.key())
             && count_missing_changes(rows, vector, shared.peers.is_missing_dormant(from)) > MAX_UNREQUESTED_CHANGES;
         let answer =
             if offers { Reasons { delta: false, want: Want::Reply, ..answer } } else { Reasons { want, ..answer } };
         shared.peers.enqueue(from, answer);
+    }
+
+    /// Records a change of the state or the view, which all members now have to agree on.
+    #[inline]
+    pub(super) fn note_change(&mut self, now: Instant) {
+        (self.last_change, self.expected) = (now, self.next_expected);
     }
 
     /// Keeps anti-entropy running on a node that has not converged.
@@ -183,7 +179,7 @@ impl<S: Storage> Rumor<S> {
         if self.started && shared.keeps(Rule::Asking) {
             self.arm_anti_entropy(shared, now);
         } else {
-            self.set(Timer::AntiEntropy, NEVER);
+            self.set(Task::Exchange, NEVER);
         }
     }
 
@@ -194,7 +190,7 @@ impl<S: Storage> Rumor<S> {
         }
         let pause = self.pause_ms(shared, Lane::Push, now);
         let at = now.plus_ms(shared.jittered(pause));
-        self.advance(Timer::AntiEntropy, at);
+        self.advance(Task::Exchange, at);
     }
 
     /// The interval between digest exchanges.

@@ -55,7 +55,7 @@ fn pushes_go_to_all_peers_and_favour_none() {
             let pushed = pushes(bench.run(200));
             assert_eq!(pushed.len(), 2);
             pushed.iter().for_each(|push| counts[push.to as usize - 1] += 1);
-            (1..nodes as u32).for_each(|peer| bench.shared.peers.mark_heard(NodeIndex(peer), bench.now));
+            (1..nodes as u32).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).heard(bench.now));
         }
         assert!(*counts.iter().max().unwrap() < 2 * counts.iter().min().unwrap(), "{counts:?}");
     }
@@ -107,16 +107,15 @@ fn two_unanswered_pushes_trigger_a_reply_request() {
 }
 
 #[test]
-fn pushes_to_a_silent_peer_back_off_until_it_is_heard() {
+fn pushes_to_a_distant_peer_stop_until_it_is_heard() {
     let mut bench = bench(2, &[]);
     let mut pushed = Vec::new();
     for _ in 0..30 {
         bench.write();
-        bench.policy.timers[Timer::AntiEntropy as usize] = NEVER;
+        bench.policy.timers[Task::Exchange as usize] = NEVER;
         pushed.extend(pushes(bench.run(200)));
     }
-    let pauses: Vec<u64> = times(&pushed).windows(2).map(|pair| pair[1] - pair[0]).collect();
-    assert_eq!(pauses, [200, 200, 200, 600, 1_000, 1_000, 1_000, 1_000]);
+    assert_eq!(times(&pushed), [0, 200, 400, 600]);
     bench.receive(message(1));
     bench.write();
     assert_eq!(pushes(bench.run(0)).len(), 1);
@@ -200,17 +199,14 @@ fn rumors_stay_recent_for_four_pushes_and_the_last_sixteen_for_longer() {
 }
 
 #[test]
-fn pushes_go_to_the_peers_that_answer_and_rarely_probe_another() {
-    let (mut bench, mut probes) = (bench(25, &[]), 0);
-    (3..25).for_each(|peer| bench.shared.peers.suspect(NodeIndex(peer)));
+fn pushes_go_only_to_the_peers_that_answer() {
+    let mut bench = bench(25, &[]);
+    (3..25).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).suspected());
     for _ in 0..240 {
-        (1..3).for_each(|peer| bench.shared.peers.mark_heard(NodeIndex(peer), bench.now));
+        (1..3).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).heard(bench.now));
         bench.write();
-        let pushed = receivers(&pushes(bench.run(200)));
-        assert_eq!(pushed[..2], [1, 2]);
-        probes += pushed.len() - 2;
+        assert_eq!(receivers(&pushes(bench.run(200))), [1, 2]);
     }
-    assert!((10..=30).contains(&probes), "{probes}");
 }
 
 // Tick.
@@ -447,7 +443,7 @@ fn rounds_are_pushes_ticks_and_exchanges_of_digests() {
     bench.change(0, None, Lane::Tick);
     bench.run(100);
     assert_eq!(bench.policy.rounds, 2);
-    bench.policy.timers = [NEVER; TIMERS.len()];
+    bench.policy.timers = [NEVER; TASKS.len()];
     bench.start();
     while questions(bench.run(10)).is_empty() {}
     assert_eq!(bench.policy.rounds, 3);

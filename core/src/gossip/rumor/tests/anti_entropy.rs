@@ -2,6 +2,21 @@
 
 use super::*;
 
+/// Keeps all peers from becoming distant.
+fn hear_all(bench: &mut Bench<Rumor<Small>>) {
+    (1..=bench.shared.peer_count() as u32)
+        .for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).heard(bench.now));
+}
+
+/// Runs the timers while all peers answer, and returns the requests.
+fn answered_questions(bench: &mut Bench<Rumor<Small>>, seconds: u64) -> Vec<Message> {
+    let second = |_| {
+        hear_all(bench);
+        questions(bench.run(1_000))
+    };
+    (0..seconds).flat_map(second).collect()
+}
+
 #[test]
 fn under_load_digests_are_exchanged_every_fifth_interval() {
     let mut bench = bench(9, &[]);
@@ -10,8 +25,7 @@ fn under_load_digests_are_exchanged_every_fifth_interval() {
     for _ in 0..300 {
         bench.write();
         asked.extend(questions(bench.run(100)));
-        // No peer is silent.
-        (1..9).for_each(|peer| bench.shared.peers.mark_heard(NodeIndex(peer), bench.now));
+        hear_all(&mut bench);
     }
     assert!((26..=34).contains(&asked.len()), "{}", asked.len());
 }
@@ -23,6 +37,7 @@ fn sparse_changes_postpone_digest_exchanges_until_they_stop() {
     for _ in 0..20 {
         bench.change(1, Some(1), Lane::Push);
         assert_eq!(questions(bench.run(3_500)).len(), 0);
+        hear_all(&mut bench);
     }
     assert!(!questions(bench.run(350)).is_empty());
 }
@@ -80,17 +95,17 @@ fn after_changes_stop_digests_are_exchanged_every_interval() {
 fn digest_exchanges_back_off_while_idle() {
     let mut bench = bench(9, &[]);
     bench.write();
-    bench.run(80_000);
+    answered_questions(&mut bench, 80);
     let pauses = |asked: &[Message]| -> Vec<u64> { times(asked).windows(2).map(|pair| pair[1] - pair[0]).collect() };
-    let after_80_s = pauses(&questions(bench.run(80_000)));
+    let after_80_s = pauses(&answered_questions(&mut bench, 80));
     assert!(after_80_s.iter().all(|pause| (7_500..=25_000).contains(pause)), "{after_80_s:?}");
-    bench.run(1_000_000);
-    let after_1_000_s = pauses(&questions(bench.run(600_000)));
+    answered_questions(&mut bench, 1_000);
+    let after_1_000_s = pauses(&answered_questions(&mut bench, 600));
     assert!(after_1_000_s.iter().all(|pause| (22_500..=37_500).contains(pause)), "{after_1_000_s:?}");
 }
 
 #[test]
-fn agreeing_peers_are_polled_only_when_all_others_are_silent() {
+fn agreeing_peers_are_polled_only_when_all_others_are_distant() {
     for answers in [true, false] {
         let mut bench = bench(5, &[]);
         bench.start();
@@ -178,20 +193,31 @@ fn a_request_without_new_entries_gets_no_counter_request() {
 }
 
 #[test]
-fn the_peer_with_the_earliest_backoff_expiry_is_polled_first() {
-    for lately in 1..9 {
-        let mut bench = bench(9, &[]);
-        bench.start();
-        bench.now = bench.now.plus_ms(100_000);
-        // All peers are silent, except one that was just sent a message.
-        for peer in 1..9 {
-            let times = if peer == lately { 1 } else { 20 };
-            (0..times).for_each(|_| bench.shared.peers.sent(NodeIndex(peer), bench.shared.key(), bench.now));
-        }
-        assert!(questions(bench.run(0)).is_empty());
-        let asked = questions(bench.run(16_000));
-        assert_eq!(receivers(&asked), [lately]);
+fn the_pause_between_probes_doubles_up_to_30_s() {
+    let mut bench = bench(2, &[]);
+    bench.shared.peers.link_mut(NodeIndex(1)).suspected();
+    bench.write();
+    let asked = times(&questions(bench.run(300_000)));
+    assert_eq!(asked[0], 1_000);
+    for pair in asked.windows(2) {
+        let pause = pair[0].min(30_000);
+        assert!((pause - pause / 4..=pause + pause / 4).contains(&(pair[1] - pair[0])), "{asked:?}");
     }
+}
+
+#[test]
+fn every_peer_is_asked_eventually_even_if_it_agrees_and_was_never_heard() {
+    let mut bench = bench(9, &[]);
+    bench.start();
+    // Peers 1 to 4 are neighbours, 5 and 6 have not been tried, and 7 and 8 are out of range. Only 8 does not agree.
+    (1..8).for_each(|peer| bench.shared.agreement.insert(NodeIndex(peer)));
+    (7..9).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).suspected());
+    let mut asked = Vec::new();
+    for _ in 0..60 {
+        (1..5).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).heard(bench.now));
+        asked.extend(receivers(&questions(bench.run(120_000))));
+    }
+    assert!((1..9).all(|peer| asked.contains(&peer)), "{asked:?}");
 }
 
 #[test]

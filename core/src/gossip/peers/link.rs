@@ -1,0 +1,228 @@
+//! What a node knows about its link to one peer. The only evidence is which messages were answered.
+
+use crate::gossip::NEVER;
+use crate::time::Instant;
+
+/// Each stage of a failing link lasts for this many unanswered messages.
+const MESSAGES_PER_STAGE: u8 = 4;
+/// The minimum interval between two messages with the same digest to a peer that has not responded.
+pub(in crate::gossip) const DIGEST_RETRY_INTERVAL_MS: u64 = 500;
+
+/// Whether a peer answers. Any message from the peer counts as an answer, and makes the link responsive. Every four
+/// messages without one move the link a step to the right:
+///
+/// ```text
+/// Unknown ─────────────▶ OutOfRange
+/// Responsive ─▶ Silent ─▶ Lost
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::gossip) enum LinkState {
+    /// The peer has never been in range, but has hardly been tried.
+    Unknown,
+    /// The peer has never been in range. It is probably several hops away.
+    OutOfRange,
+    Responsive,
+    /// On a lossy link, that is common, so the peer gets four more attempts.
+    Silent,
+    /// The peer was in range. It is probably down, asleep or partitioned.
+    Lost,
+}
+
+impl LinkState {
+    /// Whether the next message will probably arrive.
+    pub(in crate::gossip) const fn is_healthy(self) -> bool {
+        matches!(self, Self::Unknown | Self::Responsive)
+    }
+
+    /// Whether the peer has been in range, and probably still is.
+    pub(in crate::gossip) const fn is_neighbour(self) -> bool {
+        matches!(self, Self::Responsive | Self::Silent)
+    }
+
+    /// Whether the peer is unlikely to answer.
+    pub(in crate::gossip) const fn is_distant(self) -> bool {
+        matches!(self, Self::Lost | Self::OutOfRange)
+    }
+}
+
+/// The link to one incarnation of a peer.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::gossip) struct Link {
+    /// [`NEVER`] if there was no such message.
+    heard_at: Instant,
+    sent_at: Instant,
+    /// The hash of the digest and view in the last message to the peer.
+    sent_key: u64,
+    /// The messages sent since the peer was last heard.
+    unanswered: u8,
+    /// The messages sent since the link entered its state, or since the last answer.
+    attempts: u8,
+    state: LinkState,
+}
+
+impl Link {
+    /// A link that has not been tried.
+    pub(super) const NEW: Self =
+        Self { heard_at: NEVER, sent_at: NEVER, sent_key: 0, unanswered: 0, attempts: 0, state: LinkState::Unknown };
+
+    pub(in crate::gossip) const fn state(&self) -> LinkState {
+        self.state
+    }
+
+    /// A message with the digest and view `key` was sent to the peer. Returns true if the peer has become distant.
+    pub(in crate::gossip) fn sent(&mut self, key: u64, now: Instant) -> bool {
+        let was_distant = self.state.is_distant();
+        (self.sent_at, self.sent_key) = (now, key);
+        self.unanswered = self.unanswered.saturating_add(1);
+        self.attempts += 1;
+        if self.attempts >= MESSAGES_PER_STAGE {
+            self.degrade();
+        }
+        self.state.is_distant() && !was_distant
+    }
+
+    fn degrade(&mut self) {
+        self.attempts = 0;
+        self.state = match self.state {
+            LinkState::Unknown | LinkState::OutOfRange => LinkState::OutOfRange,
+            LinkState::Responsive => LinkState::Silent,
+            LinkState::Silent | LinkState::Lost => LinkState::Lost,
+        };
+    }
+
+    /// A message from the peer to this node has arrived.
+    pub(in crate::gossip) fn heard(&mut self, now: Instant) {
+        (self.state, self.attempts, self.unanswered, self.heard_at) = (LinkState::Responsive, 0, 0, now);
+    }
+
+    /// A message from the peer to another member has arrived. That does not prove that the peer hears this node.
+    pub(in crate::gossip) fn overheard(&mut self) {
+        self.state = match self.state {
+            LinkState::Unknown => LinkState::Responsive,
+            LinkState::OutOfRange => LinkState::Lost,
+            state @ (LinkState::Responsive | LinkState::Silent | LinkState::Lost) => state,
+        };
+    }
+
+    /// Other members have confirmed that the peer is running and knows the cluster.
+    pub(in crate::gossip) fn confirmed(&mut self) {
+        let state = if self.heard_at == NEVER { LinkState::Unknown } else { LinkState::Responsive };
+        (self.state, self.attempts, self.unanswered) = (state, 0, 0);
+    }
+
+    /// The peer may have lost its state, so its earlier messages prove nothing. Its next one resolves the doubt.
+    pub(in crate::gossip) fn suspected(&mut self) {
+        self.heard_at = NEVER;
+        if self.state.is_healthy() {
+            self.degrade();
+        }
+    }
+
+    /// When the peer was last heard.
+    pub(in crate::gossip) fn heard_at(&self) -> Option<Instant> {
+        (self.heard_at != NEVER).then_some(self.heard_at)
+    }
+
+    /// When the last message to the peer was sent.
+    pub(in crate::gossip) fn sent_at(&self) -> Option<Instant> {
+        (self.sent_at != NEVER).then_some(self.sent_at)
+    }
+
+    /// The number of messages sent since the peer was last heard.
+    pub(in crate::gossip) const fn unanswered(&self) -> u8 {
+        self.unanswered
+    }
+
+    /// Whether the last message to the peer carried the digest and view `key`.
+    pub(in crate::gossip) fn was_sent(&self, key: u64) -> bool {
+        self.sent_at != NEVER && self.sent_key == key
+    }
+
+    /// The earliest time at which `key` may be sent. An unanswered digest is not repeated while its answer may be in
+    /// flight.
+    pub(in crate::gossip) fn next_digest(&self, key: u64) -> Instant {
+        let is_repeated = self.unanswered > 0 && self.was_sent(key);
+        if is_repeated { self.sent_at.plus_ms(DIGEST_RETRY_INTERVAL_MS) } else { Instant::ZERO }
+    }
+
+    /// Whether the peer was heard within the last `ms` milliseconds, or has not had time to send a first response.
+    pub(in crate::gossip) fn is_fresh(&self, now: Instant, ms: u64) -> bool {
+        self.heard_at().map_or(self.state.is_healthy(), |at| now.ms_since(at) <= ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::LinkState::{Lost, OutOfRange, Responsive, Silent, Unknown};
+    use super::*;
+
+    const MS: fn(u64) -> Instant = Instant::from_millis;
+
+    fn link(was_heard: bool, unanswered: usize) -> Link {
+        let mut link = Link::NEW;
+        if was_heard {
+            link.heard(MS(0));
+        }
+        (0..unanswered).for_each(|_| _ = link.sent(7, MS(0)));
+        link
+    }
+
+    #[test]
+    fn every_four_unanswered_messages_degrade_a_link_and_one_answer_restores_it() {
+        let counts = [0, 3, 4, 7, 8, 300];
+        assert_eq!(counts.map(|count| link(true, count).state()), [Responsive, Responsive, Silent, Silent, Lost, Lost]);
+        assert_eq!([3, 4, 300].map(|count| link(false, count).state()), [Unknown, OutOfRange, OutOfRange]);
+        let mut link = link(false, 300);
+        assert_eq!(link.unanswered(), u8::MAX);
+        link.heard(MS(1));
+        assert_eq!((link.state(), link.unanswered(), link.heard_at()), (Responsive, 0, Some(MS(1))));
+    }
+
+    #[test]
+    fn only_the_message_that_makes_a_peer_distant_reports_it() {
+        let mut link = link(true, 0);
+        assert!((1..=20).filter(|_| link.sent(7, MS(0))).eq([8]));
+    }
+
+    #[test]
+    fn overhearing_shows_that_a_peer_is_in_range_but_is_no_answer() {
+        for (mut link, state) in [(link(false, 3), Responsive), (link(false, 4), Lost), (link(true, 4), Silent)] {
+            let unanswered = link.unanswered();
+            link.overheard();
+            assert_eq!((link.state(), link.unanswered()), (state, unanswered));
+        }
+    }
+
+    #[test]
+    fn a_suspected_peer_is_not_healthy_until_it_is_confirmed() {
+        for (was_heard, state) in [(true, Silent), (false, OutOfRange)] {
+            let mut link = link(was_heard, 0);
+            link.suspected();
+            assert_eq!((link.state(), link.heard_at()), (state, None));
+            link.confirmed();
+            assert_eq!(link.state(), Unknown);
+        }
+    }
+
+    #[test]
+    fn an_unanswered_digest_is_not_repeated_within_500_ms() {
+        let mut link = Link::NEW;
+        link.sent(7, MS(1_000));
+        assert_eq!(link.next_digest(7), MS(1_500));
+        assert_eq!(link.next_digest(8), Instant::ZERO, "a different digest should be due immediately");
+        link.heard(MS(1_100));
+        assert_eq!(link.next_digest(7), Instant::ZERO);
+    }
+
+    #[test]
+    fn a_peer_is_fresh_if_recently_heard_or_not_yet_overdue() {
+        assert!(link(false, 3).is_fresh(MS(90_000), 1_000) && !link(false, 4).is_fresh(MS(0), 1_000));
+        assert!(link(true, 4).is_fresh(MS(1_000), 1_000) && !link(true, 0).is_fresh(MS(1_001), 1_000));
+    }
+
+    #[test]
+    fn was_sent_matches_only_the_last_digest() {
+        assert!(!Link::NEW.was_sent(0));
+        assert!(link(false, 1).was_sent(7) && !link(false, 1).was_sent(8));
+    }
+}

@@ -1,0 +1,94 @@
+//! The probes of strategy `rumor`: the only messages that it sends to distant peers unasked.
+//!
+//! Most distant peers stay distant, because they are down or several hops away. The search for the few that have come
+//! back is therefore slow, and speeds up only when the node has a reason.
+
+use super::{MAX_RETRY_INTERVAL_MS, Rumor, Task};
+use crate::gossip::peers::LinkState;
+use crate::gossip::policy::Policy as _;
+use crate::gossip::shared::Shared;
+use crate::id::NodeIndex;
+use crate::replicated::Lane;
+use crate::storage::Storage;
+use crate::time::Instant;
+
+const MIN_PAUSE_MS: u64 = 1_000;
+/// Outside a sweep, the pause is at least this long for each peer that is not distant, because those search too.
+const PAUSE_PER_PEER_MS: u64 = 500;
+
+/// The pace and the position of the search.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Search {
+    /// The pause is the time since this instant, so it doubles with each probe.
+    restarted_at: Instant,
+    /// The end of the shortest pause after the last probe.
+    earliest: Instant,
+    /// A sweep lasts until every distant peer has been sent a message since this instant.
+    sweep_from: Instant,
+    /// Which kind of peer the next probe prefers. See [`Search::next_peer`].
+    turn: u8,
+}
+
+impl Search {
+    fn is_unswept<S: Storage>(&self, shared: &Shared<S>, peer: NodeIndex) -> bool {
+        shared.peers.link(peer).sent_at() < Some(self.sweep_from)
+    }
+
+    /// The distant peer that has waited longest. One probe in three prefers former neighbours, which are the likeliest
+    /// to answer, and one prefers members that are not known to agree, which have the most to gain. The third has no
+    /// preference, because even a peer that agrees and was never heard may be the only link to the others.
+    fn next_peer<S: Storage>(&self, shared: &Shared<S>) -> Option<NodeIndex> {
+        shared.distant_peers().min_by_key(|peer| {
+            let link = shared.peers.link(*peer);
+            let is_preferred = match self.turn {
+                0 => link.state() == LinkState::Lost,
+                1 => !shared.agreement.contains(*peer),
+                _ => false,
+            };
+            (!self.is_unswept(shared, *peer), !is_preferred, link.sent_at())
+        })
+    }
+}
+
+impl<S: Storage> Rumor<S> {
+    /// Asks one distant peer for its digest. O(peers).
+    pub(super) fn probe(&mut self, shared: &mut Shared<S>, now: Instant) {
+        let Some(peer) = self.search.next_peer(shared).filter(|_| !self.settle(shared)) else { return };
+        let others = (shared.peer_count() - shared.distant_peers().count()) as u64;
+        self.search.earliest = now.plus_ms((others * PAUSE_PER_PEER_MS).min(MAX_RETRY_INTERVAL_MS));
+        self.search.turn = (self.search.turn + 1) % 3;
+        self.ask(shared, peer);
+        self.arm_probe(shared, Some(peer), now);
+    }
+
+    /// Schedules a probe if a peer is distant. `queued` is a peer whose probe has not been sent yet. O(peers).
+    pub(super) fn arm_probe(&mut self, shared: &mut Shared<S>, queued: Option<NodeIndex>, now: Instant) {
+        let search = &self.search;
+        let is_due = |peer| Some(peer) != queued && search.is_unswept(shared, peer);
+        let Some(is_sweeping) = shared.distant_peers().map(is_due).max() else { return };
+        let pause_ms =
+            if is_sweeping { 0 } else { now.ms_since(search.restarted_at).max(search.earliest.ms_since(now)) };
+        let pause_ms = pause_ms.max(min_pause_ms(shared)).min(MAX_RETRY_INTERVAL_MS);
+        self.set(Task::Probe, now.plus_ms(shared.jittered(pause_ms)));
+    }
+
+    /// Starts again with the shortest pause.
+    #[inline]
+    pub(super) fn restart_search(&mut self, shared: &Shared<S>, now: Instant) {
+        self.search.restarted_at = now;
+        self.advance(Task::Probe, now.plus_ms(min_pause_ms(shared)).max(self.search.earliest));
+    }
+
+    /// Probes, at the shortest pause, all distant peers that have not been sent a message since `from`. O(peers).
+    pub(super) fn sweep(&mut self, shared: &Shared<S>, from: Instant, now: Instant) {
+        self.search.sweep_from = self.search.sweep_from.max(from);
+        if shared.distant_peers().any(|peer| self.search.is_unswept(shared, peer)) {
+            self.advance(Task::Probe, now.plus_ms(min_pause_ms(shared)));
+        }
+    }
+}
+
+/// The pause during a sweep, and the shortest of all. A long gossip interval means that the link is slow.
+fn min_pause_ms<S: Storage>(shared: &Shared<S>) -> u64 {
+    shared.interval(Lane::Push).max(MIN_PAUSE_MS)
+}
