@@ -47,7 +47,7 @@ pub(crate) struct Turn {
 }
 
 impl<S: Storage> Gossip<S> {
-    /// Advances a wait that is not over. `heard_at` is when the most silent of the awaited members was last heard, and
+    /// Advances a wait that is not over. `heard_at` is when the least recently heard of the awaited members was heard, and
     /// `sum` is this node's short digest.
     pub(crate) fn advance_wait(&mut self, heard_at: Option<Instant>, sum: u64, now: Instant) -> Turn {
         let (state, wait) = ((sum ^ self.view_name()) as u32, &mut self.wait);

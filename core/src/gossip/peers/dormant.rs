@@ -66,7 +66,7 @@ impl<S: Storage> Peers<S> {
         all
     }
 
-    /// Marks past-epoch rows as dormant if all members have them. Silent members are ignored. O(peers · rows).
+    /// Marks past-epoch rows as dormant if all members have them. Unhealthy links are ignored. O(peers · rows).
     pub(in crate::gossip) fn make_dormant(
         &mut self,
         rows: &mut Rows<S>,

@@ -12,8 +12,8 @@ pub(in crate::gossip) const DIGEST_RETRY_INTERVAL_MS: u64 = 500;
 /// messages without one move the link a step to the right:
 ///
 /// ```text
-/// Unknown ─────────────▶ OutOfRange
-/// Responsive ─▶ Silent ─▶ Lost
+/// Unknown ────▶ OutOfRange
+/// Responsive ─▶ Doubtful ─▶ Lost
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::gossip) enum LinkState {
@@ -23,7 +23,7 @@ pub(in crate::gossip) enum LinkState {
     OutOfRange,
     Responsive,
     /// On a lossy link, that is common, so the peer gets four more attempts.
-    Silent,
+    Doubtful,
     /// The peer was in range. It is probably down, asleep or partitioned.
     Lost,
 }
@@ -36,7 +36,7 @@ impl LinkState {
 
     /// Whether the peer has been in range, and probably still is.
     pub(in crate::gossip) const fn is_neighbour(self) -> bool {
-        matches!(self, Self::Responsive | Self::Silent)
+        matches!(self, Self::Responsive | Self::Doubtful)
     }
 
     /// Whether the peer is unlikely to answer.
@@ -85,8 +85,8 @@ impl Link {
         self.attempts = 0;
         self.state = match self.state {
             LinkState::Unknown | LinkState::OutOfRange => LinkState::OutOfRange,
-            LinkState::Responsive => LinkState::Silent,
-            LinkState::Silent | LinkState::Lost => LinkState::Lost,
+            LinkState::Responsive => LinkState::Doubtful,
+            LinkState::Doubtful | LinkState::Lost => LinkState::Lost,
         };
     }
 
@@ -100,7 +100,7 @@ impl Link {
         self.state = match self.state {
             LinkState::Unknown => LinkState::Responsive,
             LinkState::OutOfRange => LinkState::Lost,
-            state @ (LinkState::Responsive | LinkState::Silent | LinkState::Lost) => state,
+            state @ (LinkState::Responsive | LinkState::Doubtful | LinkState::Lost) => state,
         };
     }
 
@@ -153,7 +153,7 @@ impl Link {
 
 #[cfg(test)]
 mod tests {
-    use super::LinkState::{Lost, OutOfRange, Responsive, Silent, Unknown};
+    use super::LinkState::{Doubtful, Lost, OutOfRange, Responsive, Unknown};
     use super::*;
 
     const MS: fn(u64) -> Instant = Instant::from_millis;
@@ -170,7 +170,10 @@ mod tests {
     #[test]
     fn every_four_unanswered_messages_degrade_a_link_and_one_answer_restores_it() {
         let counts = [0, 3, 4, 7, 8, 300];
-        assert_eq!(counts.map(|count| link(true, count).state()), [Responsive, Responsive, Silent, Silent, Lost, Lost]);
+        assert_eq!(
+            counts.map(|count| link(true, count).state()),
+            [Responsive, Responsive, Doubtful, Doubtful, Lost, Lost]
+        );
         assert_eq!([3, 4, 300].map(|count| link(false, count).state()), [Unknown, OutOfRange, OutOfRange]);
         let mut link = link(false, 300);
         assert_eq!(link.unanswered(), u8::MAX);
@@ -186,7 +189,7 @@ mod tests {
 
     #[test]
     fn overhearing_shows_that_a_peer_is_in_range_but_is_no_answer() {
-        for (mut link, state) in [(link(false, 3), Responsive), (link(false, 4), Lost), (link(true, 4), Silent)] {
+        for (mut link, state) in [(link(false, 3), Responsive), (link(false, 4), Lost), (link(true, 4), Doubtful)] {
             let unanswered = link.unanswered();
             link.overheard();
             assert_eq!((link.state(), link.unanswered()), (state, unanswered));
@@ -195,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_suspected_peer_is_not_healthy_until_it_is_confirmed() {
-        for (was_heard, state) in [(true, Silent), (false, OutOfRange)] {
+        for (was_heard, state) in [(true, Doubtful), (false, OutOfRange)] {
             let mut link = link(was_heard, 0);
             link.suspected();
             assert_eq!((link.state(), link.heard_at()), (state, None));
