@@ -25,6 +25,8 @@ const MAX_PATIENCE_MS: u64 = 3_600;
 const IDLE_BACKOFF_DIVISOR: u64 = 8;
 /// The members that agree after this many intervals without a change are expected to agree on the next state too.
 const EXPECTATION_AFTER_INTERVALS: u64 = 100;
+/// A node that expects more members to agree polls in every round for this long after a change.
+const EAGER_MS: u64 = 10_000;
 /// After this long without a change, the cluster counts as idle.
 const IDLE_AFTER_MS: u64 = 60_000;
 /// The shortest pause between polls of neighbours that agree. Most of these polls are in vain.
@@ -88,18 +90,16 @@ impl<S: Storage> Rumor<S> {
         }
         // If so, the rest were missing the last time too, and waiting for them would multiply the cost of every change.
         let is_as_expected = agreed == self.expected;
-        let polls = if quiet < IDLE_AFTER_MS {
-            !is_as_expected
-        } else {
-            // A member has left or returned, or it has moved and only a link that was never used leads to it.
-            if !is_as_expected {
-                self.sweep(shared, self.last_change.plus_ms(quiet / 2), now);
-            }
-            // Polls never end, because a neighbour that has converged says so only once. But the more members are
-            // neighbours, the likelier it is that the others are down, and that the probes will notice their return.
-            let mut draws_other = || shared.draw(&mut Draw::default()).is_some_and(|peer| !shared.is_neighbour(peer));
-            draws_other() && (!is_as_expected || draws_other())
-        };
+        let is_idle = quiet >= IDLE_AFTER_MS;
+        // A member has left or returned, or it has moved and only a link that was never used leads to it.
+        if is_idle && !is_as_expected {
+            self.sweep(shared, self.last_change.plus_ms(quiet / 2), now);
+        }
+        // Polls never end, because a neighbour that has converged says so only once. But the more members are
+        // neighbours, the likelier it is that the others are down, and that the probes will notice their return.
+        let mut draws_other = || shared.draw(&mut Draw::default()).is_some_and(|peer| !shared.is_neighbour(peer));
+        let polls =
+            if is_as_expected { is_idle && draws_other() && draws_other() } else { quiet < EAGER_MS || draws_other() };
         // A peer that has hardly been tried is rarely in range, but may be the only link to the others.
         let tries_unknown = polls.then(|| shared.once_in(3))?;
         let repoll_ms = (quiet / 2).clamp(MIN_REPOLL_MS, MAX_REPOLL_MS);
