@@ -63,6 +63,15 @@ impl<S: Storage> Gossip<S> {
         self.request(peer, Want::Reply);
     }
 
+    /// Queues a request for the digest of each member that meets a condition. O(nodes).
+    pub(super) fn request_digests(&mut self, is_wanted: impl Fn(&Self, NodeIndex) -> bool) {
+        for peer in (0..self.known_nodes() as u32).map(NodeIndex) {
+            if is_wanted(self, peer) {
+                self.request_digest(peer);
+            }
+        }
+    }
+
     pub(super) fn request(&mut self, peer: NodeIndex, want: Want) {
         if peer != self.shared.me() && self.shared.ranks.contains(peer) {
             let why = Reasons { lane: Some(Lane::Push), want, ..Reasons::default() };

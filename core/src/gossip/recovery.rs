@@ -1,7 +1,6 @@
 //! Repeats the requests with which a node checks that its disk is not an old copy. The journal limits that wait.
 
 use super::{Gossip, NEVER};
-use crate::id::NodeIndex;
 use crate::storage::Storage;
 use crate::time::Instant;
 
@@ -17,15 +16,14 @@ impl<S: Storage> Gossip<S> {
 
     /// Asks the peers that have not been heard, if that is due. Stops permanently unless the journal `is_waiting`.
     pub(crate) fn ask_again(&mut self, is_waiting: bool, now: Instant) {
+        if self.ask_again_at == NEVER {
+            return;
+        }
         if !is_waiting {
             self.ask_again_at = NEVER;
             self.set_wake();
         } else if self.ask_again_at <= now {
-            for peer in (0..self.known_nodes() as u32).map(NodeIndex) {
-                if self.shared.peers.link(peer).heard_at().is_none() {
-                    self.request_digest(peer);
-                }
-            }
+            self.request_digests(|gossip, peer| gossip.last_heard(peer).1.is_none());
             self.expect_answers(now);
         }
     }

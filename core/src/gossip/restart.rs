@@ -133,11 +133,7 @@ impl<S: Storage> Gossip<S> {
     }
 
     pub(crate) fn request_reports(&mut self) {
-        for peer in (0..self.known_nodes() as u32).map(NodeIndex) {
-            if !self.has_complete_report(peer) {
-                self.request_digest(peer);
-            }
-        }
+        self.request_digests(|gossip, peer| !gossip.has_complete_report(peer));
     }
 
     /// The peers that have reported so far. O(peers).
