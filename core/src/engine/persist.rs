@@ -52,7 +52,10 @@ impl<S: Product> Engine<S> {
         while let Some(Committed { dot, lane, merged }) = self.replica.merge_staged() {
             committed(self.replica.commit_index(), merged);
             #[cfg(feature = "alloc")]
-            self.restore_deadline(dot);
+            {
+                self.restore_deadline(dot);
+                self.replica.store.map.follow_commit(dot);
+            }
             self.announce(Accepted { dot, lane }, None, now.at);
         }
         let Self { journal, replica, .. } = self;

@@ -247,7 +247,10 @@ impl<S: Product> Transaction<'_, S> {
         let Some(id) = EntryId::of_part(entry) else { return };
         let key = &self.view().open(id.typed_key());
         let anchor = FieldTag::of(id.name).map_or(GenerationId::root(stamp_us), |head| head.anchor);
-        if self.view().resolve(key).is_some() {
+        // The anchor may be staged, and thus unknown to the map.
+        let live = self.view().live(key, (id.generation, id.name));
+        let has_ended = live.is_none_or(|live| anchor.is_root() && live.stamp_us != stamp_us);
+        if has_ended && self.view().resolve(key).is_some() {
             self.delete_parts(key, id.generation, name_in(id.name), |tag| tag.anchor == anchor && !tag.is_head());
         }
     }

@@ -6,16 +6,18 @@
 
 extern crate alloc;
 
+use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::{Bound, Range};
 
+use crate::causality::Dot;
 use crate::id::fast_hash_bytes;
 use crate::replicated::map::LwwMap;
 use crate::replicated::name_set::NameSet;
 use crate::replicated::raw::encode_full_key;
-use crate::replicated::typed_entry::{EntryId, GenerationId, is_member, name_in, scan_position};
+use crate::replicated::typed_entry::{EntryId, FieldTag, GenerationId, is_member, name_in, scan_position};
 use crate::storage::Storage;
 
 /// The memory of an index, and of each of its members in addition to the name.
@@ -266,11 +268,40 @@ impl<S: Storage> LwwMap<S> {
             self.drop_order(key);
         } else if is_indexed || ended_us.is_some() {
             self.note_member(id);
-            if let Some(orders) = self.orders_mut().filter(|orders| orders.ended_fields.len() < ENDED_FIELDS_MAX) {
-                orders
-                    .ended_fields
-                    .extend(ended_us.map(|us| (encode_full_key(key, id.generation, id.name).into(), us)));
+            if let Some(stamp_us) = ended_us {
+                self.note_ended_field(encode_full_key(key, id.generation, id.name).into(), stamp_us);
             }
+        }
+    }
+
+    /// Called when a change of this node has become durable. An increment's root or head may have ended while the
+    /// increment was staged, and [`Self::follow_change`] did not see it then.
+    #[inline]
+    pub(crate) fn follow_commit(&mut self, dot: Dot) {
+        if self.has_field_parts()
+            && let Some((entry, stamp_us)) = self.slot_of(dot).and_then(|at| self.missing_anchor(at))
+        {
+            self.note_ended_field(entry, stamp_us);
+        }
+    }
+
+    /// If this entry is an increment whose root or head is not visible, returns the key and timestamp of that anchor.
+    fn missing_anchor(&self, at: u32) -> Option<(Box<str>, u64)> {
+        let reader = self.packed().filter(|_| Self::is_packed(at))?;
+        let part = reader.record(at).filter(|part| part.value.is_some())?;
+        let FieldTag { anchor, .. } = FieldTag::of(part.name).filter(|tag| !tag.is_head())?;
+        let (root, head) = (name_in(part.name), FieldTag { anchor, writer: 0 });
+        let name = if anchor.is_root() { Cow::from(root) } else { [&head.encode(), root].concat().into() };
+        let found = reader.entry(reader.packed.generation_of(at)?, &name);
+        if found.is_some_and(|it| it.value.is_some() && (!anchor.is_root() || it.stamp_us == anchor.stamp_us)) {
+            return None;
+        }
+        Some((encode_full_key(self.typed_key(at)?, part.id, &name).into(), anchor.stamp_us))
+    }
+
+    fn note_ended_field(&mut self, entry: Box<str>, stamp_us: u64) {
+        if let Some(orders) = self.orders_mut().filter(|orders| orders.ended_fields.len() < ENDED_FIELDS_MAX) {
+            orders.ended_fields.push((entry, stamp_us));
         }
     }
 

@@ -1,5 +1,7 @@
 //! The entries that counters keep: across restarts, and after a field has ended.
 
+use rumormill_sim::Condition;
+
 use super::*;
 
 const INCREMENTS: &str = "incr k 1 & incrf d 0.5 & hincr h f 1 & zincr z a 1";
@@ -49,16 +51,19 @@ fn an_old_disk_does_not_lower_a_total() {
 
 #[test]
 fn increments_that_were_concurrent_to_the_end_of_their_field_are_freed() {
-    for (start, end, entries) in
-        [("hset k f 1", "hdel k f", 2), ("hincr k f 1", "hdel k f", 2), ("hset k f 1", "hset k f 2", 3)]
-    {
+    let cases = [("hset k f 1", "hdel k f", 2), ("hincr k f 1", "hdel k f", 2), ("hset k f 1", "hset k f 2", 3)];
+    for ((start, end, entries), is_staged) in cases.into_iter().flat_map(|case| [(case, false), (case, true)]) {
         let mut sim = Sim::three(Strategy::Rumor, 100);
         sim.send(0, &format!("hset k other x & {start}"));
         sim.run_for_ms(500);
+        // A disk that stands keeps the increment staged until the field has ended.
+        sim.with_disk(1, |disk| disk.set_condition(if is_staged { Condition::Stands } else { Condition::Works }));
         sim.send(0, end);
         sim.send(1, "hincr k f 1");
+        sim.run_for_ms(100);
+        sim.with_disk(1, |disk| disk.set_condition(Condition::Works));
         sim.run_for_ms(20_000);
-        assert_eq!([0, 1, 2].map(|at| sim.used(at)), [entries; 3], "{start}, {end}");
+        assert_eq!([0, 1, 2].map(|at| sim.used(at)), [entries; 3], "{start}, {end}, staged: {is_staged}");
     }
 }
 
