@@ -114,6 +114,11 @@ impl Incoming {
         self.has_gap = true;
     }
 
+    /// The digest has a row of a node that this node does not know. The peer's entries may introduce that node.
+    pub(crate) const fn note_unknown_node(&mut self) {
+        self.can_pull = true;
+    }
+
     /// This message must not start a repair, which would send the whole state.
     pub(crate) const fn forbid_repair(&mut self) {
         self.may_repair = false;

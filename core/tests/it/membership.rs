@@ -368,8 +368,8 @@ fn a_removed_or_departed_node_rejoins_on_restart() {
 
 #[test]
 fn a_node_restarted_alone_can_rejoin_a_quiet_cluster() {
-    for strategy in Strategy::ALL {
-        let mut cluster = cluster(4, 3, with(strategy), 1);
+    for (strategy, seed) in Strategy::ALL.into_iter().flat_map(|strategy| (0..20).map(move |seed| (strategy, seed))) {
+        let mut cluster = cluster(4, 3, with(strategy), seed);
         start_alone(&mut cluster, 3, with(strategy));
         ask(&mut cluster, 0, json!({"type": "join", "node_id": "n3"}));
         broadcast(&mut cluster, 1, 7);
