@@ -142,7 +142,8 @@ fn a_node_killed_64_times_loses_nothing_it_had_sent() {
             let killed = (0..samples).map(|value| line(&mut sim, 20_000 + value)).max().unwrap();
             let mut fresh = Sim::with_limits(nodes, 7, CALM, config(strategy), many_rows(nodes));
             broadcast(&mut fresh, victim, 1_000);
-            for value in 0..50 {
+            // As many values as above, so that the numbers in both lines have as many digits.
+            for value in 0..16 * nodes as u64 {
                 line(&mut fresh, 10_000 + value);
             }
             let before = (0..samples).map(|value| line(&mut fresh, 20_000 + value)).max().unwrap();

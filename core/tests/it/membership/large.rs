@@ -30,8 +30,10 @@ fn load(cluster: &mut Sim, next: &mut i64, mut is_done: impl FnMut(&Sim, u64) ->
 
 /// `RUMORMILL_VALUES` sets the number of values. Prints the size and duration of the transfer to the new node.
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn joining_a_large_busy_cluster_transfers_the_data_about_once() {
-    let count = std::env::var("RUMORMILL_VALUES").map_or(50_000, |count| count.parse().unwrap());
+    // The state has to span many windows, because the first ones may arrive twice.
+    let count = std::env::var("RUMORMILL_VALUES").map_or(200_000, |count| count.parse().unwrap());
     for strategy in Strategy::ALL {
         for seed in 0..3 {
             let mut cluster = large(strategy, seed, count);
