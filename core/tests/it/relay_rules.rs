@@ -150,13 +150,18 @@ fn without_random_digests_two_roots_diverge_under_load() {
             // Every other node reaches both, and is the child of one of them.
             sim.cuts_mut().add(0, 1);
             sim.cuts_mut().add(1, 0);
-            load(&mut sim, &mut rng, 20_000);
-            let sizes: Vec<usize> = sim.nodes().map(|node| node.store().set.len()).collect();
-            sizes.iter().max().unwrap() - sizes.iter().min().unwrap()
+            load(&mut sim, &mut rng, 10_000);
+            // The difference fluctuates, so it is sampled 20 times.
+            let sample = |_| {
+                load(&mut sim, &mut rng, 500);
+                let sizes: Vec<usize> = sim.nodes().map(|node| node.store().set.len()).collect();
+                sizes.iter().max().unwrap() - sizes.iter().min().unwrap()
+            };
+            (0..20).map(sample).sum::<usize>()
         };
         (0..10).map(behind).sum()
     };
-    let (with, without) = (apart(None) / 10, apart(Some(Rule::RandomDigests)) / 10);
+    let (with, without) = (apart(None) / 200, apart(Some(Rule::RandomDigests)) / 200);
     eprintln!("values by which nodes differ under load, mean: {with} with random digests, {without} without");
     // The difference is small, because a lagging node eventually requests the missing entries.
     assert!(5 * without > 6 * with);
