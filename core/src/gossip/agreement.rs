@@ -9,7 +9,7 @@
 //! the member, in the incarnation listed in the view, reported this digest together with this view. Two sets are merged
 //! only if both digest and view are equal.
 
-use crate::id::{NodeIndex, Ranks};
+use crate::id::{NodeIndex, Ranks, mix2};
 use crate::storage::{Buf, Storage};
 
 /// A set of members, valid for one digest in one view.
@@ -112,6 +112,11 @@ impl<S: Storage> Agreement<S> {
     #[must_use]
     pub fn count(&self) -> usize {
         self.agreed
+    }
+
+    /// A hash of which members are in the set. O(nodes / 64).
+    pub(super) fn fingerprint(&self) -> u32 {
+        self.bits.iter().fold(0, |hash, word| mix2(hash, *word)) as u32
     }
 
     /// The number of members in the cluster.

@@ -210,7 +210,7 @@ fn idle_nodes_in_range_of_each_other_send_little_more_than_their_probes() {
 #[test]
 fn polls_for_a_member_that_has_just_died_are_paced() {
     // The nodes, the number of changes, the seconds after each, and the limit for the messages of the last one.
-    for (nodes, changes, seconds, limit) in [(3, 1, 60, 50), (16, 5, 8, 320)] {
+    for (nodes, changes, seconds, limit) in [(3, 1, 60, 56), (16, 5, 8, 320)] {
         assert_mean_at_most(limit, |seed| {
             let mut sim = mesh(nodes, seed);
             sim.crash(nodes - 1);

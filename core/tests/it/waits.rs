@@ -96,10 +96,11 @@ fn waits_on_a_line(hops: usize, seed: u64) -> Vec<u64> {
 #[ignore = "slow; the gate runs it"]
 fn both_waits_end_over_several_hops_and_never_early() {
     for hops in [1, 3, 6, 7] {
-        let seeds = seeds(sample(10)).inspect(|seed| eprintln!("seed {seed}"));
+        let seeds = seeds(10).inspect(|seed| eprintln!("seed {seed}"));
         let mut waits: Vec<_> = seeds.flat_map(|seed| waits_on_a_line(hops, seed)).collect();
         waits.sort_unstable();
         println!("{hops} hops: median {} ms, longest {} ms", waits[waits.len() / 2], waits[waits.len() - 1]);
+        assert!(waits[waits.len() / 2] <= 3_000 * hops as u64, "{hops} hops: {waits:?}");
     }
 }
 

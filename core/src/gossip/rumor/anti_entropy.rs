@@ -31,7 +31,8 @@ const EAGER_MS: u64 = 10_000;
 const IDLE_AFTER_MS: u64 = 60_000;
 /// The shortest pause between polls of neighbours that agree. Most of these polls are in vain.
 const MIN_POLL_PAUSE_MS: u64 = 1_000;
-/// A neighbour that agrees has little to add if it was heard within half the time since the last change, or these limits.
+/// A neighbour that agrees has little to add if it was heard within a quarter of the time since the last change. These
+/// are the limits of that time.
 const MIN_REPOLL_MS: u64 = 2_000;
 const MAX_REPOLL_MS: u64 = 60_000;
 /// A digest grows with the cluster. Under load, a node therefore leaves out one exchange for each this many peers.
@@ -84,11 +85,12 @@ impl<S: Storage> Rumor<S> {
     /// Only distant members are not known to agree, and their agreement arrives through the other peers. Returns the one
     /// to poll, if any. O(peers).
     fn wait_for_distant_members(&mut self, shared: &mut Shared<S>, now: Instant) -> Option<NodeIndex> {
-        let (quiet, agreed) = (now.ms_since(self.last_change), shared.agreement.count() as u32);
+        let (quiet, agreed) = (now.ms_since(self.last_change), shared.agreement.fingerprint());
         if quiet >= EXPECTATION_AFTER_INTERVALS * shared.interval(Lane::Push) {
             self.next_expected = agreed;
         }
         // If so, the rest were missing the last time too, and waiting for them would multiply the cost of every change.
+        // Their number alone would not do: a sensor that has woken could take the place of the gateway that it waits for.
         let is_as_expected = agreed == self.expected;
         let is_idle = quiet >= IDLE_AFTER_MS;
         // A member has left or returned, or it has moved and only a link that was never used leads to it.
@@ -102,7 +104,7 @@ impl<S: Storage> Rumor<S> {
             if is_as_expected { is_idle && draws_other() && draws_other() } else { quiet < EAGER_MS || draws_other() };
         // A peer that has hardly been tried is rarely in range, but may be the only link to the others.
         let tries_unknown = polls.then(|| shared.once_in(3))?;
-        let repoll_ms = (quiet / 2).clamp(MIN_REPOLL_MS, MAX_REPOLL_MS);
+        let repoll_ms = (quiet / 4).clamp(MIN_REPOLL_MS, MAX_REPOLL_MS);
         let is_worth_asking = |link: &Link| {
             (link.state().is_neighbour() || tries_unknown && link.state() == LinkState::Unknown)
                 && link.heard_at().is_none_or(|at| now.ms_since(at) >= repoll_ms)
