@@ -110,7 +110,8 @@ fn with_state_based_acks_traffic_causes_suspicion() {
 
 #[test]
 fn without_reply_requests_any_loss_causes_suspicion() {
-    costs_more_without(Rule::Question, 1.05, LOSS, |_| {});
+    // With 10 % loss, the rule saves too little to stand out from chance.
+    costs_more_without(Rule::Question, 1.05, Links { loss: 0.2, ..CALM }, |_| {});
 }
 
 #[test]
