@@ -142,17 +142,17 @@ fn a_node_killed_64_times_loses_nothing_it_had_sent() {
             let killed = (0..samples).map(|value| line(&mut sim, 20_000 + value)).max().unwrap();
             let mut fresh = Sim::with_limits(nodes, 7, CALM, config(strategy), many_rows(nodes));
             broadcast(&mut fresh, victim, 1_000);
-            // As many values as above, so that the numbers in both lines have as many digits.
-            for value in 0..16 * nodes as u64 {
+            for value in 0..50 {
                 line(&mut fresh, 10_000 + value);
             }
             let before = (0..samples).map(|value| line(&mut fresh, 20_000 + value)).max().unwrap();
             eprintln!(
                 "{strategy:?}, {nodes} nodes, n{victim} killed: lines of {killed} bytes, {before} without a crash"
             );
-            // The digest rotates through the rows of past epochs, four at a time.
+            // The digest rotates through the rows of past epochs, four at a time. Whether the longest line also asks
+            // for a reply is a matter of chance.
             assert!(
-                killed <= before + 4 * r#", "n0@1000000": 1"#.len() + 8,
+                killed <= before + 4 * r#", "n0@1000000": 1"#.len() + r#", "want": 1"#.len() + 8,
                 "{strategy:?}, {nodes}: {killed}, {before}"
             );
             // A restarted node is sent everything. With each epoch, that line grows by a value, a row and a digest row.
