@@ -23,15 +23,15 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0x2a9b_86cc_41a2_7ce5,
+    0x335a_3972_98f3_5dca,
     0x52d7_e4b0_5ccd_a22b,
-    0x3557_a604_5807_0fc0,
-    0xf7da_baf7_58d2_dbe9,
+    0xf234_d96f_15df_c5c2,
+    0x09b7_d301_0ae9_0b6b,
     0xaae3_aac8_8068_4346,
-    0xbd04_e0dc_2080_1a49,
-    0x2caf_843b_6a00_a70c,
+    0x7ec3_7fe5_71c0_a752,
+    0x9988_eb8a_52be_07f1,
     0x7f97_8b52_e61f_83ad,
-    0x7150_21cc_78ff_dbfa,
+    0xc9fe_39b0_72e3_1f46,
     0x9d80_9887_11ac_1e0a,
     0x094c_3d3f_2067_e93a,
     0xaab9_924f_7975_dffb,

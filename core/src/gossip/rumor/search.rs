@@ -79,11 +79,12 @@ impl<S: Storage> Rumor<S> {
         self.advance(Task::Probe, now.plus_ms(min_pause_ms(shared)).max(self.search.earliest));
     }
 
-    /// Probes, at the shortest pause, all distant peers that have not been sent a message since `from`. O(peers).
+    /// Probes all distant peers that have not been sent a message since `from`: the first immediately, and the others at
+    /// the shortest pause. O(peers).
     pub(super) fn sweep(&mut self, shared: &Shared<S>, from: Instant, now: Instant) {
         self.search.sweep_from = self.search.sweep_from.max(from);
         if shared.distant_peers().any(|peer| self.search.is_unswept(shared, peer)) {
-            self.advance(Task::Probe, now.plus_ms(min_pause_ms(shared)));
+            self.advance(Task::Probe, now);
         }
     }
 }
