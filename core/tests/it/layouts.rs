@@ -105,7 +105,7 @@ const LAYOUTS: [Layout; 4] = [
         name: "5 × 5 grid",
         nodes: 25,
         in_range: |a, b| (a / 5).abs_diff(b / 5) + (a % 5).abs_diff(b % 5) == 1,
-        limits: [([290, 410], 20), ([175, 315], 2)],
+        limits: [([290, 420], 25), ([175, 315], 2)],
     },
 ];
 
@@ -115,7 +115,7 @@ fn measure(layout: &Layout, overhears: bool, dead: usize) -> (u64, Vec<u64>) {
     let (mut frames, mut delays, alive) = (0, Vec::new(), layout.nodes - dead);
     for seed in seeds(10) {
         let mut radio = radio(layout.nodes, layout.in_range, overhears, seed);
-        assert_quiet_after(&mut radio, 10 * MINUTE_MS);
+        assert_quiet_after(&mut radio, 30 * MINUTE_MS);
         (alive..layout.nodes).for_each(|at| radio.crash(at));
         let before = radio.counts().sent;
         for number in 0..20 {

@@ -265,8 +265,6 @@ fn a_reset_covers_archived_parts_and_rows_with_data_stay() {
         }
     }
     assert!(turnover.archive(0));
-    // A member that does not have the archive yet would pass the old names on.
-    turnover.converge();
     assert_eq!(turnover.learned().0, 7 + 3);
     let new = turnover.next - 1;
     let member = turnover.member(new);
