@@ -124,7 +124,7 @@ def main() -> int:
         table.set_defaults(measure=measure)
         table.add_argument("--seeds", type=int, default=seeds)
         table.add_argument("--plot", type=Path, metavar="FILE", help="also measure any alternatives, and draw all")
-    tables.choices["rates"].add_argument("--rates", type=int, nargs="+", default=[1, 2, 3, 5, 10, 30])
+    tables.choices["rates"].add_argument("--rates", type=int, nargs="+", default=[1, 2, 3, 5, 10, 15, 20, 30])
     tables.choices["sizes"].add_argument("--nodes", type=int, nargs="+", default=[5, 25, 100, 250])
     options = parser.parse_args()
     exceeded = options.measure(options)
