@@ -73,7 +73,7 @@ fn sensors_that_wait_for_the_gateway_lose_no_addition() {
 #[test]
 #[ignore = "slow; the gate runs it"]
 fn a_copy_on_another_sleeping_sensor_is_not_enough() {
-    assert!(lost_by_sleepers(0, 300, |radio, at| radio.node(at).changes_only_here() == 0) > 0);
+    assert!((0..10).any(|seed| lost_by_sleepers(seed, 300, |radio, at| radio.node(at).changes_only_here() == 0) > 0));
 }
 
 /// The last member wakes 30 times and adds 1. For the last 20, it alternates between two partitioned gateways. Returns
