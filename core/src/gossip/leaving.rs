@@ -96,15 +96,10 @@ impl<S: Storage> Gossip<S> {
         };
         let staying = || shared.peers_by_rank().filter(|peer| stays(*peer));
         let is_early = now.ms_since(since) <= CANDIDATE_TIMEOUT_MS;
-        let heard_recently = |peer: &NodeIndex| {
-            shared.peers.link(*peer).heard_at().is_some_and(|at| now.ms_since(at) <= CANDIDATE_TIMEOUT_MS)
-        };
-        let answering = staying().filter(|peer| is_early || heard_recently(peer)).count();
-        // A peer that has been silent for a while may have restarted and lost its state.
-        let is_fresh = |peer: &NodeIndex| {
-            is_early || shared.peers.link(*peer).heard_at().is_some_and(|at| now.ms_since(at) <= HOLDER_TIMEOUT_MS)
-        };
-        let holders = staying().filter(has).filter(is_fresh).filter(confirms).count();
+        let answers = |peer: &NodeIndex, ms| is_early || shared.peers.link(*peer).was_heard_within(ms, now);
+        let answering = staying().filter(|peer| answers(peer, CANDIDATE_TIMEOUT_MS)).count();
+        // A peer that has not been heard for a while may have restarted and lost its state.
+        let holders = staying().filter(has).filter(|peer| answers(peer, HOLDER_TIMEOUT_MS)).filter(confirms).count();
         let is_done = holders > 0 && holders >= answering.min(2);
         if !is_done {
             self.for_each_peer(|peers, peer| {

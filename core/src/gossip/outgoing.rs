@@ -181,8 +181,8 @@ impl<S: Product> Gossip<S> {
         let has_left = !is_member && members.status(self.shared.me()) == Some(Status::Out);
         let dot = members.dot(if has_left { self.shared.me() } else { to })?;
         let (peers, link) = (&self.shared.peers, self.shared.peers.link(to));
-        let is_recent = |at| now.ms_since(at) <= RESTART_AFTER_SILENCE_MS;
-        let may_be_unknown = || !self.shared.own.is_known && !peers.links().filter_map(Link::heard_at).any(is_recent);
+        let is_recent = |link: &Link| link.was_heard_within(RESTART_AFTER_SILENCE_MS, now);
+        let may_be_unknown = || !self.shared.own.is_known && !peers.links().any(is_recent);
         let was_heard = link.heard_at().is_some() || self.shared.view.incarnation(to).is_some() && !may_be_unknown();
         let keeps_up = link.state().is_healthy() && link.unanswered() < RESTART_AFTER_UNANSWERED;
         let answers = was_heard && (keeps_up || link.is_fresh(now, RESTART_AFTER_SILENCE_MS));

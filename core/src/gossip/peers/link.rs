@@ -123,6 +123,11 @@ impl Link {
         (self.heard_at != NEVER).then_some(self.heard_at)
     }
 
+    /// Whether the peer was heard at most `ms` milliseconds ago.
+    pub(in crate::gossip) fn was_heard_within(&self, ms: u64, now: Instant) -> bool {
+        self.heard_at().is_some_and(|at| now.ms_since(at) <= ms)
+    }
+
     /// When the last message to the peer was sent.
     pub(in crate::gossip) fn sent_at(&self) -> Option<Instant> {
         (self.sent_at != NEVER).then_some(self.sent_at)
@@ -147,7 +152,7 @@ impl Link {
 
     /// Whether the peer was heard within the last `ms` milliseconds, or has not had time to send a first response.
     pub(in crate::gossip) fn is_fresh(&self, now: Instant, ms: u64) -> bool {
-        self.heard_at().map_or(self.state.is_healthy(), |at| now.ms_since(at) <= ms)
+        if self.heard_at == NEVER { self.state.is_healthy() } else { self.was_heard_within(ms, now) }
     }
 }
 
