@@ -264,6 +264,8 @@ fn a_reset_covers_archived_parts_and_rows_with_data_stay() {
             _ => {}
         }
     }
+    // A late push of the last eviction would restore that name until the next archive.
+    turnover.cluster.fall_silent(60_000);
     assert!(turnover.archive(0));
     assert_eq!(turnover.learned().0, 7 + 3);
     let new = turnover.next - 1;
