@@ -4,7 +4,7 @@ use rumormill_core::storage::Limits;
 use rumormill_core::{Change, Config, Member, Options, Strategy, Value};
 use rumormill_sim::{Delay, Links};
 
-use crate::support::{CALM, Rng, Sim, for_seeds, limits, sample};
+use crate::support::{CALM, Rng, Sim, for_seeds, limits, messages_during, sample};
 
 const LIMIT_MS: u64 = 10_000;
 const STEP_MS: u64 = 50;
@@ -98,12 +98,6 @@ fn slowest_write_ms(sim: &mut Sim, writers: &[usize], count: u64, readers: &[usi
         pending.retain(|&(writer, seq, _)| readers.iter().any(|at| frontier(sim, *at, writer) < seq));
     }
     slowest_ms
-}
-
-fn messages_during(sim: &mut Sim, run: impl FnOnce(&mut Sim)) -> u64 {
-    let before = sim.counts().sent;
-    run(sim);
-    sim.counts().sent - before
 }
 
 #[test]

@@ -5,7 +5,7 @@ use rumormill_core::time::Instant;
 use rumormill_core::{Change, Config, Value};
 
 use crate::layouts::{self, MINUTE_MS, Radio, line, link};
-use crate::support::{CALM, Sim, seeds};
+use crate::support::{CALM, Sim, messages_during, seeds};
 
 /// Asserts that the mean of a figure over five clusters is within a limit.
 #[track_caller]
@@ -52,12 +52,6 @@ fn get_used_to_absence(radio: &mut Radio, at: usize) {
         write(radio, 0);
         radio.run_for_ms(10 * MINUTE_MS);
     }
-}
-
-fn messages_during(sim: &mut Sim, run: impl FnOnce(&mut Sim)) -> u64 {
-    let before = sim.counts().sent;
-    run(sim);
-    sim.counts().sent - before
 }
 
 #[test]
@@ -191,6 +185,29 @@ fn a_resting_node_polls_the_neighbour_whose_announcement_was_lost() {
         radio.run_for_ms(100);
         link(&mut radio, 5, 6);
         radio.fall_silent(30 * MINUTE_MS) / 1_000
+    });
+}
+
+#[test]
+fn a_peer_that_agrees_and_was_never_tried_can_be_the_only_link() {
+    const NODES: usize = 24;
+    assert_mean_at_most(3_600, |seed| {
+        let mut sim = Sim::new(NODES, seed, CALM, Config::default());
+        sim.keep_log();
+        sim.run_for_ms(20_000);
+        sim.partition(&[0]);
+        broadcast(&mut sim, 1);
+        sim.run_for_ms(10_000);
+        let have_met = |pair| sim.log().iter().any(|sent| [(sent.from, sent.to), (sent.to, sent.from)].contains(&pair));
+        let mut pairs = (1..NODES).flat_map(|node| (1..node).map(move |peer| (node, peer)));
+        let (node, peer) = pairs.find(|pair| !have_met(*pair)).unwrap();
+        // All others learn that the missing member agrees, and go quiet.
+        sim.heal();
+        sim.partition(&[node]);
+        sim.run_for_ms(2 * MINUTE_MS);
+        sim.cuts_mut().remove(node, peer);
+        sim.cuts_mut().remove(peer, node);
+        sim.fall_silent(24 * 60 * MINUTE_MS) / 1_000
     });
 }
 

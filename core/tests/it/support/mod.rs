@@ -199,6 +199,13 @@ impl Sim {
     }
 }
 
+/// The number of messages between nodes while `run` runs.
+pub(crate) fn messages_during(sim: &mut Sim, run: impl FnOnce(&mut Sim)) -> u64 {
+    let before = sim.counts().sent;
+    run(sim);
+    sim.counts().sent - before
+}
+
 /// Runs one operation of any kind at a random node. Returns the number that it adds to the counter.
 pub(crate) fn operate(sim: &mut Sim, rng: &mut Rng, op: u64) -> i128 {
     let at = rng.below(sim.len() as u64) as usize;
