@@ -16,10 +16,9 @@ use crate::replicated::Lane;
 use crate::storage::{Limits, Part as _, Storage};
 use crate::time::Instant;
 
-/// After a peer has sent part of a bulk transfer, no other peer is asked for the rest for this long.
+/// After a peer was asked for a bulk transfer, or has sent a part of it, no other peer is asked for this long. A slow link
+/// must be able to deliver a window in that time, or the role would pass from peer to peer and each would send the same.
 pub(super) const SOURCE_TIMEOUT_MS: u64 = 5_000;
-/// Like [`SOURCE_TIMEOUT_MS`], but for a peer that was asked for a bulk transfer and has not responded yet.
-const SOURCE_REQUEST_TIMEOUT_MS: u64 = 1_000;
 /// Rows are checked for dormancy once per this many row table versions (messages), if there are more than
 /// `DORMANCY_ROW_THRESHOLD` active rows beyond two per member.
 const DORMANCY_CHECK_PERIOD: u64 = 8;
@@ -197,11 +196,11 @@ impl<S: Storage> Shared<S> {
         is_source
     }
 
-    /// Records that this node requested a bulk transfer from `from`. If no other transfer is in progress, `from` counts
-    /// as the source for `SOURCE_REQUEST_TIMEOUT_MS`.
+    /// Records that this node requested a bulk transfer from `from`. If no other transfer is in progress, `from` becomes
+    /// the source. Only its parts prolong that role.
     pub(super) fn record_transfer_request(&mut self, from: NodeIndex, now: Instant) {
         if self.source(now).is_none() {
-            self.source = Some((from, now.plus_ms(SOURCE_REQUEST_TIMEOUT_MS)));
+            self.source = Some((from, now.plus_ms(SOURCE_TIMEOUT_MS)));
         }
     }
 

@@ -85,32 +85,25 @@ impl<S: Storage> Rumor<S> {
     /// Only distant members are not known to agree, and their agreement arrives through the other peers. Returns the one
     /// to poll, if any. O(peers).
     fn wait_for_distant_members(&mut self, shared: &mut Shared<S>, now: Instant) -> Option<NodeIndex> {
-        let (quiet, agreed) = (now.ms_since(self.last_change), shared.agreement.fingerprint());
-        if quiet >= EXPECTATION_AFTER_INTERVALS * shared.interval(Lane::Push) {
+        let quiet_ms = now.ms_since(self.last_change);
+        let is_resting = self.compare_with_expectation(shared, quiet_ms);
+        // A member has left or returned, or it has moved and only a link that was never used leads to it.
+        if quiet_ms >= IDLE_AFTER_MS && !is_resting {
+            self.sweep(shared, self.last_change.plus_ms(quiet_ms / 2), now);
+        }
+        if draws_poll(shared, is_resting, quiet_ms) { peer_to_poll(shared, quiet_ms, now) } else { None }
+    }
+
+    /// Records the members that agree, if this state has lasted. Returns whether they are the same as the last time.
+    ///
+    /// If so, the rest were missing the last time too, and waiting for them would multiply the cost of every change.
+    /// Their number alone would not do: a sensor that has woken could take the place of the gateway that it waits for.
+    fn compare_with_expectation(&mut self, shared: &Shared<S>, quiet_ms: u64) -> bool {
+        let agreed = shared.agreement.fingerprint();
+        if quiet_ms >= EXPECTATION_AFTER_INTERVALS * shared.interval(Lane::Push) {
             self.next_expected = agreed;
         }
-        // If so, the rest were missing the last time too, and waiting for them would multiply the cost of every change.
-        // Their number alone would not do: a sensor that has woken could take the place of the gateway that it waits for.
-        let is_as_expected = agreed == self.expected;
-        let is_idle = quiet >= IDLE_AFTER_MS;
-        // A member has left or returned, or it has moved and only a link that was never used leads to it.
-        if is_idle && !is_as_expected {
-            self.sweep(shared, self.last_change.plus_ms(quiet / 2), now);
-        }
-        // Polls never end, because a neighbour that has converged says so only once. But the more members are
-        // neighbours, the likelier it is that the others are down, and that the probes will notice their return.
-        let mut draws_other = || shared.draw(&mut Draw::default()).is_some_and(|peer| !shared.is_neighbour(peer));
-        let polls =
-            if is_as_expected { is_idle && draws_other() && draws_other() } else { quiet < EAGER_MS || draws_other() };
-        // A peer that has hardly been tried is rarely in range, but may be the only link to the others.
-        let tries_unknown = polls.then(|| shared.once_in(3))?;
-        let repoll_ms = (quiet / 4).clamp(MIN_REPOLL_MS, MAX_REPOLL_MS);
-        let is_worth_asking = |link: &Link| {
-            (link.state().is_neighbour() || tries_unknown && link.state() == LinkState::Unknown)
-                && link.heard_at().is_none_or(|at| now.ms_since(at) >= repoll_ms)
-        };
-        let link = |peer: &NodeIndex| shared.peers.link(*peer);
-        shared.peers_by_rank().filter(|peer| is_worth_asking(link(peer))).min_by_key(|peer| link(peer).sent_at())
+        agreed == self.expected
     }
 
     /// If `from` has just completed the agreement and some members are distant, passes that on like a rumor. The
@@ -157,17 +150,16 @@ impl<S: Storage> Rumor<S> {
         if want == Want::Gap && observed.far_behind && shared.has_flow_control() {
             shared.record_transfer_request(from, now);
         }
-        // A peer that is far behind may already be receiving the data from another node, so offer it first. Offer
-        // only once per state, or two nodes with full stores would keep offering to each other forever.
+        // A peer that is far behind, but has not asked for entries, may already be receiving them from another node.
         let vector = shared.peers.vector(from).unwrap_or(&[]);
-        let offers = observed.want == Want::Reply
-            && want == Want::Nothing
+        let may_have_source = observed.want == Want::Reply
             && shared.has_flow_control()
-            && !shared.peers.link(from).was_sent(shared.key())
             && count_missing_changes(rows, vector, shared.peers.is_missing_dormant(from)) > MAX_UNREQUESTED_CHANGES;
-        let answer =
-            if offers { Reasons { delta: false, want: Want::Reply, ..answer } } else { Reasons { want, ..answer } };
-        shared.peers.enqueue(from, answer);
+        // Offer them only once per state, or two nodes with full stores would keep offering to each other forever.
+        let offers = may_have_source && want == Want::Nothing && !shared.peers.link(from).was_sent(shared.key());
+        // A request with entries is usually a push or a tick, which asks only to test the link.
+        let delta = !(offers || may_have_source && observed.data);
+        shared.peers.enqueue(from, Reasons { delta, want: if offers { Want::Reply } else { want }, ..answer });
     }
 
     /// Records a change of the state or the view, which all members now have to agree on.
@@ -208,6 +200,32 @@ impl<S: Storage> Rumor<S> {
         }
         interval.max((quiet / IDLE_BACKOFF_DIVISOR).min(MAX_RETRY_INTERVAL_MS))
     }
+}
+
+/// Decides whether to poll a peer that agrees in this round.
+///
+/// Polls never end, because a neighbour that has converged says so only once. But the more members are neighbours, the
+/// likelier it is that the others are down, and that the probes will notice their return.
+fn draws_poll<S: Storage>(shared: &mut Shared<S>, is_resting: bool, quiet_ms: u64) -> bool {
+    let mut draws_other = || shared.draw(&mut Draw::default()).is_some_and(|peer| !shared.is_neighbour(peer));
+    if is_resting {
+        quiet_ms >= IDLE_AFTER_MS && draws_other() && draws_other()
+    } else {
+        quiet_ms < EAGER_MS || draws_other()
+    }
+}
+
+/// The neighbour that has waited longest for a message, among those that were not heard lately. O(peers).
+fn peer_to_poll<S: Storage>(shared: &mut Shared<S>, quiet_ms: u64, now: Instant) -> Option<NodeIndex> {
+    // A peer that has hardly been tried is rarely in range, but may be the only link to the others.
+    let tries_unknown = shared.once_in(3);
+    let repoll_ms = (quiet_ms / 4).clamp(MIN_REPOLL_MS, MAX_REPOLL_MS);
+    let is_worth_asking = |link: &Link| {
+        (link.state().is_neighbour() || tries_unknown && link.state() == LinkState::Unknown)
+            && !link.was_heard_within(repoll_ms - 1, now)
+    };
+    let link = |peer: &NodeIndex| shared.peers.link(*peer);
+    shared.peers_by_rank().filter(|peer| is_worth_asking(link(peer))).min_by_key(|peer| link(peer).sent_at())
 }
 
 /// How long after the last change a patient node starts to exchange digests. Agreement costs more in a larger cluster,

@@ -1,6 +1,9 @@
 //! Membership changes with large states and slow links.
 
+use std::collections::BTreeSet;
+
 use super::*;
+use crate::support::seeds;
 
 const BYTES_PER_SECOND: f64 = 200_000.0;
 
@@ -54,6 +57,33 @@ fn joining_a_large_busy_cluster_transfers_the_data_about_once() {
             assert!(ms < 3 * least_ms + 2_000, "{shown}");
             assert!(behind <= usual + 10, "{shown}: others lagged by {behind} values, usually by {usual}");
         }
+    }
+}
+
+/// The first window takes more than a second, and the newcomer's pushes or ticks ask all members for replies.
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn a_writing_newcomer_on_a_slow_link_keeps_one_source() {
+    const VALUES: i64 = 50_000;
+    for seed in seeds(16) {
+        let (mut cluster, ticks) = (large(Strategy::Rumor, seed, VALUES), seed % 4 > 0);
+        cluster.links_mut().bytes_per_second = Some(BYTES_PER_SECOND / 4.0);
+        start_alone(&mut cluster, 5, Config::default());
+        ask(&mut cluster, 2, json!({"type": "join", "node_id": "n5"}));
+        // Until a part has arrived, the newcomer may ask several members.
+        assert!((0..600).any(|_| {
+            cluster.run_for_ms(100);
+            values(&cluster, 5) > 15_000
+        }));
+        cluster.keep_log();
+        for step in 0..60 {
+            let change = if ticks { Change::Add(1) } else { Change::Broadcast(Value::Int(VALUES + step)) };
+            cluster.with(5, |node, now| node.member_mut().unwrap().update(now, change)).unwrap();
+            cluster.run_for_ms(50);
+        }
+        let parts = cluster.log().iter().filter(|sent| sent.to == 5 && sent.bytes > 10_000);
+        let sources = BTreeSet::from_iter(parts.map(|sent| sent.from));
+        assert_eq!(sources.len(), 1, "seed {seed}: parts from {sources:?}");
     }
 }
 
