@@ -103,7 +103,6 @@ impl<S: Product> Engine<S> {
             self.departure.step = Step::HandingOver(now);
             self.write_own_status(Status::Leaving, now).inspect_err(|_| self.departure.step = Step::Staying)?;
             self.departure.frontiers.clear();
-            self.gossip.begin_hand_over();
             self.replica.retire(true);
             self.advance_departure(now);
         }
@@ -122,7 +121,6 @@ impl<S: Product> Engine<S> {
         let noted = self.replica.own_row().and_then(|row| self.departure.frontiers.get(row.at())).copied();
         let has_changed = !self.is_leaving() && self.replica.own_seq() > noted.unwrap_or(0);
         if self.departure.frontiers.is_empty() || has_changed {
-            self.gossip.begin_hand_over();
             self.record_handover_frontiers();
         }
         !self.gossip.has_peers() || self.has_enough_holders(since, true, now.at)
@@ -144,6 +142,8 @@ impl<S: Product> Engine<S> {
 
     /// Records the frontiers to hand over. Entries received later need no handover, because their senders store them.
     fn record_handover_frontiers(&mut self) {
+        // A peer that had the same state earlier may be missing changes that were still staged then.
+        self.gossip.begin_hand_over();
         if let Some(state) = self.level1.as_deref_mut() {
             state.restart_handover();
         }
@@ -255,8 +255,9 @@ impl<S: Product> Engine<S> {
         let incarnation = if self.is_impossible(incarnation) { 0 } else { incarnation };
         let incarnation = node.and_then(|node| self.gossip.incarnation_of(node)).unwrap_or(0).max(incarnation);
         let number = status.after(before.max(status.number(incarnation) - 1));
-        // Cancelling its own departure is the only change that a leaving node may make.
-        let stays = node == Some(self.me()) && self.departure.step != Step::Staying;
+        // Cancelling its own departure is the only change that a leaving node may make. After the announcement, the
+        // peers would ignore that change, and all later ones.
+        let stays = node == Some(self.me()) && matches!(self.departure.step, Step::HandingOver(_));
         if stays {
             self.replica.retire(false);
         }

@@ -2,6 +2,7 @@
 
 mod archive;
 mod churn;
+mod departure;
 mod large;
 mod turnover;
 
@@ -428,7 +429,11 @@ fn a_leaving_node_can_stay_be_removed_or_restart() {
             broadcast(&mut cluster, 2, 1);
             cluster.converge(30_000);
             // All nodes leave, so none can hand over its data. Then one cancels its departure.
+            (0..3).for_each(|at| cluster.mute(&[at]));
             (0..3).for_each(|at| drop(ask(&mut cluster, at, json!({"type": "leave"}))));
+            // A peer counts as staying until its own departure is on its disk.
+            cluster.run_for_ms(5 * DISK_MS);
+            cluster.heal();
             cluster.run_for_ms(20_000);
             assert_eq!(ask(&mut cluster, 0, json!({"type": "broadcast", "message": 8}))["code"], 11);
             ask(&mut cluster, 0, json!({"type": "join", "node_id": "n0"}));
