@@ -569,6 +569,9 @@ impl<S: Storage> Policy<S> for Relay<S> {
         delivery.flushed = false;
         delivery.random = false;
         delivery.notified |= notified;
+        if delta {
+            delivery.was_withheld = !data && !full;
+        }
         if full {
             delivery.snapshot = snapshot;
         }

@@ -290,6 +290,20 @@ fn busy(sim: &mut Sim, rng: &mut Rng, ms: u64) {
 }
 
 #[test]
+fn uplinks_that_wait_for_the_relays_digest_are_paced() {
+    let mut sim = Sim::new(3, 1, CALM, RELAY);
+    sim.mute(&[0]);
+    sim.keep_log();
+    // Soon there are too many changes to send them to a relay whose state is unknown.
+    for value in 0..4_000 {
+        sim.ask(1, &format!(r#""type":"broadcast","message":{value}"#));
+        sim.run_for_ms(u64::from(value >= 2_000));
+    }
+    let link = sim.worst_second(|from, to| (from, to));
+    assert!(link <= LINK_MAX, "{link} on a link");
+}
+
+#[test]
 fn the_relay_role_rotates_without_a_burst() {
     let near = Links { delay: Delay::Constant(10_000), ..CALM };
     let mut sim = Sim::new(10, 4, near, Config { gossip_interval_ms: Some(100), ..RELAY });

@@ -164,6 +164,8 @@ pub(super) struct Delivery {
     pub(super) notified: bool,
     /// The peer's messages have no ordinals because it uses another strategy.
     pub(super) unordered: bool,
+    /// The last message that should have carried entries had to ask for the peer's digest instead.
+    pub(super) was_withheld: bool,
 }
 
 impl Unknown for Delivery {
@@ -198,6 +200,7 @@ impl Unknown for Delivery {
         unknown: false,
         notified: false,
         unordered: false,
+        was_withheld: false,
     };
 }
 

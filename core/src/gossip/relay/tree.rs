@@ -374,9 +374,9 @@ impl<S: Storage> Relay<S> {
         let max_gap_us = self.interval_us / 3;
         let gap_us = path.rtt_us().min(max_gap_us);
         let gap_us = gap_us.max(max_gap_us / 2);
-        // An uplink with entries is spaced from the last entries; a view-only uplink is spaced from any uplink.
-        let last =
-            if self.uplink.only_view { delivery.data_at.max(self.uplink.last_sent_at) } else { delivery.data_at };
+        // An uplink with entries is spaced from the last entries; one that may have none is spaced from any uplink.
+        let may_be_empty = self.uplink.only_view || delivery.was_withheld;
+        let last = if may_be_empty { delivery.data_at.max(self.uplink.last_sent_at) } else { delivery.data_at };
         let overdue = delivery.asked || (due <= now && delivery.data_ord > 0);
         if overdue && !self.uplink.urgent && self.keeps(Rule::Pacing) {
             now.max(after(last, pause_us))
