@@ -251,6 +251,11 @@ impl<S: Product> Gossip<S> {
         self.shared.peers.learn(incoming.from, row, frontier);
     }
 
+    /// Whether a later message from the same sender has already arrived.
+    pub(crate) fn is_overtaken(&self, incoming: &Incoming, header: &Header<'_>) -> bool {
+        self.shared.peers.is_overtaken(incoming.from, header.number)
+    }
+
     /// Discards the recorded version vector of a peer that may have dropped rows. Later digests rebuild it.
     pub(crate) fn clear_vector(&mut self, peer: NodeIndex) {
         if peer != self.shared.me() {

@@ -2,11 +2,13 @@
 
 use super::Engine;
 use crate::causality::{Causality, RowId};
+use crate::engine::receive::Reading;
 use crate::gossip::{DotRange, Incoming};
 use crate::id::{NodeIndex, hash_bytes, mix2};
 use crate::replicated::{Lane, Product, WriteError, is_archive_node};
 use crate::storage::Part as _;
 use crate::time::Instant;
+use crate::wire::gossip::Lists;
 
 /// How long a node ignores rows after dropping them. Peers that have not received the markers yet still list these
 /// rows.
@@ -101,10 +103,28 @@ impl<S: Product> Engine<S> {
 
     /// Whether the row was dropped recently, so that peers' references to it must be ignored.
     #[inline]
-    pub(in crate::engine) fn is_ignored(&self, (node, epoch): (NodeIndex, u64), now: Instant) -> bool {
+    pub(in crate::engine) fn is_ignored(&self, row: (NodeIndex, u64), now: Instant) -> bool {
+        self.has_just_dropped(now) && self.is_dropped(row)
+    }
+
+    /// Like [`Engine::is_ignored`], for a row of a digest. The sender of an overtaken message may have dropped the row
+    /// since. Nothing would correct its frontier, and the GC rounds would wait for those dots.
+    #[inline]
+    pub(in crate::engine) fn is_ignored_in_digest<'m, L: Lists<'m>>(
+        &self,
+        reading: &Reading<'_, 'm, L>,
+        row: (NodeIndex, u64),
+    ) -> bool {
+        let has_dropped = self.level0.ignores_until.is_some();
+        self.is_ignored(row, reading.now.at)
+            || has_dropped
+                && self.gossip.is_overtaken(&reading.incoming, &reading.message.header)
+                && self.is_dropped(row)
+    }
+
+    fn is_dropped(&self, (node, epoch): (NodeIndex, u64)) -> bool {
         let Causality { members, rows, .. } = &self.replica.causality;
-        self.has_just_dropped(now)
-            && !members.ranks().contains(node)
+        !members.ranks().contains(node)
             && rows.find(node, epoch).is_some_and(|row| rows.get(row).highest() == 0 && !rows.is_provisional(row))
     }
 }

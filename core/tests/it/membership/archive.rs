@@ -294,6 +294,13 @@ fn a_partitioned_member_also_drops_archived_nodes() {
         assert!(turnover.archive(0));
         turnover.cluster.run_for_ms(60_000);
         assert!(members(&turnover.cluster, 1).contains(&id));
+        // The member asks first. If it were asked, the others would relearn the dropped rows from its answer.
+        let (running, until_us) = (turnover.running(), turnover.cluster.now_us() + 600_000_000);
+        running.iter().for_each(|peer| turnover.cluster.cuts_mut().remove(1, *peer));
+        turnover.cluster.keep_log();
+        while !turnover.cluster.log().iter().any(|sent| sent.from == 1 && running.contains(&sent.to)) {
+            turnover.cluster.step(until_us).unwrap();
+        }
         turnover.cluster.heal();
         turnover.converge();
         assert_eq!(members(&turnover.cluster, 1).len(), 4, "{strategy:?}");
@@ -420,6 +427,10 @@ fn tombstones_are_purged_after_a_peer_drops_its_rows_late() {
         if step == 600 {
             turnover.cluster.heal();
         }
+        // The first digest without the rows overtakes the last ones that list them. The remaining delay keeps the
+        // nodes from being equal by chance, which would end a GC round anyway.
+        let has_archive = turnover.member(1).replica().causality.members.find("~archive").is_some();
+        turnover.cluster.set_extra_delay(1, 0, if has_archive { 50_000 } else { 500_000 });
         STAY.into_iter().for_each(|at| turnover.count(at));
         turnover.cluster.run_for_ms(20);
     }
