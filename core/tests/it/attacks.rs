@@ -382,9 +382,11 @@ fn long_hostile_lines_change_no_more_than_they_carry() {
     assert!(one.rows() <= 2_048 && one.values() == values, "{} rows, {} values", one.rows(), one.values());
     // 200,000 entries at random dots, each in its own run, in lines of one megabyte.
     let mut rng = Rng::new(1);
+    let mut used = std::collections::HashSet::new();
+    let mut dots = std::iter::repeat_with(|| rng.below(1 << 40)).filter(|dot| *dot >= 1_000 && used.insert(*dot));
     for _ in 0..4 {
         let entries: Vec<String> =
-            (0..50_000).map(|_| rng.below(1 << 40)).map(|dot| format!(r#"["n2@1",{dot},{}]"#, dot ^ 1)).collect();
+            dots.by_ref().take(50_000).map(|dot| format!(r#"["n2@1",{dot},{}]"#, dot ^ 1)).collect();
         one.receive("n2", &format!(r#""inc":1,"data":[{}]"#, entries.join(",")));
     }
     assert_eq!(one.values(), values + 200_000);

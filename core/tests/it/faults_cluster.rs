@@ -324,8 +324,9 @@ fn offers_to_a_full_node_back_off() {
         eprintln!("{strategy:?}: in each minute after it {with:?}, without {without:?}");
         // Each peer sends 16 KiB, the smallest window, every 30 s.
         assert!(with.iter().all(|bytes| *bytes <= 4 * 3 * (18 << 10)), "{strategy:?}: {with:?}");
-        // A minute may include one offer more or less.
-        assert!(with[5] <= with[0] + (20 << 10), "{strategy:?}: {with:?}");
+        // The traffic does not grow. Single minutes differ, because each peer may make one offer more or less.
+        let [early, late] = [&with[..3], &with[3..]].map(|minutes| minutes.iter().sum::<u64>() / 3);
+        assert!(late <= early + (20 << 10), "{strategy:?}: {with:?}");
         assert!(loaded < 10_000 && old_loaded > 10 * loaded, "{strategy:?}: {loaded}, {old_loaded}");
         assert!(without.iter().all(|bytes| *bytes > 1_000_000), "{strategy:?}: {without:?}");
     }
