@@ -33,6 +33,8 @@ const PACED_COUNTED: u64 = 60_000;
 const PACED_BATCH_INTERVAL: Duration = Duration::from_millis(4);
 /// The number of requests in flight. Their lines and those of the peers fit into a pipe buffer.
 const BATCH: u64 = 100;
+/// A minute on the peers' clock. Their TTLs elapse by batches, however long a busy machine takes for one.
+const MAX_SETTLING_BATCHES: u64 = 30_000;
 /// With a disk, the process may allocate once per this many requests. An allocation in each write would exceed that.
 const REQUESTS_PER_DISK_ALLOCATION: u64 = 30 * BATCH;
 
@@ -142,16 +144,18 @@ impl Runner {
 
     /// Stops all changes and waits for convergence.
     fn settle(&mut self, client: &mut Client, peers: &mut Peers) {
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let mut batches = 0;
         peers.stop_writing();
         while !peers.are_settled() {
-            assert!(Instant::now() < deadline, "the nodes did not converge");
+            batches += 1;
+            assert!(batches <= MAX_SETTLING_BATCHES, "the nodes did not converge");
             std::thread::sleep(Duration::from_millis(1));
             self.batch.clear();
             peers.send(&mut self.batch);
             client.ask(&mut self.batch, r#""type":"gossip_stats""#);
             self.exchange(client, peers, 1);
         }
+        println!("converged after {batches} batches");
     }
 
     fn exchange(&mut self, client: &mut Client, peers: &mut Peers, replies: u64) {
