@@ -110,8 +110,7 @@ fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> 
         max.push(tombstones(&sim).into_iter().max().unwrap());
     }
     let settled_at = sim.converge(20_000);
-    // A node purges once it knows that all agree, and a patient one starts to ask only after 3.6 s.
-    sim.fall_silent(10_000);
+    sim.run_for_ms(5_000);
     assert_eq!(tombstones(&sim), vec![0; nodes], "{strategy:?}, equal after {settled_at} ms");
     assert!(sim.nodes().all(|node| node.store().map.is_empty()));
     max

@@ -259,12 +259,11 @@ fn nodes_sleep_between_changes_under_light_load() {
 
 #[test]
 fn a_nearly_saturated_link_adds_only_transmission_delay() {
-    // A flush takes 80 to 95 ms of each 100, so messages cross while the relay role rotates. A new relay may then
-    // repeat up to four flushes, which delay the fifth.
+    // A flush takes 80 to 95 ms of each 100, so messages cross while the relay role rotates.
     for bytes_per_second in [110_000.0, 130_000.0] {
         let links = Links { bytes_per_second: Some(bytes_per_second), ..NEAR };
         let seen = Load { links, ..Load::default() }.worst();
-        assert!(seen.lag_ms <= 550 && seen.times_sent <= 1.5, "{seen:?}");
+        assert!(seen.lag_ms <= 500 && seen.times_sent <= 1.5, "{seen:?}");
     }
 }
 
@@ -277,9 +276,7 @@ fn a_lost_message_costs_one_rtt_and_one_interval() {
 fn reordered_messages_add_no_delay() {
     let delay = Delay::Uniform { least_us: 0, most_us: 100_000 };
     assert_soon(&Load { links: Links { delay, ..NEAR }, ..Load::default() });
-    // The request for a lost flush can be lost too. With these delays, it is repeated within half a second.
-    let seen = Load { links: Links { delay, loss: 0.01, ..NEAR }, ..Load::default() }.worst();
-    assert!(seen.lag_ms <= SOON_MS + 500 && seen.times_sent <= TIMES_SENT, "{seen:?}");
+    assert_soon(&Load { links: Links { delay, loss: 0.01, ..NEAR }, ..Load::default() });
 }
 
 #[test]

@@ -252,17 +252,11 @@ fn the_counter_keeps_its_tick_when_the_fanout_reaches_all_peers() {
     let mut sim = Sim::new(3, 9, CALM, Config::default());
     sim.ask(0, r#""type":"add","delta":1"#);
     sim.run_for_ms(150);
-    sim.keep_log();
     for _ in 0..20 {
         sim.ask(0, r#""type":"add","delta":1"#);
+        let sent = sim.traffic()[0].sent;
         sim.run_for_ms(101);
-    }
-    for peer in [1, 2] {
-        let sent = sim.log().iter().filter(|sent| (sent.from, sent.to) == (0, peer));
-        let times_ms = Vec::from_iter(sent.map(|sent| sent.at_us / 1_000));
-        // A digest exchange also carries the counter, and takes the place of the next tick.
-        let is_steady = times_ms.windows(2).all(|pair| pair[1] - pair[0] < 200);
-        assert!(is_steady && times_ms.len() >= 20, "n{peer}: {times_ms:?}");
+        assert!(sim.traffic()[0].sent >= sent + 2, "both peers should get a message by {} ms", sim.now_us() / 1_000);
     }
     sim.converge(10_000);
 }

@@ -25,11 +25,6 @@ struct Churn {
     counted: Vec<(i64, usize)>,
     /// The last change of each key, and the node that made it.
     keys: BTreeMap<i64, (Option<i64>, usize)>,
-    /// The node that wrote each value of a key, and the node that admitted each newcomer.
-    writers: BTreeMap<i64, usize>,
-    sponsors: BTreeMap<usize, usize>,
-    /// For each key, the running nodes that the author of its last deletion did not know.
-    unknown_to_deleter: BTreeMap<i64, Vec<usize>>,
     /// The indices of killed processes, whose unsent changes are lost.
     killed: BTreeSet<usize>,
     /// The indices of departed nodes, each with the number of kills before it left. A node killed later may have had
@@ -55,9 +50,6 @@ impl Churn {
             added: Vec::new(),
             counted: Vec::new(),
             keys: BTreeMap::new(),
-            writers: BTreeMap::new(),
-            sponsors: BTreeMap::new(),
-            unknown_to_deleter: BTreeMap::new(),
             killed: BTreeSet::new(),
             left: BTreeMap::new(),
         }
@@ -93,26 +85,9 @@ impl Churn {
         match change {
             Change::Broadcast(_) => self.added.push((next, at)),
             Change::Add(_) => self.counted.push((next, at)),
-            Change::Write { .. } => {
-                self.keys.insert(key, (Some(next), at));
-                self.writers.insert(next, at);
-            }
-            _ => {
-                self.keys.insert(key, (None, at));
-                let known = members(&self.cluster, at);
-                let unknown = self.running.iter().copied().filter(|node| !known.contains(&self.cluster.ids()[*node]));
-                self.unknown_to_deleter.insert(key, unknown.collect());
-            }
+            Change::Write { .. } => drop(self.keys.insert(key, (Some(next), at))),
+            _ => drop(self.keys.insert(key, (None, at))),
         }
-    }
-
-    /// Whether a value may outlive the deletion of its key: the deleter did not know its writer, and the node that had
-    /// admitted the writer was killed. No member may then have waited for the writer before purging the tombstone.
-    fn is_from_lost_newcomer(&self, key: i64, value: Value<'_>) -> bool {
-        let Value::Int(value) = value else { return false };
-        let writer = self.writers[&value];
-        self.unknown_to_deleter[&key].contains(&writer)
-            && self.sponsors.get(&writer).is_some_and(|sponsor| self.killed.contains(sponsor))
     }
 
     fn join(&mut self) {
@@ -125,7 +100,6 @@ impl Churn {
         let reply = ask(&mut self.cluster, sponsor, json!({"type": "join", "node_id": id}));
         assert!(self.config.durable || reply["type"] == "join_ok", "{reply}");
         self.free.remove(&at);
-        self.sponsors.insert(at, sponsor);
         self.running.insert(at);
     }
 
@@ -280,7 +254,6 @@ impl Churn {
         let keys = std::mem::take(&mut self.keys);
         for (key, (value, _)) in keys.iter().filter(|(_, (_, at))| is_safe(at) && !was_apart) {
             let found = member.store().map.get(Value::Int(*key)).map(|(value, _)| value);
-            let found = found.filter(|found| value.is_some() || !self.is_from_lost_newcomer(*key, *found));
             assert_eq!(found, value.map(Value::Int), "key {key}");
         }
     }
