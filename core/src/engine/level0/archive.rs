@@ -116,10 +116,8 @@ impl<S: Product> Engine<S> {
         row: (NodeIndex, u64),
     ) -> bool {
         let has_dropped = self.level0.ignores_until.is_some();
-        self.is_ignored(row, reading.now.at)
-            || has_dropped
-                && self.gossip.is_overtaken(&reading.incoming, &reading.message.header)
-                && self.is_dropped(row)
+        let is_overtaken = || self.gossip.is_overtaken(&reading.incoming, &reading.message.header);
+        (self.has_just_dropped(reading.now.at) || has_dropped && is_overtaken()) && self.is_dropped(row)
     }
 
     fn is_dropped(&self, (node, epoch): (NodeIndex, u64)) -> bool {
