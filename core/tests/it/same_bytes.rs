@@ -23,18 +23,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0x335a_3972_98f3_5dca,
-    0x52d7_e4b0_5ccd_a22b,
-    0xf234_d96f_15df_c5c2,
-    0x09b7_d301_0ae9_0b6b,
-    0xaae3_aac8_8068_4346,
-    0x7ec3_7fe5_71c0_a752,
+    0xe3cb_a2d0_1bf9_4c9d,
+    0x5915_05bb_a009_fc5e,
+    0xeb61_d194_9cb3_cbae,
+    0x89dd_592a_c068_3224,
+    0x3c71_1755_c513_ea2a,
+    0x2df0_a4af_895a_293b,
     0x9988_eb8a_52be_07f1,
-    0x7f97_8b52_e61f_83ad,
-    0xc9fe_39b0_72e3_1f46,
+    0x8a35_22a7_eedd_8ce7,
+    0xadf1_198b_885f_a438,
     0x9d80_9887_11ac_1e0a,
-    0x094c_3d3f_2067_e93a,
-    0xaab9_924f_7975_dffb,
+    0xea2a_e38b_acde_5264,
+    0x83c0_f252_232a_bfa6,
 ];
 
 /// FNV-1a.

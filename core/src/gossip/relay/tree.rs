@@ -3,7 +3,7 @@
 use super::delivery::{NEVER, after, unless_never};
 use super::{FLUSHES_PER_TURN, Relay, Rotation, Rule, Want};
 use crate::causality::Rows;
-use crate::gossip::policy::Observed;
+use crate::gossip::policy::{Observed, Policy as _};
 use crate::gossip::shared::Shared;
 use crate::id::NodeIndex;
 use crate::rare::{Rare, reached};
@@ -179,7 +179,8 @@ impl<S: Storage> Relay<S> {
         let acknowledged = self.keeps(Rule::Echo) || self.covers(shared, rows, from);
         let hold_us = self.hold_us(from);
         let rto_us = self.path(from).rto_us();
-        let (path, turn) = (self.path(from), self.turn);
+        let loss_timeout_us = if from == self.relay { self.loss_timeout_us(from) } else { rto_us };
+        let turn = self.turn;
         let delivery = self.delivery_mut(from);
         let Some(control) = observed.control else {
             // The peer sends no acknowledgements, so assume that it has only what its digests show.
@@ -203,8 +204,9 @@ impl<S: Storage> Relay<S> {
         let sample = control.echoed.and_then(|echo| delivery.echoed(echo, acknowledged, now, hold_us + rto_us));
         let counts = sample.is_some_and(|sample| delivery.path.sample(sample, now));
         // Entries count as lost if the peer's digest is missing them although a round trip has passed, or although the
-        // peer echoes a later message.
-        let overdue = delivery.data_ord > 0 && !delivery.in_flight(path, now);
+        // peer echoes a later message. A flush gets the whole timeout, because a new relay has measured the round trip
+        // with much smaller messages.
+        let overdue = delivery.data_ord > 0 && now > after(delivery.data_at, loss_timeout_us);
         let shown = self.has_shown(shared, rows, from);
         if shown {
             self.delivery_mut(from).retransmissions = 0;

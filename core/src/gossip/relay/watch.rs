@@ -30,8 +30,6 @@ const MIN_REPLY_INTERVAL_US: u64 = 100_000;
 /// Under light load, how long the acknowledgement of an uplink waits to be piggybacked on another change. The sender
 /// allows twice this on top of the round trip. With several sites, the acknowledgement of a flush waits equally long.
 const DELAYED_ACK_US: u64 = 50_000;
-/// The margin added to the retransmission timeout before a gap request is repeated.
-const GAP_SLACK_US: u64 = 100_000;
 
 impl<S: Storage> Relay<S> {
     /// Schedules an acknowledgement if the message had entries or incarnations.
@@ -167,8 +165,8 @@ impl<S: Storage> Relay<S> {
     }
 
     fn ask_for_gap(&mut self, shared: &mut Shared<S>, peer: NodeIndex, now: Instant) {
-        let pause_us = (self.path(peer).rto_us() + GAP_SLACK_US)
-            << self.delivery(peer).gap_tries.saturating_sub(GAP_RETRIES_BEFORE_BACKOFF).min(6);
+        let pause_us =
+            self.path(peer).rto_us() << self.delivery(peer).gap_tries.saturating_sub(GAP_RETRIES_BEFORE_BACKOFF).min(6);
         let delivery = self.delivery_mut(peer);
         delivery.gap_tries = delivery.gap_tries.saturating_add(1);
         delivery.gap_asked = true;

@@ -151,12 +151,12 @@ fn other_entries_are_acknowledged_within_an_interval() {
 }
 
 #[test]
-fn entries_unconfirmed_after_one_rtt_are_retransmitted() {
-    for (ms, again) in [(330, 0), (340, 1)] {
-        let mut bench = bench(2, 0, &[]);
+fn an_unconfirmed_uplink_is_retransmitted_after_one_rtt_and_a_flush_after_the_timeout() {
+    for (me, ms, again) in [(1, 330, 0), (1, 340, 1), (0, RTO - 5, 0), (0, RTO + 5, 1)] {
+        let mut bench = bench(2, me, &[]);
         bench.write();
         bench.run(ms);
-        let silent = next_with(&bench, 1, |control| control.echoed = None);
+        let silent = next_with(&bench, 1 - me, |control| control.echoed = None);
         let mut written = bench.receive(silent);
         written.extend(bench.run(T + 10));
         assert_eq!(written.iter().filter(|message| message.data).count(), again, "{ms}");

@@ -39,7 +39,7 @@ fn gap_requests_back_off() {
     let gap = Observed { full: true, behind: true, data: true, ..next(&bench, 4) };
     let mut asked = asking(&bench.receive(gap), Want::Gap);
     asked.extend(asking(&to(&run_with(&mut bench, &[0], 20_000), 4), Want::Gap));
-    assert_eq!(pauses(&asked)[..7], [575, 575, 575, 575, 575, 1_150, 2_300], "{:?}", pauses(&asked));
+    assert_eq!(pauses(&asked)[..7], [RTO, RTO, RTO, RTO, RTO, 2 * RTO, 4 * RTO], "{:?}", pauses(&asked));
 }
 
 #[test]

@@ -144,7 +144,7 @@ fn a_gap_in_unknown_rows_is_requested_again() {
     let mut bench = bench(5, 2, &[]);
     let gap = Observed { full: true, behind: true, unknown: true, ..next(&bench, 4) };
     bench.receive(gap);
-    assert_eq!(times(&asking(&to(&bench.run(700), 4), Want::Gap)), [575]);
+    assert_eq!(times(&asking(&to(&bench.run(700), 4), Want::Gap)), [RTO]);
 }
 
 #[test]
