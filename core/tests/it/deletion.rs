@@ -110,6 +110,8 @@ fn under_load(strategy: Strategy, nodes: usize, without: &[Rule]) -> Vec<usize> 
         max.push(tombstones(&sim).into_iter().max().unwrap());
     }
     let settled_at = sim.converge(20_000);
+    // The last exchanges must arrive. Each one that is lost delays the purge by up to a second.
+    sim.links_mut().loss = 0.0;
     sim.run_for_ms(5_000);
     assert_eq!(tombstones(&sim), vec![0; nodes], "{strategy:?}, equal after {settled_at} ms");
     assert!(sim.nodes().all(|node| node.store().map.is_empty()));

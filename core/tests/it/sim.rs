@@ -251,11 +251,12 @@ fn settle_waiting(sim: &Sim, waiting: &mut Vec<(u64, u64, usize)>, delays: &mut 
 fn the_counter_keeps_its_tick_when_the_fanout_reaches_all_peers() {
     let mut sim = Sim::new(3, 9, CALM, Config::default());
     sim.ask(0, r#""type":"add","delta":1"#);
-    sim.run_for_ms(150);
+    // Each addition directly follows a tick. An exchange that takes the place of the next tick then carries it too.
+    sim.run_for_ms(100);
     for _ in 0..20 {
         sim.ask(0, r#""type":"add","delta":1"#);
         let sent = sim.traffic()[0].sent;
-        sim.run_for_ms(101);
+        sim.run_for_ms(100);
         assert!(sim.traffic()[0].sent >= sent + 2, "both peers should get a message by {} ms", sim.now_us() / 1_000);
     }
     sim.converge(10_000);
