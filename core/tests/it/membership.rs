@@ -122,6 +122,39 @@ fn a_newcomer_introduces_itself_if_the_only_member_that_knows_it_dies() {
     });
 }
 
+/// The others purge a newer tombstone meanwhile. Their watermark does not say which key was deleted, so rejecting the
+/// newcomer's older writes would lose this one.
+#[test]
+fn a_newcomer_that_the_cluster_has_forgotten_keeps_its_writes() {
+    for strategy in Strategy::ALL {
+        let mut cluster = cluster(4, 3, with(strategy), 1);
+        let founders = cluster.ids()[..3].to_vec();
+        cluster.partition(&[0, 3]);
+        start_alone(&mut cluster, 3, with(strategy));
+        ask(&mut cluster, 0, json!({"type": "join", "node_id": "n3"}));
+        assert!(until_it_has_all_members(&mut cluster, 3, 60_000), "{strategy:?}");
+        let write = Change::Write { key: Value::Int(1), value: Value::Int(7) };
+        cluster.with(3, |node, now| node.member_mut().unwrap().update(now, write)).unwrap();
+        cluster.crash(0);
+        cluster.run_for_ms(1_000);
+        cluster.heal();
+        cluster.partition(&[3]);
+        start(&mut cluster, 0, &founders, with(strategy));
+        cluster
+            .with(1, |node, now| node.member_mut().unwrap().update(now, Change::Delete { key: Value::Int(2) }))
+            .unwrap();
+        cluster.run_for_ms(60_000);
+        assert_eq!(members(&cluster, 1), founders, "{strategy:?}");
+        assert_eq!(cluster.node(1).member().unwrap().store().map.tombstones(), 0, "{strategy:?}");
+
+        cluster.heal();
+        assert!(until_it_has_all_members(&mut cluster, 1, 120_000), "{strategy:?}");
+        cluster.converge(60_000);
+        let found = cluster.node(1).member().unwrap().store().map.get(Value::Int(1)).map(|(value, _)| value);
+        assert_eq!(found, Some(Value::Int(7)), "{strategy:?}");
+    }
+}
+
 /// Returns false if that takes longer than `within_ms`.
 fn until_it_has_all_members(cluster: &mut Sim, at: usize, within_ms: u64) -> bool {
     (0..within_ms / 10).any(|_| {
