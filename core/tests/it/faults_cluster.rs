@@ -319,13 +319,13 @@ fn offers_to_a_full_node_back_off() {
             assert_eq!(sim.node(4).store().set.len(), 1_000);
             (loaded, spans)
         };
-        let ((loaded, with), (old_loaded, without)) = (offered(&[], 6), offered(&[Rule::Window], 1));
+        let ((loaded, with), (old_loaded, without)) = (offered(&[], 8), offered(&[Rule::Window], 1));
         eprintln!("{strategy:?}: {loaded} bytes a second under load, {old_loaded} without the rule");
         eprintln!("{strategy:?}: in each minute after it {with:?}, without {without:?}");
         // Each peer sends 16 KiB, the smallest window, every 30 s.
         assert!(with.iter().all(|bytes| *bytes <= 4 * 3 * (18 << 10)), "{strategy:?}: {with:?}");
-        // The traffic does not grow. Single minutes differ, because each peer may make one offer more or less.
-        let [early, late] = [&with[..3], &with[3..]].map(|minutes| minutes.iter().sum::<u64>() / 3);
+        // The traffic does not grow. Minutes with more and fewer offers alternate, so each half has an even number.
+        let [early, late] = [&with[..4], &with[4..]].map(|minutes| minutes.iter().sum::<u64>() / 4);
         assert!(late <= early + (20 << 10), "{strategy:?}: {with:?}");
         assert!(loaded < 10_000 && old_loaded > 10 * loaded, "{strategy:?}: {loaded}, {old_loaded}");
         assert!(without.iter().all(|bytes| *bytes > 1_000_000), "{strategy:?}: {without:?}");
