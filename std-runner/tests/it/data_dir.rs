@@ -257,7 +257,8 @@ fn a_full_disk_rejects_writes_until_space_is_freed() {
     let mut node = start(&folder, 1);
     has_what_was_acknowledged(&mut node, acknowledged + 1);
     drop(node);
-    assert!(Command::new("umount").arg(folder.path()).status().unwrap().success());
+    // Lazily, because a process that another test is starting holds copies of our file descriptors until its `exec`.
+    assert!(Command::new("umount").arg("-l").arg(folder.path()).status().unwrap().success());
 }
 
 #[track_caller]

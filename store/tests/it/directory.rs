@@ -174,6 +174,7 @@ fn a_full_file_system_rejects_records_until_space_is_freed() {
         drop(directory);
         assert_eq!(records(&Directory::open(&parent.0, "n1").unwrap()).len() as u64, number);
     });
-    assert!(Command::new("umount").arg(&parent.0).status().unwrap().success());
+    // Lazily, because a process that another test is starting holds copies of our file descriptors until its `exec`.
+    assert!(Command::new("umount").arg("-l").arg(&parent.0).status().unwrap().success());
     result.unwrap();
 }
