@@ -148,6 +148,9 @@ fn creation_is_retried_but_an_empty_log_is_corrupt() {
 }
 
 /// Uses a small tmpfs. `full.rs` has the same test on a simulated disk.
+///
+/// A process that another test is starting holds copies of our file descriptors until its `exec`. This test therefore
+/// frees space by truncating a file, and unmounts lazily.
 #[test]
 #[ignore = "needs permission to mount a file system; the gate runs it"]
 fn a_full_file_system_rejects_records_until_space_is_freed() {
@@ -169,12 +172,11 @@ fn a_full_file_system_rejects_records_until_space_is_freed() {
         let number = directory.next_number();
         assert!(number > 10, "the disk filled up after only {number} records");
         assert!(matches!(directory.append(number, &bytes, 0), Err(AppendError::NoRoom)));
-        fs::remove_file(parent.0.join("other")).unwrap();
+        fs::write(parent.0.join("other"), []).unwrap();
         directory.append(number, &bytes, 0).unwrap();
         drop(directory);
         assert_eq!(records(&Directory::open(&parent.0, "n1").unwrap()).len() as u64, number);
     });
-    // Lazily, because a process that another test is starting holds copies of our file descriptors until its `exec`.
     assert!(Command::new("umount").arg("-l").arg(&parent.0).status().unwrap().success());
     result.unwrap();
 }
