@@ -1,7 +1,7 @@
 //! The handover of a leaving node's data to the remaining members, and catching up after a restart.
 
 use super::peers::Peers;
-use super::{Gossip, Reasons, Want};
+use super::{Gossip, NEVER, Reasons, Want};
 use crate::causality::{RowId, Rows};
 use crate::id::NodeIndex;
 use crate::replicated::Lane;
@@ -102,11 +102,15 @@ impl<S: Storage> Gossip<S> {
         let holders = staying().filter(has).filter(|peer| answers(peer, HOLDER_TIMEOUT_MS)).filter(confirms).count();
         let is_done = holders > 0 && holders >= answering.min(2);
         if !is_done {
+            // The polls need their own timer, because the strategy has none once all members agree.
+            let mut poll_at = NEVER;
             self.for_each_peer(|peers, peer| {
                 if stays(peer) {
-                    peers.retry_digest_request(peer, POLL_INTERVAL_MS, now);
+                    poll_at = poll_at.min(peers.retry_digest_request(peer, POLL_INTERVAL_MS, now));
                 }
             });
+            self.wait.wake_at = poll_at;
+            self.set_wake();
         }
         is_done
     }

@@ -19,7 +19,7 @@ const DIRECT_REQUESTS: u8 = 2;
 /// The requests of the current wait.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wait {
-    /// When the program has to repeat its call; [`NEVER`] once that time has passed.
+    /// When the program has to repeat its call, or a handover polls again; [`NEVER`] once that time has passed.
     pub(super) wake_at: Instant,
     asked_at: Instant,
     /// A hash of this node's state and view at that time.

@@ -29,12 +29,12 @@ const EXPECTED: [u64; SAMPLES] = [
     0x89dd_592a_c068_3224,
     0x3c71_1755_c513_ea2a,
     0x2df0_a4af_895a_293b,
-    0x9988_eb8a_52be_07f1,
-    0x8a35_22a7_eedd_8ce7,
-    0xadf1_198b_885f_a438,
-    0x9d80_9887_11ac_1e0a,
-    0xea2a_e38b_acde_5264,
-    0x83c0_f252_232a_bfa6,
+    0x0a75_2500_4de1_9f6e,
+    0xdcc6_1c5c_f6ac_4f75,
+    0x0e65_cbf7_6f05_7d24,
+    0x502c_f276_0f6e_cca8,
+    0xb047_5472_f53d_54bd,
+    0xc38a_00b8_8ad7_c499,
 ];
 
 /// FNV-1a.

@@ -47,12 +47,16 @@ impl<S: Storage> Peers<S> {
     }
 
     /// Asks a peer for its digest after `ms` milliseconds without a message in either direction. Backs off
-    /// exponentially while the peer does not respond.
-    pub(in crate::gossip) fn retry_digest_request(&mut self, peer: NodeIndex, ms: u64, now: Instant) {
+    /// exponentially while the peer does not respond. Returns when to call again.
+    pub(in crate::gossip) fn retry_digest_request(&mut self, peer: NodeIndex, ms: u64, now: Instant) -> Instant {
         let link = self.link(peer);
-        let is_due = |at: Option<Instant>| at.is_none_or(|at| now.ms_since(at) > ms << link.unanswered().min(5));
-        if is_due(link.heard_at()) && is_due(link.sent_at()) {
-            self.enqueue(peer, Reasons { lane: Some(Lane::Push), want: Want::Reply, ..Reasons::default() });
+        let after_pause = |at: Instant| at.plus_ms((ms << link.unanswered().min(5)) + 1);
+        let due = link.heard_at().max(link.sent_at()).map_or(now, after_pause);
+        if due > now {
+            return due;
         }
+        let next = after_pause(now);
+        self.enqueue(peer, Reasons { lane: Some(Lane::Push), want: Want::Reply, ..Reasons::default() });
+        next
     }
 }

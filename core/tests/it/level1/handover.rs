@@ -109,3 +109,27 @@ fn a_peer_learns_of_a_deleted_dot_beyond_a_gap() {
     };
     the_key_stays_deleted(&[Strategy::Rumor], store, |sim| sim.heal());
 }
+
+/// Once all members agree, the strategy has no timer that would repeat the lost requests.
+#[test]
+fn a_leave_completes_after_a_partition_at_any_moment() {
+    for strategy in Strategy::ALL {
+        for steps in 0.. {
+            println!("{strategy:?}, partition after {steps} events");
+            let mut sim = Sim::three(strategy, 200);
+            sim.fall_silent(60_000);
+            sim.start_leaving(0);
+            let until_us = sim.now_us() + 60_000_000;
+            for _ in 0..steps {
+                sim.step(until_us);
+            }
+            if sim.member(0).members().count() == 1 {
+                break;
+            }
+            sim.partition(&[0]);
+            sim.run_for_ms(10_000);
+            sim.heal();
+            sim.finish_leaving(0);
+        }
+    }
+}
