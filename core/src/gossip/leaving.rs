@@ -109,8 +109,7 @@ impl<S: Storage> Gossip<S> {
                     poll_at = poll_at.min(peers.retry_digest_request(peer, POLL_INTERVAL_MS, now));
                 }
             });
-            self.wait.wake_at = poll_at;
-            self.set_wake();
+            self.arm_wait(poll_at, now);
         }
         is_done
     }

@@ -20,7 +20,7 @@ const DIRECT_REQUESTS: u8 = 2;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wait {
     /// When the program has to repeat its call, or a handover polls again; [`NEVER`] once that time has passed.
-    pub(super) wake_at: Instant,
+    wake_at: Instant,
     asked_at: Instant,
     /// A hash of this node's state and view at that time.
     asked_with: u32,
@@ -30,6 +30,10 @@ pub(super) struct Wait {
 
 impl Wait {
     pub(super) const NONE: Self = Self { wake_at: NEVER, asked_at: Instant::ZERO, asked_with: 0, requests: 0 };
+
+    pub(super) const fn wake_at(&self) -> Instant {
+        self.wake_at
+    }
 
     fn retry_at(&self) -> Instant {
         let interval_ms = (INITIAL_RETRY_INTERVAL_MS / 2) << self.requests.min(8);
@@ -61,13 +65,12 @@ impl<S: Storage> Gossip<S> {
         if asks {
             (wait.asked_at, wait.asked_with, wait.requests) = (now, state, wait.requests.saturating_add(1));
         }
-        wait.wake_at = wait.retry_at();
         let is_direct = wait.requests <= DIRECT_REQUESTS << u8::from(heard_at.is_some());
         if asks && heard_at.is_none() && wait.requests == DIRECT_REQUESTS + 1 {
             // Look for a neighbour, which also makes up for the discarded messages.
             self.ask_all();
         }
-        self.set_wake();
+        self.arm_wait(self.wait.retry_at(), now);
         Turn { asks, is_direct }
     }
 
@@ -100,6 +103,13 @@ impl<S: Storage> Gossip<S> {
     /// Whether this node has everything that the peers had which it has heard. O(peers).
     pub(crate) fn has_reports_of_neighbours(&self) -> bool {
         self.shared.peers_by_rank().all(|peer| self.last_heard(peer).1.is_none() || self.has_complete_report(peer))
+    }
+
+    /// Arms the timer, unless it is due earlier: a wait and a handover may share it, and each repeats its call then.
+    pub(super) fn arm_wait(&mut self, at: Instant, now: Instant) {
+        self.expire_wait(now);
+        self.wait.wake_at = self.wait.wake_at.min(at);
+        self.set_wake();
     }
 
     /// Disarms the timer if it is due. The next call of a wait that is not over arms it again.

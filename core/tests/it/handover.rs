@@ -61,6 +61,19 @@ fn a_hand_over_completes_when_two_peers_have_the_data() {
 }
 
 #[test]
+fn a_hand_over_does_not_delay_the_retry_of_a_wait() {
+    let mut sim = cluster(3, 3, 0.0, Strategy::Rumor);
+    sim.run_for_ms(1_000);
+    sim.partition(&[0]);
+    sim.with(0, |node, now| node.update(now, Change::Broadcast(Value::Int(1)))).unwrap();
+    sim.run_for_ms(10);
+    sim.with(0, |node, now| {
+        assert!(!node.may_power_down(now, &["n1"]) && !node.is_handed_over(now, now.at));
+        assert_eq!(node.poll_timeout().map(|wakeup| wakeup.at), Some(now.at.plus_ms(200)));
+    });
+}
+
+#[test]
 fn a_write_during_a_hand_over_is_handed_over_too() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(3, 3, 0.0, strategy);

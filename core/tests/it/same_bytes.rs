@@ -29,12 +29,12 @@ const EXPECTED: [u64; SAMPLES] = [
     0x89dd_592a_c068_3224,
     0x3c71_1755_c513_ea2a,
     0x2df0_a4af_895a_293b,
-    0x0a75_2500_4de1_9f6e,
-    0xdcc6_1c5c_f6ac_4f75,
-    0x0e65_cbf7_6f05_7d24,
-    0x502c_f276_0f6e_cca8,
-    0xb047_5472_f53d_54bd,
-    0xc38a_00b8_8ad7_c499,
+    0x41b3_5e0f_9642_3526,
+    0xd740_712e_d3ef_75ac,
+    0x1566_11be_90b7_577d,
+    0xb7ce_b2f4_50a9_9a03,
+    0x64ae_b6c1_6c31_4765,
+    0xa788_22b8_4b43_4e8e,
 ];
 
 /// FNV-1a.

@@ -115,6 +115,7 @@ fn a_peer_learns_of_a_deleted_dot_beyond_a_gap() {
 fn a_leave_completes_after_a_partition_at_any_moment() {
     for strategy in Strategy::ALL {
         for steps in 0.. {
+            assert!(steps < 1_000, "{strategy:?}: the leave should complete without a partition");
             println!("{strategy:?}, partition after {steps} events");
             let mut sim = Sim::three(strategy, 200);
             sim.fall_silent(60_000);
