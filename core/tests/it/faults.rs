@@ -421,3 +421,28 @@ fn equal_vectors_with_unequal_counter_cells_are_repaired() {
     assert_eq!(told(1), 0, "a single mismatch should not trigger a repair");
     assert_eq!(told(2), 1);
 }
+
+/// A node does not poll a peer that it has just answered, so its own polls may never get their turn.
+#[test]
+fn a_repair_also_fetches_the_entries_of_the_peer_that_polls() {
+    let [mut poller, mut other] = ["n1", "n2"].map(|id| {
+        let mut one = node(2, Strategy::Rumor, &[], "");
+        one.join(id, &["n1", "n2"]);
+        one
+    });
+    // The previous incarnation of n2 made two changes. The first is lost, so no version vector shows the second.
+    poller.receive("n2", r#""inc":1,"digest":{},"data":[["n2@1",1,7]]"#);
+    assert_eq!((poller.values(), &poller.sum()[..16]), (1, &other.sum()[..16]));
+    let deliver = |from: &mut One, src: &str, to: &mut One, dest: &str| {
+        for sent in std::mem::take(&mut from.sent).into_iter().filter(|sent| sent.to == dest) {
+            to.line(&serde_json::json!({ "src": src, "dest": dest, "body": sent.body }).to_string());
+        }
+    };
+    // Hardly any time passes on the other node, so none of its timers fires.
+    for _ in 0..50 {
+        poller.run_for_ms(100);
+        deliver(&mut poller, "n1", &mut other, "n2");
+        deliver(&mut other, "n2", &mut poller, "n1");
+    }
+    assert_eq!((other.values(), other.sum()), (1, poller.sum()));
+}

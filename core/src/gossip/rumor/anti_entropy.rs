@@ -141,6 +141,9 @@ impl<S: Storage> Rumor<S> {
         if want == Want::Gap && shared.has_flow_control() && !shared.peers.may_burst(from, now) {
             return;
         }
+        // With equal version vectors, either node may hold the entry that the other is missing. This node's own polls
+        // cannot be relied on to fetch it, because each answer postpones them.
+        let can_pull = can_pull || shared.peers.is_diverged(from);
         let elsewhere = shared.exclusive_source(now).is_some_and(|source| source != from);
         // Two nodes with full stores miss each other's entries forever. If each answered a request with another
         // request, they would exchange messages nonstop. So do not answer a gap request with a request unless it
