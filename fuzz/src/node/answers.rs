@@ -3,6 +3,7 @@
 use rumormill_core::data_type::Application;
 use std::collections::HashSet;
 
+use rumormill_core::Now;
 use rumormill_core::id::json_len;
 use rumormill_core::wire::{Key, Message, Str};
 use rumormill_sim::Joined as _;
@@ -40,7 +41,7 @@ impl<S: Application> Pair<S> {
     }
 
     /// Checks that a reply goes to the request's sender and has exactly the keys of its type.
-    pub(super) fn check_answer(&mut self, reply: &Json, asked: &PendingRequest) {
+    pub(super) fn check_answer(&mut self, now: Now, reply: &Json, asked: &PendingRequest) {
         assert_eq!(reply["dest"], asked.src, "{reply}");
         let body = &reply["body"];
         assert_eq!(body["in_reply_to"].as_i64(), Some(asked.msg_id), "{reply}");
@@ -58,8 +59,9 @@ impl<S: Application> Pair<S> {
             }
             "write_ok" => {
                 let micros = (body["ts"].as_f64().unwrap_or_default() * 1e6).round() as u64;
+                let least = now.wall_us.filter(|_| self.is_clock_corrected).unwrap_or(self.stamps + 1);
                 // Beyond 2^53 a double cannot distinguish microseconds.
-                assert!(micros > self.stamps || micros >= 1 << 53, "{reply} after {}", self.stamps);
+                assert!(micros >= least.min(1 << 53), "{reply} is before {least}");
                 self.stamps = micros;
             }
             "read_ok" | "digest_sync_ok" => {

@@ -28,6 +28,8 @@ pub(super) struct Pair<S: Application> {
     /// At feature level 0, storing or expiring a value with a TTL may request a timeout immediately.
     has_level_0_ttl: bool,
     pub(super) stamps: u64,
+    /// The wall clock has gone back so far that the timestamps follow it.
+    pub(super) is_clock_corrected: bool,
     pub(super) generated: HashSet<String>,
 }
 
@@ -40,6 +42,7 @@ impl<S: Application> Pair<S> {
             next_msg_id: 0,
             has_level_0_ttl: false,
             stamps: 0,
+            is_clock_corrected: false,
             generated: HashSet::new(),
         }
     }
@@ -51,6 +54,13 @@ impl<S: Application> Pair<S> {
 
     pub(super) fn is_initialised(&self) -> bool {
         self.one.member().is_some()
+    }
+
+    /// Records whether the wall clock is further behind the node's timestamps than the maximum clock skew.
+    pub(super) fn compare_clocks(&mut self, now: Now) {
+        let Some((member, wall_us)) = self.one.member().zip(now.wall_us) else { return };
+        let limit_us = wall_us + member.config().max_clock_ahead_ms * 1_000;
+        self.is_clock_corrected |= member.replica().causality.clock.last() > limit_us;
     }
 
     /// Passes a line to the node and checks any reply. Returns the messages to peers.
@@ -71,7 +81,7 @@ impl<S: Application> Pair<S> {
             if let Some(reply) = reply {
                 assert!(outcome.is_ok());
                 let asked = asked.expect("only valid requests are answered");
-                self.check_answer(&reply, &asked);
+                self.check_answer(now, &reply, &asked);
                 assert!(reply["body"]["type"] != "error" || before == after, "an error changed the state: {reply}");
             }
         } else if let Some(asked) = asked {

@@ -104,6 +104,9 @@ impl<S: Application> World<S> {
         for step in steps(script).take(STEPS_MAX) {
             let passes = matches!(step, Step::Pass(_) | Step::Wake);
             self.step(step);
+            let now = self.now();
+            self.first.compare_clocks(now);
+            self.second.compare_clocks(now);
             if passes || !self.setup.delayed {
                 self.deliver();
             }
