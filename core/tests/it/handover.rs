@@ -63,7 +63,7 @@ fn a_hand_over_completes_when_two_peers_have_the_data() {
 #[test]
 fn a_hand_over_does_not_delay_the_retry_of_a_wait() {
     let mut sim = cluster(3, 3, 0.0, Strategy::Rumor);
-    sim.run_for_ms(1_000);
+    sim.fall_silent(60_000);
     sim.partition(&[0]);
     sim.with(0, |node, now| node.update(now, Change::Broadcast(Value::Int(1)))).unwrap();
     sim.run_for_ms(10);
