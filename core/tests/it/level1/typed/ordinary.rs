@@ -4,6 +4,7 @@
 //!
 //! A key that is renewed in time or has no TTL never vanishes, a deletion stays, and an expired key never returns.
 //! Clients move to another node only if it has their latest renewal, so only deletions are concurrent with other writes.
+//! A transaction can reach that node in two steps, so the rest of a hash has `LATENESS_MS` to arrive.
 //!
 //! A lost key is never excused, and with one fault at a time nothing is. Otherwise two limits of
 //! `docs/concepts/deletion.md` apply to single keys: see `World::uncounted` and `Session::may_return`.
@@ -67,6 +68,8 @@ struct Session {
     may_return: bool,
     /// The node that acknowledged the last renewal.
     home: usize,
+    /// If the client has moved to a node that had received only some of the fields, when the others are due.
+    whole_at_ms: u64,
     deadline_ms: u64,
     /// Whether the client still renews it.
     is_active: bool,
@@ -223,6 +226,7 @@ impl World {
                 removed: 0,
                 may_return: false,
                 home,
+                whole_at_ms: 0,
                 deadline_ms,
                 is_active: true,
                 logged_out_on: None,
@@ -255,6 +259,9 @@ impl World {
         let at = if has_renewal && (!self.serves(home) || self.rng.chance(300)) { other } else { home };
         let is_renewed =
             self.serves(at) && self.send(at, &format!("expire {name} {TTL_MS}")).is_some_and(|it| it == "true");
+        if is_renewed && at != home {
+            self.sessions[id].whole_at_ms = if self.has_kept_members(at, id) { 0 } else { now_ms + LATENESS_MS };
+        }
         let session = &mut self.sessions[id];
         if is_renewed {
             (session.home, session.deadline_ms) = (at, now_ms + TTL_MS);
@@ -348,9 +355,10 @@ impl World {
     }
 
     fn check_session(&mut self, at: usize, id: usize, is_caught_up: bool) -> Result<(), &'static str> {
-        let Session { len, removed, may_return, home, deadline_ms, logged_out_on, .. } = self.sessions[id];
+        let Session { len, removed, may_return, home, whole_at_ms, deadline_ms, logged_out_on, .. } = self.sessions[id];
         let is_kept = logged_out_on.is_none() && deadline_ms > self.now_ms();
-        if is_kept && (home == at || is_caught_up) && !self.has_kept_members(at, id) {
+        let is_arriving = !is_caught_up && self.now_ms() < whole_at_ms && self.len(at, &format!("s{id}")).is_some();
+        if is_kept && (home == at || is_caught_up) && !is_arriving && !self.has_kept_members(at, id) {
             return Err("has vanished");
         }
         let (Some(stored), now_ms) = (self.len(at, &format!("s{id}")), self.now_ms()) else { return Ok(()) };
@@ -539,4 +547,9 @@ fn sessions_vanish_at_level_1() {
     let vanishes =
         |seed| run(seed, 1, Scenario::OverlappingFaults).is_err_and(|problem| problem.contains("has vanished"));
     assert!((0..20).any(vanishes));
+}
+
+#[test]
+fn a_hash_that_is_renewed_before_its_last_field_has_arrived_becomes_whole() {
+    assert_eq!(run(9_424, 2, Scenario::SingleFaults).err(), None);
 }
