@@ -231,6 +231,10 @@ impl<S: Product> Context<'_, S> {
         let inquiry = &mut self.state.inquiry;
         let phase = match run.phase {
             Phase::Idle => return self.choose_request(run),
+            // The holes have closed meanwhile. A response to an empty list names no dot, and so never ends the wait.
+            Phase::Asking { .. } if inquiry.remaining(&self.replica.store.map, run.cursor).next().is_none() => {
+                return self.choose_request(run);
+            }
             Phase::Asking { id, attempts, silent } if silent >= SILENT_ATTEMPTS || attempts >= ATTEMPTS_MAX => {
                 if let Some(peer) = self.state.peers.get_mut(run.member) {
                     (peer.is_asked, peer.abandoned_request) = (false, Some(id));

@@ -130,6 +130,31 @@ fn overflowed_holes_are_repaired_also_after_a_restart() {
 }
 
 #[test]
+fn an_inquiry_ends_if_its_holes_close_before_the_response() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 200);
+        for_each_user(&mut sim, 0, "set USER x 3000");
+        sim.run_for_ms(1_000);
+        sim.partition(&[2]);
+        sim.run_for_ms(10_000);
+        fill(&mut sim, 2, 200, "set PAGE x 2000");
+        sim.heal();
+        let check_ins = |sim: &Sim| sim.member(2).deletion_stats().check_ins;
+        let (before, deadline_us) = (check_ins(&sim), sim.now_us() + 30_000_000);
+        while check_ins(&sim) == before {
+            assert!(sim.step(deadline_us).is_some(), "no check-in completes: {}", sim.summary());
+        }
+        // The first request of the inquiry is lost.
+        sim.partition(&[2]);
+        assert!(holes(&sim, 2) >= USERS as u64);
+        for_each_user(&mut sim, 2, "del USER");
+        assert_eq!(holes(&sim, 2), 0);
+        sim.heal();
+        sim.run_until_true(3_000, "the next check-in completes", |sim| check_ins(sim) > before + 1);
+    }
+}
+
+#[test]
 fn a_logout_of_an_evicted_session_outlasts_tombstone_and_restart() {
     for logs_out in [false, true] {
         let mut sim = Sim::three(Strategy::Relay, 200);
