@@ -4,10 +4,10 @@
 //!
 //! A key that is renewed in time or has no TTL never vanishes, a deletion stays, and an expired key never returns.
 //! Clients move to another node only if it has their latest renewal, so only deletions are concurrent with other writes.
-//! A transaction can reach that node in two steps, so the rest of a hash has `LATENESS_MS` to arrive.
 //!
-//! A lost key is never excused, and with one fault at a time nothing is. Otherwise two limits of
-//! `docs/concepts/deletion.md` apply to single keys: see `World::uncounted` and `Session::may_return`.
+//! A lost key is never excused. A transaction can reach a client's new node in two steps, so the rest of a hash has
+//! `LATENESS_MS` to arrive. If faults overlap, two more limits of `docs/concepts/deletion.md` apply to single keys: see
+//! `World::uncounted` and `Session::may_return`.
 
 mod faults;
 
