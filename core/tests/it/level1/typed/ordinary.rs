@@ -13,7 +13,7 @@ mod faults;
 
 use super::super::schedules::State;
 use super::*;
-use crate::support::{Rng, seeds};
+use crate::support::{Rng, reseed, seeds};
 use faults::Fault;
 
 const SLOTS: usize = 240;
@@ -55,6 +55,7 @@ struct Coverage {
     has_overflowed: bool,
     has_excused_lateness: bool,
     has_excused_return: bool,
+    has_excused_partial_hash: bool,
 }
 
 type Checked = Result<(), String>;
@@ -357,9 +358,10 @@ impl World {
     fn check_session(&mut self, at: usize, id: usize, is_caught_up: bool) -> Result<(), &'static str> {
         let Session { len, removed, may_return, home, whole_at_ms, deadline_ms, logged_out_on, .. } = self.sessions[id];
         let is_kept = logged_out_on.is_none() && deadline_ms > self.now_ms();
-        let is_arriving = !is_caught_up && self.now_ms() < whole_at_ms && self.len(at, &format!("s{id}")).is_some();
-        if is_kept && (home == at || is_caught_up) && !is_arriving && !self.has_kept_members(at, id) {
-            return Err("has vanished");
+        if is_kept && (home == at || is_caught_up) && !self.has_kept_members(at, id) {
+            self.coverage.has_excused_partial_hash = true;
+            let is_arriving = !is_caught_up && self.now_ms() < whole_at_ms && self.len(at, &format!("s{id}")).is_some();
+            is_arriving.then_some(()).ok_or("has vanished")?;
         }
         let (Some(stored), now_ms) = (self.len(at, &format!("s{id}")), self.now_ms()) else { return Ok(()) };
         if logged_out_on.is_some_and(|node| node == at || is_caught_up) || is_caught_up && stored > len - removed {
@@ -484,13 +486,14 @@ fn run_seeds(count: u64, scenario: Scenario) {
     let count = |is_reached: fn(&Coverage) -> bool| runs.iter().filter(|run| is_reached(run)).count();
     println!(
         "{scenario:?}: {} runs pass; {} filled the large set, {} restored entries, {} overflowed, \
-         {} excused a late expiry, {} an undone deletion",
+         {} excused a late expiry, {} an undone deletion, {} a partial hash",
         runs.len(),
         count(|run| run.has_large_set),
         count(|run| run.has_restored),
         count(|run| run.has_overflowed),
         count(|run| run.has_excused_lateness),
         count(|run| run.has_excused_return),
+        count(|run| run.has_excused_partial_hash),
     );
     assert!(failures.is_empty(), "{} seeds fail:\n{}", failures.len(), failures.join("\n"));
 }
@@ -551,5 +554,8 @@ fn sessions_vanish_at_level_1() {
 
 #[test]
 fn a_hash_that_is_renewed_before_its_last_field_has_arrived_becomes_whole() {
-    assert_eq!(run(9_424, 2, Scenario::SingleFaults).err(), None);
+    const SEED: u64 = 9_424;
+    let coverage = run(SEED, 2, Scenario::SingleFaults).unwrap();
+    // Other random numbers give another schedule.
+    assert!(coverage.has_excused_partial_hash || reseed(SEED) != SEED);
 }
