@@ -411,6 +411,14 @@ impl<S: Product> Engine<S> {
             self.gossip.postpone_incarnation(now.at.plus_ms(INCARNATION_RETRY_INTERVAL_MS));
             return None;
         }
+        // The new epoch must also exceed a row that this node knows only from a reference in a counter's entry.
+        let rows = &self.replica.causality.rows;
+        if self.gossip.is_bump_pending()
+            && let Some(newest) = rows.newest_of(self.me()).map(|row| rows.get(row).epoch)
+            && !self.is_impossible(newest)
+        {
+            self.gossip.schedule_incarnation_above(newest, now.at);
+        }
         let epoch = self.gossip.take_incarnation(now.at)?;
         self.end_restart(Reached::Nobody, now.at);
         let undone_after = self.undo_staged();

@@ -249,6 +249,30 @@ fn a_forged_counter_value_counts_without_divergence() {
 }
 
 #[test]
+fn a_bump_exceeds_an_epoch_that_only_a_counter_names() {
+    for strategy in Strategy::ALL {
+        let mut sim = cluster(strategy, 4);
+        sim.ask(0, r#""type":"add","delta":5"#);
+        sim.run_for_ms(20_000);
+        sim.partition(&[3]);
+        let cells = r#"["p","n0@1000133",7],["p","n0@1000000",99]"#;
+        forge(
+            &mut sim,
+            3,
+            1,
+            &format!(r#""inc":1000003,"digest":{{"n3@1000003":2}},"data":[["n3@1000003",0,{cells}]]"#),
+        );
+        sim.run_for_ms(60_000);
+        assert_eq!(sim.node(0).incarnation(), 1_000_134, "{strategy:?}");
+        assert_eq!(sim.ask(0, r#""type":"add","delta":1"#)["body"]["type"], "add_ok", "{strategy:?}");
+        sim.run_for_ms(20_000);
+        for node in sim.nodes().take(3) {
+            assert_eq!(node.store().counter.value(), 107, "{strategy:?}: {}", sim.summary());
+        }
+    }
+}
+
+#[test]
 fn repeated_forged_counter_values_cause_no_storm() {
     for strategy in Strategy::ALL {
         let mut sim = cluster(strategy, 4);
