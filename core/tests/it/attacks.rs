@@ -213,15 +213,20 @@ fn claims_on_own_cells_and_dots_are_ignored() {
     }
 }
 
+/// Four nodes that agree on n0's addition of 5. n3 is cut off, so it sends only the lies that a test forges.
+fn counter_with_a_liar(strategy: Strategy) -> Sim {
+    let mut sim = cluster(strategy, 4);
+    sim.ask(0, r#""type":"add","delta":5"#);
+    sim.run_for_ms(20_000);
+    sim.partition(&[3]);
+    sim
+}
+
 #[test]
 fn a_forged_counter_value_counts_without_divergence() {
     for strategy in Strategy::ALL {
         for number in ["99", "18446744073709551615"] {
-            let mut sim = cluster(strategy, 4);
-            sim.ask(0, r#""type":"add","delta":5"#);
-            sim.run_for_ms(20_000);
-            // n3 lies to n1 about n0, and sends nothing else.
-            sim.partition(&[3]);
+            let mut sim = counter_with_a_liar(strategy);
             let row = r#""n3@1000003""#;
             forge(
                 &mut sim,
@@ -251,10 +256,7 @@ fn a_forged_counter_value_counts_without_divergence() {
 #[test]
 fn a_bump_exceeds_an_epoch_that_only_a_counter_names() {
     for strategy in Strategy::ALL {
-        let mut sim = cluster(strategy, 4);
-        sim.ask(0, r#""type":"add","delta":5"#);
-        sim.run_for_ms(20_000);
-        sim.partition(&[3]);
+        let mut sim = counter_with_a_liar(strategy);
         let cells = r#"["p","n0@1000133",7],["p","n0@1000000",99]"#;
         forge(
             &mut sim,
@@ -275,10 +277,7 @@ fn a_bump_exceeds_an_epoch_that_only_a_counter_names() {
 #[test]
 fn repeated_forged_counter_values_cause_no_storm() {
     for strategy in Strategy::ALL {
-        let mut sim = cluster(strategy, 4);
-        sim.ask(0, r#""type":"add","delta":5"#);
-        sim.run_for_ms(20_000);
-        sim.partition(&[3]);
+        let mut sim = counter_with_a_liar(strategy);
         let before = sim.counts().sent;
         for dot in 0..600 {
             let present = sim.node(0).incarnation();
