@@ -122,9 +122,9 @@
 //!   objects.
 
 pub use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
+pub use crate::client::{Application, Fields, Replied, Request, RequestContext, RequestError, Requests, Strings};
 pub use crate::id::mix2;
 pub use crate::replicated::{
     Applied, At, Bound, Ends, Lane, Link, Linked, Merged, Product, Refused, Replicated, Waiting,
 };
-pub use crate::service::{Application, Fields, Replied, Request, RequestContext, RequestError, Requests, Strings};
 pub use crate::storage::With;

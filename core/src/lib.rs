@@ -176,7 +176,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `node` | [`Node`] and [`Member`], the public API |
-//! | `service` | the client protocol: request, change, reply |
+//! | `client` | the client protocol: request, change, reply |
 //! | `engine` | a member without its clients: the order of operations |
 //! | `wire` | bytes to messages and back |
 //! | `replicated` | data types and how they merge; local changes |
@@ -213,6 +213,8 @@ macro_rules! opaque_debug {
 #[doc(hidden)]
 pub mod causality;
 #[doc(hidden)]
+pub mod client;
+#[doc(hidden)]
 pub mod config;
 pub mod data_type;
 #[doc(hidden)]
@@ -234,8 +236,6 @@ pub mod rare;
 #[doc(hidden)]
 pub mod replicated;
 #[doc(hidden)]
-pub mod service;
-#[doc(hidden)]
 pub mod stats;
 pub mod storage;
 #[doc(hidden)]
@@ -247,6 +247,10 @@ pub mod wire;
 
 #[doc(inline)]
 pub use causality::{Dot, Sum};
+#[doc(hidden)]
+pub use client::Call;
+#[doc(inline)]
+pub use client::{Operation, OperationError, OperationErrorKind};
 #[doc(inline)]
 pub use config::{Config, ConfigError, Options, Strategy, Workload};
 #[cfg(feature = "alloc")]
@@ -270,10 +274,6 @@ pub use output::{Sink, SinkFull, Timer, Transmit, Wakeup};
 pub use replicated::StoreBudget;
 #[doc(inline)]
 pub use replicated::{Applied, Bound, BroadcastSet, Change, Counter, Expiring, LwwMap, Membership, ReservedKey, Store};
-#[doc(hidden)]
-pub use service::Call;
-#[doc(inline)]
-pub use service::{Operation, OperationError, OperationErrorKind};
 #[doc(inline)]
 pub use stats::{Skipped, Standing, Stats};
 #[doc(inline)]

@@ -3,7 +3,7 @@
 use rumormill_core::causality::Causality;
 use rumormill_core::gossip::Gossip;
 use rumormill_core::replicated::{BroadcastSet, Counter, LwwMap};
-use rumormill_core::service::Service;
+use rumormill_core::client::Service;
 use rumormill_core::storage::{Small, Tiny};
 use rumormill_core::{Node, fixed_storage};
 

@@ -13,7 +13,7 @@ pub mod overheard;
 pub mod resp;
 pub mod script;
 pub mod seal;
-#[path = "../../core/tests/it/level1/typed/model.rs"]
+#[path = "../../core/tests/it/keyspace/typed/model.rs"]
 pub mod typed;
 
 #[cfg(test)]

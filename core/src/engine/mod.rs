@@ -10,15 +10,14 @@
 //! | batch is durable | `Engine::handle_persisted` | its changes are merged into the state |
 //! | timer | `Engine::handle_timeout` | each due timer fires once |
 //!
-//! Gossip and events learn of a local change when it is merged. Requests and replies belong to `service`, the layer
+//! Gossip and events learn of a local change when it is merged. Requests and replies belong to `client`, the layer
 //! above. As in any replicated log, a staged change has an *index*, and it is committed once `Engine::commit_index`
 //! reaches that index.
 
 mod events;
 mod full_tables;
 mod interop;
-mod level0;
-mod level1;
+mod keyspace;
 mod members;
 mod merge;
 mod named;
@@ -28,9 +27,8 @@ mod owned;
 mod persist;
 mod reads;
 mod receive;
+mod reclaim;
 mod send;
-#[cfg(feature = "alloc")]
-mod typed;
 
 #[cfg(feature = "alloc")]
 extern crate alloc;
@@ -54,18 +52,18 @@ use crate::wire::gossip::size::fits_in_message;
 pub use events::Event;
 use events::{Events, Queued};
 use full_tables::FullTables;
-pub use level0::Expiry;
-use level0::Level0;
-use level1::Level1;
-use level1::unconfirmed::{text_bytes, text_len};
-pub use level1::{DeletionStats, FEATURE_LEVEL_MAX, Unconfirmed};
+use keyspace::Level1;
+#[cfg(feature = "alloc")]
+pub(crate) use keyspace::Untyped;
+use keyspace::unconfirmed::{text_bytes, text_len};
+pub use keyspace::{DeletionStats, FEATURE_LEVEL_MAX, Unconfirmed};
 use members::Departure;
 #[cfg(feature = "alloc")]
 pub use owned::OwnedEvent;
 pub use reads::StaleReads;
 pub(crate) use receive::Stranger;
-#[cfg(feature = "alloc")]
-pub(crate) use typed::Untyped;
+pub use reclaim::Expiry;
+use reclaim::Level0;
 
 /// Retry interval for an incarnation change that has to wait for the batch in flight.
 const INCARNATION_RETRY_INTERVAL_MS: u64 = 10;

@@ -3,7 +3,7 @@
 use core::marker::PhantomData;
 
 use super::Engine;
-use super::level1::announcements;
+use super::keyspace::announcements;
 use crate::causality::{Causality, Dot, Entry, Range, RowId};
 use crate::gossip::{Ended, Named, Outgoing, Page, Plan, RESTARTING};
 use crate::header::{Control, Digits, GcRound, Header, Holders, LevelHeader, Refuses};

@@ -4,8 +4,9 @@
 //! [`Incoming`] collects the results of the earlier steps for the last one. This module does no parsing, and identifies
 //! rows and members by index only.
 
+use super::confirm::restart::RESTARTING;
 use super::outgoing::MAX_UNREQUESTED_CHANGES;
-use super::restart::{RESTARTING, Report};
+use super::peers::Report;
 use super::{Active, DotRange, Gossip, Incarnation, Observed, Rule, Want};
 use crate::causality::{RowId, Rows, Sum};
 use crate::header::{Header, Holders, Refuses};

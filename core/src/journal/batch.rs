@@ -2,7 +2,7 @@
 
 use super::places::Places;
 use super::record::Writer;
-use super::{Batch, Clocks, InFlight, Incarnation, Journal, VERSION, holes};
+use super::{Batch, Clocks, InFlight, Incarnation, Journal, VERSION, keyspace};
 use crate::causality::{Causality, Range, RowId, Rows};
 use crate::output::{Sink, SinkFull};
 use crate::replicated::{Product, Replica};
@@ -71,14 +71,14 @@ impl<S: Storage> Journal<S> {
         if let Some(own) = replica.own_row().filter(|_| is_checked && replica.staged() > 0) {
             writer.changes(self.places.name(&replica.causality, own), replica.own_seq() + 1, replica.staged_bytes());
             for range in transactions.iter().filter(|range| range.row == own && range.after >= replica.own_seq()) {
-                writer.range([holes::transaction(&replica.causality, *range)].into_iter());
+                writer.range([keyspace::transaction(&replica.causality, *range)].into_iter());
             }
         }
         if complete {
             self.write_frontiers(&mut writer, replica);
             if self.progress.checkpointing {
                 for range in transactions {
-                    writer.range([holes::transaction(&replica.causality, *range)].into_iter());
+                    writer.range([keyspace::transaction(&replica.causality, *range)].into_iter());
                 }
                 writer.whole(self.progress.checkpoint, self.progress.bytes + writer.written() as u64);
             }
@@ -146,7 +146,7 @@ impl<S: Storage> Journal<S> {
                 let Some((hole, anchor)) = hole.filter(|_| is_complete) else { break };
                 is_complete = writer.written() < max_bytes;
                 if is_complete {
-                    writer.range(holes::opening(causality, hole, anchor));
+                    writer.range(keyspace::opening(causality, hole, anchor));
                     last = hole.last;
                 }
             }

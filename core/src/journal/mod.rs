@@ -13,7 +13,7 @@
 
 mod batch;
 mod demand;
-pub(crate) mod holes;
+pub(crate) mod keyspace;
 mod places;
 mod record;
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! The driver's interface to persistence, and the handling of replies that wait for the disk.
 
 use super::{Member, Undone};
+use crate::client::{Answer, Application, Problem, ReplyQueue};
 use crate::journal::Batch;
 use crate::output::{Sink, SinkFull};
-use crate::service::{Answer, Application, Problem, ReplyQueue};
 use crate::time::{Instant, Now};
 
 /// The error for a client whose reply cannot be queued. The requested change may still take effect.

@@ -1,9 +1,9 @@
 //! What a member reports to its driver as it happens, and its shutdown.
 
 use super::Member;
+use crate::client::Application;
 use crate::engine::Event;
 use crate::replicated::Bound;
-use crate::service::Application;
 use crate::time::Now;
 
 /// # Events and shutdown

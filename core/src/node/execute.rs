@@ -4,12 +4,12 @@
 
 use super::disk::OLDER_DATA;
 use super::{Member, Ticket, Undone};
+use crate::client::operation::{self, Executed};
+use crate::client::{Answer, Application, Call, Context, Operation, OperationError, OperationErrorKind, Problem};
 #[cfg(feature = "alloc")]
 use crate::engine::Untyped;
 use crate::id::{Value, is_valid_id};
 use crate::replicated::{Bound, WriteError};
-use crate::service::operation::{self, Executed};
-use crate::service::{Answer, Application, Call, Context, Operation, OperationError, OperationErrorKind, Problem};
 use crate::storage::Scratch as _;
 use crate::time::Now;
 use crate::wire::Key;

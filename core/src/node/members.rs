@@ -1,9 +1,9 @@
 //! The API for changing the membership and for tracking how far changes have replicated.
 
 use super::{Member, UpdateError};
+use crate::client::Application;
 use crate::engine::Engine;
 use crate::id::{NodeIndex, is_valid_id};
-use crate::service::Application;
 use crate::time::{Instant, Now};
 
 /// Maps an error to the variant that version 0.1.0 returned.

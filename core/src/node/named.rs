@@ -2,10 +2,10 @@
 
 use super::{Member, UpdateError};
 use crate::causality::Dot;
+use crate::client::Application;
 use crate::engine::Expiry;
 use crate::id::Value;
 use crate::replicated::{Accepted, NAMES_BYTES_MAX, Named, WriteError};
-use crate::service::Application;
 use crate::storage::Scratch as _;
 use crate::time::{Instant, Now};
 

@@ -1,9 +1,9 @@
 //! The two waits of a node that wakes, makes changes and powers down again.
 
 use super::Member;
+use crate::client::Application;
 use crate::engine::Engine;
 use crate::id::NodeIndex;
-use crate::service::Application;
 use crate::time::{Instant, Now};
 
 /// # Waking and powering down

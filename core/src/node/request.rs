@@ -1,10 +1,10 @@
 //! Dispatches a line: a peer's message goes to the engine, and a client's request goes to the service.
 
 use super::{Member, Rejected};
+use crate::client::{Answer, Application, Context, Problem};
 use crate::engine::Stranger;
 use crate::id::Id;
 use crate::replicated::Lane;
-use crate::service::{Answer, Application, Context, Problem};
 use crate::time::Now;
 use crate::wire::gossip::{Foreign, Inbound, Lists, Received};
 use crate::wire::{BadField, Key, Kind, Message, Str, Why, same};

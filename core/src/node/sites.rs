@@ -1,7 +1,7 @@
 //! The round-trip times from which a member derives its site.
 
 use super::Member;
-use crate::service::Application;
+use crate::client::Application;
 use crate::time::Now;
 
 /// # Sites

@@ -2,11 +2,11 @@
 
 use super::Member;
 use crate::causality::Sum;
+use crate::client::Application;
 use crate::config::Config;
 use crate::gossip::Gossip;
 use crate::id::NodeIndex;
 use crate::replicated::Replica;
-use crate::service::Application;
 use crate::stats::{Skipped, Standing, Stats};
 use crate::storage::Limits;
 use crate::time::Instant;

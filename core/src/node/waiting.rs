@@ -5,10 +5,10 @@
 
 use super::request;
 use super::{Node, Rejected};
+use crate::client::{self, Answer, Application, Done, Problem};
 use crate::config::{Config, ConfigError, Options};
 use crate::engine::Engine;
 use crate::output::{Sink, SinkFull, Transmit};
-use crate::service::{self, Answer, Application, Done, Problem};
 use crate::storage::Limits;
 use crate::time::Now;
 use crate::wire::{Kind, Message, Out};
@@ -90,7 +90,7 @@ impl<S: Application> Node<S> {
         }
         request::check_duplicates(message)?;
         let Engine { replica, limits, config, .. } = &mut self.member.engine;
-        service::init(message, &mut replica.causality.members, limits)?;
+        client::init(message, &mut replica.causality.members, limits)?;
         if !config.durable {
             self.member.begin(now, None);
         }

@@ -28,42 +28,33 @@ macro_rules! if_packed {
     };
 }
 
-mod budget;
-mod content;
 mod edits;
 mod fingerprint;
-#[cfg_attr(not(feature = "alloc"), path = "map/heap/no_generations.rs")]
-mod heap;
-mod holes;
-mod level0;
-mod lifetimes;
-mod names;
+mod keyspace;
 mod needs;
+mod reclaim;
 mod reserved;
 mod slot;
-mod stage;
 mod tombstones;
-mod totals;
-mod usage;
-use budget::Accounting;
-pub use budget::StoreBudget;
-use content::Content;
+use keyspace::budget::Accounting;
+pub use keyspace::budget::StoreBudget;
+use keyspace::content::Content;
 #[cfg(feature = "alloc")]
-pub(crate) use heap::{Edit, EntryCursor, Location, OpenKey, Order, Position, Record, Upkeep, Walk};
+pub(crate) use keyspace::heap::{Edit, EntryCursor, Location, OpenKey, Order, Position, Record, Upkeep, Walk};
 #[cfg(feature = "alloc")]
-pub use heap::{Occupant, PREFETCH_KEYS_MAX};
-pub(crate) use holes::{Anchor, DotSet, Holes};
-use lifetimes::Lifetimes;
+pub use keyspace::heap::{Occupant, PREFETCH_KEYS_MAX};
+pub(crate) use keyspace::holes::{Anchor, DotSet, Holes};
+use keyspace::lifetimes::Lifetimes;
+#[cfg(feature = "alloc")]
+pub(crate) use keyspace::stage::NO_DEADLINE;
+pub(crate) use keyspace::stage::Stage;
+pub(crate) use keyspace::totals::Known;
+pub(super) use keyspace::usage::Usage;
+use keyspace::usage::{Measure, PackedTotals};
 pub use needs::Needs;
 use reserved::Reserved;
 use slot::{Slot, SlotQueue, Stored};
-#[cfg(feature = "alloc")]
-pub(crate) use stage::NO_DEADLINE;
-pub(crate) use stage::Stage;
 pub use tombstones::GcWatermark;
-pub(crate) use totals::Known;
-pub(super) use usage::Usage;
-use usage::{Measure, PackedTotals};
 
 /// Tag of a write.
 const WRITE: Tag = Tag(b'w');

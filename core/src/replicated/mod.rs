@@ -2,37 +2,36 @@
 //!
 //! A data type only defines how its entries merge and which [`Lane`] sends them. It knows nothing of peers, rounds or
 //! timers. A new built-in type needs a file here and a line in [`Store`]; a custom type is set as [`Storage::Own`] and
-//! needs neither. The laws that every type must satisfy are tested in `core/tests/it/laws.rs`.
+//! needs neither. The laws that every type must satisfy are tested in `core/tests/it/laws/mod.rs`.
 
+mod archive;
 mod chain;
 mod change;
 mod counter;
 mod entries;
-mod level0;
+pub(crate) mod keyspace;
 mod map;
 mod membership;
-#[cfg(feature = "alloc")]
-mod name_set;
 mod product;
-#[cfg(feature = "alloc")]
-pub(crate) mod raw;
 mod replica;
 mod reserved;
 mod seen;
 mod set;
 mod staged;
 mod store;
-pub(crate) mod typed_entry;
 mod write_error;
 
 use crate::causality::{Causality, Dot, Entry, RowId, Tag};
 use crate::id::Value;
 use crate::storage::{Limits, Storage};
 
+pub(crate) use archive::{archive_node, is_archive, is_archive_node, may_be_archived};
 pub use chain::{Ends, Link, Linked};
 pub use change::Change;
 pub use counter::{Counter, Sign};
-pub(crate) use level0::archive::{archive_node, is_archive, is_archive_node, may_be_archived};
+#[cfg(feature = "alloc")]
+pub use keyspace::name_set::NameSet;
+pub use keyspace::typed_entry::Kind;
 #[cfg(feature = "alloc")]
 pub(crate) use map::NO_DEADLINE;
 pub(crate) use map::{Anchor, DotSet, Holes, Known, Stage};
@@ -42,8 +41,6 @@ pub use map::{GcWatermark, LwwMap, Needs, StoreBudget};
 #[cfg(feature = "alloc")]
 pub use map::{Occupant, PREFETCH_KEYS_MAX};
 pub use membership::{Membership, Status, evicted_incarnation, eviction_number};
-#[cfg(feature = "alloc")]
-pub use name_set::NameSet;
 pub use product::Product;
 pub use replica::{Accepted, Outcome, Replica};
 pub use reserved::{Expiring, NAMES_BYTES_MAX, ReservedKey};
@@ -51,7 +48,6 @@ pub(crate) use reserved::{KeyText, Named, counterpart, is_reserved};
 pub use set::BroadcastSet;
 pub use staged::{Committed, Mark, Waiting};
 pub use store::{Cursor, Store};
-pub use typed_entry::Kind;
 pub use write_error::WriteError;
 
 /// How the changes of a data type are sent under the `rumor` strategy.

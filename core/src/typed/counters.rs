@@ -6,7 +6,7 @@ use super::error::TypeError;
 use super::transaction::Transaction;
 use super::view::{Live, Resolved, Source};
 use crate::id::Value;
-use crate::replicated::typed_entry::{Kind, STAMP_DIGITS, put_digits};
+use crate::replicated::keyspace::typed_entry::{Kind, STAMP_DIGITS, put_digits};
 use crate::replicated::{NO_DEADLINE, OpenKey, Product};
 
 impl<S: Product> Transaction<'_, S> {

@@ -1,4 +1,4 @@
-//! Converts between arbitrary bytes and the text of keys and entries. `replicated/typed_entry.rs` has the format.
+//! Converts between arbitrary bytes and the text of keys and entries. `replicated/keyspace/typed_entry.rs` has the format.
 
 extern crate alloc;
 
@@ -10,8 +10,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use crate::id::{Value, json_len};
-use crate::replicated::raw::{Raw, decode_base64, push_utf8};
-use crate::replicated::typed_entry::{
+use crate::replicated::keyspace::raw::{Raw, decode_base64, push_utf8};
+use crate::replicated::keyspace::typed_entry::{
     BASE64_PREFIX, DATABASES, DIGITS, EntryId, GenerationId, KEY_PREFIX, database_of,
 };
 use crate::replicated::{KeyText, is_reserved};
@@ -241,7 +241,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::replicated::typed_entry::GenerationId;
+    use crate::replicated::keyspace::typed_entry::GenerationId;
 
     fn bytes() -> impl Strategy<Value = std::vec::Vec<u8>> {
         prop_oneof![
@@ -258,7 +258,7 @@ mod tests {
             let (raw, text_form) = (encode_value(&name), encode_value(&name).encode());
             prop_assert_eq!(&*Bytes::of_value(raw.as_value().unwrap_or(Value::Text(&text_form))).to_bytes(), &name[..]);
             let (generation, text_form) = (GenerationId { stamp_us, writer: 7 }, Name::of(&member));
-            let text = crate::replicated::raw::encode_full_key(key.as_str(), generation, &text_form);
+            let text = crate::replicated::keyspace::raw::encode_full_key(key.as_str(), generation, &text_form);
             let id = EntryId { key: Value::Text(key.as_str()), generation, name: &text_form };
             prop_assert_eq!(EntryId::of_part(&text), Some(id));
             prop_assert_eq!(&*Key::field_of_entry(Value::Text(&text)).unwrap().to_bytes(), &member[..]);

@@ -1,7 +1,7 @@
 //! Sorted sets, and access to any collection by rank.
 //!
 //! A sorted set is a hash whose values are scores. Its order is not replicated: a small one is sorted when it is read,
-//! and a large one gets a local index (`replicated/map/heap/orders.rs`), which this module builds and keeps current.
+//! and a large one gets a local index (`replicated/map/keyspace/heap/orders.rs`), which this module builds and keeps current.
 
 extern crate alloc;
 
@@ -16,7 +16,7 @@ use super::error::TypeError;
 use super::score::encode_score;
 use super::transaction::Transaction;
 use super::view::{Resolved, View};
-use crate::replicated::typed_entry::Kind;
+use crate::replicated::keyspace::typed_entry::Kind;
 use crate::replicated::{Order, Product};
 
 /// A collection up to this size gets no index.

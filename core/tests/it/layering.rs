@@ -41,11 +41,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "typed",
         ],
     ),
-    ("service", &["time", "storage", "id", "causality", "output", "config", "stats", "replicated", "wire", "engine"]),
-    (
-        "data_type",
-        &["time", "storage", "id", "causality", "output", "config", "stats", "replicated", "wire", "service"],
-    ),
+    ("client", &["time", "storage", "id", "causality", "output", "config", "stats", "replicated", "wire", "engine"]),
+    ("data_type", &["time", "storage", "id", "causality", "output", "config", "stats", "replicated", "wire", "client"]),
     (
         "node",
         &[
@@ -61,7 +58,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "journal",
             "gossip",
             "engine",
-            "service",
+            "client",
             "typed",
         ],
     ),
@@ -120,7 +117,7 @@ fn lower_layers_name_no_data_type_and_the_node_no_workload() {
 
 /// Names that only the client protocol needs: lines, requests and replies.
 const CLIENT_NAMES: &[&str] =
-    &["Message", "Key", "Json", "Request", "Answer", "Problem", "Service", "service", "in_reply_to"];
+    &["Message", "Key", "Json", "Request", "Answer", "Problem", "Service", "client", "in_reply_to"];
 
 #[test]
 fn the_engine_does_not_mention_lines_requests_or_replies() {
@@ -188,17 +185,17 @@ const ACYCLIC: &[&str] = &[
     "engine",
     "gossip",
     "journal",
-    "service",
+    "client",
     "storage",
     "typed",
-    "engine/level1",
+    "engine/keyspace",
     "replicated/map",
     "replicated/map/heap",
 ];
 
 #[test]
 fn files_of_a_module_have_no_import_cycles() {
-    let sources = sources();
+    let sources: Vec<Source> = sources().into_iter().filter_map(Source::with_flat_map).collect();
     for module in ACYCLIC {
         let is_of_it = |source: &&Source| source.path.starts_with(module) && !source.path.ends_with("tests.rs");
         let files: Vec<&Source> = sources.iter().filter(is_of_it).collect();
@@ -232,7 +229,7 @@ fn paths_are_found_in_any_syntax() {
         //! crate::comment
         use crate::wire;
         use crate::{
-            id::{NodeIndex, mix}, node as other, /* crate::hidden */ service::{self, reply::{Problem}},
+            id::{NodeIndex, mix}, node as other, /* crate::hidden */ client::{self, reply::{Problem}},
         };
         use super::{Peers, super::config};
         fn f<'a>(_: super::super::stats::Stats, _: &'a str) -> char {
@@ -251,7 +248,7 @@ fn paths_are_found_in_any_syntax() {
         "##,
     );
     let names: Vec<String> = source.paths_out().into_iter().map(|path| path.0).collect();
-    let expected = ["wire", "id", "node", "service", "config", "stats", "output", "replicated", "causality"];
+    let expected = ["wire", "id", "node", "client", "config", "stats", "output", "replicated", "causality"];
     assert_eq!(names, expected);
     assert_eq!(source.paths_out()[1].1, 5);
 }
@@ -320,6 +317,18 @@ struct Source {
 impl Source {
     fn new(path: &str, text: &str) -> Self {
         Self { path: path.to_owned(), tokens: without_tests(tokens(text)) }
+    }
+
+    /// Treats the files of `replicated/map/keyspace` as files of the map, because they lie both below and above its
+    /// other files. Returns `None` for the root of that folder.
+    fn with_flat_map(mut self) -> Option<Self> {
+        if self.path.starts_with("replicated/map") {
+            self.path = self.path.replace("keyspace/", "");
+            while let Some(at) = self.tokens.windows(2).position(|it| it[0].text == "keyspace" && it[1].text == "::") {
+                self.tokens.drain(at..at + 2);
+            }
+        }
+        (self.path != "replicated/map/mod.rs").then_some(self)
     }
 
     /// The module directly below the root that the file belongs to.

@@ -109,7 +109,7 @@ def code(cell):
 def known_requests():
     """The names in `Kind`, and those of counters and sets by name, as the source has them."""
     source = (ROOT / "core/src/wire/names.rs").read_text()
-    named = (ROOT / "core/src/service/named.rs").read_text()
+    named = (ROOT / "core/src/client/named.rs").read_text()
     names = re.findall(r'"(\w+)"', re.search(r"NAMES: .*?\[(.*?)\];", named, re.S)[1])
     return {*re.findall(r'= "(\w+)"', re.search(r"pub Kind \{(.*?)\}", source, re.S)[1]), *names}
 

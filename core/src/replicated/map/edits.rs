@@ -1,6 +1,6 @@
 //! Writes, overwrites and frees slots, and keeps what is derived from them up to date.
 
-use super::content::Content;
+use super::keyspace::content::Content;
 use super::reserved::Shape;
 use super::slot::{NONE, Slot, Stored, hashes, owner, text_len};
 use super::{Decoded, Handle, LwwMap};
@@ -214,7 +214,8 @@ impl<S: Storage> LwwMap<S> {
         let fits = match self.lifetimes.as_deref_mut() {
             #[cfg(feature = "alloc")]
             Some(lifetimes) => {
-                let mut owners = super::heap::AllOwners { slots: &mut self.slots, packed: &mut lifetimes.packed };
+                let mut owners =
+                    super::keyspace::heap::AllOwners { slots: &mut self.slots, packed: &mut lifetimes.packed };
                 self.texts.make_room(bytes, freed, &mut owners)
             }
             _ => self.texts.make_room(bytes, freed, &mut *self.slots),

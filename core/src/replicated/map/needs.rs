@@ -1,7 +1,7 @@
 //! What local writes need before they are applied: space, and a timestamp that supersedes what they replace.
 
 use super::LwwMap;
-use super::content::Content as _;
+use super::keyspace::content::Content as _;
 use super::slot::text_len;
 use crate::id::Value;
 use crate::replicated::{Bound, Merged, Refused, Waiting};
@@ -22,7 +22,7 @@ pub struct Needs {
     pub(super) latest_us: u64,
     /// The last generation that the writes create.
     #[cfg(feature = "alloc")]
-    pub(super) new_generation: Option<crate::replicated::typed_entry::GenerationId>,
+    pub(super) new_generation: Option<crate::replicated::keyspace::typed_entry::GenerationId>,
 }
 
 impl Needs {

@@ -1,16 +1,16 @@
 //! The map's bookkeeping for reserved keys and expiring values, and the slot accessors that the engine needs for them.
 
-use super::budget::Live;
-use super::names::NameIndex;
+use super::keyspace::budget::Live;
+use super::keyspace::names::NameIndex;
+use super::keyspace::totals::{self, Known, Totals};
 use super::slot::Stored;
-use super::totals::{self, Known, Totals};
 use super::{Handle, LwwMap};
 use crate::causality::RowId;
 use crate::id::Value;
 #[cfg(feature = "alloc")]
-use crate::replicated::raw::Raw;
+use crate::replicated::keyspace::raw::Raw;
+use crate::replicated::keyspace::typed_entry::{DATABASES, HEAD_PREFIX, database_in};
 use crate::replicated::reserved::{ReservedKey, has_mark, may_be_named, plain, start_of};
-use crate::replicated::typed_entry::{DATABASES, HEAD_PREFIX, database_in};
 use crate::storage::{Storage, Texts};
 
 /// State derived from the reserved keys.

@@ -1,0 +1,249 @@
+//! Replies, which are stored as data and rendered when they are polled.
+//!
+//! This module writes the envelope, acknowledgements and errors. Each data type's file writes the bodies of its own
+//! replies.
+
+use core::fmt::Write as _;
+
+use super::answer::{Done, Source, fields};
+use super::problem::{Problem, ProblemText};
+use super::{Application, basic, bench, broadcast, counter, kv, own, tuning};
+#[cfg(feature = "serde")]
+use super::{members, stats};
+use crate::id::Id;
+use crate::output::Sink;
+use crate::storage::ID_BYTES_MAX;
+use crate::wire::{Block, Out, Serial, Short};
+
+/// Defines [`Answer`]. Each variant wraps the reply type of one module, which also renders it.
+macro_rules! answers {
+    ($($(#[doc = $doc:literal])+ $(#[cfg($cfg:meta)])? $variant:ident($answer:ty),)+) => {
+        /// The body of a reply.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Answer {
+            $($(#[doc = $doc])+ $(#[cfg($cfg)])? $variant($answer),)+
+            /// `error`.
+            Error(Problem),
+        }
+
+        $($(#[cfg($cfg)])? impl From<$answer> for Answer {
+            fn from(answer: $answer) -> Self {
+                Self::$variant(answer)
+            }
+        })+
+
+        impl Reply {
+            /// Writes the reply's type and fields.
+            #[inline(always)]
+            fn body<S: Application, W: Sink>(&self, out: &mut Out<'_, W>, source: &Source<'_, S>) {
+                match self.answer {
+                    $($(#[cfg($cfg)])? Answer::$variant(answer) => answer.write(out, source),)+
+                    Answer::Error(problem) => self.error(out, problem),
+                }
+            }
+        }
+    };
+}
+
+answers! {
+    /// A plain acknowledgement.
+    Done(Done),
+    /// `echo_ok`, `generate_ok`.
+    Basic(basic::Answer),
+    /// A reply about the broadcast set.
+    Set(broadcast::Answer),
+    /// A reply about the counter.
+    Counter(counter::Answer),
+    /// A reply about the key-value store.
+    Kv(kv::Answer),
+    /// A reply to a benchmark request.
+    Bench(bench::Answer),
+    /// A reply about gossip.
+    Tuning(tuning::Answer),
+    /// A reply from a custom handler, stored in the payload.
+    Own(own::Answer),
+    /// `stats_ok`.
+    #[cfg(feature = "serde")]
+    Stats(stats::Answer),
+    /// `members_ok`.
+    #[cfg(feature = "serde")]
+    Members(members::Answer),
+}
+
+impl Answer {
+    /// Whether the reply's content is in the payload buffer.
+    #[must_use]
+    pub const fn has_payload(&self) -> bool {
+        matches!(self, Self::Own(_) | Self::Kv(kv::Answer::Txn) | Self::Basic(basic::Answer::Echo))
+    }
+
+    /// Whether the reply contains this node's incarnation, which must then never be reused.
+    #[must_use]
+    pub const fn names_incarnation(&self) -> bool {
+        matches!(self, Self::Basic(basic::Answer::Generated(_)))
+    }
+
+    /// Decrements the reply's count of changes, for a change that turned out to have no effect.
+    #[must_use]
+    pub const fn with_one_change_less(self) -> Self {
+        if let Self::Set(broadcast::Answer::Merged(count)) = self {
+            return Self::Set(broadcast::Answer::Merged(count.saturating_sub(1)));
+        }
+        if let Self::Set(broadcast::Answer::DigestsDiffer { transferred }) = self {
+            return Self::Set(broadcast::Answer::DigestsDiffer { transferred: transferred.saturating_sub(1) });
+        }
+        if let Self::Kv(kv::Answer::Updated(count)) = self {
+            return Self::Kv(kv::Answer::Updated(count.saturating_sub(1)));
+        }
+        self
+    }
+}
+
+impl Default for Answer {
+    fn default() -> Self {
+        Self::Done(Done::default())
+    }
+}
+
+/// A reply that waits to be polled.
+#[derive(Clone, Debug, Default)]
+pub struct Reply {
+    /// The recipient's id, JSON-escaped and without quotes.
+    pub to: JsonId,
+    /// `msg_id` of the request.
+    pub in_reply_to: i64,
+    /// The body.
+    pub answer: Answer,
+    /// The sender id to use while the cluster is unknown.
+    pub from: JsonId,
+    /// The message type, for an unknown-type error.
+    pub name: Id,
+}
+
+/// A JSON-escaped id. Most ids are copied from request to reply without being decoded.
+pub type JsonId = Short<ID_BYTES_MAX>;
+
+/// `{"src": "…", "dest": "`, the beginning of every message of a node.
+pub type Head = Short<{ 2 * ID_BYTES_MAX }>;
+
+impl Reply {
+    /// Writes a member's reply as one line. `head` is the common prefix of this node's messages.
+    pub(crate) fn write<S: Application, W: Sink>(
+        &self,
+        out: &mut Out<'_, W>,
+        head: &Head,
+        source: &Source<'_, S>,
+        msg_id: &Serial,
+    ) {
+        out.short(head.bytes());
+        self.rest(out, msg_id, |out| self.body(out, source));
+    }
+
+    /// Writes the error reply of a node that has not joined a cluster. The sender id is the request's `dest`.
+    pub(crate) fn write_refusal<W: Sink>(&self, out: &mut Out<'_, W>, msg_id: &Serial) {
+        out.str("{\"src\": \"");
+        out.raw(self.from.bytes());
+        out.str("\", \"dest\": \"");
+        let Answer::Error(problem) = self.answer else {
+            debug_assert!(false, "a node that has not joined must reply only with errors");
+            return;
+        };
+        self.rest(out, msg_id, |out| self.error(out, problem));
+    }
+
+    /// Writes everything after the message prefix; `body` writes the type and fields.
+    #[inline(always)]
+    fn rest<'w, W: Sink>(&self, out: &mut Out<'w, W>, msg_id: &Serial, body: impl FnOnce(&mut Out<'w, W>)) {
+        out.short(self.to.bytes());
+        out.str("\", \"body\": {\"type\": \"");
+        body(out);
+        out.str(", \"in_reply_to\": ");
+        out.int(self.in_reply_to);
+        out.str(", \"msg_id\": ");
+        msg_id.write(out);
+        out.str("}}\n");
+    }
+
+    /// A fast path of [`Reply::write`] for `broadcast_ok` and `add_ok`, the most common replies. Returns the length of
+    /// the line, or `None` for other replies.
+    #[inline]
+    pub(crate) fn write_acknowledgement(&self, mut block: Block<'_>, head: &Head, msg_id: &Serial) -> Option<usize> {
+        block.short(head);
+        block.short(&self.to);
+        if matches!(self.answer, Answer::Done(Done::Broadcast)) {
+            block.literal(b"\", \"body\": {\"type\": \"broadcast_ok\", \"in_reply_to\": ");
+        } else if matches!(self.answer, Answer::Done(Done::Add)) {
+            block.literal(b"\", \"body\": {\"type\": \"add_ok\", \"in_reply_to\": ");
+        } else {
+            return None;
+        }
+        block.unsigned(u64::try_from(self.in_reply_to).ok()?);
+        block.literal(b", \"msg_id\": ");
+        block.serial(msg_id);
+        block.literal(b"}}\n");
+        block.finish()
+    }
+
+    fn error<W: Sink>(&self, out: &mut Out<'_, W>, problem: Problem) {
+        fields(out, &[("error\", \"code\": ", problem.code())]);
+        out.str(", \"text\": \"");
+        let name = &self.name;
+        // Writing to an `Out` cannot fail; overflow is reported by `finish`.
+        let _ = write!(Escaped(out), "{}", ProblemText { problem, name });
+        out.raw(b"\"");
+    }
+}
+
+/// A writer that escapes its input for a JSON string.
+struct Escaped<'o, 'w, W: Sink>(&'o mut Out<'w, W>);
+
+impl<W: Sink> core::fmt::Write for Escaped<'_, '_, W> {
+    fn write_str(&mut self, text: &str) -> core::fmt::Result {
+        self.0.escaped(text);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::Service;
+    use crate::engine::Engine;
+    use crate::storage::{Storage as _, Tiny};
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn fast_path_matches_the_general_writer(
+            (head, to) in ("[ -~]{0,128}", "[ -~]{0,64}"),
+            in_reply_to in prop_oneof![0_i64..1_000, 0_i64..200_000_000, any::<i64>()],
+            before in 0_u32..200,
+            done in prop::sample::select(&[Done::Broadcast, Done::Add, Done::Init][..]),
+        ) {
+            let mut reply = Reply { in_reply_to, answer: Answer::Done(done), ..Reply::default() };
+            prop_assert!(reply.to.assign(to.as_bytes()));
+            let mut source_head = Head::default();
+            prop_assert!(source_head.assign(head.as_bytes()));
+            let mut msg_id = Serial::default();
+            (0..before).for_each(|_| msg_id.advance());
+
+            let mut buffer = [0; 1_024];
+            // Builds without the fast path have no block.
+            let Some(block) = Block::within(&mut buffer) else { return Ok(()) };
+            let fast = reply.write_acknowledgement(block, &source_head, &msg_id);
+            let acknowledges = done != Done::Init;
+            prop_assert_eq!(fast.is_some(), acknowledges && (0..100_000_000).contains(&in_reply_to));
+
+            let engine = Engine::<Tiny>::uninit(&Tiny::LIMITS);
+            let service = Service::uninit(&Tiny::LIMITS);
+            let source = Source { engine: &engine, service: &service };
+            let mut sink: heapless::Vec<u8, 1_024> = heapless::Vec::new();
+            let mut out = Out::new(&mut sink);
+            reply.write(&mut out, &source_head, &source, &msg_id);
+            prop_assert!(out.finish().is_ok());
+            if let Some(len) = fast {
+                prop_assert_eq!(&buffer[..len], &sink[..]);
+            }
+        }
+    }
+}

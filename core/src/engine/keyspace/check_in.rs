@@ -1,0 +1,284 @@
+//! The check-in confirms that dead entries can be freed, also under constant writes and while members are unreachable.
+//!
+//! The node takes a snapshot of its version vector and sends it to every member. A member confirms once it has applied
+//! all of those dots and the writes that it had accepted before are durable; it responds with its own vector. When the
+//! node has caught up with these vectors, every responding member stores what was dead at the time of the snapshot, and
+//! none has an older write of those keys that is missing here.
+
+use super::ranges::Target;
+use super::{Context, NEVER};
+use crate::causality::{Dot, RowId};
+use crate::header::ProbeKind;
+use crate::id::NodeIndex;
+use crate::replicated::{Product, Stage};
+use crate::storage::{Buf, Limits, Storage};
+use crate::time::Instant;
+use crate::wire::gossip::Lists;
+
+/// The time between two check-ins is `PERIOD_PER_MEMBER_MS` per member, but at least `PERIOD_MS`.
+const PERIOD_MS: u64 = 1_000;
+const PERIOD_PER_MEMBER_MS: u64 = 200;
+/// Time for gossip to spread the dots of a snapshot before the members are asked about them.
+const SPREAD_MS: u64 = 250;
+/// A member that has left this many requests unanswered is unreachable.
+const UNREACHABLE_AFTER: u8 = 3;
+/// If only unreachable members prevent purging, check-ins are this many periods apart.
+const BLOCKED_PERIODS: u64 = 10;
+/// The polling interval while waiting for the disk or for missing dots.
+const POLL_MS: u64 = 20;
+
+/// The result of a check-in.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Confirmed {
+    /// Tombstones of this era or an earlier one are confirmed. Each check-in starts a new era.
+    pub(super) era: u32,
+    /// Entries that were hidden before this uptime are confirmed.
+    pub(super) before_us: u64,
+    /// No member was unreachable.
+    pub(super) by_all: bool,
+    /// False if only tombstones are confirmed.
+    pub(super) frees_hidden: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    covers: Confirmed,
+    /// When the members that have not confirmed are asked.
+    ask_at: Instant,
+    /// When the round is abandoned if the dots that the members reported have not arrived.
+    catch_up_until: Option<Instant>,
+    /// The last change that was staged when the round started. It may be a renewal.
+    staged_index: u64,
+}
+
+#[derive(Clone)]
+pub(super) struct CheckIn<S: Storage> {
+    round: Option<Round>,
+    id: u32,
+    pub(super) snapshot: S::Changing<(RowId, u64)>,
+    target: Target<S>,
+    /// When the last round ended, and whether it left nothing to do but wait for unreachable members.
+    ended: Option<(Instant, bool)>,
+    /// The highest dot of each row at the end of the first round after reachability changed. Unreachable members
+    /// store no later dots. Feature level 1 assumes this, and level 2 establishes it: see `outages.rs`.
+    shared: S::PerRow<u64>,
+    is_shared_current: bool,
+    /// The snapshot of the last round that all members confirmed, by row.
+    stable: S::PerRow<u64>,
+    /// When to poll the round and the deferred confirmations next.
+    poll_at: Instant,
+    /// What can be purged now.
+    pub(super) confirmed: Option<Confirmed>,
+}
+
+impl<S: Storage> CheckIn<S> {
+    pub(super) fn new(limits: &Limits) -> Self {
+        Self {
+            round: None,
+            id: 0,
+            snapshot: S::Changing::with_limit(limits.rows),
+            target: Target::new(limits),
+            ended: None,
+            shared: S::PerRow::with_limit(limits.rows),
+            is_shared_current: false,
+            stable: S::PerRow::with_limit(limits.rows),
+            poll_at: NEVER,
+            confirmed: None,
+        }
+    }
+
+    /// Whether an unreachable member may store the entry with this dot.
+    pub(super) fn is_shared(&self, dot: Dot) -> bool {
+        dot.seq <= self.last_shared(dot.row)
+    }
+
+    /// Whether all members are known to have seen this dot.
+    pub(super) fn is_stable(&self, dot: Dot) -> bool {
+        self.stable.get(dot.row.at()).is_some_and(|last| dot.seq <= *last)
+    }
+
+    /// The last dot of a row that an unreachable member may store.
+    pub(super) fn last_shared(&self, row: RowId) -> u64 {
+        if self.is_shared_current { self.shared.get(row.at()).copied().unwrap_or(0) } else { u64::MAX }
+    }
+}
+
+impl<S: Product> Context<'_, S> {
+    /// Abandons the current round. Called when the members or their reachability change, and when the uptime is set
+    /// back.
+    pub(super) fn restart_check_in(&mut self) {
+        let check_in = &mut self.state.check_in;
+        (check_in.round, check_in.ended, check_in.is_shared_current) = (None, None, false);
+        self.state.inquiry.revoke();
+        self.distrust_skips();
+        self.relist_holes();
+    }
+
+    pub(super) fn period_ms(&self) -> u64 {
+        PERIOD_MS.max(PERIOD_PER_MEMBER_MS * self.replica.causality.members.len() as u64)
+    }
+
+    /// When the next round should start. A node with nothing to free starts none.
+    fn next_round(&self) -> Instant {
+        let map = &self.replica.store.map;
+        if !self.gossip.has_peers() || map.tombstones() + map.hidden() == 0 && map.holes().is_none() {
+            return NEVER;
+        }
+        self.state.check_in.ended.map_or(self.now, |(at, was_blocked)| {
+            let is_blocked = was_blocked
+                && map.queued(Stage::Hidden) + map.queued(Stage::Waiting) == 0
+                && !self.has_unlisted_holes();
+            at.plus_ms(self.period_ms() * if is_blocked { BLOCKED_PERIODS } else { 1 })
+        })
+    }
+
+    pub(super) fn next_check_in(&self) -> Instant {
+        let check_in = &self.state.check_in;
+        if self.state.inquiry.is_running() {
+            return check_in.poll_at;
+        }
+        check_in.round.map_or_else(|| self.next_round(), |round| round.ask_at).min(check_in.poll_at)
+    }
+
+    pub(super) fn advance_check_in(&mut self) {
+        self.state.check_in.poll_at = NEVER;
+        self.send_deferred();
+        if self.state.inquiry.is_running() {
+            return;
+        }
+        let next_round = self.next_round();
+        if next_round == NEVER {
+            self.state.check_in.round = None;
+        } else if self.state.check_in.round.is_none() && next_round <= self.now {
+            self.start_round();
+        }
+        let Some(mut round) = self.state.check_in.round else { return };
+        if round.ask_at <= self.now {
+            round.ask_at = self.now.plus_ms(self.period_ms());
+            self.ask_members();
+        }
+        self.state.check_in.round = Some(round);
+        let check_ins = || self.state.peers.all().iter().map(|peer| peer.check_in);
+        if !check_ins().all(|check_in| check_in.has_confirmed || check_in.is_unreachable()) {
+            return;
+        }
+        let is_durable = round.staged_index <= self.replica.commit_index();
+        if is_durable && self.state.check_in.target.is_reached(&self.replica.causality.rows) {
+            let by_all = check_ins().all(|check_in| check_in.has_confirmed);
+            self.end_round(Confirmed { by_all, ..round.covers });
+            return;
+        }
+        // The only member that stored the missing dots may have died since.
+        let until = *round.catch_up_until.get_or_insert(self.now.plus_ms(3 * self.period_ms()));
+        self.state.check_in.round = Some(round).filter(|_| self.now < until);
+        self.state.check_in.poll_at = self.now.plus_ms(POLL_MS);
+    }
+
+    fn start_round(&mut self) {
+        let map = &mut self.replica.store.map;
+        let covers = Confirmed { era: map.end_era(), before_us: map.now_us(), by_all: false, frees_hidden: true };
+        let ask_at = self.now.plus_ms(SPREAD_MS);
+        let (check_in, staged_index) = (&mut self.state.check_in, self.replica.staged_index());
+        check_in.round = Some(Round { covers, ask_at, catch_up_until: None, staged_index });
+        check_in.id = self.state.outbox.next_id(self.gossip.incarnation());
+        check_in.target.clear();
+        check_in.snapshot.clear();
+        for (id, row) in self.replica.causality.rows.awake(false).filter(|(_, row)| row.frontier > 0) {
+            // Cannot fail: the snapshot has capacity for every row.
+            let _ = check_in.snapshot.push((id, row.frontier));
+        }
+        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.check_in.has_confirmed = false);
+    }
+
+    fn ask_members(&mut self) {
+        let check_in = &mut self.state.check_in;
+        for peer in self.state.peers.all_mut().iter_mut().filter(|peer| !peer.check_in.has_confirmed) {
+            let state = &mut peer.check_in;
+            state.unanswered = state.unanswered.saturating_add(1);
+            if state.unanswered > UNREACHABLE_AFTER && !state.is_unreachable() {
+                (state.unreachable_since, check_in.is_shared_current) = (Some(self.now), false);
+            }
+            self.state.outbox.push(peer.node, ProbeKind::CheckIn, check_in.id);
+        }
+    }
+
+    fn end_round(&mut self, confirmed: Confirmed) {
+        let check_in = &mut self.state.check_in;
+        for (row, frontier) in check_in.snapshot.iter().filter(|_| confirmed.by_all) {
+            check_in.stable.grown_to(row.at(), 0).into_iter().for_each(|last| *last = *frontier);
+        }
+        let is_new = !confirmed.by_all && !core::mem::replace(&mut check_in.is_shared_current, true);
+        if is_new {
+            check_in.shared.clear();
+            for (_, row) in self.replica.causality.rows.iter() {
+                // Cannot fail: the table has capacity for every row.
+                let _ = check_in.shared.push(row.highest());
+            }
+        }
+        // At level 2 another round has to show that the outages continue.
+        let is_blocked = !(confirmed.by_all || is_new && self.replica.store.map.is_level_2());
+        (check_in.round, check_in.ended) = (None, Some((self.now, is_blocked)));
+        self.state.stats.check_ins += 1;
+        self.state.check_in.confirmed = Some(confirmed).filter(|_| !self.start_inquiry(Some(confirmed)));
+    }
+
+    /// Marks a member as reachable. Called for any message from it.
+    pub(super) fn note_reachable(&mut self, from: NodeIndex) {
+        let Some(check_in) = self.state.peers.get_mut(from).map(|peer| &mut peer.check_in) else { return };
+        check_in.unanswered = 0;
+        if check_in.unreachable_since.take().is_some() {
+            self.gossip.reset_window(from, self.now);
+            self.restart_check_in();
+        }
+    }
+
+    /// Requires a new confirmation from a member that has sent a skip and has more. The skipped entry may have been a
+    /// renewal whose successor lies beyond the vector that the member has confirmed.
+    pub(super) fn distrust_confirmation(&mut self, from: NodeIndex) {
+        if let Some(peer) = self.state.peers.get_mut(from) {
+            peer.check_in.has_confirmed = false;
+        }
+    }
+
+    /// Handles a member's request. `is_covered` tells whether this node has applied all dots of its snapshot.
+    pub(super) fn handle_check_in(&mut self, from: NodeIndex, id: u32, is_covered: bool) {
+        if !is_covered {
+            self.state.outbox.push(from, ProbeKind::Behind, id);
+        } else if let Some(peer) = self.state.peers.get_mut(from) {
+            let staged_index = self.replica.staged_index();
+            // A repeated request keeps its original index. Otherwise, under constant writes, a slow disk would never
+            // catch up.
+            peer.check_in.deferred =
+                peer.check_in.deferred.filter(|(open, _)| *open == id).or(Some((id, staged_index)));
+            self.send_deferred();
+        }
+    }
+
+    fn send_deferred(&mut self) {
+        let commit_index = self.replica.commit_index();
+        for peer in self.state.peers.all_mut() {
+            if let Some((id, _)) = peer.check_in.deferred.take_if(|(_, index)| *index <= commit_index) {
+                self.state.outbox.push(peer.node, ProbeKind::Confirm, id);
+            } else if peer.check_in.deferred.is_some() {
+                let poll_at = &mut self.state.check_in.poll_at;
+                *poll_at = self.now.plus_ms(POLL_MS).min(*poll_at);
+            }
+        }
+    }
+
+    /// Handles a member's confirmation, whose digest is its version vector.
+    pub(super) fn handle_confirm<'m>(&mut self, from: NodeIndex, id: u32, lists: &impl Lists<'m>) {
+        let check_in = &mut self.state.check_in;
+        if check_in.round.is_some()
+            && id == check_in.id
+            && check_in.target.extend(&self.replica.causality, lists)
+            && let Some(peer) = self.state.peers.get_mut(from)
+        {
+            peer.check_in.has_confirmed = true;
+            check_in.poll_at = self.now;
+            if self.replica.store.map.is_level_2() && !self.outages_continue(from, lists) {
+                self.state.check_in.is_shared_current = false;
+            }
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Feature level 2: a dot that a node drops without confirmation is not dead. `docs/internals/deletion.md` has the
+//! rules.
+//!
+//! Such a dot is a *hole*. A node never reports a hole as dead, and asks the members whether it is.
+//!
+//! | addition | where |
+//! |---|---|
+//! | evictions and skips open holes | this module, `replicated/map/keyspace/holes.rs` |
+//! | the inquiry, with the probes `Holes` and `Fates` | `inquiry` |
+//! | unreachable members get no entries, and a confirmation lists them | `outages` |
+//! | `Note::Hole` in a chunk | `engine/send.rs`, `engine/merge.rs` |
+//! | record version 3 | `journal/keyspace.rs` |
+
+use super::{BATCH_SIZE, Context, Engine, NEVER};
+use crate::causality::{Range, Row};
+use crate::id::NodeIndex;
+use crate::journal::keyspace::closing;
+use crate::replicated::{Holes, Product};
+use crate::storage::{Buf, Limits, Storage};
+use crate::time::Instant;
+/// The skips of the message that is being read. They become holes if the message leaves this node behind its sender.
+#[derive(Clone)]
+pub(super) struct Skips<S: Storage>(S::PerKey<Range>);
+
+impl<S: Storage> Skips<S> {
+    pub(super) fn new(limits: &Limits) -> Self {
+        Self(S::PerKey::with_limit(limits.keys))
+    }
+}
+
+impl<S: Product> Context<'_, S> {
+    pub(super) fn has_unlisted_holes(&self) -> bool {
+        self.replica.store.map.holes().is_some_and(Holes::has_unlisted)
+    }
+
+    pub(super) fn relist_holes(&mut self) {
+        self.replica.store.map.holes_mut().into_iter().for_each(Holes::relist);
+    }
+
+    /// Closes the holes at the start of a range, and returns the last dot of that part. Returns `None` if the next log
+    /// batch has no space to record that.
+    pub(super) fn close_holes(&mut self, range: Range) -> Option<u64> {
+        let holes = self.replica.store.map.holes_mut()?;
+        let range = holes.first_step(range);
+        if let Some(journal) = &mut self.journal {
+            if !journal.log_purge(&closing(&self.replica.causality, range)) {
+                return None;
+            }
+            journal.touched(range.row, u64::MAX, self.now);
+        }
+        holes.close(range);
+        Some(range.last)
+    }
+
+    fn first_dead_hole(&self) -> Option<Range> {
+        self.replica.store.map.holes()?.first_dead(!self.gossip.has_peers())
+    }
+
+    /// Closes a batch of the holes that are known to be dead.
+    pub(super) fn close_dead_holes(&mut self) {
+        (0..BATCH_SIZE).all(|_| self.first_dead_hole().and_then(|range| self.close_holes(range)).is_some());
+    }
+
+    pub(super) fn next_closing(&self) -> Instant {
+        if self.first_dead_hole().is_some() && !self.is_log_full() { self.now } else { NEVER }
+    }
+
+    /// Leaves the skipped holes to an inquiry, because catching up with their senders may not bring the successors.
+    pub(super) fn distrust_skips(&mut self) {
+        self.replica.store.map.holes_mut().into_iter().for_each(Holes::distrust_skipped);
+        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.has_skipped = false);
+    }
+}
+
+impl<S: Product> Engine<S> {
+    /// Records the dots that a skip has just marked. `before` is their row before the skip, and `is_hole` tells whether
+    /// they are holes of the sender.
+    pub(in crate::engine) fn note_skip(&mut self, before: &Row, skip: Range, is_hole: bool, now: Instant) {
+        let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.is_level_2()) else { return };
+        let last = skip.last.min(cx.replica.causality.rows.get(skip.row).highest());
+        let mut after = skip.after.max(before.frontier);
+        // Dots beyond the frontier that were marked earlier are not part of the skip.
+        for marked in before.beyond().filter(|seq| *seq > skip.after && *seq <= last).chain([last + 1]) {
+            let new = Range { after, last: marked - 1, ..skip };
+            if let Some(holes) = cx.replica.store.map.holes_mut().filter(|_| new.after < new.last)
+                && (is_hole || cx.state.skips.0.push(new).is_err())
+            {
+                holes.open(new, None);
+            }
+            after = marked;
+        }
+        if is_hole {
+            // The hole may be the successor of an earlier skip.
+            cx.distrust_skips();
+            cx.state.received_holes += 1;
+        }
+    }
+
+    /// See [`Member::received_holes`](crate::Member::received_holes).
+    pub(crate) fn received_holes(&self) -> u64 {
+        self.level1.as_deref().map_or(0, |state| state.received_holes)
+    }
+
+    /// See [`Member::repair_from`](crate::Member::repair_from).
+    pub(crate) fn repair_from(&mut self, member: NodeIndex, starts: bool, now: Instant) -> bool {
+        let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.is_level_1()) else { return true };
+        let (has_holes, needs_resync) = (cx.replica.store.map.holes().is_some(), cx.needs_resync());
+        let Some(peer) = cx.state.peers.get_mut(member) else { return false };
+        peer.repair.take_if(|_| starts);
+        if let Some((task, inquiry)) = peer.repair {
+            return peer.resync.completed >= task && (!has_holes || peer.answered_inquiry >= inquiry);
+        }
+        if !has_holes && !needs_resync {
+            return true;
+        }
+        cx.state.resync.add_task(&mut peer.resync, now);
+        (peer.repair, cx.state.inquiry.relist_at) = (Some((peer.resync.due, cx.state.inquiry.next_number())), now);
+        cx.relist_holes();
+        cx.schedule();
+        false
+    }
+
+    /// Called when a message shows that this node has all dots of its sender, and so the successors of its skips.
+    #[inline]
+    pub(in crate::engine) fn trust_skips(&mut self, from: NodeIndex, now: Instant) {
+        let Some(cx) = self.context(now) else { return };
+        cx.state.skips.0.clear();
+        if cx.state.peers.get_mut(from).is_some_and(|peer| core::mem::take(&mut peer.has_skipped))
+            && cx.state.peers.all().iter().all(|peer| !peer.has_skipped)
+        {
+            cx.replica.store.map.holes_mut().into_iter().for_each(Holes::trust_skipped);
+        }
+    }
+
+    /// Opens holes for the skips of a message that [`Engine::trust_skips`] has not accepted.
+    #[inline]
+    pub(in crate::engine) fn end_skips(&mut self, from: NodeIndex, now: Instant) {
+        let Some(cx) = self.context(now).filter(|cx| !cx.state.skips.0.is_empty()) else { return };
+        if let Some(holes) = cx.replica.store.map.holes_mut() {
+            cx.state.skips.0.iter().for_each(|skip| holes.open_skipped(*skip));
+            match cx.state.peers.get_mut(from) {
+                Some(sender) => sender.has_skipped = true,
+                None => holes.distrust_skipped(),
+            }
+        }
+        cx.state.skips.0.clear();
+    }
+}

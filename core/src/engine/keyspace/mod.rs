@@ -1,0 +1,382 @@
+//! The engine's part of the keyspace (feature levels 1 and 2): deletion by causal context, deadlines and transactions.
+//! `docs/internals/deletion.md` has the rules.
+//!
+//! A dot that a node has seen and does not store is dead, so tombstones and expired values can be evicted whenever
+//! space runs out. A node that may have missed a deletion resynchronizes with a peer.
+//!
+//! | module | job |
+//! |---|---|
+//! | `switch` | agrees on the level with the other members |
+//! | `uptime` | the clock of deadlines, across restarts and suspensions |
+//! | `wall_clocks` | the members' wall clocks |
+//! | `freeing` | expires, purges and evicts entries |
+//! | `check_in` | confirms that all reachable members store what is about to be purged |
+//! | `resync` | finds and removes values that were deleted elsewhere |
+//! | `handover` | passes deletions on before this node departs |
+//! | `probe` | reads and writes the messages of `check_in` and `resync` |
+//! | `ranges` | the lists of dots in those messages |
+//! | `peers` | the state kept per member |
+//! | `transactions` | keeps the entries of a transaction in one message |
+//! | `unconfirmed` | the changes of a primary that travel in one message |
+//! | `typed` | runs transactions on typed keys |
+//! | `holes` | at level 2, the dots that were dropped without confirmation |
+//! | `inquiry` | asks the members whether holes are dead |
+//! | `outages` | establishes which entries an unreachable member cannot have |
+
+mod check_in;
+mod freeing;
+mod handover;
+mod holes;
+mod inquiry;
+mod outages;
+mod peers;
+mod probe;
+mod ranges;
+mod resync;
+mod switch;
+mod transactions;
+#[cfg(feature = "alloc")]
+mod typed;
+pub(super) mod unconfirmed;
+mod uptime;
+mod wall_clocks;
+
+use super::Engine;
+use super::events::Events;
+use super::reads::StaleReads;
+use crate::causality::Sum;
+use crate::gossip::{Gossip, Incoming};
+use crate::id::NodeIndex;
+use crate::journal::Journal;
+use crate::replicated::{Product, Replica};
+use crate::storage::{Limits, Storage};
+use crate::time::{Instant, Now};
+use check_in::CheckIn;
+use holes::Skips;
+use inquiry::Inquiry;
+use peers::{Peer, Peers};
+use probe::Outbox;
+use resync::Resync;
+pub(super) use switch::{Disposition, announcements};
+pub(super) use transactions::Transactions;
+#[cfg(feature = "alloc")]
+pub(crate) use typed::Untyped;
+pub use unconfirmed::Unconfirmed;
+use uptime::Uptime;
+use wall_clocks::WallClocks;
+
+/// The highest feature level that this version supports.
+pub const FEATURE_LEVEL_MAX: u8 = 2;
+
+const NEVER: Instant = Instant::from_micros(u64::MAX);
+/// Maximum number of entries that one timer step expires or frees. It is below the default capacity of the event queue.
+const BATCH_SIZE: usize = 512;
+/// A step also ends once its entries have this many bytes of strings, because each string is hashed.
+const BATCH_BYTES: usize = 512 << 10;
+
+/// Counters of the deletion protocol from feature level 1 on. They start at 0 with each process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "defmt", derive(defmt::Format))]
+#[non_exhaustive]
+pub struct DeletionStats {
+    /// Values that reached their deadline.
+    pub expired: u64,
+    /// Tombstones and hidden entries that were freed early because the store was full.
+    pub evicted: u64,
+    /// Completed check-ins.
+    pub check_ins: u64,
+    /// Completed resync passes.
+    pub resyncs: u64,
+    /// Values that those passes removed.
+    pub removed_by_resync: u64,
+    /// The current number of records for holes, which are changes that this node has dropped without knowing that they
+    /// are dead: one for each evicted key, and one for each block of up to 64 ranges of changes.
+    pub holes: u64,
+    /// Entries that members returned for holes.
+    pub restored: u64,
+    /// How often holes lost precision for lack of space. That loses no write, but can undo a deletion.
+    pub hole_overflows: u64,
+}
+
+/// The state of a node that is allowed to use feature level 1, whether or not it has switched yet.
+#[derive(Clone)]
+pub(super) struct Level1<S: Storage> {
+    peers: Peers<S>,
+    outbox: Outbox<S>,
+    uptime: Uptime,
+    check_in: CheckIn<S>,
+    resync: Resync<S>,
+    inquiry: Inquiry<S>,
+    skips: Skips<S>,
+    /// How often a peer has passed on one of its holes.
+    received_holes: u64,
+    wall_clocks: WallClocks<S>,
+    transactions: Transactions<S>,
+    unconfirmed: Option<Unconfirmed>,
+    written_bytes: usize,
+    /// See [`Member::limit_entries`](crate::Member::limit_entries).
+    pub(super) allowed_bytes: usize,
+    pub(super) needed_bytes: usize,
+    /// The highest feature level that the options allow.
+    allowed_level: u8,
+    /// The map's string limit at levels 1 and 2.
+    text_bytes: [usize; 2],
+    /// The driver has postponed the switch.
+    is_held: bool,
+    /// When members that have not announced their level are asked again.
+    survey_at: Instant,
+    /// When a departure has to be advanced, because a handover request is due or was answered.
+    handover_at: Instant,
+    /// See [`Engine::may_adopt_parts`].
+    adopts_parts: Option<bool>,
+    is_finished: bool,
+    wake_at: Instant,
+    stats: DeletionStats,
+}
+
+impl<S: Storage> Level1<S> {
+    /// `tables` are the capacities including the history of rows and names.
+    pub(super) fn new(tables: &Limits, text_bytes: [usize; 2], allowed_level: u8) -> Self {
+        Self {
+            peers: Peers::new(tables),
+            outbox: Outbox::new(tables),
+            uptime: Uptime::default(),
+            check_in: CheckIn::new(tables),
+            resync: Resync::new(tables),
+            inquiry: Inquiry::new(tables),
+            skips: Skips::new(tables),
+            received_holes: 0,
+            wall_clocks: WallClocks::new(tables),
+            transactions: Transactions::new(),
+            unconfirmed: None,
+            written_bytes: 0,
+            allowed_bytes: usize::MAX,
+            needed_bytes: 0,
+            allowed_level: allowed_level.min(FEATURE_LEVEL_MAX),
+            text_bytes,
+            is_held: false,
+            survey_at: Instant::ZERO,
+            handover_at: NEVER,
+            adopts_parts: None,
+            is_finished: false,
+            wake_at: NEVER,
+            stats: DeletionStats::default(),
+        }
+    }
+}
+
+/// The parts of an [`Engine`] that the rules of level 1 work on.
+struct Context<'e, S: Product> {
+    state: &'e mut Level1<S>,
+    replica: &'e mut Replica<S>,
+    gossip: &'e mut Gossip<S>,
+    journal: Option<&'e mut Journal<S>>,
+    /// `None` if the driver wants no events.
+    events: Option<&'e mut Events<S>>,
+    reads: Option<&'e mut StaleReads<S>>,
+    now: Instant,
+}
+
+impl<S: Product> Context<'_, S> {
+    /// Brings the per-member state up to date with the members and their incarnations.
+    fn refresh_peers(&mut self) {
+        if self.state.peers.refresh(&self.replica.causality.members, self.gossip) {
+            self.restart_check_in();
+            self.sort_walls();
+            self.state.resync.wake(self.now);
+        }
+    }
+
+    /// Whether a peer is known to store exactly this node's state.
+    fn agrees(&self, peer: NodeIndex) -> bool {
+        self.gossip.is_for_digest(self.replica.sum().short()) && self.gossip.agreement().contains(peer)
+    }
+
+    fn is_settled(&self) -> bool {
+        self.gossip.is_for_digest(self.replica.sum().short()) && self.gossip.agreement().is_complete()
+    }
+
+    /// Computes when the next timer is due. O(1).
+    fn schedule(&mut self) {
+        let soonest = self.now.plus_ms(1);
+        let mut due = self.next_survey();
+        if self.replica.store.map.is_level_1() {
+            let passes = self.state.resync.wake_at().min(self.state.inquiry.wake_at());
+            let freeing = self.next_expiry().min(self.next_purge()).min(self.next_closing());
+            due = due.min(passes).min(freeing).min(self.next_check_in()).min(self.state.handover_at);
+        }
+        // A timer that is about to fire is kept, or a steady stream of inputs would postpone it forever.
+        if self.state.wake_at > soonest {
+            self.state.wake_at = due.max(soonest);
+        }
+    }
+
+    fn run_timers(&mut self) {
+        self.refresh_peers();
+        if self.replica.store.map.is_level_1() {
+            let before = self.replica.sum();
+            self.advance_check_in();
+            if !self.wait_for_renewals() {
+                self.expire();
+            }
+            self.advance_resync();
+            self.advance_inquiry();
+            self.close_dead_holes();
+            self.purge();
+            self.free_reserve();
+            if self.replica.sum() != before {
+                self.gossip.state_changed(self.now);
+            }
+        }
+        self.survey();
+        (self.state.wake_at, self.state.handover_at) = (NEVER, NEVER);
+        self.schedule();
+    }
+}
+
+impl<S: Product> Engine<S> {
+    #[inline]
+    fn context(&mut self, now: Instant) -> Option<Context<'_, S>> {
+        Some(Context {
+            state: self.level1.as_deref_mut()?,
+            replica: &mut self.replica,
+            gossip: &mut self.gossip,
+            journal: self.journal.as_deref_mut(),
+            events: self.config.events.then_some(&mut self.events),
+            reads: self.reads.as_deref_mut(),
+            now,
+        })
+    }
+
+    /// Whether this node has switched to feature level 1 or a higher one.
+    #[inline(always)]
+    pub(crate) fn is_level_1(&self) -> bool {
+        self.replica.store.map.is_level_1()
+    }
+
+    /// Whether this node has switched to feature level 2.
+    #[inline(always)]
+    pub(crate) fn is_level_2(&self) -> bool {
+        self.replica.store.map.is_level_2()
+    }
+
+    /// Whether the map accepts entries that may not fit into a message of the configured size.
+    #[inline]
+    pub(crate) fn has_large_entries(&self) -> bool {
+        S::ADJUSTABLE && self.replica.store.map.text_bytes() > self.configured_text_bytes()
+    }
+
+    /// The space that a message has for a huge value, in addition to that for a large entry.
+    #[inline]
+    pub(crate) fn huge_entry_bytes(&self) -> usize {
+        let is_huge = S::ADJUSTABLE && self.replica.store.map.text_bytes() > crate::storage::LARGE_TEXT_BYTES;
+        if is_huge { crate::storage::HUGE_ENTRY_BYTES - crate::storage::LARGE_ENTRY_BYTES } else { 0 }
+    }
+
+    /// Advances the clocks to the time of an input. Called before the input is handled.
+    #[inline(always)]
+    pub(crate) fn begin_input(&mut self, now: Now) {
+        self.replica.causality.clock.set_wall(now.wall_us);
+        if self.is_level_1() {
+            self.advance_uptime(now);
+        }
+    }
+
+    /// Called after each input of a node that may use level 1.
+    #[inline(never)]
+    pub(super) fn end_input(&mut self, now: Now) {
+        if !self.gossip.has_peers() {
+            self.switch_if_all_support(now);
+        }
+        if let Some(mut cx) = self.context(now.at) {
+            cx.schedule();
+        }
+    }
+
+    /// Runs the timers of level 1, if they are due. They can remove values, so the caller must first send all replies
+    /// that could refer to one.
+    pub(super) fn run_level_1_timers(&mut self, now: Now) {
+        if let Some(mut cx) = self.context(now.at).filter(|cx| cx.state.wake_at <= now.at && !cx.state.is_finished) {
+            cx.run_timers();
+            if self.is_level_1() {
+                self.advance_departure(now.at);
+            }
+            self.switch_if_all_support(now);
+            self.note_settled();
+        }
+    }
+
+    pub(super) fn next_level_1_timer(&self) -> Option<Instant> {
+        self.level1.as_deref().filter(|state| !state.is_finished && state.wake_at != NEVER).map(|state| state.wake_at)
+    }
+
+    pub(super) fn finish_level_1(&mut self) {
+        if let Some(state) = self.level1.as_deref_mut() {
+            state.is_finished = true;
+        }
+    }
+
+    /// Compares the sender's digest, `theirs`, with this node's, and forbids a repair unless a resync pass has failed
+    /// to remove the difference. Called after the entries of a level 1 gossip message were merged.
+    pub(super) fn compare_with_peer(&mut self, incoming: &mut Incoming, theirs: Option<Sum>, now: Instant) {
+        let (from, is_behind) = (incoming.from(), incoming.is_behind());
+        let Some((mut cx, theirs)) = self.context(now).zip(theirs) else { return };
+        cx.check_renewals(from, theirs.vector);
+        if !cx.compare(from, theirs, is_behind) {
+            incoming.forbid_repair();
+        }
+    }
+
+    /// Called after a message with new skips that leaves this node behind its sender.
+    pub(super) fn skipped_ahead(&mut self, from: NodeIndex, now: Instant) {
+        if let Some(mut cx) = self.context(now) {
+            cx.distrust_confirmation(from);
+        }
+    }
+
+    /// Called after gossip has processed a peer's message, which may have let this node catch up with the peer.
+    pub(super) fn learned_from_peer(&mut self, from: NodeIndex, now: Now) {
+        if let Some(mut cx) = self.context(now.at).filter(|cx| cx.replica.store.map.is_level_1()) {
+            cx.note_caught_up(from);
+        }
+        self.switch_if_all_support(now);
+    }
+
+    /// See [`Member::has_caught_up_with`](crate::Member::has_caught_up_with).
+    pub(crate) fn has_caught_up(&self, peer: NodeIndex) -> bool {
+        let is_resynced = |state: &Level1<S>| {
+            let has_holes = state.inquiry.is_pending(&self.replica.store.map);
+            let is_restored = |peer: &Peer| !has_holes || state.inquiry.has_completed(peer.required_inquiry);
+            state.peers.get(peer).is_some_and(|peer| state.resync.is_synced(peer) && is_restored(peer))
+        };
+        self.gossip.has_caught_up(peer) && (!self.is_level_1() || self.level1.as_deref().is_some_and(is_resynced))
+    }
+
+    /// Whether this node may keep adding to counter parts that it wrote before its restart. The disk may be an old copy
+    /// with outdated totals, so this is safe only after the node has caught up with every member.
+    pub(super) fn may_adopt_parts(&mut self, now: Instant) -> bool {
+        if let Some(decided) = self.level1.as_deref().and_then(|state| state.adopts_parts) {
+            return decided;
+        }
+        let (me, ranks) = (self.me(), self.replica.causality.members.ranks());
+        let is_safe = self.journal.is_some()
+            && ranks.iter().all(|peer| peer == me || self.has_caught_up(peer) || self.standing(peer, now).agrees);
+        if let Some(state) = self.level1.as_deref_mut().filter(|_| is_safe) {
+            state.adopts_parts = Some(true);
+        }
+        is_safe
+    }
+
+    /// Stops adding to counter parts from before the restart. Called when another process may be using this node's
+    /// name, because that process could add to the same parts.
+    pub(super) fn stop_adopting_parts(&mut self) {
+        if let Some(state) = self.level1.as_deref_mut() {
+            state.adopts_parts = Some(false);
+        }
+    }
+
+    pub(crate) fn deletion_stats(&self) -> DeletionStats {
+        let (holes, hole_overflows) = self.replica.store.map.hole_counts();
+        DeletionStats { holes, hole_overflows, ..self.level1.as_deref().map(|state| state.stats).unwrap_or_default() }
+    }
+}

@@ -1,0 +1,128 @@
+//! Updates gossip and the journal when an archive is created or received. See `replicated/archive.rs`.
+
+use super::Engine;
+use crate::causality::{Causality, RowId};
+use crate::engine::receive::Reading;
+use crate::gossip::{DotRange, Incoming};
+use crate::id::{NodeIndex, hash_bytes, mix2};
+use crate::replicated::{Lane, Product, WriteError, is_archive_node};
+use crate::storage::Part as _;
+use crate::time::Instant;
+use crate::wire::gossip::Lists;
+
+/// How long a node ignores rows after dropping them. Peers that have not received the markers yet still list these
+/// rows.
+const IGNORE_DROPPED_ROWS_MS: u64 = 5_000;
+
+impl<S: Product> Engine<S> {
+    /// See [`Member::archive`](crate::Member::archive).
+    pub(crate) fn archive(&mut self, now: Instant) -> Result<bool, WriteError> {
+        // A queued event finds its entry by dot, and archiving changes dots.
+        let is_allowed = S::ADJUSTABLE && !self.is_level_1() && !self.replica.is_retired();
+        if !is_allowed || self.events.wait() || self.has_just_dropped(now) {
+            return Ok(false);
+        }
+        let me = hash_bytes(self.replica.causality.members.id_bytes(self.me()));
+        self.replica.store.map.begin_era(self.gossip.era());
+        let archive = self.replica.archive(mix2(mix2(me, self.gossip.incarnation()), now.as_micros()));
+        self.sync_membership(now);
+        let Some(row) = archive? else { return Ok(false) };
+        let range = DotRange { row, from: 0, to: self.replica.causality.rows.get(row).frontier, source: None };
+        self.mark_unsaved(range, now);
+        self.process_markers(row, true, now);
+        self.gossip.news(Lane::Push, range, now);
+        self.note_settled();
+        Ok(true)
+    }
+
+    /// Called when a message has extended an archive. A node that is still catching up drops no rows, because the
+    /// markers may be outdated and the members may store those rows again.
+    #[cold]
+    pub(in crate::engine) fn archive_received(&mut self, archive: RowId, has_missed: bool, now: Instant) {
+        let has_caught_up = self.replica.causality.members.ranks().iter().any(|peer| self.gossip.has_caught_up(peer));
+        if has_caught_up && has_missed {
+            // This node missed markers, so it cannot know which rows its peers have dropped.
+            self.replica.causality.members.ranks().iter().for_each(|peer| self.gossip.clear_vector(peer));
+        }
+        self.process_markers(archive, has_caught_up, now);
+    }
+
+    /// Called for each row of a peer's digest, before the frontier is recorded. If the peer's frontier in the latest
+    /// archive has advanced, the peer has dropped rows.
+    #[inline]
+    pub(in crate::engine) fn note_archive_of(
+        &mut self,
+        incoming: &Incoming,
+        (node, epoch): (NodeIndex, u64),
+        frontier: u64,
+    ) {
+        let causality = &self.replica.causality;
+        if is_archive_node(causality, node)
+            && let Some(archive) = causality.rows.find(node, epoch).filter(|row| causality.rows.is_newest(*row))
+            && frontier > self.gossip.shown(incoming, archive)
+        {
+            self.reset_archived_rows(archive);
+        }
+    }
+
+    fn process_markers(&mut self, archive: RowId, drops: bool, now: Instant) {
+        if drops && self.replica.apply_markers(archive) {
+            self.level0.ignores_until = S::Chosen::new(now.plus_ms(IGNORE_DROPPED_ROWS_MS));
+            if let Some(journal) = self.journal.as_deref_mut() {
+                // The log keeps the dropped rows until it is rewritten.
+                journal.restart();
+            }
+        }
+        self.reset_archived_rows(archive);
+    }
+
+    /// Discards the peers' known frontiers for the rows that an archive names, because peers drop those rows. Rows that
+    /// remain on this node are sent again.
+    #[cold]
+    fn reset_archived_rows(&mut self, archive: RowId) {
+        for node in self.replica.named_by(archive) {
+            let rows = &mut self.replica.causality.rows;
+            for place in rows.places_of(node) {
+                let row = rows.at_place(place);
+                if rows.get(row).frontier == 0 {
+                    self.gossip.clear_row(row);
+                    self.departure.clear_row(row);
+                } else if node != rows.get(archive).node {
+                    self.gossip.clear_row(row);
+                    rows.wake(row);
+                }
+            }
+        }
+    }
+
+    /// Whether rows were dropped so recently that some members may not have the archive yet.
+    #[inline]
+    fn has_just_dropped(&self, now: Instant) -> bool {
+        self.level0.ignores_until.as_deref().is_some_and(|until| now < *until)
+    }
+
+    /// Whether the row was dropped recently, so that peers' references to it must be ignored.
+    #[inline]
+    pub(in crate::engine) fn is_ignored(&self, row: (NodeIndex, u64), now: Instant) -> bool {
+        self.has_just_dropped(now) && self.is_dropped(row)
+    }
+
+    /// Like [`Engine::is_ignored`], for a row of a digest. The sender of an overtaken message may have dropped the row
+    /// since. Nothing would correct its frontier, and the GC rounds would wait for those dots.
+    #[inline]
+    pub(in crate::engine) fn is_ignored_in_digest<'m, L: Lists<'m>>(
+        &self,
+        reading: &Reading<'_, 'm, L>,
+        row: (NodeIndex, u64),
+    ) -> bool {
+        let has_dropped = self.level0.ignores_until.is_some();
+        let is_overtaken = || self.gossip.is_overtaken(&reading.incoming, &reading.message.header);
+        (self.has_just_dropped(reading.now.at) || has_dropped && is_overtaken()) && self.is_dropped(row)
+    }
+
+    fn is_dropped(&self, (node, epoch): (NodeIndex, u64)) -> bool {
+        let Causality { members, rows, .. } = &self.replica.causality;
+        !members.ranks().contains(node)
+            && rows.find(node, epoch).is_some_and(|row| rows.get(row).highest() == 0 && !rows.is_provisional(row))
+    }
+}

@@ -1,0 +1,211 @@
+//! How a node without the keyspace (feature level 0) reclaims space: it purges tombstones, deletes expired keys, and
+//! archives or reuses rows. `docs/internals/level-0.md` has the rules.
+//!
+//! A tombstone is purged only when every member stores it, so one unreachable member blocks all purging. The GC rounds
+//! that establish this are in `gossip/purge_rounds.rs`, and the map's part is in `replicated/map/reclaim.rs`.
+
+mod archive;
+mod expiry;
+mod migration;
+mod restart;
+
+use super::Engine;
+use super::events::Queued;
+use super::receive::Reading;
+use crate::causality::{Arg, Dot, Entry, RowId};
+use crate::gossip::{DotRange, Rule};
+use crate::rare::{Rare, reached};
+use crate::replicated::{LwwMap, Outcome, Product, Replica, Replicated as _};
+use crate::storage::{Limits, Part as _, Storage};
+use crate::time::{Instant, Now};
+use crate::wire::gossip::Lists;
+pub use expiry::Expiry;
+use migration::Migration;
+
+/// The state that only level 0 needs.
+#[derive(Clone)]
+pub(super) struct Level0<S: Storage> {
+    /// Keys that expire at feature level 0; `None` on fixed storage and at level 1.
+    expiry: Option<S::Chosen<Expiry<S>>>,
+    /// Present after the switch to level 1, until all values of level 0 have their deadlines.
+    migration: Option<S::Chosen<Migration<S>>>,
+    /// Until this time, rows that an archive has replaced are ignored.
+    ignores_until: Option<S::Chosen<Instant>>,
+}
+
+impl<S: Storage> Level0<S> {
+    pub(super) const UNINIT: Self = Self { expiry: None, migration: None, ignores_until: None };
+
+    pub(super) fn init(&mut self, limits: &Limits) {
+        self.expiry = S::Chosen::new(Expiry::new(limits));
+    }
+
+    /// Whether a scan is still converting the values from level 0.
+    pub(super) fn is_migrating(&self) -> bool {
+        self.migration.is_some()
+    }
+
+    /// Called when recovery finds a log of a higher level, whose values need no migration.
+    pub(super) fn drop_expiry(&mut self) {
+        self.expiry = None;
+    }
+}
+
+impl<S: Product> Engine<S> {
+    /// Deletes expired keys, or migrates the next batch of them after the switch to level 1.
+    #[inline]
+    pub(super) fn run_level_0_timers(&mut self, now: Now) {
+        self.delete_expired_keys(now);
+        if self.level0.is_migrating() {
+            self.migrate(now.at);
+            // The batch may contain the earliest deadline.
+            self.end_input(now);
+        }
+    }
+
+    /// Tags the tombstones of a message that is about to be merged with the current GC era.
+    #[inline(always)]
+    pub(super) fn begin_era(&mut self) {
+        if !self.is_level_1() {
+            self.replica.store.map.begin_era(self.gossip.era());
+        }
+    }
+
+    /// Whether the skips of a message prove deletions: see [`Engine::infer_deletions`].
+    #[inline(always)]
+    pub(super) fn may_infer_deletions<'m, L: Lists<'m>>(&self, reading: &Reading<'_, 'm, L>) -> bool {
+        reading.same_vector && self.journal.is_some() && !self.is_level_1() && self.gossip.keeps(Rule::DeletedAgain)
+    }
+
+    /// Level 0 stores a TTL in whole seconds.
+    #[inline(always)]
+    pub(super) fn storable_ttl_ms(&self, ttl_ms: u64) -> u64 {
+        if self.is_level_1() { ttl_ms } else { ttl_ms.div_ceil(1_000).saturating_mul(1_000) }
+    }
+
+    /// Purges the tombstones that no member needs any more. O(1), plus O(log keys) per purged tombstone.
+    pub(super) fn collect_tombstones(&mut self) {
+        if self.is_level_1() || self.tells_deletions && self.events.wait() {
+            return;
+        }
+        let Self { replica, gossip, reads, journal, .. } = self;
+        let (era, done) = (gossip.era(), gossip.done_era(replica.sum().short()));
+        replica.store.map.begin_era(era);
+        if replica.store.map.tombstones() > 0 {
+            let mut journal = journal.as_deref_mut();
+            let since_us = replica.staged_since_us();
+            let has_lost = replica.causality.rows.len() > replica.causality.members.len();
+            let floor = replica.store.map.forget(done, |slot, tombstone| {
+                let is_older = tombstone.args().last().and_then(Arg::as_unsigned).is_some_and(|at_us| at_us < since_us);
+                let may_go = is_older && journal.as_mut().is_none_or(|journal| journal.log_purge(tombstone));
+                if may_go {
+                    reached(Rare::TombstoneForgotten, true);
+                    reached(Rare::TombstoneForgottenAfterLoss, has_lost);
+                    if let Some(reads) = reads.as_deref_mut() {
+                        reads.freed(slot);
+                    }
+                }
+                may_go
+            });
+            if gossip.keeps(Rule::Floor) {
+                replica.store.map.raise_watermark(floor);
+            }
+        }
+    }
+
+    /// Merges a peer's entry, unless the entry has already been deleted.
+    #[cfg_attr(feature = "fast", inline(always))]
+    #[cfg_attr(not(feature = "fast"), inline)]
+    pub(super) fn merge_at_level_0<'m, L: Lists<'m>>(
+        &mut self,
+        reading: &mut Reading<'_, 'm, L>,
+        dot: Dot,
+        entry: &Entry<'_>,
+    ) -> Outcome {
+        if self.gossip.is_restarting() {
+            self.replica.store.map.keep_tentative_write(&mut self.replica.causality, dot, entry);
+        }
+        let Replica { causality, store, .. } = &self.replica;
+        if reading.is_late && store.map.may_be_deleted(causality, dot, entry) {
+            return self.drop_late(reading, dot, entry);
+        }
+        let only_moves = S::ADJUSTABLE && reading.may_only_move && store.map.holds(entry);
+        let outcome = match self.replica.merge(dot, entry) {
+            Outcome::News if only_moves => Outcome::Covered,
+            outcome => outcome,
+        };
+        if LwwMap::<S>::IS_THERE && outcome == Outcome::Forgotten {
+            return self.delete_again(reading, dot, entry);
+        }
+        self.report_outcome(reading, DotRange::dot(dot, Some(reading.incoming.from())), outcome, Some(entry));
+        outcome
+    }
+
+    /// Deletes values that a peer knows to be deleted: see [`LwwMap::infer_deletions`]. Only needed with a disk, which
+    /// can restore such values. Without a disk, the peer may instead be missing a newer write that was lost with its
+    /// author.
+    ///
+    /// The range is marked as unsaved, because the log still has the values and the tombstones may be purged
+    /// immediately.
+    pub(super) fn infer_deletions<'m, L: Lists<'m>>(
+        &mut self,
+        reading: &Reading<'_, 'm, L>,
+        row: RowId,
+        from: u64,
+        to: u64,
+    ) {
+        let notify = |dot| {
+            if self.config.events {
+                self.events.push(Queued::Applied(dot));
+            }
+        };
+        if let Some(from) = self.replica.store.map.infer_each_deletion(&self.replica.causality, row, from, to, notify) {
+            self.mark_unsaved(DotRange { row, from, to, source: None }, reading.now.at);
+        }
+    }
+
+    /// Drops a delayed entry that may have been deleted on all members, as if the network had lost it. A peer that
+    /// still stores the entry will resend it.
+    #[cold]
+    fn drop_late<'m, L: Lists<'m>>(
+        &mut self,
+        reading: &mut Reading<'_, 'm, L>,
+        dot: Dot,
+        entry: &Entry<'_>,
+    ) -> Outcome {
+        if !self.gossip.keeps(Rule::LateOnly) {
+            return self.delete_again(reading, dot, entry);
+        }
+        self.count(Outcome::Forgotten);
+        Outcome::Forgotten
+    }
+
+    /// Handles a write that was deleted and whose tombstone this node has purged. The nodes that store the write missed
+    /// the deletion, so the key is deleted again. The new tombstone has the write's timestamp and cannot remove a newer
+    /// value.
+    #[cold]
+    fn delete_again<'m, L: Lists<'m>>(
+        &mut self,
+        reading: &mut Reading<'_, 'm, L>,
+        dot: Dot,
+        entry: &Entry<'_>,
+    ) -> Outcome {
+        let deletion = LwwMap::<S>::deletion_of(entry).filter(|_| self.gossip.keeps(Rule::DeletedAgain));
+        match deletion.map(|deletion| self.replica.apply(&deletion)) {
+            Some(Err(error)) => {
+                let refused = error.as_released();
+                self.report_outcome(reading, DotRange::dot(dot, None), Outcome::Refused(refused), Some(entry));
+                return Outcome::Refused(refused);
+            }
+            Some(Ok(Some(accepted))) => {
+                self.stats.deleted_again += 1;
+                reached(Rare::DeletedAgain, true);
+                self.on_accepted(accepted, None, reading.now.at);
+            }
+            Some(Ok(None)) | None => {}
+        }
+        let outcome = self.replica.cover(dot);
+        self.report_outcome(reading, DotRange::dot(dot, None), outcome, Some(entry));
+        outcome
+    }
+}

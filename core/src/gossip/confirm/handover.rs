@@ -1,0 +1,123 @@
+//! The handover of a leaving node's data to the remaining members, and catching up after a restart.
+
+use crate::causality::{RowId, Rows};
+use crate::gossip::peers::Peers;
+use crate::gossip::{Gossip, NEVER, Reasons, Want};
+use crate::id::NodeIndex;
+use crate::replicated::Lane;
+use crate::storage::Storage;
+use crate::time::Instant;
+
+/// A peer heard within this time is a handover candidate.
+const CANDIDATE_TIMEOUT_MS: u64 = 5_000;
+/// A leaving node counts a peer as having its data only if the peer was heard within this time. A peer that has been
+/// silent for longer may have restarted and lost its state.
+const HOLDER_TIMEOUT_MS: u64 = 1_000;
+/// A peer is asked for its digest after this time without a message in either direction.
+const POLL_INTERVAL_MS: u64 = 250;
+/// A leaving node that hears from no member for this long assumes that all of them are gone.
+const CLUSTER_GONE_TIMEOUT_MS: u64 = 30_000;
+
+/// The maximum number of members that get a final message at shutdown.
+const MAX_FINAL_MESSAGES: usize = 8;
+
+impl<S: Storage> Gossip<S> {
+    /// Queues a final delta for the first [`MAX_FINAL_MESSAGES`] members that may be missing data.
+    pub(in crate::gossip) fn queue_final_messages(&mut self, rows: &Rows<S>) {
+        let shared = &mut self.shared;
+        let mut left = MAX_FINAL_MESSAGES;
+        for rank in 0..shared.ranks.len() as u32 {
+            let peer = shared.ranks.node(rank).filter(|peer| *peer != shared.me() && left > 0);
+            if let Some(peer) = peer.filter(|peer| shared.is_missing_data(*peer, rows)) {
+                left -= 1;
+                let why = Reasons { lane: Some(Lane::Push), rumors: true, delta: true, ..Reasons::default() };
+                shared.peers.enqueue(peer, why);
+            }
+        }
+    }
+
+    /// Whether this node, at some point since it started, had everything that `peer` had at that point.
+    #[must_use]
+    pub fn has_caught_up(&self, peer: NodeIndex) -> bool {
+        self.shared.peers.has_caught_up(peer)
+    }
+
+    /// The highest number of this node's own changes that any peer has acknowledged.
+    #[must_use]
+    pub fn max_own_acked(&self) -> u64 {
+        self.shared.peers_by_rank().map(|peer| self.shared.peers.own_acked(peer)).max().unwrap_or(0)
+    }
+
+    fn for_each_peer(&mut self, mut visit: impl FnMut(&mut Peers<S>, NodeIndex)) {
+        let shared = &mut self.shared;
+        for rank in 0..shared.ranks.len() as u32 {
+            if let Some(peer) = shared.ranks.node(rank).filter(|peer| *peer != shared.me()) {
+                visit(&mut shared.peers, peer);
+            }
+        }
+    }
+
+    /// Asks every peer for its digest. Used after a restart from disk. O(peers).
+    pub fn ask_all(&mut self) {
+        let why = Reasons { lane: Some(Lane::Push), want: Want::Reply, ..Reasons::default() };
+        self.for_each_peer(|peers, peer| peers.enqueue(peer, why));
+    }
+
+    /// Starts the handover that precedes leaving the cluster.
+    pub fn begin_hand_over(&mut self) {
+        self.shared.peers.begin_hand_over();
+    }
+
+    /// Whether enough remaining peers (those for which `stays` is true) are known to have each row up to its frontier
+    /// in `held`.
+    ///
+    /// Two peers are required. One is enough if some time has passed after `since` and no other peer was heard
+    /// recently. A peer counts only if this node has all changes that the peer is known to have made, because one of
+    /// them could announce that the peer is leaving too. `confirms` is the last condition, and is called only for
+    /// peers that meet all others. `sum` is this node's short digest. O(peers · rows).
+    #[must_use]
+    pub fn is_handed_over(
+        &mut self,
+        (sum, now): (u64, Instant),
+        since: Instant,
+        rows: &Rows<S>,
+        held: &[u64],
+        stays: impl Fn(NodeIndex) -> bool,
+        confirms: impl FnMut(&NodeIndex) -> bool,
+    ) -> bool {
+        self.shared.refresh(sum);
+        let shared = &self.shared;
+        let has = |peer: &NodeIndex| {
+            let shown = shared.peers.vector(*peer).unwrap_or(&[]);
+            let shown = |row: RowId| shown.get(row.at()).copied().unwrap_or(0);
+            let knows = rows.iter().all(|(id, row)| row.node != *peer || shown(id) <= row.frontier);
+            let all = (0..).map(RowId).zip(held).all(|(id, held)| *held <= shown(id));
+            shared.agreement.contains(*peer) || shared.peers.reported_same_state(*peer) || all && knows
+        };
+        let staying = || shared.peers_by_rank().filter(|peer| stays(*peer));
+        let is_early = now.ms_since(since) <= CANDIDATE_TIMEOUT_MS;
+        let answers = |peer: &NodeIndex, ms| is_early || shared.peers.link(*peer).was_heard_within(ms, now);
+        let answering = staying().filter(|peer| answers(peer, CANDIDATE_TIMEOUT_MS)).count();
+        // A peer that has not been heard for a while may have restarted and lost its state.
+        let holders = staying().filter(has).filter(|peer| answers(peer, HOLDER_TIMEOUT_MS)).filter(confirms).count();
+        let is_done = holders > 0 && holders >= answering.min(2);
+        if !is_done {
+            // The polls need their own timer, because the strategy has none once all members agree.
+            let mut poll_at = NEVER;
+            self.for_each_peer(|peers, peer| {
+                if stays(peer) {
+                    poll_at = poll_at.min(peers.retry_digest_request(peer, POLL_INTERVAL_MS, now));
+                }
+            });
+            self.arm_wait(poll_at, now);
+        }
+        is_done
+    }
+
+    /// Whether members have responded before, but none has for a long time. O(peers).
+    #[must_use]
+    pub fn is_isolated(&self, now: Instant) -> bool {
+        let last = self.shared.peers_by_rank().filter_map(|peer| self.shared.peers.link(peer).heard_at()).max();
+        last.is_some_and(|last| now.ms_since(last) >= CLUSTER_GONE_TIMEOUT_MS)
+    }
+}

@@ -1,0 +1,191 @@
+//! Polls the peers after a diskless restart, until this node has all changes of its earlier incarnations that it can
+//! reach. `engine/reclaim/restart.rs` then chooses the row for its new changes. The peers' reports also answer
+//! `Member::may_overwrite`, with or without a disk.
+
+use crate::causality::Sum;
+use crate::gossip::peers::Report;
+use crate::gossip::{Gossip, NEVER};
+use crate::header::{Header, Holders};
+use crate::id::NodeIndex;
+use crate::replicated::{Product, Replica};
+use crate::storage::Storage;
+use crate::time::Instant;
+
+/// The hashes in the messages of a node that is polling. They match no state, so no peer counts the node as converged.
+pub(crate) const RESTARTING: Sum = Sum { vector: 1, state: 1 };
+
+const POLL_INTERVAL_MS: u64 = 400;
+/// A peer counts as unreachable after this many polls without a response.
+const UNANSWERED_POLLS_MAX: u8 = 5;
+/// Polling ends after a minute of responses that decide nothing.
+const POLLS_MAX: u8 = 150;
+/// Larger clusters record only direct reports, because a record for each member would cost every node O(n) memory.
+const INDIRECT_REPORTS_MEMBERS_MAX: usize = 256;
+
+/// The result of polling.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reached {
+    All,
+    /// Some members are unreachable. This is the first of the peers that have reported their state.
+    Part(NodeIndex),
+    Nobody,
+}
+
+/// The progress of polling.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::gossip) struct Polling {
+    /// [`NEVER`] while no peer responds. Ordinary gossip keeps trying then, with its backoff.
+    pub(in crate::gossip) next_at: Instant,
+    unanswered: u8,
+    /// 0 unless this node is polling.
+    left: u8,
+    /// The program is waiting for a member that has not reported, so a partial result is not final.
+    is_held: bool,
+}
+
+impl Polling {
+    pub(in crate::gossip) const OFF: Self = Self { next_at: NEVER, unanswered: 0, left: 0, is_held: false };
+}
+
+impl<S: Storage> Gossip<S> {
+    pub(crate) fn begin_restart(&mut self) {
+        self.polling.left = POLLS_MAX;
+    }
+
+    /// Whether this node is polling its peers. It sends no entries meanwhile.
+    #[inline(always)]
+    pub(crate) fn is_restarting(&self) -> bool {
+        !S::MEMBERS_CHANGE && self.polling.left > 0
+    }
+
+    pub(crate) fn end_restart(&mut self) {
+        self.polling = Polling::OFF;
+        self.set_wake();
+    }
+
+    /// Sets whether polling must not end while some members have not reported.
+    pub(crate) fn hold_restart(&mut self, is_held: bool, now: Instant) {
+        if self.is_restarting() && core::mem::replace(&mut self.polling.is_held, is_held) && !is_held {
+            self.polling.next_at = self.polling.next_at.min(now);
+            self.set_wake();
+        }
+    }
+
+    /// Whether this node has everything that a member had at some time after it learned of this incarnation.
+    pub(crate) fn has_complete_report(&self, member: NodeIndex) -> bool {
+        self.shared.peers.report(member) >= Report::Complete
+    }
+
+    /// Whether this node has had the state that a member had at some time after it learned of this incarnation.
+    pub(crate) fn has_equal_report(&self, member: NodeIndex) -> bool {
+        self.shared.peers.report(member) == Report::Equal
+    }
+
+    /// Records a message from a peer. `has_refused` is set if this node could not store its entries.
+    pub(in crate::gossip) fn record_report(
+        &mut self,
+        from: NodeIndex,
+        report: Report,
+        has_refused: bool,
+        now: Instant,
+    ) {
+        let report = self.shared.peers.record_report(from, report);
+        let reached = self.reached();
+        let polling = &mut self.polling;
+        if has_refused {
+            polling.left = polling.left.min(UNANSWERED_POLLS_MAX);
+        }
+        if report == Report::Missing || matches!(reached, Reached::Nobody) {
+            polling.unanswered = 0;
+        }
+        if polling.next_at == NEVER || matches!(reached, Reached::All) {
+            polling.next_at = now;
+        }
+        self.set_wake();
+    }
+
+    /// Polls the peers if that is due. Returns the result once it is final.
+    pub(crate) fn poll_restart(&mut self, now: Instant) -> Option<Reached> {
+        if !self.is_restarting() || now < self.polling.next_at {
+            return None;
+        }
+        let (reached, has_timed_out) = (self.reached(), self.polling.unanswered >= UNANSWERED_POLLS_MAX);
+        let is_over = has_timed_out || matches!(reached, Reached::All) || self.polling.left == 1;
+        let is_held = self.polling.is_held && !matches!(reached, Reached::All);
+        if has_timed_out && matches!(reached, Reached::Nobody) || is_held && is_over {
+            self.polling.next_at = NEVER;
+        } else if is_over {
+            return Some(reached);
+        } else {
+            self.polling.next_at = now.plus_ms(POLL_INTERVAL_MS);
+            self.polling.unanswered += 1;
+            self.polling.left -= 1;
+            self.request_reports();
+        }
+        self.set_wake();
+        None
+    }
+
+    pub(crate) fn request_reports(&mut self) {
+        self.request_digests(|gossip, peer| !gossip.has_complete_report(peer));
+    }
+
+    /// The peers that have reported so far. O(peers).
+    pub(crate) fn reached(&self) -> Reached {
+        let (mut first, mut is_any_missing) = (None, false);
+        for peer in self.shared.peers_by_rank() {
+            match self.shared.peers.report(peer) {
+                Report::Missing => is_any_missing = true,
+                Report::Restarting => {}
+                Report::Complete | Report::Equal => first = first.or(Some(peer)),
+            }
+        }
+        if is_any_missing { first.map_or(Reached::Nobody, Reached::Part) } else { Reached::All }
+    }
+}
+
+impl<S: Product> Gossip<S> {
+    /// Whether this node has all dots of a sender whose version vector has this hash. O(rows).
+    #[inline(always)]
+    pub(in crate::gossip) fn covers_sender(&self, from: NodeIndex, vector: u64, replica: &Replica<S>) -> bool {
+        let rows = &replica.causality.rows;
+        let withheld = replica.own_row().filter(|_| self.is_restarting()).map(|row| rows.get(row));
+        let mine = rows.vector_hash().wrapping_sub(withheld.map_or(0, |row| row.term(row.frontier)));
+        vector == mine || self.covers_peer(from, vector, rows)
+    }
+
+    /// If this node has everything that the sender of a message has, records a complete report for each member that the
+    /// message lists with the same state. That is how the report of a member out of range arrives.
+    #[inline(always)]
+    pub(in crate::gossip) fn record_holders(&mut self, from: NodeIndex, header: &Header<'_>, replica: &Replica<S>) {
+        // A message from another view may predate this start.
+        let is_current = header.view == Some(self.view_name());
+        let Some(theirs) = header.sum.filter(|_| is_current) else { return };
+        let members = self.shared.ranks.len();
+        let holders = if members <= INDIRECT_REPORTS_MEMBERS_MAX { header.holders } else { Holders::Sender };
+        let report = if theirs == replica.sum() { Report::Equal } else { Report::Complete };
+        if matches!(holders, Holders::Sender) && self.shared.peers.report(from) >= report {
+            return;
+        }
+        // Continuing a row skips dots, so the version vector may then cover entries that this node is missing.
+        if report != Report::Equal && (replica.continued_seq > 0 || !self.covers_sender(from, theirs.vector, replica)) {
+            return;
+        }
+        let shared = &mut self.shared;
+        shared.peers.record_report(from, report);
+        let record = |rank| {
+            if let Some(holder) = shared.ranks.node(rank).filter(|holder| *holder != shared.me()) {
+                shared.peers.record_report(holder, report);
+            }
+        };
+        let ranks = 0..members as u32;
+        match holders {
+            Holders::Sender => {}
+            Holders::All => ranks.for_each(record),
+            Holders::Listed(digits) => {
+                let bits = digits.iter().flat_map(|digit| (0..4).map(move |bit| digit >> bit & 1 == 1));
+                ranks.zip(bits).filter_map(|(rank, is_set)| is_set.then_some(rank)).for_each(record);
+            }
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Asks the members that `Member::may_overwrite` and `Member::may_power_down` are waiting for.
+//!
+//! A strategy chooses its peers at random and at its own pace, and most peers of a sensor are asleep. A wait therefore
+//! sends its own requests, with its own backoff, and knows nothing of the strategy. The program repeats its call after
+//! each input, so nothing here stores the list, and the requests end when the calls do.
+
+use crate::gossip::{Gossip, NEVER, Want};
+use crate::id::NodeIndex;
+use crate::storage::Storage;
+use crate::time::Instant;
+
+/// The interval doubles with each request that brings no progress. The second retry directly follows the 600 ms for
+/// which a peer pauses after its longest burst.
+const INITIAL_RETRY_INTERVAL_MS: u64 = 200;
+const MAX_RETRY_INTERVAL_MS: u64 = 8_000;
+/// A member counts as out of range after this many requests if it was never heard, and after twice as many otherwise.
+const DIRECT_REQUESTS: u8 = 2;
+
+/// The requests of the current wait.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::gossip) struct Wait {
+    /// When the program has to repeat its call, or a handover polls again; [`NEVER`] once that time has passed.
+    wake_at: Instant,
+    asked_at: Instant,
+    /// A hash of this node's state and view at that time.
+    asked_with: u32,
+    /// The number of requests since the last progress.
+    requests: u8,
+}
+
+impl Wait {
+    pub(in crate::gossip) const NONE: Self =
+        Self { wake_at: NEVER, asked_at: Instant::ZERO, asked_with: 0, requests: 0 };
+
+    pub(in crate::gossip) const fn wake_at(&self) -> Instant {
+        self.wake_at
+    }
+
+    fn retry_at(&self) -> Instant {
+        let interval_ms = (INITIAL_RETRY_INTERVAL_MS / 2) << self.requests.min(8);
+        self.asked_at.plus_ms(interval_ms.min(MAX_RETRY_INTERVAL_MS))
+    }
+}
+
+/// What one call of a wait does.
+#[derive(Clone, Copy)]
+pub(crate) struct Turn {
+    /// Whether the awaited members are due for [`Gossip::ask_awaited`].
+    pub(crate) asks: bool,
+    /// Whether they are probably in range, so that no other peer is needed.
+    pub(crate) is_direct: bool,
+}
+
+impl<S: Storage> Gossip<S> {
+    /// Advances a wait that is not over. `heard_at` is when the least recently heard of the awaited members was heard, and
+    /// `sum` is this node's short digest.
+    pub(crate) fn advance_wait(&mut self, heard_at: Option<Instant>, sum: u64, now: Instant) -> Turn {
+        let (state, wait) = ((sum ^ self.view_name()) as u32, &mut self.wait);
+        // An answer alone is no progress: a member with a full store would be asked nonstop.
+        let has_progressed = heard_at >= Some(wait.asked_at) && state != wait.asked_with;
+        let was_abandoned = now.ms_since(wait.retry_at()) > MAX_RETRY_INTERVAL_MS;
+        if has_progressed || was_abandoned {
+            wait.requests = 0;
+        }
+        let asks = wait.requests == 0 || wait.retry_at() <= now;
+        if asks {
+            (wait.asked_at, wait.asked_with, wait.requests) = (now, state, wait.requests.saturating_add(1));
+        }
+        let is_direct = wait.requests <= DIRECT_REQUESTS << u8::from(heard_at.is_some());
+        if asks && heard_at.is_none() && wait.requests == DIRECT_REQUESTS + 1 {
+            // Look for a neighbour, which also makes up for the discarded messages.
+            self.ask_all();
+        }
+        self.arm_wait(self.wait.retry_at(), now);
+        Turn { asks, is_direct }
+    }
+
+    /// Queues a request. It carries this node's changes once it is known which of them the member is missing.
+    pub(crate) fn ask_awaited(&mut self, member: NodeIndex) {
+        if self.has_complete_report(member) {
+            self.copy_to_one(member);
+        }
+        // A plain request is always answered, but a strategy may leave the entries to its next round.
+        let may_be_behind = !self.has_caught_up(member) || self.wait.requests > DIRECT_REQUESTS;
+        let want = if may_be_behind && self.last_heard(member).1.is_some() { Want::Gap } else { Want::Reply };
+        self.request(member, want);
+    }
+
+    /// Discards the queued messages to peers that were never heard and are not `awaited`, as if they had been lost. On a
+    /// slow radio, each would delay the wait by its airtime. O(queued messages).
+    pub(crate) fn skip_sleepers(&mut self, is_awaited: impl Fn(NodeIndex) -> bool) {
+        let (peers, mut first_kept) = (&mut self.shared.peers, None);
+        // The head of the queue may be in the middle of a burst.
+        let mut is_sending = self.sending.is_in_burst();
+        while let Some((peer, reasons)) = peers.first().filter(|(peer, _)| Some(*peer) != first_kept) {
+            peers.done();
+            if core::mem::take(&mut is_sending) || peers.link(peer).heard_at().is_some() || is_awaited(peer) {
+                first_kept.get_or_insert(peer);
+                peers.enqueue(peer, reasons);
+            }
+        }
+    }
+
+    /// Whether this node has everything that the peers had which it has heard. O(peers).
+    pub(crate) fn has_reports_of_neighbours(&self) -> bool {
+        self.shared.peers_by_rank().all(|peer| self.last_heard(peer).1.is_none() || self.has_complete_report(peer))
+    }
+
+    /// Arms the timer, unless it is due earlier: a wait and a handover may share it, and each repeats its call then.
+    pub(in crate::gossip) fn arm_wait(&mut self, at: Instant, now: Instant) {
+        self.expire_wait(now);
+        self.wait.wake_at = self.wait.wake_at.min(at);
+        self.set_wake();
+    }
+
+    /// Disarms the timer if it is due. The next call of a wait that is not over arms it again.
+    pub(in crate::gossip) fn expire_wait(&mut self, now: Instant) {
+        if self.wait.wake_at <= now {
+            self.wait.wake_at = NEVER;
+            self.set_wake();
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! What a driver needs to confirm another member's writes, and to succeed that member as the only writer.
+
+use crate::causality::RowId;
+use crate::client::Application;
+use crate::engine::Unconfirmed;
+use crate::id::NodeIndex;
+use crate::node::Member;
+use crate::time::Now;
+
+#[doc(hidden)]
+/// # Confirming the writes of a primary
+impl<S: Application> Member<S> {
+    /// Makes the peers' changes due for the disk now. Returns a ticket for [`Member::is_saved`].
+    pub fn save_now(&mut self, now: Now) -> u64 {
+        self.engine.journal.as_deref_mut().map_or(0, |journal| journal.save_now(now.at))
+    }
+
+    /// Whether everything is durable that was visible when [`Member::save_now`] returned this ticket.
+    #[must_use]
+    pub fn is_saved(&self, ticket: u64) -> bool {
+        self.engine.journal.as_deref().is_none_or(|journal| journal.has_saved(ticket))
+    }
+
+    /// Sets the changes that are sent in one message, and accepted only in order.
+    pub fn set_unconfirmed(&mut self, unconfirmed: Option<Unconfirmed>) {
+        self.engine.set_unconfirmed(unconfirmed);
+    }
+
+    /// A wrapping count of the bytes that local writes take in the log. It advances while there are [`Unconfirmed`]
+    /// changes.
+    #[must_use]
+    pub fn written_bytes(&self) -> usize {
+        self.engine.written_bytes()
+    }
+
+    /// The highest frontier of a row that a peer has reported. O(members).
+    #[must_use]
+    pub fn highest_reported(&self, row: RowId) -> u64 {
+        self.engine.gossip.highest_reported(row)
+    }
+
+    /// How often a peer has skipped changes that it is missing itself. Their successors may be beyond all reported
+    /// frontiers.
+    #[must_use]
+    pub fn received_holes(&self) -> u64 {
+        self.engine.received_holes()
+    }
+
+    /// Fetches the writes and deletions of a member that this node is missing although its version vector covers them.
+    /// Returns whether that is done for the vector that it had at the last call with `starts`.
+    pub fn repair_from(&mut self, now: Now, member: NodeIndex, starts: bool) -> bool {
+        self.engine.repair_from(member, starts, now.at)
+    }
+
+    /// Whether `member` has confirmed this node's deletions, as far as [`Member::is_handed_over`] requires that.
+    #[must_use]
+    pub fn has_handed_deletions_to(&self, member: NodeIndex) -> bool {
+        self.engine.has_handed_deletions_to(member)
+    }
+
+    /// Keeps timestamps above `floor_us`, however far that is ahead of the wall clock, until a call with `None`.
+    /// Returns the clock's time.
+    pub fn raise_clock(&mut self, now: Now, floor_us: Option<u64>) -> u64 {
+        self.engine.begin_input(now);
+        let max_ahead_us = self.config().max_clock_ahead_ms.saturating_mul(1_000);
+        self.engine.replica.causality.clock.raise(floor_us, max_ahead_us)
+    }
+}

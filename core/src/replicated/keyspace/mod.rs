@@ -1,0 +1,7 @@
+//! How the keyspace encodes its keys and values as entries of the map.
+
+#[cfg(feature = "alloc")]
+pub(super) mod name_set;
+#[cfg(feature = "alloc")]
+pub(crate) mod raw;
+pub(crate) mod typed_entry;

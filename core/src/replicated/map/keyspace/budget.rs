@@ -1,0 +1,293 @@
+//! One memory budget that the map's slots and strings share.
+//!
+//! The budget decides which new entries are admitted. Staged changes and the log were admitted before, so they are
+//! merged without this check. An entry that needs no additional memory, such as a deletion, is always admitted.
+
+use super::usage::Usage;
+use crate::causality::{Causality, Dot, Entry};
+use crate::replicated::map::slot::text_len;
+use crate::replicated::map::{Decoded, LwwMap, Needs};
+use crate::replicated::{Bound, Refused, Replicated as _};
+use crate::storage::{Buf as _, Index as _, Part as _, Storage, Texts as _};
+
+/// An index of names is assumed to fit into [`StoreBudget::entry_bytes`] while keys are no longer than this on average.
+const SHORT_KEY_BYTES: usize = 96;
+/// The free slots that one write drops from the end of the tables.
+const TRIM_BATCH_SIZE: usize = 64;
+/// The tables return their memory in steps of this many slots.
+const SHRINK_STEP: usize = 1 << 14;
+
+/// The memory that the map may use, and what its entries cost.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoreBudget {
+    /// The limit for local writes.
+    pub bytes: usize,
+    /// How far peers' entries may exceed `bytes`, so that concurrent writes to a nearly full cluster still converge.
+    pub headroom: usize,
+    /// The cost of an entry without its strings.
+    pub entry_bytes: usize,
+    /// The cost of one byte of a key. At least `value_copies`. Beyond 96 bytes per entry the cost is at least 2.
+    pub key_copies: usize,
+    /// The cost of one byte of a value.
+    pub value_copies: usize,
+}
+
+impl StoreBudget {
+    /// The cost of `entries` entries whose strings have `text_bytes` bytes, of which `key_bytes` are in keys.
+    #[must_use]
+    pub fn cost(&self, entries: usize, key_bytes: usize, text_bytes: usize) -> usize {
+        let values = text_bytes.saturating_sub(key_bytes).saturating_mul(self.value_copies);
+        let long_keys = key_bytes.saturating_mul(2).saturating_sub(entries.saturating_mul(SHORT_KEY_BYTES));
+        let keys = key_bytes.saturating_mul(self.key_copies).max(long_keys);
+        entries.saturating_mul(self.entry_bytes).saturating_add(keys).saturating_add(values)
+    }
+}
+
+#[derive(Clone)]
+pub(in crate::replicated::map) struct Accounting {
+    /// Below feature level 2, and from then on.
+    budgets: [StoreBudget; 2],
+    /// Total bytes of the string keys in all slots.
+    pub(in crate::replicated::map) key_bytes: usize,
+    /// Further limits for local writes: entries, and bytes of strings.
+    local_limits: Option<(usize, usize)>,
+}
+
+/// Totals of the slots that are neither tombstones nor hidden.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::replicated::map) struct Live(Usage);
+
+impl Live {
+    /// Records that the visible value of a key has changed. All arguments are sizes in bytes.
+    #[inline]
+    pub(in crate::replicated::map) fn replace(
+        &mut self,
+        key_bytes: usize,
+        before: Option<usize>,
+        after: Option<usize>,
+    ) {
+        let usage =
+            |value_bytes: Option<usize>| value_bytes.map_or(Usage::NONE, |bytes| Usage::entry(key_bytes, bytes));
+        self.0 = self.0.minus(usage(before)).plus(usage(after));
+    }
+}
+
+impl<S: Storage> LwwMap<S> {
+    /// O(slots). Has no effect on fixed storage.
+    pub(crate) fn set_budget(&mut self, budget: StoreBudget) {
+        let key_bytes = self.slots.iter().map(|slot| slot.key.bytes(&self.texts).len()).sum();
+        self.accounting = S::Chosen::new(Accounting { budgets: [budget; 2], key_bytes, local_limits: None });
+    }
+
+    pub(crate) fn set_level_2_budget(&mut self, budget: StoreBudget) {
+        if let Some(accounting) = self.accounting.as_deref_mut() {
+            accounting.budgets[1] = budget;
+        }
+        self.prepare_to_trim();
+    }
+
+    /// Called when the map gets its budget, and when it switches to feature level 2.
+    pub(crate) fn prepare_to_trim(&mut self) {
+        if self.accounting.is_some() && self.is_level_2() && self.slots.limit() > SHRINK_STEP {
+            self.slots.prepare_to_shrink();
+            self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.prepare_to_shrink());
+        }
+    }
+
+    /// Returns memory that a much larger store has left behind. Slots keep their numbers, so only those after the last
+    /// occupied one can go.
+    #[inline(never)]
+    pub(in crate::replicated::map) fn trim(&mut self) {
+        self.texts.trim();
+        #[cfg(feature = "alloc")]
+        self.packed_mut().into_iter().for_each(super::heap::Packed::trim);
+        for _ in 0..TRIM_BATCH_SIZE {
+            let Some(last) = self.slots.len().checked_sub(1).filter(|last| *last >= SHRINK_STEP) else { return };
+            if (self.free.len as usize) < last / 4 || !self.slots[last].is_free() || !self.is_level_2() {
+                return;
+            }
+            self.drop_last_slot();
+        }
+    }
+
+    /// That slot must be free.
+    pub(in crate::replicated::map) fn drop_last_slot(&mut self) {
+        let last = self.slots.len() - 1;
+        self.free.take(&mut self.slots, last as u32);
+        self.slots.truncate(last);
+        if last.is_multiple_of(SHRINK_STEP) {
+            self.slots.shrink_to(last);
+            self.index.shrink_to(last);
+            self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.truncate(last));
+            self.reserved.iter_mut().for_each(|reserved| reserved.names.truncate(last));
+        }
+    }
+
+    #[doc(hidden)]
+    /// The number of free slots in the tables of keys. They are not charged, but take memory.
+    #[must_use]
+    pub fn free_slots(&self) -> usize {
+        let slots = self.free.len as usize;
+        #[cfg(feature = "alloc")]
+        let slots = slots + self.packed().map_or(0, |reader| reader.packed.free_generations());
+        slots
+    }
+
+    pub(crate) fn set_local_limits(&mut self, limits: Option<(usize, usize)>) {
+        if let Some(accounting) = self.accounting.as_deref_mut() {
+            accounting.local_limits = limits;
+        }
+    }
+
+    #[doc(hidden)]
+    /// The number of entries, and the bytes of their strings, as they are charged.
+    #[must_use]
+    pub fn used(&self) -> (usize, usize) {
+        (
+            self.slots.len() - self.free.len as usize + self.packed_totals().used.entries,
+            self.texts.limit() - self.texts.room(),
+        )
+    }
+
+    #[doc(hidden)]
+    /// The budget, if there is one, and the bytes of it that are in use.
+    #[must_use]
+    pub fn budget(&self) -> Option<(StoreBudget, usize)> {
+        self.budget_with(&Needs::default())
+    }
+
+    /// The cost of long keys depends on their average length, so new entries are priced together with the stored ones.
+    #[inline]
+    fn budget_with(&self, needs: &Needs) -> Option<(StoreBudget, usize)> {
+        let (Accounting { budgets, key_bytes, .. }, (entries, text_bytes)) = (self.accounting.as_deref()?, self.used());
+        let budget = budgets[usize::from(self.is_level_2())];
+        let key_bytes = key_bytes + self.packed_totals().used.key_bytes + needs.key_bytes;
+        Some((budget, budget.cost(entries + needs.keys, key_bytes, text_bytes + needs.peak_bytes)))
+    }
+
+    #[doc(hidden)]
+    /// An estimate of the map's resident bytes without its indexes, and the size of its largest entry so far. Unlike the
+    /// charges, the estimate includes garbage, holes and free slots. It is 0 without a budget. O(1).
+    #[must_use]
+    pub fn footprint(&self) -> (usize, usize) {
+        let ((garbage, longest), free_slots) = (self.texts.garbage_and_longest(), self.free_slots());
+        (
+            self.budget()
+                .map_or(0, |(budget, used)| used + garbage + self.hole_bytes() + free_slots * budget.entry_bytes),
+            longest,
+        )
+    }
+
+    #[doc(hidden)]
+    /// The use and the limit, for local writes, of entries, of bytes of strings, and of the budget if there is one. At
+    /// feature level 1 only live data counts, because tombstones and hidden entries give way. O(1).
+    #[must_use]
+    pub fn live_use(&self) -> [Option<(usize, usize)>; 3] {
+        let live = self.reserved.as_deref().filter(|_| self.is_level_1()).map(|reserved| reserved.live.0);
+        let live = live.map(|live| live.plus(self.packed_totals().live));
+        let (entries, text_bytes) = live.map_or(self.used(), |live| (live.entries, live.bytes));
+        let (max_entries, max_text_bytes) = self.local_limits().unwrap_or((usize::MAX, usize::MAX));
+        let memory = self.budget().map(|(budget, used)| {
+            (live.map_or(used, |live| budget.cost(entries, live.key_bytes, text_bytes)), budget.bytes)
+        });
+        [
+            Some((entries, max_entries.min(self.slots.limit()))),
+            Some((text_bytes, max_text_bytes.min(self.texts.limit()))),
+            memory,
+        ]
+    }
+
+    #[doc(hidden)]
+    /// The highest fraction among [`LwwMap::live_use`]. It can exceed 1. O(1).
+    #[must_use]
+    pub fn live_fraction(&self) -> f64 {
+        self.live_use().into_iter().flatten().map(|(used, limit)| used as f64 / limit.max(1) as f64).fold(0.0, f64::max)
+    }
+
+    #[doc(hidden)]
+    /// See [`Member::limit_store`](crate::Member::limit_store).
+    #[must_use]
+    pub fn local_limits(&self) -> Option<(usize, usize)> {
+        self.accounting.as_deref()?.local_limits
+    }
+
+    /// Checks that a group of local writes fits into the budget.
+    #[inline]
+    pub(crate) fn admit_group(&self, needs: &Needs) -> Result<(), Bound> {
+        if needs.keys + needs.added == 0 { Ok(()) } else { self.check_budget(needs, true) }
+    }
+
+    /// Checks that an entry of any data type fits into the budget, in addition to the staged changes.
+    #[inline(always)]
+    pub(crate) fn admit(
+        &self,
+        causality: &Causality<S>,
+        dot: Dot,
+        entry: &Entry<'_>,
+        staged: impl FnOnce() -> Usage,
+    ) -> Result<(), Refused> {
+        if S::ADJUSTABLE && Self::owns(entry.tag) && self.accounting.is_some() {
+            return self.admit_own(causality, dot, entry, staged()).map_err(Refused::Full);
+        }
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn admit_own(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>, staged: Usage) -> Result<(), Bound> {
+        let Some(decoded @ Decoded { key, value, .. }) = Decoded::of(entry) else { return Ok(()) };
+        let (size, is_local) = (self.size_of(value), causality.rows.is_immune(dot.row));
+        // Assuming a new key saves a lookup unless the store is nearly full.
+        let key_bytes = text_len(Some(key));
+        let new_key = Needs { keys: 1, key_bytes, peak_bytes: key_bytes + size, ..Needs::default() };
+        if self.admit_needs(&new_key, staged, is_local).is_ok() || self.includes(causality, dot, &decoded) {
+            return Ok(());
+        }
+        // The merge reports a string that is too long, which is the more useful error.
+        if !self.fits(key) || value.is_some_and(|value| !self.fits(value)) {
+            return Ok(());
+        }
+        let mut needs = Needs::default();
+        self.count_sized(&mut needs, key, size, true);
+        self.admit_needs(&needs, staged, is_local)
+    }
+
+    /// Checks that one entry fits into the budget, in addition to the staged changes.
+    #[inline(always)]
+    pub(in crate::replicated::map) fn admit_needs(
+        &self,
+        needs: &Needs,
+        staged: Usage,
+        is_local: bool,
+    ) -> Result<(), Bound> {
+        if needs.keys + needs.peak_bytes == 0 {
+            return Ok(());
+        }
+        let (key_bytes, peak_bytes) = (needs.key_bytes + staged.key_bytes, needs.peak_bytes + staged.bytes);
+        self.check_budget(&Needs { keys: needs.keys + staged.entries, key_bytes, peak_bytes, ..*needs }, is_local)
+    }
+
+    /// Whether only strings can free the space that a change was refused for. The budget is reported as a limit on
+    /// strings, but it also charges each entry, so that a tombstone frees some of it too.
+    pub(crate) fn needs_string_space(&self, full: Bound) -> bool {
+        matches!(full, Bound::StoreText(max) if self.budget().is_none_or(|(budget, _)| max != budget.bytes))
+    }
+
+    fn check_budget(&self, needs: &Needs, is_local: bool) -> Result<(), Bound> {
+        let Some((budget, used)) = self.budget_with(needs) else { return Ok(()) };
+        if let Some((max_entries, max_text_bytes)) = self.local_limits().filter(|_| is_local) {
+            let (entries, text_bytes) = self.used();
+            if needs.keys > max_entries.saturating_sub(entries) {
+                return Err(Bound::Keys(max_entries));
+            }
+            if needs.peak_bytes > max_text_bytes.saturating_sub(text_bytes) {
+                return Err(Bound::StoreText(max_text_bytes));
+            }
+        }
+        let limit = budget.bytes.saturating_add(if is_local { 0 } else { budget.headroom });
+        if used > limit {
+            return Err(Bound::StoreText(budget.bytes));
+        }
+        Ok(())
+    }
+}

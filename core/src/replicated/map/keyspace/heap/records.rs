@@ -1,0 +1,290 @@
+//! Reads packed entries and raw values, and encodes them for the wire, the log and the text API.
+
+use super::cursor::OpenKey;
+use super::packed::{Generation, Parts, Record, first_page};
+use crate::causality::{Dot, RowId};
+use crate::id::Value;
+use crate::replicated::At;
+use crate::replicated::chain::Ends;
+use crate::replicated::keyspace::raw::{Raw, encode_full_key};
+use crate::replicated::keyspace::typed_entry::{Class, GenerationId, Kind, database_of, name_in, scan_position};
+use crate::replicated::map::LwwMap;
+use crate::replicated::map::keyspace::stage::Stage;
+use crate::replicated::map::keyspace::usage::Usage;
+use crate::replicated::map::slot::Stored;
+use crate::storage::Storage;
+
+/// A slot or a generation, with what it is charged.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Occupant<'a> {
+    /// The key in a slot, or the typed key of a generation.
+    pub key: Value<'a>,
+    /// Whether it is a generation with a head.
+    pub is_head: bool,
+    /// Whether readers see it.
+    pub is_visible: bool,
+    /// The number of entries, without the tombstones of a generation.
+    pub entries: usize,
+    /// What it counts in each of [`LwwMap::live_use`]. Without a budget, the last is the same as the second.
+    pub charges: [usize; 3],
+}
+
+/// What a generation has recorded about its head.
+#[derive(Clone, Copy)]
+pub(crate) struct Head {
+    pub(crate) at: u32,
+    pub(crate) id: GenerationId,
+    pub(crate) kind: Kind,
+    /// Including the override.
+    pub(crate) deadline_us: u64,
+    /// A field counts once for its root and for each of its heads.
+    pub(crate) members: usize,
+}
+
+impl<S: Storage> LwwMap<S> {
+    /// The entry in a slot, or a packed one.
+    #[inline]
+    pub(crate) fn record(&self, at: u32) -> Option<Record<'_>> {
+        if Self::is_packed(at) {
+            return self.packed()?.record(at);
+        }
+        self.slot_record(at)
+    }
+
+    #[inline(always)]
+    pub(super) fn slot_record(&self, at: u32) -> Option<Record<'_>> {
+        let slot = self.slots.get(at as usize).filter(|slot| !slot.is_free())?;
+        let (id, dot) = (GenerationId::root(slot.stamp_us), Dot { row: slot.row(), seq: slot.link.seq });
+        Some(Record { at, ..Record::new(id, &[], slot.value.raw(&self.texts), slot.stamp_us, dot) })
+    }
+
+    /// The typed key to which a root, a head or a part belongs.
+    pub(crate) fn typed_key(&self, at: u32) -> Option<&str> {
+        if !Self::is_packed(at) {
+            return self.key_text(at).filter(|key| database_of(key).is_some());
+        }
+        let reader = self.packed()?;
+        core::str::from_utf8(reader.key(reader.generation_at(at)?)).ok()
+    }
+
+    /// Visits the heads of a key in the classes up to `class`. O(1) for each.
+    #[inline]
+    pub(crate) fn for_each_head(&self, key: &OpenKey<'_>, class: Class, mut visit: impl FnMut(Head)) {
+        let Some(reader) = self.packed() else { return };
+        let mut visit = |generation, it: &Generation<_>| {
+            if let Some(kind) = it.kind.filter(|_| class > Class::Head || !it.is_hidden()) {
+                let (deadline_us, members) = (it.deadline_us, it.share.members as usize);
+                visit(Head { at: first_page(generation), id: it.id(), kind, deadline_us, members });
+            }
+        };
+        reader.listed(key.location.listed).for_each(|(generation, it)| visit(generation, it));
+        if class >= Class::EmptyHead && reader.packed.has_unlisted() {
+            reader.for_each_empty(key.text.as_bytes(), key.location.hash, &mut visit);
+        }
+    }
+
+    pub(crate) fn has_heads(&self, key: &OpenKey<'_>, class: Class) -> bool {
+        let mut has_heads = false;
+        self.for_each_head(key, class, |_| has_heads = true);
+        has_heads
+    }
+
+    /// The parts of a generation in one class that have a value, even if they are hidden.
+    #[inline(always)]
+    pub(crate) fn parts(&self, key: &OpenKey<'_>, id: GenerationId, class: Class) -> Option<Parts<'_, S::Texts>> {
+        Some(self.packed()?.parts(self.generation_of(key, id)?, class, || 0..=u32::MAX))
+    }
+
+    #[inline]
+    pub(crate) fn has_parts(&self, key: &OpenKey<'_>, id: GenerationId, class: Class) -> bool {
+        self.parts(key, id, class).is_some_and(|mut parts| parts.next().is_some())
+    }
+
+    /// Like [`LwwMap::parts`], but with their scan positions, and in that order from `from` on.
+    pub(crate) fn parts_from<'s>(
+        &'s self,
+        key: &OpenKey<'_>,
+        id: GenerationId,
+        class: Class,
+        from: u32,
+    ) -> impl Iterator<Item = (u32, Record<'s>)> + use<'s, S> {
+        let found = self.packed().zip(self.generation_of(key, id));
+        found.into_iter().flat_map(move |(reader, generation)| reader.parts_from(generation, class, from))
+    }
+
+    /// Whether any field has a head or an increment.
+    #[inline]
+    pub(crate) fn has_field_parts(&self) -> bool {
+        self.packed_totals().field_parts > 0
+    }
+
+    /// The heads and increments that the field with this encoded name has in a generation.
+    #[inline]
+    pub(crate) fn field_parts<'s>(&'s self, generation: u32, name: &[u8]) -> Option<impl Iterator<Item = Record<'s>>> {
+        let parts = self.packed()?.parts(generation, Class::Field, || scan_position(name)..=scan_position(name));
+        Some(parts.filter(move |part| name_in(part.name) == name))
+    }
+
+    /// The queue of a packed entry. Of a visible generation, only the head is queued.
+    #[inline(never)]
+    pub(in crate::replicated::map) fn packed_stage(&self, at: u32) -> Option<(Stage, u64)> {
+        let reader = self.packed()?;
+        let (it, is_head) = (reader.generation_at(at)?, Some(at) == reader.packed.generation_of(at).map(first_page));
+        let has_value = || is_head && it.kind.is_some() || reader.record(at).is_some_and(|it| it.value.is_some());
+        it.stage().filter(|_| (is_head || it.is_hidden()) && has_value())
+    }
+
+    /// The first entry of the first generation in a queue, if it is ahead of `slot`.
+    #[inline]
+    pub(in crate::replicated::map) fn first_queued_packed(
+        &self,
+        stage: Stage,
+        slot: Option<(u32, u64)>,
+    ) -> Option<(u32, u64)> {
+        let reader = self.packed()?;
+        let first = reader.packed.queue(stage).next().filter(|first| slot.is_none_or(|slot| first.1 < slot.1));
+        first.and_then(|(generation, time_us)| Some((reader.first_value(generation)?, time_us)))
+    }
+
+    /// The visible roots and heads that have a deadline, earliest first.
+    pub(crate) fn expiring_anchors(&self) -> impl Iterator<Item = u32> {
+        let mut slots = self.expiring_slots().peekable();
+        let mut heads = self.packed().into_iter().flat_map(|reader| reader.packed.queue(Stage::Expiring)).peekable();
+        core::iter::from_fn(move || {
+            let slot_us = slots.peek().and_then(|slot| self.stage(*slot)).map_or(u64::MAX, |(_, time_us)| time_us);
+            heads
+                .next_if(|head| head.1 < slot_us)
+                .map(|(generation, _)| first_page(generation))
+                .or_else(|| slots.next())
+        })
+    }
+
+    /// A row's first packed entry with a sequence number of at least `seq`, and that number.
+    #[inline]
+    pub(in crate::replicated::map) fn first_packed(&self, row: RowId, seq: u64) -> Option<(u64, u32)> {
+        self.packed().filter(|reader| !reader.packed.is_empty())?.packed.first_in_row(row.0, seq, 0)
+    }
+
+    /// A position in a row, from its next slot and its next packed entry. `step` is 1 more than the later one, or 0.
+    pub(in crate::replicated::map) fn position(&self, slot: Option<u32>, packed: Option<(u64, u32)>) -> Option<At> {
+        let slot = slot.and_then(|at| Some((self.dot(at)?.seq, at)));
+        let (first, later) =
+            if slot.zip(packed).is_some_and(|(slot, packed)| packed < slot) { (packed, slot) } else { (slot, packed) };
+        let step = first.and(later).map_or(0, |(_, at)| at + 1);
+        first.or(later).map(|(_, slot)| At { slot, step })
+    }
+
+    /// [`Replicated::next`](crate::replicated::Replicated::next) in a row with packed entries.
+    pub(in crate::replicated::map) fn next_position(&self, At { slot: at, step }: At) -> Option<At> {
+        let (reader, later) = (self.packed()?, step.checked_sub(1));
+        if !Self::is_packed(at) {
+            return self
+                .position(Ends::next(&self.slots, at), later.and_then(|at| Some((reader.record(at)?.dot.seq, at))));
+        }
+        let dot = reader.record(at)?.dot;
+        self.position(later, reader.packed.first_in_row(dot.row.0, dot.seq, at + 1))
+    }
+
+    /// A value as entries have it. A binary one is kept until the map is next given the time.
+    #[inline]
+    pub(crate) fn text_form<'s>(&'s self, value: Raw<'s>) -> Value<'s> {
+        value.as_value().unwrap_or_else(|| Value::Text(self.cache_text(value.encode())))
+    }
+
+    /// The key of a packed entry as entries have it, which is kept like a [binary value](LwwMap::text_form).
+    pub(in crate::replicated::map) fn key_text_form(&self, record: &Record<'_>) -> Option<Value<'_>> {
+        Some(Value::Text(self.cache_text(encode_full_key(self.typed_key(record.at)?, record.id, record.name))))
+    }
+
+    /// [`LwwMap::slot`] for a packed entry.
+    pub(in crate::replicated::map) fn packed_slot(&self, at: u32) -> Option<(Value<'_>, Option<Value<'_>>, u64)> {
+        let record = self.record(at)?;
+        Some((self.key_text_form(&record)?, record.value.map(|value| self.text_form(value)), record.stamp_us))
+    }
+
+    /// The packed entries that [`LwwMap::stored`] returns.
+    pub(in crate::replicated::map) fn stored_packed(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
+        let entries = self
+            .packed()
+            .into_iter()
+            .flat_map(|reader| (0..reader.packed.generations()).flat_map(move |generation| reader.entries(generation)));
+        let visible = entries.filter(|record| !self.is_gone(record.at));
+        visible
+            .filter_map(|record| Some((self.key_text_form(&record)?, self.text_form(record.value?), record.stamp_us)))
+    }
+
+    /// Slots and generations are numbered together for scans: even *places* are slots, and odd ones generations. This
+    /// returns the number of places.
+    pub(crate) fn place_count(&self) -> u32 {
+        2 * self.slots().max(self.packed().map_or(0, |reader| reader.packed.generations()))
+    }
+
+    /// The slot or the head in a place.
+    pub(crate) const fn at_place(place: u32) -> Option<u32> {
+        match (place >> 25, place % 2) {
+            (0, 0) => Some(place / 2),
+            (0, _) => Some(first_page(place / 2)),
+            _ => None,
+        }
+    }
+
+    /// The place of a slot, or of a packed entry's generation.
+    pub(crate) fn place_of(&self, at: u32) -> Option<u32> {
+        if Self::is_packed(at) { Some(2 * self.packed()?.packed.generation_of(at)? + 1) } else { Some(2 * at) }
+    }
+
+    fn charges(&self, Usage { entries, key_bytes, bytes }: Usage) -> [usize; 3] {
+        [entries, bytes, self.budget().map_or(bytes, |(budget, _)| budget.cost(entries, key_bytes, bytes))]
+    }
+
+    #[doc(hidden)]
+    /// What is in a place of [`View::slots`](crate::typed::View::slots). Does not read values. O(length of the key).
+    #[must_use]
+    pub fn occupant(&self, place: u32) -> Option<Occupant<'_>> {
+        let at = Self::at_place(place)?;
+        if !Self::is_packed(at) {
+            let slot = self.slots.get(at as usize)?;
+            let [key_bytes, value_bytes] = [&slot.key, &slot.value].map(|it: &Stored<_>| it.size(&self.texts));
+            let (key, charges) = (slot.key.get(&self.texts)?, self.charges(Usage::entry(key_bytes, value_bytes)));
+            return Some(Occupant { key, is_head: false, is_visible: self.is_shown(at), entries: 1, charges });
+        }
+        let reader = self.packed()?;
+        let it = reader.generation_at(at)?;
+        Some(Occupant {
+            key: Value::Text(self.typed_key(at)?),
+            is_head: it.kind.is_some(),
+            is_visible: it.share.values > 0 && !it.is_hidden() && !self.is_gone(at),
+            entries: it.share.values as usize,
+            charges: self.charges(reader.packed.usage(it)),
+        })
+    }
+
+    /// The charges of a generation, including its root. O(1).
+    pub(crate) fn charges_of(&self, key: &OpenKey<'_>, id: GenerationId) -> impl Iterator<Item = [usize; 3]> {
+        let root = key.location.root.filter(|_| id.is_root());
+        let packed = self.generation_of(key, id).map(first_page);
+        root.into_iter().chain(packed).filter_map(|at| Some(self.occupant(self.place_of(at)?)?.charges))
+    }
+
+    #[doc(hidden)]
+    /// The number of tombstones of heads and parts, and their [charges](Occupant::charges).
+    #[must_use]
+    pub fn packed_tombstones(&self) -> (usize, [usize; 3]) {
+        (self.packed_totals().tombstones, self.charges(self.packed_totals().buried))
+    }
+
+    #[doc(hidden)]
+    /// The number of entries, including tombstones and hidden ones, however they are charged.
+    #[must_use]
+    pub fn stored_entries(&self) -> usize {
+        self.slots.len() - self.free.len as usize + self.packed_totals().entries
+    }
+
+    /// The typed key and the id of the generation in a place.
+    pub(crate) fn generation_in(&self, place: u32) -> Option<(&str, GenerationId)> {
+        let at = Self::at_place(place).filter(|at| Self::is_packed(*at))?;
+        Some((self.typed_key(at)?, self.packed()?.generation_at(at)?.id()))
+    }
+}

@@ -1,0 +1,64 @@
+//! Encodes the entries of a row for the wire and the log, and decodes each of them once.
+
+extern crate alloc;
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::packed::ListItems;
+use crate::causality::{Entry, RowId};
+use crate::id::Value;
+use crate::replicated::chain::Ends;
+use crate::replicated::keyspace::raw::encode_full_key_into;
+use crate::replicated::map::LwwMap;
+use crate::storage::Storage;
+
+/// A position in the slots and the packed entries of a row.
+pub(crate) struct Walk<'a, S: Storage> {
+    map: &'a LwwMap<S>,
+    /// The sequence numbers and the numbers of the next slot and of the next packed entry.
+    slot: Option<(u64, u32)>,
+    part: Option<(u64, u32)>,
+    later_parts: ListItems<'a>,
+    key: Vec<u8>,
+    value: String,
+}
+
+impl<S: Storage> LwwMap<S> {
+    /// Starts at the first entry of a row after a sequence number. `None` at feature level 0, which stores only text.
+    #[inline]
+    pub(crate) fn walk(&self, row: RowId, after: u64) -> Option<Walk<'_, S>> {
+        let mut later_parts = self.packed()?.packed.row_after(row.0, after);
+        let slot = self.with_seq(self.ends.get(row.at()).and_then(|ends| ends.seek(&self.slots, after)));
+        Some(Walk { map: self, slot, part: later_parts.next(), later_parts, key: Vec::new(), value: String::new() })
+    }
+
+    #[inline]
+    fn with_seq(&self, slot: Option<u32>) -> Option<(u64, u32)> {
+        slot.and_then(|at| Some((self.slots.get(at as usize)?.link.seq, at)))
+    }
+}
+
+impl<S: Storage> Walk<'_, S> {
+    /// The sequence number and the number of the next entry.
+    #[inline]
+    pub(crate) fn peek(&self) -> Option<(u64, u32)> {
+        self.slot.zip(self.part).map_or(self.slot.or(self.part), |(slot, part)| Some(slot.min(part)))
+    }
+
+    /// Advances past the entry that [`Walk::peek`] has returned, and returns it with its deadline.
+    pub(crate) fn take(&mut self, at: u32) -> Option<(Entry<'_>, Option<u64>)> {
+        let (map, record) = (self.map, self.map.record(at)?);
+        let (key, deadline_us) = if LwwMap::<S>::is_packed(at) {
+            self.part = self.later_parts.next();
+            let reader = map.packed()?;
+            encode_full_key_into(&mut self.key, reader.key(reader.generation_at(at)?), record.id, record.name);
+            (Value::Text(core::str::from_utf8(&self.key).ok()?), map.packed_deadline(&record))
+        } else {
+            self.slot = map.with_seq(Ends::next(&map.slots, at));
+            (map.slots.get(at as usize)?.key.get(&map.texts)?, map.deadline(at))
+        };
+        let value = if let Some(value) = record.value { Some(value.encode_into(&mut self.value)?) } else { None };
+        Some((LwwMap::<S>::entry_of(key, value, record.stamp_us), deadline_us))
+    }
+}

@@ -1,0 +1,8 @@
+//! Faults that every strategy has to survive: bad links, wrong clocks, malicious members, and past regressions.
+
+mod attacks;
+mod broken_links;
+mod clocks;
+mod cluster;
+mod network;
+mod one_node;

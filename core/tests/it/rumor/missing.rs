@@ -1,0 +1,291 @@
+//! The default strategy while members are missing. Each test shows one tuning rule, and fails without it.
+
+use rumormill_core::id::NodeIndex;
+use rumormill_core::time::Instant;
+use rumormill_core::{Change, Config, Value};
+
+use crate::devices::layouts::{self, MINUTE_MS, Radio, line, link};
+use crate::support::{CALM, Sim, messages_during, seeds};
+
+/// Asserts that the mean of a figure over five clusters is within a limit.
+#[track_caller]
+fn assert_mean_at_most(limit: u64, figure: impl Fn(u64) -> u64) {
+    let figures = Vec::from_iter(seeds(5).map(figure));
+    let mean = figures.iter().sum::<u64>() / figures.len() as u64;
+    assert!(mean <= limit, "the mean of {figures:?} should be at most {limit}");
+}
+
+/// A converged cluster in which every node reaches all others, 100 ms away.
+fn mesh(nodes: usize, seed: u64) -> Sim {
+    let mut sim = Sim::new(nodes, seed, CALM, Config::default());
+    sim.run_for_ms(20_000);
+    assert!(sim.is_silent());
+    sim
+}
+
+/// A converged line of sensors without loss, each of which has found out that most members are out of range.
+fn lossless_line(nodes: usize, overhears: bool, seed: u64) -> Radio {
+    let mut radio = layouts::radio(nodes, line, overhears, seed);
+    radio.links_mut().loss = 0.0;
+    for at in 0..nodes {
+        radio.run_for_ms(MINUTE_MS);
+        write(&mut radio, at);
+    }
+    radio.fall_silent(30 * MINUTE_MS);
+    radio
+}
+
+fn broadcast(sim: &mut Sim, at: usize) {
+    let value = Value::Int(sim.now_us() as i64 + at as i64);
+    sim.with(at, |node, now| node.update(now, Change::Broadcast(value))).unwrap();
+}
+
+fn write(radio: &mut Radio, at: usize) {
+    let value = Value::Int(radio.now_us() as i64);
+    layouts::update(radio, at, Change::Write { key: Value::Int(0), value });
+}
+
+/// Lets node 0 write three times, until the other nodes expect nothing more of a member that is out of range.
+fn get_used_to_absence(radio: &mut Radio, at: usize) {
+    radio.partition(&[at]);
+    for _ in 0..3 {
+        write(radio, 0);
+        radio.run_for_ms(10 * MINUTE_MS);
+    }
+}
+
+#[test]
+fn a_writer_searches_again_after_a_long_partition() {
+    assert_mean_at_most(2_000, |seed| {
+        let mut sim = mesh(2, seed);
+        sim.partition(&[0]);
+        broadcast(&mut sim, 0);
+        sim.run_for_ms(10 * MINUTE_MS + 6_000 * seed);
+        broadcast(&mut sim, 0);
+        sim.run_for_ms(500);
+        sim.heal();
+        sim.converge(MINUTE_MS)
+    });
+}
+
+#[test]
+fn a_node_that_has_just_lost_a_link_probes_soon_even_if_the_writer_is_gone() {
+    assert_mean_at_most(7_000, |seed| {
+        let mut sim = mesh(3, seed);
+        sim.run_for_ms(MINUTE_MS);
+        sim.partition(&[2]);
+        broadcast(&mut sim, 0);
+        sim.run_for_ms(500);
+        sim.crash(0);
+        sim.run_for_ms(9_000);
+        sim.heal();
+        sim.converge(MINUTE_MS)
+    });
+}
+
+#[test]
+fn one_restored_link_makes_the_nodes_find_the_others() {
+    const NODES: usize = 12;
+    assert_mean_at_most(5, |seed| {
+        let mut sim = mesh(NODES, seed);
+        let load = |sim: &mut Sim, seconds| {
+            for _ in 0..seconds {
+                [0, NODES - 1].into_iter().for_each(|at| broadcast(sim, at));
+                sim.run_for_ms(1_000);
+            }
+        };
+        sim.partition(&Vec::from_iter(0..NODES / 2));
+        load(&mut sim, 120);
+        sim.heal();
+        load(&mut sim, 15);
+        let links = sim.nodes().flat_map(|node| (0..NODES as u32).map(move |peer| (node, NodeIndex(peer))));
+        links.filter(|(node, peer)| node.standing(*peer, Instant::ZERO).unanswered >= 8).count() as u64
+    });
+}
+
+#[test]
+fn many_neighbours_share_the_search_for_a_dead_member() {
+    assert_mean_at_most(400, |seed| {
+        let mut sim = mesh(12, seed);
+        sim.crash(11);
+        for second in 0..120 {
+            (0..11).filter(|at| (at + second) % 2 == 0).for_each(|at| broadcast(&mut sim, at));
+            sim.run_for_ms(1_000);
+        }
+        sim.counts().to_dead
+    });
+}
+
+#[test]
+fn a_former_neighbour_is_found_first() {
+    assert_mean_at_most(120, |seed| {
+        let mut radio = lossless_line(16, false, seed);
+        // Half of the members are missing, so that the returning one is not the only one that does not agree.
+        (9..16).for_each(|at| radio.crash(at));
+        get_used_to_absence(&mut radio, 8);
+        link(&mut radio, 7, 8);
+        radio.converge(30 * MINUTE_MS) / 1_000
+    });
+}
+
+#[test]
+fn a_member_that_returns_elsewhere_is_found_because_it_does_not_agree() {
+    assert_mean_at_most(120, |seed| {
+        let mut radio = lossless_line(16, false, seed);
+        get_used_to_absence(&mut radio, 15);
+        link(&mut radio, 2 * seed as usize % 14, 15);
+        radio.converge(30 * MINUTE_MS) / 1_000
+    });
+}
+
+#[test]
+fn a_writer_that_has_moved_tries_all_members() {
+    assert_mean_at_most(60, |seed| {
+        let mut radio = lossless_line(24, false, seed);
+        radio.partition(&[23]);
+        write(&mut radio, 23);
+        radio.run_for_ms(MINUTE_MS);
+        link(&mut radio, 4 * seed as usize % 22, 23);
+        radio.converge(30 * MINUTE_MS) / 1_000
+    });
+}
+
+#[test]
+fn a_member_that_was_overheard_is_probed_like_a_former_neighbour() {
+    assert_mean_at_most(120, |seed| {
+        let (mut radio, listener) = (lossless_line(16, true, seed), seed as usize % 6);
+        (9..16).for_each(|at| radio.crash(at));
+        radio.partition(&[8]);
+        // The listener hears the member's frames to others, but cannot reach it yet.
+        radio.cuts_mut().remove(8, listener);
+        write(&mut radio, 8);
+        radio.run_for_ms(500);
+        radio.crash(8);
+        get_used_to_absence(&mut radio, 8);
+        let unanswered = |radio: &Radio| radio.node(listener).standing(NodeIndex(8), Instant::ZERO).unanswered;
+        let (before, start_us) = (unanswered(&radio), radio.now_us());
+        while unanswered(&radio) < before + 5 {
+            radio.run_for_ms(10_000);
+        }
+        // Seconds per probe.
+        (radio.now_us() - start_us) / 5_000_000
+    });
+}
+
+#[test]
+fn a_resting_node_polls_the_neighbour_whose_announcement_was_lost() {
+    assert_mean_at_most(300, |seed| {
+        let mut radio = lossless_line(8, false, seed);
+        get_used_to_absence(&mut radio, 7);
+        link(&mut radio, 6, 7);
+        radio.cuts_mut().add(6, 5);
+        while !radio.node(6).is_settled() {
+            radio.run_for_ms(100);
+        }
+        radio.run_for_ms(100);
+        link(&mut radio, 5, 6);
+        radio.fall_silent(30 * MINUTE_MS) / 1_000
+    });
+}
+
+#[test]
+fn a_peer_that_agrees_and_was_never_tried_can_be_the_only_link() {
+    const NODES: usize = 24;
+    assert_mean_at_most(3_600, |seed| {
+        let mut sim = Sim::new(NODES, seed, CALM, Config::default());
+        sim.keep_log();
+        sim.run_for_ms(20_000);
+        sim.partition(&[0]);
+        broadcast(&mut sim, 1);
+        sim.run_for_ms(10_000);
+        let have_met = |pair| sim.log().iter().any(|sent| [(sent.from, sent.to), (sent.to, sent.from)].contains(&pair));
+        let mut pairs = (1..NODES).flat_map(|node| (1..node).map(move |peer| (node, peer)));
+        let (node, peer) = pairs.find(|pair| !have_met(*pair)).unwrap();
+        // All others learn that the missing member agrees, and go quiet.
+        sim.heal();
+        sim.partition(&[node]);
+        sim.run_for_ms(2 * MINUTE_MS);
+        sim.cuts_mut().remove(node, peer);
+        sim.cuts_mut().remove(peer, node);
+        sim.fall_silent(24 * 60 * MINUTE_MS) / 1_000
+    });
+}
+
+#[test]
+fn idle_nodes_in_range_of_each_other_send_little_more_than_their_probes() {
+    assert_mean_at_most(950, |seed| {
+        let mut sim = mesh(8, seed);
+        sim.crash(7);
+        for at in 0..7 {
+            broadcast(&mut sim, at);
+            sim.run_for_ms(MINUTE_MS);
+        }
+        messages_during(&mut sim, |sim| sim.run_for_ms(60 * MINUTE_MS))
+    });
+}
+
+#[test]
+fn polls_for_a_member_that_has_just_died_are_paced() {
+    // The nodes, the number of changes, the seconds after each, and the limit for the messages of the last one.
+    for (nodes, changes, seconds, limit) in [(3, 1, 60, 56), (16, 5, 8, 320)] {
+        assert_mean_at_most(limit, |seed| {
+            let mut sim = mesh(nodes, seed);
+            sim.crash(nodes - 1);
+            let change = |_| {
+                messages_during(&mut sim, |sim| {
+                    broadcast(sim, 0);
+                    sim.run_for_ms(1_000 * seconds);
+                })
+            };
+            (0..changes).map(change).fold(0, |_, messages| messages)
+        });
+    }
+}
+
+#[test]
+fn a_lost_push_does_not_wait_for_a_timer_that_has_backed_off() {
+    assert_mean_at_most(2_500, |seed| {
+        let mut sim = mesh(3, seed);
+        sim.crash(2);
+        broadcast(&mut sim, 0);
+        sim.run_for_ms(10 * MINUTE_MS);
+        sim.partition(&[0]);
+        broadcast(&mut sim, 0);
+        sim.run_for_ms(200);
+        sim.heal();
+        sim.converge(MINUTE_MS)
+    });
+}
+
+/// Makes 30 writes per second, on the nodes in turn.
+fn load_large_cluster(sim: &mut Sim, seconds: usize) {
+    for step in 0..10 * seconds {
+        (0..3).for_each(|at| broadcast(sim, 1 + (3 * step + at) % (sim.len() - 1)));
+        sim.run_for_ms(100);
+    }
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn a_large_cluster_under_load_exchanges_fewer_digests() {
+    assert_mean_at_most(8_000, |seed| messages_during(&mut mesh(130, seed), |sim| load_large_cluster(sim, 6)));
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn a_node_of_a_large_cluster_that_is_behind_skips_no_exchange() {
+    assert_mean_at_most(200, |seed| {
+        let mut sim = mesh(130, seed);
+        sim.partition(&Vec::from_iter(0..20));
+        load_large_cluster(&mut sim, 5);
+        sim.heal();
+        // The values that the nodes are missing, apart from the newest, after each of three seconds.
+        let mut missing = 0;
+        for _ in 0..3 {
+            load_large_cluster(&mut sim, 1);
+            let newest = sim.nodes().map(|node| node.store().set.len()).max().unwrap();
+            missing += sim.nodes().map(|node| (newest - node.store().set.len()).saturating_sub(40)).sum::<usize>();
+        }
+        missing as u64
+    });
+}

@@ -1,0 +1,4 @@
+//! The default strategy, `rumor`.
+
+mod missing;
+mod rare_changes;

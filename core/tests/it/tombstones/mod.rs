@@ -1,0 +1,4 @@
+//! Deletion without the keyspace: when a tombstone may be purged.
+
+mod deletion;
+mod floors;

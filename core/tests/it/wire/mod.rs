@@ -1,0 +1,4 @@
+//! The message formats of `docs/internals/wire.md`.
+
+mod compact;
+mod json;
