@@ -3,7 +3,7 @@
 use rumormill_core::causality::Causality;
 use rumormill_core::gossip::Gossip;
 use rumormill_core::replicated::{BroadcastSet, Counter, LwwMap};
-use rumormill_core::client::Service;
+use rumormill_core::client::ClientProtocol;
 use rumormill_core::storage::{Small, Tiny};
 use rumormill_core::{Node, fixed_storage};
 
@@ -43,7 +43,7 @@ pub(crate) fn log() {
         ("part map", size_of::<LwwMap<Tiny>>()),
         ("part causality", size_of::<Causality<Tiny>>()),
         ("part gossip", size_of::<Gossip<Tiny>>()),
-        ("part service", size_of::<Service<Tiny>>()),
+        ("part service", size_of::<ClientProtocol<Tiny>>()),
     ] {
         host::log(name);
         host::log(": ");

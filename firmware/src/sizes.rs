@@ -3,7 +3,7 @@
 
 use rumormill_core::gossip::{DotRange, Gossip};
 use rumormill_core::replicated::{Replica, Store};
-use rumormill_core::client::{Reply, Service};
+use rumormill_core::client::{Reply, ClientProtocol};
 use rumormill_core::storage::{Small, Tiny};
 use rumormill_core::wire::{Message, Token};
 use rumormill_core::{Config, Node, Stats};
@@ -20,7 +20,7 @@ sizes! {
     Replica<Tiny>: 12_200,
     Store<Tiny>: 10_152,
     Gossip<Tiny>: 6_568,
-    Service<Tiny>: 912,
+    ClientProtocol<Tiny>: 912,
     Reply: 256,
     Config: 48,
     Stats: 296,

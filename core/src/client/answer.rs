@@ -1,6 +1,6 @@
 //! Helpers for writing replies, and the plain acknowledgements.
 
-use super::{Application, Service};
+use super::{Application, ClientProtocol};
 use crate::engine::Engine;
 use crate::output::Sink;
 use crate::wire::Out;
@@ -8,7 +8,7 @@ use crate::wire::Out;
 /// The state that a reply is rendered from.
 pub(crate) struct Source<'s, S: Application> {
     pub(crate) engine: &'s Engine<S>,
-    pub(crate) service: &'s Service<S>,
+    pub(crate) protocol: &'s ClientProtocol<S>,
 }
 
 /// Writes each integer after its literal prefix.

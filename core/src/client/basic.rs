@@ -2,7 +2,7 @@
 
 use super::answer::{Source, fields};
 use super::payload::{PayloadSink, write_token};
-use super::{Answered, Application, Done, Problem, Service};
+use super::{Answered, Application, ClientProtocol, Done, Problem};
 use crate::output::Sink;
 use crate::storage::Buf;
 use crate::wire::{BadField, Items, Key, Message, Out, Pairs, Token, Why};
@@ -21,7 +21,7 @@ impl Answer {
         match self {
             Self::Echo => {
                 out.str("echo_ok\", \"echo\": ");
-                out.raw(&source.service.payload);
+                out.raw(&source.protocol.payload);
             }
             Self::Generated(n) => {
                 let members = &source.engine.replica.causality.members;
@@ -34,7 +34,7 @@ impl Answer {
     }
 }
 
-impl<S: Application> Service<S> {
+impl<S: Application> ClientProtocol<S> {
     pub(super) fn echo(&mut self, message: &Message<'_>) -> Answered {
         let payload = &mut self.payload;
         payload.clear();

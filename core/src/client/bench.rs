@@ -1,7 +1,7 @@
 //! The node's own measurements: `bench_report`, `bench_stats`, and the convergence time of changes.
 
 use super::answer::{Source, fields};
-use super::{Answered, Application, Context, Service, kv};
+use super::{Answered, Application, ClientProtocol, Context, kv};
 use crate::engine::Engine;
 use crate::output::Sink;
 use crate::storage::{Buf, Limits};
@@ -156,7 +156,7 @@ impl<S: Application> Bench<S> {
     }
 }
 
-impl<S: Application> Service<S> {
+impl<S: Application> ClientProtocol<S> {
     pub(super) fn bench_write(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
         kv::write(message, cx)?;
         cx.engine.stats.bench_writes += 1;

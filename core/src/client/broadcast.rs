@@ -1,7 +1,7 @@
 //! The broadcast set: `broadcast`, `add` with `element`, `read` as a list, `gossip_sync`, `digest`, `digest_sync`.
 
 use super::answer::{Source, fields};
-use super::{Answered, Application, Context, Done, Problem, Service, Shape, Strings, value, within_bounds};
+use super::{Answered, Application, ClientProtocol, Context, Done, Problem, Shape, Strings, value, within_bounds};
 use crate::causality::{Arg, Entry};
 use crate::id::Value;
 use crate::output::Sink;
@@ -63,7 +63,7 @@ fn list<S: Application, W: Sink>(out: &mut Out<'_, W>, before: &str, source: &So
     out.raw(b"]");
 }
 
-impl<S: Application> Service<S> {
+impl<S: Application> ClientProtocol<S> {
     #[inline(always)]
     pub(super) fn broadcast(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
         insert(message, Key::Message, cx)?;

@@ -1,6 +1,6 @@
 //! Typed forms of the requests that are not an [`Operation`](super::Operation). They run the handlers of the lines.
 
-use super::{Application, Context, OperationError, OperationErrorKind, Problem, Service, cluster, tuning};
+use super::{Application, ClientProtocol, Context, OperationError, OperationErrorKind, Problem, cluster, tuning};
 use crate::id::Value;
 use crate::wire::{BadField, Token, Why};
 
@@ -22,7 +22,7 @@ pub enum Call<'a> {
     GossipRound,
 }
 
-impl<S: Application> Service<S> {
+impl<S: Application> ClientProtocol<S> {
     pub(crate) fn call(&mut self, call: Call<'_>, cx: &mut Context<'_, S>) -> Result<(), OperationError> {
         let answered = match call {
             Call::Broadcast(value) => self.broadcast_value(value, cx),

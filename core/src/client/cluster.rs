@@ -1,6 +1,6 @@
 //! The membership requests: `init`, `join`, `leave` and `remove`.
 
-use super::{Answered, Application, Context, Done, Problem, Service};
+use super::{Answered, Application, ClientProtocol, Context, Done, Problem};
 use crate::id::{Id, Members, NotACluster, hash_bytes, heap_sort, is_valid_id};
 use crate::replicated::{Bound, Refused, WriteError};
 use crate::storage::{Buf, Limits};
@@ -66,7 +66,7 @@ fn not_a_cluster(why: NotACluster, limits: &Limits) -> Problem {
     }
 }
 
-impl<S: Application> Service<S> {
+impl<S: Application> ClientProtocol<S> {
     /// Handles a repeated `init`.
     #[cold]
     pub(super) fn repeated_init(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {

@@ -1,7 +1,7 @@
 //! The PN-counter: `add` with `delta`, `read` as an integer, `gossip_status`.
 
 use super::answer::{Source, fields};
-use super::{Answered, Application, Context, Done, Service, Shape};
+use super::{Answered, Application, ClientProtocol, Context, Done, Shape};
 use crate::config::Workload;
 use crate::output::Sink;
 use crate::wire::{BadField, Key, Message, Out, Token, integer};
@@ -47,7 +47,7 @@ impl Answer {
     }
 }
 
-impl<S: Application> Service<S> {
+impl<S: Application> ClientProtocol<S> {
     pub(super) fn add_delta(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
         self.add_token(message.need(Key::Delta)?, cx)
     }

@@ -4,7 +4,7 @@ use super::answer::{Source, fields};
 use super::basic::pairs;
 use super::operation::{Operation, execute};
 use super::payload::{PayloadSink, write_token};
-use super::{Answered, Application, Context, Problem, Service, Strings, value};
+use super::{Answered, Application, ClientProtocol, Context, Problem, Strings, value};
 use crate::causality::HybridClock;
 #[cfg(feature = "alloc")]
 use crate::engine::Untyped;
@@ -62,11 +62,11 @@ impl Answer {
                 write_read(out, key, value, stamp_us);
             }
             #[cfg(feature = "alloc")]
-            Self::ReadCounter => out.raw(&source.service.payload),
+            Self::ReadCounter => out.raw(&source.protocol.payload),
             Self::Updated(count) => fields(out, &[("kv_merge_ok\", \"updated\": ", count)]),
             Self::Txn => {
                 out.str("txn_ok\", \"txn\": ");
-                out.raw(&source.service.payload);
+                out.raw(&source.protocol.payload);
             }
         }
     }
@@ -220,7 +220,7 @@ fn changes<'a>(ops: impl Iterator<Item = Op<'a>> + Clone) -> impl Iterator<Item 
     })
 }
 
-impl<S: Application> Service<S> {
+impl<S: Application> ClientProtocol<S> {
     pub(super) fn kv_read(
         &mut self,
         message: &Message<'_>,

@@ -61,7 +61,7 @@ pub enum Shape {
 
 /// State of the client protocol that is not replicated.
 #[derive(Clone)]
-pub struct Service<S: Application> {
+pub struct ClientProtocol<S: Application> {
     /// The payload of the pending reply.
     pub payload: S::Payload,
     /// Measurements of writes and of the counter.
@@ -77,7 +77,7 @@ pub struct Service<S: Application> {
     generated: u64,
 }
 
-opaque_debug!(impl[S: Application] Service<S>, "Service");
+opaque_debug!(impl[S: Application] ClientProtocol<S>, "ClientProtocol");
 
 /// The engine and the time, as passed to each request handler.
 pub struct Context<'c, S: Application> {
@@ -92,12 +92,12 @@ opaque_debug!(impl[S: Application] Context<'_, S>, "Context");
 /// The result of a request.
 pub type Answered = Result<Answer, Problem>;
 
-impl<S: Application> Service<S> {
+impl<S: Application> ClientProtocol<S> {
     /// A node with only the set links no request of the store. One with the counter keeps its released replies even
     /// without keys: it reports a malformed write as such, and executes reads.
     const HAS_STORE_REQUESTS: bool = S::COUNTER || LwwMap::<S>::IS_THERE;
 
-    /// Creates a service without initializing its tables. Call [`Service::init`] next.
+    /// Creates the state without initializing its tables. Call [`ClientProtocol::init`] next.
     #[inline(always)]
     #[must_use]
     pub fn uninit(limits: &Limits) -> Self {

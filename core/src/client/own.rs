@@ -3,7 +3,7 @@
 
 use super::answer::Source;
 use super::requests::{Application, Replied, Request, RequestContext, RequestError, Requests, Strings};
-use super::{Answered, Context, Problem, Service, named};
+use super::{Answered, ClientProtocol, Context, Problem, named};
 use crate::output::Sink;
 use crate::wire::{Body, Kind, Out, Str};
 
@@ -13,7 +13,7 @@ pub struct Answer;
 
 impl Answer {
     pub(super) fn write<S: Application, W: Sink>(self, out: &mut Out<'_, W>, source: &Source<'_, S>) {
-        out.raw(&source.service.payload);
+        out.raw(&source.protocol.payload);
     }
 }
 
@@ -21,7 +21,7 @@ impl Answer {
 type Handle<S> =
     fn(&'static str, &Request<'_>, &mut Strings<S>, RequestContext<'_, S>) -> Result<Replied, RequestError>;
 
-impl<S: Application> Service<S> {
+impl<S: Application> ClientProtocol<S> {
     /// Handles a request for the custom data type, or for a named counter or set.
     ///
     /// # Errors

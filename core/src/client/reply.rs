@@ -207,7 +207,7 @@ impl<W: Sink> core::fmt::Write for Escaped<'_, '_, W> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::Service;
+    use crate::client::ClientProtocol;
     use crate::engine::Engine;
     use crate::storage::{Storage as _, Tiny};
     use proptest::prelude::*;
@@ -235,8 +235,8 @@ mod tests {
             prop_assert_eq!(fast.is_some(), acknowledges && (0..100_000_000).contains(&in_reply_to));
 
             let engine = Engine::<Tiny>::uninit(&Tiny::LIMITS);
-            let service = Service::uninit(&Tiny::LIMITS);
-            let source = Source { engine: &engine, service: &service };
+            let protocol = ClientProtocol::uninit(&Tiny::LIMITS);
+            let source = Source { engine: &engine, protocol: &protocol };
             let mut sink: heapless::Vec<u8, 1_024> = heapless::Vec::new();
             let mut out = Out::new(&mut sink);
             reply.write(&mut out, &source_head, &source, &msg_id);

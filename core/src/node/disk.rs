@@ -40,8 +40,8 @@ impl<S: Application> Member<S> {
     /// Reports that the batch with this number is durable, which makes its changes visible. Messages and another batch
     /// may be pending afterwards. Any number other than that of the last batch is ignored. O(changes in the batch).
     pub fn handle_persisted(&mut self, now: Now, number: u64) {
-        let Self { engine, service, .. } = self;
-        let mut queue = service.as_deref_mut().and_then(|service| service.queue.as_deref_mut());
+        let Self { engine, protocol, .. } = self;
+        let mut queue = protocol.as_deref_mut().and_then(|protocol| protocol.queue.as_deref_mut());
         let is_known = engine.handle_persisted(now, number, |index, merged| {
             if let Some(queue) = &mut queue {
                 queue.committed(index, merged);
@@ -157,13 +157,13 @@ impl<S: Application> Member<S> {
     /// The replies that wait for the disk.
     #[inline]
     fn queue_mut(&mut self) -> Option<&mut ReplyQueue<S>> {
-        self.service.as_deref_mut()?.queue.as_deref_mut()
+        self.protocol.as_deref_mut()?.queue.as_deref_mut()
     }
 
     /// Called before a request. Rejects changes unless the reply queue has space.
     pub(super) fn prepare_to_wait(&mut self) {
-        let Self { engine, service, .. } = self;
-        engine.close_if_full(|| service.as_deref_mut()?.queue.as_deref_mut()?.is_full());
+        let Self { engine, protocol, .. } = self;
+        engine.close_if_full(|| protocol.as_deref_mut()?.queue.as_deref_mut()?.is_full());
     }
 
     /// Called after a request. Queues the reply if the request staged changes, or if the reply contains an incarnation
@@ -171,9 +171,9 @@ impl<S: Application> Member<S> {
     pub(super) fn wait_for_disk(&mut self, from: u64, now: Instant) {
         let until = self.engine.replica.staged_index();
         let waits = until > from || self.reply.answer.names_incarnation() && !self.engine.has_logged_start();
-        let Some(service) = self.service.as_deref_mut().filter(|_| waits) else { return };
-        let payload = &service.payload;
-        if service.queue.as_deref_mut().is_some_and(|queue| queue.push(&self.reply, payload, (from, until), now)) {
+        let Some(protocol) = self.protocol.as_deref_mut().filter(|_| waits) else { return };
+        let payload = &protocol.payload;
+        if protocol.queue.as_deref_mut().is_some_and(|queue| queue.push(&self.reply, payload, (from, until), now)) {
             self.reply_waits = false;
         } else {
             self.reply.answer = Answer::Error(REPLY_QUEUE_FULL);
@@ -189,11 +189,11 @@ impl<S: Application> Member<S> {
 
     fn release_in_time(&mut self, now: Instant) -> bool {
         let (commit_index, has_logged_start) = (self.engine.replica.commit_index(), self.engine.has_logged_start());
-        let Some(service) = self.service.as_deref_mut() else { return false };
-        let Some(queue) = service.queue.as_deref_mut() else { return false };
+        let Some(protocol) = self.protocol.as_deref_mut() else { return false };
+        let Some(queue) = protocol.queue.as_deref_mut() else { return false };
         // Bounded by the number of queued replies.
         while queue.is_ready(commit_index, has_logged_start) {
-            if queue.release(&mut self.reply, &mut service.payload, now) {
+            if queue.release(&mut self.reply, &mut protocol.payload, now) {
                 return true;
             }
             self.engine.stats.replies_late += 1;

@@ -69,9 +69,9 @@ impl<S: Application> Member<S> {
     #[doc(hidden)]
     pub fn call(&mut self, now: Now, call: Call<'_>) -> Result<Receipt, OperationError> {
         self.client_write(now, |member| {
-            let no_service = OperationError { kind: OperationErrorKind::Invalid, problem: Problem::UnknownType };
-            let service = member.service.as_deref_mut().ok_or(no_service)?;
-            service.call(call, &mut Context { engine: &mut member.engine, now })?;
+            let no_clients = OperationError { kind: OperationErrorKind::Invalid, problem: Problem::UnknownType };
+            let protocol = member.protocol.as_deref_mut().ok_or(no_clients)?;
+            protocol.call(call, &mut Context { engine: &mut member.engine, now })?;
             // Without peers, all members have the change already.
             if !member.engine.gossip.has_peers() {
                 member.measure_convergence(now.at);

@@ -1,4 +1,4 @@
-//! Dispatches a line: a peer's message goes to the engine, and a client's request goes to the service.
+//! Dispatches a line: a peer's message goes to the engine, and a client's request goes to the client protocol.
 
 use super::{Member, Rejected};
 use crate::client::{Answer, Application, Context, Problem};
@@ -25,7 +25,7 @@ impl<S: Application> Member<S> {
         if let Some(kind @ (Kind::Gossip | Kind::Replicate)) = message.kind {
             return self.receive_line(now, kind, message);
         }
-        let Some(in_reply_to) = message.msg_id.filter(|_| answerable && self.service.is_some()) else {
+        let Some(in_reply_to) = message.msg_id.filter(|_| answerable && self.protocol.is_some()) else {
             return self.unanswerable();
         };
         if self.engine.replica.is_staging() {
@@ -93,16 +93,16 @@ impl<S: Application> Member<S> {
         self.reply_waits = true;
     }
 
-    /// Passes a request to its handler in the service.
+    /// Passes a request to its handler.
     #[inline(always)]
     fn call_service(&mut self, now: Now, line: &[u8], message: &Message<'_>) -> Result<Answer, Problem> {
         check_duplicates(message)?;
-        let Self { engine, service, .. } = self;
-        let Some(service) = service.as_deref_mut() else { return Err(Problem::UnknownType) };
+        let Self { engine, protocol, .. } = self;
+        let Some(protocol) = protocol.as_deref_mut() else { return Err(Problem::UnknownType) };
         let mut cx = Context { engine, now };
         let done = match (message.kind, message.type_name) {
-            (Some(kind), _) => service.handle(kind, message, &mut cx),
-            (None, Some(name)) => service.handle_own(name, line, &mut cx),
+            (Some(kind), _) => protocol.handle(kind, message, &mut cx),
+            (None, Some(name)) => protocol.handle_own(name, line, &mut cx),
             (None, None) => Err(no_type(message)),
         };
         // Without peers, all members have the change already.

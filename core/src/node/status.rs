@@ -93,7 +93,7 @@ impl<S: Application> Member<S> {
     #[cfg(feature = "alloc")]
     #[must_use]
     pub fn has_guessed_workload(&self) -> bool {
-        self.service.as_deref().is_some_and(|service| service.has_guessed_workload)
+        self.protocol.as_deref().is_some_and(|protocol| protocol.has_guessed_workload)
     }
 
     /// State, members and version vector.

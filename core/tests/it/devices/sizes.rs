@@ -3,7 +3,7 @@
 #![cfg(target_pointer_width = "64")]
 
 use rumormill_core::causality::{Causality, Dot, Entry, Row};
-use rumormill_core::client::{Reply, Service};
+use rumormill_core::client::{ClientProtocol, Reply};
 use rumormill_core::gossip::{DotRange, Gossip};
 use rumormill_core::replicated::{Replica, Store};
 use rumormill_core::storage::{Small, Tiny};
@@ -41,12 +41,12 @@ fn node_component_sizes_are_stable() {
         Store<Tiny>: 10_448,
         Causality<Tiny>: 2_064,
         Gossip<Tiny>: 6_664,
-        Service<Tiny>: 920,
+        ClientProtocol<Tiny>: 920,
         Replica<Small>: 232_976,
         Store<Small>: 224_800,
         Causality<Small>: 8_144,
         Gossip<Small>: 52_712,
-        Service<Small>: 4_440,
+        ClientProtocol<Small>: 4_440,
         Parser: if cfg!(feature = "fast") { 760 } else { 0 },
         Config: 48,
         Stats: 296,
