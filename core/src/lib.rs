@@ -13,7 +13,7 @@
 //!
 //! For a board with flash and a radio, start with `rumormill-device`, which adds a log and encryption. A board that
 //! sleeps needs [`Member::may_overwrite`] and [`Member::may_power_down`]. Turn off the default [features](#features) to
-//! save flash. `docs/guides/devices.md` in the repository is the guide, and [the design](#the-design) follows below.
+//! save flash. `docs/guides/devices.md` in the repository is the guide.
 //!
 //! # Two nodes
 //!
@@ -86,24 +86,6 @@
 //!
 //! [`Node`] waits for an `init` message and then becomes a member, as the Maelstrom protocol requires.
 //!
-//! # The design
-//!
-//! | part | source | what it does |
-//! |---|---|---|
-//! | bounded parser | `Parser` in `wire/parser.rs` | reads a line in one pass, without copying it |
-//! | seen set | `SeenSet` in `replicated/seen.rs` | recognizes duplicates exactly, up to a fixed capacity |
-//! | fanout selection | `Fanout::choose` in `gossip/fanout.rs` | chooses K random peers in O(K) |
-//!
-//! A `broadcast` takes these steps:
-//!
-//! 1. The driver reads a line from stdin and calls [`Node::handle_line`]. The **parser** turns it into a message.
-//! 2. The [`BroadcastSet`] asks its **seen set**. A duplicate is only acknowledged. A new value is stored, and becomes a
-//!    *rumor*.
-//! 3. When the push timer is due, which on an idle node is immediately, **fanout selection** chooses K peers that may be
-//!    missing a rumor.
-//! 4. [`Node::poll_transmit`] encodes the reply and one message for each of these peers, and the driver writes them to
-//!    stdout. Each peer continues at step 1.
-//!
 //! # The model in three minutes
 //!
 //! A cluster is a list of nodes, which can change while it runs. Each node has a full copy of three data types: a
@@ -119,33 +101,8 @@
 //! (*anti-entropy*). A node that knows that all members have its state has converged and sends nothing. (Demers et al.,
 //! "Epidemic algorithms for replicated database maintenance", 1987.)
 //!
-//! # Terms
-//!
-//! | term | meaning |
-//! |---|---|
-//! | incarnation | one start of a process, [`Config::incarnation`] |
-//! | epoch | the lifetime of a node's state. Without a disk, an incarnation starts a new epoch; on fixed storage it may continue an earlier one |
-//! | row | a node in one epoch |
-//! | timestamp | microseconds since 1970, from the hybrid logical clock of a node |
-//!
-//! # How data flows
-//!
-//! ```text
-//!             line in                                             line out
-//!                |                                                    ^
-//!        wire: decode (borrows)                                wire: encode
-//!                |                                                    |
-//!   Node::handle_line ---- service: requests ----> Reply ----> Node::poll_transmit
-//!                |               |                                    ^
-//!                |          replicated: update, merge                 | state as it is now
-//!                |               |                                    |
-//!                `------ gossip: what to send to whom, when ----> intents (peer, reason)
-//!                                ^
-//!   Node::handle_timeout --------'   <---- Node::poll_timeout: when, and why
-//! ```
-//!
-//! Three rules: decoding touches no state; handlers write no messages; encoding changes no state of the store. A change
-//! that is superseded before it is encoded is never sent.
+//! `ARCHITECTURE.md` in the repository follows one broadcast through the bounded parser (`wire/parser.rs`), the seen
+//! set (`replicated/seen.rs`) and the choice of K peers (`gossip/fanout.rs`). It also has the modules and a glossary.
 //!
 //! # Main types
 //!
@@ -171,27 +128,8 @@
 //! | `ablation` | no | switches that disable individual gossip rules, for simulations |
 //! | `rare` | no | coverage counters for rarely executed code paths, for simulations |
 //!
-//! # Internals
-//!
-//! | module | responsibility |
-//! |---|---|
-//! | `node` | [`Node`] and [`Member`], the public API |
-//! | `client` | the client protocol: request, change, reply |
-//! | `engine` | a member without its clients: the order of operations |
-//! | `wire` | bytes to messages and back |
-//! | `replicated` | data types and how they merge; local changes |
-//! | `typed` | strings, counters, hashes, sets and sorted sets as entries of the map; transactions |
-//! | `journal` | what is on the disk, and what to write next |
-//! | `gossip` | peers, fanout, rumor mongering, anti-entropy, relay, timers |
-//! | `header` | the header fields of a gossip message |
-//! | `causality` | dots, version vectors, digests, hybrid logical clocks |
-//! | `storage` | containers and capacities: fixed, or on the heap |
-//! | `config`, `stats`, `time`, `id`, `output` | configuration, counters, time, ids, and output types |
-//! | `data_type` | re-exports for custom data types |
-//! | `rare` | coverage counters for simulations |
-//!
-//! Except for [`storage`], `typed` and [`data_type`], these modules are hidden. They are public only for this project's tests
-//! and tools, and may change in any version.
+//! Except for [`storage`], `typed` and [`data_type`], the modules are hidden. They are public only for this project's
+//! tests and tools, and may change in any version.
 
 #![no_std]
 

@@ -1,4 +1,4 @@
-//! Enforces the module layers: checks every cross-module path in the sources against the table in ARCHITECTURE.md.
+//! Enforces the module layers: checks every cross-module path in the sources against `MAY_IMPORT`.
 //!
 //! Unit tests inside the sources are exempt.
 
@@ -83,7 +83,7 @@ fn modules_import_only_what_the_table_allows() {
             }
         }
     }
-    assert!(wrong.is_empty(), "\n{}\nARCHITECTURE.md lists the allowed imports", wrong.join("\n"));
+    assert!(wrong.is_empty(), "\n{}\n`MAY_IMPORT` in this test lists the allowed imports", wrong.join("\n"));
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn lower_layers_name_no_data_type_and_the_node_no_workload() {
 
 /// Names that only the client protocol needs: lines, requests and replies.
 const CLIENT_NAMES: &[&str] =
-    &["Message", "Key", "Json", "Request", "Answer", "Problem", "Service", "client", "in_reply_to"];
+    &["Message", "Key", "Json", "Request", "Answer", "Problem", "ClientProtocol", "client", "in_reply_to"];
 
 #[test]
 fn the_engine_does_not_mention_lines_requests_or_replies() {
