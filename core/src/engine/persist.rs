@@ -128,13 +128,19 @@ impl<S: Product> Engine<S> {
     }
 
     /// Resumes the log after recovery: see [`Journal::recovered`].
-    pub(crate) fn resume_log(&mut self, next: u64, whole: (u64, u64), bytes: u64, nodes: usize, now: Now) {
-        let Self { journal, replica, gossip, .. } = self;
+    pub(crate) fn resume_log(&mut self, next: u64, whole: (u64, u64), bytes: u64, nodes: usize) {
+        if let Some(journal) = self.journal.as_deref_mut() {
+            journal.recovered(&self.replica.causality.rows, next, whole, bytes, nodes);
+        }
+    }
+
+    /// Holds back local changes until the peers have confirmed that the recovered log is not an old copy.
+    pub(crate) fn check_for_old_copy(&mut self, now: Instant) {
+        let Self { journal, gossip, .. } = self;
         let Some(journal) = journal.as_deref_mut() else { return };
-        journal.recovered(&replica.causality.rows, next, whole, bytes, nodes);
         // A node that starts a new epoch cannot reuse a dot, whatever its peers know.
-        if next > 1 && gossip.has_peers() && gossip.epoch() != gossip.incarnation() {
-            journal.wait_for_peers(now.at);
+        if gossip.has_peers() && gossip.epoch() != gossip.incarnation() {
+            journal.wait_for_peers(now);
         }
     }
 

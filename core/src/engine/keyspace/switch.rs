@@ -290,7 +290,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Resumes the uptime clock and schedules a resync pass. Called after recovery from a level 1 log, once the new
-    /// incarnation has started.
+    /// incarnation has started and the members are restored.
     pub(crate) fn resume_level_1(&mut self, clocks: Clocks, now: Now) {
         if let Some(mut cx) = self.context(now.at) {
             cx.resume_uptime(clocks, now.wall_us);

@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Batch, Change, Member, Node, Transmit, Value};
 
+use crate::support::Start;
 use crate::support::disk::{
-    DURABLE, Disk, ask, at, begun, drain_output, limits, node, node_with, peer, receive, shows, sync, talk_once, write,
+    DURABLE, Disk, ask, at, begun, begun_as, drain_output, limits, node, node_with, peer, receive, shows, sync,
+    talk_once, write,
 };
 use crate::support::{Rng, for_seeds};
 
@@ -251,20 +253,23 @@ fn the_first_changes_are_checkpointed_once_durable() {
 
 #[test]
 fn a_restored_backup_starts_a_new_epoch_before_reusing_a_dot() {
-    restore_backup(5_000);
+    for start in Start::ALL {
+        restore_backup(start, 5_000);
+    }
 }
 
 #[test]
 fn a_slow_first_write_does_not_use_up_the_check_for_a_backup() {
-    restore_backup(3_500);
+    for start in Start::ALL {
+        restore_backup(start, 3_500);
+    }
 }
 
 /// The restored node's first batch is durable at 5 s, and its first request is lost.
-fn restore_backup(start_ms: u64) {
+fn restore_backup(start: Start, start_ms: u64) {
     let mut disk = Disk::default();
-    let ids = r#"["n1","n2"]"#;
     let mut peer = peer();
-    let mut first = begun(limits(), &mut disk, ids);
+    let (mut first, ids) = begun_as(start, &mut disk, &["n2"]);
     ask(&mut first, at(1), r#""type":"add","delta":10"#);
     sync(&mut first, &mut disk, at(1));
     let backup = disk.clone();
@@ -275,7 +280,7 @@ fn restore_backup(start_ms: u64) {
     assert_eq!((peer.store().counter.value(), peer.store().set.len()), (13, 1));
 
     let mut disk = backup;
-    let mut restored = node(&disk, 900, ids, at(start_ms));
+    let mut restored = node(&disk, 900, &ids, at(start_ms));
     sync(&mut restored, &mut disk, at(5_000));
     assert!(drain_output(&mut restored, at(5_000))[0].contains("init_ok"));
     let refused = ask(&mut restored, at(5_001), r#""type":"add","delta":5"#);

@@ -3,9 +3,10 @@
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Applied, Change, Config, Event, JoinError, Node, Options, RecoveryError, Value};
 
+use crate::support::Start;
 use crate::support::disk::{
-    DURABLE, Disk, WALL_US, ask, at, begun, drain_output, limits, node, node_with, peer, receive, recovered, shows,
-    sync, talk_once, talk_with_loss, write,
+    DURABLE, Disk, WALL_US, ask, at, begun, begun_as, drain_output, limits, node, node_with, peer, receive, recovered,
+    shows, sync, talk_once, talk_with_loss, write,
 };
 
 /// Counts the lines that contain `what`.
@@ -257,23 +258,25 @@ fn a_checkpoint_resumes_after_a_full_disk() {
 
 #[test]
 fn a_restored_backup_waits_for_the_most_advanced_peer() {
-    let ids = r#"["n1","n2","n3"]"#;
-    let mut disk = Disk::default();
-    let mut first = begun(limits(), &mut disk, ids);
-    ask(&mut first, at(1), r#""type":"broadcast","message":1"#);
-    sync(&mut first, &mut disk, at(1));
-    // After the backup there was a second change, which only `n3` received.
-    let mut node = node(&disk, 900, ids, at(5_000));
-    sync(&mut node, &mut disk, at(5_000));
-    drain_output(&mut node, at(5_000));
-    assert!(ask(&mut node, at(5_001), r#""type":"broadcast","message":3"#).is_empty());
-    shows(&mut node, at(5_002), "n2", 5, 1);
-    assert_eq!(write(&mut node, &mut disk, at(5_002)), None, "the change should wait, or it would reuse a dot");
-    shows(&mut node, at(5_003), "n3", 5, 2);
-    node.handle_timeout(at(5_100));
-    assert!(node.member().unwrap().incarnation() > 900);
-    let refused = drain_output(&mut node, at(5_100));
-    assert_eq!(count(&refused, "the write was not applied"), 1, "{refused:?}");
+    for start in Start::ALL {
+        let mut disk = Disk::default();
+        let (mut first, ids) = begun_as(start, &mut disk, &["n2", "n3"]);
+        ask(&mut first, at(1), r#""type":"broadcast","message":1"#);
+        sync(&mut first, &mut disk, at(1));
+        let saved = first.member().unwrap().latest_change();
+        // After the backup there was another change, which only `n3` received.
+        let mut node = node(&disk, 900, &ids, at(5_000));
+        sync(&mut node, &mut disk, at(5_000));
+        drain_output(&mut node, at(5_000));
+        assert!(ask(&mut node, at(5_001), r#""type":"broadcast","message":3"#).is_empty());
+        shows(&mut node, at(5_002), "n2", 5, saved);
+        assert_eq!(write(&mut node, &mut disk, at(5_002)), None, "{start:?}: the change would reuse a dot");
+        shows(&mut node, at(5_003), "n3", 5, saved + 1);
+        node.handle_timeout(at(5_100));
+        assert!(node.member().unwrap().incarnation() > 900);
+        let refused = drain_output(&mut node, at(5_100));
+        assert_eq!(count(&refused, "the write was not applied"), 1, "{refused:?}");
+    }
 }
 
 #[test]

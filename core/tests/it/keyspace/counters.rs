@@ -74,31 +74,33 @@ fn a_reset_works_in_a_full_store() {
 #[test]
 fn a_deleted_counter_does_not_return_with_an_old_disk() {
     for strategy in Strategy::ALL {
-        let mut sim = Sim::three(strategy, 100);
-        sim.add(2, "hits", 1_000);
-        sim.fall_silent(10_000);
-        let old = sim.backup(2);
-        reset(&mut sim, 0);
-        sim.fall_silent(60_000);
-        sim.restore(2, old);
-        sim.add(2, "hits", 1);
-        sim.fall_silent(60_000);
-        assert_eq!(totals(&sim), [Some(1); 3], "{strategy:?}");
+        for mut sim in Sim::three_of_each_start(strategy, 100) {
+            sim.add(2, "hits", 1_000);
+            sim.fall_silent(10_000);
+            let old = sim.backup(2);
+            reset(&mut sim, 0);
+            sim.fall_silent(60_000);
+            sim.restore(2, old);
+            sim.add(2, "hits", 1);
+            sim.fall_silent(60_000);
+            assert_eq!(totals(&sim), [Some(1); 3], "{strategy:?}");
+        }
     }
 }
 
 #[test]
 fn restarts_with_a_disk_add_no_counter_parts_and_no_set_entries() {
-    let mut sim = Sim::three(Strategy::Relay, 100);
-    for _ in 0..10 {
-        sim.add(2, "hits", 1);
-        sim.execute(2, Operation::SetAdd { set: "days", element: "monday" }).unwrap();
-        sim.fall_silent(10_000);
-        sim.restart(2);
-        sim.fall_silent(10_000);
+    for mut sim in Sim::three_of_each_start(Strategy::Relay, 100) {
+        for _ in 0..10 {
+            sim.add(2, "hits", 1);
+            sim.execute(2, Operation::SetAdd { set: "days", element: "monday" }).unwrap();
+            sim.fall_silent(10_000);
+            sim.restart(2);
+            sim.fall_silent(10_000);
+        }
+        assert_eq!((totals(&sim), sim.used(0)), (vec![Some(10); 3], 2));
+        assert!(sim.member(0).set_contains("days", "monday"));
     }
-    assert_eq!((totals(&sim), sim.used(0)), (vec![Some(10); 3], 2));
-    assert!(sim.member(0).set_contains("days", "monday"));
 }
 
 #[test]

@@ -24,20 +24,21 @@ fn a_key_expires_on_time_and_its_copies_one_transit_later() {
 #[test]
 fn a_deadline_survives_full_restarts_and_state_transfers() {
     for strategy in Strategy::ALL {
-        let mut sim = Sim::three(strategy, 100);
-        let deadline_us = sim.now_us() + 8_000 * HOUR_MS;
-        sim.put(0, 1, Some(8 * HOUR_MS));
-        for hour in 0..7 {
-            sim.run_for_ms(HOUR_MS / 2);
-            (0..3).for_each(|at| sim.crash(at));
-            sim.run_for_ms(HOUR_MS / 2);
-            (0..3).for_each(|at| sim.restart(at));
-            sim.restore(hour % 3, Disk::new(2_000, reseed(1)));
+        for mut sim in Sim::three_of_each_start(strategy, 100) {
+            let deadline_us = sim.now_us() + 8_000 * HOUR_MS;
+            sim.put(0, 1, Some(8 * HOUR_MS));
+            for hour in 0..7 {
+                sim.run_for_ms(HOUR_MS / 2);
+                (0..3).for_each(|at| sim.crash(at));
+                sim.run_for_ms(HOUR_MS / 2);
+                (0..3).for_each(|at| sim.restart(at));
+                sim.restore(hour % 3, Disk::new(2_000, reseed(1)));
+            }
+            sim.run_until(deadline_us - 100_000);
+            sim.assert_keys([1]);
+            sim.run_for_ms(300);
+            sim.assert_keys([]);
         }
-        sim.run_until(deadline_us - 100_000);
-        sim.assert_keys([1]);
-        sim.run_for_ms(300);
-        sim.assert_keys([]);
     }
 }
 
@@ -59,37 +60,39 @@ fn one_wrong_clock_expires_nothing_early() {
     // The clock is wrong before the restart, after it, or all the time. The node may start without reaching anybody.
     let clocks = [(0, 365 * DAY_US), (-365 * DAY_US, 0), (365 * DAY_US, 365 * DAY_US), (0, -365 * DAY_US)];
     for ((before_us, after_us), alone_ms) in clocks.into_iter().flat_map(|clocks| [(clocks, 0), (clocks, 20_000)]) {
-        let mut sim = Sim::three(Strategy::Relay, 100);
-        sim.set_clock(2, Some(before_us));
-        sim.put(0, 1, Some(HOUR_MS));
-        sim.put(2, 2, Some(HOUR_MS));
-        sim.run_for_ms(5_000);
-        sim.set_clock(2, Some(after_us));
-        sim.partition(&[2]);
-        sim.restart(2);
-        sim.run_for_ms(alone_ms);
-        sim.heal();
-        sim.run_for_ms(HOUR_MS - 30_000);
-        sim.assert_keys([1, 2]);
-        sim.fall_silent(180_000);
-        sim.assert_keys([]);
+        for mut sim in Sim::three_of_each_start(Strategy::Relay, 100) {
+            sim.set_clock(2, Some(before_us));
+            sim.put(0, 1, Some(HOUR_MS));
+            sim.put(2, 2, Some(HOUR_MS));
+            sim.run_for_ms(5_000);
+            sim.set_clock(2, Some(after_us));
+            sim.partition(&[2]);
+            sim.restart(2);
+            sim.run_for_ms(alone_ms);
+            sim.heal();
+            sim.run_for_ms(HOUR_MS - 30_000);
+            sim.assert_keys([1, 2]);
+            sim.fall_silent(180_000);
+            sim.assert_keys([]);
+        }
     }
 }
 
 #[test]
 fn a_clock_that_jumps_ahead_during_a_restart_expires_no_key_on_a_peer_that_is_behind() {
     for strategy in Strategy::ALL {
-        let mut sim = Sim::three(strategy, 100);
-        sim.partition(&[0]);
-        sim.put(0, 1, Some(HOUR_MS));
-        sim.run_for_ms(1_000);
-        sim.crash(0);
-        sim.heal();
-        sim.set_clock(0, Some(DAY_US));
-        sim.restart(0);
-        sim.put(0, 2, None);
-        sim.run_for_ms(30_000);
-        sim.assert_keys([1, 2]);
+        for mut sim in Sim::three_of_each_start(strategy, 100) {
+            sim.partition(&[0]);
+            sim.put(0, 1, Some(HOUR_MS));
+            sim.run_for_ms(1_000);
+            sim.crash(0);
+            sim.heal();
+            sim.set_clock(0, Some(DAY_US));
+            sim.restart(0);
+            sim.put(0, 2, None);
+            sim.run_for_ms(30_000);
+            sim.assert_keys([1, 2]);
+        }
     }
 }
 
@@ -160,18 +163,19 @@ fn a_resumed_node_without_a_reachable_peer_waits_two_seconds() {
 #[test]
 fn an_expired_write_does_not_uncover_the_previous_value() {
     for strategy in Strategy::ALL {
-        let mut sim = Sim::three(strategy, 100);
-        sim.put(0, 1, None);
-        sim.fall_silent(10_000);
-        sim.crash(2);
-        sim.put(0, 2, Some(100));
-        sim.run_for_ms(10_000);
-        sim.put(0, 1, Some(100));
-        sim.run_for_ms(10_000);
-        assert_eq!(sim.used(0), 1, "only the key written before n2 became unreachable should use a slot");
-        sim.restart(2);
-        sim.fall_silent(60_000);
-        sim.assert_keys([]);
+        for mut sim in Sim::three_of_each_start(strategy, 100) {
+            sim.put(0, 1, None);
+            sim.fall_silent(10_000);
+            sim.crash(2);
+            sim.put(0, 2, Some(100));
+            sim.run_for_ms(10_000);
+            sim.put(0, 1, Some(100));
+            sim.run_for_ms(10_000);
+            assert_eq!(sim.used(0), 1, "only the key written before n2 became unreachable should use a slot");
+            sim.restart(2);
+            sim.fall_silent(60_000);
+            sim.assert_keys([]);
+        }
     }
 }
 

@@ -24,9 +24,9 @@ use rumormill_core::{
     Applied, Batch, Config, Event, FEATURE_LEVEL_MAX, Instant, Member, Node, NodeIndex, Now, Operation, OperationError,
     Options, RecoveryError, Rejected, StoreBudget, Strategy, Sum, Transmit, Value,
 };
-use rumormill_sim::{Cluster, Delay, Disk, Frame, Links, Machine};
+use rumormill_sim::{Cluster, Delay, Disk, Frame, Links, Machine, Seat};
 
-use crate::support::reseed;
+use crate::support::{Start, reseed};
 
 const LAN: Links = Links { delay: Delay::Uniform { least_us: 500, most_us: 3_000 }, ..crate::support::CALM };
 const DAY_US: i64 = 86_400_000_000;
@@ -154,10 +154,20 @@ fn options(strategy: Strategy, keys: usize) -> Options {
     options
 }
 
+/// A node whose `init` lists only the node itself.
+fn node_alone(seat: &Seat<'_>, mut options: Options) -> Node<Heap> {
+    options.config = seat.config(options.config);
+    let (mut node, id) = (Node::with_options(options).unwrap(), seat.id);
+    let body = format!(r#"{{"type":"init","msg_id":1,"node_id":"{id}","node_ids":["{id}"]}}"#);
+    node.handle_line(seat.now, format!(r#"{{"src":"c0","dest":"{id}","body":{body}}}"#).as_bytes()).unwrap();
+    node
+}
+
 struct Sim {
     cluster: Cluster<Watched>,
     options: Vec<Options>,
     is_compact: bool,
+    start: Start,
     /// Applies to a node from its next start on.
     budget: Option<StoreBudget>,
 }
@@ -184,11 +194,32 @@ impl Sim {
         sim
     }
 
+    /// Like [`Sim::three`], once for each way to start a node.
+    fn three_of_each_start(strategy: Strategy, keys: usize) -> impl Iterator<Item = Self> {
+        Start::ALL.into_iter().map(move |start| {
+            println!("{strategy:?}, {start:?}");
+            let mut sim = Self::start_as(start, vec![options(strategy, keys); 3], LAN, 1, false);
+            sim.wait_for_switch();
+            sim
+        })
+    }
+
     fn start_with(options: Vec<Options>, links: Links, seed: u64, is_compact: bool) -> Self {
+        Self::start_as(Start::Listed, options, links, seed, is_compact)
+    }
+
+    fn start_as(start: Start, options: Vec<Options>, links: Links, seed: u64, is_compact: bool) -> Self {
         let cluster = Cluster::vacant((0..options.len()).map(|at| format!("n{at}")), links, reseed(seed));
-        let mut sim = Self { cluster, options, is_compact, budget: None };
+        let mut sim = Self { cluster, options, is_compact, start, budget: None };
+        if start == Start::Alone {
+            sim.let_members_change();
+        }
         for at in 0..sim.len() {
             sim.restore(at, Disk::new(2_000, reseed(seed ^ at as u64)));
+        }
+        if start == Start::Alone {
+            let has_joined = |sim: &Self, at| sim.member(at).members().count() == sim.len();
+            sim.run_until_true(60_000, "all have joined", |sim| (0..sim.len()).all(|at| has_joined(sim, at)));
         }
         sim
     }
@@ -203,10 +234,13 @@ impl Sim {
 
     /// Starts a node from its disk. A node that was running is killed.
     fn restart(&mut self, at: usize) {
-        let (options, is_compact) = (self.options[at], self.is_compact);
+        let (options, is_compact, start) = (self.options[at], self.is_compact, self.start);
         self.cluster.crash(at);
         self.cluster.start(at, |seat| Watched {
-            node: seat.node_with_options(options),
+            node: match start {
+                Start::Listed => seat.node_with_options(options),
+                Start::Alone => node_alone(&seat, options),
+            },
             is_compact,
             mirror: BTreeMap::new(),
             has_recovered: false,
@@ -216,6 +250,19 @@ impl Sim {
         }
         // A Maelstrom node stays silent until its first request.
         self.with(at, |watched, now| watched.node.member_mut().unwrap().read_key(now, Value::Int(0)).is_ok());
+        if start == Start::Alone && self.member(at).members().count() == 1 {
+            self.admit(at);
+        }
+    }
+
+    /// Lets the first other running node admit a node that knows no members.
+    fn admit(&mut self, at: usize) {
+        let (id, incarnation) = (self.ids()[at].clone(), self.member(at).incarnation());
+        let names = self.nodes().filter_map(|it| it.node.member()).map(|it| it.id(it.me()));
+        let seed = names.filter(|name| *name != id).find_map(|name| self.ids().iter().position(|it| it == name));
+        if let Some(seed) = seed {
+            self.with(seed, |it, now| it.node.member_mut().unwrap().admit_session(now, &id, incarnation)).unwrap();
+        }
     }
 
     fn restore(&mut self, at: usize, disk: Disk) {
@@ -265,8 +312,8 @@ impl Sim {
     /// Whether a node has caught up with a peer, which is what the service's readiness requires.
     fn is_ready(&self, at: usize, peer: usize) -> bool {
         let member = self.member(at);
-        let peer = member.replica().causality.members.find(&self.ids()[peer]).unwrap();
-        member.has_caught_up_with(peer) || member.standing(peer, Instant::ZERO).agrees
+        let peer = member.replica().causality.members.find(&self.ids()[peer]);
+        peer.is_some_and(|peer| member.has_caught_up_with(peer) || member.standing(peer, Instant::ZERO).agrees)
     }
 
     /// Returns the milliseconds until the condition was true.

@@ -15,25 +15,26 @@ fn wait_under_load(sim: &mut Sim) -> u64 {
 fn a_stale_disk_is_not_ready_until_deleted_keys_are_dropped() {
     let stale = scale("RUMORMILL_STALE_KEYS", 3_000) as i64;
     for strategy in Strategy::ALL {
-        let mut sim = Sim::three(strategy, 2 * stale as usize + 1_000);
-        for key in 0..2 * stale {
-            sim.put(key as usize % 3, key, None);
-            sim.run_for_ms(u64::from(key % 100 == 0) * 10);
+        for mut sim in Sim::three_of_each_start(strategy, 2 * stale as usize + 1_000) {
+            for key in 0..2 * stale {
+                sim.put(key as usize % 3, key, None);
+                sim.run_for_ms(u64::from(key % 100 == 0) * 10);
+            }
+            sim.fall_silent(60_000);
+            let old = sim.backup(2);
+            for key in (0..2 * stale).step_by(2) {
+                sim.delete(0, key);
+                sim.run_for_ms(u64::from(key % 100 == 0) * 10);
+            }
+            sim.fall_silent(60_000);
+            assert_eq!(sim.member(0).store().map.tombstones(), 0);
+            sim.restore(2, old);
+            let took_ms = wait_under_load(&mut sim);
+            println!("{strategy:?}: ready after {took_ms} ms of simulated time with {stale} stale keys");
+            assert!((0..2 * stale).all(|key| sim.has(2, key) == (key % 2 == 1)), "{strategy:?}");
+            sim.fall_silent(60_000);
+            sim.assert_keys((-1..2 * stale).step_by(2));
         }
-        sim.fall_silent(60_000);
-        let old = sim.backup(2);
-        for key in (0..2 * stale).step_by(2) {
-            sim.delete(0, key);
-            sim.run_for_ms(u64::from(key % 100 == 0) * 10);
-        }
-        sim.fall_silent(60_000);
-        assert_eq!(sim.member(0).store().map.tombstones(), 0);
-        sim.restore(2, old);
-        let took_ms = wait_under_load(&mut sim);
-        println!("{strategy:?}: ready after {took_ms} ms of simulated time with {stale} stale keys");
-        assert!((0..2 * stale).all(|key| sim.has(2, key) == (key % 2 == 1)), "{strategy:?}");
-        sim.fall_silent(60_000);
-        sim.assert_keys((-1..2 * stale).step_by(2));
     }
 }
 
@@ -64,46 +65,48 @@ fn a_returning_node_drops_keys_with_evicted_tombstones() {
 #[test]
 fn a_removed_node_with_a_disk_revives_no_deleted_key() {
     for strategy in Strategy::ALL {
-        let mut sim = Sim::three(strategy, 100);
-        sim.let_members_change();
-        (0..5).for_each(|key| sim.put(2, key, None));
-        sim.fall_silent(10_000);
-        sim.crash(2);
-        sim.with(0, |watched, now| watched.node.member_mut().unwrap().expel(now, "n2")).unwrap();
-        (0..4).for_each(|key| sim.delete(0, key));
-        sim.fall_silent(60_000);
-        sim.restart(2);
-        sim.run_for_ms(1_000);
-        sim.fall_silent(60_000);
-        assert_eq!(sim.member(0).members().count(), 3);
-        sim.assert_keys([4]);
+        for mut sim in Sim::three_of_each_start(strategy, 100) {
+            sim.let_members_change();
+            (0..5).for_each(|key| sim.put(2, key, None));
+            sim.fall_silent(10_000);
+            sim.crash(2);
+            sim.with(0, |watched, now| watched.node.member_mut().unwrap().expel(now, "n2")).unwrap();
+            (0..4).for_each(|key| sim.delete(0, key));
+            sim.fall_silent(60_000);
+            sim.restart(2);
+            sim.run_for_ms(1_000);
+            sim.fall_silent(60_000);
+            assert_eq!(sim.member(0).members().count(), 3);
+            sim.assert_keys([4]);
+        }
     }
 }
 
 #[test]
 fn writes_survive_an_old_copy_while_their_holder_is_down() {
     for strategy in Strategy::ALL {
-        let mut sim = Sim::three(strategy, 100);
-        sim.put(0, 0, None);
-        sim.add(0, "orders", 10);
-        sim.fall_silent(10_000);
-        let old = sim.backup(0);
-        sim.partition(&[2]);
-        (1..11).for_each(|key| sim.put(0, key, None));
-        sim.add(0, "orders", 1_000);
-        sim.run_until_true(10_000, "n1 has them", |sim| sim.member(1).counter("orders") == Some(1_010));
-        sim.heal();
-        sim.partition(&[1]);
-        sim.restore(0, old);
-        sim.run_for_ms(3_000);
-        (11..21).for_each(|key| sim.put(0, key, None));
-        sim.add(0, "orders", 1);
-        sim.run_for_ms(1_000);
-        sim.heal();
-        sim.fall_silent(120_000);
-        sim.assert_keys(0..21);
-        assert_eq!([0, 1, 2].map(|at| sim.member(at).counter("orders")), [Some(1_011); 3]);
-        assert_eq!([0, 1, 2].map(|at| sim.member(at).stats().impostors), [0; 3], "no dot should be reused");
+        for mut sim in Sim::three_of_each_start(strategy, 100) {
+            sim.put(0, 0, None);
+            sim.add(0, "orders", 10);
+            sim.fall_silent(10_000);
+            let old = sim.backup(0);
+            sim.partition(&[2]);
+            (1..11).for_each(|key| sim.put(0, key, None));
+            sim.add(0, "orders", 1_000);
+            sim.run_until_true(10_000, "n1 has them", |sim| sim.member(1).counter("orders") == Some(1_010));
+            sim.heal();
+            sim.partition(&[1]);
+            sim.restore(0, old);
+            sim.run_for_ms(3_000);
+            (11..21).for_each(|key| sim.put(0, key, None));
+            sim.add(0, "orders", 1);
+            sim.run_for_ms(1_000);
+            sim.heal();
+            sim.fall_silent(120_000);
+            sim.assert_keys(0..21);
+            assert_eq!([0, 1, 2].map(|at| sim.member(at).counter("orders")), [Some(1_011); 3]);
+            assert_eq!([0, 1, 2].map(|at| sim.member(at).stats().impostors), [0; 3], "no dot should be reused");
+        }
     }
 }
 

@@ -53,7 +53,9 @@ impl Run {
         (options.limits, options.feature_level) = (Some(limits), level);
         let delay = Delay::Uniform { least_us: 500, most_us: [3_000, 60_000][rng.below(2) as usize] };
         let links = Links { delay, loss: [0.0, 0.1][rng.below(2) as usize], duplicates: 0.05, ..LAN };
-        let mut sim = Sim::start_with(vec![options; nodes], links, seed, rng.chance(500));
+        // The feature level follows the two low bits of the seed.
+        let start = Start::ALL[seed as usize / 4 % 2];
+        let mut sim = Sim::start_as(start, vec![options; nodes], links, seed, rng.chance(500));
         sim.wait_for_switch();
         let (states, backups) = (vec![State::Running; nodes], vec![None; nodes]);
         let (live, counters) = Default::default();

@@ -82,7 +82,8 @@ fn daily_turnover_rejects_nothing_with_a_member_down() {
         let mut options = options(strategy, seats + 100);
         options.config.durable = false;
         let cluster = Cluster::vacant((0..seats).map(|at| format!("n{at}")), LAN, reseed(1));
-        let mut sim = Sim { cluster, options: vec![options; seats], is_compact: true, budget: None };
+        let mut sim =
+            Sim { cluster, options: vec![options; seats], is_compact: true, start: Start::Listed, budget: None };
         sim.let_members_change();
         let absent = seats - 1;
         sim.cluster.start(absent, |seat| {
@@ -144,7 +145,7 @@ fn a_message_in_flight_does_not_undo_a_newcomers_removal() {
     let cluster = Cluster::vacant(["seed", "newcomer"].map(String::from), crate::support::CALM, reseed(1));
     let mut options = options(Strategy::Relay, 10);
     options.config.durable = false;
-    let mut sim = Sim { cluster, options: vec![options; 2], is_compact: true, budget: None };
+    let mut sim = Sim { cluster, options: vec![options; 2], is_compact: true, start: Start::Listed, budget: None };
     sim.let_members_change();
     (0..2).for_each(|at| sim.start_alone(at));
     let incarnation = sim.member(1).incarnation();

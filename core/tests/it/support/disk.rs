@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Batch, Config, Member, Node, Now, Strategy};
 
-use crate::support::reseeded;
+use crate::support::{Start, reseeded};
 
 pub(crate) const DURABLE: Config = Config {
     incarnation: 1_000,
@@ -74,6 +74,18 @@ pub(crate) fn begun(limits: Limits, disk: &mut Disk, ids: &str) -> Node<Heap> {
     sync(&mut node, disk, at(0));
     drain_output(&mut node, at(0));
     node
+}
+
+/// Like [`begun`], in a cluster with these peers. Also returns the `node_ids` with which the node starts again.
+pub(crate) fn begun_as(start: Start, disk: &mut Disk, peers: &[&str]) -> (Node<Heap>, String) {
+    let listed = if start == Start::Listed { peers } else { &[] };
+    let ids = format!("{:?}", [&["n1"], listed].concat());
+    let mut node = begun(limits(), disk, &ids);
+    for peer in &peers[listed.len()..] {
+        node.member_mut().unwrap().add_member(at(0), peer).unwrap();
+        sync(&mut node, disk, at(0));
+    }
+    (node, ids)
 }
 
 /// The node `n2`, which has no disk.

@@ -19,6 +19,20 @@ pub(crate) fn repository() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
 }
 
+/// How a node is told of its members when it starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// `init` lists all members, as in Maelstrom.
+    Listed,
+    /// `init` lists only the node itself, as in the service and the library. The node is admitted by a member, or finds
+    /// the members in its log.
+    Alone,
+}
+
+impl Start {
+    pub(crate) const ALL: [Self; 2] = [Self::Listed, Self::Alone];
+}
+
 /// The limits of a simulated node. They are small, so that thousands of nodes fit into memory.
 pub(crate) fn limits(nodes: usize) -> Limits {
     Limits {

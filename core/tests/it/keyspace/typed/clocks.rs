@@ -36,19 +36,20 @@ fn a_clock_a_day_ahead_does_not_move_the_timestamps_of_others() {
 #[test]
 fn later_writes_win_after_a_lone_node_has_written_a_day_ahead() {
     for command in ["incr other 1", "del other"] {
-        let mut sim = Sim::three(Strategy::Relay, 100);
-        sim.partition(&[2]);
-        sim.set_clock(2, Some(DAY_US));
-        sim.restart(2);
-        sim.send(2, command);
-        sim.heal();
-        sim.run_for_ms(10_000);
-        assert_later_write_wins(&mut sim);
-        sim.set_clock(2, Some(0));
-        sim.run_for_ms(2 * DAY_US as u64 / 1_000);
-        sim.send(0, "set fresh x");
-        sim.run_for_ms(10);
-        assert!(stamp_ms(&sim, 0, "fresh") <= (rumormill_sim::EPOCH_US + sim.now_us()) / 1_000, "{command}");
+        for mut sim in Sim::three_of_each_start(Strategy::Relay, 100) {
+            sim.partition(&[2]);
+            sim.set_clock(2, Some(DAY_US));
+            sim.restart(2);
+            sim.send(2, command);
+            sim.heal();
+            sim.run_for_ms(10_000);
+            assert_later_write_wins(&mut sim);
+            sim.set_clock(2, Some(0));
+            sim.run_for_ms(2 * DAY_US as u64 / 1_000);
+            sim.send(0, "set fresh x");
+            sim.run_for_ms(10);
+            assert!(stamp_ms(&sim, 0, "fresh") <= (rumormill_sim::EPOCH_US + sim.now_us()) / 1_000, "{command}");
+        }
     }
 }
 
@@ -56,95 +57,100 @@ fn later_writes_win_after_a_lone_node_has_written_a_day_ahead() {
 fn a_restarting_node_counts_its_downtime_whichever_clock_is_wrong() {
     let wrong = (0..3).flat_map(|at| [DAY_US, 20_000_000, -20_000_000, -DAY_US].map(|ahead_us| (at, ahead_us)));
     for (skewed, ahead_us) in wrong {
-        let mut sim = Sim::three(Strategy::Relay, 100);
-        sim.set_clock(skewed, Some(ahead_us));
-        sim.send(0, "set s x 100000; del other");
-        sim.run_for_ms(3_000);
-        sim.send(2, "set saved x");
-        sim.run_for_ms(1_000);
-        sim.crash(2);
-        sim.run_for_ms(50_000);
-        sim.restart(2);
-        sim.run_for_ms(45_000);
-        assert_eq!(sim.show(2, "s"), "x expires", "n{skewed} is {ahead_us} µs ahead");
-        sim.run_for_ms(2_000);
-        assert_eq!(sim.show(2, "s"), "-", "n{skewed} is {ahead_us} µs ahead");
+        for mut sim in Sim::three_of_each_start(Strategy::Relay, 100) {
+            sim.set_clock(skewed, Some(ahead_us));
+            sim.send(0, "set s x 100000; del other");
+            sim.run_for_ms(3_000);
+            sim.send(2, "set saved x");
+            sim.run_for_ms(1_000);
+            sim.crash(2);
+            sim.run_for_ms(50_000);
+            sim.restart(2);
+            sim.run_for_ms(45_000);
+            assert_eq!(sim.show(2, "s"), "x expires", "n{skewed} is {ahead_us} µs ahead");
+            sim.run_for_ms(2_000);
+            assert_eq!(sim.show(2, "s"), "-", "n{skewed} is {ahead_us} µs ahead");
+        }
     }
 }
 
 #[test]
 fn two_peers_measure_the_downtime_of_a_node_whose_clock_has_gone_back() {
     for (ahead_us, is_peer_down) in [(0, false), (DAY_US, false), (DAY_US, true)] {
-        let mut sim = Sim::three(Strategy::Relay, 100);
-        sim.send(0, "set s x 100000; del other");
-        sim.run_for_ms(4_000);
-        sim.crash(2);
-        sim.set_clock(2, Some(-DAY_US));
-        sim.set_clock(0, Some(ahead_us));
-        if is_peer_down {
-            sim.crash(1);
+        for mut sim in Sim::three_of_each_start(Strategy::Relay, 100) {
+            sim.send(0, "set s x 100000; del other");
+            sim.run_for_ms(4_000);
+            sim.crash(2);
+            sim.set_clock(2, Some(-DAY_US));
+            sim.set_clock(0, Some(ahead_us));
+            if is_peer_down {
+                sim.crash(1);
+            }
+            sim.run_for_ms(50_000);
+            sim.restart(2);
+            sim.run_for_ms(45_000);
+            assert_eq!(sim.show(2, "s"), "x expires", "one peer's skewed clock should not shorten a TTL");
+            sim.run_for_ms(1_100);
+            assert_eq!(sim.show(2, "s"), if is_peer_down { "x expires" } else { "-" });
         }
-        sim.run_for_ms(50_000);
-        sim.restart(2);
-        sim.run_for_ms(45_000);
-        assert_eq!(sim.show(2, "s"), "x expires", "one peer's skewed clock should not shorten a TTL");
-        sim.run_for_ms(1_100);
-        assert_eq!(sim.show(2, "s"), if is_peer_down { "x expires" } else { "-" });
     }
 }
 
 #[test]
 fn a_downtime_does_not_shorten_the_ttl_of_a_later_write() {
     for restarts_again in [false, true] {
-        let mut sim = Sim::three(Strategy::Relay, 100);
-        sim.crash(2);
-        sim.set_clock(2, Some(-DAY_US));
-        sim.run_for_ms(100_000);
-        sim.partition(&[2]);
-        sim.restart(2);
-        sim.run_for_ms(2_000);
-        sim.send(2, "set s x 60000");
-        sim.run_for_ms(1_000);
-        if restarts_again {
+        for mut sim in Sim::three_of_each_start(Strategy::Relay, 100) {
+            sim.crash(2);
+            sim.set_clock(2, Some(-DAY_US));
+            sim.run_for_ms(100_000);
+            sim.partition(&[2]);
             sim.restart(2);
+            sim.run_for_ms(2_000);
+            sim.send(2, "set s x 60000");
+            sim.run_for_ms(1_000);
+            if restarts_again {
+                sim.restart(2);
+            }
+            sim.heal();
+            sim.run_for_ms(40_000);
+            sim.assert_shown("s", "x expires", "after the heal");
         }
-        sim.heal();
-        sim.run_for_ms(40_000);
-        sim.assert_shown("s", "x expires", "after the heal");
     }
 }
 
 #[test]
 fn a_node_that_is_ahead_counts_its_downtime_after_a_run_with_only_one_peer() {
-    let mut sim = Sim::three(Strategy::Relay, 100);
-    sim.set_clock(2, Some(20_000_000));
-    sim.send(0, "set s x 100000; del other");
-    for (node, ms) in [(1, 0), (2, 10_000), (2, 30_000)] {
-        sim.run_for_ms(9_000);
-        sim.send(2, "set saved x");
-        sim.run_for_ms(1_000);
-        sim.crash(node);
-        sim.run_for_ms(ms);
-        sim.restart(2);
+    for mut sim in Sim::three_of_each_start(Strategy::Relay, 100) {
+        sim.set_clock(2, Some(20_000_000));
+        sim.send(0, "set s x 100000; del other");
+        for (node, ms) in [(1, 0), (2, 10_000), (2, 30_000)] {
+            sim.run_for_ms(9_000);
+            sim.send(2, "set saved x");
+            sim.run_for_ms(1_000);
+            sim.crash(node);
+            sim.run_for_ms(ms);
+            sim.restart(2);
+        }
+        sim.run_for_ms(29_000);
+        assert_eq!(sim.show(2, "s"), "x expires");
+        sim.run_for_ms(1_100);
+        assert_eq!(sim.show(2, "s"), "-");
     }
-    sim.run_for_ms(29_000);
-    assert_eq!(sim.show(2, "s"), "x expires");
-    sim.run_for_ms(1_100);
-    assert_eq!(sim.show(2, "s"), "-");
 }
 
 #[test]
 fn an_expired_key_does_not_return_after_a_restart_with_an_earlier_clock() {
-    let mut sim = Sim::three(Strategy::Relay, 100);
-    sim.send(0, "set s x 3000");
-    sim.run_for_ms(500);
-    sim.partition(&[2]);
-    sim.run_for_ms(3_000);
-    sim.crash(2);
-    sim.set_clock(2, Some(-DAY_US));
-    sim.restart(2);
-    sim.run_for_ms(10);
-    assert_eq!(sim.show(2, "s"), "-");
+    for mut sim in Sim::three_of_each_start(Strategy::Relay, 100) {
+        sim.send(0, "set s x 3000");
+        sim.run_for_ms(500);
+        sim.partition(&[2]);
+        sim.run_for_ms(3_000);
+        sim.crash(2);
+        sim.set_clock(2, Some(-DAY_US));
+        sim.restart(2);
+        sim.run_for_ms(10);
+        assert_eq!(sim.show(2, "s"), "-");
+    }
 }
 
 #[test]

@@ -21,32 +21,34 @@ fn count_twice(sim: &mut Sim) {
 
 #[test]
 fn counters_do_not_grow_with_restarts() {
-    let mut sim = Sim::three(Strategy::Rumor, 100);
-    count_twice(&mut sim);
-    let used = sim.used(1);
-    for _ in 0..5 {
-        sim.restart(0);
-        sim.run_for_ms(3_000);
+    for mut sim in Sim::three_of_each_start(Strategy::Rumor, 100) {
         count_twice(&mut sim);
+        let used = sim.used(1);
+        for _ in 0..5 {
+            sim.restart(0);
+            sim.run_for_ms(3_000);
+            count_twice(&mut sim);
+        }
+        assert_counted(&sim, 12);
+        assert_eq!(sim.used(1), used);
     }
-    assert_counted(&sim, 12);
-    assert_eq!(sim.used(1), used);
 }
 
 #[test]
 fn an_old_disk_does_not_lower_a_total() {
-    let mut sim = Sim::three(Strategy::Rumor, 100);
-    count_twice(&mut sim);
-    let backup = sim.backup(0);
-    count_twice(&mut sim);
-    sim.partition(&[0]);
-    sim.restore(0, backup);
-    sim.run_for_ms(3_000);
-    count_twice(&mut sim);
-    sim.heal();
-    sim.run_for_ms(40_000);
-    count_twice(&mut sim);
-    assert_counted(&sim, 8);
+    for mut sim in Sim::three_of_each_start(Strategy::Rumor, 100) {
+        count_twice(&mut sim);
+        let backup = sim.backup(0);
+        count_twice(&mut sim);
+        sim.partition(&[0]);
+        sim.restore(0, backup);
+        sim.run_for_ms(3_000);
+        count_twice(&mut sim);
+        sim.heal();
+        sim.run_for_ms(40_000);
+        count_twice(&mut sim);
+        assert_counted(&sim, 8);
+    }
 }
 
 #[test]

@@ -134,7 +134,7 @@ impl World {
             options.config.max_message_bytes = options.min_message_bytes(&options.limits.unwrap()) + bytes;
         }
         let links = Links { loss: if rng.chance(200) { 0.05 } else { 0.0 }, ..LAN };
-        let mut sim = Sim::start_with(vec![options; nodes], links, seed, true);
+        let mut sim = Sim::start_as(Start::ALL[seed as usize / 2 % 2], vec![options; nodes], links, seed, true);
         sim.budget = budget;
         (0..nodes).for_each(|at| sim.restart(at));
         sim.wait_for_switch();
