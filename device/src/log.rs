@@ -99,10 +99,14 @@ impl<F: NorFlash> Log<F> {
 
     /// Erases the bank that is not active, and continues there. It becomes active with [`Log::complete`].
     pub(crate) fn change_bank(&mut self) -> Result<(), NotWritten> {
-        (self.bank, self.at) = (1 - self.active, Self::aligned(MARK));
-        // An interrupted erase can leave any bytes. On a new board, they would look like another program's data.
-        let pages = if core::mem::take(&mut self.is_blank) { 0 } else { self.pages() };
-        (0..pages).try_for_each(|page| {
+        self.at = Self::aligned(MARK);
+        // An interrupted erase can leave any bytes, which would look like another program's data. A new board therefore
+        // starts in bank 0 without an erase, and keeps even a torn batch there until bank 1 is complete.
+        if core::mem::take(&mut self.is_blank) {
+            return Ok(());
+        }
+        self.bank = 1 - self.active;
+        (0..self.pages()).try_for_each(|page| {
             let from = self.place(page * F::ERASE_SIZE) as u32;
             self.flash.erase(from, from + F::ERASE_SIZE as u32).map_err(|_| NotWritten::Flash)
         })
@@ -113,9 +117,9 @@ impl<F: NorFlash> Log<F> {
         let (mark, mut bytes) = (Mark::new(self.mark.count() + 1, self.pages()), [ERASED; 64]);
         let bytes = bytes.get_mut(..Self::aligned(MARK)).ok_or(NotWritten::NoSpace)?;
         put_words(bytes, [mark.0, checksum(mark.0, &[])]);
-        self.write(0, bytes)?;
+        // Even a failed write may leave a valid mark. The next start would trust it, so a retry must not erase this bank.
         (self.active, self.mark, self.copies_due) = (self.bank, mark, self.copies_due.saturating_sub(1));
-        Ok(())
+        self.write(0, bytes)
     }
 
     /// Durably appends the `len` bytes that follow the header space in `buffer`.

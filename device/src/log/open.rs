@@ -42,7 +42,7 @@ impl<F: NorFlash> Log<F> {
         each: Each<'_>,
     ) -> Result<(Self, u64), StartError> {
         const { assert!(F::READ_SIZE <= 4 && F::WRITE_SIZE <= 64, "READ_SIZE must be <= 4, and WRITE_SIZE <= 64") }
-        let mut log = Self { flash, active: 1, bank: 1, at: 0, mark: Mark::default(), copies_due: 0, is_blank: false };
+        let mut log = Self { flash, active: 0, bank: 0, at: 0, mark: Mark::default(), copies_due: 0, is_blank: false };
         let (pages, size, buffer_bytes) = (log.pages(), log.size(), buffer.len());
         let mut banks = Banks { reader: Reader::new(&mut log.flash), size, buffer };
         let marks = [banks.reader.mark(0), banks.reader.mark(size)];
@@ -90,13 +90,13 @@ impl<F: NorFlash> Banks<'_, F> {
         if let [Some(first), Some(second)] = marks {
             return Ok(Some(usize::from(second.count() == (first.count() + 1) & Mark::COUNT)));
         }
-        // A mark may be torn or damaged, so the batches decide.
+        // A mark may be torn or damaged, or may have outlived its batches in an interrupted erase, so the batches decide.
         let mut newest = None;
         for (bank, mark) in marks.iter().enumerate() {
             let Range { start, end } = self.batches(bank);
             let first = self.reader.batch(start, end, &mut []).map(|(number, _)| number);
             if mark.is_some() || self.has_checkpoint(bank)? {
-                newest = newest.max(Some((first.ok_or(DAMAGED)?, bank)));
+                newest = newest.max(Some((first, bank)));
             }
         }
         Ok(newest.map(|(_, bank)| bank))
@@ -141,16 +141,18 @@ impl<F: NorFlash> Banks<'_, F> {
     /// Whether an area without a complete state is blank. Fails if it must not be overwritten.
     fn is_blank(&mut self, other_data: OtherData) -> Result<bool, StartError> {
         let (first, end) = (self.batches(0).start, 2 * self.size);
-        // A power cut during the first start leaves a part of the first batch, and no mark.
+        // A power cut during the first start leaves a part of the first batch in bank 0, and no mark. Further cuts can
+        // then leave anything in bank 1.
         let behind = first + Log::<F>::aligned(self.buffer.len());
         let reader = &mut self.reader;
+        let rest = if reader.is_blank(first..behind) { end } else { self.size };
         if end == 0 || reader.word(0).or(reader.word(self.size)).is_none() {
             Err(StartError::Flash)
         } else if reader.is_blank(0..end) {
             Ok(true)
         } else if reader.has_batch(0..end, self.buffer.len()) {
             Err(DAMAGED)
-        } else if other_data == OtherData::Refuse && (reader.has_data(0..first) || reader.has_data(behind..end)) {
+        } else if other_data == OtherData::Refuse && (reader.has_data(0..first) || reader.has_data(behind..rest)) {
             Err(StartError::OtherData)
         } else {
             Ok(false)
