@@ -1,10 +1,18 @@
 //! The errors of a device.
 
-use rumormill_core::{ConfigError, JoinError, RecoveryError, Rejected};
+use rumormill_core::{Bound, ConfigError, JoinError, RecoveryError, Rejected};
 use rumormill_seal::{Dropped, SealError};
 
 /// The message for a flash failure.
 pub(crate) const NO_FLASH: &str = "the flash is too small for the state, or does not retain writes";
+
+/// Why a running device has stopped.
+#[derive(Clone, Copy)]
+pub(crate) enum Failure {
+    Flash,
+    /// The device needs a new epoch, and has no free row.
+    Rows,
+}
 
 /// Why a device cannot start. The data in flash is left unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,7 +21,8 @@ pub(crate) const NO_FLASH: &str = "the flash is too small for the state, or does
 pub enum StartError {
     /// The configuration or member list is invalid.
     Join(JoinError),
-    /// The stored data belongs to another cluster, exceeds the capacities, or is corrupt.
+    /// The stored data belongs to another cluster, exceeds the capacities, or is corrupt. The capacities are also
+    /// exceeded once the device has needed a new epoch and found no free row.
     Recovery(RecoveryError),
     /// The secret is too short.
     Seal(SealError),
@@ -45,6 +54,10 @@ impl core::fmt::Display for StartError {
             Self::Recovery(RecoveryError::Damaged) => f.write_str(
                 "the log is damaged, or its flash area has changed; restore the area, or erase it and raise \
                  Config::incarnation",
+            ),
+            Self::Recovery(RecoveryError::Full(Bound::Rows(rows))) => write!(
+                f,
+                "this board needs more than its {rows} rows; raise `rows` in the firmware of every member, and keep their flash"
             ),
             Self::Recovery(error) => error.fmt(f),
             Self::Seal(error) => error.fmt(f),

@@ -86,6 +86,9 @@
 //! A damaged log never repeats an incarnation. If a power cut could explain the damage, the device skips ahead, and
 //! otherwise it refuses to start. Only flash that was erased or restored from a copy is beyond detection.
 //!
+//! A device whose log has lost one of its own changes continues in a new epoch, which takes a row on every member, as a
+//! replacement does. Give [`Limits::rows`] one row per member, and a spare one for each such event.
+//!
 //! Each call to the driver erases one page, writes one batch, or reads up to 128 bytes, so the driver can feed a
 //! watchdog. On flash with ECC, it must return an error for a word that it cannot correct.
 //!
@@ -122,7 +125,7 @@ use rumormill_core::{
 pub use rumormill_seal::Overheard;
 use rumormill_seal::{Seal, ShortTag};
 
-use error::NO_FLASH;
+use error::{Failure, NO_FLASH};
 pub use error::{Refused, StartError};
 use log::{HEAD, Log, NotWritten, OtherData};
 pub use partition::Partition;
@@ -148,7 +151,7 @@ pub struct Device<'n, S: Application, F, const PEERS: usize, const BUFFER: usize
     log: Log<F>,
     buffer: [u8; BUFFER],
     /// See [`Device::has_failed`].
-    is_broken: bool,
+    failure: Option<Failure>,
 }
 
 impl<S: Application, F, const PEERS: usize, const BUFFER: usize> core::fmt::Debug for Device<'_, S, F, PEERS, BUFFER> {
@@ -187,6 +190,7 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     ///
     /// # Errors
     /// See [`StartError`].
+    #[deprecated(note = "use `Device::open` with a `Partition`; given the whole chip, this erases the firmware")]
     #[inline(always)]
     #[expect(clippy::too_many_arguments, reason = "none of them has a safe default")]
     pub fn new<'a>(
@@ -240,16 +244,18 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         member.save_before_sending(now);
         let address = address(member.me());
         let seal = Seal::new(secret, address, member.incarnation()).map_err(StartError::Seal)?;
-        let mut device = Self { member, seal, log, buffer, is_broken: false };
+        let mut device = Self { member, seal, log, buffer, failure: None };
         device.persist(now);
-        if device.is_broken { Err(StartError::Flash) } else { Ok(device) }
+        if device.has_failed() { Err(StartError::Flash) } else { Ok(device) }
     }
 
     /// Like [`Device::new`], without checking the radio's frame size.
     ///
     /// # Errors
     /// See [`StartError`].
-    #[deprecated(note = "a device whose frames are too small never sends; `Device::new` checks their size")]
+    #[deprecated(
+        note = "use `Device::open` with a `Partition`; it checks the frame size, and never erases the firmware"
+    )]
     pub fn start<'a>(
         place: &'n mut Option<Node<S>>,
         config: Config,
@@ -259,7 +265,7 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         flash: F,
         now: Now,
     ) -> Result<Self, StartError> {
-        Self::new(place, config, me, ids, secret, flash, usize::MAX, now)
+        Self::recover(place, config, me, ids, secret, flash, usize::MAX, now, OtherData::Erase)
     }
 
     /// Handles a peer's datagram in O(length). Its bytes are undefined afterwards.
@@ -322,19 +328,20 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// Returns when to call [`Device::handle_timeout`] next, or `None` if no timer is armed.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Wakeup> {
-        self.member.poll_timeout().filter(|_| !self.is_broken)
+        self.member.poll_timeout().filter(|_| !self.has_failed())
     }
 
     /// Makes a change, which is durable and visible when this returns. In the first second after a start the change may
-    /// stay pending, because peers may still report that this node's flash is out of date.
+    /// stay pending, because peers may still report that this node's flash has lost a change. The pending change is then
+    /// dropped, which only [`Member::is_durable`] reports. To avoid that, wait for [`Device::may_overwrite`] first.
     ///
     /// # Errors
-    /// The change was rejected and nothing changed. The exception is a [failure](Device::has_failed)
+    /// The change was rejected and nothing changed. The exception is a [failure](Device::has_failed) of the flash
     /// ([`Bound::Disk`]), after which the change may appear on the next start.
     pub fn update(&mut self, now: Now, change: Change<'_>) -> Result<Option<Dot>, UpdateError> {
         let made = self.member.update(now, change)?;
         self.persist(now);
-        if self.is_broken { Err(UpdateError::Full(Bound::Disk(&NO_FLASH))) } else { Ok(made) }
+        self.check_failure().and(Ok(made))
     }
 
     /// Makes several changes, like [`Device::update`]. They are persisted atomically.
@@ -344,7 +351,15 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     pub fn update_all(&mut self, now: Now, changes: &[Change<'_>]) -> Result<(), UpdateError> {
         let made = changes.iter().try_for_each(|change| self.member.update(now, *change).map(drop));
         self.persist(now);
-        if self.is_broken { Err(UpdateError::Full(Bound::Disk(&NO_FLASH))) } else { made }
+        self.check_failure().and(made)
+    }
+
+    fn check_failure(&self) -> Result<(), UpdateError> {
+        match self.failure {
+            None => Ok(()),
+            Some(Failure::Flash) => Err(UpdateError::Full(Bound::Disk(&NO_FLASH))),
+            Some(Failure::Rows) => Err(UpdateError::Full(Bound::Rows(S::LIMITS.rows))),
+        }
     }
 
     /// Returns whether changes are waiting to be persisted; see [`Device::update`].
@@ -357,21 +372,22 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// replaces their value. See [`Member::may_overwrite`].
     #[must_use]
     pub fn may_overwrite(&mut self, now: Now, stay_on: &[&str]) -> bool {
-        self.member.may_overwrite(now, stay_on) && !self.is_broken
+        self.member.may_overwrite(now, stay_on) && !self.has_failed()
     }
 
     /// Whether this node's changes are in its flash and on the members in `stay_on`, which may be empty. See
     /// [`Member::may_power_down`].
     #[must_use]
     pub fn may_power_down(&mut self, now: Now, stay_on: &[&str]) -> bool {
-        self.member.may_power_down(now, stay_on) && !self.is_broken
+        self.member.may_power_down(now, stay_on) && !self.has_failed()
     }
 
-    /// Whether the state no longer fits into a bank, or the flash has failed twice in a row. Until the next start, the
-    /// device then rejects changes and sends nothing, and neither wait ends.
+    /// Whether the state no longer fits into a bank, the flash has failed twice in a row, or the device needs a new epoch
+    /// and has no free row. Until the next start, the device then rejects changes and sends nothing, and neither wait
+    /// ends. Without a free row, every start fails until the firmware has more [`Limits::rows`].
     #[must_use]
     pub fn has_failed(&self) -> bool {
-        self.is_broken
+        self.failure.is_some()
     }
 
     /// Writes the next pending datagram, and returns its destination and length. A peer's index is its radio address.
@@ -381,7 +397,7 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// [`Seal::OVERHEAD_MAX`], messages may stay pending, which [`Stats::sink_full`](rumormill_core::Stats) counts.
     #[inline(never)]
     pub fn poll(&mut self, now: Now, datagram: &mut [u8]) -> Option<(NodeIndex, usize)> {
-        let to = self.member.next_peer().filter(|_| !self.is_broken)?;
+        let to = self.member.next_peer().filter(|_| !self.has_failed())?;
         let max_bytes = datagram.len().saturating_sub(self.seal.overhead(address(to))).min(BUFFER);
         let mut message = SliceSink { bytes: &mut self.buffer, len: 0 };
         let to = self.member.poll_compact(now, max_bytes, &mut message).ok()??;
@@ -398,7 +414,7 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
 
     /// Writes all due batches to flash. No change is gossiped or acknowledged before this returns.
     fn persist(&mut self, now: Now) {
-        if self.is_broken {
+        if self.has_failed() {
             return;
         }
         let mut written = self.write_batches(now);
@@ -408,7 +424,9 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
             self.log.rewrite();
             written = self.write_batches(now);
         }
-        self.is_broken = written.is_err();
+        if written.is_err() {
+            self.failure = Some(Failure::Flash);
+        }
     }
 
     fn write_batches(&mut self, now: Now) -> Result<(), NotWritten> {
@@ -421,6 +439,9 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
                 // A peer has made the node raise its incarnation, possibly by more than a start would skip.
                 self.seal.begin(self.member.incarnation());
                 self.log.rewrite();
+                if self.member.log_epoch_without_row() {
+                    self.failure = Some(Failure::Rows);
+                }
             }
             if first.is_none() && self.log.needs_copy(BUFFER) {
                 self.log.change_bank()?;

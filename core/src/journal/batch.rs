@@ -53,6 +53,10 @@ impl<S: Storage> Journal<S> {
         }
         if incarnation != self.incarnation || self.next == self.progress.checkpoint {
             writer.incarnation(incarnation);
+            if let Some(own) = replica.own_row().filter(|own| replica.causality.rows.get(*own).epoch != epoch) {
+                // The epoch has found no row. Recovery must not give it the previous epoch's, even if that is empty.
+                writer.covered(self.places.name(&replica.causality, own), 0);
+            }
         }
         if let Some(Clocks { own, cluster }) = clocks.filter(|_| S::ADJUSTABLE) {
             writer.clock(own);

@@ -82,6 +82,16 @@ impl<S: Application> Member<S> {
         }
     }
 
+    /// Call this when the incarnation has risen. Returns whether the new epoch has found no row. The next checkpoint
+    /// then records that epoch anyway, so recovery fails until the node has more rows. The driver must stop after it.
+    #[doc(hidden)]
+    pub fn log_epoch_without_row(&mut self) -> bool {
+        let gossip = &mut self.engine.gossip;
+        let has_no_row = gossip.epoch() != gossip.incarnation();
+        gossip.resume_epoch(gossip.incarnation());
+        has_no_row
+    }
+
     /// Returns a ticket for this node's latest change. Call it after [`Member::update`] or a similar method has made a
     /// change.
     #[must_use]
