@@ -1,24 +1,28 @@
-//! Sleep, deletions, loss, failed writes and power cuts on every board, checked against an independent record.
+//! Sleep, deletions, loss, failed writes, power cuts and flipped bits, checked against an independent record.
 //!
 //! The boards share their keys. A board changes a key only if the previous change was its own, or was confirmed before
 //! the board started. If both waits keep their promises, the changes of a key thus take effect in the recorded order.
 
 use rumormill_core::storage::{Limits, Storage as _};
-use rumormill_core::{Change, Config, Value, fixed_storage};
-use rumormill_device::buffer_bytes;
+use rumormill_core::{Change, Config, RecoveryError, Value, fixed_storage};
+use rumormill_device::{StartError, buffer_bytes};
 use rumormill_sim::seeds::{reseed, sample, seeds};
 use rumormill_sim::{Delay, Links};
 
 use crate::support::PagedFlash;
-use crate::support::field::{Field, Node, int, read};
+use crate::support::field::{Field, MINUTE_MS, Node, int, read};
 
 fixed_storage! {
-    struct Sensor { nodes: 4, rows: 4, known_peers: 2, keys: 8, id_bytes: 4, rumors: 8, staged_bytes: 64, ..Limits::LEAST }
+    /// The rows that the guide asks for: one for each board, and one for each damaged log or replacement.
+    struct Sensor { nodes: BOARDS, rows: BOARDS + SPARE_ROWS, known_peers: 2, keys: 8, id_bytes: 4, rumors: 8, staged_bytes: 64, ..Limits::LEAST }
 }
 
 const BUFFER: usize = buffer_bytes(&Sensor::LIMITS);
 const BOARDS: usize = 4;
+/// The sensors may use all but one, and the gateway uses up the rest.
+const SPARE_ROWS: usize = 3;
 const KEYS: usize = 8;
+const PAGES: usize = 6;
 const TICK_US: u64 = 100_000;
 
 type Flash<const WORD: usize> = PagedFlash<512, WORD>;
@@ -49,6 +53,10 @@ struct Trial<const WORD: usize> {
     additions: i128,
     confirmed: Confirmed,
     power_cuts: [usize; BOARDS],
+    flipped_bits: usize,
+    /// Whether a bit has flipped since the board last started.
+    is_damaged: [bool; BOARDS],
+    replacements: [u64; BOARDS],
     random: u64,
 }
 
@@ -91,10 +99,41 @@ impl<const WORD: usize> Trial<WORD> {
         self.phases[at] = Phase::Off;
     }
 
+    /// Flips a bit in the last batch, or anywhere.
+    fn flip_bit(&mut self, at: usize, is_in_last_batch: bool) {
+        self.switch_off(at);
+        let flash = self.field.flash[at].clone();
+        let range = if is_in_last_batch { flash.last_write() } else { 0..flash.bytes().len() };
+        flash.damage(range.start + self.below(range.len()));
+        self.flipped_bits += 1;
+        self.is_damaged[at] = true;
+    }
+
+    /// Starts a board. Only a flipped bit may make it refuse, and then it is replaced.
+    fn wake(&mut self, at: usize) {
+        self.field.config.incarnation = self.replacements[at] << 32;
+        let started = self.field.wake(at);
+        if started == Err(StartError::Recovery(RecoveryError::Damaged)) && std::mem::take(&mut self.is_damaged[at]) {
+            self.field.flash[at] = Flash::new(PAGES).with_ecc();
+            self.replacements[at] += 1;
+            return self.wake(at);
+        }
+        assert!(started.is_ok() || self.field.flash[at].is_off(), "{started:?}");
+        self.is_damaged[at] &= started.is_err();
+        self.phases[at] = Phase::Waking(self.confirmed);
+    }
+
     /// Runs a board's program after an input.
     fn advance(&mut self, at: usize) {
         match self.phases[at] {
-            _ if self.field.flash[at].is_off() => self.switch_off(at),
+            _ if self.field.flash[at].is_off() => {
+                self.switch_off(at);
+                // Further cuts often interrupt the repair of the log, most of all its first erase.
+                if self.below(4) > 0 {
+                    let calls = self.below(2) * self.below(8);
+                    self.field.flash[at].cut_after_calls(calls);
+                }
+            }
             Phase::Off | Phase::Idle => {}
             _ if self.field.radio.node(at).wait.is_some() => {}
             Phase::Waking(known) => {
@@ -110,8 +149,11 @@ impl<const WORD: usize> Trial<WORD> {
                     self.check(&saved, self.confirmed, "may_power_down, in the gateway's flash");
                 }
                 self.phases[at] = Phase::Idle;
-                if at > 0 && self.below(2) == 0 {
-                    self.switch_off(at);
+                match self.below(16) {
+                    // The gateway has all changes of this board, so the damage may lose none of them.
+                    kind @ 0..3 if at > 0 && self.flipped_bits + 1 < SPARE_ROWS => self.flip_bit(at, kind > 0),
+                    0..8 if at > 0 => self.switch_off(at),
+                    _ => {}
                 }
             }
         }
@@ -122,11 +164,7 @@ impl<const WORD: usize> Trial<WORD> {
         match (self.phases[at], self.below(100)) {
             (_, 0) => flash.cut_after(Some(1 + self.below(200))),
             (_, 1) => flash.fail_after(self.below(20)),
-            (Phase::Off, 2..20) => {
-                let started = self.field.wake(at);
-                assert!(started.is_ok() || flash.is_off(), "{started:?}");
-                self.phases[at] = Phase::Waking(self.confirmed);
-            }
+            (Phase::Off, 2..20) => self.wake(at),
             (Phase::Idle, 2..8) if at == 0 => self.work(at, self.confirmed),
             (Phase::Idle, 2..6) | (_, 20) => self.switch_off(at),
             _ => {}
@@ -134,16 +172,45 @@ impl<const WORD: usize> Trial<WORD> {
         self.advance(at);
     }
 
+    /// With all boards on, lets one add 1, and waits until all have that.
+    fn add(&mut self, at: usize) {
+        self.field.wait(at, 10 * MINUTE_MS);
+        self.field.work(at, &[Change::Add(1)]);
+        self.field.wait(at, 10 * MINUTE_MS);
+        (self.additions, self.confirmed.count) = (self.additions + 1, self.confirmed.count + 1);
+        self.field.radio.converge(10 * MINUTE_MS);
+    }
+
+    /// Starts all boards, and damages the gateway's last batch until no row is left.
+    fn use_up_rows(&mut self) {
+        for at in 0..BOARDS {
+            self.switch_off(at);
+            self.wake(at);
+        }
+        self.field.radio.converge(10 * MINUTE_MS);
+        (0..BOARDS).rev().for_each(|at| self.add(at));
+        while self.field.device(0).member().stats().rows < Sensor::LIMITS.rows as u64 {
+            assert!(self.flipped_bits < 100, "a flipped bit should take a row");
+            self.flip_bit(0, true);
+            self.wake(0);
+            self.field.radio.converge(10 * MINUTE_MS);
+            self.add(0);
+        }
+    }
+
     fn run(seed: u64) {
         let delay = Delay::Uniform { least_us: 1_000, most_us: 60_000 };
         let links = Links { delay, loss: 0.2, duplicates: 0.05, ..Links::default() };
         let mut trial = Self {
-            field: Field::new((0..BOARDS).map(|_| Flash::new(6).with_ecc()), Config::default(), links, seed),
+            field: Field::new((0..BOARDS).map(|_| Flash::new(PAGES).with_ecc()), Config::default(), links, seed),
             phases: [Phase::Off; BOARDS],
             history: std::array::from_fn(|_| vec![(0, None)]),
             additions: 0,
             confirmed: Confirmed::default(),
             power_cuts: [0; BOARDS],
+            flipped_bits: 0,
+            is_damaged: [false; BOARDS],
+            replacements: [0; BOARDS],
             random: reseed(seed),
         };
         while trial.confirmed.count < 40 || trial.power_cuts.contains(&0) {
@@ -155,11 +222,7 @@ impl<const WORD: usize> Trial<WORD> {
             }
             trial.field.radio.run_until(until_us);
         }
-        for at in 0..BOARDS {
-            trial.switch_off(at);
-            trial.field.start(at);
-        }
-        trial.field.radio.converge(600_000);
+        trial.use_up_rows();
         trial.field.radio.nodes().for_each(|board| trial.check(&board.device, trial.confirmed, "at the end"));
     }
 }

@@ -30,6 +30,7 @@ fn open<F: NorFlash>(flash: F, place: &mut Option<Node<Meter>>) -> Result<Board<
 /// Starts with the constructor that refuses less, and adds to the counter. Returns the incarnation and the count.
 fn run(flash: &Flash, additions: usize) -> Result<(u64, i128), StartError> {
     let mut place = None;
+    #[expect(deprecated, reason = "released programs call it")]
     let mut board = Board::new(&mut place, config(), "meter", IDS, SECRET, flash.clone(), 222, START)?;
     (0..additions).for_each(|_| board.update_all(LATER, &[Change::Add(1)]).unwrap());
     Ok((board.member().incarnation(), board.member().store().counter.value()))
@@ -119,6 +120,8 @@ fn the_firmware_is_refused_and_a_partition_leaves_it_alone() {
     let firmware: Vec<_> = (0..3 * PAGE).map(|at| (at % 251) as u8).collect();
     let chip = resized(&firmware, 8);
     assert_eq!(open(chip.clone(), &mut None).unwrap_err(), StartError::OtherData);
+    let upper_half = Flash::of([vec![0xff; 4 * PAGE], firmware.clone(), vec![0xff; PAGE]].concat());
+    assert_eq!(count(upper_half), Err(StartError::OtherData));
     for range in [1..1_024, 2_048..8_192] {
         assert!(Partition::new(chip.clone(), range).is_err());
     }
@@ -140,8 +143,52 @@ fn a_board_starts_after_power_cuts_have_torn_ecc_words() {
             let _ = open(flash.clone(), &mut None);
         }
         flash.cut_after(None);
-        let count = open(flash, &mut None).map(|board| board.member().store().counter.value());
-        assert_eq!(count, Ok(additions), "cuts after {first} and {second} bytes");
+        assert_eq!(count(flash), Ok(additions), "cuts after {first} and {second} bytes");
+    }
+}
+
+/// Adds 1 until the power fails. Returns the number of additions that were saved.
+fn add_until_off(flash: &(impl NorFlash + Clone)) -> i128 {
+    let mut place = None;
+    let Ok(mut board) = open(flash.clone(), &mut place) else { return 0 };
+    (0..100).take_while(|_| board.update(LATER, Change::Add(1)).is_ok()).count() as i128
+}
+
+fn count(flash: impl NorFlash) -> Result<i128, StartError> {
+    open(flash, &mut None).map(|board| board.member().store().counter.value())
+}
+
+#[test]
+fn a_board_has_its_changes_after_several_power_cuts_in_a_row() {
+    // The first cut moves through the first start, the first bank and the copy to the second. Erasing a bank takes 16.
+    for first in 1..500 {
+        let flash = Flash::new(2);
+        flash.cut_after(Some(first));
+        let saved = add_until_off(&flash);
+        for later in [&[1][..], &[2], &[3], &[4], &[30, 1], &[30, 30, 2]] {
+            let flash = flash.copy();
+            for bytes in later {
+                flash.cut_after(Some(*bytes));
+                let _ = count(flash.clone());
+            }
+            let found = count(flash.copy());
+            assert!(found == Ok(saved) || found == Ok(saved + 1), "cuts after {first} and {later:?}: {found:?}");
+        }
+    }
+}
+
+#[test]
+fn a_board_has_its_changes_after_a_failed_write_and_a_power_cut_during_the_retry() {
+    for (calls, case) in (0..16).flat_map(|calls| (0..60).map(move |case| (calls, case))) {
+        // Half of such a word is a whole mark.
+        let flash = PagedFlash::<PAGE, 16>::new(2);
+        // This power never runs out, but selects the damage of the erase.
+        flash.cut_after(Some(10_000 + case));
+        flash.fail_after(calls);
+        flash.cut_after_calls(calls + 1);
+        let saved = add_until_off(&flash);
+        let found = count(flash.copy());
+        assert!(found == Ok(saved) || found == Ok(saved + 1), "after {calls} calls, case {case}: {found:?}");
     }
 }
 

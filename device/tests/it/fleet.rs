@@ -1,7 +1,7 @@
 //! The procedures and figures of `docs/guides/devices.md`, for boards with flash on one shared channel.
 
 use rumormill_core::storage::{Limits, Storage as _};
-use rumormill_core::{Change, Config, RecoveryError, fixed_storage};
+use rumormill_core::{Bound, Change, Config, RecoveryError, Undone, UpdateError, fixed_storage};
 use rumormill_device::{StartError, buffer_bytes};
 use rumormill_sim::seeds::is_full;
 
@@ -9,7 +9,7 @@ use crate::support::PagedFlash;
 use crate::support::field::{Field, MINUTE_MS, int, links, open, read, slow_airtime_us, write};
 
 fixed_storage! {
-    /// One row for each of eight boards, and two for replacements.
+    /// One row for each of eight boards, and two spare rows.
     struct Sensor { nodes: 8, rows: 10, known_peers: 8, keys: 8, id_bytes: 4, rumors: 8, staged_bytes: 64, ..Limits::LEAST }
 }
 
@@ -74,6 +74,68 @@ fn a_replacement_takes_over_the_id_with_a_higher_incarnation() {
             assert!(fleet.is_quiet());
         }
     }
+}
+
+#[test]
+fn a_board_that_needs_a_row_refuses_to_start_until_the_firmware_has_one() {
+    fixed_storage! { struct NoSpare { rows: 8, ..Sensor::LIMITS } }
+    // If the lost change was the board's first, its log has no trace of the row.
+    for additions in [1, 2] {
+        let flash = IDS.iter().map(|_| Flash::new(2));
+        let mut old = Field::<NoSpare, _, BUFFER>::new(flash, Config::default(), links(0.0), 0);
+        (0..8).for_each(|at| old.start(at));
+        for at in (0..additions).flat_map(|_| 0..8) {
+            old.work(at, &[Change::Add(1)]);
+            old.radio.run_for_ms(5_000);
+        }
+        // A power cut needs no row, although it looks the same.
+        old.flash[6].cut_after(Some(9));
+        old.work(6, &[Change::Add(1)]);
+        old.flash[6].cut_after(None);
+        old.flash[7].damage(old.flash[7].last_write().start);
+        [6, 7].into_iter().for_each(|at| old.wake(at).unwrap());
+        old.radio.run_for_ms(MINUTE_MS);
+        assert!(!old.device(6).has_failed() && old.device(7).has_failed());
+        let refused = old.radio.with(7, |board, now| board.device.update_all(now, &[Change::Add(1)]));
+        assert_eq!(refused, Err(UpdateError::Full(Bound::Rows(8))));
+        let error = old.wake(7).unwrap_err();
+        assert_eq!(error, StartError::Recovery(RecoveryError::Full(Bound::Rows(8))));
+        assert!(error.to_string().contains("raise `rows` in the firmware of every member"), "{error}");
+
+        let mut fleet = Fleet::new(old.flash.into_iter(), Config::default(), links(0.0), 0);
+        (0..8).for_each(|at| fleet.wake(at).unwrap());
+        fleet.wait(7, MINUTE_MS);
+        fleet.count_to(8 * additions + 8);
+    }
+}
+
+#[test]
+fn a_board_that_has_lost_its_last_batch_reports_the_pending_change_that_it_drops() {
+    let mut fleet = fleet(2, 2);
+    fleet.update(1, Change::Add(1));
+    fleet.radio.run_for_ms(MINUTE_MS);
+    fleet.flash[1].damage(fleet.flash[1].last_write().start);
+    fleet.start(1);
+    fleet.update(1, Change::Add(100));
+    let ticket = fleet.device(1).member().ticket();
+    fleet.radio.run_for_ms(MINUTE_MS);
+    assert_eq!(fleet.device(1).member().is_durable(ticket), Err(Undone));
+    fleet.count_to(3);
+}
+
+#[test]
+fn a_board_that_has_lost_its_last_batch_and_writes_out_of_range_converges_later() {
+    let mut fleet = fleet(3, 2);
+    fleet.update(1, write(0, 7));
+    fleet.radio.run_for_ms(MINUTE_MS);
+    fleet.flash[1].damage(fleet.flash[1].last_write().start);
+    fleet.radio.partition(&[1]);
+    fleet.start(1);
+    fleet.update(1, write(1, 8));
+    fleet.radio.run_for_ms(MINUTE_MS);
+    fleet.radio.heal();
+    fleet.radio.converge(10 * MINUTE_MS);
+    assert_eq!([0, 1].map(|key| read(fleet.device(0), key)), [Some(int(7)), Some(int(8))]);
 }
 
 #[test]

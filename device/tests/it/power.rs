@@ -53,7 +53,7 @@ fn power_cuts_keep_the_count_and_reuse_no_incarnation() {
 }
 
 fn start_meter<'n>(flash: &Flash, place: &'n mut Option<rumormill_core::Node<Meter>>) -> Result<Node<'n>, StartError> {
-    Node::new(place, config(), "meter", IDS, SECRET, flash.clone(), FRAME_BYTES, Now::monotonic_ms(0))
+    Node::open(place, config(), "meter", IDS, SECRET, flash.clone(), FRAME_BYTES, Now::monotonic_ms(0))
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_frame_that_is_too_small_is_rejected_and_the_minimum_works() {
         let (place, now) = (Box::leak(Box::new(None)), Now::monotonic_ms(0));
         // The highest incarnations have the longest headers.
         let config = Config { incarnation: 1 << 40, ..config() };
-        Node::new(place, config, me, IDS, SECRET, flash.clone(), frame_bytes, now)
+        Node::open(place, config, me, IDS, SECRET, flash.clone(), frame_bytes, now)
     };
     let flash = Flash::new(4);
     let Err(StartError::FrameBytes { min }) = start("meter", &flash, 51) else { panic!("51 bytes should fail") };
@@ -132,7 +132,7 @@ fn corrupt_flash_is_an_error_rather_than_a_fresh_start() {
 fn a_state_that_fills_its_bank_fails_without_flash_wear() {
     fixed_storage! { struct Wide { nodes: 2, rows: 4, id_bytes: 8, rumors: 8, values: 512, staged_bytes: 64, ..Limits::LEAST } }
     let (flash, mut place, mut now) = (Flash::new(8), None, Now::monotonic_ms(0));
-    let started = Device::<Wide, Flash, 3, { buffer_bytes(&Wide::LIMITS) }>::new(
+    let started = Device::<Wide, Flash, 3, { buffer_bytes(&Wide::LIMITS) }>::open(
         &mut place,
         config(),
         "meter",
@@ -159,7 +159,7 @@ fn flash_of_another_cluster_is_rejected_unchanged() {
     let flash = Flash::new(4);
     let start = |ids: [&'static str; 2], place: &mut Option<_>| {
         let started =
-            Node::new(place, config(), "meter", ids, SECRET, flash.clone(), FRAME_BYTES, Now::monotonic_ms(0));
+            Node::open(place, config(), "meter", ids, SECRET, flash.clone(), FRAME_BYTES, Now::monotonic_ms(0));
         started
             .map(|mut node| node.update(Now::monotonic_ms(0), Change::Add(3)).map(drop).unwrap())
             .map_err(check_message)
@@ -169,7 +169,7 @@ fn flash_of_another_cluster_is_rejected_unchanged() {
     assert_eq!(start(["meter", "other"], &mut None), Err(StartError::Recovery(RecoveryError::OtherMembers)));
     assert_eq!(flash.written(), written);
     let mut place = None;
-    let node = Node::new(&mut place, config(), "meter", IDS, SECRET, flash.clone(), FRAME_BYTES, Now::monotonic_ms(0));
+    let node = Node::open(&mut place, config(), "meter", IDS, SECRET, flash.clone(), FRAME_BYTES, Now::monotonic_ms(0));
     assert_eq!(node.unwrap().member().store().counter.value(), 3);
 }
 

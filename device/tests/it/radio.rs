@@ -171,7 +171,7 @@ fn make_with_list(seat: Seat<'_>, flash: &[Flash], ids: &[&str]) -> Node {
     // A device keeps its node in static memory.
     let place = Box::leak(Box::new(None));
     let config = Config { seed: seat.seed, ..Config::default() };
-    let device = Device::new(place, config, seat.id, ids, SECRET, flash.clone(), RADIO_BYTES, seat.now).unwrap();
+    let device = Device::open(place, config, seat.id, ids, SECRET, flash.clone(), RADIO_BYTES, seat.now).unwrap();
     Node::Sensor(Box::new(device), flash)
 }
 

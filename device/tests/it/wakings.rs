@@ -24,24 +24,30 @@ fn sleepers(sensors: usize, pages: usize, gossip_interval_ms: Option<u32>, loss:
     field
 }
 
-/// In each round, the sensors wake in turn and write a reading. For each waking, returns its milliseconds and the frames
-/// that the sensor has sent and received.
+/// Wakes the sensor whose turn it is, which writes a reading. Returns the milliseconds of the waking, and the frames that
+/// the sensor has sent and received.
+fn take_reading(field: &mut Sleepers, reading: usize) -> [usize; 3] {
+    let (at, start_us) = (1 + reading % (field.listed - 1), field.radio.now_us());
+    field.wake(at).unwrap();
+    field.wait(at, 30 * MINUTE_MS);
+    field.work(at, &[write(at, reading)]);
+    field.wait(at, 30 * MINUTE_MS);
+    assert_eq!(read(field.device(0), at), Some(int(reading)));
+    let board = field.radio.node(at);
+    let cost = [(field.radio.now_us() - start_us) as usize / 1_000, board.sent, board.received];
+    field.radio.crash(at);
+    cost
+}
+
+/// In each round, every sensor takes a reading.
 fn take_readings(field: &mut Sleepers, rounds: usize, pause_ms: u64) -> Vec<[usize; 3]> {
-    let sensors = field.listed - 1;
+    let readings = 0..rounds * (field.listed - 1);
     let wake = |reading| {
-        let (at, start_us) = (1 + reading % sensors, field.radio.now_us());
-        field.wake(at).unwrap();
-        field.wait(at, 30 * MINUTE_MS);
-        field.work(at, &[write(at, reading)]);
-        field.wait(at, 30 * MINUTE_MS);
-        assert_eq!(read(field.device(0), at), Some(int(reading)));
-        let board = field.radio.node(at);
-        let cost = [(field.radio.now_us() - start_us) as usize / 1_000, board.sent, board.received];
-        field.radio.crash(at);
+        let cost = take_reading(field, reading);
         field.radio.run_for_ms(pause_ms);
         cost
     };
-    (0..rounds * sensors).map(wake).collect()
+    readings.map(wake).collect()
 }
 
 #[test]
@@ -85,6 +91,44 @@ fn a_sensor_that_keeps_its_ram_is_confirmed_within_a_second_of_its_return() {
             field.work(0, &[write(0, minute)]);
             field.radio.run_for_ms(MINUTE_MS);
         }
+    }
+}
+
+/// LoRa with spreading factor 7, 125 kHz, coding rate 4/5, a header and a checksum.
+fn lora_airtime_us(bytes: usize) -> u64 {
+    20_736 + 5 * 1_024 * (8 * bytes as u64 + 16).div_ceil(28)
+}
+
+/// Seven sensors wake every ten minutes. Returns the highest share of any hour for which one board transmits.
+fn duty_cycle_percent(skips_sleepers: bool, loss: f64) -> f64 {
+    const HOUR_US: u64 = 3_600_000_000;
+    let mut field = sleepers(7, 4, None, loss);
+    field.radio.set_airtime(lora_airtime_us);
+    field.radio.keep_log();
+    field.skips_sleepers = skips_sleepers;
+    field.start(0);
+    let mut longest_ms = 0;
+    for reading in 0..12 * 7 {
+        field.radio.run_until(field.radio.now_us().max(reading as u64 * HOUR_US / (6 * 7)));
+        longest_ms = longest_ms.max(take_reading(&mut field, reading)[0]);
+    }
+    let log = field.radio.log();
+    let busy_us = (0..log.len()).map(|first| {
+        let hour = log[first..].iter().take_while(|it| it.at_us < log[first].at_us + HOUR_US);
+        hour.filter(|it| it.from == log[first].from).map(|it| lora_airtime_us(it.bytes)).sum::<u64>()
+    });
+    let percent = 100.0 * busy_us.max().unwrap() as f64 / HOUR_US as f64;
+    println!(
+        "skips sleepers: {skips_sleepers}, loss {loss}: {percent:.2} % of an hour, wakings of up to {longest_ms} ms"
+    );
+    percent
+}
+
+#[test]
+fn a_gateway_that_drops_the_frames_for_sleepers_transmits_for_under_1_percent_of_any_hour() {
+    assert!(duty_cycle_percent(false, 0.0) > 1.0, "the guide should no longer need this driver");
+    for loss in [0.0, 0.1] {
+        assert!(duty_cycle_percent(true, loss) < 1.0);
     }
 }
 

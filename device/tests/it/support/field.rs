@@ -16,7 +16,7 @@ pub(crate) type Wait<S, F, const BUFFER: usize> = fn(&mut Node<S, F, BUFFER>, No
 /// The receiver of each frame with a full header, and that header's sender, session and sequence number.
 type Nonces = Rc<RefCell<BTreeSet<(u32, Vec<u8>)>>>;
 
-const GATEWAY: &[&str] = &["s00"];
+const STAY_ON: &[&str] = &["s00"];
 const SECRET: &[u8] = b"sixteen or more bytes";
 pub(crate) const MINUTE_MS: u64 = 60_000;
 const FRAME_BYTES: usize = 222;
@@ -27,6 +27,7 @@ pub(crate) struct Board<S: Application + 'static, F: NorFlash, const BUFFER: usi
     /// The call that the program repeats until it returns true.
     pub(crate) wait: Option<Wait<S, F, BUFFER>>,
     pub(crate) overheard: Option<Box<Overheard<24>>>,
+    skips_sleepers: bool,
     pub(crate) sent: usize,
     pub(crate) received: usize,
     nonces: Nonces,
@@ -34,7 +35,19 @@ pub(crate) struct Board<S: Application + 'static, F: NorFlash, const BUFFER: usi
 
 impl<S: Application + 'static, F: NorFlash, const BUFFER: usize> Board<S, F, BUFFER> {
     fn repeat_call(&mut self, now: Now) {
-        self.wait.take_if(|is_over| is_over(&mut self.device, now, GATEWAY));
+        self.wait.take_if(|is_over| is_over(&mut self.device, now, STAY_ON));
+    }
+
+    /// The guide's driver for a radio with a duty cycle.
+    fn poll_for_listener(&mut self, now: Now, frame: &mut [u8]) -> Option<(NodeIndex, usize)> {
+        let device = &mut self.device;
+        loop {
+            let (to, len) = device.poll(now, frame)?;
+            let heard_ms = device.member().standing(to, now.at).heard_ms;
+            if heard_ms.is_some_and(|ms| ms < 2_000) || STAY_ON.contains(&device.member().id(to)) {
+                return Some((to, len));
+            }
+        }
     }
 }
 
@@ -61,7 +74,11 @@ impl<S: Application + 'static, F: NorFlash, const BUFFER: usize> Machine for Boa
 
     fn poll_transmit(&mut self, now: Now, line: &mut Vec<u8>) -> Option<Transmit> {
         let mut frame = [0; FRAME_BYTES];
-        let (to, len) = self.device.poll(now, &mut frame)?;
+        let (to, len) = if self.skips_sleepers {
+            self.poll_for_listener(now, &mut frame)
+        } else {
+            self.device.poll(now, &mut frame)
+        }?;
         // The first frame of a session to each peer has a full header: a flag, and then three varints.
         if frame[0] & 0x20 != 0 {
             let nonce = frame[1..].split_inclusive(|byte| *byte < 0x80).take(3).flatten().copied().collect();
@@ -97,6 +114,8 @@ pub(crate) struct Field<S: Application + 'static, F: NorFlash, const BUFFER: usi
     pub(crate) config: Config,
     /// The length of the member list with which boards start.
     pub(crate) listed: usize,
+    /// Whether boards start with a driver that drops the frames for sleeping peers.
+    pub(crate) skips_sleepers: bool,
     nonces: Nonces,
 }
 
@@ -106,7 +125,7 @@ impl<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize> Field<S
         let flash: Vec<_> = flash.collect();
         let mut radio = Cluster::vacant((0..flash.len()).map(|at| format!("s{at:02}")), links, reseed(seed));
         (0..flash.len()).for_each(|at| radio.set_clock(at, None));
-        Self { radio, listed: flash.len(), flash, config, nonces: Nonces::default() }
+        Self { radio, listed: flash.len(), flash, config, skips_sleepers: false, nonces: Nonces::default() }
     }
 
     /// Starts a board that stays on.
@@ -124,7 +143,8 @@ impl<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize> Field<S
             let (ids, config) = (seat.ids().take(self.listed), Config { seed: seat.seed, ..self.config });
             let (place, flash) = (Box::leak(Box::new(None)), self.flash[at].clone());
             let device = Device::open(place, config, seat.id, ids, SECRET, flash, FRAME_BYTES, seat.now)?;
-            let mut board = Board { device, wait, overheard: None, sent: 0, received: 0, nonces: self.nonces.clone() };
+            let (skips_sleepers, nonces) = (self.skips_sleepers, self.nonces.clone());
+            let mut board = Board { device, wait, overheard: None, skips_sleepers, sent: 0, received: 0, nonces };
             board.repeat_call(seat.now);
             Ok(board)
         })

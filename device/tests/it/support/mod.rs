@@ -4,6 +4,7 @@ pub(crate) mod field;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::rc::Rc;
 
 use embedded_storage::nor_flash::{
@@ -25,6 +26,7 @@ struct Chip {
     /// The number of bytes that can be written before power fails. Erasing 32 bytes counts as one.
     power: Option<usize>,
     written: usize,
+    last_write: Range<usize>,
     erased_pages: usize,
     reads: usize,
     has_ecc: bool,
@@ -32,6 +34,42 @@ struct Chip {
     unreadable: BTreeSet<usize>,
     /// The number of writes and erases that succeed before a single one fails halfway.
     until_failure: Option<usize>,
+    /// The same, for a power cut.
+    until_cut: Option<usize>,
+}
+
+impl Chip {
+    /// Counts a write or erase, and returns whether it fails.
+    fn take_failure(&mut self) -> bool {
+        let [fails, is_cut] = [&mut self.until_failure, &mut self.until_cut].map(|until| {
+            let calls = until.take();
+            *until = calls.and_then(|calls| calls.checked_sub(1));
+            calls == Some(0)
+        });
+        self.power = if is_cut { Some(0) } else { self.power };
+        fails || is_cut
+    }
+
+    /// Leaves each part of a page intact, erased, with some bits set, or with arbitrary bytes.
+    fn interrupt_erase(&mut self, Range { mut start, end }: Range<usize>, word: usize, mut random: u64) {
+        let first = start;
+        while start < end {
+            // The parts grow, so that a mark and the first batch often fare differently.
+            let words = 1 + next(&mut random) % (1 + (start - first) / word);
+            let part = start..end.min(start + words * word);
+            let (kept, added) = [(0xff, 0), (0xff, 0), (0xff, 0xff), (0xff, 0x81), (0, 0x7e)][next(&mut random) % 5];
+            start = part.end;
+            for at in part.filter(|_| added != 0) {
+                if added == 0xff {
+                    self.bytes[at] = 0xff;
+                    self.unreadable.remove(&at);
+                } else {
+                    self.bytes[at] = self.bytes[at] & kept | next(&mut random) as u8 & added;
+                    self.unreadable.extend(self.has_ecc.then_some(at - at % word));
+                }
+            }
+        }
+    }
 }
 
 impl<const PAGE: usize, const WORD: usize> PagedFlash<PAGE, WORD> {
@@ -52,7 +90,12 @@ impl<const PAGE: usize, const WORD: usize> PagedFlash<PAGE, WORD> {
 
     /// Returns another chip with the same contents.
     pub(crate) fn copy(&self) -> Self {
-        Self(Rc::new(RefCell::new(Chip { power: None, until_failure: None, ..self.0.borrow().clone() })))
+        Self(Rc::new(RefCell::new(Chip {
+            power: None,
+            until_failure: None,
+            until_cut: None,
+            ..self.0.borrow().clone()
+        })))
     }
 
     pub(crate) fn bytes(&self) -> Vec<u8> {
@@ -66,7 +109,13 @@ impl<const PAGE: usize, const WORD: usize> PagedFlash<PAGE, WORD> {
 
     /// Cuts the power after `bytes` more bytes. `None` restores it.
     pub(crate) fn cut_after(&self, bytes: Option<usize>) {
-        self.0.borrow_mut().power = bytes;
+        let chip = &mut *self.0.borrow_mut();
+        (chip.power, chip.until_cut) = (bytes, None);
+    }
+
+    /// Cuts the power halfway through a write or erase, after `calls` more.
+    pub(crate) fn cut_after_calls(&self, calls: usize) {
+        self.0.borrow_mut().until_cut = Some(calls);
     }
 
     /// Flips one bit of a byte.
@@ -94,6 +143,11 @@ impl<const PAGE: usize, const WORD: usize> PagedFlash<PAGE, WORD> {
         self.0.borrow().written
     }
 
+    /// The addresses of the last write.
+    pub(crate) fn last_write(&self) -> Range<usize> {
+        self.0.borrow().last_write.clone()
+    }
+
     /// Total page erases.
     pub(crate) fn erased_pages(&self) -> usize {
         self.0.borrow().erased_pages
@@ -102,32 +156,6 @@ impl<const PAGE: usize, const WORD: usize> PagedFlash<PAGE, WORD> {
     fn is_readable(&self, from: u32, len: usize) -> bool {
         let from = from as usize;
         self.0.borrow().unreadable.range(from - from % WORD..from + len).next().is_none()
-    }
-
-    fn change(
-        &self,
-        from: u32,
-        bytes: impl ExactSizeIterator<Item = u8>,
-        is_erasure: bool,
-    ) -> Result<(), NorFlashErrorKind> {
-        if self.is_off() {
-            return Err(NorFlashErrorKind::Other);
-        }
-        let chip = &mut *self.0.borrow_mut();
-        let fails_at = (chip.until_failure == Some(0)).then_some(from as usize + bytes.len() / 2);
-        chip.until_failure = chip.until_failure.and_then(|calls| calls.checked_sub(1));
-        for (at, byte) in (from as usize..).zip(bytes) {
-            if chip.power == Some(0) || fails_at == Some(at) {
-                chip.unreadable.extend(chip.has_ecc.then_some(at - at % WORD));
-                return Err(NorFlashErrorKind::Other);
-            }
-            chip.power = chip.power.map(|left| left - usize::from(!is_erasure || at % 32 == 0));
-            chip.bytes[at] = byte;
-            if !chip.unreadable.is_empty() {
-                chip.unreadable.remove(&at);
-            }
-        }
-        Ok(())
     }
 }
 
@@ -157,19 +185,41 @@ impl<const PAGE: usize, const WORD: usize> NorFlash for PagedFlash<PAGE, WORD> {
     fn erase(&mut self, from: u32, to: u32) -> Result<(), Self::Error> {
         check_erase(self, from, to)?;
         assert_eq!((to - from) as usize, PAGE, "an erase should cover one page");
-        self.0.borrow_mut().erased_pages += 1;
-        self.change(from, (from..to).map(|_| 0xff), true)
+        if self.is_off() {
+            return Err(NorFlashErrorKind::Other);
+        }
+        let (chip, page) = (&mut *self.0.borrow_mut(), from as usize..to as usize);
+        let power = chip.power.unwrap_or(0);
+        chip.power = chip.power.map(|left| left.saturating_sub(PAGE / 32));
+        chip.erased_pages += 1;
+        if chip.take_failure() || chip.power == Some(0) {
+            chip.interrupt_erase(page, WORD, reseed((chip.written << 20 | chip.erased_pages << 8 | power) as u64));
+            return Err(NorFlashErrorKind::Other);
+        }
+        chip.unreadable.retain(|at| !page.contains(at));
+        chip.bytes[page].fill(0xff);
+        Ok(())
     }
 
     fn write(&mut self, offset: u32, bytes: &[u8]) -> Result<(), Self::Error> {
         check_write(self, offset, bytes.len())?;
-        let is_erased = self.0.borrow().bytes[offset as usize..][..bytes.len()].iter().all(|byte| *byte == 0xff);
-        assert!(
-            is_erased && self.is_readable(offset, bytes.len()) || self.is_off(),
-            "a word was written twice without an erase"
-        );
-        self.0.borrow_mut().written += bytes.len();
-        self.change(offset, bytes.iter().copied(), false)
+        if self.is_off() {
+            return Err(NorFlashErrorKind::Other);
+        }
+        let from = offset as usize;
+        let is_erased = self.0.borrow().bytes[from..][..bytes.len()].iter().all(|byte| *byte == 0xff);
+        assert!(is_erased && self.is_readable(offset, bytes.len()), "a word was written twice without an erase");
+        let chip = &mut *self.0.borrow_mut();
+        (chip.written, chip.last_write) = (chip.written + bytes.len(), from..from + bytes.len());
+        let power = chip.power.unwrap_or(usize::MAX);
+        let len = power.min(if chip.take_failure() { bytes.len() / 2 } else { bytes.len() });
+        chip.power = chip.power.map(|left| left.saturating_sub(len));
+        chip.bytes[from..][..len].copy_from_slice(&bytes[..len]);
+        if len < bytes.len() {
+            chip.unreadable.extend(chip.has_ecc.then_some((from + len) / WORD * WORD));
+            return Err(NorFlashErrorKind::Other);
+        }
+        Ok(())
     }
 }
 
