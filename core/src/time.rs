@@ -70,7 +70,8 @@ const fn long_division<const DIVISOR: u16>(mut int: u64) -> (u64, u64) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "defmt", derive(defmt::Format))]
 pub struct Now {
-    /// Monotonic time, for timers. A value earlier than the previous input's is clamped to that input's time.
+    /// Monotonic time, for timers. It must not go back or wrap while the node runs: timers would wait until it has
+    /// caught up. Extend a hardware counter to 64 bits.
     pub at: Instant,
     /// Wall time in microseconds since the Unix epoch, or `None` on a device without a clock.
     pub wall_us: Option<u64>,

@@ -20,12 +20,15 @@ const RECEIVE_EMPTY: u32 = 1 << 4;
 const TRANSMIT_FULL: u32 = 1 << 5;
 const CORE_HZ: u32 = 12_000_000;
 
-/// Milliseconds since the start: enough for 49 days.
-static MILLIS: AtomicU32 = AtomicU32::new(0);
+/// The halves of the milliseconds since the start. The low half wraps after 49 days.
+static HIGH: AtomicU32 = AtomicU32::new(0);
+static LOW: AtomicU32 = AtomicU32::new(0);
 
 #[exception]
 fn SysTick() {
-    MILLIS.store(MILLIS.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    let millis = millis() + 1;
+    HIGH.store((millis >> 32) as u32, Ordering::Relaxed);
+    LOW.store(millis as u32, Ordering::Relaxed);
 }
 
 pub(super) fn start() {
@@ -52,7 +55,13 @@ pub(super) fn send(byte: u8) {
 }
 
 pub(super) fn millis() -> u64 {
-    MILLIS.load(Ordering::Relaxed).into()
+    loop {
+        let (high, low) = (HIGH.load(Ordering::Acquire), LOW.load(Ordering::Acquire));
+        // Otherwise the interrupt has wrapped the low half between the two loads.
+        if HIGH.load(Ordering::Relaxed) == high {
+            return u64::from(high) << 32 | u64::from(low);
+        }
+    }
 }
 
 /// Waits for the next millisecond.
