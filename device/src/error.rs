@@ -57,7 +57,8 @@ impl core::fmt::Display for StartError {
             ),
             Self::Recovery(RecoveryError::Full(Bound::Rows(rows))) => write!(
                 f,
-                "this board needs more than its {rows} rows; raise `rows` in the firmware of every member, and keep their flash"
+                "this board needs more than its {rows} rows; raise `rows` in the firmware of every member, and keep \
+                 their flash"
             ),
             Self::Recovery(error) => error.fmt(f),
             Self::Seal(error) => error.fmt(f),

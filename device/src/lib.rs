@@ -332,8 +332,8 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     }
 
     /// Makes a change, which is durable and visible when this returns. In the first second after a start the change may
-    /// stay pending, because peers may still report that this node's flash has lost a change. The pending change is then
-    /// dropped, which only [`Member::is_durable`] reports. To avoid that, wait for [`Device::may_overwrite`] first.
+    /// stay pending, because peers may still report that this node's flash has lost a change. The pending change is
+    /// then dropped, which only [`Member::is_durable`] reports. To avoid that, wait for [`Device::may_overwrite`].
     ///
     /// # Errors
     /// The change was rejected and nothing changed. The exception is a [failure](Device::has_failed) of the flash
@@ -382,9 +382,9 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         self.member.may_power_down(now, stay_on) && !self.has_failed()
     }
 
-    /// Whether the state no longer fits into a bank, the flash has failed twice in a row, or the device needs a new epoch
-    /// and has no free row. Until the next start, the device then rejects changes and sends nothing, and neither wait
-    /// ends. Without a free row, every start fails until the firmware has more [`Limits::rows`].
+    /// Whether the state no longer fits into a bank, the flash has failed twice in a row, or the device needs a new
+    /// epoch and has no free row. Until the next start, the device then rejects changes and sends nothing, and neither
+    /// wait ends. Without a free row, every start fails until the firmware has more [`Limits::rows`].
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.failure.is_some()

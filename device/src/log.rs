@@ -117,7 +117,7 @@ impl<F: NorFlash> Log<F> {
         let (mark, mut bytes) = (Mark::new(self.mark.count() + 1, self.pages()), [ERASED; 64]);
         let bytes = bytes.get_mut(..Self::aligned(MARK)).ok_or(NotWritten::NoSpace)?;
         put_words(bytes, [mark.0, checksum(mark.0, &[])]);
-        // Even a failed write may leave a valid mark. The next start would trust it, so a retry must not erase this bank.
+        // Even a failed write may leave a valid mark. A start would trust it, so a retry must not erase this bank.
         (self.active, self.mark, self.copies_due) = (self.bank, mark, self.copies_due.saturating_sub(1));
         self.write(0, bytes)
     }

@@ -90,7 +90,7 @@ impl<F: NorFlash> Banks<'_, F> {
         if let [Some(first), Some(second)] = marks {
             return Ok(Some(usize::from(second.count() == (first.count() + 1) & Mark::COUNT)));
         }
-        // A mark may be torn or damaged, or may have outlived its batches in an interrupted erase, so the batches decide.
+        // A mark may be torn or damaged, or outlive its batches in an interrupted erase, so the batches decide.
         let mut newest = None;
         for (bank, mark) in marks.iter().enumerate() {
             let Range { start, end } = self.batches(bank);
