@@ -1,9 +1,9 @@
 //! Reports type sizes and stack depth for the tables in docs/results.md.
 
 use rumormill_core::causality::Causality;
+use rumormill_core::client::ClientProtocol;
 use rumormill_core::gossip::Gossip;
 use rumormill_core::replicated::{BroadcastSet, Counter, LwwMap};
-use rumormill_core::client::ClientProtocol;
 use rumormill_core::storage::{Small, Tiny};
 use rumormill_core::{Node, fixed_storage};
 

@@ -1,9 +1,9 @@
 //! Asserts type sizes on 32-bit targets. A node is one static value, so its size matters to users; any change fails the
 //! build with both numbers, which makes it visible in review. `core/tests/it/devices/sizes.rs` does the same for 64 bits.
 
+use rumormill_core::client::{ClientProtocol, Reply};
 use rumormill_core::gossip::{DotRange, Gossip};
 use rumormill_core::replicated::{Replica, Store};
-use rumormill_core::client::{Reply, ClientProtocol};
 use rumormill_core::storage::{Small, Tiny};
 use rumormill_core::wire::{Message, Token};
 use rumormill_core::{Config, Node, Stats};
