@@ -20,7 +20,7 @@ const SEEDS: &str = "RUMORMILL_SEEDS";
 const FIRST_SEED: &str = "RUMORMILL_FIRST_SEED";
 
 /// Combines a seed with `RUMORMILL_RESEED`. The first call in a test prints the command that repeats the test, which the
-/// test harness shows on a failure.
+/// test harness shows on a failure, and by which `testing/soak` recognizes a randomized test.
 #[must_use]
 pub fn reseed(seed: u64) -> u64 {
     thread_local!(static HAS_PRINTED: Cell<bool> = const { Cell::new(false) });
@@ -37,11 +37,13 @@ pub fn reseed(seed: u64) -> u64 {
     }
 }
 
-/// The cases of a test that by default runs `count`.
+/// The cases of a test that by default runs `count`. Prints them, which makes `testing/soak` repeat the test more often.
 #[must_use]
 pub fn seeds(count: u64) -> Range<u64> {
     let first = number(FIRST_SEED).unwrap_or(0);
-    first..first + number(SEEDS).unwrap_or(count)
+    let cases = first..first + number(SEEDS).unwrap_or(count);
+    eprintln!("Cases: {cases:?}");
+    cases
 }
 
 /// A fifth of `count`, or all in a campaign.

@@ -14,7 +14,7 @@ fn the_space_of_dropped_records_is_reused() {
     let mut log = Log::open(as_disk(&disk), "n1").unwrap();
     let mut rng = XorShiftRng::seed_from_u64(reseed(1));
     let mut longest = 0;
-    let rounds = seeds(20).end;
+    let rounds = seeds(20).count();
     for round in 0..rounds {
         for _ in 0..1_000 {
             let number = log.next_number();

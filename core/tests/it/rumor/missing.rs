@@ -60,7 +60,7 @@ fn a_writer_searches_again_after_a_long_partition() {
         let mut sim = mesh(2, seed);
         sim.partition(&[0]);
         broadcast(&mut sim, 0);
-        sim.run_for_ms(10 * MINUTE_MS + 6_000 * seed);
+        sim.run_for_ms(10 * MINUTE_MS + 6_000 * (seed % 5));
         broadcast(&mut sim, 0);
         sim.run_for_ms(500);
         sim.heal();
