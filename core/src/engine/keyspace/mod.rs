@@ -125,6 +125,7 @@ pub(super) struct Level1<S: Storage> {
     is_held: bool,
     /// When members that have not announced their level are asked again.
     survey_at: Instant,
+    survey_pause_ms: u64,
     /// When a departure has to be advanced, because a handover request is due or was answered.
     handover_at: Instant,
     /// See [`Engine::may_adopt_parts`].
@@ -156,6 +157,7 @@ impl<S: Storage> Level1<S> {
             text_bytes,
             is_held: false,
             survey_at: Instant::ZERO,
+            survey_pause_ms: 0,
             handover_at: NEVER,
             adopts_parts: None,
             is_finished: false,
@@ -182,6 +184,7 @@ impl<S: Product> Context<'_, S> {
     fn refresh_peers(&mut self) {
         if self.state.peers.refresh(&self.replica.causality.members, self.gossip) {
             self.restart_check_in();
+            self.restart_survey();
             self.sort_walls();
             self.state.resync.wake(self.now);
         }

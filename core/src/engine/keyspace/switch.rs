@@ -18,7 +18,9 @@ use crate::wire::gossip::{Lists, Name, Received, RowName};
 /// in both encodings.
 const ANNOUNCEMENT: &str = "~level";
 
-const SURVEY_INTERVAL_MS: u64 = 1_000;
+/// The limits of the pause between surveys, which grows by a quarter each time.
+const MIN_SURVEY_PAUSE_MS: u64 = 1_000;
+const MAX_SURVEY_PAUSE_MS: u64 = 30_000;
 const HELLO_INTERVAL_MS: u64 = 250;
 
 /// What to do with a member's message.
@@ -52,7 +54,8 @@ impl<S: Product> Context<'_, S> {
     /// needed because members can converge without ever talking to each other directly.
     pub(super) fn survey(&mut self) {
         if self.next_survey() <= self.now {
-            self.state.survey_at = self.now.plus_ms(SURVEY_INTERVAL_MS);
+            let pause_ms = (self.state.survey_pause_ms * 5 / 4).clamp(MIN_SURVEY_PAUSE_MS, MAX_SURVEY_PAUSE_MS);
+            (self.state.survey_at, self.state.survey_pause_ms) = (self.now.plus_ms(pause_ms), pause_ms);
             for at in 0..self.state.peers.all().len() {
                 let peer = self.state.peers.all()[at];
                 if self.is_undecided(peer.node, peer.level) {
@@ -60,6 +63,12 @@ impl<S: Product> Context<'_, S> {
                 }
             }
         }
+    }
+
+    /// Returns to the shortest pause, because a member has joined, departed or restarted.
+    pub(super) fn restart_survey(&mut self) {
+        self.state.survey_at = self.state.survey_at.min(self.now.plus_ms(MIN_SURVEY_PAUSE_MS));
+        self.state.survey_pause_ms = 0;
     }
 
     /// Whether a peer has not been heard, or supports a higher level and may store membership changes missing here.

@@ -79,6 +79,25 @@ fn a_member_that_is_down_blocks_the_switch_until_it_is_removed() {
 }
 
 #[test]
+fn a_member_that_blocks_the_switch_is_asked_ever_less_often() {
+    for strategy in Strategy::ALL {
+        let mut sim = mixed(strategy, false);
+        (1..3).for_each(|at| sim.crash(at));
+        sim.restart(0);
+        sim.run_for_ms(300_000);
+        let before = sim.traffic()[2].addressed;
+        sim.run_for_ms(300_000);
+        let asked = sim.traffic()[2].addressed - before;
+        // The survey and the strategy each send about one message per 30 s.
+        assert!((10..=30).contains(&asked), "{strategy:?}: {asked} messages");
+        sim.options[2].feature_level = FEATURE_LEVEL_MAX;
+        (1..3).for_each(|at| sim.restart(at));
+        sim.run_for_ms(10_000);
+        assert_eq!(levels(&sim), [2; 3], "{strategy:?}");
+    }
+}
+
+#[test]
 fn logs_and_messages_of_a_disallowed_level_are_rejected() {
     [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(allowed, level)| refuses(allowed, level));
 }
