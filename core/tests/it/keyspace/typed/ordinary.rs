@@ -13,7 +13,7 @@ mod faults;
 
 use super::super::schedules::State;
 use super::*;
-use crate::support::{Rng, reseed, seeds};
+use crate::support::{Rng, seeds};
 use faults::Fault;
 
 const SLOTS: usize = 240;
@@ -483,6 +483,9 @@ fn run_seeds(count: u64, scenario: Scenario) {
             Err(_) => failures.push(format!("seed {seed}: panicked")),
         }
     }
+    for _ in runs.iter().filter(|run| run.has_excused_lateness || run.has_excused_return) {
+        println!("Documented limit: overlapping faults have delayed an expiry or undone a deletion");
+    }
     let count = |is_reached: fn(&Coverage) -> bool| runs.iter().filter(|run| is_reached(run)).count();
     println!(
         "{scenario:?}: {} runs pass; {} filled the large set, {} restored entries, {} overflowed, \
@@ -554,8 +557,26 @@ fn sessions_vanish_at_level_1() {
 
 #[test]
 fn a_hash_that_is_renewed_before_its_last_field_has_arrived_becomes_whole() {
-    const SEED: u64 = 9_424;
-    let coverage = run(SEED, 2, Scenario::SingleFaults).unwrap();
-    // Other random numbers give another schedule.
-    assert!(coverage.has_excused_partial_hash || reseed(SEED) != SEED);
+    let mut partial_hashes = 0;
+    // After a lost change, a node accepts only the next 64. Some of these paddings put that limit between the fields.
+    for padding in 58..64 {
+        let mut sim = Sim::three(Strategy::Relay, SLOTS);
+        sim.partition(&[0]);
+        sim.send(0, "set lost x");
+        sim.run_for_ms(30);
+        sim.heal();
+        let pages: String = (0..padding).map(|page| format!("set p{page} x & ")).collect();
+        sim.send(0, &format!("{pages}hset s f x g y & expire s {TTL_MS}"));
+        let until_us = sim.now_us() + 10_000_000;
+        while sim.show(1, "s") == "-" {
+            assert!(sim.step(until_us).is_some(), "the hash should arrive");
+        }
+        partial_hashes += usize::from(sim.show(1, "s") != "{f=x,g=y} expires");
+        assert_eq!(sim.send(1, &format!("expire s {}", 3 * TTL_MS)), "true");
+        for wait_ms in [LATENESS_MS, TTL_MS] {
+            sim.run_for_ms(wait_ms);
+            (0..3).for_each(|at| assert_eq!(sim.show(at, "s"), "{f=x,g=y} expires", "n{at}, padding {padding}"));
+        }
+    }
+    assert!(partial_hashes > 0, "a hash should have arrived in two steps");
 }
