@@ -30,6 +30,10 @@ struct Churn {
     /// The indices of departed nodes, each with the number of kills before it left. A node killed later may have had
     /// the only copy of the data that it handed over.
     left: BTreeMap<usize, usize>,
+    /// The node that wrote each value of a key.
+    writers: BTreeMap<i64, usize>,
+    /// Newcomers that some members did not know yet when a member that knew them lost its state, and that member.
+    forgotten: BTreeSet<usize>,
 }
 
 impl Churn {
@@ -52,6 +56,8 @@ impl Churn {
             keys: BTreeMap::new(),
             killed: BTreeSet::new(),
             left: BTreeMap::new(),
+            writers: BTreeMap::new(),
+            forgotten: BTreeSet::new(),
         }
     }
 
@@ -85,7 +91,10 @@ impl Churn {
         match change {
             Change::Broadcast(_) => self.added.push((next, at)),
             Change::Add(_) => self.counted.push((next, at)),
-            Change::Write { .. } => drop(self.keys.insert(key, (Some(next), at))),
+            Change::Write { .. } => {
+                self.keys.insert(key, (Some(next), at));
+                self.writers.insert(next, at);
+            }
             _ => drop(self.keys.insert(key, (None, at))),
         }
     }
@@ -141,8 +150,12 @@ impl Churn {
             // Acknowledged writes are on disk.
             self.cluster.run_for_ms(5 * DISK_MS);
         }
+        let is_removed = self.rng.random_range(0..2) == 0;
+        if is_removed || !self.config.durable {
+            self.note_forgotten(at);
+        }
         self.cluster.crash(at);
-        if self.rng.random_range(0..2) == 0 {
+        if is_removed {
             self.killed.insert(at);
             let id = self.cluster.ids()[at].clone();
             println!("{} ms: n{at} dies, and n{other} removes it", self.cluster.now_us() / 1_000);
@@ -151,6 +164,16 @@ impl Churn {
         } else {
             println!("{} ms: n{at} dies and starts again", self.cluster.now_us() / 1_000);
             self.start_again(at, other);
+        }
+    }
+
+    fn note_forgotten(&mut self, dying: usize) {
+        let lists = |at: usize, other: usize| members(&self.cluster, at).contains(&self.cluster.ids()[other]);
+        let has_joined = |at: &&usize| members(&self.cluster, **at).len() > 1;
+        for &newcomer in self.running.iter().chain(&self.leaving) {
+            if lists(dying, newcomer) && self.running.iter().filter(has_joined).any(|at| !lists(*at, newcomer)) {
+                self.forgotten.extend([newcomer, dying]);
+            }
         }
     }
 
@@ -254,6 +277,13 @@ impl Churn {
         let keys = std::mem::take(&mut self.keys);
         for (key, (value, _)) in keys.iter().filter(|(_, (_, at))| is_safe(at) && !was_apart) {
             let found = member.store().map.get(Value::Int(*key)).map(|(value, _)| value);
+            if let (None, Some(Value::Int(old))) = (value, found)
+                && self.forgotten.contains(&self.writers[&old])
+            {
+                // See docs/internals/level-0.md#deletion.
+                println!("Documented limit: a forgotten newcomer has kept key {key} alive");
+                continue;
+            }
             assert_eq!(found, value.map(Value::Int), "key {key}");
         }
     }
