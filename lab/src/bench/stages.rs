@@ -42,6 +42,7 @@ impl Bench {
                         self.stage = Stage::Healing;
                     } else {
                         self.note_views();
+                        self.write_off_dead_disks();
                         self.trace.final_us = self.now;
                         self.stage = Stage::FinalReads;
                         self.final_reads();
@@ -97,6 +98,20 @@ impl Bench {
     fn heal_faults(&mut self) {
         let faults = self.nemesis.as_mut().map(Nemesis::take_back).unwrap_or_default();
         faults.into_iter().for_each(|fault| self.apply(fault));
+    }
+
+    /// The disk of a member that stays down is out of reach, so the others cannot have what only that disk stores.
+    fn write_off_dead_disks(&mut self) {
+        for node in 0..self.settings.seats() {
+            if self.settings.has_disks
+                && self.settings.faults.keep_dead
+                && self.is_member(node)
+                && self.cluster.is_down(node)
+            {
+                let death = self.cluster.lose_disk(node, self.now);
+                self.note_death(death);
+            }
+        }
     }
 
     /// Each client reads once, as in Maelstrom. These reads count in the statistics.

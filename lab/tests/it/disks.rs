@@ -74,6 +74,18 @@ fn only_a_lost_disk_excuses_a_lost_value() {
 }
 
 #[test]
+fn changes_on_the_disk_of_a_member_that_stays_down_are_not_called_lost() {
+    let schedule = [(1, Planned::Isolate(vec![0])), (3, Planned::Kill(0))];
+    let schedule = Vec::from(schedule.map(|(second, what)| Scheduled { at_us: second * SECOND, what }));
+    for workload in [Workload::Broadcast, Workload::GCounter, Workload::Kv, Workload::NamedSet] {
+        let faults = FaultPlan { schedule: schedule.clone(), keep_dead: true, ..FaultPlan::default() };
+        let (trace, judgement) = run(Settings { faults, ..settings(workload, &[], 1) }, Strategy::Rumor);
+        assert_eq!(judgement.validity, Validity::Valid, "{workload:?}: {:#?}", judgement.findings);
+        assert!(trace.deaths.iter().any(|death| !death.unsent.is_empty() || !death.undelivered.is_empty()));
+    }
+}
+
+#[test]
 #[ignore = "slow; the gate runs it"]
 fn crash_around_any_batch_loses_no_visible_write() {
     for strategies in [Strategies::Rumor, Strategies::Relay] {
