@@ -1,6 +1,7 @@
 //! Everything that the lab observed apart from the operations: messages, faults, value arrivals and protocol
 //! violations.
 
+mod clocks;
 mod journeys;
 pub(crate) mod log;
 pub(crate) mod patterns;

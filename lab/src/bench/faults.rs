@@ -96,6 +96,9 @@ impl Bench {
             label = format!("{cuts} one-way links blocked");
         }
         self.trace.faults.push(FaultEvent { at_us: self.now, what, label });
+        if matches!(what, FaultChange::Clock { .. }) && !self.numbers.stamps_may_decrease {
+            self.numbers.stamps_may_decrease = self.trace.has_far_clocks(&self.settings);
+        }
     }
 
     fn kill(&mut self, node: usize) {

@@ -2,7 +2,7 @@
 //! decrease from one change to the next.
 //!
 //! One change may have an older timestamp: a repeated deletion carries the timestamp of the late write that it removes.
-//! Timestamps are not checked if a clock that is wrong by minutes or more can be corrected during the run, or if nodes
+//! Timestamps are not checked once clocks have been over a minute apart, or if nodes
 //! delete entries on their own with the entries' timestamps.
 //!
 //! A node that restarts with its disk continues the sequence numbers of its previous incarnation, so it violates these
@@ -26,7 +26,7 @@ pub(super) struct Numbers {
     recent: Vec<Option<Change>>,
     /// The timestamps of all changes.
     stamps: HashSet<u64>,
-    stamps_may_decrease: bool,
+    pub(super) stamps_may_decrease: bool,
 }
 
 impl Numbers {

@@ -163,14 +163,14 @@ fn authentic(view: &View<'_>, found: &mut Found) {
 }
 
 /// Checks that a write's timestamp exceeds every timestamp that its process returned before the write was invoked. If
-/// clocks can be wrong by minutes or more, this holds only per key, and only for keys that are never deleted, because a
+/// clocks are over a minute apart, this holds only per key, and only for keys that are never deleted, because a
 /// node purges its tombstones.
 fn advancing(view: &View<'_>, found: &mut Found) {
     let stamp = |op: &Op| {
         let read = shown(op).and_then(|(_, winner)| winner).map(|(_, stamp)| stamp);
         read.max(written(op).map(|(.., stamp)| stamp))
     };
-    let is_far = view.settings.has_far_clocks();
+    let is_far = view.trace.has_far_clocks(view.settings);
     let deleted = |op: &Op| if let Call::Delete(key) = op.call { Some(key) } else { None };
     let deleted: BTreeSet<u64> = view.history.ops.iter().filter_map(deleted).filter(|_| is_far).collect();
     let key = |op: &Op| written(op).map(|(key, ..)| key).or(shown(op).map(|(key, _)| key));
