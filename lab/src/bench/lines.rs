@@ -97,6 +97,7 @@ impl Bench {
             self.complain(from, Misdeed::NumberTwice, format!("{wrong}: {}", shown(line)));
         }
         self.trace.journeys.by_relay += usize::from(seen.is_by_relay);
+        self.trace.journeys.deletion_probes.extend(seen.is_deletion_probe.then_some(self.trace.messages.len() - 1));
         let carried = self.cluster.holdings.sends(from, seen);
         self.trace.journeys.leaves(carried.values().to_vec());
         let message = Some(self.trace.messages.len() - 1);

@@ -33,6 +33,8 @@ pub(super) struct Observed {
     pub is_level_1: bool,
     /// Whether the sender uses the strategy `relay`, the only one that writes `ord`.
     pub is_by_relay: bool,
+    /// Whether the message belongs to a check-in, a resync pass or an inquiry, and not to gossip.
+    pub is_deletion_probe: bool,
     /// The sender's epochs that its digest lists, each with its number of changes.
     pub own_rows: Vec<(u64, u64)>,
 }
@@ -87,10 +89,11 @@ pub(super) fn inspect_message(line: &[u8], values: bool, two_cells: bool) -> Obs
             incarnation: Some(header.incarnation),
             is_level_1: header.level.is_some(),
             is_by_relay: message.get(Key::Ordinal).is_some(),
+            is_deletion_probe: header.level.is_some_and(|level| level.probe.is_some()),
             ..Observed::default()
         };
         // The lists of a probe describe dots, and transfer none.
-        if header.level.is_some_and(|level| level.probe.is_some()) {
+        if sender.is_deletion_probe {
             return sender;
         }
         let Observed { values, rows, changes, .. } = match message.get(Key::Data) {
@@ -307,7 +310,7 @@ mod tests {
         assert_eq!(gossip.changes.iter().map(|change| change.seq).collect::<Vec<_>>(), [3]);
         assert_eq!(
             seen("[7, 1, 1000, 5, 1]"),
-            Observed { incarnation: Some(7), is_level_1: true, ..Observed::default() }
+            Observed { incarnation: Some(7), is_level_1: true, is_deletion_probe: true, ..Observed::default() }
         );
     }
 }

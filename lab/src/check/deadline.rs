@@ -116,6 +116,7 @@ impl Deadline {
             }
         }
         let (until_us, why) = longest;
+        let until_us = until_us + if trace.journeys.deletion_probes.is_empty() { 0 } else { higher_level_us(settings) };
         Self { until_us, healed_us: trace.healed_us, final_us: trace.final_us, why }
     }
 
@@ -139,6 +140,17 @@ impl Deadline {
             seconds(quiet)
         )
     }
+}
+
+/// The time between two check-ins of a node at feature level 1 or 2.
+pub(super) fn check_in_period_us(settings: &Settings) -> Micros {
+    (settings.nodes as Micros * SECOND / 5).max(SECOND)
+}
+
+/// The time that feature levels 1 and 2 add to every bound. The members agree again after a switch or a resync pass.
+/// Then they purge, which may take a check-in that was already running and two more.
+pub(crate) fn higher_level_us(settings: &Settings) -> Micros {
+    scaled(NO_FAULT_BOUND_US, settings) + 3 * check_in_period_us(settings)
 }
 
 /// The default recovery time: long enough for every fault that the settings allow.
@@ -191,5 +203,7 @@ fn scaled_for(bound: Micros, settings: &Settings, interval_us: Micros) -> Micros
         };
     let rounds = (settings.nodes.max(NODES) as f64).ln() / (NODES as f64).ln();
     let longest = (bound as f64 * rounds) as Micros;
-    longest * (interval + ACK_DELAY_US) / (INTERVAL_US + ACK_DELAY_US) + MAX_HOPS * slowest.saturating_sub(DELAY_US)
+    // Pauses between retries double while such a chain is in flight, so the last retry can take as long again.
+    let chain = 2 * MAX_HOPS * slowest.saturating_sub(DELAY_US);
+    longest * (interval + ACK_DELAY_US) / (INTERVAL_US + ACK_DELAY_US) + chain
 }

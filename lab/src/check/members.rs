@@ -8,7 +8,10 @@ use super::words::{count, examples, were};
 use super::{Figures, Found};
 use crate::judgement::MemberFigures;
 use crate::settings::Planned;
-use crate::trace::{FaultChange, Step};
+use crate::trace::{End, FaultChange, Step};
+
+/// The rule of a split that docs/operating/membership.md describes as a limit.
+pub(crate) const SPLIT_BY_TURNOVER: &str = "split-by-turnover";
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
@@ -33,7 +36,13 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             "In the end the nodes were split into {} groups that no longer know each other: {list}.",
             views.parts.len()
         );
-        found.note("split", view.final_validity(), message);
+        let is_limit = have_never_met(view);
+        let rule = if is_limit { SPLIT_BY_TURNOVER } else { "split" };
+        found.note(rule, view.final_validity(), message).cause = is_limit.then(|| {
+            "a documented limit: the nodes that knew both groups were gone before the groups had met. Replace one member \
+             at a time, and join a node of one group to the other."
+                .to_owned()
+        });
     }
     if !views.unfinished.is_empty() {
         let list = names(&mut views.unfinished.iter().copied());
@@ -77,6 +86,22 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     found
 }
 
+/// Whether a process was killed, and no remaining process has ever reached one in another group. Otherwise a node has
+/// forgotten a member, or the members that left have not passed on what they knew.
+fn have_never_met(view: &View<'_>) -> bool {
+    let trace = view.trace;
+    let group = |node: u32, at_us| {
+        let is_last_process = !view.uptime.killed_since(node as usize, at_us);
+        trace.views.parts.iter().position(|part| is_last_process && part.contains(&(node as usize)))
+    };
+    let have_met = trace.messages.iter().enumerate().any(|(at, sent)| {
+        let Some((End::Arrived, took_us)) = trace.journeys.end(at) else { return false };
+        group(sent.from, sent.sent_us).zip(group(sent.to, sent.sent_us + took_us)).is_some_and(|(from, to)| from != to)
+    });
+    let is_kill = |what| matches!(what, FaultChange::Kill { .. } | FaultChange::Member { step: Step::Dies, .. });
+    !have_met && trace.faults.iter().any(|event| is_kill(event.what))
+}
+
 /// Counts the membership changes, and the members over time.
 fn figures(view: &View<'_>) -> MemberFigures {
     let trace = view.trace;
@@ -108,7 +133,7 @@ mod tests {
     use crate::check::testing::Run;
     use crate::judgement::Validity;
     use crate::settings::{FaultKind, Workload};
-    use crate::trace::{FaultChange, Step, Views};
+    use crate::trace::{End, FaultChange, Step, Views};
 
     /// A run of three nodes in which n0 left and n3 joined. n1 lists the right members, and n2 lists `listed`.
     fn run(listed: &[usize]) -> Run {
@@ -167,6 +192,23 @@ mod tests {
         run.trace.views.parts = vec![[1].into(), [2, 3].into()];
         run.finds("members", Validity::Invalid, &["into 2 groups that no longer know each other: (n1), (n2, n3)"]);
         assert_eq!(run.judge().members.unwrap().parts, 2);
+    }
+
+    #[test]
+    fn a_split_is_a_documented_limit_only_if_a_kill_kept_the_groups_from_meeting() {
+        let is_limit = |run: &Run| super::have_never_met(&super::View::new(&run.settings, &run.history, &run.trace));
+        let mut run = run(&[1, 2, 3]);
+        run.trace.views.parts = vec![[1].into(), [2, 3].into()];
+        assert!(!is_limit(&run), "nothing was lost");
+        run.fault(4000, FaultChange::Kill { node: 1 });
+        run.fault(5000, FaultChange::Restart { node: 1 });
+        for (at, sent_ms) in [3500, 6000].into_iter().enumerate() {
+            assert!(is_limit(&run), "the last process of n1 has not met n2");
+            run.message(sent_ms, 1);
+            run.trace.journeys.leaves(Vec::new());
+            run.trace.journeys.ends(at, End::Arrived, 1000);
+        }
+        assert!(!is_limit(&run), "n1 has forgotten n2");
     }
 
     #[test]

@@ -6,13 +6,14 @@
 
 mod acknowledged;
 mod availability;
+mod backoff;
 pub(crate) mod bits;
-mod deadline;
+pub(crate) mod deadline;
 pub(crate) mod explain;
 pub(crate) mod figures;
 pub(crate) mod final_state;
 pub(crate) mod machine;
-mod members;
+pub(crate) mod members;
 pub(crate) mod monotonic;
 pub(crate) mod phantom;
 mod protocol;

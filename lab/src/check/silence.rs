@@ -1,25 +1,18 @@
 //! Checks that nodes stop sending once they have converged.
 //!
 //! The time allowed depends on the faults of the run ([`super::deadline`]). While a member is unreachable, the others
-//! must keep probing it, with increasing backoff.
+//! must keep probing it, with increasing backoff ([`backoff`]).
 
 use std::collections::BTreeMap;
 
-use super::deadline::MAX_PROBE_INTERVAL_US;
 use super::view::View;
 use super::words::{examples, millis, seconds};
-use super::{Figures, Found};
+use super::{Figures, Found, backoff};
 use crate::diagnostic::{Diagnostic, Event, Evidence};
 use crate::judgement::Validity;
 use crate::settings::{Micros, SECOND};
+use crate::trace::PeerMessage;
 
-/// Rows of (from, until, maximum messages from one node to an unreachable member in that period). Times are seconds
-/// since the member went down and the clients stopped. The limit starts at two messages per second and decreases.
-const PROBE_LIMITS: [(u64, u64, usize); 4] = [(3, 8, 10), (8, 16, 8), (16, 32, 6), (32, 64, 5)];
-/// After the last row: the maximum of such messages in any 30 s. It allows one probe, plus one at the window's edge.
-const MAX_LATE_PROBES: usize = 2;
-/// The maximum messages from one node to all peers in any 30 s: a probe, a digest, and replies to those of its peers.
-const MAX_LATE_MESSAGES: usize = 6;
 /// The number of messages that show unwanted traffic.
 const MAX_EVIDENCE: usize = 8;
 
@@ -114,56 +107,15 @@ fn note<'a>(
 
 /// Checks that nodes back off when probing members that stay down.
 fn probes(view: &View<'_>, calm: Micros, down: &[usize], found: &mut Found) {
-    let trace = view.trace;
-    let start = trace.messages.partition_point(|message| message.sent_us < calm);
-    let mut probes: BTreeMap<(u32, u32), Vec<Micros>> = BTreeMap::new();
-    let mut send_times: BTreeMap<u32, Vec<Micros>> = BTreeMap::new();
-    for message in trace.messages[start..].iter().take_while(|message| message.sent_us <= trace.final_us) {
-        send_times.entry(message.from).or_default().push(message.sent_us);
-        if down.contains(&(message.to as usize)) {
-            probes.entry((message.from, message.to)).or_default().push(message.sent_us);
-        }
-    }
-    let mut excesses = Vec::new();
-    for ((from, to), times) in &probes {
-        let names = (view.node(*from as usize), view.node(*to as usize));
-        for (begin, end, max) in PROBE_LIMITS {
-            let within = |at: &&Micros| (begin * SECOND..end * SECOND).contains(&(**at - calm));
-            let seen = times.iter().filter(within).count();
-            if seen > max {
-                excesses.push(format!(
-                    "{} sent to {} {seen} times from {begin} to {end} s after the load",
-                    names.0, names.1
-                ));
-            }
-        }
-        let seen = max_in(times, calm + 64 * SECOND);
-        if seen > MAX_LATE_PROBES {
-            excesses.push(format!("{} sent to {} {seen} times within 30 s, after more than 64 s", names.0, names.1));
-        }
-    }
-    for (from, times) in &send_times {
-        let seen = max_in(times, calm + 64 * SECOND);
-        if seen > MAX_LATE_MESSAGES {
-            excesses
-                .push(format!("{} sent {seen} messages within 30 s, after more than 64 s", view.node(*from as usize)));
-        }
-    }
+    let excesses = backoff::excesses(view, down);
+    let is_probe = |sent: &PeerMessage| sent.sent_us >= calm && down.contains(&(sent.to as usize));
     let names = examples(down.iter().map(|&node| view.node(node)));
     if !excesses.is_empty() {
         let message = format!("While {names} was down, the others probed it too often: {}.", examples(excesses));
         note(view, found, "probes", Validity::Invalid, message);
-    } else if !probes.is_empty() {
+    } else if view.trace.messages.iter().any(is_probe) {
         found.remark("probes", format!("The others probed {names}, which was down, at an acceptable rate."));
     }
-}
-
-/// The maximum number of these sorted times in any 30 s window, ignoring those before `from`.
-fn max_in(times: &[Micros], from: Micros) -> usize {
-    let times = &times[times.partition_point(|&at| at < from)..];
-    let within =
-        |place: usize| times[place..].iter().take_while(|&&at| at - times[place] < MAX_PROBE_INTERVAL_US).count();
-    (0..times.len()).map(within).max().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -172,7 +124,7 @@ mod tests {
     use crate::history::Call;
     use crate::judgement::Validity;
     use crate::settings::{SECOND, Workload};
-    use crate::trace::{FaultChange, PeerMessage};
+    use crate::trace::FaultChange;
 
     /// A run with one value and these faults, which end before the clients stop at 10 s. n1 sends a message every 500
     /// ms until `last`.
@@ -254,6 +206,17 @@ mod tests {
     }
 
     #[test]
+    fn deadline_allows_for_check_ins() {
+        let with_check_in = |last| {
+            let mut run = send_until(last, &[]);
+            run.trace.journeys.deletion_probes.push(0);
+            run
+        };
+        with_check_in(21_000).is_silent("silence");
+        with_check_in(21_500).finds("silence", Validity::Invalid, &["the last after 11.5 s"]);
+    }
+
+    #[test]
     fn deadline_grows_logarithmically_beyond_25_nodes() {
         let sends = |nodes, ms: u64| {
             let mut run = send_until(10_000 + ms, &[]);
@@ -295,32 +258,5 @@ mod tests {
         let mut run = send_until(20_000, &[]);
         run.settings.recovery_us = 0;
         run.is_silent("silence");
-    }
-
-    /// A run in which n0 stays down and n1 probes it at these times after the load, in milliseconds.
-    fn probes(times: impl IntoIterator<Item = u64>) -> Run {
-        let mut run = send_until(9000, &[(5000, FaultChange::Kill { node: 0 })]);
-        run.settings.recovery_us = 200 * SECOND;
-        run.trace.final_us = 210 * SECOND;
-        for at in times {
-            run.trace.messages.push(PeerMessage { sent_us: (10_000 + at) * 1000, from: 1, to: 0, bytes: 100 });
-        }
-        run
-    }
-
-    #[test]
-    fn probing_with_backoff_is_a_remark() {
-        let doubling = [500, 1_500, 3_500, 7_500, 15_500, 31_500, 61_500, 91_500, 121_500, 151_500, 181_500];
-        probes(doubling).finds("silence", Validity::Valid, &["n0, which was down"]);
-        let pause_first = (0..10_000).step_by(500).chain([11_000, 13_000, 17_000, 25_000, 41_000, 71_000, 101_000]);
-        probes(pause_first).finds("silence", Validity::Valid, &["n0, which was down"]);
-    }
-
-    #[test]
-    fn probing_without_backoff_is_invalid() {
-        let parts = ["While n0 was down", "n1 sent to n0", "from 16 to 32 s"];
-        probes((0..200_000).step_by(2_000)).finds("silence", Validity::Invalid, &parts);
-        let parts = ["n1 sent to n0 3 times within 30 s, after more than 64 s"];
-        probes((0..200_000).step_by(12_000)).finds("silence", Validity::Invalid, &parts);
     }
 }

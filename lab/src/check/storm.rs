@@ -6,12 +6,14 @@ use super::view::View;
 use super::words::examples;
 use super::{Figures, Found};
 use crate::diagnostic::{Event, Evidence};
-use crate::settings::{Micros, SECOND, Settings};
+use crate::settings::{LatencyDist, Micros, SECOND, Settings};
 
 /// The maximum messages per second from one node to one peer, if rounds are at least [`INTERVAL_US`] apart.
 const LINK_SECOND_MAX: u64 = 28;
 /// With shorter rounds than this, the bound grows.
 const INTERVAL_US: Micros = 100_000;
+/// The pause between uplinks until the round trip is known.
+const UNMEASURED_PAUSE_US: Micros = 60_000;
 
 /// The bound for a run, or `None` if the settings disable it.
 fn bound(settings: &Settings) -> Option<u64> {
@@ -19,13 +21,28 @@ fn bound(settings: &Settings) -> Option<u64> {
     settings.storm_above.map(|max| if max == 0 { LINK_SECOND_MAX * rounds } else { max })
 }
 
+/// How many uplinks `relay` may add to the bound in the second before `until_us`. Until a node has received a flush, it
+/// sends each change by itself, at most one per round trip. After a fault, that can last for an interval.
+fn early_uplinks(view: &View<'_>, node: usize, until_us: Micros) -> u64 {
+    let View { settings, trace, history, .. } = view;
+    if settings.storm_above != Some(0) || trace.journeys.by_relay == 0 || trace.faults.is_empty() {
+        return 0;
+    }
+    let round_trip_us = if settings.latency_dist == LatencyDist::Constant { 2 * settings.latency_us } else { 0 };
+    let paced = settings.interval_us.min(SECOND) / round_trip_us.clamp(1, UNMEASURED_PAUSE_US);
+    let second = until_us.saturating_sub(SECOND)..=until_us;
+    paced.min(history.ops.iter().filter(|op| op.node == node && second.contains(&op.invoked_us)).count() as u64)
+}
+
 pub(crate) fn check(view: &View<'_>) -> Found {
-    let mut windows: HashMap<(u32, u32), VecDeque<Micros>> = HashMap::new();
+    // The deletion protocol has its own timers, so its messages are counted apart.
+    let mut windows: HashMap<((u32, u32), bool), VecDeque<Micros>> = HashMap::new();
     // For each link: the most messages within a second, and when that second ended.
     let mut worst: HashMap<(u32, u32), (u64, Micros)> = HashMap::new();
-    for message in &view.trace.messages {
+    for (index, message) in view.trace.messages.iter().enumerate() {
         let link = (message.from, message.to);
-        let window = windows.entry(link).or_default();
+        let is_deletion_probe = view.trace.journeys.deletion_probes.binary_search(&index).is_ok();
+        let window = windows.entry((link, is_deletion_probe)).or_default();
         while window.front().is_some_and(|&at| message.sent_us - at >= SECOND) {
             window.pop_front();
         }
@@ -39,9 +56,10 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     worst.sort_unstable_by_key(|&(link, (max, _))| (std::cmp::Reverse(max), link));
     let max = worst.first().map_or(0, |(_, (max, _))| *max);
     let mut found = Found { figures: Figures::WorstLink(max), ..Found::default() };
-    if let Some(bound) = bound(view.settings).filter(|&bound| max > bound) {
-        let loud = worst.iter().filter(|(_, (max, _))| *max > bound);
-        let list = examples(loud.map(|&((from, to), (max, at))| {
+    let Some(bound) = bound(view.settings) else { return found };
+    worst.retain(|&((from, _), (max, at))| max > bound && max > bound + early_uplinks(view, from as usize, at));
+    if let Some(&(link, (max, until_us))) = worst.first() {
+        let list = examples(worst.iter().map(|&((from, to), (max, at))| {
             format!(
                 "{} sent {} {max} in the second up to {}",
                 view.node(from as usize),
@@ -49,7 +67,6 @@ pub(crate) fn check(view: &View<'_>) -> Found {
                 view.time(at)
             )
         }));
-        let (link, (_, until_us)) = worst[0];
         let sent = view
             .trace
             .messages
@@ -91,6 +108,31 @@ mod tests {
         let parts = ["More than 28 messages", "n0 sent n1 29 in the second up to 1.28 s", "n1 sent n2 29"];
         run(29, 10).finds("storm", Validity::Invalid, &parts);
         run(200, 40).is_silent("storm");
+    }
+
+    #[test]
+    fn the_deletion_protocol_has_the_same_bound_for_itself() {
+        let with_probes = |messages: u64, probes: usize| {
+            let mut run = run(messages, 10);
+            run.trace.journeys.deletion_probes.extend(0..2 * probes);
+            run
+        };
+        with_probes(56, 28).is_silent("storm");
+        with_probes(29, 29).finds("storm", Validity::Invalid, &["n0 sent n1 29"]);
+    }
+
+    #[test]
+    fn after_a_fault_relay_may_add_an_uplink_per_operation() {
+        let after_heal = |messages, by_relay| {
+            let mut run = run(messages, 10);
+            run.fault(500, crate::trace::FaultChange::Heal);
+            run.trace.journeys.by_relay = by_relay;
+            (0..2).for_each(|node| _ = run.fail(node, 1100, crate::history::Call::Read));
+            run
+        };
+        after_heal(29, 1).is_silent("storm");
+        after_heal(30, 1).finds("storm", Validity::Invalid, &["n1 sent n2 30"]);
+        after_heal(29, 0).finds("storm", Validity::Invalid, &["n1 sent n2 29"]);
     }
 
     #[test]

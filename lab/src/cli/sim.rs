@@ -17,6 +17,7 @@ use super::output::{is_coloured, link_latest, new_folder, print, width};
 use super::shrink::{self, Time, Trials};
 use super::summary::{RunSummary, summary, write_counts};
 use super::{End, node_options, replay, this_command};
+use crate::check::deadline::higher_level_us;
 use crate::check::view::View;
 use crate::diagnostic::Diagnosis;
 use crate::explore::{rule_name, rule_named};
@@ -129,6 +130,9 @@ fn run_with(options: &Options, events: Option<Vec<Event>>) -> Result<End, String
     program.interrupts = interrupt::listen()?;
     for config in std::iter::once(&program.config).chain(program.others.iter().map(|(_, config, _)| config)) {
         settings = options.run.with_node(settings, config)?;
+    }
+    if program.feature_level > 0 && options.run.recovery.is_none() {
+        settings.recovery_us += higher_level_us(&settings);
     }
     if settings.workload != Workload::Kafka {
         settings.storm_above.get_or_insert(0);
@@ -340,7 +344,7 @@ fn many(options: &Options, task: &Task) -> Result<End, String> {
                             summaries
                                 .lock()
                                 .unwrap_or_else(PoisonError::into_inner)
-                                .push(RunSummary::of(&done, &diagnosis.judgement));
+                                .push(RunSummary::of(&done, &diagnosis));
                         }
                         Err(error) => {
                             *failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);

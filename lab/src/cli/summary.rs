@@ -6,7 +6,9 @@ use std::path::Path;
 use rumormill_core::rare::Rare;
 
 use super::this_command;
-use crate::judgement::{Judgement, Validity};
+use crate::check::members::SPLIT_BY_TURNOVER;
+use crate::diagnostic::{Diagnosis, Diagnostic};
+use crate::judgement::Validity;
 use crate::sim::Simulated;
 use crate::trace::FaultChange;
 
@@ -22,7 +24,7 @@ pub(super) struct RunSummary {
     /// The number of processes that were killed or exited after a disk failure.
     kills: usize,
     steps: u64,
-    /// Whether the cluster ended split into groups that no longer know each other.
+    /// Whether a documented limit has split the cluster, and nothing else is wrong.
     is_split: bool,
 }
 
@@ -58,13 +60,17 @@ impl RunSummary {
         self.wrong.contains(&"storm")
     }
 
-    pub(super) fn of(done: &Simulated, judgement: &Judgement) -> Self {
+    pub(super) fn of(done: &Simulated, diagnosis: &Diagnosis) -> Self {
+        let Diagnosis { judgement, diagnostics } = diagnosis;
         let set = judgement.set.as_ref();
         let worst = judgement.findings.iter().find(|finding| finding.validity == judgement.validity);
         Self {
             seed: done.settings.seed,
             validity: judgement.validity,
-            is_split: judgement.members.as_ref().is_some_and(|members| members.parts > 1),
+            is_split: diagnostics.iter().any(|found| found.rule == SPLIT_BY_TURNOVER)
+                && diagnostics
+                    .iter()
+                    .all(|found| found.validity != Validity::Invalid || may_follow_from_a_split(found)),
             reason: worst.map(|finding| (finding.checker.to_owned(), finding.message.clone())),
             wrong: judgement
                 .findings
@@ -98,6 +104,11 @@ impl RunSummary {
             steps: done.steps,
         }
     }
+}
+
+/// Groups that do not know each other miss each other's writes, and keep probing the members that have departed.
+fn may_follow_from_a_split(found: &Diagnostic) -> bool {
+    !["protocol", "phantom", "monotonic", "storm"].contains(&found.checker) && found.rule != "returned-members"
 }
 
 /// Whether a run is counted.
@@ -174,7 +185,10 @@ pub(super) fn summary(summaries: &[RunSummary], took: f64) -> String {
     let split = invalid.iter().filter(|run| run.is_split).count();
     if split > 0 {
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "{split} of the invalid runs ended in groups that no longer know each other");
+        let _ = writeln!(
+            text,
+            "{split} of the invalid runs ended in groups that no longer know each other, a documented limit"
+        );
     }
     let mut table = comfy_table::Table::new();
     table.load_style(comfy_table::presets::UTF8_HORIZONTAL_ONLY);

@@ -57,6 +57,8 @@ pub struct Journeys {
     pub(crate) log: Log,
     /// The number of messages in the format of the strategy `relay`.
     pub(crate) by_relay: usize,
+    /// The messages of check-ins, resync passes and inquiries, in order.
+    pub(crate) deletion_probes: Vec<usize>,
     /// The likely cause for each node that stopped answering, from an examination of its process.
     pub(crate) silence_causes: BTreeMap<usize, String>,
     /// The lab's delays during the load, which add to the latency of messages.
