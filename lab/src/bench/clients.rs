@@ -16,7 +16,7 @@ use crate::workload::Calls;
 use super::operator::Command;
 use super::{INIT_TIMEOUT_US, topology};
 
-/// The client index that the lab itself uses to initialize nodes and to inspect them at the end.
+/// The client index that the lab itself uses to inspect nodes at the end.
 pub(super) const LAB: usize = usize::MAX;
 
 /// The interval between a client's final reads.
@@ -228,7 +228,8 @@ impl Clients {
 
     /// Builds an `init` request that lists `members`, or all initial nodes.
     pub(super) fn init(&mut self, now: Micros, node: usize, members: Option<&[usize]>, settings: &Settings) -> Vec<u8> {
-        let msg_id = self.register(now, 0, node, Purpose::Init, INIT_TIMEOUT_US);
+        let client = self.open();
+        let msg_id = self.register(now, client, node, Purpose::Init, INIT_TIMEOUT_US);
         let id = settings.id(node);
         if self.all_ids.is_empty() {
             self.all_ids = ids(0..settings.nodes);
@@ -236,14 +237,22 @@ impl Clients {
         let listed = members.map(|members| ids(members.iter().copied()));
         let all = listed.as_ref().unwrap_or(&self.all_ids);
         let body = format!(r#"{{"type":"init","node_id":"{id}","node_ids":[{all}],"msg_id":{msg_id}}}"#);
-        line(self.requests.len(), 0, &id, &body)
+        line(self.requests.len(), client, &id, &body)
     }
 
     pub(super) fn topology(&mut self, now: Micros, node: usize, settings: &Settings) -> Vec<u8> {
-        let msg_id = self.register(now, 0, node, Purpose::Topology, INIT_TIMEOUT_US);
+        let client = self.open();
+        let msg_id = self.register(now, client, node, Purpose::Topology, INIT_TIMEOUT_US);
         let neighbours = topology::json(settings, node);
         let body = format!(r#"{{"type":"topology","topology":{neighbours},"msg_id":{msg_id}}}"#);
-        line(self.requests.len(), 0, &settings.id(node), &body)
+        line(self.requests.len(), client, &settings.id(node), &body)
+    }
+
+    /// Returns the number of a new client. Maelstrom opens one for each `init` and each `topology`, so both requests
+    /// always have `msg_id` 1, and some nodes rely on that.
+    fn open(&mut self) -> usize {
+        self.next_id += 1;
+        self.next_id - 1
     }
 
     /// Builds the requests that preload the first node with values.

@@ -22,7 +22,7 @@ pub(super) struct Envelope<'a> {
     pub body: &'a RawValue,
     #[serde(default)]
     #[allow(dead_code, reason = "accepted but unused")]
-    id: Option<i64>,
+    id: i64,
 }
 
 /// Parses the envelope of a line, or explains why the line is not a message.
@@ -32,18 +32,32 @@ pub(super) fn envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
     }
     // In a debug build, only the parser for `str` is optimized. The other one reports invalid UTF-8.
     let parsed = str::from_utf8(line).map_or_else(|_| serde_json::from_slice(line), serde_json::from_str);
-    parsed.map_err(|error| match serde_json::from_slice::<Fields<'_>>(line) {
-        Ok(Fields(fields)) => {
-            let known = ["id", "src", "dest", "body"];
-            match fields.iter().find(|(key, _)| !known.contains(&key.as_ref())) {
-                Some((key, _)) => (Misdeed::EnvelopeKey, format!("the envelope has the key \"{key}\"")),
-                None => (Misdeed::MalformedLine, format!("not an envelope: {error}")),
-            }
-        }
-        Err(_) if line.trim_ascii_start().first() != Some(&b'{') => {
-            (Misdeed::MalformedLine, "not JSON (logs belong on stderr)".to_owned())
-        }
-        Err(_) => (Misdeed::MalformedLine, format!("not JSON: {error}")),
+    let envelope: Envelope<'_> = parsed.or_else(|_| irregular_envelope(line))?;
+    match envelope.body.get() {
+        body if body.starts_with('{') || body == "null" => Ok(envelope),
+        _ => Err((Misdeed::MalformedLine, "the body is not an object".to_owned())),
+    }
+}
+
+/// Parses an envelope with a repeated key, or finds what is wrong with it.
+fn irregular_envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
+    let malformed = |why: String| (Misdeed::MalformedLine, why);
+    let fields: Fields<'_> = serde_json::from_slice(line).map_err(|error| match line.trim_ascii_start().first() {
+        Some(b'{') => malformed(format!("not JSON: {error}")),
+        _ => malformed("not JSON (logs belong on stderr)".to_owned()),
+    })?;
+    if let Some((key, _)) = fields.0.iter().find(|(key, _)| !["id", "src", "dest", "body"].contains(&key.as_ref())) {
+        return Err((Misdeed::EnvelopeKey, format!("the envelope has the key \"{key}\"")));
+    }
+    let wrong = |key: &str, wanted: &str| malformed(format!("not an envelope: \"{key}\" must be {wanted}"));
+    Ok(Envelope {
+        src: fields.text("src").ok_or_else(|| wrong("src", "a string"))?,
+        dest: fields.text("dest").ok_or_else(|| wrong("dest", "a string"))?,
+        body: fields.get("body").ok_or_else(|| wrong("body", "an object"))?,
+        id: fields
+            .get("id")
+            .map_or(Some(0), |_| fields.int("id"))
+            .ok_or_else(|| wrong("id", "an integer or absent"))?,
     })
 }
 
@@ -81,15 +95,12 @@ pub(super) fn check_keys(request: &str, keys: &[&str], fields: &Fields<'_>) -> R
     if kind.strip_suffix("_ok") != Some(request) {
         return bad(format!("a reply of type \"{kind}\" instead of \"{request}_ok\""));
     }
-    for (at, (key, _)) in fields.0.iter().enumerate() {
+    for (key, _) in &fields.0 {
         let is_known = ["type", "in_reply_to", "msg_id"].contains(&key.as_ref()) || keys.contains(&key.as_ref());
         if !is_known {
             let expected = keys.iter().find(|key| fields.get(key).is_none());
             let expected = expected.map(|expected| format!(" and lacks \"{expected}\"")).unwrap_or_default();
             return Err((Misdeed::ExtraKey, format!("{kind} has the key \"{key}\"{expected}")));
-        }
-        if fields.0[..at].iter().any(|(other, _)| other == key) {
-            return bad(format!("{kind} has the key \"{key}\" twice"));
         }
     }
     if let Some(missing) = keys.iter().find(|key| fields.get(key).is_none()) {
@@ -145,7 +156,6 @@ mod tests {
             r#"{"type":"read_ok","messages":{},"in_reply_to":3}"#,
             r#"{"type":"broadcast_ok","in_reply_to":3}"#,
             r#"{"messages":[],"in_reply_to":3}"#,
-            r#"{"type":"read_ok","messages":[],"messages":[],"in_reply_to":3}"#,
             r#"{"type":"read_ok","messages":[],"in_reply_to":3,"msg_id":"x"}"#,
         ] {
             assert_eq!(misdeed(&Call::Read, body), Misdeed::BadReply, "{body}");
@@ -168,7 +178,16 @@ mod tests {
         assert_eq!(what("starting up"), Misdeed::MalformedLine);
         assert_eq!(what(r#"{"src":"n1","dest":"c1"}"#), Misdeed::MalformedLine);
         assert_eq!(what(r#"{"src":"n1","dest":"c1","body":{},"time":1}"#), Misdeed::EnvelopeKey);
+        assert_eq!(what(r#"{"id":null,"src":"n1","dest":"c1","body":{}}"#), Misdeed::MalformedLine);
+        assert_eq!(what(r#"{"src":"n1","dest":"n2","body":[1,2]}"#), Misdeed::MalformedLine);
         assert!(envelope(br#"{"id":5,"src":"n1","dest":"c1","body":{}}"#).is_ok());
+    }
+
+    #[test]
+    fn the_last_of_a_repeated_key_counts() {
+        assert_eq!(envelope(br#"{"src":"n1","dest":"c1","dest":"c2","body":{}}"#).unwrap().dest, "c2");
+        let body = r#"{"type":"read","type":"read_ok","messages":[],"messages":[1],"in_reply_to":3}"#;
+        assert_eq!(read(&Call::Read, Workload::Broadcast, body), Ok(Answer::Elements(vec![1].into())));
     }
 
     #[test]

@@ -72,7 +72,8 @@ impl Services {
         let Ok(Value::Object(body)) = serde_json::from_str(body) else {
             return Some(error((MALFORMED, "the body is not an object".to_owned()), None));
         };
-        if body.get("in_reply_to").is_some_and(|id| !id.is_null()) {
+        // `in_reply_to` does not mark a reply: a node with one structure for all bodies also writes it in requests.
+        if body.get("type").and_then(Value::as_str).is_some_and(|kind| kind == "error" || kind.ends_with("_ok")) {
             return None;
         }
         let msg_id = body.get("msg_id").cloned();
@@ -106,14 +107,14 @@ impl Services {
                 // A request takes effect in an old state, unless it would change that state.
                 let old = sequential.read(node, key, rng.next_u64());
                 if matches!(kv_request, KvRequest::Read) {
-                    return read(old.cloned(), key);
+                    return read(old.cloned());
                 }
-                let (value, reply) = changed(old, key, kv_request.clone())?;
+                let (value, reply) = changed(old, kv_request.clone())?;
                 if old == Some(&value) {
                     return Ok(reply);
                 }
                 sequential.seen.insert(node, sequential.state);
-                let (value, reply) = changed(sequential.newest(key), key, kv_request)?;
+                let (value, reply) = changed(sequential.newest(key), kv_request)?;
                 check_capacity(sequential.keys.len(), sequential.keys.contains_key(key))?;
                 sequential.write(node, key, value);
                 Ok(reply)
@@ -130,13 +131,13 @@ impl Services {
                 }
                 let current = replica.get(key).map(|(_, value)| value);
                 match kv_request {
-                    KvRequest::Read => read(current.cloned(), key),
+                    KvRequest::Read => read(current.cloned()),
                     KvRequest::Write(_) | KvRequest::Cas { .. } => {
                         let kv_request = match kv_request {
                             KvRequest::Cas { from, to, .. } => KvRequest::Cas { from, to, creates: false },
                             other => other,
                         };
-                        let (value, reply) = changed(current, key, kv_request)?;
+                        let (value, reply) = changed(current, kv_request)?;
                         check_capacity(replica.len(), replica.contains_key(key))?;
                         *writes += 1;
                         replica.insert(key.to_owned(), (*writes, value));
@@ -145,9 +146,9 @@ impl Services {
                 }
             }
             Service::LinKv | Service::LinTso => match kv_request {
-                KvRequest::Read => read(linear.get(key).cloned(), key),
+                KvRequest::Read => read(linear.get(key).cloned()),
                 change => {
-                    let (value, reply) = changed(linear.get(key), key, change)?;
+                    let (value, reply) = changed(linear.get(key), change)?;
                     check_capacity(linear.len(), linear.contains_key(key))?;
                     linear.insert(key.to_owned(), value);
                     Ok(reply)
@@ -222,20 +223,21 @@ fn kv_request(body: &Map<String, Value>) -> Result<(String, KvRequest), (u64, St
     Ok((field("key").to_string(), kv_request))
 }
 
-fn read(value: Option<Value>, key: &str) -> Answer {
-    value.map(|value| json!({"type": "read_ok", "value": value})).ok_or_else(|| no_such(key))
+fn read(value: Option<Value>) -> Answer {
+    value.map(|value| json!({"type": "read_ok", "value": value})).ok_or_else(no_such_key)
 }
 
-/// Applies a change to the `current` value. Returns the new value and the reply.
-fn changed(current: Option<&Value>, key: &str, kv_request: KvRequest) -> Result<(Value, Value), (u64, String)> {
+/// Applies a change to the `current` value. Returns the new value and the reply. Nodes match the texts of
+/// errors 20 and 22, so they are Maelstrom's.
+fn changed(current: Option<&Value>, kv_request: KvRequest) -> Result<(Value, Value), (u64, String)> {
     match (kv_request, current) {
         (KvRequest::Write(value), _) => Ok((value, json!({"type": "write_ok"}))),
         (KvRequest::Cas { to, creates: true, .. }, None) => Ok((to, json!({"type": "cas_ok"}))),
         (KvRequest::Cas { from, to, .. }, Some(value)) if *value == from => Ok((to, json!({"type": "cas_ok"}))),
         (KvRequest::Cas { from, .. }, Some(value)) => {
-            Err((PRECONDITION_FAILED, format!("the value of {key} is {value}, not {from}")))
+            Err((PRECONDITION_FAILED, format!("current value {value} is not {from}")))
         }
-        (KvRequest::Cas { .. } | KvRequest::Read, _) => Err(no_such(key)),
+        (KvRequest::Cas { .. } | KvRequest::Read, _) => Err(no_such_key()),
     }
 }
 
@@ -246,8 +248,8 @@ fn check_capacity(keys: usize, is_known: bool) -> Result<(), (u64, String)> {
     Err((TEMPORARILY_UNAVAILABLE, format!("the service is full: it stores at most {KEYS_MAX} keys")))
 }
 
-fn no_such(key: &str) -> (u64, String) {
-    (NO_SUCH_KEY, format!("there is no key {key}"))
+fn no_such_key() -> (u64, String) {
+    (NO_SUCH_KEY, "key does not exist".to_owned())
 }
 
 fn not_supported(body: &Map<String, Value>) -> (u64, String) {
@@ -385,5 +387,17 @@ mod tests {
         let mut services = Services::new(0);
         services.handle(Service::LinKv, 0, r#"{"type":"cas","key":1,"to":7,"create_if_not_exists":true}"#);
         assert_eq!(services.handle(Service::LinKv, 0, r#"{"type":"read","key":1}"#).unwrap()["value"], 7);
+    }
+
+    #[test]
+    fn errors_have_the_texts_of_maelstrom_and_an_unused_in_reply_to_is_ignored() {
+        for service in [Service::SeqKv, Service::LinKv] {
+            let mut services = Services::new(0);
+            let mut ask = |body: &str| ask(&mut services, service, 0, body);
+            assert_eq!(ask(READ)["text"], "key does not exist");
+            ask(&write(5));
+            assert_eq!(ask(r#"{"type":"cas","key":"k","from":3,"to":4}"#)["text"], "current value 5 is not 3");
+            assert_eq!(ask(&READ.replace("null", "0"))["value"], 5);
+        }
     }
 }

@@ -91,3 +91,23 @@ fn simultaneous_cuts_are_one_partition_but_replay_separately() {
     assert_eq!(trace.faults[0].label, "3 one-way links blocked");
     assert_eq!((trace.faults.len(), trace.schedule.len()), (3, 4));
 }
+
+#[test]
+fn each_init_and_each_topology_has_msg_id_1() {
+    let mut bench = Bench::new(Settings { nodes: 3, ..Settings::default() });
+    let mut ids = Vec::new();
+    for now in 0..3 {
+        bench.handle_timeout(now);
+        while let Some(action) = bench.poll_action() {
+            let Action::Deliver(node, line) = action else { continue };
+            let request: Value = serde_json::from_slice(&line).unwrap();
+            if let Some(kind @ ("init" | "topology")) = request["body"]["type"].as_str() {
+                ids.push(request["body"]["msg_id"].clone());
+                let body = json!({"type": format!("{kind}_ok"), "in_reply_to": 1});
+                let reply = json!({"src": request["dest"], "dest": request["src"], "body": body});
+                bench.handle_line(now, node, reply.to_string().as_bytes());
+            }
+        }
+    }
+    assert_eq!((ids, bench.progress().complaints), (vec![json!(1); 6], 0));
+}

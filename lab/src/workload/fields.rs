@@ -40,9 +40,9 @@ impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// The value under a key.
+    /// The value under a key. If the key is repeated, the last one counts, as in Maelstrom.
     pub(crate) fn get(&self, key: &str) -> Option<&'a RawValue> {
-        self.0.iter().find(|(other, _)| other == key).map(|(_, value)| *value)
+        self.0.iter().rfind(|(other, _)| other == key).map(|(_, value)| *value)
     }
 
     /// The unparsed value under a key, or `null` if there is none.
