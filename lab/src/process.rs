@@ -1,7 +1,8 @@
 //! Runs nodes as processes in real time. A node can be any program that speaks the protocol on stdin and stdout.
 //!
 //! Each process has one thread that reads its stdout and one that writes its stdin, so a paused or slow node does not
-//! block the others. Its stderr goes to a file. All processes are killed when the run ends, for whatever reason.
+//! block the others. A third copies its stderr to a file. All processes are killed when the run ends, for whatever
+//! reason.
 
 mod backup;
 mod cause;
@@ -31,7 +32,7 @@ use crate::trace::Trace;
 use cause::Cause;
 use clocks::Clocks;
 use examine::{Late, Silent, watch};
-use stderr::Tail;
+use stderr::Stderr;
 use stdin::Stdin;
 
 pub use clocks::library as faketime;
@@ -139,7 +140,7 @@ struct Process {
     child: Child,
     number: u64,
     stdin: Stdin,
-    stderr: Tail,
+    stderr: Stderr,
     /// Whether it has printed a complete line.
     has_printed: bool,
     /// The offset in the log at which its output starts.
@@ -164,7 +165,7 @@ struct Processes<'a, 'b> {
 /// # Errors
 /// The program cannot be started, or a log cannot be written. Any started processes have been killed.
 pub fn run(mut bench: Bench, program: &Program, output: &mut Output<'_>) -> io::Result<(Settings, History, Trace)> {
-    // Each node takes at least four descriptors.
+    // Each node takes at least six descriptors.
     rumormill::platform::raise_open_files_limit();
     bench.start_as_in_maelstrom();
     bench.keep_messages();
@@ -318,9 +319,8 @@ impl Processes<'_, '_> {
 
     fn start(&mut self, node: usize, settings: &Settings) -> io::Result<()> {
         self.kill(node);
-        let log = OpenOptions::new().create(true).append(true).open(self.log(node))?;
-        let log_from = log.metadata()?.len();
-        let stderr = Tail::open(&self.log(node))?;
+        let (stderr, writer) = Stderr::open(&self.log(node), self.output.show_stderr.then(|| settings.id(node)))?;
+        let log_from = fs::metadata(self.log(node))?.len();
         let program = self.program.of(node);
         let mut command = Command::new(&program.path);
         let data = self.data(node);
@@ -344,16 +344,12 @@ impl Processes<'_, '_> {
             .process_group(0)
             .stdin(reader)
             .stdout(Stdio::piped())
-            .stderr(if self.output.show_stderr { Stdio::piped() } else { Stdio::from(log.try_clone()?) })
+            .stderr(writer)
             .spawn()?;
         let stdout = child.stdout.take().ok_or_else(|| io::Error::other("the process has no stdout pipe"))?;
         self.next_number += 1;
         let (number, to_lab) = (self.next_number, self.to_lab.clone());
         thread::spawn(move || read_lines(stdout, node, number, &to_lab));
-        if let Some(stderr) = child.stderr.take() {
-            let id = settings.id(node);
-            thread::spawn(move || stderr::show(stderr, log, &id));
-        }
         self.children[node] = Some(Process { child, number, stdin, stderr, has_printed: false, log_from });
         Ok(())
     }
@@ -374,7 +370,9 @@ impl Processes<'_, '_> {
     fn kill(&mut self, node: usize) -> Option<ExitStatus> {
         let mut process = self.children[node].take()?;
         signal_group(&process.child, Signal::KILL);
-        process.child.wait().ok()
+        let status = process.child.wait().ok();
+        process.stderr.flush();
+        status
     }
 
     fn signal(&mut self, node: usize, signal: Signal) {
@@ -403,8 +401,9 @@ impl Processes<'_, '_> {
 
     /// The cause of the current process's failure, according to its stderr.
     fn cause(&self, node: usize) -> Option<Cause> {
-        let from = self.children[node].as_ref()?.log_from;
-        let log = self.log(node);
+        let process = self.children[node].as_ref()?;
+        process.stderr.flush();
+        let (log, from) = (self.log(node), process.log_from);
         let length = fs::metadata(&log).ok()?.len();
         cause_at(&log, from.max(length.saturating_sub(LOG_SEARCH_BYTES)))
     }
