@@ -111,7 +111,7 @@ pub struct FaultEvent {
     /// The change.
     #[serde(flatten)]
     pub what: FaultChange,
-    /// A human-readable description, such as "minority-third: n3 n7 isolated from the rest".
+    /// A human-readable description, such as "partition: n3 n7 isolated from the rest".
     pub label: String,
 }
 

@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn faults_have_descriptive_labels() {
         let actual: Vec<_> = [
-            partition::cut_off("one", 5, &[3], false),
+            partition::cut_off(5, &[3], false),
             Fault::Heal,
             Fault::Kill(1),
             Fault::Loss(0.125),
@@ -190,7 +190,7 @@ mod tests {
         .map(Fault::label)
         .collect();
         let expected = [
-            "one: n3 isolated from the rest",
+            "partition: n3 isolated from the rest",
             "all links work",
             "n1 killed",
             "12.5% of messages lost",

@@ -143,8 +143,8 @@ impl Nemesis {
                 let victim = victim.or(self.victim);
                 partition::partition(kind, (nodes, self.seats), victim, self.one_way, &mut self.rng)
             }
-            Planned::Isolate(apart) => partition::cut_off("isolate", self.seats, &apart, self.one_way),
-            Planned::OneWay(apart) => partition::cut_off("one-way", self.seats, &apart, true),
+            Planned::Isolate(apart) => partition::cut_off(self.seats, &apart, self.one_way),
+            Planned::OneWay(apart) => partition::cut_off(self.seats, &apart, true),
             Planned::Ring(order, one_way) => partition::ring(&order, one_way),
             Planned::Cut(from, to) => partition::cut(from, to),
             Planned::Heal => Fault::Heal,
@@ -272,8 +272,11 @@ mod tests {
             let faults = (0..200).flat_map(move |seed| faults(&plan, 7, seed, 500 * SECOND));
             let mut counts = [0; 4];
             for (_, fault) in faults {
-                let kinds = ["one:", "majority:", "minority-third:", "majorities-ring:"];
-                let kind = kinds.iter().position(|kind| fault.label().starts_with(kind));
+                let kind = match fault.exact() {
+                    // Of seven nodes, a majority leaves three apart, and a minority third is two.
+                    Planned::Isolate(apart) => [1, 3, 2].iter().position(|size| *size == apart.len()),
+                    other => matches!(other, Planned::Ring(..)).then_some(3),
+                };
                 kind.into_iter().for_each(|kind| counts[kind] += 1);
             }
             counts
@@ -395,11 +398,11 @@ mod tests {
             .map(|(at_us, fault)| ((at_us - START) / SECOND, fault.label()))
             .collect();
         let expected = [
-            (0, "one: n4 isolated from the rest"),
+            (0, "partition: n4 isolated from the rest"),
             (0, "all links work"),
-            (1, "blocked: n0 to n1"),
+            (1, "partition: n0 cannot send to n1"),
             (2, "n2 killed"),
-            (2, "isolate: n1 n3 isolated from the rest"),
+            (2, "partition: n1 n3 isolated from the rest"),
         ];
         assert_eq!(actual, expected.map(|(at, label)| (at, label.to_owned())));
     }

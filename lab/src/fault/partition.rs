@@ -21,27 +21,31 @@ pub(super) fn partition(
     let order = shuffled(order, victim, rng);
     let nodes = order.len();
     match kind {
-        PartitionKind::One => cut_off("one", seats, &order[..1], one_way),
-        PartitionKind::Majority => cut_off("majority", seats, &order[..nodes / 2], one_way),
-        PartitionKind::MinorityThird => cut_off("minority-third", seats, &order[..(nodes / 3).max(1)], one_way),
+        PartitionKind::One => cut_off(seats, &order[..1], one_way),
+        PartitionKind::Majority => cut_off(seats, &order[..nodes / 2], one_way),
+        PartitionKind::MinorityThird => cut_off(seats, &order[..(nodes / 3).max(1)], one_way),
         PartitionKind::MajoritiesRing if one_way && nodes == 3 => ring(&order, Some(rng.random::<bool>().into())),
         PartitionKind::MajoritiesRing => ring(&order, (one_way && nodes > 2).then(|| rng.random())),
     }
 }
 
 /// Isolates `apart` from the rest of a cluster of `seats` seats.
-pub(super) fn cut_off(kind: &str, seats: usize, apart: &[usize], one_way: bool) -> Fault {
+pub(super) fn cut_off(seats: usize, apart: &[usize], one_way: bool) -> Fault {
     let mut sorted = apart.to_vec();
     sorted.sort_unstable();
-    let what = if one_way { "isolated one way: outgoing messages are dropped" } else { "isolated from the rest" };
-    let label = format!("{kind}: {} {what}", names(&sorted));
+    let what = if one_way { "cannot send to the rest" } else { "isolated from the rest" };
+    let label = format!("partition: {} {what}", names(&sorted));
     let exact = if one_way { Planned::OneWay(sorted) } else { Planned::Isolate(sorted) };
     Fault::Partition { cuts: Cuts::sides(seats, apart, one_way), exact, label }
 }
 
 /// Blocks one directed link.
 pub(super) fn cut(from: usize, to: usize) -> Fault {
-    Fault::Cut { link: (from, to), label: format!("blocked: n{from} to n{to}") }
+    Fault::Cut { link: (from, to), label: one_link(from, to) }
+}
+
+fn one_link(from: usize, to: usize) -> String {
+    format!("partition: n{from} cannot send to n{to}")
 }
 
 /// Every node sees a majority, and no two nodes see the same one.
@@ -55,7 +59,6 @@ pub(super) fn cut(from: usize, to: usize) -> Fault {
 ///
 /// With `one_way`, each link is blocked in one direction only, chosen by that seed.
 pub(super) fn ring(order: &[usize], one_way: Option<u64>) -> Fault {
-    const NAME: &str = "majorities-ring";
     let nodes = order.len();
     let exact = Planned::Ring(order.to_vec(), one_way);
     match *order {
@@ -64,21 +67,23 @@ pub(super) fn ring(order: &[usize], one_way: Option<u64>) -> Fault {
             let (from, to) = if one_way.is_some_and(|choice| choice & 1 == 1) { (last, first) } else { (first, last) };
             cuts.add(from, to);
             if one_way.is_some() {
-                return Fault::Partition { cuts, exact, label: format!("{NAME}: blocked from n{from} to n{to}") };
+                return Fault::Partition { cuts, exact, label: one_link(from, to) };
             }
             cuts.add(to, from);
-            let label = format!("{NAME}: n{from} and n{to} see n{middle}, but not each other");
+            let label = format!("partition: n{from} and n{to} see n{middle}, but not each other");
             Fault::Partition { cuts, exact, label }
         }
-        [first, other] => cut_off(NAME, first.max(other) + 1, &[first], one_way.is_some()),
+        [first, other] => cut_off(first.max(other) + 1, &[first], one_way.is_some()),
         _ => {
             // A majority is one more than half, and a node sees itself.
             let reach = (nodes / 2).div_ceil(2);
             let cuts = Cuts::ring(order, reach, one_way);
             let direction = if one_way.is_some() { ", other links blocked in one direction" } else { "" };
             let neighbours = if reach == 1 { "1 neighbour".to_owned() } else { format!("{reach} neighbours") };
-            let label =
-                format!("{NAME}: each sees {neighbours} on either side in the ring {}{direction}", names(order));
+            let label = format!(
+                "partition: each node sees {neighbours} on either side in the ring {}{direction}",
+                names(order)
+            );
             Fault::Partition { cuts, exact, label }
         }
     }
@@ -203,13 +208,13 @@ mod tests {
     #[test]
     fn label_names_the_isolated_nodes() {
         let label = |kind, nodes, one_way| made(kind, nodes, Some(1), one_way, 2).1;
-        assert_eq!(label(PartitionKind::One, 3, false), "one: n1 isolated from the rest");
-        let one_way = "one: n1 isolated one way: outgoing messages are dropped";
+        assert_eq!(label(PartitionKind::One, 3, false), "partition: n1 isolated from the rest");
+        let one_way = "partition: n1 cannot send to the rest";
         assert_eq!(label(PartitionKind::One, 3, true), one_way);
-        assert_eq!(label(PartitionKind::MinorityThird, 6, false), "minority-third: n1 n2 isolated from the rest");
-        let ring = "majorities-ring: n1 and n0 see n2, but not each other";
+        assert_eq!(label(PartitionKind::MinorityThird, 6, false), "partition: n1 n2 isolated from the rest");
+        let ring = "partition: n1 and n0 see n2, but not each other";
         assert_eq!(label(PartitionKind::MajoritiesRing, 3, false), ring);
-        let ring = "majorities-ring: each sees 1 neighbour on either side in the ring n1 n2 n4 n0 n3";
+        let ring = "partition: each node sees 1 neighbour on either side in the ring n1 n2 n4 n0 n3";
         assert_eq!(label(PartitionKind::MajoritiesRing, 5, false), ring);
         assert!(label(PartitionKind::Majority, 10_000, false).ends_with("and 4900 more isolated from the rest"));
     }
