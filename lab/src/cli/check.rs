@@ -68,15 +68,25 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
         _ if is_interrupted() => Err("interrupted before every case had a verdict".to_owned()),
         played => played.map_err(|error| format!("{} could not be run: {error}", program.path.display())),
     };
-    let (mut passed, mut unanswered) = (Vec::new(), 0);
+    let (mut passed, mut unanswered, mut unjudged) = (Vec::new(), 0, 0);
     for (number, case) in (1..).zip(&cases) {
         let played = play(case, Close::IfNeeded)?;
         let has_passed = played.matched == case.expected.len() && played.failure.is_none();
-        let head = format!("Case {number} {}  {}", if has_passed { "passed" } else { "FAILED" }, case.title);
-        for line in std::iter::once(head).chain(details(case, &played, has_passed)) {
+        let gap = case.skipped.first().filter(|_| has_passed);
+        let word = match gap {
+            Some(_) => "not judged",
+            None if has_passed => "passed",
+            None => "FAILED",
+        };
+        let head = format!("Case {number} {word}  {}", case.title);
+        let why =
+            gap.map(|line| format!("  line {line} looks like expected output, but was skipped; correct or delete it"));
+        for line in std::iter::once(head).chain(why).chain(details(case, &played, has_passed)) {
             print(&(printable(&cut(line.trim_end(), MAX_LINE_CHARS)) + "\n"))?;
         }
-        if has_passed {
+        if gap.is_some() {
+            unjudged += 1;
+        } else if has_passed {
             unanswered += played.unanswered.len();
             passed.push((number, case, played.unanswered.len()));
         }
@@ -94,10 +104,15 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
     }
     let built_in = if bin.is_none() { format!("{BUILT_IN}\n") } else { String::new() };
     let mut verdict = format!("\n{built_in}{} of {} passed", passed.len(), plural(cases.len(), "case"));
+    verdict.extend((unjudged > 0).then(|| format!("; {unjudged} not judged")));
     verdict.extend((unanswered > 0).then(|| format!("; {} got no reply", plural(unanswered, "request"))));
     verdict.extend((!skipped.is_empty()).then(|| format!("; {} skipped", plural(skipped.len(), "message"))));
     print(&(verdict + "\n"))?;
-    Ok(if passed.len() == cases.len() { End::Valid } else { End::Invalid })
+    Ok(match unjudged {
+        _ if passed.len() + unjudged < cases.len() => End::Invalid,
+        0 => End::Valid,
+        _ => End::Unknown,
+    })
 }
 
 /// The lines below the verdict on a case.

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
+use super::outline::Outline;
 use super::{Case, Page};
 
 /// A message under no heading.
@@ -22,13 +23,14 @@ impl Loose {
 }
 
 /// Adds each conversation to the cases if it has input and output, and otherwise to the skipped lines.
-pub(super) fn add(page: &mut Page, mut loose: &[Loose]) {
+pub(super) fn add(page: &mut Page, mut loose: &[Loose], outline: &Outline) {
     // Beside whole cases, a conversation without `init` only illustrates the text.
     let needs_init = loose.iter().any(Loose::is_init);
     while let Some(first) = loose.first() {
-        let (case, length) = conversation(loose);
+        let (mut case, length) = conversation(loose);
         let (own, rest) = loose.split_at(length);
-        if case.expected.is_empty() || needs_init && !first.is_init() {
+        case.skipped = outline.skipped_output(&case, own[length - 1].line);
+        if case.expected.is_empty() && case.skipped.is_empty() || needs_init && !first.is_init() {
             page.skipped.extend(own.iter().map(|message| message.line));
         } else {
             page.cases.push(case);

@@ -2,6 +2,7 @@
 //! module does no I/O.
 
 mod loose;
+mod outline;
 mod page;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,8 @@ pub(crate) struct Case {
     pub timeout: Option<Duration>,
     pub input: Vec<String>,
     pub expected: Vec<Value>,
+    /// The numbers of the skipped lines that seem to be part of the expected output. The case cannot pass without them.
+    pub skipped: Vec<usize>,
 }
 
 impl Case {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Deserializer, Value};
 
 use super::loose::{self, Loose};
+use super::outline::{Mark, Outline};
 use super::{Case, Page};
 
 const MAX_TIMEOUT_S: f64 = 3_600.0;
@@ -46,6 +47,9 @@ struct Parser {
     block: usize,
     /// Whether text has followed the last loose message.
     is_after_text: bool,
+    outline: Outline,
+    /// For each case under headings, the line of its first expected message.
+    outputs: Vec<usize>,
 }
 
 impl Parser {
@@ -62,7 +66,10 @@ impl Parser {
                 .ok_or("this message is not valid JSON; check that it is complete, with plain quotes and spaces")?;
             match self.section == Section::Input {
                 true => self.case.input.push(text.replace('\n', " ")),
-                false => self.case.expected.push(message),
+                false => {
+                    self.outputs.extend(self.case.expected.is_empty().then_some(self.line));
+                    self.case.expected.push(message);
+                }
             }
             return Ok(text.len());
         }
@@ -78,13 +85,20 @@ impl Parser {
             return if has_message { Err("a message must start its line") } else { Ok(line.len()) };
         }
         let is_label = envelope.is_some() && line.trim_end().ends_with(':');
+        let follows_message = self.section == Section::Expected || self.block > 0 && !self.is_after_text;
+        let is_clipped = follows_message && is_end_of_message(line) && line.contains('"');
+        let sender = sender(line);
+        if envelope.is_none() && (sender.is_some() || is_clipped) {
+            self.page.skipped.push(self.line);
+            self.outline.0.push((self.line, Mark::Damaged(sender)));
+        } else if !is_label && !is_markup(line) {
+            self.outline.0.push((self.line, Mark::Text));
+        }
         if !is_label {
             self.text(line)?;
         }
-        let Some((text, message)) = envelope else {
-            self.page.skipped.extend(is_damaged_message(line).then_some(self.line));
-            return Ok(line.len());
-        };
+        let Some((text, message)) = envelope else { return Ok(line.len()) };
+        self.outline.0.push((self.line, Mark::Message(message.clone())));
         if self.section == Section::Prose {
             let after_text = std::mem::take(&mut self.is_after_text).then(|| self.case.clone());
             self.block = if after_text.is_some() { 1 } else { self.block + 1 };
@@ -99,6 +113,7 @@ impl Parser {
         if next == Section::Input || !self.case.expected.is_empty() {
             self.end_case()?;
         }
+        self.outline.0.extend((next == Section::Input).then_some((self.line, Mark::NextCase)));
         let block = std::mem::take(&mut self.block);
         if next == Section::Expected && self.case.input.is_empty() && !self.is_after_text {
             self.case.input.extend(self.loose.drain(self.loose.len() - block..).map(|message| message.text));
@@ -109,7 +124,7 @@ impl Parser {
 
     /// Text ends a case, and may be the title or the timeout of the next.
     fn text(&mut self, line: &str) -> Result<(), &'static str> {
-        if matches!(&*letters(line), "" | "json" | "jsonl" | "text" | "copy") {
+        if is_markup(line) {
             return Ok(());
         }
         self.end_case()?;
@@ -139,8 +154,11 @@ impl Parser {
 
     /// On a page with headings, the other messages are the examples of its text.
     fn finish(mut self) -> Page {
+        for (case, line) in self.page.cases.iter_mut().zip(&self.outputs) {
+            case.skipped = self.outline.skipped_output(case, *line);
+        }
         match self.page.cases.is_empty() {
-            true => loose::add(&mut self.page, &self.loose),
+            true => loose::add(&mut self.page, &self.loose, &self.outline),
             false => self.page.skipped.extend(self.loose.iter().map(|message| message.line)),
         }
         self.page.skipped.sort_unstable();
@@ -155,9 +173,15 @@ fn json(text: &str) -> Option<(&str, Value)> {
     Some((&text[..values.byte_offset()], value))
 }
 
-/// Whether a line that is not valid JSON names a sender. In source code, the sender is a variable instead.
-fn is_damaged_message(line: &str) -> bool {
-    line.replace(['“', '”'], "\"").replace([' ', '\u{a0}', '\\'], "").contains("\"src\":\"")
+/// The sender that a line names, even if it is not valid JSON. In source code, the sender is a variable instead.
+fn sender(line: &str) -> Option<String> {
+    let plain = line.replace(['“', '”'], "\"").replace([' ', '\u{a0}', '\\'], "");
+    plain.split_once("\"src\":\"")?.1.split('"').next().map(str::to_owned)
+}
+
+/// Whether a line is only the fence or the button of a code block.
+fn is_markup(line: &str) -> bool {
+    matches!(&*letters(line), "" | "json" | "jsonl" | "text" | "copy")
 }
 
 /// Whether a line closes an object that it has not opened, as the first one does if a selection starts in a message.

@@ -19,6 +19,7 @@ fn every_form_of_a_page_has_the_same_cases() {
         timeout,
         input: input.iter().map(|a| json!({"a": a}).to_string()).collect(),
         expected: vec![json!({"b": b})],
+        skipped: Vec::new(),
     };
     let expected = vec![case("First", Some(Duration::from_secs(2)), &[1, 2], 1), case("Second", None, &[3], 2)];
     let forms = [
@@ -83,6 +84,26 @@ fn a_message_whose_start_was_clipped_is_reported() {
         let page = format!("\n{}\n{rest}", &INIT[start..]);
         assert_eq!(parse(page.as_bytes()), Ok(Page { cases: cases.clone(), skipped: vec![2] }), "{page}");
     }
+}
+
+#[test]
+fn a_skipped_expected_line_belongs_to_its_case() {
+    let reply = INIT_OK.replace("c0", "c1");
+    let skipped =
+        |page: String| -> Vec<_> { cases(page.as_bytes()).unwrap().into_iter().map(|case| case.skipped).collect() };
+    for (head, middle) in [("Input", "Output"), ("", "")] {
+        let page = |last: &str| {
+            format!("{head}\n{INIT}\n{READ}\n{middle}\n{INIT_OK}\n{last}\n{head}\n{INIT}\n{middle}\n{INIT_OK}")
+        };
+        for damaged in [&reply[1..], &reply[14..], &format!("- {}", reply.replace('"', "“"))] {
+            assert_eq!(skipped(page(damaged)), [vec![6], vec![]], "{damaged}");
+        }
+        assert_eq!(skipped(page(&format!("and\n{reply}"))), [vec![7], vec![]]);
+        for example in [format!("Tips\nA reply looks like this\n{reply}"), format!("Tips\n{INIT_OK}")] {
+            assert!(skipped(page(&example)).concat().is_empty(), "{example}");
+        }
+    }
+    assert_eq!(skipped(format!("{INIT}\n{}", &INIT_OK[..30])), [[2]]);
 }
 
 proptest! {

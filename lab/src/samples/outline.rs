@@ -1,0 +1,49 @@
+//! Decides which of a page's skipped messages were meant as the expected output of a case.
+
+use serde_json::Value;
+
+use super::{Case, answers};
+
+/// The lines of a page that are not under a heading of a case, in order, each with its number.
+#[derive(Default)]
+pub(super) struct Outline(pub Vec<(usize, Mark)>);
+
+pub(super) enum Mark {
+    Text,
+    /// The heading "Input".
+    NextCase,
+    Message(Value),
+    /// A message that is not valid JSON, with its sender if that is legible.
+    Damaged(Option<String>),
+}
+
+impl Outline {
+    /// The messages from a case's node that follow line `after`, directly or beyond one line of text such as "and".
+    /// Later ones are the examples of the page's text.
+    pub(super) fn skipped_output(&self, case: &Case, after: usize) -> Vec<usize> {
+        let input: Vec<Value> = case.input.iter().filter_map(|line| line.parse().ok()).collect();
+        let is_node = |src: &str| input.iter().any(|message| message["dest"] == src);
+        let mut open = case.requests();
+        open.retain(|request| !case.expected.iter().any(|line| answers(line, request)));
+        let (mut skipped, mut is_after_text) = (Vec::new(), false);
+        for (line, mark) in &self.0[self.0.partition_point(|(line, _)| *line <= after)..] {
+            let is_output = match mark {
+                Mark::Text if !is_after_text => {
+                    is_after_text = true;
+                    continue;
+                }
+                Mark::Text | Mark::NextCase => false,
+                Mark::Message(message) => {
+                    let is_new = message["body"]["in_reply_to"].is_null() || open.iter().any(|to| answers(message, to));
+                    message["src"].as_str().is_some_and(is_node) && (is_new || !is_after_text)
+                }
+                Mark::Damaged(src) => src.as_deref().map_or(!is_after_text, is_node),
+            };
+            if !is_output {
+                break;
+            }
+            skipped.push(*line);
+        }
+        skipped
+    }
+}
