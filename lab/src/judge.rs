@@ -72,7 +72,7 @@ pub(crate) fn diagnose(view: &View<'_>) -> Diagnosis {
             diagnostic.checker = checker.name;
             // A warning that knows its cause, such as a forwarding loop, may be the reason why a node failed.
             diagnostic.follows = has_failed && !is_certain && !(diagnostic.only_warns() && diagnostic.cause.is_some());
-            if !diagnostic.finding().is_checked_by_maelstrom() {
+            if !diagnostic.finding().is_checked_by_maelstrom() && diagnostic.maelstrom != Maelstrom::Unrelated {
                 diagnostic.maelstrom = Maelstrom::Ignores;
             }
             // Missing results prove nothing in an aborted run.
@@ -85,7 +85,13 @@ pub(crate) fn diagnose(view: &View<'_>) -> Diagnosis {
         }
         found.figures.add_to(&mut judgement);
     }
-    if trace.is_cut_short && diagnostics.iter().any(Diagnostic::is_fatal) {
+    let has_flood = diagnostics.iter().any(|found| found.is_harmful_flood() && !is_ignored(found.checker));
+    // A flood explains whatever delay can explain, so no other cause applies.
+    for found in diagnostics.iter_mut().filter(|_| has_flood) {
+        found.follows = !found.is_harmful_flood() && (found.follows || !found.is_irreversible);
+        found.cause.take_if(|_| found.follows);
+    }
+    if trace.is_cut_short && (has_flood || diagnostics.iter().any(Diagnostic::is_fatal)) {
         diagnostics.retain(|found| found.validity != Validity::Unknown);
     }
     diagnostics.sort_by_key(|found| (found.follows, std::cmp::Reverse((found.validity, found.only_warns()))));

@@ -41,11 +41,6 @@ impl Finding {
     /// The `checker` that reports requests that never succeed.
     pub(crate) const ACKNOWLEDGED: &str = "acknowledged";
 
-    /// The label that says whether the finding also fails a run in Maelstrom.
-    pub(crate) fn scope(&self) -> &'static str {
-        if self.is_checked_by_maelstrom() { "[Maelstrom checks this]" } else { "[not checked by Maelstrom]" }
-    }
-
     /// Whether the finding is a warning for the lab too.
     pub(crate) fn only_warns(&self) -> bool {
         self.is_warning && self.validity == Validity::Valid

@@ -15,14 +15,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         let (node, at) = (view.node(first.node), view.time(first.invoked_us));
         let failure = found
             .invalid("never-succeeds", format!("No `{kind}` succeeded: {mistake}. The first went to {node} at {at}."));
-        let (evidence, cause) = violation.map_or_else(|| view.failed(first), |at| view.violation(at));
-        let examined = view
-            .trace
-            .journeys
-            .silence_causes
-            .get(&first.node)
-            .filter(|_| violation.is_none() && view.timed_out(first));
-        (failure.evidence, failure.cause) = (evidence, examined.cloned().or(cause));
+        (failure.evidence, failure.cause) = violation.map_or_else(|| view.failed(first), |at| view.violation(at));
         failure.label = Some(format!("no valid `{kind}_ok`"));
     } else if main.peek().is_none() {
         // The `protocol` checker reports nodes that failed to start.

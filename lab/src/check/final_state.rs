@@ -100,7 +100,7 @@ pub(crate) fn disagreement<'a>(
         .iter()
         .take(3)
         .filter_map(|(what, reads)| Some((Event::Reply(*reads.values().next()?), format!("{prefix}{what}"))));
-    let evidence = Evidence { events: reads.collect(), value: None };
+    let evidence = Evidence { events: reads.collect(), ..Evidence::default() };
     let list: Vec<String> = groups
         .into_iter()
         .take(3)

@@ -1,8 +1,11 @@
-//! Detects scheduling delays of the lab itself. Nodes are not blamed for slow replies while the lab was delayed.
+//! Detects scheduling delays of the lab itself. Nodes are not blamed for slow replies while the lab was delayed,
+//! unless their own flood delayed it.
 
 use super::Found;
+use super::flood::Flood;
 use super::view::View;
 use super::words::{millis, seconds};
+use crate::diagnostic::Maelstrom;
 use crate::settings::{Micros, SECOND};
 use crate::trace::Trace;
 
@@ -15,17 +18,20 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let late = view.trace.lateness;
     // Many short delays count too, if they add up to a tenth of the run.
-    if late.worst_us >= WARN_DELAY_US || late.sum_us >= STALL_US.max(view.trace.end_us / 10) {
-        found.warn(
-            "overloaded",
-            format!(
-                "The machine was overloaded or suspended: the lab itself ran up to {:.0} ms late ({}; {:.1} s in \
+    let was_late = late.worst_us >= WARN_DELAY_US || late.sum_us >= STALL_US.max(view.trace.end_us / 10);
+    if was_late && Flood::of(view.settings, view.history, view.trace).is_none() {
+        found
+            .warn(
+                "overloaded",
+                format!(
+                    "The machine was overloaded or suspended: the lab itself ran up to {:.0} ms late ({}; {:.1} s in \
              total). This, and not the nodes, may have caused slow replies and timeouts.",
-                millis(late.worst_us),
-                view.time(late.at_us),
-                seconds(late.sum_us)
-            ),
-        );
+                    millis(late.worst_us),
+                    view.time(late.at_us),
+                    seconds(late.sum_us)
+                ),
+            )
+            .maelstrom = Maelstrom::Unrelated;
     }
     found
 }
@@ -48,6 +54,7 @@ mod tests {
         run.is_silent("machine");
         run.trace.lateness.worst_us = 1_300_000;
         run.warns("machine", &["up to 1300 ms late", "0.3 s in total"]);
+        assert_eq!(run.diagnostic("machine").scope(), None, "the warning is not about the node");
     }
 
     #[test]

@@ -12,6 +12,7 @@ pub(crate) mod deadline;
 pub(crate) mod explain;
 pub(crate) mod figures;
 pub(crate) mod final_state;
+mod flood;
 pub(crate) mod machine;
 pub(crate) mod members;
 pub(crate) mod monotonic;
@@ -32,6 +33,7 @@ pub(crate) mod testing;
 use crate::diagnostic::Diagnostic;
 use crate::judgement::{Finding, Judgement, MemberFigures, Quantiles, SetFigures, Slow, Validity};
 pub use deadline::recovery_us;
+pub(crate) use flood::is_overwhelmed;
 pub(crate) use unanswered::{cannot_pass, trial_is_over};
 use view::View;
 
@@ -66,7 +68,11 @@ pub(crate) const AFTER: [Checker; 6] = [
         run: members::check,
     },
     AVAILABILITY,
-    Checker { name: "throughput", meaning: "clients achieved the requested rate", run: throughput::check },
+    Checker {
+        name: "throughput",
+        meaning: "clients achieved the requested rate, and no flood of messages delayed them",
+        run: throughput::check,
+    },
     Checker { name: Finding::MACHINE, meaning: "the lab itself was not delayed", run: machine::check },
     Checker { name: "storm", meaning: "no node floods a peer: messages per second are bounded", run: storm::check },
     Checker { name: "silence", meaning: "nodes stop sending once they have converged", run: silence::check },

@@ -10,7 +10,8 @@ use crate::history::{Answer, Call, History, Op, Outcome, Phase};
 use crate::judge::{diagnose, judge};
 use crate::judgement::{Finding, Judgement, Validity};
 use crate::settings::{Micros, SECOND, Settings, Workload};
-use crate::trace::{Complaint, Death, FaultChange, FaultEvent, Misdeed, PeerMessage, Trace};
+use crate::trace::log::{Logged, Party};
+use crate::trace::{Complaint, Death, End, FaultChange, FaultEvent, Misdeed, PeerMessage, Trace};
 
 /// A run under construction. Times are in milliseconds.
 pub(crate) struct Run {
@@ -117,6 +118,28 @@ impl Run {
         self.trace.messages.push(PeerMessage { sent_us: at * 1000, from, to: from + 1, bytes: 100 });
         self.trace.net.peer_sent += 1;
         self.trace.net.peer_bytes += 100;
+    }
+
+    /// A logged message between servers, which carries the value under its key `message`. Returns its index in the log.
+    pub(crate) fn send(&mut self, at: Micros, (from, to): (usize, usize), body: &str, end: End) -> usize {
+        let (sent_us, message) = (at * 1000, self.trace.messages.len());
+        let (from_party, to_party) = (Party::Server(from), Party::Server(to));
+        let entry = Logged {
+            sent_us,
+            from: from_party,
+            to: to_party,
+            message: Some(message),
+            op: None,
+            body: body.as_bytes().into(),
+        };
+        self.trace.messages.push(PeerMessage { sent_us, from: from as u32, to: to as u32, bytes: 100 });
+        self.trace.net.peer_sent += 1;
+        let value = body.contains("message").then(|| entry.json()["message"].as_i64()).flatten();
+        self.trace.journeys.leaves(value.into_iter().collect());
+        self.trace.journeys.ends(message, end, 0);
+        let logged = self.trace.journeys.log.push(entry).unwrap();
+        self.trace.journeys.log.events.extend((end == End::Arrived).then_some((logged, sent_us)));
+        logged
     }
 
     pub(crate) fn judge(&self) -> Judgement {

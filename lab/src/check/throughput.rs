@@ -3,12 +3,16 @@
 
 use super::Found;
 use super::figures::quantiles;
+use super::flood::Flood;
 use super::view::View;
 use super::words::{millis, seconds};
+use crate::diagnostic::{Diagnostic, Evidence, Maelstrom};
 use crate::history::Phase;
 
 /// Warn if the clients invoke less than this fraction of the requested operations.
 const WARN_BELOW: f64 = 0.8;
+/// Below this fraction, a run proves too little to pass a challenge.
+const FEW_BELOW: f64 = 0.5;
 /// If clients spend at least this fraction of the time waiting, the replies are what limits the rate.
 const WAIT_THRESHOLD: f64 = 0.5;
 
@@ -22,21 +26,32 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let share = main.len() as f64 / wanted.max(1.0);
     // The gaps between operations are random, so tolerate four standard deviations from the requested count.
     let is_noise = (wanted - main.len() as f64) < 4.0 * (wanted / 3.0).sqrt() + 1.0;
+    let is_few = !is_noise && share < FEW_BELOW;
+    if let Some(flood) = Flood::of(settings, view.history, trace) {
+        flood.report(view, is_few, &mut found);
+        if settings.throughput.is_none() {
+            return found;
+        }
+    }
     if main.is_empty() || is_noise || share >= settings.throughput.unwrap_or(WARN_BELOW) {
         return found;
     }
     let answered: Vec<f64> =
         main.iter().filter(|op| op.answer().is_some()).map(|op| millis(op.completed_us - op.invoked_us)).collect();
     // Other checkers report nodes that do not answer.
-    if 2 * answered.len() < main.len() {
+    if answered.is_empty() || 2 * answered.len() < main.len() && !is_few {
         return found;
     }
     // The fraction of the time that clients spent waiting for replies.
     let waits = main.iter().map(|op| millis(op.completed_us - op.invoked_us)).sum::<f64>();
     let waited = waits / (settings.concurrency as f64 * millis(lasted_us)).max(1.0);
+    let (answered_ms, unanswered) = (answered.iter().sum::<f64>(), main.len() - answered.len());
     let latency = quantiles(answered);
-    let why = if waited < WAIT_THRESHOLD {
+    let is_lab_late = waited < WAIT_THRESHOLD && found.diagnostics.is_empty();
+    let why = if is_lab_late {
         "Clients rarely had to wait, so the lab itself was late, most likely because this machine is busy.".into()
+    } else if waits > 2.0 * answered_ms {
+        format!("Each client waits for a reply before its next request, and {unanswered} requests got no valid one.")
     } else {
         format!(
             "Each client waits for a reply before its next request, and half of the replies took {:.*} ms or \
@@ -46,10 +61,13 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         )
     };
     let message = format!("Clients invoked {} of about {wanted:.0} operations. {why}", main.len());
-    if settings.throughput.is_some() {
-        found.invalid("low-rate", message);
-    } else {
-        found.warn("low-rate", message);
+    let rule = if is_few { Diagnostic::FEW_OPERATIONS } else { "low-rate" };
+    let low = if settings.throughput.is_some() { found.invalid(rule, message) } else { found.warn(rule, message) };
+    if !is_lab_late && let Some(slowest) = main.iter().max_by_key(|op| op.completed_us - op.invoked_us) {
+        low.evidence =
+            if slowest.answer().is_some() { Evidence::default().ops([slowest.index]) } else { view.failed(slowest).0 };
+    } else if low.only_warns() {
+        low.maelstrom = Maelstrom::Unrelated;
     }
     found
 }

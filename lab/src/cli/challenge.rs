@@ -10,11 +10,12 @@ use clap::Args;
 use super::candidate::{Selection, first};
 use super::output::{print, rows, width};
 use super::test::{self, Tested};
-use super::{End, fresh_seed, interrupt, parse, replay};
+use super::{End, fresh_seed, interrupt, parse, this_command_with};
 use crate::bench::Bench;
-use crate::check::cannot_pass;
+use crate::check::{cannot_pass, is_overwhelmed};
 use crate::fault::parse_schedule;
 use crate::judge::has_failed;
+use crate::judgement::Validity;
 use crate::process::Go;
 use crate::report::text::{plural, printable, wrap};
 use crate::report::{BUILT_IN, CHALLENGES, Challenge, brief};
@@ -70,7 +71,8 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         return Err(format!("unknown challenge \"{id}\"; choose 1, 2, 3a to 3e, 4, 5a to 5c, or 6a to 6c"));
     }
     let (seed, stop) = (options.seed.unwrap_or_else(fresh_seed), interrupt::listen()?);
-    let mut screen = Screen::default();
+    let command = this_command_with(options.seed.is_none().then_some(seed));
+    let mut screen = Screen { command, ..Screen::default() };
     if options.bin.is_none() {
         screen.built_in = format!("{BUILT_IN}\n");
     }
@@ -80,7 +82,9 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
             return Ok(end);
         }
     }
-    print(&format!("\n{}\n{}Gossip Glomers {id}: passed\n", screen.notes, screen.built_in)).map(|()| End::Valid)
+    let notes = screen.notes.iter().flat_map(|(_, note)| wrap(note, width().into()));
+    let notes: String = notes.map(|line| line + "\n").collect();
+    print(&format!("\n{notes}{}\n{}Gossip Glomers {id}: passed\n", screen.files, screen.built_in)).map(|()| End::Valid)
 }
 
 /// Runs one official command under each schedule, up to the first failure.
@@ -119,6 +123,7 @@ fn run_part(
         let mut bench = Bench::new(settings);
         bench.stop_when(cannot_pass, 0);
         bench.stop_when(has_failed, CHECK_INTERVAL_US);
+        bench.stop_when(is_overwhelmed, CHECK_INTERVAL_US);
         if part.only_needs_convergence() {
             bench.end_when_converged();
         }
@@ -173,8 +178,12 @@ fn run_part(
 #[derive(Default)]
 struct Screen {
     printed_rows: usize,
-    /// The warnings and reports of the runs so far. They are printed only if all runs pass.
-    notes: String,
+    /// The first warning of each checker and rule in the runs so far. They are printed only if all runs pass.
+    notes: Vec<((&'static str, &'static str), String)>,
+    /// The paths for the one report that is then named: that of the first run with a warning, or of the last run.
+    files: String,
+    /// The command that repeats the challenge.
+    command: String,
     /// The line before the verdict, if the user gave no program.
     built_in: String,
 }
@@ -191,11 +200,18 @@ impl Screen {
         let (lead, files) = (report.lead(), test::report_line(tested, Some(part)));
         if End::from(lead.validity) == End::Valid {
             self.print(&format!("With {schedule}: ok, {}\n", part.figures(&report)))?;
-            self.notes += &files;
-            let warnings = report.judgement.findings.iter().filter(|finding| finding.only_warns());
-            let warnings = warnings.map(|found| format!("Warning: {} {}", printable(&found.message), found.scope()));
-            for note in warnings.chain(Challenge::lab_only(&report).lines().map(str::to_owned)) {
-                self.notes.extend(wrap(&note, width - 2).iter().map(|line| format!("  {line}\n")));
+            if self.notes.is_empty() {
+                self.files = files;
+            }
+            for found in report.diagnostics.iter().filter(|found| !found.follows) {
+                let note = match found.validity {
+                    Validity::Valid if found.is_warning => format!("Warning: {}", printable(&found.scoped())),
+                    Validity::Valid => continue,
+                    Validity::Unknown | Validity::Invalid => Challenge::lab_only_line(&found.finding()),
+                };
+                if self.notes.iter().all(|(kind, _)| *kind != (found.checker, found.rule)) {
+                    self.notes.push(((found.checker, found.rule), note));
+                }
             }
             return Ok(End::Valid);
         }
@@ -204,7 +220,7 @@ impl Screen {
             0 => String::new(),
             count => format!(", with {}", plural(count, "more finding")),
         };
-        let repeat = replay::hint("test", &tested.folder);
+        let repeat = format!("To reproduce: {}\n", self.command);
         let end = format!("{}{more}\n\n{}{}\n{repeat}", files.trim_end(), self.built_in, lead.verdict);
         let height = MAX_ROWS.saturating_sub(self.printed_rows + rows(&end, width));
         self.print(&format!("{}\n{end}", brief(&report, &lead, width, height).join("\n")))?;

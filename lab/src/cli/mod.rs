@@ -30,10 +30,16 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Args, Command, CommandFactory as _, Parser, Subcommand};
 
-/// A test bench for gossip nodes: real processes or simulated ones, faults, checkers, plots. Nothing else needs to be
-/// installed.
+const ABOUT: &str = "\
+A test bench for gossip nodes: real processes or simulated ones, faults, checkers, plots.
+
+To start with a node of your own:
+  cargo install --locked --path lab                # in a clone
+  rumormill-lab new python my-node                 # or go, rust, javascript, java
+  rumormill-lab challenge 1 --bin my-node/node.py";
+
 #[derive(Debug, Parser)]
-#[command(name = "rumormill-lab", version, max_term_width = 110)]
+#[command(name = "rumormill-lab", version, about = ABOUT, max_term_width = 110)]
 struct Lab {
     #[command(subcommand)]
     command: Subcommands,
@@ -41,14 +47,12 @@ struct Lab {
 
 #[derive(Debug, Subcommand)]
 enum Subcommands {
-    /// Answers a question about the built-in node, or yours, in a few lines, and writes a report with a plot
-    ///
-    /// Exit status: 0 the node meets the experiment's limit, 1 it does not, 2 could not measure.
-    Experiment(experiment::Options),
+    /// Generates a starter node and prints how to test it
+    New(new::Options),
     /// Runs a Gossip Glomers challenge with its official options, under several partitions if it has any
     ///
-    /// Only Maelstrom's rules and the challenge's limits decide. Exit status: 0 passed, 1 not passed, 2 could not
-    /// judge.
+    /// Maelstrom's rules and the challenge's limits decide, if most operations have run and the nodes do not flood the
+    /// lab. Exit status: 0 passed, 1 not passed, 2 could not judge.
     Challenge(challenge::Options),
     /// Plays the sample conversations of an exercise page, each with a fresh process
     ///
@@ -60,6 +64,10 @@ enum Subcommands {
     /// Exit status: 0 valid, 1 invalid, 2 could not judge. The options have the same names as in Maelstrom.
     #[command(args_override_self = true)]
     Test(test::Options),
+    /// Answers a question about the built-in node, or yours, in a few lines, and writes a report with a plot
+    ///
+    /// Exit status: 0 the node meets the experiment's limit, 1 it does not, 2 could not measure.
+    Experiment(experiment::Options),
     /// Tests the built-in node in virtual time: thousands of runs, each reproducible from its seed
     ///
     /// Exit status: 0 all valid, 1 some invalid, 2 could not judge.
@@ -82,8 +90,6 @@ enum Subcommands {
     /// Defaults: three nodes, two writes to the set, one crash, six steps. Exit status: 0 no violation, 1 a violation
     /// was found and its trail is printed, 2 could not search.
     Explore(Box<explore::Options>),
-    /// Generates a starter node and prints how to test it
-    New(new::Options),
     /// Prints a shell completion script
     Completion {
         /// The shell
@@ -196,8 +202,15 @@ fn node_options(args: &[OsString]) -> Result<rumormill::options::Options, String
 
 /// The current command line, quoted so that it can be rerun.
 fn this_command() -> String {
-    let words = std::env::args_os().skip(1).map(|word| quoted(&word.to_string_lossy()));
-    std::iter::once("rumormill-lab".to_owned()).chain(words).collect::<Vec<_>>().join(" ")
+    this_command_with(None)
+}
+
+/// Like [`this_command`], with the seed that the lab has drawn if the user gave none.
+fn this_command_with(drawn_seed: Option<u64>) -> String {
+    let mut words: Vec<String> = std::env::args_os().skip(1).map(|word| quoted(&word.to_string_lossy())).collect();
+    let end_of_options = words.iter().position(|word| word == "--").unwrap_or(words.len());
+    words.splice(end_of_options..end_of_options, drawn_seed.map(|seed| format!("--seed {seed}")));
+    format!("rumormill-lab {}", words.join(" "))
 }
 
 /// Quotes a word for a shell.

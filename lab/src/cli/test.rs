@@ -16,7 +16,7 @@ use super::interrupt;
 use super::options::RunOptions;
 use super::output::{is_coloured, link_latest, new_folder, print, width};
 use super::shrink::{self, Time, Trials};
-use super::{End, fresh_seed, replay, this_command};
+use super::{End, fresh_seed, replay, this_command, this_command_with};
 use crate::bench::{Bench, Progress};
 use crate::check::trial_is_over;
 use crate::check::view::View;
@@ -411,13 +411,7 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
 
 /// Writes a run's results. The report has the verdict of the `challenge`, if there is one.
 pub(super) fn save(tested: &Tested, options: &RunOptions, challenge: Option<&Challenge>) -> Result<(), String> {
-    let command = this_command();
-    let mut words: Vec<&str> = command.splitn(3, ' ').collect();
-    let seed = format!("--seed {}", tested.settings.seed);
-    if options.seed.is_none() {
-        words.insert(words.len().min(2), &seed);
-    }
-    let command = words.join(" ");
+    let command = this_command_with(options.seed.is_none().then_some(tested.settings.seed));
     let about = about(options, &tested.settings, tested.trace.end_us)?;
     tested
         .report(&command, challenge)

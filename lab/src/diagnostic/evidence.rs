@@ -28,9 +28,26 @@ pub(crate) struct Evidence {
     pub events: Vec<(Event, String)>,
     /// The value of a set whose spread the events follow.
     pub value: Option<i64>,
+    /// The key of a log that the events are about, and an offset in it.
+    pub entry: Option<(u64, i64)>,
 }
 
 impl Evidence {
+    pub(crate) fn of_value(value: i64) -> Self {
+        Self { value: Some(value), ..Self::default() }
+    }
+
+    pub(crate) fn of_entry(key: u64, offset: i64) -> Self {
+        Self { entry: Some((key, offset)), ..Self::default() }
+    }
+
+    /// Adds the events that a cause rests on, after the two most important events.
+    pub(crate) fn supported_by(mut self, other: Self) -> Self {
+        let at = self.events.len().min(2);
+        self.events.splice(at..at, other.events);
+        self
+    }
+
     pub(crate) fn with(mut self, events: impl IntoIterator<Item = Event>) -> Self {
         self.events.extend(events.into_iter().map(|event| (event, String::new())));
         self

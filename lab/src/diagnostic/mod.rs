@@ -3,6 +3,7 @@
 
 mod evidence;
 pub(crate) mod route;
+pub(crate) mod traffic;
 
 use crate::judgement::{Finding, Judgement, Validity};
 
@@ -36,6 +37,8 @@ pub(crate) enum Maelstrom {
     /// Maelstrom has the rule, but only sometimes provokes or notices the mistake, for this reason.
     OftenMisses(&'static str),
     Ignores,
+    /// The warning is about the lab or its machine, and not about the node.
+    Unrelated,
 }
 
 /// One result of a checker. [`Finding`] documents the fields that the two share.
@@ -81,6 +84,11 @@ impl Example {
 }
 
 impl Diagnostic {
+    /// The rule for nodes that send so many messages that they delay everything else.
+    pub(crate) const FLOOD: &str = "flood";
+    /// The rule for a run in which the clients invoked less than half of the operations.
+    pub(crate) const FEW_OPERATIONS: &str = "few-operations";
+
     /// The judge fills in the checker.
     pub(crate) fn new(rule: &'static str, validity: Validity, symptom: String) -> Self {
         Self {
@@ -137,6 +145,11 @@ impl Diagnostic {
         self.is_warning && self.validity == Validity::Valid
     }
 
+    /// Whether the nodes' flood has spoiled the run, so that it decides the verdict.
+    pub(crate) fn is_harmful_flood(&self) -> bool {
+        self.rule == Self::FLOOD && self.validity == Validity::Invalid
+    }
+
     /// Whether a run with this result fails a challenge, however it continues.
     pub(crate) fn is_fatal(&self) -> bool {
         self.is_irreversible && self.validity == Validity::Invalid && self.maelstrom != Maelstrom::Ignores
@@ -144,6 +157,21 @@ impl Diagnostic {
 
     pub(crate) fn likely_cause(&self) -> Option<String> {
         self.cause.as_ref().map(|cause| format!("Likely cause: {cause}"))
+    }
+
+    /// For a finding about the node, the label that says whether it also fails a run in Maelstrom.
+    pub(crate) fn scope(&self) -> Option<&'static str> {
+        match self.maelstrom {
+            Maelstrom::Checks | Maelstrom::OftenMisses(_) => Some("[Maelstrom checks this]"),
+            Maelstrom::Ignores => Some("[not checked by Maelstrom]"),
+            Maelstrom::Unrelated => None,
+        }
+    }
+
+    /// The symptom, the cause and the scope. A warning is printed without its messages, and so without its cause.
+    pub(crate) fn scoped(&self) -> String {
+        let cause = self.likely_cause().filter(|_| !self.only_warns());
+        [Some(&*self.symptom), cause.as_deref(), self.scope()].into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
 
     pub(crate) fn finding(&self) -> Finding {

@@ -1,12 +1,60 @@
 //! Follows a value of a set from node to node, and explains a slow one by its hops and waits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Event, Evidence, Example};
-use crate::history::{Call, History, Op};
+use crate::history::{Answer, Call, History, Op};
 use crate::judgement::Slow;
 use crate::settings::Micros;
 use crate::trace::{End, Trace};
+
+/// How nodes obtained the values that they return, but did not get from a client. The lab only looks for integers in
+/// messages, so this is its proof that it can read a node's encoding.
+#[derive(Default)]
+pub(crate) struct Learning {
+    /// The nodes that return a value which the lab saw in a message to them.
+    pub from_messages: BTreeSet<usize>,
+    /// Whether a node returns a value that the lab saw in no message to it. Some values then travel unseen.
+    pub is_unexplained: bool,
+}
+
+impl Learning {
+    /// Considers the last read of each node.
+    pub(crate) fn of(history: &History, trace: &Trace) -> Self {
+        let (mut added, mut reads) = (BTreeSet::new(), BTreeMap::new());
+        for op in &history.ops {
+            if let Call::Add(value) = op.call {
+                added.insert((value, op.node));
+            } else if let Some(Answer::Elements(values)) = op.answer() {
+                reads.insert(op.node, values);
+            }
+        }
+        let mut unexplained = BTreeSet::new();
+        for (node, values) in reads {
+            // No client added a preloaded or an invented value.
+            let is_added = |value: i64| added.range((value, 0)..=(value, usize::MAX)).next().is_some();
+            let foreign =
+                values.to_vec().into_iter().filter(|value| is_added(*value) && !added.contains(&(*value, node)));
+            unexplained.extend(foreign.map(|value| (node, value)));
+        }
+        let mut from_messages = BTreeSet::new();
+        for (at, message) in trace.messages.iter().enumerate() {
+            let (node, has_arrived) = (message.to as usize, matches!(trace.journeys.end(at), Some((End::Arrived, _))));
+            for (first, last) in trace.journeys.values(at).filter(|_| has_arrived).into_iter().flatten() {
+                while let Some(&found) = unexplained.range((node, first)..=(node, last)).next() {
+                    unexplained.remove(&found);
+                    from_messages.insert(node);
+                }
+            }
+        }
+        Self { from_messages, is_unexplained: !unexplained.is_empty() }
+    }
+
+    /// Whether nodes learn values from each other, and only from messages in which the lab sees them.
+    pub(crate) fn is_visible(&self) -> bool {
+        !self.is_unexplained && !self.from_messages.is_empty()
+    }
+}
 
 /// The messages that carried a value.
 pub(crate) struct Spread<'a> {
@@ -62,12 +110,12 @@ pub(crate) fn slow_value(history: &History, trace: &Trace, slow: &Slow, min_ms: 
     let spread = Spread::of(history, trace, value)?;
     let hops = spread.hops(last_node);
     let total_ms = spread.reached.get(&last_node)?.0.saturating_sub(spread.add.invoked_us) / 1_000;
-    if hops.is_empty() || (total_ms as f64) < min_ms {
+    if hops.is_empty() || (total_ms as f64) < min_ms || Learning::of(history, trace).is_unexplained {
         return None;
     }
     let waited_ms = hops.iter().map(|(_, waited_us)| waited_us).sum::<Micros>() / 1_000;
     let network_ms = total_ms.saturating_sub(waited_ms);
-    let mut evidence = Evidence { value: Some(value), events: Vec::new() }.with([Event::Request(spread.add.index)]);
+    let mut evidence = Evidence::of_value(value).with([Event::Request(spread.add.index)]);
     for (number, (message, waited_us)) in (1..).zip(&hops) {
         evidence =
             evidence.noted(Event::Message(*message), format!("hop {number}, after waiting {} ms", waited_us / 1_000));

@@ -59,9 +59,9 @@ pub(super) struct Silent {
 }
 
 impl Silent {
-    /// States what was observed, and the likely cause.
+    /// States what was observed, and the cause if that follows from it. A cause repeats what it rests on, because
+    /// some findings show it without the observation.
     pub(super) fn describe(&self) -> (String, Option<String>) {
-        const SLOW: &str = "it is too slow for its messages, or the machine is overloaded";
         if let Some(cause) = self.cause.as_ref().filter(|cause| cause.is_error) {
             return (format!("one of its threads failed: {}", cause.describe()), None);
         }
@@ -71,34 +71,30 @@ impl Silent {
                 load.cause(),
             );
         }
-        let (evidence, cause) = match (self.unread.is_empty(), self.idle) {
-            _ if self.cpu == Cpu::Starved => {
-                ("it is runnable, but gets almost no CPU time", "the machine is overloaded")
-            }
-            _ if self.has_replied_late => ("it was still sending replies after the run", SLOW),
-            (false, None) => ("it has not read any input", "it starts too slowly, or does not read stdin"),
-            (false, Some(_)) if self.is_reading => ("it is still reading, but its input piles up", SLOW),
+        let (observed, cause) = match (self.unread.is_empty(), self.idle) {
+            _ if self.cpu == Cpu::Starved => ("it is runnable, but gets almost no CPU time", None),
+            _ if self.has_replied_late => ("it was still sending replies after the run", None),
+            (false, None) => ("it has not read any input", None),
+            (false, Some(_)) if self.is_reading => ("it is still reading, but its input piles up", None),
             (false, Some(idle)) => return self.describe_blocked(idle),
             _ if self.late.open => (
                 "its output ends in the middle of a line",
-                "it prints no newline after a message; use print(…), or append \"\\n\"",
+                Some("it prints no newline after a message; use print(…), or append \"\\n\"."),
             ),
-            _ if self.late.replies > 0 && self.has_printed => (
-                "its last replies arrived only after its stdin was closed",
-                "slow handlers, or replies that stay in a buffer",
+            _ if self.late.replies > 0 && self.has_printed => {
+                ("its last replies arrived only after its stdin was closed", None)
+            }
+            _ if self.late.replies > 0 => (
+                "it printed nothing until its stdin was closed",
+                Some("its replies stay in a buffer until it exits; flush stdout after each line."),
             ),
-            _ if self.late.replies > 0 => {
-                ("it printed nothing until its stdin was closed", "buffering; flush stdout after each line")
-            }
-            _ if self.cpu == Cpu::Busy => {
-                ("it reads its input and keeps a CPU busy", "its threads have too much work, or one of them spins")
-            }
+            _ if self.cpu == Cpu::Busy => ("it reads its input and keeps a CPU busy", None),
             _ => (
                 "it reads its input, is idle, and sends no reply",
-                "a missing handler, a thread that waits for a lock or a reply, or a task that failed silently",
+                Some("the node has read the request and is idle, so its handler is missing, waits, or has failed."),
             ),
         };
-        (evidence.to_owned(), Some(format!("{cause}.")))
+        (observed.to_owned(), cause.map(str::to_owned))
     }
 
     fn describe_blocked(&self, idle: Duration) -> (String, Option<String>) {
@@ -113,14 +109,22 @@ impl Silent {
             if self.cpu == Cpu::Busy { ("keeps a CPU busy", "busy-waits") } else { ("is idle", "waits") };
         let cause = match repliers.first() {
             Some(_) if repliers.len() > MAX_AWAITED_REPLIES => {
-                "it sends requests faster than it handles their replies".to_owned()
+                format!(
+                    "{} replies are unread, so it sends requests faster than it handles their replies",
+                    repliers.len()
+                )
             }
             Some(from) => format!(
-                "a handler {waits} for the reply of {from}, which only the loop that called the handler can read; \
-                 continue in a callback, or run handlers in threads"
+                "a handler {waits} for the reply of {from}, which is unread on stdin, because only the loop that \
+                 called the handler can read it; continue in a callback, or run handlers in threads"
             ),
-            None if self.cpu == Cpu::Busy => "a handler is very slow, or in an endless loop".to_owned(),
-            None => "a long sleep, or a wait for a lock or for a message that never arrives".to_owned(),
+            None if self.cpu == Cpu::Busy => {
+                "it computes and reads no input, so a handler is very slow or in an endless loop".to_owned()
+            }
+            None => {
+                "it is idle and reads no input, so its main loop is in a long sleep, or a wait for a lock or a message"
+                    .to_owned()
+            }
         };
         let (seconds, unread, replies) = (idle.as_secs_f64(), lines().count(), repliers.len());
         let observed = format!(
@@ -204,10 +208,10 @@ mod tests {
             (blocked("\n", Cpu::Idle), "a lock"),
             (blocked("\n", Cpu::Busy), "in an endless loop"),
             (blocked("\n", Cpu::Starved), "almost no CPU time"),
-            (Silent { is_reading: true, ..blocked(reply, Cpu::Busy) }, "too slow"),
-            (Silent { idle: None, ..blocked("\n", Cpu::Busy) }, "starts too slowly"),
-            (Silent { has_replied_late: true, ..silent() }, "too slow"),
-            (Silent { late: late(1, false), has_printed: true, ..silent() }, "slow handlers"),
+            (Silent { is_reading: true, ..blocked(reply, Cpu::Busy) }, "piles up"),
+            (Silent { idle: None, ..blocked("\n", Cpu::Busy) }, "not read any input"),
+            (Silent { has_replied_late: true, ..silent() }, "after the run"),
+            (Silent { late: late(1, false), has_printed: true, ..silent() }, "after its stdin was closed"),
             (Silent { cause, ..silent() }, "one of its threads failed: panic: oops (src/a.rs:1)"),
             (Silent { late: late(1, false), ..silent() }, "flush"),
             (Silent { late: late(0, true), ..silent() }, "no newline"),

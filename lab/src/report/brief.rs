@@ -5,21 +5,24 @@ use super::{Lead, Report, sequence};
 
 const MAX_PARAGRAPH_LINES: usize = 4;
 const MAX_CONTEXT_LINES: usize = 2;
-/// The evidence keeps this many lines, even if the text leaves fewer.
-const MIN_EVIDENCE_LINES: usize = 4;
+/// The evidence keeps this many lines, even if the text leaves fewer. Each cause rests on at most six messages, which
+/// come first; the other two lines are for stderr and the footer.
+const MIN_EVIDENCE_LINES: usize = 8;
 
 /// Omits the least important evidence to fit into `height` lines.
 pub(crate) fn brief(report: &Report<'_>, lead: &Lead<'_>, width: usize, height: usize) -> Vec<String> {
     let paragraph = |text: &str, max| wrap_at_most(&printable(text), width, max);
     let symptom = paragraph(&lead.reason, MAX_PARAGRAPH_LINES);
     let Some(subject) = &lead.subject else { return symptom };
-    let mut notes: Vec<String> = lead
-        .context
+    let mut notes: Vec<String> = subject
+        .likely_cause()
         .iter()
-        .flat_map(|found| paragraph(&format!("Warning: {}", found.finding().message), MAX_CONTEXT_LINES))
+        .chain(&lead.caveat)
+        .flat_map(|text| paragraph(text, MAX_PARAGRAPH_LINES))
         .collect();
+    // A warning gets no cause, because the screen has no space for its messages.
     notes.extend(
-        subject.likely_cause().iter().chain(&lead.caveat).flat_map(|text| paragraph(text, MAX_PARAGRAPH_LINES)),
+        lead.context.iter().flat_map(|found| paragraph(&format!("Warning: {}", found.symptom), MAX_CONTEXT_LINES)),
     );
     let free = height.saturating_sub(symptom.len() + notes.len() + 2).max(MIN_EVIDENCE_LINES);
     let mut paragraphs = vec![symptom, sequence::terminal(report, &subject.evidence, width, free)];

@@ -154,12 +154,16 @@ impl Challenge {
     }
 
     /// One line for each failed check that is not part of any challenge.
-    pub(crate) fn lab_only(run: &Run<'_>) -> String {
+    fn lab_only(run: &Run<'_>) -> String {
         let findings =
             run.judgement.findings.iter().filter(|found| !found.follows && !facts::ignored(run, found.checker));
         let failed = findings.filter(|found| found.validity != Validity::Valid && !found.is_checked_by_maelstrom());
-        let text = |found: &Finding| printable(&cut_at_word(&found.message, MAX_REASON_CHARS));
-        failed.map(|found| format!("Checked only by the lab ({}): {}\n", found.checker, text(found))).collect()
+        failed.map(|found| Self::lab_only_line(found) + "\n").collect()
+    }
+
+    pub(crate) fn lab_only_line(found: &Finding) -> String {
+        let text = printable(&cut_at_word(&found.message, MAX_REASON_CHARS));
+        format!("Checked only by the lab ({}): {text}", found.checker)
     }
 
     /// The run's figures beside the limits, or its cost if the challenge has none.
@@ -290,6 +294,7 @@ mod tests {
             let mut run = crate::check::testing::Run::new(Workload::Broadcast, 1);
             (run.settings.rate, run.settings.time_limit_us) = (10.0, 20 * SECOND);
             run.settings.ignore = vec!["set-full".to_owned(), "convergence".to_owned()];
+            run.trace.main_until_us = SECOND / 5;
             run.add(0, 100, 101, 7);
             run.end(last_read);
             run.complain(200, 0, violation, "a line");

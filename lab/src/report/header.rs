@@ -62,7 +62,7 @@ pub(super) fn findings(out: &mut String, report: &Report<'_>, lead: &Lead<'_>, d
             Validity::Invalid => ("wrong", "bad"),
         };
         let (finding, links) = (found.finding(), links(report, found, diagram));
-        let (name, text, scope) = (escape(found.checker), safe(&finding.message), finding.scope());
+        let (name, text, scope) = (escape(found.checker), safe(&finding.message), found.scope().unwrap_or_default());
         add(
             out,
             format_args!("<li><b class=\"{class}\">{name}, {word}:</b> {text} <small>{scope} {links}</small></li>\n"),

@@ -62,13 +62,13 @@ impl<'a> Report<'a> {
         !found.follows && !facts::ignored(self, found.checker)
     }
 
-    /// The failure that decides the lab's verdict, preferably one that Maelstrom checks too.
+    /// The failure that decides the lab's verdict: a flood, or preferably one that Maelstrom checks too.
     pub(crate) fn deciding(&self) -> Option<&Diagnostic> {
         let worst =
             self.diagnostics.iter().filter(|found| self.counts(found) && found.validity == self.judgement.validity);
         worst
             .filter(|found| found.validity != Validity::Valid)
-            .min_by_key(|found| found.maelstrom == Maelstrom::Ignores)
+            .min_by_key(|found| (!found.is_harmful_flood(), found.maelstrom == Maelstrom::Ignores))
     }
 
     pub(crate) fn lead(&self) -> Lead<'_> {
@@ -147,7 +147,7 @@ impl<'a> Report<'a> {
             || CHALLENGES.iter().any(|challenge| challenge.workload == workload);
         let is_noticed = self.diagnostics.iter().any(|found| found.maelstrom == Maelstrom::Checks);
         match subject.maelstrom {
-            Maelstrom::Checks => None,
+            Maelstrom::Checks | Maelstrom::Unrelated => None,
             _ if is_noticed || !is_in_maelstrom => None,
             Maelstrom::OftenMisses(why) => Some(format!("Maelstrom often accepts such a node, because {why}.")),
             Maelstrom::Ignores => limits::maelstrom_failure(self)

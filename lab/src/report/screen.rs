@@ -134,7 +134,7 @@ impl Page {
 
     /// Ends the last paragraph with whether Maelstrom checks its finding.
     fn scope(&mut self, finding: &Diagnostic, indent: usize) {
-        let text = finding.finding().scope();
+        let Some(text) = finding.scope() else { return };
         let label = self.paint(text, Paint::Dim);
         match self
             .lines
@@ -214,7 +214,7 @@ fn verdict(page: &mut Page, run: &Report<'_>, lead: &Lead<'_>) {
             .for_each(|text| page.entry("", Paint::Plain, &printable(text), 4));
     }
     for found in &lead.context {
-        page.entry(&format!("! {}", found.checker), Paint::Unsure, &printable(&found.finding().message), 4);
+        page.entry(&format!("! {}", found.checker), Paint::Unsure, &printable(&found.symptom), 4);
     }
     page.entry("", Paint::Plain, &printable(&facts::settings(run)), 2);
     let built_in = if run.is_built_in { "the built-in node: " } else { "" };
@@ -228,7 +228,7 @@ fn verdict(page: &mut Page, run: &Report<'_>, lead: &Lead<'_>) {
     let names = shown.iter().map(|((sign, _), finding)| format!("{sign} {}", finding.checker));
     let names: Vec<String> = names.collect();
     let widest = names.iter().map(|name| name.chars().count()).max().unwrap_or(0).max(LABEL_WIDTH - 1);
-    let mut causes: BTreeSet<_> = lead.subject.iter().map(|subject| &subject.cause).collect();
+    // These findings get no cause, because the screen does not show their messages.
     for (((_, paint), finding), name) in shown.into_iter().zip(names) {
         page.entry(
             &format!("{name:<widest$}"),
@@ -237,9 +237,6 @@ fn verdict(page: &mut Page, run: &Report<'_>, lead: &Lead<'_>) {
             if finding.only_warns() { 4 } else { 2 },
         );
         page.scope(finding, widest + 1);
-        if let Some(cause) = finding.likely_cause().filter(|_| causes.insert(&finding.cause)) {
-            page.entry(&" ".repeat(widest), Paint::Plain, &printable(&cause), 4);
-        }
     }
     if others.len() > MAX_FINDINGS {
         page.entry("", Paint::Plain, &format!("… and {} more, see report", others.len() - MAX_FINDINGS), 1);

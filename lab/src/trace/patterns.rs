@@ -24,6 +24,16 @@ const SERVICE_MESSAGES: usize = 6;
 /// The log entries of a read from a store, its reply, and the write that followed.
 pub(crate) type Update = [usize; 3];
 
+/// A request to a service, and its reply.
+pub(crate) struct ServiceCall {
+    /// The entries of the log.
+    pub request: usize,
+    pub reply: usize,
+    /// The body of the request.
+    pub asked: Value,
+    pub error: Option<i64>,
+}
+
 /// A value that was still being forwarded when the run ended.
 pub(crate) struct Loop {
     pub value: i64,
@@ -89,6 +99,35 @@ impl Trace {
             is_continuous: requests as u64 * (2 * settings.latency_us + BUSY_PAUSE_US) >= until_us - from_us,
             entries: exchanged.take(SERVICE_MESSAGES).map(|(at, _)| at).collect(),
         })
+    }
+
+    /// The requests that a node sent to services in a period and that were answered in it, in order.
+    pub(crate) fn service_calls(
+        &self,
+        settings: &Settings,
+        node: usize,
+        period: RangeInclusive<Micros>,
+    ) -> Vec<ServiceCall> {
+        let is_service = |party| matches!(party, Party::Server(server) if server >= settings.seats());
+        let (node, mut requests, mut calls) = (Party::Server(node), HashMap::new(), Vec::new());
+        for (at, entry) in self.journeys.log.during(period) {
+            if entry.from == node && is_service(entry.to) {
+                let body = entry.json();
+                requests.insert(body["msg_id"].clone(), (at, body));
+            } else if entry.to == node && is_service(entry.from) {
+                let body = entry.json();
+                let Some((request, asked)) = requests.remove(&body["in_reply_to"]) else { continue };
+                calls.push(ServiceCall { request, reply: at, asked, error: body["code"].as_i64() });
+            }
+        }
+        calls
+    }
+
+    /// The logged messages of a period that the network has dropped.
+    pub(crate) fn dropped(&self, period: RangeInclusive<Micros>) -> impl Iterator<Item = (usize, &Logged)> {
+        let end = |entry: &Logged| self.journeys.end(entry.message?);
+        let during = self.journeys.log.during(period);
+        during.filter(move |(_, entry)| matches!(end(entry), Some((End::Cut | End::Lost | End::ToDead, _))))
     }
 
     /// Finds a key of `seq-kv` whose last read by a node returned an old value, although the load had ended. Returns

@@ -171,3 +171,11 @@ fn diagram_can_select_a_node_that_joins() {
     let (_, _, error) = run("0..4,n4");
     assert!(error.contains("nodes from n0 to n3"), "{error}");
 }
+
+#[test]
+fn help_starts_with_the_commands_of_a_newcomer() {
+    let (_, out, _) = lab(&["--help"]);
+    let (top, commands) = out.split_once("Commands:").unwrap();
+    assert!(["cargo install", "rumormill-lab new", "rumormill-lab challenge 1"].iter().all(|part| top.contains(part)));
+    assert!(commands.trim_start().starts_with("new "), "{out}");
+}

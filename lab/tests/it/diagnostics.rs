@@ -5,11 +5,15 @@ use crate::learners::run;
 use crate::maelstrom::{FLOOD, result_file};
 use crate::unfinished::assert_contains;
 
-/// Runs a node of `mistakes.py` that must fail, and checks the output. Returns its number of lines.
-fn fails(mistake: &str, command: &str, parts: &[&str]) -> usize {
+fn run_mistake(mistake: &str, command: &str) -> (Option<i32>, String, String) {
     let node = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/nodes/mistakes.py");
     let command = format!("{command} --results learners/{mistake} --bin python3 -- -IS");
-    let (status, out, err) = lab(&command.split(' ').chain([node, mistake]).collect::<Vec<_>>());
+    lab(&command.split(' ').chain([node, mistake]).collect::<Vec<_>>())
+}
+
+/// Runs a node of `mistakes.py` that must fail, and checks the output. Returns its number of lines.
+fn fails(mistake: &str, command: &str, parts: &[&str]) -> usize {
+    let (status, out, err) = run_mistake(mistake, command);
     assert_eq!(status, Some(1), "{out}{err}");
     assert_contains(&out.split_whitespace().collect::<Vec<_>>().join(" "), parts);
     out.lines().count()
@@ -26,6 +30,7 @@ fn an_irreversible_failure_ends_a_challenge_early_and_fits_on_a_screen() {
         let verdict = format!("Gossip Glomers {id}: not passed");
         assert!(fails(mistake, &format!("challenge {id}"), &[cause, &format!("{verdict} To reproduce")]) <= 25);
         let page = result_file(mistake, "report.html");
+        assert_contains(&page, &[&format!("challenge {id} --results learners/{mistake} --bin python3 --seed ")]);
         assert_contains(page.split_once("</header>").unwrap().0, &["verdict bad", &verdict, cause]);
         let results: serde_json::Value = result_file(mistake, "results.json").parse().unwrap();
         assert!(results["settings"]["time_limit_us"].as_u64().unwrap() < 20_000_000, "{mistake} got the whole load");
@@ -43,9 +48,18 @@ fn stderr_appears_between_the_messages() {
 }
 
 #[test]
+fn the_evidence_has_the_key_in_question_and_no_line_that_repeats_a_message() {
+    let (_, out, _) = run_mistake("late_poll", "challenge 5a --seed 1");
+    let key = out.split_once("without offset ").unwrap().1.split_once(" of k").unwrap().1.lines().next().unwrap();
+    let polls: Vec<&str> = out.lines().filter(|line| line.contains("  poll_ok ")).collect();
+    assert!(!polls.is_empty() && polls.iter().all(|poll| poll.contains(&format!("\"{key}\":["))), "{out}");
+    assert!(result_file("late_poll", "nodes/n0.log").contains("Received") && !out.contains("Received"), "{out}");
+}
+
+#[test]
 fn a_node_that_retries_forever_is_busy_with_its_service() {
     let command = "test -w g-counter --node-count 1 --latency 5 --time-limit 0.1 --timeout 2 --recovery 0";
-    fails("endless_cas", command, &["keeps sending requests to lin-kv", "`cas` keeps failing", r#""code":22"#]);
+    fails("endless_cas", command, &["keeps sending requests to lin-kv", "`cas` keeps failing", "code=22"]);
 }
 
 #[test]

@@ -28,7 +28,7 @@ pub(crate) fn result_file(name: &str, file: &str) -> String {
 }
 
 #[test]
-fn a_failed_challenge_names_the_cause_and_ends_with_its_replay() {
+fn a_failed_challenge_names_the_cause_and_ends_with_its_command() {
     let output = run("flood", "challenge 3c --seed 0", FLOOD);
     let lost = output.split_once("Likely cause: no node sent ").unwrap().1.split(' ').next().unwrap();
     let parts = [
@@ -40,7 +40,7 @@ fn a_failed_challenge_names_the_cause_and_ends_with_its_replay() {
     ];
     parts.iter().for_each(|part| assert_eq!(output.matches(part).count(), 1, "{part}: {output}"));
     assert!(result_file("flood", "messages.tsv").contains("\tn0\tseq-kv\tdelivered\t"));
-    assert!(output.rsplit_once(' ').unwrap().0.ends_with("rumormill-lab test --replay"), "{output}");
+    assert!(output.ends_with("challenge 3c --seed 0 --results flood --bin python3 -- -IS flood.py"), "{output}");
 }
 
 #[test]
@@ -87,4 +87,13 @@ fn published_options_are_accepted_and_each_test_has_a_fresh_seed() {
         out.lines().find_map(|line| line.split_once("· seed ")).unwrap().1.to_owned()
     });
     assert_ne!(seeds[0], seeds[1]);
+}
+
+#[test]
+fn stderr_is_a_pipe() {
+    let log = "import os, stat; assert stat.S_ISFIFO(os.fstat(2).st_mode); print(kind, file=open('/dev/stderr', 'w'))";
+    let source = FLOOD.replace("print(kind, file=sys.stderr, flush=True)", log);
+    let output = run("pipe", "test --node-count 1 --time-limit 0.1 --write-share 1", &source);
+    let log = result_file("pipe", "nodes/n0.log");
+    assert!(output.starts_with("VALID") && log.starts_with("init\nwrite_ok\ntopology\nbroadcast\n"), "{log}{output}");
 }

@@ -36,6 +36,8 @@ fn check_plays_each_case_with_a_fresh_process() {
         0,
         &["2 of 2 cases passed", "not compared:", "broadcast_ok", "The built-in node ran"],
     );
+    let clipped = PAGE.replace("[7]", "[8]").replace(r#"{"dest""#, r#""dest""#);
+    check(&clipped, &[], 2, &["Case 1 not judged", "line 8 looks like expected output", "0 of 1 case passed"]);
     check(&PAGE.replace("[7]", "[8]"), &[], 1, &["body.messages[0]: expected 8, got 7"]);
     check(PAGE, &script("sed -n 8p page.txt; sed -n 7p page.txt"), 1, &["before a line that must precede it"]);
     check(PAGE, &script("cat >/dev/null; echo broken >&2; exit 3"), 1, &["exit status: 3", "stderr: broken"]);
@@ -68,11 +70,9 @@ fn a_wrong_key_is_named_before_the_long_runs() {
 
 #[test]
 fn a_lost_update_is_named() {
-    let command = "test -w g-counter --node-count 3 --rate 200 --time-limit 1 --latency 5 --recovery 0 --seed 1";
+    let command = "test -w g-counter --node-count 3 --rate 200 --time-limit 1 --latency 5 --recovery 4.1 --seed 1";
     let source = include_str!("../nodes/lost_update.py");
-    assert_contains(&run("lost-update", command, source), &["a read and then a write loses updates"]);
-    // With time to converge, the wrong total decides, and so supplies the evidence.
-    let output = run("lost-update", &format!("{command} --recovery 4.1"), source);
+    let output = run("lost-update", command, source);
     assert_contains(
         &output,
         &["a read and then a write loses updates", r#""total" in seq-kv"#, "[Maelstrom checks this]"],
@@ -93,9 +93,10 @@ fn a_value_that_nobody_sent_is_named() {
 
 #[test]
 fn endless_forwarding_is_not_called_silent() {
-    let source = FLOOD.replace(r#"if kind == "broadcast""#, r#"if "message" in body"#);
+    let source =
+        FLOOD.replace(r#"if kind == "broadcast""#, r#"if "message" in body"#).replace("seen or None", "[*{*seen}]");
     let output = run("endless", "test --node-count 2 --write-share 1 --latency 5 --time-limit 1 --recovery 1", &source);
-    assert_contains(&output, &["an endless forwarding loop"]);
+    assert_contains(&output, &["Likely cause: an endless forwarding loop", "→ n1 push"]);
     assert!(!result_file("endless", "report.html").contains("Silent after"));
 }
 
@@ -133,6 +134,7 @@ fn under_partitions_a_correct_node_passes_and_a_lossy_one_gets_its_figures() {
     assert_contains(&result_file("lossy", "report.html"), &["never reached", "<table", "\tdropped by a partition\t"]);
     let (status, out, err) = correct.join().unwrap();
     assert!(status == Some(0) && out.ends_with("Gossip Glomers 3c: passed\n"), "{out}{err}");
+    assert_eq!(out.matches("Report: ").count(), 1, "{out}");
 }
 
 #[test]

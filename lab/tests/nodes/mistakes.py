@@ -15,6 +15,7 @@ me = ""
 nodes: list[str] = []
 neighbours: list[str] = []
 store: dict[int, int] = {}
+logs: dict[str, list[int]] = {}
 numbers = count()
 
 
@@ -77,6 +78,17 @@ def no_cas(_: str, body: Body) -> Task:
         yield "lin-kv", {"type": "write", "key": body["key"], "value": offset + 1}
         return {"offset": offset}
     return {"msgs": {}} if body["type"] == "poll" else {"offsets": {}}
+
+
+def late_poll(_: str, body: Body) -> Body:
+    """Starts a poll after its offset, and logs each request as Maelstrom's Go library does."""
+    sys.stderr.write(f"2030/01/01 10:00:00 Received {json.dumps(body)}\n")
+    if body["type"] == "send":
+        logs.setdefault(body["key"], []).append(body["msg"])
+        return {"offset": len(logs[body["key"]]) - 1}
+    if body["type"] == "poll":
+        return {"msgs": {key: list(enumerate(logs.get(key, [])))[at + 1 :] for key, at in body["offsets"].items()}}
+    return {"offsets": {}} if body["type"] == "list_committed_offsets" else {}
 
 
 def handle(message: Body) -> Task:

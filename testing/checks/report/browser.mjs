@@ -79,7 +79,7 @@ async function filtersAndScrolls() {
   await page.selectOption("#seq-node", "");
   await page.selectOption("#seq-type", "add");
   await page.fill("#seq-text", "4");
-  await assertAll(".row:has(.arrow) .text", /"add","delta":4,/);
+  await assertAll(".row:has(.arrow) .text", /^add 4$/);
   await page.fill("#seq-text", "(.*");
   assert.equal(await rows.count(), 0);
 }
@@ -88,7 +88,7 @@ async function showsDropsAndKeepsBodiesAsText() {
   await page.goto(noisy);
   await page.fill("#seq-text", "dropped by");
   await assertAll(".row:has(.dropped) .text", /^dropped by a partition/);
-  assert.match((await texts(".row:not(.head)"))[0], /n2.*isolated/);
+  assert.match((await texts(".row:not(.head)"))[0], /partition: n2 isolated/);
   await page.fill("#seq-text", "onerror");
   assert.equal((await body()).type, "</script><!--<img src=x onerror=fail()>%3C");
   assert.equal(await page.locator("img").count(), 0);
@@ -107,7 +107,7 @@ async function showsStderrAsTextBetweenMessages() {
   await page.selectOption("#seq-type", "");
   await page.selectOption("#seq-node", "n0");
   await page.locator("#seq-scroller").press("Home");
-  assert.match((await texts(".row")).join(), /c0 → n0topology.*n0 logs.*topology_ok/s);
+  assert.match((await texts(".row")).join(), /c\d+ → n0topology.*n0 logs.*topology_ok/s);
   await page.fill("#seq-text", "debug");
   assert.match(await part("count"), /^0 of .*, 1 from stderr/);
 }
@@ -126,6 +126,9 @@ async function fitsAPhoneInDarkMode() {
   await page.setViewportSize({ width: 360, height: 740 });
   await page.emulateMedia({ colorScheme: "dark" });
   await page.goto(counter);
+  const noted = rows.locator(".text", { hasText: "overwrites" }).last();
+  assert.match(await noted.innerText(), /write key="total" value=\d+/);
+  assert(await noted.evaluate((text) => text.clientWidth > 250 && text.scrollHeight <= text.clientHeight));
   await page.getByText("Figures, plots").click();
   assert(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth));
   assert(await page.locator("#seq-scroller").evaluate((element) => element.scrollWidth <= element.clientWidth));

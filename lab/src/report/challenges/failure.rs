@@ -5,6 +5,7 @@ use super::super::text::{cut_at_word, plural, printable};
 use super::super::{Report, Run};
 use super::{Challenge, MAX_REASON_CHARS};
 use crate::diagnostic::route::slow_value;
+use crate::diagnostic::traffic::too_many;
 use crate::diagnostic::{Diagnostic, Evidence, Example};
 use crate::judgement::{Finding, Validity};
 use crate::settings::Micros;
@@ -36,8 +37,13 @@ impl Failure {
 }
 
 impl Challenge {
-    /// The verdict on a run that breaks one of Maelstrom's rules or misses a limit.
+    /// The verdict on a run that floods the lab, breaks one of Maelstrom's rules, misses a limit, or has too few
+    /// operations.
     pub(crate) fn failure(&self, run: &Report<'_>) -> Option<Failure> {
+        if let Some(flood) = run.diagnostics.iter().find(|found| found.is_harmful_flood()) {
+            let (diagnostic, reason) = (flood.clone(), flood.symptom.clone());
+            return Some(Failure { validity: Validity::Invalid, is_overloaded: false, diagnostic, reason });
+        }
         let mut is_overloaded = run.diagnostics.iter().any(|found| found.checker == Finding::MACHINE);
         let (validity, reason, diagnostic) = if let Some((validity, broken)) = maelstrom_failure(run) {
             let diagnostic = match broken {
@@ -49,11 +55,15 @@ impl Challenge {
                 },
             };
             (validity, diagnostic.details.clone(), diagnostic)
-        } else {
-            let limit = self.limit(run).filter(|limit| limit.verdict == Verdict::Missed)?;
+        } else if let Some(limit) = self.limit(run).filter(|limit| limit.verdict == Verdict::Missed) {
             let (diagnostic, is_within_delay) = self.missed(run, &limit);
             is_overloaded |= is_within_delay;
             (Validity::Invalid, limit.details().join(" · "), diagnostic)
+        } else {
+            // Maelstrom accepts such a run, but it proves too little.
+            let mut few = run.diagnostics.iter().find(|found| found.rule == Diagnostic::FEW_OPERATIONS)?.clone();
+            few.append(" A verdict needs at least half of the operations.");
+            (Validity::Unknown, few.symptom.clone(), few)
         };
         let is_excused = is_overloaded && self.is_only_slow(run);
         let validity = if is_excused { Validity::Unknown } else { validity };
@@ -72,6 +82,12 @@ impl Challenge {
             diagnostic.append(&format!(" Stalls of the lab itself may have added {delay_ms} ms."));
             return (diagnostic, true);
         }
+        if missed().any(|latency| latency.is_none())
+            && let Some(traffic) = too_many(run.settings, run.history, run.trace)
+        {
+            diagnostic.show(Example { text: format!("{} {}", diagnostic.symptom, traffic.text), ..traffic });
+            return (diagnostic, false);
+        }
         let bound = missed().flatten().map(|(_, bound)| bound).reduce(f64::max);
         if let Some((slow, bound)) = run.judgement.slowest.first().zip(bound)
             && let Some(route) = slow_value(run.history, run.trace, slow, bound)
@@ -84,8 +100,10 @@ impl Challenge {
     /// Whether a slow machine alone can explain a failed run.
     pub(crate) fn is_only_slow(&self, run: &Report<'_>) -> bool {
         let Run { judgement, history, trace, settings, .. } = **run;
-        // A forwarding loop overloads any machine.
-        if run.diagnostics.iter().any(Diagnostic::is_fatal) || trace.forwarding_loop().is_some() {
+        // A flood or a forwarding loop overloads any machine.
+        if run.diagnostics.iter().any(|found| found.is_fatal() || found.rule == Diagnostic::FLOOD)
+            || trace.forwarding_loop().is_some()
+        {
             return false;
         }
         if maelstrom_failure(run).is_none() {
@@ -103,8 +121,10 @@ impl Challenge {
 mod tests {
     use super::super::CHALLENGES;
     use super::*;
+    use crate::check::testing::Run;
     use crate::report::testing;
     use crate::settings::{SECOND, Workload};
+    use crate::trace::End;
 
     #[test]
     fn an_overloaded_machine_excuses_latency_but_not_cost() {
@@ -133,12 +153,12 @@ mod tests {
     #[test]
     fn a_missed_latency_has_the_hops_and_waits_of_the_slowest_value() {
         let cause = |hops: u32, wait_ms: u64| {
-            let mut run = crate::check::testing::Run::new(Workload::Broadcast, 25);
+            let mut run = Run::new(Workload::Broadcast, 25);
             run.add(0, 0, 0, 7);
             for hop in 0..hops {
                 run.message(u64::from(hop) * (100 + wait_ms) + wait_ms, hop);
                 run.trace.journeys.leaves(vec![7]);
-                run.trace.journeys.ends(hop as usize, crate::trace::End::Arrived, 100_000);
+                run.trace.journeys.ends(hop as usize, End::Arrived, 100_000);
             }
             let mut sample = testing::Sample { history: run.history, trace: run.trace, ..testing::quiet_run() };
             sample.judgement.set.as_mut().unwrap().stable_latency_ms.max = 800.0;
@@ -148,5 +168,71 @@ mod tests {
         assert!(cause(8, 1).unwrap().starts_with("7 needed 8 hops, which took 800 ms, and waited 8 ms"));
         assert!(cause(2, 300).unwrap().starts_with("nodes kept 7 for 600 ms"));
         assert_eq!(cause(2, 1), None, "a fast route does not explain slow reads");
+    }
+
+    /// A run of 3b on a late lab, with some of its 200 operations, and `messages` from n0 to n1.
+    fn run_of_3b(operations: u64, messages: u64, body: fn(u64) -> String) -> Run {
+        let mut run = Run::new(Workload::Broadcast, 5);
+        (run.settings.rate, run.settings.time_limit_us, run.settings.falls_silent) = (20.0, 10 * SECOND, false);
+        run.trace.lateness.worst_us = 2 * SECOND;
+        let values: Vec<i64> = (0..operations as i64).collect();
+        values.iter().for_each(|value| _ = run.add(0, 0, 1, *value));
+        run.end(&values);
+        (0..messages).for_each(|at| _ = run.send(at * 10_000 / messages, (0, 1), &body(at), End::Arrived));
+        run.trace.final_us = 10 * SECOND;
+        run
+    }
+
+    /// The verdict of a challenge, and the text above it.
+    fn screen(challenge: usize, run: Run) -> (Validity, String) {
+        let judgement = run.judge();
+        let sample = testing::Sample { settings: run.settings, history: run.history, trace: run.trace, judgement };
+        let mut report = Report::of(&sample.run());
+        report.challenge = Some(&CHALLENGES[challenge]);
+        let lead = report.lead();
+        (lead.validity, crate::report::brief(&report, &lead, 200, 25).join("\n") + &lead.verdict)
+    }
+
+    #[test]
+    fn a_harmful_flood_fails_a_challenge_and_the_machine_is_not_blamed() {
+        let timer: fn(u64) -> String = |_| r#"{"type":"tick"}"#.to_owned();
+        let forwarding: fn(u64) -> String = |at| format!(r#"{{"type":"share","message":{}}}"#, at % 2);
+        for (body, cause) in
+            [(timer, "n0 sends to n1 almost without a pause"), (forwarding, "an endless forwarding loop")]
+        {
+            let (validity, text) = screen(3, run_of_3b(20, 11_000, body));
+            assert!(validity == Validity::Invalid && text.contains(&format!("\nLikely cause: {cause}")), "{text}");
+            assert!(text.contains("n1  tick") != text.contains("n1  share") && !text.contains("machine"), "{text}");
+        }
+        let (validity, text) = screen(3, run_of_3b(200, 21_000, timer));
+        assert!(validity == Validity::Valid && text.contains("flooded") && !text.contains("machine"), "{text}");
+        assert_eq!(screen(3, run_of_3b(200, 21_000, forwarding)).0, Validity::Invalid);
+    }
+
+    #[test]
+    fn a_challenge_is_not_judged_if_most_operations_never_ran() {
+        let verdict = |operations| screen(3, run_of_3b(operations, 0, |_| String::new())).0;
+        assert_eq!([99, 100].map(verdict), [Validity::Unknown, Validity::Valid]);
+    }
+
+    #[test]
+    fn too_many_messages_get_a_breakdown_by_type_and_advice() {
+        let mut run = Run::new(Workload::Broadcast, 25);
+        (run.settings.rate, run.settings.latency_us, run.settings.time_limit_us) = (100.0, 100_000, 20 * SECOND);
+        run.trace.main_until_us = 0;
+        run.read(0, 0, 1, &[]);
+        run.add(0, 10, 11, 7);
+        run.read(1, 500, 501, &[7]);
+        for to in (1..25).cycle().take(72) {
+            run.send(11, (0, to), r#"{"type":"share","message":7,"msg_id":1}"#, End::Arrived);
+            run.send(11, (to, 0), r#"{"type":"share_ok","in_reply_to":1}"#, End::Arrived);
+        }
+        let (validity, text) = screen(5, run);
+        assert_eq!(validity, Validity::Invalid);
+        for part in
+            ["50 % `share`, 50 % `share_ok`", "7 again", "in 72 messages of its own, although 24", "`share_ok` counts"]
+        {
+            assert!(text.contains(part), "{part}: {text}");
+        }
     }
 }

@@ -16,8 +16,11 @@
  */
 /** @typedef {{at: number, message?: Message, fault?: string, step?: "sent" | "arrives"}} Row */
 
-const ROW_PX = 30;
-const VISIBLE_ROWS = 16;
+// On a phone, a row has its text below its arrow. The style sheet has the same width.
+const phone = matchMedia("(max-width: 640px)");
+const rowPx = () => (phone.matches ? 60 : 30);
+const visibleRows = () => (phone.matches ? 9 : 16);
+const HEAD_PX = 30;
 // Browsers limit the height of an element, so a longer list scrolls faster.
 const MAX_HEIGHT_PX = 8e6;
 // More clients than this share one lane.
@@ -113,14 +116,14 @@ function withStderr(events) {
   return merged.concat(events.slice(next));
 }
 
-/** @type {{start: number, faults: [number, string][], evidence: [number, string][]}} */
+/** @type {{start: number, faults: [number, string][], evidence: [number, string, string | null][]}} */
 const data = JSON.parse(part("data").textContent);
 const messages = load();
 const sentCount = messages.length;
 // A message's first event is its sending, and the others are arrivals.
 const events = withStderr(JSON.parse(part("events").textContent));
 for (const [index, at] of events) messages[index].times.push(at);
-const evidence = new Map(data.evidence.map(([index, note]) => [messages[index], note]));
+const evidence = new Map(data.evidence.map(([index, note, form]) => [messages[index], { note, form }]));
 
 /** @type {Row[]} */
 let rows = [];
@@ -170,8 +173,8 @@ function layOut(isShown) {
   rows = rows.concat(faults);
 }
 
-const rowStep = () => Math.min(ROW_PX, MAX_HEIGHT_PX / rows.length);
-const firstRow = () => Math.max(0, Math.min(Math.round(scroller.scrollTop / rowStep()), rows.length - VISIBLE_ROWS));
+const rowStep = () => Math.min(rowPx(), MAX_HEIGHT_PX / rows.length);
+const firstRow = () => Math.max(0, Math.min(Math.round(scroller.scrollTop / rowStep()), rows.length - visibleRows()));
 
 /** Applies the filters, and stays at a message if it is still shown. */
 function filter(current = rows[selected]?.message) {
@@ -185,11 +188,11 @@ function filter(current = rows[selected]?.message) {
   layOut(isShown);
   lanes = parties(shown);
   if (lanes.filter(isClient).length > MAX_CLIENT_LANES) lanes = ["c*", ...lanes.filter((lane) => !isClient(lane))];
-  const height = (Math.min(rows.length, VISIBLE_ROWS) + 1) * ROW_PX;
+  const height = Math.min(rows.length, visibleRows()) * rowPx() + HEAD_PX;
   // The margin leaves space for a horizontal scroll bar.
-  scroller.style.cssText = `--lanes: ${lanes.length}; height: ${height + 20}px`;
+  scroller.style.cssText = `--lanes: ${lanes.length}; --row: ${rowPx()}px; height: ${height + 20}px`;
   part("spacer").style.height =
-    `${height + (rows.length > VISIBLE_ROWS ? (rows.length - VISIBLE_ROWS) * rowStep() + 20 : 0)}px`;
+    `${height + (rows.length > visibleRows() ? (rows.length - visibleRows()) * rowStep() + 20 : 0)}px`;
   const logged = shown.filter((message) => message.isStderr).length;
   const [some, all, lines] = [shown.length - logged, sentCount, logged].map((count) => count.toLocaleString("en"));
   part("count").textContent = `${some} of ${all} messages${logged > 0 ? `, ${lines} from stderr` : ""}`;
@@ -200,6 +203,24 @@ function filter(current = rows[selected]?.message) {
 
 /** @param {Message} message */
 const link = ({ from, to, isStderr }) => (isStderr ? `${from} logs` : `${from} → ${to}`);
+
+/** The type and the fields without the ids, as readable.rs prints them for the evidence. @param {Message} message */
+function readable({ body, isStderr }) {
+  try {
+    const { type, msg_id, in_reply_to, ...rest } = JSON.parse(body);
+    if (isStderr || typeof type !== "string") return body;
+    const name = (/** @type {string} */ key) => (Object.keys(rest).length > 1 ? `${key}=` : "");
+    return [type, ...Object.entries(rest).map(([key, value]) => name(key) + JSON.stringify(value, exact))].join(" ");
+  } catch {
+    return body;
+  }
+}
+
+/** Refuses an integer that parsing has rounded. @param {string} _ @param {unknown} value */
+function exact(_, value) {
+  if (typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER) throw new RangeError();
+  return value;
+}
 
 /** @param {Row} row @param {number} index */
 function drawRow({ at, message, fault, step }, index) {
@@ -212,7 +233,7 @@ function drawRow({ at, message, fault, step }, index) {
     return row;
   }
   const [from, to] = [message.from, message.to].map((name) => (Math.max(0, lanes.indexOf(name)) + 0.5) / lanes.length);
-  const preview = printable(message.body.slice(0, PREVIEW_CHARS));
+  const preview = printable((evidence.get(message)?.form ?? readable(message)).slice(0, PREVIEW_CHARS));
   row.classList.toggle("evidence", evidence.has(message));
   if (message.isStderr) {
     const mark = div("logs", "stderr");
@@ -227,7 +248,7 @@ function drawRow({ at, message, fault, step }, index) {
   arrow.classList.toggle("far", Math.min(from, to) > 0.5);
   arrow.style.cssText = `left: ${100 * Math.min(from, to)}%; width: ${100 * Math.abs(to - from)}%`;
 
-  const note = isDropped ? message.outcome : evidence.get(message);
+  const note = isDropped ? message.outcome : evidence.get(message)?.note;
   row.append(div("lanes", arrow), div("text", div("note", note ? `${note} · ` : ""), preview));
   const current = rows[selected]?.message;
 
@@ -240,14 +261,14 @@ function draw() {
   const head = div("row head", div("when"), div("lanes", ...lanes.map((lane) => div("", lane))), div("text"));
   part("view").replaceChildren(
     head,
-    ...rows.slice(first, first + VISIBLE_ROWS).map((row, at) => drawRow(row, first + at)),
+    ...rows.slice(first, first + visibleRows()).map((row, at) => drawRow(row, first + at)),
   );
 }
 
 /** Scrolls to a row, and shows its details. @param {number} index */
 function select(index) {
   selected = Math.max(0, Math.min(index, rows.length - 1));
-  scroller.scrollTop = Math.max(selected - VISIBLE_ROWS + 1, Math.min(firstRow(), selected)) * rowStep();
+  scroller.scrollTop = Math.max(selected - visibleRows() + 1, Math.min(firstRow(), selected)) * rowStep();
   scroller.setAttribute("aria-activedescendant", `seq-row-${selected}`);
   const { message, fault } = rows[selected] ?? {};
   const [sent, ...arrived] = message?.times.map(seconds) ?? [];
@@ -283,13 +304,14 @@ for (const control of [onlyEvidence, node, type, text]) {
   };
 }
 part("partner").onclick = jump;
+phone.onchange = () => filter();
 scroller.onscroll = draw;
 scroller.onkeydown = (event) => {
   const moves = {
     ArrowUp: -1,
     ArrowDown: 1,
-    PageUp: -VISIBLE_ROWS,
-    PageDown: VISIBLE_ROWS,
+    PageUp: -visibleRows(),
+    PageDown: visibleRows(),
     Home: -Infinity,
     End: Infinity,
   };

@@ -10,6 +10,11 @@ use crate::trace::log::{Log, Logged, Party};
 /// A line of stderr that is further from a message than this does not belong to it.
 const NEARBY_US: Micros = SECOND / 10;
 const MAX_LINES_PER_EVENT: usize = 3;
+/// The words with which libraries log each message that a node receives or sends.
+const ECHO_WORDS: [&str; 16] = [
+    "received", "receive", "recv", "got", "in", "from", "sent", "send", "sending", "out", "to", "message", "msg",
+    "info", "debug", "trace",
+];
 
 /// An index into the log's entries, the trace's faults or the log's stderr.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -72,7 +77,18 @@ pub(super) fn stderr(run: &Run<'_>, evidence: &Evidence, rows: &[(Row, &str)]) -
 fn near(log: &Log, node: Party, at_us: Micros) -> impl DoubleEndedIterator<Item = usize> {
     let [from, until] = [at_us.saturating_sub(NEARBY_US), at_us + NEARBY_US]
         .map(|us| log.stderr.partition_point(|line| line.at_us < us));
-    (from..until).filter(move |at| Party::Server(log.stderr[*at].node) == node)
+    (from..until).filter(move |at| Party::Server(log.stderr[*at].node) == node && !is_echo(&log.stderr[*at].text))
+}
+
+/// Whether a line only repeats a message, as in `2030/01/01 10:00:00 Received {c1 n0 {"type":"read"}}`.
+pub(super) fn is_echo(line: &str) -> bool {
+    let Some((before, message)) = line.split_once('{') else { return false };
+    // Times, node names and source locations have digits.
+    let words = before.split_whitespace().filter(|word| !word.contains(|c: char| c.is_ascii_digit()));
+    let mut words = words.map(|word| word.trim_matches(|c: char| !c.is_alphabetic())).filter(|word| !word.is_empty());
+    // A line that was cut may have lost its type.
+    (message.ends_with('…') || message.ends_with('}') && (message.contains("\"type\"") || message.contains("'type'")))
+        && words.all(|word| ECHO_WORDS.iter().any(|known| known.eq_ignore_ascii_case(word)))
 }
 
 /// The lines that a node logged between its last input up to an event and its next one.

@@ -2,6 +2,7 @@
 //! `diagram.js` draws the diagram.
 
 mod evidence;
+mod readable;
 mod terminal;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,8 @@ pub(super) use terminal::terminal;
 const MAX_PAGE_BYTES: usize = 48 << 20;
 /// A shortened body keeps at least this much, which usually includes its type and ids.
 const MIN_BODY_BYTES: usize = 128;
+/// What a row of the diagram can show of a message and its note, also on a phone.
+const MAX_ROW_CHARS: usize = 76;
 const MAX_TERMINAL_LINES: usize = 14;
 
 /// Why each entry was not delivered, if it was not.
@@ -124,10 +127,13 @@ pub(crate) fn section(run: &Run<'_>, subject: Option<&Diagnostic>) -> String {
     }
     let faults: Vec<_> = trace.faults.iter().map(|fault| (fault.at_us, &fault.label)).collect();
     let rows = evidence::rows(run, &evidence);
-    let messages =
-        rows.iter().filter_map(|(row, note)| if let Row::Message(at) = row { Some((*at, *note)) } else { None });
+    let messages = rows.iter().filter_map(|(row, note)| {
+        let Row::Message(at) = *row else { return None };
+        let max = MAX_ROW_CHARS.saturating_sub(note.chars().count());
+        Some((at, *note, Some(readable::in_evidence(trace, &evidence, &log.entries[at], max))))
+    });
     // On the page, the lines of stderr are numbered after the messages.
-    let logged = evidence::stderr(run, &evidence, &rows).into_iter().map(|line| (log.entries.len() + line, ""));
+    let logged = evidence::stderr(run, &evidence, &rows).into_iter().map(|line| (log.entries.len() + line, "", None));
     let data =
         json!({"start": trace.main_from_us, "faults": faults, "evidence": messages.chain(logged).collect::<Vec<_>>()});
     let events: Vec<String> = log.events.iter().map(|(entry, at_us)| format!("[{entry},{at_us}]")).collect();
@@ -155,20 +161,26 @@ pub(crate) fn section(run: &Run<'_>, subject: Option<&Diagnostic>) -> String {
 
 /// The caption and the messages that the diagram opens at. A failure gets no messages other than its evidence.
 fn opening(run: &Run<'_>, subject: Option<&Diagnostic>) -> (String, Evidence) {
-    if let Some(subject) = subject.filter(|subject| !subject.only_warns() || subject.cause.is_some()) {
+    if let Some(subject) = subject.filter(|subject| shows_evidence(subject)) {
         return (String::new(), subject.evidence.clone());
     }
     let route = run.judgement.slowest.first().and_then(|slow| slow_value(run.history, run.trace, slow, 0.0));
     route.map(|route| (route.text, route.evidence)).unwrap_or_default()
 }
 
+/// A warning needs its messages only to support a cause.
+fn shows_evidence(subject: &Diagnostic) -> bool {
+    !subject.only_warns() || subject.cause.is_some()
+}
+
 /// The evidence of a failure, under a heading, in lines of at most `width` characters.
 pub(crate) fn behind_failure(run: &Run<'_>, subject: Option<&Diagnostic>, width: usize) -> Vec<String> {
-    let failure = subject.filter(|subject| !subject.only_warns());
+    let failure = subject.filter(|subject| shows_evidence(subject));
     let mut lines =
         failure.map(|failure| terminal(run, &failure.evidence, width, MAX_TERMINAL_LINES)).unwrap_or_default();
     if !lines.is_empty() {
-        lines.splice(0..0, [String::new(), "The messages behind the failure:".to_owned()]);
+        let what = if failure.is_some_and(Diagnostic::only_warns) { "warning" } else { "failure" };
+        lines.splice(0..0, [String::new(), format!("The messages behind the {what}:")]);
     }
     lines
 }

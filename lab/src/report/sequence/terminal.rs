@@ -1,13 +1,10 @@
 //! Prints evidence as a table of times, links and messages.
 
-use serde_json::Value;
-
 use super::super::Run;
 use super::super::text::{cut, printable};
 use super::evidence::{Row, rows, stderr};
-use super::{drops, shortened};
+use super::{drops, readable};
 use crate::diagnostic::Evidence;
-use crate::trace::log::Logged;
 
 /// Stderr gets at least a quarter of the lines, and at most this many.
 const MAX_STDERR_ROWS: usize = 4;
@@ -37,21 +34,25 @@ pub(crate) fn terminal(run: &Run<'_>, evidence: &Evidence, width: usize, height:
             let entry = &log.entries[at];
             let [from, to] = [entry.from, entry.to].map(|party| party.name(run.settings));
             let arrow = if drops[at].is_some() { '✗' } else { '→' };
-            // In a protocol violation, the form of the message matters.
-            let text = summary(entry).filter(|_| evidence.violation().is_none());
-            let text = text.unwrap_or_else(|| String::from_utf8_lossy(&shortened(&entry.body, 4 * width)).into_owned());
-            (entry.sent_us, [format!("{from} {arrow} {to}"), text, drops[at].unwrap_or(note).to_owned()])
+            (entry.sent_us, [format!("{from} {arrow} {to}"), String::new(), drops[at].unwrap_or(note).to_owned()])
         }
     };
-    let rows: Vec<_> = rows.into_iter().map(cells).collect();
+    let mut rows: Vec<_> = rows.into_iter().map(|row| (row.0, cells(row))).collect();
     let length = |text: &str| text.chars().count();
-    let link_width = rows.iter().map(|(_, [link, ..])| length(link)).max().unwrap_or(0);
-    let noted = rows.iter().filter(|(_, [.., note])| !note.is_empty());
-    let text_width = noted.map(|(_, [_, text, _])| length(text)).max().unwrap_or(0).min(MAX_ALIGNED_CHARS);
-    let lines = rows.iter().map(|(at_us, [link, text, note])| {
-        let head = format!("{:>8.3} s  {link:<link_width$}  ", trace.seconds(*at_us));
-        let free = width.saturating_sub(length(&head) + length(note) + 2).max(width / 4);
-        format!("{head}{:<1$}  {note}", cut(text, free), text_width.min(free))
+    let link_width = rows.iter().map(|(_, (_, [link, ..]))| length(link)).max().unwrap_or(0);
+    let head = |at_us, link: &str| format!("{:>8.3} s  {link:<link_width$}  ", trace.seconds(at_us));
+    let free =
+        |note: &str| width.saturating_sub(length(&head(trace.main_from_us, "")) + length(note) + 2).max(width / 4);
+    for (row, (_, [_, text, note])) in &mut rows {
+        *text = match *row {
+            Row::Message(at) => readable::in_evidence(trace, evidence, &log.entries[at], free(note)),
+            Row::Fault(_) | Row::Stderr(_) => cut(text, free(note)),
+        };
+    }
+    let noted = rows.iter().filter(|(_, (_, [.., note]))| !note.is_empty());
+    let text_width = noted.map(|(_, (_, [_, text, _]))| length(text)).max().unwrap_or(0).min(MAX_ALIGNED_CHARS);
+    let lines = rows.iter().map(|(_, (at_us, [link, text, note]))| {
+        format!("{}{text:<1$}  {note}", head(*at_us, link), text_width.min(free(note)))
     });
     lines.chain(footer).map(|line| cut(printable(&line).trim_end(), width)).collect()
 }
@@ -69,17 +70,4 @@ fn fit<'a>(run: &Run<'_>, evidence: &'a Evidence, height: usize) -> (Vec<(Row, &
     notes.extend((!lines.is_empty()).then(|| "the order of stdout and stderr is approximate".to_owned()));
     rows.extend(lines.into_iter().map(|line| (Row::Stderr(line), "")));
     (rows, (!notes.is_empty()).then(|| format!("   ({})", notes.join("; "))))
-}
-
-/// The type of a message and its fields without the ids: `broadcast 1`, or `write key="sum" value=7`.
-fn summary(entry: &Logged) -> Option<String> {
-    let Value::Object(mut body) = entry.json() else { return None };
-    let kind = body.get("type")?.as_str()?.to_owned();
-    body.retain(|key, _| !["type", "msg_id", "in_reply_to"].contains(&key.as_str()));
-    let field = |(key, value): (&String, &Value)| {
-        let is_list = value.as_array().is_some_and(|values| values.iter().all(Value::is_number));
-        let value = cut(&value.to_string(), if is_list { MAX_ALIGNED_CHARS - 10 } else { usize::MAX });
-        if body.len() == 1 { format!(" {value}") } else { format!(" {key}={value}") }
-    };
-    Some(kind + &body.iter().map(field).collect::<String>())
 }

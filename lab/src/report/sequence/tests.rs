@@ -56,3 +56,37 @@ fn stderr_is_bounded_and_leaves_the_capacity_for_messages() {
     assert_eq!((log.stderr.len(), log.push(log.entries[0].clone())), (2, Some(1)));
     assert!(section(&sample.run(), None).contains("stderr is only in the folder nodes"));
 }
+
+#[test]
+fn a_long_body_is_shortened_around_its_subject() {
+    let row = |body: serde_json::Value, evidence: Evidence| {
+        let sample = with_bodies(vec![body.to_string().into_bytes()]);
+        readable::in_evidence(&sample.trace, &evidence, &sample.trace.journeys.log.entries[0], 50)
+    };
+    let values: Vec<i64> = (0..500).filter(|value| *value != 300).collect();
+    assert_eq!(
+        row(json!({"type": "read_ok", "messages": values}), Evidence::of_value(300)),
+        "read_ok […,295,296,297,298,299,301,302,303,…]"
+    );
+    let log: Vec<[i64; 2]> = (0..50).map(|offset| [offset, 49 - offset]).collect();
+    assert_eq!(
+        row(json!({"type": "poll_ok", "msgs": {"1": log, "9": log, "3": log}}), Evidence::of_entry(9, 30)),
+        r#"poll_ok {…,"9":[…,[29,20],[30,19],[31,18],…],…}"#
+    );
+    let padded = json!({"type": "share", "trace": "x".repeat(99), "values": [300]});
+    assert!(row(padded, Evidence::of_value(300)).starts_with("share values=[300] trace="));
+}
+
+#[test]
+fn only_lines_that_repeat_a_message_are_echoes() {
+    for (line, is_echo) in [
+        (r#"2030/01/01 10:00:00 Received {c1 n0 {"type":"read","msg_id":1}}"#, true),
+        (r#"2030/01/01 10:00:00 Sent {"src":"n0","dest":"c1","body":{"messages":[1,2,…"#, true),
+        ("[n1] recv: {'src': 'c1', 'body': {'type': 'read'}}", true),
+        (r#"2030/01/01 10:00:00 No handler for {"body":{"type":"read"}}"#, false),
+        (r#"sent {"type":"share"} again after 3 timeouts"#, false),
+        ("debug {1, 2}", false),
+    ] {
+        assert_eq!(evidence::is_echo(line), is_echo, "{line}");
+    }
+}

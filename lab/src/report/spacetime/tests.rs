@@ -107,7 +107,7 @@ fn invalid_run_focuses_on_its_first_finding() {
 
 #[test]
 fn lost_value_is_tracked() {
-    let (sample, failure) = (testing::invalid_run(), failure(Evidence { value: Some(17), events: Vec::new() }));
+    let (sample, failure) = (testing::invalid_run(), failure(Evidence::of_value(17)));
     assert_eq!(window::best(&sample.run(), Some(&failure)).value, Some(17));
     assert_ne!(window::best(&sample.run(), None).value, Some(17));
 }

@@ -98,8 +98,8 @@ impl Answer {
         let warning = |text: &String| format!("<p><b class=\"unsure\">Warning:</b> {}</p>\n", escape(text));
         let warnings: String = self.warnings.iter().map(warning).collect();
         page.html(&format!(
-            "<header class=\"verdict {mark}\">\n<h1>{question}</h1>\n{warnings}<p><b>{verdict}</b></p>\n\
-             <p>{reason}</p>\n<p class=\"small\">{setup}</p>\n</header>\n<h2>Figures</h2>\n<div class=\"card\">\n\
+            "<header class=\"verdict {mark}\">\n<h1>{question}</h1>\n<p><b>{verdict}</b></p>\n<p>{reason}</p>\n\
+             {warnings}<p class=\"small\">{setup}</p>\n</header>\n<h2>Figures</h2>\n<div class=\"card\">\n\
              {figures}<p class=\"small\">{audits}</p>\n</div>\n<h2>Plots</h2>\n"
         ));
         page.figures(&self.sheets)?;

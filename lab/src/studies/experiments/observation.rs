@@ -118,11 +118,6 @@ fn briefly(
     Observation::new(Bench::repeating(brief, Vec::new()), std::iter::once(probe), driver)
 }
 
-fn labelled(found: &Diagnostic) -> String {
-    let finding = Diagnostic { details: found.symptom.clone(), ..found.clone() }.finding();
-    format!("{} {}", finding.message, finding.scope())
-}
-
 fn is_rejected(Sample { reply, .. }: &Sample) -> bool {
     reply["type"] == "error" && reply["code"] != NO_SUCH_KEY
 }
@@ -172,7 +167,7 @@ impl Observation {
         let rejected = self.samples.iter().find(|sample| sample.probe.at_us != Micros::MAX && is_rejected(sample));
         let rejected = rejected
             .map(|Sample { probe, reply, .. }| format!("n{} rejected {}: {}.", probe.node, probe.kind, reply["text"]));
-        self.failure().map(labelled).or(rejected).map(|text| printable(&text))
+        self.failure().map(Diagnostic::scoped).or(rejected).map(|text| printable(&text))
     }
 
     /// For [`audit`], compares a field of each node with the lab's figure and tolerance, where the lab has one.
@@ -208,7 +203,7 @@ impl Observation {
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.findings().filter(|finding| finding.only_warns()).map(labelled).collect()
+        self.findings().filter(|finding| finding.only_warns()).map(Diagnostic::scoped).collect()
     }
 
     fn findings(&self) -> impl Iterator<Item = &Diagnostic> {

@@ -1,5 +1,6 @@
 //! The counters: `g-counter`, `pn-counter` and `named-counter`. Clients add to a number, and read it.
 
+mod causes;
 pub(crate) mod inside;
 mod reads;
 mod sums;

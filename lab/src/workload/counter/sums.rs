@@ -4,14 +4,14 @@
 //! outcome or may have been lost with a killed process. A main-phase total may be anywhere between the smallest and the
 //! largest sum of the increments invoked so far, because a node may have received any subset of them.
 
+use super::causes;
 use crate::check::Found;
 use crate::check::bits::has;
 use crate::check::view::View;
 use crate::check::words::{count, examples};
-use crate::diagnostic::{Diagnostic, Event, Evidence, Example, Maelstrom};
+use crate::diagnostic::{Event, Example};
 use crate::history::{Answer, Call, Op, Outcome, Phase};
 use crate::settings::Micros;
-use crate::trace::log::Logged;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
@@ -55,7 +55,7 @@ fn ends(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
         if lenient.allow(i128::from(total)) {
             failure.lab_only().append(" The total is possible if rejected increments took effect.");
         } else {
-            explain(view, read, wrong.len() == last.len(), failure);
+            causes::explain(view, read, sums.certain - i128::from(total), wrong.len() == last.len(), failure);
         }
         failure
             .evidence
@@ -71,25 +71,6 @@ fn ends(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
                 count(sums.died, "acknowledged increment")
             ),
         );
-    }
-}
-
-/// Looks for the cause of a wrong final read. A lost update makes every node's total wrong.
-fn explain(view: &View<'_>, read: &Op, are_all_wrong: bool, failure: &mut Diagnostic) {
-    let is_total = |write: &Logged, _: &Logged| !write.json()["value"].is_string();
-    if are_all_wrong && let Some(lost) = view.lost_update(0..=view.trace.final_us, is_total) {
-        (failure.evidence, failure.cause) = lost;
-    } else if let Some(entries) = view.trace.stale_read(view.settings, read.node, read.completed_us) {
-        let [reply, write, request] = entries.map(Event::Logged);
-        failure.evidence = Evidence::default().noted(reply, "stale").noted(write, "the newest value").with([request]);
-        failure.cause = Some(
-            "a stale read. Only a request that changes seq-kv, such as a write of a new value, advances a node to the \
-             newest state."
-                .to_owned(),
-        );
-        failure.maelstrom = Maelstrom::OftenMisses("its seq-kv is stale in the final reads only by chance");
-    } else {
-        failure.cause = view.no_replication();
     }
 }
 

@@ -1,5 +1,7 @@
 //! Finds the evidence and the likely cause for one example of an anomaly.
 
+use serde_json::Value;
+
 use super::records::{Polled, Records};
 use crate::check::explain::Explanation;
 use crate::diagnostic::{Event, Evidence, Example};
@@ -20,7 +22,7 @@ pub(super) fn swapped(records: &Records<'_>) -> Option<Example> {
     let (key, place) = (poll.key, records.place(poll.op));
     (2 * (reversed.count() + 1) > pairs.count()).then_some(Example {
         text: format!("k{key}={value} got offset {offset}, but was returned as [{value}, {offset}] by {place}."),
-        evidence: Evidence::default().ops([send(key, offset, value)?.op.index, poll.op.index]),
+        evidence: Evidence::of_entry(key, value).ops([send(key, offset, value)?.op.index, poll.op.index]),
         cause: Some("offset and message are swapped in `poll_ok`; each pair must be [offset, message].".to_owned()),
     })
 }
@@ -28,7 +30,8 @@ pub(super) fn swapped(records: &Records<'_>) -> Option<Example> {
 /// Explains an offset that has two messages.
 pub(super) fn shared_offset(records: &Records<'_>, key: u64, offset: i64) -> Explanation {
     let sends: Vec<&Op> = records.sends(key, offset).take(2).collect();
-    let mut evidence = Evidence::default().ops(sends.iter().map(|send| send.index));
+    let replies = sends.iter().map(|send| Event::Reply(send.index));
+    let evidence = Evidence::of_entry(key, offset).with(replies).ops(sends.iter().map(|send| send.index));
     let got_it = |send: &Op| send.answer() == Some(&Answer::Offset(offset));
     let (a, b) = match sends[..] {
         [a, b] if got_it(a) && got_it(b) => (a, b),
@@ -48,9 +51,10 @@ pub(super) fn shared_offset(records: &Records<'_>, key: u64, offset: i64) -> Exp
         assigns(first, a) && assigns(second, b) || assigns(first, b) && assigns(second, a)
     };
     let period = a.invoked_us.min(b.invoked_us)..=a.completed_us.max(b.completed_us);
-    let (updates, cause) = records.view.lost_update(period, is_relevant).unwrap_or_default();
-    evidence.events.extend(updates.events);
-    (evidence, cause.or_else(|| records.view.no_replication().filter(|_| a.node != b.node)))
+    let found = records.view.lost_update(period, is_relevant);
+    let (more, cause) =
+        found.or_else(|| refused(records, b, key)).or_else(|| refused(records, a, key)).unwrap_or_default();
+    (evidence.supported_by(more), cause.or_else(|| records.view.no_replication().filter(|_| a.node != b.node)))
 }
 
 fn is_during(message: &Logged, op: &Op) -> bool {
@@ -63,33 +67,33 @@ pub(super) fn skipped(records: &Records<'_>, poll: &Polled<'_>, from: i64, previ
     let key = poll.key;
     let Some(&offset) = records.logs[&key].keys().find(|offset| **offset > from) else { return Explanation::default() };
     let send = records.sends(key, offset).next();
-    let mut evidence = without(Evidence::default(), poll.op, key, offset).ops(send.map(|send| send.index));
+    let evidence = without(poll.op, key, offset, send);
     let rejected = previous.and_then(|_| rejected_commit(records, key, offset, Some(poll.op.client)));
-    let (more, cause) = rejected.or_else(|| overwritten(records, send?, key)).unwrap_or_default();
-    evidence.events.extend(more.events);
-    (evidence.with(previous.map(Event::Reply)), cause)
+    let (more, cause) = rejected.or_else(|| not_stored(records, send?, key)).unwrap_or_default();
+    (evidence.supported_by(more).with(previous.map(Event::Reply)), cause)
 }
 
 /// Explains an acknowledged message that no poll has read.
 pub(super) fn unread(records: &Records<'_>, send: &Op, key: u64, offset: i64) -> Explanation {
-    let mut evidence = Evidence::default().ops([send.index]);
+    let mut evidence = Evidence::of_entry(key, offset).ops([send.index]);
     let covers = |(of, from): &(u64, i64)| *of == key && *from <= offset;
     let asks = |op: &&Op| matches!(&op.call, Call::Poll(asked) if asked.iter().any(covers));
     let later = records.view.history.ops.iter().filter(|op| op.invoked_us > send.completed_us && op.answer().is_some());
     if records.poll_with(key, |(polled, _)| *polled == offset).is_none()
         && let Some(poll) = later.rev().find(asks)
     {
-        evidence = without(evidence, poll, key, offset);
+        evidence = without(poll, key, offset, Some(send));
     }
     let (more, cause) =
-        rejected_commit(records, key, offset, None).or_else(|| overwritten(records, send, key)).unwrap_or_default();
-    evidence.events.extend(more.events);
-    (evidence, cause)
+        rejected_commit(records, key, offset, None).or_else(|| not_stored(records, send, key)).unwrap_or_default();
+    (evidence.supported_by(more), cause)
 }
 
-fn without(evidence: Evidence, poll: &Op, key: u64, offset: i64) -> Evidence {
-    evidence
+/// A poll that omits an offset, and the `send` that got it.
+fn without(poll: &Op, key: u64, offset: i64, send: Option<&Op>) -> Evidence {
+    Evidence::of_entry(key, offset)
         .noted(Event::Reply(poll.index), format!("without offset {offset} of k{key}"))
+        .with(send.into_iter().flat_map(|send| [Event::Reply(send.index), Event::Request(send.index)]))
         .with([Event::Request(poll.index)])
 }
 
@@ -105,13 +109,26 @@ fn rejected_commit(records: &Records<'_>, key: u64, offset: i64, client: Option<
     Some((Evidence::default().ops([commit.index]).with([Event::Reply(poll.index)]), Some(cause.to_owned())))
 }
 
+fn not_stored(records: &Records<'_>, send: &Op, key: u64) -> Option<Explanation> {
+    overwritten(records, send, key).or_else(|| refused(records, send, key))
+}
+
+/// Whether a request to a store is about a key whose name has the number of a log.
+fn names_key(request: &Value, key: u64) -> bool {
+    request["key"].to_string().split(|c: char| !c.is_ascii_digit()).any(|number| number.parse() == Ok(key))
+}
+
+/// Finds a `cas` of a log that was refused while a node handled `send`. It may belong to a concurrent `send`, and so
+/// proves no cause.
+fn refused(records: &Records<'_>, send: &Op, key: u64) -> Option<Explanation> {
+    Some((records.view.refused_cas(send, |request| names_key(request, key))?, None))
+}
+
 /// Finds a lost update of a log that a node stored while it handled `send`. A stored number is an offset, not a log.
 fn overwritten(records: &Records<'_>, send: &Op, key: u64) -> Option<Explanation> {
     let stores_log = |write: &Logged, _: &Logged| {
         let body = write.json();
-        let names_key =
-            body["key"].to_string().split(|c: char| !c.is_ascii_digit()).any(|number| number.parse() == Ok(key));
-        is_during(write, send) && names_key && (body["value"].is_array() || body["value"].is_object())
+        is_during(write, send) && names_key(&body, key) && (body["value"].is_array() || body["value"].is_object())
     };
     records.view.lost_update(send.invoked_us.saturating_sub(SECOND)..=send.completed_us + SECOND, stores_log)
 }

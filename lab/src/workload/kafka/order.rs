@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::records::Records;
 use super::{add, causes, report};
 use crate::check::Found;
-use crate::diagnostic::Example;
+use crate::diagnostic::{Evidence, Example};
 use crate::history::{Call, Outcome};
 
 pub(super) fn check(records: &Records<'_>, found: &mut Found) {
@@ -27,7 +27,10 @@ fn within_replies(records: &Records<'_>, found: &mut Found) {
                         format!("k{key} from {from} to {to} without {} by {}", records.between(key, from, to), place());
                     add(&mut skips, text, || causes::skipped(records, poll, from, None));
                 }
-                _ => back.push(Example::of(format!("k{key} from {from} to {to} by {}", place()), [poll.op.index])),
+                _ => back.push(Example::new(
+                    format!("k{key} from {from} to {to} by {}", place()),
+                    Evidence::of_entry(key, to).ops([poll.op.index]),
+                )),
             }
         }
     }
@@ -67,7 +70,7 @@ fn between_replies(records: &Records<'_>, found: &mut Found) {
             }
             _ => {
                 let text = format!("k{key} had reached {from}, and then got {first} by {place}");
-                back.push(Example::of(text, [poll.op.index, previous]));
+                back.push(Example::new(text, Evidence::of_entry(key, *first).ops([poll.op.index, previous])));
             }
         }
     }

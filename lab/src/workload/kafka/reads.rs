@@ -37,7 +37,7 @@ fn offsets(records: &Records<'_>, found: &mut Found) {
                 let send = records.sent.get(&(*key, value)).map(|sent| sent.op.index);
                 let polls =
                     offsets[..2].iter().filter_map(|offset| records.poll_with(*key, |pair| *pair == (*offset, value)));
-                (Evidence::default().ops(send).ops(polls), None)
+                (Evidence::of_entry(*key, offsets[0]).ops(send).ops(polls), None)
             });
         }
     }
@@ -66,10 +66,16 @@ fn missing(records: &Records<'_>, found: &mut Found) {
 
 fn early_and_refused(records: &Records<'_>, found: &mut Found) {
     let (mut refused, mut early, mut unknown_values) = (Vec::new(), Vec::new(), BTreeMap::new());
-    for ((key, value), Sent { op, has_failed, polled_us, .. }) in &records.sent {
+    for ((key, value), Sent { op, has_failed, polled_us, offset, .. }) in &records.sent {
         let Some(polled_us) = polled_us else { continue };
-        let explain =
-            || (Evidence::default().ops([op.index]).ops(records.poll_with(*key, |(_, polled)| polled == value)), None);
+        let explain = || {
+            (
+                Evidence::of_entry(*key, offset.unwrap_or(0))
+                    .ops([op.index])
+                    .ops(records.poll_with(*key, |(_, polled)| polled == value)),
+                None,
+            )
+        };
         if *has_failed {
             add(&mut refused, format!("k{key}={value}, rejected by {}", records.place(op)), explain);
         } else if *polled_us < op.invoked_us {
@@ -78,16 +84,17 @@ fn early_and_refused(records: &Records<'_>, found: &mut Found) {
     }
     for poll in &records.polls {
         let unknown = poll.list.iter().filter(|(_, value)| !records.sent.contains_key(&(poll.key, *value)));
-        unknown_values.extend(
-            unknown.map(|(_, value)| (format!("k{}={value} by {}", poll.key, records.place(poll.op)), poll.op.index)),
-        );
+        unknown_values.extend(unknown.map(|(offset, value)| {
+            let evidence = Evidence::of_entry(poll.key, *offset).ops([poll.op.index]);
+            (format!("k{}={value} by {}", poll.key, records.place(poll.op)), evidence)
+        }));
     }
     report("G1a", "polls showed a message whose `send` had been rejected", refused, found);
     report("G1c-realtime", "a poll showed a message before it was sent", early, found);
     report(
         "unknown message",
         "polls showed a message that was never sent. Maelstrom's checker stops there, and its run counts as unknown",
-        unknown_values.into_iter().map(|(text, poll)| Example::of(text, [poll])).collect(),
+        unknown_values.into_iter().map(|(text, evidence)| Example::new(text, evidence)).collect(),
         found,
     );
 }

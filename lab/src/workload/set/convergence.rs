@@ -337,6 +337,6 @@ mod tests {
         let events: Vec<Event> = found.evidence.events.iter().map(|(event, _)| *event).collect();
         assert_eq!(events, [Event::Request(0), Event::Reply(1), Event::Fault(0), Event::Message(0)]);
         run.trace.journeys.ends(0, crate::trace::End::Arrived, 0);
-        assert_eq!(run.diagnostic("convergence").cause, None, "a delivered value should not be blamed on a partition");
+        assert!(run.diagnostic("convergence").cause.unwrap().starts_with("n1 received 7"));
     }
 }

@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::sets::sets;
+use crate::check::explain::Explanation;
 use crate::check::view::View;
 use crate::check::words::{count, examples};
-use crate::diagnostic::route::Spread;
+use crate::diagnostic::route::{Learning, Spread};
 use crate::diagnostic::{Event, Evidence, Example};
+use crate::history::{Answer, Op};
 use crate::judgement::Validity;
+use crate::settings::{Micros, SECOND};
 use crate::trace::{End, FaultChange, NEVER};
 
 pub(super) const RULE: &str = "missing-values";
@@ -15,15 +18,21 @@ pub(super) const RULE: &str = "missing-values";
 const MAX_TRACED: usize = 10;
 /// The number of messages that show how far a value got.
 const MAX_ATTEMPTS: usize = 3;
+/// The time that a node gets to store a value from a message.
+const STORE_TIMEOUT_US: Micros = SECOND;
 
 /// Picks one of the values, preferably one with a known cause. `read` is the operation that misses them.
 pub(super) fn explain(view: &View<'_>, node: usize, values: &[i64], read: Option<usize>) -> Example {
-    let mut traced = values.iter().take(MAX_TRACED).filter_map(|value| follow(view, node, *value, read));
+    let learning = Learning::of(view.history, view.trace);
+    // A value that has arrived comes first: if nodes ignore values, they do not forward them either.
+    let (unseen, arrived): (Vec<i64>, Vec<i64>) = values.iter().partition(|value| never_arrived(view, node, **value));
+    let candidates = arrived.iter().take(MAX_TRACED).chain(unseen.iter().take(MAX_TRACED));
+    let mut traced = candidates.filter_map(|value| follow(view, &learning, node, *value, read));
     let (evidence, cause) =
         traced.clone().find(|(_, cause)| cause.is_some()).or_else(|| traced.next()).unwrap_or_default();
     let some = format!("{} of {}", values.len(), count(sets(view).elements.len().max(values.len()), "value"));
     let (name, hints) = (view.node(node), view.never_synced_hint(node) + &view.recovery_hint());
-    let text = match read.is_none() || values.iter().all(|value| never_arrived(view, node, *value)) {
+    let text = match read.is_none() || arrived.is_empty() && sees_input(view, &learning, node) {
         true => format!("{some} never reached {name}{hints}."),
         false => format!("The last read of {name} is missing {some}{hints}."),
     };
@@ -34,13 +43,25 @@ fn never_arrived(view: &View<'_>, node: usize, value: i64) -> bool {
     view.trace.arrivals.get(&value).and_then(|arrivals| arrivals.get(node)) == Some(&NEVER)
 }
 
+/// Whether the lab can tell which values a node has received: it can read the messages, or none has arrived.
+fn sees_input(view: &View<'_>, learning: &Learning, node: usize) -> bool {
+    let trace = view.trace;
+    let may_have_arrived = |at| trace.journeys.end(at).is_none_or(|(end, _)| end == End::Arrived);
+    learning.is_visible()
+        || !trace.messages.iter().enumerate().any(|(at, message)| message.to as usize == node && may_have_arrived(at))
+}
+
 /// The evidence that a node is missing a value, and the cause if the messages show it.
-fn follow(view: &View<'_>, node: usize, value: i64, read: Option<usize>) -> Option<(Evidence, Option<String>)> {
+fn follow(view: &View<'_>, learning: &Learning, node: usize, value: i64, read: Option<usize>) -> Option<Explanation> {
     let trace = view.trace;
     let spread = Spread::of(view.history, trace, value)?;
-    let mut evidence = Evidence { value: Some(value), events: Vec::new() }.with([Event::Request(spread.add.index)]);
+    let mut evidence = Evidence::of_value(value).with([Event::Request(spread.add.index)]);
     evidence.events.extend(read.map(|read| (Event::Reply(read), format!("without {value}"))));
     let route = |node| spread.hops(node).into_iter().rev().map(|(message, _)| Event::Message(message));
+    let mut nodes = std::iter::once(node).chain(spread.reached.keys().copied());
+    if let Some((more, cause)) = nodes.find_map(|node| ignored(view, learning, &spread, node, value)) {
+        return Some((evidence.supported_by(more).with(route(node)), cause));
+    }
     if spread.reached.contains_key(&node) {
         return Some((evidence.with(route(node)), None));
     }
@@ -57,7 +78,8 @@ fn follow(view: &View<'_>, node: usize, value: i64, read: Option<usize>) -> Opti
     let Some(last) = drops.last().map(|(message, _)| &trace.messages[*message]) else {
         let sent = spread.carriers.iter().take(MAX_ATTEMPTS).map(|(message, _)| Event::Message(*message));
         let receivers = spread.carriers.iter().map(|(message, _)| receiver(*message)).collect();
-        return Some((evidence.with(sent), never_sent(view, node, value, &receivers).filter(|_| is_certain)));
+        let cause = view.no_replication().or_else(|| never_sent(view, learning, node, value, &receivers));
+        return Some((evidence.with(sent), cause.filter(|_| is_certain)));
     };
     let heal = trace.faults.iter().position(|event| event.what == FaultChange::Heal && event.at_us >= last.sent_us);
     let heal = heal.filter(|_| drops.iter().all(|(_, end)| *end == End::Cut));
@@ -67,22 +89,85 @@ fn follow(view: &View<'_>, node: usize, value: i64, read: Option<usize>) -> Opti
         view.node(last.to as usize)
     );
     let evidence = evidence.with(heal.map(Event::Fault)).with(attempts).with(route(last.from as usize));
-    Some((evidence, (is_certain && heal.is_some()).then_some(cause)))
+    Some((evidence, (is_certain && heal.is_some() && sees_input(view, learning, last.to as usize)).then_some(cause)))
 }
 
-/// The cause if the lab can see values in the messages, but none carried this one to the node.
-fn never_sent(view: &View<'_>, node: usize, value: i64, receivers: &BTreeSet<usize>) -> Option<String> {
-    let has_values = |message| view.trace.journeys.values(message).is_some_and(|values| values.len() > 0);
-    if !(0..view.trace.messages.len()).any(has_values) {
-        return view.no_replication();
+/// Explains a node that received the value in a message, and whose last read is missing it.
+fn ignored(view: &View<'_>, learning: &Learning, spread: &Spread<'_>, node: usize, value: i64) -> Option<Explanation> {
+    let &(arrived_us, message) = spread.reached.get(&node)?;
+    let mut reads = view.history.ops.iter().rev().filter(|op| op.node == node);
+    let (read, values): (&Op, _) =
+        reads.find_map(|op| if let Answer::Elements(values) = op.answer()? { Some((op, values)) } else { None })?;
+    if read.invoked_us < arrived_us + STORE_TIMEOUT_US || values.with(|values| values.contains(&value)) {
+        return None;
     }
-    let others = examples(receivers.iter().map(|other| view.node(*other)));
+    let evidence = Evidence::default()
+        .noted(Event::Message(message?), format!("delivers {value}"))
+        .noted(Event::Reply(read.index), format!("without {value}"));
+    // If the node stores other values from messages, this integer may be a sequence number. A kill erases values.
+    let is_certain = !learning.is_unexplained
+        && !learning.from_messages.contains(&node)
+        && view.settings.faults.has_only_partitions();
+    let cause = format!(
+        "{} received {value}, but returns neither it nor any other value from a peer. Check that the handler of this \
+         message reads the fields that the sender writes, and stores the values.",
+        view.node(node)
+    );
+    Some((evidence, is_certain.then_some(cause)))
+}
+
+/// The cause if the lab can read the messages, and none carried this value to the node.
+fn never_sent(view: &View<'_>, learning: &Learning, node: usize, value: i64, to: &BTreeSet<usize>) -> Option<String> {
+    let others = examples(to.iter().map(|other| view.node(*other)));
     let others = if others.is_empty() { "nor to any other node".to_owned() } else { format!("only to {others}") };
-    never_arrived(view, node, value).then(|| {
+    (learning.is_visible() && never_arrived(view, node, value)).then(|| {
         format!(
             "no node ever sent {value} to {}, {others}. Forward values from peers too, and if you push to random \
              peers, also compare sets periodically.",
             view.node(node)
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::check::testing::Run;
+    use crate::diagnostic::{Diagnostic, Event};
+    use crate::settings::Workload;
+    use crate::trace::{End, NEVER};
+
+    /// n0 gets 7 and 8, and sends n1 one message in which the lab sees `visible`. n1 ends with `returned`.
+    fn failure(visible: &[i64], returned: &[i64]) -> Diagnostic {
+        let mut run = Run::new(Workload::Broadcast, 2);
+        for value in [7, 8] {
+            run.add(0, 100, 101, value);
+            let has_arrived = visible.contains(&value) || returned.contains(&value);
+            run.trace.arrivals.insert(value, vec![101_000, if has_arrived { 102_000 } else { NEVER }]);
+        }
+        run.message(102, 0);
+        run.trace.journeys.leaves(visible.to_vec());
+        run.trace.journeys.ends(0, End::Arrived, 0);
+        run.read(1, 20_000, 20_001, returned);
+        run.diagnostic("convergence")
+    }
+
+    #[test]
+    fn a_value_is_called_unsent_only_if_the_lab_can_read_the_messages() {
+        assert!(failure(&[7], &[7]).cause.unwrap().starts_with("no node ever sent 8 to n1"));
+        for unreadable in [failure(&[], &[7]), failure(&[], &[])] {
+            assert!(unreadable.cause.is_none() && !unreadable.symptom.contains("never reached"), "{unreadable:?}");
+        }
+    }
+
+    #[test]
+    fn an_ignored_value_is_shown_with_its_delivery_and_the_read() {
+        let ignores_all = failure(&[8], &[]);
+        assert!(ignores_all.cause.as_ref().unwrap().starts_with("n1 received 8, but"));
+        let ignores_one = failure(&[7, 8], &[7]);
+        assert_eq!(ignores_one.cause, None);
+        for found in [ignores_all, ignores_one] {
+            let events: Vec<Event> = found.evidence.events.iter().map(|(event, _)| *event).collect();
+            assert_eq!(events[..3], [Event::Request(1), Event::Reply(2), Event::Message(0)]);
+        }
+    }
 }

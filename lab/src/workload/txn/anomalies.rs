@@ -49,8 +49,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         found.unknown("no-acknowledgement", "No transaction was acknowledged: does the node answer?".to_owned());
     }
     if let Some(symptom) = forgotten(view) {
-        found.warn("empty-reads", symptom).cause =
-            Some("the node does not store writes, or does not fill in reads.".to_owned());
+        found.warn("empty-reads", symptom);
     }
     let format_cycles = |list: &[Vec<Edge>]| {
         list.iter().map(|cycle| Example::of(show(cycle), cycle.iter().map(|edge| edge.from))).collect::<Vec<_>>()

@@ -1,0 +1,135 @@
+//! Finds the evidence and the likely cause for a wrong final total.
+
+use serde_json::Value;
+
+use crate::check::explain::{Explanation, REACTION_US};
+use crate::check::view::View;
+use crate::check::words::count;
+use crate::diagnostic::{Diagnostic, Event, Evidence, Maelstrom};
+use crate::history::{Call, Op};
+use crate::trace::log::{Logged, Party};
+
+/// `shortfall` is the sum of the acknowledged increments minus the total. An update that a store has lost or refused
+/// makes every node's total wrong.
+pub(super) fn explain(view: &View<'_>, read: &Op, shortfall: i128, are_all_wrong: bool, failure: &mut Diagnostic) {
+    let is_total = |write: &Logged, _: &Logged| !write.json()["value"].is_string();
+    let in_store = || view.lost_update(0..=view.trace.final_us, is_total).or_else(|| refused(view, shortfall));
+    if are_all_wrong && let Some(found) = in_store() {
+        (failure.evidence, failure.cause) = found;
+    } else if let Some(entries) = view.trace.stale_read(view.settings, read.node, read.completed_us) {
+        let [reply, write, request] = entries.map(Event::Logged);
+        failure.evidence = Evidence::default().noted(reply, "stale").noted(write, "the newest value").with([request]);
+        failure.cause = Some(
+            "a stale read. Only a request that changes seq-kv, such as a write of a new value, advances a node to the \
+             newest state."
+                .to_owned(),
+        );
+        failure.maelstrom = Maelstrom::OftenMisses("its seq-kv is stale in the final reads only by chance");
+    } else {
+        (failure.evidence, failure.cause) =
+            dropped(view, read, shortfall).unwrap_or_else(|| (last_steps(view, read), view.no_replication()));
+    }
+}
+
+/// The acknowledged increments that change the total, each with its delta.
+fn acknowledged<'a>(view: &View<'a>) -> impl DoubleEndedIterator<Item = (&'a Op, i128)> {
+    let ops = view.history.ops.iter().filter(|op| op.answer().is_some() && op.call != Call::Increment(0));
+    ops.filter_map(|op| if let Call::Increment(delta) = op.call { Some((op, delta.into())) } else { None })
+}
+
+/// Finds increments that were acknowledged although their `cas` was refused.
+fn refused(view: &View<'_>, shortfall: i128) -> Option<Explanation> {
+    let changes_total = |request: &Value| request["type"] != "cas" || request["from"] != request["to"];
+    let refused: Vec<_> =
+        acknowledged(view).filter_map(|(op, delta)| Some((op, delta, view.refused_cas(op, changes_total)?))).collect();
+    let sum: i128 = refused.iter().map(|(_, delta, _)| delta).sum();
+    let (op, _, evidence) = refused.first()?;
+    let evidence = evidence.clone().noted(Event::Reply(op.index), "acknowledged anyway").ops([op.index]);
+    let cause = format!(
+        "{} acknowledged an increment although its `cas` was refused. Read the value again, and retry until the `cas` \
+         succeeds.",
+        view.node(op.node)
+    );
+    // A node that retries after the acknowledgement loses less than this sum.
+    (sum == shortfall || 0 < sum && sum < shortfall).then_some((evidence, Some(cause)))
+}
+
+/// Finds the increments whose message to the reading node was dropped. They are the cause only if they add up to what
+/// the node is missing, because the lab cannot see whether a later message repeats an increment.
+fn dropped(view: &View<'_>, read: &Op, shortfall: i128) -> Option<Explanation> {
+    let drop_of = |op: &Op| {
+        let link = (Party::Server(op.node), Party::Server(read.node));
+        let mut dropped = view.trace.dropped(op.invoked_us..=op.completed_us + REACTION_US);
+        dropped.find(|(_, entry)| (entry.from, entry.to) == link).map(|(at, _)| at)
+    };
+    let dropped: Vec<_> = acknowledged(view).filter_map(|(op, delta)| Some((op, delta, drop_of(op)?))).collect();
+    let &(op, _, message) = dropped.last()?;
+    let evidence = Evidence::default().with([Event::Logged(message)]).ops([op.index]);
+    let cause = format!(
+        "{} is missing {shortfall}, which is the sum of the {} whose messages to it were dropped. Resend until the \
+         peer acknowledges, or send each node's total periodically.",
+        view.node(read.node),
+        count(dropped.len(), "increment")
+    );
+    Some((evidence, (dropped.iter().map(|(_, delta, _)| delta).sum::<i128>() == shortfall).then_some(cause)))
+}
+
+/// The last increment, the last message that the reading node received, and the other nodes' final reads.
+fn last_steps(view: &View<'_>, read: &Op) -> Evidence {
+    let mut inputs = view.trace.journeys.log.during(0..=read.completed_us).filter(|(_, entry)| {
+        entry.to == Party::Server(read.node) && entry.message.is_some() && view.trace.was_delivered(entry)
+    });
+    let last_input =
+        inputs.next_back().map(|(at, _)| (Event::Logged(at), format!("the last message to {}", view.node(read.node))));
+    let last_add =
+        acknowledged(view).next_back().map(|(op, _)| (Event::Request(op.index), "the last increment".to_owned()));
+    let others = view.closing().filter(|op| op.node != read.node).map(|op| Event::Reply(op.index));
+    Evidence { events: last_input.into_iter().chain(last_add).collect(), ..Evidence::default() }.with(others.take(2))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::check::testing::Run;
+    use crate::diagnostic::Event;
+    use crate::settings::Workload;
+    use crate::trace::End;
+
+    /// n0 acknowledges 2 and then 3. `during` adds the messages of the second increment.
+    fn failure(totals: [i64; 2], during: impl Fn(&mut Run)) -> (Vec<Event>, String) {
+        let mut run = Run::new(Workload::GCounter, 2);
+        run.increment(0, 50, 2);
+        run.increment(0, 100, 3);
+        during(&mut run);
+        for (node, total) in totals.into_iter().enumerate() {
+            run.total(node, 20_000, 20_001, total);
+        }
+        let found = run.diagnostic("counter");
+        (found.evidence.events.into_iter().map(|(event, _)| event).collect(), found.cause.unwrap_or_default())
+    }
+
+    #[test]
+    fn a_refused_cas_is_the_cause_if_its_increment_is_missing() {
+        let refuse = |run: &mut Run| {
+            run.send(100, (0, 3), r#"{"type":"cas","key":"k","from":0,"to":3,"msg_id":1}"#, End::Arrived);
+            run.send(100, (3, 0), r#"{"type":"error","code":22,"in_reply_to":1}"#, End::Arrived);
+        };
+        let (events, cause) = failure([2, 2], refuse);
+        assert!(events[0] == Event::Logged(1) && cause.contains("`cas` was refused"), "{events:?} {cause}");
+        assert_eq!(failure([3, 3], refuse).1, "");
+    }
+
+    #[test]
+    fn a_dropped_increment_is_shown_and_is_the_cause_if_the_sums_agree() {
+        for (total, is_blamed) in [(2, true), (0, false)] {
+            let (events, cause) = failure([5, total], |run| _ = run.send(100, (0, 1), r#"{"delta":3}"#, End::Cut));
+            assert_eq!((events[0], cause.starts_with("n1 is missing")), (Event::Logged(0), is_blamed));
+        }
+    }
+
+    #[test]
+    fn an_unexplained_total_is_shown_with_the_last_input_and_increment() {
+        let (events, cause) = failure([5, 8], |run| _ = run.send(100, (0, 1), r#"{"delta":3}"#, End::Arrived));
+        assert_eq!(events, [Event::Logged(0), Event::Reply(3), Event::Request(1), Event::Reply(2)]);
+        assert_eq!(cause, "");
+    }
+}
