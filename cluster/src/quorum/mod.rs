@@ -37,7 +37,8 @@ pub(crate) use wire::{frontiers, push, stores};
 /// Further messages are dropped, and later ones replace them.
 const INBOX_CAPACITY: usize = 256;
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// What a disk needs beside a batch, because the log grows in steps.
+/// The free space that a disk needs after it has rejected a batch. It does not depend on the size of that batch, which
+/// was rolled back, and may never be sent again.
 const DISK_MARGIN_BYTES: usize = 1 << 20;
 
 /// Whether the primary may execute a write.
@@ -135,8 +136,7 @@ impl Quorum {
 
     /// Records the result of writing a batch of the log.
     pub(crate) fn note_logged(&mut self, bytes: usize, is_disk_full: bool) {
-        let missing =
-            if is_disk_full { bytes + DISK_MARGIN_BYTES } else { self.missing_disk_bytes.saturating_sub(bytes) };
+        let missing = if is_disk_full { DISK_MARGIN_BYTES } else { self.missing_disk_bytes.saturating_sub(bytes) };
         (self.logging_since, self.missing_disk_bytes) = (None, missing);
     }
 
