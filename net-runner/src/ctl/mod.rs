@@ -176,13 +176,34 @@ async fn ready(node: &Node<'_>, wait: Duration, is_json: bool) -> Result<(String
 async fn leave(node: &Node<'_>, wait: Duration) -> Result<(String, bool), String> {
     let began = Instant::now();
     node.ask(Method::POST, "/leave", String::new()).await?;
-    while began.elapsed() < wait {
-        if node.json("/members").await?["members"].as_object().is_some_and(|members| members.len() <= 1) {
+    loop {
+        let members = node.json("/members").await?["members"].take();
+        if members.as_object().is_some_and(|members| members.len() <= 1) {
             return Ok(("ok: the node has left, and can be stopped\n".into(), true));
+        }
+        if began.elapsed() >= wait {
+            return Err(format!(
+                "the node is still handing over its data after {wait:?}; run the command again{}",
+                describe_delays(&members)
+            ));
         }
         sleep(POLL_INTERVAL).await;
     }
-    Err(format!("the node is still handing over its data after {wait:?}; run the command again"))
+}
+
+/// Names the other members that may be delaying a hand-over, as a continuation of the error message.
+fn describe_delays(members: &Value) -> String {
+    let delay = |(name, member): (&String, &Value)| match ["reachable", "ready", "agrees"].map(|it| member[it] == true)
+    {
+        [false, ..] => Some(format!("{name} is unreachable")),
+        // Only the leaving node has no address for itself.
+        _ if member["address"].is_null() => None,
+        [_, false, _] => Some(format!("{name} is not ready")),
+        [.., false] => Some(format!("{name} is not in sync")),
+        _ => None,
+    };
+    let delays: Vec<_> = members.as_object().into_iter().flatten().filter_map(delay).collect();
+    if delays.is_empty() { String::new() } else { format!(". It may be waiting for members: {}", delays.join(", ")) }
 }
 
 /// The output to print, and whether the answer is positive.

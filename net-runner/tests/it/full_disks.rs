@@ -1,4 +1,5 @@
-//! While no majority can store a write, the primary keeps its role, serves reads and refuses writes.
+//! Full disks in a cluster. While no majority can store a write, the primary keeps its role, serves reads and refuses
+//! writes.
 
 use std::io::{BufRead as _, Write as _};
 use std::process::Command;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
-use crate::support::{Folder, Node, until};
+use crate::support::{Folder, Node, output, until};
 
 /// Three voters. The first starts alone, and is therefore the primary.
 fn start(folder: &Folder) -> Vec<Node> {
@@ -74,6 +75,21 @@ fn a_primary_keeps_its_readers_whichever_majority_cannot_write() {
     check(&nodes[0], "n2");
 }
 
+#[test]
+fn a_leave_names_the_members_whose_full_disks_delay_it() {
+    let folder = Folder::new("full-peers");
+    let nodes = start(&folder);
+    let leave = |wait| output(&["ctl", "--node", &nodes[0].http.to_string(), "leave", "--wait", wait]);
+    nodes[1..].iter().for_each(|node| set_full(node, true));
+    until("the error names both members", || {
+        let refused = leave("1");
+        assert!(!refused.status.success(), "no other disk stores the data");
+        String::from_utf8(refused.stderr).unwrap().contains("members: n2 is not ready, n3 is not ready")
+    });
+    nodes[1..].iter().for_each(|node| set_full(node, false));
+    assert!(leave("60").status.success());
+}
+
 /// A small file system, until it is dropped.
 struct Mount(String);
 
@@ -83,18 +99,40 @@ impl Drop for Mount {
     }
 }
 
+/// Three disks of 8 MiB, each with a file `filler` of this size.
+fn small_disks(folder: &Folder, filler_bytes: usize) -> [Mount; 3] {
+    ["n1", "n2", "n3"].map(|name| {
+        let path = folder.at(name);
+        std::fs::create_dir(&path).unwrap();
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=8m", "disk", &path]).status();
+        assert!(mounted.unwrap().success());
+        std::fs::write(format!("{path}/filler"), vec![0; filler_bytes]).unwrap();
+        Mount(path)
+    })
+}
+
 #[test]
 #[ignore = "needs permission to mount a file system"]
 fn equal_disks_that_fit_only_small_batches_keep_one_primary_until_space_is_freed() {
     let folder = Folder::new("equal-disks");
-    let mounts = ["n1", "n2", "n3"].map(|name| Mount(folder.at(name)));
-    for Mount(path) in &mounts {
-        std::fs::create_dir(path).unwrap();
-        assert!(Command::new("mount").args(["-t", "tmpfs", "-o", "size=8m", "disk", path]).status().unwrap().success());
-        std::fs::write(format!("{path}/filler"), vec![0; 15 << 19]).unwrap();
-    }
+    let mounts = small_disks(&folder, 15 << 19);
     let nodes = start(&folder);
     assert_read_only(&nodes[2], 700_000);
     mounts.iter().for_each(|Mount(path)| std::fs::remove_file(format!("{path}/filler")).unwrap());
     until("writes resume", || write(&nodes[2], 700_000) == ":700001\r\n");
+}
+
+#[test]
+#[ignore = "needs permission to mount a file system"]
+fn only_a_write_that_exceeds_the_disks_fails_until_space_is_freed() {
+    let folder = Folder::new("large-write");
+    let mounts = small_disks(&folder, 5 << 20);
+    let nodes = start(&folder);
+    // Each rejection can move the role, so three of them can reach every disk.
+    for _ in 0..3 {
+        until("the large write is refused", || write(&nodes[2], 3_500_000).starts_with("-MISCONF"));
+        until("a small write succeeds", || write(&nodes[2], 0) == ":1\r\n");
+    }
+    mounts.iter().for_each(|Mount(path)| std::fs::remove_file(format!("{path}/filler")).unwrap());
+    until("the large write fits", || write(&nodes[2], 3_500_000) == ":3500001\r\n");
 }
