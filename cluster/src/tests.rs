@@ -22,6 +22,7 @@ mod slow_links;
 mod suspend;
 #[cfg(feature = "redis")]
 mod world;
+mod wrong_clock;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
