@@ -143,47 +143,19 @@
 mod error;
 
 #[cfg(test)]
-mod test_log;
-#[cfg(all(test, feature = "redis"))]
-mod test_seeds;
+mod test_support;
 
 mod clock;
 
-mod duration;
-
-mod compat;
-
-mod home;
-
-mod size;
-
-mod cgroup;
-
-mod tcp;
-
-mod memory;
-
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "the front ends reserve most memory"))]
-mod pool;
-
 mod counts;
 
-mod eviction;
+mod memory;
 
 mod transport;
 
 mod identity;
 
-mod address;
-
-mod ballot;
-
 mod protocol;
-
-#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end publishes"))]
-mod messages;
-
-mod level0;
 
 mod config;
 
@@ -200,8 +172,6 @@ mod replica;
 mod peers;
 
 mod handle;
-
-mod readiness_log;
 
 mod primary;
 

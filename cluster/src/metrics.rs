@@ -17,9 +17,9 @@ use rumormill_core::typed::COUNTER_DATABASE;
 use rumormill_core::{DeletionStats, Member, Now, Stats};
 
 use crate::counts::Counts;
-use crate::eviction::Policy;
 use crate::handle::Handle;
 use crate::keyspace::Sizes;
+use crate::memory::eviction::Policy;
 use crate::replica::OpError;
 
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -7,27 +7,27 @@ pub use crate::replica::{DraftStep, Edit, Entries, Op, OpError, Restored};
 pub use crate::status::NotReady;
 pub use crate::supervisor::{Shutdown, Supervisor};
 
-/// Re-exports a module under the same name.
+/// Re-exports a module under its own name, without its folder.
 macro_rules! export {
-    ($($(#[$condition:meta])* $module:ident),+) => {
+    ($($(#[$condition:meta])* $module:ident $(in $folder:ident)?),+) => {
         $($(#[$condition])* pub mod $module {
-            pub use crate::$module::*;
+            pub use crate::$($folder::)?$module::*;
         })+
     };
 }
 
 export!(
-    address,
-    ballot,
+    address in config,
+    ballot in protocol,
     counts,
-    duration,
-    eviction,
-    home,
+    duration in config,
+    eviction in memory,
+    home in config,
     identity,
     memory,
     protocol,
-    size,
-    tcp,
+    size in memory,
+    tcp in transport,
     transport,
     #[cfg(feature = "http")]
     http,

@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::address::{Seed, Target};
 use crate::api::builder::{Builder, Launcher, Starting, recover};
 use crate::api::node::Node;
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::config::address::{Seed, Target};
 use crate::handle::Handle;
 use crate::identity::Identity;
 use crate::supervisor::{Shutdown, Supervisor};

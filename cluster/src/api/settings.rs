@@ -11,14 +11,14 @@ use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{FEATURE_LEVEL_MAX, Options, Strategy};
 use rumormill_store::node::Disk;
 
-use crate::address::{PORT, seed};
 use crate::clock::Clock;
+use crate::config::address::{PORT, seed};
+use crate::config::duration::{parse_duration, parse_millis};
+use crate::config::home::expand_home;
 use crate::config::{Config, PROFILES, warn_of_other_names};
-use crate::duration::{parse_duration, parse_millis};
 use crate::error::Error;
-use crate::eviction::Policy;
-use crate::home::expand_home;
 use crate::identity::{Identity, check_name, host_name, read_secret};
+use crate::memory::eviction::Policy;
 use crate::memory::{Memory, MemoryOptions, parse_budget};
 use crate::protocol::{check_labels, cluster_name, labels};
 

@@ -2,8 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::compat;
-
 /// Replaces a leading `~` by the home directory, unless the path exists as it is written.
 ///
 /// # Errors
@@ -14,10 +12,22 @@ pub fn expand_home(path: &Path) -> Result<PathBuf, String> {
     if rest.is_err() && !(shown.to_string().starts_with('~') && path.components().count() > 1) {
         return Ok(path.to_owned());
     }
-    if compat::is_literal_tilde(path) {
+    if is_literal_tilde(path) {
         return Ok(path.to_owned());
     }
     let rest = rest.map_err(|_| format!("{shown}: ~USER is not supported; use an absolute path"))?;
     let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
     Ok(Path::new(&home.ok_or_else(|| format!("{shown}: HOME is not set; use an absolute path"))?).join(rest))
+}
+
+/// Whether a path that starts with `~` exists as it is written, and warns if so. Version 0.1.1 took `~` for a directory
+/// name.
+fn is_literal_tilde(path: &Path) -> bool {
+    if !path.exists() {
+        return false;
+    }
+    let literal = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let (shown, literal) = (path.display(), literal.display());
+    tracing::warn!(target: "rumormill_cluster::compat", "{shown}: `~` is a literal name here, not a home directory, because {literal} already exists");
+    true
 }

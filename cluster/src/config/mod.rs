@@ -1,5 +1,10 @@
 //! The configuration of a node. The library's `Builder` and the service both fill it.
 
+pub(crate) mod address;
+pub(crate) mod compat;
+pub(crate) mod duration;
+pub(crate) mod home;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -9,13 +14,13 @@ use std::time::Duration;
 use rumormill_core::Options;
 use rumormill_store::node::Disk;
 
-use crate::address::Seed;
-use crate::ballot::{Endpoint, PrimaryMode};
 use crate::clock::Clock;
+use crate::config::address::Seed;
 use crate::counts::Counts;
-use crate::eviction::Policy;
 use crate::memory::Memory;
+use crate::memory::eviction::Policy;
 use crate::protocol::Form;
+use crate::protocol::ballot::{Endpoint, PrimaryMode};
 
 /// The profiles with their gossip intervals in milliseconds. `None` adapts the interval to the load.
 pub const PROFILES: [(&str, Option<u32>); 5] = [

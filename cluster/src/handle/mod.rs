@@ -18,12 +18,12 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::address::Target;
+use crate::config::address::Target;
 use crate::counts::Counts;
-use crate::eviction::{AccessTimes, Policy};
 use crate::keyspace::{Index, Keyspace, Sizes};
-use crate::messages::Messenger;
+use crate::memory::eviction::{AccessTimes, Policy};
 use crate::peers::{ConnectionInfo, PeerCommand};
+use crate::protocol::messages::Messenger;
 use crate::quorum::Quorum;
 use crate::replica::{BatchResult, Command, OPEN_BATCHES_MAX, Op, OpError, OpenBatches, Queue, WriteResult};
 use crate::status::{Health, NotReady, Phase, Status};

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::problem::Problem;
 use super::{App, REQUEST_TIMEOUT, Request, RequestBody};
-use crate::pool::{Direction, QUEUED_RETRY_INTERVAL, Reservation, WAIT_TIMEOUT};
+use crate::memory::pool::{Direction, QUEUED_RETRY_INTERVAL, Reservation, WAIT_TIMEOUT};
 
 /// A body up to this size needs no reservation, so small requests work while the pool is exhausted.
 pub(super) const OWN_BYTES: usize = 32 << 10;

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::problem::Problem;
 use super::response::json;
 use super::{App, Reply};
-use crate::address::{Target, host_with_port};
+use crate::config::address::{Target, host_with_port};
 use crate::identity::check_name;
 use crate::peers::ConnectionInfo;
 use crate::replica::Op;

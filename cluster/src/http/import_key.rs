@@ -24,7 +24,7 @@ use super::import::parse_lines;
 use super::problem::Problem;
 use super::request::{reject_unsupported_headers, reject_write_parameters};
 use super::{App, REQUEST_TIMEOUT, Reply, Request, RequestBody};
-use crate::pool::{Direction, Reservation};
+use crate::memory::pool::{Direction, Reservation};
 use crate::replica::{DraftStep, Entries, Op, OpError, Restored, WriteResult};
 
 pub(super) const PATH: &str = "/import/key";

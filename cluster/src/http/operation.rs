@@ -199,7 +199,7 @@ mod tests {
     #[tokio::test]
     async fn a_stalled_subscriber_learns_how_many_events_it_missed() {
         let (events, subscription) = broadcast::channel(8);
-        let (sender, mut receiver) = queue::channel(2, 100, &crate::pool::Pool::new(100));
+        let (sender, mut receiver) = queue::channel(2, 100, &crate::memory::pool::Pool::new(100));
         tokio::spawn(async move { forward(subscription, &sender).await });
         for event in ["1", "2", "3", "4", "5"] {
             events.send(event.into()).unwrap();

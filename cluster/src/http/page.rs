@@ -17,12 +17,12 @@ use super::history::{SAMPLES, Sample};
 use super::problem::Problem;
 use super::{App, Reply};
 use crate::counts::Counts;
-use crate::eviction::Policy;
 use crate::keyspace::{Group, Sizes, Usage};
 use crate::memory::LEVEL_2_ENTRY_BYTES;
+use crate::memory::eviction::Policy;
+use crate::memory::size::format_size;
 use crate::metrics::{self, Table};
 use crate::peers::ConnectionInfo;
-use crate::size::format_size;
 use crate::status::describe_clock_skew;
 
 /// The page may only load its own style and script.

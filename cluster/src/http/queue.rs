@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::buffers::OWN_BYTES;
-use crate::pool::{Direction, Pool, Reservation};
+use crate::memory::pool::{Direction, Pool, Reservation};
 
 pub(super) struct Sender<T> {
     items: mpsc::Sender<(T, OwnedSemaphorePermit, Reservation)>,

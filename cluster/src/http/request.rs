@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::problem::Problem;
 use super::{App, REQUEST_TIMEOUT, Request, RequestBody};
-use crate::duration::parse_duration;
+use crate::config::duration::parse_duration;
 use crate::handle::Required;
 
 /// The default and the largest number of entries in one page of a list.

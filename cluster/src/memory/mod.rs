@@ -5,11 +5,17 @@
 //! Below feature level 2 the store has the share and the charges of version 0.1.2, because it must not accept more than
 //! a member of that version can store.
 
+mod cgroup;
+mod compat;
+pub(crate) mod eviction;
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "the front ends reserve most memory"))]
+pub(crate) mod pool;
+pub(crate) mod size;
+
 use rumormill_core::storage::{LARGE_TEXT_BYTES, Limits};
 use rumormill_core::{Bound, StoreBudget};
 
-use crate::size::{format_size, parse_size};
-use crate::{cgroup, compat};
+use size::{format_size, parse_size};
 
 pub const DEFAULT_BYTES: usize = 1 << 30;
 const MIN_BYTES: usize = 32 << 20;

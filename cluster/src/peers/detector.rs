@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{DIAL_GRACE, Established, PeerManager, TICK};
-use crate::messages::EMPTY_FRAME;
+use crate::protocol::messages::EMPTY_FRAME;
 use crate::protocol::{ControlMessage, encode};
 use crate::transport::{Bytes, CloseReason, Connection, Transport};
 

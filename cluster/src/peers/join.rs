@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::discovery::{Discovery, Survey};
 use super::seed_list::{DISCOVERY_TIMEOUT, SeedList};
-use crate::address::Target;
+use crate::config::address::Target;
 use crate::protocol::{ControlMessage, OutsideSeeds};
 use crate::status::{CatchUp, ReplicaStatus};
 use crate::transport::Disconnect;
@@ -334,12 +334,12 @@ mod tests {
 
     use super::super::seed_list::BOOTSTRAP_TIMEOUT;
     use super::*;
-    use crate::test_log::Log;
+    use crate::test_support::log::Log;
 
     #[tokio::test(start_paused = true)]
     async fn the_first_seed_starts_a_cluster_only_after_each_dial_has_ended() {
         let alone = ReplicaStatus { members: Arc::new(["n1".into()].into()), ..ReplicaStatus::default() };
-        let seeds = ["n1@slow.test", "n2@slow.test"].map(|text| crate::address::seed(text).unwrap());
+        let seeds = ["n1@slow.test", "n2@slow.test"].map(|text| crate::config::address::seed(text).unwrap());
         let mut joiner = Joiner::new(SeedList::new(&seeds, "n1", &alone.members, false), "n1", 1);
         let discovery = Discovery::new(Vec::new(), Vec::new());
         sleep(2 * BOOTSTRAP_TIMEOUT).await;

@@ -31,12 +31,12 @@ use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use crate::address::Target;
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::config::address::Target;
 use crate::counts::Counts;
 use crate::identity::Identity;
-use crate::messages::{Messenger, Registration};
+use crate::protocol::messages::{Messenger, Registration};
 use crate::protocol::{ControlMessage, Hello};
 use crate::replica::{Command, NetworkEvent};
 use crate::status::{Names, PeerStatus, Status};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::address::{PORT, Seed, Target};
+use crate::config::address::{PORT, Seed, Target};
 use crate::status::Names;
 
 /// How long the first node of a list of names waits for the others before it starts a cluster.
@@ -62,7 +62,7 @@ impl SeedList {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::address::seed;
+    use crate::config::address::seed;
 
     fn list(seeds: &[&str], has_data: bool) -> SeedList {
         let seeds: Vec<_> = seeds.iter().map(|text| seed(text).unwrap()).collect();

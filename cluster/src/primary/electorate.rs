@@ -9,7 +9,7 @@ use rumormill_core::replicated::{Status as Membership, evicted_incarnation};
 use rumormill_core::storage::Heap;
 use tokio::time::Instant;
 
-use crate::ballot::{Ballot, Claim, Standing, Voters};
+use crate::protocol::ballot::{Ballot, Claim, Standing, Voters};
 use crate::quorum::{FullDisks, Mandate, Quorum};
 use crate::status::{Peer, Status};
 

@@ -15,11 +15,11 @@ use rumormill_core::storage::Heap;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::ballot::{Ballot, Frontiers, PrimaryMode};
 use crate::clock::Clock;
 use crate::config::Config;
 use crate::counts::Count;
 use crate::handle::Handle;
+use crate::protocol::ballot::{Ballot, Frontiers, PrimaryMode};
 use crate::quorum::{FullDisks, Mandate, Roster, frontiers, push, stores};
 use crate::status::{NotReady, Phase, Primary, ProcessStatus};
 use electorate::{Ballots, Electorate};

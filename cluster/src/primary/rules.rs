@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::ballot::{Ballot, Claim, Endpoint, Frontiers, Level, PrimaryMode, Voters};
+use crate::protocol::ballot::{Ballot, Claim, Endpoint, Frontiers, Level, PrimaryMode, Voters};
 use crate::quorum::Mandate;
 
 /// How long a candidate or a primary that hands over waits for all linked members.
@@ -210,7 +210,7 @@ impl Election {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ballot::{Standing, VoterSet};
+    use crate::protocol::ballot::{Standing, VoterSet};
 
     /// Three members that exchange their ballots instantly, and store each other's changes unless `lags` is set.
     struct Trio {

@@ -17,7 +17,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::Notify;
 
 use crate::counts::{Count, Counts};
-use crate::pool::Reservation;
+use crate::memory::pool::Reservation;
 use crate::protocol::NodeMetadata;
 use crate::transport::Bytes;
 pub(crate) use parts::{Assembler, Part};
@@ -278,7 +278,7 @@ mod tests {
 
     use super::queue::FRAME_BYTES;
     use super::*;
-    use crate::pool::{Direction, Pool};
+    use crate::memory::pool::{Direction, Pool};
 
     const AFTER: Position = Position { epoch: 2, seq: 3 };
 

@@ -7,6 +7,10 @@
 //!
 //! The serialized names are part of the wire format, and [`AddressEntry`] also of the data directory.
 
+pub(crate) mod ballot;
+#[cfg_attr(not(feature = "redis"), allow(dead_code, reason = "only the Redis front end publishes"))]
+pub(crate) mod messages;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +18,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::ballot::Ballot;
+use crate::protocol::ballot::Ballot;
 
 pub const HELLO_BYTES_MAX: usize = 4 << 10;
 /// Keeps [`NodeMetadata::supplies`] within the size limit of a [`Hello`].

@@ -8,7 +8,7 @@ use rumormill_core::{Member, Now, Unconfirmed};
 
 use super::record::{Record, random_id};
 use super::wire::{Answer, Request, Round, Vote, frontiers, push, stores};
-use crate::ballot::Frontiers;
+use crate::protocol::ballot::Frontiers;
 
 /// With this many rounds in a queue, a new one replaces the last.
 const QUEUED_ROUNDS_MAX: usize = 64;

@@ -12,7 +12,7 @@ use tokio::sync::{oneshot, watch};
 use super::record::{Record, random_id};
 use super::window::{Mark, Window};
 use super::wire::{Answer, Request, Round, frontiers, push, stores};
-use crate::ballot::{VoterSet, Voters};
+use crate::protocol::ballot::{VoterSet, Voters};
 use crate::status::Names;
 
 /// A term ends after this long without progress.

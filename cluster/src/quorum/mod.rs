@@ -21,9 +21,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::ballot::{Standing, Voters};
 use crate::clock::Clock;
-use crate::messages::{Messenger, Topic};
+use crate::protocol::ballot::{Standing, Voters};
+use crate::protocol::messages::{Messenger, Topic};
 use crate::status::{CatchUp, Status};
 use crate::transport::HUGE_BYTES;
 use follower::Follower;

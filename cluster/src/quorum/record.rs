@@ -15,7 +15,7 @@ use rumormill_store::sync;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::ballot::Voters;
+use crate::protocol::ballot::Voters;
 
 const FILES: [&str; 2] = ["voter.1", "voter.2"];
 

@@ -7,7 +7,7 @@ use rumormill_core::storage::Heap;
 use serde::{Deserialize, Serialize};
 
 use super::record::Record;
-use crate::ballot::Frontiers;
+use crate::protocol::ballot::Frontiers;
 
 /// Keeps a version vector within the size limit of a peer message.
 const ROWS_MAX: usize = 16_384;

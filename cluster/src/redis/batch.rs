@@ -14,7 +14,7 @@ use super::clients::Profile;
 use super::context::Shared;
 use super::parser::Requests;
 use super::session::{Pause, Session};
-use crate::pool::{Direction, Reservation, Turn};
+use crate::memory::pool::{Direction, Reservation, Turn};
 use crate::replica::{Job, JobContext};
 
 /// The first size of the input buffer.

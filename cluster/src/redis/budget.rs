@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use super::error::{Cause, Error};
-use crate::eviction::Policy;
-use crate::pool::Pool;
+use crate::memory::eviction::Policy;
+use crate::memory::pool::Pool;
 use crate::replica::JobContext;
 
 /// The buffer memory that a connection may use without the pool.

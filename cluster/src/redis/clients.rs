@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::pool::{Direction, Pool, Reservation};
+use crate::memory::pool::{Direction, Pool, Reservation};
 
 const SLOW_REQUEST: Duration = Duration::from_secs(5);
 

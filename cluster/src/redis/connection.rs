@@ -26,7 +26,7 @@ use crate::clock::deadline_after;
 use crate::counts::Count;
 use crate::handle::Access;
 use crate::http::access;
-use crate::pool::{Direction, Reservation, WAIT_TIMEOUT};
+use crate::memory::pool::{Direction, Reservation, WAIT_TIMEOUT};
 use crate::replica::Queue;
 use crate::transport::Stream;
 

@@ -18,11 +18,11 @@ use super::pubsub::{Hub, PubSub};
 use super::reply::Replies;
 use super::stats::Stats;
 use super::watch::Watched;
-use crate::eviction::Policy;
 use crate::handle::Handle;
 use crate::http::access::{self, Role, TokenHash};
 use crate::keyspace::scan::ScanIndex;
-use crate::pool::Pool;
+use crate::memory::eviction::Policy;
+use crate::memory::pool::Pool;
 use crate::status::LEVEL_1_VALUE_BYTES_MAX;
 
 /// The number of databases that `SELECT` accepts.

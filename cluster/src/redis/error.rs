@@ -6,7 +6,7 @@ use rumormill_core::typed::TypeError;
 use rumormill_core::{Bound, OperationError, OperationErrorKind};
 
 use crate::counts::Count;
-use crate::eviction::Policy;
+use crate::memory::eviction::Policy;
 use crate::status::{NotReady, Status};
 
 /// Maximum number of bytes of a client's argument that an error repeats.

@@ -10,8 +10,8 @@
 use std::time::Duration;
 
 use super::error::{Cause, Error};
+use crate::memory::pool::Pool;
 use crate::memory::{VALUE_BYTES_MAX, name_bytes_max};
-use crate::pool::Pool;
 use crate::status::Status;
 
 /// The size limit of a key, field or member with the default budget or a larger one.

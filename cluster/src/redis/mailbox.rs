@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::budget::CONNECTION_BYTES;
 use super::limits::backlog_bytes;
 use super::reply::Replies;
-use crate::pool::{Direction, Pool, Reservation};
+use crate::memory::pool::{Direction, Pool, Reservation};
 
 /// The messages that may wait while the pool is exhausted, and the size of a piece while it is tight.
 const OWN_BYTES: usize = CONNECTION_BYTES / 2;

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::AsyncWrite;
 use tokio::sync::oneshot;
 
-use crate::pool::Reservation;
+use crate::memory::pool::Reservation;
 
 /// Smaller chunks are joined.
 const CHUNK_BYTES_MIN: usize = 16 << 10;

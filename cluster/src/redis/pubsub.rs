@@ -14,8 +14,8 @@ use rumormill_core::{Member, Receipt};
 use super::glob;
 use super::limits::{MATCH_STEPS_MAX, backlog_bytes};
 use super::mailbox::{ITEM_BYTES, Mailbox, Message};
-use crate::messages::{Messenger, Publication, Topic};
-use crate::pool::{Direction, Pool, Reservation};
+use crate::memory::pool::{Direction, Pool, Reservation};
+use crate::protocol::messages::{Messenger, Publication, Topic};
 use crate::replica::own_position;
 
 /// A namespace of subscriptions. The value is the wire code of a published message.

@@ -18,9 +18,9 @@ use super::glob;
 use super::parser::{Args, Requests};
 use super::refusals::unknown_subcommand;
 use super::reply::Replies;
-use crate::ballot::Endpoint;
 use crate::clock::deadline_after;
 use crate::http::access::{TokenHash, hash};
+use crate::protocol::ballot::Endpoint;
 use crate::status::Primary;
 use crate::transport::Stream;
 

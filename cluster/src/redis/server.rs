@@ -25,7 +25,7 @@ use super::table::commands;
 use crate::counts::Count;
 use crate::handle::Handle;
 use crate::http::{server as http, tls};
-use crate::pool::Pool;
+use crate::memory::pool::Pool;
 use crate::transport;
 
 /// The connection limit, if the file descriptor limit allows it.

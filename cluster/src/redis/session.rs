@@ -22,9 +22,9 @@ use super::spec::{Action, Class, Command, Sliced, admit};
 use super::transaction::Queue;
 use super::watch::Watched;
 use crate::counts::Count;
-use crate::eviction::Policy;
 use crate::http::access::Role;
-use crate::pool::Direction;
+use crate::memory::eviction::Policy;
+use crate::memory::pool::Direction;
 use crate::quorum::Permit;
 use crate::replica::{Capacity, JobContext, LevelWait, require_level_1, require_level_2};
 

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::throttle::Progress;
 use super::{Replica, TICK};
-use crate::ballot::PrimaryMode;
+use crate::protocol::ballot::PrimaryMode;
 use crate::status::{Peer, Phase, describe_throttling};
 
 /// While the disk is backlogged, writes wait for at most this long. After that the core rejects writes when its

@@ -76,7 +76,7 @@ struct Shares {
     /// The size of each pool, and what it guarantees to each direction.
     clients: (usize, usize),
     peers: (usize, usize),
-    /// What is [withheld](crate::pool::Pool::withhold) from the clients and from the peers.
+    /// What is [withheld](crate::memory::pool::Pool::withhold) from the clients and from the peers.
     withheld: (usize, usize),
     workspace: Workspace,
     indexes: usize,

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::counts::{Count, Counts};
-use crate::eviction::{AccessTimes, Policy};
-use crate::messages::{Messenger, Topic};
+use crate::memory::eviction::{AccessTimes, Policy};
+use crate::protocol::messages::{Messenger, Topic};
 
 /// The share of the capacity from which Redis writes that add data are refused, so that peers' entries still fit.
 const FULL: f64 = 0.95;

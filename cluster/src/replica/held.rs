@@ -11,7 +11,7 @@ use rumormill_core::storage::Heap;
 use tokio::time::Instant;
 
 use super::Replica;
-use crate::messages::{OVERHEAD_BYTES, Position, parse_frame};
+use crate::protocol::messages::{OVERHEAD_BYTES, Position, parse_frame};
 
 /// A message is delivered after this time even if its writes are still missing.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(1);

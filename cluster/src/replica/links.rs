@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::time::Instant;
 
-use crate::pool::{Direction, Pool, Reservation, SLOW_TIME};
+use crate::memory::pool::{Direction, Pool, Reservation, SLOW_TIME};
 use crate::transport::{BULK_BYTES, Bytes, HUGE_BYTES};
 
 /// A message of this size to a member that is catching up counts as supplying it. It is half the core's smallest

@@ -15,7 +15,6 @@ mod edit;
 mod evictor;
 mod held;
 mod jobs;
-mod level;
 mod lines;
 mod links;
 mod operations;
@@ -24,6 +23,7 @@ mod pending;
 mod publish;
 mod shutdown;
 mod throttle;
+mod upgrade;
 mod writes;
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -43,8 +43,8 @@ use crate::clock::Clock;
 use crate::config::Config;
 use crate::counts::{Count, Counts};
 use crate::keyspace::Keyspace;
-use crate::messages::Messenger;
 use crate::protocol::Form;
+use crate::protocol::messages::Messenger;
 use crate::quorum::Quorum;
 use crate::status::{CatchUp, Phase, ReplicaStatus, Status};
 
@@ -56,7 +56,7 @@ pub(crate) use counters::{BatchResult, OPEN_BATCHES_MAX, OpenBatches};
 pub use edit::Edit;
 pub(crate) use edit::Outcome;
 pub(crate) use evictor::Evictor;
-pub(crate) use level::{LevelWait, require_level_1, require_level_2};
+pub(crate) use upgrade::{LevelWait, require_level_1, require_level_2};
 #[cfg(feature = "redis")]
 pub(crate) use {edit::NAME_BYTES_MAX, evictor::Capacity, held::own_position};
 
@@ -118,7 +118,7 @@ pub(crate) struct Replica {
     balance: balance::Balance,
     /// When the running compaction continues.
     compact_at: Option<Instant>,
-    level_wait: level::LevelWait,
+    level_wait: upgrade::LevelWait,
     jobs: jobs::Jobs,
     quorum: Quorum,
     pending_copies: pending::PendingCopies,
@@ -171,7 +171,7 @@ impl Replica {
             deferred: None,
             balance: balance::Balance::new(config.allocated_bytes),
             compact_at: None,
-            level_wait: level::LevelWait::default(),
+            level_wait: upgrade::LevelWait::default(),
             jobs: jobs::Jobs::default(),
             pending_copies: pending::PendingCopies::default(),
             counter_batches: VecDeque::new(),

@@ -10,7 +10,7 @@ use rumormill_core::{Call, Member, Now, Operation, Value};
 
 use super::command::{DraftStep, Entries, Op, OpError, Restored, WriteResult};
 use super::edit::{Edit, NAME_BYTES_MAX};
-use super::level::{require_level_1, require_level_2};
+use super::upgrade::{require_level_1, require_level_2};
 use crate::keyspace::{RESERVED, plain_name};
 use crate::memory::name_bytes_max;
 use crate::status::{LEVEL_1_VALUE_BYTES_MAX, Status};

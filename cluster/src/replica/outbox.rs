@@ -266,7 +266,7 @@ mod tests {
             &watch::Sender::default(),
         );
         let (open_batches, disk_lease) = (Arc::new(OpenBatches::new()), mpsc::channel(1).0);
-        let messenger = crate::messages::Messenger::new(&config.counts);
+        let messenger = crate::protocol::messages::Messenger::new(&config.counts);
         let evictor = crate::replica::Evictor::new(&config, None, &messenger);
         let wiring = Wiring {
             status,

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::ballot::{Ballot, Endpoint, PrimaryMode};
+use crate::protocol::ballot::{Ballot, Endpoint, PrimaryMode};
 
 /// A node refuses Redis clients once it has been without a primary for this long. Until then, they wait.
 pub(crate) const VACANCY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
@@ -70,7 +70,7 @@ impl ElectionStatus {
 
     /// The voters that confirm each write, if any.
     #[cfg(feature = "http")]
-    pub(crate) fn voters(&self, mode: PrimaryMode) -> Option<Arc<crate::ballot::Voters>> {
+    pub(crate) fn voters(&self, mode: PrimaryMode) -> Option<Arc<crate::protocol::ballot::Voters>> {
         let standing = self.ballot.standing.as_ref().filter(|_| mode != PrimaryMode::Any)?;
         (!standing.voters.new.is_empty()).then(|| Arc::clone(&standing.voters))
     }

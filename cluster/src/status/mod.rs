@@ -3,8 +3,8 @@
 //! Each part has one writer: the replica task publishes [`ReplicaStatus`], the peer manager [`PeerStatus`], and the
 //! supervisor and the application [`ProcessStatus`]. [`Status`] combines them, and decides [readiness](Status::readiness).
 
+mod compat;
 mod election;
-mod level0;
 #[warn(missing_docs)]
 mod member;
 mod readiness;
@@ -19,8 +19,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::{Error, UnobservedErrors};
+use crate::memory::pool::Pools;
 use crate::memory::{Memory, VALUE_BYTES_MAX};
-use crate::pool::Pools;
 use crate::protocol::{NodeMetadata, OutsideSeeds};
 
 #[cfg(feature = "redis")]

@@ -3,6 +3,8 @@
 //! If the replica task or the peer manager ends on its own, the node fails: the other task is stopped, and the error
 //! becomes the [outcome](crate::status::ProcessStatus::outcome).
 
+mod readiness_log;
+
 use std::error::Error as _;
 use std::io;
 use std::sync::Arc;
@@ -16,17 +18,15 @@ use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::clock::deadline_after;
-use crate::config::Config;
+use crate::config::{Config, compat};
 use crate::error::Error;
-use crate::eviction::AccessTimes;
 use crate::handle::{COMMAND_QUEUE_CAPACITY, Handle, Shared};
 use crate::identity::{Identity, new_secret};
 use crate::keyspace::{Index, Keyspace};
-use crate::level0;
-use crate::messages::Messenger;
+use crate::memory::eviction::AccessTimes;
 use crate::peers::{self, PeerCommand, PeerManager};
 use crate::primary::{Elector, resign};
-use crate::readiness_log;
+use crate::protocol::messages::Messenger;
 use crate::replica::{self, Command, Evictor, OpenBatches, Replica};
 use crate::status::{PeerStatus, Phase, PrimaryRole, ProcessStatus, Status};
 use crate::transport::Transport;
@@ -66,7 +66,7 @@ impl Config {
         (options.config.durable, options.fast_transfers) = (self.disk.is_on(), true);
         options.packed_sizes = self.memory.is_some_and(|memory| memory.charges_packed_sizes);
         options.limits = options.limits.map(|limits| Limits { events: CORE_EVENTS, ..limits });
-        level0::adapt(&mut options, self.evict_after.is_some());
+        compat::adapt(&mut options, self.evict_after.is_some());
         self.core.feature_level = options.feature_level;
         if options.feature_level > 0 {
             let limits = options.limits.get_or_insert(Heap::LIMITS);

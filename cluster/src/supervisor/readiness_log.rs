@@ -8,20 +8,22 @@ use tokio::time::{Instant, sleep};
 use crate::handle::Handle;
 use crate::status::NotReady;
 
+/// Users filter logs by this target.
+const TARGET: &str = "rumormill_cluster::readiness_log";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A start usually takes less than this. It is also the pause between two lines that only differ in their details.
 const WARNING_DELAY: Duration = Duration::from_secs(10);
 const REMINDER_INTERVAL: Duration = Duration::from_mins(5);
 
 /// Logs each change of readiness. Never returns.
-pub(crate) async fn run(handle: &Handle) -> std::convert::Infallible {
+pub(super) async fn run(handle: &Handle) -> std::convert::Infallible {
     let mut log = ReadinessLog::default();
     loop {
         sleep(POLL_INTERVAL).await;
         match log.observe(handle.readiness().await, Instant::now()) {
-            Some(Line::Ready) => tracing::info!("the node is ready"),
-            Some(Line::Notice(why)) => tracing::info!("not ready: {why}"),
-            Some(Line::Warning(why)) => tracing::warn!("not ready: {why}"),
+            Some(Line::Ready) => tracing::info!(target: TARGET, "the node is ready"),
+            Some(Line::Notice(why)) => tracing::info!(target: TARGET, "not ready: {why}"),
+            Some(Line::Warning(why)) => tracing::warn!(target: TARGET, "not ready: {why}"),
             None => {}
         }
     }

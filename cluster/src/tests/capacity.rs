@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{Cluster, all_have, until};
 use crate::memory::{Memory, MemoryOptions};
-use crate::test_log::Log;
+use crate::test_support::log::Log;
 
 #[tokio::test(start_paused = true)]
 async fn a_member_of_unknown_version_limits_clients_until_known() {

@@ -9,11 +9,11 @@ use tokio::time::{Instant, sleep};
 
 use super::lossy::{Faults, Lossy};
 use super::{Node, SECRET, in_seconds, key, small_config, targets};
-use crate::address::Seed;
-use crate::ballot::PrimaryMode;
 use crate::clock::Clock;
+use crate::config::address::Seed;
 use crate::counts::Count;
 use crate::identity::Identity;
+use crate::protocol::ballot::PrimaryMode;
 use crate::supervisor::Shutdown;
 use crate::transport::memory::Network;
 

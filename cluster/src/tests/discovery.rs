@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::lossy::{Faults, Lossy};
 use super::{Guest, Node, SECRET, in_seconds, key, small_config};
-use crate::address::seed;
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::config::address::seed;
 use crate::counts::Count;
 use crate::handle::Required;
 use crate::identity::Identity;

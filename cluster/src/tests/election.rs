@@ -4,11 +4,11 @@ use rumormill_core::typed::Key;
 
 use super::world::{NAMES, STEPS_PER_SECOND, World};
 use super::{Cluster, key, until};
-use crate::ballot::PrimaryMode;
 use crate::counts::Count;
+use crate::protocol::ballot::PrimaryMode;
 use crate::replica::Op;
-use crate::test_log::Log;
-use crate::test_seeds::seeds;
+use crate::test_support::log::Log;
+use crate::test_support::seeds::seeds;
 
 impl World {
     fn fault(&mut self) {

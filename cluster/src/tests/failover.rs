@@ -9,12 +9,12 @@ use rumormill_core::typed::Key;
 use tokio::task::JoinHandle;
 
 use super::world::{NAMES, STEPS_PER_SECOND, World};
-use crate::address::Seed;
+use crate::config::address::Seed;
 use crate::replica::{Op, Restored};
 use crate::status::NotReady;
 use crate::supervisor::Shutdown;
-use crate::test_log::Log;
-use crate::test_seeds::seeds;
+use crate::test_support::log::Log;
+use crate::test_support::seeds::seeds;
 
 impl World {
     /// Starts `size` of five nodes. The first three are the seeds, and unreachable members are evicted.

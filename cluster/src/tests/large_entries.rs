@@ -8,8 +8,8 @@ use rumormill_store::node::Disk;
 use serde_json::json;
 
 use super::{Node, SECRET, in_seconds, until};
-use crate::address::{Seed, Target};
 use crate::config::Config;
+use crate::config::address::{Seed, Target};
 use crate::identity::Identity;
 use crate::supervisor::Supervisor;
 use crate::transport::quic::Quic;

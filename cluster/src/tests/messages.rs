@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Cluster, Guest, Node, all_have, key, until};
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::messages::{Position, Publication, Topic};
-use crate::pool::{Direction, Reservation};
+use crate::memory::pool::{Direction, Reservation};
+use crate::protocol::messages::{Position, Publication, Topic};
 use crate::replica::own_position;
 use crate::transport::{Connection as _, Transport as _};
 

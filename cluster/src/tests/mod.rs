@@ -34,8 +34,8 @@ use rumormill_store::node::Disk;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::address::{Seed, Target};
 use crate::config::Config;
+use crate::config::address::{Seed, Target};
 use crate::counts::{Count, Counts};
 use crate::error::Error;
 use crate::handle::Handle;

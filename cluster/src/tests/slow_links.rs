@@ -13,12 +13,12 @@ use tokio::time::{sleep, timeout};
 use super::key;
 use super::world::{NAMES, World};
 use crate::config::Config;
-use crate::eviction::Policy;
+use crate::memory::eviction::Policy;
 use crate::memory::{Memory, MemoryOptions};
-use crate::messages::Topic;
+use crate::protocol::messages::Topic;
 use crate::redis::tests::Port;
-use crate::test_log::Log;
-use crate::test_seeds::seeds;
+use crate::test_support::log::Log;
+use crate::test_support::seeds::seeds;
 
 const SECOND: Duration = Duration::from_secs(1);
 const FAILOVER_TIME: Duration = Duration::from_secs(4);

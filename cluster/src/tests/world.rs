@@ -12,9 +12,9 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, advance, sleep_until};
 
 use super::{Cluster, Node, key};
-use crate::ballot::PrimaryMode;
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::protocol::ballot::PrimaryMode;
 use crate::redis::tests::Port;
 
 pub(super) const NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];

@@ -8,6 +8,7 @@ pub mod quic;
 #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 mod resolver;
 pub mod stream;
+pub(crate) mod tcp;
 #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 pub mod tls;
 

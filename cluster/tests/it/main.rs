@@ -5,9 +5,9 @@
 mod deletion;
 mod eviction;
 mod faults;
-mod forgotten;
 mod key;
 mod layering;
+mod member_eviction;
 mod memory;
 mod openapi;
 #[path = "../../examples/rate_limit.rs"]

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::{Topic, encode, parse_frame};
 use crate::counts::{Count, Counts};
-use crate::pool::{Direction, Pool, Reservation, SLOW_TIME};
+use crate::memory::pool::{Direction, Pool, Reservation, SLOW_TIME};
 use crate::transport::{Bytes, HUGE_BYTES};
 
 /// See the [module](self).

@@ -8,7 +8,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::{OVERHEAD_BYTES, Part, Topic};
-use crate::pool::guarded;
+use crate::memory::pool::guarded;
 use crate::transport::Bytes;
 
 /// Waiting messages are joined or split so that a frame has at least this size, and at most twice as much.

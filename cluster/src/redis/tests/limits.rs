@@ -10,7 +10,7 @@ use crate::redis::connection::CLIENT_TIMEOUT;
 use crate::redis::context::RedisConfig;
 use crate::redis::limits::NAME_BYTES_MAX;
 use crate::redis::parser::ARGUMENT_BYTES_MAX;
-use crate::test_log::Log;
+use crate::test_support::log::Log;
 
 const POOL_BYTES: usize = 2 << 20;
 

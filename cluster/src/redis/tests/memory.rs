@@ -9,9 +9,9 @@ use tokio::time::sleep;
 
 use super::{Client, Server, encode};
 use crate::config::Config;
-use crate::eviction::Policy;
+use crate::memory::eviction::Policy;
+use crate::memory::pool::{Direction, Reservation};
 use crate::memory::{Memory, MemoryOptions};
-use crate::pool::{Direction, Reservation};
 use crate::redis::context::{RedisConfig, Shared};
 use crate::transport::memory::Network;
 

@@ -23,12 +23,12 @@ use rumormill_core::storage::{Heap, Storage as _};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 use tokio::sync::watch;
 
-use crate::address::{Seed, Target};
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::config::address::{Seed, Target};
 use crate::handle::Handle;
 use crate::identity::Identity;
-use crate::pool::Pool;
+use crate::memory::pool::Pool;
 use crate::redis::connection::serve;
 use crate::redis::context::{RedisConfig, Shared};
 use crate::supervisor::Supervisor;

@@ -12,13 +12,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Client, SOCKET_BYTES, Server, encode};
-use crate::address::{Seed, Target};
-use crate::ballot::{Endpoint, PrimaryMode};
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::config::address::{Seed, Target};
 use crate::counts::Count;
 use crate::http::access::Tokens;
 use crate::identity::Identity;
+use crate::protocol::ballot::{Endpoint, PrimaryMode};
 use crate::redis::context::{RedisConfig, Shared};
 use crate::redis::forward::Router;
 use crate::redis::sentinel;

@@ -1,7 +1,7 @@
 //! Scripts: conversions, the cache, the sandbox and the limits.
 
 use super::{Client, Server};
-use crate::eviction::Policy;
+use crate::memory::eviction::Policy;
 use crate::redis::context::RedisConfig;
 
 async fn start() -> (Server, Client) {

@@ -9,10 +9,10 @@ use tokio::time::{Instant, sleep};
 
 use super::memory::{start, write_pages};
 use super::{Client, Server, encode};
-use crate::eviction::Policy;
-use crate::pool::{Direction, Reservation};
+use crate::memory::eviction::Policy;
+use crate::memory::pool::{Direction, Reservation};
 use crate::redis::connection::CLIENT_TIMEOUT;
-use crate::test_seeds::seeds;
+use crate::test_support::seeds::seeds;
 
 const SECOND: Duration = Duration::from_secs(1);
 const PAGE_REPLY_BYTES: usize = "$100000\r\n\r\n".len() + 100_000;

@@ -39,7 +39,7 @@ async fn an_abandoned_message_is_released_and_no_part_of_it_is_delivered() {
     let (made, taken) = tokio::join!(one.dial(&keys, &addresses), two.accept());
     let (made, taken, (guard, released)) = (made.unwrap(), taken.unwrap(), tokio::sync::oneshot::channel::<()>());
     // The peer does not read yet, so flow control keeps the call from finishing.
-    let mut sent = std::pin::pin!(made.send_unreliable(crate::pool::guarded(vec![0; HUGE_BYTES], guard)));
+    let mut sent = std::pin::pin!(made.send_unreliable(crate::memory::pool::guarded(vec![0; HUGE_BYTES], guard)));
     assert!(timeout(Duration::from_millis(20), &mut sent).await.is_err());
     made.abandon_signal().notify_waiters();
     assert_eq!(futures_util::FutureExt::now_or_never(sent), Some(Ok(())));

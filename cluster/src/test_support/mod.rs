@@ -1,0 +1,5 @@
+//! What the unit tests of all modules share.
+
+pub(crate) mod log;
+#[cfg(feature = "redis")]
+pub(crate) mod seeds;
