@@ -95,6 +95,20 @@ impl Counter {
     }
 
     /// Reports the current total, and then each new total.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), rumormill_cluster::Error> {
+    /// # let network = rumormill_cluster::test_util::Network::new();
+    /// # let [node] = network.start(["one"]).await;
+    /// let visits = node.counter("visits");
+    /// let mut totals = visits.watch();
+    /// assert_eq!(totals.next().await?, 0);
+    /// visits.add(3);
+    /// assert_eq!(totals.next().await?, 3);
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn watch(&self) -> Watch<i64> {
         let handle = self.node.handle().clone();

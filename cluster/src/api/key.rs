@@ -107,6 +107,22 @@ impl Key {
     }
 
     /// Reports the current [`value`](Self::value), and then each new one. It starts once the node has joined.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), rumormill_cluster::Error> {
+    /// # let network = rumormill_cluster::test_util::Network::new();
+    /// # let [node] = network.start(["one"]).await;
+    /// use rumormill_cluster::Value;
+    ///
+    /// let motto = node.key("motto");
+    /// let mut values = motto.watch();
+    /// assert_eq!(values.next().await?, None);
+    /// motto.set("hello").await?;
+    /// assert_eq!(values.next().await?, Some(Value::String("hello".into())));
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn watch(&self) -> Watch<Option<Value>> {
         let handle = self.node.handle().clone();

@@ -259,7 +259,26 @@ impl<V: DeserializeOwned> Map<V> {
         })
     }
 
-    /// Reports the current entries, and then each change. It starts once the node has joined.
+    /// Reports the current entries and each change, including removal and expiry. It starts once the node has joined.
+    ///
+    /// Changes of different keys can arrive in another order than they were made, and before the last of the current
+    /// entries. Keys take turns, so a key that changes often does not hide the others from a slow reader.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), rumormill_cluster::Error> {
+    /// # let [node] = rumormill_cluster::test_util::Network::new().start(["one"]).await;
+    /// let flags = node.map::<bool>("flags");
+    /// let mut changes = flags.watch();
+    /// flags.insert("beta", &true).await?;
+    /// let change = changes.next().await?;
+    /// assert_eq!((change.key.as_str(), change.value?), ("beta", Some(true)));
+    ///
+    /// flags.remove("beta").await?;
+    /// assert_eq!(changes.next().await?.value?, None);
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn watch(&self) -> Watch<Change<V>>
     where
@@ -273,7 +292,23 @@ impl<V: DeserializeOwned> Map<V> {
     /// changed or removed since then are reported.
     ///
     /// A diskless node that started alone cannot tell a removed key from one that it has not received yet. It therefore
-    /// reports no removals until it has met another member.
+    /// reports the removal of a `known` key that it has never had only after it has caught up with another member.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), rumormill_cluster::Error> {
+    /// # let [node] = rumormill_cluster::test_util::Network::new().start(["one"]).await;
+    /// let titles = node.map::<String>("titles");
+    /// titles.insert("a", "Gossip").await?;
+    /// let processed = titles.watch().next().await?;
+    ///
+    /// // Later, with the keys and versions that your program has saved:
+    /// titles.insert("b", "Rumors").await?;
+    /// let mut changes = titles.reconcile([(processed.key, processed.version)]);
+    /// assert_eq!(changes.next().await?.key, "b");
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn reconcile<K: Into<String>>(&self, known: impl IntoIterator<Item = (K, u64)>) -> Watch<Change<V>>
     where
@@ -282,7 +317,7 @@ impl<V: DeserializeOwned> Map<V> {
         let handle = self.node.handle().clone();
         let known = known.into_iter().map(|(key, version)| (self.full_key(&key.into()).into(), version)).collect();
         let (watch, status) = (handle.index().watch_map(&self.prefix, known), handle.status().clone());
-        Watch::new(Changes { handle, status, watch, has_joined: false, reports_deletions: false, of: PhantomData })
+        Watch::new(Changes { handle, status, watch, has_joined: false, has_all_keys: false, of: PhantomData })
     }
 }
 
@@ -316,8 +351,16 @@ struct Changes<V> {
     status: Status,
     watch: Subscription<MapWatch>,
     has_joined: bool,
-    reports_deletions: bool,
+    has_all_keys: bool,
     of: PhantomData<fn() -> V>,
+}
+
+impl<V> Changes<V> {
+    /// A node learns of its members before it has their data.
+    fn has_caught_up_with_members(&self) -> bool {
+        let has_members = self.status.replica().members.len() > 1;
+        has_members && self.status.joined().is_ok()
+    }
 }
 
 impl<V: DeserializeOwned + 'static> Source<Change<V>> for Changes<V> {
@@ -327,9 +370,8 @@ impl<V: DeserializeOwned + 'static> Source<Change<V>> for Changes<V> {
             self.has_joined = true;
         }
         loop {
-            self.reports_deletions =
-                self.reports_deletions || self.handle.0.has_disk || self.status.replica().members.len() > 1;
-            if let Some((key, value, version)) = self.watch.next(self.handle.index(), self.reports_deletions) {
+            self.has_all_keys = self.has_all_keys || self.handle.0.has_disk || self.has_caught_up_with_members();
+            if let Some((key, value, version)) = self.watch.next(self.handle.index(), self.has_all_keys) {
                 let key = &key[self.watch.name().len()..];
                 let value = value.map(|value| read(key, &value)).transpose();
                 let version = if value.is_ok() { version } else { 0 };
@@ -340,6 +382,7 @@ impl<V: DeserializeOwned + 'static> Source<Change<V>> for Changes<V> {
                 () = self.watch.changed() => {}
                 changed = self.status.changed() => changed?,
             }
+            tokio::task::coop::consume_budget().await;
         }
     }
 }

@@ -310,13 +310,13 @@ impl Index {
 
 impl Subscription<MapWatch> {
     /// The next key whose value differs from the version that the subscriber knows, with its value and version.
-    /// Deletions are held back unless `report_deletions` is set.
-    pub(crate) fn next(&self, index: &Index, report_deletions: bool) -> Option<(Arc<str>, Option<Cached>, u64)> {
+    /// See [`MapWatch::next_difference`].
+    pub(crate) fn next(&self, index: &Index, has_all_keys: bool) -> Option<(Arc<str>, Option<Cached>, u64)> {
         let scan = |after: Option<&str>| {
             let from = after.map_or(Included(self.name()), Excluded);
             index.next_entry(self.name(), from).map(|(key, _)| key)
         };
-        self.next_difference(|key| index.get(key), scan, report_deletions)
+        self.next_difference(|key| index.get(key), scan, has_all_keys)
     }
 }
 

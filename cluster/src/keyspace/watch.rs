@@ -8,6 +8,9 @@ use tokio::sync::Notify;
 
 use super::entry::Cached;
 
+/// The unchanged keys that one call compares, so that its caller can yield.
+const COMPARISON_BATCH_SIZE: usize = 64;
+
 // No update can panic halfway, so a poisoned lock still guards consistent data.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -82,27 +85,52 @@ pub(crate) struct MapWatch {
     changed: Notify,
 }
 
+/// Keys are compared in rounds. A key that changes meanwhile waits for the next round, so no key can starve another.
+#[derive(Default)]
 struct State {
     /// The versions that the subscriber has seen.
     versions: BTreeMap<Arc<str>, u64>,
-    /// Keys to compare. Each is in the map or in `versions`, which bounds the set.
+    /// The remaining keys of the current round.
+    round: BTreeSet<Arc<str>>,
+    /// The keys of the next round. Each is in the map or in `versions`, which bounds the set.
     dirty: BTreeSet<Arc<str>>,
+    /// Keys that the subscriber knew before, and that the map has not had since. They may still be on their way.
+    unconfirmed: BTreeSet<Arc<str>>,
     /// The last key of the initial scan so far.
     scanned: Option<Arc<str>>,
+    /// How many keys the scan takes before the next round: as many as the previous round had.
+    scan_share: usize,
     is_scan_done: bool,
+}
+
+impl State {
+    fn next_key(&mut self, scan: impl Fn(Option<&str>) -> Option<Arc<str>>) -> Option<Arc<str>> {
+        if self.round.is_empty() {
+            if !self.is_scan_done && (self.scan_share > 0 || self.dirty.is_empty()) {
+                self.scan_share = self.scan_share.saturating_sub(1);
+                self.scanned = scan(self.scanned.as_deref());
+                self.is_scan_done = self.scanned.is_none();
+                if !self.is_scan_done {
+                    return self.scanned.clone();
+                }
+            }
+            self.round = std::mem::take(&mut self.dirty);
+            self.scan_share = self.round.len();
+        }
+        self.round.pop_first()
+    }
 }
 
 impl MapWatch {
     pub(super) fn new(versions: BTreeMap<Arc<str>, u64>) -> Self {
-        let dirty = versions.keys().cloned().collect();
-        Self {
-            state: Mutex::new(State { versions, dirty, scanned: None, is_scan_done: false }),
-            changed: Notify::new(),
-        }
+        let known: BTreeSet<_> = versions.keys().cloned().collect();
+        let state = State { versions, dirty: known.clone(), unconfirmed: known, ..State::default() };
+        Self { state: Mutex::new(state), changed: Notify::new() }
     }
 
     pub(super) fn mark(&self, key: &Arc<str>, exists: bool) {
         let mut state = lock(&self.state);
+        state.unconfirmed.remove(key);
         if exists || state.versions.contains_key(key) {
             state.dirty.insert(Arc::clone(key));
             drop(state);
@@ -118,24 +146,27 @@ impl MapWatch {
         self.changed.notified().await;
     }
 
-    /// `get` reads a key, and `scan` returns the map's first key after the given one.
+    /// `get` reads a key, and `scan` returns the map's first key after the given one. Until `has_all_keys`, the absence
+    /// of a key that the map has never had is not reported.
+    ///
+    /// After `None`, wait for [`MapWatch::changed`]. It resolves immediately if keys remain to be compared.
     pub(super) fn next_difference(
         &self,
         get: impl Fn(&str) -> Option<Cached>,
         scan: impl Fn(Option<&str>) -> Option<Arc<str>>,
-        report_deletions: bool,
+        has_all_keys: bool,
     ) -> Option<(Arc<str>, Option<Cached>, u64)> {
-        loop {
+        for _ in 0..COMPARISON_BATCH_SIZE {
             let mut state = lock(&self.state);
-            let key = match state.dirty.iter().find(|key| report_deletions || get(key).is_some()).cloned() {
-                Some(key) => state.dirty.take(&key)?,
-                None if state.is_scan_done => return None,
-                None => {
-                    state.scanned = scan(state.scanned.as_deref());
-                    state.is_scan_done = state.scanned.is_none();
-                    state.scanned.clone()?
-                }
-            };
+            if has_all_keys {
+                let State { dirty, unconfirmed, .. } = &mut *state;
+                dirty.append(unconfirmed);
+            }
+            let key = state.next_key(&scan)?;
+            if state.unconfirmed.contains(&key) && get(&key).is_none() {
+                continue;
+            }
+            state.unconfirmed.remove(&key);
             let before = state.versions.get(&key).copied();
             // Registered before the lock is released, so that `mark` does not discard a concurrent deletion.
             state.versions.entry(Arc::clone(&key)).or_default();
@@ -151,6 +182,8 @@ impl MapWatch {
                 return Some((key, value, version.unwrap_or_default()));
             }
         }
+        self.changed.notify_one();
+        None
     }
 
     #[cfg(test)]
