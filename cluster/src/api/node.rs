@@ -156,6 +156,8 @@ impl Node {
     pub fn joined(&self, limit: Duration) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let (handle, deadline) = (self.handle().clone(), deadline_after(limit));
         async move {
+            // The result may be ready immediately, and callers retry in a loop.
+            tokio::task::coop::consume_budget().await;
             let mut status = handle.status().clone();
             let joined = handle.until(deadline, status.wait_until_joined()).await;
             joined.unwrap_or_else(|| {

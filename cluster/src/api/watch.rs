@@ -7,6 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use futures_util::stream::{self, Stream};
+use tokio::task::coop;
 
 use crate::error::Error;
 
@@ -21,6 +22,7 @@ pub(super) trait Source<T>: Send + 'static {
 /// latest one.
 ///
 /// It also implements `futures::Stream`, which ends after its first error. A watch does not keep the node running.
+/// Like tokio's channels, it yields to the runtime now and then, even if changes are ready.
 pub struct Watch<T> {
     /// The mutex is never locked. It only makes the type `Sync`.
     source: Mutex<Items<T>>,
@@ -43,14 +45,17 @@ impl<T> Watch<T> {
     /// # Errors
     /// The node has stopped.
     pub async fn next(&mut self) -> Result<T, Error> {
-        if let Some(why) = &self.ended {
-            return Err(why.clone());
-        }
         poll_fn(|context| self.poll(context)).await
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, Error>> {
+        let budget = ready!(coop::poll_proceed(context));
+        if let Some(why) = &self.ended {
+            budget.made_progress();
+            return Poll::Ready(Err(why.clone()));
+        }
         let next = ready!(self.source.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll_next(context));
+        budget.made_progress();
         // The underlying stream is infinite.
         let next = next.unwrap_or(Err(Error::Stopped));
         if let Err(why) = &next {

@@ -3,10 +3,11 @@
 use std::fmt::{self, Debug, Formatter};
 use std::pin::Pin;
 use std::sync::{Mutex, PoisonError};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use rumormill_core::Receipt;
+use tokio::task::coop;
 use tokio::time::Instant;
 
 use crate::clock::deadline_after;
@@ -129,6 +130,10 @@ impl<T> Future for PendingWrite<T> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
+        // A loop that retries a rejected write must let the node run.
+        if matches!(this.state, State::Rejected(_)) {
+            ready!(coop::poll_proceed(context)).made_progress();
+        }
         let mut confirmation: Confirmation = match std::mem::replace(&mut this.state, State::Done) {
             State::Rejected(error) => return Poll::Ready(Err(error)),
             State::Queued(pending) => Box::pin(confirm(this.handle.clone(), pending, this.copies, this.deadline)),
