@@ -211,6 +211,9 @@ impl Node {
     /// Shuts down gracefully: the node reports that it is not ready, rejects writes, hands its data over to other
     /// members, and closes its connections. This takes at most 10 s. Once polled, it continues even if it is dropped.
     ///
+    /// The future keeps the node running like a handle, so it can be spawned. When it has resolved, with any result,
+    /// another node can use the port and the data directory.
+    ///
     /// # Errors
     /// [`Error::Unconfirmed`] if writes may be lost, because the node has no disk and no other member is known to store
     /// them. If the node had already failed, every caller gets the error that stopped it.
@@ -228,12 +231,10 @@ impl Node {
     }
 
     fn shut_down(&self, how: Shutdown) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let (supervisor, handle) = (Arc::downgrade(&self.supervisor), self.handle().clone());
+        let supervisor = Arc::clone(&self.supervisor);
         async move {
-            if let Some(supervisor) = supervisor.upgrade() {
-                supervisor.shut_down(how);
-            }
-            handle.status().stopped().await
+            supervisor.shut_down(how);
+            supervisor.handle().status().stopped().await
         }
     }
 

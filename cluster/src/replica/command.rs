@@ -288,7 +288,10 @@ pub(crate) enum Command {
         peer: Arc<str>,
     },
     /// Hand the data over and shut down.
-    Stop,
+    Stop {
+        /// The part of the hand-over timeout that leaving the cluster has used.
+        spent: std::time::Duration,
+    },
 }
 
 /// Receives the reply's body, or the whole reply line for a request without an id, or `None` if there is no reply.

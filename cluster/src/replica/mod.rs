@@ -232,8 +232,8 @@ impl Replica {
                     let Some(first) = command else { return self.shut_down().await };
                     self.prepare_for_commands(&mut network).await?;
                     for command in batch(first, &mut writes) {
-                        if matches!(command, Command::Stop) {
-                            stopping_since.get_or_insert_with(Instant::now);
+                        if let Command::Stop { spent } = command {
+                            stopping_since.get_or_insert_with(|| Instant::now() - spent);
                         }
                         self.handle_command(command, true);
                         if !self.accepts_writes() || self.jobs.needs_flush() {
@@ -336,7 +336,7 @@ impl Replica {
                 }
             }
             // Handled by `run`.
-            Command::Stop => {}
+            Command::Stop { .. } => {}
         }
     }
 

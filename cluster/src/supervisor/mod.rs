@@ -10,6 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use rumormill_core::storage::{Heap, Limits, Storage as _};
 use rumormill_core::{Node, RecoveryError};
 use rumormill_store::node::Disk;
@@ -42,6 +43,8 @@ const PEER_COMMAND_QUEUE_CAPACITY: usize = 64;
 const EVENT_QUEUE_CAPACITY: usize = 1_024;
 /// The time that shutdown may take beyond the hand-over timeout.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(4);
+/// The last part of that time, which is reserved for releasing the ports and the data directory.
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a leaving node waits for other members to take over. If only one answers, the core waits 5 s for a second.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -212,6 +215,8 @@ impl Supervisor {
         let has_data = member.replica().causality.rows.iter().any(|(_, row)| row.highest() > 0);
         let start = peers::Start { born, has_data, folder };
         let replica = Replica::new(&config, node, disk, replica_wiring);
+        // The service exits instead, and must not wait for the connections of forwarded clients.
+        let ports_released = config.is_embedded.then(|| transport.released());
         let manager = PeerManager::new(&config, transport, start, limits.nodes, peer_wiring);
 
         let handle = Handle(Arc::new(shared));
@@ -220,6 +225,7 @@ impl Supervisor {
             replica: Task(Some(tokio::spawn(replica.run(network_queue, read_queue, command_queue)))),
             peers: Task(Some(tokio::spawn(manager.run(peer_command_queue)))),
             disk_released,
+            ports_released,
             handle: handle.clone(),
             process: process.clone(),
         };
@@ -268,6 +274,7 @@ struct Tasks {
     replica: Task<io::Result<u64>>,
     peers: Task<()>,
     disk_released: mpsc::Receiver<()>,
+    ports_released: Option<BoxFuture<'static, ()>>,
     handle: Handle,
     process: watch::Sender<ProcessStatus>,
 }
@@ -296,7 +303,7 @@ impl Tasks {
         }
         self.process.send_modify(|process| process.phase = Phase::Stopping);
         let hand_over_timeout = if is_graceful { hand_over_timeout } else { Duration::ZERO };
-        let deadline = deadline_after(hand_over_timeout.saturating_add(SHUTDOWN_GRACE));
+        let deadline = deadline_after(hand_over_timeout.saturating_add(SHUTDOWN_GRACE)) - RELEASE_TIMEOUT;
         let outcome = match request {
             Ok(Some(Shutdown::Kill)) => {
                 self.peers.abort();
@@ -321,25 +328,34 @@ impl Tasks {
     }
 
     async fn hand_over(&mut self, how: Shutdown, limit: Duration) -> Result<(), Error> {
+        let started = Instant::now();
         if how == Shutdown::Leave {
             leave(&self.handle, limit.min(LEAVE_TIMEOUT)).await;
         }
         // If the task has already ended, joining it returns the reason.
-        let _ = self.handle.0.commands.send(Command::Stop).await;
+        let _ = self.handle.0.commands.send(Command::Stop { spent: started.elapsed() }).await;
         replica_outcome(self.replica.join().await)
     }
 
-    /// Closes the connections and waits until the data directory is unlocked, so that the node can be restarted.
+    /// Closes the connections, gracefully until the deadline. Then waits until the data directory is unlocked and the
+    /// ports are free, so that the node can be restarted.
     async fn release(&mut self, deadline: Instant) {
         self.replica.abort();
-        let released = async {
+        let closed = async {
             let _ = self.handle.0.peer_commands.send(PeerCommand::Stop).await;
+            self.peers.join().await;
+        };
+        let _ = timeout_at(deadline, closed).await;
+        self.peers.abort();
+        let released = async {
             self.peers.join().await;
             self.replica.join().await;
             self.disk_released.recv().await;
+            if let Some(ports_released) = self.ports_released.take() {
+                ports_released.await;
+            }
         };
-        let _ = timeout_at(deadline, released).await;
-        self.peers.abort();
+        let _ = timeout_at(deadline + RELEASE_TIMEOUT, released).await;
     }
 }
 

@@ -17,6 +17,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use quinn::VarInt;
 use tokio::sync::Notify;
 
@@ -155,6 +156,11 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Closes all connections and notifies the peers.
     fn close(&self) -> impl Future<Output = ()> + Send;
+
+    /// Resolves once the transport has been dropped, and its ports are free.
+    fn released(&self) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
 }
 
 /// The receiver of a connection's messages.

@@ -12,17 +12,18 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
-    ClientConfig, Connecting, ConnectionError, ConnectionId, Endpoint, EndpointConfig, Incoming, RecvStream,
-    ServerConfig, TokioRuntime, TransportConfig, TransportErrorCode, VarInt,
+    AsyncUdpSocket, ClientConfig, Connecting, ConnectionError, ConnectionId, Endpoint, EndpointConfig, Incoming,
+    RecvStream, Runtime as _, ServerConfig, TokioRuntime, TransportConfig, TransportErrorCode, VarInt,
 };
 use rumormill_core::storage::HUGE_ENTRY_BYTES;
 use rustls::pki_types::CertificateDer;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::resolver::Resolver;
 use super::stream::{STREAM_WINDOW_BYTES, TUNNEL_WINDOW_BYTES};
@@ -66,12 +67,15 @@ const STREAM_TIMEOUT: Duration = Duration::from_secs(30);
 const DATAGRAM_BYTES: usize = 128 << 10;
 /// The requested socket buffer size. The system may grant less.
 const SOCKET_BYTES: usize = 4 << 20;
+/// `quinn` does not report when its tasks have dropped a socket.
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// This node's QUIC endpoints.
 #[derive(Debug)]
 pub struct Quic {
     /// One per listen address.
     endpoints: Vec<(SocketAddr, Endpoint)>,
+    sockets: Vec<Arc<dyn AsyncUdpSocket>>,
     accepted: Mutex<mpsc::Receiver<QuicConnection>>,
     /// Uses the current key.
     tls: RwLock<Arc<Tls>>,
@@ -103,18 +107,18 @@ impl Quic {
     ) -> io::Result<Self> {
         let tls = Tls::new(secret, PROTOCOL).map_err(io::Error::other)?;
         let (server, tunnel_server) = servers(&tls, message_bytes)?;
-        let endpoint = |address: &SocketAddr| {
-            let socket = socket(*address)?;
-            let at = socket.local_addr()?;
-            let runtime = Arc::new(TokioRuntime);
-            Ok((at, Endpoint::new(EndpointConfig::default(), Some(server.clone()), socket, runtime)?))
-        };
         // A list of both wildcard addresses also suits a system without IPv6.
         let is_optional =
             |at: &SocketAddr| at.is_ipv6() && at.ip().is_unspecified() && listen.iter().any(SocketAddr::is_ipv4);
         let has_ipv6 = || Socket::new(Domain::IPV6, Type::DGRAM, None).is_ok();
         let usable = listen.iter().filter(|at| !is_optional(at) || has_ipv6());
-        let endpoints = usable.map(endpoint).collect::<io::Result<Vec<_>>>()?;
+        // All are bound first, so that a failure leaves no task with a port behind.
+        let sockets = usable.map(|at| TokioRuntime.wrap_udp_socket(socket(*at)?)).collect::<io::Result<Vec<_>>>()?;
+        let endpoint = |socket: &Arc<dyn AsyncUdpSocket>| {
+            let (config, server, runtime) = (EndpointConfig::default(), Some(server.clone()), Arc::new(TokioRuntime));
+            Ok((socket.local_addr()?, Endpoint::new_with_abstract_socket(config, server, Arc::clone(socket), runtime)?))
+        };
+        let endpoints = sockets.iter().map(endpoint).collect::<io::Result<Vec<_>>>()?;
         let common =
             Common { counts, message_bytes, keys: Arc::default(), tunnel_server: Arc::new(tunnel_server.into()) };
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
@@ -124,7 +128,7 @@ impl Quic {
         }
         let settings = Arc::new(settings(message_bytes));
         let (accepted, tls) = (Mutex::new(accepted), RwLock::new(Arc::new(tls)));
-        Ok(Self { endpoints, accepted, tls, settings, resolver: Resolver::default(), common })
+        Ok(Self { endpoints, sockets, accepted, tls, settings, resolver: Resolver::default(), common })
     }
 
     /// The bound addresses, with the ports that the system has assigned.
@@ -153,6 +157,19 @@ impl Quic {
         // The server name is never sent, because SNI is disabled.
         let connecting = endpoint.connect_with(client, to, "node");
         handshake(connecting.map_err(|error| Disconnect::Failed(format!("{to}: {error}")))?).await
+    }
+
+    fn close_endpoints(&self) {
+        for (_, endpoint) in &self.endpoints {
+            endpoint.close(CloseReason::Stopping.code(), CloseReason::Stopping.text().as_bytes());
+        }
+    }
+}
+
+/// Ends the tasks that accept connections, which would otherwise keep the ports.
+impl Drop for Quic {
+    fn drop(&mut self) {
+        self.close_endpoints();
     }
 }
 
@@ -324,12 +341,20 @@ impl Transport for Quic {
     }
 
     async fn close(&self) {
-        for (_, endpoint) in &self.endpoints {
-            endpoint.close(CloseReason::Stopping.code(), CloseReason::Stopping.text().as_bytes());
-        }
+        self.close_endpoints();
         for (_, endpoint) in &self.endpoints {
             endpoint.wait_idle().await;
         }
+    }
+
+    fn released(&self) -> BoxFuture<'static, ()> {
+        let sockets = self.sockets.clone();
+        // This future keeps the last references, so the sockets are closed when it resolves.
+        Box::pin(async move {
+            while sockets.iter().any(|socket| Arc::strong_count(socket) > 1) {
+                sleep(RELEASE_POLL_INTERVAL).await;
+            }
+        })
     }
 }
 
