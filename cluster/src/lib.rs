@@ -66,9 +66,10 @@
 //! ready. Your program is ready by default, so requests may arrive as soon as the node has joined: bind your listener
 //! first.
 //!
-//! **Membership.** If every instance has a new name, give [`Builder::join`] a DNS name of all instances, call
-//! [`Node::leave`] on shutdown, and set [`Builder::forget_after`]. Without that option, an instance that exits without
-//! leaving remains an unreachable member.
+//! **Membership.** [`Node::watch_members`] follows the members, and the labels that each [publishes](Node::set_label).
+//! If every instance has a new name, give [`Builder::join`] a DNS name of all instances, call [`Node::leave`] on
+//! shutdown, and set [`Builder::forget_after`]. Without that option, an instance that exits without leaving
+//! remains an unreachable member.
 //!
 //! **Restarts.** Reads return the contents of the disk immediately. The node is ready once it has caught up with the
 //! members that it reaches, or after 30 s if it reaches none; its data may then be stale.

@@ -124,7 +124,8 @@ impl Builder {
         self.set("FORGET_AFTER", unreachable.as_secs().to_string())
     }
 
-    /// The UDP address for other members. The default is `0.0.0.0:7117`.
+    /// The UDP address for other members. The default is `0.0.0.0:7117`. With port 0, the system assigns a port,
+    /// which [`Node::local_addr`] returns.
     pub fn listen(self, address: SocketAddr) -> Self {
         self.listen_all([address])
     }
@@ -172,7 +173,7 @@ impl Builder {
     }
 
     /// Adds a label that other members can [read](crate::Member::label), such as the address of your service. All labels
-    /// together may have at most 1 KiB.
+    /// together may have at most 1 KiB. [`Node::set_label`] changes them later.
     pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.settings.labels.insert(name.into(), value.into());
         self

@@ -1,6 +1,7 @@
 //! The public handle of a node.
 
 use std::fmt::{self, Debug, Formatter};
+use std::net::SocketAddr;
 use std::ops::Bound::Unbounded;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +57,13 @@ impl Node {
     #[must_use]
     pub fn name(&self) -> &str {
         self.handle().name()
+    }
+
+    /// The UDP address to which the node is bound. If [`Builder::listen`](crate::Builder::listen) had port 0, it has the
+    /// port that the system has assigned. With two addresses, this is the first one that could be used.
+    #[must_use]
+    pub fn local_addr(&self) -> SocketAddr {
+        self.supervisor.local_addr
     }
 
     /// The key with this name: a string, counter, hash, set or sorted set that Redis and HTTP clients share.
@@ -126,11 +134,48 @@ impl Node {
         self.handle().status().members()
     }
 
-    /// Reports the members now, and again whenever the membership or a member's reachability, readiness, labels or
-    /// address changes.
+    /// Reports the members now, and again whenever the membership or a member's reachability, readiness, labels,
+    /// address or [generation](Member::generation) changes.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), rumormill_cluster::Error> {
+    /// # let network = rumormill_cluster::test_util::Network::new();
+    /// # let [node, other] = network.start(["one", "two"]).await;
+    /// let mut changes = node.watch_members();
+    /// other.set_label("role", "worker")?;
+    /// loop {
+    ///     let members = changes.next().await?;
+    ///     if let Some(worker) = members.iter().find(|member| member.label("role") == Some("worker")) {
+    ///         assert_eq!(worker.name(), other.name());
+    ///         break;
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     #[must_use]
     pub fn watch_members(&self) -> Watch<Vec<Member>> {
         Watch::new(MemberChanges { status: self.handle().status().clone(), reported: None })
+    }
+
+    /// Adds or replaces a [label](Member::label) of this node, such as its load or its shards. Connected members receive
+    /// it immediately, and the others when they connect. Labels are not stored: a restarted node has those of its
+    /// [builder](crate::Builder::label).
+    ///
+    /// Each change sends all labels to every member. Use a [`Map`] for large or rapidly changing data.
+    ///
+    /// # Errors
+    /// [`Error::Options`] if all labels together would have more than 1 KiB of JSON. They are then unchanged.
+    pub fn set_label(&self, name: impl Into<String>, value: impl Into<String>) -> Result<(), Error> {
+        let (name, value) = (name.into(), value.into());
+        self.supervisor.edit_labels(|labels| drop(labels.insert(name, value)))
+    }
+
+    /// Removes a label of this node, if it exists. See [`set_label`](Self::set_label).
+    pub fn remove_label(&self, name: &str) {
+        // Fewer labels always fit.
+        let _ = self.supervisor.edit_labels(|labels| drop(labels.remove(name)));
     }
 
     /// Removes a member that will not come back. Data that only this member stores is lost. If it is still running, it
@@ -257,11 +302,7 @@ impl Source<Vec<Member>> for MemberChanges {
                 return Err(self.status.stop_error());
             }
             let members = self.status.members();
-            let is_reported = self.reported.as_ref().is_some_and(|reported| {
-                reported.len() == members.len()
-                    && reported.iter().zip(&members).all(|(old, new)| old.is_equivalent(new))
-            });
-            if !is_reported {
+            if self.reported.as_ref() != Some(&members) {
                 self.reported = Some(members.clone());
                 return Ok(members);
             }

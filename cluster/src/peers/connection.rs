@@ -70,7 +70,7 @@ impl<T: Transport> PeerManager<T> {
         if hello.knows_you {
             self.joiner.on_recognized(&name);
         }
-        self.directory.on_connected(&name, connection.address(), hello.metadata.clone());
+        self.directory.on_connected(&hello, connection.address());
         let needs_addresses = !hello.knows_others;
         self.establish(connection, hello, is_outgoing).await;
         let members = self.eviction.unreachable_seconds();

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::join::SeedState;
 use super::{Established, PeerManager};
-use crate::protocol::{ControlMessage, NodeMetadata, encode};
+use crate::protocol::{ControlMessage, Hello, NodeMetadata, encode};
 use crate::status::{CatchUp, Names, Peer, Peers};
 use crate::transport::{Connection as _, Transport};
 
@@ -79,17 +79,13 @@ impl Directory {
         Arc::new(NodeMetadata { ballot, ..(*self.own).clone() })
     }
 
-    pub(super) fn on_connected(
-        &mut self,
-        name: &Arc<str>,
-        address: Option<SocketAddr>,
-        metadata: Option<Arc<NodeMetadata>>,
-    ) {
-        self.update(name, |peer| {
+    pub(super) fn on_connected(&mut self, hello: &Hello, address: Option<SocketAddr>) {
+        self.update(&hello.entry.name, |peer| {
             if !peer.is_connected {
                 (peer.is_connected, peer.since) = (true, Instant::now());
             }
-            (peer.address, peer.metadata, peer.reported_text_bytes) = (address, metadata, 0);
+            (peer.address, peer.metadata, peer.reported_text_bytes) = (address, hello.metadata.clone(), 0);
+            peer.generation = hello.entry.born;
         });
     }
 

@@ -15,9 +15,14 @@ use crate::protocol::NodeMetadata;
 ///
 /// It serializes with the fields `name`, `reachable`, `seconds` (since reachability changed), `ready`, `agrees` (whether
 /// it is in sync), `address`, `round_trip_ms` and `labels`.
+///
+/// Two snapshots are equal if [`Node::watch_members`](crate::Node::watch_members) would report no change between them.
+/// The comparison ignores [`unchanged_for`](Self::unchanged_for), [`is_in_sync`](Self::is_in_sync) and
+/// [`round_trip`](Self::round_trip), which change all the time.
 #[derive(Clone, Debug)]
 pub struct Member {
     name: Arc<str>,
+    generation: u64,
     is_reachable: bool,
     unchanged_for: Duration,
     is_ready: bool,
@@ -32,6 +37,13 @@ impl Member {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Identifies the member's process: it changes with every restart, even one that is too quick for the member to
+    /// become unreachable. It is 0 until this node has been connected to the member.
+    #[must_use]
+    pub fn generation(&self) -> u64 {
+        self.generation
     }
 
     /// Whether this node is connected to the member. A crash or a partition is detected within 6 s. In a cluster of more
@@ -72,10 +84,17 @@ impl Member {
         self.round_trip
     }
 
-    /// The value of one of the member's labels. See [`Builder::label`](crate::Builder::label).
+    /// The value of one of the member's labels. See [`Builder::label`](crate::Builder::label) and
+    /// [`Node::set_label`](crate::Node::set_label).
     #[must_use]
     pub fn label(&self, name: &str) -> Option<&str> {
         self.metadata.labels.get(name).map(String::as_str)
+    }
+
+    /// The names and values of all labels, sorted by name. An unreachable member has the labels that this node last
+    /// received from it, if any.
+    pub fn labels(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.metadata.labels.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     /// The rendezvous hash of this member and a key, for sharding work without coordination: the member with the highest
@@ -97,13 +116,16 @@ impl Member {
         let hash = Sha256::new().chain_update(self.name.as_bytes()).chain_update([0]).chain_update(key.as_bytes());
         hash.finalize().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
     }
+}
 
-    /// Whether two snapshots are equal in everything that `watch_members` reports.
-    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
-        let state = |member: &Self| (member.is_reachable, member.is_ready, member.address);
+impl PartialEq for Member {
+    fn eq(&self, other: &Self) -> bool {
+        let state = |member: &Self| (member.generation, member.is_reachable, member.is_ready, member.address);
         self.name == other.name && state(self) == state(other) && self.metadata.labels == other.metadata.labels
     }
 }
+
+impl Eq for Member {}
 
 /// Uses the field names of the `/members` and `/links` endpoints.
 impl Serialize for Member {
@@ -135,9 +157,10 @@ impl Status {
             if is_me {
                 let labels = self.process().labels.clone();
                 peer.metadata = Some(Arc::new(NodeMetadata { ready: is_ready, labels, ..NodeMetadata::default() }));
-                peer.is_connected = true;
+                (peer.is_connected, peer.generation) = (true, self.generation);
             }
             Member {
+                generation: peer.generation,
                 is_reachable: is_running && peer.is_connected,
                 unchanged_for: peer.since.elapsed(),
                 is_ready: is_running && peer.is_ready(),
@@ -160,6 +183,7 @@ mod tests {
     fn scores_are_stable_across_versions() {
         let member = Member {
             name: "n1".into(),
+            generation: 1,
             is_reachable: true,
             unchanged_for: Duration::ZERO,
             is_ready: true,

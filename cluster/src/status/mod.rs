@@ -108,6 +108,8 @@ pub struct Peer {
     pub is_connected: bool,
     /// When `is_connected` last changed.
     pub since: Instant,
+    /// See [`Member::generation`].
+    pub generation: u64,
     pub address: Option<SocketAddr>,
     pub round_trip_us: Option<u64>,
     /// The shortest round-trip time on the latest connection.
@@ -124,6 +126,7 @@ impl Peer {
         Self {
             is_connected: false,
             since,
+            generation: 0,
             address: None,
             round_trip_us: None,
             min_round_trip_us: None,
@@ -177,6 +180,8 @@ impl Default for ProcessStatus {
 pub struct Status {
     pub(crate) name: Arc<str>,
     pub(crate) started: Instant,
+    /// See [`Member::generation`].
+    pub(crate) generation: u64,
     /// This node's own string limit.
     pub(crate) text_bytes: usize,
     /// The highest feature level that this node allows.
@@ -204,6 +209,7 @@ impl Status {
         Self {
             name,
             started,
+            generation: 0,
             text_bytes,
             allowed_level,
             memory: None,

@@ -5,8 +5,10 @@
 
 mod readiness_log;
 
+use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +29,7 @@ use crate::keyspace::{Index, Keyspace};
 use crate::memory::eviction::AccessTimes;
 use crate::peers::{self, PeerCommand, PeerManager};
 use crate::primary::{Elector, resign};
+use crate::protocol::check_labels;
 use crate::protocol::messages::Messenger;
 use crate::replica::{self, Command, Evictor, OpenBatches, Replica};
 use crate::status::{PeerStatus, Phase, PrimaryRole, ProcessStatus, Status};
@@ -135,6 +138,7 @@ pub struct Supervisor {
     handle: Handle,
     process: watch::Sender<ProcessStatus>,
     shutdown: mpsc::Sender<Shutdown>,
+    pub(crate) local_addr: SocketAddr,
 }
 
 impl Supervisor {
@@ -177,7 +181,7 @@ impl Supervisor {
         let limits = *member.limits();
         let (name, allowed_level) = (Arc::clone(&config.name), config.core.feature_level);
         let mut status = Status::new(name, limits.text_bytes, allowed_level, &replica_status, &peer_status, &process);
-        status.memory = config.memory;
+        (status.memory, status.generation) = (config.memory, member.config().incarnation);
         status.role = Arc::new(PrimaryRole { mode: config.primary_mode, ..PrimaryRole::default() });
 
         let shared = Shared {
@@ -215,6 +219,7 @@ impl Supervisor {
         let has_data = member.replica().causality.rows.iter().any(|(_, row)| row.highest() > 0);
         let start = peers::Start { born, has_data, folder };
         let replica = Replica::new(&config, node, disk, replica_wiring);
+        let local_addr = transport.local_addr().unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into());
         // The service exits instead, and must not wait for the connections of forwarded clients.
         let ports_released = config.is_embedded.then(|| transport.released());
         let manager = PeerManager::new(&config, transport, start, limits.nodes, peer_wiring);
@@ -231,7 +236,7 @@ impl Supervisor {
         };
         let (shutdown, requests) = mpsc::channel(1);
         tokio::spawn(tasks.supervise(requests, config.hand_over_timeout));
-        Ok(Self { handle, process, shutdown })
+        Ok(Self { handle, process, shutdown, local_addr })
     }
 
     pub fn handle(&self) -> &Handle {
@@ -241,6 +246,18 @@ impl Supervisor {
     /// Sets whether the application accepts requests.
     pub fn set_ready(&self, ready: bool) {
         self.process.send_if_modified(|process| std::mem::replace(&mut process.is_application_ready, ready) != ready);
+    }
+
+    /// Changes this node's labels, unless the result is too large.
+    pub(crate) fn edit_labels(&self, edit: impl FnOnce(&mut BTreeMap<String, String>)) -> Result<(), Error> {
+        let mut result = Ok(());
+        self.process.send_if_modified(|process| {
+            let mut labels = process.labels.clone();
+            edit(&mut labels);
+            result = check_labels(&labels).map_err(Error::Options);
+            result.is_ok() && std::mem::replace(&mut process.labels, labels) != process.labels
+        });
+        result
     }
 
     /// Keeps serving, but reports that the node is not ready.

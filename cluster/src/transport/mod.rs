@@ -154,6 +154,11 @@ pub trait Transport: Send + Sync + 'static {
     /// The local addresses at which this node can be dialed.
     fn addresses(&self) -> Vec<SocketAddr>;
 
+    /// The first address to which the transport is bound. Unlike [`Transport::addresses`], it may be a wildcard.
+    fn local_addr(&self) -> Option<SocketAddr> {
+        self.addresses().first().copied()
+    }
+
     /// Closes all connections and notifies the peers.
     fn close(&self) -> impl Future<Output = ()> + Send;
 

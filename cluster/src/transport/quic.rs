@@ -340,6 +340,10 @@ impl Transport for Quic {
         self.listens_at().into_iter().filter(|address| !address.ip().is_unspecified()).collect()
     }
 
+    fn local_addr(&self) -> Option<SocketAddr> {
+        self.listens_at().first().copied()
+    }
+
     async fn close(&self) {
         self.close_endpoints();
         for (_, endpoint) in &self.endpoints {
