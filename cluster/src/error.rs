@@ -4,11 +4,13 @@ use std::collections::HashMap;
 use std::fmt::{self, Display, Formatter};
 use std::io;
 use std::mem::{Discriminant, discriminant};
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rumormill_core::typed::TypeError;
 use tokio::time::Instant;
+use tracing::Span;
 
 /// Each kind of unobserved error is logged at most once in this interval.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
@@ -88,16 +90,25 @@ impl Error {
 }
 
 /// A node's rate-limited log of failed writes that nobody awaits.
-#[derive(Debug, Default)]
-pub(crate) struct UnobservedErrors(Mutex<HashMap<Discriminant<Error>, Instant>>);
+#[derive(Debug)]
+pub(crate) struct UnobservedErrors {
+    logged_at: Mutex<HashMap<Discriminant<Error>, Instant>>,
+    /// The node's span. A write can be dropped in any task.
+    span: AssertUnwindSafe<Span>,
+}
 
 impl UnobservedErrors {
+    /// Logs within the current span.
+    pub(crate) fn new() -> Self {
+        Self { logged_at: Mutex::default(), span: AssertUnwindSafe(Span::current()) }
+    }
+
     pub(crate) fn log(&self, error: &Error) {
-        let mut logged_at = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
         if logged_at.get(&discriminant(error)).is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             logged_at.insert(discriminant(error), Instant::now());
             drop(logged_at);
-            tracing::warn!("a write that was not awaited has failed: {error}");
+            self.span.in_scope(|| tracing::warn!("a write that was not awaited has failed: {error}"));
         }
     }
 }

@@ -84,7 +84,8 @@
 //! | [`Watch::next`] | no change is lost |
 //! | [`Node::stop`], [`Node::leave`] | the shutdown continues if the future was polled |
 //!
-//! The node logs through `tracing`. Install a subscriber such as `tracing-subscriber` to see the log.
+//! The node logs through `tracing`, within a span `node` that has its `name`. Install a subscriber such as
+//! `tracing-subscriber` before the start to see the log.
 //!
 //! # Limits
 //!
@@ -149,6 +150,8 @@ mod test_support;
 mod clock;
 
 mod counts;
+
+mod task;
 
 mod memory;
 

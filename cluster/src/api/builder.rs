@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tracing::Instrument as _;
 
 use super::node::Node;
 use super::settings::{Settings, invalid};
 use crate::config::Config;
 use crate::error::Error;
 use crate::supervisor::{Recovered, Supervisor};
+use crate::task;
 #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 use crate::transport::quic::Quic;
 
@@ -294,9 +296,11 @@ impl Builder {
             tokio::runtime::Handle::try_current()
                 .map_err(|_| invalid("a node must be started inside a tokio runtime"))?;
             let config = self.settings.config()?;
+            // Any filter that passes a line of the node passes this level. The node outlives its caller's span.
+            let span = tracing::error_span!(target: "rumormill_cluster", parent: None, "node", name = %config.name);
             let supervisor = match self.launcher {
-                Some(launcher) => launcher.launch(config).await,
-                None => launch_on_quic(&self.settings, config).await,
+                Some(launcher) => launcher.launch(config).instrument(span).await,
+                None => launch_on_quic(&self.settings, config).instrument(span).await,
             };
             supervisor.map(Node::new)
         })
@@ -326,5 +330,5 @@ pub(crate) async fn recover(config: Config) -> Result<Recovered, Error> {
     if !config.disk.is_on() {
         return config.recover();
     }
-    tokio::task::spawn_blocking(|| config.recover()).await.map_err(|why| Error::Internal(why.to_string()))?
+    task::spawn_blocking(|| config.recover()).await.map_err(|why| Error::Internal(why.to_string()))?
 }

@@ -15,6 +15,7 @@ use crate::memory::pool::{Direction, Pool, Reservation, SLOW_TIME, guarded};
 use crate::protocol::messages::{Assembler, Messenger, Part, Queue, parse_frame};
 use crate::protocol::{ControlMessage, Hello, decode, encode, is_compact};
 use crate::replica::NetworkEvent;
+use crate::task;
 use crate::transport::{BULK_BYTES, Bytes, CloseReason, Connection, Disconnect, HUGE_BYTES, Inbox, Transport};
 
 /// The core has at most 16 messages in flight to a peer.
@@ -92,7 +93,7 @@ impl<T: Transport> PeerManager<T> {
         let reply = (!is_outgoing).then(|| encode(&self.hello(&name, connection.address())));
         let (registration, messages) =
             self.wiring.messenger.register(&name, id, hello.metadata.as_deref(), connection.abandon_signal());
-        let writer = tokio::spawn(write(Arc::clone(&connection), reply, control_queue, gossip_queue, messages));
+        let writer = task::spawn(write(Arc::clone(&connection), reply, control_queue, gossip_queue, messages));
         let reader = Reader {
             id,
             messenger: Arc::clone(&self.wiring.messenger),
@@ -106,7 +107,7 @@ impl<T: Transport> PeerManager<T> {
             huge_bytes: self.wiring.status.value_bytes_max() / 3 * 4,
             counts: Arc::clone(&self.counts),
         };
-        tokio::spawn(Arc::new(reader).run(Arc::clone(&connection)));
+        task::spawn(Arc::new(reader).run(Arc::clone(&connection)));
         // This only fails during shutdown.
         let _ = self.wiring.network.send(NetworkEvent::Connected { peer: Arc::clone(&name), id, queue }).await;
         tracing::debug!("connected to {name}");

@@ -11,6 +11,7 @@ use super::dialer::random_fraction;
 use super::{DIAL_GRACE, PeerManager};
 use crate::protocol::{ControlMessage, encode};
 use crate::replica::Command;
+use crate::task;
 use crate::transport::Transport;
 
 /// How often the address book is compared with a random peer's.
@@ -89,7 +90,7 @@ impl<T: Transport> PeerManager<T> {
     fn forward_join(&self, peer: Arc<str>, incarnation: u64) {
         let commands = self.wiring.commands.clone();
         let control = self.connections.get(&peer).map(|peer| peer.control.clone());
-        tokio::spawn(async move {
+        task::spawn(async move {
             let (refusal, refused) = oneshot::channel();
             let _ = commands.send(Command::Admit { peer, incarnation, refusal }).await;
             if let (Ok(why), Some(control)) = (refused.await, control) {

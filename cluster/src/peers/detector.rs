@@ -19,6 +19,7 @@ use std::sync::Arc;
 use super::{DIAL_GRACE, Established, PeerManager, TICK};
 use crate::protocol::messages::EMPTY_FRAME;
 use crate::protocol::{ControlMessage, encode};
+use crate::task;
 use crate::transport::{Bytes, CloseReason, Connection, Transport};
 
 /// After this many ticks without a packet, a watched peer is probed on every tick.
@@ -130,7 +131,7 @@ impl<T: Transport> PeerManager<T> {
                 older_probe.get_or_insert_with(|| Bytes::from(encode(&message()))).clone()
             };
             let connection = Arc::clone(&peer.connection);
-            tokio::spawn(async move { connection.send_unreliable(probe).await });
+            task::spawn(async move { connection.send_unreliable(probe).await });
         }
         if !self.detector.unreported.is_empty() {
             let report = ControlMessage::Suspect { names: std::mem::take(&mut self.detector.unreported) };

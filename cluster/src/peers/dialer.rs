@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
+use tracing::Instrument as _;
 
 use super::{DIAL_GRACE, Event, PeerManager, TICK, handshake};
 use crate::transport::{CloseReason, Disconnect, Transport};
@@ -69,29 +70,32 @@ impl<T: Transport> PeerManager<T> {
             dial.next = now + FIRST_SEED_RETRY_INTERVAL;
         }
         while dial.attempts.try_join_next().is_some() {}
-        dial.attempts.spawn(async move {
-            let mut dialing = pin!(handshake::connect(&*transport, &keys, addresses, host, hello));
-            let early = timeout(PERMIT_TIMEOUT, dialing.as_mut()).await;
-            drop(permit);
-            let result = match early {
-                Ok(result) => result,
-                Err(_) => dialing.await,
-            };
-            if let Some(fallback) =
-                fallback.filter(|_| matches!(result, Err(Disconnect::Closed(CloseReason::Stranger))))
-            {
-                fallback.run(&*transport, &name).await;
-            }
-            let event = match result {
-                Ok((connection, hello)) if hello.entry.name == name => {
-                    Event::Authenticated { connection, hello, is_outgoing: true }
+        dial.attempts.spawn(
+            async move {
+                let mut dialing = pin!(handshake::connect(&*transport, &keys, addresses, host, hello));
+                let early = timeout(PERMIT_TIMEOUT, dialing.as_mut()).await;
+                drop(permit);
+                let result = match early {
+                    Ok(result) => result,
+                    Err(_) => dialing.await,
+                };
+                if let Some(fallback) =
+                    fallback.filter(|_| matches!(result, Err(Disconnect::Closed(CloseReason::Stranger))))
+                {
+                    fallback.run(&*transport, &name).await;
                 }
-                Ok(_) => Event::DialFailed { name, why: Disconnect::Failed("it has another name".into()) },
-                Err(why) => Event::DialFailed { name, why },
-            };
-            // This only fails during shutdown.
-            let _ = events.send(event).await;
-        });
+                let event = match result {
+                    Ok((connection, hello)) if hello.entry.name == name => {
+                        Event::Authenticated { connection, hello, is_outgoing: true }
+                    }
+                    Ok(_) => Event::DialFailed { name, why: Disconnect::Failed("it has another name".into()) },
+                    Err(why) => Event::DialFailed { name, why },
+                };
+                // This only fails during shutdown.
+                let _ = events.send(event).await;
+            }
+            .in_current_span(),
+        );
     }
 
     /// If an unreachable node is back, a partition may have healed, so the backoff of all other nodes is cut short.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tracing::Instrument as _;
 
 use super::handshake::resolve;
 use super::probe::ProbeError;
@@ -215,10 +216,13 @@ impl<T: Transport> PeerManager<T> {
         for (name, host) in hosts.iter_mut().filter(|(_, host)| host.attempt.is_due(interval)) {
             host.attempt = Attempt::Started(Instant::now());
             let (name, transport) = (Arc::clone(name), Arc::clone(&self.transport));
-            tasks.spawn(async move {
-                let result = resolve(&*transport, &name, ADDRESSES_MAX).await;
-                Report::Resolved(name, result)
-            });
+            tasks.spawn(
+                async move {
+                    let result = resolve(&*transport, &name, ADDRESSES_MAX).await;
+                    Report::Resolved(name, result)
+                }
+                .in_current_span(),
+            );
         }
         let is_recent = |address: &&Address| matches!(address.attempt, Attempt::Started(at) if at.elapsed() < TICK);
         let batch_size = PROBE_BATCH_SIZE.saturating_sub(addresses.values().filter(is_recent).count());
@@ -238,7 +242,7 @@ impl<T: Transport> PeerManager<T> {
         } else if let Some(address) = self.discovery.addresses.get_mut(&at) {
             address.attempt = Attempt::Started(Instant::now());
             let probe = self.prober().probe(at);
-            self.discovery.tasks.spawn(async move { Report::Probed(at, probe.await.map(Box::new)) });
+            self.discovery.tasks.spawn(async move { Report::Probed(at, probe.await.map(Box::new)) }.in_current_span());
         }
     }
 

@@ -14,6 +14,7 @@ use super::{Event, PeerManager};
 use crate::counts::Count;
 use crate::identity::{Identity, check_name};
 use crate::protocol::{ADDRESSES_MAX, HELLO_BYTES_MAX, Hello, decode, encode};
+use crate::task;
 use crate::transport::{CloseReason, Connection, Disconnect, Key, Transport};
 
 /// How long one attempt waits for a DNS lookup, and for the peer's `Hello`. The next attempt continues the lookup.
@@ -123,7 +124,7 @@ impl<T: Transport> PeerManager<T> {
                 };
                 let (me, identity, events, counts) =
                     (Arc::clone(&me), identity.clone(), events.clone(), Arc::clone(&counts));
-                tokio::spawn(async move {
+                task::spawn(async move {
                     match authenticate(&connection, &me, &identity).await {
                         Ok(hello) => {
                             drop(events.send(Event::Authenticated { connection, hello, is_outgoing: false }).await);

@@ -30,6 +30,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tracing::Instrument as _;
 
 use crate::clock::Clock;
 use crate::config::Config;
@@ -231,7 +232,7 @@ impl<T: Transport> PeerManager<T> {
     /// Runs until [`PeerCommand::Stop`].
     pub(crate) async fn run(mut self, mut commands: mpsc::Receiver<PeerCommand>) {
         let mut acceptor = JoinSet::new();
-        acceptor.spawn(self.accept_connections());
+        acceptor.spawn(self.accept_connections().in_current_span());
         let (mut status, mut identity) = (self.wiring.status.clone(), self.wiring.identity.clone());
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -17,6 +17,7 @@ use super::PeerManager;
 use super::handshake::{HANDSHAKE_TIMEOUT, exchange, is_authentic, resolve};
 use crate::identity::Identity;
 use crate::protocol::{ADDRESSES_MAX, AddressEntry, HELLO_BYTES_MAX, Hello, NodeMetadata, encode};
+use crate::task;
 use crate::transport::{CloseReason, Connection as _, Disconnect, Transport};
 
 /// Maximum number of probes that are being answered.
@@ -82,7 +83,7 @@ impl<T: Transport> PeerManager<T> {
             return connection.close(CloseReason::TooMany);
         };
         let reply = encode(&self.hello(from, None));
-        tokio::spawn(async move {
+        task::spawn(async move {
             // Closing discards unsent data, so wait until the other side closes.
             let answered = async {
                 connection.send_reliable(reply.into()).await?;
@@ -110,7 +111,7 @@ impl<T: Transport> PeerManager<T> {
                 }
             }
         };
-        tokio::spawn(async move {
+        task::spawn(async move {
             let theirs = timeout(CLUSTER_NAME_TIMEOUT, theirs).await.ok().flatten();
             let _ = reply.send(theirs.is_some_and(|theirs| theirs != own));
         });

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::address_book::AddressBook;
 use crate::protocol::AddressEntry;
+use crate::task;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -40,7 +41,7 @@ impl StateFile {
         if self.writing.as_ref().is_none_or(JoinHandle::is_finished) {
             self.writing = unsaved().map(|contents| {
                 let path = self.path.clone();
-                tokio::task::spawn_blocking(move || write(&path, &contents))
+                task::spawn_blocking(move || write(&path, &contents))
             });
         }
     }

@@ -12,6 +12,7 @@ use super::PeerManager;
 use super::handshake::{exchange, is_authentic};
 use crate::identity::Identity;
 use crate::protocol::{Hello, encode};
+use crate::task;
 use crate::transport::{CloseReason, Connection, Disconnect, Stream, Transport};
 
 /// Requests for streams that wait for one tunnel. Further requests fail.
@@ -77,7 +78,7 @@ impl<T: Transport> PeerManager<T> {
             (Arc::clone(&self.transport), self.wiring.identity.clone(), self.tunnel_hello(peer));
         let names = (Arc::clone(&self.name), Arc::clone(peer));
         let (requests, mut queue) = mpsc::channel::<oneshot::Sender<Stream>>(REQUESTS_MAX);
-        let task = tokio::spawn(async move {
+        let task = task::spawn(async move {
             let connection = match transport.dial_tunnel(key, address).await {
                 Ok(connection) => Arc::new(connection),
                 Err(why) => return tracing::debug!("cannot dial a tunnel to {}: {why}", names.1),
@@ -116,7 +117,7 @@ impl<T: Transport> PeerManager<T> {
             Ok(())
         };
         let (names, identity) = ((Arc::clone(&self.name), Arc::clone(peer)), self.wiring.identity.clone());
-        let task = tokio::spawn(while_authentic(watched, names, identity, accept_all));
+        let task = task::spawn(while_authentic(watched, names, identity, accept_all));
         self.tunnels.insert((Arc::clone(peer), false), Tunnel { born, requests: None, task });
     }
 

@@ -25,6 +25,7 @@ use crate::clock::Clock;
 use crate::protocol::ballot::{Standing, Voters};
 use crate::protocol::messages::{Messenger, Topic};
 use crate::status::{CatchUp, Status};
+use crate::task;
 use crate::transport::HUGE_BYTES;
 use follower::Follower;
 pub(crate) use leader::{FullDisks, Roster};
@@ -335,12 +336,12 @@ impl Quorum {
         let Some((folder, lease)) = self.disk.clone() else { return self.saved.clone_from(&self.record) };
         let (record, storage, is_retry) = (self.record.clone(), self.storage, self.unsaved_since.is_some());
         self.unsaved_since.get_or_insert_with(Instant::now);
-        self.saving = Some(tokio::spawn(async move {
+        self.saving = Some(task::spawn(async move {
             if is_retry {
                 tokio::time::sleep(SAVE_RETRY_INTERVAL).await;
             }
             let write = move || (record::save(&folder, &record, storage).map(|()| record), lease);
-            tokio::task::spawn_blocking(write).await?.0
+            task::spawn_blocking(write).await?.0
         }));
     }
 }

@@ -47,6 +47,7 @@ use crate::protocol::Form;
 use crate::protocol::messages::Messenger;
 use crate::quorum::Quorum;
 use crate::status::{CatchUp, Phase, ReplicaStatus, Status};
+use crate::task;
 
 pub(crate) use command::{Command, NetworkEvent, Queue, WriteResult};
 pub use command::{DraftStep, Entries, Op, OpError, Restored};
@@ -417,7 +418,7 @@ impl Replica {
         {
             let (counts, lease) = (Arc::clone(&self.counts), self.disk_lease.clone());
             self.quorum.logging_since = Some(Instant::now());
-            self.disk_write = Some(tokio::task::spawn_blocking(move || {
+            self.disk_write = Some(task::spawn_blocking(move || {
                 let started = Instant::now();
                 let written = write.run();
                 counts.add(Count::DiskMicros, started.elapsed().as_micros() as u64);

@@ -205,7 +205,7 @@ impl Status {
         process: &watch::Sender<ProcessStatus>,
     ) -> Self {
         let (replica, peers, process) = (replica.subscribe(), peers.subscribe(), process.subscribe());
-        let (started, role, unobserved) = (Instant::now(), Arc::default(), Arc::default());
+        let (started, role, unobserved) = (Instant::now(), Arc::default(), Arc::new(UnobservedErrors::new()));
         Self {
             name,
             started,

@@ -33,6 +33,7 @@ use crate::protocol::check_labels;
 use crate::protocol::messages::Messenger;
 use crate::replica::{self, Command, Evictor, OpenBatches, Replica};
 use crate::status::{PeerStatus, Phase, PrimaryRole, ProcessStatus, Status};
+use crate::task;
 use crate::transport::Transport;
 
 /// Events that the core can queue for one message.
@@ -225,17 +226,17 @@ impl Supervisor {
         let manager = PeerManager::new(&config, transport, start, limits.nodes, peer_wiring);
 
         let handle = Handle(Arc::new(shared));
-        tokio::spawn(Elector::new(&config, handle.clone(), process.clone()).run());
+        task::spawn(Elector::new(&config, handle.clone(), process.clone()).run());
         let tasks = Tasks {
-            replica: Task(Some(tokio::spawn(replica.run(network_queue, read_queue, command_queue)))),
-            peers: Task(Some(tokio::spawn(manager.run(peer_command_queue)))),
+            replica: Task(Some(task::spawn(replica.run(network_queue, read_queue, command_queue)))),
+            peers: Task(Some(task::spawn(manager.run(peer_command_queue)))),
             disk_released,
             ports_released,
             handle: handle.clone(),
             process: process.clone(),
         };
         let (shutdown, requests) = mpsc::channel(1);
-        tokio::spawn(tasks.supervise(requests, config.hand_over_timeout));
+        task::spawn(tasks.supervise(requests, config.hand_over_timeout));
         Ok(Self { handle, process, shutdown, local_addr })
     }
 

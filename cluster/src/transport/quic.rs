@@ -30,6 +30,7 @@ use super::stream::{STREAM_WINDOW_BYTES, TUNNEL_WINDOW_BYTES};
 use super::tls::{Tls, shown_key};
 use super::{BULK_BYTES, Bytes, CloseReason, Connection, Disconnect, HUGE_BYTES, Inbox, Key, Stream, Transport};
 use crate::counts::{Count, Counts};
+use crate::task;
 
 /// The ALPN protocol name. Nodes with another name fail the handshake.
 const PROTOCOL: &[u8] = b"rumormill/1";
@@ -124,7 +125,7 @@ impl Quic {
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
         let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
         for (_, endpoint) in &endpoints {
-            tokio::spawn(accept_all(endpoint.clone(), sender.clone(), Arc::clone(&permits), common.clone()));
+            task::spawn(accept_all(endpoint.clone(), sender.clone(), Arc::clone(&permits), common.clone()));
         }
         let settings = Arc::new(settings(message_bytes));
         let (accepted, tls) = (Mutex::new(accepted), RwLock::new(Arc::new(tls)));
@@ -248,7 +249,7 @@ async fn accept_all(
             continue;
         };
         let (accepted, common) = (accepted.clone(), common.clone());
-        tokio::spawn(async move {
+        task::spawn(async move {
             match accept_one(incoming, &common).await {
                 // This only fails during shutdown.
                 Ok(link) => drop(accepted.send(link).await),
@@ -490,7 +491,7 @@ impl Connection for QuicConnection {
             let in_flight = Arc::clone(&self.bulk_in_flight);
             in_flight.fetch_add(1, Relaxed);
             // The stream limit bounds the number of these tasks, and they end with the connection.
-            tokio::spawn(async move {
+            task::spawn(async move {
                 tokio::select! {
                     _ = stream.stopped() => {}
                     () = abandoned(signal.as_deref()) => drop(stream.reset(0_u8.into())),

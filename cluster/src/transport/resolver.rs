@@ -12,6 +12,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::task;
+
 /// How long a result waits for a caller. This is longer than any pause between two attempts.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -31,7 +33,7 @@ impl Resolver {
     ) -> io::Result<Vec<SocketAddr>> {
         let start = || {
             let (sender, receiver) = watch::channel(None);
-            tokio::spawn(async move {
+            task::spawn(async move {
                 let result = lookup.await.map_err(|error| error.to_string());
                 sender.send_replace(Some((result, Instant::now())));
             });
