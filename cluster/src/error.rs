@@ -16,6 +16,8 @@ use tracing::Span;
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Why an operation failed. A failed write may still have been applied, unless [`Error::nothing_changed`] is true.
+///
+/// The message includes the direct cause, so [`source`](std::error::Error::source) starts behind it.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Error {
@@ -139,7 +141,8 @@ impl Display for Error {
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
-            Self::Serde { source, .. } => Some(&**source),
+            // The message already includes the direct cause, and a report of the chain would repeat it.
+            Self::Serde { source, .. } => source.source(),
             Self::Disk(why) => why.source(),
             _ => None,
         }

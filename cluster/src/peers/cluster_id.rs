@@ -150,7 +150,7 @@ impl<T: Transport> PeerManager<T> {
     pub(super) fn on_other_cluster(&mut self, peer: &str, why: &Disconnect) {
         self.counts.one(Count::OtherCluster);
         if self.cluster.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            tracing::warn!("the connection with {peer} was refused: {why}");
+            tracing::warn!("the connection with {peer} was refused: {}", self.wiring.status.reword(why));
             self.cluster.warned_at = Some(Instant::now());
         }
     }

@@ -153,7 +153,7 @@ impl<T: Transport> PeerManager<T> {
         self.schedule_redial(name, peer.hello.entry.born);
         match why {
             Disconnect::Closed(CloseReason::Replaced) => tracing::error!("{name} has closed the connection: {why}"),
-            _ => tracing::info!("disconnected from {name}: {why}"),
+            _ => tracing::info!("disconnected from {name}: {}", self.wiring.status.reword(why)),
         }
     }
 }

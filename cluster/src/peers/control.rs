@@ -65,7 +65,7 @@ impl<T: Transport> PeerManager<T> {
             ControlMessage::Join { .. } if self.wiring.status.joining().is_some() => {}
             ControlMessage::Join { incarnation } => self.forward_join(Arc::clone(name), incarnation),
             ControlMessage::JoinRefused { why } => {
-                tracing::warn!("{name} refuses to admit this node: {why}");
+                tracing::warn!("{name} refuses to admit this node: {}", self.wiring.status.reword(&why));
                 self.joiner.on_refused(name, &why);
             }
             ControlMessage::NotAMember => self.request_gossip(name),

@@ -181,7 +181,9 @@ impl<T: Transport> PeerManager<T> {
             Disconnect::Closed(CloseReason::OtherCluster | CloseReason::OtherClusterName) => {
                 self.on_other_cluster(name, why);
             }
-            Disconnect::Closed(_) if dial.failures == 1 => tracing::warn!("{name} refuses the connection: {why}"),
+            Disconnect::Closed(_) if dial.failures == 1 => {
+                tracing::warn!("{name} refuses the connection: {}", self.wiring.status.reword(why))
+            }
             Disconnect::Failed(_) if dial.failures == 1 => tracing::info!("{name} is unreachable: {why}"),
             _ => tracing::debug!("{name} is unreachable: {why}"),
         }

@@ -280,7 +280,7 @@ impl<T: Transport> PeerManager<T> {
                 }
             }
             Answer::Failed(ProbeError::Refused(why)) if is_new => {
-                tracing::warn!("cannot identify the node at {at}: {why}");
+                tracing::warn!("cannot identify the node at {at}: {}", self.wiring.status.reword(&why));
             }
             _ => {}
         }

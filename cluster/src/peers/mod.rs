@@ -309,6 +309,7 @@ impl<T: Transport> PeerManager<T> {
         self.joiner.set_discovered(&self.discovered_seeds());
         self.joiner.observe(&replica, self.discovery.survey(), |name| self.directory.seed_state(name));
         let (joining, is_seeking) = (self.joiner.progress(&replica, &self.discovery), self.joiner.is_joining(&replica));
+        let joining = joining.map(|progress| self.wiring.status.reword(progress).into());
         let outside_seeds = self.joiner.outside_seeds(&replica, |name| self.directory.is_ready(name));
         self.wiring.publisher.send_if_modified(|status| {
             status.outside_seeds = outside_seeds;
@@ -327,7 +328,7 @@ impl<T: Transport> PeerManager<T> {
             match self.wiring.status.check_level_of(&peer) {
                 Ok(()) => self.send(&peer, &request),
                 Err(why) => {
-                    tracing::warn!("cannot join {peer}: {why}");
+                    tracing::warn!("cannot join {peer}: {}", self.wiring.status.reword(&why));
                     self.joiner.on_refused(&peer, &why);
                 }
             }

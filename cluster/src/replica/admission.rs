@@ -47,7 +47,7 @@ impl Replica {
             Ok(()) => {}
             Err(UpdateError::Full(Bound::Nodes(max))) => {
                 let why = describe_member_limit(max, member.feature_level());
-                tracing::warn!("refusing to admit {peer}: {why}");
+                tracing::warn!("refusing to admit {peer}: {}", self.status.reword(&why));
                 return Err(why);
             }
             Err(why) => return Err(why.to_string()),

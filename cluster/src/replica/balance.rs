@@ -227,9 +227,10 @@ impl Replica {
             && has_excess
             && let clients @ 1.. = pool.revoke_excess()
         {
+            let advice = self.status.reword("raise --max-memory");
             tracing::warn!(
                 "disconnected {clients} clients with unread replies or unfinished requests, because data needs their \
-                 memory; raise --max-memory"
+                 memory; {advice}"
             );
         }
     }

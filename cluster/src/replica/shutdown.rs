@@ -44,10 +44,10 @@ impl Replica {
             return false;
         }
         if is_late {
+            let limit =
+                self.status.reword(format_args!("{} s (--hand-over-seconds)", self.hand_over_timeout.as_secs()));
             tracing::warn!(
-                "the hand-over timed out after {} s (--hand-over-seconds): no other member has confirmed {unconfirmed} \
-                 of this node's writes",
-                self.hand_over_timeout.as_secs()
+                "the hand-over timed out after {limit}: no other member has confirmed {unconfirmed} of this node's writes"
             );
         } else if is_isolated && unconfirmed > 0 {
             tracing::warn!(

@@ -40,7 +40,7 @@ impl Status {
             [] => "the members are still agreeing on it; retry shortly".into(),
             _ => obstacles.join(", and "),
         };
-        format!("this write needs feature level 1, but {why}")
+        self.reword(format_args!("this write needs feature level 1, but {why}"))
     }
 
     /// A member that may run version 0.1.1 or earlier, and whether that is certain.

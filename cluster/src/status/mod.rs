@@ -8,6 +8,7 @@ mod election;
 #[warn(missing_docs)]
 mod member;
 mod readiness;
+mod wording;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -187,6 +188,8 @@ pub struct Status {
     /// The highest feature level that this node allows.
     pub(crate) allowed_level: u8,
     pub(crate) memory: Option<Memory>,
+    /// The node runs in a program that uses the library.
+    pub(crate) is_embedded: bool,
     pub(crate) pools: Arc<Pools>,
     pub(crate) role: Arc<PrimaryRole>,
     pub(crate) unobserved: Arc<UnobservedErrors>,
@@ -213,6 +216,7 @@ impl Status {
             text_bytes,
             allowed_level,
             memory: None,
+            is_embedded: false,
             pools: Arc::default(),
             role,
             unobserved,

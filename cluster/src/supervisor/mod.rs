@@ -183,6 +183,7 @@ impl Supervisor {
         let (name, allowed_level) = (Arc::clone(&config.name), config.core.feature_level);
         let mut status = Status::new(name, limits.text_bytes, allowed_level, &replica_status, &peer_status, &process);
         (status.memory, status.generation) = (config.memory, member.config().incarnation);
+        status.is_embedded = config.is_embedded;
         status.role = Arc::new(PrimaryRole { mode: config.primary_mode, ..PrimaryRole::default() });
 
         let shared = Shared {

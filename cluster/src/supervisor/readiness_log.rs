@@ -22,8 +22,8 @@ pub(super) async fn run(handle: &Handle) -> std::convert::Infallible {
         sleep(POLL_INTERVAL).await;
         match log.observe(handle.readiness().await, Instant::now()) {
             Some(Line::Ready) => tracing::info!(target: TARGET, "the node is ready"),
-            Some(Line::Notice(why)) => tracing::info!(target: TARGET, "not ready: {why}"),
-            Some(Line::Warning(why)) => tracing::warn!(target: TARGET, "not ready: {why}"),
+            Some(Line::Notice(why)) => tracing::info!(target: TARGET, "not ready: {}", handle.status().reword(why)),
+            Some(Line::Warning(why)) => tracing::warn!(target: TARGET, "not ready: {}", handle.status().reword(why)),
             None => {}
         }
     }

@@ -1,0 +1,25 @@
+//! Adapts messages to the library. They are written for the service, and some come from peers that run it.
+
+use std::fmt::Display;
+
+use super::Status;
+
+/// The service's flags that such messages name, and what a user of the library reads instead.
+const REPLACEMENTS: [(&str, &str); 8] = [
+    (" (--hand-over-seconds)", ""),
+    ("--cluster-name", "Builder::cluster_name"),
+    ("--expect-members", "Builder::expect_members"),
+    ("--feature-level", "Builder::feature_level"),
+    ("--forget-after", "Builder::forget_after"),
+    ("--max-memory", "Builder::max_memory"),
+    ("--max-nodes", "Builder::max_nodes"),
+    (" --name", " Builder::name"),
+];
+
+impl Status {
+    /// A message with the names of options that this node's user knows.
+    pub(crate) fn reword(&self, message: impl Display) -> String {
+        let replacements = REPLACEMENTS.iter().filter(|_| self.is_embedded);
+        replacements.fold(message.to_string(), |message, (flag, option)| message.replace(flag, option))
+    }
+}
