@@ -70,32 +70,30 @@ impl<T: Transport> PeerManager<T> {
             dial.next = now + FIRST_SEED_RETRY_INTERVAL;
         }
         while dial.attempts.try_join_next().is_some() {}
-        dial.attempts.spawn(
-            async move {
-                let mut dialing = pin!(handshake::connect(&*transport, &keys, addresses, host, hello));
-                let early = timeout(PERMIT_TIMEOUT, dialing.as_mut()).await;
-                drop(permit);
-                let result = match early {
-                    Ok(result) => result,
-                    Err(_) => dialing.await,
-                };
-                if let Some(fallback) =
-                    fallback.filter(|_| matches!(result, Err(Disconnect::Closed(CloseReason::Stranger))))
-                {
-                    fallback.run(&*transport, &name).await;
-                }
-                let event = match result {
-                    Ok((connection, hello)) if hello.entry.name == name => {
-                        Event::Authenticated { connection, hello, is_outgoing: true }
-                    }
-                    Ok(_) => Event::DialFailed { name, why: Disconnect::Failed("it has another name".into()) },
-                    Err(why) => Event::DialFailed { name, why },
-                };
-                // This only fails during shutdown.
-                let _ = events.send(event).await;
+        let attempt = async move {
+            let mut dialing = pin!(handshake::connect(&*transport, &keys, addresses, host, hello));
+            let early = timeout(PERMIT_TIMEOUT, dialing.as_mut()).await;
+            drop(permit);
+            let result = match early {
+                Ok(result) => result,
+                Err(_) => dialing.await,
+            };
+            if let Some(fallback) =
+                fallback.filter(|_| matches!(result, Err(Disconnect::Closed(CloseReason::Stranger))))
+            {
+                fallback.run(&*transport, &name).await;
             }
-            .in_current_span(),
-        );
+            let event = match result {
+                Ok((connection, hello)) if hello.entry.name == name => {
+                    Event::Authenticated { connection, hello, is_outgoing: true }
+                }
+                Ok(_) => Event::DialFailed { name, why: Disconnect::Failed("it has another name".into()) },
+                Err(why) => Event::DialFailed { name, why },
+            };
+            // This only fails during shutdown.
+            let _ = events.send(event).await;
+        };
+        dial.attempts.spawn(attempt.in_current_span());
     }
 
     /// If an unreachable node is back, a partition may have healed, so the backoff of all other nodes is cut short.
@@ -182,7 +180,7 @@ impl<T: Transport> PeerManager<T> {
                 self.on_other_cluster(name, why);
             }
             Disconnect::Closed(_) if dial.failures == 1 => {
-                tracing::warn!("{name} refuses the connection: {}", self.wiring.status.reword(why))
+                tracing::warn!("{name} refuses the connection: {}", self.wiring.status.reword(why));
             }
             Disconnect::Failed(_) if dial.failures == 1 => tracing::info!("{name} is unreachable: {why}"),
             _ => tracing::debug!("{name} is unreachable: {why}"),

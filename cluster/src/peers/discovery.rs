@@ -216,13 +216,11 @@ impl<T: Transport> PeerManager<T> {
         for (name, host) in hosts.iter_mut().filter(|(_, host)| host.attempt.is_due(interval)) {
             host.attempt = Attempt::Started(Instant::now());
             let (name, transport) = (Arc::clone(name), Arc::clone(&self.transport));
-            tasks.spawn(
-                async move {
-                    let result = resolve(&*transport, &name, ADDRESSES_MAX).await;
-                    Report::Resolved(name, result)
-                }
-                .in_current_span(),
-            );
+            let lookup = async move {
+                let result = resolve(&*transport, &name, ADDRESSES_MAX).await;
+                Report::Resolved(name, result)
+            };
+            tasks.spawn(lookup.in_current_span());
         }
         let is_recent = |address: &&Address| matches!(address.attempt, Attempt::Started(at) if at.elapsed() < TICK);
         let batch_size = PROBE_BATCH_SIZE.saturating_sub(addresses.values().filter(is_recent).count());
