@@ -99,14 +99,14 @@ impl Drop for Mount {
     }
 }
 
-/// Three disks of 8 MiB, each with a file `filler` of this size.
-fn small_disks(folder: &Folder, filler_bytes: usize) -> [Mount; 3] {
+/// Three disks of 32 MiB, on each of which a file `filler` leaves this much space.
+fn small_disks(folder: &Folder, free_bytes: usize) -> [Mount; 3] {
     ["n1", "n2", "n3"].map(|name| {
         let path = folder.at(name);
         std::fs::create_dir(&path).unwrap();
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=8m", "disk", &path]).status();
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=32m", "disk", &path]).status();
         assert!(mounted.unwrap().success());
-        std::fs::write(format!("{path}/filler"), vec![0; filler_bytes]).unwrap();
+        std::fs::write(format!("{path}/filler"), vec![0; (32 << 20) - free_bytes]).unwrap();
         Mount(path)
     })
 }
@@ -115,7 +115,7 @@ fn small_disks(folder: &Folder, filler_bytes: usize) -> [Mount; 3] {
 #[ignore = "needs permission to mount a file system"]
 fn equal_disks_that_fit_only_small_batches_keep_one_primary_until_space_is_freed() {
     let folder = Folder::new("equal-disks");
-    let mounts = small_disks(&folder, 15 << 19);
+    let mounts = small_disks(&folder, 1 << 19);
     let nodes = start(&folder);
     assert_read_only(&nodes[2], 700_000);
     mounts.iter().for_each(|Mount(path)| std::fs::remove_file(format!("{path}/filler")).unwrap());
@@ -126,7 +126,7 @@ fn equal_disks_that_fit_only_small_batches_keep_one_primary_until_space_is_freed
 #[ignore = "needs permission to mount a file system"]
 fn only_a_write_that_exceeds_the_disks_fails_until_space_is_freed() {
     let folder = Folder::new("large-write");
-    let mounts = small_disks(&folder, 5 << 20);
+    let mounts = small_disks(&folder, 3 << 20);
     let nodes = start(&folder);
     // Each rejection can move the role, so three of them can reach every disk.
     for _ in 0..3 {
