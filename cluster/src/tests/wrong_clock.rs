@@ -18,7 +18,7 @@ async fn restart_with(name: &str, errors_s: &[i64]) {
     let folder = std::env::temp_dir().join(format!("rumormill-clock-{name}-{}", std::process::id()));
     let (cluster, true_clock) = (Cluster::default(), Clock::simulated(in_seconds(0)));
     let start = |name: &str, error_s: i64| {
-        cluster.start_with(name, &["n1"], |config| {
+        cluster.start_with(name, if name == "n1" { &[] } else { &["n1"] }, |config| {
             let wall_us = true_clock.wall_us().saturating_add_signed(error_s * 1_000_000);
             (config.core.feature_level, config.core.limits, config.is_embedded) = (2, None, true);
             (config.core.config.incarnation, config.core.config.gossip_interval_ms) = (wall_us, Some(350));
