@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 
 use super::entry::Cached;
 
-/// The unchanged keys that one call compares, so that its caller can yield.
+/// The steps that one call takes without finding a difference, so that its caller can yield.
 const COMPARISON_BATCH_SIZE: usize = 64;
 
 // No update can panic halfway, so a poisoned lock still guards consistent data.
@@ -104,20 +104,22 @@ struct State {
 }
 
 impl State {
-    fn next_key(&mut self, scan: impl Fn(Option<&str>) -> Option<Arc<str>>) -> Option<Arc<str>> {
-        if self.round.is_empty() {
-            if !self.is_scan_done && (self.scan_share > 0 || self.dirty.is_empty()) {
-                self.scan_share = self.scan_share.saturating_sub(1);
-                self.scanned = scan(self.scanned.as_deref());
-                self.is_scan_done = self.scanned.is_none();
-                if !self.is_scan_done {
-                    return self.scanned.clone();
-                }
-            }
+    /// Returns the next key to compare, or `None` after a step that has found none.
+    fn step(&mut self, scan: impl Fn(Option<&str>) -> Option<Arc<str>>) -> Option<Arc<str>> {
+        if !self.round.is_empty() {
+            return self.round.pop_first();
+        }
+        if self.is_scan_done || self.scan_share == 0 && !self.dirty.is_empty() {
             self.round = std::mem::take(&mut self.dirty);
             self.scan_share = self.round.len();
+            return None;
         }
-        self.round.pop_first()
+        self.scanned = scan(self.scanned.as_deref());
+        self.is_scan_done = self.scanned.is_none();
+        // The rounds cover the other keys. If those used up the share, the scan might never get past new keys.
+        let key = self.scanned.clone().filter(|key| !self.versions.contains_key(key) && !self.dirty.contains(key))?;
+        self.scan_share = self.scan_share.saturating_sub(1);
+        Some(key)
     }
 }
 
@@ -162,7 +164,10 @@ impl MapWatch {
                 let State { dirty, unconfirmed, .. } = &mut *state;
                 dirty.append(unconfirmed);
             }
-            let key = state.next_key(&scan)?;
+            if state.is_scan_done && state.round.is_empty() && state.dirty.is_empty() {
+                return None;
+            }
+            let Some(key) = state.step(&scan) else { continue };
             if state.unconfirmed.contains(&key) && get(&key).is_none() {
                 continue;
             }
