@@ -7,9 +7,12 @@ mod eviction;
 mod faults;
 mod key;
 mod layering;
+mod lifecycle;
 mod member_eviction;
 mod memory;
+mod messages;
 mod openapi;
+mod promises;
 #[path = "../../examples/rate_limit.rs"]
 #[expect(dead_code, reason = "only the test of the example runs here")]
 mod rate_limit;
@@ -17,6 +20,7 @@ mod scenarios;
 mod service;
 mod turnover;
 mod typed;
+mod watches;
 
 use std::time::Duration;
 

@@ -1,0 +1,206 @@
+//! Starting, stopping and restarting a node, and what the other members see of it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use rumormill_cluster::test_util::Network;
+use rumormill_cluster::{Builder, Error, Member, Node};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{Folder, MINUTE, SECRET};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn joined(builder: Builder) -> Node {
+    let node = builder.start().await.unwrap();
+    node.joined(MINUTE).await.unwrap();
+    node
+}
+
+fn on_quic(name: &str, address: SocketAddr) -> Builder {
+    Node::builder(name).secret(SECRET).listen(address)
+}
+
+fn any_port() -> SocketAddr {
+    ([127, 0, 0, 1], 0).into()
+}
+
+fn member(node: &Node, name: &str) -> Member {
+    node.members().into_iter().find(|member| member.name() == name).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_future_of_a_shutdown_can_outlive_the_last_handle() {
+    for leaves in [false, true] {
+        let network = Network::new();
+        let [one, two] = network.start(["one", "two"]).await;
+        network.set_latency(SECOND / 10);
+        two.map::<u8>("map").insert("last", &1).detach();
+        let stopping = if leaves { two.leave().boxed() } else { two.stop().boxed() };
+        drop(two);
+        sleep(SECOND).await;
+        tokio::spawn(stopping).await.unwrap().unwrap();
+        assert_eq!(
+            (one.map::<u8>("map").get("last").unwrap(), one.members().len()),
+            (Some(1), 2 - usize::from(leaves))
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_shutdown_continues_only_if_it_was_polled() {
+    let [one, two] = Network::new().start(["one", "two"]).await;
+    drop(two.leave());
+    assert!(timeout(MINUTE, two.stopped()).await.is_err());
+    assert!(two.leave().now_or_never().is_none());
+    timeout(MINUTE, two.stopped()).await.unwrap();
+    assert_eq!(one.members().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_start_leaves_no_node() {
+    let (network, folder) = (Network::new(), Folder::new("dropped-start"));
+    let builder = network.builder("one").data_dir(&folder.0);
+    // The future is dropped while it reads the directory, or else its node is.
+    drop(builder.clone().start().now_or_never());
+    sleep(MINUTE).await;
+    assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
+    joined(builder).await.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn the_port_is_free_as_soon_as_stop_returns() {
+    let mut address = any_port();
+    for _ in 0..30 {
+        let node = on_quic("one", address).start().await.unwrap();
+        address = node.local_addr();
+        node.stop().await.unwrap();
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow; the gate runs it"]
+async fn a_leave_that_times_out_frees_its_port_and_ends_its_tasks() {
+    let small = joined(on_quic("small", any_port()).max_keys(64)).await;
+    let leaver = joined(on_quic("leaver", any_port()).join([format!("small@{}", small.local_addr())])).await;
+    for key in 0..200 {
+        leaver.map::<u8>("map").insert(&key.to_string(), &1).await.unwrap();
+    }
+    assert!(matches!(leaver.leave().await, Err(Error::Unconfirmed { .. })));
+    drop(std::net::UdpSocket::bind(leaver.local_addr()).unwrap());
+    let _ = small.stop().await;
+    let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    let ended = async {
+        while tasks() > 0 {
+            sleep(SECOND / 50).await;
+        }
+    };
+    assert!(timeout(MINUTE, ended).await.is_ok(), "{} tasks remain", tasks());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_takes_at_most_ten_seconds_if_no_member_responds() {
+    for leaves in [false, true] {
+        let network = Network::new();
+        let [_one, two] = network.start(["one", "two"]).await;
+        network.set_latency(MINUTE);
+        two.map::<u8>("map").insert("last", &1).await.unwrap();
+        let started = Instant::now();
+        let outcome = if leaves { two.leave().await } else { two.stop().await };
+        assert!(matches!(outcome, Err(Error::Unconfirmed { .. })), "{outcome:?}");
+        assert!(started.elapsed() <= 10 * SECOND, "{:?}", started.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_node_reads_its_disk_immediately_and_is_ready_alone_after_30_seconds() {
+    let (network, folder) = (Network::new(), Folder::new("alone"));
+    let [one, two] = ["one", "two"].map(|name| network.builder(name).data_dir(&folder.0));
+    let (first, second) = (joined(one).await, joined(two.clone()).await);
+    second.map::<u8>("map").insert("key", &1).await.unwrap();
+    network.kill(&second);
+    network.kill(&first);
+    let (second, started) = (two.start().await.unwrap(), Instant::now());
+    assert_eq!((second.map::<u8>("map").get("key").unwrap(), second.is_ready()), (Some(1), false));
+    assert_eq!(member(&second, "one").generation(), 0);
+    second.joined(MINUTE).await.unwrap();
+    assert!((30..32).contains(&started.elapsed().as_secs()) && second.is_ready(), "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_left_joins_again_as_a_new_member() {
+    let (network, folder) = (Network::new(), Folder::new("left"));
+    let [one] = network.start(["one"]).await;
+    let builder = network.builder("two").data_dir(&folder.0);
+    joined(builder.clone()).await.leave().await.unwrap();
+    assert_eq!(one.members().len(), 1);
+    joined(builder).await.map::<u8>("map").insert("key", &1).copies(2).await.unwrap();
+    assert_eq!(one.members().len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watcher_notices_a_quick_restart_by_the_generation() {
+    let network = Network::new();
+    let [one, two] = network.start(["one", "two"]).await;
+    sleep(SECOND).await;
+    let mut changes = one.watch_members();
+    let before = changes.next().await.unwrap();
+    assert_eq!(before[1].generation(), member(&two, "two").generation());
+    network.cut_off(&two);
+    network.heal(&two);
+    sleep(MINUTE).await;
+    assert_eq!(one.members(), before, "a new connection is no restart");
+    network.kill(&two);
+    let two = joined(network.builder("two")).await;
+    sleep(SECOND).await;
+    let after = timeout(MINUTE, changes.next()).await.unwrap().unwrap();
+    assert!(after[0] == before[0] && after[1].is_ready() && after[1].address() == before[1].address());
+    assert_ne!(after[1].generation(), before[1].generation());
+    assert_eq!(after[1].generation(), member(&two, "two").generation());
+}
+
+#[tokio::test(start_paused = true)]
+async fn changed_labels_reach_all_members_within_their_limit() {
+    let network = Network::new();
+    let one = joined(network.builder("one").label("zone", "a").label("load", "0")).await;
+    let [two, three] = network.start(["two", "three"]).await;
+    network.cut_off(&three);
+    one.set_label("load", "7").unwrap();
+    one.set_label("shards", "0-3").unwrap();
+    one.remove_label("zone");
+    assert!(matches!(one.set_label("load", "x".repeat(1_024)), Err(Error::Options(_))));
+    let has_them = |node: &Node| member(node, "one").labels().eq([("load", "7"), ("shards", "0-3")]);
+    sleep(Duration::from_millis(1)).await;
+    assert_eq!([&one, &two, &three].map(has_them), [true, true, false]);
+    network.heal(&three);
+    sleep(MINUTE).await;
+    assert!(has_them(&three));
+    let too_large = network.builder("four").label("load", "x".repeat(1_024)).start().await;
+    assert!(matches!(too_large, Err(Error::Options(_))));
+}
+
+#[tokio::test]
+async fn members_can_join_a_port_that_the_system_has_assigned() {
+    let one = joined(on_quic("one", any_port())).await;
+    let two = joined(on_quic("two", any_port()).join([one.local_addr().to_string()])).await;
+    assert_eq!(member(&two, "one").address(), Some(one.local_addr()));
+    let taken = on_quic("three", one.local_addr()).start().await.unwrap_err();
+    assert!(matches!(&taken, Error::Options(why) if why.contains(&one.local_addr().to_string())), "{taken}");
+}
+
+#[tokio::test]
+async fn a_node_rejects_writes_once_a_newer_process_has_its_name() {
+    let seed = joined(on_quic("seed", any_port()).cluster_name("named")).await;
+    // A node without a cluster name connects to any cluster.
+    let builder = on_quic("twin", any_port()).join([format!("seed@{}", seed.local_addr())]);
+    let (older, newer) = (joined(builder.clone()).await, joined(builder).await);
+    let replaced = async {
+        while older.is_ready() {
+            sleep(SECOND / 50).await;
+        }
+    };
+    timeout(MINUTE, replaced).await.unwrap();
+    assert!(matches!(older.map::<u8>("map").insert("key", &1).await, Err(Error::NotJoined(_))));
+    newer.map::<u8>("map").insert("key", &2).copies(2).await.unwrap();
+}
