@@ -42,8 +42,9 @@
 //! ```
 //!
 //! In production, the options usually come from the environment: see [`Node::from_env`]. A cluster can also include
-//! standalone `rumormill-net` nodes, which see the same data. `examples/` has six axum services: a rate limiter,
-//! feature flags, work sharded by key, a search index, orders that survive a crash, and a graceful shutdown.
+//! standalone `rumormill-net` nodes, which see the same data. `examples/` has seven axum services: a rate limiter,
+//! service discovery, feature flags, work sharded by key, a search index, orders that survive a crash, and a graceful
+//! shutdown.
 //!
 //! # Guarantees
 //!

@@ -1,7 +1,7 @@
 //! An in-memory network for testing your service with several members in one process.
 //!
-//! With tokio's paused clock, sleeps and timeouts take no real time, so such a test runs in milliseconds. That needs
-//! tokio's `test-util` feature.
+//! With tokio's paused clock, sleeps and timeouts take no real time, which needs tokio's `test-util` feature. The
+//! nodes still do their periodic work, so a simulated hour takes seconds of CPU time in a debug build.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
