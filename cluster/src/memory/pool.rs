@@ -24,6 +24,7 @@ use bytes::Bytes;
 use tokio::sync::{self as sync, Notify};
 use tokio::time::{Instant, sleep};
 
+#[cfg(feature = "redis")]
 pub(crate) use turns::Turn;
 use turns::Turns;
 
@@ -274,7 +275,7 @@ impl Reservation {
         classes.map(|used| used.load(Relaxed)).sum::<usize>().saturating_sub(own)
     }
 
-    /// Whether an unfinished request needs a [`Turn`] to grow to this size. `since` records when it began to take memory.
+    /// Whether an unfinished request needs a turn to grow to this size. `since` records when it began to take memory.
     ///
     /// About half of the pool is kept for the request whose turn it is. Slow requests stop an eighth earlier than the
     /// others, which can thus pass them. Small requests can also use an eighth of what the larger ones leave.

@@ -57,6 +57,7 @@ pub(crate) use counters::{BatchResult, OPEN_BATCHES_MAX, OpenBatches};
 pub use edit::Edit;
 pub(crate) use edit::Outcome;
 pub(crate) use evictor::Evictor;
+#[cfg(feature = "redis")]
 pub(crate) use upgrade::{LevelWait, require_level_1, require_level_2};
 #[cfg(feature = "redis")]
 pub(crate) use {edit::NAME_BYTES_MAX, evictor::Capacity, held::own_position};
