@@ -16,8 +16,6 @@ use tracing::Span;
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Why an operation failed. A failed write may still have been applied, unless [`Error::nothing_changed`] is true.
-///
-/// The message includes the direct cause, so [`source`](std::error::Error::source) starts behind it.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Error {
@@ -31,7 +29,8 @@ pub enum Error {
     Serde {
         /// The key within its map.
         key: String,
-        /// The error from `serde_json`.
+        /// The error from `serde_json`, which is also the [`source`](std::error::Error::source). For a value that is
+        /// binary or a collection, this is instead the end of the message, which names the method to use.
         source: Arc<dyn std::error::Error + Send + Sync>,
     },
     /// A key or value exceeds a member's limit.
@@ -110,7 +109,8 @@ impl UnobservedErrors {
         if logged_at.get(&discriminant(error)).is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             logged_at.insert(discriminant(error), Instant::now());
             drop(logged_at);
-            self.span.in_scope(|| tracing::warn!("a write that was not awaited has failed: {error}"));
+            let cause = std::error::Error::source(error).map(|cause| format!(": {cause}")).unwrap_or_default();
+            self.span.in_scope(|| tracing::warn!("a write that was not awaited has failed: {error}{cause}"));
         }
     }
 }
@@ -123,6 +123,10 @@ impl Display for Error {
             | Self::Internal(why)
             | Self::FeatureLevel(why)
             | Self::WrongType(why) => to.write_str(why),
+            // A report of the chain would repeat the source.
+            Self::Serde { key, source } if source.is::<serde_json::Error>() => {
+                write!(to, "cannot convert the value of {key:?}")
+            }
             Self::Serde { key, source } => write!(to, "cannot convert the value of {key:?}: {source}"),
             Self::TooLong { max_bytes, member } => {
                 write!(to, "too long: {member} accepts at most {max_bytes} bytes, measured as JSON")
@@ -141,8 +145,7 @@ impl Display for Error {
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
-            // The message already includes the direct cause, and a report of the chain would repeat it.
-            Self::Serde { source, .. } => source.source(),
+            Self::Serde { source, .. } if source.is::<serde_json::Error>() => Some(&**source),
             Self::Disk(why) => why.source(),
             _ => None,
         }
