@@ -17,7 +17,10 @@ pub(crate) fn adapt(options: &mut Options, evicts_members: bool) {
     // Level 1 has a longer header. A message size that was valid before has to remain so.
     let message_bytes = options.min_message_bytes(&options.limits.unwrap_or(Heap::LIMITS));
     if options.feature_level > 0 && options.config.max_message_bytes < message_bytes {
-        tracing::warn!(target: "rumormill_cluster::level0", "staying at feature level 0: level 1 needs a max-message-bytes of at least {message_bytes}");
+        tracing::warn!(
+            target: "rumormill_cluster::level0",
+            "staying at feature level 0: level 1 needs a max-message-bytes of at least {message_bytes}"
+        );
         options.feature_level = 0;
     }
 }

@@ -28,6 +28,9 @@ fn is_literal_tilde(path: &Path) -> bool {
     }
     let literal = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let (shown, literal) = (path.display(), literal.display());
-    tracing::warn!(target: "rumormill_cluster::compat", "{shown}: `~` is a literal name here, not a home directory, because {literal} already exists");
+    tracing::warn!(
+        target: "rumormill_cluster::compat",
+        "{shown}: `~` is a literal name here, not a home directory, because {literal} already exists"
+    );
     true
 }

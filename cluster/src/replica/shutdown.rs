@@ -47,7 +47,8 @@ impl Replica {
             let limit =
                 self.status.reword(format_args!("{} s (--hand-over-seconds)", self.hand_over_timeout.as_secs()));
             tracing::warn!(
-                "the hand-over timed out after {limit}: no other member has confirmed {unconfirmed} of this node's writes"
+                "the hand-over timed out after {limit}: no other member has confirmed {unconfirmed} of this node's \
+                 writes"
             );
         } else if is_isolated && unconfirmed > 0 {
             tracing::warn!(

@@ -71,12 +71,15 @@ async fn a_dropped_start_leaves_no_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn the_port_is_free_as_soon_as_stop_returns() {
-    let mut address = any_port();
-    for _ in 0..30 {
-        let node = on_quic("one", address).start().await.unwrap();
-        address = node.local_addr();
-        node.stop().await.unwrap();
-    }
+    // Several nodes at once delay the task that closes a socket.
+    let restarts = (0..16).map(|_| async {
+        for _ in 0..8 {
+            let node = on_quic("one", any_port()).start().await.unwrap();
+            node.stop().await.unwrap();
+            drop(std::net::UdpSocket::bind(node.local_addr()).unwrap());
+        }
+    });
+    restarts.collect::<tokio::task::JoinSet<_>>().join_all().await;
 }
 
 #[tokio::test]
