@@ -23,6 +23,7 @@ mod snapshots;
 mod tree;
 mod watch;
 
+use super::Cause;
 use super::fanout::Draw;
 use super::peers::Reasons;
 use super::policy::{Assumed, Counts, DotRange, Observed, Offer, Policy, Sent, StartReason};
@@ -309,14 +310,13 @@ impl<S: Storage> Relay<S> {
     }
 
     /// Queues a message without entries.
-    fn write(shared: &mut Shared<S>, to: NodeIndex, want: Want) {
-        shared.peers.enqueue(to, Reasons { want, lane: Some(Lane::Push), ..Reasons::default() });
+    fn write(shared: &mut Shared<S>, to: NodeIndex, cause: Cause, want: Want) {
+        shared.peers.enqueue(to, Reasons::digest(cause, want));
     }
 
     /// Queues a message with everything the peer is believed to be missing.
-    fn write_full(shared: &mut Shared<S>, to: NodeIndex, want: Want) {
-        let why = Reasons { want, lane: Some(Lane::Push), delta: true, burst: MAX_BURST, ..Reasons::default() };
-        shared.peers.enqueue(to, why);
+    fn write_full(shared: &mut Shared<S>, to: NodeIndex, cause: Cause, want: Want) {
+        shared.peers.enqueue(to, Reasons { delta: true, burst: MAX_BURST, ..Reasons::digest(cause, want) });
     }
 
     /// Whether a peer is believed to be missing an entry or a member's incarnation. O(rows).
@@ -361,7 +361,7 @@ impl<S: Storage> Relay<S> {
             while let Some(peer) = shared.draw(&mut draw) {
                 if !shared.agreement.contains(peer) {
                     reached(Rare::AsksAgain, self.ask_pause_us > FIRST_PULL_DELAY_US);
-                    Self::write(shared, peer, Want::Gap);
+                    Self::write(shared, peer, Cause::Exchange, Want::Gap);
                     break;
                 }
             }

@@ -110,6 +110,13 @@ impl<S: Application> Member<S> {
         &self.engine.gossip
     }
 
+    /// Why the next gossip message is sent, for transcripts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn next_cause(&self) -> Option<crate::gossip::Cause> {
+        self.engine.gossip.next_cause()
+    }
+
     /// Disables a protocol rule, for tests that show why the rule is needed.
     #[doc(hidden)]
     #[cfg(any(test, feature = "ablation"))]

@@ -1,15 +1,14 @@
 //! Support for writes that wait until they are replicated to other members.
 
 use crate::causality::{RowId, Rows};
-use crate::gossip::{Gossip, Reasons, Want};
+use crate::gossip::{Cause, Gossip, Reasons, Want};
 use crate::id::NodeIndex;
-use crate::replicated::Lane;
 use crate::storage::Storage;
 use crate::time::Instant;
 
 /// Requests a message that carries everything the receiver is missing and asks for a reply.
-fn copy() -> Reasons {
-    Reasons { lane: Some(Lane::Push), rumors: true, delta: true, want: Want::Reply, ..Reasons::default() }
+pub(super) const fn copy(cause: Cause) -> Reasons {
+    Reasons { rumors: true, delta: true, ..Reasons::digest(cause, Want::Reply) }
 }
 
 impl<S: Storage> Gossip<S> {
@@ -35,7 +34,7 @@ impl<S: Storage> Gossip<S> {
             let Some((_, peer)) = next else { return };
             before = next;
             if shared.is_missing_data(peer, rows) {
-                shared.peers.enqueue(peer, copy());
+                shared.peers.enqueue(peer, copy(Cause::Request));
             }
         }
     }
@@ -60,21 +59,20 @@ impl<S: Storage> Gossip<S> {
 
     /// Queues a request for the digest of `peer`. Does nothing if `peer` is this node or is not a member.
     pub(crate) fn request_digest(&mut self, peer: NodeIndex) {
-        self.request(peer, Want::Reply);
+        self.request(peer, Reasons::digest(Cause::Request, Want::Reply));
     }
 
     /// Queues a request for the digest of each member that meets a condition. O(nodes).
-    pub(in crate::gossip) fn request_digests(&mut self, is_wanted: impl Fn(&Self, NodeIndex) -> bool) {
+    pub(in crate::gossip) fn request_digests(&mut self, cause: Cause, is_wanted: impl Fn(&Self, NodeIndex) -> bool) {
         for peer in (0..self.known_nodes() as u32).map(NodeIndex) {
             if is_wanted(self, peer) {
-                self.request_digest(peer);
+                self.request(peer, Reasons::digest(cause, Want::Reply));
             }
         }
     }
 
-    pub(in crate::gossip) fn request(&mut self, peer: NodeIndex, want: Want) {
+    pub(in crate::gossip) fn request(&mut self, peer: NodeIndex, why: Reasons) {
         if peer != self.shared.me() && self.shared.ranks.contains(peer) {
-            let why = Reasons { lane: Some(Lane::Push), want, ..Reasons::default() };
             self.shared.peers.enqueue(peer, why);
         }
     }
@@ -82,8 +80,6 @@ impl<S: Storage> Gossip<S> {
     /// Queues a message with everything `peer` is missing, even if the peer is suspected. Does nothing if `peer` is
     /// this node or is not a member.
     pub(crate) fn copy_to_one(&mut self, peer: NodeIndex) {
-        if peer != self.shared.me() && self.shared.ranks.contains(peer) {
-            self.shared.peers.enqueue(peer, copy());
-        }
+        self.request(peer, copy(Cause::Request));
     }
 }

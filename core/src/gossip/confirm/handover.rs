@@ -2,9 +2,8 @@
 
 use crate::causality::{RowId, Rows};
 use crate::gossip::peers::Peers;
-use crate::gossip::{Gossip, NEVER, Reasons, Want};
+use crate::gossip::{Cause, Gossip, NEVER, Reasons, Want};
 use crate::id::NodeIndex;
-use crate::replicated::Lane;
 use crate::storage::Storage;
 use crate::time::Instant;
 
@@ -30,7 +29,7 @@ impl<S: Storage> Gossip<S> {
             let peer = shared.ranks.node(rank).filter(|peer| *peer != shared.me() && left > 0);
             if let Some(peer) = peer.filter(|peer| shared.is_missing_data(*peer, rows)) {
                 left -= 1;
-                let why = Reasons { lane: Some(Lane::Push), rumors: true, delta: true, ..Reasons::default() };
+                let why = Reasons { rumors: true, delta: true, ..Reasons::digest(Cause::Handover, Want::Nothing) };
                 shared.peers.enqueue(peer, why);
             }
         }
@@ -59,8 +58,7 @@ impl<S: Storage> Gossip<S> {
 
     /// Asks every peer for its digest. Used after a restart from disk. O(peers).
     pub fn ask_all(&mut self) {
-        let why = Reasons { lane: Some(Lane::Push), want: Want::Reply, ..Reasons::default() };
-        self.for_each_peer(|peers, peer| peers.enqueue(peer, why));
+        self.for_each_peer(|peers, peer| peers.enqueue(peer, Reasons::digest(Cause::Request, Want::Reply)));
     }
 
     /// Starts the handover that precedes leaving the cluster.

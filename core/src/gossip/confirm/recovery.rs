@@ -1,6 +1,6 @@
 //! Repeats the requests with which a node checks that its disk is not an old copy. The journal limits that wait.
 
-use crate::gossip::{Gossip, NEVER};
+use crate::gossip::{Cause, Gossip, NEVER};
 use crate::storage::Storage;
 use crate::time::Instant;
 
@@ -23,7 +23,7 @@ impl<S: Storage> Gossip<S> {
             self.ask_again_at = NEVER;
             self.set_wake();
         } else if self.ask_again_at <= now {
-            self.request_digests(|gossip, peer| gossip.last_heard(peer).1.is_none());
+            self.request_digests(Cause::Recovery, |gossip, peer| gossip.last_heard(peer).1.is_none());
             self.expect_answers(now);
         }
     }

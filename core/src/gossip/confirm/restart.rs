@@ -4,7 +4,7 @@
 
 use crate::causality::Sum;
 use crate::gossip::peers::Report;
-use crate::gossip::{Gossip, NEVER};
+use crate::gossip::{Cause, Gossip, NEVER};
 use crate::header::{Header, Holders};
 use crate::id::NodeIndex;
 use crate::replicated::{Product, Replica};
@@ -127,7 +127,7 @@ impl<S: Storage> Gossip<S> {
     }
 
     pub(crate) fn request_reports(&mut self) {
-        self.request_digests(|gossip, peer| !gossip.has_complete_report(peer));
+        self.request_digests(Cause::Restart, |gossip, peer| !gossip.has_complete_report(peer));
     }
 
     /// The peers that have reported so far. O(peers).

@@ -4,7 +4,8 @@
 //! sends its own requests, with its own backoff, and knows nothing of the strategy. The program repeats its call after
 //! each input, so nothing here stores the list, and the requests end when the calls do.
 
-use crate::gossip::{Gossip, NEVER, Want};
+use super::copies::copy;
+use crate::gossip::{Cause, Gossip, NEVER, Reasons, Want};
 use crate::id::NodeIndex;
 use crate::storage::Storage;
 use crate::time::Instant;
@@ -69,7 +70,7 @@ impl<S: Storage> Gossip<S> {
         let is_direct = wait.requests <= DIRECT_REQUESTS << u8::from(heard_at.is_some());
         if asks && heard_at.is_none() && wait.requests == DIRECT_REQUESTS + 1 {
             // Look for a neighbour, which also makes up for the discarded messages.
-            self.ask_all();
+            self.request_digests(Cause::Wait, |_, _| true);
         }
         self.arm_wait(self.wait.retry_at(), now);
         Turn { asks, is_direct }
@@ -78,12 +79,12 @@ impl<S: Storage> Gossip<S> {
     /// Queues a request. It carries this node's changes once it is known which of them the member is missing.
     pub(crate) fn ask_awaited(&mut self, member: NodeIndex) {
         if self.has_complete_report(member) {
-            self.copy_to_one(member);
+            self.request(member, copy(Cause::Wait));
         }
         // A plain request is always answered, but a strategy may leave the entries to its next round.
         let may_be_behind = !self.has_caught_up(member) || self.wait.requests > DIRECT_REQUESTS;
         let want = if may_be_behind && self.last_heard(member).1.is_some() { Want::Gap } else { Want::Reply };
-        self.request(member, want);
+        self.request(member, Reasons::digest(Cause::Wait, want));
     }
 
     /// Discards the queued messages to peers that were never heard and are not `awaited`, as if they had been lost. On a

@@ -1,8 +1,8 @@
 //! Peer state for `gossip/confirm`: what each peer has confirmed, and when to poll it again.
 
 use super::{Peers, Reasons, Report, Want};
+use crate::gossip::Cause;
 use crate::id::NodeIndex;
-use crate::replicated::Lane;
 use crate::storage::Storage;
 use crate::time::Instant;
 
@@ -55,7 +55,7 @@ impl<S: Storage> Peers<S> {
             return due;
         }
         let next = after_pause(now);
-        self.enqueue(peer, Reasons { lane: Some(Lane::Push), want: Want::Reply, ..Reasons::default() });
+        self.enqueue(peer, Reasons::digest(Cause::Handover, Want::Reply));
         next
     }
 }

@@ -206,7 +206,8 @@ fn queued_requests_for_a_peer_merge_into_one_message() {
     peers.enqueue(A, Reasons { rumors: true, lane: Some(Lane::Tick), want: Want::Gap, ..Reasons::default() });
     peers.enqueue(B, Reasons::default());
     peers.enqueue(A, Reasons { delta: true, lane: Some(Lane::Push), burst: 3, ..Reasons::default() });
-    let all = Reasons { lane: Some(Lane::Tick), rumors: true, delta: true, want: Want::Gap, burst: 3 };
+    let all =
+        Reasons { cause: Cause::Request, lane: Some(Lane::Tick), rumors: true, delta: true, want: Want::Gap, burst: 3 };
     assert_eq!(peers.first(), Some((A, all)));
     assert!(!peers.done());
     assert_eq!(peers.first(), Some((B, Reasons::default())));

@@ -11,7 +11,7 @@
 //! count as alerts.
 
 use super::delivery::{NEVER, after};
-use super::{MAX_RETRY_INTERVAL_US, Relay, Want};
+use super::{Cause, MAX_RETRY_INTERVAL_US, Relay, Want};
 use crate::causality::{RowId, Rows};
 use crate::gossip::policy::Observed;
 use crate::gossip::shared::Shared;
@@ -120,7 +120,7 @@ impl<S: Storage> Relay<S> {
         for at in (1..=members).map(|step| (cursor + step) % members) {
             let Some(peer) = self.peer(at).filter(|_| left > 0) else { continue };
             left -= 1;
-            Self::write(shared, peer, want);
+            Self::write(shared, peer, Cause::Exchange, want);
             let delivery = self.deliveries.get_mut(peer);
             delivery.random = has_failed_link && !is_receiving;
             let Some(mesh) = self.mesh.as_deref_mut() else { return };

@@ -5,7 +5,7 @@
 //! permanently.
 
 use super::delivery::{NEVER, after};
-use super::{ACK_GRACE_US, MAX_RETRY_INTERVAL_US, Relay, Rule, Want};
+use super::{ACK_GRACE_US, Cause, MAX_RETRY_INTERVAL_US, Relay, Rule, Want};
 use crate::gossip::policy::Observed;
 use crate::gossip::shared::Shared;
 use crate::storage::Storage;
@@ -57,7 +57,7 @@ impl<S: Storage> Relay<S> {
                 for at in 0..self.members() {
                     let Some(peer) = self.peer(at) else { continue };
                     if self.is_target(peer) && !self.delivery(peer).notified {
-                        Self::write(shared, peer, Want::Nothing);
+                        Self::write(shared, peer, Cause::Converged, Want::Nothing);
                     }
                 }
             }
@@ -74,14 +74,14 @@ impl<S: Storage> Relay<S> {
             // other peers: whether the relay is alive matters only at the next change.
             let asks_others = self.watch.digest_at != NEVER || self.ask_at != NEVER;
             if !shared.agreement.contains(self.relay) || !asks_others {
-                Self::write_full(shared, self.relay, Want::Reply);
+                Self::write_full(shared, self.relay, Cause::Poll, Want::Reply);
             }
             return;
         }
         for at in 0..self.members() {
             let Some(peer) = self.peer(at) else { continue };
             if self.is_target(peer) && !shared.agreement.contains(peer) {
-                Self::write_full(shared, peer, Want::Reply);
+                Self::write_full(shared, peer, Cause::Poll, Want::Reply);
             }
         }
     }

@@ -7,7 +7,7 @@
 //! are no cycles, and a node skips a peer only on that peer's own report that it has another relay.
 
 use super::delivery::{NEVER, after};
-use super::{Relay, Want};
+use super::{Cause, Relay, Want};
 use crate::gossip::policy::SNAPSHOTS;
 use crate::gossip::shared::Shared;
 use crate::gossip::{Active, Gossip};
@@ -191,7 +191,7 @@ impl<S: Storage> Relay<S> {
         }
         for peer in self.peers().filter(|peer| self.is_delegated(*peer) && !self.delivery(*peer).suspected) {
             if !shared.agreement.contains(peer) {
-                Self::write(shared, peer, Want::Reply);
+                Self::write(shared, peer, Cause::Poll, Want::Reply);
             }
         }
     }

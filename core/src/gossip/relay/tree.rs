@@ -1,7 +1,7 @@
 //! Fault-free operation: choosing the relay, and scheduling uplinks and flushes.
 
 use super::delivery::{NEVER, after, unless_never};
-use super::{FLUSHES_PER_TURN, Relay, Rotation, Rule, Want};
+use super::{Cause, FLUSHES_PER_TURN, Relay, Rotation, Rule, Want};
 use crate::causality::Rows;
 use crate::gossip::policy::{Observed, Policy as _};
 use crate::gossip::shared::Shared;
@@ -282,11 +282,11 @@ impl<S: Storage> Relay<S> {
             if !self.window_is_open(shared, peer, now) {
                 self.flush.dirty = true;
                 if self.delivery(peer).unanswered {
-                    Self::write(shared, peer, Want::Nothing);
+                    Self::write(shared, peer, Cause::Ack, Want::Nothing);
                 }
             } else {
                 self.delivery_mut(peer).flushed = true;
-                Self::write_full(shared, peer, Want::Nothing);
+                Self::write_full(shared, peer, Cause::Flush, Want::Nothing);
             }
         }
         if self.is_root() && is_regular {
@@ -314,7 +314,7 @@ impl<S: Storage> Relay<S> {
             self.uplink.dirty = !self.window_is_open(shared, self.relay, now);
             if !self.uplink.dirty {
                 self.rounds += 1;
-                Self::write_full(shared, self.relay, Want::Nothing);
+                Self::write_full(shared, self.relay, Cause::Uplink, Want::Nothing);
             }
         }
     }
@@ -394,7 +394,7 @@ impl<S: Storage> Relay<S> {
         if !self.is_root() && self.is_missing_data(shared, rows, self.relay) {
             self.uplink.slot = NEVER;
             self.rounds += 1;
-            Self::write_full(shared, self.relay, Want::Nothing);
+            Self::write_full(shared, self.relay, Cause::Uplink, Want::Nothing);
         }
         self.flush(shared, rows, now);
     }

@@ -1,7 +1,7 @@
 //! Failure handling: acknowledgements, reply requests, suspicion, probes, random digests and gap requests.
 
 use super::delivery::{NEVER, after, since};
-use super::{MAX_RETRY_INTERVAL_US, Relay, Rule, SOURCE_TIMEOUT_US, Want};
+use super::{Cause, MAX_RETRY_INTERVAL_US, Relay, Rule, SOURCE_TIMEOUT_US, Want};
 use crate::causality::Rows;
 use crate::gossip::fanout::Draw;
 use crate::gossip::policy::Observed;
@@ -147,7 +147,7 @@ impl<S: Storage> Relay<S> {
             let delivery = self.delivery_mut(from);
             delivery.snapshot = 0;
             (delivery.filled_at, delivery.filled_ord) = (now, delivery.next_ord());
-            Self::write_full(shared, from, Want::Nothing);
+            Self::write_full(shared, from, Cause::Answer, Want::Nothing);
         } else if observed.want == Want::Gap {
             self.answer(shared, from, now);
         }
@@ -160,7 +160,7 @@ impl<S: Storage> Relay<S> {
         if delivery.sent_ord > 0 && at > now {
             self.acknowledge_by(to, at);
         } else {
-            Self::write(shared, to, Want::Nothing);
+            Self::write(shared, to, Cause::Answer, Want::Nothing);
         }
     }
 
@@ -172,7 +172,7 @@ impl<S: Storage> Relay<S> {
         delivery.gap_asked = true;
         delivery.gap_due = after(now, pause_us.min(MAX_RETRY_INTERVAL_US));
         if self.keeps(Rule::Gaps) {
-            Self::write(shared, peer, Want::Gap);
+            Self::write(shared, peer, Cause::Gap, Want::Gap);
         }
     }
 
@@ -215,7 +215,7 @@ impl<S: Storage> Relay<S> {
         let quiet = since(now, self.quiet.last_change) > self.ack_timeout_us() && !self.is_alert(shared, observed);
         let in_flight = self.delivery(observed.from).in_flight(self.path(observed.from), now);
         if quiet && !observed.equal && !in_flight && self.retransmit(observed.from, now) {
-            Self::write_full(shared, observed.from, Want::Nothing);
+            Self::write_full(shared, observed.from, Cause::Answer, Want::Nothing);
         } else {
             self.answer(shared, observed.from, now);
         }
@@ -242,9 +242,9 @@ impl<S: Storage> Relay<S> {
         if delivery.ack_due <= now {
             delivery.ack_due = NEVER;
             if full {
-                Self::write_full(shared, peer, Want::Nothing);
+                Self::write_full(shared, peer, Cause::Ack, Want::Nothing);
             } else {
-                Self::write(shared, peer, Want::Nothing);
+                Self::write(shared, peer, Cause::Ack, Want::Nothing);
             }
         }
         if delivery.deadline <= now {
@@ -261,9 +261,9 @@ impl<S: Storage> Relay<S> {
                     shared.peers.lost(peer);
                 }
                 if self.retransmit(peer, now) {
-                    Self::write_full(shared, peer, Want::Reply);
+                    Self::write_full(shared, peer, Cause::Query, Want::Reply);
                 } else {
-                    Self::write(shared, peer, Want::Reply);
+                    Self::write(shared, peer, Cause::Query, Want::Reply);
                 }
             }
         }
@@ -342,7 +342,7 @@ impl<S: Storage> Relay<S> {
         if shared.peers.link(peer).heard_at().is_none() {
             shared.peers.link_mut(peer).suspected();
         }
-        Self::write(shared, peer, Want::Reply);
+        Self::write(shared, peer, Cause::Probe, Want::Reply);
     }
 
     /// Whether a peer is suspected and needed by this node. A node needs the peers that it is responsible for, and those
@@ -430,7 +430,7 @@ impl<S: Storage> Relay<S> {
     pub(super) fn random_digest(&mut self, shared: &mut Shared<S>, now: Instant) {
         if let Some(peer) = self.next_for_digest(shared) {
             self.delivery_mut(peer).random = true;
-            Self::write(shared, peer, Want::Nothing);
+            Self::write(shared, peer, Cause::Exchange, Want::Nothing);
         }
         let pause = self.watch.digest_pause_us;
         self.watch.digest_pause_us = (pause * 3 / 2).min(MAX_RETRY_INTERVAL_US);

@@ -2,13 +2,13 @@
 
 use super::{MAX_RETRY_INTERVAL_MS, Rumor, Task};
 use crate::causality::Rows;
-use crate::gossip::NEVER;
 use crate::gossip::fanout::Draw;
 use crate::gossip::outgoing::{MAX_UNREQUESTED_CHANGES, count_missing_changes};
 use crate::gossip::peers::{Link, LinkState, Reasons};
 use crate::gossip::policy::{Observed, Policy as _};
 use crate::gossip::rule::Rule;
 use crate::gossip::shared::{SOURCE_TIMEOUT_MS, Shared};
+use crate::gossip::{Cause, NEVER};
 use crate::header::Want;
 use crate::id::NodeIndex;
 use crate::replicated::Lane;
@@ -63,7 +63,7 @@ impl<S: Storage> Rumor<S> {
         }
         self.polls_to_skip = u8::try_from(shared.peer_count() / PEERS_PER_SKIPPED_POLL).unwrap_or(u8::MAX);
         if let Some(source) = shared.exclusive_source(now) {
-            self.ask(shared, source);
+            self.ask(shared, source, Cause::Exchange);
             let next = now.plus_ms(shared.jittered(SOURCE_TIMEOUT_MS / 4));
             self.set(Task::Exchange, next);
             return;
@@ -77,7 +77,8 @@ impl<S: Storage> Rumor<S> {
             self.wait_for_distant_members(shared, now)
         };
         if let Some(peer) = peer {
-            self.ask(shared, peer);
+            let cause = if shared.is_undecided(peer) { Cause::Exchange } else { Cause::Poll };
+            self.ask(shared, peer, cause);
         }
         self.set(Task::Exchange, now.plus_ms(shared.jittered(pause)));
     }
@@ -115,17 +116,16 @@ impl<S: Storage> Rumor<S> {
                 && let Some(peer) = shared.draw(&mut draw)
             {
                 if peer != from && shared.is_neighbour(peer) {
-                    shared.peers.enqueue(peer, Reasons::default());
+                    shared.peers.enqueue(peer, Reasons { cause: Cause::Converged, ..Reasons::default() });
                     left -= 1;
                 }
             }
         }
     }
 
-    pub(super) fn ask(&mut self, shared: &mut Shared<S>, peer: NodeIndex) {
+    pub(super) fn ask(&mut self, shared: &mut Shared<S>, peer: NodeIndex, cause: Cause) {
         self.rounds += 1;
-        let why = Reasons { lane: Some(Lane::Push), rumors: false, delta: false, want: Want::Reply, burst: 0 };
-        shared.peers.enqueue(peer, why);
+        shared.peers.enqueue(peer, Reasons::digest(cause, Want::Reply));
     }
 
     /// Answers a request from a peer whose state or view differs.

@@ -4,6 +4,7 @@
 //! back is therefore slow, and speeds up only when the node has a reason.
 
 use super::{MAX_RETRY_INTERVAL_MS, Rumor, Task};
+use crate::gossip::Cause;
 use crate::gossip::peers::LinkState;
 use crate::gossip::policy::Policy as _;
 use crate::gossip::shared::Shared;
@@ -57,7 +58,7 @@ impl<S: Storage> Rumor<S> {
         let others = (shared.peer_count() - shared.distant_peers().count()) as u64;
         self.search.earliest = now.plus_ms((others * PAUSE_PER_PEER_MS).min(MAX_RETRY_INTERVAL_MS));
         self.search.turn = (self.search.turn + 1) % 3;
-        self.ask(shared, peer);
+        self.ask(shared, peer, Cause::Probe);
         self.arm_probe(shared, Some(peer), now);
     }
 
