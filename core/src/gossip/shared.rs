@@ -315,11 +315,6 @@ impl<S: Storage> Shared<S> {
         (ms - ms / 4 + u64::from(below(&mut self.rng, spread + 1))).max(1)
     }
 
-    /// Returns true with probability 1 / `count`.
-    pub(super) fn once_in(&mut self, count: u32) -> bool {
-        below(&mut self.rng, count) == 0
-    }
-
     /// Whether a peer may be missing any of this node's data.
     #[must_use]
     pub(super) fn is_missing_data(&self, peer: NodeIndex, rows: &Rows<S>) -> bool {

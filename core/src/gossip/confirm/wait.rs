@@ -71,9 +71,21 @@ impl<S: Storage> Gossip<S> {
         if asks && heard_at.is_none() && wait.requests == DIRECT_REQUESTS + 1 {
             // Look for a neighbour, which also makes up for the discarded messages.
             self.request_digests(Cause::Wait, |_, _| true);
+        } else if asks && !is_direct {
+            self.ask_neighbour();
         }
         self.arm_wait(self.wait.retry_at(), now);
         Turn { asks, is_direct }
+    }
+
+    /// Asks the neighbour that has waited longest. The confirmation of a member out of range arrives through one of them,
+    /// and the strategy polls them only rarely if that member has been missing for long. O(peers).
+    fn ask_neighbour(&mut self) {
+        let shared = &self.shared;
+        let neighbours = shared.peers_by_rank().filter(|peer| shared.is_neighbour(*peer));
+        if let Some(peer) = neighbours.min_by_key(|peer| shared.peers.link(*peer).sent_at()) {
+            self.request(peer, Reasons::digest(Cause::Wait, Want::Reply));
+        }
     }
 
     /// Queues a request. It carries this node's changes once it is known which of them the member is missing.

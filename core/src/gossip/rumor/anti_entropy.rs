@@ -1,10 +1,10 @@
 //! The digest exchanges of strategy `rumor`, which repair what the pushes missed.
 
-use super::{MAX_RETRY_INTERVAL_MS, Rumor, Task};
+use super::{MAX_RETRY_INTERVAL_MS, Rumor, Task, min_pause_ms};
 use crate::causality::Rows;
 use crate::gossip::fanout::Draw;
 use crate::gossip::outgoing::{MAX_UNREQUESTED_CHANGES, count_missing_changes};
-use crate::gossip::peers::{Link, LinkState, Reasons};
+use crate::gossip::peers::Reasons;
 use crate::gossip::policy::{Observed, Policy as _};
 use crate::gossip::rule::Rule;
 use crate::gossip::shared::{SOURCE_TIMEOUT_MS, Shared};
@@ -23,24 +23,12 @@ pub(super) const BUSY_INTERVALS: u64 = 5;
 const MAX_PATIENCE_MS: u64 = 3_600;
 /// When idle, the interval between digest exchanges is the time since the last change divided by this.
 const IDLE_BACKOFF_DIVISOR: u64 = 8;
-/// The members that agree after this many intervals without a change are expected to agree on the next state too.
-const EXPECTATION_AFTER_INTERVALS: u64 = 100;
-/// A node that expects more members to agree polls in every round for this long after a change.
-const EAGER_MS: u64 = 10_000;
-/// After this long without a change, the cluster counts as idle.
-const IDLE_AFTER_MS: u64 = 60_000;
-/// The shortest pause between polls of neighbours that agree. Most of these polls are in vain.
-const MIN_POLL_PAUSE_MS: u64 = 1_000;
-/// A neighbour that agrees has little to add if it was heard within a quarter of the time since the last change. These
-/// are the limits of that time.
-const MIN_REPOLL_MS: u64 = 2_000;
-const MAX_REPOLL_MS: u64 = 60_000;
 /// A digest grows with the cluster. Under load, a node therefore leaves out one exchange for each this many peers.
 const PEERS_PER_SKIPPED_POLL: usize = 64;
 
 impl<S: Storage> Rumor<S> {
-    /// Starts a digest exchange with one peer that may answer, preferably one that is not known to have this node's
-    /// state.
+    /// Starts a digest exchange with a peer that may answer and is not known to agree. If there is none, only distant
+    /// members are missing, and this node polls for their agreement.
     pub(super) fn anti_entropy(&mut self, shared: &mut Shared<S>, now: Instant) {
         if self.settle(shared) {
             return;
@@ -68,43 +56,17 @@ impl<S: Storage> Rumor<S> {
             self.set(Task::Exchange, next);
             return;
         }
-        let mut pause = self.pause_ms(shared, Lane::Push, now);
-        let peer = if shared.peers_by_rank().any(|peer| shared.is_undecided(peer)) {
+        let mut pause_ms = self.pause_ms(shared, Lane::Push, now);
+        if shared.peers_by_rank().any(|peer| shared.is_undecided(peer)) {
             let is_due = |shared: &Shared<S>, peer| shared.peers.link(peer).next_digest(shared.key()) <= now;
-            shared.pick(|shared, peer| shared.is_undecided(peer) && is_due(shared, peer))
+            if let Some(peer) = shared.pick(|shared, peer| shared.is_undecided(peer) && is_due(shared, peer)) {
+                self.ask(shared, peer, Cause::Exchange);
+            }
         } else {
-            pause = pause.max(MIN_POLL_PAUSE_MS);
-            self.wait_for_distant_members(shared, now)
-        };
-        if let Some(peer) = peer {
-            let cause = if shared.is_undecided(peer) { Cause::Exchange } else { Cause::Poll };
-            self.ask(shared, peer, cause);
+            pause_ms = pause_ms.max(min_pause_ms(shared));
+            self.wait_for_distant_members(shared, pause_ms, now);
         }
-        self.set(Task::Exchange, now.plus_ms(shared.jittered(pause)));
-    }
-
-    /// Only distant members are not known to agree, and their agreement arrives through the other peers. Returns the one
-    /// to poll, if any. O(peers).
-    fn wait_for_distant_members(&mut self, shared: &mut Shared<S>, now: Instant) -> Option<NodeIndex> {
-        let quiet_ms = now.ms_since(self.last_change);
-        let is_resting = self.compare_with_expectation(shared, quiet_ms);
-        // A member has left or returned, or it has moved and only a link that was never used leads to it.
-        if quiet_ms >= IDLE_AFTER_MS && !is_resting {
-            self.sweep(shared, self.last_change.plus_ms(quiet_ms / 2), now);
-        }
-        if draws_poll(shared, is_resting, quiet_ms) { peer_to_poll(shared, quiet_ms, now) } else { None }
-    }
-
-    /// Records the members that agree, if this state has lasted. Returns whether they are the same as the last time.
-    ///
-    /// If so, the rest were missing the last time too, and waiting for them would multiply the cost of every change.
-    /// Their number alone would not do: a sensor that has woken could take the place of the gateway that it waits for.
-    fn compare_with_expectation(&mut self, shared: &Shared<S>, quiet_ms: u64) -> bool {
-        let agreed = shared.agreement.fingerprint();
-        if quiet_ms >= EXPECTATION_AFTER_INTERVALS * shared.interval(Lane::Push) {
-            self.next_expected = agreed;
-        }
-        agreed == self.expected
+        self.set(Task::Exchange, now.plus_ms(shared.jittered(pause_ms)));
     }
 
     /// If `from` has just completed the agreement and some members are distant, passes that on like a rumor. The
@@ -168,7 +130,8 @@ impl<S: Storage> Rumor<S> {
     /// Records a change of the state or the view, which all members now have to agree on.
     #[inline]
     pub(super) fn note_change(&mut self, now: Instant) {
-        (self.last_change, self.expected) = (now, self.next_expected);
+        self.last_change = now;
+        self.expectation.begin_state();
     }
 
     /// Keeps anti-entropy running on a node that has not converged.
@@ -203,32 +166,6 @@ impl<S: Storage> Rumor<S> {
         }
         interval.max((quiet / IDLE_BACKOFF_DIVISOR).min(MAX_RETRY_INTERVAL_MS))
     }
-}
-
-/// Decides whether to poll a peer that agrees in this round.
-///
-/// Polls never end, because a neighbour that has converged says so only once. But the more members are neighbours, the
-/// likelier it is that the others are down, and that the probes will notice their return.
-fn draws_poll<S: Storage>(shared: &mut Shared<S>, is_resting: bool, quiet_ms: u64) -> bool {
-    let mut draws_other = || shared.draw(&mut Draw::default()).is_some_and(|peer| !shared.is_neighbour(peer));
-    if is_resting {
-        quiet_ms >= IDLE_AFTER_MS && draws_other() && draws_other()
-    } else {
-        quiet_ms < EAGER_MS || draws_other()
-    }
-}
-
-/// The neighbour that has waited longest for a message, among those that were not heard lately. O(peers).
-fn peer_to_poll<S: Storage>(shared: &mut Shared<S>, quiet_ms: u64, now: Instant) -> Option<NodeIndex> {
-    // A peer that has hardly been tried is rarely in range, but may be the only link to the others.
-    let tries_unknown = shared.once_in(3);
-    let repoll_ms = (quiet_ms / 4).clamp(MIN_REPOLL_MS, MAX_REPOLL_MS);
-    let is_worth_asking = |link: &Link| {
-        (link.state().is_neighbour() || tries_unknown && link.state() == LinkState::Unknown)
-            && !link.was_heard_within(repoll_ms - 1, now)
-    };
-    let link = |peer: &NodeIndex| shared.peers.link(*peer);
-    shared.peers_by_rank().filter(|peer| is_worth_asking(link(peer))).min_by_key(|peer| link(peer).sent_at())
 }
 
 /// How long after the last change a patient node starts to exchange digests. Agreement costs more in a larger cluster,

@@ -1,26 +1,26 @@
-//! The probes of strategy `rumor`: the only messages that it sends to distant peers unasked.
+//! The probes of strategy `rumor`. Its other timers leave distant peers out.
 //!
 //! Most distant peers stay distant, because they are down or several hops away. The search for the few that have come
 //! back is therefore slow, and speeds up only when the node has a reason.
 
-use super::{MAX_RETRY_INTERVAL_MS, Rumor, Task};
+use super::{MAX_RETRY_INTERVAL_MS, Rumor, Task, min_pause_ms};
 use crate::gossip::Cause;
 use crate::gossip::peers::LinkState;
 use crate::gossip::policy::Policy as _;
 use crate::gossip::shared::Shared;
 use crate::id::NodeIndex;
-use crate::replicated::Lane;
 use crate::storage::Storage;
 use crate::time::Instant;
 
-const MIN_PAUSE_MS: u64 = 1_000;
+/// The pause is the time since the search started divided by this, which bounds how long a heal goes unnoticed.
+const BACKOFF_DIVISOR: u64 = 4;
 /// Outside a sweep, the pause is at least this long for each peer that is not distant, because those search too.
 const PAUSE_PER_PEER_MS: u64 = 500;
 
 /// The pace and the position of the search.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Search {
-    /// The pause is the time since this instant, so it doubles with each probe.
+    /// The pause grows with the time since this instant.
     restarted_at: Instant,
     /// The end of the shortest pause after the last probe.
     earliest: Instant,
@@ -67,8 +67,8 @@ impl<S: Storage> Rumor<S> {
         let search = &self.search;
         let is_due = |peer| Some(peer) != queued && search.is_unswept(shared, peer);
         let Some(is_sweeping) = shared.distant_peers().map(is_due).max() else { return };
-        let pause_ms =
-            if is_sweeping { 0 } else { now.ms_since(search.restarted_at).max(search.earliest.ms_since(now)) };
+        let backoff_ms = now.ms_since(search.restarted_at) / BACKOFF_DIVISOR;
+        let pause_ms = if is_sweeping { 0 } else { backoff_ms.max(search.earliest.ms_since(now)) };
         let pause_ms = pause_ms.max(min_pause_ms(shared)).min(MAX_RETRY_INTERVAL_MS);
         self.set(Task::Probe, now.plus_ms(shared.jittered(pause_ms)));
     }
@@ -88,9 +88,4 @@ impl<S: Storage> Rumor<S> {
             self.advance(Task::Probe, now);
         }
     }
-}
-
-/// The pause during a sweep, and the shortest of all. A long gossip interval means that the link is slow.
-fn min_pause_ms<S: Storage>(shared: &Shared<S>) -> u64 {
-    shared.interval(Lane::Push).max(MIN_PAUSE_MS)
 }

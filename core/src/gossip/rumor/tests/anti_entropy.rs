@@ -193,14 +193,14 @@ fn a_request_without_new_entries_gets_no_counter_request() {
 }
 
 #[test]
-fn the_pause_between_probes_doubles_up_to_30_s() {
+fn the_pause_between_probes_is_a_quarter_of_the_search_from_1_s_to_30_s() {
     let mut bench = bench(2, &[]);
     bench.shared.peers.link_mut(NodeIndex(1)).suspected();
     bench.write();
     let asked = times(&questions(bench.run(300_000)));
     assert_eq!(asked[0], 1_000);
     for pair in asked.windows(2) {
-        let pause = pair[0].min(30_000);
+        let pause = (pair[0] / 4).clamp(1_000, 30_000);
         assert!((pause - pause / 4..=pause + pause / 4).contains(&(pair[1] - pair[0])), "{asked:?}");
     }
 }
