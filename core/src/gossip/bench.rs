@@ -172,15 +172,21 @@ impl<T: Policy<Small>> Bench<T> {
         self.drain()
     }
 
+    /// The earliest deadline of the strategy.
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        let own = Some(self.policy.own_deadline()).filter(|at| *at != super::NEVER);
+        self.shared.timers.next().map(|wakeup| wakeup.at).into_iter().chain(own).min()
+    }
+
     /// Advances time by `ms` and runs the timers that expire. Returns the messages sent meanwhile.
     pub(super) fn run(&mut self, ms: u64) -> Vec<Message> {
         let end = self.now.plus_ms(ms);
         let mut written = self.drain();
         let mut steps = 0;
-        while let Some(due) = self.policy.next_timeout().filter(|due| due.at <= end) {
+        while let Some(due) = self.next_timeout().filter(|due| *due <= end) {
             steps += 1;
             assert!(steps < 100_000, "a timer should not stay due: {due:?}");
-            self.now = self.now.max(due.at);
+            self.now = self.now.max(due);
             self.policy.timeout(&mut self.shared, &self.rows, self.now);
             written.extend(self.drain());
         }

@@ -1,10 +1,10 @@
 //! The interface that a strategy implements, and its argument types.
 
+use super::NEVER;
 use super::shared::Shared;
 use crate::causality::{Dot, Row, RowId, Rows};
 use crate::header::{Control, Want};
 use crate::id::NodeIndex;
-use crate::output::Wakeup;
 use crate::replicated::Lane;
 use crate::storage::Storage;
 use crate::time::Instant;
@@ -164,7 +164,7 @@ pub(super) trait Policy<S: Storage> {
     /// Activates the strategy. From now on it may send to peers.
     fn start(&mut self, shared: &mut Shared<S>, reason: StartReason, now: Instant);
     /// Called when the fanout or interval has changed. Shortens armed timers immediately.
-    fn reconfigured(&mut self, shared: &Shared<S>, now: Instant);
+    fn reconfigured(&mut self, shared: &mut Shared<S>, now: Instant);
     /// Called when a local change or a peer's entry has changed the state or version vector. Peers may be missing
     /// `range`. Never called on a node without peers. O(1).
     fn news(&mut self, shared: &mut Shared<S>, lane: Lane, range: DotRange, now: Instant);
@@ -178,14 +178,14 @@ pub(super) trait Policy<S: Storage> {
     fn sent(&mut self, shared: &mut Shared<S>, sent: Sent, rows: &Rows<S>, now: Instant);
     /// The time after which a message that has had no visible effect counts as lost.
     fn loss_timeout_us(&self, peer: NodeIndex) -> u64;
-    /// When the next timer is due.
-    fn next_timeout(&self) -> Option<Wakeup>;
-    /// Whether a timer is due. Must be fast, because it is called for every input line.
-    fn is_due(&self, now: Instant) -> bool;
+    /// The earliest deadline that the strategy keeps in its own state instead of [`Shared::timers`].
+    fn own_deadline(&self) -> Instant {
+        NEVER
+    }
     /// Runs each due timer once. O(peers), or O(peers · rows) for a relay's flush.
     fn timeout(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant);
     /// If all members are known to have this node's state, stops all timers and returns true.
-    fn settle(&mut self, shared: &Shared<S>) -> bool;
+    fn settle(&mut self, shared: &mut Shared<S>) -> bool;
     /// Runs a round immediately: chooses `fanout` random peers and sends each what it is missing. Returns the number of
     /// peers chosen and the number of messages queued.
     fn round_now(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) -> (u64, u64);

@@ -33,7 +33,6 @@ use super::sparse_table::SparseTable;
 use crate::causality::{RowId, Rows};
 use crate::header::{Control, Want};
 use crate::id::{NodeIndex, Ranks};
-use crate::output::{Timer, Wakeup};
 use crate::rare::{Rare, reached};
 use crate::replicated::Lane;
 use crate::storage::{Limits, Part as _, Storage};
@@ -424,7 +423,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
         }
     }
 
-    fn reconfigured(&mut self, shared: &Shared<S>, now: Instant) {
+    fn reconfigured(&mut self, shared: &mut Shared<S>, now: Instant) {
         self.pace(shared, now);
         let latest = after(now, self.interval_us);
         for timer in [&mut self.uplink.slot, &mut self.flush.at] {
@@ -487,14 +486,8 @@ impl<S: Storage> Policy<S> for Relay<S> {
     }
 
     #[inline]
-    fn next_timeout(&self) -> Option<Wakeup> {
-        let at = self.timers().into_iter().min().filter(|at| *at != NEVER && !self.finished)?;
-        Some(Wakeup { at, why: Timer::Relay })
-    }
-
-    #[inline]
-    fn is_due(&self, now: Instant) -> bool {
-        self.next_timeout().is_some_and(|due| due.at <= now)
+    fn own_deadline(&self) -> Instant {
+        if self.finished { NEVER } else { self.timers().into_iter().fold(NEVER, Instant::min) }
     }
 
     fn timeout(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
@@ -516,7 +509,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
         self.poll(shared, rows, now);
     }
 
-    fn settle(&mut self, shared: &Shared<S>) -> bool {
+    fn settle(&mut self, shared: &mut Shared<S>) -> bool {
         shared.is_settled()
     }
 

@@ -8,6 +8,7 @@ use super::incarnation::OwnIncarnation;
 use super::peers::{Incarnation, Link, Peers};
 use super::purge_rounds::TombstoneGc;
 use super::rule::{Rule, Rules};
+use super::timers::Timers;
 use super::view::View;
 use crate::causality::Rows;
 use crate::id::{Members, NodeIndex, Ranks, mix2};
@@ -37,6 +38,7 @@ pub(super) fn node_capacity(nodes: usize, limits: &Limits) -> usize {
 pub(super) struct Shared<S: Storage> {
     /// The per-peer state and the send queue.
     pub peers: Peers<S>,
+    pub timers: Timers,
     /// The members known to have this node's state.
     pub agreement: Agreement<S>,
     /// The tombstone GC rounds.
@@ -78,6 +80,7 @@ impl<S: Storage> Shared<S> {
             source: None,
             rules: Rules::default(),
             peers: Peers::uninit(node_capacity, limits),
+            timers: Timers::STOPPED,
             agreement: Agreement::uninit(nodes, 0),
             gc: S::Keyed::new(TombstoneGc::uninit(nodes)),
             round_size: 2,

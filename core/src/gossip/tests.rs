@@ -6,6 +6,7 @@ use rumormill_sim::seeds::reseed;
 use super::bench::{members, message, rows};
 use super::*;
 use crate::causality::{RowId, Rows};
+use crate::output::Timer;
 use crate::storage::Small;
 
 const ME: NodeIndex = NodeIndex(0);

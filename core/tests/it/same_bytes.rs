@@ -2,7 +2,7 @@
 //!
 //! Each run has client requests, message loss, partitions and restarts. Its seed determines the nodes' strategies,
 //! whether they have disks, whether the membership changes, and which nodes use the compact format. After an intended
-//! change of behavior, copy the new hashes from the failure message.
+//! change of behavior, copy the new hashes from the failure message; the transcripts show what has changed.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -23,18 +23,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0xe3cb_a2d0_1bf9_4c9d,
+    0xca0b_f77c_0c1b_dda0,
     0x5915_05bb_a009_fc5e,
-    0xeb61_d194_9cb3_cbae,
-    0x89dd_592a_c068_3224,
+    0x0417_7779_8bcf_5bdd,
+    0xaf5f_3536_bf2b_aa3f,
     0x3c71_1755_c513_ea2a,
-    0x2df0_a4af_895a_293b,
-    0x41b3_5e0f_9642_3526,
-    0xd740_712e_d3ef_75ac,
-    0x1566_11be_90b7_577d,
-    0xb7ce_b2f4_50a9_9a03,
-    0x64ae_b6c1_6c31_4765,
-    0xa788_22b8_4b43_4e8e,
+    0xed8c_2626_03d1_771b,
+    0xcbf2_e79a_cf1c_aba0,
+    0x973b_9f21_ce0f_726d,
+    0xbf0c_40b5_c496_fd68,
+    0x37c4_68ed_2c79_a284,
+    0xe28e_33fb_eb1d_2524,
+    0xf4e3_339e_9e06_283d,
 ];
 
 /// FNV-1a.

@@ -1,8 +1,9 @@
 //! The handover of a leaving node's data to the remaining members, and catching up after a restart.
 
+use super::backoff::retry_pause_ms;
 use crate::causality::{RowId, Rows};
 use crate::gossip::peers::Peers;
-use crate::gossip::{Cause, Gossip, NEVER, Reasons, Want};
+use crate::gossip::{Cause, Gossip, NEVER, Reasons, Timer, Want};
 use crate::id::NodeIndex;
 use crate::storage::Storage;
 use crate::time::Instant;
@@ -12,8 +13,6 @@ const CANDIDATE_TIMEOUT_MS: u64 = 5_000;
 /// A leaving node counts a peer as having its data only if the peer was heard within this time. A peer that has been
 /// silent for longer may have restarted and lost its state.
 const HOLDER_TIMEOUT_MS: u64 = 1_000;
-/// A peer is asked for its digest after this time without a message in either direction.
-const POLL_INTERVAL_MS: u64 = 250;
 /// A leaving node that hears from no member for this long assumes that all of them are gone.
 const CLUSTER_GONE_TIMEOUT_MS: u64 = 30_000;
 
@@ -100,16 +99,28 @@ impl<S: Storage> Gossip<S> {
         let holders = staying().filter(has).filter(|peer| answers(peer, HOLDER_TIMEOUT_MS)).filter(confirms).count();
         let is_done = holders > 0 && holders >= answering.min(2);
         if !is_done {
-            // The polls need their own timer, because the strategy has none once all members agree.
-            let mut poll_at = NEVER;
-            self.for_each_peer(|peers, peer| {
-                if stays(peer) {
-                    poll_at = poll_at.min(peers.retry_digest_request(peer, POLL_INTERVAL_MS, now));
-                }
-            });
-            self.arm_wait(poll_at, now);
+            self.poll_for_handover(stays, now);
         }
         is_done
+    }
+
+    /// Asks each remaining peer for its digest after a pause without a message in either direction. The polls need their
+    /// own timer, because the strategy has none once all members agree. O(peers).
+    fn poll_for_handover(&mut self, stays: impl Fn(NodeIndex) -> bool, now: Instant) {
+        let mut next = NEVER;
+        self.for_each_peer(|peers, peer| {
+            if !stays(peer) {
+                return;
+            }
+            let link = peers.link(peer);
+            let after_pause = |at: Instant| at.plus_ms(retry_pause_ms(link.unanswered()));
+            let due = link.heard_at().max(link.sent_at()).map_or(now, after_pause);
+            next = next.min(if due > now { due } else { after_pause(now) });
+            if due <= now {
+                peers.enqueue(peer, Reasons::digest(Cause::Handover, Want::Reply));
+            }
+        });
+        self.shared.timers.set(Timer::Handover, next);
     }
 
     /// Whether members have responded before, but none has for a long time. O(peers).

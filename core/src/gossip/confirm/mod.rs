@@ -8,7 +8,11 @@
 //! | `wait` | it may overwrite a key, or power down |
 //! | `handover` | other members store its data, before it leaves |
 //! | `copies` | enough members store a write |
+//!
+//! Each keeps its own record of who has confirmed what. The first four repeat their requests with the backoff in
+//! `backoff.rs`; for `copies`, the program repeats its call.
 
+mod backoff;
 mod copies;
 mod handover;
 mod recovery;

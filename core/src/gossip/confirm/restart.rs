@@ -2,9 +2,10 @@
 //! reach. `engine/reclaim/restart.rs` then chooses the row for its new changes. The peers' reports also answer
 //! `Member::may_overwrite`, with or without a disk.
 
+use super::backoff::check_pause_ms;
 use crate::causality::Sum;
 use crate::gossip::peers::Report;
-use crate::gossip::{Cause, Gossip, NEVER};
+use crate::gossip::{Cause, Gossip, Timer};
 use crate::header::{Header, Holders};
 use crate::id::NodeIndex;
 use crate::replicated::{Product, Replica};
@@ -14,11 +15,12 @@ use crate::time::Instant;
 /// The hashes in the messages of a node that is polling. They match no state, so no peer counts the node as converged.
 pub(crate) const RESTARTING: Sum = Sum { vector: 1, state: 1 };
 
-const POLL_INTERVAL_MS: u64 = 400;
-/// A peer counts as unreachable after this many polls without a response.
-const UNANSWERED_POLLS_MAX: u8 = 5;
+/// A peer counts as unreachable after this many polls without a response, which take 2 s.
+const UNANSWERED_POLLS_MAX: u8 = 6;
 /// Polling ends after a minute of responses that decide nothing.
-const POLLS_MAX: u8 = 150;
+const POLLS_MAX: u16 = 300;
+/// A node that cannot store a peer's entries will never have all of them, so it polls for only 2 s more.
+const POLLS_AFTER_REFUSAL: u16 = 10;
 /// Larger clusters record only direct reports, because a record for each member would cost every node O(n) memory.
 const INDIRECT_REPORTS_MEMBERS_MAX: usize = 256;
 
@@ -34,17 +36,16 @@ pub(crate) enum Reached {
 /// The progress of polling.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::gossip) struct Polling {
-    /// [`NEVER`] while no peer responds. Ordinary gossip keeps trying then, with its backoff.
-    pub(in crate::gossip) next_at: Instant,
+    /// The polls since the last response that left the result open.
     unanswered: u8,
-    /// 0 unless this node is polling.
-    left: u8,
+    /// The polls that may still be sent; 0 unless this node is polling.
+    left: u16,
     /// The program is waiting for a member that has not reported, so a partial result is not final.
     is_held: bool,
 }
 
 impl Polling {
-    pub(in crate::gossip) const OFF: Self = Self { next_at: NEVER, unanswered: 0, left: 0, is_held: false };
+    pub(in crate::gossip) const OFF: Self = Self { unanswered: 0, left: 0, is_held: false };
 }
 
 impl<S: Storage> Gossip<S> {
@@ -60,14 +61,13 @@ impl<S: Storage> Gossip<S> {
 
     pub(crate) fn end_restart(&mut self) {
         self.polling = Polling::OFF;
-        self.set_wake();
+        self.shared.timers.stop(Timer::Restart);
     }
 
     /// Sets whether polling must not end while some members have not reported.
     pub(crate) fn hold_restart(&mut self, is_held: bool, now: Instant) {
         if self.is_restarting() && core::mem::replace(&mut self.polling.is_held, is_held) && !is_held {
-            self.polling.next_at = self.polling.next_at.min(now);
-            self.set_wake();
+            self.shared.timers.advance(Timer::Restart, now);
         }
     }
 
@@ -91,38 +91,37 @@ impl<S: Storage> Gossip<S> {
     ) {
         let report = self.shared.peers.record_report(from, report);
         let reached = self.reached();
-        let polling = &mut self.polling;
+        let (polling, timers) = (&mut self.polling, &mut self.shared.timers);
         if has_refused {
-            polling.left = polling.left.min(UNANSWERED_POLLS_MAX);
+            polling.left = polling.left.min(POLLS_AFTER_REFUSAL);
         }
         if report == Report::Missing || matches!(reached, Reached::Nobody) {
             polling.unanswered = 0;
         }
-        if polling.next_at == NEVER || matches!(reached, Reached::All) {
-            polling.next_at = now;
+        if !timers.is_armed(Timer::Restart) || matches!(reached, Reached::All) {
+            timers.set(Timer::Restart, now);
         }
-        self.set_wake();
     }
 
     /// Polls the peers if that is due. Returns the result once it is final.
     pub(crate) fn poll_restart(&mut self, now: Instant) -> Option<Reached> {
-        if !self.is_restarting() || now < self.polling.next_at {
+        if !self.is_restarting() || !self.shared.timers.take_expired(Timer::Restart, now) {
             return None;
         }
         let (reached, has_timed_out) = (self.reached(), self.polling.unanswered >= UNANSWERED_POLLS_MAX);
-        let is_over = has_timed_out || matches!(reached, Reached::All) || self.polling.left == 1;
-        let is_held = self.polling.is_held && !matches!(reached, Reached::All);
-        if has_timed_out && matches!(reached, Reached::Nobody) || is_held && is_over {
-            self.polling.next_at = NEVER;
-        } else if is_over {
-            return Some(reached);
-        } else {
-            self.polling.next_at = now.plus_ms(POLL_INTERVAL_MS);
-            self.polling.unanswered += 1;
-            self.polling.left -= 1;
-            self.request_reports();
+        let is_over = has_timed_out || self.polling.left == 1;
+        match reached {
+            Reached::All => return Some(reached),
+            // The next response resumes the polls. Until then, the strategy keeps trying at its own pace.
+            Reached::Nobody if has_timed_out => {}
+            Reached::Nobody | Reached::Part(_) if is_over => return (!self.polling.is_held).then_some(reached),
+            Reached::Nobody | Reached::Part(_) => {
+                self.polling.unanswered += 1;
+                self.polling.left -= 1;
+                self.shared.timers.set(Timer::Restart, now.plus_ms(check_pause_ms(self.polling.unanswered)));
+                self.request_reports();
+            }
         }
-        self.set_wake();
         None
     }
 

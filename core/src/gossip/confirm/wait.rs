@@ -1,29 +1,26 @@
 //! Asks the members that `Member::may_overwrite` and `Member::may_power_down` are waiting for.
 //!
 //! A strategy chooses its peers at random and at its own pace, and most peers of a sensor are asleep. A wait therefore
-//! sends its own requests, with its own backoff, and knows nothing of the strategy. The program repeats its call after
-//! each input, so nothing here stores the list, and the requests end when the calls do.
+//! sends its own requests, and knows nothing of the strategy. The program repeats its call after each input, so nothing
+//! here stores the list, and the requests end when the calls do.
 
+use super::backoff::{MAX_PAUSE_MS, retry_pause_ms};
 use super::copies::copy;
-use crate::gossip::{Cause, Gossip, NEVER, Reasons, Want};
+use crate::gossip::{Cause, Gossip, Reasons, Timer, Want};
 use crate::id::NodeIndex;
 use crate::storage::Storage;
 use crate::time::Instant;
 
-/// The interval doubles with each request that brings no progress. The second retry directly follows the 600 ms for
-/// which a peer pauses after its longest burst.
-const INITIAL_RETRY_INTERVAL_MS: u64 = 200;
-const MAX_RETRY_INTERVAL_MS: u64 = 8_000;
 /// A member counts as out of range after this many requests if it was never heard, and after twice as many otherwise.
 const DIRECT_REQUESTS: u8 = 2;
 
 /// The requests of the current wait.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::gossip) struct Wait {
-    /// When the program has to repeat its call, or a handover polls again; [`NEVER`] once that time has passed.
-    wake_at: Instant,
     asked_at: Instant,
-    /// A hash of this node's state and view at that time.
+    /// When the next request is due. Unlike the timer, this is kept once it has passed.
+    retry_at: Instant,
+    /// A hash of this node's state and view in the last request.
     asked_with: u32,
     /// The number of requests since the last progress.
     requests: u8,
@@ -31,16 +28,7 @@ pub(in crate::gossip) struct Wait {
 
 impl Wait {
     pub(in crate::gossip) const NONE: Self =
-        Self { wake_at: NEVER, asked_at: Instant::ZERO, asked_with: 0, requests: 0 };
-
-    pub(in crate::gossip) const fn wake_at(&self) -> Instant {
-        self.wake_at
-    }
-
-    fn retry_at(&self) -> Instant {
-        let interval_ms = (INITIAL_RETRY_INTERVAL_MS / 2) << self.requests.min(8);
-        self.asked_at.plus_ms(interval_ms.min(MAX_RETRY_INTERVAL_MS))
-    }
+        Self { asked_at: Instant::ZERO, retry_at: Instant::ZERO, asked_with: 0, requests: 0 };
 }
 
 /// What one call of a wait does.
@@ -59,22 +47,26 @@ impl<S: Storage> Gossip<S> {
         let (state, wait) = ((sum ^ self.view_name()) as u32, &mut self.wait);
         // An answer alone is no progress: a member with a full store would be asked nonstop.
         let has_progressed = heard_at >= Some(wait.asked_at) && state != wait.asked_with;
-        let was_abandoned = now.ms_since(wait.retry_at()) > MAX_RETRY_INTERVAL_MS;
+        let was_abandoned = now.ms_since(wait.retry_at) > MAX_PAUSE_MS;
         if has_progressed || was_abandoned {
             wait.requests = 0;
         }
-        let asks = wait.requests == 0 || wait.retry_at() <= now;
+        let asks = wait.requests == 0 || wait.retry_at <= now;
+        let requests = wait.requests.saturating_add(asks.into());
+        let is_direct = requests <= DIRECT_REQUESTS << u8::from(heard_at.is_some());
         if asks {
-            (wait.asked_at, wait.asked_with, wait.requests) = (now, state, wait.requests.saturating_add(1));
+            // Sensors that wait for the same gateway would otherwise keep colliding on a shared channel.
+            let pause_ms = retry_pause_ms(requests);
+            let pause_ms = if is_direct { pause_ms } else { self.shared.jittered(pause_ms) };
+            self.wait = Wait { asked_at: now, retry_at: now.plus_ms(pause_ms), asked_with: state, requests };
+            if heard_at.is_none() && requests == DIRECT_REQUESTS + 1 {
+                // Look for a neighbour, which also makes up for the discarded messages.
+                self.request_digests(Cause::Wait, |_, _| true);
+            } else if !is_direct {
+                self.ask_neighbour();
+            }
         }
-        let is_direct = wait.requests <= DIRECT_REQUESTS << u8::from(heard_at.is_some());
-        if asks && heard_at.is_none() && wait.requests == DIRECT_REQUESTS + 1 {
-            // Look for a neighbour, which also makes up for the discarded messages.
-            self.request_digests(Cause::Wait, |_, _| true);
-        } else if asks && !is_direct {
-            self.ask_neighbour();
-        }
-        self.arm_wait(self.wait.retry_at(), now);
+        self.shared.timers.set(Timer::Wait, self.wait.retry_at);
         Turn { asks, is_direct }
     }
 
@@ -117,20 +109,5 @@ impl<S: Storage> Gossip<S> {
     /// Whether this node has everything that the peers had which it has heard. O(peers).
     pub(crate) fn has_reports_of_neighbours(&self) -> bool {
         self.shared.peers_by_rank().all(|peer| self.last_heard(peer).1.is_none() || self.has_complete_report(peer))
-    }
-
-    /// Arms the timer, unless it is due earlier: a wait and a handover may share it, and each repeats its call then.
-    pub(in crate::gossip) fn arm_wait(&mut self, at: Instant, now: Instant) {
-        self.expire_wait(now);
-        self.wait.wake_at = self.wait.wake_at.min(at);
-        self.set_wake();
-    }
-
-    /// Disarms the timer if it is due. The next call of a wait that is not over arms it again.
-    pub(in crate::gossip) fn expire_wait(&mut self, now: Instant) {
-        if self.wait.wake_at <= now {
-            self.wait.wake_at = NEVER;
-            self.set_wake();
-        }
     }
 }

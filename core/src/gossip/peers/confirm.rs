@@ -1,10 +1,8 @@
-//! Peer state for `gossip/confirm`: what each peer has confirmed, and when to poll it again.
+//! Peer state for `gossip/confirm`: what each peer has confirmed.
 
-use super::{Peers, Reasons, Report, Want};
-use crate::gossip::Cause;
+use super::{Peers, Report};
 use crate::id::NodeIndex;
 use crate::storage::Storage;
-use crate::time::Instant;
 
 impl<S: Storage> Peers<S> {
     /// Records that a peer reported the same state as this node, possibly in a different view.
@@ -43,19 +41,5 @@ impl<S: Storage> Peers<S> {
 
     pub(in crate::gossip) fn report(&self, peer: NodeIndex) -> Report {
         self.peers.get(peer).report
-    }
-
-    /// Asks a peer for its digest after `ms` milliseconds without a message in either direction. Backs off
-    /// exponentially while the peer does not respond. Returns when to call again.
-    pub(in crate::gossip) fn retry_digest_request(&mut self, peer: NodeIndex, ms: u64, now: Instant) -> Instant {
-        let link = self.link(peer);
-        let after_pause = |at: Instant| at.plus_ms((ms << link.unanswered().min(5)) + 1);
-        let due = link.heard_at().max(link.sent_at()).map_or(now, after_pause);
-        if due > now {
-            return due;
-        }
-        let next = after_pause(now);
-        self.enqueue(peer, Reasons::digest(Cause::Handover, Want::Reply));
-        next
     }
 }

@@ -64,6 +64,7 @@ impl<S: Storage> Gossip<S> {
             && self.started
         {
             relay.set_round_trips(&self.shared, rtt_us, now);
+            self.arm_relay();
         }
     }
 }

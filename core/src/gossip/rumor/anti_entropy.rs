@@ -1,14 +1,14 @@
 //! The digest exchanges of strategy `rumor`, which repair what the pushes missed.
 
-use super::{MAX_RETRY_INTERVAL_MS, Rumor, Task, min_pause_ms};
+use super::{MAX_RETRY_INTERVAL_MS, Rumor, Timer, min_pause_ms};
 use crate::causality::Rows;
+use crate::gossip::Cause;
 use crate::gossip::fanout::Draw;
 use crate::gossip::outgoing::{MAX_UNREQUESTED_CHANGES, count_missing_changes};
 use crate::gossip::peers::Reasons;
 use crate::gossip::policy::{Observed, Policy as _};
 use crate::gossip::rule::Rule;
 use crate::gossip::shared::{SOURCE_TIMEOUT_MS, Shared};
-use crate::gossip::{Cause, NEVER};
 use crate::header::Want;
 use crate::id::NodeIndex;
 use crate::replicated::Lane;
@@ -33,7 +33,7 @@ impl<S: Storage> Rumor<S> {
         if self.settle(shared) {
             return;
         }
-        if !self.is_armed(Task::Probe) {
+        if !shared.timers.is_armed(Timer::Probe) {
             self.arm_probe(shared, None, now);
         }
         let left_ms = patience_ms(shared).saturating_sub(now.ms_since(self.last_change));
@@ -46,14 +46,14 @@ impl<S: Storage> Rumor<S> {
             // The timer keeps running, so that a node that loses its patience polls as soon as one under load would.
             let interval = shared.interval(Lane::Push);
             let delay_ms = left_ms.min((BUSY_INTERVALS - 1) * interval) + shared.jittered(interval);
-            self.set(Task::Exchange, now.plus_ms(delay_ms));
+            shared.timers.set(Timer::Exchange, now.plus_ms(delay_ms));
             return;
         }
         self.polls_to_skip = u8::try_from(shared.peer_count() / PEERS_PER_SKIPPED_POLL).unwrap_or(u8::MAX);
         if let Some(source) = shared.exclusive_source(now) {
             self.ask(shared, source, Cause::Exchange);
             let next = now.plus_ms(shared.jittered(SOURCE_TIMEOUT_MS / 4));
-            self.set(Task::Exchange, next);
+            shared.timers.set(Timer::Exchange, next);
             return;
         }
         let mut pause_ms = self.pause_ms(shared, Lane::Push, now);
@@ -66,13 +66,14 @@ impl<S: Storage> Rumor<S> {
             pause_ms = pause_ms.max(min_pause_ms(shared));
             self.wait_for_distant_members(shared, pause_ms, now);
         }
-        self.set(Task::Exchange, now.plus_ms(shared.jittered(pause_ms)));
+        let at = now.plus_ms(shared.jittered(pause_ms));
+        shared.timers.set(Timer::Exchange, at);
     }
 
     /// If `from` has just completed the agreement and some members are distant, passes that on like a rumor. The
     /// neighbours would otherwise learn it by polling, one slow hop at a time.
-    pub(super) fn announce_convergence(&self, shared: &mut Shared<S>, from: NodeIndex) {
-        if shared.is_settled() && self.is_armed(Task::Exchange) && shared.distant_peers().next().is_some() {
+    pub(super) fn announce_convergence(shared: &mut Shared<S>, from: NodeIndex) {
+        if shared.is_settled() && shared.timers.is_armed(Timer::Exchange) && shared.distant_peers().next().is_some() {
             let (mut left, mut draw) = (shared.round_size, Draw::default());
             while left > 0
                 && let Some(peer) = shared.draw(&mut draw)
@@ -139,7 +140,7 @@ impl<S: Storage> Rumor<S> {
         if self.started && shared.keeps(Rule::Asking) {
             self.arm_anti_entropy(shared, now);
         } else {
-            self.set(Task::Exchange, NEVER);
+            shared.timers.stop(Timer::Exchange);
         }
     }
 
@@ -150,7 +151,7 @@ impl<S: Storage> Rumor<S> {
         }
         let pause = self.pause_ms(shared, Lane::Push, now);
         let at = now.plus_ms(shared.jittered(pause));
-        self.advance(Task::Exchange, at);
+        shared.timers.advance(Timer::Exchange, at);
     }
 
     /// The interval between digest exchanges.

@@ -3,7 +3,7 @@
 //! Most distant peers stay distant, because they are down or several hops away. The search for the few that have come
 //! back is therefore slow, and speeds up only when the node has a reason.
 
-use super::{MAX_RETRY_INTERVAL_MS, Rumor, Task, min_pause_ms};
+use super::{MAX_RETRY_INTERVAL_MS, Rumor, Timer, min_pause_ms};
 use crate::gossip::Cause;
 use crate::gossip::peers::LinkState;
 use crate::gossip::policy::Policy as _;
@@ -70,22 +70,24 @@ impl<S: Storage> Rumor<S> {
         let backoff_ms = now.ms_since(search.restarted_at) / BACKOFF_DIVISOR;
         let pause_ms = if is_sweeping { 0 } else { backoff_ms.max(search.earliest.ms_since(now)) };
         let pause_ms = pause_ms.max(min_pause_ms(shared)).min(MAX_RETRY_INTERVAL_MS);
-        self.set(Task::Probe, now.plus_ms(shared.jittered(pause_ms)));
+        let at = now.plus_ms(shared.jittered(pause_ms));
+        shared.timers.set(Timer::Probe, at);
     }
 
     /// Starts again with the shortest pause.
     #[inline]
-    pub(super) fn restart_search(&mut self, shared: &Shared<S>, now: Instant) {
+    pub(super) fn restart_search(&mut self, shared: &mut Shared<S>, now: Instant) {
         self.search.restarted_at = now;
-        self.advance(Task::Probe, now.plus_ms(min_pause_ms(shared)).max(self.search.earliest));
+        let at = now.plus_ms(min_pause_ms(shared)).max(self.search.earliest);
+        shared.timers.advance(Timer::Probe, at);
     }
 
     /// Probes all distant peers that have not been sent a message since `from`: the first immediately, and the others at
     /// the shortest pause. O(peers).
-    pub(super) fn sweep(&mut self, shared: &Shared<S>, from: Instant, now: Instant) {
+    pub(super) fn sweep(&mut self, shared: &mut Shared<S>, from: Instant, now: Instant) {
         self.search.sweep_from = self.search.sweep_from.max(from);
         if shared.distant_peers().any(|peer| self.search.is_unswept(shared, peer)) {
-            self.advance(Task::Probe, now);
+            shared.timers.advance(Timer::Probe, now);
         }
     }
 }

@@ -112,7 +112,7 @@ fn pushes_to_a_distant_peer_stop_until_it_is_heard() {
     let mut pushed = Vec::new();
     for _ in 0..30 {
         bench.write();
-        bench.policy.timers[Task::Exchange as usize] = NEVER;
+        bench.shared.timers.stop(Timer::Exchange);
         pushed.extend(pushes(bench.run(200)));
     }
     assert_eq!(times(&pushed), [0, 200, 400, 600]);
@@ -256,7 +256,7 @@ fn the_next_tick_is_timed_from_the_previous_tick() {
     bench.change(0, None, Lane::Tick);
     bench.run(100);
     bench.shared.agreement.join_all();
-    assert!(bench.policy.settle(&bench.shared));
+    assert!(bench.policy.settle(&mut bench.shared));
     bench.run(30);
     bench.change(0, None, Lane::Tick);
     assert_eq!(times(&bench.run(100)), [200, 200]);
@@ -286,10 +286,10 @@ fn a_converged_node_has_no_timers_and_no_rumors() {
     bench.start();
     bench.write();
     bench.change(0, None, Lane::Tick);
-    assert!(!bench.policy.settle(&bench.shared) && bench.policy.next_timeout().is_some());
+    assert!(!bench.policy.settle(&mut bench.shared) && bench.next_timeout().is_some());
     bench.shared.agreement.join_all();
-    assert!(bench.policy.settle(&bench.shared));
-    assert_eq!(bench.policy.next_timeout(), None);
+    assert!(bench.policy.settle(&mut bench.shared));
+    assert_eq!(bench.next_timeout(), None);
     assert!(bench.policy.rumors.is_empty());
 }
 
@@ -300,7 +300,7 @@ fn a_push_in_progress_keeps_its_rumors_on_convergence() {
     let now = bench.now;
     bench.policy.timeout(&mut bench.shared, &bench.rows, now);
     bench.shared.agreement.join_all();
-    assert!(bench.policy.settle(&bench.shared));
+    assert!(bench.policy.settle(&mut bench.shared));
     assert_eq!(bench.policy.rumors().len(), 1);
 }
 
@@ -349,7 +349,7 @@ fn a_peers_new_incarnation_ends_quiescence() {
         let mut bench = bench(3, off);
         bench.start();
         bench.shared.agreement.join_all();
-        bench.policy.settle(&bench.shared);
+        bench.policy.settle(&mut bench.shared);
         bench.shared.learn_incarnation(NodeIndex(2), 2);
         bench.shared.refresh(bench.sum);
         bench.policy.view_changed(&mut bench.shared, NodeIndex(2), bench.now);
@@ -375,7 +375,7 @@ fn a_shorter_interval_shortens_armed_timers() {
     bench.run(0);
     bench.write();
     bench.shared.configure(2, Some(50));
-    bench.policy.reconfigured(&bench.shared, bench.now);
+    bench.policy.reconfigured(&mut bench.shared, bench.now);
     assert_eq!(times(&pushes(bench.run(60))), [50, 50]);
 }
 
@@ -386,7 +386,7 @@ fn a_longer_interval_does_not_change_armed_timers() {
     bench.run(0);
     bench.write();
     bench.shared.configure(2, Some(5_000));
-    bench.policy.reconfigured(&bench.shared, bench.now);
+    bench.policy.reconfigured(&mut bench.shared, bench.now);
     assert_eq!(times(&pushes(bench.run(1_000))), [200, 200]);
 }
 
@@ -424,14 +424,14 @@ fn end_of_input_sends_pending_data_once_and_stops_timers() {
     let left = bench.drain();
     assert_eq!(pushes(left.clone()).len(), 2);
     assert!(left.iter().any(|message| message.lane == Some(Lane::Tick) || message.rumors));
-    assert_eq!(bench.policy.next_timeout(), None);
+    assert_eq!(bench.next_timeout(), None);
 }
 
 #[test]
 fn a_single_node_arms_no_timer_when_it_starts() {
     let mut bench = bench(1, &[]);
     bench.policy.start(&mut bench.shared, crate::gossip::policy::StartReason::Timeout, bench.now);
-    assert_eq!(bench.policy.next_timeout(), None);
+    assert_eq!(bench.next_timeout(), None);
 }
 
 #[test]
@@ -443,7 +443,7 @@ fn rounds_are_pushes_ticks_and_exchanges_of_digests() {
     bench.change(0, None, Lane::Tick);
     bench.run(100);
     assert_eq!(bench.policy.rounds, 2);
-    bench.policy.timers = [NEVER; TASKS.len()];
+    bench.shared.timers.stop_all(&Timer::RUMOR);
     bench.start();
     while questions(bench.run(10)).is_empty() {}
     assert_eq!(bench.policy.rounds, 3);
@@ -457,7 +457,7 @@ fn a_change_at_the_time_of_a_tick_waits_for_the_next_tick() {
     bench.change(0, None, Lane::Tick);
     bench.run(100);
     bench.shared.agreement.join_all();
-    assert!(bench.policy.settle(&bench.shared));
+    assert!(bench.policy.settle(&mut bench.shared));
     bench.run(100);
     bench.change(0, None, Lane::Tick);
     assert_eq!(times(&bench.run(100)), [300, 300]);

@@ -29,8 +29,8 @@ macro_rules! assert_sizes {
 #[test]
 fn fixed_storage_node_sizes_are_stable() {
     assert_sizes! {
-        Node<Tiny>: 22_864 + FAST,
-        Node<Small>: 300_544 + FAST,
+        Node<Tiny>: 22_928 + FAST,
+        Node<Small>: 300_608 + FAST,
     }
 }
 
@@ -40,12 +40,12 @@ fn node_component_sizes_are_stable() {
         Replica<Tiny>: 12_544,
         Store<Tiny>: 10_448,
         Causality<Tiny>: 2_064,
-        Gossip<Tiny>: 6_664,
+        Gossip<Tiny>: 6_728,
         ClientProtocol<Tiny>: 920,
         Replica<Small>: 232_976,
         Store<Small>: 224_800,
         Causality<Small>: 8_144,
-        Gossip<Small>: 52_712,
+        Gossip<Small>: 52_776,
         ClientProtocol<Small>: 4_440,
         Parser: if cfg!(feature = "fast") { 760 } else { 0 },
         Config: 48,

@@ -294,7 +294,7 @@ fn lose(from: &mut Member<Heap>, now: Now) -> Vec<NodeIndex> {
 fn a_wait_backs_off_while_its_member_is_silent() {
     let mut sensor = join("s2", Config { gossip_interval_ms: Some(60_000), ..Config::default() });
     let (mut now, mut asked_ms) = (NOW, Vec::new());
-    while asked_ms.len() < 8 {
+    while asked_ms.len() < 9 {
         assert!(!sensor.may_overwrite(now, GATEWAY));
         let asked = lose(&mut sensor, now);
         asked_ms.extend(asked.contains(&NodeIndex(0)).then(|| now.at.ms_since(NOW.at)));
@@ -302,7 +302,11 @@ fn a_wait_backs_off_while_its_member_is_silent() {
         now.at = sensor.poll_timeout().unwrap().at;
         sensor.handle_timeout(now);
     }
-    assert_eq!(asked_ms, [0, 200, 600, 1_400, 3_000, 6_200, 12_600, 20_600]);
+    assert_eq!(asked_ms[..3], [0, 200, 600]);
+    // The member now counts as out of range, and the pauses have a jitter.
+    for (pair, pause_ms) in asked_ms[2..].windows(2).zip([800, 1_600, 3_200, 6_400, 8_000, 8_000]) {
+        assert!((pair[1] - pair[0]).abs_diff(pause_ms) <= pause_ms / 4, "{asked_ms:?}");
+    }
 }
 
 #[test]

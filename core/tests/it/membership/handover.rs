@@ -66,7 +66,8 @@ fn a_hand_over_does_not_delay_the_retry_of_a_wait() {
     sim.fall_silent(60_000);
     sim.partition(&[0]);
     sim.with(0, |node, now| node.update(now, Change::Broadcast(Value::Int(1)))).unwrap();
-    sim.run_for_ms(10);
+    // By then, the handover's own pause is several seconds.
+    sim.run_for_ms(60_000);
     sim.with(0, |node, now| {
         assert!(!node.may_power_down(now, &["n1"]) && !node.is_handed_over(now, now.at));
         assert_eq!(node.poll_timeout().map(|wakeup| wakeup.at), Some(now.at.plus_ms(200)));

@@ -10,7 +10,7 @@ fn a_shorter_interval_shortens_armed_timers() {
     bench.write();
     bench.run(0);
     bench.shared.configure(2, Some(50));
-    bench.policy.reconfigured(&bench.shared, bench.now);
+    bench.policy.reconfigured(&mut bench.shared, bench.now);
     assert_eq!(times(&bench.run(60)), [50]);
 }
 
@@ -34,6 +34,5 @@ fn end_of_input_sends_pending_data_once_and_stops_timers() {
     let now = bench.now;
     bench.policy.finish(&mut bench.shared, &bench.rows, now);
     assert_eq!(receivers(&bench.drain()), [1, 2]);
-    assert_eq!(bench.policy.next_timeout(), None);
-    assert!(!bench.policy.is_due(NEVER));
+    assert_eq!(bench.next_timeout(), None);
 }

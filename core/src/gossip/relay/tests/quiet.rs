@@ -22,7 +22,7 @@ fn a_converged_root_announces_stable_once_per_peer() {
     assert!(notified.iter().all(|message| message.control.unwrap().stable));
     assert_eq!([bench.policy.ask_at, bench.policy.quiet.ask_at], [NEVER; 2]);
     assert!(bench.run(100_000).is_empty());
-    assert_eq!(bench.policy.next_timeout(), None);
+    assert_eq!(bench.next_timeout(), None);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn a_peer_with_a_different_state_clears_stable() {
     settle(&mut bench, &[1, 2]);
     let other = next(&bench, 2);
     bench.receive(other);
-    assert!(!bench.policy.quiet.stable && bench.policy.next_timeout().is_some());
+    assert!(!bench.policy.quiet.stable && bench.next_timeout().is_some());
 }
 
 #[test]

@@ -671,8 +671,8 @@ fn a_flush_does_not_go_to_a_peer_that_agrees() {
 
 #[test]
 fn a_single_node_arms_no_timer_when_it_starts() {
-    assert_eq!(bench(1, 0, &[]).policy.next_timeout(), None);
-    assert_ne!(bench(2, 1, &[]).policy.next_timeout(), None);
+    assert_eq!(bench(1, 0, &[]).next_timeout(), None);
+    assert_ne!(bench(2, 1, &[]).next_timeout(), None);
 }
 
 #[test]
@@ -697,7 +697,7 @@ fn uplinks_are_aligned_if_jitter_is_under_an_eighth_interval() {
     for (interval_ms, at) in [(128, 128 - 50 - 15), (120, 120 - 50 - 15), (96, 96 - 50 - 12), (93, 10)] {
         let mut bench = bench(3, 2, &[]);
         bench.shared.configure(2, Some(interval_ms));
-        bench.policy.reconfigured(&bench.shared, bench.now);
+        bench.policy.reconfigured(&mut bench.shared, bench.now);
         measure(&mut bench, 0, 50);
         let down = next_with(&bench, 0, |control| control.flush_ms = Some(interval_ms));
         bench.receive(down);
