@@ -26,7 +26,7 @@ pub trait Machine {
     fn poll_transmit(&mut self, now: Now, line: &mut Vec<u8>) -> Option<Transmit>;
 
     /// Returns the deadline for [`Machine::handle_timeout`]. After an input it is in the future, because due timers
-    /// have already run.
+    /// have already run. A [`Node`] or [`Member`] also checks its invariants here, even in a release build.
     fn poll_timeout(&self) -> Option<Instant>;
 
     /// Appends the next batch for the disk. Returns `None` if none is due or the node has no disk.
@@ -87,10 +87,6 @@ macro_rules! driven {
             Self::poll_transmit(self, now, line).unwrap_or_default()
         }
 
-        fn poll_timeout(&self) -> Option<Instant> {
-            Self::poll_timeout(self).map(|wakeup| wakeup.at)
-        }
-
         fn poll_persist(&mut self, now: Now, batch: &mut Vec<u8>) -> Option<Batch> {
             Self::poll_persist(self, now, batch).unwrap_or_default()
         }
@@ -112,6 +108,11 @@ macro_rules! driven {
 /// A node that has not joined a cluster yet has an empty state.
 impl<S: Application> Machine for Node<S> {
     driven!();
+
+    fn poll_timeout(&self) -> Option<Instant> {
+        self.member().inspect(|member| member.assert_invariants());
+        Self::poll_timeout(self).map(|wakeup| wakeup.at)
+    }
 
     fn recover(&mut self, now: Now, batches: &mut dyn Iterator<Item = (u64, &[u8])>) -> Result<(), RecoveryError> {
         let Some(mut recovery) = self.recovery() else { return Ok(()) };
@@ -140,6 +141,11 @@ impl<S: Application> Machine for Node<S> {
 
 impl<S: Application> Machine for Member<S> {
     driven!();
+
+    fn poll_timeout(&self) -> Option<Instant> {
+        self.assert_invariants();
+        Self::poll_timeout(self).map(|wakeup| wakeup.at)
+    }
 
     fn overhear_line(&mut self, now: Now, _: usize, line: &[u8]) {
         if let Some((from, message)) = Frame::open(line) {

@@ -440,8 +440,16 @@ impl<S: Product> Engine<S> {
 
     /// When to call [`Engine::handle_timeout`].
     pub(crate) fn next_timeout(&self) -> Option<Wakeup> {
+        if cfg!(debug_assertions) {
+            self.assert_invariants();
+        }
         let level_1 = self.next_level_1_timer().map(|at| Wakeup { at, why: Timer::Session });
         Wakeup::earlier(Wakeup::earlier(self.gossip.next_timeout(), self.next_batch()), level_1)
+    }
+
+    /// Panics if an invariant of gossip does not hold.
+    pub(crate) fn assert_invariants(&self) {
+        self.gossip.assert_invariants(self.replica.sum().short());
     }
 
     /// Shuts down: queues all pending pushes and stops the timers.

@@ -117,6 +117,12 @@ impl<S: Application> Member<S> {
         self.engine.gossip.next_cause()
     }
 
+    /// Panics if an invariant of gossip does not hold. In a debug build, [`Member::poll_timeout`] does the same.
+    #[doc(hidden)]
+    pub fn assert_invariants(&self) {
+        self.engine.assert_invariants();
+    }
+
     /// Disables a protocol rule, for tests that show why the rule is needed.
     #[doc(hidden)]
     #[cfg(any(test, feature = "ablation"))]

@@ -120,6 +120,7 @@ impl<S: Storage> Gossip<S> {
                 peers.enqueue(peer, Reasons::digest(Cause::Handover, Want::Reply));
             }
         });
+        debug_assert!(next >= now, "a handover that is not complete has a timer ahead");
         self.shared.timers.set(Timer::Handover, next);
     }
 

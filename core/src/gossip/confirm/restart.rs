@@ -46,6 +46,11 @@ pub(in crate::gossip) struct Polling {
 
 impl Polling {
     pub(in crate::gossip) const OFF: Self = Self { unanswered: 0, left: 0, is_held: false };
+
+    /// Whether the polls have not begun, or have ended without a final result.
+    pub(in crate::gossip) const fn awaits_response(self) -> bool {
+        self.left == POLLS_MAX || self.unanswered >= UNANSWERED_POLLS_MAX || self.left == 1 && self.is_held
+    }
 }
 
 impl<S: Storage> Gossip<S> {

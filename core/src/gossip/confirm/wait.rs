@@ -67,6 +67,7 @@ impl<S: Storage> Gossip<S> {
             }
         }
         self.shared.timers.set(Timer::Wait, self.wait.retry_at);
+        debug_assert!(self.wait.retry_at >= now, "a wait that is not over has a timer ahead");
         Turn { asks, is_direct }
     }
 
