@@ -16,4 +16,5 @@ mod rumor;
 mod same_bytes;
 mod support;
 mod tombstones;
+mod transcripts;
 mod wire;
