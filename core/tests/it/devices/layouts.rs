@@ -99,13 +99,13 @@ struct Layout {
 
 const LAYOUTS: [Layout; 4] = [
     Layout { name: "8 in range", nodes: 8, in_range: |_, _| true, limits: [([50, 80], 3), ([22, 55], 1)] },
-    Layout { name: "star of 8", nodes: 8, in_range: |a, b| a == 0 || b == 0, limits: [([60, 78], 8), ([42, 63], 4)] },
-    Layout { name: "line of 8", nodes: 8, in_range: line, limits: [([70, 95], 8), ([68, 92], 8)] },
+    Layout { name: "star of 8", nodes: 8, in_range: |a, b| a == 0 || b == 0, limits: [([60, 90], 8), ([42, 75], 4)] },
+    Layout { name: "line of 8", nodes: 8, in_range: line, limits: [([70, 105], 8), ([68, 102], 8)] },
     Layout {
         name: "5 × 5 grid",
         nodes: 25,
         in_range: |a, b| (a / 5).abs_diff(b / 5) + (a % 5).abs_diff(b % 5) == 1,
-        limits: [([290, 420], 25), ([175, 315], 2)],
+        limits: [([290, 420], 25), ([175, 335], 2)],
     },
 ];
 

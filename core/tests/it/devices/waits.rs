@@ -199,6 +199,31 @@ fn the_waits_end_over_seven_hops_with_eight_writes_a_minute() {
 }
 
 #[test]
+fn a_sensor_fetches_a_confirmation_from_its_relay_after_a_long_outage_of_the_gateway() {
+    for_seeds(sample(5), |seed| {
+        let mut radio = radio(8, 0.0, seed);
+        let positions = [0, 1, 2, 2, 2, 2, 2, 2];
+        place(&mut radio, positions);
+        radio.fall_silent(10 * MINUTE_MS);
+        // The sensors learn not to expect the gateway, and stop polling for its agreement.
+        radio.partition(&[0]);
+        write(&mut radio, SENSOR, 1);
+        radio.run_for_ms(MINUTE_MS);
+        write(&mut radio, SENSOR, 2);
+        assert_eq!(wait(&mut radio, SENSOR, GATEWAY, Member::may_power_down), None);
+        // The relay announces the gateway's confirmation only once, and that is lost.
+        place(&mut radio, [0, 1, 9, 9, 9, 9, 9, 9]);
+        radio.with(1, |node, _| node.copy_now_to(NodeIndex(0)));
+        radio.run_for_ms(200);
+        assert!(radio.node(1).is_settled());
+        place(&mut radio, positions);
+        let waited_ms = wait(&mut radio, SENSOR, GATEWAY, Member::may_power_down);
+        // The wait asks its six neighbours in turn, at most 10 s apart.
+        assert!(waited_ms.is_some_and(|ms| ms < 61_000), "{waited_ms:?} ms");
+    });
+}
+
+#[test]
 fn every_listed_member_is_needed_and_a_diskless_node_needs_one() {
     let mut radio = radio(2, 0.0, 0);
     write(&mut radio, 1, 1);

@@ -4,7 +4,7 @@ use rumormill_core::gossip::Rule;
 use rumormill_core::{Change, Config, Value};
 use rumormill_sim::Cuts;
 
-use crate::support::{CALM, Sim, for_seeds, sample};
+use crate::support::{CALM, Sim, for_seeds, messages_during, sample};
 
 const NODES: usize = 25;
 
@@ -33,6 +33,18 @@ fn an_isolated_value_reaches_every_node_within_1500_ms() {
             assert_eq!((0..NODES).filter(is_late).count() == 0, without.is_empty(), "without {without:?}");
         }
     });
+}
+
+#[test]
+fn the_pushes_of_a_patient_node_rarely_ask_for_an_answer() {
+    let mut sim = quiet_cluster(0);
+    let messages = messages_during(&mut sim, |sim| {
+        for value in 0..100 {
+            broadcast(sim, value % NODES, value);
+            sim.run_for_ms(2_000);
+        }
+    });
+    assert!(messages <= 5_700, "{messages} messages");
 }
 
 #[test]
