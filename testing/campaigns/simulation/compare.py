@@ -1,14 +1,17 @@
 #!/usr/bin/env python3
 """Compares the gossip of this checkout with the last release, in virtual time.
 
-Each figure is the median of the seeds, and lower is better. The spread is the range of the old side's seeds. A figure
-is worse if it exceeds the old one by more than both the spread and 10 %. The status is then 1, unless the new side is
-this checkout and the unreleased section of CHANGELOG.md names the figure in backticks, as in `rate-1/messages`.
+Each figure is the median of ten samples, and lower is better. A sample is one run or, for a tail, a batch of runs. The
+spread is the range of the old side's samples. A figure is worse if it exceeds the old one by more than both the spread
+and 10 %. The status is then 1, unless trades.toml accepts that figure.
 
   messages, bytes   per change during the load, without those of a member that is down or absent
   median-ms, p95-ms the delay until all other members have a change
   idle              the messages in the idle period after the load, while the fault lasts
   catch-up-ms       from the heal until all members have all changes; a run gives up at 600,000
+  catch-up-p95-ms   the 95th percentile of that, in a batch
+  wait-median-ms,   how long sensors wait in may_power_down, in a batch. After an outage of their gateway, the time
+  wait-p90-ms       counts from its return; a wait gives up at 1,800,000
 
 Builds are cached in target/compare.
 """
@@ -18,6 +21,7 @@ import re
 import statistics
 import subprocess
 import sys
+import tomllib
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -27,6 +31,11 @@ from probe import CHECKOUT, ROOT, Run
 
 TOLERANCE = 0.1
 RELEASED = ROOT / "testing/checks/released"
+TRADES = Path(__file__).with_name("trades.toml")
+# The runs per sample of a tail.
+CATCH_UP_BATCH = 50
+WAIT_BATCH = 20
+STRATEGIES = [("", ""), ("relay-", "relay_ms=350")]
 
 
 def load(rate: int, seconds: int) -> str:
@@ -36,7 +45,7 @@ def load(rate: int, seconds: int) -> str:
 def scenarios() -> dict[str, str]:
     """Maps names to the settings of probe/src/scenario.rs. By default, 25 nodes are 100 ms apart and broadcast."""
     found: dict[str, str] = {}
-    for prefix, strategy in [("", ""), ("relay-", "relay_ms=350")]:
+    for prefix, strategy in STRATEGIES:
         rows = {f"rate-{rate}": load(rate, seconds) for rate, seconds in [(1, 100), (5, 40), (50, 10)]}
         rows |= {f"nodes-{nodes}": f"{load(50, 10)} nodes={nodes}" for nodes in [5, 100]}
         rows["counter"] = f"{load(2, 30)} load=counter"
@@ -60,6 +69,22 @@ def scenarios() -> dict[str, str]:
     return found
 
 
+def tails() -> dict[str, str]:
+    """Like scenarios(), for those that are judged by their slowest runs."""
+    found: dict[str, str] = {}
+    for prefix, strategy in STRATEGIES:
+        for nodes in range(2, 6):
+            split = f"nodes={nodes} fault=split changes=12 {strategy}"
+            found[f"{prefix}rare-writes-{nodes}"] = f"{split} interval_ms=10000"
+            found[f"{prefix}idle-partition-{nodes}"] = f"{split} interval_ms=400 idle_ms=35000"
+    # Three hops from the gateway, in a cluster of eight.
+    relays = "radio loss=0.2 layout=relays nodes=8 interval_ms=60000"
+    for sensors in [1, 5]:
+        found[f"waits-{sensors}"] = f"{relays} sensors={sensors} changes=5"
+        found[f"waits-{sensors}-outage"] = f"{relays} sensors={sensors} changes=1 fault=down idle_ms=7200000"
+    return found
+
+
 def figures(run: Run, settings: str) -> dict[str, float]:
     found = {"messages": run.messages / run.changes, "bytes": run.bytes / run.changes}
     # Across a partition, the delay only measures the partition's length.
@@ -72,13 +97,23 @@ def figures(run: Run, settings: str) -> dict[str, float]:
     return found
 
 
-def measure(program: Path, settings: str, seeds: int) -> dict[str, list[float]]:
-    """Returns each figure's values by seed, or nothing if the core does not support the scenario."""
-    found: dict[str, list[float]] = {}
-    for run in probe.run(program, settings, seeds):
-        for name, value in figures(run, settings).items():
-            found.setdefault(name, []).append(value)
-    return found
+def tail_figures(runs: list[Run], settings: str) -> dict[str, float]:
+    if "sensors=" not in settings:
+        return {"catch-up-p95-ms": probe.percentile([run.catch_up_ms for run in runs], 95)}
+    # The sensors of a run are often slow together, so a higher percentile would depend on a single run.
+    waits = [ms for run in runs for ms in run.delays_ms]
+    return {"wait-median-ms": probe.percentile(waits, 50), "wait-p90-ms": probe.percentile(waits, 90)}
+
+
+def measure(program: Path, settings: str, samples: int) -> dict[str, list[float]]:
+    """Returns each figure's values by sample, or nothing if the core does not support the scenario."""
+    if settings in tails().values():
+        batch = WAIT_BATCH if "sensors=" in settings else CATCH_UP_BATCH
+        runs = probe.run(program, settings, samples * batch)
+        measured = [tail_figures(runs[first : first + batch], settings) for first in range(0, len(runs), batch)]
+    else:
+        measured = [figures(run, settings) for run in probe.run(program, settings, samples)]
+    return {name: [sample[name] for sample in measured] for name in (measured[0] if measured else [])}
 
 
 def verdict(old: list[float], new: list[float]) -> str:
@@ -90,10 +125,10 @@ def verdict(old: list[float], new: list[float]) -> str:
     return "WORSE" if change > 0 else "better"
 
 
-def accepted_names() -> set[str]:
-    sections = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1:]
-    unreleased = [section for section in sections if "unreleased" in section.partition("\n")[0].lower()]
-    return set(re.findall(r"`([\w-]+/[\w-]+)`", "".join(unreleased)))
+def accepted_limits(old: str) -> dict[str, float]:
+    """Returns how high each figure that was traded against the release `old` may be."""
+    trades = [trade for trade in tomllib.loads(TRADES.read_text())["trade"] if trade["against"] == old]
+    return {name: (1 + TOLERANCE) * pair["new"] for trade in trades for name, pair in trade["figures"].items()}
 
 
 def number(value: float) -> str:
@@ -107,12 +142,13 @@ def main() -> int:
     parser.add_argument("pattern", nargs="?", default="", help="only the scenarios that match this regular expression")
     parser.add_argument("--old", default=last, help=f"a released version, a git revision or {CHECKOUT} [{last}]")
     parser.add_argument("--new", default=CHECKOUT, help=f"likewise [{CHECKOUT}]")
-    parser.add_argument("--seeds", type=int, default=10, help="fewer seeds cause false alarms [10]")
+    parser.add_argument("--seeds", type=int, default=10, help="the number of samples; fewer cause false alarms [10]")
     parser.add_argument("--build", action="store_true", help="only build both sides")
     options = parser.parse_args()
-    selected = {name: settings for name, settings in scenarios().items() if re.search(options.pattern, name)}
+    known = scenarios() | tails()
+    selected = {name: settings for name, settings in known.items() if re.search(options.pattern, name)}
     if not selected:
-        parser.error(f"no scenario matches {options.pattern}. Scenarios: {', '.join(scenarios())}")
+        parser.error(f"no scenario matches {options.pattern}. Scenarios: {', '.join(known)}")
     if options.seeds < 2:
         parser.error("a spread needs at least 2 seeds")
 
@@ -126,21 +162,21 @@ def main() -> int:
     programs = [probe.build(commit) for commit in [resolve(options.old), resolve(options.new)]]
     if options.build:
         return 0
-    accepted = accepted_names() if options.new == CHECKOUT else set()
+    accepted = accepted_limits(options.old)
     counts: Counter[str] = Counter()
-    print(f"{'figure':36}{options.old:>12}{options.new:>12}{'spread':>10}")
+    print(f"{'figure':42}{options.old:>12}{options.new:>12}{'spread':>10}")
     with ThreadPoolExecutor(2) as pool:
         for scenario, settings in selected.items():
             old, new = pool.map(measure, programs, [settings] * 2, [options.seeds] * 2)
             for figure in old | new or ["all"]:
                 name, sides = f"{scenario}/{figure}", [old.get(figure, []), new.get(figure, [])]
                 result = verdict(*sides)
-                if result == "WORSE" and name in accepted:
+                if result == "WORSE" and sides[1] and statistics.median(sides[1]) <= accepted.get(name, -1):
                     result = "accepted"
                 counts[result] += 1
                 cells = "".join(f"{number(statistics.median(side)) if side else 'n/a':>12}" for side in sides)
                 spread = number(max(sides[0]) - min(sides[0])) if sides[0] else ""
-                print(f"{name:36}{cells}{spread:>10}  {'' if result == 'same' else result}".rstrip(), flush=True)
+                print(f"{name:42}{cells}{spread:>10}  {'' if result == 'same' else result}".rstrip(), flush=True)
     print(", ".join(f"{count} {result}" for result, count in counts.most_common()))
     return int(counts["WORSE"] > 0)
 

@@ -14,6 +14,8 @@ CHECKOUT = "checkout"
 SENSORS = "radio loss=0.2 load=reading changes=20 interval_ms=60000"
 LAYOUTS = {layout: f"{SENSORS} layout={layout} nodes=8" for layout in ["mesh", "star", "line"]}
 LAYOUTS["grid"] = f"{SENSORS} layout=grid nodes=25"
+# The probe's features, and the function that each needs in the core.
+FEATURES = {"overhearing": "fn handle_overheard", "waits": "fn may_power_down"}
 MANIFEST = """
 [workspace]
 [package]
@@ -24,6 +26,7 @@ name = "probe-{name}"
 path = "{main}"
 [features]
 overhearing = []
+waits = []
 [dependencies]
 rumormill-core = {{ path = "{tree}/core", default-features = false, features = ["fast"] }}
 rumormill-sim = {{ path = "{tree}/sim" }}
@@ -34,7 +37,10 @@ opt-level = 1
 
 @dataclass
 class Run:
-    """The measurements of one seed. `messages` and `bytes` are totals during the load, and `idle` after it."""
+    """The measurements of one seed. `messages` and `bytes` are totals during the load, and `idle` after it.
+
+    `delays_ms` has the time until all writers had each change or, with `sensors`, the length of each wait.
+    """
 
     changes: int
     messages: int
@@ -63,8 +69,8 @@ def build(commit: str) -> Path:
     (package / "Cargo.toml").write_text(MANIFEST.format(name=commit, main=main, tree=tree))
     shutil.copyfile(ROOT / "Cargo.lock", package / "Cargo.lock")
     command = ["cargo", "build", "--quiet", "--release", "--target-dir", str(WORK)]
-    if any("fn handle_overheard" in file.read_text() for file in tree.glob("core/src/**/*.rs")):
-        command.append("--features=overhearing")
+    source = "".join(file.read_text() for file in tree.glob("core/src/**/*.rs"))
+    command += [f"--features={feature}" for feature, function in FEATURES.items() if function in source]
     if subprocess.run(command, cwd=package).returncode != 0:
         sys.exit(f"the probe does not build against {commit}")
     return WORK / "release" / f"probe-{commit}"

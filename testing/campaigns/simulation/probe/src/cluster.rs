@@ -22,6 +22,8 @@ pub(crate) struct Cluster<S: Application> {
     /// Each message travels with the node that it is addressed to.
     network: Network<(usize, Rc<[u8]>)>,
     now_us: u64,
+    /// For each node, whether it is waiting for node 0 to confirm its changes.
+    waiting: Vec<bool>,
     /// The messages that the writers have sent.
     pub(crate) messages: u64,
     /// The size of those messages.
@@ -38,7 +40,8 @@ impl<S: Application> Cluster<S> {
         let digits = (scenario.nodes - 1).to_string().len().max(2);
         let ids = (0..scenario.nodes).map(|at| format!("s{at:0digits$}")).collect();
         let (nodes, network) = (Nodes::new(scenario.nodes), Network::new(scenario.nodes, links, seed));
-        let mut cluster = Self { scenario, seed, ids, nodes, network, now_us: 0, messages: 0, bytes: 0 };
+        let waiting = vec![false; scenario.nodes];
+        let mut cluster = Self { scenario, seed, ids, nodes, network, now_us: 0, waiting, messages: 0, bytes: 0 };
         cluster.partition(|_| true);
         (0..scenario.nodes).for_each(|at| cluster.start(at, 1));
         cluster
@@ -84,6 +87,15 @@ impl<S: Application> Cluster<S> {
         self.transmit(at);
     }
 
+    /// From its next input on, the node calls `may_power_down` until that returns true.
+    pub(crate) fn begin_wait(&mut self, at: usize) {
+        self.waiting[at] = true;
+    }
+
+    pub(crate) fn is_waiting(&self, at: usize) -> bool {
+        self.waiting[at]
+    }
+
     pub(crate) fn now_ms(&self) -> u64 {
         self.now_us / 1_000
     }
@@ -123,6 +135,11 @@ impl<S: Application> Cluster<S> {
     }
 
     fn transmit(&mut self, from: usize) {
+        #[cfg(feature = "waits")]
+        if self.waiting[from] {
+            let is_over = self.nodes.with(self.now_us, from, |node, now| node.may_power_down(now, &[&self.ids[0]]));
+            self.waiting[from] = is_over == Some(false);
+        }
         let mut line = Vec::new();
         while let Some(Transmit::Gossip(peer)) = self.nodes.poll_transmit(self.now_us, from, &mut line) {
             let (to, bytes) = (peer.at(), Frame::open(&line).map_or(line.len(), |(_, message)| message.len()));

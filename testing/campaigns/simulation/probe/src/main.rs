@@ -6,6 +6,7 @@
 
 mod cluster;
 mod scenario;
+mod waits;
 
 use rumormill_core::data_type::Application;
 use rumormill_core::id::mix;
@@ -28,6 +29,16 @@ const CATCH_UP_TIMEOUT_MS: u64 = 600_000;
 /// The number of keys that busy writers overwrite during the catch-up.
 const BUSY_KEYS: usize = 500;
 
+/// The result of one seed. `../probe.py` explains the fields.
+#[derive(Default)]
+struct Measured {
+    messages: u64,
+    bytes: u64,
+    idle: u64,
+    catch_up_ms: u64,
+    delays_ms: Vec<u64>,
+}
+
 /// A change that some writer is still missing.
 struct Pending {
     number: usize,
@@ -46,7 +57,10 @@ struct Run<S: Application> {
 }
 
 impl<S: Application> Run<S> {
-    fn measure(scenario: Scenario, seed: u64) {
+    fn measure(scenario: Scenario, seed: u64) -> Measured {
+        if scenario.sensors > 0 {
+            return waits::measure::<S>(scenario, seed);
+        }
         let cluster = Cluster::<S>::new(scenario, seed);
         let mut run = Self { scenario, cluster, random: seed << 32, pending: Vec::new(), delays_ms: Vec::new() };
         run.cluster.run_for_ms(WARM_UP_MS);
@@ -56,10 +70,9 @@ impl<S: Application> Run<S> {
         run.wait(scenario.idle_ms);
         let idle = run.cluster.messages - messages;
         let catch_up_ms = run.catch_up();
-        let (changes, now_ms) = (scenario.changes, run.cluster.now_ms());
+        let now_ms = run.cluster.now_ms();
         run.delays_ms.extend(run.pending.iter().map(|change| now_ms - change.made_ms));
-        print!(r#"{{"changes":{changes},"messages":{messages},"bytes":{bytes},"idle":{idle},"#);
-        println!(r#""catch_up_ms":{catch_up_ms},"delays_ms":{:?}}}"#, run.delays_ms);
+        Measured { messages, bytes, idle, catch_up_ms, delays_ms: run.delays_ms }
     }
 
     fn below(&mut self, limit: u64) -> u64 {
@@ -160,8 +173,13 @@ impl<S: Application> Run<S> {
 fn main() -> Result<(), String> {
     let scenario = Scenario::parse(std::env::args().skip(1))?;
     let measure = if scenario.is_fixed { Run::<Board>::measure } else { Run::<Heap>::measure };
-    if cfg!(feature = "overhearing") || !scenario.overhears {
-        (0..scenario.seeds).for_each(|seed| measure(scenario, seed));
+    if scenario.overhears && !cfg!(feature = "overhearing") || scenario.sensors > 0 && !cfg!(feature = "waits") {
+        return Ok(());
+    }
+    for seed in 0..scenario.seeds {
+        let Measured { messages, bytes, idle, catch_up_ms, delays_ms } = measure(scenario, seed);
+        print!(r#"{{"changes":{},"messages":{messages},"bytes":{bytes},"idle":{idle},"#, scenario.changes);
+        println!(r#""catch_up_ms":{catch_up_ms},"delays_ms":{delays_ms:?}}}"#);
     }
     Ok(())
 }

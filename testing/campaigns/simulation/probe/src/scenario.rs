@@ -14,6 +14,10 @@ pub(crate) enum Load {
     NewKey,
 }
 
+/// In the layout `relays`, node 0 is the gateway, and the nodes from this index on are sensors in range of each other.
+/// The nodes between them form a line.
+pub(crate) const FIRST_SENSOR: usize = 3;
+
 /// A fault that lasts from the first change to the end of the idle period.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Fault {
@@ -50,6 +54,8 @@ pub(crate) struct Scenario {
     pub(crate) idle_ms: u64,
     /// The writers keep overwriting other keys during the catch-up.
     pub(crate) stays_busy: bool,
+    /// The number of sensors that wait for the gateway, instead of the load. Any further members are off.
+    pub(crate) sensors: usize,
 }
 
 struct Arguments(BTreeMap<String, String>);
@@ -69,11 +75,12 @@ impl Arguments {
 
 type Layout = (&'static str, fn(usize, usize) -> bool);
 
-const LAYOUTS: [Layout; 4] = [
+const LAYOUTS: [Layout; 5] = [
     ("mesh", |_, _| true),
     ("star", |a, b| a == 0 || b == 0),
     ("line", |a, b| a.abs_diff(b) == 1),
     ("grid", |a, b| (a / 5).abs_diff(b / 5) + (a % 5).abs_diff(b % 5) == 1),
+    ("relays", |a, b| a.min(FIRST_SENSOR).abs_diff(b.min(FIRST_SENSOR)) <= 1),
 ];
 const LOADS: [(&str, Load); 4] =
     [("broadcast", Load::Broadcast), ("counter", Load::Counter), ("reading", Load::Reading), ("new-key", Load::NewKey)];
@@ -108,6 +115,7 @@ impl Scenario {
             fault: given.choose("fault", &FAULTS)?,
             idle_ms: given.parse("idle_ms", 0)?,
             stays_busy: given.parse("busy", false)?,
+            sensors: given.parse("sensors", 0)?,
         };
         given.0.keys().next().map_or(Ok(scenario), |name| Err(format!("unknown setting: {name}")))
     }
