@@ -161,3 +161,18 @@ fn every_script_produces_its_recorded_messages() {
     let changed = Vec::from_iter(paths.iter().filter(differs).filter_map(|path| path.file_name()));
     assert!(changed.is_empty(), "{changed:?} differ. Run this test with UPDATE_EXPECT=1, and review the git diff");
 }
+
+#[test]
+fn the_architecture_page_quotes_the_current_transcripts() {
+    let page = fs::read_to_string(support::repository().join("ARCHITECTURE.md")).unwrap();
+    let blocks = Vec::from_iter(page.split("```transcript ").skip(1));
+    assert!(!blocks.is_empty());
+    for block in blocks {
+        let (name, rest) = block.split_once('\n').unwrap();
+        let (quoted, _) = rest.split_once("```").unwrap();
+        let transcript = fs::read_to_string(folder().join(name)).unwrap();
+        for part in quoted.split("…\n") {
+            assert!(transcript.contains(part), "ARCHITECTURE.md quotes lines that {name} no longer has:\n{part}");
+        }
+    }
+}
