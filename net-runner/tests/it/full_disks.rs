@@ -86,8 +86,8 @@ fn a_leave_names_the_members_whose_full_disks_delay_it() {
         assert!(!refused.status.success(), "no other disk stores the data");
         String::from_utf8(refused.stderr).unwrap().contains("members: n2 is not ready, n3 is not ready")
     });
-    nodes[1..].iter().for_each(|node| set_full(node, false));
-    assert!(leave("60").status.success());
+    set_full(&nodes[1], false);
+    assert!(leave("60").status.success(), "one full disk should not prevent the leave");
 }
 
 /// A small file system, until it is dropped.

@@ -70,8 +70,9 @@ impl<S: Storage> Gossip<S> {
     ///
     /// Two peers are required. One is enough if some time has passed after `since` and no other peer was heard
     /// recently. A peer counts only if this node has all changes that the peer is known to have made, because one of
-    /// them could announce that the peer is leaving too. `confirms` is the last condition, and is called only for
-    /// peers that meet all others. `sum` is this node's short digest. O(peers · rows).
+    /// them could announce that the peer is leaving too. `confirms` is called only for peers that meet all other
+    /// conditions; once that time has passed, one of them is enough to confirm. `sum` is this node's short digest.
+    /// O(peers · rows).
     #[must_use]
     pub fn is_handed_over(
         &mut self,
@@ -96,8 +97,11 @@ impl<S: Storage> Gossip<S> {
         let answers = |peer: &NodeIndex, ms| is_early || shared.peers.link(*peer).was_heard_within(ms, now);
         let answering = staying().filter(|peer| answers(peer, CANDIDATE_TIMEOUT_MS)).count();
         // A peer that has not been heard for a while may have restarted and lost its state.
-        let holders = staying().filter(has).filter(|peer| answers(peer, HOLDER_TIMEOUT_MS)).filter(confirms).count();
-        let is_done = holders > 0 && holders >= answering.min(2);
+        let holders = || staying().filter(has).filter(|peer| answers(peer, HOLDER_TIMEOUT_MS));
+        let confirmed = holders().filter(confirms).count();
+        // A peer with a full disk responds but never confirms. It must not delay this node longer than a silent one.
+        let enough = if is_early { confirmed } else { holders().count() };
+        let is_done = confirmed > 0 && enough >= answering.min(2);
         if !is_done {
             self.poll_for_handover(stays, now);
         }
