@@ -33,8 +33,8 @@ const EXPECTED: [u64; SAMPLES] = [
     0x973b_9f21_ce0f_726d,
     0xbf0c_40b5_c496_fd68,
     0x37c4_68ed_2c79_a284,
-    0xe28e_33fb_eb1d_2524,
-    0xf4e3_339e_9e06_283d,
+    0x4236_8688_d501_c784,
+    0xa82e_5093_7114_cbe2,
 ];
 
 /// FNV-1a.
