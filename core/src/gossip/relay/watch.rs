@@ -316,7 +316,6 @@ impl<S: Storage> Relay<S> {
         }
         self.unsuspect(from);
         if self.is_root() {
-            self.quiet.stable = false;
             let next = after(self.watch.all_at, PROBE_ALL_INTERVAL_US);
             if next <= now {
                 self.probe_all(shared, now);

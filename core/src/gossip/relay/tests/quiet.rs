@@ -38,6 +38,18 @@ fn only_a_recovered_suspect_is_sent_stable_again() {
 }
 
 #[test]
+fn a_stable_root_polls_a_suspect_that_returns_with_another_state() {
+    let mut bench = bench(3, 0, &[]);
+    bench.write();
+    run_with(&mut bench, &[1], A + 2 * RTO);
+    bench.receive(Observed { equal: true, peer_settled: true, ..next(&bench, 1) });
+    assert!(bench.policy.quiet.stable && is_suspected(&bench, 2));
+    bench.receive(next(&bench, 2));
+    assert!(!bench.policy.quiet.stable && bench.policy.quiet.ask_at != NEVER);
+    assert!(!asking(&to(&bench.run(10_000), 2), Want::Reply).is_empty());
+}
+
+#[test]
 fn a_change_clears_stable() {
     let mut bench = bench(3, 0, &[]);
     settle(&mut bench, &[1, 2]);
