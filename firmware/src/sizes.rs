@@ -15,11 +15,11 @@ macro_rules! sizes {
 }
 
 sizes! {
-    Node<Tiny>: 22_352,
-    Node<Small>: 296_192,
+    Node<Tiny>: 22_416,
+    Node<Small>: 296_256,
     Replica<Tiny>: 12_200,
     Store<Tiny>: 10_152,
-    Gossip<Tiny>: 6_568,
+    Gossip<Tiny>: 6_632,
     ClientProtocol<Tiny>: 912,
     Reply: 256,
     Config: 48,
