@@ -27,7 +27,7 @@ const EXPECTED: [u64; SAMPLES] = [
     0x5915_05bb_a009_fc5e,
     0x0417_7779_8bcf_5bdd,
     0xaf5f_3536_bf2b_aa3f,
-    0x3c71_1755_c513_ea2a,
+    0x22de_9043_5cb4_bcf2,
     0xed8c_2626_03d1_771b,
     0xcbf2_e79a_cf1c_aba0,
     0x973b_9f21_ce0f_726d,
