@@ -208,15 +208,16 @@ impl<S: Product> Context<'_, S> {
             check_in.stable.grown_to(row.at(), 0).into_iter().for_each(|last| *last = *frontier);
         }
         let is_new = !confirmed.by_all && !core::mem::replace(&mut check_in.is_shared_current, true);
-        if is_new {
+        let highest = || self.replica.causality.rows.iter().map(|(_, row)| row.highest());
+        let has_grown = is_new && !highest().eq(check_in.shared.iter().copied());
+        if has_grown {
             check_in.shared.clear();
-            for (_, row) in self.replica.causality.rows.iter() {
-                // Cannot fail: the table has capacity for every row.
-                let _ = check_in.shared.push(row.highest());
-            }
+            // Cannot fail: the table has capacity for every row.
+            highest().for_each(|seq| _ = check_in.shared.push(seq));
         }
-        // At level 2 another round has to show that the outages continue.
-        let is_blocked = !(confirmed.by_all || is_new && self.replica.store.map.is_level_2());
+        // At level 2 another round has to show that the outages continue. A member with nothing to free never reports
+        // one, so that round is urgent only while new dots arrive.
+        let is_blocked = !(confirmed.by_all || has_grown && self.replica.store.map.is_level_2());
         (check_in.round, check_in.ended) = (None, Some((self.now, is_blocked)));
         self.state.stats.check_ins += 1;
         self.state.check_in.confirmed = Some(confirmed).filter(|_| !self.start_inquiry(Some(confirmed)));

@@ -19,6 +19,24 @@ fn ttl_keys_cycle_through_a_small_store_with_a_member_down() {
     }
 }
 
+/// Such a member starts no check-in, so it reports no outage.
+#[test]
+fn check_ins_back_off_beside_a_member_that_has_nothing_to_free() {
+    for strategy in Strategy::ALL {
+        let mut sim = Sim::three(strategy, 100);
+        sim.put(0, 1, Some(5_000));
+        sim.run_for_ms(3_000);
+        sim.cuts_mut().add(0, 2);
+        sim.run_for_ms(30_000);
+        assert_eq!([0, 1].map(|at| sim.used(at)), [1, 0], "{strategy:?}: only n1 gets all confirmations");
+        sim.crash(2);
+        let before = sim.member(0).deletion_stats().check_ins;
+        sim.run_for_ms(100_000);
+        let check_ins = sim.member(0).deletion_stats().check_ins - before;
+        assert!((9..=10).contains(&check_ins), "{strategy:?}: {check_ins}");
+    }
+}
+
 #[test]
 fn tombstones_give_way_to_new_keys_while_a_member_is_down() {
     for strategy in Strategy::ALL {
