@@ -7,6 +7,7 @@ use std::vec::Vec;
 use super::*;
 use crate::causality::RowId;
 use crate::gossip::bench::{Bench, Message, message, receivers, times};
+use crate::gossip::peers::Link;
 use crate::storage::Small;
 
 fn bench(nodes: usize, off: &[Rule]) -> Bench<Rumor<Small>> {
@@ -59,6 +60,40 @@ fn pushes_go_to_all_peers_and_favour_none() {
         }
         assert!(*counts.iter().max().unwrap() < 2 * counts.iter().min().unwrap(), "{counts:?}");
     }
+}
+
+/// The peers that get each of 20 changes, with a random generator that is advanced `draws` times first.
+fn receivers_of_changes(fanout: u8, draws: usize, prepare: fn(&mut Link, Instant)) -> Vec<Vec<u32>> {
+    let mut bench = bench(25, &[]);
+    bench.shared.configure(fanout, None);
+    (0..draws).for_each(|_| _ = bench.shared.jittered(1_000));
+    let push = |_| {
+        (1..25).for_each(|peer| prepare(bench.shared.peers.link_mut(NodeIndex(peer)), bench.now));
+        bench.write();
+        bench.shared.timers.stop(Timer::Exchange);
+        receivers(&pushes(bench.run(200)))
+    };
+    (0..20).map(push).collect()
+}
+
+/// Whether every change has a receiver that does not depend on the node's random generator.
+fn follows_a_cycle(fanout: u8, prepare: fn(&mut Link, Instant)) -> bool {
+    let [one, other] = [0, 7].map(|draws| receivers_of_changes(fanout, draws, prepare));
+    one.iter().zip(other).all(|(one, other)| one.iter().any(|peer| other.contains(peer)))
+}
+
+#[test]
+fn a_push_follows_the_cycle_unless_the_fanout_is_one() {
+    assert_eq!([1, 2].map(|fanout| follows_a_cycle(fanout, Link::heard)), [false, true]);
+}
+
+#[test]
+fn the_cycle_includes_doubtful_peers() {
+    assert!(follows_a_cycle(2, |link, now| {
+        link.heard(now);
+        (0..4).for_each(|_| _ = link.sent(0, now));
+        assert!(!link.state().is_healthy());
+    }));
 }
 
 #[test]

@@ -1,4 +1,5 @@
 //! The default strategy, `rumor`.
 
+mod large_clusters;
 mod missing;
 mod rare_changes;

@@ -43,6 +43,44 @@ fn sparse_changes_postpone_digest_exchanges_until_they_stop() {
 }
 
 #[test]
+fn patience_grows_with_the_cluster_up_to_a_limit_but_not_with_a_fanout_of_one() {
+    for (nodes, fanout, patience_ms) in [(4, 2, 800), (16, 2, 2_400), (32, 2, 3_600), (32, 1, 800)] {
+        let mut bench = bench(nodes, &[]);
+        bench.shared.configure(fanout, None);
+        bench.start();
+        bench.change(1, Some(1), Lane::Push);
+        let first_ms = times(&questions(bench.run(10_000)))[0];
+        // The first exchange is never due before five intervals, and has a jitter.
+        assert!((patience_ms - 50..=patience_ms + 450).contains(&first_ms), "{nodes}, {fanout}: {first_ms}");
+    }
+}
+
+#[test]
+fn exchanges_are_left_out_only_under_load_and_until_a_push_shows_a_missed_change() {
+    for (writes, is_behind, want, is_skipped) in [
+        (true, false, Want::Nothing, true),
+        (true, true, Want::Reply, true),
+        (true, true, Want::Nothing, false),
+        (false, false, Want::Nothing, false),
+    ] {
+        let mut bench = bench(25, &[]);
+        bench.start();
+        // As in a cluster of 200, which does not fit into the storage of these tests.
+        bench.policy.polls_to_skip = 3;
+        bench.receive(Observed { behind: is_behind, want, ..message(2) });
+        let mut asked = Vec::new();
+        for _ in 0..20 {
+            if writes {
+                bench.write();
+            }
+            asked.extend(questions(bench.run(100)));
+            hear_all(&mut bench);
+        }
+        assert_eq!(asked.is_empty(), is_skipped, "{writes}, {is_behind}, {want:?}");
+    }
+}
+
+#[test]
 fn each_sign_of_a_missed_change_ends_the_patience() {
     let signs: [fn(&mut Bench<Rumor<Small>>); 6] = [
         |bench| drop(bench.receive(Observed { behind: true, ..message(2) })),
