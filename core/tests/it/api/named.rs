@@ -256,8 +256,10 @@ fn random_run(seed: u64, strategy: Strategy) {
         }
         sim.heal();
         sim.converge(120_000);
-        for node in 0..5 {
-            if phase < 2 && rng.chance(300) {
+        // The nodes have no disks, so one of them has to keep the state.
+        let keeper = rng.below(5) as usize;
+        for node in (0..5).filter(|node| *node != keeper) {
+            if phase < 2 && rng.chance(375) {
                 sim.restart(node, None);
                 sim.run_for_ms(rng.below(3_000));
             }

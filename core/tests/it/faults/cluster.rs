@@ -286,7 +286,8 @@ fn a_suspension_is_not_an_rtt_sample() {
     };
     let (without, with) = (caught_up_ms(0), caught_up_ms(15_000));
     eprintln!("caught up after {with} ms, {without} ms without the standstill");
-    assert!(with <= without + 500);
+    // As a sample, the suspension would add an eighth of itself to the round trip, and far more to the timeout.
+    assert!(with < without + 15_000 / 8);
 }
 
 #[test]

@@ -122,6 +122,9 @@ fn a_downtime_does_not_shorten_the_ttl_of_a_later_write() {
 fn a_node_that_is_ahead_counts_its_downtime_after_a_run_with_only_one_peer() {
     for mut sim in Sim::three_of_each_start(Strategy::Relay, 100) {
         sim.set_clock(2, Some(20_000_000));
+        // A starting node asks all peers, and so learns both clocks. Later it may hear only its relay.
+        sim.restart(2);
+        sim.run_for_ms(1_000);
         sim.send(0, "set s x 100000; del other");
         for (node, ms) in [(1, 0), (2, 10_000), (2, 30_000)] {
             sim.run_for_ms(9_000);
