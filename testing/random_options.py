@@ -75,9 +75,7 @@ def transfers(run: Run) -> None:
     # A disk would refuse so many values at once.
     run.has_disk = False
     run.faults.append(pick("kill", "partition", "loss"))
-    # A transfer may exceed the usual bound of messages per second.
-    run.more += ["--preload", pick(2_000, 20_000), "--bandwidth", pick("0.1MB", "1MB")]
-    run.more += ["--storm-above", 1_000, "--recovery", 600]
+    run.more += ["--preload", pick(2_000, 20_000), "--bandwidth", pick("0.1MB", "1MB"), "--recovery", 600]
 
 
 SUBJECTS: dict[str, Callable[[Run], None]] = {
@@ -129,4 +127,8 @@ def draw(subject: str) -> list[str]:
     SUBJECTS[subject](run)
     words = [*load_options(run), *network_options(run), *fault_options(run), *run.more]
     words += maybe(0.1, "--node-for", f"n1=--strategy {pick('rumor', 'relay')}")
-    return [str(word) for word in [*words, "--seed", random.randrange(10**9), "--", *node_options()]]
+    options = node_options()
+    # A state that needs several messages travels in bursts, which the usual bound per second does not cover.
+    if "--preload" in words or "--max-message-bytes" in options:
+        words += ["--storm-above", 1_000]
+    return [str(word) for word in [*words, "--seed", random.randrange(10**9), "--", *options]]

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::deadline::{MAX_PROBE_INTERVAL_US, check_in_period_us};
+use super::deadline::{MAX_PROBE_INTERVAL_US, check_in_period_us, slowest_us};
 use super::view::View;
 use super::words::seconds;
 use crate::settings::{Micros, SECOND};
@@ -29,6 +29,9 @@ const UNANSWERED_MAX: usize = 8;
 const BLOCKED_PERIODS: Micros = 10;
 /// On one link, each node's check-in and the inquiry after it need a request and a response.
 const MESSAGES_PER_CHECK_IN: usize = 4;
+/// On a slow link, a request is repeated at least this far apart until its response arrives, or this often.
+const RETRY_PAUSE_US: Micros = SECOND / 2;
+const ATTEMPTS_MAX: Micros = 10;
 
 /// Describes each limit that the nodes exceed while the members `down` are dead.
 pub(super) fn excesses(view: &View<'_>, down: &[usize]) -> Vec<String> {
@@ -61,7 +64,9 @@ fn excesses_in(view: &View<'_>, down: &[usize], period: &Range<Micros>) -> Vec<S
     // Before the deadline, running nodes may still be catching up with each other.
     let has_converged = period.start > deadline;
     let check_in_us = check_in_period_us(view.settings) * if has_converged { BLOCKED_PERIODS } else { 1 };
-    let max_check_ins = MESSAGES_PER_CHECK_IN * (1 + (period.end - period.start).div_ceil(check_in_us) as usize);
+    let attempts = ATTEMPTS_MAX.min(1 + 2 * slowest_us(view.settings) / RETRY_PAUSE_US);
+    let check_ins = 1 + (period.end - period.start).div_ceil(check_in_us);
+    let max_check_ins = MESSAGES_PER_CHECK_IN * (attempts * check_ins) as usize;
     let max_probes =
         PROBE_TIMERS * firings(period, deadline, PROBE_DIVISOR) + if has_converged { 0 } else { UNANSWERED_MAX };
     let mut excesses = Vec::new();
@@ -143,5 +148,8 @@ mod tests {
         };
         check_ins(10_000).finds("silence", Validity::Valid, &["n0, which was down"]);
         check_ins(1_000).finds("silence", Validity::Invalid, &["check-in messages"]);
+        let mut repeated = check_ins(1_000);
+        repeated.settings.latency_us = SECOND / 2;
+        repeated.finds("silence", Validity::Valid, &["n0, which was down"]);
     }
 }

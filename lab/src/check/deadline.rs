@@ -80,12 +80,19 @@ impl Deadline {
                 longest = (until, why);
             }
         };
+        // A large state takes as long as its message size, its bandwidth and its losses require.
+        if let Some(equal_us) = trace.converged_us.filter(|_| settings.preload > 0) {
+            extend(equal_us + scaled(LOSS_BOUND_US), "after a transfer");
+        }
+        // A node of `relay` that hears a peer keeps answering it, with pauses that double from the first loss.
+        let is_answered_in_vain = settings.faults.one_way && trace.journeys.by_relay > 0;
+        let backoff_after_us = if is_answered_in_vain { 0 } else { BACKOFF_AFTER_US };
         let mut cut_since = None;
         let mut paused_since = vec![None; settings.seats()];
         for fault in &trace.faults {
             let mut on_recovery = |since: Option<Micros>, bound: Micros, why| {
                 let Some(since) = since else { return };
-                let late = (fault.at_us - since).saturating_sub(BACKOFF_AFTER_US).min(MAX_PROBE_INTERVAL_US);
+                let late = (fault.at_us - since).saturating_sub(backoff_after_us).min(MAX_PROBE_INTERVAL_US);
                 extend(fault.at_us.max(calm) + scaled(bound) + late, why);
             };
             match fault.what {
@@ -191,19 +198,23 @@ fn patient(bound: Micros, settings: &Settings) -> Micros {
     bound + PATIENT_BOUND_US.saturating_sub(bound) * size / (NODES - IMPATIENT_NODES) as Micros
 }
 
-/// Scales a bound to this interval and to the run's delay and node count.
-fn scaled_for(bound: Micros, settings: &Settings, interval_us: Micros) -> Micros {
-    let interval = interval_us.max(INTERVAL_US);
-    let slowest = settings.latency_us
+/// The delay of a slow message.
+pub(super) fn slowest_us(settings: &Settings) -> Micros {
+    settings.latency_us
         * match settings.latency_dist {
             LatencyDist::Constant => 1,
             LatencyDist::Uniform => 2,
             // One message in 3,000 takes longer.
             LatencyDist::Exponential => 8,
-        };
+        }
+}
+
+/// Scales a bound to this interval and to the run's delay and node count.
+fn scaled_for(bound: Micros, settings: &Settings, interval_us: Micros) -> Micros {
+    let interval = interval_us.max(INTERVAL_US);
     let rounds = (settings.nodes.max(NODES) as f64).ln() / (NODES as f64).ln();
     let longest = (bound as f64 * rounds) as Micros;
     // Pauses between retries double while such a chain is in flight, so the last retry can take as long again.
-    let chain = 2 * MAX_HOPS * slowest.saturating_sub(DELAY_US);
+    let chain = 2 * MAX_HOPS * slowest_us(settings).saturating_sub(DELAY_US);
     longest * (interval + ACK_DELAY_US) / (INTERVAL_US + ACK_DELAY_US) + chain
 }

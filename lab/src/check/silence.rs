@@ -206,6 +206,29 @@ mod tests {
     }
 
     #[test]
+    fn deadline_follows_the_end_of_a_transfer() {
+        let after_transfer = |last| {
+            let mut run = send_until(last, &[]);
+            (run.settings.preload, run.trace.converged_us) = (1, Some(25 * SECOND));
+            run
+        };
+        after_transfer(40_000).is_silent("silence");
+        after_transfer(40_500).finds("silence", Validity::Invalid, &["more than 30.0 s after the load"]);
+    }
+
+    #[test]
+    fn deadline_allows_for_the_answers_of_a_relay_behind_a_one_way_partition() {
+        let after_partition = |last, one_way| {
+            let mut run = send_until(last, &[(2000, FaultChange::Partition { cuts: 1 }), (8000, FaultChange::Heal)]);
+            (run.settings.faults.one_way, run.trace.journeys.by_relay) = (one_way, 1);
+            run
+        };
+        after_partition(22_000, true).is_silent("silence");
+        after_partition(22_500, true).finds("silence", Validity::Invalid, &["more than 12.0 s"]);
+        after_partition(16_500, false).finds("silence", Validity::Invalid, &["more than 6.0 s"]);
+    }
+
+    #[test]
     fn deadline_allows_for_check_ins() {
         let with_check_in = |last| {
             let mut run = send_until(last, &[]);
