@@ -163,15 +163,13 @@ fn strategies() -> impl TypedValueParser<Value = Strategy> {
 /// The values of `--profile`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Preset {
-    /// Strategy relay, flushes 350 ms apart: a write reaches all nodes in 0.35 s (median) to 0.58 s (max), at 1.16
-    /// messages per operation
+    /// Strategy relay, flushes 350 ms apart: the fastest profile for slow links
     LowLatency,
-    /// Strategy relay, flushes 900 ms apart: 0.67 s (median) to 1.13 s (max), at 0.56 messages per operation
+    /// Strategy relay, flushes 900 ms apart: fewer messages, and more delay
     Balanced,
-    /// Strategy relay, flushes 1650 ms apart: 1.06 s (median) to 1.88 s (max), at 0.34 messages per operation
+    /// Strategy relay, flushes 1650 ms apart: the fewest messages
     LowTraffic,
-    /// Strategy relay, flushes 100 ms apart, for fast networks: with 25 nodes on one machine, 0.07 s (median), at 3.5
-    /// messages per write
+    /// Strategy relay, flushes 100 ms apart, for fast networks
     Lan,
     /// Strategy relay, flushes 2 to 100 ms apart, depending on round-trip time and load
     Adaptive,

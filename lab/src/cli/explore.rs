@@ -159,8 +159,8 @@ pub(super) struct Options {
     #[arg(long, value_name = "FILE")]
     trail_out: Option<PathBuf>,
 
-    /// Disable a rule of the node, to see what it protects against
-    #[arg(long, hide = true, value_name = "RULE", value_parser = rule_named)]
+    /// Disable a rule of the node, to see what it protects against. An unknown name lists the rules
+    #[arg(long, value_name = "RULE", value_parser = rule_named)]
     without: Vec<Rule>,
 }
 

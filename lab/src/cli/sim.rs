@@ -54,8 +54,8 @@ pub(super) struct Options {
     #[arg(long, help_heading = "Simulation")]
     unjudged_ok: bool,
 
-    /// Disable a rule of the node, to see what it protects against
-    #[arg(long, hide = true, value_name = "RULE", value_parser = rule_named)]
+    /// Disable a rule of the node, to see what it protects against. An unknown name lists the rules
+    #[arg(long, value_name = "RULE", value_parser = rule_named)]
     without: Vec<Rule>,
 
     /// With -w kafka: a defect to inject into the simulated nodes, to see how the checker reports it
