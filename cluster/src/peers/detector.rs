@@ -1,14 +1,14 @@
 //! The failure detector.
 //!
 //! A connection is closed when it leaves [`PROBES_MAX`] probes unanswered. The transport acknowledges every packet, so
-//! any traffic is an answer. Probing every connection after a second of silence would make an idle node's cost grow with
-//! the cluster. A node therefore *watches* only a few peers in that way, and sends the others a rare keep-alive.
+//! any traffic is an answer. Probing every connection after a second of silence would make an idle node's cost grow
+//! with the cluster. A node therefore *watches* only a few peers in that way, and sends the others a rare keep-alive.
 //!
-//! - A node watches its neighbours in the ring of names, and reports a silent one to all peers.
+//! - A node watches its *ring peers*, the nearest ones in the ring of names, and reports a silent one to all peers.
 //! - A report closes nothing. Its receivers *suspect* the peer and probe it themselves, so a node that is overloaded or
 //!   has a bad link cannot disconnect others.
 //! - While two suspects are silent, a node probes all peers. If a partition cuts off two nodes or more, at least two of
-//!   them have neighbours on this side, so the whole partition is noticed at once.
+//!   them have ring peers on this side, so the whole partition is noticed at once.
 //!
 //! Time is counted in ticks, which are skipped while this process gets no CPU, so an overloaded machine does not drop
 //! connections. QUIC's own probes back off and would take longer.
@@ -28,12 +28,12 @@ const WATCH_TICKS: u32 = 4;
 const KEEP_ALIVE_TICKS: u32 = 80;
 /// Unanswered probes after which the connection is closed.
 const PROBES_MAX: u32 = 12;
-/// Unanswered probes after which a neighbour is reported. They also count at the receivers of the report.
+/// Unanswered probes after which a ring peer is reported. They also count at the receivers of the report.
 const REPORT_PROBES: u32 = 2;
 /// A report also waits for two round trips, up to this limit.
 const REPORT_DELAY_TICKS_MAX: u64 = 3;
 /// The number of watched peers on each side of the ring.
-const NEIGHBOURS: usize = 2;
+const RING_PEERS: usize = 2;
 /// With at most this many connections, a node watches them all.
 const SMALL_CLUSTER_PEERS: usize = 9;
 /// Version 0.1.4 and earlier send no reports, so each such peer is watched. In a large cluster, it may be silent for
@@ -45,7 +45,7 @@ const OLDER_WATCH_TICKS_MAX: u32 = 16;
 /// The detector's state for one connection.
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
-    is_neighbour: bool,
+    is_ring_peer: bool,
     packets_received: u64,
     silence: Silence,
 }
@@ -62,16 +62,16 @@ struct Silence {
 /// The detector's state for the node.
 #[derive(Debug, Default)]
 pub(super) struct Detector {
-    /// The id of the latest connection and the number of connections when the neighbours were chosen.
+    /// The id of the latest connection and the number of connections when the ring peers were chosen.
     ring_version: (u64, usize),
-    /// The neighbours to report on the next tick.
+    /// The ring peers to report on the next tick.
     unreported: BTreeSet<Arc<str>>,
 }
 
 impl Detector {
-    /// Reports a neighbour whose connection has ended, because other nodes may have missed its last packet.
+    /// Reports a ring peer whose connection has ended, because other nodes may have missed its last packet.
     pub(super) fn on_closed(&mut self, name: &Arc<str>, liveness: &Liveness) {
-        if liveness.is_neighbour {
+        if liveness.is_ring_peer {
             self.unreported.insert(Arc::clone(name));
         }
     }
@@ -94,7 +94,7 @@ impl<T: Transport> PeerManager<T> {
 
     /// Probes, reports and disconnects silent peers. Called once per tick.
     pub(super) fn detect_failures(&mut self) {
-        self.choose_neighbours();
+        self.choose_ring_peers();
         let own = self.directory.own();
         let primary = own.ballot.as_ref().and_then(|ballot| ballot.follows.as_ref()).map(|claim| &claim.name);
         let suspects_partition = self.measure_silence(primary);
@@ -103,11 +103,11 @@ impl<T: Transport> PeerManager<T> {
             ((self.connections.len() / OLDER_PROBES_PER_TICK) as u32).clamp(WATCH_TICKS, OLDER_WATCH_TICKS_MAX);
         let (now, mut older_probe) = (tokio::time::Instant::now(), None);
         for (name, peer) in self.connections.iter_mut().filter(|(_, peer)| peer.liveness.silence.ticks >= WATCH_TICKS) {
-            // A node that has only just connected may not have reached its neighbours yet.
+            // A node that has only just connected may not have reached its ring peers yet.
             let is_new = now < peer.since + DIAL_GRACE;
-            let is_watched = watches_all || peer.liveness.is_neighbour || is_new || primary == Some(name);
+            let is_watched = watches_all || peer.liveness.is_ring_peer || is_new || primary == Some(name);
             let limit = if peer.reports_silence() { KEEP_ALIVE_TICKS } else { older_ticks };
-            let is_overdue = peer.liveness.is_neighbour && peer.liveness.silence.probes >= peer.report_after_probes();
+            let is_overdue = peer.liveness.is_ring_peer && peer.liveness.silence.probes >= peer.report_after_probes();
             let silence = &mut peer.liveness.silence;
             if silence.is_suspected || suspects_partition {
                 silence.probes = silence.probes.max((silence.ticks - WATCH_TICKS).min(REPORT_PROBES));
@@ -158,7 +158,7 @@ impl<T: Transport> PeerManager<T> {
     }
 
     /// The ring consists of this node and the connected peers that send reports.
-    fn choose_neighbours(&mut self) {
+    fn choose_ring_peers(&mut self) {
         let version = (self.last_id, self.connections.len());
         if std::mem::replace(&mut self.detector.ring_version, version) == version {
             return;
@@ -167,7 +167,7 @@ impl<T: Transport> PeerManager<T> {
         ring.sort_unstable_by_key(|(name, _)| (**name < self.name, *name));
         let count = ring.len();
         for (at, (_, peer)) in ring.into_iter().enumerate() {
-            peer.liveness.is_neighbour = at < NEIGHBOURS || at + NEIGHBOURS >= count;
+            peer.liveness.is_ring_peer = at < RING_PEERS || at + RING_PEERS >= count;
         }
     }
 }

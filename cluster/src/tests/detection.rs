@@ -21,7 +21,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a crash or a partition may go unnoticed.
 const DETECTION: Duration = Duration::from_secs(5);
-/// The same for the link between two nodes that are not neighbours.
+/// The same for the link between two nodes that are not ring peers.
 const LINK_DETECTION: Duration = Duration::from_secs(24);
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 /// Large enough that not all links are watched.
@@ -147,7 +147,7 @@ impl Fleet {
         assert!(took <= DETECTION, "{took:?}");
     }
 
-    /// A starved node receives and sends in bursts, and meanwhile reports its healthy neighbours.
+    /// A starved node receives and sends in bursts, and meanwhile reports its healthy ring peers.
     async fn assert_tolerates_starvation(&self, port: u16) {
         let started = Instant::now();
         for _ in 0..3 {
@@ -166,13 +166,13 @@ impl Fleet {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_node_probes_only_its_neighbours_often() {
+async fn an_idle_node_probes_only_its_ring_peers_often() {
     Fleet::start(SIZE, PrimaryMode::Off).await.assert_idles_cheaply(5).await;
 }
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow; the gate runs it"]
-async fn all_members_notice_a_crash_even_if_its_neighbours_crash_too() {
+async fn all_members_notice_a_crash_even_if_its_ring_peers_crash_too() {
     let mut fleet = Fleet::start(20, PrimaryMode::Off).await;
     fleet.assert_notices_crash(&[12]).await;
     fleet.assert_notices_crash(&[3, 4, 5, 6, 7]).await;
