@@ -160,6 +160,15 @@ impl<S: Product> Engine<S> {
         self.departure.step != Step::Staying
     }
 
+    /// Whether a leave is waiting for the remaining members alone. A node with a disk may be waiting for free space.
+    pub(super) fn awaits_holders(&self) -> bool {
+        let is_leaving = |node| self.replica.store.members.status(node) == Some(Status::Leaving);
+        matches!(self.departure.step, Step::HandingOver(_))
+            && self.journal.is_none()
+            && is_leaving(self.me())
+            && self.gossip.has_peer(|peer| !is_leaving(peer))
+    }
+
     /// If this node is leaving, advances to the next phase when possible. O(nodes · rows).
     #[inline]
     pub(super) fn advance_departure(&mut self, now: Instant) {

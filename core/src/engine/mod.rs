@@ -449,7 +449,7 @@ impl<S: Product> Engine<S> {
 
     /// Panics if an invariant of gossip does not hold.
     pub(crate) fn assert_invariants(&self) {
-        self.gossip.assert_invariants(self.replica.sum().short());
+        self.gossip.assert_invariants(self.replica.sum().short(), self.awaits_holders());
     }
 
     /// Shuts down: queues all pending pushes and stops the timers.

@@ -8,7 +8,7 @@ use crate::storage::Storage;
 
 impl<S: Storage> Gossip<S> {
     /// Panics if an invariant does not hold. `sum` is this node's short digest. O(1).
-    pub(crate) fn assert_invariants(&self, sum: u64) {
+    pub(crate) fn assert_invariants(&self, sum: u64, awaits_holders: bool) {
         let (timers, peers) = (&self.shared.timers, &self.shared.peers);
         assert!(
             !self.sending.is_in_burst() || peers.is_waiting(),
@@ -35,6 +35,7 @@ impl<S: Storage> Gossip<S> {
             has_converged || if self.started { keeps_trying } else { timers.is_armed(Timer::AutoStart) },
             "a node that has not converged has a timer armed"
         );
+        assert!(!awaits_holders || timers.next().is_some(), "a leave that waits for its peers has a timer armed");
         assert!(!self.started || !timers.is_armed(Timer::AutoStart), "gossip starts only once");
         assert_eq!(
             timers.get(Timer::Incarnation),

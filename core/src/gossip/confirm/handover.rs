@@ -55,6 +55,11 @@ impl<S: Storage> Gossip<S> {
         }
     }
 
+    /// O(peers).
+    pub(crate) fn has_peer(&self, is_wanted: impl Fn(NodeIndex) -> bool) -> bool {
+        self.shared.peers_by_rank().any(is_wanted)
+    }
+
     /// Asks every peer for its digest. Used after a restart from disk. O(peers).
     pub fn ask_all(&mut self) {
         self.for_each_peer(|peers, peer| peers.enqueue(peer, Reasons::digest(Cause::Request, Want::Reply)));
