@@ -151,7 +151,7 @@ impl Network {
     }
 
     /// Splits the network, replacing any earlier partition. Nodes reach only the nodes in their own group. All nodes that
-    /// are not listed form one further group.
+    /// are not listed form one further group. They notice the split immediately, as after a [`kill`](Self::kill).
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]

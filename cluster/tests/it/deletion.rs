@@ -2,19 +2,11 @@
 
 use std::time::Duration;
 
+use rumormill_cluster::Node;
 use rumormill_cluster::test_util::Network;
-use rumormill_cluster::{Builder, Node};
 use tokio::time::sleep;
 
-use super::{Folder, MINUTE};
-
-const SECOND: Duration = Duration::from_secs(1);
-
-async fn joined(builder: Builder) -> Node {
-    let node = builder.start().await.unwrap();
-    node.joined(MINUTE).await.unwrap();
-    node
-}
+use super::{Folder, MINUTE, SECOND, joined};
 
 /// The sum of all series of a metric.
 async fn metric(node: &Node, name: &str) -> u64 {

@@ -7,7 +7,8 @@ use rumormill_cluster::{Error, Value};
 use tokio::time::sleep;
 
 use super::MINUTE;
-use super::typed::{http, joined};
+use super::joined;
+use super::typed::http;
 
 #[tokio::test(start_paused = true)]
 async fn partitioned_increments_add_up_and_expire_with_the_first_ttl() {

@@ -1,34 +1,15 @@
 //! Starting, stopping and restarting a node, and what the other members see of it.
 
-use std::net::SocketAddr;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use rumormill_cluster::test_util::Network;
-use rumormill_cluster::{Builder, Error, Member, Node};
+use rumormill_cluster::{Error, Node};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Folder, MINUTE, SECRET};
-
-const SECOND: Duration = Duration::from_secs(1);
-
-async fn joined(builder: Builder) -> Node {
-    let node = builder.start().await.unwrap();
-    node.joined(MINUTE).await.unwrap();
-    node
-}
-
-fn on_quic(name: &str, address: SocketAddr) -> Builder {
-    Node::builder(name).secret(SECRET).listen(address)
-}
-
-fn any_port() -> SocketAddr {
-    ([127, 0, 0, 1], 0).into()
-}
-
-fn member(node: &Node, name: &str) -> Member {
-    node.members().into_iter().find(|member| member.name() == name).unwrap()
-}
+use crate::{Folder, MINUTE, SECOND, joined, log_to, member};
 
 #[tokio::test(start_paused = true)]
 async fn the_future_of_a_shutdown_can_outlive_the_last_handle() {
@@ -67,39 +48,6 @@ async fn a_dropped_start_leaves_no_node() {
     sleep(MINUTE).await;
     assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
     joined(builder).await.stop().await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn the_port_is_free_as_soon_as_stop_returns() {
-    // Several nodes at once delay the task that closes a socket.
-    let restarts = (0..16).map(|_| async {
-        for _ in 0..8 {
-            let node = on_quic("one", any_port()).start().await.unwrap();
-            node.stop().await.unwrap();
-            drop(std::net::UdpSocket::bind(node.local_addr()).unwrap());
-        }
-    });
-    restarts.collect::<tokio::task::JoinSet<_>>().join_all().await;
-}
-
-#[tokio::test]
-#[ignore = "slow; the gate runs it"]
-async fn a_leave_that_times_out_frees_its_port_and_ends_its_tasks() {
-    let small = joined(on_quic("small", any_port()).max_keys(64)).await;
-    let leaver = joined(on_quic("leaver", any_port()).join([format!("small@{}", small.local_addr())])).await;
-    for key in 0..200 {
-        leaver.map::<u8>("map").insert(&key.to_string(), &1).await.unwrap();
-    }
-    assert!(matches!(leaver.leave().await, Err(Error::Unconfirmed { .. })));
-    drop(std::net::UdpSocket::bind(leaver.local_addr()).unwrap());
-    let _ = small.stop().await;
-    let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
-    let ended = async {
-        while tasks() > 0 {
-            sleep(SECOND / 50).await;
-        }
-    };
-    assert!(timeout(MINUTE, ended).await.is_ok(), "{} tasks remain", tasks());
 }
 
 #[tokio::test(start_paused = true)]
@@ -183,27 +131,30 @@ async fn changed_labels_reach_all_members_within_their_limit() {
     assert!(matches!(too_large, Err(Error::Options(_))));
 }
 
-#[tokio::test]
-async fn members_can_join_a_port_that_the_system_has_assigned() {
-    let one = joined(on_quic("one", any_port())).await;
-    let two = joined(on_quic("two", any_port()).join([one.local_addr().to_string()])).await;
-    assert_eq!(member(&two, "one").address(), Some(one.local_addr()));
-    let taken = on_quic("three", one.local_addr()).start().await.unwrap_err();
-    assert!(matches!(&taken, Error::Options(why) if why.contains(&one.local_addr().to_string())), "{taken}");
+/// A log that panics at the first admission of a member. It is the only code of the program that a node's tasks run.
+struct BrokenLog;
+
+impl io::Write for BrokenLog {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
+        let is_admission = String::from_utf8_lossy(line).contains("admitting");
+        assert!(!is_admission || HAS_PANICKED.swap(true, Ordering::Relaxed), "the log is broken");
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
-#[tokio::test]
-async fn a_node_rejects_writes_once_a_newer_process_has_its_name() {
-    let seed = joined(on_quic("seed", any_port()).cluster_name("named")).await;
-    // A node without a cluster name connects to any cluster.
-    let builder = on_quic("twin", any_port()).join([format!("seed@{}", seed.local_addr())]);
-    let (older, newer) = (joined(builder.clone()).await, joined(builder).await);
-    let replaced = async {
-        while older.is_ready() {
-            sleep(SECOND / 50).await;
-        }
-    };
-    timeout(MINUTE, replaced).await.unwrap();
-    assert!(matches!(older.map::<u8>("map").insert("key", &1).await, Err(Error::NotJoined(_))));
-    newer.map::<u8>("map").insert("key", &2).copies(2).await.unwrap();
+#[tokio::test(start_paused = true)]
+async fn a_task_that_fails_stops_its_node() {
+    let _logs = log_to(tracing_subscriber::fmt().with_writer(|| BrokenLog).finish());
+    let network = Network::new();
+    let [one] = network.start(["one"]).await;
+    let _two = network.builder("two").start().await.unwrap();
+    timeout(MINUTE, one.stopped()).await.unwrap();
+    for outcome in [one.map::<u8>("map").insert("key", &1).await, one.stop().await] {
+        assert!(matches!(&outcome, Err(Error::Internal(why)) if why.contains("the log is broken")), "{outcome:?}");
+    }
 }

@@ -13,6 +13,7 @@ mod memory;
 mod messages;
 mod openapi;
 mod promises;
+mod quic;
 #[path = "../../examples/rate_limit.rs"]
 #[expect(dead_code, reason = "only the test of the example runs here")]
 mod rate_limit;
@@ -25,11 +26,29 @@ mod watches;
 use std::time::Duration;
 
 use rumormill_cluster::test_util::Network;
-use rumormill_cluster::{Error, Map, Node};
+use rumormill_cluster::{Builder, Error, Map, Member, Node};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
+const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_mins(1);
+
+async fn joined(builder: Builder) -> Node {
+    let node = builder.start().await.unwrap();
+    node.joined(MINUTE).await.unwrap();
+    node
+}
+
+fn member(node: &Node, name: &str) -> Member {
+    node.members().into_iter().find(|member| member.name() == name).unwrap()
+}
+
+/// Sends the log of this thread to `subscriber` until the result is dropped.
+fn log_to(subscriber: impl tracing::Subscriber + Send + Sync) -> impl Sized {
+    let logs = tracing::subscriber::set_default(subscriber);
+    // With a single subscriber, `tracing` lets another test's thread disable a call site for all threads.
+    (logs, tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new()))
+}
 
 /// A temporary data directory.
 struct Folder(std::path::PathBuf);

@@ -4,16 +4,14 @@ use rumormill_cluster::test_util::Network;
 use rumormill_cluster::{Error, Node};
 use tokio::time::sleep;
 
-use crate::{Folder, MINUTE, SECRET};
+use crate::{Folder, MINUTE, SECRET, log_to};
 
 /// The log of a scenario, and its result.
 async fn logged<T>(name: &str, scenario: impl Future<Output = T>) -> (String, T) {
     let folder = Folder::new(name);
     std::fs::create_dir_all(&folder.0).unwrap();
     let log = std::fs::File::create(folder.0.join("log")).unwrap();
-    let _logs = tracing::subscriber::set_default(tracing_subscriber::fmt().with_ansi(false).with_writer(log).finish());
-    // With a single subscriber, `tracing` lets another test's thread disable a call site for all threads.
-    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
+    let _logs = log_to(tracing_subscriber::fmt().with_ansi(false).with_writer(log).finish());
     let result = scenario.await;
     (std::fs::read_to_string(folder.0.join("log")).unwrap(), result)
 }

@@ -9,7 +9,8 @@ use rumormill_cluster::test_util::Network;
 use serde_json::Value;
 use tower::ServiceExt as _;
 
-use super::typed::{http, joined};
+use super::joined;
+use super::typed::http;
 
 /// The strings that directly follow `start` in a source file of the HTTP API.
 fn literals(file: &str, start: &str) -> BTreeSet<String> {

@@ -1,16 +1,12 @@
 //! The promises of the rustdoc about data, limits and members that no test of another subject covers.
 
-use std::time::Duration;
-
 use axum::response::IntoResponse as _;
 use futures_util::FutureExt as _;
 use rumormill_cluster::test_util::Network;
 use rumormill_cluster::{Error, Node};
 use tokio::time::{Instant, sleep};
 
-use crate::MINUTE;
-
-const SECOND: Duration = Duration::from_secs(1);
+use crate::{MINUTE, SECOND};
 
 #[tokio::test(start_paused = true)]
 async fn a_write_applies_in_call_order_even_if_it_is_dropped_or_times_out() {
@@ -204,4 +200,18 @@ async fn all_members_agree_on_owners_and_a_new_member_only_takes_keys() {
     assert_eq!(owners(&one), owners(&three));
     let moved: Vec<_> = owners(&one).into_iter().zip(before).filter(|(now, before)| now != before).collect();
     assert!((50..150).contains(&moved.len()) && moved.iter().all(|(now, _)| now == "three"), "{moved:?}");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow; the gate runs it"]
+async fn the_default_budget_is_enough_for_a_million_keys_with_200_byte_values() {
+    let [node] = Network::new().start(["one"]).await;
+    let (map, value) = (node.map::<String>("sessions"), "x".repeat(200));
+    for batch in 0..2_000 {
+        let writes: Vec<_> = (0..500).map(|key| map.insert(&format!("{batch:010}-{key:010}"), &value)).collect();
+        for write in writes {
+            write.await.unwrap();
+        }
+    }
+    assert_eq!(map.len(), 1_000_000);
 }

@@ -1,24 +1,14 @@
 //! Binary values, renewals, counter windows, hashes and sets through the library and the HTTP API.
 
-use std::time::Duration;
-
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use rumormill_cluster::test_util::Network;
-use rumormill_cluster::{Builder, Error, Node};
+use rumormill_cluster::{Error, Node};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tower::ServiceExt as _;
 
-use super::MINUTE;
-
-const SECOND: Duration = Duration::from_secs(1);
-
-pub(crate) async fn joined(builder: Builder) -> Node {
-    let node = builder.start().await.unwrap();
-    node.joined(MINUTE).await.unwrap();
-    node
-}
+use super::{MINUTE, SECOND, joined};
 
 /// Returns the status, the header with the remaining time, and the body.
 pub(crate) async fn http(node: &Node, method: &str, path: &str, body: impl Into<Body>) -> (u16, Option<u64>, Vec<u8>) {
