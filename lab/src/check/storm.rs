@@ -7,6 +7,7 @@ use super::words::examples;
 use super::{Figures, Found};
 use crate::diagnostic::{Event, Evidence};
 use crate::settings::{LatencyDist, Micros, SECOND, Settings};
+use crate::trace::FaultChange;
 
 /// The maximum messages per second from one node to one peer, if rounds are at least [`INTERVAL_US`] apart.
 const LINK_SECOND_MAX: u64 = 28;
@@ -31,7 +32,11 @@ fn early_uplinks(view: &View<'_>, node: usize, until_us: Micros) -> u64 {
     let round_trip_us = if settings.latency_dist == LatencyDist::Constant { 2 * settings.latency_us } else { 0 };
     let paced = settings.interval_us.min(SECOND) / round_trip_us.clamp(1, UNMEASURED_PAUSE_US);
     let second = until_us.saturating_sub(SECOND)..=until_us;
-    paced.min(history.ops.iter().filter(|op| op.node == node && second.contains(&op.invoked_us)).count() as u64)
+    let operations = history.ops.iter().filter(|op| op.node == node && second.contains(&op.invoked_us)).count();
+    // The new incarnation of any member is a change too.
+    let restarts =
+        trace.faults.iter().filter(|it| matches!(it.what, FaultChange::Restart { .. }) && second.contains(&it.at_us));
+    paced.min((operations + restarts.count()) as u64)
 }
 
 pub(crate) fn check(view: &View<'_>) -> Found {
@@ -88,6 +93,7 @@ mod tests {
     use crate::check::testing::Run;
     use crate::judgement::Validity;
     use crate::settings::Workload;
+    use crate::trace::FaultChange;
 
     fn run(messages: u64, apart_ms: u64) -> Run {
         let mut run = Run::new(Workload::Broadcast, 3);
@@ -125,7 +131,7 @@ mod tests {
     fn after_a_fault_relay_may_add_an_uplink_per_operation() {
         let after_heal = |messages, by_relay| {
             let mut run = run(messages, 10);
-            run.fault(500, crate::trace::FaultChange::Heal);
+            run.fault(500, FaultChange::Heal);
             run.trace.journeys.by_relay = by_relay;
             (0..2).for_each(|node| _ = run.fail(node, 1100, crate::history::Call::Read));
             run
@@ -133,6 +139,19 @@ mod tests {
         after_heal(29, 1).is_silent("storm");
         after_heal(30, 1).finds("storm", Validity::Invalid, &["n1 sent n2 30"]);
         after_heal(29, 0).finds("storm", Validity::Invalid, &["n1 sent n2 29"]);
+    }
+
+    #[test]
+    fn relay_may_add_an_uplink_per_restart() {
+        let after_restart = |messages| {
+            let mut run = run(messages, 10);
+            run.fault(800, FaultChange::Kill { node: 2 });
+            run.fault(900, FaultChange::Restart { node: 2 });
+            run.trace.journeys.by_relay = 1;
+            run
+        };
+        after_restart(29).is_silent("storm");
+        after_restart(30).finds("storm", Validity::Invalid, &["n1 sent n2 30"]);
     }
 
     #[test]
