@@ -25,6 +25,8 @@ const PROBE_TIMERS: usize = 2;
 const EXCHANGE_TIMERS: usize = 3;
 /// A peer is treated as running until it has left this many messages unanswered.
 const UNANSWERED_MAX: usize = 8;
+/// Requests of `relay` for a gap back off to 64 timeouts, which are at least this long together.
+const GAP_PAUSE_US: Micros = 6_400_000;
 /// While only a dead member prevents purging, check-ins are this many periods apart.
 const BLOCKED_PERIODS: Micros = 10;
 /// On one link, each node's check-in and the inquiry after it need a request and a response.
@@ -67,8 +69,10 @@ fn excesses_in(view: &View<'_>, down: &[usize], period: &Range<Micros>) -> Vec<S
     let attempts = ATTEMPTS_MAX.min(1 + 2 * slowest_us(view.settings) / RETRY_PAUSE_US);
     let check_ins = 1 + (period.end - period.start).div_ceil(check_in_us);
     let max_check_ins = MESSAGES_PER_CHECK_IN * (attempts * check_ins) as usize;
-    let max_probes =
-        PROBE_TIMERS * firings(period, deadline, PROBE_DIVISOR) + if has_converged { 0 } else { UNANSWERED_MAX };
+    let gap_requests = if trace.journeys.by_relay > 0 { (period.end - period.start).div_ceil(GAP_PAUSE_US) } else { 0 };
+    let max_probes = PROBE_TIMERS * firings(period, deadline, PROBE_DIVISOR)
+        + gap_requests as usize
+        + if has_converged { 0 } else { UNANSWERED_MAX };
     let mut excesses = Vec::new();
     for ((from, to, is_check_in), sent) in links {
         let (max, what) = if is_check_in { (max_check_ins, "check-in messages") } else { (max_probes, "messages") };
@@ -132,6 +136,17 @@ mod tests {
         sends(0, (0..).step_by(1_000)).finds("silence", Validity::Invalid, &parts);
         sends(0, (0..).step_by(10_000)).finds("silence", Validity::Invalid, &["from 260 to 516 s"]);
         sends(0, (0..10_000).step_by(200)).finds("silence", Validity::Invalid, &["from 0 to 12 s"]);
+    }
+
+    #[test]
+    fn relay_may_keep_asking_for_a_gap() {
+        let by_relay = |apart_ms| {
+            let mut run = sends(0, (0..).step_by(apart_ms));
+            run.trace.journeys.by_relay = 1;
+            run
+        };
+        by_relay(6_400).finds("silence", Validity::Valid, &["n0, which was down"]);
+        by_relay(3_200).finds("silence", Validity::Invalid, &["n1 sent n0"]);
     }
 
     #[test]

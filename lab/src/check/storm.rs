@@ -39,6 +39,20 @@ fn early_uplinks(view: &View<'_>, node: usize, until_us: Micros) -> u64 {
     paced.min((operations + restarts.count()) as u64)
 }
 
+/// How many answers a node may add in the second before `until_us`, because it has resumed and read its backlog. The
+/// requests of a peer take half of the bound.
+fn late_answers(view: &View<'_>, node: usize, until_us: Micros, bound: u64) -> u64 {
+    let (mut paused_us, mut backlog_us) = (0, 0);
+    for fault in view.trace.faults.iter().take_while(|fault| fault.at_us <= until_us) {
+        if fault.what == (FaultChange::Pause { node }) {
+            paused_us = fault.at_us;
+        } else if fault.what == (FaultChange::Resume { node }) && until_us - fault.at_us < SECOND {
+            backlog_us += fault.at_us - paused_us;
+        }
+    }
+    (bound / 2).saturating_mul(backlog_us) / SECOND
+}
+
 pub(crate) fn check(view: &View<'_>) -> Found {
     // The deletion protocol has its own timers, so its messages are counted apart.
     let mut windows: HashMap<((u32, u32), bool), VecDeque<Micros>> = HashMap::new();
@@ -62,7 +76,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let max = worst.first().map_or(0, |(_, (max, _))| *max);
     let mut found = Found { figures: Figures::WorstLink(max), ..Found::default() };
     let Some(bound) = bound(view.settings) else { return found };
-    worst.retain(|&((from, _), (max, at))| max > bound && max > bound + early_uplinks(view, from as usize, at));
+    let allowed = |node, at| bound + early_uplinks(view, node, at) + late_answers(view, node, at, bound);
+    worst.retain(|&((from, _), (max, at))| max > bound && max > allowed(from as usize, at));
     if let Some(&(link, (max, until_us))) = worst.first() {
         let list = examples(worst.iter().map(|&((from, to), (max, at))| {
             format!(
@@ -152,6 +167,14 @@ mod tests {
         };
         after_restart(29).is_silent("storm");
         after_restart(30).finds("storm", Validity::Invalid, &["n1 sent n2 30"]);
+    }
+
+    #[test]
+    fn a_resumed_node_may_answer_its_backlog() {
+        let mut run = run(35, 10);
+        run.fault(500, FaultChange::Pause { node: 0 });
+        run.fault(1000, FaultChange::Resume { node: 0 });
+        run.finds("storm", Validity::Invalid, &["within a second: n1 sent n2 35 in the second up to 1.34 s."]);
     }
 
     #[test]
