@@ -9,10 +9,7 @@ use rumormill_cluster::{Builder, Error, Node};
 use tokio::time::sleep;
 use tower::ServiceExt as _;
 
-use crate::Folder;
-
-const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
+use crate::{Folder, MINUTE, SECOND};
 
 async fn joined(builder: Builder) -> Node {
     let node = builder.start().await.expect("the node should start");

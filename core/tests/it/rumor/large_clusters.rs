@@ -1,7 +1,8 @@
 //! The rules that apply only beyond 64 nodes.
 
-use rumormill_core::{Change, Config, Value};
+use rumormill_core::Config;
 
+use super::rare_changes::broadcast;
 use crate::support::{CALM, Sim, messages_during};
 
 /// The messages that the average node sends in 10 s of load.
@@ -9,8 +10,7 @@ fn messages_per_node(nodes: usize) -> f64 {
     let mut sim = Sim::new(nodes, 1, CALM, Config::default());
     let load = |sim: &mut Sim, values: std::ops::Range<usize>| {
         for value in values {
-            let change = Change::Broadcast(Value::Int(value as i64));
-            sim.with(value % nodes, |node, now| node.update(now, change)).unwrap();
+            broadcast(sim, value % nodes, value);
             sim.run_for_ms(50);
         }
     };

@@ -15,7 +15,7 @@ fn quiet_cluster(seed: u64) -> Sim {
     sim
 }
 
-fn broadcast(sim: &mut Sim, at: usize, value: usize) {
+pub(super) fn broadcast(sim: &mut Sim, at: usize, value: usize) {
     sim.with(at, |node, now| node.update(now, Change::Broadcast(Value::Int(value as i64)))).unwrap();
 }
 
