@@ -356,7 +356,7 @@ impl<S: Product> Replica<S> {
         }
     }
 
-    /// Merges an entry whose dot was marked before, even in one of this node's own rows.
+    /// Merges an entry without checking or marking its dot, even in one of this node's own rows.
     pub(crate) fn remerge(&mut self, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused> {
         self.check_staging_capacity(dot, entry)?;
         self.store.merge(&mut self.causality, dot, entry)

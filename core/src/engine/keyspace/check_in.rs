@@ -87,23 +87,24 @@ impl<S: Storage> CheckIn<S> {
         }
     }
 
-    /// Whether an unreachable member may store the entry with this dot.
-    pub(super) fn is_shared(&self, dot: Dot) -> bool {
-        dot.seq <= self.last_shared(dot.row)
-    }
-
     /// Whether all members are known to have seen this dot.
     pub(super) fn is_stable(&self, dot: Dot) -> bool {
         self.stable.get(dot.row.at()).is_some_and(|last| dot.seq <= *last)
     }
 
-    /// The last dot of a row that an unreachable member may store.
+    /// The last marked dot of a row that an unreachable member may store.
     pub(super) fn last_shared(&self, row: RowId) -> u64 {
         if self.is_shared_current { self.shared.get(row.at()).copied().unwrap_or(0) } else { u64::MAX }
     }
 }
 
 impl<S: Product> Context<'_, S> {
+    /// Whether an unreachable member may store the entry with this dot. An entry that is not marked dates from level 0.
+    pub(super) fn is_shared(&self, dot: Dot) -> bool {
+        dot.seq <= self.state.check_in.last_shared(dot.row)
+            || !self.replica.causality.rows.get(dot.row).contains(dot.seq)
+    }
+
     /// Abandons the current round. Called when the members or their reachability change, and when the uptime is set
     /// back.
     pub(super) fn restart_check_in(&mut self) {

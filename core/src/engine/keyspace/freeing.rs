@@ -8,7 +8,7 @@ use crate::journal::keyspace::opening;
 use crate::rare::{Rare, reached};
 use crate::replicated::keyspace::typed_entry::{EntryId, Kind};
 use crate::replicated::{
-    Anchor, Bound, GcWatermark, LwwMap, Outcome, Product, Refused, ReservedKey, Stage, WriteError,
+    Anchor, Bound, GcWatermark, LwwMap, Merged, Outcome, Product, Refused, ReservedKey, Stage, WriteError,
 };
 use crate::time::Instant;
 
@@ -159,7 +159,7 @@ impl<S: Product> Context<'_, S> {
             return false;
         };
         let first = self.first_of_generation(at);
-        if !confirmed.by_all && map.dot(self.spent_part(first)).is_some_and(|dot| self.state.check_in.is_shared(dot)) {
+        if !confirmed.by_all && map.dot(self.spent_part(first)).is_some_and(|dot| self.is_shared(dot)) {
             self.replica.store.map.park(at, Stage::Parked);
             return true;
         }
@@ -225,7 +225,7 @@ impl<S: Product> Context<'_, S> {
         let (map, check_in, anchor) = (&self.replica.store.map, &self.state.check_in, self.first_of_generation(at));
         self.opens_holes()
             && map.is_hidden(at)
-            && map.dot(anchor).is_some_and(|dot| check_in.is_shared(dot))
+            && map.dot(anchor).is_some_and(|dot| self.is_shared(dot))
             && map.has_part(anchor, |dot| !check_in.is_stable(dot))
     }
 
@@ -311,21 +311,30 @@ impl<S: Product> Engine<S> {
     }
 
     /// Merges a peer's write or deletion at level 1. `remaining_ms` is the entry's remaining TTL, as sent by the peer.
+    ///
+    /// An entry whose dot cannot be marked is merged only from a peer with the same version vector. That peer has not
+    /// marked it either, but has kept it from level 0, and the gap before it may never close. Such a message predates
+    /// no deletion that this node has seen, because a deletion changes the vector.
     pub(in crate::engine) fn merge_key(
         &mut self,
         dot: Dot,
         entry: &Entry<'_>,
         remaining_ms: Option<u64>,
+        same_vector: bool,
         now: Instant,
     ) -> Outcome {
         let merged = self.evicting(now, |engine| match engine.replica.merge(dot, entry) {
+            Outcome::TooFarAhead { news: false } if same_vector => {
+                engine.replica.remerge(dot, entry).map(|it| Outcome::TooFarAhead { news: it == Merged::Applied })
+            }
             Outcome::Refused(refused) => Err(refused),
             outcome => Ok(outcome),
         });
         let map = &mut self.replica.store.map;
         let refused = match merged {
             Ok(outcome) => {
-                map.set_remaining(&self.replica.causality, dot, remaining_ms.filter(|_| outcome == Outcome::News));
+                let is_applied = matches!(outcome, Outcome::News | Outcome::TooFarAhead { news: true });
+                map.set_remaining(&self.replica.causality, dot, remaining_ms.filter(|_| is_applied));
                 return outcome;
             }
             Err(refused) => refused,

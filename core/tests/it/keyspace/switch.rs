@@ -142,6 +142,78 @@ fn a_copy_from_before_the_switch_drops_deleted_keys() {
     sim.assert_keys([1, 2]);
 }
 
+/// Three nodes that have switched to `level`. At level 0, node 1 received the changes of `write`, which must write
+/// key 1. The 100 changes before them were lost with the other nodes' disks, so no node can ever mark their dots.
+fn switched_with_a_lasting_gap(strategy: Strategy, level: u8, write: fn(&mut Sim)) -> Sim {
+    println!("{strategy:?}, level {level}");
+    let mut sim = mixed(strategy, false);
+    (0..100).for_each(|_| sim.put(0, 0, None));
+    sim.fall_silent(60_000);
+    sim.crash(2);
+    sim.mute(&[1]);
+    sim.restore(1, Disk::new(2_000, reseed(1)));
+    write(&mut sim);
+    sim.run_until_true(60_000, "the changes arrive", |sim| sim.has(1, 1));
+    sim.crash(0);
+    sim.run_for_ms(100);
+    assert!(!sim.has(1, 0) && sim.member(1).stats().too_far_ahead > 0, "{}", sim.summary());
+    sim.heal();
+    sim.options[2].feature_level = level;
+    [0, 2].into_iter().for_each(|at| sim.restore(at, Disk::new(2_000, reseed(2))));
+    sim.wait_for_switch();
+    sim.converge(60_000);
+    sim
+}
+
+#[test]
+fn keys_beyond_a_lasting_gap_reach_new_nodes_and_can_be_deleted() {
+    for (strategy, level) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 1), (strategy, 2)]) {
+        let mut sim = switched_with_a_lasting_gap(strategy, level, |sim| {
+            [(3, Some(600_000)), (2, None), (1, None)].into_iter().for_each(|(key, ttl_ms)| sim.put(0, key, ttl_ms));
+        });
+        let expired_us = sim.now_us() + 601_000_000;
+        for at in 0..3 {
+            sim.run_for_ms(60_000);
+            sim.restore(at, Disk::new(2_000, reseed(3)));
+            sim.converge(60_000);
+            sim.assert_keys([1, 2, 3]);
+        }
+        sim.run_for_ms(5_000);
+        (0..3).for_each(|at| sim.restart(at));
+        sim.converge(60_000);
+        sim.assert_keys([1, 2, 3]);
+
+        sim.crash(1);
+        sim.delete(0, 2);
+        sim.run_until(expired_us);
+        sim.assert_keys([1]);
+        sim.restart(1);
+        sim.fall_silent(60_000);
+        sim.assert_keys([1]);
+    }
+}
+
+#[test]
+fn a_counter_beyond_a_lasting_gap_stays_reset_when_a_member_returns() {
+    for (strategy, level) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 1), (strategy, 2)]) {
+        let mut sim = switched_with_a_lasting_gap(strategy, level, |sim| {
+            sim.add(0, "hits", 5);
+            sim.put(0, 1, None);
+        });
+        assert_eq!([0, 1, 2].map(|at| sim.member(at).counter("hits")), [Some(5); 3]);
+        sim.run_for_ms(5_000);
+        sim.crash(1);
+        // The check-ins for this tombstone find the member unreachable, so it cannot have the reset.
+        sim.delete(0, 2);
+        sim.run_for_ms(60_000);
+        sim.execute(0, Operation::CounterDelete { name: "hits" }).unwrap();
+        sim.run_for_ms(60_000);
+        sim.restart(1);
+        sim.run_for_ms(60_000);
+        assert_eq!([0, 1, 2].map(|at| sim.member(at).counter("hits")), [None; 3]);
+    }
+}
+
 #[test]
 fn a_lone_node_switches_on_its_first_key_unless_pinned() {
     let mut sim = Sim::start_with(vec![options(Strategy::Rumor, 10)], LAN, 1, false);
