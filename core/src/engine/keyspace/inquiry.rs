@@ -91,6 +91,9 @@ pub(super) struct Inquiry<S: Storage> {
     dead: S::PerKey<Range>,
     target: Target<S>,
     completed: u64,
+    /// The responses to abandoned requests since the last verdict. They count for all members, because a verdict needs
+    /// a timely response from each of them.
+    late_responses: u8,
     /// While a response is being stored, entries that have waited since before this uptime may be evicted. Otherwise 0.
     pub(super) displaces_before_us: u64,
     /// When an inquiry starts even without a verdict.
@@ -108,6 +111,7 @@ impl<S: Storage> Inquiry<S> {
             dead: S::PerKey::with_limit(PAGE_RANGES),
             target: Target::new(limits),
             completed: 0,
+            late_responses: 0,
             displaces_before_us: 0,
             overdue_at: NEVER,
             relist_at: Instant::ZERO,
@@ -258,7 +262,7 @@ impl<S: Product> Context<'_, S> {
 
     fn ask_about_holes(&mut self, member: NodeIndex, id: u32, attempts: u8, silent: u8) -> Phase {
         self.state.outbox.push(member, ProbeKind::Holes, id);
-        let interval_ms = RETRY_INTERVAL_MS << self.state.peers.get(member).map_or(0, |peer| peer.late_responses);
+        let interval_ms = RETRY_INTERVAL_MS << self.state.inquiry.late_responses;
         self.state.inquiry.wake_at = self.now.plus_ms(interval_ms * u64::from(attempts + 1));
         Phase::Asking { id, attempts: attempts + 1, silent: silent + 1 }
     }
@@ -332,7 +336,10 @@ impl<S: Product> Context<'_, S> {
         let has_displaced = run.has_restored && self.has_unlisted_holes();
         let is_exhaustive = run.is_exhaustive && !has_displaced;
         for peer in self.state.peers.all_mut().iter_mut().filter(|peer| peer.is_asked && is_exhaustive) {
-            (peer.answered_inquiry, peer.late_responses) = (self.state.inquiry.completed, 0);
+            peer.answered_inquiry = self.state.inquiry.completed;
+        }
+        if run.verdict.is_some() {
+            self.state.inquiry.late_responses = 0;
         }
         self.state.check_in.confirmed = run.verdict;
         None
@@ -432,10 +439,10 @@ impl<S: Product> Engine<S> {
     #[cold]
     pub(super) fn handle_fates<'m>(&mut self, from: NodeIndex, id: u32, lists: &impl Lists<'m>, now: Instant) {
         let Some(state) = self.level1.as_deref_mut() else { return };
-        if let Some(peer) = state.peers.get_mut(from).filter(|peer| peer.abandoned_request == Some(id)) {
-            peer.late_responses = BACKOFFS_MAX.min(peer.late_responses + 1);
-        }
         let inquiry = &mut state.inquiry;
+        if state.peers.get(from).is_some_and(|peer| peer.abandoned_request == Some(id)) {
+            inquiry.late_responses = BACKOFFS_MAX.min(inquiry.late_responses + 1);
+        }
         let Some((mut run, mut chunks)) = inquiry.asking(id).filter(|run| run.member == from).zip(lists.data()) else {
             return;
         };

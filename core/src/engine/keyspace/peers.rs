@@ -87,10 +87,8 @@ pub(super) struct Peer {
     pub(super) has_sent_renewals: Option<bool>,
     /// Whether the current inquiry asks the peer.
     pub(super) is_asked: bool,
-    /// The last request about holes that the peer did not answer in time, and how many responses to such requests have
-    /// arrived since it last completed an inquiry.
+    /// The last request about holes that the peer did not answer in time.
     pub(super) abandoned_request: Option<u32>,
-    pub(super) late_responses: u8,
     /// The inquiry that has to complete before this node counts as caught up with the peer.
     pub(super) required_inquiry: u64,
     /// The last inquiry in which the peer has answered for all holes.
@@ -117,7 +115,6 @@ impl Peer {
             has_sent_renewals: None,
             is_asked: false,
             abandoned_request: None,
-            late_responses: 0,
             required_inquiry: 0,
             answered_inquiry: 0,
             repair: None,

@@ -129,6 +129,27 @@ fn overflowed_holes_are_repaired_also_after_a_restart() {
     }
 }
 
+/// About every second response arrives just after the first timeout, and one such response prevents a verdict.
+#[test]
+fn holes_that_no_member_knows_close_on_many_slow_links() {
+    const NODES: usize = 25;
+    let mut options = options(Strategy::Rumor, 10);
+    options.limits = options.limits.map(|limits| Limits { nodes: NODES, rows: 4 * NODES, ..limits });
+    let mut sim = Sim::start_with(vec![options; NODES], LAN, 1, true);
+    sim.wait_for_switch();
+    sim.send(0, "set session x 5000");
+    sim.run_for_ms(3_000);
+    sim.crash(1);
+    sim.run_for_ms(30_000);
+    fill(&mut sim, 0, 10, "set PAGE x");
+    sim.run_for_ms(30_000);
+    assert!((2..NODES).all(|at| holes(&sim, at) > 0), "{}", sim.summary());
+    sim.links_mut().delay = Delay::Uniform { least_us: 1_200_000, most_us: 1_900_000 };
+    sim.restore(1, Disk::new(2_000, reseed(1)));
+    sim.fall_silent(600_000);
+    assert!((0..NODES).all(|at| holes(&sim, at) == 0), "{}", sim.summary());
+}
+
 #[test]
 fn an_inquiry_ends_if_its_holes_close_before_the_response() {
     for strategy in Strategy::ALL {
