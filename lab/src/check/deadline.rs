@@ -84,9 +84,8 @@ impl Deadline {
         if let Some(equal_us) = trace.converged_us.filter(|_| settings.preload > 0) {
             extend(equal_us + scaled(LOSS_BOUND_US), "after a transfer");
         }
-        // A node of `relay` that hears a peer keeps answering it, with pauses that double from the first loss.
-        let is_answered_in_vain = settings.faults.one_way && trace.journeys.by_relay > 0;
-        let backoff_after_us = if is_answered_in_vain { 0 } else { BACKOFF_AFTER_US };
+        // A node that hears a peer keeps sending it entries, with pauses that double from the first loss.
+        let backoff_after_us = if settings.faults.one_way { 0 } else { BACKOFF_AFTER_US };
         let mut cut_since = None;
         let mut paused_since = vec![None; settings.seats()];
         for fault in &trace.faults {
@@ -155,9 +154,11 @@ pub(super) fn check_in_period_us(settings: &Settings) -> Micros {
 }
 
 /// The time that feature levels 1 and 2 add to every bound. The members agree again after a switch or a resync pass.
-/// Then they purge, which may take a check-in that was already running and two more.
+/// Then they purge, which may take a check-in that was already running and two more. Each can be followed by an inquiry,
+/// which asks one member after the other.
 pub(crate) fn higher_level_us(settings: &Settings) -> Micros {
-    scaled(NO_FAULT_BOUND_US, settings) + 3 * check_in_period_us(settings)
+    let inquiry_us = settings.nodes as Micros * 2 * settings.latency_us.saturating_sub(DELAY_US);
+    scaled(NO_FAULT_BOUND_US, settings) + 3 * (check_in_period_us(settings) + inquiry_us)
 }
 
 /// The default recovery time: long enough for every fault that the settings allow.

@@ -217,10 +217,10 @@ mod tests {
     }
 
     #[test]
-    fn deadline_allows_for_the_answers_of_a_relay_behind_a_one_way_partition() {
+    fn deadline_allows_for_the_backoff_behind_a_one_way_partition() {
         let after_partition = |last, one_way| {
             let mut run = send_until(last, &[(2000, FaultChange::Partition { cuts: 1 }), (8000, FaultChange::Heal)]);
-            (run.settings.faults.one_way, run.trace.journeys.by_relay) = (one_way, 1);
+            run.settings.faults.one_way = one_way;
             run
         };
         after_partition(22_000, true).is_silent("silence");
@@ -230,13 +230,17 @@ mod tests {
 
     #[test]
     fn deadline_allows_for_check_ins() {
-        let with_check_in = |last| {
+        let with_check_in = |last, latency_us| {
             let mut run = send_until(last, &[]);
+            run.settings.latency_us = latency_us;
             run.trace.journeys.deletion_probes.push(0);
             run
         };
-        with_check_in(21_000).is_silent("silence");
-        with_check_in(21_500).finds("silence", Validity::Invalid, &["the last after 11.5 s"]);
+        with_check_in(21_000, 0).is_silent("silence");
+        with_check_in(21_500, 0).finds("silence", Validity::Invalid, &["the last after 11.5 s"]);
+        // Two chains of messages add 10 s each, and three inquiries 2 s each.
+        with_check_in(47_000, 600_000).is_silent("silence");
+        with_check_in(47_500, 600_000).finds("silence", Validity::Invalid, &["the last after 37.5 s"]);
     }
 
     #[test]
