@@ -23,7 +23,8 @@ impl Bench {
 
     /// Records that a node rejected the last delivered message because it does not know the sender.
     pub fn note_refused(&mut self) {
-        self.operator.refuse();
+        let unaware = self.operator.refuse();
+        self.trace.journeys.unknown_members.extend(unaware.map(|node| (self.now, node)));
     }
 
     /// Records that a node's internal state violated an invariant.

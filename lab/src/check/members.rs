@@ -12,6 +12,8 @@ use crate::trace::{End, FaultChange, Step};
 
 /// The rule of a split that docs/operating/membership.md describes as a limit.
 pub(crate) const SPLIT_BY_TURNOVER: &str = "split-by-turnover";
+/// The rule of a deletion that did not win, for a reason that the same page describes.
+pub(crate) const DELETED_DURING_TURNOVER: &str = "deleted-during-turnover";
 
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();

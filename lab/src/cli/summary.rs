@@ -6,7 +6,7 @@ use std::path::Path;
 use rumormill_core::rare::Rare;
 
 use super::this_command;
-use crate::check::members::SPLIT_BY_TURNOVER;
+use crate::check::members::{DELETED_DURING_TURNOVER, SPLIT_BY_TURNOVER};
 use crate::diagnostic::{Diagnosis, Diagnostic};
 use crate::judgement::Validity;
 use crate::sim::Simulated;
@@ -24,8 +24,8 @@ pub(super) struct RunSummary {
     /// The number of processes that were killed or exited after a disk failure.
     kills: usize,
     steps: u64,
-    /// Whether a documented limit has split the cluster, and nothing else is wrong.
-    is_split: bool,
+    /// Whether all violations are documented limits of hurried membership changes.
+    is_limit: bool,
 }
 
 const FIGURES: [&str; 13] = [
@@ -64,13 +64,13 @@ impl RunSummary {
         let Diagnosis { judgement, diagnostics } = diagnosis;
         let set = judgement.set.as_ref();
         let worst = judgement.findings.iter().find(|finding| finding.validity == judgement.validity);
+        let is_split = diagnostics.iter().any(|found| found.rule == SPLIT_BY_TURNOVER);
+        let is_limit =
+            |found: &Diagnostic| found.rule == DELETED_DURING_TURNOVER || is_split && may_follow_from_a_split(found);
         Self {
             seed: done.settings.seed,
             validity: judgement.validity,
-            is_split: diagnostics.iter().any(|found| found.rule == SPLIT_BY_TURNOVER)
-                && diagnostics
-                    .iter()
-                    .all(|found| found.validity != Validity::Invalid || may_follow_from_a_split(found)),
+            is_limit: diagnostics.iter().filter(|found| found.validity == Validity::Invalid).all(is_limit),
             reason: worst.map(|finding| (finding.checker.to_owned(), finding.message.clone())),
             wrong: judgement
                 .findings
@@ -119,7 +119,7 @@ pub(super) fn write_counts(path: &Path, summaries: &[RunSummary], took: f64) -> 
     let rows: [(&str, Counted); 7] = [
         ("invalid", |run| run.validity == Validity::Invalid),
         ("unknown", |run| run.validity == Validity::Unknown),
-        ("apart", |run| run.validity == Validity::Invalid && run.is_split),
+        ("apart", |run| run.validity == Validity::Invalid && run.is_limit),
         ("differ", RunSummary::differs),
         ("talk", RunSummary::kept_sending),
         ("storm", RunSummary::storms),
@@ -182,13 +182,10 @@ pub(super) fn summary(summaries: &[RunSummary], took: f64) -> String {
         summaries.len() as f64 / took,
         steps as f64 / took,
     );
-    let split = invalid.iter().filter(|run| run.is_split).count();
-    if split > 0 {
+    let limits = invalid.iter().filter(|run| run.is_limit).count();
+    if limits > 0 {
         // Writing to a string cannot fail.
-        let _ = writeln!(
-            text,
-            "{split} of the invalid runs ended in groups that no longer know each other, a documented limit"
-        );
+        let _ = writeln!(text, "{limits} of the invalid runs met a documented limit of hurried membership changes");
     }
     let mut table = comfy_table::Table::new();
     table.load_style(comfy_table::presets::UTF8_HORIZONTAL_ONLY);

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::Found;
 use crate::check::final_state::differing;
+use crate::check::members::DELETED_DURING_TURNOVER;
 use crate::check::monotonic::replay;
 use crate::check::view::View;
 use crate::check::words::{count, were};
@@ -85,7 +86,7 @@ fn maximal(view: &View<'_>, found: &mut Found) {
         }
     }
     latest.retain(|_, (_, op)| view.died(op).is_none());
-    let mut lost: BTreeMap<u64, Example> = BTreeMap::new();
+    let [mut lost, mut known_limit] = [BTreeMap::new(), BTreeMap::new()];
     for op in view.closing() {
         let Some((key, winner)) = shown(op) else { continue };
         let Some(&(stamp, write)) = latest.get(&key) else { continue };
@@ -101,14 +102,27 @@ fn maximal(view: &View<'_>, found: &mut Found) {
                 describe_write(value, stamp),
                 view.time(write.completed_us)
             );
-            lost.entry(key).or_insert(Example::of(text, [write.index, op.index]));
+            let keys = if value.is_none() && missed_a_member(view, write) { &mut known_limit } else { &mut lost };
+            keys.entry(key).or_insert(Example::of(text, [write.index, op.index]));
         }
     }
-    if !lost.is_empty() {
-        let (n, hint) = (count(lost.len(), "key"), view.recovery_hint());
-        let message = format!("The latest write did not win for {n}{hint}");
-        found.note("outdated-winner", view.final_validity(), message).examples(lost.into_values());
+    let cause = "a documented limit: the deleting node had started without its state, and purged the tombstone before it \
+                 knew all members. Replace one member at a time.";
+    for (rule, keys, cause) in [("outdated-winner", lost, None), (DELETED_DURING_TURNOVER, known_limit, Some(cause))] {
+        if !keys.is_empty() {
+            let (n, hint) = (count(keys.len(), "key"), view.recovery_hint());
+            let message = format!("The latest write did not win for {n}{hint}");
+            found.note(rule, view.final_validity(), message).examples(keys.into_values()).cause =
+                cause.map(str::to_owned);
+        }
     }
+}
+
+/// Whether the process that acknowledged an operation still rejected an older member afterwards.
+fn missed_a_member(view: &View<'_>, op: &Op) -> bool {
+    view.trace.journeys.unknown_members.iter().any(|&(at_us, node)| {
+        node == op.node && at_us >= op.completed_us && view.uptime.incarnation(node, op.invoked_us, at_us).is_some()
+    })
 }
 
 /// Whether the value was written after the deletion by a node whose clock may be behind. The tombstone may have been
@@ -298,6 +312,19 @@ mod tests {
         deleted_and_ends_with(&Answer::Missing).is_silent("lww");
         let parts = &["n0 shows 6 with timestamp 12 for k1", "n0 acknowledged a deletion with timestamp 15 at 0.30 s"];
         deleted_and_ends_with(&Answer::Value(6, 12)).finds("lww", Validity::Invalid, parts);
+    }
+
+    #[test]
+    fn resurrected_key_is_a_documented_limit_only_if_the_deleting_process_missed_a_member() {
+        let rule = |rejected_ms: u64, node| {
+            let mut run = deleted_and_ends_with(&Answer::Value(6, 12));
+            run.kill(0, 1_000, &[], &[]);
+            run.trace.journeys.unknown_members.push((rejected_ms * 1_000, node));
+            let found = run.diagnostic("lww");
+            (found.rule, found.cause.is_some())
+        };
+        assert_eq!(rule(400, 0), (super::DELETED_DURING_TURNOVER, true));
+        assert_eq!([rule(250, 0), rule(400, 1), rule(3_000, 0)], [("outdated-winner", false); 3]);
     }
 
     #[test]
