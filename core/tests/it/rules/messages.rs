@@ -420,6 +420,29 @@ fn a_stale_incarnation_is_sent_all_incarnations() {
     assert_eq!(lives, serde_json::json!({"n1": 9, "n2": 4}));
 }
 
+/// `relay` acknowledges every list, so two nodes that repeat theirs would never fall silent.
+#[test]
+fn a_truncated_notice_of_a_stale_incarnation_is_sent_once() {
+    for strategy in Strategy::ALL {
+        let ids = names(60);
+        let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
+        let mut one = with_small_messages(strategy, &ids, 0);
+        ids[1..].iter().for_each(|id| one.receive(id, r#""inc":9,"digest":{}"#));
+        let request = format!(r#""inc":9,"sum":"{NOTHING}","agree":"{}","digest":{{}},"want":1"#, one.view());
+        let mut lives_after = |body: &str| {
+            one.run_for_ms(1_000);
+            one.sent.clear();
+            one.receive("n11", body);
+            one.run_for_ms(1_000);
+            assert!(!one.sent_to("n11").is_empty(), "{strategy:?}: no answer to {body}");
+            keys(&one.sent_to("n11"), "lives")
+        };
+        assert_eq!(lives_after(&request), BTreeSet::new(), "{strategy:?}");
+        assert!(lives_after(r#""inc":5,"digest":{}"#).contains("n11"), "{strategy:?}");
+        assert_eq!(lives_after(&request), BTreeSet::new(), "{strategy:?}");
+    }
+}
+
 #[test]
 fn a_truncated_push_resumes_in_the_next_message() {
     let mut one = with_small_messages(Strategy::Rumor, &["n1", "n2"], 400);
