@@ -2,7 +2,8 @@
 //!
 //! The limits follow from the node's timers, whose pauses grow with the time since the last change. No node sees a
 //! change after the deadline ([`super::deadline`]). The limits therefore assume the shortest pauses until the deadline,
-//! and are checked in periods that double from there.
+//! and are checked in periods that double from there. A node's probes also return to the shortest pause when it gives
+//! up on a member, which can be much later.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -70,12 +71,17 @@ fn excesses_in(view: &View<'_>, down: &[usize], period: &Range<Micros>) -> Vec<S
     let check_ins = 1 + (period.end - period.start).div_ceil(check_in_us);
     let max_check_ins = MESSAGES_PER_CHECK_IN * (attempts * check_ins) as usize;
     let gap_requests = if trace.journeys.by_relay > 0 { (period.end - period.start).div_ceil(GAP_PAUSE_US) } else { 0 };
-    let max_probes = PROBE_TIMERS * firings(period, deadline, PROBE_DIVISOR)
-        + gap_requests as usize
-        + if has_converged { 0 } else { UNANSWERED_MAX };
+    let gave_up_us = gave_up_us(view, down, period.end);
+    let max_probes = |from| {
+        let backs_off_us = gave_up_us.get(&from).map_or(deadline, |at| deadline.max(*at));
+        PROBE_TIMERS * firings(period, backs_off_us, PROBE_DIVISOR)
+            + gap_requests as usize
+            + if has_converged { 0 } else { UNANSWERED_MAX }
+    };
     let mut excesses = Vec::new();
     for ((from, to, is_check_in), sent) in links {
-        let (max, what) = if is_check_in { (max_check_ins, "check-in messages") } else { (max_probes, "messages") };
+        let (max, what) =
+            if is_check_in { (max_check_ins, "check-in messages") } else { (max_probes(from), "messages") };
         if sent > max && (has_converged || down.contains(&to)) {
             excesses.push(format!("{} sent {} {sent} {what}, of at most {max},", view.node(from), view.node(to)));
         }
@@ -87,6 +93,23 @@ fn excesses_in(view: &View<'_>, down: &[usize], period: &Range<Micros>) -> Vec<S
         excesses.push(format!("the running nodes exchanged {among_running} messages, of at most {max},"));
     }
     excesses
+}
+
+/// For each node, the last time before `end_us` at which it can have given up on one of the members `down`.
+fn gave_up_us(view: &View<'_>, down: &[usize], end_us: Micros) -> BTreeMap<usize, Micros> {
+    // The last messages of those members may arrive after the load.
+    let (trace, period) = (view.trace, view.calm_from_us() + slowest_us(view.settings)..end_us);
+    let (mut unanswered, mut last_us) = (BTreeMap::new(), BTreeMap::new());
+    for (at, message) in trace.messages.iter().enumerate() {
+        let is_probe =
+            down.contains(&(message.to as usize)) && trace.journeys.deletion_probes.binary_search(&at).is_err();
+        if is_probe && period.contains(&message.sent_us) {
+            let count = unanswered.entry((message.from, message.to)).or_insert(0);
+            *count += 1;
+            last_us.extend((*count <= UNANSWERED_MAX).then_some((message.from as usize, message.sent_us)));
+        }
+    }
+    last_us
 }
 
 /// How often a timer can fire in a period, if its pause is the time since `deadline` divided by `divisor`.
@@ -136,6 +159,13 @@ mod tests {
         sends(0, (0..).step_by(1_000)).finds("silence", Validity::Invalid, &parts);
         sends(0, (0..).step_by(10_000)).finds("silence", Validity::Invalid, &["from 260 to 516 s"]);
         sends(0, (0..10_000).step_by(200)).finds("silence", Validity::Invalid, &["from 0 to 12 s"]);
+    }
+
+    #[test]
+    fn backoff_starts_again_when_a_node_gives_up_on_a_member() {
+        let after = |earlier| sends(0, (0..earlier).map(|at| at * 1_000).chain(backing_off().map(|at| at + 150_000)));
+        after(7).finds("silence", Validity::Valid, &["n0, which was down"]);
+        after(8).finds("silence", Validity::Invalid, &["n1 sent n0"]);
     }
 
     #[test]
