@@ -30,7 +30,7 @@ const UNANSWERED_MAX: usize = 8;
 const GAP_PAUSE_US: Micros = 6_400_000;
 /// While only a dead member prevents purging, check-ins are this many periods apart.
 const BLOCKED_PERIODS: Micros = 10;
-/// On one link, each node's check-in and the inquiry after it need a request and a response.
+/// On one link, each node's check-in needs a request and a response. As many again allow for resync passes.
 const MESSAGES_PER_CHECK_IN: usize = 4;
 /// On a slow link, a request is repeated at least this far apart until its response arrives, or this often.
 const RETRY_PAUSE_US: Micros = SECOND / 2;
@@ -56,7 +56,9 @@ fn excesses_in(view: &View<'_>, down: &[usize], period: &Range<Micros>) -> Vec<S
     let [start, end] = [period.start, period.end].map(|at| trace.messages.partition_point(|sent| sent.sent_us < at));
     let mut links: BTreeMap<(usize, usize, bool), usize> = BTreeMap::new();
     let mut among_running = 0;
-    for (at, message) in trace.messages.iter().enumerate().take(end).skip(start) {
+    // An inquiry follows a check-in, and takes as many messages as its holes fill.
+    let is_paced = |at: &usize| trace.journeys.inquiries.binary_search(at).is_err();
+    for (at, message) in trace.messages.iter().enumerate().take(end).skip(start).filter(|(at, _)| is_paced(at)) {
         let is_check_in = trace.journeys.deletion_probes.binary_search(&at).is_ok();
         if is_check_in || down.contains(&(message.to as usize)) {
             *links.entry((message.from as usize, message.to as usize, is_check_in)).or_default() += 1;
@@ -193,6 +195,9 @@ mod tests {
         };
         check_ins(10_000).finds("silence", Validity::Valid, &["n0, which was down"]);
         check_ins(1_000).finds("silence", Validity::Invalid, &["check-in messages"]);
+        let mut paged = check_ins(1_000);
+        paged.trace.journeys.inquiries.extend((0..paged.trace.messages.len()).filter(|at| at % 10 > 0));
+        paged.finds("silence", Validity::Valid, &["n0, which was down"]);
         let mut repeated = check_ins(1_000);
         repeated.settings.latency_us = SECOND / 2;
         repeated.finds("silence", Validity::Valid, &["n0, which was down"]);

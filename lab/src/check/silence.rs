@@ -3,15 +3,16 @@
 //! The time allowed depends on the faults of the run ([`super::deadline`]). While a member is unreachable, the others
 //! must keep probing it, with increasing backoff ([`backoff`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::deadline::{MAX_PROBE_INTERVAL_US, slowest_us};
 use super::view::View;
 use super::words::{examples, millis, seconds};
 use super::{Figures, Found, backoff};
 use crate::diagnostic::{Diagnostic, Event, Evidence};
 use crate::judgement::Validity;
 use crate::settings::{Micros, SECOND};
-use crate::trace::PeerMessage;
+use crate::trace::{FaultChange, PeerMessage};
 
 /// The number of messages that show unwanted traffic.
 const MAX_EVIDENCE: usize = 8;
@@ -72,10 +73,10 @@ fn quiet(view: &View<'_>, found: &mut Found) {
         *senders.entry(message.from).or_default() += 1;
         last = message.sent_us;
     }
-    if senders.is_empty() {
+    let total: usize = senders.values().sum();
+    if total == 0 || are_last_retries(view, &trace.messages[start..start + total]) {
         return;
     }
-    let total: usize = senders.values().sum();
     let mut list: Vec<(u32, usize)> = senders.into_iter().collect();
     list.sort_by_key(|&(node, n)| (std::cmp::Reverse(n), node));
     let who = examples(list.iter().map(|&(node, n)| format!("{} ({n})", view.node(node as usize))));
@@ -89,6 +90,16 @@ fn quiet(view: &View<'_>, found: &mut Found) {
     );
     let latest = (start..start + total).rev().take(MAX_EVIDENCE).map(Event::Message);
     note(view, found, "still-sending", view.final_validity(), message).evidence = Evidence::default().with(latest);
+}
+
+/// Whether each message can be a request of `relay` that has backed off under loss, or the answer to one.
+fn are_last_retries(view: &View<'_>, late: &[PeerMessage]) -> bool {
+    let trace = view.trace;
+    let has_loss = trace.faults.iter().any(|fault| matches!(fault.what, FaultChange::Loss { rate } if rate > 0.0));
+    let (mut links, until_us) = (BTreeSet::new(), trace.healed_us + MAX_PROBE_INTERVAL_US + slowest_us(view.settings));
+    has_loss
+        && trace.journeys.by_relay > 0
+        && late.iter().all(|message| message.sent_us <= until_us && links.insert((message.from, message.to)))
 }
 
 /// Reports a finding, or only a warning if the nodes are not required to go quiet.
@@ -226,6 +237,20 @@ mod tests {
         after_partition(22_000, true).is_silent("silence");
         after_partition(22_500, true).finds("silence", Validity::Invalid, &["more than 12.0 s"]);
         after_partition(16_500, false).finds("silence", Validity::Invalid, &["more than 6.0 s"]);
+    }
+
+    #[test]
+    fn relay_may_retry_once_after_loss() {
+        let after_loss = |late: &[u64], by_relay| {
+            let mut run = send_until(10_000, &[(2000, FaultChange::Loss { rate: 0.5 })]);
+            late.iter().for_each(|at| run.message(*at, 0));
+            run.trace.journeys.by_relay = by_relay;
+            run
+        };
+        after_loss(&[39_000], 1).is_silent("silence");
+        for (late, by_relay) in [(&[39_000][..], 0), (&[41_000], 1), (&[38_000, 39_000], 1)] {
+            after_loss(late, by_relay).finds("silence", Validity::Invalid, &["more than 15.0 s"]);
+        }
     }
 
     #[test]
