@@ -2,7 +2,7 @@
 //!
 //! Each run has client requests, message loss, partitions and restarts. Its seed determines the nodes' strategies,
 //! whether they have disks, whether the membership changes, and which nodes use the compact format. After an intended
-//! change of behavior, copy the new hashes from the failure message; the transcripts show what has changed.
+//! change of behavior, copy the new hashes from the failure message; the transcripts often show the change.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -23,18 +23,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0xca0b_f77c_0c1b_dda0,
+    0xdeb6_cacc_325a_224c,
     0x5915_05bb_a009_fc5e,
-    0x0417_7779_8bcf_5bdd,
-    0xaf5f_3536_bf2b_aa3f,
+    0x9630_f8cd_79e7_30b0,
+    0xef6a_d620_1c7e_a944,
     0x22de_9043_5cb4_bcf2,
-    0xed8c_2626_03d1_771b,
-    0xcbf2_e79a_cf1c_aba0,
+    0xbbb1_b24c_1185_407d,
+    0xa0e0_6809_cdd0_4bc9,
     0x973b_9f21_ce0f_726d,
-    0xbf0c_40b5_c496_fd68,
-    0x37c4_68ed_2c79_a284,
+    0xda3d_46e8_02a8_b789,
+    0x4ef3_a39b_e3b9_abd0,
     0x4236_8688_d501_c784,
-    0xa82e_5093_7114_cbe2,
+    0xac15_4def_2962_1120,
 ];
 
 /// FNV-1a.

@@ -52,6 +52,7 @@ def scenarios() -> dict[str, str]:
         rows["partitions"] = f"{load(1, 100)} fault=partitions"
         rows["loss"] = f"{load(5, 40)} loss=0.2"
         rows["down"] = f"{load(1, 100)} fault=down"
+        rows["ten-down"] = f"{load(1, 100)} fault=down missing=10"
         rows["long-absence"] = f"{load(5, 40)} fault=absent idle_ms=3600000"
         rows["long-split"] = f"{load(2, 600)} nodes=5 fault=split idle_ms=0"
         found |= {prefix + name: f"{settings} {strategy}" for name, settings in rows.items()}

@@ -88,8 +88,8 @@ fn a_push_follows_the_cycle_unless_the_fanout_is_one() {
 }
 
 #[test]
-fn the_cycle_includes_doubtful_peers() {
-    assert!(follows_a_cycle(2, |link, now| {
+fn the_cycle_skips_doubtful_peers() {
+    assert!(!follows_a_cycle(2, |link, now| {
         link.heard(now);
         (0..4).for_each(|_| _ = link.sent(0, now));
         assert!(!link.state().is_healthy());

@@ -36,6 +36,40 @@ fn an_isolated_value_reaches_every_node_within_1500_ms() {
 }
 
 #[test]
+fn about_half_of_the_values_reach_the_survivors_of_ten_crashes_within_a_second() {
+    const SURVIVORS: usize = 15;
+    const RUNS: usize = 4;
+    const VALUES: usize = 100;
+
+    let mut late = 0;
+    for seed in 0..RUNS {
+        let mut sim = quiet_cluster(seed as u64);
+        (SURVIVORS..NODES).for_each(|at| sim.crash(at));
+        for value in 0..VALUES {
+            broadcast(&mut sim, value % SURVIVORS, value);
+            sim.run_for_ms(1_000);
+            late += usize::from(sim.nodes().any(|node| node.store().set.len() <= value));
+        }
+    }
+
+    // Seven in ten are late if the cycle includes doubtful peers.
+    assert!(10 * late <= 6 * RUNS * VALUES, "{late} of {} values were late", RUNS * VALUES);
+}
+
+#[test]
+fn a_shorter_interval_also_advances_the_next_probe() {
+    let mut sim = Sim::new(2, 0, CALM, Config::default());
+    sim.crash(1);
+    broadcast(&mut sim, 0, 1);
+    sim.run_for_ms(5_000);
+    sim.ask(0, r#""type":"configure","gossip_interval_ms":60000"#);
+    sim.run_for_ms(5_000);
+
+    sim.ask(0, r#""type":"configure","gossip_interval_ms":100"#);
+    assert!(messages_during(&mut sim, |sim| sim.run_for_ms(1_000)) > 0);
+}
+
+#[test]
 fn the_pushes_of_a_patient_node_rarely_ask_for_an_answer() {
     let mut sim = quiet_cluster(0);
     let messages = messages_during(&mut sim, |sim| {

@@ -82,13 +82,14 @@ impl<S: Application> Run<S> {
 
     fn load(&mut self) {
         let Scenario { nodes, changes, interval_ms, fault, is_radio, .. } = self.scenario;
+        let writers = self.scenario.writers();
         match fault {
-            Fault::Down => self.cluster.crash(nodes - 1),
-            Fault::Absent => self.cluster.partition(|at| at == nodes - 1),
+            Fault::Down => (writers..nodes).for_each(|at| self.cluster.crash(at)),
+            Fault::Absent => self.cluster.partition(|at| at >= writers),
             Fault::Split => self.cluster.partition(|at| at < nodes / 2),
             Fault::None | Fault::Partitions => {}
         }
-        let (writers, mut period) = (self.scenario.writers(), 0);
+        let mut period = 0;
         for number in 0..changes {
             let elapsed_ms = number as u64 * interval_ms;
             if fault == Fault::Partitions && elapsed_ms / PARTITION_INTERVAL_MS > period {
@@ -152,7 +153,7 @@ impl<S: Application> Run<S> {
         let Scenario { nodes, changes, interval_ms, fault, stays_busy, .. } = self.scenario;
         self.cluster.partition(|_| true);
         if fault == Fault::Down {
-            self.cluster.start(nodes - 1, 2);
+            (self.scenario.writers()..nodes).for_each(|at| self.cluster.start(at, 2));
         }
         let (mut elapsed_ms, mut writes) = (0, 0);
         for (at, number) in (0..nodes).flat_map(|at| (0..changes).map(move |number| (at, number))) {

@@ -22,9 +22,9 @@ pub(crate) const FIRST_SENSOR: usize = 3;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Fault {
     None,
-    /// The last node crashes, and later restarts empty.
+    /// The last nodes crash, and later restart empty.
     Down,
-    /// The last node is unreachable, and keeps its state.
+    /// The last nodes are unreachable, and keep their state.
     Absent,
     /// The two halves of the cluster are partitioned, and both write.
     Split,
@@ -50,6 +50,8 @@ pub(crate) struct Scenario {
     /// The time between changes. On a radio it is exact, and the nodes take turns; otherwise both are random.
     pub(crate) interval_ms: u64,
     pub(crate) fault: Fault,
+    /// The number of nodes that are down or absent during such a fault.
+    pub(crate) missing: usize,
     /// The time between the end of the load and the heal.
     pub(crate) idle_ms: u64,
     /// The writers keep overwriting other keys during the catch-up.
@@ -113,6 +115,7 @@ impl Scenario {
             changes: given.parse("changes", 100)?,
             interval_ms: given.parse("interval_ms", 1_000)?,
             fault: given.choose("fault", &FAULTS)?,
+            missing: given.parse("missing", 1)?,
             idle_ms: given.parse("idle_ms", 0)?,
             stays_busy: given.parse("busy", false)?,
             sensors: given.parse("sensors", 0)?,
@@ -120,8 +123,8 @@ impl Scenario {
         given.0.keys().next().map_or(Ok(scenario), |name| Err(format!("unknown setting: {name}")))
     }
 
-    /// Returns the number of nodes that make changes: all but one that is down or absent.
+    /// Returns the number of nodes that make changes: all but those that are down or absent.
     pub(crate) fn writers(&self) -> usize {
-        self.nodes - usize::from(matches!(self.fault, Fault::Down | Fault::Absent))
+        if matches!(self.fault, Fault::Down | Fault::Absent) { self.nodes - self.missing } else { self.nodes }
     }
 }
