@@ -7,7 +7,7 @@
 
 mod backlog;
 mod backpressure;
-mod first_line;
+mod explanation;
 pub mod input;
 pub mod log;
 pub mod options;
@@ -54,7 +54,7 @@ where
     };
     if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
         // The hint is best effort.
-        let text = format!("Reading one message per line; Ctrl-D exits. Start with: {}\n", first_line::EXAMPLE);
+        let text = format!("Reading one message per line; Ctrl-D exits. Start with: {}\n", explanation::EXAMPLE);
         let _ = std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes());
     }
     let log = options.start_log();

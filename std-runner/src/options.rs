@@ -137,7 +137,7 @@ pub struct Options {
         value_parser = clap::value_parser!(u64).range(0..=31_536_000_000))]
     max_clock_ahead_ms: u64,
 
-    /// Log level; the log goes to stderr
+    /// Log level; the log goes to stderr. `debug` shows the receiver and the cause of each gossip message
     #[arg(short, long, env = "RUMORMILL_LOG", value_enum, default_value = "warn")]
     log: Level,
 }

@@ -4,7 +4,8 @@ use std::io;
 use std::time::{Duration, Instant as Clock, SystemTime, UNIX_EPOCH};
 
 use rumormill_core::data_type::Application;
-use rumormill_core::{Instant, Node, Now, Skipped};
+use rumormill_core::gossip::Cause;
+use rumormill_core::{Instant, Member, Node, NodeIndex, Now, Skipped, Stats, Transmit};
 use rumormill_store::clock::since_boot;
 
 use crate::backpressure::Backpressure;
@@ -17,7 +18,7 @@ use crate::warnings::Warnings;
 /// Output is flushed at this size, even in the middle of an input block.
 const FLUSH: usize = 256 << 10;
 
-/// How many times the final messages are sent at end of input.
+/// How many times the final messages are sent to running peers at end of input.
 const FINAL_SENDS: usize = 5;
 
 /// A node with its input and output. The waiting for input and for the disk is in [`crate::threads`].
@@ -31,6 +32,8 @@ pub(crate) struct Process<S: Application> {
     disk: Disk,
     durable: bool,
     backpressure: Backpressure,
+    /// Whether the log level includes each gossip message.
+    logs_gossip: bool,
 }
 
 impl<S: Application> Process<S> {
@@ -45,6 +48,7 @@ impl<S: Application> Process<S> {
             durable: disk.is_on(),
             disk,
             backpressure: Backpressure::default(),
+            logs_gossip: tracing::enabled!(tracing::Level::DEBUG),
         }
     }
 
@@ -67,7 +71,7 @@ impl<S: Application> Process<S> {
     #[inline(always)]
     fn handle_line(&mut self, now: Now, next: impl FnOnce(&mut Lines) -> Next<'_>) -> io::Result<bool> {
         match next(&mut self.stdio.lines) {
-            Next::Line(line) if self.old_requests.is_old(line) => self.node.skipped(Skipped::Stale, 1),
+            Next::Line(line) if self.old_requests.is_old(line) => self.skip_old_request(),
             Next::Line(line) => {
                 if let Err(why) = self.node.handle_line(now, line) {
                     self.warnings.rejected(&mut self.node, now, why, line);
@@ -85,16 +89,37 @@ impl<S: Application> Process<S> {
         Ok(true)
     }
 
+    #[cold]
+    fn skip_old_request(&mut self) {
+        self.node.skipped(Skipped::Stale, 1);
+        tracing::info!("skipped a request whose \"id\" shows that it was sent before init");
+    }
+
     /// Moves all pending messages into the output buffer.
     #[inline]
     fn transmit(&mut self, now: Now) -> io::Result<()> {
-        // The output buffer grows, so it is never full.
-        while let Ok(Some(_)) = self.node.poll_transmit(now, &mut self.stdio.out) {
+        loop {
+            // The cause is gone once its message is written.
+            let cause = if self.logs_gossip { self.node.member().and_then(Member::next_cause) } else { None };
+
+            // The output buffer grows, so it is never full.
+            let Ok(Some(transmit)) = self.node.poll_transmit(now, &mut self.stdio.out) else { return Ok(()) };
+            if let (Transmit::Gossip(peer), Some(cause)) = (transmit, cause) {
+                self.log_gossip(peer, cause);
+            }
+
             if self.stdio.out.len() > FLUSH {
                 self.stdio.flush(&mut self.node)?;
             }
         }
-        Ok(())
+    }
+
+    #[cold]
+    fn log_gossip(&self, peer: NodeIndex, cause: Cause) {
+        if let Some(member) = self.node.member() {
+            let [from, to] = [member.me(), peer].map(|node| member.id(node).escape_debug());
+            tracing::debug!("{from} -> {to} {}", cause.name());
+        }
     }
 
     /// Handles a last line that has no newline.
@@ -114,16 +139,35 @@ impl<S: Application> Process<S> {
         if self.disk.is_full() {
             return Err(io::Error::other("the disk is full; the last changes were rejected"));
         }
+
         let now = self.now();
         self.transmit(now)?;
-        // Losses can no longer be detected, so each message is sent several times.
-        for _ in 0..FINAL_SENDS {
-            self.node.finish(now);
-            self.transmit(now)?;
+        self.send_final_messages(now)?;
+
+        let unconfirmed_peers = self.node.member().map_or(0, Member::unconfirmed_peers);
+        if unconfirmed_peers > 0 {
+            // Losses can no longer be detected, so each message is sent several times.
+            for _ in 1..FINAL_SENDS {
+                self.send_final_messages(now)?;
+            }
+            tracing::warn!(
+                unconfirmed_peers,
+                "the input ended before all peers had confirmed this node's data, so they may be missing \
+                 acknowledged changes; keep stdin open until `stats` reports \"settled\": 1."
+            );
         }
+
         self.warnings.log_refusals(&mut self.node);
-        tracing::info!(stats = ?self.node.stats(), "end of input");
+        let Stats { lines, errors_sent, gossip_messages_sent, gossip_messages_received, .. } = self.node.stats();
+        tracing::info!(lines, errors_sent, gossip_messages_sent, gossip_messages_received, "end of input");
         self.stdio.flush(&mut self.node)
+    }
+
+    fn send_final_messages(&mut self, now: Now) -> io::Result<()> {
+        if let Some(member) = self.node.member_mut() {
+            member.finish_input(now);
+        }
+        self.transmit(now)
     }
 
     /// See [`Stdio::read`].

@@ -1,9 +1,12 @@
 //! Rate-limited logging of input lines that cannot be answered.
 
+use std::fmt::{Debug, Display};
 use std::time::Instant;
 
 /// Number of lines logged before the rate limit applies.
 const BURST: u32 = 10;
+/// How much of a line is logged.
+const SHOWN_BYTES: usize = 160;
 
 /// Rate-limits the log of rejected lines, and counts the suppressed ones.
 #[derive(Debug)]
@@ -21,20 +24,31 @@ impl Default for RateLimit {
 
 impl RateLimit {
     /// Logs a rejected line, subject to the limit: a burst of ten, then one per second.
-    pub fn rejected(&mut self, why: &dyn std::fmt::Debug, line: &[u8]) {
+    pub fn rejected(&mut self, why: &dyn Debug, line: &[u8]) {
+        self.log(format_args!("{why:?}"), line);
+    }
+
+    /// Like [`RateLimit::rejected`], with a sentence as the reason.
+    pub(crate) fn log(&mut self, explanation: impl Display, line: &[u8]) {
         let now = Instant::now();
         if now.duration_since(self.second).as_secs() >= 1 {
             self.second = now;
             self.allowed = self.allowed.max(1);
         }
+
         if self.allowed == 0 {
             self.suppressed += 1;
             return;
         }
         self.allowed -= 1;
-        let suppressed = std::mem::take(&mut self.suppressed);
+
         // Escaping keeps untrusted input from injecting log lines or terminal control sequences.
-        let shown = line[..line.len().min(160)].escape_ascii();
-        tracing::warn!(?why, suppressed, line = %shown, "line not answered");
+        let shown = line[..line.len().min(SHOWN_BYTES)].escape_ascii();
+        tracing::warn!(
+            suppressed = (self.suppressed > 0).then_some(self.suppressed),
+            line = (!line.is_empty()).then_some(display(shown)),
+            "line not answered: {explanation}."
+        );
+        self.suppressed = 0;
     }
 }

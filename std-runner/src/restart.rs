@@ -26,7 +26,7 @@ impl OldRequests {
     #[inline(never)]
     fn inspect(&mut self, line: &[u8]) -> bool {
         self.inspected += 1;
-        let line = crate::first_line::without_mark(line).unwrap_or(line);
+        let line = crate::explanation::without_mark(line).unwrap_or(line);
         let mut message = Message::new();
         if message.decode(line).is_err() || matches!(message.kind, Some(Kind::Gossip | Kind::Replicate)) {
             return false;

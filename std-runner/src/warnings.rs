@@ -3,9 +3,9 @@
 use std::io;
 
 use rumormill_core::data_type::Application;
-use rumormill_core::{Member, Node, Now, Rejected, Skipped};
+use rumormill_core::{Malformed, Member, Node, Now, Rejected, Skipped};
 
-use crate::first_line::{EXAMPLE, explain, without_mark};
+use crate::explanation::{EXAMPLE, TOO_LONG, explain, without_mark};
 use crate::report::RateLimit;
 
 /// What has been logged so far.
@@ -13,41 +13,59 @@ pub(crate) struct Warnings {
     limit: RateLimit,
     /// The incarnation that was logged last.
     incarnation: u64,
-    /// Whether the hint for an invalid first line has been logged.
-    has_logged_hint: bool,
+    /// Whether the example of a first line has been logged.
+    has_logged_example: bool,
     /// Whether the hint to pass `--workload` has been logged.
     has_logged_guess: bool,
 }
 
 impl Warnings {
     pub(crate) fn new(incarnation: u64) -> Self {
-        Self { limit: RateLimit::default(), incarnation, has_logged_hint: false, has_logged_guess: false }
+        Self { limit: RateLimit::default(), incarnation, has_logged_example: false, has_logged_guess: false }
     }
 
-    /// Logs a rejected line. Before `init`, retries without a byte order mark and logs a hint for the user.
+    /// Logs a rejected line. Before `init`, retries without a byte order mark and logs an example for the user.
     #[cold]
-    pub(crate) fn rejected(&mut self, node: &mut Node<impl Application>, now: Now, mut why: Rejected, mut line: &[u8]) {
-        if node.member().is_none() {
-            if let Some(rest) = without_mark(line) {
-                match node.handle_line(now, rest) {
-                    Ok(_) => return,
-                    Err(other) => (why, line) = (other, rest),
-                }
-            }
+    pub(crate) fn rejected(&mut self, node: &mut Node<impl Application>, now: Now, why: Rejected, line: &[u8]) {
+        if node.member().is_some() {
+            self.log_rejection(why, line);
+            return;
+        }
+
+        let (result, line) = match without_mark(line) {
+            Some(rest) => (node.handle_line(now, rest), rest),
+            None => (Err(why), line),
+        };
+        match result {
+            Ok(()) => {}
             // This is normal after a restart, and anti-entropy recovers the data.
-            if why == Rejected::Stranger {
-                return tracing::info!("dropped a peer's message that arrived before init");
-            }
-            if !std::mem::replace(&mut self.has_logged_hint, true) {
-                tracing::warn!("{}. Example: {EXAMPLE}", explain(&why, line));
+            Err(Rejected::Stranger) => tracing::info!("dropped a peer's message that arrived before init"),
+            Err(why) => {
+                self.log_rejection(why, line);
+                self.log_example();
             }
         }
-        self.limit.rejected(&why, line);
+    }
+
+    fn log_rejection(&mut self, why: Rejected, line: &[u8]) {
+        let explanation = explain(why, line);
+        if let Rejected::Malformed(Malformed::Syntax { at }) = why {
+            self.limit.log(format_args!("{explanation} (see byte {at})"), line);
+        } else {
+            self.limit.log(explanation, line);
+        }
+    }
+
+    fn log_example(&mut self) {
+        if !self.has_logged_example {
+            self.has_logged_example = true;
+            tracing::warn!("the first message must be init. Example: {EXAMPLE}");
+        }
     }
 
     pub(crate) fn too_long(&mut self, node: &mut Node<impl Application>) {
         node.skipped(Skipped::TooLong, 1);
-        self.limit.rejected(&Skipped::TooLong, b"");
+        self.limit.log(TOO_LONG, b"");
     }
 
     /// Logs each full table once, and the first `read` whose workload was unknown.

@@ -14,6 +14,7 @@
 //! above. As in any replicated log, a staged change has an *index*, and it is committed once `Engine::commit_index`
 //! reaches that index.
 
+mod arrivals;
 mod events;
 mod full_tables;
 mod interop;
@@ -38,7 +39,7 @@ use rand_xorshift::XorShiftRng;
 
 use crate::causality::{Entry, HybridClock, Tag};
 use crate::config::{Config, Options};
-use crate::gossip::{DotRange, Gossip, Reached};
+use crate::gossip::{DotRange, FinalReceivers, Gossip, Reached};
 use crate::id::{NodeIndex, Value, hash_bytes, json_len, mix2};
 use crate::journal::Journal;
 use crate::output::{Timer, Wakeup};
@@ -49,6 +50,7 @@ use crate::storage::{Capacities, HUGE_TEXT_BYTES, LARGE_TEXT_BYTES, Limits, Part
 use crate::time::{Instant, Now};
 use crate::wire::gossip::size::fits_in_message;
 
+use arrivals::Arrivals;
 pub use events::Event;
 use events::{Events, Queued};
 use full_tables::FullTables;
@@ -83,6 +85,8 @@ pub struct Engine<S: Product> {
     pub(crate) full_tables: FullTables,
     /// Stale-read tracking; `None` on storage without clients.
     pub(crate) reads: Option<S::Clients<StaleReads<S>>>,
+    /// The delays of peers' writes; `None` on storage without clients.
+    arrivals: Option<S::Clients<Arrivals<S>>>,
     /// Scratch space for the strings of the message being read.
     pub(crate) scratch: S::Scratch,
     events: Events<S>,
@@ -119,6 +123,7 @@ impl<S: Product> Engine<S> {
             replica: Replica::uninit(limits),
             gossip: Gossip::uninit(0, NodeIndex(0), limits, XorShiftRng::from_seed([1; 16]), 0),
             reads: S::Clients::new(StaleReads::uninit(limits)),
+            arrivals: S::Clients::new(Arrivals::new(limits)),
             scratch: S::Scratch::with_limits(limits),
             events: Events::uninit(limits),
             stats: Stats::default(),
@@ -453,11 +458,11 @@ impl<S: Product> Engine<S> {
     }
 
     /// Shuts down: queues all pending pushes and stops the timers.
-    pub(crate) fn finish(&mut self, now: Now) {
+    pub(crate) fn finish(&mut self, receivers: FinalReceivers, now: Now) {
         self.end_restart(self.gossip.reached(), now.at);
         let sum = self.replica.sum().short();
         self.finish_level_1();
-        self.gossip.finish(sum, &self.replica.causality.rows, now.at);
+        self.gossip.finish(receivers, sum, &self.replica.causality.rows, now.at);
     }
 
     /// Checks for convergence, and emits one event each time it is reached.

@@ -5,7 +5,7 @@ use core::marker::PhantomData;
 use super::Engine;
 use super::keyspace::announcements;
 use crate::causality::{Causality, Dot, Entry, Range, RowId};
-use crate::gossip::{Ended, Named, Outgoing, Page, Plan, RESTARTING};
+use crate::gossip::{Cause, Ended, Named, Outgoing, Page, Plan, RESTARTING};
 use crate::header::{Control, Digits, GcRound, Header, Holders, LevelHeader, Refuses};
 use crate::id::NodeIndex;
 use crate::output::{Sink, SinkFull};
@@ -29,6 +29,11 @@ impl<S: Product> Engine<S> {
     /// The receiver of the next message.
     pub(crate) fn next_peer(&self) -> Option<NodeIndex> {
         self.next_probe().or_else(|| self.gossip.next_peer())
+    }
+
+    /// Why the next message is sent.
+    pub(crate) fn next_cause(&self) -> Option<Cause> {
+        if self.next_probe().is_some() { Some(Cause::Request) } else { self.gossip.next_cause() }
     }
 
     /// See [`Member::limit_entries`](crate::Member::limit_entries).

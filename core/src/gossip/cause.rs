@@ -1,5 +1,5 @@
 //! Why a message is sent. The cause is not on the wire, and no rule depends on it: it labels the messages in the
-//! transcripts of `core/tests/transcripts`.
+//! debug log and in the transcripts of `core/tests/transcripts`.
 
 /// The rule that queued a message. If several rules share one message, this is the first of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,4 +42,31 @@ pub enum Cause {
     /// The program or the engine has requested the message.
     #[default]
     Request,
+}
+
+impl Cause {
+    /// The word that logs and transcripts use.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Push => "push",
+            Self::Tick => "tick",
+            Self::Exchange => "exchange",
+            Self::Poll => "poll",
+            Self::Probe => "probe",
+            Self::Answer => "answer",
+            Self::Converged => "converged",
+            Self::Uplink => "uplink",
+            Self::Flush => "flush",
+            Self::Ack => "ack",
+            Self::Query => "query",
+            Self::Gap => "gap",
+            Self::Restart => "restart",
+            Self::Recovery => "recovery",
+            Self::Wait => "wait",
+            Self::Handover => "handover",
+            Self::Notice => "notice",
+            Self::Request => "request",
+        }
+    }
 }

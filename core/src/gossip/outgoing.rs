@@ -37,6 +37,8 @@ const FULLY_LISTED_MEMBERS: usize = 8;
 /// The progress of the current burst, including where to resume after a truncated message.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sending {
+    /// Whether any burst so far has ended before its last entry.
+    pub(super) has_truncated: bool,
     place: Option<Position>,
     /// The number of messages already sent in this burst. `bytes` is the total size of those with entries.
     burst: u8,
@@ -318,6 +320,7 @@ impl<S: Product> Gossip<S> {
             self.sending.burst += 1;
             return;
         }
+        self.sending.has_truncated |= ended.end.phase != Phase::Done;
         let Sending { burst, bytes, .. } = self.sending;
         // An answer that found the window closed counts as truncated. Otherwise the pushes would refill the window each
         // time it opens, and no answer would ever get through.

@@ -3,6 +3,7 @@
 use super::Member;
 use crate::client::Application;
 use crate::engine::Event;
+use crate::gossip::FinalReceivers;
 use crate::replicated::Bound;
 use crate::time::Now;
 
@@ -33,6 +34,20 @@ impl<S: Application> Member<S> {
     ///
     /// The pushes can be lost. A node without a disk should first wait for [`Member::is_handed_over`].
     pub fn finish(&mut self, now: Now) {
-        self.engine.finish(now);
+        self.engine.finish(FinalReceivers::All, now);
+    }
+
+    /// Like [`Member::finish`], for a process whose peers may exist only in its `init`: a change that was pushed is
+    /// repeated only to peers that are known to run.
+    #[doc(hidden)]
+    pub fn finish_input(&mut self, now: Now) {
+        self.engine.finish(FinalReceivers::Running, now);
+    }
+
+    /// After [`Member::finish_input`] and its messages, the number of running peers that may be missing changes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unconfirmed_peers(&self) -> usize {
+        self.engine.gossip.unconfirmed_peers(&self.engine.replica.causality.rows)
     }
 }

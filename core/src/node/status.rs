@@ -110,11 +110,11 @@ impl<S: Application> Member<S> {
         &self.engine.gossip
     }
 
-    /// Why the next gossip message is sent, for transcripts.
+    /// Why the next gossip message is sent, for logs and transcripts.
     #[doc(hidden)]
     #[must_use]
     pub fn next_cause(&self) -> Option<crate::gossip::Cause> {
-        self.engine.gossip.next_cause()
+        self.engine.next_cause()
     }
 
     /// Panics if an invariant of gossip does not hold. In a debug build, [`Member::poll_timeout`] does the same.

@@ -124,6 +124,8 @@ const ANSWERS: &[(&str, &[&str])] = &[
             "stale_reads",
             "convergence_ms_median",
             "convergence_ms_max",
+            "arrival_ms_median",
+            "arrival_ms_max",
         ],
     ),
     ("stats_ok", &["stats"]),

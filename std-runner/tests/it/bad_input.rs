@@ -582,7 +582,8 @@ fn a_bom_is_skipped_and_a_bad_first_line_is_explained() {
     let mut node = Node::spawn(&[]);
     node.send_bytes(b"{'src':'c1'}\n{'src':'c1'}\n");
     let stderr = node.finish().stderr;
-    assert_eq!(stderr.matches("double quotes").count(), 1, "{stderr}");
+    assert_eq!(stderr.matches("double quotes").count(), 2, "{stderr}");
+    assert_eq!(stderr.matches("Example").count(), 1, "{stderr}");
 }
 
 #[test]

@@ -93,7 +93,7 @@ fn a_broadcast_just_before_end_of_input_reaches_both_peers() {
 fn assert_is_gossip_of_42_to_both_peers(lines: &[Line]) {
     let mut peers: Vec<&str> = lines.iter().map(|line| &*line.dest).collect();
     peers.sort_unstable();
-    // At end of input each message is sent several times.
+    // On a slow machine, an exchange repeats the value before the input ends.
     peers.dedup();
     assert_eq!(peers, ["n2", "n3"]);
     for line in lines {

@@ -1,9 +1,8 @@
 //! Oversized input, closed stdin and stdout, and the command line.
 
-use std::collections::HashSet;
 use std::io::Write;
 use std::process::{Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::support::{Line, Node, TIMEOUT, command, wait_for_exit, without_thousands_separators};
 
@@ -192,39 +191,6 @@ fn all_queued_requests_are_answered_before_the_end() {
     assert!(finished.status.success(), "{finished:?}");
     let answered: Vec<u64> = finished.rest.iter().filter_map(Line::in_reply_to).collect();
     assert_eq!(answered, requests);
-}
-
-#[test]
-fn pending_rumors_are_pushed_repeatedly_at_end_of_input() {
-    // The first value is pushed immediately. The others would wait for a minute.
-    let mut node = Node::start(3, &["--gossip-interval-ms", "60000"]);
-    node.ask(r#""type":"broadcast","message":"first""#);
-    node.wait_for_peer_lines(2);
-    node.ask(r#""type":"broadcast","message":"second""#);
-    node.ask(r#""type":"broadcast","message":"third""#);
-    let waiting = |line: &Line| ["second", "third"].iter().all(|value| !line.text.contains(value));
-    assert!(node.peer_lines.iter().all(waiting), "{:#?}", node.peer_lines);
-    let closing = Instant::now();
-    let finished = node.finish();
-    assert!(finished.status.success(), "{finished:?}");
-    assert!(closing.elapsed() < Duration::from_secs(20), "exiting took {:?}", closing.elapsed());
-    for value in [r#""second""#, r#""third""#] {
-        let carrying: Vec<&str> =
-            finished.rest.iter().filter(|line| line.text.contains(value)).map(|line| &*line.dest).collect();
-        assert_eq!(carrying.len(), 10, "{value}: {:#?}", finished.rest);
-        assert_eq!(HashSet::from_iter(carrying), HashSet::from(["n2", "n3"]), "{value}");
-    }
-}
-
-#[test]
-fn a_pending_counter_change_is_pushed_at_end_of_input() {
-    let mut node = Node::start(3, &["--workload", "pn-counter", "--gossip-interval-ms", "60000"]);
-    node.ask(r#""type":"add","delta":5"#);
-    let finished = node.finish();
-    assert!(finished.status.success(), "{finished:?}");
-    let dests: Vec<&str> = finished.rest.iter().filter(|l| l.kind() == "replicate").map(|l| &*l.dest).collect();
-    assert_eq!(dests.len(), 2, "{:#?}", finished.rest);
-    assert_eq!(HashSet::from_iter(dests), HashSet::from(["n2", "n3"]));
 }
 
 #[test]

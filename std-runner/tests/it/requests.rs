@@ -839,6 +839,8 @@ fn bench_stats_add_reads_staleness_and_convergence() {
         "stale_reads",
         "convergence_ms_median",
         "convergence_ms_max",
+        "arrival_ms_median",
+        "arrival_ms_max",
     ];
     let assert_stats = |node: &mut Node, counts: [i64; 6]| {
         let stats = node.ask(r#""type":"bench_stats""#);

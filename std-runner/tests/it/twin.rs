@@ -78,7 +78,7 @@ fn assert_same(expected: &str, answered: &str, what: &str) {
     assert_eq!(expected.lines().count(), answered.lines().count(), "{what}: process and twin line counts");
 }
 
-/// Removes repeated messages. At end of input the process sends unconfirmed changes several times, possibly first as
+/// Removes repeated messages. At end of input a program may send unconfirmed changes again, possibly first as
 /// `replicate` and then as `gossip`.
 fn without_repetitions(text: &str) -> String {
     let mut output = HashSet::new();

@@ -16,24 +16,7 @@ const HOLDER_TIMEOUT_MS: u64 = 1_000;
 /// A leaving node that hears from no member for this long assumes that all of them are gone.
 const CLUSTER_GONE_TIMEOUT_MS: u64 = 30_000;
 
-/// The maximum number of members that get a final message at shutdown.
-const MAX_FINAL_MESSAGES: usize = 8;
-
 impl<S: Storage> Gossip<S> {
-    /// Queues a final delta for the first [`MAX_FINAL_MESSAGES`] members that may be missing data.
-    pub(in crate::gossip) fn queue_final_messages(&mut self, rows: &Rows<S>) {
-        let shared = &mut self.shared;
-        let mut left = MAX_FINAL_MESSAGES;
-        for rank in 0..shared.ranks.len() as u32 {
-            let peer = shared.ranks.node(rank).filter(|peer| *peer != shared.me() && left > 0);
-            if let Some(peer) = peer.filter(|peer| shared.is_missing_data(*peer, rows)) {
-                left -= 1;
-                let why = Reasons { rumors: true, delta: true, ..Reasons::digest(Cause::Handover, Want::Nothing) };
-                shared.peers.enqueue(peer, why);
-            }
-        }
-    }
-
     /// Whether this node, at some point since it started, had everything that `peer` had at that point.
     #[must_use]
     pub fn has_caught_up(&self, peer: NodeIndex) -> bool {

@@ -1,5 +1,6 @@
 //! The API, as a program that embeds a node uses it.
 
+mod bench_stats;
 mod bounds;
 mod clone;
 mod driver;

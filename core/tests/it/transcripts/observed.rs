@@ -129,7 +129,7 @@ impl<S: Application> Machine for Observed<S> {
         let sent = Machine::poll_transmit(&mut self.member, now, line);
         self.is_sending = sent.is_some();
         if self.is_sending {
-            let cause = format!("{:?}", cause.expect("only gossip sends messages")).to_lowercase();
+            let cause = cause.expect("only gossip sends messages").name().to_owned();
             let json = String::from_utf8_lossy(line).trim_end().to_owned();
             self.log.borrow_mut().lines.push(Line::Message { at: now.at, cause, json });
         }
