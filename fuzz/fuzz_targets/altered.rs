@@ -1,11 +1,11 @@
 //! Corrupts the messages from one node to another, then lets both communicate normally.
 //!
 //! ```text
-//! cargo fuzz run -s none altered -- -dict=fuzz/dict -max_total_time=300
+//! cargo fuzz run altered -- -dict=fuzz/dict -max_total_time=300
 //! ```
 //!
 //! The input is a script with one step per line. `src/altered/script.rs` describes the syntax and
-//! [`rumormill_fuzz::altered`] the invariants. `corpus/altered` has one script for each kind of forgery. To replay the
+//! [`harness::altered`] the invariants. `corpus/altered` has one script for each kind of forgery. To replay the
 //! corpus without `libFuzzer`:
 //!
 //! ```text
@@ -14,4 +14,12 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| rumormill_fuzz::altered::check(data));
+#[path = "../src"]
+pub mod harness {
+    pub mod altered;
+    pub mod edit;
+}
+
+use harness::edit;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::altered::check(data));

@@ -1,7 +1,7 @@
 //! Compares the line decoder with `serde_json`, and the predictor with the decoder.
 //!
 //! ```text
-//! cargo fuzz run -s none decode -- -dict=fuzz/dict -max_total_time=240
+//! cargo fuzz run decode -- -dict=fuzz/dict -max_total_time=240
 //! ```
 //!
 //! The target decodes each line of the input, and then the whole input as one line. `corpus/decode` has lines of every
@@ -13,4 +13,9 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| rumormill_fuzz::decode::check(data));
+#[path = "../src"]
+pub mod harness {
+    pub mod decode;
+}
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::decode::check(data));

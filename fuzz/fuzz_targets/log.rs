@@ -1,11 +1,19 @@
 //! Fuzzes recovery from a damaged log at feature level 1.
 //!
 //! ```text
-//! cargo fuzz run -s none log -- -max_total_time=240
+//! cargo fuzz run log -- -max_total_time=240
 //! ```
 //!
-//! [`rumormill_fuzz::log`] describes the invariants.
+//! [`harness::log`] describes the invariants.
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| rumormill_fuzz::log::check(data));
+#[path = "../src"]
+pub mod harness {
+    pub mod edit;
+    pub mod log;
+}
+
+use harness::edit;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::log::check(data));

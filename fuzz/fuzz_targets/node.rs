@@ -1,11 +1,11 @@
 //! Drives nodes with arbitrary lines, gossip and times.
 //!
 //! ```text
-//! cargo fuzz run -s none node -- -dict=fuzz/dict -max_total_time=240
+//! cargo fuzz run node -- -dict=fuzz/dict -max_total_time=240
 //! ```
 //!
-//! The input is a script with one step per line. [`rumormill_fuzz::script`] describes the syntax and
-//! [`rumormill_fuzz::node`] the invariants. `corpus/node` has human-readable scripts. To replay the corpus with the
+//! The input is a script with one step per line. [`harness::script`] describes the syntax and
+//! [`harness::node`] the invariants. `corpus/node` has human-readable scripts. To replay the corpus with the
 //! stable compiler and without `libFuzzer`:
 //!
 //! ```text
@@ -14,4 +14,12 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| rumormill_fuzz::node::check(data));
+#[path = "../src"]
+pub mod harness {
+    pub mod node;
+    pub mod script;
+}
+
+use harness::script;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::node::check(data));

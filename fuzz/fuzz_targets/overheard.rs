@@ -1,13 +1,20 @@
 //! Fuzzes the order in which sensors receive and overhear frames.
 //!
 //! ```text
-//! cargo fuzz run -s none overheard -- -max_total_time=240
+//! cargo fuzz run overheard -- -max_total_time=240
 //! ```
 //!
-//! [`rumormill_fuzz::overheard`] describes the input.
+//! [`harness::overheard`] describes the input.
 
 #![no_main]
 
+#[path = "../src"]
+pub mod harness {
+    pub mod overheard;
+}
+
+use harness::overheard;
+
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    rumormill_fuzz::overheard::check(data);
+    harness::overheard::check(data);
 });

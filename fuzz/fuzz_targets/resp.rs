@@ -1,11 +1,16 @@
 //! Fuzzes the parser of Redis requests.
 //!
 //! ```text
-//! cargo fuzz run -s none resp -- -max_total_time=240
+//! cargo fuzz run resp -- -max_total_time=240
 //! ```
 //!
-//! [`rumormill_fuzz::resp`] describes the invariants.
+//! [`harness::resp`] describes the invariants.
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| rumormill_fuzz::resp::check(data));
+#[path = "../src"]
+pub mod harness {
+    pub mod resp;
+}
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| harness::resp::check(data));

@@ -26,7 +26,6 @@
 //! it is false and keeps sending.
 
 mod claims;
-pub(crate) mod edit;
 mod script;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -35,8 +34,8 @@ use rumormill_core::storage::{Heap, Limits};
 use rumormill_core::{Change, Config, Member, Options, Transmit, Value};
 use rumormill_sim::{Delay, Fate, Links, Micros, Network, Nodes, State};
 
+use crate::edit::Edit;
 use claims::claims_more_than;
-use edit::Edit;
 use script::{Setup, Step, steps};
 
 /// The maximum number of steps run per script.

@@ -1,13 +1,17 @@
-//! The checks behind the fuzz targets. The targets are one-line wrappers, so the corpora can be replayed as tests with
-//! any compiler and without `libFuzzer`.
+//! Replays the corpora as tests, without `libFuzzer`.
+//!
+//! Each fuzz target includes its own harness from this folder. Outside tests this library is empty, because Cargo builds
+//! it for every target.
 
-#![forbid(unsafe_code)]
+#![cfg(test)]
 
 pub mod altered;
 pub mod compact;
 pub mod decode;
+mod edit;
 pub mod log;
-pub mod lua;
+pub mod lua_pattern;
+pub mod lua_struct;
 pub mod node;
 pub mod overheard;
 pub mod resp;
@@ -16,7 +20,6 @@ pub mod seal;
 #[path = "../../core/tests/it/keyspace/typed/model.rs"]
 pub mod typed;
 
-#[cfg(test)]
 mod tests {
     use std::path::Path;
 
@@ -61,12 +64,12 @@ mod tests {
 
     #[test]
     fn lua_patterns_stay_within_their_text_and_limits() {
-        replay("lua_pattern", crate::lua::check_pattern);
+        replay("lua_pattern", crate::lua_pattern::check);
     }
 
     #[test]
     fn struct_formats_round_trip() {
-        replay("lua_struct", crate::lua::check_struct);
+        replay("lua_struct", crate::lua_struct::check);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use rumormill_core::storage::{Heap, Limits, Storage as _, Tiny};
 use rumormill_core::{Config, Node, Operation, Options, Value};
 use rumormill_sim::{Cluster, Disk, Joined as _, Links, Machine, State};
 
-use crate::altered::edit::Edit;
+use crate::edit::Edit;
 
 const EDITS_MAX: usize = 64;
 const LIMITS: Limits = Limits {

@@ -1,6 +1,7 @@
 //! Instantiates the node with [`Heap`] once, so that dependent crates do not each compile it again.
 //!
-//! Generic code is only shared between crates at optimization levels 0 and 1, so release builds omit this module.
+//! Generic code is only shared between crates at optimization levels 0 and 1, so release builds and fuzz targets omit
+//! this module.
 
 extern crate alloc;
 

@@ -9,13 +9,13 @@
 //! | `a/K`, `b/K` | the key K is deleted |
 //! | `a@N,K`, `b@N,K` | the key K is written with a TTL of N milliseconds |
 //! | `~N` | N milliseconds pass |
-//! | `*`, `#`, `"`, `&`, `-` | the next message of the first node is altered, see [`super::edit`] |
+//! | `*`, `#`, `"`, `&`, `-` | the next message of the first node is altered, see [`crate::edit`] |
 //! | `/` | what follows is done to the message after that |
 
 use rumormill_core::{Change, Operation, Strategy, Value};
 
-use super::edit::{Edit, number};
 use super::{FIRST, SECOND, value};
+use crate::edit::{Edit, number};
 
 /// A step of a script.
 pub(super) enum Step<'a> {

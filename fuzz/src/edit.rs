@@ -98,7 +98,7 @@ fn tokens(line: &[u8]) -> (Vec<Range<usize>>, Vec<Range<usize>>) {
 }
 
 /// Parses up to six leading digits.
-pub(super) fn number(digits: &[u8]) -> u64 {
+pub(crate) fn number(digits: &[u8]) -> u64 {
     let digits = digits.iter().take(6).take_while(|byte| byte.is_ascii_digit());
     digits.fold(0, |number, digit| number * 10 + u64::from(digit - b'0'))
 }
