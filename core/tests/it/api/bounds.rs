@@ -1,4 +1,4 @@
-//! Behavior when a structure of the core is full. ARCHITECTURE.md and docs/internals list the bounds.
+//! Behavior when a structure of the core is full. The pages in docs/internals list the bounds.
 
 use rumormill_core::data_type::Application;
 use std::collections::BTreeSet;
