@@ -71,6 +71,6 @@ fn completion(shell: Option<&OsString>) -> Result<(), String> {
 /// Prints the public key of the private key in a file.
 fn public_key(path: Option<&OsString>) -> Result<(), String> {
     let path = path.ok_or("rumormill-net public-key needs the file of --key-file")?;
-    let secret = identity::read_secret(path.as_ref()).map_err(|why| why.to_string())?;
+    let secret = rumormill_cluster::runner::identity::read_key(path.as_ref()).map_err(|why| why.to_string())?;
     ctl::print(&format!("{}\n", identity::public_key(&secret).map_err(|why| why.to_string())?))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
@@ -20,7 +20,7 @@ use rumormill_cluster::runner::duration::{parse_duration, parse_millis};
 use rumormill_cluster::runner::eviction::Policy;
 use rumormill_cluster::runner::home::expand_home;
 use rumormill_cluster::runner::http::in_force::InForce;
-use rumormill_cluster::runner::identity::{Identity, check_name, host_name, read_secret};
+use rumormill_cluster::runner::identity::{Identity, check_name, host_name, read_key, read_secret};
 use rumormill_cluster::runner::memory::{MemoryOptions, parse_budget};
 use rumormill_cluster::runner::protocol;
 
@@ -390,15 +390,14 @@ impl ServiceOptions {
     /// # Errors
     /// The secret or key is missing or invalid.
     pub fn identity(&self) -> Result<Identity, String> {
-        let read = |path: &Path| read_secret(path).map_err(|why| why.to_string());
         if let Some(path) = &self.key_file {
-            return Identity::listed(&read(path)?, &self.peer).map_err(|why| why.to_string());
+            return read_key(path).and_then(|key| Identity::listed(&key, &self.peer)).map_err(|why| why.to_string());
         }
         if !self.peer.is_empty() {
             return Err("--peer requires --key-file, this node's private key".into());
         }
         let secret = match (&self.secret_file, environment::variable(SECRET)) {
-            (Some(path), _) => read(path)?,
+            (Some(path), _) => read_secret(path).map_err(|why| why.to_string())?,
             (None, Some(secret)) => secret,
             (None, None) => {
                 return Err(format!(

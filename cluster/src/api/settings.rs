@@ -17,7 +17,7 @@ use crate::config::duration::{parse_duration, parse_millis};
 use crate::config::home::expand_home;
 use crate::config::{Config, PROFILES, warn_of_other_names};
 use crate::error::Error;
-use crate::identity::{Identity, check_name, host_name, read_secret};
+use crate::identity::{Identity, check_name, host_name, read_key, read_secret};
 use crate::memory::eviction::Policy;
 use crate::memory::{Memory, MemoryOptions, parse_budget};
 use crate::protocol::{check_labels, cluster_name, labels};
@@ -93,7 +93,8 @@ impl Settings {
         let in_code = self.values.contains_key("SECRET") || self.paths.keys().any(|option| option.ends_with("_FILE"));
         let file = |option| {
             let path = if in_code && !self.paths.contains_key(option) { None } else { self.path(option)? };
-            path.map(|path| read_secret(&path).map_err(invalid)).transpose()
+            let read = if option == "KEY_FILE" { read_key } else { read_secret };
+            path.map(|path| read(&path).map_err(invalid)).transpose()
         };
         if let Some(key) = file("KEY_FILE")? {
             return Identity::listed(&key, &self.list("PEER")).map_err(invalid);

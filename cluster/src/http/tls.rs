@@ -13,15 +13,23 @@ use super::files;
 /// The current TLS configuration.
 pub type InForce = watch::Receiver<Arc<ServerConfig>>;
 
+/// Removes what editors add to PEM text: blanks at the ends of lines, and a byte order mark for each concatenated file.
+#[must_use]
+pub fn normalize_pem(text: &[u8]) -> Vec<u8> {
+    let lines = text.split(|byte| matches!(byte, b'\n' | b'\r'));
+    let lines = lines.map(|line| line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line).trim_ascii_end());
+    lines.collect::<Vec<_>>().join(&b'\n')
+}
+
 /// Parses a PEM certificate chain and the key of its first certificate.
 fn read(chain: &[u8], key: &[u8]) -> Result<Arc<ServerConfig>, String> {
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(chain)
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(&normalize_pem(chain))
         .collect::<Result<_, _>>()
         .map_err(|error| format!("the certificate cannot be read: {error}"))?;
     if chain.is_empty() {
         return Err("the file has no certificate (-----BEGIN CERTIFICATE-----)".into());
     }
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| match error {
+    let key = PrivateKeyDer::from_pem_slice(&normalize_pem(key)).map_err(|error| match error {
         pem::Error::NoItemsFound => "the file has no private key, or the key is encrypted".into(),
         error => format!("the key cannot be read: {error}"),
     })?;

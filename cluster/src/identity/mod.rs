@@ -188,7 +188,7 @@ fn public(key: &SigningKey) -> Key {
 }
 
 fn secret_key(text: &str) -> Result<SigningKey, BadIdentity> {
-    match from_hex(&without_comments(text).join("\n")) {
+    match from_hex(&without_comments(text.trim_start_matches('\u{feff}')).join("\n")) {
         Some(key) => Ok(SigningKey::from_bytes(&key)),
         None => bad("this node's private key is invalid: `rumormill-net new-secret` generates one"),
     }
@@ -246,11 +246,11 @@ fn is_in_secret_volume(path: &Path, mounts: &str) -> bool {
     innermost.is_some_and(|(_, kind, options)| kind == "tmpfs" && options.split(',').any(|option| option == "ro"))
 }
 
-/// Reads a secret from a file, and warns if other users can read the file.
+/// Reads a private key or a secret from a file, and warns if other users can read the file.
 ///
 /// # Errors
 /// The file cannot be read.
-pub fn read_secret(path: &Path) -> Result<String, BadIdentity> {
+pub fn read_key(path: &Path) -> Result<String, BadIdentity> {
     let shown = path.display();
     let text = match fs::read_to_string(path) {
         Ok(text) => text,
@@ -260,6 +260,17 @@ pub fn read_secret(path: &Path) -> Result<String, BadIdentity> {
         // Do not suggest `new-secret` here: it would overwrite the cluster's secret.
         Err(error) => return bad(format!("{shown}: {error}")),
     };
+    warn_if_shared(path);
+    Ok(text)
+}
+
+/// Reads a secret from a file. Warns if other users can read the file, or if unexpected text counts as part of the secret.
+///
+/// # Errors
+/// The file cannot be read.
+pub fn read_secret(path: &Path) -> Result<String, BadIdentity> {
+    let shown = path.display();
+    let text = read_key(path)?;
     if text.starts_with('\u{feff}') {
         tracing::warn!(
             "{shown} starts with a byte order mark, which counts as part of the secret; nodes whose file has none will \
@@ -272,7 +283,6 @@ pub fn read_secret(path: &Path) -> Result<String, BadIdentity> {
              `rumormill-net new-secret`"
         );
     }
-    warn_if_shared(path);
     Ok(text)
 }
 
@@ -321,6 +331,12 @@ mod tests {
             assert_eq!(Identity::derived(text, "n1").unwrap().keys_of("n2"), [key(text)]);
         }
         assert_eq!(public_key(&format!("# n1\n{old}\n")), public_key(&old));
+    }
+
+    #[test]
+    fn a_byte_order_mark_remains_part_of_a_shared_secret() {
+        let secret = format!("\u{feff}{}", new_secret());
+        assert_eq!(Identity::derived(&secret, "n1").unwrap().own, derive(secret.as_bytes(), "n1"));
     }
 
     #[test]

@@ -3,18 +3,25 @@
 use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use rumormill_cluster::runner::http::tls::normalize_pem;
 use rumormill_cluster::runner::transport::tls::provider;
 
 /// Read once, because each request has its own connection.
 static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
     let _ = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    // That loader skips a certificate with a byte order mark or trailing tabs.
+    if let Some(text) = std::env::var_os("SSL_CERT_FILE").and_then(|path| std::fs::read(path).ok()) {
+        let _ = roots
+            .add_parsable_certificates(CertificateDer::pem_slice_iter(&normalize_pem(&text)).map_while(Result::ok));
+    }
     roots.into()
 });
 

@@ -110,6 +110,27 @@ fn https_reloads_its_certificate() {
 }
 
 #[test]
+fn certificates_and_keys_may_have_a_byte_order_mark_and_trailing_blanks() {
+    let folder = Folder::new("edited");
+    let node_key = folder.at("node.key");
+    for (mark, line_end) in [("\u{feff}", "\r\n"), ("", " \n"), ("", "\t\n"), ("\u{feff}", " \t\r")] {
+        let (chain, key) = certificate(&folder, "first");
+        fs::write(&node_key, new_secret() + "\n").unwrap();
+        let public_key = output(&["public-key", &node_key]).stdout;
+        for path in [&chain, &key, &node_key] {
+            fs::write(path, mark.to_owned() + &fs::read_to_string(path).unwrap().replace('\n', line_end)).unwrap();
+        }
+        assert_eq!(output(&["public-key", &node_key]).stdout, public_key);
+
+        let options = ["--tls-cert-file", &chain, "--tls-key-file", &key, "--key-file", &node_key];
+        let node = Node::start_without_secret("n1", &options);
+        let address = format!("https://{}", node.http);
+        let answer = binary(&["ctl", "--node", &address, "counter"]).env("SSL_CERT_FILE", &chain).output().unwrap();
+        assert!(answer.status.success(), "{mark:?} {line_end:?}: {answer:?}");
+    }
+}
+
+#[test]
 fn exit_codes_distinguish_not_found_from_failure() {
     let node = Node::start("n1", &[]);
     let (there, nowhere) = (node.http.to_string(), "127.0.0.1:1");
