@@ -152,7 +152,7 @@ async fn reading_names_that_nobody_has_written_keeps_no_memory() {
         alone
             .args(["--ignored", "--exact", "faults::reading_names_that_nobody_has_written_keeps_no_memory"])
             .env("RUN_ALONE", "1");
-        let output = String::from_utf8(alone.output().unwrap().stdout).unwrap();
+        let output = String::from_utf8(crate::ports::run_child(&mut alone).await.stdout).unwrap();
         return assert!(output.contains("1 passed"), "{output}");
     }
     let [node] = Network::new().start(["one"]).await;

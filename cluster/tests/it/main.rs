@@ -12,6 +12,7 @@ mod member_eviction;
 mod memory;
 mod messages;
 mod openapi;
+mod ports;
 mod promises;
 mod quic;
 #[path = "../../examples/rate_limit.rs"]
@@ -403,7 +404,7 @@ async fn an_invalid_environment_variable_is_named_in_the_error() {
         // The test runs itself again, because a test cannot safely change its own environment.
         let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
         let alone = alone.args(["--exact", "an_invalid_environment_variable_is_named_in_the_error", "--nocapture"]);
-        let output = alone.env(NAME, "n1").env(name, value).output().unwrap();
+        let output = ports::run_child(alone.env(NAME, "n1").env(name, value)).await;
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(
             output.status.success() && stdout.contains(part),
@@ -415,15 +416,11 @@ async fn an_invalid_environment_variable_is_named_in_the_error() {
 
 const SECRET: &str = "a secret that only a test uses";
 
-/// A currently free local port.
-fn free() -> std::net::SocketAddr {
-    std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).unwrap()
-}
-
 #[tokio::test]
 async fn a_restart_over_quic_recovers_stored_and_missed_writes() {
     let folder = std::env::temp_dir().join(format!("rumormill-cluster-{}", std::process::id()));
-    let (first, second) = (free(), free());
+    let ports = ports::Ports::reserve().await;
+    let [first, second] = ports.addresses();
     let list = [format!("n1@{first}"), format!("n2@{second}")];
     let start = async |name: &str, listen| {
         let node =
@@ -446,7 +443,8 @@ async fn a_restart_over_quic_recovers_stored_and_missed_writes() {
 
 #[tokio::test]
 async fn a_killed_process_becomes_unreachable() {
-    let at = [free(), free()];
+    let ports = ports::Ports::<2>::reserve().await;
+    let at = ports.addresses();
     let list = [format!("n0@{}", at[0]), format!("n1@{}", at[1])];
     let start = |name: &str, listen| Node::builder(name).join(&list).listen(listen).secret(SECRET).start();
     let process = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();

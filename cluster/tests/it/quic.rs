@@ -7,6 +7,7 @@ use rumormill_cluster::{Builder, Error, Member, Node};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::ports::Ports;
 use crate::{Folder, MINUTE, SECOND, SECRET, joined, member};
 
 fn on_quic(name: &str, address: SocketAddr) -> Builder {
@@ -20,9 +21,10 @@ fn any_port() -> SocketAddr {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn the_port_is_free_as_soon_as_stop_returns() {
     // Several nodes at once delay the task that closes a socket.
-    let restarts = (0..16).map(|_| async {
+    let ports = Ports::<16>::reserve().await;
+    let restarts = ports.addresses().into_iter().map(|address| async move {
         for _ in 0..8 {
-            let node = on_quic("one", any_port()).start().await.unwrap();
+            let node = on_quic("one", address).start().await.unwrap();
             node.stop().await.unwrap();
             drop(std::net::UdpSocket::bind(node.local_addr()).unwrap());
         }
@@ -33,8 +35,10 @@ async fn the_port_is_free_as_soon_as_stop_returns() {
 #[tokio::test]
 #[ignore = "slow; the gate runs it"]
 async fn a_leave_that_times_out_frees_its_port_and_ends_its_tasks() {
+    let ports = Ports::reserve().await;
+    let [address] = ports.addresses();
     let small = joined(on_quic("small", any_port()).max_keys(64)).await;
-    let leaver = joined(on_quic("leaver", any_port()).join([format!("small@{}", small.local_addr())])).await;
+    let leaver = joined(on_quic("leaver", address).join([format!("small@{}", small.local_addr())])).await;
     for key in 0..200 {
         leaver.map::<u8>("map").insert(&key.to_string(), &1).await.unwrap();
     }
@@ -99,7 +103,9 @@ async fn nodes_with_key_files_admit_only_the_listed_peers() {
 async fn members_dial_the_advertised_address() {
     let public = UdpSocket::bind(any_port()).await.unwrap();
     let one = joined(on_quic("one", any_port())).await;
-    let two = on_quic("two", any_port()).advertise(public.local_addr().unwrap());
+    let ports = Ports::reserve().await;
+    let [address] = ports.addresses();
+    let two = on_quic("two", address).advertise(public.local_addr().unwrap());
     // The address from which it has connected is tried first, and no longer answers.
     joined(two.join([format!("one@{}", one.local_addr())])).await.stop().await.unwrap();
     let (_, from) = timeout(MINUTE, public.recv_from(&mut [0; 2_048])).await.unwrap().unwrap();

@@ -97,8 +97,14 @@ fn a_stopped_or_killed_demo_leaves_no_process() {
         let mut demo = command.env("TMPDIR", folder.at("")).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(demo.stdout.take().unwrap()).lines().map_while(Result::ok);
         assert!(lines.any(|line| line.starts_with(last_line)));
-        assert_eq!(processes(&folder), 3);
+        // Before its last step, the demo does not wait for this test. It may have killed a node, or even have finished.
+        let is_early = code == Some(1);
+        let running = processes(&folder);
+        assert!(running == 3 || is_early && running == 2, "{running}");
+
         kill(&demo, signal);
+        let has_finished = is_early && lines.any(|line| line.starts_with("The cluster runs until"));
+        let code = if has_finished { Some(0) } else { code };
         assert_eq!(demo.wait().unwrap().code(), code);
         if signal == Signal::KILL {
             until("the nodes end by themselves", || processes(&folder) == 0);

@@ -14,7 +14,7 @@ use crate::support::{Node, output, until};
 fn two_nodes_share_a_named_counter_and_a_set() {
     let one = Node::start("n1", &[]);
     let other = Node::start("n2", &[&one.join("n1")]);
-    until("both are members", || other.json("/members")["members"].as_object().is_some_and(|all| all.len() == 2));
+    until("the second node has joined", || other.ask("GET", "/ready", "").0 == 200);
     for (path, delta, value) in
         [("jobs/a", "5", 5), ("jobs/a", " -7\n", -2), ("jobs%2Fa", "1", -1), ("%F0%9F%90%91", "0", 0)]
     {
@@ -158,11 +158,15 @@ fn a_backup_includes_counters_sets_and_ttls() {
     let backup = lines.join("\n") + "\n";
     let node = Node::start("n1", &[]);
     for _ in 0..2 {
+        let started = Instant::now();
         // The file has every line twice, and each counts once.
         assert_eq!(ctl_with(&node, &["import"], &(backup.clone() + &backup)), "ok: 18 lines\n");
         let exported = ctl(&node, &["export"]);
         let (data, markers) = exported.split_once(r#","expires_at_ms":"#).unwrap();
-        assert_eq!(data.replace(r#","export_format":1"#, "") + "}\n", backup);
+        let (data, ttl_s) = data.rsplit_once(':').unwrap();
+        let elapsed_s = started.elapsed().as_secs() + 1;
+        assert!((300 - elapsed_s..=300).contains(&ttl_s.parse().unwrap()), "{exported}");
+        assert_eq!(data.replace(r#","export_format":1"#, "") + ":300}\n", backup);
         assert!(markers.ends_with(",\"export_lines\":9}\n"), "{markers}");
     }
     node.ask("POST", "/counters/jobs", "2");
@@ -180,7 +184,7 @@ fn a_backup_includes_counters_sets_and_ttls() {
 fn watches_of_remote_counters_and_sets_survive_interruptions() {
     let one = Node::start("n1", &[]);
     let other = Node::start("n2", &[&one.join("n1")]);
-    until("both are members", || other.json("/members")["members"].as_object().is_some_and(|all| all.len() == 2));
+    until("the second node has joined", || other.ask("GET", "/ready", "").0 == 200);
     let acts: [(&str, &[[&str; 4]]); 3] = [
         (
             "/counters/jobs?watch",

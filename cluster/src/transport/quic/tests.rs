@@ -81,9 +81,9 @@ async fn unread_streams_are_bounded_and_delay_no_other_traffic() {
 #[tokio::test]
 async fn a_node_is_reached_at_any_address_but_only_with_its_key() {
     let ((one, key), (two, its_key)) = (node(1, &LISTEN), node(2, &LISTEN));
-    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     for address in two.addresses() {
-        let (keys, addresses) = ([key, its_key], [silent, address]);
+        let (keys, addresses) = ([key, its_key], [silent.local_addr().unwrap(), address]);
         let (made, taken) = tokio::join!(one.dial(&keys, &addresses), two.accept());
         let (made, taken) = (made.unwrap(), taken.unwrap());
         assert_eq!((made.key(), made.address(), taken.key()), (its_key, Some(address), key));
