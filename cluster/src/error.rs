@@ -72,6 +72,9 @@ pub enum Error {
     FeatureLevel(String),
     /// A [`Key`](crate::Key) has another type than the method needs, or its value is not an integer.
     WrongType(String),
+    /// [`Node::leave`](crate::Node::leave) has stopped the node, but it remains a member, because the Redis primary has
+    /// no majority without it. The message names the members at fault and the remedies.
+    LeaveRefused(String),
 }
 
 impl Error {
@@ -122,6 +125,7 @@ impl Display for Error {
             | Self::NotJoined(why)
             | Self::Internal(why)
             | Self::FeatureLevel(why)
+            | Self::LeaveRefused(why)
             | Self::WrongType(why) => to.write_str(why),
             // A report of the chain would repeat the source.
             Self::Serde { key, source } if source.is::<serde_json::Error>() => {

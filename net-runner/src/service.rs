@@ -170,8 +170,8 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
     stop.send_replace(true);
     let _ = timeout(CLIENT_SHUTDOWN_TIMEOUT, join_all(web.into_iter().chain(redis))).await;
     match outcome {
-        // The log has already reported the writes that no other member confirmed.
-        Ok(()) | Err(Error::Unconfirmed { .. }) => Ok(()),
+        // The log has already reported the writes that no other member confirmed, and a refused leave.
+        Ok(()) | Err(Error::Unconfirmed { .. } | Error::LeaveRefused(_)) => Ok(()),
         Err(error) => Err(error.to_string().into()),
     }
 }

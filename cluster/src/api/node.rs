@@ -163,7 +163,8 @@ impl Node {
     /// it immediately, and the others when they connect. Labels are not stored: a restarted node has those of its
     /// [builder](crate::Builder::label).
     ///
-    /// Each change sends all labels to every member. Use a [`Map`] for large or rapidly changing data.
+    /// Each change sends all labels to every member. Use a [`Map`] for large or rapidly changing data. Peers can see
+    /// the first of two calls without the second, so put facts that belong together into one label.
     ///
     /// # Errors
     /// [`Error::Options`] if all labels together would have more than 1 KiB of JSON. They are then unchanged.
@@ -194,6 +195,9 @@ impl Node {
     /// Until then, reads return what the node has so far: nothing, or the contents of its disk. Writes can succeed
     /// earlier, as soon as the cluster has admitted the node as a member. A node that restarts with its disk is already
     /// admitted.
+    ///
+    /// The node may still be connecting to other members when this returns. For about a second, [`members`](Self::members)
+    /// can therefore show most of them as not ready.
     ///
     /// # Errors
     /// [`Error::NotJoined`] after `limit`, with the members that were contacted and the outcome of each attempt. The
@@ -270,7 +274,7 @@ impl Node {
     /// name. If it is started again anyway, it joins as a new member.
     ///
     /// # Errors
-    /// See [`stop`](Self::stop).
+    /// See [`stop`](Self::stop). In a cluster with `--redis-primary majority`, also [`Error::LeaveRefused`].
     pub fn leave(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         self.shut_down(Shutdown::Leave)
     }

@@ -141,7 +141,11 @@ impl Handle {
             if request.in_reply_to.is_some_and(|id| id.get() != "null") {
                 return Reply::Known(None);
             }
-            let admitted = self.admit_line(request.kind.as_deref().unwrap_or_default());
+            let mut admitted = self.admit_line(request.kind.as_deref().unwrap_or_default());
+            if admitted.is_ok() && request.kind.as_deref() == Some("leave") {
+                // Boxed, so that the futures of all other requests stay small.
+                admitted = Box::pin(self.status().approve_leave(REQUEST_TIMEOUT)).await.map_err(|why| (11, why));
+            }
             if let Err((code, text)) = request.reject_ignored_fields().and(admitted) {
                 let reply = request.msg_id.map(|in_reply_to| ErrorReply { code, text, in_reply_to });
                 return Reply::Known(reply.and_then(|reply| serde_json::to_vec(&reply).ok()));

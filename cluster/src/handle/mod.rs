@@ -331,7 +331,7 @@ impl Handle {
             .await
     }
 
-    async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         queue: Queue,
         query: impl FnOnce(&mut Member<Heap>, &mut Keyspace, Now) -> T + Send + 'static,

@@ -101,6 +101,8 @@ pub(super) async fn remove(State(app): State<App>, Path(name): Path<String>) -> 
 }
 
 pub(super) async fn leave(State(app): State<App>) -> Reply {
+    let refusal = |why| Problem { reason: Some("needed-voter"), ..Problem::coded(11, why) };
+    app.handle.status().approve_leave(Duration::MAX).await.map_err(refusal)?;
     app.handle.execute(Op::Leave).await?;
     Ok(json(&json!({})))
 }

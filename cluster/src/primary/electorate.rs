@@ -68,6 +68,10 @@ impl Electorate {
         if !voters.new.is_empty() && (has_old || is_lost || is_last) {
             quorum.adopt(Arc::new(Voters { rank: (term, u64::MAX), ..Voters::default() }));
         }
+        if is_last {
+            // The next round would end the term too, but clients would be disconnected until the step after that.
+            quorum.give_up_term();
+        }
         self.standing = quorum.standing();
         // Otherwise each round would change the ballot.
         let is_served = ballots.iter().any(|(name, it)| it.claim_of(name).is_some_and(Claim::is_elected));

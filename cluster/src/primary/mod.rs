@@ -3,6 +3,7 @@
 //! Every node runs it, because every member's vote counts. It sets no timer until the node has the option or sees a
 //! claim. It knows nothing of Redis connections. `quorum` stores terms and voters, and confirms writes.
 
+mod departure;
 mod electorate;
 mod rules;
 
@@ -22,6 +23,7 @@ use crate::handle::Handle;
 use crate::protocol::ballot::{Ballot, Frontiers, PrimaryMode};
 use crate::quorum::{FullDisks, Mandate, Roster, frontiers, push, stores};
 use crate::status::{NotReady, Phase, Primary, ProcessStatus};
+use departure::Departure;
 use electorate::{Ballots, Electorate};
 use rules::{Election, Link, View, WAIT_TIMEOUT, Withdrawal};
 
@@ -57,6 +59,7 @@ pub(crate) struct Elector {
     clock: Clock,
     election: Election,
     electorate: Electorate,
+    departure: Departure,
     ballots: Ballots,
     /// The latest warning about the primary.
     warning: Option<String>,
@@ -76,6 +79,7 @@ impl Elector {
         }
         Self {
             electorate: Electorate::new(handle.status()),
+            departure: Departure::default(),
             warning: None,
             handle,
             process,
@@ -144,6 +148,9 @@ impl Elector {
     }
 
     async fn step(&mut self) {
+        let voters = &self.electorate.standing.voters;
+        self.election.ballot.leave = self.departure.step(&self.handle, voters, &self.ballots).await;
+
         let link = |(name, ballot): (&Arc<str>, &Arc<Ballot>)| Link {
             name: Arc::clone(name),
             ballot: Arc::clone(ballot),

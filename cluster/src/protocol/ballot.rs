@@ -121,6 +121,15 @@ pub struct Standing {
     pub confirmed: Option<(u64, u64)>,
 }
 
+/// How far a voter's request to leave the cluster has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Leave {
+    /// Of several such voters, the one with the lowest name goes first.
+    Requested,
+    Approved,
+}
+
 /// A member's part in the election.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -151,6 +160,9 @@ pub struct Ballot {
     /// As the primary, the node would confirm nothing: its mode is `any`, or a member may run version 0.1.3.
     #[serde(rename = "unconfirmed", skip_serializing_if = "std::ops::Not::not")]
     pub is_unconfirmed: bool,
+    /// Version 0.1.8 and earlier omit and ignore this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) leave: Option<Leave>,
 }
 
 impl Ballot {

@@ -181,6 +181,11 @@ impl Quorum {
         self.record.merge(&Record { voters, ..Record::default() });
     }
 
+    /// Ends the term that this node leads, if any.
+    pub(crate) fn give_up_term(&mut self) {
+        self.leader = None;
+    }
+
     pub(crate) fn note_removal(&mut self, name: &str) {
         if self.record.voters.names().any(|voter| **voter == *name) {
             self.removal = Some((name.into(), Instant::now()));

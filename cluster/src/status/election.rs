@@ -2,14 +2,18 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use super::Status;
 use crate::protocol::ballot::{Ballot, Endpoint, PrimaryMode};
 
 /// A node refuses Redis clients once it has been without a primary for this long. Until then, they wait.
-pub(crate) const VACANCY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
+pub(crate) const VACANCY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a leave waits for its approval. This covers a change of the voters after another node's leave.
+const LEAVE_APPROVAL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The member that executes Redis commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,14 +73,13 @@ impl ElectionStatus {
     }
 
     /// The voters that confirm each write, if any.
-    #[cfg(feature = "http")]
     pub(crate) fn voters(&self, mode: PrimaryMode) -> Option<Arc<crate::protocol::ballot::Voters>> {
         let standing = self.ballot.standing.as_ref().filter(|_| mode != PrimaryMode::Any)?;
         (!standing.voters.new.is_empty()).then(|| Arc::clone(&standing.voters))
     }
 }
 
-/// What the election shares with the Redis front end, apart from its status.
+/// What the election shares with other tasks, apart from its status.
 #[derive(Debug, Default)]
 pub(crate) struct PrimaryRole {
     pub(crate) mode: PrimaryMode,
@@ -85,11 +88,45 @@ pub(crate) struct PrimaryRole {
     pub(crate) lease_us: AtomicU64,
     /// Each forwarded connection holds a receiver, so that shutdown can wait for its last replies.
     pub(crate) forwarded: watch::Sender<()>,
+    /// Each request to leave holds a receiver, to which the election task sends its verdicts. `None` starts a new check.
+    pub(crate) leave: watch::Sender<Option<Result<(), String>>>,
 }
 
 impl PrimaryRole {
     /// Whether this node's Redis clients are served by the primary.
     pub(crate) fn is_on(&self) -> bool {
         self.mode != PrimaryMode::Off
+    }
+}
+
+impl Status {
+    /// Waits until this node can leave the cluster without stopping Redis writes, for at most `limit` or 4 s.
+    ///
+    /// # Errors
+    /// Names the members that prevent the leave, and the remedies.
+    pub(crate) async fn approve_leave(&self, limit: Duration) -> Result<(), String> {
+        if !self.is_voter() || self.replica().is_retired || self.replica().members.len() <= 1 {
+            return Ok(());
+        }
+
+        if self.role.leave.is_closed() {
+            self.role.leave.send_replace(None);
+        }
+        let mut verdict = self.role.leave.subscribe();
+        let _ = timeout(limit.min(LEAVE_APPROVAL_TIMEOUT), verdict.wait_for(|it| *it == Some(Ok(())))).await;
+
+        let verdict = verdict.borrow().clone().unwrap_or_else(|| Err("the voters were not checked in time".into()));
+        verdict.map_err(|why| format!("this node cannot leave, because no majority would confirm Redis writes: {why}"))
+    }
+
+    /// Whether a primary counts on this node. The saved voters outlast a change of the mode, so they are no proof.
+    fn is_voter(&self) -> bool {
+        let may_lead = |ballot: &Arc<Ballot>| ballot.is_eligible && !ballot.is_unconfirmed;
+        let peers = Arc::clone(&self.peers().peers);
+        let connected = peers.values().filter(|peer| peer.is_connected);
+        let confirms = self.role.mode == PrimaryMode::Majority
+            || connected.filter_map(|peer| peer.metadata.as_ref()?.ballot.as_ref()).any(may_lead);
+        let voters = self.process().election.voters(self.role.mode);
+        confirms && voters.is_some_and(|voters| voters.names().any(|name| *name == self.name))
     }
 }

@@ -348,12 +348,10 @@ impl Tasks {
 
     async fn hand_over(&mut self, how: Shutdown, limit: Duration) -> Result<(), Error> {
         let started = Instant::now();
-        if how == Shutdown::Leave {
-            leave(&self.handle, limit.min(LEAVE_TIMEOUT)).await;
-        }
+        let left = if how == Shutdown::Leave { leave(&self.handle, limit).await } else { Ok(()) };
         // If the task has already ended, joining it returns the reason.
         let _ = self.handle.0.commands.send(Command::Stop { spent: started.elapsed() }).await;
-        replica_outcome(self.replica.join().await)
+        replica_outcome(self.replica.join().await).and(left)
     }
 
     /// Closes the connections, gracefully until the deadline. Then waits until the data directory is unlocked and the
@@ -392,13 +390,21 @@ fn task_failure(task: &str, cause: Option<JoinError>) -> Error {
     Error::Internal(format!("the {task} ended unexpectedly{cause}"))
 }
 
-/// Ends the membership, provided that another member remains.
-async fn leave(handle: &Handle, limit: Duration) {
-    if handle.query(rumormill_core::Member::leave).await != Ok(Ok(())) {
-        return;
+/// Ends the membership, provided that another member remains, and that Redis writes do not depend on this one.
+async fn leave(handle: &Handle, limit: Duration) -> Result<(), Error> {
+    let started = Instant::now();
+    if let Err(why) = handle.status().approve_leave(limit).await {
+        tracing::warn!("{why}. The node stops and remains a member");
+        return Err(Error::LeaveRefused(why));
     }
+
+    if handle.query(rumormill_core::Member::leave).await != Ok(Ok(())) {
+        return Ok(());
+    }
+    let limit = limit.saturating_sub(started.elapsed()).min(LEAVE_TIMEOUT);
     let mut status = handle.status().replica.clone();
     if timeout(limit, status.wait_for(|status| status.members.len() <= 1)).await.is_err() {
         tracing::warn!("no other member has taken over this node's data yet; the node remains a member until one has");
     }
+    Ok(())
 }

@@ -11,6 +11,8 @@ mod election;
 mod failover;
 mod joining;
 mod large_entries;
+#[cfg(feature = "redis")]
+mod leaving;
 mod load;
 mod lossy;
 #[cfg(feature = "redis")]

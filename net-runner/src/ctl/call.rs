@@ -191,6 +191,19 @@ impl<'a> Node<'a> {
         })
     }
 
+    /// Asks the node to leave, and repeats that for up to `wait` while the Redis primary needs the node's vote.
+    pub(super) async fn start_leave(&self, wait: Duration) -> Result<String, Failure> {
+        let began = Instant::now();
+        loop {
+            let (status, body) = self.answer(Method::POST, "/leave", Vec::new()).await?;
+            let is_needed = serde_json::from_slice::<Value>(&body).is_ok_and(|it| it["reason"] == "needed-voter");
+            if !is_needed || began.elapsed() >= wait {
+                return Self::result_of_change((status, body));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Fetches a path that may not exist.
     pub(super) async fn find(&self, path: &str) -> Result<String, Failure> {
         self.find_with(Method::GET, path).await

@@ -175,7 +175,7 @@ async fn ready(node: &Node<'_>, wait: Duration, is_json: bool) -> Result<(String
 /// Makes the node leave, and waits until it is no longer a member.
 async fn leave(node: &Node<'_>, wait: Duration) -> Result<(String, bool), String> {
     let began = Instant::now();
-    node.ask(Method::POST, "/leave", String::new()).await?;
+    node.start_leave(wait).await.map_err(|failure| failure.why)?;
     loop {
         let members = node.json("/members").await?["members"].take();
         if members.as_object().is_some_and(|members| members.len() <= 1) {

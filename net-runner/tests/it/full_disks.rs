@@ -12,13 +12,19 @@ use crate::support::{Folder, Node, output, until};
 
 /// Three voters. The first starts alone, and is therefore the primary.
 fn start(folder: &Folder) -> Vec<Node> {
+    start_with(folder, 3, "--redis-primary=majority")
+}
+
+fn start_with(folder: &Folder, size: usize, mode: &str) -> Vec<Node> {
     let mut nodes: Vec<Node> = Vec::new();
-    for name in ["n1", "n2", "n3"] {
+    for name in &["n1", "n2", "n3", "n4", "n5"][..size] {
         let (data, join) = (folder.at(name), nodes.first().map(|first| first.join("n1")));
-        let options = ["--redis-primary=majority", "--data-dir", &data].into_iter().chain(join.as_deref());
+        let options = [mode, "--data-dir", &data].into_iter().chain(join.as_deref());
         nodes.push(Node::with_redis(name, &options.collect::<Vec<_>>()));
     }
-    nodes[0].resp().expect(&[("SET session ada", "+OK"), ("WAIT 2 0", ":2")]);
+    until("all are ready", || nodes.iter().all(|node| node.ask("GET", "/ready", "").0 == 200));
+    let others = size - 1;
+    nodes[0].resp().expect(&[("SET session ada", "+OK"), (&format!("WAIT {others} 0"), &format!(":{others}"))]);
     nodes
 }
 
@@ -78,7 +84,7 @@ fn a_primary_keeps_its_readers_whichever_majority_cannot_write() {
 #[test]
 fn a_leave_names_the_members_whose_full_disks_delay_it() {
     let folder = Folder::new("full-peers");
-    let nodes = start(&folder);
+    let nodes = start_with(&folder, 3, "--redis-primary=off");
     let leave = |wait| output(&["ctl", "--node", &nodes[0].http.to_string(), "leave", "--wait", wait]);
     nodes[1..].iter().for_each(|node| set_full(node, true));
     until("the error names both members", || {
@@ -88,6 +94,35 @@ fn a_leave_names_the_members_whose_full_disks_delay_it() {
     });
     set_full(&nodes[1], false);
     assert!(leave("60").status.success(), "one full disk should not prevent the leave");
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn a_voter_leaves_beside_a_full_disk_only_if_writes_continue() {
+    for size in 2..=5 {
+        let folder = Folder::new("full-voter");
+        let mut nodes = start_with(&folder, size, "--redis-primary=majority");
+        let leaver = nodes.pop().unwrap();
+        let leave = |wait| output(&["ctl", "--node", &leaver.http.to_string(), "leave", "--wait", wait]);
+        let full = &nodes[size - 2];
+        set_full(full, true);
+        until("the disk rejects a write", || full.ask("PUT", "/keys/a", "1").0 != 200);
+
+        if size < 5 {
+            let expected = format!("n{} has a full disk (free some space there", size - 1);
+            until("the error names the member", || {
+                let refused = leave("1");
+                assert!(!refused.status.success(), "{size} members");
+                String::from_utf8(refused.stderr).unwrap().contains(&expected)
+            });
+            until("writes continue", || size == 2 || write(&leaver, 0) == ":1\r\n");
+            set_full(full, false);
+        }
+        let left = leave("60");
+        assert!(left.status.success(), "{size} members: {left:?}");
+        drop(leaver);
+        until("writes continue without the node", || write(&nodes[0], 0) == ":1\r\n");
+    }
 }
 
 /// A small file system, until it is dropped.
