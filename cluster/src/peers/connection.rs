@@ -68,7 +68,9 @@ impl<T: Transport> PeerManager<T> {
             self.joiner.add(Target { name: Arc::clone(&name), host: None }, Origin::Peer);
         }
         self.eviction.on_connected(&name);
-        if hello.knows_you {
+        // A cluster also dials a seed that has left it. That seed has to join instead of starting another cluster.
+        let is_dialed_by_cluster = !is_outgoing && hello.cluster.as_ref().is_some_and(|claim| !claim.ids.is_empty());
+        if hello.knows_you || is_dialed_by_cluster && self.joiner.is_about_to_bootstrap() {
             self.joiner.on_recognized(&name);
         }
         self.directory.on_connected(&hello, connection.address());

@@ -127,10 +127,11 @@ impl<T: Transport> PeerManager<T> {
         (dial.next, dial.is_in_flight) = (Instant::now(), false);
     }
 
-    /// This node's first named seed, or else its only discovered one, if it is an unreachable member.
+    /// This node's first named seed, or else its only discovered one, if it is unreachable. A seed that has left or was
+    /// evicted counts too, because it depends on being dialed just as much when it returns.
     pub(super) fn missing_first_seed(&self) -> Option<&Arc<str>> {
-        let seed = self.joiner.first_seed().or(self.discovery.sole_node());
-        seed.filter(|name| self.members.contains(*name) && !self.connections.contains_key(*name))
+        let seed = self.joiner.first_seed().or(self.discovery.sole_member());
+        seed.filter(|name| self.joiner.has_joined() && !self.connections.contains_key(*name))
     }
 
     pub(super) fn schedule_redial(&mut self, name: &Arc<str>, born: u64) {
@@ -148,7 +149,8 @@ impl<T: Transport> PeerManager<T> {
 
     pub(super) fn on_dial_failed(&mut self, name: &Arc<str>, why: &Disconnect) {
         let is_silent = matches!(why, Disconnect::Failed(_));
-        let keeps_pace = is_silent && self.missing_first_seed() == Some(name);
+        let is_deferred = *why == Disconnect::Closed(CloseReason::TryingSeeds);
+        let keeps_pace = (is_silent || is_deferred) && self.missing_first_seed() == Some(name);
         let Some(dial) = self.dials.get_mut(name) else { return };
         dial.is_in_flight = false;
         if is_silent && self.connections.contains_key(name) {

@@ -108,6 +108,8 @@ pub(super) struct Discovery {
     listed_since: Option<Instant>,
     /// The node that last answered while there was only one address.
     sole_node: Option<Arc<str>>,
+    /// The same node, if it is or was a member.
+    sole_member: Option<Arc<str>>,
     pub(super) tasks: JoinSet<Report>,
 }
 
@@ -117,15 +119,27 @@ impl Discovery {
             tracing::warn!("ignoring the seed {host}: a node resolves at most {HOSTS_MAX} hosts, and a few are enough");
         }
         let hosts = hosts.into_iter().take(HOSTS_MAX).map(|host| (host, Host::default())).collect();
-        Self { hosts, addresses: BTreeMap::new(), own, listed_since: None, sole_node: None, tasks: JoinSet::new() }
+        Self {
+            hosts,
+            addresses: BTreeMap::new(),
+            own,
+            listed_since: None,
+            sole_node: None,
+            sole_member: None,
+            tasks: JoinSet::new(),
+        }
     }
 
     pub(super) fn hosts(&self) -> impl Iterator<Item = &Arc<str>> {
         self.hosts.keys()
     }
 
-    pub(super) fn sole_node(&self) -> Option<&Arc<str>> {
-        self.sole_node.as_ref()
+    pub(super) fn sole_member(&self) -> Option<&Arc<str>> {
+        self.sole_member.as_ref()
+    }
+
+    pub(super) fn note_members(&mut self, members: &BTreeSet<Arc<str>>) {
+        self.sole_member = self.sole_node.clone().filter(|it| members.contains(it) || self.sole_member() == Some(it));
     }
 
     /// The nodes that have answered, and whether each is related to this node.
@@ -266,11 +280,10 @@ impl<T: Transport> PeerManager<T> {
             Err(error) => Answer::Failed(error),
         };
         let is_new = self.discovery.on_answer(at, answer.clone());
+        let is_known = |name: &Arc<str>| self.members.contains(name) || self.discovery.sole_member() == Some(name);
         match answer {
             // The address of a node that this node will not dial must not end up in the address book.
-            Answer::Node { name, is_related }
-                if is_related || self.members.contains(&name) || !self.joiner.has_joined() =>
-            {
+            Answer::Node { name, is_related } if is_related || is_known(&name) || !self.joiner.has_joined() => {
                 self.address_book.observe(&name, at);
                 if is_new {
                     tracing::debug!("found {name} at {at}");
@@ -291,6 +304,6 @@ impl<T: Transport> PeerManager<T> {
         // This node's DNS answer may be older than the peer's.
         let has_found_me = |hello: &Hello| is_new && hello.cluster.as_ref().is_some_and(|claim| claim.has_found_you);
         let finders = self.connections.iter().filter(|(_, peer)| has_found_me(&peer.hello)).map(|(name, _)| name);
-        found.chain(finders).cloned().collect()
+        found.chain(finders).chain(self.discovery.sole_member()).cloned().collect()
     }
 }

@@ -52,7 +52,7 @@ pub(super) enum Origin {
     /// For as long as discovery finds the node.
     #[default]
     Discovered,
-    /// The node considers this one a member. Once this node has joined, it is a seed only while it is connected.
+    /// The node considers this one a member or a seed. Once this node has joined, it is a seed only while connected.
     Peer,
     /// An operator has asked to join the node. It is a seed until it has joined and left again.
     Command,
@@ -148,7 +148,12 @@ impl Joiner {
         self.first_seed.as_ref()
     }
 
-    /// A peer considers this node a member.
+    /// Whether this node starts a cluster unless it finds one.
+    pub(super) fn is_about_to_bootstrap(&self) -> bool {
+        !self.has_bootstrapped && (self.bootstrap_after.is_some() || self.is_candidate())
+    }
+
+    /// A peer considers this node a member, or a seed of its cluster.
     pub(super) fn on_recognized(&mut self, name: &Arc<str>) {
         if !self.has_joined {
             self.add(Target { name: Arc::clone(name), host: None }, Origin::Peer);

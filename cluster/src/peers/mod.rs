@@ -306,6 +306,7 @@ impl<T: Transport> PeerManager<T> {
             }
         }
         self.create_cluster_id();
+        self.discovery.note_members(&self.members);
         self.joiner.set_discovered(&self.discovered_seeds());
         self.joiner.observe(&replica, self.discovery.survey(), |name| self.directory.seed_state(name));
         let (joining, is_seeking) = (self.joiner.progress(&replica, &self.discovery), self.joiner.is_joining(&replica));

@@ -12,10 +12,12 @@ use tokio::time::{Instant, sleep};
 use super::{Cluster, Guest, Node, all_have, in_seconds, key, targets, until};
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::config::address::seed;
 use crate::counts::Count;
 use crate::protocol::{ControlMessage, HELLO_BYTES_MAX, encode};
 use crate::replica::{Edit, Op, OpError, Outcome};
 use crate::supervisor::Shutdown;
+use crate::test_support::log::Log;
 use crate::transport::{Connection as _, Transport as _};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -90,6 +92,32 @@ async fn values_when_ready(node: &Node) -> Vec<i64> {
     }
     assert!(!status.may_be_stale());
     node.values().await
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_seed_finds_its_cluster_again_after_it_has_left() {
+    for address in ["n1@127.0.0.1:1", "127.0.0.1:1"] {
+        // The absences cover the phases of the longest backoff.
+        for (size, absence_s) in [(2, 1), (3, 50), (2, 54), (3, 58), (2, 62), (3, 200)] {
+            let log = Log::capture();
+            let site = Site::new("departed-seed");
+            let start = |name| site.start_with(name, &[], |config| config.seeds = vec![seed(address).unwrap()]);
+            let names = &["n1", "n2", "n3"][..size];
+            let nodes: Vec<_> = names.iter().copied().map(start).collect();
+            all_have(&nodes.iter().collect::<Vec<_>>(), names, &[]).await;
+            sleep(5 * SECOND).await;
+            nodes[1].add(1).await;
+            nodes[0].supervisor.shut_down(Shutdown::Leave);
+            nodes[0].handle.status().stopped().await.unwrap();
+            site.cluster.network.kill(key("n1"));
+            sleep(absence_s * SECOND).await;
+
+            let [returned, new] = ["n1", "n4"].map(start);
+            let values = tokio::join!(values_when_ready(&returned), values_when_ready(&new));
+            assert_eq!(values, (vec![1], vec![1]), "{address} after {absence_s} s");
+            assert_eq!(log.count("so this node starts one"), 1, "{address} after {absence_s} s");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
