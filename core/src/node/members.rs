@@ -1,10 +1,9 @@
-//! The API for changing the membership and for tracking how far changes have replicated.
+//! The API for changing the membership.
 
 use super::{Member, UpdateError};
 use crate::client::Application;
-use crate::engine::Engine;
-use crate::id::{NodeIndex, is_valid_id};
-use crate::time::{Instant, Now};
+use crate::id::is_valid_id;
+use crate::time::Now;
 
 /// Maps an error to the variant that version 0.1.0 returned.
 fn as_released(why: UpdateError) -> UpdateError {
@@ -102,91 +101,5 @@ impl<S: Application> Member<S> {
         self.engine
             .change_member(id, joins, incarnation, now.at)
             .map_err(|refused| UpdateError::new(refused, &self.engine.limits))
-    }
-
-    /// Whether this node has caught up with `member` at least once since this node started, that is, stored everything
-    /// that the member had at the time. At feature level 1 the node must also have dropped the values that the member
-    /// knew to be deleted. A driver that knows which members are reachable can use this to decide whether the node is
-    /// ready; a device uses [`Member::may_overwrite`].
-    ///
-    /// The member may be out of range. At feature level 1 or with more than 256 members, such a member counts
-    /// only while it [agrees](crate::Standing::agrees).
-    #[must_use]
-    pub fn has_caught_up_with(&self, member: NodeIndex) -> bool {
-        self.engine.has_caught_up(member) || self.has_state_of(member)
-    }
-
-    /// Whether the process can exit without losing data. `since` is the time of the first call.
-    ///
-    /// Returns true once two other members (or one, if no other responds) store everything this node had at the first
-    /// call, plus its own later changes. Until then, each call queries the members. Always true for a node without
-    /// peers. O(members · rows).
-    #[must_use]
-    pub fn is_handed_over(&mut self, now: Now, since: Instant) -> bool {
-        self.engine.is_handed_over(now, since)
-    }
-
-    /// The number of this node's changes that no other member is known to store. That member may power down next, so a
-    /// device waits for [`Member::may_power_down`] instead.
-    #[must_use]
-    pub fn changes_only_here(&self) -> u64 {
-        let Engine { replica, gossip, .. } = &self.engine;
-        // A member with the same state has all changes, even if it has not acknowledged each one.
-        let is_held = gossip.is_for_digest(replica.sum().short()) && gossip.agreement().count() > 1;
-        if is_held { replica.staged() } else { replica.last_seq().saturating_sub(gossip.max_own_acked()) }
-    }
-
-    /// The sequence number of this node's latest change, including staged changes. Pass it to [`Member::copies`].
-    #[must_use]
-    pub fn latest_change(&self) -> u64 {
-        self.engine.replica.last_seq()
-    }
-
-    /// How many members, including this node, are known to store this node's changes up to the sequence number
-    /// `change`. O(members).
-    #[must_use]
-    pub fn copies(&mut self, change: u64) -> usize {
-        let Engine { replica, gossip, .. } = &mut self.engine;
-        // A staged change is not in the state yet, so no peer can have it.
-        let is_staged = change > replica.own_seq() && change <= replica.last_seq();
-        1 + if is_staged { 0 } else { gossip.holders(replica.sum().short(), change).count() }
-    }
-
-    /// Immediately sends `members` peers the changes they are missing, and asks them to acknowledge. [`Member::copies`]
-    /// then increases within one round trip instead of waiting for the next gossip round.
-    ///
-    /// Ask for one more peer than needed: with the `relay` strategy, one member only replies with its next flush. Lost
-    /// messages are not retried, so call this again if necessary. O(members²).
-    pub fn copy_now(&mut self, members: usize) {
-        self.engine.gossip.copy_to(members, &self.engine.replica.causality.rows);
-    }
-
-    /// Like [`Member::copy_now`] for a single member, even one that has long been unresponsive. Call it when a
-    /// connection to the member is restored. Does nothing for this node itself or for an unknown index.
-    pub fn copy_now_to(&mut self, member: NodeIndex) {
-        self.engine.gossip.copy_to_one(member);
-    }
-
-    #[doc(hidden)]
-    /// The sequence number up to which another member is known to store this node's changes. O(1).
-    #[must_use]
-    pub fn acknowledged_by(&self, member: NodeIndex) -> u64 {
-        let Engine { replica, gossip, .. } = &self.engine;
-        gossip.acknowledged_by(member, replica.sum().short(), replica.own_seq())
-    }
-
-    #[doc(hidden)]
-    /// Asks a member for its digest, which updates [`Member::acknowledged_by`]. With the `relay` strategy, most members
-    /// otherwise talk only to their relay.
-    pub fn request_digest(&mut self, member: NodeIndex) {
-        self.engine.gossip.request_digest(member);
-    }
-
-    #[doc(hidden)]
-    /// Reports that a reliable transport is still transmitting a message to a member, so that its entries are not sent
-    /// again. Call it after each message to the member, and then twice per second. Needs
-    /// [`Options::fast_transfers`](crate::Options::fast_transfers).
-    pub fn note_transmitting(&mut self, now: Now, member: NodeIndex) {
-        self.engine.gossip.note_transmitting(member, now.at);
     }
 }
