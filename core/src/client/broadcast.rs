@@ -1,12 +1,15 @@
 //! The broadcast set: `broadcast`, `add` with `element`, `read` as a list, `gossip_sync`, `digest`, `digest_sync`.
 
-use super::answer::{Source, fields};
-use super::{Answered, Application, ClientProtocol, Context, Done, Problem, Shape, Strings, value, within_bounds};
+use super::answer::{Source, write_body, write_string};
+use super::{
+    Answered, Application, ClientProtocol, Context, Done, Problem, Shape, Strings, check_text_limit, decode_value,
+};
 use crate::causality::{Arg, Entry};
 use crate::id::Value;
 use crate::output::Sink;
 use crate::replicated::Bound;
-use crate::wire::{BadField, Items, Key, Message, Out, Scalar, Token, Why};
+use crate::storage::Text;
+use crate::wire::{BadField, Items, Key, Message, Out, Scalar, Str, Token, Why};
 
 /// Replies to requests on the broadcast set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,25 +35,28 @@ impl Answer {
     pub(super) fn write<S: Application, W: Sink>(self, out: &mut Out<'_, W>, source: &Source<'_, S>) {
         let set = &source.engine.replica.store.set;
         match self {
-            Self::Messages => list(out, "read_ok\", \"messages\": ", source),
-            Self::Elements => list(out, "read_ok\", \"value\": ", source),
-            Self::Merged(count) => fields(out, &[("gossip_sync_ok\", \"new_count\": ", count)]),
-            Self::Digest => {
-                out.str("digest_ok\", \"digest\": \"");
-                out.hex(set.hash());
-                fields(out, &[("\", \"count\": ", set.len() as u64)]);
-            }
-            Self::DigestsMatch => out.str("digest_sync_ok\", \"match\": true, \"transferred\": 0"),
-            Self::DigestsDiffer { transferred } => {
-                fields(out, &[("digest_sync_ok\", \"match\": false, \"transferred\": ", transferred)]);
-                list(out, ", \"local_messages\": ", source);
-            }
+            Self::Messages => write_body!(out, "read_ok", { "messages" => write_values(out, source) }),
+            Self::Elements => write_body!(out, "read_ok", { "value" => write_values(out, source) }),
+            Self::Merged(count) => write_body!(out, "gossip_sync_ok", { "new_count" => out.unsigned(count) }),
+            Self::Digest => write_body!(out, "digest_ok", {
+                "digest" => write_string(out, |out| out.hex(set.hash())),
+                "count" => out.unsigned(set.len() as u64),
+            }),
+            Self::DigestsMatch => write_body!(out, "digest_sync_ok", {
+                "match" => out.str("true"),
+                "transferred" => out.str("0"),
+            }),
+            Self::DigestsDiffer { transferred } => write_body!(out, "digest_sync_ok", {
+                "match" => out.str("false"),
+                "transferred" => out.unsigned(transferred),
+                "local_messages" => write_values(out, source),
+            }),
         }
     }
 }
 
-fn list<S: Application, W: Sink>(out: &mut Out<'_, W>, before: &str, source: &Source<'_, S>) {
-    out.str(before);
+/// Writes all values of the set as a list.
+fn write_values<S: Application, W: Sink>(out: &mut Out<'_, W>, source: &Source<'_, S>) {
     out.raw(b"[");
     let mut values = source.engine.replica.store.set.values();
     if let Some(first) = values.next() {
@@ -67,18 +73,18 @@ impl<S: Application> ClientProtocol<S> {
     #[inline(always)]
     pub(super) fn broadcast(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
         insert(message, Key::Message, cx)?;
-        self.count_broadcast(cx)
+        self.acknowledge_broadcast(cx)
     }
 
     pub(super) fn broadcast_value(&mut self, value: Value<'_>, cx: &mut Context<'_, S>) -> Answered {
-        within_bounds(value, &cx.engine.limits).map_err(|why| BadField { key: Key::Message, why })?;
+        check_text_limit(value, &cx.engine.limits).map_err(|why| BadField { key: Key::Message, why })?;
         cx.apply(&Entry::bare(value.into()), Key::Message)?;
-        self.count_broadcast(cx)
+        self.acknowledge_broadcast(cx)
     }
 
     #[inline(always)]
     #[expect(clippy::unnecessary_wraps, reason = "handlers return this result directly")]
-    fn count_broadcast(&mut self, cx: &mut Context<'_, S>) -> Answered {
+    fn acknowledge_broadcast(&mut self, cx: &mut Context<'_, S>) -> Answered {
         cx.engine.stats.broadcasts_received += 1;
         self.shape = Some(Shape::Messages);
         Ok(Done::Broadcast.into())
@@ -91,6 +97,7 @@ impl<S: Application> ClientProtocol<S> {
     }
 }
 
+/// Adds the value of the field `key` to the set. An integer needs no scratch space, and takes the inlined path.
 #[cfg_attr(feature = "fast", inline(always))]
 fn insert<S: Application>(message: &Message<'_>, key: Key, cx: &mut Context<'_, S>) -> Result<(), Problem> {
     if let Some(Token::Int(int)) = message.get(key) {
@@ -105,7 +112,7 @@ fn insert<S: Application>(message: &Message<'_>, key: Key, cx: &mut Context<'_, 
 fn insert_text<S: Application>(message: &Message<'_>, key: Key, cx: &mut Context<'_, S>) -> Result<bool, Problem> {
     let scalar = message.scalar(key)?;
     cx.with_scratch(|cx, [scratch, ..]| {
-        let value = value(&scalar, key, &cx.engine.limits, scratch)?;
+        let value = decode_value(&scalar, key, &cx.engine.limits, scratch)?;
         cx.apply(&Entry::bare(value.into()), key)
     })
 }
@@ -124,13 +131,11 @@ pub(super) fn digest_sync<S: Application>(message: &Message<'_>, cx: &mut Contex
             return Err(BadField { key: Key::RemoteMessages, why: Why::Not("a list or null") }.into());
         }
     };
-    let mut digest: heapless::Vec<u8, 16> = heapless::Vec::new();
-    let mut out = crate::wire::Out::new(&mut digest);
-    out.hex(cx.engine.replica.store.set.hash());
-    let _ = out.finish();
-    if core::str::from_utf8(&digest).is_ok_and(|digest| remote.is(digest)) {
+
+    if is_same_digest(remote, cx.engine.replica.store.set.hash()) {
         return Ok(Answer::DigestsMatch.into());
     }
+
     let transferred = match list {
         Some(list) => merge(list, Key::RemoteMessages, cx)?,
         None => 0,
@@ -138,41 +143,83 @@ pub(super) fn digest_sync<S: Application>(message: &Message<'_>, cx: &mut Contex
     Ok(Answer::DigestsDiffer { transferred }.into())
 }
 
-/// Merges all values of a list, or none. The capacity check counts a new value twice if the list contains it twice.
-fn merge<S: Application>(list: Items<'_>, key: Key, cx: &mut Context<'_, S>) -> Result<u64, Problem> {
-    cx.with_scratch(|cx, strings| merge_with(list, key, cx, strings))
+/// Whether `remote` is exactly the string that `digest_ok` reports for `hash`.
+fn is_same_digest(remote: Str<'_>, hash: u64) -> bool {
+    let mut local: heapless::Vec<u8, 16> = heapless::Vec::new();
+    let mut out = Out::new(&mut local);
+    out.hex(hash);
+    // The sixteen digits always fit.
+    let _ = out.finish();
+
+    core::str::from_utf8(&local).is_ok_and(|local| remote.is(local))
 }
 
-fn merge_with<S: Application>(
+/// Merges all values of a list, or none. The capacity check counts a new value twice if the list contains it twice.
+fn merge<S: Application>(list: Items<'_>, key: Key, cx: &mut Context<'_, S>) -> Result<u64, Problem> {
+    cx.with_scratch(|cx, strings| merge_with_scratch(list, key, cx, strings))
+}
+
+fn merge_with_scratch<S: Application>(
     list: Items<'_>,
     key: Key,
     cx: &mut Context<'_, S>,
     [scratch, ..]: &mut Strings<S>,
 ) -> Result<u64, Problem> {
-    let not_values = BadField { key, why: Why::Not("a list of integers and strings") };
-    let (mut new, mut new_bytes) = (0, 0);
-    for token in list.clone() {
-        let scalar = Scalar::of(token).ok_or(not_values)?;
-        let value = value(&scalar, key, &cx.engine.limits, scratch)?;
-        if !cx.engine.replica.store.set.contains(value) {
-            new += 1;
-            new_bytes += if let Value::Text(text) = value { text.len() } else { 0 };
-        }
-    }
-    if new > cx.engine.replica.store.set.room() {
-        return Err(Problem::Full(Bound::Values(cx.engine.limits.values)));
-    }
-    if new_bytes > cx.engine.replica.store.set.text_room() {
-        return Err(Problem::Full(Bound::SetText(cx.engine.limits.set_text_bytes)));
-    }
+    check_capacity(list.clone(), key, cx, scratch)?;
+
     let mut merged = 0;
     for token in list {
-        let scalar = Scalar::of(token).ok_or(not_values)?;
-        let value = value(&scalar, key, &cx.engine.limits, scratch)?;
+        let scalar = parse_item(token, key)?;
+        let value = decode_value(&scalar, key, &cx.engine.limits, scratch)?;
+
         // Skip known values. With a disk each could be staged as a local change, and a list may contain many.
-        if !cx.engine.replica.store.set.contains(value) {
-            merged += u64::from(cx.apply(&Entry::bare(value.into()), key)?);
+        if cx.engine.replica.store.set.contains(value) {
+            continue;
+        }
+
+        let is_new = cx.apply(&Entry::bare(value.into()), key)?;
+        if is_new {
+            merged += 1;
         }
     }
     Ok(merged)
+}
+
+/// Checks that all values of a list are valid, and that the new ones fit into the set.
+fn check_capacity<S: Application>(
+    list: Items<'_>,
+    key: Key,
+    cx: &Context<'_, S>,
+    scratch: &mut impl Text,
+) -> Result<(), Problem> {
+    let set = &cx.engine.replica.store.set;
+    let limits = &cx.engine.limits;
+
+    let mut new_values = 0;
+    let mut new_bytes = 0;
+    for token in list {
+        let scalar = parse_item(token, key)?;
+        let value = decode_value(&scalar, key, limits, scratch)?;
+        if set.contains(value) {
+            continue;
+        }
+
+        new_values += 1;
+        if let Value::Text(text) = value {
+            new_bytes += text.len();
+        }
+    }
+
+    if new_values > set.room() {
+        return Err(Problem::Full(Bound::Values(limits.values)));
+    }
+    if new_bytes > set.text_room() {
+        return Err(Problem::Full(Bound::SetText(limits.set_text_bytes)));
+    }
+    Ok(())
+}
+
+#[inline]
+fn parse_item(token: Token<'_>, key: Key) -> Result<Scalar<'_>, BadField> {
+    Scalar::of(token).ok_or(BadField { key, why: Why::Not("a list of integers and strings") })
 }

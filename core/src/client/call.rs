@@ -1,5 +1,6 @@
 //! Typed forms of the requests that are not an [`Operation`](super::Operation). They run the handlers of the lines.
 
+use super::cluster::MemberChange;
 use super::{Application, ClientProtocol, Context, OperationError, OperationErrorKind, Problem, cluster, tuning};
 use crate::id::Value;
 use crate::wire::{BadField, Token, Why};
@@ -27,22 +28,27 @@ impl<S: Application> ClientProtocol<S> {
         let answered = match call {
             Call::Broadcast(value) => self.broadcast_value(value, cx),
             Call::Add(delta) => self.add_token(Token::Int(delta), cx),
-            Call::Join(id) => cluster::change_member(Some(id), true, cx),
-            Call::Remove(id) => cluster::change_member(Some(id), false, cx),
+            Call::Join(id) => cluster::change_member(Some(id), MemberChange::Join, cx),
+            Call::Remove(id) => cluster::change_member(Some(id), MemberChange::Remove, cx),
             Call::Leave => cluster::leave(cx),
             Call::GossipRound => Ok(tuning::gossip_round(cx).into()),
         };
-        answered.map(drop).map_err(|problem| {
-            let kind = match problem {
-                Problem::Full(_) if cx.engine.replica.is_retired() => OperationErrorKind::Removed,
-                Problem::Full(bound) => OperationErrorKind::Full(bound),
-                Problem::Field(BadField { why: Why::TextTooLong { max }, .. }) => {
-                    OperationErrorKind::TooLong { max_bytes: max }
-                }
-                Problem::Field(BadField { why: Why::Overflow, .. }) => OperationErrorKind::Overflow,
-                _ => OperationErrorKind::Invalid,
-            };
-            OperationError { kind, problem }
-        })
+
+        match answered {
+            Ok(_) => Ok(()),
+            Err(problem) => Err(OperationError { kind: classify(problem, cx), problem }),
+        }
+    }
+}
+
+fn classify<S: Application>(problem: Problem, cx: &Context<'_, S>) -> OperationErrorKind {
+    match problem {
+        Problem::Full(_) if cx.engine.replica.is_retired() => OperationErrorKind::Removed,
+        Problem::Full(bound) => OperationErrorKind::Full(bound),
+        Problem::Field(BadField { why: Why::TextTooLong { max }, .. }) => {
+            OperationErrorKind::TooLong { max_bytes: max }
+        }
+        Problem::Field(BadField { why: Why::Overflow, .. }) => OperationErrorKind::Overflow,
+        _ => OperationErrorKind::Invalid,
     }
 }

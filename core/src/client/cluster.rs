@@ -7,47 +7,63 @@ use crate::storage::{Buf, Limits};
 use crate::wire::{BadField, Key, Kind, Message, Token, Why};
 
 /// The error for a membership change on storage with a fixed membership.
-const FIXED: Problem = Problem::Own { code: 10, text: "the members cannot change" };
+const FIXED_MEMBERSHIP: Problem = Problem::Own { code: 10, text: "the members cannot change" };
 /// The error for `leave` when no other member would remain.
-const ALONE: Problem = Problem::Own { code: 11, text: "no other member remains to take over this node's data" };
+const LAST_MEMBER: Problem = Problem::Own { code: 11, text: "no other member remains to take over this node's data" };
+
+/// The incarnation for a change of the membership that names only the node's id.
+pub(crate) const UNKNOWN_INCARNATION: u64 = 0;
+
+/// Whether a node is added to the cluster or removed from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemberChange {
+    Join,
+    Remove,
+}
 
 /// Sets the members of the cluster from the first `init`.
 ///
 /// # Errors
 /// The request is invalid, and the members remain unset.
 pub fn init<S: Application>(message: &Message<'_>, members: &mut Members<S>, limits: &Limits) -> Result<(), Problem> {
-    let done = fill(message, members, limits);
+    let done = set_members(message, members, limits);
     if done.is_err() {
         members.clear();
     }
     done
 }
 
-fn fill<S: Application>(message: &Message<'_>, members: &mut Members<S>, limits: &Limits) -> Result<(), Problem> {
+fn set_members<S: Application>(
+    message: &Message<'_>,
+    members: &mut Members<S>,
+    limits: &Limits,
+) -> Result<(), Problem> {
     members.clear();
-    each_id(message, limits, |id| members.add(id).map_err(|why| not_a_cluster(why, limits)))?;
+    for_each_id(message, limits, |id| members.add(id).map_err(|why| not_a_cluster(why, limits)))?;
+
     let mut scratch = Id::new();
-    let me = own_id(message, limits, &mut scratch)?;
+    let me = parse_own_id(message, limits, &mut scratch)?;
     members.finish(me).map_err(|why| not_a_cluster(why, limits))
 }
 
-/// Calls `show` for each id in `node_ids`.
-fn each_id(
+/// Calls `visit` for each id in `node_ids`.
+fn for_each_id(
     message: &Message<'_>,
     limits: &Limits,
-    mut show: impl FnMut(&str) -> Result<(), Problem>,
+    mut visit: impl FnMut(&str) -> Result<(), Problem>,
 ) -> Result<(), Problem> {
     let mut scratch = Id::new();
     for token in message.list(Key::NodeIds)? {
         let Token::Text(id) = token else {
             return Err(BadField { key: Key::NodeIds, why: Why::Not("a list of strings") }.into());
         };
-        show(id.unescape(&mut scratch).ok_or(BadField { key: Key::NodeIds, why: not_an_id(limits) })?)?;
+        let id = id.unescape(&mut scratch).ok_or(BadField { key: Key::NodeIds, why: not_an_id(limits) })?;
+        visit(id)?;
     }
     Ok(())
 }
 
-fn own_id<'s>(message: &Message<'s>, limits: &Limits, scratch: &'s mut Id) -> Result<&'s str, Problem> {
+fn parse_own_id<'s>(message: &Message<'s>, limits: &Limits, scratch: &'s mut Id) -> Result<&'s str, Problem> {
     let invalid = BadField { key: Key::NodeId, why: not_an_id(limits) };
     Ok(message.text(Key::NodeId)?.unescape(scratch).ok_or(invalid)?)
 }
@@ -67,9 +83,9 @@ fn not_a_cluster(why: NotACluster, limits: &Limits) -> Problem {
 }
 
 impl<S: Application> ClientProtocol<S> {
-    /// Handles a repeated `init`.
+    /// Acknowledges a repeated `init` if it describes the same cluster as the first.
     #[cold]
-    pub(super) fn repeated_init(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
+    pub(super) fn handle_repeated_init(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
         let members = &cx.engine.replica.causality.members;
         let same = is_same_cluster(message, members, &cx.engine.limits, &mut self.ids)?;
         if same { Ok(Done::Init.into()) } else { Err(Problem::OtherCluster) }
@@ -87,68 +103,93 @@ fn is_same_cluster<S: Application>(
     hashes: &mut S::PerNode<u64>,
 ) -> Result<bool, Problem> {
     hashes.clear();
-    let (mut only_members, mut fits) = (true, true);
-    each_id(message, limits, |id| {
+    let mut all_are_members = true;
+    let mut all_fit = true;
+    for_each_id(message, limits, |id| {
         if !is_valid_id(id, limits.id_bytes) {
             return Err(not_a_cluster(NotACluster::BadId, limits));
         }
-        only_members &= members.find(id).is_some_and(|node| node.at() < members.listed());
-        fits &= hashes.push(hash_bytes(id.as_bytes())).is_ok();
+
+        let was_listed = members.find(id).is_some_and(|node| node.at() < members.listed());
+        all_are_members &= was_listed;
+
+        let pushed = hashes.push(hash_bytes(id.as_bytes()));
+        all_fit &= pushed.is_ok();
         Ok(())
     })?;
+
     heap_sort(hashes, |a, b| a < b);
-    if hashes.windows(2).any(|pair| matches!(pair, [a, b] if a == b)) {
+    let has_duplicates = hashes.windows(2).any(|pair| matches!(pair, [a, b] if a == b));
+    if has_duplicates {
         return Err(not_a_cluster(NotACluster::Twice, limits));
     }
+
     let mut scratch = Id::new();
-    let me = own_id(message, limits, &mut scratch)?;
-    if fits && hashes.binary_search(&hash_bytes(me.as_bytes())).is_err() {
+    let me = parse_own_id(message, limits, &mut scratch)?;
+    // If some ids did not fit, this node's may be among them.
+    let is_absent = all_fit && hashes.binary_search(&hash_bytes(me.as_bytes())).is_err();
+    if is_absent {
         return Err(not_a_cluster(NotACluster::Absent, limits));
     }
+
     // There are no duplicates, so equal lengths mean equal sets, in any order.
-    Ok(only_members && fits && hashes.len() == members.listed() && me == members.id(members.me()))
+    let has_same_members = all_are_members && all_fit && hashes.len() == members.listed();
+    Ok(has_same_members && me == members.id(members.me()))
 }
 
 /// `join`, `leave` and `remove`.
 #[cold]
 pub(super) fn change_members<S: Application>(kind: Kind, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
     if !S::MEMBERS_CHANGE {
-        return Err(FIXED);
+        return Err(FIXED_MEMBERSHIP);
     }
     if kind == Kind::Leave {
         return leave(cx);
     }
-    change_member(message.text(Key::NodeId)?.unescape(&mut Id::new()), kind == Kind::Join, cx)
+
+    let change = if kind == Kind::Join { MemberChange::Join } else { MemberChange::Remove };
+    let mut scratch = Id::new();
+    let id = message.text(Key::NodeId)?.unescape(&mut scratch);
+    change_member(id, change, cx)
 }
 
 pub(super) fn leave<S: Application>(Context { engine, now }: &mut Context<'_, S>) -> Answered {
     if !S::MEMBERS_CHANGE {
-        return Err(FIXED);
+        return Err(FIXED_MEMBERSHIP);
     }
     if !engine.has_remaining_peer() {
-        return Err(ALONE);
+        return Err(LAST_MEMBER);
     }
-    engine.leave(now.at).map_err(rejection)?;
+
+    engine.leave(now.at).map_err(translate_error)?;
     Ok(Done::Leave.into())
 }
 
-/// `id` is `None` if it is too long to be decoded.
-pub(super) fn change_member<S: Application>(id: Option<&str>, joins: bool, cx: &mut Context<'_, S>) -> Answered {
+/// Adds or removes the member `id`, which is `None` if it is too long to be decoded.
+pub(super) fn change_member<S: Application>(
+    id: Option<&str>,
+    change: MemberChange,
+    cx: &mut Context<'_, S>,
+) -> Answered {
     let Context { engine, now } = cx;
     if !S::MEMBERS_CHANGE {
-        return Err(FIXED);
+        return Err(FIXED_MEMBERSHIP);
     }
+
     let invalid = |why| Problem::Field(BadField { key: Key::NodeId, why });
     let max = engine.limits.id_bytes;
     let id = id.filter(|id| is_valid_id(id, max)).ok_or(invalid(Why::NotAnId { max }))?;
+
+    let joins = change == MemberChange::Join;
     if !joins && id == engine.replica.causality.members.id(engine.me()) {
         return Err(invalid(Why::Not("the id of another node")));
     }
-    engine.change_member(id, joins, 0, now.at).map_err(rejection)?;
+
+    engine.change_member(id, joins, UNKNOWN_INCARNATION, now.at).map_err(translate_error)?;
     Ok(if joins { Done::Join } else { Done::Remove }.into())
 }
 
-fn rejection(error: WriteError) -> Problem {
+fn translate_error(error: WriteError) -> Problem {
     match error.as_released() {
         Refused::Full(bound) => Problem::Full(bound),
         _ => Problem::Full(Bound::Own(&"this node cannot make the change now")),

@@ -3,7 +3,7 @@
 use super::{Application, Problem, Strings, too_long};
 use crate::causality::Entry;
 use crate::engine::Engine;
-use crate::replicated::{Accepted, Bound, Refused, WriteError};
+use crate::replicated::{Accepted, Bound, LwwMap, Refused, WriteError};
 use crate::storage::Scratch as _;
 use crate::time::Now;
 use crate::wire::{BadField, Key, Why};
@@ -35,24 +35,30 @@ impl<S: Application> Context<'_, S> {
     #[inline(never)]
     pub(super) fn apply(&mut self, entry: &Entry<'_>, key: Key) -> Result<bool, Problem> {
         let accepted = self.engine.apply(entry, self.now.at);
-        self.on_accepted(accepted, key)
+        self.notify_gossip(accepted, key)
     }
 
     /// Like [`Context::apply`] for the write of a key, which replaces a key of any type.
     #[inline(always)]
     pub(super) fn write(&mut self, entry: &Entry<'_>, field: Key) -> Result<bool, Problem> {
-        // Only level 1 has typed keys, so fixed storage needs no second path.
-        let parts = self.engine.is_level_1().then(|| crate::replicated::LwwMap::<S>::parts_of(entry));
-        let Some((key, value, stamp_us)) = parts.flatten() else { return self.apply(entry, field) };
-        let written = self.engine.write_key(key, value, Some(stamp_us), self.now.at);
-        written.map(|(accepted, _)| accepted.is_some()).map_err(|refused| self.problem(refused, field))
+        // Only the keyspace has typed keys, so fixed storage needs no second path.
+        if self.engine.is_level_1()
+            && let Some((key, value, stamp_us)) = LwwMap::<S>::parts_of(entry)
+        {
+            return match self.engine.write_key(key, value, Some(stamp_us), self.now.at) {
+                Ok((accepted, _)) => Ok(accepted.is_some()),
+                Err(refused) => Err(self.translate_error(refused, field)),
+            };
+        }
+
+        self.apply(entry, field)
     }
 
     /// Like [`Context::apply`], but inlined.
     #[cfg_attr(feature = "fast", inline(always))]
     pub(super) fn apply_inline(&mut self, entry: &Entry<'_>, key: Key) -> Result<bool, Problem> {
         let accepted = self.engine.replica.apply_inline(entry);
-        self.on_accepted(accepted, key)
+        self.notify_gossip(accepted, key)
     }
 
     /// Notifies gossip of an accepted local change. Returns whether the state changed.
@@ -60,23 +66,25 @@ impl<S: Application> Context<'_, S> {
     /// # Errors
     /// The change was rejected.
     #[cfg_attr(feature = "fast", inline(always))]
-    pub(super) fn on_accepted(
+    pub(super) fn notify_gossip(
         &mut self,
         accepted: Result<Option<Accepted>, WriteError>,
         key: Key,
     ) -> Result<bool, Problem> {
         match accepted {
             Ok(Some(accepted)) => {
-                self.engine.on_accepted(accepted, None, self.now.at);
+                let from_peer = None;
+                self.engine.on_accepted(accepted, from_peer, self.now.at);
                 Ok(true)
             }
             Ok(None) => Ok(false),
-            Err(refused) => Err(self.problem(refused, key)),
+            Err(refused) => Err(self.translate_error(refused, key)),
         }
     }
 
+    /// Translates a rejected change into the client's error. `key` is the request's field that the error names.
     #[cold]
-    fn problem(&self, error: WriteError, key: Key) -> Problem {
+    fn translate_error(&self, error: WriteError, key: Key) -> Problem {
         match error.as_released() {
             Refused::Full(bound) => Problem::Full(bound),
             Refused::ClockAhead => {

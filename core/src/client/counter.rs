@@ -1,6 +1,6 @@
 //! The PN-counter: `add` with `delta`, `read` as an integer, `gossip_status`.
 
-use super::answer::{Source, fields};
+use super::answer::{Source, write_body};
 use super::{Answered, Application, ClientProtocol, Context, Done, Shape};
 use crate::config::Workload;
 use crate::output::Sink;
@@ -27,21 +27,14 @@ pub enum Answer {
 impl Answer {
     pub(super) fn write<S: Application, W: Sink>(self, out: &mut Out<'_, W>, _: &Source<'_, S>) {
         match self {
-            Self::Value(value) => {
-                out.str("read_ok\", \"value\": ");
-                out.wide(value);
-            }
+            Self::Value(value) => write_body!(out, "read_ok", { "value" => out.wide(value) }),
             Self::Status { local_value, gossip_rounds, peers_synced, convergence_ms } => {
-                out.str("gossip_status_ok\", \"local_value\": ");
-                out.wide(local_value);
-                fields(
-                    out,
-                    &[
-                        (", \"gossip_rounds\": ", gossip_rounds),
-                        (", \"peers_synced\": ", peers_synced),
-                        (", \"convergence_ms\": ", convergence_ms),
-                    ],
-                );
+                write_body!(out, "gossip_status_ok", {
+                    "local_value" => out.wide(local_value),
+                    "gossip_rounds" => out.unsigned(gossip_rounds),
+                    "peers_synced" => out.unsigned(peers_synced),
+                    "convergence_ms" => out.unsigned(convergence_ms),
+                });
             }
         }
     }
@@ -54,12 +47,16 @@ impl<S: Application> ClientProtocol<S> {
 
     #[inline(always)]
     pub(super) fn add_token(&mut self, delta: Token<'_>, cx: &mut Context<'_, S>) -> Answered {
-        let min = if cx.engine.config.workload == Some(Workload::GCounter) { 0 } else { i64::MIN };
+        let is_grow_only = cx.engine.config.workload == Some(Workload::GCounter);
+        let min = if is_grow_only { 0 } else { i64::MIN };
         let delta = integer(delta, min, i64::MAX).map_err(|why| BadField { key: Key::Delta, why })?;
+
         let accepted = cx.engine.replica.add(delta);
-        if cx.on_accepted(accepted, Key::Delta)? {
+        let has_changed = cx.notify_gossip(accepted, Key::Delta)?;
+        if has_changed {
             self.bench.counter_changed(cx.engine.replica.last_seq(), cx.now.at);
         }
+
         self.shape = Some(Shape::Count);
         Ok(Done::Add.into())
     }

@@ -1,12 +1,11 @@
 //! The key-value store: `write`, `kv_read`, `kv_merge`, `kv_delete`.
 
-use super::answer::{Source, fields};
-use super::basic::pairs;
+use super::answer::{Source, write_body};
 use super::operation::{Operation, execute};
 #[cfg(feature = "alloc")]
 use super::payload::PayloadSink;
-use super::seconds::micros;
-use super::{Answered, Application, ClientProtocol, Context, Problem, Strings, value};
+use super::seconds::parse_micros;
+use super::{Answered, Application, ClientProtocol, Context, Problem, Strings, decode_value};
 #[cfg(feature = "alloc")]
 use crate::engine::Untyped;
 use crate::id::Value;
@@ -14,7 +13,7 @@ use crate::output::Sink;
 use crate::replicated::{LwwMap, Needs};
 #[cfg(feature = "alloc")]
 use crate::storage::Buf;
-use crate::wire::{BadField, Key, Message, Out, Scalar, Token, Why};
+use crate::wire::{BadField, Key, Message, Out, Pairs, Scalar, Str, Token, Why};
 
 /// Replies to requests on the key-value store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,14 +42,8 @@ pub enum Answer {
 impl Answer {
     pub(super) fn write<S: Application, W: Sink>(self, out: &mut Out<'_, W>, source: &Source<'_, S>) {
         match self {
-            Self::Written { stamp_us } => {
-                out.str("write_ok\", \"ts\": ");
-                out.seconds(stamp_us);
-            }
-            Self::Deleted { stamp_us } => {
-                out.str("kv_delete_ok\", \"ts\": ");
-                out.seconds(stamp_us);
-            }
+            Self::Written { stamp_us } => write_body!(out, "write_ok", { "ts" => out.seconds(stamp_us) }),
+            Self::Deleted { stamp_us } => write_body!(out, "kv_delete_ok", { "ts" => out.seconds(stamp_us) }),
             Self::Read(at) => {
                 let slot = source.engine.replica.store.map.shown(at);
                 debug_assert!(
@@ -58,85 +51,86 @@ impl Answer {
                     "the value that the handler found must still exist when the reply is polled"
                 );
                 let Some((key, value, stamp_us)) = slot else { return };
-                write_read(out, key, value, stamp_us);
+                write_kv_read_ok(out, key, value, stamp_us);
             }
             #[cfg(feature = "alloc")]
             Self::ReadCounter => out.raw(&source.protocol.payload),
-            Self::Updated(count) => fields(out, &[("kv_merge_ok\", \"updated\": ", count)]),
-            Self::Txn => {
-                out.str("txn_ok\", \"txn\": ");
-                out.raw(&source.protocol.payload);
-            }
+            Self::Updated(count) => write_body!(out, "kv_merge_ok", { "updated" => out.unsigned(count) }),
+            Self::Txn => write_body!(out, "txn_ok", { "txn" => out.raw(&source.protocol.payload) }),
         }
     }
 }
 
 #[inline(always)]
-fn write_read<W: Sink>(out: &mut Out<'_, W>, key: Value<'_>, value: Value<'_>, stamp_us: u64) {
-    out.str("kv_read_ok\", \"key\": ");
-    out.value(key);
-    out.str(", \"value\": ");
-    out.value(value);
-    out.str(", \"ts\": ");
-    out.seconds(stamp_us);
+fn write_kv_read_ok<W: Sink>(out: &mut Out<'_, W>, key: Value<'_>, value: Value<'_>, stamp_us: u64) {
+    write_body!(out, "kv_read_ok", {
+        "key" => out.value(key),
+        "value" => out.value(value),
+        "ts" => out.seconds(stamp_us),
+    });
 }
 
 pub(super) fn write<S: Application>(message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
-    cx.with_scratch(|cx, strings| write_with(message, cx, strings))
+    cx.with_scratch(|cx, strings| write_with_scratch(message, cx, strings))
 }
 
-fn write_with<S: Application>(
+fn write_with_scratch<S: Application>(
     message: &Message<'_>,
     cx: &mut Context<'_, S>,
     [for_key, for_value, buffer]: &mut Strings<S>,
 ) -> Answered {
-    let (key, new) = (message.scalar(Key::Key)?, message.scalar(Key::Value)?);
-    let key = value(&key, Key::Key, &cx.engine.limits, for_key)?;
-    let new = value(&new, Key::Value, &cx.engine.limits, for_value)?;
-    let done = execute(cx.engine, Operation::Put { key, value: new, ttl_ms: None }, buffer, cx.now.at);
-    Ok(Answer::Written { stamp_us: done.map_err(|error| error.problem)?.stamp_us }.into())
+    let key = message.scalar(Key::Key)?;
+    let value = message.scalar(Key::Value)?;
+    let key = decode_value(&key, Key::Key, &cx.engine.limits, for_key)?;
+    let value = decode_value(&value, Key::Value, &cx.engine.limits, for_value)?;
+
+    let put = Operation::Put { key, value, ttl_ms: None };
+    let executed = execute(cx.engine, put, buffer, cx.now.at).map_err(|error| error.problem)?;
+    Ok(Answer::Written { stamp_us: executed.stamp_us }.into())
 }
 
 pub(super) fn delete<S: Application>(message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
     cx.with_scratch(|cx, [for_key, buffer, ..]| {
         let key = message.scalar(Key::Key)?;
-        let key = value(&key, Key::Key, &cx.engine.limits, for_key)?;
-        let done = execute(cx.engine, Operation::Delete { key }, buffer, cx.now.at);
-        Ok(Answer::Deleted { stamp_us: done.map_err(|error| error.problem)?.stamp_us }.into())
+        let key = decode_value(&key, Key::Key, &cx.engine.limits, for_key)?;
+
+        let delete = Operation::Delete { key };
+        let executed = execute(cx.engine, delete, buffer, cx.now.at).map_err(|error| error.problem)?;
+        Ok(Answer::Deleted { stamp_us: executed.stamp_us }.into())
     })
 }
 
 /// One entry of `kv_merge`.
-struct Offer<'a> {
+struct MergeEntry<'a> {
     key: Scalar<'a>,
     value: Scalar<'a>,
     stamp_us: u64,
 }
 
-/// Iterates over the entries of a `kv_merge`. Callers stop at the first invalid entry.
-fn offers<'a>(message: &Message<'a>) -> Result<impl Iterator<Item = Result<Offer<'a>, BadField>>, BadField> {
-    let entries = message.object(Key::Entries)?;
-    Ok(entries
-        .map(|(key, entry)| offer(entry).map(|(value, stamp_us)| Offer { key: Scalar::Text(key), value, stamp_us })))
-}
+/// Parses one field of `entries`: a key, and an object with its `value` and `ts`.
+fn parse_merge_entry<'a>(key: Str<'a>, token: Token<'a>) -> Result<MergeEntry<'a>, BadField> {
+    let expected = |what| BadField { key: Key::Entries, why: Why::Not(what) };
+    let malformed = expected("an object of {value, ts}, each an integer or string and a time in seconds");
+    let Token::Object(object) = token else { return Err(malformed) };
 
-fn offer(entry: Token<'_>) -> Result<(Scalar<'_>, u64), BadField> {
-    let bad = |what| BadField { key: Key::Entries, why: Why::Not(what) };
-    let form = bad("an object of {value, ts}, each an integer or string and a time in seconds");
-    let (mut value, mut stamp) = (None, None);
-    for (name, token) in pairs(entry).ok_or(form)? {
-        let twice = if name.is("value") {
-            value.replace(Scalar::of(token).ok_or(form)?).is_some()
+    let mut value = None;
+    let mut stamp_us = None;
+    for (name, token) in Pairs::new(object) {
+        let mut is_duplicate = false;
+        if name.is("value") {
+            is_duplicate = value.is_some();
+            value = Some(Scalar::of(token).ok_or(malformed)?);
         } else if name.is("ts") {
-            stamp.replace(micros(token).ok_or(form)?).is_some()
-        } else {
-            false
-        };
-        if twice {
-            return Err(bad("an object of {value, ts} without duplicate fields"));
+            is_duplicate = stamp_us.is_some();
+            stamp_us = Some(parse_micros(token).ok_or(malformed)?);
+        }
+
+        if is_duplicate {
+            return Err(expected("an object of {value, ts} without duplicate fields"));
         }
     }
-    value.zip(stamp).ok_or(form)
+
+    Ok(MergeEntry { key: Scalar::Text(key), value: value.ok_or(malformed)?, stamp_us: stamp_us.ok_or(malformed)? })
 }
 
 /// Only a strictly later timestamp replaces a value; on a tie the stored value wins.
@@ -152,66 +146,107 @@ impl<S: Application> ClientProtocol<S> {
         [for_key, ..]: &mut Strings<S>,
     ) -> Answered {
         let scalar = message.scalar(Key::Key)?;
-        let key = value(&scalar, Key::Key, &cx.engine.limits, for_key)?;
-        let found = cx.engine.read(key);
+        let key = decode_value(&scalar, Key::Key, &cx.engine.limits, for_key)?;
+        let slot = cx.engine.read(key);
+
         #[cfg(feature = "alloc")]
         match cx.engine.untyped(key) {
             Untyped::Root => {}
             Untyped::Other => return Err(super::OperationError::WRONG_TYPE.problem),
-            Untyped::Counter(int, stamp_us) => {
-                self.payload.clear();
-                let too_long = Why::TooLong { max: self.payload.limit(), unit: "bytes" };
-                let mut sink = PayloadSink(&mut self.payload);
-                let mut out = Out::new(&mut sink);
-                write_read(&mut out, key, Value::Int(int), stamp_us);
-                out.finish().map_err(|_| BadField { key: Key::Key, why: too_long })?;
-                return Ok(Answer::ReadCounter.into());
-            }
+            Untyped::Counter(total, stamp_us) => return self.render_keyspace_counter(key, total, stamp_us),
         }
-        let map = &cx.engine.replica.store.map;
-        let found = found.filter(|at| map.shown(*at).is_some());
-        found.map(|at| Answer::Read(at).into()).ok_or(Problem::KeyNotFound)
+
+        match slot {
+            Some(at) if cx.engine.replica.store.map.shown(at).is_some() => Ok(Answer::Read(at).into()),
+            Some(_) | None => Err(Problem::KeyNotFound),
+        }
     }
 
+    /// Writes `kv_read_ok` to the payload, because a counter's total has no slot to render the reply from.
+    #[cfg(feature = "alloc")]
+    fn render_keyspace_counter(&mut self, key: Value<'_>, total: i64, stamp_us: u64) -> Answered {
+        self.payload.clear();
+        let too_long = Why::TooLong { max: self.payload.limit(), unit: "bytes" };
+
+        let mut sink = PayloadSink(&mut self.payload);
+        let mut out = Out::new(&mut sink);
+        write_kv_read_ok(&mut out, key, Value::Int(total), stamp_us);
+        out.finish().map_err(|_| BadField { key: Key::Key, why: too_long })?;
+
+        Ok(Answer::ReadCounter.into())
+    }
+
+    /// Merges the entries that are later than the stored ones. All are validated before the first is written.
     pub(super) fn kv_merge(
         &mut self,
         message: &Message<'_>,
         cx: &mut Context<'_, S>,
-        [for_key, for_value, ..]: &mut Strings<S>,
+        strings: &mut Strings<S>,
     ) -> Answered {
-        make_space(cx, |cx, needs| {
-            for offer in offers(message)? {
-                let offer = offer?;
-                let key = value(&offer.key, Key::Entries, &cx.engine.limits, for_key)?;
-                let new = value(&offer.value, Key::Entries, &cx.engine.limits, for_value)?;
-                let max_ms = cx.engine.config.max_clock_ahead_ms;
-                let ahead = BadField { key: Key::Entries, why: Why::ClockAhead { max_ms } };
-                cx.engine.replica.causality.clock.check(offer.stamp_us).map_err(|_| ahead)?;
-                let map = &cx.engine.replica.store.map;
-                if is_later(map.stamp_us(key), offer.stamp_us) {
-                    // Do not credit the overwritten value, because a key may appear twice.
-                    map.count(needs, key, new, false);
-                }
-            }
-            Ok(())
-        })?;
-        let mut updated = 0;
-        for offer in offers(message)? {
-            let offer = offer?;
-            let key = value(&offer.key, Key::Entries, &cx.engine.limits, for_key)?;
-            let new = value(&offer.value, Key::Entries, &cx.engine.limits, for_value)?;
-            #[cfg(feature = "alloc")]
-            if !is_later(cx.engine.created_us(key, cx.now), offer.stamp_us) {
-                continue;
-            }
-            if is_later(cx.engine.replica.store.map.stamp_us(key), offer.stamp_us) {
-                let entry = LwwMap::<S>::write(key, new, offer.stamp_us);
-                updated += u64::from(cx.write(&entry, Key::Entries)?);
-                cx.engine.detect_stale_reads(&entry);
-            }
-        }
+        make_space(cx, |cx, needs| check_merge(message, cx, needs, strings))?;
+        let updated = apply_merge(message, cx, strings)?;
         Ok(Answer::Updated(updated).into())
     }
+}
+
+/// Validates the entries of a `kv_merge`, and adds the space that they need to `needs`.
+fn check_merge<S: Application>(
+    message: &Message<'_>,
+    cx: &Context<'_, S>,
+    needs: &mut Needs,
+    [for_key, for_value, ..]: &mut Strings<S>,
+) -> Result<(), Problem> {
+    for (key, token) in message.object(Key::Entries)? {
+        let MergeEntry { key, value, stamp_us } = parse_merge_entry(key, token)?;
+        let key = decode_value(&key, Key::Entries, &cx.engine.limits, for_key)?;
+        let value = decode_value(&value, Key::Entries, &cx.engine.limits, for_value)?;
+
+        let max_ms = cx.engine.config.max_clock_ahead_ms;
+        let too_far_ahead = BadField { key: Key::Entries, why: Why::ClockAhead { max_ms } };
+        cx.engine.replica.causality.clock.check(stamp_us).map_err(|_| too_far_ahead)?;
+
+        let map = &cx.engine.replica.store.map;
+        if is_later(map.stamp_us(key), stamp_us) {
+            // A key may appear twice, and its old value is freed only once.
+            let credits_old_value = false;
+            map.count(needs, key, value, credits_old_value);
+        }
+    }
+    Ok(())
+}
+
+/// Writes the entries of a validated `kv_merge`. Returns how many changed the state.
+fn apply_merge<S: Application>(
+    message: &Message<'_>,
+    cx: &mut Context<'_, S>,
+    [for_key, for_value, ..]: &mut Strings<S>,
+) -> Result<u64, Problem> {
+    let mut updated = 0;
+    for (key, token) in message.object(Key::Entries)? {
+        let MergeEntry { key, value, stamp_us } = parse_merge_entry(key, token)?;
+        let key = decode_value(&key, Key::Entries, &cx.engine.limits, for_key)?;
+        let value = decode_value(&value, Key::Entries, &cx.engine.limits, for_value)?;
+
+        // In the keyspace, the entry also competes with a counter, hash or set under its key.
+        #[cfg(feature = "alloc")]
+        {
+            let typed_stamp_us = cx.engine.created_us(key, cx.now);
+            if !is_later(typed_stamp_us, stamp_us) {
+                continue;
+            }
+        }
+        if !is_later(cx.engine.replica.store.map.stamp_us(key), stamp_us) {
+            continue;
+        }
+
+        let entry = LwwMap::<S>::write(key, value, stamp_us);
+        let has_changed = cx.write(&entry, Key::Entries)?;
+        if has_changed {
+            updated += 1;
+        }
+        cx.engine.detect_stale_reads(&entry);
+    }
+    Ok(updated)
 }
 
 /// Checks that several writes fit together, and evicts dead entries until they do. `count` adds up their needs.
@@ -225,11 +260,19 @@ pub(super) fn make_space<S: Application>(
     loop {
         let mut needs = Needs::default();
         count(cx, &mut needs)?;
+
         let map = &cx.engine.replica.store.map;
-        match map.admit_group(&needs).and_then(|()| map.check_capacity(&needs)) {
-            Ok(()) => return Ok(needs),
-            Err(bound) if cx.engine.is_level_1() && cx.engine.evict(bound, attempt, cx.now.at) => attempt += 1,
-            Err(bound) => return Err(Problem::Full(bound)),
+        let fits = map.admit_group(&needs).and_then(|()| map.check_capacity(&needs));
+        let Err(bound) = fits else { return Ok(needs) };
+
+        // Only the keyspace can evict entries.
+        if !cx.engine.is_level_1() {
+            return Err(Problem::Full(bound));
         }
+        let has_evicted = cx.engine.evict(bound, attempt, cx.now.at);
+        if !has_evicted {
+            return Err(Problem::Full(bound));
+        }
+        attempt += 1;
     }
 }

@@ -15,61 +15,96 @@ pub(super) const NAMES: &[&str] =
 pub(super) fn handle<S: Application>(
     name: &'static str,
     request: &Request<'_>,
-    [one, two, scratch]: &mut Strings<S>,
+    [for_name, for_value, scratch]: &mut Strings<S>,
     cx: RequestContext<'_, S>,
 ) -> Result<Replied, RequestError> {
     let (operation, reply_type) = match name {
-        "counter_read" => {
-            let value = cx.engine.counter(text(request, "counter", one)?);
-            let value = value.ok_or(RequestError(Problem::KeyNotFound))?;
-            return cx.reply("counter_read_ok", |fields| fields.wide("value", value));
-        }
-        "set_read" => {
-            let set = text(request, "set", one)?;
-            let RequestContext { engine, payload, .. } = cx;
-            return reply::<S>(payload, "set_read_ok", |fields| {
-                fields.list("value", engine.elements(set).map(Value::Text));
-            });
-        }
-        "counter_add" => {
-            let name = text(request, "counter", one)?;
-            (Operation::CounterAdd { name, delta: request.int("delta", i64::MIN, i64::MAX)? }, "counter_add_ok")
-        }
-        "counter_delete" => (Operation::CounterDelete { name: text(request, "counter", one)? }, "counter_delete_ok"),
-        "set_delete" => (Operation::SetDelete { set: text(request, "set", one)? }, "set_delete_ok"),
-        "set_add" => (
-            Operation::SetAdd { set: text(request, "set", one)?, element: text(request, "element", two)? },
-            "set_add_ok",
-        ),
-        "set_remove" => {
-            let (set, element) = (text(request, "set", one)?, text(request, "element", two)?);
-            (Operation::SetRemove { set, element }, "set_remove_ok")
-        }
-        "kv_write" => {
-            let (key, value) = (request.value("key", one)?, request.value("value", two)?);
-            let ttl_ms = Some(request.int("ttl", 1, u32::MAX.into())?.cast_unsigned() * 1_000);
-            (Operation::Put { key, value, ttl_ms }, "kv_write_ok")
-        }
-        _ => return Err(RequestError::UNKNOWN_TYPE),
+        "counter_read" => return read_counter(parse_name(request, "counter", for_name)?, cx),
+        "set_read" => return read_set(parse_name(request, "set", for_name)?, cx),
+        _ => parse_write(name, request, for_name, for_value)?,
     };
-    let done = execute(cx.engine, operation, scratch, cx.now.at).map_err(|error| RequestError(error.problem))?;
+
+    let executed = execute(cx.engine, operation, scratch, cx.now.at).map_err(|error| RequestError(error.problem))?;
+
     cx.reply(reply_type, |fields| match operation {
-        Operation::CounterAdd { .. } => fields.wide("value", done.counter),
-        Operation::Put { .. } => fields.seconds("ts", done.stamp_us),
+        Operation::CounterAdd { .. } => fields.wide("value", executed.counter),
+        Operation::Put { .. } => fields.seconds("ts", executed.stamp_us),
         _ => {}
     })
 }
 
+fn read_counter<S: Application>(name: &str, cx: RequestContext<'_, S>) -> Result<Replied, RequestError> {
+    let value = cx.engine.counter(name).ok_or(RequestError(Problem::KeyNotFound))?;
+    cx.reply("counter_read_ok", |fields| fields.wide("value", value))
+}
+
+fn read_set<S: Application>(
+    set: &str,
+    RequestContext { engine, payload, .. }: RequestContext<'_, S>,
+) -> Result<Replied, RequestError> {
+    // `RequestContext::reply` would consume the engine, which the list is read from.
+    reply::<S>(payload, "set_read_ok", |fields| {
+        fields.list("value", engine.elements(set).map(Value::Text));
+    })
+}
+
+/// Returns the operation that a request asks for, and the type of its reply.
+fn parse_write<'s>(
+    request_type: &str,
+    request: &Request<'s>,
+    for_name: &'s mut impl Text,
+    for_value: &'s mut impl Text,
+) -> Result<(Operation<'s>, &'static str), RequestError> {
+    match request_type {
+        "counter_add" => {
+            let name = parse_name(request, "counter", for_name)?;
+            let delta = request.int("delta", i64::MIN, i64::MAX)?;
+            Ok((Operation::CounterAdd { name, delta }, "counter_add_ok"))
+        }
+        "counter_delete" => {
+            let name = parse_name(request, "counter", for_name)?;
+            Ok((Operation::CounterDelete { name }, "counter_delete_ok"))
+        }
+        "set_delete" => {
+            let set = parse_name(request, "set", for_name)?;
+            Ok((Operation::SetDelete { set }, "set_delete_ok"))
+        }
+        "set_add" => {
+            let set = parse_name(request, "set", for_name)?;
+            let element = parse_name(request, "element", for_value)?;
+            Ok((Operation::SetAdd { set, element }, "set_add_ok"))
+        }
+        "set_remove" => {
+            let set = parse_name(request, "set", for_name)?;
+            let element = parse_name(request, "element", for_value)?;
+            Ok((Operation::SetRemove { set, element }, "set_remove_ok"))
+        }
+        "kv_write" => {
+            let key = request.value("key", for_name)?;
+            let value = request.value("value", for_value)?;
+            let ttl_s = request.int("ttl", 1, u32::MAX.into())?.cast_unsigned();
+            Ok((Operation::Put { key, value, ttl_ms: Some(ttl_s * 1_000) }, "kv_write_ok"))
+        }
+        _ => Err(RequestError::UNKNOWN_TYPE),
+    }
+}
+
 /// Reads a name or an element. An integer is converted to its decimal string.
-fn text<'s>(request: &Request<'s>, field: &'static str, scratch: &'s mut impl Text) -> Result<&'s str, RequestError> {
+fn parse_name<'s>(
+    request: &Request<'s>,
+    field: &'static str,
+    scratch: &'s mut impl Text,
+) -> Result<&'s str, RequestError> {
     if let Ok(int) = request.int(field, i64::MIN, i64::MAX) {
         scratch.clear();
         // The buffer is large enough for a row name, so any integer fits.
         let _ = append(scratch, format_args!("{int}"));
         return Ok(scratch.as_str());
     }
+
     match request.value(field, scratch)? {
         Value::Text(text) => Ok(text),
+        // Every integer was handled above.
         Value::Int(_) => Ok(""),
     }
 }

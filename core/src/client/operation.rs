@@ -3,7 +3,7 @@
 //! The line protocol and [`Member::execute`](crate::Member::execute) both end here, so they validate and fail alike.
 
 use super::problem::ProblemText;
-use super::{Problem, too_long, within_bounds};
+use super::{Problem, check_text_limit, too_long};
 use crate::engine::Engine;
 use crate::id::Value;
 use crate::replicated::keyspace::typed_entry::BASE64_PREFIX;
@@ -12,6 +12,7 @@ use crate::storage::{Limits, Text};
 use crate::time::Instant;
 use crate::wire::{BadField, Key, Why};
 
+// The message below names this limit.
 const _: () = assert!(NAMES_BYTES_MAX == 160);
 const BAD_NAME: Problem = Problem::Own {
     code: 12,
@@ -226,66 +227,139 @@ pub(crate) fn execute<S: Product>(
     scratch: &mut impl Text,
     now: Instant,
 ) -> Result<Executed, OperationError> {
-    let limits = &*engine.limits;
-    let stamped = |stamp_us| Executed { stamp_us, counter: 0 };
-    let (field, done) = match operation {
-        Operation::Put { key, value, ttl_ms: None } => {
-            check_plain(key, Key::Key, limits)?;
-            check_plain(value, Key::Value, limits)?;
-            ("value", engine.write_key_now(key, Some(value), now).map(stamped))
-        }
-        Operation::Put { key, value, ttl_ms: Some(ttl_ms) } => {
-            check_plain(key, Key::Key, limits)?;
-            // The value is stored behind the TTL prefix, so it may itself start with U+FDD0, unless it would then be
-            // read as binary data.
-            if S::ADJUSTABLE && matches!(value, Value::Text(text) if text.starts_with(BASE64_PREFIX)) {
-                check_plain(value, Key::Value, limits)?;
-            }
-            check_length(value, "value", limits)?;
-            let written = engine.write_with_ttl(key, value, ttl_ms, scratch, now);
-            if written == Err(WriteError::TooLong) {
-                let kind = OperationErrorKind::TooLong { max_bytes: engine.limits.text_bytes };
-                return Err(OperationError { kind, problem: TOO_LONG_WITH_TTL });
-            }
-            ("value", written.map(|(_, stamp_us)| stamped(stamp_us)))
-        }
-        Operation::Delete { key } => {
-            check_plain(key, Key::Key, limits)?;
-            ("key", engine.write_key_now(key, None, now).map(stamped))
-        }
-        Operation::CounterAdd { name, delta } => {
-            check_length(Value::Text(name), "counter", limits)?;
-            check_name(&Named::Counter(name))?;
-            let added = engine.add_to_counter(name, delta, now);
-            let total = |(_, staged)| Executed { stamp_us: 0, counter: engine.counter(name).unwrap_or(0) + staged };
-            ("counter", added.map(total))
-        }
+    match operation {
+        Operation::Put { key, value, ttl_ms: None } => put(engine, key, value, now),
+        Operation::Put { key, value, ttl_ms: Some(ttl_ms) } => put_with_ttl(engine, key, value, ttl_ms, scratch, now),
+        Operation::Delete { key } => delete(engine, key, now),
+        Operation::CounterAdd { name, delta } => add_to_counter(engine, name, delta, now),
         #[cfg(feature = "alloc")]
         Operation::CounterAddWithTtl { name, delta, ttl_ms } => {
-            check_length(Value::Text(name), "counter", limits)?;
-            check_name(&Named::Counter(name))?;
-            let added = engine.add_to_window(name, delta, Some(ttl_ms), now);
-            let staged = added.map_err(|refused| OperationError::refused_typed(refused, engine))?.map_or(0, |it| it.1);
-            return Ok(Executed { stamp_us: 0, counter: engine.counter(name).unwrap_or(0) + staged });
+            add_to_keyspace_counter(engine, name, delta, ttl_ms, now)
         }
         Operation::CounterDelete { name } => {
-            check_length(Value::Text(name), "counter", limits)?;
-            ("counter", engine.delete_named(&Named::Counter(name), now).map(|_| Executed::default()))
+            check_length(Value::Text(name), "counter", &engine.limits)?;
+            delete_named(engine, &Named::Counter(name), "counter", now)
         }
         Operation::SetAdd { set, element } => {
-            check_element(set, element, limits)?;
-            ("element", engine.insert(set, element, now).map(|_| Executed::default()))
+            check_element(set, element, &engine.limits)?;
+            engine.insert(set, element, now).map_err(|error| OperationError::refused(error, "element", engine))?;
+            Ok(Executed::default())
         }
         Operation::SetRemove { set, element } => {
-            check_element(set, element, limits)?;
-            ("element", engine.delete_named(&Named::Element { set, element }, now).map(|_| Executed::default()))
+            check_element(set, element, &engine.limits)?;
+            delete_named(engine, &Named::Element { set, element }, "element", now)
         }
         Operation::SetDelete { set } => {
-            check_length(Value::Text(set), "set", limits)?;
-            ("set", engine.delete_named(&Named::Set(set), now).map(|_| Executed::default()))
+            check_length(Value::Text(set), "set", &engine.limits)?;
+            delete_named(engine, &Named::Set(set), "set", now)
         }
+    }
+}
+
+#[inline(always)]
+fn put<S: Product>(
+    engine: &mut Engine<S>,
+    key: Value<'_>,
+    value: Value<'_>,
+    now: Instant,
+) -> Result<Executed, OperationError> {
+    check_plain(key, Key::Key, &engine.limits)?;
+    check_plain(value, Key::Value, &engine.limits)?;
+
+    match engine.write_key_now(key, Some(value), now) {
+        Ok(stamp_us) => Ok(Executed { stamp_us, counter: 0 }),
+        Err(error) => Err(OperationError::refused(error, "value", engine)),
+    }
+}
+
+#[inline(always)]
+fn put_with_ttl<S: Product>(
+    engine: &mut Engine<S>,
+    key: Value<'_>,
+    value: Value<'_>,
+    ttl_ms: u64,
+    scratch: &mut impl Text,
+    now: Instant,
+) -> Result<Executed, OperationError> {
+    check_plain(key, Key::Key, &engine.limits)?;
+    // The value is stored behind the TTL prefix, so it may itself start with U+FDD0, unless the keyspace would then
+    // read it as binary data.
+    if S::ADJUSTABLE && matches!(value, Value::Text(text) if text.starts_with(BASE64_PREFIX)) {
+        check_plain(value, Key::Value, &engine.limits)?;
+    }
+    check_length(value, "value", &engine.limits)?;
+
+    match engine.write_with_ttl(key, value, ttl_ms, scratch, now) {
+        Ok((_, stamp_us)) => Ok(Executed { stamp_us, counter: 0 }),
+        Err(WriteError::TooLong) => {
+            let kind = OperationErrorKind::TooLong { max_bytes: engine.limits.text_bytes };
+            Err(OperationError { kind, problem: TOO_LONG_WITH_TTL })
+        }
+        Err(error) => Err(OperationError::refused(error, "value", engine)),
+    }
+}
+
+#[inline(always)]
+fn delete<S: Product>(engine: &mut Engine<S>, key: Value<'_>, now: Instant) -> Result<Executed, OperationError> {
+    check_plain(key, Key::Key, &engine.limits)?;
+
+    let tombstone = None;
+    match engine.write_key_now(key, tombstone, now) {
+        Ok(stamp_us) => Ok(Executed { stamp_us, counter: 0 }),
+        Err(error) => Err(OperationError::refused(error, "key", engine)),
+    }
+}
+
+#[inline(always)]
+fn add_to_counter<S: Product>(
+    engine: &mut Engine<S>,
+    name: &str,
+    delta: i64,
+    now: Instant,
+) -> Result<Executed, OperationError> {
+    check_length(Value::Text(name), "counter", &engine.limits)?;
+    check_name(&Named::Counter(name))?;
+
+    let added = engine.add_to_counter(name, delta, now);
+    let (_, staged) = added.map_err(|error| OperationError::refused(error, "counter", engine))?;
+
+    let committed = engine.counter(name).unwrap_or(0);
+    Ok(Executed { stamp_us: 0, counter: committed + staged })
+}
+
+/// Adds to a counter with a TTL, which only the keyspace supports.
+#[cfg(feature = "alloc")]
+#[inline(always)]
+fn add_to_keyspace_counter<S: Product>(
+    engine: &mut Engine<S>,
+    name: &str,
+    delta: i64,
+    ttl_ms: u64,
+    now: Instant,
+) -> Result<Executed, OperationError> {
+    check_length(Value::Text(name), "counter", &engine.limits)?;
+    check_name(&Named::Counter(name))?;
+
+    let staged = match engine.add_to_window(name, delta, Some(ttl_ms), now) {
+        Ok(Some((_, staged))) => staged,
+        Ok(None) => 0,
+        Err(error) => return Err(OperationError::refused_typed(error, engine)),
     };
-    done.map_err(|refused| OperationError::refused(refused, field, engine))
+
+    let committed = engine.counter(name).unwrap_or(0);
+    Ok(Executed { stamp_us: 0, counter: committed + staged })
+}
+
+/// Deletes a counter, a set or an element. `field` is the request's field that an error names.
+#[inline(always)]
+fn delete_named<S: Product>(
+    engine: &mut Engine<S>,
+    named: &Named<'_>,
+    field: &'static str,
+    now: Instant,
+) -> Result<Executed, OperationError> {
+    engine.delete_named(named, now).map_err(|error| OperationError::refused(error, field, engine))?;
+    Ok(Executed::default())
 }
 
 /// Checks that a key or value is within the string limit and not reserved.
@@ -298,7 +372,7 @@ pub(crate) fn check_plain(value: Value<'_>, key: Key, limits: &Limits) -> Result
 }
 
 fn check_length(value: Value<'_>, field: &'static str, limits: &Limits) -> Result<(), OperationError> {
-    within_bounds(value, limits).map(drop).map_err(|_| OperationError::too_long(field, limits))
+    check_text_limit(value, limits).map(drop).map_err(|_| OperationError::too_long(field, limits))
 }
 
 fn check_element(set: &str, element: &str, limits: &Limits) -> Result<(), OperationError> {

@@ -28,16 +28,9 @@ impl<S: Application> ClientProtocol<S> {
     /// The handler rejected the request, or no handler has this type.
     #[inline]
     pub fn handle_own(&mut self, kind: Str<'_>, line: &[u8], cx: &mut Context<'_, S>) -> Answered {
-        let names = <S::Own as Requests<S>>::NAMES;
         const { check_names(<S::Own as Requests<S>>::NAMES) }
-        let own = names.iter().find(|name| kind.is(name));
-        // Omitted on fixed storage, where these handlers would take flash from programs that do not use them.
-        let of_named = named::NAMES.iter().find(|name| S::ADJUSTABLE && kind.is(name));
-        let (handle, name): (Handle<S>, _) = match (own, of_named) {
-            (Some(name), _) => (<S::Own as Requests<S>>::handle, name),
-            (None, Some(name)) => (named::handle::<S>, name),
-            (None, None) => return Err(Problem::UnknownType),
-        };
+        let (handle, name) = find_handler::<S>(kind).ok_or(Problem::UnknownType)?;
+
         let body = Body::of(line).ok_or(Problem::UnknownType)?;
         let limits = *cx.engine.limits;
         let request = Request { body, limits: &limits };
@@ -58,6 +51,22 @@ impl<S: Application> ClientProtocol<S> {
             Err(RequestError(problem)) => Err(problem),
         }
     }
+}
+
+/// Returns the handler of a message type, and the type's name. The custom data type takes precedence.
+#[inline]
+fn find_handler<S: Application>(kind: Str<'_>) -> Option<(Handle<S>, &'static str)> {
+    if let Some(name) = <S::Own as Requests<S>>::NAMES.iter().find(|name| kind.is(name)) {
+        return Some((<S::Own as Requests<S>>::handle, name));
+    }
+
+    // Omitted on fixed storage, where these handlers would take flash from programs that do not use them.
+    if S::ADJUSTABLE
+        && let Some(name) = named::NAMES.iter().find(|name| kind.is(name))
+    {
+        return Some((named::handle::<S>, name));
+    }
+    None
 }
 
 /// Fails compilation if a custom data type claims a built-in message type.

@@ -11,7 +11,8 @@ pub(super) struct PayloadSink<'b, B>(pub(super) &'b mut B);
 
 impl<B: Buf<u8>> Sink for PayloadSink<'_, B> {
     fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull> {
-        if self.0.extend_all(bytes) { Ok(()) } else { Err(SinkFull) }
+        let fits = self.0.extend_all(bytes);
+        if fits { Ok(()) } else { Err(SinkFull) }
     }
 }
 
@@ -41,6 +42,7 @@ fn write_respaced<W: Sink>(out: &mut Out<'_, W>, text: &str) {
     while let Some((byte, after)) = rest.split_first() {
         match byte {
             b'"' => {
+                // A string is copied whole, because it may contain commas, colons and spaces.
                 let mut scanner = Scanner::new(rest);
                 let Ok(string) = scanner.string() else { return };
                 write_raw_string(out, string.raw());

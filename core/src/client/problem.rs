@@ -82,8 +82,8 @@ impl core::fmt::Display for ProblemText<'_> {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self.problem {
             Problem::UnknownType => write!(f, "unknown type {}", self.name),
-            Problem::Field(BadField { key, why }) => field(f, key.name(), why),
-            Problem::OwnField { name, why } => field(f, name, why),
+            Problem::Field(BadField { key, why }) => describe_field(f, key.name(), why),
+            Problem::OwnField { name, why } => describe_field(f, name, why),
             Problem::Own { text, .. } => f.write_str(text),
             Problem::EnvelopeTwice(name) => write!(f, "duplicate field {name}"),
             Problem::Full(bound) => bound.fmt(f),
@@ -103,7 +103,7 @@ impl core::fmt::Display for ProblemText<'_> {
     }
 }
 
-fn field(f: &mut core::fmt::Formatter<'_>, name: &str, why: Why) -> core::fmt::Result {
+fn describe_field(f: &mut core::fmt::Formatter<'_>, name: &str, why: Why) -> core::fmt::Result {
     match why {
         Why::Missing => write!(f, "{name} is missing"),
         Why::Twice => write!(f, "duplicate field {name}"),

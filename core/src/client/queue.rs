@@ -25,7 +25,7 @@ struct QueuedReply {
     in_reply_to: i64,
     answer: Answer,
     /// The length of the reply's payload in bytes.
-    payload: usize,
+    payload_len: usize,
     /// When the request arrived.
     since: Instant,
     /// The request's changes have the log indices in `(from, until]`.
@@ -43,7 +43,7 @@ pub struct ReplyQueue<S: Storage> {
     payload: S::StagedBytes,
     payload_from: usize,
     /// The maximum size of one payload, capped at the size of the buffer.
-    longest: usize,
+    max_payload_len: usize,
 }
 
 opaque_debug!(impl[S: Storage] ReplyQueue<S>, "ReplyQueue");
@@ -51,22 +51,35 @@ opaque_debug!(impl[S: Storage] ReplyQueue<S>, "ReplyQueue");
 impl<S: Storage> ReplyQueue<S> {
     pub(crate) fn new(limits: &Limits) -> Self {
         let payload = S::StagedBytes::with_limit(limits.staged_bytes);
-        let longest = limits.payload_bytes.min(payload.limit());
-        Self { replies: S::PerHeld::with_limit(limits.held_replies), first: 0, payload, payload_from: 0, longest }
+        let max_payload_len = limits.payload_bytes.min(payload.limit());
+        Self {
+            replies: S::PerHeld::with_limit(limits.held_replies),
+            first: 0,
+            payload,
+            payload_from: 0,
+            max_payload_len,
+        }
     }
 
-    /// Returns the error for clients if a reply with the largest possible payload would not fit.
+    /// Makes space for a reply with the largest possible payload. Returns the error for clients if that fails.
     #[inline]
     pub(crate) fn is_full(&mut self) -> Option<Bound> {
-        let is_full = |queue: &Self| queue.replies.room() == 0 || queue.payload.room() < queue.longest;
-        if !is_full(self) {
+        if self.has_space() {
             return None;
         }
+
         // Compaction frees at least half of the entries, so it costs amortized O(1) per reply.
-        if self.first >= self.replies.len().div_ceil(2) {
+        let is_half_released = self.first >= self.replies.len().div_ceil(2);
+        if is_half_released {
             self.compact();
         }
-        is_full(self).then_some(Bound::Disk(&TOO_SLOW))
+
+        if self.has_space() { None } else { Some(Bound::Disk(&TOO_SLOW)) }
+    }
+
+    #[inline]
+    fn has_space(&self) -> bool {
+        self.replies.room() > 0 && self.payload.room() >= self.max_payload_len
     }
 
     /// Moves the queued replies and payloads to the front of their buffers.
@@ -75,25 +88,33 @@ impl<S: Storage> ReplyQueue<S> {
         let waiting = self.replies.len() - self.first;
         self.replies.rotate_left(self.first);
         self.replies.truncate(waiting);
-        let (from, len) = (self.payload_from, self.payload.len());
+        self.first = 0;
+
+        let from = self.payload_from;
+        let len = self.payload.len();
         self.payload.copy_within(from..len, 0);
         self.payload.truncate(len - from);
-        (self.first, self.payload_from) = (0, 0);
+        self.payload_from = 0;
     }
 
     /// Queues a reply until the changes in `(from, until]` are committed. Returns false if the queue is full.
     pub(crate) fn push(&mut self, reply: &Reply, payload: &[u8], (from, until): (u64, u64), since: Instant) -> bool {
         let payload = if reply.answer.has_payload() { payload } else { &[] };
-        let waits = QueuedReply {
+        if self.payload.room() < payload.len() {
+            return false;
+        }
+
+        let queued = QueuedReply {
             to: reply.to,
             in_reply_to: reply.in_reply_to,
             answer: reply.answer,
-            payload: payload.len(),
+            payload_len: payload.len(),
             since,
             from,
             until,
         };
-        self.payload.room() >= payload.len() && self.replies.push(waits).is_ok() && self.payload.extend_all(payload)
+        let Ok(_) = self.replies.push(queued) else { return false };
+        self.payload.extend_all(payload)
     }
 
     /// Called when the change with this index is committed. Corrects the reply if the change was superseded or
@@ -111,6 +132,7 @@ impl<S: Storage> ReplyQueue<S> {
         // The replies are sorted by their indices.
         let at = waiting.partition_point(|reply| reply.until < index);
         let Some(reply) = waiting.get_mut(at).filter(|reply| reply.from < index) else { return };
+
         reply.answer = match merged {
             Ok(_) => reply.answer.with_one_change_less(),
             Err(_) => Answer::Error(DURABLE_ONLY),
@@ -121,37 +143,53 @@ impl<S: Storage> ReplyQueue<S> {
     /// replies stay queued.
     pub(crate) fn refuse_after(&mut self, commit_index: u64, why: Problem) {
         for reply in self.replies.iter_mut().skip(self.first).filter(|reply| reply.until > commit_index) {
-            (reply.answer, reply.until) = (Answer::Error(why), reply.from);
+            reply.answer = Answer::Error(why);
+            // The request has no changes left to wait for.
+            reply.until = reply.from;
         }
     }
 
     /// Whether the first reply can be released.
     #[inline(always)]
     pub(crate) fn is_ready(&self, commit_index: u64, has_logged_start: bool) -> bool {
-        self.replies
-            .get(self.first)
-            .is_some_and(|reply| reply.until <= commit_index && (has_logged_start || !reply.answer.names_incarnation()))
+        let Some(reply) = self.replies.get(self.first) else { return false };
+
+        let is_committed = reply.until <= commit_index;
+        // After a crash, the node could reuse an incarnation that the log has not recorded.
+        is_committed && (has_logged_start || !reply.answer.names_incarnation())
     }
 
     /// Moves the first reply into `reply` and `payload`. Returns false if it has timed out and must be dropped.
     pub(crate) fn release(&mut self, reply: &mut Reply, payload: &mut S::Payload, now: Instant) -> bool {
-        let Some(waits) = self.replies.get(self.first) else { return false };
+        let Some(queued) = self.replies.get(self.first) else { return false };
+
         // The reply to `init` is never dropped: its timeout is longer than a client's, and nothing else can precede it.
-        let is_init = matches!(waits.answer, Answer::Done(Done::Init));
-        let in_time = is_init || now.ms_since(waits.since) < REPLY_TIMEOUT_MS;
-        (reply.to, reply.in_reply_to, reply.answer) = (waits.to, waits.in_reply_to, waits.answer);
-        let end = self.payload_from + waits.payload;
-        if waits.answer.has_payload() {
+        let is_init = matches!(queued.answer, Answer::Done(Done::Init));
+        let is_in_time = is_init || now.ms_since(queued.since) < REPLY_TIMEOUT_MS;
+
+        reply.to = queued.to;
+        reply.in_reply_to = queued.in_reply_to;
+        reply.answer = queued.answer;
+
+        let payload_end = self.payload_from + queued.payload_len;
+        if queued.answer.has_payload() {
             payload.clear();
-            payload.extend_all(self.payload.get(self.payload_from..end).unwrap_or(&[]));
+            payload.extend_all(self.payload.get(self.payload_from..payload_end).unwrap_or(&[]));
         }
-        self.payload_from = end;
+
+        self.payload_from = payload_end;
         self.first += 1;
         if self.first == self.replies.len() {
-            (self.first, self.payload_from) = (0, 0);
-            self.replies.clear();
-            self.payload.clear();
+            self.clear();
         }
-        in_time
+
+        is_in_time
+    }
+
+    fn clear(&mut self) {
+        self.first = 0;
+        self.payload_from = 0;
+        self.replies.clear();
+        self.payload.clear();
     }
 }

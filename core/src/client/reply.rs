@@ -2,10 +2,15 @@
 //!
 //! This module writes the envelope, acknowledgements and errors. Each data type's file writes the bodies of its own
 //! replies.
+//!
+//! ```text
+//! {"src": "n1", "dest": "c1", "body": {"type": "read_ok", "value": 7, "in_reply_to": 3, "msg_id": 5}}
+//! └─────── head ────────┘                       └────── body ──────┘
+//! ```
 
 use core::fmt::Write as _;
 
-use super::answer::{Done, Source, fields};
+use super::answer::{Done, Source, field, write_body, write_fields, write_string};
 use super::problem::{Problem, ProblemText};
 use super::{Application, basic, bench, broadcast, counter, kv, own, tuning};
 #[cfg(feature = "serde")]
@@ -14,6 +19,35 @@ use crate::id::Id;
 use crate::output::Sink;
 use crate::storage::ID_BYTES_MAX;
 use crate::wire::{Block, Out, Serial, Short};
+
+/// The envelope up to the sender's id.
+const BEFORE_SRC: &str = r#"{"src": ""#;
+/// The envelope between the ids of the sender and the recipient.
+const BEFORE_DEST: &str = r#"", "dest": ""#;
+/// The envelope after the last field.
+const END_OF_LINE: &[u8; 3] = b"}}\n";
+
+/// The envelope between the recipient's id and the type. A macro, because `concat!` accepts no constants.
+macro_rules! before_type {
+    () => {
+        r#"", "body": {"type": ""#
+    };
+}
+
+/// The text of an acknowledgement between the recipient's id and the value of `in_reply_to`.
+macro_rules! acknowledgement {
+    ($type:literal) => {
+        concat!(before_type!(), $type, '"', field!("in_reply_to"))
+    };
+}
+
+/// Converts a constant string at compile time to the array that [`Block::literal`] takes.
+macro_rules! byte_array {
+    ($text:expr) => {{
+        const BYTES: &[u8; $text.len()] = $text.as_bytes().first_chunk().expect("the lengths are equal");
+        BYTES
+    }};
+}
 
 /// Defines [`Answer`]. Each variant wraps the reply type of one module, which also renders it.
 macro_rules! answers {
@@ -35,10 +69,10 @@ macro_rules! answers {
         impl Reply {
             /// Writes the reply's type and fields.
             #[inline(always)]
-            fn body<S: Application, W: Sink>(&self, out: &mut Out<'_, W>, source: &Source<'_, S>) {
+            fn write_answer<S: Application, W: Sink>(&self, out: &mut Out<'_, W>, source: &Source<'_, S>) {
                 match self.answer {
                     $($(#[cfg($cfg)])? Answer::$variant(answer) => answer.write(out, source),)+
-                    Answer::Error(problem) => self.error(out, problem),
+                    Answer::Error(problem) => self.write_error(out, problem),
                 }
             }
         }
@@ -136,32 +170,35 @@ impl Reply {
         msg_id: &Serial,
     ) {
         out.short(head.bytes());
-        self.rest(out, msg_id, |out| self.body(out, source));
+        self.write_after_head(out, msg_id, |out| self.write_answer(out, source));
     }
 
     /// Writes the error reply of a node that has not joined a cluster. The sender id is the request's `dest`.
     pub(crate) fn write_refusal<W: Sink>(&self, out: &mut Out<'_, W>, msg_id: &Serial) {
-        out.str("{\"src\": \"");
+        out.str(BEFORE_SRC);
         out.raw(self.from.bytes());
-        out.str("\", \"dest\": \"");
+        out.str(BEFORE_DEST);
+
         let Answer::Error(problem) = self.answer else {
             debug_assert!(false, "a node that has not joined must reply only with errors");
             return;
         };
-        self.rest(out, msg_id, |out| self.error(out, problem));
+        self.write_after_head(out, msg_id, |out| self.write_error(out, problem));
     }
 
     /// Writes everything after the message prefix; `body` writes the type and fields.
     #[inline(always)]
-    fn rest<'w, W: Sink>(&self, out: &mut Out<'w, W>, msg_id: &Serial, body: impl FnOnce(&mut Out<'w, W>)) {
+    fn write_after_head<'w, W: Sink>(&self, out: &mut Out<'w, W>, msg_id: &Serial, body: impl FnOnce(&mut Out<'w, W>)) {
         out.short(self.to.bytes());
-        out.str("\", \"body\": {\"type\": \"");
+        out.str(before_type!());
+
         body(out);
-        out.str(", \"in_reply_to\": ");
-        out.int(self.in_reply_to);
-        out.str(", \"msg_id\": ");
-        msg_id.write(out);
-        out.str("}}\n");
+
+        write_fields!(out, {
+            "in_reply_to" => out.int(self.in_reply_to),
+            "msg_id" => msg_id.write(out),
+        });
+        out.raw(END_OF_LINE);
     }
 
     /// A fast path of [`Reply::write`] for `broadcast_ok` and `add_ok`, the most common replies. Returns the length of
@@ -170,27 +207,31 @@ impl Reply {
     pub(crate) fn write_acknowledgement(&self, mut block: Block<'_>, head: &Head, msg_id: &Serial) -> Option<usize> {
         block.short(head);
         block.short(&self.to);
-        if matches!(self.answer, Answer::Done(Done::Broadcast)) {
-            block.literal(b"\", \"body\": {\"type\": \"broadcast_ok\", \"in_reply_to\": ");
-        } else if matches!(self.answer, Answer::Done(Done::Add)) {
-            block.literal(b"\", \"body\": {\"type\": \"add_ok\", \"in_reply_to\": ");
-        } else {
-            return None;
+
+        match self.answer {
+            Answer::Done(Done::Broadcast) => block.literal(byte_array!(acknowledgement!("broadcast_ok"))),
+            Answer::Done(Done::Add) => block.literal(byte_array!(acknowledgement!("add_ok"))),
+            _ => return None,
         }
-        block.unsigned(u64::try_from(self.in_reply_to).ok()?);
-        block.literal(b", \"msg_id\": ");
+        let in_reply_to = u64::try_from(self.in_reply_to).ok()?;
+        block.unsigned(in_reply_to);
+
+        block.literal(byte_array!(field!("msg_id")));
         block.serial(msg_id);
-        block.literal(b"}}\n");
+
+        block.literal(END_OF_LINE);
         block.finish()
     }
 
-    fn error<W: Sink>(&self, out: &mut Out<'_, W>, problem: Problem) {
-        fields(out, &[("error\", \"code\": ", problem.code())]);
-        out.str(", \"text\": \"");
-        let name = &self.name;
-        // Writing to an `Out` cannot fail; overflow is reported by `finish`.
-        let _ = write!(Escaped(out), "{}", ProblemText { problem, name });
-        out.raw(b"\"");
+    fn write_error<W: Sink>(&self, out: &mut Out<'_, W>, problem: Problem) {
+        let text = ProblemText { problem, name: &self.name };
+        write_body!(out, "error", {
+            "code" => out.unsigned(problem.code()),
+            "text" => write_string(out, |out| {
+                // Writing to an `Out` cannot fail; overflow is reported by `finish`.
+                let _ = write!(Escaped(out), "{text}");
+            }),
+        });
     }
 }
 

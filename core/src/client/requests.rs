@@ -1,14 +1,14 @@
 //! The API for handling client requests of a custom data type.
 
 use super::payload::PayloadSink;
-use super::{Problem, too_long, within_bounds};
+use super::{Problem, check_text_limit, too_long};
 use crate::config::Config;
 use crate::engine::Engine;
 use crate::id::Value;
-use crate::replicated::{Change, Product, Refused, Replicated, Store, WriteError};
+use crate::replicated::{Bound, Change, Product, Refused, Replicated, Store, WriteError};
 use crate::storage::{Buf, Limits, Scratch, Storage, TEXTS, Text};
 use crate::time::Now;
-use crate::wire::{Body, Out, Scalar, Why, integer};
+use crate::wire::{Body, Out, Scalar, Token, Why, integer};
 
 /// Scratch space for unescaping the strings of a request.
 pub type Strings<S> = [<<S as Storage>::Scratch as Scratch>::Text; TEXTS];
@@ -56,8 +56,8 @@ impl<'m> Request<'m> {
     /// # Errors
     /// The field appears twice.
     pub fn has(&self, field: &'static str) -> Result<bool, RequestError> {
-        let token = self.body.get(field).map_err(|_| bad(field, Why::Twice))?;
-        Ok(token.is_some_and(|token| token != crate::wire::Token::Null))
+        let token = self.body.get(field).map_err(|_| field_error(field, Why::Twice))?;
+        Ok(token.is_some_and(|token| token != Token::Null))
     }
 
     /// Reads an integer field in the range `min..=max`.
@@ -65,7 +65,7 @@ impl<'m> Request<'m> {
     /// # Errors
     /// The field is missing, duplicated, not an integer, or out of range.
     pub fn int(&self, field: &'static str, min: i64, max: i64) -> Result<i64, RequestError> {
-        integer(self.token(field)?, min, max).map_err(|why| bad(field, why))
+        integer(self.require(field)?, min, max).map_err(|why| field_error(field, why))
     }
 
     /// Reads an integer or string field. `text` is scratch space for unescaping a string.
@@ -76,19 +76,19 @@ impl<'m> Request<'m> {
     where
         'm: 's,
     {
-        let scalar = Scalar::of(self.token(field)?);
-        let scalar = scalar.ok_or(bad(field, Why::Not("a 64-bit integer or a string")))?;
-        let value = scalar.value(text).ok_or(bad(field, too_long(self.limits)))?;
-        within_bounds(value, self.limits).map_err(|why| bad(field, why))
+        let scalar = Scalar::of(self.require(field)?);
+        let scalar = scalar.ok_or(field_error(field, Why::Not("a 64-bit integer or a string")))?;
+        let value = scalar.value(text).ok_or(field_error(field, too_long(self.limits)))?;
+        check_text_limit(value, self.limits).map_err(|why| field_error(field, why))
     }
 
-    fn token(&self, field: &'static str) -> Result<crate::wire::Token<'m>, RequestError> {
-        let token = self.body.get(field).map_err(|_| bad(field, Why::Twice))?;
-        token.ok_or(bad(field, Why::Missing))
+    fn require(&self, field: &'static str) -> Result<Token<'m>, RequestError> {
+        let token = self.body.get(field).map_err(|_| field_error(field, Why::Twice))?;
+        token.ok_or(field_error(field, Why::Missing))
     }
 }
 
-const fn bad(name: &'static str, why: Why) -> RequestError {
+const fn field_error(name: &'static str, why: Why) -> RequestError {
     RequestError(Problem::OwnField { name, why })
 }
 
@@ -163,12 +163,14 @@ impl<S: Product> RequestContext<'_, S> {
     /// # Errors
     /// The change was rejected; nothing changed.
     pub fn change(&mut self, change: Change<'_>) -> Result<bool, RequestError> {
-        let changed = self.engine.change(&change, self.now.at);
-        changed.map(|accepted| accepted.is_some()).map_err(|refused| RequestError(self.problem(refused)))
+        match self.engine.change(&change, self.now.at) {
+            Ok(accepted) => Ok(accepted.is_some()),
+            Err(refused) => Err(RequestError(self.translate_error(refused))),
+        }
     }
 
     #[cold]
-    pub(super) fn problem(&self, error: WriteError) -> Problem {
+    pub(super) fn translate_error(&self, error: WriteError) -> Problem {
         match error.as_released() {
             Refused::Full(bound) => Problem::Full(bound),
             Refused::ClockAhead | Refused::EndOfTime => Problem::EndOfTime,
@@ -176,9 +178,7 @@ impl<S: Product> RequestContext<'_, S> {
             Refused::Unreadable => {
                 Problem::Own { code: 12, text: "no data type accepts the change, or it is too long" }
             }
-            Refused::Row(_) | Refused::Impostor => {
-                Problem::Full(crate::replicated::Bound::Rows(self.engine.limits.rows))
-            }
+            Refused::Row(_) | Refused::Impostor => Problem::Full(Bound::Rows(self.engine.limits.rows)),
         }
     }
 
@@ -201,10 +201,14 @@ pub(super) fn reply<S: Product>(
     payload.clear();
     let mut sink = PayloadSink(payload);
     let mut out = Out::new(&mut sink);
+
+    // The envelope writes the opening quote of the type.
     out.escaped(kind);
     out.raw(b"\"");
+
     let mut body = Fields { out };
     fields(&mut body);
+
     match body.out.finish() {
         Ok(_) => Ok(Replied(())),
         Err(_) => Err(RequestError::new(13, "the reply exceeds the node's payload_bytes")),
@@ -221,24 +225,26 @@ opaque_debug!(impl[S: Storage] Fields<'_, '_, S>, "Fields");
 impl<S: Storage> Fields<'_, '_, S> {
     /// Adds an integer field.
     pub fn int(&mut self, name: &str, int: i64) -> &mut Self {
-        self.name(name);
+        self.begin_field(name);
         self.out.int(int);
         self
     }
 
     /// Adds an integer or string field.
     pub fn value(&mut self, name: &str, value: Value<'_>) -> &mut Self {
-        self.name(name);
+        self.begin_field(name);
         self.out.value(value);
         self
     }
 
     /// Adds a field with a list of values.
     pub fn list<'v>(&mut self, name: &str, values: impl IntoIterator<Item = Value<'v>>) -> &mut Self {
-        self.name(name);
+        self.begin_field(name);
         self.out.raw(b"[");
         for (at, value) in values.into_iter().enumerate() {
-            self.out.str(if at > 0 { ", " } else { "" });
+            if at > 0 {
+                self.out.raw(b", ");
+            }
             self.out.value(value);
         }
         self.out.raw(b"]");
@@ -246,23 +252,24 @@ impl<S: Storage> Fields<'_, '_, S> {
     }
 
     pub(super) fn wide(&mut self, name: &str, int: i128) {
-        self.name(name);
+        self.begin_field(name);
         self.out.wide(int);
     }
 
     pub(super) fn seconds(&mut self, name: &str, us: u64) {
-        self.name(name);
+        self.begin_field(name);
         self.out.seconds(us);
     }
 
     /// Adds a `null` field.
     pub fn null(&mut self, name: &str) -> &mut Self {
-        self.name(name);
+        self.begin_field(name);
         self.out.raw(b"null");
         self
     }
 
-    fn name(&mut self, name: &str) {
+    /// Writes the text before a field's value: `, "name": `.
+    fn begin_field(&mut self, name: &str) {
         self.out.raw(b", \"");
         self.out.escaped(name);
         self.out.raw(b"\": ");

@@ -4,36 +4,47 @@ use crate::causality::HybridClock;
 use crate::wire::Token;
 
 /// Converts seconds to the nearest microsecond; `None` if the token is negative, too large or not a number.
-pub(super) fn micros(token: Token<'_>) -> Option<u64> {
-    let text = match token {
-        Token::Int(seconds) => {
-            let us = u64::try_from(seconds).ok()?.checked_mul(1_000_000)?;
-            return (us <= HybridClock::STAMP_MAX_US).then_some(us);
-        }
-        Token::Number(text) => text,
+pub(super) fn parse_micros(token: Token<'_>) -> Option<u64> {
+    let us = match token {
+        Token::Int(seconds) => u64::try_from(seconds).ok()?.checked_mul(1_000_000)?,
+        Token::Number(text) => parse_decimal(text)?,
         Token::Big(_) | Token::Text(_) | Token::Bool(_) | Token::Null | Token::Array(_) | Token::Object(_) => {
             return None;
         }
     };
+    (us <= HybridClock::STAMP_MAX_US).then_some(us)
+}
+
+/// Converts a JSON number of seconds, which may have a fraction and an exponent, to microseconds.
+fn parse_decimal(text: &str) -> Option<u64> {
+    let is_negative = text.starts_with('-');
     let (mantissa, exponent) = split(text, |byte| matches!(byte, b'e' | b'E')).unwrap_or((text, "0"));
-    let whole = mantissa.bytes().take_while(u8::is_ascii_digit).count();
-    // The number of digits before the decimal point, in microseconds.
-    let mut places = i32::try_from(exponent.parse::<i64>().ok()?).ok()?.checked_add(i32::try_from(whole + 6).ok()?)?;
+    let exponent = i32::try_from(exponent.parse::<i64>().ok()?).ok()?;
+    let whole_digits = mantissa.bytes().take_while(u8::is_ascii_digit).count();
+
+    // The number of digits that remain before the decimal point, in microseconds.
+    let mut places = exponent.checked_add(i32::try_from(whole_digits + 6).ok()?)?;
     let mut us: u64 = 0;
     for digit in mantissa.bytes().filter(u8::is_ascii_digit).map(|digit| digit - b'0') {
+        // Only zero may have a minus sign.
+        if is_negative && digit > 0 {
+            return None;
+        }
+
         match places {
-            _ if text.starts_with('-') && digit > 0 => return None,
             1.. => us = us.checked_mul(10)?.checked_add(digit.into())?,
-            0 => us = us.checked_add((digit >= 5).into())?,
+            // The first digit after the point decides the rounding.
+            0 if digit >= 5 => us = us.checked_add(1)?,
             _ => {}
         }
         places = places.saturating_sub(1);
     }
-    // Twenty zeros overflow every number but 0.
+
+    // Fill the remaining places with zeros. Twenty of them overflow every number but 0.
     for _ in 0..places.min(20) {
         us = us.checked_mul(10)?;
     }
-    (us <= HybridClock::STAMP_MAX_US).then_some(us)
+    Some(us)
 }
 
 /// Splits at the first separator, which must be an ASCII byte.
@@ -64,9 +75,9 @@ mod tests {
             ("9223372036854.775808", None),
             ("1.00000000000000000000000000000000000000000000000000001", Some(1_000_000)),
         ] {
-            assert_eq!(micros(Token::Number(text)), expected, "{text}");
+            assert_eq!(parse_micros(Token::Number(text)), expected, "{text}");
         }
-        assert_eq!(micros(Token::Int(3)), Some(3_000_000));
-        assert_eq!(micros(Token::Int(-3)), None);
+        assert_eq!(parse_micros(Token::Int(3)), Some(3_000_000));
+        assert_eq!(parse_micros(Token::Int(-3)), None);
     }
 }

@@ -1,7 +1,7 @@
 //! The `stats` request: the node's counters, serialized with serde-json-core.
 
 use super::Application;
-use super::answer::Source;
+use super::answer::{Source, write_body};
 use crate::output::Sink;
 use crate::stats::Stats;
 use crate::wire::Out;
@@ -17,7 +17,8 @@ impl Answer {
         let mut text = [0; Stats::JSON_BYTES_MAX];
         let len = serde_json_core::to_slice(&source.engine.stats(), &mut text);
         debug_assert!(len.is_ok(), "the buffer must fit the largest value of every field");
-        out.str("stats_ok\", \"stats\": ");
-        out.raw(len.ok().and_then(|len| text.get(..len)).unwrap_or(b"{}"));
+        let json = len.ok().and_then(|len| text.get(..len)).unwrap_or(b"{}");
+
+        write_body!(out, "stats_ok", { "stats" => out.raw(json) });
     }
 }

@@ -1,6 +1,6 @@
 //! Requests that configure and inspect gossip: `configure`, `gossip_stats` and `gossip_round`.
 
-use super::answer::{Source, fields};
+use super::answer::{Source, write_body};
 use super::{Answered, Application, Context, Done, Problem};
 use crate::config::{Config, FANOUT, INTERVAL_MS, Strategy};
 use crate::output::Sink;
@@ -24,36 +24,28 @@ impl Answer {
     pub(super) fn write<S: Application, W: Sink>(self, out: &mut Out<'_, W>, source: &Source<'_, S>) {
         match self {
             Self::Stats => {
-                let (received, sent) =
-                    (source.engine.stats.broadcasts_received, source.engine.stats.gossip_messages_sent);
-                let counts = [
-                    ("gossip_stats_ok\", \"broadcasts_received\": ", received),
-                    (", \"gossip_messages_sent\": ", sent),
-                ];
-                fields(out, &counts);
-                out.str(", \"messages_per_op\": ");
-                out.ratio(sent, received);
-                fields(out, &[(", \"unique_messages\": ", source.engine.replica.store.set.len() as u64)]);
+                let received = source.engine.stats.broadcasts_received;
+                let sent = source.engine.stats.gossip_messages_sent;
+                write_body!(out, "gossip_stats_ok", {
+                    "broadcasts_received" => out.unsigned(received),
+                    "gossip_messages_sent" => out.unsigned(sent),
+                    "messages_per_op" => out.ratio(sent, received),
+                    "unique_messages" => out.unsigned(source.engine.replica.store.set.len() as u64),
+                });
             }
-            Self::Round { peers_contacted, messages_sent } => fields(
-                out,
-                &[
-                    ("gossip_round_ok\", \"peers_contacted\": ", peers_contacted),
-                    (", \"messages_sent\": ", messages_sent),
-                ],
-            ),
+            Self::Round { peers_contacted, messages_sent } => write_body!(out, "gossip_round_ok", {
+                "peers_contacted" => out.unsigned(peers_contacted),
+                "messages_sent" => out.unsigned(messages_sent),
+            }),
         }
     }
 }
 
 pub(super) fn configure<S: Application>(message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
-    let ranged = |key, (min, max): (u32, u32)| match message.get(key) {
-        None => Ok(None),
-        Some(_) => message.int(key, i64::from(min), i64::from(max)).map(Some),
-    };
-    let fanout = ranged(Key::Fanout, FANOUT)?;
-    let interval_ms = ranged(Key::GossipIntervalMs, INTERVAL_MS)?;
-    let strategy = strategy(message)?;
+    let fanout = parse_optional_int(message, Key::Fanout, FANOUT)?;
+    let interval_ms = parse_optional_int(message, Key::GossipIntervalMs, INTERVAL_MS)?;
+    let strategy = parse_strategy(message)?;
+
     if strategy.is_some_and(|strategy| !strategy.is_available::<S>()) {
         return Err(BadField { key: Key::Strategy, why: Why::Not("\"rumor\" on this node") }.into());
     }
@@ -64,19 +56,33 @@ pub(super) fn configure<S: Application>(message: &Message<'_>, cx: &mut Context<
     if changed.max_message_bytes < changed.min_message_bytes(&cx.engine.limits) {
         return Err(BadField { key: Key::Strategy, why: Why::Not("compatible with max_message_bytes") }.into());
     }
-    cx.engine.config.strategy = changed.strategy;
-    // Both values were range-checked above, so the conversions succeed.
-    cx.engine.config.fanout = fanout.and_then(|fanout| u8::try_from(fanout).ok()).unwrap_or(cx.engine.config.fanout);
-    cx.engine.config.gossip_interval_ms =
-        interval_ms.and_then(|ms| u32::try_from(ms).ok()).or(cx.engine.config.gossip_interval_ms);
+
+    // The request is valid. Both numbers were range-checked above, so the conversions succeed.
+    let config = &mut cx.engine.config;
+    config.strategy = changed.strategy;
+    if let Some(Ok(fanout)) = fanout.map(u8::try_from) {
+        config.fanout = fanout;
+    }
+    if let Some(Ok(interval_ms)) = interval_ms.map(u32::try_from) {
+        config.gossip_interval_ms = Some(interval_ms);
+    }
+
     cx.engine.configure(cx.now.at);
     Ok(Done::Configure.into())
 }
 
-fn strategy(message: &Message<'_>) -> Result<Option<Strategy>, BadField> {
+fn parse_optional_int(message: &Message<'_>, key: Key, (min, max): (u32, u32)) -> Result<Option<i64>, BadField> {
+    match message.get(key) {
+        None => Ok(None),
+        Some(_) => message.int(key, i64::from(min), i64::from(max)).map(Some),
+    }
+}
+
+fn parse_strategy(message: &Message<'_>) -> Result<Option<Strategy>, BadField> {
     if message.get(Key::Strategy).is_none() {
         return Ok(None);
     }
+
     let name = message.text(Key::Strategy)?;
     let found = Strategy::ALL.into_iter().find(|strategy| name.is(strategy.name()));
     found.map(Some).ok_or(BadField { key: Key::Strategy, why: Why::Not(Strategy::NAMES) })

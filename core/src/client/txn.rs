@@ -2,11 +2,11 @@
 
 use super::kv::{Answer, make_space};
 use super::payload::{PayloadSink, write_token};
-use super::{Answered, Application, ClientProtocol, Context, Problem, Strings, value};
+use super::{Answered, Application, ClientProtocol, Context, Problem, Strings, decode_value};
 #[cfg(feature = "alloc")]
 use crate::engine::Untyped;
-#[cfg(feature = "alloc")]
 use crate::id::Value;
+use crate::output::Sink;
 use crate::replicated::{LwwMap, Needs};
 use crate::storage::Buf;
 use crate::wire::{BadField, Items, Key, Message, Out, Scalar, Token, Why};
@@ -31,23 +31,30 @@ impl<'a> Iterator for LazyOps<'a> {
     type Item = Op<'a>;
 
     fn next(&mut self) -> Option<Op<'a>> {
-        op(self.0.next()?)
+        parse_op(self.0.next()?)
     }
 }
 
 /// The last write of each key.
-fn changes<'a>(ops: impl Iterator<Item = Op<'a>> + Clone) -> impl Iterator<Item = (Scalar<'a>, Scalar<'a>)> {
+fn last_writes<'a>(ops: impl Iterator<Item = Op<'a>> + Clone) -> impl Iterator<Item = (Scalar<'a>, Scalar<'a>)> {
     let mut rest = ops;
     core::iter::from_fn(move || {
         loop {
             let Op { key, write } = rest.next()?;
-            if let Some(new) = write
-                && !rest.clone().any(|later| later.write.is_some() && later.key == key)
-            {
-                return Some((key, new));
+            let Some(value) = write else { continue };
+
+            let is_overwritten = rest.clone().any(|later| later.write.is_some() && later.key == key);
+            if !is_overwritten {
+                return Some((key, value));
             }
         }
     })
+}
+
+/// The value that `ops` write last under `key`, if any.
+#[inline]
+fn last_write_of<'a>(key: Scalar<'a>, ops: impl Iterator<Item = Op<'a>>) -> Option<Scalar<'a>> {
+    ops.filter(|op| op.key == key).filter_map(|op| op.write).last()
 }
 
 impl<S: Application> ClientProtocol<S> {
@@ -56,44 +63,49 @@ impl<S: Application> ClientProtocol<S> {
     #[inline(never)]
     pub(super) fn txn(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>, strings: &mut Strings<S>) -> Answered {
         if S::ADJUSTABLE {
-            return self.txn_in_table(message, cx, strings);
+            return self.run_txn_from_table(message, cx, strings);
         }
+
         check_ops(message, cx, strings, |_| ())?;
-        self.run(LazyOps(message.list(Key::Txn)?), cx, strings)
+        self.run_txn(LazyOps(message.list(Key::Txn)?), cx, strings)
     }
 
     /// Runs a transaction from a table of parsed operations, which is faster but needs more stack.
-    fn txn_in_table(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>, strings: &mut Strings<S>) -> Answered {
+    fn run_txn_from_table(
+        &mut self,
+        message: &Message<'_>,
+        cx: &mut Context<'_, S>,
+        strings: &mut Strings<S>,
+    ) -> Answered {
         let mut table = heapless::Vec::<Op<'_>, TXN_OPS_MAX>::new();
         check_ops(message, cx, strings, |op| {
             // `check_ops` has already enforced the limit.
             let _ = table.push(op);
         })?;
-        self.run(table.iter().copied(), cx, strings)
+
+        self.run_txn(table.iter().copied(), cx, strings)
     }
 
     #[cfg_attr(feature = "fast", inline(always))]
-    fn run<'a>(
+    fn run_txn<'a>(
         &mut self,
         ops: impl Iterator<Item = Op<'a>> + Clone,
         cx: &mut Context<'_, S>,
         strings: &mut Strings<S>,
     ) -> Answered {
         let needs = make_space(cx, |cx, needs| {
-            changes(ops.clone()).try_for_each(|(key, new)| Ok(count(&key, &new, cx, needs, strings)?))
-        })?;
-        self.render(&ops, cx, strings)?;
-        if changes(ops.clone()).next().is_some() {
-            let stamp_us =
-                cx.engine.replica.causality.clock.tick_after(|| needs.latest_us()).ok_or(Problem::EndOfTime)?;
-            let before = cx.engine.replica.last_seq();
-            for (key, new) in changes(ops) {
-                let [for_key, for_value, ..] = &mut *strings;
-                let key = value(&key, Key::Txn, &cx.engine.limits, for_key)?;
-                let new = value(&new, Key::Txn, &cx.engine.limits, for_value)?;
-                cx.write(&LwwMap::<S>::write(key, new, stamp_us), Key::Txn)?;
+            for (key, value) in last_writes(ops.clone()) {
+                count_write(&key, &value, cx, needs, strings)?;
             }
-            cx.engine.end_transaction(before, || usize::MAX);
+            Ok(())
+        })?;
+
+        // The reply is rendered first: reads must see the old state, and a reply that is too long must change nothing.
+        self.render_txn(&ops, cx, strings)?;
+
+        let has_writes = last_writes(ops.clone()).next().is_some();
+        if has_writes {
+            apply_writes(ops, &needs, cx, strings)?;
         }
         Ok(Answer::Txn.into())
     }
@@ -101,7 +113,7 @@ impl<S: Application> ClientProtocol<S> {
     /// Writes the operations and their results to the payload. A read returns the last preceding write in the
     /// transaction, or else the stored value.
     #[inline(never)]
-    fn render<'a>(
+    fn render_txn<'a>(
         &mut self,
         ops: &(impl Iterator<Item = Op<'a>> + Clone),
         cx: &Context<'_, S>,
@@ -111,73 +123,116 @@ impl<S: Application> ClientProtocol<S> {
         let max = self.payload.limit();
         let mut sink = PayloadSink(&mut self.payload);
         let mut out = Out::new(&mut sink);
+
         out.raw(b"[");
         for (at, op) in ops.clone().enumerate() {
+            // Each operation is a list of its function, its key and its value.
             out.str(if at > 0 { ", [" } else { "[" });
-            out.str(if op.write.is_some() { "\"w\", " } else { "\"r\", " });
+            out.str(if op.write.is_some() { r#""w", "# } else { r#""r", "# });
             write_scalar(&mut out, op.key);
             out.raw(b", ");
-            let earlier =
-                || ops.clone().take(at).filter(|earlier| earlier.key == op.key).filter_map(|op| op.write).last();
-            match op.write.or_else(earlier) {
-                Some(written) => write_scalar(&mut out, written),
-                None => {
-                    let key = value(&op.key, Key::Txn, &cx.engine.limits, for_key)?;
-                    let stored = cx.engine.replica.store.map.get(key).map(|(stored, _)| stored);
-                    #[cfg(feature = "alloc")]
-                    let stored = match cx.engine.untyped(key) {
-                        Untyped::Root => stored,
-                        Untyped::Counter(int, _) => Some(Value::Int(int)),
-                        Untyped::Other => return Err(super::OperationError::WRONG_TYPE.problem),
-                    };
-                    match stored {
-                        Some(stored) => out.value(stored),
-                        None => out.str("null"),
-                    }
+
+            let written = op.write.or_else(|| last_write_of(op.key, ops.clone().take(at)));
+            if let Some(written) = written {
+                write_scalar(&mut out, written);
+            } else {
+                let key = decode_value(&op.key, Key::Txn, &cx.engine.limits, for_key)?;
+                match read_stored(key, cx)? {
+                    Some(stored) => out.value(stored),
+                    None => out.str("null"),
                 }
             }
             out.raw(b"]");
         }
         out.raw(b"]");
+
         let too_long = BadField { key: Key::Txn, why: Why::TooLong { max, unit: "bytes" } };
         out.finish().map_err(|_| Problem::Field(too_long))?;
         Ok(())
     }
 }
 
+/// Reads a key from the store.
+///
+/// # Errors
+/// The key has a type of the keyspace that is neither an integer nor a string.
+#[inline(always)]
+fn read_stored<'s, S: Application>(key: Value<'_>, cx: &'s Context<'_, S>) -> Result<Option<Value<'s>>, Problem> {
+    let stored = cx.engine.replica.store.map.get(key).map(|(value, _)| value);
+
+    #[cfg(feature = "alloc")]
+    match cx.engine.untyped(key) {
+        Untyped::Root => {}
+        Untyped::Counter(total, _) => return Ok(Some(Value::Int(total))),
+        Untyped::Other => return Err(super::OperationError::WRONG_TYPE.problem),
+    }
+
+    Ok(stored)
+}
+
+/// Applies the last write of each key, all with one timestamp.
+#[cfg_attr(feature = "fast", inline(always))]
+fn apply_writes<'a, S: Application>(
+    ops: impl Iterator<Item = Op<'a>> + Clone,
+    needs: &Needs,
+    cx: &mut Context<'_, S>,
+    [for_key, for_value, ..]: &mut Strings<S>,
+) -> Result<(), Problem> {
+    let clock = &mut cx.engine.replica.causality.clock;
+    let stamp_us = clock.tick_after(|| needs.latest_us()).ok_or(Problem::EndOfTime)?;
+
+    let seq_before = cx.engine.replica.last_seq();
+    for (key, value) in last_writes(ops) {
+        let key = decode_value(&key, Key::Txn, &cx.engine.limits, for_key)?;
+        let value = decode_value(&value, Key::Txn, &cx.engine.limits, for_value)?;
+        cx.write(&LwwMap::<S>::write(key, value, stamp_us), Key::Txn)?;
+    }
+
+    // The size is not measured here, so the keyspace treats the transaction as a large one.
+    let max_log_bytes = || usize::MAX;
+    cx.engine.end_transaction(seq_before, max_log_bytes);
+    Ok(())
+}
+
 /// Adds the space that a write needs to `needs`.
 #[inline(never)]
-fn count<S: Application>(
+fn count_write<S: Application>(
     key: &Scalar<'_>,
     new: &Scalar<'_>,
     cx: &Context<'_, S>,
     needs: &mut Needs,
     [for_key, for_value, ..]: &mut Strings<S>,
 ) -> Result<(), BadField> {
-    let key = value(key, Key::Txn, &cx.engine.limits, for_key)?;
-    let new = value(new, Key::Txn, &cx.engine.limits, for_value)?;
-    cx.engine.replica.store.map.count(needs, key, new, true);
+    let key = decode_value(key, Key::Txn, &cx.engine.limits, for_key)?;
+    let new = decode_value(new, Key::Txn, &cx.engine.limits, for_value)?;
+
+    // Only the last write of each key is counted, so no value is credited twice.
+    let credits_old_value = true;
+    cx.engine.replica.store.map.count(needs, key, new, credits_old_value);
     Ok(())
 }
 
 /// Parses one operation; `None` if it is malformed.
-fn op(token: Token<'_>) -> Option<Op<'_>> {
-    let Token::Array(array) = token else {
-        return None;
-    };
+fn parse_op(token: Token<'_>) -> Option<Op<'_>> {
+    let Token::Array(array) = token else { return None };
+
     let mut items = Items::new(array);
-    let (Some(Token::Text(function)), Some(key), Some(third), None) =
-        (items.next(), items.next(), items.next(), items.next())
-    else {
+    let Token::Text(function) = items.next()? else { return None };
+    let key = items.next()?;
+    let value = items.next()?;
+    let surplus = items.next();
+    if surplus.is_some() {
         return None;
-    };
+    }
+
     let key = Scalar::of(key)?;
-    let write = match (function.is("r"), function.is("w")) {
-        (true, _) => None,
-        (_, true) => Some(Scalar::of(third)?),
-        (false, false) => return None,
-    };
-    Some(Op { key, write })
+    if function.is("r") {
+        Some(Op { key, write: None })
+    } else if function.is("w") {
+        Some(Op { key, write: Some(Scalar::of(value)?) })
+    } else {
+        None
+    }
 }
 
 /// Validates the operations in order and passes each to `each`. Stops at the first error.
@@ -189,11 +244,12 @@ fn check_ops<'a, S: Application>(
 ) -> Result<(), BadField> {
     let bad = |why| BadField { key: Key::Txn, why };
     for (at, token) in message.list(Key::Txn)?.enumerate() {
-        let form = bad(Why::Not("a list of [\"r\", key, null] and [\"w\", key, value]"));
-        let Op { key, write } = op(token).ok_or(form)?;
+        let malformed = bad(Why::Not(r#"a list of ["r", key, null] and ["w", key, value]"#));
+        let Op { key, write } = parse_op(token).ok_or(malformed)?;
         for scalar in [Some(key), write].into_iter().flatten() {
-            value(&scalar, Key::Txn, &cx.engine.limits, scratch)?;
+            decode_value(&scalar, Key::Txn, &cx.engine.limits, scratch)?;
         }
+
         if at >= TXN_OPS_MAX {
             return Err(bad(Why::TooLong { max: TXN_OPS_MAX, unit: "operations" }));
         }
@@ -202,12 +258,10 @@ fn check_ops<'a, S: Application>(
     Ok(())
 }
 
-fn write_scalar<W: crate::output::Sink>(out: &mut Out<'_, W>, scalar: Scalar<'_>) {
-    write_token(
-        out,
-        match scalar {
-            Scalar::Int(int) => Token::Int(int),
-            Scalar::Text(text) => Token::Text(text),
-        },
-    );
+fn write_scalar<W: Sink>(out: &mut Out<'_, W>, scalar: Scalar<'_>) {
+    let token = match scalar {
+        Scalar::Int(int) => Token::Int(int),
+        Scalar::Text(text) => Token::Text(text),
+    };
+    write_token(out, token);
 }
