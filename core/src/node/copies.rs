@@ -35,9 +35,14 @@ impl<S: Application> Member<S> {
     #[must_use]
     pub fn changes_only_here(&self) -> u64 {
         let Engine { replica, gossip, .. } = &self.engine;
+
         // A member with the same state has all changes, even if it has not acknowledged each one.
-        let is_held = gossip.is_for_digest(replica.sum().short()) && gossip.agreement().count() > 1;
-        if is_held { replica.staged() } else { replica.last_seq().saturating_sub(gossip.max_own_acked()) }
+        let has_agreeing_peer = gossip.is_for_digest(replica.sum().short()) && gossip.agreement().count() > 1;
+        if has_agreeing_peer {
+            return replica.staged();
+        }
+
+        replica.last_seq().saturating_sub(gossip.max_own_acked())
     }
 
     /// The sequence number of this node's latest change, including staged changes. Pass it to [`Member::copies`].
@@ -51,9 +56,15 @@ impl<S: Application> Member<S> {
     #[must_use]
     pub fn copies(&mut self, change: u64) -> usize {
         let Engine { replica, gossip, .. } = &mut self.engine;
+
         // A staged change is not in the state yet, so no peer can have it.
         let is_staged = change > replica.own_seq() && change <= replica.last_seq();
-        1 + if is_staged { 0 } else { gossip.holders(replica.sum().short(), change).count() }
+        if is_staged {
+            return 1;
+        }
+
+        let peers = gossip.holders(replica.sum().short(), change).count();
+        1 + peers
     }
 
     /// Immediately sends `members` peers the changes they are missing, and asks them to acknowledge. [`Member::copies`]

@@ -109,7 +109,7 @@ impl core::fmt::Display for JoinError {
         match self {
             Self::Config(error) => error.fmt(f),
             Self::TooManyNodes { max } => write!(f, "a cluster has at most {max} nodes"),
-            Self::BadId { max_bytes } => bad_id(*max_bytes, f),
+            Self::BadId { max_bytes } => describe_bad_id(*max_bytes, f),
             Self::DuplicateId => f.write_str("an id is listed twice"),
             Self::Absent => f.write_str("this node's own id is not in the list of members"),
             Self::JoinedAlready => f.write_str("the node is already a cluster member"),
@@ -132,7 +132,7 @@ impl core::error::Error for JoinError {
     }
 }
 
-fn bad_id(max_bytes: usize, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+fn describe_bad_id(max_bytes: usize, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
     write!(f, "a node id must have from 1 to {max_bytes} bytes and may not end in @ and digits")
 }
 
@@ -196,7 +196,7 @@ impl core::fmt::Display for UpdateError {
             Self::EndOfTime => f.write_str("the clock is exhausted"),
             Self::NoRow => f.write_str("this node has no row for its writes"),
             Self::FixedMembers => f.write_str("this node's storage has a fixed membership"),
-            Self::BadId { max_bytes } => bad_id(*max_bytes, f),
+            Self::BadId { max_bytes } => describe_bad_id(*max_bytes, f),
             Self::BadName { max_bytes } => {
                 write!(f, "a name must have at most {max_bytes} bytes, including the element, and no U+FDD0")
             }

@@ -5,11 +5,13 @@
 use super::disk::OLDER_DATA;
 use super::{Member, Ticket, Undone};
 use crate::client::operation::{self, Executed};
-use crate::client::{Answer, Application, Call, Context, Operation, OperationError, OperationErrorKind, Problem};
+use crate::client::{
+    Answer, Application, Call, Context, Operation, OperationError, OperationErrorKind, Problem, UNKNOWN_INCARNATION,
+};
 #[cfg(feature = "alloc")]
 use crate::engine::Untyped;
 use crate::id::{Value, is_valid_id};
-use crate::replicated::{Bound, WriteError};
+use crate::replicated::Bound;
 use crate::storage::Scratch as _;
 use crate::time::Now;
 use crate::wire::Key;
@@ -38,7 +40,7 @@ impl<S: Application> Member<S> {
     /// # Errors
     /// The operation was rejected. With a disk nothing changed. Without one, a counter or set may be partly deleted.
     pub fn execute(&mut self, now: Now, operation: Operation<'_>) -> Result<Receipt, OperationError> {
-        self.client_write(now, |member| {
+        self.run_client_write(now, |member| {
             let mut borrowed = member.engine.scratch.lend();
             let [buffer, ..] = borrowed.as_mut();
             let done = operation::execute(&mut member.engine, operation, buffer, now.at);
@@ -53,13 +55,18 @@ impl<S: Application> Member<S> {
     /// # Errors
     /// A table is full, or this node itself is no longer a member.
     pub fn execute_removal(&mut self, now: Now, id: &str) -> Result<Receipt, OperationError> {
-        self.client_write(now, |member| {
-            if S::MEMBERS_CHANGE && is_valid_id(id, member.engine.limits.id_bytes) && id != member.id(member.me()) {
-                let removed: Result<(), WriteError> = member.engine.change_member(id, false, 0, now.at);
+        self.run_client_write(now, |member| {
+            if S::MEMBERS_CHANGE && member.is_valid_peer_id(id) {
+                let joins = false;
+                let removed = member.engine.change_member(id, joins, UNKNOWN_INCARNATION, now.at);
                 removed.map_err(|refused| OperationError::refused(refused, "node_id", &member.engine))?;
             }
             Ok(Executed::default())
         })
+    }
+
+    fn is_valid_peer_id(&self, id: &str) -> bool {
+        is_valid_id(id, self.engine.limits.id_bytes) && id != self.id(self.me())
     }
 
     /// Executes a request that is not an [`Operation`], with the receipt and errors of [`Member::execute`].
@@ -68,10 +75,11 @@ impl<S: Application> Member<S> {
     /// The request was rejected, and nothing changed.
     #[doc(hidden)]
     pub fn call(&mut self, now: Now, call: Call<'_>) -> Result<Receipt, OperationError> {
-        self.client_write(now, |member| {
+        self.run_client_write(now, |member| {
             let no_clients = OperationError { kind: OperationErrorKind::Invalid, problem: Problem::UnknownType };
             let protocol = member.protocol.as_deref_mut().ok_or(no_clients)?;
             protocol.call(call, &mut Context { engine: &mut member.engine, now })?;
+
             // Without peers, all members have the change already.
             if !member.engine.gossip.has_peers() {
                 member.measure_convergence(now.at);
@@ -95,17 +103,25 @@ impl<S: Application> Member<S> {
     #[doc(hidden)]
     pub fn read_key_with_stamp(&mut self, now: Now, key: Value<'_>) -> Result<(Value<'_>, u64), OperationError> {
         self.begin_request(now);
-        let found = operation::check_plain(key, Key::Key, &self.engine.limits).map(|()| self.engine.read(key));
+        if let Err(error) = operation::check_plain(key, Key::Key, &self.engine.limits) {
+            return Err(self.count_error(error));
+        }
+
+        let slot = self.engine.read(key);
+
         #[cfg(feature = "alloc")]
         match self.engine.untyped(key) {
-            Untyped::Counter(int, stamp_us) if found.is_ok() => return Ok((Value::Int(int), stamp_us)),
-            Untyped::Other if found.is_ok() => return Err(self.count_error(OperationError::WRONG_TYPE)),
-            Untyped::Root | Untyped::Counter(..) | Untyped::Other => {}
+            Untyped::Root => {}
+            Untyped::Counter(total, stamp_us) => return Ok((Value::Int(total), stamp_us)),
+            Untyped::Other => return Err(self.count_error(OperationError::WRONG_TYPE)),
         }
+
         let map = &self.engine.replica.store.map;
-        let value = found.and_then(|at| at.and_then(|at| map.shown(at)).ok_or(OperationError::NOT_FOUND));
-        self.engine.stats.errors_sent += u64::from(value.is_err());
-        value.map(|(_, value, stamp_us)| (value, stamp_us))
+        let Some((_, value, stamp_us)) = slot.and_then(|at| map.shown(at)) else {
+            self.engine.stats.errors_sent += 1;
+            return Err(OperationError::NOT_FOUND);
+        };
+        Ok((value, stamp_us))
     }
 
     /// The full table that the reply last returned by [`Member::poll_transmit`] reports, if it is such an error.
@@ -120,9 +136,11 @@ impl<S: Application> Member<S> {
     /// # Errors
     /// The write was rolled back: the disk is full, or the node started a new epoch.
     pub fn is_committed(&self, receipt: &Receipt) -> Result<bool, OperationError> {
-        receipt.ticket.map_or(Ok(true), |ticket| self.is_durable(ticket)).map_err(|Undone| {
-            let rolled_back = OperationError { kind: OperationErrorKind::RolledBack, problem: OLDER_DATA };
-            self.engine.full_disk().map_or(rolled_back, OperationError::full)
+        let Some(ticket) = receipt.ticket else { return Ok(true) };
+
+        self.is_durable(ticket).map_err(|Undone| match self.engine.full_disk() {
+            Some(bound) => OperationError::full(bound),
+            None => OperationError { kind: OperationErrorKind::RolledBack, problem: OLDER_DATA },
         })
     }
 
@@ -132,8 +150,10 @@ impl<S: Application> Member<S> {
         if receipt.epoch == self.epoch() {
             return self.copies(receipt.seq);
         }
+
         // Acknowledgements are tracked for the current epoch only. A peer with an identical state has the write too.
-        1 + self.engine.peers_that_agree() as usize
+        let peers = self.engine.peers_that_agree() as usize;
+        1 + peers
     }
 
     fn epoch(&self) -> u64 {
@@ -147,26 +167,38 @@ impl<S: Application> Member<S> {
         self.engine.start_if_first(now);
     }
 
-    fn client_write(
+    /// Runs `write` as one client request.
+    fn run_client_write(
         &mut self,
         now: Now,
         write: impl FnOnce(&mut Self) -> Result<Executed, OperationError>,
     ) -> Result<Receipt, OperationError> {
         self.begin_request(now);
-        self.engine.close_if_full(|| None);
+        // A call queues no reply, so the state of the reply queue does not matter.
+        let full_reply_queue = || None;
+        self.engine.close_if_full(full_reply_queue);
+
         let mark = self.engine.replica.staged_mark();
-        let receipt = write(self).map(|executed| self.receipt(executed, true)).map_err(|error| {
-            // An operation with several changes may have staged some of them before it failed.
-            self.engine.replica.unstage(mark);
-            self.count_error(error)
-        });
+        let receipt = match write(self) {
+            Ok(executed) => {
+                let awaits_disk = true;
+                Ok(self.receipt(executed, awaits_disk))
+            }
+            Err(error) => {
+                // An operation with several changes may have staged some of them before it failed.
+                self.engine.replica.unstage(mark);
+                Err(self.count_error(error))
+            }
+        };
+
         self.run_due(now);
         receipt
     }
 
     #[inline]
     pub(super) fn receipt(&self, Executed { stamp_us, counter }: Executed, awaits_disk: bool) -> Receipt {
-        let ticket = (awaits_disk && self.engine.replica.staged() > 0).then(|| self.ticket());
+        let needs_ticket = awaits_disk && self.engine.replica.staged() > 0;
+        let ticket = needs_ticket.then(|| self.ticket());
         Receipt { stamp_us, counter, epoch: self.epoch(), seq: self.latest_change(), ticket }
     }
 

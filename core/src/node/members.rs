@@ -1,7 +1,7 @@
 //! The API for changing the membership.
 
 use super::{Member, UpdateError};
-use crate::client::Application;
+use crate::client::{Application, MemberChange, UNKNOWN_INCARNATION};
 use crate::id::is_valid_id;
 use crate::time::Now;
 
@@ -19,7 +19,7 @@ impl<S: Application> Member<S> {
     /// [`UpdateError::FixedMembers`] on fixed storage, [`UpdateError::BadId`] for an invalid id, and
     /// [`UpdateError::Full`] if the member table is full.
     pub fn add_member(&mut self, now: Now, id: &str) -> Result<(), UpdateError> {
-        self.change_member(now, id, true, 0)
+        self.change_member(now, id, MemberChange::Join, UNKNOWN_INCARNATION)
     }
 
     /// Like [`Member::add_member`], but returns [`UpdateError::Unreadable`] in place of the first two errors.
@@ -27,7 +27,7 @@ impl<S: Application> Member<S> {
     /// # Errors
     /// The id is invalid, the member table is full, or the storage has a fixed membership.
     pub fn admit(&mut self, now: Now, id: &str) -> Result<(), UpdateError> {
-        self.admit_session(now, id, 0)
+        self.admit_session(now, id, UNKNOWN_INCARNATION)
     }
 
     /// Like [`Member::admit`], for a node whose [incarnation](Member::incarnation) is known. If the node is later
@@ -38,7 +38,7 @@ impl<S: Application> Member<S> {
     /// The same as for [`Member::admit`].
     #[doc(alias = "admit_incarnation")]
     pub fn admit_session(&mut self, now: Now, id: &str, incarnation: u64) -> Result<(), UpdateError> {
-        self.change_member(now, id, true, incarnation).map_err(as_released)
+        self.change_member(now, id, MemberChange::Join, incarnation).map_err(as_released)
     }
 
     /// Removes a member that is permanently gone, like the `remove` request. Data stored only on that node is lost. If
@@ -51,7 +51,8 @@ impl<S: Application> Member<S> {
         if id == self.id(self.me()) {
             return Err(UpdateError::Unreadable);
         }
-        self.change_member(now, id, false, 0).map_err(as_released)
+
+        self.change_member(now, id, MemberChange::Remove, UNKNOWN_INCARNATION).map_err(as_released)
     }
 
     /// Evicts a member that has been unreachable for a long time. If the node is still running, it rejoins with its
@@ -64,6 +65,7 @@ impl<S: Application> Member<S> {
         if !S::MEMBERS_CHANGE {
             return Err(UpdateError::Unreadable);
         }
+
         self.engine.evict_member(id, now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 
@@ -87,10 +89,11 @@ impl<S: Application> Member<S> {
         if !S::MEMBERS_CHANGE || !self.engine.has_remaining_peer() {
             return Err(UpdateError::NoRow);
         }
+
         self.engine.leave(now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 
-    fn change_member(&mut self, now: Now, id: &str, joins: bool, incarnation: u64) -> Result<(), UpdateError> {
+    fn change_member(&mut self, now: Now, id: &str, change: MemberChange, incarnation: u64) -> Result<(), UpdateError> {
         let max_bytes = self.engine.limits.id_bytes;
         if !S::MEMBERS_CHANGE {
             return Err(UpdateError::FixedMembers);
@@ -98,6 +101,8 @@ impl<S: Application> Member<S> {
         if !is_valid_id(id, max_bytes) {
             return Err(UpdateError::BadId { max_bytes });
         }
+
+        let joins = change == MemberChange::Join;
         self.engine
             .change_member(id, joins, incarnation, now.at)
             .map_err(|refused| UpdateError::new(refused, &self.engine.limits))

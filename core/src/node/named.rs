@@ -88,11 +88,13 @@ impl<S: Application> Member<S> {
         value: Value<'_>,
         ttl_s: u32,
     ) -> Result<Option<Dot>, UpdateError> {
-        self.change_at(now, |member, now| {
+        let ttl_ms = u64::from(ttl_s) * 1_000;
+        self.apply_change(now, |member, now| {
             let mut borrowed = member.engine.scratch.lend();
             let [buffer, ..] = borrowed.as_mut();
-            let written = member.engine.write_with_ttl(key, value, u64::from(ttl_s) * 1_000, buffer, now);
+            let written = member.engine.write_with_ttl(key, value, ttl_ms, buffer, now);
             member.engine.scratch.give_back(borrowed);
+
             written.map(|(accepted, _)| accepted)
         })
     }
@@ -105,6 +107,7 @@ impl<S: Application> Member<S> {
         self.run_due(now);
     }
 
+    /// Like [`Member::apply_change`], but first validates the name.
     fn change_named(
         &mut self,
         now: Now,
@@ -114,10 +117,11 @@ impl<S: Application> Member<S> {
         if !named.is_allowed() {
             return Err(UpdateError::BadName { max_bytes: NAMES_BYTES_MAX });
         }
-        self.change_at(now, change)
+        self.apply_change(now, change)
     }
 
-    fn change_at(
+    /// Runs `change` as one input of the node, and returns the dot that it made.
+    fn apply_change(
         &mut self,
         now: Now,
         change: impl FnOnce(&mut Self, Instant) -> Result<Option<Accepted>, WriteError>,

@@ -10,24 +10,32 @@ use crate::wire::gossip::{Foreign, Inbound, Lists, Received};
 use crate::wire::{BadField, Key, Kind, Message, Str, Why, same};
 
 impl<S: Application> Member<S> {
+    /// Passes a decoded line to the engine or to the client protocol.
     #[inline]
     pub(super) fn dispatch(&mut self, now: Now, line: &[u8], message: &Message<'_>) -> Result<(), Rejected> {
         if message.is_reply {
             self.engine.stats.replies_received += 1;
             return Ok(());
         }
-        let answerable = self.address_reply(message);
-        if message.dest.as_ref().is_none_or(|dest| !self.is_me(dest)) {
+
+        let has_reply_address = self.address_reply(message);
+        let is_for_me = message.dest.as_ref().is_some_and(|dest| self.is_me(dest));
+        if !is_for_me {
             self.engine.stats.misdelivered += 1;
             return Err(Rejected::Misdelivered);
         }
+
         self.engine.start_if_first(now);
         if let Some(kind @ (Kind::Gossip | Kind::Replicate)) = message.kind {
             return self.receive_line(now, kind, message);
         }
-        let Some(in_reply_to) = message.msg_id.filter(|_| answerable && self.protocol.is_some()) else {
-            return self.unanswerable();
+
+        // Every other line is a client's request, which is executed only if it can be answered.
+        let in_reply_to = match message.msg_id {
+            Some(msg_id) if has_reply_address && self.protocol.is_some() => msg_id,
+            Some(_) | None => return self.reject_unanswerable(),
         };
+
         if self.engine.replica.is_staging() {
             self.answer_when_durable(now, line, message, in_reply_to);
         } else {
@@ -42,6 +50,7 @@ impl<S: Application> Member<S> {
         let mut scratch = Id::new();
         // No node has an empty id.
         let src = message.src.and_then(|src| src.unescape(&mut scratch)).unwrap_or("");
+
         let has_duplicate = message.duplicate_envelope_field().is_some() || message.duplicate_known_field().is_some();
         let foreign = match Inbound::decode(kind, message) {
             _ if has_duplicate => Foreign::Unreadable,
@@ -49,6 +58,7 @@ impl<S: Application> Member<S> {
             Inbound::Foreign(foreign) => foreign,
             Inbound::Unreadable => Foreign::Unreadable,
         };
+
         self.engine.receive_foreign(now, src, foreign).map_err(|Stranger| Rejected::Stranger)?;
         self.measure_convergence(now.at);
         Ok(())
@@ -72,69 +82,81 @@ impl<S: Application> Member<S> {
     // Separate from `answer`, so that a node without a disk skips these checks.
     #[inline(never)]
     fn answer_when_durable(&mut self, now: Now, line: &[u8], message: &Message<'_>, in_reply_to: i64) {
-        let (staged_index, mark) = (self.engine.replica.staged_index(), self.engine.replica.staged_mark());
+        let staged_index = self.engine.replica.staged_index();
+        let mark = self.engine.replica.staged_mark();
         self.prepare_to_wait();
+
         self.answer(now, line, message, in_reply_to);
         if matches!(self.reply.answer, Answer::Error(_)) {
             // A request with several changes may have staged some of them before it failed.
             self.engine.replica.unstage(mark);
         }
+
         self.wait_for_disk(staged_index, now.at);
     }
 
     /// Executes a request and prepares its reply for the next poll.
     #[inline(always)]
     fn answer(&mut self, now: Now, line: &[u8], message: &Message<'_>, in_reply_to: i64) {
-        match self.call_service(now, line, message) {
+        match self.execute_request(now, line, message) {
             Ok(answer) => self.reply.answer = answer,
-            Err(problem) => self.refuse(problem, message),
+            Err(problem) => self.reply_with_error(problem, message),
         }
+
         self.reply.in_reply_to = in_reply_to;
         self.reply_waits = true;
     }
 
     /// Passes a request to its handler.
     #[inline(always)]
-    fn call_service(&mut self, now: Now, line: &[u8], message: &Message<'_>) -> Result<Answer, Problem> {
+    fn execute_request(&mut self, now: Now, line: &[u8], message: &Message<'_>) -> Result<Answer, Problem> {
         check_duplicates(message)?;
+
         let Self { engine, protocol, .. } = self;
         let Some(protocol) = protocol.as_deref_mut() else { return Err(Problem::UnknownType) };
         let mut cx = Context { engine, now };
-        let done = match (message.kind, message.type_name) {
+        let answered = match (message.kind, message.type_name) {
             (Some(kind), _) => protocol.handle(kind, message, &mut cx),
             (None, Some(name)) => protocol.handle_own(name, line, &mut cx),
-            (None, None) => Err(no_type(message)),
+            (None, None) => Err(invalid_type_error(message)),
         };
+
         // Without peers, all members have the change already.
         if !self.engine.gossip.has_peers() {
             self.measure_convergence(now.at);
         }
-        done
+        answered
     }
 
     /// Addresses the next reply to the sender of a message; false when it has no usable `src`.
     #[cfg_attr(feature = "fast", inline(always))]
     pub(super) fn address_reply(&mut self, message: &Message<'_>) -> bool {
-        message.src.as_ref().is_some_and(|src| self.reply.to.assign_id(src, self.engine.limits.id_bytes))
+        let Some(src) = &message.src else { return false };
+        self.reply.to.assign_id(src, self.engine.limits.id_bytes)
     }
 
     /// Makes the next reply an error.
     #[cold]
-    pub(super) fn refuse(&mut self, problem: Problem, message: &Message<'_>) {
+    pub(super) fn reply_with_error(&mut self, problem: Problem, message: &Message<'_>) {
         self.engine.stats.errors_sent += 1;
         if let Problem::Full(bound) = problem {
             self.engine.full_tables.note(bound);
         }
+
         self.reply.answer = Answer::Error(problem);
         self.reply.name.clear();
-        if let (Problem::UnknownType, Some(type_name)) = (problem, message.type_name) {
-            // The name is truncated if it does not fit.
-            let _ = type_name.chars().try_for_each(|char| self.reply.name.push(char).map_err(drop));
+        if matches!(problem, Problem::UnknownType)
+            && let Some(type_name) = message.type_name
+        {
+            for character in type_name.chars() {
+                // The name is truncated if it does not fit.
+                let Ok(()) = self.reply.name.push(character) else { break };
+            }
         }
     }
 
     /// Counts and rejects a request that has no usable reply address.
-    pub(super) fn unanswerable<T>(&mut self) -> Result<T, Rejected> {
+    pub(super) fn reject_unanswerable<T>(&mut self) -> Result<T, Rejected> {
         self.engine.stats.unanswerable += 1;
         Err(Rejected::Unanswerable)
     }
@@ -167,7 +189,7 @@ fn duplicate_field_error(message: &Message<'_>) -> Result<(), Problem> {
 
 /// The error for a message whose type is missing or not a string.
 #[cold]
-fn no_type(message: &Message<'_>) -> Problem {
+fn invalid_type_error(message: &Message<'_>) -> Problem {
     let why = if message.need(Key::Type).is_ok() { Why::Not("a string") } else { Why::Missing };
     BadField { key: Key::Type, why }.into()
 }

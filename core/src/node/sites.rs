@@ -15,8 +15,10 @@ impl<S: Application> Member<S> {
     /// the call has no effect.
     pub fn set_round_trips(&mut self, now: Now, round_trip_us: impl Fn(&str) -> Option<u64>) {
         self.engine.begin_input(now);
+
         let members = &self.engine.replica.causality.members;
         self.engine.gossip.set_round_trips(|peer| round_trip_us(members.id(peer)), now.at);
+
         self.run_due(now);
     }
 }

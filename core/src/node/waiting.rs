@@ -3,6 +3,7 @@
 //! This module must never touch the state or gossip. The member's memory is already reserved, so a memory shortage
 //! fails at startup.
 
+use super::join::NEW_EPOCH;
 use super::request;
 use super::{Node, Rejected};
 use crate::client::{self, Answer, Application, Done, Problem};
@@ -14,7 +15,7 @@ use crate::time::Now;
 use crate::wire::{Kind, Message, Out};
 
 /// Validates a configuration and its capacities.
-pub(super) fn check<S: Application>(config: &Config, limits: &Limits) -> Result<(), ConfigError> {
+pub(super) fn check_config<S: Application>(config: &Config, limits: &Limits) -> Result<(), ConfigError> {
     if !S::ADJUSTABLE && *limits != S::LIMITS {
         return Err(ConfigError::Capacity { name: "capacities of fixed storage", min: 0, max: 0 });
     }
@@ -24,14 +25,15 @@ pub(super) fn check<S: Application>(config: &Config, limits: &Limits) -> Result<
     config.check(limits)
 }
 
-/// Like [`check`], for all options. Returns the capacities of the tables.
+/// Like [`check_config`], for all options. Returns the capacities of the tables.
 pub(super) fn check_options<S: Application>(options: &Options) -> Result<Limits, ConfigError> {
     let limits = options.limits.unwrap_or(S::LIMITS);
     let min = options.min_message_bytes(&limits);
     if S::ADJUSTABLE && options.feature_level > 0 && options.config.max_message_bytes < min {
         return Err(ConfigError::MessageBytes { min });
     }
-    check::<S>(&options.config, &limits)?;
+
+    check_config::<S>(&options.config, &limits)?;
     Ok(options.table_limits::<S>())
 }
 
@@ -39,14 +41,16 @@ impl<S: Application> Node<S> {
     /// Handles a line while the cluster is unknown.
     #[cold]
     #[inline(never)]
-    pub(super) fn handle_first_lines(&mut self, now: Now, line: &[u8]) -> Result<(), Rejected> {
+    pub(super) fn handle_line_before_init(&mut self, now: Now, line: &[u8]) -> Result<(), Rejected> {
         let member = &mut self.member;
         if member.reply_waits {
             return Err(Rejected::ReplyPending);
         }
-        if !member.engine.replica.causality.members.is_empty() {
+        let knows_cluster = !member.engine.replica.causality.members.is_empty();
+        if knows_cluster {
             return Err(Rejected::Recovering);
         }
+
         member.engine.stats.lines += 1;
         let mut message = Message::new();
         if let Err(malformed) = message.decode(line) {
@@ -57,42 +61,56 @@ impl<S: Application> Node<S> {
             member.engine.stats.replies_received += 1;
             return Ok(());
         }
-        let answerable = member.address_reply(&message);
+
+        let has_reply_address = member.address_reply(&message);
         if message.kind.is_some_and(Kind::is_unanswered) {
             member.engine.stats.strangers += 1;
             return Err(Rejected::Stranger);
         }
-        let (from, id_bytes) = (&mut member.reply.from, member.engine.limits.id_bytes);
-        let named = message.dest.as_ref().is_some_and(|dest| from.assign_id(dest, id_bytes));
-        let Some(in_reply_to) = message.msg_id.filter(|_| answerable && named) else {
-            return member.unanswerable();
+
+        // The node does not know its id yet, so it replies under the id that the request was sent to.
+        let has_own_id = match &message.dest {
+            Some(dest) => member.reply.from.assign_id(dest, member.engine.limits.id_bytes),
+            None => false,
         };
-        let done = self.init(now, &message);
-        let member = &mut self.member;
-        match done {
-            Ok(()) => member.reply.answer = Answer::Done(Done::Init),
-            Err(problem) => member.refuse(problem, &message),
-        }
-        member.reply.in_reply_to = in_reply_to;
-        member.reply_waits = true;
-        if self.is_recovering() {
-            // The reply is sent once recovery has finished and this incarnation is durable.
-            let member = &mut self.member;
-            member.init_waits = core::mem::take(&mut member.reply_waits);
-        }
+        let in_reply_to = match message.msg_id {
+            Some(msg_id) if has_reply_address && has_own_id => msg_id,
+            Some(_) | None => return member.reject_unanswerable(),
+        };
+
+        self.answer_before_init(now, &message, in_reply_to);
         Ok(())
     }
 
+    /// Executes a request and prepares its reply.
+    fn answer_before_init(&mut self, now: Now, message: &Message<'_>, in_reply_to: i64) {
+        match self.handle_init(now, message) {
+            Ok(()) => self.member.reply.answer = Answer::Done(Done::Init),
+            Err(problem) => self.member.reply_with_error(problem, message),
+        }
+        self.member.reply.in_reply_to = in_reply_to;
+
+        if self.is_recovering() {
+            // The reply is sent once recovery has finished and this incarnation is durable.
+            self.member.init_waits = true;
+        } else {
+            self.member.reply_waits = true;
+        }
+    }
+
     /// Handles `init`, and rejects any other request.
-    fn init(&mut self, now: Now, message: &Message<'_>) -> Result<(), Problem> {
+    fn handle_init(&mut self, now: Now, message: &Message<'_>) -> Result<(), Problem> {
         if message.kind != Some(Kind::Init) {
             return Err(Problem::NotInitialised);
         }
         request::check_duplicates(message)?;
+
         let Engine { replica, limits, config, .. } = &mut self.member.engine;
         client::init(message, &mut replica.causality.members, limits)?;
+
+        // A node with a disk starts its incarnation in `Recovery::finish`.
         if !config.durable {
-            self.member.begin(now, None);
+            self.member.begin(now, NEW_EPOCH);
         }
         Ok(())
     }
@@ -100,16 +118,21 @@ impl<S: Application> Node<S> {
     /// Writes the pending reply, which is always an error before `init`.
     #[cold]
     #[inline(never)]
-    pub(super) fn poll_refused<W: Sink>(&mut self, sink: &mut W) -> Result<Option<Transmit>, SinkFull> {
+    pub(super) fn poll_reply_before_init<W: Sink>(&mut self, sink: &mut W) -> Result<Option<Transmit>, SinkFull> {
         let member = &mut self.member;
-        if !core::mem::take(&mut member.reply_waits) {
+        if !member.reply_waits {
             return Ok(None);
         }
+        member.reply_waits = false;
+
         let mut out = Out::new(sink);
         member.reply.write_refusal(&mut out, &member.next_msg_id);
         member.next_msg_id.advance();
+
         let sent = out.finish().map(|_| Some(Transmit::Reply));
-        member.engine.stats.sink_full += u64::from(sent.is_err());
+        if sent.is_err() {
+            member.engine.stats.sink_full += 1;
+        }
         sent
     }
 }
