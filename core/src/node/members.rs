@@ -80,11 +80,13 @@ impl<S: Application> Member<S> {
         self.engine.archive(now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 
-    /// Leaves the cluster, like the `leave` request. From now on this node rejects changes. Once a remaining member
-    /// stores all of its data, this node's member list shrinks to itself and the process can exit.
+    /// Leaves the cluster, like the `leave` request. From now on this node rejects changes. Once two remaining members
+    /// (or one, if no other responds) store all of its data, this node's member list shrinks to itself and the process
+    /// can exit.
     ///
     /// # Errors
-    /// No other member would remain, or the storage has a fixed membership.
+    /// [`UpdateError::NoRow`] if no other member would remain, or if the storage has a fixed membership.
+    /// [`UpdateError::Full`] if a table or the disk is too full for the announcement.
     pub fn leave(&mut self, now: Now) -> Result<(), UpdateError> {
         if !S::MEMBERS_CHANGE || !self.engine.has_remaining_peer() {
             return Err(UpdateError::NoRow);
