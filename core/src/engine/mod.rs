@@ -15,10 +15,12 @@
 //! reaches that index.
 
 mod arrivals;
+mod change;
 mod events;
 mod full_tables;
 mod interop;
 mod keyspace;
+mod levels;
 mod members;
 mod merge;
 mod named;
@@ -37,18 +39,17 @@ extern crate alloc;
 use rand_core::SeedableRng;
 use rand_xorshift::XorShiftRng;
 
-use crate::causality::{Entry, HybridClock, Tag};
+use crate::causality::{HybridClock, Tag};
 use crate::config::{Config, Options};
-use crate::gossip::{DotRange, FinalReceivers, Gossip, Reached};
-use crate::id::{NodeIndex, Value, hash_bytes, json_len, mix2};
+use crate::gossip::{FinalReceivers, Gossip, Reached};
+use crate::id::{NodeIndex, hash_bytes, mix2};
 use crate::journal::Journal;
 use crate::output::{Timer, Wakeup};
 use crate::rare::{Rare, reached};
-use crate::replicated::{Accepted, Change, Expiring, LwwMap, Product, Replica, Store, WriteError, evicted_incarnation};
+use crate::replicated::{Product, Replica, evicted_incarnation};
 use crate::stats::{Standing, Stats};
-use crate::storage::{Capacities, HUGE_TEXT_BYTES, LARGE_TEXT_BYTES, Limits, Part as _, Scratch as _, Text};
+use crate::storage::{Capacities, HUGE_TEXT_BYTES, LARGE_TEXT_BYTES, Limits, Part as _, Scratch as _};
 use crate::time::{Instant, Now};
-use crate::wire::gossip::size::fits_in_message;
 
 use arrivals::Arrivals;
 pub use events::Event;
@@ -57,7 +58,6 @@ use full_tables::FullTables;
 use keyspace::Level1;
 #[cfg(feature = "alloc")]
 pub(crate) use keyspace::Untyped;
-use keyspace::unconfirmed::{text_bytes, text_len};
 pub use keyspace::{DeletionStats, FEATURE_LEVEL_MAX, Unconfirmed};
 use members::Departure;
 #[cfg(feature = "alloc")]
@@ -193,11 +193,6 @@ impl<S: Product> Engine<S> {
         if S::ADJUSTABLE { self.replica.store.set.text_bytes() } else { S::LIMITS.text_bytes }
     }
 
-    /// Whether the options allow feature level 1.
-    pub(crate) fn supports_level_1(&self) -> bool {
-        self.level1.is_some()
-    }
-
     /// Starts an incarnation once the cluster is known. Continues `epoch` if given, otherwise starts a new epoch.
     #[cold]
     #[inline(never)]
@@ -239,109 +234,13 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Makes a local change. Returns `None` if the state already includes it. An entry of a custom data type must fit
-    /// into a message, or it would block all later changes of this node.
-    ///
-    /// # Errors
-    /// The change was rejected, and nothing changed.
-    pub(crate) fn change(&mut self, change: &Change<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
-        if let Change::Entry(entry) = change
-            && Store::<S>::is_own(entry.tag)
-        {
-            if !fits_in_message(entry, &self.limits) {
-                return Err(WriteError::InvalidEntry);
-            }
-            self.require_new_row()?;
-        }
-        // Fixed storage has no typed keys, and is smaller with a single path for all changes.
-        match *change {
-            Change::Write { key, value } if S::ADJUSTABLE => return Ok(self.write_key(key, Some(value), None, now)?.0),
-            Change::Delete { key } if S::ADJUSTABLE => return Ok(self.write_key(key, None, None, now)?.0),
-            Change::Broadcast(value) if S::ADJUSTABLE => self.count_written(|| text_len(value)),
-            _ => {}
-        }
-        let accepted = self.evicting(now, |engine| engine.replica.change(change))?;
-        if let Some(accepted) = accepted {
-            self.on_accepted(accepted, None, now);
-        }
-        Ok(accepted)
-    }
-
-    /// Replaces a key of any type by a value, or deletes it if `value` is `None`. Every write outside a transaction on
-    /// typed keys ends here. Returns the change and its timestamp in microseconds, which is new unless it is given.
+    /// Advances the clocks to the time of an input. Called before the input is handled.
     #[inline(always)]
-    pub(crate) fn write_key(
-        &mut self,
-        key: Value<'_>,
-        value: Option<Value<'_>>,
-        stamp_us: Option<u64>,
-        now: Instant,
-    ) -> Result<(Option<Accepted>, u64), WriteError> {
-        #[cfg(feature = "alloc")]
+    pub(crate) fn begin_input(&mut self, now: Now) {
+        self.replica.causality.clock.set_wall(now.wall_us);
         if self.is_level_1() {
-            self.count_written(|| text_len(key) + value.map_or(0, text_len));
-            return self.write_over_heads(key, value, stamp_us, now);
+            self.advance_uptime(now);
         }
-        let Some(stamp_us) = stamp_us else {
-            return self.write_with(now, |replica| match value {
-                Some(value) => replica.write(key, value),
-                None => replica.delete(key),
-            });
-        };
-        let entry = LwwMap::<S>::entry_of(key, value, stamp_us);
-        self.write_with(now, |replica| Ok((replica.apply(&entry)?, stamp_us)))
-    }
-
-    /// [`Engine::write_key`] with a new timestamp, which it returns. Its callers share one copy of the code.
-    #[inline]
-    pub(crate) fn write_key_now(
-        &mut self,
-        key: Value<'_>,
-        value: Option<Value<'_>>,
-        now: Instant,
-    ) -> Result<u64, WriteError> {
-        Ok(self.write_key(key, value, None, now)?.1)
-    }
-
-    /// Every local write of the map ends here. Evicts dead entries until `write` succeeds, and announces its change.
-    #[inline(always)]
-    fn write_with(
-        &mut self,
-        now: Instant,
-        mut write: impl FnMut(&mut Replica<S>) -> Result<(Option<Accepted>, u64), WriteError>,
-    ) -> Result<(Option<Accepted>, u64), WriteError> {
-        let written = self.evicting(now, |engine| write(&mut engine.replica))?;
-        if let (Some(accepted), _) = written {
-            self.on_accepted(accepted, None, now);
-        }
-        Ok(written)
-    }
-
-    /// Writes a value that expires. Level 0 rounds the TTL up to seconds. The stored value is built in `scratch`.
-    /// Returns the change and its timestamp in microseconds.
-    pub(crate) fn write_with_ttl(
-        &mut self,
-        key: Value<'_>,
-        value: Value<'_>,
-        ttl_ms: u64,
-        scratch: &mut impl Text,
-        now: Instant,
-    ) -> Result<(Option<Accepted>, u64), WriteError> {
-        let ttl_ms = self.storable_ttl_ms(ttl_ms);
-        scratch.clear();
-        // Peers apply their string limit to the stored value, which includes the TTL prefix.
-        if !Expiring::new(value, ttl_ms).write(scratch) || json_len(scratch.as_str()) > self.limits.text_bytes {
-            return Err(WriteError::TooLong);
-        }
-        let written = self.write_key(key, Some(Value::Text(scratch.as_str())), None, now)?;
-        self.note_expiring(now);
-        Ok(written)
-    }
-
-    /// Applies an entry as a local change. The caller passes it on with [`Engine::on_accepted`].
-    pub(crate) fn apply(&mut self, entry: &Entry<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
-        self.count_written(|| text_bytes(entry));
-        self.evicting(now, |engine| engine.replica.apply(entry))
     }
 
     /// Runs the timers that can remove values. No reply may be waiting, because it could refer to such a value.
@@ -351,28 +250,6 @@ impl<S: Product> Engine<S> {
             #[cfg(feature = "alloc")]
             self.end_losing_generations(now);
             self.run_level_1_timers(now);
-        }
-    }
-
-    /// Announces a local change to gossip and events. A staged change is announced later, when it is durable. `source`
-    /// is the peer that supplied the change and therefore need not receive it.
-    #[cfg_attr(feature = "fast", inline(always))]
-    pub(crate) fn on_accepted(&mut self, accepted: Accepted, source: Option<NodeIndex>, now: Instant) {
-        if !self.replica.is_staging() {
-            self.announce(accepted, source, now);
-        }
-    }
-
-    /// The only place where gossip and events learn that a local change has been merged.
-    #[cfg_attr(feature = "fast", inline(always))]
-    fn announce(&mut self, accepted: Accepted, source: Option<NodeIndex>, now: Instant) {
-        if self.gossip.is_restarting() {
-            self.withhold(accepted.dot, now);
-        } else {
-            self.gossip.news(accepted.lane, DotRange::dot(accepted.dot, source), now);
-        }
-        if self.config.events {
-            self.events.push(Queued::Applied(accepted.dot));
         }
     }
 
@@ -483,6 +360,11 @@ impl<S: Product> Engine<S> {
     pub(crate) fn is_settled(&self) -> bool {
         let sum = self.replica.sum().short();
         self.replica.staged() == 0 && self.gossip.is_for_digest(sum) && self.gossip.agreement().is_complete()
+    }
+
+    /// See [`Member::has_caught_up_with`](crate::Member::has_caught_up_with).
+    pub(crate) fn has_caught_up(&self, peer: NodeIndex) -> bool {
+        self.gossip.has_caught_up(peer) && (!self.is_level_1() || self.is_keyspace_synced_with(peer))
     }
 
     /// The node's counters and gauges.

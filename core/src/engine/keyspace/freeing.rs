@@ -7,9 +7,7 @@ use crate::id::Value;
 use crate::journal::keyspace::opening;
 use crate::rare::{Rare, reached};
 use crate::replicated::keyspace::typed_entry::{EntryId, Kind};
-use crate::replicated::{
-    Anchor, Bound, GcWatermark, LwwMap, Merged, Outcome, Product, Refused, ReservedKey, Stage, WriteError,
-};
+use crate::replicated::{Anchor, Bound, GcWatermark, LwwMap, Merged, Outcome, Product, Refused, ReservedKey, Stage};
 use crate::time::Instant;
 
 /// A full store evicts an entry that has waited this long for the rest of its typed key.
@@ -286,28 +284,6 @@ impl<S: Product> Engine<S> {
         let max = 1 << attempt.min(BATCH_SIZE.ilog2());
         let needs_string_space = cx.replica.store.map.needs_string_space(full);
         (0..max).take_while(|_| cx.evict(needs_string_space)).count() > 0
-    }
-
-    /// Makes a change, and evicts dead entries for as long as it is refused for lack of space.
-    #[inline]
-    pub(crate) fn evicting<T, E: Copy + Into<WriteError>>(
-        &mut self,
-        now: Instant,
-        mut change: impl FnMut(&mut Self) -> Result<T, E>,
-    ) -> Result<T, E> {
-        let mut attempt = 0;
-        // Terminates because each retry follows the eviction of an entry, or its one move to the last queue.
-        loop {
-            match change(self) {
-                Err(error)
-                    if self.is_level_1()
-                        && matches!(error.into(), WriteError::Full(bound) if self.evict(bound, attempt, now)) =>
-                {
-                    attempt += 1;
-                }
-                done => return done,
-            }
-        }
     }
 
     /// Merges a peer's write or deletion at level 1. `remaining_ms` is the entry's remaining TTL, as sent by the peer.

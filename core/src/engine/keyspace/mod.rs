@@ -37,7 +37,7 @@ mod switch;
 mod transactions;
 #[cfg(feature = "alloc")]
 mod typed;
-pub(super) mod unconfirmed;
+mod unconfirmed;
 mod uptime;
 mod wall_clocks;
 
@@ -57,11 +57,12 @@ use inquiry::Inquiry;
 use peers::{Peer, Peers};
 use probe::Outbox;
 use resync::Resync;
-pub(super) use switch::{Disposition, announcements};
+pub(super) use switch::{Disposition, announced_level, announcements};
 pub(super) use transactions::Transactions;
 #[cfg(feature = "alloc")]
 pub(crate) use typed::Untyped;
 pub use unconfirmed::Unconfirmed;
+pub(super) use unconfirmed::{text_bytes, text_len};
 use uptime::Uptime;
 use wall_clocks::WallClocks;
 
@@ -118,7 +119,7 @@ pub(super) struct Level1<S: Storage> {
     pub(super) allowed_bytes: usize,
     pub(super) needed_bytes: usize,
     /// The highest feature level that the options allow.
-    allowed_level: u8,
+    pub(super) allowed_level: u8,
     /// The map's string limit at levels 1 and 2.
     text_bytes: [usize; 2],
     /// The driver has postponed the switch.
@@ -251,38 +252,10 @@ impl<S: Product> Engine<S> {
         })
     }
 
-    /// Whether this node has switched to feature level 1 or a higher one.
-    #[inline(always)]
-    pub(crate) fn is_level_1(&self) -> bool {
-        self.replica.store.map.is_level_1()
-    }
-
     /// Whether this node has switched to feature level 2.
     #[inline(always)]
     pub(crate) fn is_level_2(&self) -> bool {
         self.replica.store.map.is_level_2()
-    }
-
-    /// Whether the map accepts entries that may not fit into a message of the configured size.
-    #[inline]
-    pub(crate) fn has_large_entries(&self) -> bool {
-        S::ADJUSTABLE && self.replica.store.map.text_bytes() > self.configured_text_bytes()
-    }
-
-    /// The space that a message has for a huge value, in addition to that for a large entry.
-    #[inline]
-    pub(crate) fn huge_entry_bytes(&self) -> usize {
-        let is_huge = S::ADJUSTABLE && self.replica.store.map.text_bytes() > crate::storage::LARGE_TEXT_BYTES;
-        if is_huge { crate::storage::HUGE_ENTRY_BYTES - crate::storage::LARGE_ENTRY_BYTES } else { 0 }
-    }
-
-    /// Advances the clocks to the time of an input. Called before the input is handled.
-    #[inline(always)]
-    pub(crate) fn begin_input(&mut self, now: Now) {
-        self.replica.causality.clock.set_wall(now.wall_us);
-        if self.is_level_1() {
-            self.advance_uptime(now);
-        }
     }
 
     /// Called after each input of a node that may use level 1.
@@ -345,14 +318,12 @@ impl<S: Product> Engine<S> {
         self.switch_if_all_support(now);
     }
 
-    /// See [`Member::has_caught_up_with`](crate::Member::has_caught_up_with).
-    pub(crate) fn has_caught_up(&self, peer: NodeIndex) -> bool {
-        let is_resynced = |state: &Level1<S>| {
-            let has_holes = state.inquiry.is_pending(&self.replica.store.map);
-            let is_restored = |peer: &Peer| !has_holes || state.inquiry.has_completed(peer.required_inquiry);
-            state.peers.get(peer).is_some_and(|peer| state.resync.is_synced(peer) && is_restored(peer))
-        };
-        self.gossip.has_caught_up(peer) && (!self.is_level_1() || self.level1.as_deref().is_some_and(is_resynced))
+    /// Whether the resync pass and the inquiry that this node needs in order to catch up with a peer have completed.
+    pub(super) fn is_keyspace_synced_with(&self, peer: NodeIndex) -> bool {
+        let Some(state) = self.level1.as_deref() else { return false };
+        let has_holes = state.inquiry.is_pending(&self.replica.store.map);
+        let is_restored = |peer: &Peer| !has_holes || state.inquiry.has_completed(peer.required_inquiry);
+        state.peers.get(peer).is_some_and(|peer| state.resync.is_synced(peer) && is_restored(peer))
     }
 
     /// Whether this node may keep adding to counter parts that it wrote before its restart. The disk may be an old copy

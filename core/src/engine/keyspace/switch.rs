@@ -39,7 +39,7 @@ pub(in crate::engine) fn announcements((level, allowed): (u8, u8)) -> impl Itera
 
 /// The highest level that the sender of a message is known to support. The digest is not searched for levels above
 /// `enough`.
-fn announced<'m, L: Lists<'m>>(message: &Received<'m, L>, enough: u8) -> u8 {
+pub(in crate::engine) fn announced_level<'m, L: Lists<'m>>(message: &Received<'m, L>, enough: u8) -> u8 {
     let level_of = |(name, _)| {
         let RowName::Text(text) = name else { return None };
         let [b'@', digit @ b'1'..=b'9'] = text.raw().strip_prefix(ANNOUNCEMENT.as_bytes())? else { return None };
@@ -130,16 +130,6 @@ impl<S: Product> Context<'_, S> {
 }
 
 impl<S: Product> Engine<S> {
-    pub(crate) fn feature_level(&self) -> u8 {
-        self.replica.store.map.feature_level()
-    }
-
-    /// The highest feature level that the options allow.
-    #[inline]
-    pub(crate) fn allowed_level(&self) -> u8 {
-        self.level1.as_deref().map_or(0, |state| state.allowed_level)
-    }
-
     /// See [`Member::supported_level`](crate::Member::supported_level).
     pub(crate) fn supported_level(&self, member: NodeIndex) -> Option<u8> {
         if member == self.me() {
@@ -153,13 +143,6 @@ impl<S: Product> Engine<S> {
             state.is_held = is_held;
             self.switch_if_all_support(now);
         }
-    }
-
-    /// Whether a message comes from a node that cannot take part in this cluster, and so must not become a member.
-    pub(in crate::engine) fn is_incompatible<'m, L: Lists<'m>>(&self, message: &Received<'m, L>) -> bool {
-        let level = self.feature_level();
-        message.header.level.is_some_and(|header| header.level > self.allowed_level())
-            || self.is_level_1() && announced(message, level) < level
     }
 
     /// Applies the rules of the feature level to a member's message before anything of it is merged.
@@ -180,7 +163,7 @@ impl<S: Product> Engine<S> {
         let Some(mut cx) = self.context(now.at) else { return Disposition::Gossip };
         cx.refresh_peers();
         if let Some(peer) = cx.state.peers.get_mut(from).filter(|_| is_current) {
-            peer.level = peer.level.max(Some(announced(message, cx.state.allowed_level)));
+            peer.level = peer.level.max(Some(announced_level(message, cx.state.allowed_level)));
         }
         // The sender may come from another cluster. Switching with it would cut off the members that cannot switch.
         let would_split = theirs > ours && theirs > cx.common_level() && !cx.gossip.has_caught_up(from);

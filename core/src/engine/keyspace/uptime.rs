@@ -195,7 +195,7 @@ impl<S: Product> Context<'_, S> {
 
 impl<S: Product> Engine<S> {
     #[inline(never)]
-    pub(super) fn advance_uptime(&mut self, now: Now) {
+    pub(in crate::engine) fn advance_uptime(&mut self, now: Now) {
         let max_ahead_us = self.config.max_clock_ahead_ms.saturating_mul(1_000);
         let Some(mut cx) = self.context(now.at) else { return };
         let late_ms = now.at.ms_since(cx.state.wake_at);

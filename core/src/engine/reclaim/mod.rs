@@ -15,7 +15,7 @@ use super::receive::Reading;
 use crate::causality::{Arg, Dot, Entry, RowId};
 use crate::gossip::{DotRange, Rule};
 use crate::rare::{Rare, reached};
-use crate::replicated::{LwwMap, Outcome, Product, Replica, Replicated as _};
+use crate::replicated::{LwwMap, Outcome, Product};
 use crate::storage::{Limits, Part as _, Storage};
 use crate::time::{Instant, Now};
 use crate::wire::gossip::Lists;
@@ -77,12 +77,6 @@ impl<S: Product> Engine<S> {
         reading.same_vector && self.journal.is_some() && !self.is_level_1() && self.gossip.keeps(Rule::DeletedAgain)
     }
 
-    /// Level 0 stores a TTL in whole seconds.
-    #[inline(always)]
-    pub(super) fn storable_ttl_ms(&self, ttl_ms: u64) -> u64 {
-        if self.is_level_1() { ttl_ms } else { ttl_ms.div_ceil(1_000).saturating_mul(1_000) }
-    }
-
     /// Purges the tombstones that no member needs any more. O(1), plus O(log keys) per purged tombstone.
     pub(super) fn collect_tombstones(&mut self) {
         if self.is_level_1() || self.tells_deletions && self.events.wait() {
@@ -113,34 +107,6 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Merges a peer's entry, unless the entry has already been deleted.
-    #[cfg_attr(feature = "fast", inline(always))]
-    #[cfg_attr(not(feature = "fast"), inline)]
-    pub(super) fn merge_at_level_0<'m, L: Lists<'m>>(
-        &mut self,
-        reading: &mut Reading<'_, 'm, L>,
-        dot: Dot,
-        entry: &Entry<'_>,
-    ) -> Outcome {
-        if self.gossip.is_restarting() {
-            self.replica.store.map.keep_tentative_write(&mut self.replica.causality, dot, entry);
-        }
-        let Replica { causality, store, .. } = &self.replica;
-        if reading.is_late && store.map.may_be_deleted(causality, dot, entry) {
-            return self.drop_late(reading, dot, entry);
-        }
-        let only_moves = S::ADJUSTABLE && reading.may_only_move && store.map.holds(entry);
-        let outcome = match self.replica.merge(dot, entry) {
-            Outcome::News if only_moves => Outcome::Covered,
-            outcome => outcome,
-        };
-        if LwwMap::<S>::IS_THERE && outcome == Outcome::Forgotten {
-            return self.delete_again(reading, dot, entry);
-        }
-        self.report_outcome(reading, DotRange::dot(dot, Some(reading.incoming.from())), outcome, Some(entry));
-        outcome
-    }
-
     /// Deletes values that a peer knows to be deleted: see [`LwwMap::infer_deletions`]. Only needed with a disk, which
     /// can restore such values. Without a disk, the peer may instead be missing a newer write that was lost with its
     /// author.
@@ -167,7 +133,7 @@ impl<S: Product> Engine<S> {
     /// Drops a delayed entry that may have been deleted on all members, as if the network had lost it. A peer that
     /// still stores the entry will resend it.
     #[cold]
-    fn drop_late<'m, L: Lists<'m>>(
+    pub(super) fn drop_late<'m, L: Lists<'m>>(
         &mut self,
         reading: &mut Reading<'_, 'm, L>,
         dot: Dot,
@@ -184,7 +150,7 @@ impl<S: Product> Engine<S> {
     /// the deletion, so the key is deleted again. The new tombstone has the write's timestamp and cannot remove a newer
     /// value.
     #[cold]
-    fn delete_again<'m, L: Lists<'m>>(
+    pub(super) fn delete_again<'m, L: Lists<'m>>(
         &mut self,
         reading: &mut Reading<'_, 'm, L>,
         dot: Dot,

@@ -1,0 +1,48 @@
+//! The feature level that a node uses and allows. The default is level 0; levels 1 and 2 add the keyspace.
+
+use super::{Engine, keyspace};
+use crate::replicated::Product;
+use crate::wire::gossip::{Lists, Received};
+
+impl<S: Product> Engine<S> {
+    pub(crate) fn feature_level(&self) -> u8 {
+        self.replica.store.map.feature_level()
+    }
+
+    /// The highest feature level that the options allow.
+    #[inline]
+    pub(crate) fn allowed_level(&self) -> u8 {
+        self.level1.as_deref().map_or(0, |state| state.allowed_level)
+    }
+
+    /// Whether the options allow feature level 1.
+    pub(crate) fn supports_level_1(&self) -> bool {
+        self.level1.is_some()
+    }
+
+    /// Whether this node has switched to feature level 1 or a higher one.
+    #[inline(always)]
+    pub(crate) fn is_level_1(&self) -> bool {
+        self.replica.store.map.is_level_1()
+    }
+
+    /// Whether a message comes from a node that cannot take part in this cluster, and so must not become a member.
+    pub(super) fn is_incompatible<'m, L: Lists<'m>>(&self, message: &Received<'m, L>) -> bool {
+        let level = self.feature_level();
+        message.header.level.is_some_and(|header| header.level > self.allowed_level())
+            || self.is_level_1() && keyspace::announced_level(message, level) < level
+    }
+
+    /// Whether the map accepts entries that may not fit into a message of the configured size.
+    #[inline]
+    pub(crate) fn has_large_entries(&self) -> bool {
+        S::ADJUSTABLE && self.replica.store.map.text_bytes() > self.configured_text_bytes()
+    }
+
+    /// The space that a message has for a huge value, in addition to that for a large entry.
+    #[inline]
+    pub(crate) fn huge_entry_bytes(&self) -> usize {
+        let is_huge = S::ADJUSTABLE && self.replica.store.map.text_bytes() > crate::storage::LARGE_TEXT_BYTES;
+        if is_huge { crate::storage::HUGE_ENTRY_BYTES - crate::storage::LARGE_ENTRY_BYTES } else { 0 }
+    }
+}

@@ -1,0 +1,214 @@
+//! How this node leaves the cluster: it hands its data over, announces its departure, and waits for a confirmation.
+
+use crate::causality::{Entry, RowId};
+use crate::engine::Engine;
+use crate::gossip::Rule;
+use crate::id::NodeIndex;
+use crate::replicated::{Membership, Product, Status, WriteError};
+use crate::storage::{Buf, Storage};
+use crate::time::{Instant, Now};
+
+/// The state of this node's departure from the cluster.
+#[derive(Clone)]
+pub(in crate::engine) struct Departure<S: Storage> {
+    pub(super) step: Step,
+    /// For each row, the highest dot that this node stored when the handover began.
+    frontiers: S::Changing<u64>,
+}
+
+impl<S: Storage> Default for Departure<S> {
+    fn default() -> Self {
+        Self { step: Step::Staying, frontiers: S::Changing::with_limit(0) }
+    }
+}
+
+impl<S: Storage> Departure<S> {
+    /// Excludes a dropped row from the handover.
+    pub(in crate::engine) fn clear_row(&mut self, row: RowId) {
+        if let Some(frontier) = self.frontiers.get_mut(row.at()) {
+            *frontier = 0;
+        }
+    }
+}
+
+/// The phases of leaving the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// The node is not leaving.
+    Staying,
+    /// Since the given time, the node has rejected changes and waited for remaining members to store everything it had
+    /// when it began to leave.
+    HandingOver(Instant),
+    /// The node has announced its departure in the change with this sequence number, and waits for a remaining member
+    /// to store that change. No peer relies on the node any more, because its messages also carry the announcement.
+    Announced(u64),
+    /// A member has confirmed this node's departure.
+    Confirmed,
+}
+
+impl<S: Product> Engine<S> {
+    /// Whether there is another member that is not leaving.
+    pub(crate) fn has_remaining_peer(&self) -> bool {
+        let stays = |node| self.replica.store.members.status(node) != Some(Status::Leaving);
+        self.replica.causality.members.ranks().iter().any(|node| node != self.me() && stays(node))
+    }
+
+    /// Starts leaving the cluster. From now on this node rejects changes.
+    ///
+    /// # Errors
+    /// The announcement cannot be stored because a table or the disk is full.
+    pub(crate) fn leave(&mut self, now: Instant) -> Result<(), WriteError> {
+        if self.departure.step == Step::Staying {
+            self.departure.step = Step::HandingOver(now);
+            self.write_own_status(Status::Leaving, now).inspect_err(|_| self.departure.step = Step::Staying)?;
+            self.departure.frontiers.clear();
+            self.replica.retire(true);
+            self.advance_departure(now);
+        }
+        Ok(())
+    }
+
+    /// See [`Member::is_handed_over`](crate::Member::is_handed_over).
+    pub(crate) fn is_handed_over(&mut self, now: Now, since: Instant) -> bool {
+        if self.gossip.is_restarting() && self.replica.own_seq() > 0 {
+            return false;
+        }
+        if !S::MEMBERS_CHANGE || self.replica.staged() > 0 {
+            return !S::MEMBERS_CHANGE;
+        }
+        // Changes made since the handover began, such as admitting a member, must be handed over too.
+        let noted = self.replica.own_row().and_then(|row| self.departure.frontiers.get(row.at())).copied();
+        let has_changed = !self.is_leaving() && self.replica.own_seq() > noted.unwrap_or(0);
+        if self.departure.frontiers.is_empty() || has_changed {
+            self.record_handover_frontiers();
+        }
+        !self.gossip.has_peers() || self.has_enough_holders(since, true, now.at)
+    }
+
+    /// Whether enough peers have this node's entries and deletions. Queries them until they do.
+    fn has_enough_holders(&mut self, since: Instant, counts_leaving: bool, now: Instant) -> bool {
+        let (has_deletions, incarnation) = (self.must_hand_over_deletions(), self.gossip.incarnation());
+        let mut level1 = self.level1.as_deref_mut().filter(|_| has_deletions);
+        self.gossip.is_handed_over(
+            (self.replica.sum().short(), now),
+            since,
+            &self.replica.causality.rows,
+            &self.departure.frontiers,
+            |peer| counts_leaving || self.replica.store.members.status(peer) != Some(Status::Leaving),
+            |peer| level1.as_mut().is_none_or(|state| state.hand_over_deletions(*peer, incarnation, now)),
+        )
+    }
+
+    /// Records the frontiers to hand over. Entries received later need no handover, because their senders store them.
+    fn record_handover_frontiers(&mut self) {
+        // A peer that had the same state earlier may be missing changes that were still staged then.
+        self.gossip.begin_hand_over();
+        if let Some(state) = self.level1.as_deref_mut() {
+            state.restart_handover();
+        }
+        let rows = &self.replica.causality.rows;
+        self.departure.frontiers = S::Changing::with_limit(rows.len());
+        for (_, row) in rows.iter() {
+            // The table was sized for all rows.
+            let _ = self.departure.frontiers.push(row.highest());
+        }
+    }
+
+    #[inline]
+    pub(in crate::engine) fn is_leaving(&self) -> bool {
+        self.departure.step != Step::Staying
+    }
+
+    /// Whether a leave is waiting for the remaining members alone. A node with a disk may be waiting for free space.
+    pub(in crate::engine) fn awaits_holders(&self) -> bool {
+        let is_leaving = |node| self.replica.store.members.status(node) == Some(Status::Leaving);
+        matches!(self.departure.step, Step::HandingOver(_))
+            && self.journal.is_none()
+            && is_leaving(self.me())
+            && self.gossip.has_peer(|peer| !is_leaving(peer))
+    }
+
+    /// If this node is leaving, advances to the next phase when possible. O(nodes · rows).
+    #[inline]
+    pub(in crate::engine) fn advance_departure(&mut self, now: Instant) {
+        if S::MEMBERS_CHANGE && self.departure.step != Step::Staying {
+            self.step_departure(now);
+        }
+    }
+
+    #[cold]
+    fn step_departure(&mut self, now: Instant) {
+        if self.replica.staged() > 0 {
+            return;
+        }
+        if self.departure.frontiers.is_empty() && matches!(self.departure.step, Step::HandingOver(_)) {
+            self.record_handover_frontiers();
+        }
+        let sum = self.replica.sum().short();
+        let own = self.replica.store.members.status(self.me());
+        let members = &self.replica.store.members;
+        let stays = |peer| members.status(peer) != Some(Status::Leaving);
+        match self.departure.step {
+            Step::Staying => {}
+            Step::HandingOver(_) if own != Some(Status::Leaving) => {
+                // The node was asked to stay, was removed, or could not write the entry because its disk was full.
+                self.departure.step = Step::Staying;
+                self.replica.retire(false);
+                self.members_changed(now);
+            }
+            Step::HandingOver(since) => {
+                if self.gossip.keeps(Rule::HandOver) && !self.has_enough_holders(since, false, now) {
+                    return;
+                }
+                self.replica.retire(false);
+                // If the entry cannot be stored, the next call retries.
+                if self.write_own_status(Status::Out, now).is_ok() {
+                    self.departure.step = Step::Announced(self.replica.last_seq());
+                }
+                self.replica.retire(true);
+                self.sync_membership(now);
+            }
+            // The entry was rolled back because the disk was full, or a member was asked to keep this node.
+            Step::Announced(_) if own != Some(Status::Out) => self.departure.step = Step::HandingOver(now),
+            Step::Confirmed => {
+                self.departure.step = Step::Staying;
+                self.members_changed(now);
+            }
+            Step::Announced(seq) => {
+                // All data was handed over before the announcement. If no known member responds, no confirmation will
+                // come, so stop waiting.
+                if self.gossip.holders(sum, seq).any(stays) || self.gossip.is_isolated(now) {
+                    self.departure.step = Step::Staying;
+                    self.members_changed(now);
+                }
+            }
+        }
+    }
+
+    fn write_own_status(&mut self, status: Status, now: Instant) -> Result<(), WriteError> {
+        self.write_missing_entries(now)?;
+        let me = self.me();
+        let before = self.replica.store.members.number(me).max(status.number(self.gossip.incarnation()) - 1);
+        self.write_member_number(me, status.after(before), now)
+    }
+
+    /// Checks whether a peer's entry confirms this node's departure. A peer that knows of the departure ignores this
+    /// node's messages, so the confirmation has to be read from the entries that the peer sends.
+    #[cold]
+    pub(in crate::engine) fn check_departure_confirmed(&mut self, from: NodeIndex, entry: &Entry<'_>) {
+        let me = self.me();
+        let known = Membership::<S>::decode(entry).filter(|(id, _)| *id == self.replica.causality.members.id(me));
+        // While the announcement is being written to disk, this node's own entry still says `Leaving`.
+        let confirms_departure =
+            |number| Status::of(number) == Some(Status::Out) && number >= self.replica.store.members.number(me);
+        // All data was handed over before the announcement. A peer that is also leaving does not count, because it may
+        // never pass the announcement on.
+        let stays = self.replica.store.members.status(from) != Some(Status::Leaving);
+        if stays
+            && matches!(self.departure.step, Step::Announced(_))
+            && known.is_some_and(|(_, number)| confirms_departure(number))
+        {
+            self.departure.step = Step::Confirmed;
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Handles messages from nodes that are not members: admits the sender, or notifies it of a removal.
+
+use super::departure::Step;
+use crate::causality::Causality;
+use crate::engine::Engine;
+use crate::id::NodeIndex;
+use crate::replicated::{Membership, Product, Status};
+use crate::storage::Scratch as _;
+use crate::time::{Instant, Now};
+use crate::wire::Item;
+use crate::wire::gossip::{Lists, ReadChunks as _, Received};
+
+impl<S: Product> Engine<S> {
+    /// Handles a message from a non-member, and returns the sender if it is accepted as a member. That happens in two
+    /// cases:
+    ///
+    /// - The message names this node as a member. This is how a node that started alone or lost its disk joins its
+    ///   cluster, and how a node learns that its cluster has changed.
+    /// - The sender left or was removed, and has been restarted since.
+    ///
+    /// O(length of the message).
+    #[cold]
+    pub(in crate::engine) fn joined_by<'m, L: Lists<'m>>(
+        &mut self,
+        src: &str,
+        message: &Received<'m, L>,
+        now: Now,
+    ) -> Option<NodeIndex> {
+        if !S::MEMBERS_CHANGE {
+            return None;
+        }
+        if matches!(self.departure.step, Step::Announced(_) | Step::Confirmed) {
+            return None;
+        }
+        let node = self.replica.causality.members.find(src);
+        let is_out = |node| self.replica.store.members.status(node) == Some(Status::Out);
+        if let Some(node) = node.filter(|node| is_out(*node) && !is_out(self.me())) {
+            return self.readmit(node, message.header.incarnation, now);
+        }
+        // Even a removed node can be added again. It then cannot know which other nodes were added meanwhile.
+        if !self.names_member(message, Some(self.me())) {
+            return None;
+        }
+        let Causality { members, rows, .. } = &mut self.replica.causality;
+        let node = members.add_node(src).ok()?;
+        rows.add_nodes(members.known());
+        members.set_member(node, true);
+        self.update_gossip_view(now.at);
+        Some(node)
+    }
+
+    /// Readmits a node that left or was removed, if `incarnation` is a later one.
+    fn readmit(&mut self, node: NodeIndex, incarnation: u64, now: Now) -> Option<NodeIndex> {
+        // A compact message may give its incarnation only through a view that this node does not have. Such an
+        // incarnation also counts as impossible.
+        if self.is_impossible(incarnation) {
+            return None;
+        }
+        let number = Status::In.number(incarnation);
+        if number <= self.replica.store.members.number(node) {
+            return None;
+        }
+        // If the entry cannot be stored now, the next message triggers a retry.
+        self.write_member_number(node, number, now.at).ok()?;
+        self.sync_membership(now.at);
+        Some(node).filter(|node| self.replica.causality.members.ranks().contains(*node))
+    }
+
+    /// Whether the message has an entry that makes `node` a member and is not older than a known removal. If `node` is
+    /// `None`, whether the message has any membership entry. O(length of the message).
+    pub(in crate::engine) fn names_member<'m, L: Lists<'m>>(
+        &mut self,
+        message: &Received<'m, L>,
+        node: Option<NodeIndex>,
+    ) -> bool {
+        let Some(mut chunks) = message.lists.data() else { return false };
+        let mut scratch = self.scratch.lend();
+        // Only a newer entry can readmit a node that is out.
+        let members = &self.replica.store.members;
+        let least = |node| if members.status(node) == Some(Status::Out) { members.number(node) } else { 0 };
+        let named = node.map(|node| (self.replica.causality.members.id(node), least(node)));
+        let is_in = |number| Status::of(number).is_some_and(Status::is_in);
+        let is_match = |(id, number): (&str, u64)| {
+            named.is_none_or(|(named, least)| id == named && number >= least && is_in(number))
+        };
+        let mut is_named = false;
+        // Bounded by the length of the line.
+        while !is_named && chunks.chunk().is_some() {
+            while let Some(item) = chunks.item() {
+                if let Item::Entry(raw) = item
+                    && let Some(entry) = raw.resolve(scratch.as_mut())
+                {
+                    is_named |= Membership::<S>::decode(&entry).is_some_and(is_match);
+                }
+            }
+        }
+        self.scratch.give_back(scratch);
+        is_named
+    }
+
+    /// Called when an unknown node still treats this node as a member after it announced its departure. The members
+    /// that received the announcement may be gone, so the sender is given an index in order to be notified.
+    #[cold]
+    pub(in crate::engine) fn meet_while_leaving(&mut self, src: &str, now: Instant) -> Option<NodeIndex> {
+        if !S::MEMBERS_CHANGE || !matches!(self.departure.step, Step::Announced(_)) {
+            return None;
+        }
+        let Causality { members, rows, .. } = &mut self.replica.causality;
+        let node = members.add_node(src).ok()?;
+        rows.add_nodes(members.known());
+        self.update_gossip_view(now);
+        Some(node)
+    }
+
+    /// Replies to a non-member if either it or this node has been removed, so that the sender learns of the removal.
+    #[cold]
+    pub(in crate::engine) fn answer_stranger(&mut self, node: NodeIndex, now: Instant) {
+        let is_out = |node| self.replica.store.members.status(node) == Some(Status::Out);
+        // A leaving node relies on the reply, so wait until the membership entries are durable.
+        let is_unsaved = self.journal.is_some() && self.replica.store.members.is_unsaved();
+        if S::MEMBERS_CHANGE && !is_unsaved && (is_out(node) || is_out(self.me())) {
+            self.gossip.answer_stranger(node, now);
+        }
+    }
+}
