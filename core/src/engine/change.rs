@@ -1,7 +1,7 @@
 //! Makes local changes, and announces them to gossip and events.
 
 use super::events::Queued;
-use super::{Engine, keyspace};
+use super::{Engine, NO_SOURCE_PEER, keyspace};
 use crate::causality::Entry;
 use crate::gossip::DotRange;
 use crate::id::{NodeIndex, Value, json_len};
@@ -9,6 +9,11 @@ use crate::replicated::{Accepted, Change, Expiring, LwwMap, Product, Replica, St
 use crate::storage::Text;
 use crate::time::Instant;
 use crate::wire::gossip::size::fits_in_message;
+
+/// Lets [`Engine::write_key`] take the timestamp from this node's clock.
+const NEW_TIMESTAMP: Option<u64> = None;
+/// The value with which [`Engine::write_key`] deletes a key.
+const NO_VALUE: Option<Value<'static>> = None;
 
 impl<S: Product> Engine<S> {
     /// Makes a local change. Returns `None` if the state already includes it. An entry of a custom data type must fit
@@ -25,16 +30,24 @@ impl<S: Product> Engine<S> {
             }
             self.require_new_row()?;
         }
+
         // Fixed storage has no typed keys, and is smaller with a single path for all changes.
         match *change {
-            Change::Write { key, value } if S::ADJUSTABLE => return Ok(self.write_key(key, Some(value), None, now)?.0),
-            Change::Delete { key } if S::ADJUSTABLE => return Ok(self.write_key(key, None, None, now)?.0),
-            Change::Broadcast(value) if S::ADJUSTABLE => self.count_written(|| keyspace::text_len(value)),
+            Change::Write { key, value } if S::ADJUSTABLE => {
+                let (accepted, _) = self.write_key(key, Some(value), NEW_TIMESTAMP, now)?;
+                return Ok(accepted);
+            }
+            Change::Delete { key } if S::ADJUSTABLE => {
+                let (accepted, _) = self.write_key(key, NO_VALUE, NEW_TIMESTAMP, now)?;
+                return Ok(accepted);
+            }
+            Change::Broadcast(value) if S::ADJUSTABLE => self.count_keyspace_write(|| keyspace::text_len(value)),
             _ => {}
         }
-        let accepted = self.evicting(now, |engine| engine.replica.change(change))?;
+
+        let accepted = self.retry_with_eviction(now, |engine| engine.replica.change(change))?;
         if let Some(accepted) = accepted {
-            self.on_accepted(accepted, None, now);
+            self.on_accepted(accepted, NO_SOURCE_PEER, now);
         }
         Ok(accepted)
     }
@@ -51,15 +64,17 @@ impl<S: Product> Engine<S> {
     ) -> Result<(Option<Accepted>, u64), WriteError> {
         #[cfg(feature = "alloc")]
         if self.is_level_1() {
-            self.count_written(|| keyspace::text_len(key) + value.map_or(0, keyspace::text_len));
-            return self.write_over_heads(key, value, stamp_us, now);
+            self.count_keyspace_write(|| keyspace::text_len(key) + value.map_or(0, keyspace::text_len));
+            return self.write_keyspace_key(key, value, stamp_us, now);
         }
+
         let Some(stamp_us) = stamp_us else {
             return self.write_with(now, |replica| match value {
                 Some(value) => replica.write(key, value),
                 None => replica.delete(key),
             });
         };
+
         let entry = LwwMap::<S>::entry_of(key, value, stamp_us);
         self.write_with(now, |replica| Ok((replica.apply(&entry)?, stamp_us)))
     }
@@ -72,7 +87,8 @@ impl<S: Product> Engine<S> {
         value: Option<Value<'_>>,
         now: Instant,
     ) -> Result<u64, WriteError> {
-        Ok(self.write_key(key, value, None, now)?.1)
+        let (_, stamp_us) = self.write_key(key, value, NEW_TIMESTAMP, now)?;
+        Ok(stamp_us)
     }
 
     /// Every local write of the map ends here. Evicts dead entries until `write` succeeds, and announces its change.
@@ -82,9 +98,9 @@ impl<S: Product> Engine<S> {
         now: Instant,
         mut write: impl FnMut(&mut Replica<S>) -> Result<(Option<Accepted>, u64), WriteError>,
     ) -> Result<(Option<Accepted>, u64), WriteError> {
-        let written = self.evicting(now, |engine| write(&mut engine.replica))?;
+        let written = self.retry_with_eviction(now, |engine| write(&mut engine.replica))?;
         if let (Some(accepted), _) = written {
-            self.on_accepted(accepted, None, now);
+            self.on_accepted(accepted, NO_SOURCE_PEER, now);
         }
         Ok(written)
     }
@@ -101,12 +117,14 @@ impl<S: Product> Engine<S> {
     ) -> Result<(Option<Accepted>, u64), WriteError> {
         let ttl_ms = self.storable_ttl_ms(ttl_ms);
         scratch.clear();
+        let fits_in_scratch = Expiring::new(value, ttl_ms).write(scratch);
         // Peers apply their string limit to the stored value, which includes the TTL prefix.
-        if !Expiring::new(value, ttl_ms).write(scratch) || json_len(scratch.as_str()) > self.limits.text_bytes {
+        if !fits_in_scratch || json_len(scratch.as_str()) > self.limits.text_bytes {
             return Err(WriteError::TooLong);
         }
-        let written = self.write_key(key, Some(Value::Text(scratch.as_str())), None, now)?;
-        self.note_expiring(now);
+
+        let written = self.write_key(key, Some(Value::Text(scratch.as_str())), NEW_TIMESTAMP, now)?;
+        self.schedule_expiry_scan(now);
         Ok(written)
     }
 
@@ -118,13 +136,13 @@ impl<S: Product> Engine<S> {
 
     /// Applies an entry as a local change. The caller passes it on with [`Engine::on_accepted`].
     pub(crate) fn apply(&mut self, entry: &Entry<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
-        self.count_written(|| keyspace::text_bytes(entry));
-        self.evicting(now, |engine| engine.replica.apply(entry))
+        self.count_keyspace_write(|| keyspace::text_bytes(entry));
+        self.retry_with_eviction(now, |engine| engine.replica.apply(entry))
     }
 
-    /// Makes a change, and evicts dead entries for as long as it is refused for lack of space.
+    /// Makes a change. With the keyspace, evicts dead entries and retries for as long as the store is full.
     #[inline]
-    pub(crate) fn evicting<T, E: Copy + Into<WriteError>>(
+    pub(crate) fn retry_with_eviction<T, E: Copy + Into<WriteError>>(
         &mut self,
         now: Instant,
         mut change: impl FnMut(&mut Self) -> Result<T, E>,
@@ -132,15 +150,17 @@ impl<S: Product> Engine<S> {
         let mut attempt = 0;
         // Terminates because each retry follows the eviction of an entry, or its one move to the last queue.
         loop {
-            match change(self) {
-                Err(error)
-                    if self.is_level_1()
-                        && matches!(error.into(), WriteError::Full(bound) if self.evict(bound, attempt, now)) =>
-                {
-                    attempt += 1;
-                }
-                done => return done,
+            let error = match change(self) {
+                Err(error) if self.is_level_1() => error,
+                result => return result,
+            };
+            let WriteError::Full(bound) = error.into() else { return Err(error) };
+
+            let has_evicted = self.evict(bound, attempt, now);
+            if !has_evicted {
+                return Err(error);
             }
+            attempt += 1;
         }
     }
 
@@ -161,6 +181,7 @@ impl<S: Product> Engine<S> {
         } else {
             self.gossip.news(accepted.lane, DotRange::dot(accepted.dot, source), now);
         }
+
         if self.config.events {
             self.events.push(Queued::Applied(accepted.dot));
         }

@@ -66,8 +66,11 @@ pub(super) enum Queued {
 pub(super) struct Events<S: Storage> {
     /// A ring buffer.
     slots: S::PerEvent<Queued>,
+    /// The slot of the oldest event.
     first: usize,
+    /// The number of queued events.
     waiting: usize,
+    /// The number of dropped events that have not been reported yet.
     missed: u64,
     /// The packed keys of [`Queued::Removed`].
     removed_keys: Option<S::Chosen<S::StagedBytes>>,
@@ -91,20 +94,21 @@ impl<S: Storage> Events<S> {
     }
 
     /// Whether events are queued and none was dropped, which suggests that the driver is polling them.
-    pub(super) fn wait(&self) -> bool {
+    pub(super) fn is_awaiting_poll(&self) -> bool {
         self.waiting > 0 && self.missed == 0
     }
 
     pub(super) fn push(&mut self, event: Queued) {
         // To preserve order, every event after a dropped one is dropped too, until `pop` has reported the gap.
         let has_space = Self::HAS_SLOTS && self.missed == 0 && self.waiting < self.slots.len();
-        let at = self.place(self.waiting);
-        match self.slots.get_mut(at).filter(|_| has_space) {
-            Some(place) => {
-                *place = event;
+
+        let at = self.ring_index(self.waiting);
+        match self.slots.get_mut(at) {
+            Some(slot) if has_space => {
+                *slot = event;
                 self.waiting += 1;
             }
-            None => self.missed += 1,
+            Some(_) | None => self.missed += 1,
         }
     }
 
@@ -125,7 +129,7 @@ impl<S: Storage> Events<S> {
 
     /// Queues the deletion of a value that is about to be freed without a tombstone.
     pub(super) fn push_removed(&mut self, dot: Dot, key: Value<'_>) {
-        match self.removed(dot, key) {
+        match self.store_removed_key(dot, key) {
             Some(event) => self.push(event),
             None => self.missed += 1,
         }
@@ -134,39 +138,47 @@ impl<S: Storage> Events<S> {
     /// Called before a dead entry is freed. If the entry's event is still queued, gives the event its own copy of the
     /// key. O(queued events).
     pub(super) fn keep_key(&mut self, dot: Dot, key: Value<'_>) {
-        let mut slots = (0..self.waiting).map(|behind| self.place(behind));
+        let mut slots = (0..self.waiting).map(|behind| self.ring_index(behind));
         let Some(at) = slots.find(|at| self.slots.get(*at) == Some(&Queued::Applied(dot))) else { return };
-        match self.removed(dot, key) {
+
+        match self.store_removed_key(dot, key) {
             Some(event) => self.slots[at] = event,
             None => self.missed += 1,
         }
     }
 
-    fn removed(&mut self, dot: Dot, key: Value<'_>) -> Option<Queued> {
+    /// Copies a key, and returns the event of its deletion. Returns `None` if the buffer is full.
+    fn store_removed_key(&mut self, dot: Dot, key: Value<'_>) -> Option<Queued> {
         let keys = self.removed_keys.as_deref_mut()?;
         if self.waiting == 0 {
             keys.clear();
         }
+
         let event = Queued::Removed { row: dot.row, key: keys.len() as u32 };
-        pack(&Entry::bare(key.into()), |piece| keys.extend_all(piece)).then_some(event)
+        let fits = pack(&Entry::bare(key.into()), |piece| keys.extend_all(piece));
+        fits.then_some(event)
     }
 
     fn removed_key(&self, offset: u32) -> Option<Value<'_>> {
-        Unpacker::new(self.removed_keys.as_deref()?.get(offset as usize..)?).entry()?.args().first()?.as_value()
+        let packed = self.removed_keys.as_deref()?.get(offset as usize..)?;
+        let entry = Unpacker::new(packed).entry()?;
+        entry.args().first()?.as_value()
     }
 
     pub(super) fn pop(&mut self) -> Option<Queued> {
         if self.waiting > 0 {
             let event = self.slots.get(self.first).copied();
-            (self.first, self.waiting) = (self.place(1), self.waiting - 1);
+            self.first = self.ring_index(1);
+            self.waiting -= 1;
             return event;
         }
+
         let missed = core::mem::take(&mut self.missed);
         (missed > 0).then_some(Queued::Lagged { missed })
     }
 
     /// The ring index of the event that is `behind` positions after the first.
-    fn place(&self, behind: usize) -> usize {
+    fn ring_index(&self, behind: usize) -> usize {
         let at = self.first + behind;
         // One subtraction is enough: `first < len` and `behind <= len`, unless the ring has no slots.
         if at < self.slots.len() { at } else { at.saturating_sub(self.slots.len()) }
@@ -178,27 +190,35 @@ impl<S: Product> Engine<S> {
     pub(crate) fn poll_event(&mut self) -> Option<Event<'_>> {
         #[cfg(feature = "alloc")]
         self.replica.store.map.clear_text_cache();
+
         // Bounded by the length of the queue.
         let event = loop {
             let Some(event) = self.events.pop() else {
                 // Tombstones that were kept for their events can be purged now.
                 if self.tells_deletions && self.replica.store.map.tombstones() > 0 {
-                    self.collect_tombstones();
+                    self.purge_tombstones();
                 }
                 return None;
             };
+
             match event {
                 Queued::Settled => return Some(Event::Settled),
                 Queued::Lagged { missed } => {
                     self.replica.store.members.mark_all_reported();
                     return Some(Event::Lagged { missed });
                 }
-                Queued::Applied(_) | Queued::Removed { .. } if self.should_report(event) => break event,
-                Queued::Applied(_) | Queued::Removed { .. } => {}
+                Queued::Applied(_) | Queued::Removed { .. } => {
+                    let is_news = self.mark_reported(event);
+                    if is_news {
+                        break event;
+                    }
+                }
             }
         };
-        let (row, change) = self.applied(event)?;
-        Some(Event::Changed { by: self.replica.causality.name(row).0, change })
+
+        let (row, change) = self.look_up_change(event)?;
+        let (by, _) = self.replica.causality.name(row);
+        Some(Event::Changed { by, change })
     }
 
     /// See [`Member::skip_data_events`](crate::Member::skip_data_events).
@@ -211,36 +231,39 @@ impl<S: Product> Engine<S> {
             Queued::Removed { .. } => true,
             Queued::Settled | Queued::Lagged { .. } => false,
         };
+
         while self.events.waiting > 0 && self.events.slots.get(self.events.first).is_some_and(is_data) {
             self.events.pop();
         }
     }
 
-    /// Whether a change is worth reporting. A membership entry is not if it only confirms an existing member or updates
-    /// the member's incarnation.
-    fn should_report(&mut self, event: Queued) -> bool {
-        let member = match self.applied(event).map(|(_, change)| change) {
-            Some(Applied::Member { node, .. }) if S::MEMBERS_CHANGE => self.replica.causality.members.find(node),
-            Some(_) => None,
-            None => return false,
+    /// Returns whether a change is worth reporting, and marks a membership entry as reported. Such an entry is not
+    /// worth it if it only confirms an existing member or updates the member's incarnation.
+    fn mark_reported(&mut self, event: Queued) -> bool {
+        let Some((_, change)) = self.look_up_change(event) else { return false };
+        let member = match change {
+            Applied::Member { node, .. } if S::MEMBERS_CHANGE => self.replica.causality.members.find(node),
+            _ => None,
         };
-        member.is_none_or(|node| self.replica.store.members.mark_reported(node))
+
+        let Some(member) = member else { return true };
+        self.replica.store.members.mark_reported(member)
     }
 
-    fn applied(&self, event: Queued) -> Option<(RowId, Applied<'_>)> {
+    /// Finds the change of a queued event in the state. Returns `None` if there is none to report.
+    fn look_up_change(&self, event: Queued) -> Option<(RowId, Applied<'_>)> {
         let map = &self.replica.store.map;
-        let (row, applied) = match event {
+        let is_hidden = |key| map.hidden() > 0 && map.find(key).is_some_and(|at| map.is_hidden(at));
+        let (row, change) = match event {
             Queued::Applied(dot) => match self.replica.store.applied(dot, &self.replica.causality)? {
-                Applied::Written { key, .. }
-                    if map.hidden() > 0 && map.find(key).is_some_and(|at| map.is_hidden(at)) =>
-                {
-                    (dot.row, Applied::Deleted { key })
-                }
-                applied => (dot.row, applied),
+                Applied::Written { key, .. } if is_hidden(key) => (dot.row, Applied::Deleted { key }),
+                change => (dot.row, change),
             },
             Queued::Removed { row, key } => (row, Applied::Deleted { key: self.events.removed_key(key)? }),
             Queued::Settled | Queued::Lagged { .. } => return None,
         };
-        Some((row, if self.raw_events { applied } else { applied.plain()? }))
+
+        let change = if self.raw_events { change } else { change.plain()? };
+        Some((row, change))
     }
 }

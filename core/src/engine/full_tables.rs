@@ -27,9 +27,10 @@ impl FullTables {
         if self.seen == self.reported {
             return None;
         }
-        let next = all(limits, self.own.unwrap_or(&""))
-            .into_iter()
-            .find(|bound| self.seen & !self.reported & bit(*bound) != 0);
+
+        let unreported = self.seen & !self.reported;
+        let tables = all(limits, self.own.unwrap_or(&""));
+        let next = tables.into_iter().find(|bound| unreported & bit(*bound) != 0);
         self.reported |= next.map_or(0, bit);
         next
     }

@@ -13,8 +13,8 @@ use crate::output::Sink;
 use crate::replicated::{Lane, Outcome, Product, Replica, Replicated as _, Sign};
 use crate::storage::Scratch as _;
 use crate::time::Now;
-use crate::wire::Str;
 use crate::wire::gossip::{Foreign, Form, Writer};
+use crate::wire::{Pairs, Scalar, Str};
 
 impl<S: Product> Engine<S> {
     /// Handles a message from `src`, a node of another implementation: either a bare value, or vectors keyed by node
@@ -22,8 +22,9 @@ impl<S: Product> Engine<S> {
     pub(crate) fn receive_foreign(&mut self, now: Now, src: &str, message: Foreign<'_>) -> Result<(), Stranger> {
         let Some(from) = self.peer(src) else { return Err(self.refuse_stranger(src, now)) };
         self.stats.gossip_messages_received += 1;
+
         self.read_foreign(now, from, message);
-        self.after_message(now, from);
+        self.end_message(now, from);
         Ok(())
     }
 
@@ -31,100 +32,112 @@ impl<S: Product> Engine<S> {
         self.gossip.mark_heard(from, now.at);
         // Another implementation cannot report its rows.
         self.end_restart(Reached::Nobody, now.at);
-        let (p, n) = match message {
-            Foreign::Value(value) => {
-                let mut scratch = self.scratch.lend();
-                let [buffer, ..] = scratch.as_mut();
-                match value.value(buffer) {
-                    Some(value) => self.foreign_change(now, from, &Entry::bare(value.into())),
-                    None => self.stats.refused_unreadable += 1,
-                }
-                self.scratch.give_back(scratch);
-                return;
-            }
-            Foreign::Vectors(p, n) => (p, n),
-            Foreign::Nothing => return,
-            Foreign::Unreadable => {
-                self.stats.refused_unreadable += 1;
-                return;
-            }
-        };
-        let mut cells = 0;
-        for (vector, sign) in [(p, Sign::P), (n, Sign::N)] {
+
+        match message {
+            Foreign::Value(value) => self.merge_foreign_value(now, from, value),
+            Foreign::Vectors(increments, decrements) => self.merge_foreign_vectors(now, from, increments, decrements),
+            Foreign::Nothing => {}
+            Foreign::Unreadable => self.stats.refused_unreadable += 1,
+        }
+    }
+
+    /// Merges a value of the set.
+    fn merge_foreign_value(&mut self, now: Now, from: NodeIndex, value: Scalar<'_>) {
+        let mut scratch = self.scratch.lend();
+        let [buffer, ..] = scratch.as_mut();
+        match value.value(buffer) {
+            Some(value) => self.apply_foreign_entry(now, from, &Entry::bare(value.into())),
+            None => self.stats.refused_unreadable += 1,
+        }
+        self.scratch.give_back(scratch);
+    }
+
+    /// Merges the two vectors of the counter.
+    fn merge_foreign_vectors(&mut self, now: Now, from: NodeIndex, increments: Pairs<'_>, decrements: Pairs<'_>) {
+        let mut equal_cells = 0;
+        for (vector, sign) in [(increments, Sign::P), (decrements, Sign::N)] {
             for (name, number) in Foreign::numbers(vector) {
-                cells += u64::from(self.foreign_cell(now, from, sign, name, number));
+                let is_equal = self.merge_foreign_cell(now, from, sign, name, number);
+                equal_cells += u64::from(is_equal);
             }
         }
+
         // Rejected numbers do not count as received data.
-        if cells > 0 {
-            self.data_from_peer(Sign::P.tag());
+        if equal_cells == 0 {
+            return;
         }
-        let mine = self.replica.store.counter.cells();
-        let only_a_counter = self.replica.store.fingerprint() == self.replica.store.counter.fingerprint();
-        // The peer listed every cell of this node with the same number, so both have the same state.
-        if cells == mine && cells > 0 && only_a_counter {
+        self.record_first_tag(Sign::P.tag());
+
+        // If the peer listed every cell of this node with the same number, both have the same state.
+        let store = &self.replica.store;
+        let stores_only_counter = store.fingerprint() == store.counter.fingerprint();
+        if equal_cells == store.counter.cells() && stores_only_counter {
             self.gossip.record_equal_digest(from, self.replica.sum().short());
         }
     }
 
     /// Merges one element of a foreign vector. Returns whether this node's cell now has that number.
-    fn foreign_cell(&mut self, now: Now, from: NodeIndex, sign: Sign, name: Str<'_>, number: u64) -> bool {
-        let Some((node, incarnation)) = self.row_name(name) else {
+    fn merge_foreign_cell(&mut self, now: Now, from: NodeIndex, sign: Sign, name: Str<'_>, number: u64) -> bool {
+        let Some((node, incarnation)) = self.resolve_escaped_row_name(name) else {
             self.stats.refused_rows += 1;
             return false;
         };
+
         let mut id = Id::new();
         // A member's id always fits.
         let _ = id.push_str(self.replica.causality.members.id(node));
         let args = [Arg::Row { node: &id, incarnation }, Arg::unsigned(number)];
-        self.foreign_change(now, from, &Entry::two(sign.tag(), args));
+        self.apply_foreign_entry(now, from, &Entry::two(sign.tag(), args));
+
         let row = self.replica.causality.rows.find(node, incarnation);
         number > 0 && row.is_some_and(|row| self.replica.store.counter.cell(row, sign) == number)
     }
 
-    fn foreign_change(&mut self, now: Now, from: NodeIndex, entry: &Entry<'_>) {
+    fn apply_foreign_entry(&mut self, now: Now, from: NodeIndex, entry: &Entry<'_>) {
         if self.replica.is_staging() && self.replica.includes(entry) {
             // No client is waiting for a reply, so an entry that is already known need not be made durable.
             self.stats.entries_known += 1;
             return;
         }
+
         match self.replica.apply(entry) {
             Ok(Some(accepted)) => {
                 self.stats.entries_applied += 1;
-                self.data_from_peer(entry.tag);
+                self.record_first_tag(entry.tag);
                 self.on_accepted(accepted, Some(from), now.at);
             }
             Ok(None) => self.stats.entries_known += 1,
-            Err(refused) => self.count(Outcome::Refused(refused.as_released())),
+            Err(refused) => self.count_outcome(Outcome::Refused(refused.as_released())),
         }
     }
 }
 
 impl<S: Product, F: Form> Draft<'_, S, F> {
     /// Writes the fields at the start of a line that only other implementations read.
-    pub(super) fn for_other_implementations<W: Sink>(&self, writer: &mut Writer<'_, '_, W, F>) {
+    pub(super) fn write_foreign_fields<W: Sink>(&self, writer: &mut Writer<'_, '_, W, F>) {
         if self.lane == Lane::Push
             && let Some(value) = self.outgoing.only_value()
         {
             writer.value(value);
         }
-        self.vectors(writer);
+        self.write_vectors(writer);
     }
 
     /// Writes the vectors of the lane's data types for other implementations, truncated to the size budget. A rumormill
     /// peer ignores them, so rows of past epochs are omitted for such a peer.
-    fn vectors<W: Sink>(&self, writer: &mut Writer<'_, '_, W, F>) {
+    fn write_vectors<W: Sink>(&self, writer: &mut Writer<'_, '_, W, F>) {
         let end = writer.end_of_vectors();
         let Replica { store, causality, .. } = &self.engine.replica;
-        let ours = self.outgoing.incarnation_of_peer().is_some();
+        let needs_all_rows = self.outgoing.incarnation_of_peer().is_none();
+
         store.vectors(self.lane, |name, number_of| {
             let mut list = writer.vector(name, end);
             let ranks = causality.members.ranks();
-            let is_present = |row: &Row| row.is_newest() && ranks.contains(row.node);
-            for (row, _) in causality.rows.awake(!ours).filter(|(_, row)| is_present(row) || !ours) {
-                if let Some(number) = number_of(row)
-                    && !list.row(self.name(row), number)
-                {
+            let is_current = |row: &Row| row.is_newest() && ranks.contains(row.node);
+            for (row, _) in causality.rows.awake(needs_all_rows).filter(|(_, row)| is_current(row) || needs_all_rows) {
+                let Some(number) = number_of(row) else { continue };
+                let fits = list.row(self.name(row), number);
+                if !fits {
                     break;
                 }
             }

@@ -2,9 +2,11 @@
 
 use super::{Engine, keyspace};
 use crate::replicated::Product;
+use crate::storage::{HUGE_ENTRY_BYTES, LARGE_ENTRY_BYTES, LARGE_TEXT_BYTES};
 use crate::wire::gossip::{Lists, Received};
 
 impl<S: Product> Engine<S> {
+    /// The feature level that this node currently uses.
     pub(crate) fn feature_level(&self) -> u8 {
         self.replica.store.map.feature_level()
     }
@@ -12,12 +14,12 @@ impl<S: Product> Engine<S> {
     /// The highest feature level that the options allow.
     #[inline]
     pub(crate) fn allowed_level(&self) -> u8 {
-        self.level1.as_deref().map_or(0, |state| state.allowed_level)
+        self.keyspace.as_deref().map_or(0, |state| state.allowed_level)
     }
 
-    /// Whether the options allow feature level 1.
+    /// Whether the options allow feature level 1 or a higher one.
     pub(crate) fn supports_level_1(&self) -> bool {
-        self.level1.is_some()
+        self.keyspace.is_some()
     }
 
     /// Whether this node has switched to feature level 1 or a higher one.
@@ -28,9 +30,13 @@ impl<S: Product> Engine<S> {
 
     /// Whether a message comes from a node that cannot take part in this cluster, and so must not become a member.
     pub(super) fn is_incompatible<'m, L: Lists<'m>>(&self, message: &Received<'m, L>) -> bool {
-        let level = self.feature_level();
-        message.header.level.is_some_and(|header| header.level > self.allowed_level())
-            || self.is_level_1() && keyspace::announced_level(message, level) < level
+        let own_level = self.feature_level();
+        let sender_level_is_too_high = message.header.level.is_some_and(|header| header.level > self.allowed_level());
+        if sender_level_is_too_high {
+            return true;
+        }
+
+        self.is_level_1() && keyspace::announced_level(message, own_level) < own_level
     }
 
     /// Whether the map accepts entries that may not fit into a message of the configured size.
@@ -42,7 +48,7 @@ impl<S: Product> Engine<S> {
     /// The space that a message has for a huge value, in addition to that for a large entry.
     #[inline]
     pub(crate) fn huge_entry_bytes(&self) -> usize {
-        let is_huge = S::ADJUSTABLE && self.replica.store.map.text_bytes() > crate::storage::LARGE_TEXT_BYTES;
-        if is_huge { crate::storage::HUGE_ENTRY_BYTES - crate::storage::LARGE_ENTRY_BYTES } else { 0 }
+        let is_huge = S::ADJUSTABLE && self.replica.store.map.text_bytes() > LARGE_TEXT_BYTES;
+        if is_huge { HUGE_ENTRY_BYTES - LARGE_ENTRY_BYTES } else { 0 }
     }
 }

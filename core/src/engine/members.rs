@@ -4,7 +4,7 @@
 mod departure;
 mod strangers;
 
-use super::Engine;
+use super::{Engine, NO_SOURCE_PEER};
 use crate::id::{Id, NodeIndex};
 use crate::journal::Journal;
 use crate::replicated::{
@@ -13,6 +13,9 @@ use crate::replicated::{
 use crate::time::Instant;
 pub(super) use departure::Departure;
 use departure::Step;
+
+/// The incarnation in the entry of a node whose real one is not known. It is the lowest possible.
+const UNKNOWN_INCARNATION: u64 = 0;
 
 impl<S: Product> Engine<S> {
     /// Adds or removes a member.
@@ -33,18 +36,23 @@ impl<S: Product> Engine<S> {
     }
 
     /// Evicts an unreachable member. If the member is still running, it rejoins automatically: see
-    /// [`Engine::members_changed`].
+    /// [`Engine::apply_membership`].
     ///
     /// # Errors
     /// A table or the disk is full.
     pub(crate) fn evict_member(&mut self, id: &str, now: Instant) -> Result<(), WriteError> {
         // Take staged changes into account.
         let staged = self.replica.staged_member(id);
-        let Some(node) = self.peer(id).filter(|_| Status::of(staged) != Some(Status::Out)) else { return Ok(()) };
+        let Some(node) = self.peer(id) else { return Ok(()) };
+        if Status::of(staged) == Some(Status::Out) {
+            return Ok(());
+        }
+
         self.write_missing_entries(now)?;
-        let incarnation = self.gossip.incarnation_of(node).unwrap_or(0);
+        let incarnation = self.gossip.incarnation_of(node).unwrap_or(UNKNOWN_INCARNATION);
         let before = self.replica.store.members.number(node).max(staged).max(Status::In.number(incarnation));
         self.write_member_number(node, eviction_number(before), now)?;
+
         self.sync_membership(now);
         self.advance_departure(now);
         Ok(())
@@ -52,69 +60,92 @@ impl<S: Product> Engine<S> {
 
     /// Writes the membership entry that adds or removes a node, unless the node already has that status.
     fn set_member(&mut self, id: &str, joins: bool, incarnation: u64, now: Instant) -> Result<(), WriteError> {
-        let members = &self.replica.causality.members;
-        let node = members.find(id);
-        // The new number must also exceed that of any staged change.
+        let node = self.replica.causality.members.find(id);
         let staged = self.replica.staged_member(id);
-        let status = node.and_then(|node| self.replica.store.members.status(node));
-        // Adding a node that is leaving cancels its departure.
-        let has_status = |status: Status| if joins { status == Status::In } else { !status.is_in() };
-        // A node without an entry is always removed explicitly: it may be in another member's initial list even if this
-        // node has never heard of it.
-        if staged == 0 && status.map_or(joins && node.is_some_and(|node| members.ranks().contains(node)), has_status) {
-            // A repeated join may mean that the node was restarted with only itself in its member list.
-            if let Some(node) = node.filter(|node| joins && *node != self.me()) {
-                if status.is_none() {
-                    // The node learns of its membership from its entry, and initial members have none yet.
-                    self.write_missing_entries(now)?;
-                }
-                self.gossip.notify_member(node);
+        if staged == 0
+            && let Some(node) = node
+            && self.has_requested_status(node, joins)
+        {
+            if joins && node != self.me() {
+                self.repeat_join(node, now)?;
             }
             return Ok(());
         }
+
         if joins && self.is_cluster_full(node) {
             return Err(WriteError::Full(Bound::Nodes(self.limits.nodes)));
         }
         self.write_missing_entries(now)?;
-        let status = if joins { Status::In } else { Status::Out };
+
+        let given_incarnation =
+            if self.is_impossible_incarnation(incarnation) { UNKNOWN_INCARNATION } else { incarnation };
+        let known_incarnation = node.and_then(|node| self.gossip.incarnation_of(node)).unwrap_or(UNKNOWN_INCARNATION);
+        let incarnation = known_incarnation.max(given_incarnation);
+
+        // The new number must also exceed that of any staged change.
         let before = node.map_or(0, |node| self.replica.store.members.number(node)).max(staged);
-        let incarnation = if self.is_impossible(incarnation) { 0 } else { incarnation };
-        let incarnation = node.and_then(|node| self.gossip.incarnation_of(node)).unwrap_or(0).max(incarnation);
+        let status = if joins { Status::In } else { Status::Out };
         let number = status.after(before.max(status.number(incarnation) - 1));
+
         // Cancelling its own departure is the only change that a leaving node may make. After the announcement, the
         // peers would ignore that change, and all later ones.
-        let stays = node == Some(self.me()) && matches!(self.departure.step, Step::HandingOver(_));
-        if stays {
-            self.replica.retire(false);
+        let cancels_departure = node == Some(self.me()) && matches!(self.departure.step, Step::HandingOver(_));
+        if cancels_departure {
+            self.accept_local_changes();
         }
         let written = self.write_member_entry(id, number, now);
-        if stays {
-            self.replica.retire(true);
+        if cancels_departure {
+            self.reject_local_changes();
         }
         written
+    }
+
+    /// Whether adding a node, or removing it unless `joins` is set, needs no new entry.
+    fn has_requested_status(&self, node: NodeIndex, joins: bool) -> bool {
+        match self.replica.store.members.status(node) {
+            // Adding a node that is leaving cancels its departure.
+            Some(status) if joins => status == Status::In,
+            Some(status) => !status.is_in(),
+            // A node without an entry is always removed explicitly: it may be in another member's initial list even if
+            // this node has never heard of it.
+            None => joins && self.replica.causality.members.ranks().contains(node),
+        }
+    }
+
+    /// Notifies a member that is added again. It may have been restarted with only itself in its member list.
+    fn repeat_join(&mut self, node: NodeIndex, now: Instant) -> Result<(), WriteError> {
+        if self.replica.store.members.status(node).is_none() {
+            // The node learns of its membership from its entry, and initial members have none yet.
+            self.write_missing_entries(now)?;
+        }
+
+        self.gossip.notify_member(node);
+        Ok(())
     }
 
     /// Whether [`Limits::nodes`](crate::storage::Limits::nodes) forbids one more member, although the tables have
     /// space for its name. At level 1 only members count. At level 0 all names do, as they must at the other nodes.
     fn is_cluster_full(&self, node: Option<NodeIndex>) -> bool {
+        if !self.supports_level_1() {
+            return false;
+        }
+
         let members = &self.replica.causality.members;
-        let (is_new, used) = if self.is_level_1() {
-            (node.is_none_or(|node| !members.ranks().contains(node)), members.len())
+        if self.is_level_1() {
+            let is_new_member = node.is_none_or(|node| !members.ranks().contains(node));
+            is_new_member && members.len() >= self.limits.nodes
         } else {
-            (node.is_none(), members.known())
-        };
-        self.supports_level_1() && is_new && used >= self.limits.nodes
+            let is_new_name = node.is_none();
+            is_new_name && members.known() >= self.limits.nodes
+        }
     }
 
     /// Once the membership has changed, writes entries for the initial members that have none. Nodes may have started
     /// with different lists, and this makes their views converge. O(1) if the membership has never changed, otherwise
     /// O(nodes).
     pub(super) fn publish_initial_members(&mut self, now: Instant) {
-        if S::MEMBERS_CHANGE
-            && self.replica.store.members.has_entries()
-            && self.replica.staged() == 0
-            && !self.replica.is_retired()
-        {
+        let membership_has_changed = S::MEMBERS_CHANGE && self.replica.store.members.has_entries();
+        if membership_has_changed && self.may_publish_members() {
             // If an entry cannot be stored, the next call retries.
             let _ = self.write_missing_entries(now);
             self.sync_membership(now);
@@ -124,11 +155,16 @@ impl<S: Product> Engine<S> {
     /// Called when a peer sends changes from an unknown node although no membership entries exist, which means that the
     /// two nodes started with different lists. Publishes this node's list, so that the peer adds the missing members.
     #[cold]
-    pub(super) fn compare_lists(&mut self, now: Instant) {
-        if self.replica.staged() == 0 && !self.replica.is_retired() {
+    pub(super) fn publish_member_list(&mut self, now: Instant) {
+        if self.may_publish_members() {
             // If an entry cannot be stored, the next message triggers a retry.
             let _ = self.write_missing_entries(now);
         }
+    }
+
+    #[inline]
+    fn may_publish_members(&self) -> bool {
+        self.replica.staged() == 0 && !self.replica.is_retired()
     }
 
     /// Writes an entry for each member that has none, so that joining nodes learn the full membership.
@@ -136,7 +172,7 @@ impl<S: Product> Engine<S> {
         for rank in 0..self.replica.causality.members.len() as u32 {
             let Some(node) = self.replica.causality.members.ranks().node(rank) else { continue };
             if self.replica.store.members.number(node) == 0 {
-                self.write_member_number(node, Status::In.number(0), now)?;
+                self.write_member_number(node, Status::In.number(UNKNOWN_INCARNATION), now)?;
             }
         }
         Ok(())
@@ -151,8 +187,9 @@ impl<S: Product> Engine<S> {
 
     /// Writes a membership entry that assigns `number` to the node `id`.
     fn write_member_entry(&mut self, id: &str, number: u64, now: Instant) -> Result<(), WriteError> {
-        if let Some(accepted) = self.replica.apply(&Membership::<S>::entry_of(id, number))? {
-            self.on_accepted(accepted, None, now);
+        let accepted = self.replica.apply(&Membership::<S>::entry_of(id, number))?;
+        if let Some(accepted) = accepted {
+            self.on_accepted(accepted, NO_SOURCE_PEER, now);
         }
         Ok(())
     }
@@ -163,8 +200,10 @@ impl<S: Product> Engine<S> {
         if !S::MEMBERS_CHANGE {
             return;
         }
-        if self.replica.store.members.take_changed() {
-            self.members_changed(now);
+
+        let entries_have_changed = self.replica.store.members.take_changed();
+        if entries_have_changed {
+            self.apply_membership(now);
         } else if self.replica.causality.members.known() > self.gossip.known_nodes() {
             // A row has introduced a previously unknown node.
             self.update_gossip_view(now);
@@ -179,27 +218,35 @@ impl<S: Product> Engine<S> {
         if !S::MEMBERS_CHANGE {
             return;
         }
+
         let me = self.me();
         let archive = archive_node(&self.replica.causality);
         let members = &mut self.replica.causality.members;
-        if members.listed() == 1 && members.known() > 1 && self.replica.store.members.number(me) == 0 {
+        let started_alone = members.listed() == 1;
+
+        if started_alone && members.known() > 1 && self.replica.store.members.number(me) == 0 {
             let nodes = (0..members.known() as u32).map(NodeIndex);
-            nodes.filter(|node| Some(*node) != archive).for_each(|node| members.set_member(node, true));
+            for node in nodes.filter(|node| Some(*node) != archive) {
+                members.set_member(node, true);
+            }
             self.update_gossip_view(now);
         } else if !asked.is_empty() {
             let entries = &self.replica.store.members;
-            let unknown = |node: &NodeIndex| entries.status(*node).is_none();
-            asked.iter().map(|node| NodeIndex(*node)).filter(unknown).for_each(|node| members.set_member(node, true));
+            let has_no_entry = |node: &NodeIndex| entries.status(*node).is_none();
+            for node in asked.iter().copied().map(NodeIndex).filter(has_no_entry) {
+                members.set_member(node, true);
+            }
             self.update_gossip_view(now);
             // The membership has changed, and other nodes may have started with yet another list. If the entries cannot
             // be stored, the next change triggers a retry.
             let _ = self.write_missing_entries(now);
         }
+
         self.sync_membership(now);
     }
 
     /// Called when a batch is durable. Once all membership entries are on disk, peers may rely on this node again.
-    pub(super) fn members_saved(&mut self, now: Instant) {
+    pub(super) fn confirm_membership_saved(&mut self, now: Instant) {
         let is_saved = self.journal.as_deref().is_some_and(Journal::is_saved);
         if S::MEMBERS_CHANGE && self.replica.store.members.is_unsaved() && is_saved {
             self.replica.store.members.saved();
@@ -213,45 +260,72 @@ impl<S: Product> Engine<S> {
         if let Some(journal) = self.journal.as_deref_mut() {
             journal.expedite(now);
         }
-        self.note_settled();
+        self.check_convergence();
     }
 
+    /// Derives the list of members from the membership entries, and passes it to gossip.
     #[cold]
-    pub(super) fn members_changed(&mut self, now: Instant) {
+    pub(super) fn apply_membership(&mut self, now: Instant) {
         let me = self.me();
-        let mut is_in = true;
+        let mut is_still_member = true;
         for node in (0..self.replica.causality.members.known() as u32).map(NodeIndex) {
-            let number = self.replica.store.members.number(node);
-            let incarnation =
-                if node == me { Some(self.gossip.incarnation()) } else { self.gossip.incarnation_of(node) };
-            // A removal or departure applies only up to a given incarnation. A later incarnation of the node remains a
-            // member, and the other members must be informed.
-            let Some(status) = Status::of(number) else { continue };
-            let later = incarnation.map(|incarnation| Status::In.number(incarnation)).filter(|later| *later > number);
-            let stays = later.filter(|_| status != Status::In);
-            if let Some(later) = stays {
-                // If the entry cannot be stored now, another member writes it, or this node retries with the next
-                // change.
-                let _ = self.write_member_number(node, later, now);
+            let Some(is_member) = self.reconcile_member_entry(node, now) else { continue };
+            if node == me {
+                is_still_member = is_member;
             }
-            // This node was evicted but is still running. It rejoins with a higher incarnation.
-            let evicted = evicted_incarnation(number).filter(|_| node == me && stays.is_none());
-            if let Some(incarnation) = evicted {
-                self.gossip.schedule_incarnation_above(incarnation, now);
-            }
-            let is_member = stays.is_some() || status.is_in() || evicted.is_some();
-            is_in &= node != me || is_member;
             self.replica.causality.members.set_member(node, is_member || node == me);
         }
-        if is_in && self.departure.step == Step::Staying {
-            self.replica.retire(false);
-        } else if self.departure.step == Step::Staying {
-            // This node is no longer a member, and its peers ignore it.
-            self.replica.retire(true);
-            for node in (0..self.replica.causality.members.known() as u32).map(NodeIndex) {
-                self.replica.causality.members.set_member(node, node == me);
+
+        if self.departure.step == Step::Staying {
+            if is_still_member {
+                self.accept_local_changes();
+            } else {
+                // The peers ignore this node from now on.
+                self.reject_local_changes();
+                for node in (0..self.replica.causality.members.known() as u32).map(NodeIndex) {
+                    self.replica.causality.members.set_member(node, node == me);
+                }
             }
         }
+
         self.update_gossip_view(now);
+    }
+
+    /// Returns whether a node is a member, or `None` if it has no entry. Overrides an entry that no longer applies.
+    fn reconcile_member_entry(&mut self, node: NodeIndex, now: Instant) -> Option<bool> {
+        let is_me = node == self.me();
+        let number = self.replica.store.members.number(node);
+        let incarnation = if is_me { Some(self.gossip.incarnation()) } else { self.gossip.incarnation_of(node) };
+        let status = Status::of(number)?;
+
+        // A removal or departure applies only up to a given incarnation. A later incarnation of the node remains a
+        // member, and the other members must be informed.
+        let number_as_member = incarnation.map(|incarnation| Status::In.number(incarnation));
+        if status != Status::In
+            && let Some(later) = number_as_member.filter(|later| *later > number)
+        {
+            // If the entry cannot be stored now, another member writes it, or this node retries with the next change.
+            let _ = self.write_member_number(node, later, now);
+            return Some(true);
+        }
+
+        if is_me && let Some(evicted) = evicted_incarnation(number) {
+            // This node was evicted but is still running. It rejoins with a higher incarnation.
+            self.gossip.schedule_incarnation_above(evicted, now);
+            return Some(true);
+        }
+
+        Some(status.is_in())
+    }
+
+    /// Rejects local changes, because this node is leaving or was removed.
+    #[inline(always)]
+    fn reject_local_changes(&mut self) {
+        self.replica.retire(true);
+    }
+
+    #[inline(always)]
+    fn accept_local_changes(&mut self) {
+        self.replica.retire(false);
     }
 }

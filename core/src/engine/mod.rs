@@ -13,6 +13,9 @@
 //! Gossip and events learn of a local change when it is merged. Requests and replies belong to `client`, the layer
 //! above. As in any replicated log, a staged change has an *index*, and it is committed once `Engine::commit_index`
 //! reaches that index.
+//!
+//! To follow a value from one peer to the next, read `receive.rs`, `merge.rs` and `send.rs`. A client's value starts in
+//! `change.rs`. Every call into the keyspace has `keyspace` in its name, and a reader of the default node can skip it.
 
 mod arrivals;
 mod change;
@@ -55,7 +58,7 @@ use arrivals::Arrivals;
 pub use events::Event;
 use events::{Events, Queued};
 use full_tables::FullTables;
-use keyspace::Level1;
+use keyspace::KeyspaceState;
 #[cfg(feature = "alloc")]
 pub(crate) use keyspace::Untyped;
 pub use keyspace::{DeletionStats, FEATURE_LEVEL_MAX, Unconfirmed};
@@ -69,6 +72,9 @@ use reclaim::Level0;
 
 /// Retry interval for an incarnation change that has to wait for the batch in flight.
 const INCARNATION_RETRY_INTERVAL_MS: u64 = 10;
+
+/// The source of a change that no peer has supplied, so that every peer may need it.
+const NO_SOURCE_PEER: Option<NodeIndex> = None;
 
 /// A member's state, gossip and journal. See the module documentation.
 #[derive(Clone)]
@@ -104,7 +110,7 @@ pub struct Engine<S: Product> {
     /// See [`Options::raw_events`].
     raw_events: bool,
     /// Present if the options allow feature level 1.
-    level1: Option<S::Chosen<Level1<S>>>,
+    keyspace: Option<S::Chosen<KeyspaceState<S>>>,
     level0: Level0<S>,
     /// [`Engine::rewrite_named`], once it is needed. A program without named counters and sets does not link it.
     named_rewriter: Option<fn(&mut Self, u32, Instant) -> bool>,
@@ -119,9 +125,13 @@ impl<S: Product> Engine<S> {
     /// Creates an engine with no cluster and empty tables, so that no table is copied over the stack.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn uninit(limits: &Limits) -> Self {
+        // Placeholders: gossip is created again when the cluster is known.
+        let nodes = 0;
+        let incarnation = 0;
+
         Self {
             replica: Replica::uninit(limits),
-            gossip: Gossip::uninit(0, NodeIndex(0), limits, XorShiftRng::from_seed([1; 16]), 0),
+            gossip: Gossip::uninit(nodes, NodeIndex(0), limits, XorShiftRng::from_seed([1; 16]), incarnation),
             reads: S::Clients::new(StaleReads::uninit(limits)),
             arrivals: S::Clients::new(Arrivals::new(limits)),
             scratch: S::Scratch::with_limits(limits),
@@ -136,7 +146,7 @@ impl<S: Product> Engine<S> {
             fast_transfers: None,
             tells_deletions: false,
             raw_events: false,
-            level1: None,
+            keyspace: None,
             level0: Level0::UNINIT,
             named_rewriter: None,
             #[cfg(feature = "alloc")]
@@ -148,28 +158,20 @@ impl<S: Product> Engine<S> {
 
     /// Initializes the preallocated tables in place.
     pub(crate) fn init(&mut self, options: Options) {
-        let Options { config, adaptive_interval, tells_deletions, raw_events, .. } = options;
+        let config = options.config;
         self.level0.init(&self.limits);
-        let tables = *self.limits;
+        let table_limits = *self.limits;
         if S::ADJUSTABLE && options.feature_level > 0 {
-            let text_bytes = if options.large_entries { LARGE_TEXT_BYTES } else { tables.text_bytes };
-            let level_2_text_bytes =
-                if options.large_entries && options.huge_values { HUGE_TEXT_BYTES } else { text_bytes };
-            self.level1 = S::Chosen::new(Level1::new(&tables, [text_bytes, level_2_text_bytes], options.feature_level));
-            if options.large_entries {
-                let large = Limits { text_bytes: level_2_text_bytes, ..tables };
-                self.scratch = S::Scratch::with_limits(&large);
-                self.replica.store.map.reserve_texts(&large);
-            }
-            self.limits = Capacities::new(&options.limits.unwrap_or(S::LIMITS));
+            self.init_keyspace(&options, &table_limits);
         }
-        self.raw_events = raw_events;
+
         #[cfg(feature = "alloc")]
         self.replica.store.map.prefer_packed_measure(options.packed_sizes);
-        self.fast_transfers = S::Chosen::new(()).filter(|_| options.fast_transfers);
         self.replica.causality.clock = HybridClock::new(config.max_clock_ahead_ms.saturating_mul(1_000));
         // Derive a separate hash key, because peers could infer the seed from this node's choice of peers.
-        self.replica.store.fill(&self.limits, mix2(config.seed, u64::from_be_bytes(*b"hashkeys")));
+        let hash_key = mix2(config.seed, u64::from_be_bytes(*b"hashkeys"));
+        self.replica.store.fill(&self.limits, hash_key);
+
         if let Some(reads) = self.reads.as_deref_mut() {
             reads.init(&self.limits);
         }
@@ -178,14 +180,38 @@ impl<S: Product> Engine<S> {
         }
         if config.durable {
             self.replica.stage_changes(&self.limits);
-            self.journal = S::Durable::new(Journal::new(&tables));
+            self.journal = S::Durable::new(Journal::new(&table_limits));
         }
-        (self.config, self.adaptive_interval, self.tells_deletions) = (config, adaptive_interval, tells_deletions);
+
+        self.config = config;
+        self.adaptive_interval = options.adaptive_interval;
+        self.fast_transfers = if options.fast_transfers { S::Chosen::new(()) } else { None };
+        self.tells_deletions = options.tells_deletions;
+        self.raw_events = options.raw_events;
+    }
+
+    /// Creates the keyspace's state, and reserves space for the longest strings that the options allow.
+    #[inline]
+    fn init_keyspace(&mut self, options: &Options, table_limits: &Limits) {
+        let level_1_text_bytes = if options.large_entries { LARGE_TEXT_BYTES } else { table_limits.text_bytes };
+        let has_huge_values = options.large_entries && options.huge_values;
+        let level_2_text_bytes = if has_huge_values { HUGE_TEXT_BYTES } else { level_1_text_bytes };
+        let text_bytes = [level_1_text_bytes, level_2_text_bytes];
+        self.keyspace = S::Chosen::new(KeyspaceState::new(table_limits, text_bytes, options.feature_level));
+
+        if options.large_entries {
+            let large = Limits { text_bytes: level_2_text_bytes, ..*table_limits };
+            self.scratch = S::Scratch::with_limits(&large);
+            self.replica.store.map.reserve_texts(&large);
+        }
+
+        // Only the tables include the history of the cluster: see `table_limits`.
+        self.limits = Capacities::new(&options.limits.unwrap_or(S::LIMITS));
     }
 
     /// The capacities of the tables. With feature level 1 they exceed [`Engine::limits`] by the history of the cluster.
     pub(crate) fn table_limits(&self) -> Limits {
-        if self.level1.is_some() { self.limits.with_history() } else { *self.limits }
+        if self.keyspace.is_some() { self.limits.with_history() } else { *self.limits }
     }
 
     /// The configured [`Limits::text_bytes`]. The limit for clients can be lower, and that of the map higher.
@@ -200,21 +226,27 @@ impl<S: Product> Engine<S> {
         let limits = &self.table_limits();
         let Self { config, replica, gossip, .. } = self;
         let members = &replica.causality.members;
-        let (nodes, me) = (members.listed(), members.me());
+        let nodes = members.listed();
+        let me = members.me();
+
+        // Nodes and incarnations that share a seed must still make different random choices.
         let salt = hash_bytes(members.id(me).as_bytes());
         let rng = XorShiftRng::seed_from_u64(mix2(config.seed ^ salt, config.incarnation));
         *gossip = Gossip::uninit(nodes, me, limits, rng, config.incarnation);
         gossip.init(members, now.at);
+
         let epoch = epoch.unwrap_or(config.incarnation);
         gossip.resume_epoch(epoch);
         let begun = replica.begin(epoch);
         debug_assert!(begun.is_ok(), "the row table must contain this node's row or have space for it");
+
         gossip.adapt_interval(self.adaptive_interval);
         if self.fast_transfers.is_some() {
             gossip.enable_fast_transfers();
         }
         self.configure(Instant::ZERO);
-        self.note_expiring(now.at);
+
+        self.schedule_expiry_scan(now.at);
         self.begin_restart();
         self.settled = nodes == 1;
     }
@@ -239,17 +271,17 @@ impl<S: Product> Engine<S> {
     pub(crate) fn begin_input(&mut self, now: Now) {
         self.replica.causality.clock.set_wall(now.wall_us);
         if self.is_level_1() {
-            self.advance_uptime(now);
+            self.advance_keyspace_clock(now);
         }
     }
 
     /// Runs the timers that can remove values. No reply may be waiting, because it could refer to such a value.
     pub(crate) fn expire(&mut self, now: Now) {
         self.run_level_0_timers(now);
-        if self.level1.is_some() {
+        if self.keyspace.is_some() {
             #[cfg(feature = "alloc")]
-            self.end_losing_generations(now);
-            self.run_level_1_timers(now);
+            self.run_keyspace_upkeep(now);
+            self.run_keyspace_timers(now);
         }
     }
 
@@ -259,63 +291,77 @@ impl<S: Product> Engine<S> {
     #[must_use = "requests that wait for the rolled-back changes must be failed"]
     pub(crate) fn handle_timeout(&mut self, now: Now) -> Option<u64> {
         let undone_after = if self.gossip.is_due(now.at) { self.run_timers(now) } else { None };
+
+        // A node without peers needs no tombstones.
         if self.replica.store.map.tombstones() > 0 && !self.gossip.has_peers() {
-            self.collect_tombstones();
+            self.purge_tombstones();
         }
-        if self.level1.is_some() {
-            self.end_input(now);
+
+        if self.keyspace.is_some() {
+            self.end_keyspace_input(now);
         }
         undone_after
     }
 
     #[inline(never)]
     fn run_timers(&mut self, now: Now) -> Option<u64> {
-        let undone_after = self.take_incarnation(now);
+        let undone_after = self.switch_incarnation_if_due(now);
         if let Some(reached) = self.gossip.poll_restart(now.at) {
             self.end_restart(reached, now.at);
         }
-        self.gossip.ask_again(self.journal.as_deref().is_some_and(|it| it.waits_for_peers_at(now.at)), now.at);
-        // These two can make changes, whose push is then due.
+
+        let journal_awaits_peers = self.journal.as_deref().is_some_and(|journal| journal.waits_for_peers_at(now.at));
+        self.gossip.ask_again(journal_awaits_peers, now.at);
+
+        // These two run before gossip's timers, because they can make changes, whose push is then due.
         self.advance_departure(now.at);
         self.publish_initial_members(now.at);
+
         self.gossip.timeout(self.replica.sum().short(), &self.replica.causality.rows, now.at);
-        self.note_settled();
+        self.check_convergence();
         undone_after
     }
 
     /// Switches to a higher incarnation and a new epoch, if a switch was requested and is due. Staged changes are
     /// rolled back, because their dots belong to the previous epoch.
-    fn take_incarnation(&mut self, now: Now) -> Option<u64> {
+    fn switch_incarnation_if_due(&mut self, now: Now) -> Option<u64> {
         if self.replica.is_being_written() {
             // The batch in flight has dots of the current epoch.
             self.gossip.postpone_incarnation(now.at.plus_ms(INCARNATION_RETRY_INTERVAL_MS));
             return None;
         }
+
         // The new epoch must also exceed a row that this node knows only from a reference in a counter's entry.
         let rows = &self.replica.causality.rows;
         if self.gossip.is_bump_pending()
             && let Some(newest) = rows.newest_of(self.me()).map(|row| rows.get(row).epoch)
-            && !self.is_impossible(newest)
+            && !self.is_impossible_incarnation(newest)
         {
             self.gossip.schedule_incarnation_above(newest, now.at);
         }
+
         let epoch = self.gossip.take_incarnation(now.at)?;
         self.end_restart(Reached::Nobody, now.at);
         let undone_after = self.undo_staged();
         self.stats.sessions_taken += 1;
-        self.stop_adopting_parts();
+        self.stop_adopting_keyspace_parts();
         reached(Rare::SessionTaken, true);
-        if self.replica.take_epoch(epoch).is_err() {
+
+        let new_row = self.replica.take_epoch(epoch);
+        if new_row.is_err() {
             // The row table is full. Reject changes, because their dots could collide with existing dots.
-            self.replica.over_bound(true);
+            let is_without_row = true;
+            self.replica.over_bound(is_without_row);
+
             // The log must not record an epoch that has no row.
             if let Some(own) = self.replica.own_row() {
                 self.gossip.resume_epoch(self.replica.causality.rows.get(own).epoch);
             }
         }
+
         if S::MEMBERS_CHANGE && evicted_incarnation(self.replica.store.members.number(self.me())).is_some() {
             // This node was evicted, and the new incarnation makes it a member again.
-            self.members_changed(now.at);
+            self.apply_membership(now.at);
         }
         undone_after
     }
@@ -325,8 +371,10 @@ impl<S: Product> Engine<S> {
         if cfg!(debug_assertions) {
             self.assert_invariants();
         }
-        let level_1 = self.next_level_1_timer().map(|at| Wakeup { at, why: Timer::Session });
-        Wakeup::earlier(Wakeup::earlier(self.gossip.next_timeout(), self.next_batch()), level_1)
+
+        let keyspace = self.next_keyspace_timer().map(|at| Wakeup { at, why: Timer::Session });
+        let gossip_or_disk = Wakeup::earlier(self.gossip.next_timeout(), self.next_batch());
+        Wakeup::earlier(gossip_or_disk, keyspace)
     }
 
     /// Panics if an invariant of gossip does not hold.
@@ -337,13 +385,14 @@ impl<S: Product> Engine<S> {
     /// Shuts down: queues all pending pushes and stops the timers.
     pub(crate) fn finish(&mut self, receivers: FinalReceivers, now: Now) {
         self.end_restart(self.gossip.reached(), now.at);
+
         let sum = self.replica.sum().short();
-        self.finish_level_1();
+        self.stop_keyspace_timers();
         self.gossip.finish(receivers, sum, &self.replica.causality.rows, now.at);
     }
 
-    /// Checks for convergence, and emits one event each time it is reached.
-    fn note_settled(&mut self) {
+    /// Checks for convergence, which stops gossip's timers and emits one event. Also purges tombstones.
+    fn check_convergence(&mut self) {
         let sum = self.replica.sum().short();
         let settled = self.gossip.settle(sum);
         if settled && !self.settled {
@@ -353,7 +402,8 @@ impl<S: Product> Engine<S> {
             }
         }
         self.settled = settled;
-        self.collect_tombstones();
+
+        self.purge_tombstones();
     }
 
     /// See [`Member::is_settled`](crate::Member::is_settled).
@@ -391,6 +441,7 @@ impl<S: Product> Engine<S> {
                 heard_ms: Some(0),
             };
         }
+
         let (unanswered, heard_at) = self.gossip.last_heard(member);
         let heard_ms = heard_at.map(|at| now.ms_since(at));
         let agrees = self.gossip.is_for_digest(self.replica.sum().short()) && self.gossip.agreement().contains(member);

@@ -16,6 +16,17 @@ use crate::time::Instant;
 /// Sets with up to this many entries are sorted on the stack.
 const SMALL_SET: usize = 64;
 
+/// The generation of a key whose writer needs only one in each epoch.
+pub(super) const NO_GENERATION: u64 = 0;
+
+/// How a write is cancelled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Removal {
+    Tombstone,
+    /// By an offset if the write is a counter's part and the store has space, otherwise by a tombstone.
+    PreferOffset,
+}
+
 /// A copy of an entry of a counter or set.
 struct EntryCopy {
     key: KeyText,
@@ -44,14 +55,21 @@ impl<S: Product> Engine<S> {
     ) -> Result<(Option<Accepted>, i128), WriteError> {
         let key = if self.is_level_1() {
             #[cfg(feature = "alloc")]
-            if let Some(added) = self.add_to_window(name, delta, None, now)? {
-                return Ok(added);
+            {
+                let no_ttl = None;
+                let added = self.add_to_window(name, delta, no_ttl, now)?;
+                if let Some(added) = added {
+                    return Ok(added);
+                }
             }
-            self.open_part_key(name, now)?
+            self.open_keyspace_part(name, now)?
         } else {
-            self.own_key(&Named::Counter(name), 0)?
+            self.own_key(&Named::Counter(name), NO_GENERATION)?
         };
-        self.add_to_part(&key, delta, delta != 0 || self.counter(name).is_none(), now)
+
+        // Adding 0 only creates a counter that does not exist yet.
+        let writes = delta != 0 || self.counter(name).is_none();
+        self.add_to_part(&key, delta, writes, now)
     }
 
     /// Adds to the counter part with this key. Changes nothing unless `writes` is set.
@@ -64,41 +82,53 @@ impl<S: Product> Engine<S> {
     ) -> Result<(Option<Accepted>, i128), WriteError> {
         let key = Value::Text(key);
         let total = self.replica.counted(key).checked_add(delta).ok_or(WriteError::Overflow)?;
+
         let mut accepted = None;
         if writes {
             accepted = self.change(&Change::Write { key, value: Value::Int(total) }, now)?;
             self.replica.note_counted(key, Some(total));
         }
-        let part = self.replica.store.map.get(key).map_or(0, |(part, _)| integer(part));
-        Ok((accepted, i128::from(total) - i128::from(part)))
+
+        let stored = self.replica.store.map.get(key).map_or(0, |(part, _)| integer(part));
+        Ok((accepted, i128::from(total) - i128::from(stored)))
     }
 
     /// The key of the part that this node adds to from feature level 1 on.
-    fn open_part_key(&mut self, name: &str, now: Instant) -> Result<KeyText, WriteError> {
+    fn open_keyspace_part(&mut self, name: &str, now: Instant) -> Result<KeyText, WriteError> {
         let map = &self.replica.store.map;
         let open = map.open_part(name, self.replica.causality.members.id(self.me()));
         let is_from_this_epoch = open.and_then(|at| map.dot(at)).map(|dot| dot.row) == self.replica.own_row();
-        match open.and_then(|at| EntryCopy::of(map.slot(at)?)) {
-            Some(part) if is_from_this_epoch || self.may_adopt_parts(now) => Ok(part.key),
-            Some(_) | None => self.own_key(&Named::Counter(name), self.replica.store.map.part_generation()),
+
+        if let Some(part) = open.and_then(|at| EntryCopy::of(map.slot(at)?)) {
+            if is_from_this_epoch {
+                return Ok(part.key);
+            }
+            let is_adopted = self.try_adopt_keyspace_parts(now);
+            if is_adopted {
+                return Ok(part.key);
+            }
         }
+
+        self.own_key(&Named::Counter(name), self.replica.store.map.part_generation())
     }
 
     /// The value of a counter; `None` if it does not exist. O(log counters), or O(parts) if its total is not cached.
     pub(crate) fn counter(&self, name: &str) -> Option<i128> {
         #[cfg(feature = "alloc")]
-        if let Some(windows) = self.window_total(name) {
-            return Some(windows.saturating_add(self.standing_total(name).unwrap_or(0)));
+        if let Some(windows) = self.keyspace_window_total(name) {
+            return Some(windows.saturating_add(self.total_without_ttl(name).unwrap_or(0)));
         }
-        self.standing_total(name)
+        self.total_without_ttl(name)
     }
 
     /// The sum of what was added to a counter without a TTL.
-    fn standing_total(&self, name: &str) -> Option<i128> {
+    fn total_without_ttl(&self, name: &str) -> Option<i128> {
         let map = &self.replica.store.map;
         let value = |at| map.shown(at).map_or(0, |(_, value, _)| i128::from(integer(value)));
         let has_offsets = self.is_level_1();
-        let net = |at| value(at) - if has_offsets { map.counterpart(at).map_or(0, value) } else { 0 };
+        let offset = |at| if has_offsets { map.counterpart(at).map_or(0, value) } else { 0 };
+        let net = |at| value(at) - offset(at);
+
         match map.total(name) {
             Known::Sum(sum) => Some(sum),
             Known::Absent => None,
@@ -109,83 +139,117 @@ impl<S: Product> Engine<S> {
     /// Adds an element to a set. It is written even if it exists, or a concurrent removal would win.
     pub(crate) fn insert(&mut self, set: &str, element: &str, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let named = Named::Element { set, element };
-        let key = self.own_key(&named, 0)?;
+        let key = self.own_key(&named, NO_GENERATION)?;
         let accepted = self.change(&Change::Write { key: Value::Text(&key), value: Value::Int(1) }, now)?;
         if !self.is_level_1() {
             return Ok(accepted);
         }
+
         // The new entry replaces those of ended epochs, or each restart would leave one behind.
         let is_ended = |engine: &Self, at| {
             let causality = &engine.replica.causality;
             let row = engine.replica.store.map.dot(at).map(|dot| causality.rows.get(dot.row));
             row.is_some_and(|row| !row.is_newest() || !causality.members.ranks().contains(row.node))
         };
-        Ok(self.remove_stored(&named, false, now, is_ended).ok().flatten().or(accepted))
+        match self.remove_stored(&named, Removal::Tombstone, now, is_ended) {
+            Ok(Some(last_removal)) => Ok(Some(last_removal)),
+            // The element was added even if an old entry could not be removed.
+            Ok(None) | Err(_) => Ok(accepted),
+        }
     }
 
     /// Whether an element is in a set.
     pub(crate) fn contains(&self, set: &str, element: &str) -> bool {
-        self.replica.store.map.next_named(&Named::Element { set, element }, None).is_some()
+        self.first_slot_of(&Named::Element { set, element }).is_some()
+    }
+
+    /// The slot of the first entry of a counter, a set or an element.
+    #[inline(always)]
+    fn first_slot_of(&self, named: &Named<'_>) -> Option<u32> {
+        self.replica.store.map.next_named(named, None)
     }
 
     /// The elements of a set, each once, in the order of their slots. That is mostly the order of insertion.
     pub(crate) fn elements<'s>(&'s self, set: &'s str) -> impl Iterator<Item = &'s str> {
         let map = &self.replica.store.map;
+
         // A small set is found through the index and sorted. Otherwise all slots are scanned.
         let mut small = heapless::Vec::<u32, SMALL_SET>::new();
-        let is_small = S::ADJUSTABLE && map.named(Named::Set(set)).all(|at| small.push(at).is_ok());
+        let mut is_small = false;
+        if S::ADJUSTABLE {
+            let collected = map.named(Named::Set(set)).try_for_each(|at| small.push(at));
+            is_small = collected.is_ok();
+        }
         if is_small {
             small.sort_unstable();
         }
+
         let count = if is_small { small.len() as u32 } else { map.slots() };
         (0..count).filter_map(move |step| {
             let at = if is_small { *small.get(step as usize)? } else { step };
             let (key, Some(_), _) = map.outline(at)? else { return None };
             let Some(ReservedKey::Element { set: found, element, .. }) = ReservedKey::of(key) else { return None };
             // An element has an entry for each of its writers.
-            (found == set && map.next_named(&Named::Element { set, element }, None) == Some(at)).then_some(element)
+            let is_first_entry = || self.first_slot_of(&Named::Element { set, element }) == Some(at);
+            (found == set && is_first_entry()).then_some(element)
         })
     }
 
     /// Removes a counter, a set or an element as this node sees it, including this node's writes that still wait for
     /// the disk. Returns the last change; `None` if there was nothing to remove.
     pub(crate) fn delete_named(&mut self, named: &Named<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
+        // The cursor is taken first, because the removals below are staged too.
         let mut staged = self.replica.staged_cursor();
-        let has_offsets = self.is_level_1();
-        let mut last = self.remove_stored(named, has_offsets, now, |_, _| true)?;
+        let removal = if self.is_level_1() { Removal::PreferOffset } else { Removal::Tombstone };
+        let every_slot = |_: &Self, _| true;
+        let mut last = self.remove_stored(named, removal, now, every_slot)?;
+
         let mut pending: Option<EntryCopy> = None;
         // Bounded by the changes that were staged before this call.
         loop {
-            let next = core::iter::from_fn(|| self.replica.next_staged_key(&mut staged));
-            let next = next.filter(|(key, ..)| named.matches(*key)).find_map(EntryCopy::of);
+            let writes = core::iter::from_fn(|| self.replica.next_staged_key(&mut staged));
+            let next = writes.filter(|(key, ..)| named.matches(*key)).find_map(EntryCopy::of);
+
             // Of consecutive writes of one key only the last matters.
-            if let Some(seen) = pending.filter(|seen| next.as_ref().is_none_or(|next| next.key != seen.key)) {
-                last = self.remove_seen(&seen, has_offsets, now)?.or(last);
+            let is_last_write = |seen: &EntryCopy| next.as_ref().is_none_or(|next| next.key != seen.key);
+            if let Some(seen) = pending.filter(is_last_write) {
+                let accepted = self.remove_seen(&seen, removal, now)?;
+                last = accepted.or(last);
             }
+
             pending = next;
             if pending.is_none() {
-                #[cfg(feature = "alloc")]
-                if let Named::Counter(name) = named {
-                    last = self.end_windows(name, now)?.or(last);
-                }
-                return Ok(last);
+                break;
             }
         }
+
+        #[cfg(feature = "alloc")]
+        if let Named::Counter(name) = named {
+            let accepted = self.end_keyspace_windows(name, now)?;
+            last = accepted.or(last);
+        }
+        Ok(last)
     }
 
+    /// Cancels the stored writes of `named` in the chosen slots. Returns the last change.
     fn remove_stored(
         &mut self,
         named: &Named<'_>,
-        has_offsets: bool,
+        removal: Removal,
         now: Instant,
         is_chosen: impl Fn(&Self, u32) -> bool,
     ) -> Result<Option<Accepted>, WriteError> {
-        let (mut next, mut last) = (self.replica.store.map.next_named(named, None), None);
+        let mut next = self.first_slot_of(named);
+        let mut last = None;
+
         while let Some(at) = next {
             next = self.replica.store.map.next_named(named, Some(at));
-            if let Some(seen) = self.replica.store.map.slot(at).filter(|_| is_chosen(self, at)).and_then(EntryCopy::of)
+            if let Some(slot) = self.replica.store.map.slot(at)
+                && is_chosen(self, at)
+                && let Some(seen) = EntryCopy::of(slot)
             {
-                last = self.remove_seen(&seen, has_offsets, now)?.or(last);
+                let accepted = self.remove_seen(&seen, removal, now)?;
+                last = accepted.or(last);
             }
         }
         Ok(last)
@@ -195,11 +259,14 @@ impl<S: Product> Engine<S> {
     fn remove_seen(
         &mut self,
         seen: &EntryCopy,
-        has_offsets: bool,
+        removal: Removal,
         now: Instant,
     ) -> Result<Option<Accepted>, WriteError> {
         let key = Value::Text(&seen.key);
-        if let Some(offset) = (S::ADJUSTABLE && has_offsets).then(|| counterpart(key)).flatten() {
+        if S::ADJUSTABLE
+            && removal == Removal::PreferOffset
+            && let Some(offset) = counterpart(key)
+        {
             let entry = LwwMap::<S>::write(Value::Text(&offset), Value::Int(seen.value), seen.stamp_us);
             match self.change(&Change::Entry(entry), now) {
                 // A tombstone needs no additional space.
@@ -207,16 +274,20 @@ impl<S: Product> Engine<S> {
                 done => return done,
             }
         }
+
         let accepted = self.change(&Change::Entry(LwwMap::<S>::delete(key, seen.stamp_us)), now)?;
-        self.replica.note_counted(key, None);
+        let no_total = None;
+        self.replica.note_counted(key, no_total);
         Ok(accepted)
     }
 
     /// The key that this node writes in its present epoch.
     pub(super) fn own_key(&mut self, named: &Named<'_>, generation: u64) -> Result<KeyText, WriteError> {
+        // The key names this node's row, so it has to be rewritten if the node continues an earlier row.
         self.named_rewriter = Some(Self::rewrite_named);
-        let (node, epoch) =
-            self.replica.causality.name(self.replica.own_row().ok_or(WriteError::Row(RowRefused::Stranger))?);
+
+        let own_row = self.replica.own_row().ok_or(WriteError::Row(RowRefused::Stranger))?;
+        let (node, epoch) = self.replica.causality.name(own_row);
         named.key(node, epoch, generation).ok_or(WriteError::TooLong)
     }
 }

@@ -2,12 +2,13 @@
 //! `docs/internals/wire.md` lists them, with the reasons.
 
 use super::Engine;
+use super::merge::seq_after;
 use super::receive::{Reading, Stranger};
 use crate::causality::{Arg, Dot, Entry};
 use crate::replicated::{GcWatermark, Product, is_archive};
 use crate::time::Now;
+use crate::wire::Item;
 use crate::wire::gossip::{Lists, ReadChunks as _, Received};
-use crate::wire::{Item, SEQ_MAX};
 
 impl<S: Product> Engine<S> {
     /// Like [`Engine::receive`], but queues no answer. O(length of the message).
@@ -21,25 +22,31 @@ impl<S: Product> Engine<S> {
             self.stats.strangers += 1;
             return Err(Stranger);
         };
+
         // From feature level 1 on, the entries that a node may receive depend on its check-in with the sender.
-        if !self.is_level_1()
-            && message.header.level.is_none()
-            && let Some(view) = self.view_of(from, &mut message.header)
-            && !self.is_impossible(message.header.incarnation)
-            && let Some(incoming) = self.gossip.overhear(from, message.header.incarnation, now.at)
-        {
-            self.start_if_first(now);
-            let mut reading = Reading::new(now, &message, Some(view), incoming, false);
-            self.merge_next_entries(&mut reading);
-            if !self.is_outdated_by_entries(&reading) {
-                self.learn_incarnations(&mut reading);
-                self.learn_digest(&mut reading);
-                let stamp_us = self.gossip.overheard(&reading.incoming, &message.header, &self.replica);
-                self.replica.join_watermark(GcWatermark { stamp_us });
-            }
-            self.advance_departure(now.at);
-            self.note_settled();
+        let uses_keyspace = self.is_level_1() || message.header.level.is_some();
+        if uses_keyspace {
+            return Ok(());
         }
+
+        let Some(view) = self.resolve_view(from, &mut message.header) else { return Ok(()) };
+        if self.is_impossible_incarnation(message.header.incarnation) {
+            return Ok(());
+        }
+        let Some(incoming) = self.gossip.overhear(from, message.header.incarnation, now.at) else { return Ok(()) };
+        self.start_if_first(now);
+
+        let mut reading = Reading::new(now, &message, Some(view), incoming, uses_keyspace);
+        self.merge_next_entries(&mut reading);
+        if !self.is_outdated_by_entries(&reading) {
+            self.record_incarnations(&mut reading);
+            self.record_digest(&mut reading);
+            let stamp_us = self.gossip.overheard(&reading.incoming, &message.header, &self.replica);
+            self.replica.join_watermark(GcWatermark { stamp_us });
+        }
+
+        self.advance_departure(now.at);
+        self.check_convergence();
         Ok(())
     }
 
@@ -48,23 +55,34 @@ impl<S: Product> Engine<S> {
     fn merge_next_entries<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>) {
         self.begin_era();
         let Some(mut chunks) = reading.message.lists.data() else { return };
+
         while let Some((name, mut seq)) = chunks.chunk() {
             let row = self.open_row(reading, name);
             while let Some(item) = chunks.item() {
+                let previous_seq = seq;
+                seq = seq_after(previous_seq, &item);
+
+                let Some(row) = row else { continue };
                 let causality = &self.replica.causality;
-                let next = row.filter(|row| causality.rows.get(*row).frontier == seq && !is_archive(causality, *row));
-                seq = (seq + if let Item::Skip(count) = item { count } else { 1 }).min(SEQ_MAX);
-                match (next.map(|row| Dot { row, seq }), item) {
-                    (Some(dot), Item::Int(int)) => _ = self.merge(reading, dot, &Entry::bare(Arg::Int(int))),
-                    (Some(dot), Item::Entry(raw)) => _ = self.merge_raw(reading, dot, &raw),
-                    (None, _) | (_, Item::Skip(_)) => {}
+                let follows_frontier = causality.rows.get(row).frontier == previous_seq;
+                if !follows_frontier || is_archive(causality, row) {
+                    continue;
+                }
+
+                let dot = Dot { row, seq };
+                match item {
+                    Item::Int(int) => _ = self.merge(reading, dot, &Entry::bare(Arg::Int(int))),
+                    Item::Entry(raw) => _ = self.merge_raw(reading, dot, &raw),
+                    Item::Skip(_) => {}
                 }
             }
+
             if let Some(row) = row {
                 self.replica.close(row);
             }
         }
+
         self.sync_membership(reading.now.at);
-        self.note_expiring(reading.now.at);
+        self.schedule_expiry_scan(reading.now.at);
     }
 }

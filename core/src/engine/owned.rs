@@ -56,25 +56,27 @@ impl<'n> Event<'n> {
     /// Returns the event with each string mapped through `text`.
     fn with_texts<'b>(&self, text: &mut impl FnMut(&'n str) -> &'b str) -> Event<'b> {
         match *self {
-            Self::Changed { by, change } => Event::Changed { by: text(by), change: applied(change, text) },
+            Self::Changed { by, change } => Event::Changed { by: text(by), change: map_change_texts(change, text) },
             Self::Settled => Event::Settled,
             Self::Lagged { missed } => Event::Lagged { missed },
         }
     }
 }
 
-fn applied<'a, 'b>(change: Applied<'a>, text: &mut impl FnMut(&'a str) -> &'b str) -> Applied<'b> {
+fn map_change_texts<'a, 'b>(change: Applied<'a>, text: &mut impl FnMut(&'a str) -> &'b str) -> Applied<'b> {
     match change {
-        Applied::Inserted(new) => Applied::Inserted(value(new, text)),
+        Applied::Inserted(new) => Applied::Inserted(map_value_text(new, text)),
         Applied::Counted(sum) => Applied::Counted(sum),
-        Applied::Written { key, value: new } => Applied::Written { key: value(key, text), value: value(new, text) },
-        Applied::Deleted { key } => Applied::Deleted { key: value(key, text) },
+        Applied::Written { key, value: new } => {
+            Applied::Written { key: map_value_text(key, text), value: map_value_text(new, text) }
+        }
+        Applied::Deleted { key } => Applied::Deleted { key: map_value_text(key, text) },
         Applied::Member { node, is_in } => Applied::Member { node: text(node), is_in },
         Applied::Other(entry) => Applied::Other(entry.with_texts(text)),
     }
 }
 
-fn value<'a, 'b>(value: Value<'a>, text: &mut impl FnMut(&'a str) -> &'b str) -> Value<'b> {
+fn map_value_text<'a, 'b>(value: Value<'a>, text: &mut impl FnMut(&'a str) -> &'b str) -> Value<'b> {
     match value {
         Value::Int(int) => Value::Int(int),
         Value::Text(old) => Value::Text(text(old)),

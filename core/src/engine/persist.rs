@@ -3,7 +3,7 @@
 //! *Durable, then visible.* A local change is staged, written by the driver, and merged into the state when the driver
 //! confirms the write. Only then is it gossiped. An unconfirmed change is never visible.
 
-use super::{Engine, Level1};
+use super::{Engine, KeyspaceState, NO_SOURCE_PEER};
 use crate::gossip::DotRange;
 use crate::journal::{Batch, Journal};
 use crate::output::{Sink, SinkFull, Timer, Wakeup};
@@ -16,14 +16,17 @@ const DISK_FULL: &str = "this node's disk is full; free some space to resume wri
 impl<S: Product> Engine<S> {
     /// Writes the next batch for the disk, if one is due: see [`Member::poll_persist`](crate::Member::poll_persist).
     pub(crate) fn write_batch<W: Sink>(&mut self, now: Now, sink: &mut W) -> Result<Option<Batch>, SinkFull> {
-        let own = (self.gossip.incarnation(), self.gossip.epoch());
-        if !self.journal.as_deref().is_some_and(|journal| journal.is_due(self.replica.staged() > 0, own.0, now.at)) {
+        let incarnation = self.gossip.incarnation();
+        let epoch = self.gossip.epoch();
+        let is_due = |journal: &Journal<S>| journal.is_due(self.replica.staged() > 0, incarnation, now.at);
+        if !self.journal.as_deref().is_some_and(is_due) {
             return Ok(None);
         }
-        let clocks = self.clock_records(now);
+
+        let clocks = self.keyspace_clock_records(now);
         let Some(journal) = self.journal.as_deref_mut() else { return Ok(None) };
-        let transactions = self.level1.as_deref().map_or(&[][..], Level1::large_transactions);
-        let batch = journal.write(&mut self.replica, own, clocks, transactions, now.at, sink);
+        let transactions = self.keyspace.as_deref().map_or(&[][..], KeyspaceState::large_keyspace_transactions);
+        let batch = journal.write(&mut self.replica, (incarnation, epoch), clocks, transactions, now.at, sink);
         self.stats.sink_full += u64::from(batch.is_err());
         batch.map(Some)
     }
@@ -34,49 +37,66 @@ impl<S: Product> Engine<S> {
         &mut self,
         now: Now,
         number: u64,
-        mut committed: impl FnMut(u64, Result<Merged, Refused>),
+        committed: impl FnMut(u64, Result<Merged, Refused>),
     ) -> bool {
         let is_first = !self.has_logged_start();
         let Some(journal) = self.journal.as_deref_mut() else { return false };
-        if !journal.confirm(number) {
+        let was_in_flight = journal.confirm(number);
+        if !was_in_flight {
             return false;
         }
+
         if is_first && journal.waits_for_peers() {
             // The requests could not be sent before this batch, so a slow disk must not use up the wait.
             journal.wait_for_peers(now.at);
             self.gossip.expect_answers(now.at);
         }
+
         self.stats.batches += 1;
         self.begin_input(now);
-        let before = self.replica.own_seq();
-        while let Some(Committed { dot, lane, merged }) = self.replica.merge_staged() {
-            committed(self.replica.commit_index(), merged);
-            #[cfg(feature = "alloc")]
-            {
-                self.restore_deadline(dot);
-                self.replica.store.map.follow_commit(dot);
-            }
-            self.announce(Accepted { dot, lane }, None, now.at);
-        }
-        let Self { journal, replica, .. } = self;
-        if let Some((journal, own)) = journal.as_deref_mut().zip(replica.own_row()) {
-            journal.merged_own(own, before, replica.own_seq());
-            replica.close_to_changes(None);
-            replica.set_saved(journal.is_saved());
-        }
+        self.commit_durable_changes(now.at, committed);
+
         self.sync_membership(now.at);
-        self.note_expiring(now.at);
-        self.members_saved(now.at);
+        self.schedule_expiry_scan(now.at);
+        self.confirm_membership_saved(now.at);
+        // Gossip is withheld until the peers' names are durable.
         if self.has_unsaved_peer_names()
             && let Some(journal) = self.journal.as_deref_mut()
         {
             journal.expedite(now.at);
         }
+
         self.advance_departure(now.at);
-        self.note_settled();
+        self.check_convergence();
+
         // An incarnation change may have been waiting for this batch. It can proceed before the next batch starts.
         self.gossip.postpone_incarnation(Instant::ZERO);
         true
+    }
+
+    /// Merges and announces the changes of a durable batch. Accepts changes again if the disk was full.
+    #[inline]
+    fn commit_durable_changes(&mut self, now: Instant, mut committed: impl FnMut(u64, Result<Merged, Refused>)) {
+        let seq_before = self.replica.own_seq();
+        while let Some(Committed { dot, lane, merged }) = self.replica.merge_staged() {
+            committed(self.replica.commit_index(), merged);
+            #[cfg(feature = "alloc")]
+            {
+                self.restore_keyspace_deadline(dot);
+                self.replica.store.map.follow_commit(dot);
+            }
+            self.announce(Accepted { dot, lane }, NO_SOURCE_PEER, now);
+        }
+
+        let Self { journal, replica, .. } = self;
+        if let Some(journal) = journal.as_deref_mut()
+            && let Some(own_row) = replica.own_row()
+        {
+            journal.merged_own(own_row, seq_before, replica.own_seq());
+            let no_reason = None;
+            replica.close_to_changes(no_reason);
+            replica.set_saved(journal.is_saved());
+        }
     }
 
     /// Handles a batch that was not written at all because the disk is full. Rolls back all staged changes, and rejects
@@ -84,9 +104,12 @@ impl<S: Product> Engine<S> {
     /// error to report.
     pub(crate) fn handle_disk_full(&mut self, now: Now, number: u64) -> Option<(u64, Bound)> {
         const FULL: Bound = Bound::Disk(&DISK_FULL);
-        if !self.journal.as_deref_mut().is_some_and(|journal| journal.reject(number, now.at)) {
+
+        let was_in_flight = self.journal.as_deref_mut()?.reject(number, now.at);
+        if !was_in_flight {
             return None;
         }
+
         let undone_after = self.undo_staged();
         self.replica.close_to_changes(Some(FULL));
         self.replica.set_saved(false);
@@ -96,12 +119,13 @@ impl<S: Product> Engine<S> {
 
     /// Rolls back all staged changes. Returns the commit index before them, or `None` if there were none.
     pub(super) fn undo_staged(&mut self) -> Option<u64> {
-        let commit_index = self.replica.commit_index();
-        let is_any = self.replica.staged() > 0;
-        if is_any {
-            self.replica.drop_staged();
+        if self.replica.staged() == 0 {
+            return None;
         }
-        is_any.then_some(commit_index)
+
+        let commit_index = self.replica.commit_index();
+        self.replica.drop_staged();
+        Some(commit_index)
     }
 
     /// Rejects changes while the disk is full or `other` reports a full table, and accepts them otherwise.
@@ -138,8 +162,10 @@ impl<S: Product> Engine<S> {
     pub(crate) fn check_for_old_copy(&mut self, now: Instant) {
         let Self { journal, gossip, .. } = self;
         let Some(journal) = journal.as_deref_mut() else { return };
+
         // A node that starts a new epoch cannot reuse a dot, whatever its peers know.
-        if gossip.has_peers() && gossip.epoch() != gossip.incarnation() {
+        let continues_epoch = gossip.epoch() != gossip.incarnation();
+        if gossip.has_peers() && continues_epoch {
             journal.wait_for_peers(now);
         }
     }
@@ -147,7 +173,7 @@ impl<S: Product> Engine<S> {
     /// Called when a peer has reported its frontier for this node's row. A restarted node may write its changes once
     /// all peers have reported.
     #[inline]
-    pub(super) fn own_frontier_reported(&mut self, now: Instant) {
+    pub(super) fn record_own_frontier_report(&mut self, now: Instant) {
         let Self { journal, gossip, .. } = self;
         if let Some(journal) = journal.as_deref_mut().filter(|journal| journal.waits_for_peers()) {
             if gossip.all_list_own_row() {
@@ -188,9 +214,8 @@ impl<S: Product> Engine<S> {
     /// Whether this node started alone and has not written its peers' names to disk yet.
     fn has_unsaved_peer_names(&self) -> bool {
         let members = &self.replica.causality.members;
-        members.listed() == 1
-            && members.known() > 1
-            && self.journal.as_deref().is_some_and(|journal| journal.nodes() <= 1)
+        let started_alone = members.listed() == 1;
+        started_alone && members.known() > 1 && self.journal.as_deref().is_some_and(|journal| journal.nodes() <= 1)
     }
 
     /// When the next batch is due.

@@ -28,6 +28,7 @@ type Miss = [u64; 2];
 pub struct StaleReads<S: Storage> {
     by_slot: S::PerKey<Reads>,
     misses: Option<S::Keyed<[Miss; TRACKED_MISSES]>>,
+    /// The number of reads of missing keys so far, which selects the next record of `misses`.
     missed: usize,
     reads: u64,
     /// Reads that missed a write which arrived later.
@@ -56,6 +57,7 @@ impl<S: Product> Engine<S> {
     pub(crate) fn read(&mut self, key: Value<'_>) -> Option<u32> {
         let map = &self.replica.store.map;
         let found = map.find(key);
+
         if let Some(reads) = self.reads.as_deref_mut() {
             if reads.reads == 0 {
                 reads.earlier_dots = all_dots(&self.replica.causality.rows);
@@ -65,11 +67,11 @@ impl<S: Product> Engine<S> {
         found
     }
 
-    /// Checks tracked reads against a merged entry that was made elsewhere or earlier: see [`StaleReads::arrived`].
+    /// Checks tracked reads against a merged entry that was made elsewhere or earlier: see [`StaleReads::check_write`].
     #[inline]
     pub(crate) fn detect_stale_reads(&mut self, entry: &Entry<'_>) {
         if let Some(reads) = self.reads.as_deref_mut() {
-            reads.arrived(&self.replica.store.map, entry);
+            reads.check_write(&self.replica.store.map, entry);
         }
     }
 
@@ -84,6 +86,7 @@ impl<S: Product> Engine<S> {
     /// The number of reads, and an estimate of how many were stale. O(rows).
     pub(crate) fn read_counts(&self) -> (u64, u64) {
         let Some(reads) = self.reads.as_deref() else { return (0, 0) };
+
         let dots = all_dots(&self.replica.causality.rows).saturating_sub(reads.earlier_dots);
         let unseen = reads.replaced.saturating_mul(reads.skipped_dots) / dots.max(reads.skipped_dots).max(1);
         (reads.reads, reads.stale + unseen)
@@ -114,13 +117,18 @@ impl<S: Storage> StaleReads<S> {
     /// Tracks a read of `slot` at `now_us` on the hybrid clock. O(1).
     fn read(&mut self, map: &LwwMap<S>, key: Value<'_>, slot: Option<u32>, now_us: u64) {
         self.reads += 1;
+
         match slot.and_then(|at| Some((self.by_slot.get_mut(at as usize)?, map.outline(at)?))) {
             Some(([count, value_us, first_us, last_us], (_, _, stamp_us))) => {
-                if *count == 0 || *value_us != stamp_us {
-                    self.replaced += core::mem::take(count);
-                    (*value_us, *first_us) = (stamp_us, now_us);
+                let is_first_read_of_value = *count == 0 || *value_us != stamp_us;
+                if is_first_read_of_value {
+                    self.replaced += *count;
+                    *count = 0;
+                    *value_us = stamp_us;
+                    *first_us = now_us;
                 }
-                (*count, *last_us) = (*count + 1, now_us);
+                *count += 1;
+                *last_us = now_us;
             }
             None => {
                 if let Some(misses) = &mut self.misses {
@@ -133,7 +141,7 @@ impl<S: Storage> StaleReads<S> {
 
     /// Counts the reads that a merged write makes stale. O(1), with no lookup if there have been no reads.
     #[inline]
-    fn arrived(&mut self, map: &LwwMap<S>, entry: &Entry<'_>) {
+    fn check_write(&mut self, map: &LwwMap<S>, entry: &Entry<'_>) {
         if LwwMap::<S>::IS_THERE && self.reads > 0 && LwwMap::<S>::owns(entry.tag) {
             self.count_stale(map, entry);
         }
@@ -143,33 +151,49 @@ impl<S: Storage> StaleReads<S> {
     fn count_stale(&mut self, map: &LwwMap<S>, entry: &Entry<'_>) {
         // In both writes and deletions, the key is the first argument and the timestamp is the last.
         let [key, .., stamp] = entry.args() else { return };
-        let Some((key, stamp_us)) = key.as_value().zip(stamp.as_unsigned()) else { return };
-        let hash = key.hash();
-        for [missed, at_us] in self.misses.iter_mut().flat_map(|misses| &mut **misses) {
-            if *missed == hash && stamp_us < *at_us {
-                *at_us = 0;
-                self.stale += 1;
-            }
-        }
-        if let Some(reads) = map.find(key).and_then(|at| self.by_slot.get_mut(at as usize))
-            && let [count, value_us, first_us, last_us] = *reads
-            && count > 0
-            && value_us < stamp_us
-        {
-            let earlier = match stamp_us.checked_sub(first_us) {
-                None => 0,
-                Some(_) if stamp_us >= last_us => count,
-                // The reads between the first and the last are assumed to be evenly spaced.
-                Some(elapsed_us) => 1 + (count - 1).saturating_mul(elapsed_us) / (last_us - first_us),
-            };
-            self.stale += count - earlier;
-            self.replaced += earlier;
-            *reads = [0; 4];
+        let Some(key) = key.as_value() else { return };
+        let Some(stamp_us) = stamp.as_unsigned() else { return };
+
+        self.count_stale_misses(key, stamp_us);
+        if let Some(slot) = map.find(key) {
+            self.count_stale_hits(slot, stamp_us);
         }
     }
 
+    /// Counts the reads that did not find `key`, although it was written earlier, at `stamp_us`.
+    #[inline]
+    fn count_stale_misses(&mut self, key: Value<'_>, stamp_us: u64) {
+        let hash = key.hash();
+        for [missed_hash, read_us] in self.misses.iter_mut().flat_map(|misses| &mut **misses) {
+            if *missed_hash == hash && stamp_us < *read_us {
+                *read_us = 0;
+                self.stale += 1;
+            }
+        }
+    }
+
+    /// Counts the reads of a slot that returned an older value after a write at `stamp_us`.
+    #[inline]
+    fn count_stale_hits(&mut self, slot: u32, stamp_us: u64) {
+        let Some(reads) = self.by_slot.get_mut(slot as usize) else { return };
+        let [count, value_us, first_us, last_us] = *reads;
+        if count == 0 || value_us >= stamp_us {
+            return;
+        }
+
+        let reads_before_write = match stamp_us.checked_sub(first_us) {
+            None => 0,
+            Some(_) if stamp_us >= last_us => count,
+            // The reads between the first and the last are assumed to be evenly spaced.
+            Some(elapsed_us) => 1 + (count - 1).saturating_mul(elapsed_us) / (last_us - first_us),
+        };
+        self.stale += count - reads_before_write;
+        self.replaced += reads_before_write;
+        *reads = [0; 4];
+    }
+
     /// Clears the reads of a freed slot, which another key may reuse.
-    pub(super) fn freed(&mut self, slot: u32) {
+    pub(super) fn clear_slot(&mut self, slot: u32) {
         // Clearing an unused record would make its page resident.
         if let Some([count, ..]) = self.by_slot.get_mut(slot as usize).filter(|[count, ..]| *count > 0) {
             *count = 0;
@@ -214,7 +238,7 @@ mod tests {
             self.seq += 1;
             let entry = LwwMap::<Tiny>::write(Value::Int(key), Value::Int(self.seq.cast_signed()), stamp_us);
             let outcome = self.replica.merge(Dot { row: self.other, seq: self.seq }, &entry);
-            self.reads.arrived(&self.replica.store.map, &entry);
+            self.reads.check_write(&self.replica.store.map, &entry);
             outcome
         }
 

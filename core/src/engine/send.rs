@@ -5,7 +5,6 @@ mod keyspace;
 use core::marker::PhantomData;
 
 use super::Engine;
-use super::keyspace::announcements;
 use crate::causality::{Causality, Entry, RowId};
 use crate::gossip::{Cause, Ended, Named, Outgoing, Page, Plan, RESTARTING};
 use crate::header::{Control, Digits, GcRound, Header, Holders, LevelHeader, Refuses};
@@ -25,7 +24,8 @@ impl<S: Product> Engine<S> {
     /// Whether a message to a peer is ready to be sent.
     #[inline]
     pub(crate) fn has_message(&self) -> bool {
-        (self.gossip.is_waiting() || self.next_probe().is_some()) && !self.withholds_gossip()
+        let is_queued = self.gossip.is_waiting() || self.next_probe().is_some();
+        is_queued && !self.withholds_gossip()
     }
 
     /// The receiver of the next message.
@@ -40,19 +40,21 @@ impl<S: Product> Engine<S> {
 
     /// See [`Member::limit_entries`](crate::Member::limit_entries).
     pub(crate) fn limit_entries(&mut self, bytes: usize) {
-        if let Some(state) = self.level1.as_deref_mut() {
-            (state.allowed_bytes, state.needed_bytes) = (bytes, 0);
+        if let Some(state) = self.keyspace.as_deref_mut() {
+            state.allowed_bytes = bytes;
+            state.needed_bytes = 0;
         }
     }
 
+    /// The driver's limit on the entries of the next message: see [`Engine::limit_entries`].
     #[inline(always)]
     fn allowed_bytes(&self) -> usize {
-        self.level1.as_deref().map_or(usize::MAX, |state| state.allowed_bytes)
+        self.keyspace.as_deref().map_or(usize::MAX, |state| state.allowed_bytes)
     }
 
     /// See [`Member::needed_bytes`](crate::Member::needed_bytes).
     pub(crate) fn needed_bytes(&self) -> usize {
-        self.level1.as_deref().map_or(0, |state| state.needed_bytes)
+        self.keyspace.as_deref().map_or(0, |state| state.needed_bytes)
     }
 
     /// Writes the next message to a peer from the current state, in at most `max` bytes. Returns the peer, or `None`
@@ -68,28 +70,30 @@ impl<S: Product> Engine<S> {
         number: u64,
         sink: &mut W,
     ) -> Result<Option<NodeIndex>, SinkFull> {
-        let level = self.level_header(None, now);
+        let no_probe = None;
+        let level = self.keyspace_header(no_probe, now);
         let size_limit = self.size_limit::<F>(max, level.is_some());
         if self.next_probe().is_some() {
-            return self.write_probe(now, size_limit, head, number, sink);
+            return self.write_keyspace_probe(now, size_limit, head, number, sink);
         }
+
         let Some(mut plan) = self.gossip.plan(&self.replica, max, now.at) else { return Ok(None) };
         let to = plan.to();
-        if self.is_in_outage(to) || self.has_doubtful_deadlines() || self.allowed_bytes() == 0 {
-            plan.withhold_entries();
-        }
-        if self.is_primary() {
-            plan.avoid_gaps();
-        }
+        self.restrict_plan_for_keyspace(&mut plan);
+
         let mut out = Out::new(sink);
-        let (named, ended, needed_bytes) = self.draft(&plan, level).write(&mut out, size_limit, head, number);
-        if let Some(state) = self.level1.as_deref_mut() {
+        let draft = self.draft(&plan, level);
+        let (named, ended, needed_bytes) = draft.write(&mut out, size_limit, head, number);
+        if let Some(state) = self.keyspace.as_deref_mut() {
             state.needed_bytes = needed_bytes;
         }
-        let done = out.finish();
+        let result = out.finish();
+
+        // A message that did not fit into the sink is recorded as sent too, like one that the network loses.
+        let bytes = *result.as_ref().unwrap_or(&0);
         self.stats.gossip_messages_sent += 1;
-        self.gossip.written(plan, named, ended, *done.as_ref().unwrap_or(&0), &mut self.replica);
-        done.map(|_| Some(to))
+        self.gossip.written(plan, named, ended, bytes, &mut self.replica);
+        result.map(|_| Some(to))
     }
 
     /// Divides `max` bytes among the parts of a message.
@@ -106,6 +110,7 @@ impl<S: Product> Engine<S> {
     fn draft<'t, F: Form>(&'t self, plan: &'t Plan, level: Option<LevelHeader>) -> Draft<'t, S, F> {
         let outgoing = self.gossip.outgoing(plan, &self.replica);
         let is_unsaved = S::MEMBERS_CHANGE && self.journal.is_some() && self.replica.store.members.is_unsaved();
+
         Draft {
             // While a membership entry is not durable, the header advertises a different view, so ranks cannot be used.
             ranked: !F::IS_LINE && !is_unsaved && outgoing.shares_view(),
@@ -145,49 +150,72 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         number: u64,
     ) -> (Named, Ended, usize) {
         let Self { engine, outgoing, .. } = self;
-        let causality = &engine.replica.causality;
+        let members = &engine.replica.causality.members;
         let kind = match self.lane {
             Lane::Push => Kind::Gossip,
             Lane::Tick => Kind::Replicate,
         };
-        let size_limit = match self.large_entry() {
+        let size_limit = match self.extra_entry_bytes() {
             Some(huge_bytes) => size_limit.with_large_entry().with_entry_bytes(huge_bytes),
             None => size_limit,
         };
-        let mut writer = Writer::new(out, size_limit, head, causality.members.id(self.to), kind);
+
+        let mut writer = Writer::new(out, size_limit, head, members.id(self.to), kind);
         if F::IS_LINE && !engine.gossip.is_restarting() {
-            self.for_other_implementations(&mut writer);
+            self.write_foreign_fields(&mut writer);
         }
+
         let mut header = self.header();
-        writer.header(&header, outgoing.control().and_then(|control| self.relay(control.relay?)));
+        let relay = outgoing.control().and_then(|control| self.relay_name(control.relay?));
+        writer.header(&header, relay);
+
+        // For each list, gossip selects the items, and the writer returns whether an item has fit.
         let mut list = writer.incarnations();
-        let named =
-            outgoing.incarnations(|node, incarnation| list.incarnation(causality.members.id(node), incarnation));
+        let named = outgoing.incarnations(|node, incarnation| list.incarnation(members.id(node), incarnation));
         list.end();
+
         let mut list = writer.digest();
-        let listed =
-            outgoing.digest(|row, number| Some(row) == outgoing.tentative_row() || list.row(self.name(row), number));
+        let listed = outgoing.digest(|row, frontier| {
+            // No message mentions a tentative row: see `reclaim/restart.rs`.
+            if Some(row) == outgoing.tentative_row() {
+                return true;
+            }
+            list.row(self.name(row), frontier)
+        });
         if S::ADJUSTABLE {
-            announcements((engine.feature_level(), engine.allowed_level())).all(|name| list.row(name, 0));
+            for name in super::keyspace::announcements((engine.feature_level(), engine.allowed_level())) {
+                let frontier = 0;
+                let fits = list.row(name, frontier);
+                if !fits {
+                    break;
+                }
+            }
         }
         list.end();
+
         if outgoing.control().is_some_and(|control| control.random) {
             writer.random();
         }
+
         let mut entries = EntryWriter::new(self, writer.data());
-        let (ended, needed_bytes) = (outgoing.entries(listed, &mut entries), entries.needed_bytes);
-        (header.full, header.want, header.number) = (ended.full, ended.want, Some(number.cast_signed()));
+        let ended = outgoing.entries(listed, &mut entries);
+        let needed_bytes = entries.needed_bytes;
+
+        // `full` and `want` depend on how much has fit, so they are written last.
+        header.full = ended.full;
+        header.want = ended.want;
+        header.number = Some(number.cast_signed());
         writer.finish(&header);
         (named, ended, needed_bytes)
     }
 
     /// Present if the message has extra space for a large entry: the bytes that it has beyond that for a huge value.
-    fn large_entry(&self) -> Option<usize> {
+    fn extra_entry_bytes(&self) -> Option<usize> {
         self.engine.has_large_entries().then(|| self.engine.huge_entry_bytes())
     }
 
     /// Whether entries and skips carry notes, and transactions stay together.
-    const fn has_notes(&self) -> bool {
+    const fn uses_keyspace(&self) -> bool {
         S::ADJUSTABLE && self.level.is_some()
     }
 
@@ -216,6 +244,7 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         } else {
             Holders::Sender
         };
+
         let refuses = if self.outgoing.has_no_row() {
             Refuses::Row
         } else if self.outgoing.refuses() {
@@ -223,20 +252,25 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         } else {
             Refuses::Nothing
         };
+
         let gc_round = self.outgoing.gc_round().map(|(round, epoch, reached)| {
             let digits = Digits::Bits { words: reached.words(), count: reached.digits() };
             let reached = if reached.count() > 1 { Holders::Listed(digits) } else { Holders::Sender };
             GcRound { round, epoch, reached }
         });
+
         // An acknowledgement is only valid for a known incarnation of the peer.
         let receiver = self.outgoing.incarnation_of_peer();
-        let acknowledged =
-            |control: Control| Control { echoed: control.echoed.filter(|_| receiver.is_some()), ..control };
+        let drop_invalid_acknowledgement = |control: Control| {
+            let echoed = if receiver.is_some() { control.echoed } else { None };
+            Control { echoed, ..control }
+        };
+
         Header {
             ranked: self.is_ranked(),
             incarnation: self.engine.gossip.incarnation(),
-            level: self.level.filter(|_| S::ADJUSTABLE),
-            control: self.outgoing.control().map(acknowledged),
+            level: if S::ADJUSTABLE { self.level } else { None },
+            control: self.outgoing.control().map(drop_invalid_acknowledgement),
             echoed_incarnation: receiver.unwrap_or(0),
             sum: Some(if self.outgoing.tentative_row().is_some() { RESTARTING } else { self.engine.replica.sum() }),
             // After a crash this node would lose unsaved membership entries, so it advertises a different view and does
@@ -250,7 +284,8 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         }
     }
 
-    fn relay(&self, relay: NodeIndex) -> Option<RowName<'_>> {
+    /// The name of the relay in this message.
+    fn relay_name(&self, relay: NodeIndex) -> Option<RowName<'_>> {
         let members = &self.engine.replica.causality.members;
         if self.is_ranked() {
             return members.ranks().rank(relay).map(|rank| RowName::Rank(rank, None));
@@ -265,6 +300,9 @@ struct EntryWriter<'o, 'w, 'n, S: Product, W: Sink, F: Form> {
     data: Data<'o, 'w, 'n, W, F>,
     /// `None` if only its size limits the message.
     entries_left: Option<S::Chosen<usize>>,
+
+    // Only the keyspace uses the remaining fields.
+    /// The row of the current chunk.
     row: RowId,
     /// The last dot that the current chunk covers so far.
     seq: u64,
@@ -281,10 +319,12 @@ struct EntryWriter<'o, 'w, 'n, S: Product, W: Sink, F: Form> {
 impl<'o, 'w, 'n, S: Product, W: Sink, F: Form> EntryWriter<'o, 'w, 'n, S, W, F> {
     #[inline(always)]
     fn new(draft: &'n Draft<'n, S, F>, mut data: Data<'o, 'w, 'n, W, F>) -> Self {
-        if let Some(huge_bytes) = draft.large_entry() {
+        if let Some(huge_bytes) = draft.extra_entry_bytes() {
             data.reserve_huge_entry(huge_bytes);
         }
-        let entries_left = draft.engine.fast_transfers.as_ref().and_then(|_| S::Chosen::new(MESSAGE_ENTRIES_MAX));
+
+        let entries_left =
+            if draft.engine.fast_transfers.is_some() { S::Chosen::new(MESSAGE_ENTRIES_MAX) } else { None };
         Self {
             draft,
             data,
@@ -305,37 +345,39 @@ impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
     }
 
     fn begin(&mut self, row: RowId, from: u64) {
-        (self.row, self.reserved_to) = (row, 0);
-        if self.draft.has_notes() {
-            self.confirmed = self.draft.engine.unconfirmed_in(row).map_or(u64::MAX, |unconfirmed| unconfirmed.after);
-        }
-        (self.seq, self.horizon) = (from, self.draft.engine.replica.store.map.horizon(row));
+        self.begin_keyspace_chunk(row, from);
         self.data.begin(self.draft.name(row), from);
     }
 
     fn entry(&mut self, superseded: u64, entry: &Entry<'_>) -> bool {
-        self.entry_until(superseded, entry, None)
+        let no_deadline = None;
+        self.entry_until(superseded, entry, no_deadline)
     }
 
     #[inline]
     fn entry_until(&mut self, superseded: u64, entry: &Entry<'_>, deadline_us: Option<u64>) -> bool {
-        if self.draft.has_notes() && !self.may_start(superseded, entry) {
-            return false;
+        if self.draft.uses_keyspace() {
+            let fits = self.reserve_keyspace_transaction(superseded, entry);
+            if !fits {
+                return false;
+            }
         }
+
         match self.entries_left.as_deref_mut() {
             Some(0) => return false,
             Some(left) => *left -= 1,
             None => {}
         }
-        if self.draft.has_notes() {
-            self.annotated(superseded, Some(entry), deadline_us)
+
+        if self.draft.uses_keyspace() {
+            self.write_with_keyspace_notes(superseded, Some(entry), deadline_us)
         } else {
             self.data.entry(superseded, entry)
         }
     }
 
     fn skip(&mut self, superseded: u64) -> bool {
-        if self.draft.has_notes() { self.annotated(superseded, None, None) } else { self.data.skip(superseded) }
+        if self.draft.uses_keyspace() { self.write_keyspace_skip(superseded) } else { self.data.skip(superseded) }
     }
 
     fn end(&mut self) -> bool {

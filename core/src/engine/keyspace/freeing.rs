@@ -124,7 +124,7 @@ impl<S: Product> Context<'_, S> {
             journal.touched(dot.row, u64::MAX, self.now);
         }
         if let Some(reads) = &mut self.reads {
-            reads.freed(at);
+            reads.clear_slot(at);
         }
         self.replica.store.map.free_dead(&self.replica.causality, at);
         #[cfg(feature = "alloc")]
@@ -263,7 +263,7 @@ impl<S: Product> Engine<S> {
         let map = &mut self.replica.store.map;
         map.is_level_2()
             && !self.level0.is_migrating()
-            && map.compact(count, |at| self.reads.iter_mut().for_each(|reads| reads.freed(at)))
+            && map.compact(count, |at| self.reads.iter_mut().for_each(|reads| reads.clear_slot(at)))
     }
 
     /// See [`Member::purge_backlog`](crate::Member::purge_backlog). The record of a small member repeats its key, and so has
@@ -291,7 +291,7 @@ impl<S: Product> Engine<S> {
     /// An entry whose dot cannot be marked is merged only from a peer with the same version vector. That peer has not
     /// marked it either, but has kept it from level 0, and the gap before it may never close. Such a message predates
     /// no deletion that this node has seen, because a deletion changes the vector.
-    pub(in crate::engine) fn merge_key(
+    pub(in crate::engine) fn merge_keyspace_entry(
         &mut self,
         dot: Dot,
         entry: &Entry<'_>,
@@ -299,7 +299,7 @@ impl<S: Product> Engine<S> {
         same_vector: bool,
         now: Instant,
     ) -> Outcome {
-        let merged = self.evicting(now, |engine| match engine.replica.merge(dot, entry) {
+        let merged = self.retry_with_eviction(now, |engine| match engine.replica.merge(dot, entry) {
             Outcome::TooFarAhead { news: false } if same_vector => {
                 engine.replica.remerge(dot, entry).map(|it| Outcome::TooFarAhead { news: it == Merged::Applied })
             }

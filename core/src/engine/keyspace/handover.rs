@@ -11,7 +11,7 @@
 //! flag `full`. Version 0.1.6 and earlier ignore the flag, and respond immediately.
 
 use super::ranges::{RangeWriter, ranges};
-use super::{Context, Engine, Level1};
+use super::{Context, Engine, KeyspaceState};
 use crate::causality::{Dot, Range};
 use crate::gossip::DotRange;
 use crate::header::ProbeKind;
@@ -42,14 +42,19 @@ pub(super) struct ReceivedRequest {
     ticket: Option<u64>,
 }
 
-impl<S: Storage> Level1<S> {
+impl<S: Storage> KeyspaceState<S> {
     /// Discards the responses so far, because there is more to hand over.
-    pub(in crate::engine) fn restart_handover(&mut self) {
+    pub(in crate::engine) fn restart_keyspace_handover(&mut self) {
         self.peers.all_mut().iter_mut().for_each(|peer| peer.sent_handover = None);
     }
 
     /// Whether a peer that has all of this node's dots also knows which are dead. Asks the peer until it does.
-    pub(in crate::engine) fn hand_over_deletions(&mut self, to: NodeIndex, incarnation: u64, now: Instant) -> bool {
+    pub(in crate::engine) fn hand_over_keyspace_deletions(
+        &mut self,
+        to: NodeIndex,
+        incarnation: u64,
+        now: Instant,
+    ) -> bool {
         let Some(peer) = self.peers.get_mut(to) else { return false };
         let new = || SentRequest { id: self.outbox.next_id(incarnation), is_answered: false, repeat_at: now };
         let request = peer.sent_handover.get_or_insert_with(new);
@@ -91,20 +96,20 @@ impl<S: Product> Context<'_, S> {
 
 impl<S: Product> Engine<S> {
     /// Whether a deletion that only this node knows would be lost when it stops.
-    pub(in crate::engine) fn must_hand_over_deletions(&self) -> bool {
+    pub(in crate::engine) fn must_hand_over_keyspace_deletions(&self) -> bool {
         self.is_level_1() && (self.journal.is_none() || self.is_leaving())
     }
 
     /// See [`Member::has_handed_deletions_to`](crate::Member::has_handed_deletions_to).
     pub(crate) fn has_handed_deletions_to(&self, peer: NodeIndex) -> bool {
-        let request = self.level1.as_deref().and_then(|state| state.peers.get(peer)?.sent_handover);
-        !self.must_hand_over_deletions() || request.is_some_and(|request| request.is_answered)
+        let request = self.keyspace.as_deref().and_then(|state| state.peers.get(peer)?.sent_handover);
+        !self.must_hand_over_keyspace_deletions() || request.is_some_and(|request| request.is_answered)
     }
 
     #[cold]
     pub(super) fn handle_handover<'m>(&mut self, from: NodeIndex, id: u32, lists: &impl Lists<'m>, now: Instant) {
         let has_marked = self.mark_as_holes(from, lists, now);
-        let request = self.level1.as_deref().and_then(|state| state.peers.get(from)?.received_handover);
+        let request = self.keyspace.as_deref().and_then(|state| state.peers.get(from)?.received_handover);
         let request = request.filter(|request| request.id == id && !has_marked);
         let mut ticket = request.and_then(|request| request.ticket);
         if ticket.is_none() && self.repair_from(from, request.is_none(), now) {
@@ -129,8 +134,8 @@ impl<S: Product> Engine<S> {
         for dot in unseen {
             let (before, range) = (*self.replica.causality.rows.get(dot.row), Range::of(dot));
             if self.replica.skip(dot.row, range.after, range.last, range.last).is_news() {
-                self.note_skip(&before, range, true, now);
-                self.missed_deletion(from, dot, now);
+                self.record_keyspace_skip(&before, range, true, now);
+                self.resync_after_missed_deletion(from, dot, now);
                 self.mark_unsaved(DotRange::dot(dot, None), now);
                 self.gossip.state_changed(now);
                 has_marked = true;

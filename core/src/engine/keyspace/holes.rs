@@ -75,7 +75,7 @@ impl<S: Product> Context<'_, S> {
 impl<S: Product> Engine<S> {
     /// Records the dots that a skip has just marked. `before` is their row before the skip, and `is_hole` tells whether
     /// they are holes of the sender.
-    pub(in crate::engine) fn note_skip(&mut self, before: &Row, skip: Range, is_hole: bool, now: Instant) {
+    pub(in crate::engine) fn record_keyspace_skip(&mut self, before: &Row, skip: Range, is_hole: bool, now: Instant) {
         let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.is_level_2()) else { return };
         let last = skip.last.min(cx.replica.causality.rows.get(skip.row).highest());
         let mut after = skip.after.max(before.frontier);
@@ -98,7 +98,7 @@ impl<S: Product> Engine<S> {
 
     /// See [`Member::received_holes`](crate::Member::received_holes).
     pub(crate) fn received_holes(&self) -> u64 {
-        self.level1.as_deref().map_or(0, |state| state.received_holes)
+        self.keyspace.as_deref().map_or(0, |state| state.received_holes)
     }
 
     /// See [`Member::repair_from`](crate::Member::repair_from).
@@ -122,7 +122,7 @@ impl<S: Product> Engine<S> {
 
     /// Called when a message shows that this node has all dots of its sender, and so the successors of its skips.
     #[inline]
-    pub(in crate::engine) fn trust_skips(&mut self, from: NodeIndex, now: Instant) {
+    pub(in crate::engine) fn trust_keyspace_skips(&mut self, from: NodeIndex, now: Instant) {
         let Some(cx) = self.context(now) else { return };
         cx.state.skips.0.clear();
         if cx.state.peers.get_mut(from).is_some_and(|peer| core::mem::take(&mut peer.has_skipped))
@@ -132,9 +132,9 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Opens holes for the skips of a message that [`Engine::trust_skips`] has not accepted.
+    /// Opens holes for the skips of a message that [`Engine::trust_keyspace_skips`] has not accepted.
     #[inline]
-    pub(in crate::engine) fn end_skips(&mut self, from: NodeIndex, now: Instant) {
+    pub(in crate::engine) fn end_keyspace_skips(&mut self, from: NodeIndex, now: Instant) {
         let Some(cx) = self.context(now).filter(|cx| !cx.state.skips.0.is_empty()) else { return };
         if let Some(holes) = cx.replica.store.map.holes_mut() {
             cx.state.skips.0.iter().for_each(|skip| holes.open_skipped(*skip));

@@ -438,7 +438,7 @@ impl<S: Product> Engine<S> {
     /// Handles a member's response: stores the returned entries, and notes the dead ranges.
     #[cold]
     pub(super) fn handle_fates<'m>(&mut self, from: NodeIndex, id: u32, lists: &impl Lists<'m>, now: Instant) {
-        let Some(state) = self.level1.as_deref_mut() else { return };
+        let Some(state) = self.keyspace.as_deref_mut() else { return };
         let inquiry = &mut state.inquiry;
         if state.peers.get(from).is_some_and(|peer| peer.abandoned_request == Some(id)) {
             inquiry.late_responses = BACKOFFS_MAX.min(inquiry.late_responses + 1);
@@ -475,7 +475,7 @@ impl<S: Product> Engine<S> {
                     Item::Skip(count) => {
                         seq = (seq + count).min(SEQ_MAX);
                         let is_dead = !core::mem::take(&mut is_unknown) && after < seq;
-                        if let Some(state) = self.level1.as_deref_mut().filter(|_| is_dead) {
+                        if let Some(state) = self.keyspace.as_deref_mut().filter(|_| is_dead) {
                             // A range that does not fit is treated like one that the member does not know.
                             let _ = state.inquiry.dead.push(Range { row, after, last: seq });
                         }
@@ -486,7 +486,7 @@ impl<S: Product> Engine<S> {
             run.cursor = core::cmp::max_by_key(run.cursor, Dot { row, seq }, |dot| (dot.row.0, dot.seq));
         }
         self.scratch.give_back(scratch);
-        let Some(inquiry) = self.level1.as_deref_mut().map(|state| &mut state.inquiry) else { return };
+        let Some(inquiry) = self.keyspace.as_deref_mut().map(|state| &mut state.inquiry) else { return };
         inquiry.displaces_before_us = 0;
         if run.cursor != start {
             inquiry.target.clear();
@@ -505,7 +505,9 @@ impl<S: Product> Engine<S> {
         if !is_seen || self.replica.store.map.holes_within(Range::of(dot)).next().is_none() {
             return true;
         }
-        if !LwwMap::<S>::owns(entry.tag) || self.evicting(now, |engine| engine.replica.remerge(dot, entry)).is_err() {
+        if !LwwMap::<S>::owns(entry.tag)
+            || self.retry_with_eviction(now, |engine| engine.replica.remerge(dot, entry)).is_err()
+        {
             return false;
         }
         self.replica.store.map.set_remaining(&self.replica.causality, dot, remaining_ms);

@@ -101,7 +101,7 @@ pub struct DeletionStats {
 
 /// The state of a node that is allowed to use feature level 1, whether or not it has switched yet.
 #[derive(Clone)]
-pub(super) struct Level1<S: Storage> {
+pub(super) struct KeyspaceState<S: Storage> {
     peers: Peers<S>,
     outbox: Outbox<S>,
     uptime: Uptime,
@@ -129,14 +129,14 @@ pub(super) struct Level1<S: Storage> {
     survey_pause_ms: u64,
     /// When a departure has to be advanced, because a handover request is due or was answered.
     handover_at: Instant,
-    /// See [`Engine::may_adopt_parts`].
+    /// See [`Engine::try_adopt_keyspace_parts`].
     adopts_parts: Option<bool>,
     is_finished: bool,
     wake_at: Instant,
     stats: DeletionStats,
 }
 
-impl<S: Storage> Level1<S> {
+impl<S: Storage> KeyspaceState<S> {
     /// `tables` are the capacities including the history of rows and names.
     pub(super) fn new(tables: &Limits, text_bytes: [usize; 2], allowed_level: u8) -> Self {
         Self {
@@ -170,7 +170,7 @@ impl<S: Storage> Level1<S> {
 
 /// The parts of an [`Engine`] that the rules of level 1 work on.
 struct Context<'e, S: Product> {
-    state: &'e mut Level1<S>,
+    state: &'e mut KeyspaceState<S>,
     replica: &'e mut Replica<S>,
     gossip: &'e mut Gossip<S>,
     journal: Option<&'e mut Journal<S>>,
@@ -242,7 +242,7 @@ impl<S: Product> Engine<S> {
     #[inline]
     fn context(&mut self, now: Instant) -> Option<Context<'_, S>> {
         Some(Context {
-            state: self.level1.as_deref_mut()?,
+            state: self.keyspace.as_deref_mut()?,
             replica: &mut self.replica,
             gossip: &mut self.gossip,
             journal: self.journal.as_deref_mut(),
@@ -260,7 +260,7 @@ impl<S: Product> Engine<S> {
 
     /// Called after each input of a node that may use level 1.
     #[inline(never)]
-    pub(super) fn end_input(&mut self, now: Now) {
+    pub(super) fn end_keyspace_input(&mut self, now: Now) {
         if !self.gossip.has_peers() {
             self.switch_if_all_support(now);
         }
@@ -271,30 +271,30 @@ impl<S: Product> Engine<S> {
 
     /// Runs the timers of level 1, if they are due. They can remove values, so the caller must first send all replies
     /// that could refer to one.
-    pub(super) fn run_level_1_timers(&mut self, now: Now) {
+    pub(super) fn run_keyspace_timers(&mut self, now: Now) {
         if let Some(mut cx) = self.context(now.at).filter(|cx| cx.state.wake_at <= now.at && !cx.state.is_finished) {
             cx.run_timers();
             if self.is_level_1() {
                 self.advance_departure(now.at);
             }
             self.switch_if_all_support(now);
-            self.note_settled();
+            self.check_convergence();
         }
     }
 
-    pub(super) fn next_level_1_timer(&self) -> Option<Instant> {
-        self.level1.as_deref().filter(|state| !state.is_finished && state.wake_at != NEVER).map(|state| state.wake_at)
+    pub(super) fn next_keyspace_timer(&self) -> Option<Instant> {
+        self.keyspace.as_deref().filter(|state| !state.is_finished && state.wake_at != NEVER).map(|state| state.wake_at)
     }
 
-    pub(super) fn finish_level_1(&mut self) {
-        if let Some(state) = self.level1.as_deref_mut() {
+    pub(super) fn stop_keyspace_timers(&mut self) {
+        if let Some(state) = self.keyspace.as_deref_mut() {
             state.is_finished = true;
         }
     }
 
     /// Compares the sender's digest, `theirs`, with this node's, and forbids a repair unless a resync pass has failed
     /// to remove the difference. Called after the entries of a level 1 gossip message were merged.
-    pub(super) fn compare_with_peer(&mut self, incoming: &mut Incoming, theirs: Option<Sum>, now: Instant) {
+    pub(super) fn compare_keyspace_with_peer(&mut self, incoming: &mut Incoming, theirs: Option<Sum>, now: Instant) {
         let (from, is_behind) = (incoming.from(), incoming.is_behind());
         let Some((mut cx, theirs)) = self.context(now).zip(theirs) else { return };
         cx.check_renewals(from, theirs.vector);
@@ -304,14 +304,14 @@ impl<S: Product> Engine<S> {
     }
 
     /// Called after a message with new skips that leaves this node behind its sender.
-    pub(super) fn skipped_ahead(&mut self, from: NodeIndex, now: Instant) {
+    pub(super) fn distrust_keyspace_confirmation(&mut self, from: NodeIndex, now: Instant) {
         if let Some(mut cx) = self.context(now) {
             cx.distrust_confirmation(from);
         }
     }
 
     /// Called after gossip has processed a peer's message, which may have let this node catch up with the peer.
-    pub(super) fn learned_from_peer(&mut self, from: NodeIndex, now: Now) {
+    pub(super) fn end_keyspace_message(&mut self, from: NodeIndex, now: Now) {
         if let Some(mut cx) = self.context(now.at).filter(|cx| cx.replica.store.map.is_level_1()) {
             cx.note_caught_up(from);
         }
@@ -320,7 +320,7 @@ impl<S: Product> Engine<S> {
 
     /// Whether the resync pass and the inquiry that this node needs in order to catch up with a peer have completed.
     pub(super) fn is_keyspace_synced_with(&self, peer: NodeIndex) -> bool {
-        let Some(state) = self.level1.as_deref() else { return false };
+        let Some(state) = self.keyspace.as_deref() else { return false };
         let has_holes = state.inquiry.is_pending(&self.replica.store.map);
         let is_restored = |peer: &Peer| !has_holes || state.inquiry.has_completed(peer.required_inquiry);
         state.peers.get(peer).is_some_and(|peer| state.resync.is_synced(peer) && is_restored(peer))
@@ -328,14 +328,14 @@ impl<S: Product> Engine<S> {
 
     /// Whether this node may keep adding to counter parts that it wrote before its restart. The disk may be an old copy
     /// with outdated totals, so this is safe only after the node has caught up with every member.
-    pub(super) fn may_adopt_parts(&mut self, now: Instant) -> bool {
-        if let Some(decided) = self.level1.as_deref().and_then(|state| state.adopts_parts) {
+    pub(super) fn try_adopt_keyspace_parts(&mut self, now: Instant) -> bool {
+        if let Some(decided) = self.keyspace.as_deref().and_then(|state| state.adopts_parts) {
             return decided;
         }
         let (me, ranks) = (self.me(), self.replica.causality.members.ranks());
         let is_safe = self.journal.is_some()
             && ranks.iter().all(|peer| peer == me || self.has_caught_up(peer) || self.standing(peer, now).agrees);
-        if let Some(state) = self.level1.as_deref_mut().filter(|_| is_safe) {
+        if let Some(state) = self.keyspace.as_deref_mut().filter(|_| is_safe) {
             state.adopts_parts = Some(true);
         }
         is_safe
@@ -343,14 +343,14 @@ impl<S: Product> Engine<S> {
 
     /// Stops adding to counter parts from before the restart. Called when another process may be using this node's
     /// name, because that process could add to the same parts.
-    pub(super) fn stop_adopting_parts(&mut self) {
-        if let Some(state) = self.level1.as_deref_mut() {
+    pub(super) fn stop_adopting_keyspace_parts(&mut self) {
+        if let Some(state) = self.keyspace.as_deref_mut() {
             state.adopts_parts = Some(false);
         }
     }
 
     pub(crate) fn deletion_stats(&self) -> DeletionStats {
         let (holes, hole_overflows) = self.replica.store.map.hole_counts();
-        DeletionStats { holes, hole_overflows, ..self.level1.as_deref().map(|state| state.stats).unwrap_or_default() }
+        DeletionStats { holes, hole_overflows, ..self.keyspace.as_deref().map(|state| state.stats).unwrap_or_default() }
     }
 }

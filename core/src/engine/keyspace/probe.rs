@@ -177,7 +177,7 @@ impl<S: Product> Context<'_, S> {
 
 impl<S: Product> Engine<S> {
     /// The fields that level 1 adds to a header; `None` at level 0.
-    pub(in crate::engine) fn level_header(&self, probe: Option<Probe>, now: Now) -> Option<LevelHeader> {
+    pub(in crate::engine) fn keyspace_header(&self, probe: Option<Probe>, now: Now) -> Option<LevelHeader> {
         let wall_ms = now.wall_us.unwrap_or(0) / 1_000;
         self.is_level_1().then_some(LevelHeader { level: self.feature_level(), wall_ms, probe })
     }
@@ -185,11 +185,11 @@ impl<S: Product> Engine<S> {
     /// The receiver of the next probe, if one waits.
     #[inline]
     pub(crate) fn next_probe(&self) -> Option<NodeIndex> {
-        self.level1.as_deref()?.outbox.queued.last().map(|queued| queued.to)
+        self.keyspace.as_deref()?.outbox.queued.last().map(|queued| queued.to)
     }
 
     /// Writes the next probe, like [`Engine::write`].
-    pub(in crate::engine) fn write_probe<W: Sink, F: Form>(
+    pub(in crate::engine) fn write_keyspace_probe<W: Sink, F: Form>(
         &mut self,
         now: Now,
         size_limit: SizeLimit<F>,
@@ -197,12 +197,12 @@ impl<S: Product> Engine<S> {
         number: u64,
         sink: &mut W,
     ) -> Result<Option<NodeIndex>, SinkFull> {
-        let Some(queued) = self.level1.as_deref().and_then(|state| state.outbox.queued.last().cloned()) else {
+        let Some(queued) = self.keyspace.as_deref().and_then(|state| state.outbox.queued.last().cloned()) else {
             return Ok(None);
         };
         let mut header = Header {
             incarnation: self.gossip.incarnation(),
-            level: self.level_header(Some(queued.probe), now),
+            level: self.keyspace_header(Some(queued.probe), now),
             floor_us: self.replica.store.map.watermark().stamp_us,
             number: Some(number.cast_signed()),
             ..Header::default()

@@ -442,7 +442,7 @@ impl<S: Product> Engine<S> {
     /// Records a task because a peer skipped new dots at or below its horizon. They may include a deletion whose
     /// tombstone the peer has freed.
     #[cold]
-    pub(in crate::engine) fn missed_deletion(&mut self, from: NodeIndex, last: Dot, now: Instant) {
+    pub(in crate::engine) fn resync_after_missed_deletion(&mut self, from: NodeIndex, last: Dot, now: Instant) {
         let Some(cx) = self.context(now) else { return };
         cx.replica.store.map.raise_horizon(last);
         match cx.state.resync.missed.iter_mut().find(|dot| dot.row == last.row) {
@@ -461,7 +461,7 @@ impl<S: Product> Engine<S> {
     /// deletions that would free space may never arrive. Returns the outcome to report: a deferred entry counts as a
     /// gap, which is requested again without a backoff, and is no sign of a store that is too small.
     #[cold]
-    pub(in crate::engine) fn refused_entry(&mut self, from: NodeIndex, why: Refused, now: Instant) -> Outcome {
+    pub(in crate::engine) fn resync_after_refusal(&mut self, from: NodeIndex, why: Refused, now: Instant) -> Outcome {
         let is_full = matches!(why, Refused::Full(Bound::Keys(_) | Bound::StoreText(_)));
         let is_deferred = self.context(now).and_then(|cx| {
             let peer = cx.state.peers.get(from)?;

@@ -135,11 +135,11 @@ impl<S: Product> Engine<S> {
         if member == self.me() {
             return Some(self.allowed_level());
         }
-        self.level1.as_deref()?.peers.get(member)?.level
+        self.keyspace.as_deref()?.peers.get(member)?.level
     }
 
     pub(crate) fn hold_feature_level(&mut self, is_held: bool, now: Now) {
-        if let Some(state) = self.level1.as_deref_mut() {
+        if let Some(state) = self.keyspace.as_deref_mut() {
             state.is_held = is_held;
             self.switch_if_all_support(now);
         }
@@ -147,14 +147,14 @@ impl<S: Product> Engine<S> {
 
     /// Applies the rules of the feature level to a member's message before anything of it is merged.
     #[inline(never)]
-    pub(in crate::engine) fn screen<'m, L: Lists<'m>>(
+    pub(in crate::engine) fn screen_for_keyspace<'m, L: Lists<'m>>(
         &mut self,
         from: NodeIndex,
         message: &Received<'m, L>,
         now: Now,
     ) -> Disposition {
         let Header { ranked, incarnation, level, floor_us, .. } = message.header;
-        if !ranked && !self.is_impossible(incarnation) {
+        if !ranked && !self.is_impossible_incarnation(incarnation) {
             self.gossip.named(from, incarnation, now.at);
         }
         let is_current = ranked || self.gossip.incarnation_of(from) == Some(incarnation);
@@ -248,7 +248,7 @@ impl<S: Product> Engine<S> {
     }
 
     fn enable_level_1(&mut self, uptime_us: u64) {
-        if let Some(state) = self.level1.as_deref() {
+        if let Some(state) = self.keyspace.as_deref() {
             let tables = Limits { text_bytes: state.text_bytes[0], ..self.table_limits() };
             self.replica.store.map.enable_level_1(&tables, uptime_us);
         }
@@ -257,7 +257,7 @@ impl<S: Product> Engine<S> {
     /// Enables what a level adds to level 1.
     fn enable_level(&mut self, level: u8) {
         if level >= 2 && self.is_level_1() && !self.is_level_2() {
-            let text_bytes = self.level1.as_deref().map_or(0, |state| state.text_bytes[1]);
+            let text_bytes = self.keyspace.as_deref().map_or(0, |state| state.text_bytes[1]);
             let tables = Limits { text_bytes, ..self.table_limits() };
             self.replica.store.map.enable_level_2(&tables);
             self.replica.store.map.recompute_fingerprint(&self.replica.causality);
@@ -268,7 +268,7 @@ impl<S: Product> Engine<S> {
     /// Applies a clock record during recovery, which implies at least level 1. `level` is that of the log. Returns
     /// false if this node is limited to level 0.
     pub(crate) fn recover_clock(&mut self, clock: Clock, level: u8) -> bool {
-        if self.level1.is_some() && !self.is_level_1() {
+        if self.keyspace.is_some() && !self.is_level_1() {
             self.enable_level_1(clock.uptime_us);
             self.level0.drop_expiry();
             let map = &mut self.replica.store.map;

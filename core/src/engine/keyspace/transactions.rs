@@ -4,7 +4,7 @@
 //! Messages do not mark transactions. For other rows, a node therefore keeps together what has arrived in one oversized
 //! message. The log records these ranges, and those of this node's large transactions.
 
-use super::{Engine, Level1};
+use super::{Engine, KeyspaceState};
 use crate::causality::{Dot, Range, RowId};
 use crate::replicated::Product;
 use crate::storage::{Buf, Storage};
@@ -97,8 +97,8 @@ impl<S: Storage> Transactions<S> {
     }
 }
 
-impl<S: Storage> Level1<S> {
-    pub(in crate::engine) fn large_transactions(&self) -> &[Range] {
+impl<S: Storage> KeyspaceState<S> {
+    pub(in crate::engine) fn large_keyspace_transactions(&self) -> &[Range] {
         &self.transactions.ranges
     }
 }
@@ -106,12 +106,12 @@ impl<S: Storage> Level1<S> {
 impl<S: Product> Engine<S> {
     #[inline]
     pub(in crate::engine) fn transactions(&self) -> Option<&Transactions<S>> {
-        self.level1.as_deref().map(|state| &state.transactions)
+        self.keyspace.as_deref().map(|state| &state.transactions)
     }
 
     /// Records that a range of a peer's row, or of a past epoch, may be one large transaction.
     pub(crate) fn keep_together(&mut self, range: Range) {
-        if let Some(state) = self.level1.as_deref_mut().filter(|_| range.last > range.after + 1) {
+        if let Some(state) = self.keyspace.as_deref_mut().filter(|_| range.last > range.after + 1) {
             state.transactions.keep_together(range);
         }
     }
@@ -120,7 +120,7 @@ impl<S: Product> Engine<S> {
     /// one transaction. `bytes` returns an upper bound on its size in the log.
     #[inline]
     pub(crate) fn end_transaction(&mut self, after: u64, bytes: impl FnOnce() -> usize) {
-        if let Some(state) = self.level1.as_deref_mut()
+        if let Some(state) = self.keyspace.as_deref_mut()
             && let Some(row) = self.replica.own_row().filter(|_| self.replica.last_seq() > after + 1)
         {
             state.transactions.record(after, Dot { row, seq: self.replica.last_seq() }, bytes());

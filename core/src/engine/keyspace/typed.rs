@@ -80,7 +80,7 @@ impl<S: Product> Engine<S> {
         let clock = self.typed_clock(now);
         let mut overlay: Box<Overlay> = self.overlay.as_deref_mut().and_then(Option::take).unwrap_or_default();
         overlay.wall_offset_us = clock.wall_offset_us;
-        let adopts_parts = self.is_level_1() && self.may_adopt_parts(now.at);
+        let adopts_parts = self.is_level_1() && self.try_adopt_keyspace_parts(now.at);
         let mut transaction = Transaction::begin(&mut self.replica, &mut overlay, clock);
         transaction.adopts_parts = adopts_parts;
         let result = body(&mut transaction);
@@ -156,7 +156,7 @@ impl<S: Product> Engine<S> {
         if self.replica.is_staging() || overlay.pending_len() == 1 {
             return Ok(());
         }
-        self.evicting(now, |engine| {
+        self.retry_with_eviction(now, |engine| {
             let (map, mut needs) = (&engine.replica.store.map, Needs::default());
             for place in 0..overlay.pending_len() {
                 let mut entry = overlay.pending(place);
@@ -176,7 +176,7 @@ impl<S: Product> Engine<S> {
     }
 
     fn put(&mut self, edit: &mut Edit<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
-        self.count_written(|| encoded_len(edit));
+        self.count_keyspace_write(|| encoded_len(edit));
         Ok(self.write_with(now, |replica| Ok((replica.put(edit)?.map(pushed), 0)))?.0)
     }
 
@@ -194,7 +194,7 @@ impl<S: Product> Engine<S> {
 
     /// Restores the deadline that a transaction chose for a change that has just become durable.
     #[inline]
-    pub(in crate::engine) fn restore_deadline(&mut self, dot: Dot) {
+    pub(in crate::engine) fn restore_keyspace_deadline(&mut self, dot: Dot) {
         let (index, overlay) = (self.replica.commit_index(), self.overlay.as_deref_mut().and_then(Option::as_mut));
         let map = &mut self.replica.store.map;
         if let Some(deadline_us) = overlay.and_then(|overlay| overlay.take_deadline(index))
@@ -205,7 +205,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Deletes a batch of generations that have lost against concurrent ones, and does a batch of other upkeep.
-    pub(in crate::engine) fn end_losing_generations(&mut self, now: Now) {
+    pub(in crate::engine) fn run_keyspace_upkeep(&mut self, now: Now) {
         for _ in 0..UPKEEP_BATCH_SIZE {
             let Some(upkeep) = self.replica.store.map.pop_upkeep() else { break };
             let _ = self.transact(now, |transaction| match upkeep {
@@ -243,7 +243,7 @@ impl<S: Product> Engine<S> {
 
     /// [`Engine::write_key`] from feature level 1 on, where a key may have heads.
     #[inline(never)]
-    pub(in crate::engine) fn write_over_heads(
+    pub(in crate::engine) fn write_keyspace_key(
         &mut self,
         key: Value<'_>,
         value: Option<Value<'_>>,
@@ -291,7 +291,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// The sum of a named counter's generations with a TTL, which are its *windows*.
-    pub(in crate::engine) fn window_total(&self, name: &str) -> Option<i128> {
+    pub(in crate::engine) fn keyspace_window_total(&self, name: &str) -> Option<i128> {
         let key = self.is_level_1().then(|| counter_key(name))??;
         self.keys(Now { at: Instant::ZERO, wall_us: None }).found(&key)?.sum()
     }
@@ -322,11 +322,15 @@ impl<S: Product> Engine<S> {
             }
         });
         let accepted = done?.accepted;
-        Ok(total?.map(|total| (accepted, i128::from(total) - self.window_total(name).unwrap_or(0))))
+        Ok(total?.map(|total| (accepted, i128::from(total) - self.keyspace_window_total(name).unwrap_or(0))))
     }
 
     /// Deletes the windows of a named counter.
-    pub(in crate::engine) fn end_windows(&mut self, name: &str, now: Instant) -> Result<Option<Accepted>, WriteError> {
+    pub(in crate::engine) fn end_keyspace_windows(
+        &mut self,
+        name: &str,
+        now: Instant,
+    ) -> Result<Option<Accepted>, WriteError> {
         let key = counter_key(name).filter(|key| self.may_have_heads(&self.replica.store.map.open(key)));
         key.map_or(Ok(None), |key| self.end_heads(&key, now))
     }

@@ -36,40 +36,40 @@ pub struct Unconfirmed {
 
 impl<S: Product> Engine<S> {
     pub(crate) fn set_unconfirmed(&mut self, unconfirmed: Option<Unconfirmed>) {
-        if let Some(state) = self.level1.as_deref_mut() {
+        if let Some(state) = self.keyspace.as_deref_mut() {
             state.unconfirmed = unconfirmed;
         }
     }
 
     #[inline(always)]
     pub(in crate::engine) fn unconfirmed_in(&self, row: RowId) -> Option<&Unconfirmed> {
-        let unconfirmed = self.level1.as_deref()?.unconfirmed.as_ref()?;
+        let unconfirmed = self.keyspace.as_deref()?.unconfirmed.as_ref()?;
         let row = self.replica.causality.rows.get(row);
         (row.node == unconfirmed.node && row.epoch == unconfirmed.epoch).then_some(unconfirmed)
     }
 
     #[inline(always)]
     pub(in crate::engine) fn is_primary(&self) -> bool {
-        self.level1.as_deref().and_then(|state| state.unconfirmed?.bytes).is_some()
+        self.keyspace.as_deref().and_then(|state| state.unconfirmed?.bytes).is_some()
     }
 
     /// Whether a change is in the primary's row, and this node is missing an earlier one.
     #[inline(always)]
-    pub(in crate::engine) fn is_out_of_order(&self, dot: Dot) -> bool {
+    pub(in crate::engine) fn violates_keyspace_order(&self, dot: Dot) -> bool {
         self.unconfirmed_in(dot.row).is_some_and(|unconfirmed| unconfirmed.node != self.me())
             && dot.seq > self.replica.causality.rows.get(dot.row).frontier + 1
     }
 
     /// Counts a local write whose key and value have `bytes` bytes.
     #[inline(always)]
-    pub(in crate::engine) fn count_written(&mut self, bytes: impl FnOnce() -> usize) {
-        if let Some(state) = self.level1.as_deref_mut().filter(|state| state.unconfirmed.is_some()) {
+    pub(in crate::engine) fn count_keyspace_write(&mut self, bytes: impl FnOnce() -> usize) {
+        if let Some(state) = self.keyspace.as_deref_mut().filter(|state| state.unconfirmed.is_some()) {
             state.written_bytes = state.written_bytes.wrapping_add(ENTRY_BYTES + bytes());
         }
     }
 
     /// See [`Member::written_bytes`](crate::Member::written_bytes).
     pub(crate) fn written_bytes(&self) -> usize {
-        self.level1.as_deref().map_or(0, |state| state.written_bytes)
+        self.keyspace.as_deref().map_or(0, |state| state.written_bytes)
     }
 }

@@ -195,7 +195,7 @@ impl<S: Product> Context<'_, S> {
 
 impl<S: Product> Engine<S> {
     #[inline(never)]
-    pub(in crate::engine) fn advance_uptime(&mut self, now: Now) {
+    pub(in crate::engine) fn advance_keyspace_clock(&mut self, now: Now) {
         let max_ahead_us = self.config.max_clock_ahead_ms.saturating_mul(1_000);
         let Some(mut cx) = self.context(now.at) else { return };
         let late_ms = now.at.ms_since(cx.state.wake_at);
@@ -219,7 +219,7 @@ impl<S: Product> Engine<S> {
     #[cfg(feature = "alloc")]
     #[inline]
     pub(crate) fn continue_input(&mut self, now: Now) {
-        if self.is_level_1() && self.level1.as_deref().is_some_and(|state| state.uptime.advanced_at == now.at) {
+        if self.is_level_1() && self.keyspace.as_deref().is_some_and(|state| state.uptime.advanced_at == now.at) {
             self.replica.store.map.clear_text_cache();
         } else {
             self.begin_input(now);
@@ -230,17 +230,17 @@ impl<S: Product> Engine<S> {
     /// and the values that it frees would then count as deleted everywhere.
     #[inline]
     pub(in crate::engine) fn has_doubtful_deadlines(&self) -> bool {
-        self.level1.as_deref().is_some_and(|state| state.uptime.has_doubtful_deadlines)
+        self.keyspace.as_deref().is_some_and(|state| state.uptime.has_doubtful_deadlines)
     }
 
     /// See [`Member::awaits_renewals`](crate::Member::awaits_renewals).
     pub(crate) fn awaits_renewals(&self) -> bool {
-        self.level1.as_deref().is_some_and(|state| state.uptime.renewals.is_some() && !state.is_finished)
+        self.keyspace.as_deref().is_some_and(|state| state.uptime.renewals.is_some() && !state.is_finished)
     }
 
     /// The clock records for the next batch; `None` at level 0.
-    pub(in crate::engine) fn clock_records(&self, now: Now) -> Option<Clocks> {
-        let state = self.level1.as_deref().filter(|_| self.is_level_1())?;
+    pub(in crate::engine) fn keyspace_clock_records(&self, now: Now) -> Option<Clocks> {
+        let state = self.keyspace.as_deref().filter(|_| self.is_level_1())?;
         let uptime_us = state.uptime.at(now.at);
         if let Some(Clocks { own, cluster }) = state.uptime.unverified {
             return Some(Clocks { own: Clock { uptime_us, ..own }, cluster: Clock { uptime_us, ..cluster } });
@@ -259,13 +259,13 @@ impl<S: Product> Engine<S> {
     #[cfg(feature = "alloc")]
     #[inline]
     pub(in crate::engine) fn uptime_us(&self, now: Instant) -> u64 {
-        self.level1.as_deref().map_or(now.as_micros(), |state| state.uptime.at(now))
+        self.keyspace.as_deref().map_or(now.as_micros(), |state| state.uptime.at(now))
     }
 
     /// See [`Member::remaining_ms`](crate::Member::remaining_ms).
     pub(crate) fn remaining_ms(&self, key: Value<'_>, now: Instant) -> Option<u64> {
         let map = &self.replica.store.map;
         let deadline_us = map.deadline(map.find(key).filter(|at| map.is_shown(*at))?)?;
-        Some(deadline_us.saturating_sub(self.level1.as_deref()?.uptime.at(now)).div_ceil(1_000))
+        Some(deadline_us.saturating_sub(self.keyspace.as_deref()?.uptime.at(now)).div_ceil(1_000))
     }
 }

@@ -1,6 +1,6 @@
 //! The wall clocks of the members. Their median is the cluster's time, which one wrong clock does not affect.
 
-use super::{Context, Level1};
+use super::{Context, KeyspaceState};
 use crate::id::NodeIndex;
 use crate::replicated::Product;
 use crate::storage::{Buf, Limits, Storage};
@@ -54,7 +54,7 @@ impl<S: Storage> WallClocks<S> {
     }
 }
 
-impl<S: Storage> Level1<S> {
+impl<S: Storage> KeyspaceState<S> {
     /// Whether too few peers have reported their clocks to outvote a wrong one, although more could.
     pub(super) fn needs_second_opinion(&self) -> bool {
         self.wall_clocks.offsets.len() < self.peers.all().len().min(2)

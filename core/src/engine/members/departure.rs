@@ -46,6 +46,14 @@ pub(super) enum Step {
     Confirmed,
 }
 
+/// The peers that count as holders of this node's data in a handover.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Eligible {
+    AllPeers,
+    /// The peers that are not leaving.
+    RemainingPeers,
+}
+
 impl<S: Product> Engine<S> {
     /// Whether there is another member that is not leaving.
     pub(crate) fn has_remaining_peer(&self) -> bool {
@@ -58,44 +66,65 @@ impl<S: Product> Engine<S> {
     /// # Errors
     /// The announcement cannot be stored because a table or the disk is full.
     pub(crate) fn leave(&mut self, now: Instant) -> Result<(), WriteError> {
-        if self.departure.step == Step::Staying {
-            self.departure.step = Step::HandingOver(now);
-            self.write_own_status(Status::Leaving, now).inspect_err(|_| self.departure.step = Step::Staying)?;
-            self.departure.frontiers.clear();
-            self.replica.retire(true);
-            self.advance_departure(now);
+        if self.departure.step != Step::Staying {
+            return Ok(());
         }
+
+        self.departure.step = Step::HandingOver(now);
+        let written = self.write_own_status(Status::Leaving, now);
+        if written.is_err() {
+            self.departure.step = Step::Staying;
+            return written;
+        }
+
+        self.departure.frontiers.clear();
+        self.reject_local_changes();
+        self.advance_departure(now);
         Ok(())
     }
 
     /// See [`Member::is_handed_over`](crate::Member::is_handed_over).
     pub(crate) fn is_handed_over(&mut self, now: Now, since: Instant) -> bool {
-        if self.gossip.is_restarting() && self.replica.own_seq() > 0 {
+        let has_withheld_changes = self.gossip.is_restarting() && self.replica.own_seq() > 0;
+        if has_withheld_changes {
             return false;
         }
-        if !S::MEMBERS_CHANGE || self.replica.staged() > 0 {
-            return !S::MEMBERS_CHANGE;
+        if !S::MEMBERS_CHANGE {
+            return true;
         }
+        if self.replica.staged() > 0 {
+            return false;
+        }
+
         // Changes made since the handover began, such as admitting a member, must be handed over too.
-        let noted = self.replica.own_row().and_then(|row| self.departure.frontiers.get(row.at())).copied();
-        let has_changed = !self.is_leaving() && self.replica.own_seq() > noted.unwrap_or(0);
+        let recorded_seq = self.replica.own_row().and_then(|row| self.departure.frontiers.get(row.at())).copied();
+        let has_changed = !self.is_leaving() && self.replica.own_seq() > recorded_seq.unwrap_or(0);
         if self.departure.frontiers.is_empty() || has_changed {
             self.record_handover_frontiers();
         }
-        !self.gossip.has_peers() || self.has_enough_holders(since, true, now.at)
+
+        if !self.gossip.has_peers() {
+            return true;
+        }
+        self.query_holders(since, Eligible::AllPeers, now.at)
     }
 
-    /// Whether enough peers have this node's entries and deletions. Queries them until they do.
-    fn has_enough_holders(&mut self, since: Instant, counts_leaving: bool, now: Instant) -> bool {
-        let (has_deletions, incarnation) = (self.must_hand_over_deletions(), self.gossip.incarnation());
-        let mut level1 = self.level1.as_deref_mut().filter(|_| has_deletions);
+    /// Queries the peers until enough of them have this node's entries and deletions. Returns whether they do.
+    fn query_holders(&mut self, since: Instant, eligible: Eligible, now: Instant) -> bool {
+        let incarnation = self.gossip.incarnation();
+        let mut keyspace = if self.must_hand_over_keyspace_deletions() { self.keyspace.as_deref_mut() } else { None };
+        let stays = |peer| self.replica.store.members.status(peer) != Some(Status::Leaving);
+
         self.gossip.is_handed_over(
             (self.replica.sum().short(), now),
             since,
             &self.replica.causality.rows,
             &self.departure.frontiers,
-            |peer| counts_leaving || self.replica.store.members.status(peer) != Some(Status::Leaving),
-            |peer| level1.as_mut().is_none_or(|state| state.hand_over_deletions(*peer, incarnation, now)),
+            |peer| eligible == Eligible::AllPeers || stays(peer),
+            |peer| match keyspace.as_mut() {
+                Some(keyspace) => keyspace.hand_over_keyspace_deletions(*peer, incarnation, now),
+                None => true,
+            },
         )
     }
 
@@ -103,9 +132,10 @@ impl<S: Product> Engine<S> {
     fn record_handover_frontiers(&mut self) {
         // A peer that had the same state earlier may be missing changes that were still staged then.
         self.gossip.begin_hand_over();
-        if let Some(state) = self.level1.as_deref_mut() {
-            state.restart_handover();
+        if let Some(state) = self.keyspace.as_deref_mut() {
+            state.restart_keyspace_handover();
         }
+
         let rows = &self.replica.causality.rows;
         self.departure.frontiers = S::Changing::with_limit(rows.len());
         for (_, row) in rows.iter() {
@@ -144,49 +174,61 @@ impl<S: Product> Engine<S> {
         if self.departure.frontiers.is_empty() && matches!(self.departure.step, Step::HandingOver(_)) {
             self.record_handover_frontiers();
         }
+
         let sum = self.replica.sum().short();
-        let own = self.replica.store.members.status(self.me());
+        let own_status = self.replica.store.members.status(self.me());
         let members = &self.replica.store.members;
         let stays = |peer| members.status(peer) != Some(Status::Leaving);
+
         match self.departure.step {
             Step::Staying => {}
-            Step::HandingOver(_) if own != Some(Status::Leaving) => {
+            Step::HandingOver(_) if own_status != Some(Status::Leaving) => {
                 // The node was asked to stay, was removed, or could not write the entry because its disk was full.
                 self.departure.step = Step::Staying;
-                self.replica.retire(false);
-                self.members_changed(now);
+                self.accept_local_changes();
+                self.apply_membership(now);
             }
-            Step::HandingOver(since) => {
-                if self.gossip.keeps(Rule::HandOver) && !self.has_enough_holders(since, false, now) {
-                    return;
-                }
-                self.replica.retire(false);
-                // If the entry cannot be stored, the next call retries.
-                if self.write_own_status(Status::Out, now).is_ok() {
-                    self.departure.step = Step::Announced(self.replica.last_seq());
-                }
-                self.replica.retire(true);
-                self.sync_membership(now);
-            }
+            Step::HandingOver(since) => self.announce_departure_if_handed_over(since, now),
             // The entry was rolled back because the disk was full, or a member was asked to keep this node.
-            Step::Announced(_) if own != Some(Status::Out) => self.departure.step = Step::HandingOver(now),
+            Step::Announced(_) if own_status != Some(Status::Out) => self.departure.step = Step::HandingOver(now),
             Step::Confirmed => {
                 self.departure.step = Step::Staying;
-                self.members_changed(now);
+                self.apply_membership(now);
             }
             Step::Announced(seq) => {
                 // All data was handed over before the announcement. If no known member responds, no confirmation will
                 // come, so stop waiting.
                 if self.gossip.holders(sum, seq).any(stays) || self.gossip.is_isolated(now) {
                     self.departure.step = Step::Staying;
-                    self.members_changed(now);
+                    self.apply_membership(now);
                 }
             }
         }
     }
 
+    /// Ends the handover that began at `since`, once enough remaining members store this node's data.
+    fn announce_departure_if_handed_over(&mut self, since: Instant, now: Instant) {
+        if self.gossip.keeps(Rule::HandOver) {
+            let is_handed_over = self.query_holders(since, Eligible::RemainingPeers, now);
+            if !is_handed_over {
+                return;
+            }
+        }
+
+        // The announcement is itself a local change. If it cannot be stored, the next call retries.
+        self.accept_local_changes();
+        let written = self.write_own_status(Status::Out, now);
+        if written.is_ok() {
+            self.departure.step = Step::Announced(self.replica.last_seq());
+        }
+        self.reject_local_changes();
+
+        self.sync_membership(now);
+    }
+
     fn write_own_status(&mut self, status: Status, now: Instant) -> Result<(), WriteError> {
         self.write_missing_entries(now)?;
+
         let me = self.me();
         let before = self.replica.store.members.number(me).max(status.number(self.gossip.incarnation()) - 1);
         self.write_member_number(me, status.after(before), now)
@@ -197,17 +239,19 @@ impl<S: Product> Engine<S> {
     #[cold]
     pub(in crate::engine) fn check_departure_confirmed(&mut self, from: NodeIndex, entry: &Entry<'_>) {
         let me = self.me();
-        let known = Membership::<S>::decode(entry).filter(|(id, _)| *id == self.replica.causality.members.id(me));
+        let Some((id, number)) = Membership::<S>::decode(entry) else { return };
+        let is_announced = matches!(self.departure.step, Step::Announced(_));
+        if !is_announced || id != self.replica.causality.members.id(me) {
+            return;
+        }
+
         // While the announcement is being written to disk, this node's own entry still says `Leaving`.
-        let confirms_departure =
-            |number| Status::of(number) == Some(Status::Out) && number >= self.replica.store.members.number(me);
+        let entries = &self.replica.store.members;
+        let confirms_departure = Status::of(number) == Some(Status::Out) && number >= entries.number(me);
         // All data was handed over before the announcement. A peer that is also leaving does not count, because it may
         // never pass the announcement on.
-        let stays = self.replica.store.members.status(from) != Some(Status::Leaving);
-        if stays
-            && matches!(self.departure.step, Step::Announced(_))
-            && known.is_some_and(|(_, number)| confirms_departure(number))
-        {
+        let sender_stays = entries.status(from) != Some(Status::Leaving);
+        if confirms_departure && sender_stays {
             self.departure.step = Step::Confirmed;
         }
     }

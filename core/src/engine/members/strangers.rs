@@ -20,7 +20,7 @@ impl<S: Product> Engine<S> {
     ///
     /// O(length of the message).
     #[cold]
-    pub(in crate::engine) fn joined_by<'m, L: Lists<'m>>(
+    pub(in crate::engine) fn try_admit_sender<'m, L: Lists<'m>>(
         &mut self,
         src: &str,
         message: &Received<'m, L>,
@@ -32,15 +32,18 @@ impl<S: Product> Engine<S> {
         if matches!(self.departure.step, Step::Announced(_) | Step::Confirmed) {
             return None;
         }
+
         let node = self.replica.causality.members.find(src);
         let is_out = |node| self.replica.store.members.status(node) == Some(Status::Out);
         if let Some(node) = node.filter(|node| is_out(*node) && !is_out(self.me())) {
             return self.readmit(node, message.header.incarnation, now);
         }
+
         // Even a removed node can be added again. It then cannot know which other nodes were added meanwhile.
         if !self.names_member(message, Some(self.me())) {
             return None;
         }
+
         let Causality { members, rows, .. } = &mut self.replica.causality;
         let node = members.add_node(src).ok()?;
         rows.add_nodes(members.known());
@@ -53,39 +56,47 @@ impl<S: Product> Engine<S> {
     fn readmit(&mut self, node: NodeIndex, incarnation: u64, now: Now) -> Option<NodeIndex> {
         // A compact message may give its incarnation only through a view that this node does not have. Such an
         // incarnation also counts as impossible.
-        if self.is_impossible(incarnation) {
+        if self.is_impossible_incarnation(incarnation) {
             return None;
         }
+
         let number = Status::In.number(incarnation);
         if number <= self.replica.store.members.number(node) {
             return None;
         }
+
         // If the entry cannot be stored now, the next message triggers a retry.
         self.write_member_number(node, number, now.at).ok()?;
         self.sync_membership(now.at);
-        Some(node).filter(|node| self.replica.causality.members.ranks().contains(*node))
+        self.replica.causality.members.ranks().contains(node).then_some(node)
+    }
+
+    /// Whether the message has any membership entry. O(length of the message).
+    #[inline]
+    pub(in crate::engine) fn has_membership_entry<'m, L: Lists<'m>>(&mut self, message: &Received<'m, L>) -> bool {
+        let any_node = None;
+        self.names_member(message, any_node)
     }
 
     /// Whether the message has an entry that makes `node` a member and is not older than a known removal. If `node` is
     /// `None`, whether the message has any membership entry. O(length of the message).
-    pub(in crate::engine) fn names_member<'m, L: Lists<'m>>(
-        &mut self,
-        message: &Received<'m, L>,
-        node: Option<NodeIndex>,
-    ) -> bool {
+    fn names_member<'m, L: Lists<'m>>(&mut self, message: &Received<'m, L>, node: Option<NodeIndex>) -> bool {
         let Some(mut chunks) = message.lists.data() else { return false };
         let mut scratch = self.scratch.lend();
+
         // Only a newer entry can readmit a node that is out.
         let members = &self.replica.store.members;
-        let least = |node| if members.status(node) == Some(Status::Out) { members.number(node) } else { 0 };
-        let named = node.map(|node| (self.replica.causality.members.id(node), least(node)));
+        let number_min = |node| if members.status(node) == Some(Status::Out) { members.number(node) } else { 0 };
+        let named = node.map(|node| (self.replica.causality.members.id(node), number_min(node)));
         let is_in = |number| Status::of(number).is_some_and(Status::is_in);
         let is_match = |(id, number): (&str, u64)| {
-            named.is_none_or(|(named, least)| id == named && number >= least && is_in(number))
+            named.is_none_or(|(named, number_min)| id == named && number >= number_min && is_in(number))
         };
+
         let mut is_named = false;
         // Bounded by the length of the line.
-        while !is_named && chunks.chunk().is_some() {
+        while !is_named {
+            let Some(_) = chunks.chunk() else { break };
             while let Some(item) = chunks.item() {
                 if let Item::Entry(raw) = item
                     && let Some(entry) = raw.resolve(scratch.as_mut())
@@ -94,6 +105,7 @@ impl<S: Product> Engine<S> {
                 }
             }
         }
+
         self.scratch.give_back(scratch);
         is_named
     }
@@ -101,10 +113,11 @@ impl<S: Product> Engine<S> {
     /// Called when an unknown node still treats this node as a member after it announced its departure. The members
     /// that received the announcement may be gone, so the sender is given an index in order to be notified.
     #[cold]
-    pub(in crate::engine) fn meet_while_leaving(&mut self, src: &str, now: Instant) -> Option<NodeIndex> {
+    pub(in crate::engine) fn register_while_leaving(&mut self, src: &str, now: Instant) -> Option<NodeIndex> {
         if !S::MEMBERS_CHANGE || !matches!(self.departure.step, Step::Announced(_)) {
             return None;
         }
+
         let Causality { members, rows, .. } = &mut self.replica.causality;
         let node = members.add_node(src).ok()?;
         rows.add_nodes(members.known());

@@ -17,40 +17,55 @@ const IGNORE_DROPPED_ROWS_MS: u64 = 5_000;
 impl<S: Product> Engine<S> {
     /// See [`Member::archive`](crate::Member::archive).
     pub(crate) fn archive(&mut self, now: Instant) -> Result<bool, WriteError> {
-        // A queued event finds its entry by dot, and archiving changes dots.
         let is_allowed = S::ADJUSTABLE && !self.is_level_1() && !self.replica.is_retired();
-        if !is_allowed || self.events.wait() || self.has_just_dropped(now) {
+        // A queued event finds its entry by dot, and archiving changes dots.
+        if !is_allowed || self.events.is_awaiting_poll() || self.has_just_dropped(now) {
             return Ok(false);
         }
-        let me = hash_bytes(self.replica.causality.members.id_bytes(self.me()));
+
+        let id_hash = hash_bytes(self.replica.causality.members.id_bytes(self.me()));
         self.replica.store.map.begin_era(self.gossip.era());
-        let archive = self.replica.archive(mix2(mix2(me, self.gossip.incarnation()), now.as_micros()));
+        let random = mix2(mix2(id_hash, self.gossip.incarnation()), now.as_micros());
+        let archive = self.replica.archive(random);
         self.sync_membership(now);
         let Some(row) = archive? else { return Ok(false) };
+
         let range = DotRange { row, from: 0, to: self.replica.causality.rows.get(row).frontier, source: None };
         self.mark_unsaved(range, now);
-        self.process_markers(row, true, now);
+        self.drop_archived_rows(row, now);
+        self.reset_archived_rows(row);
         self.gossip.news(Lane::Push, range, now);
-        self.note_settled();
+        self.check_convergence();
         Ok(true)
     }
 
     /// Called when a message has extended an archive. A node that is still catching up drops no rows, because the
     /// markers may be outdated and the members may store those rows again.
     #[cold]
-    pub(in crate::engine) fn archive_received(&mut self, archive: RowId, has_missed: bool, now: Instant) {
+    pub(in crate::engine) fn handle_extended_archive(
+        &mut self,
+        archive: RowId,
+        has_missed_markers: bool,
+        now: Instant,
+    ) {
         let has_caught_up = self.replica.causality.members.ranks().iter().any(|peer| self.gossip.has_caught_up(peer));
-        if has_caught_up && has_missed {
+        if has_caught_up && has_missed_markers {
             // This node missed markers, so it cannot know which rows its peers have dropped.
-            self.replica.causality.members.ranks().iter().for_each(|peer| self.gossip.clear_vector(peer));
+            for peer in self.replica.causality.members.ranks().iter() {
+                self.gossip.clear_vector(peer);
+            }
         }
-        self.process_markers(archive, has_caught_up, now);
+
+        if has_caught_up {
+            self.drop_archived_rows(archive, now);
+        }
+        self.reset_archived_rows(archive);
     }
 
     /// Called for each row of a peer's digest, before the frontier is recorded. If the peer's frontier in the latest
     /// archive has advanced, the peer has dropped rows.
     #[inline]
-    pub(in crate::engine) fn note_archive_of(
+    pub(in crate::engine) fn check_peer_archive(
         &mut self,
         incoming: &Incoming,
         (node, epoch): (NodeIndex, u64),
@@ -65,15 +80,18 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    fn process_markers(&mut self, archive: RowId, drops: bool, now: Instant) {
-        if drops && self.replica.apply_markers(archive) {
-            self.level0.ignores_until = S::Chosen::new(now.plus_ms(IGNORE_DROPPED_ROWS_MS));
-            if let Some(journal) = self.journal.as_deref_mut() {
-                // The log keeps the dropped rows until it is rewritten.
-                journal.restart();
-            }
+    /// Drops the rows that an archive's markers replace.
+    fn drop_archived_rows(&mut self, archive: RowId, now: Instant) {
+        let has_dropped = self.replica.apply_markers(archive);
+        if !has_dropped {
+            return;
         }
-        self.reset_archived_rows(archive);
+
+        self.level0.ignores_until = S::Chosen::new(now.plus_ms(IGNORE_DROPPED_ROWS_MS));
+        if let Some(journal) = self.journal.as_deref_mut() {
+            // The log keeps the dropped rows until it is rewritten.
+            journal.restart();
+        }
     }
 
     /// Discards the peers' known frontiers for the rows that an archive names, because peers drop those rows. Rows that
@@ -103,12 +121,12 @@ impl<S: Product> Engine<S> {
 
     /// Whether the row was dropped recently, so that peers' references to it must be ignored.
     #[inline]
-    pub(in crate::engine) fn is_ignored(&self, row: (NodeIndex, u64), now: Instant) -> bool {
+    pub(in crate::engine) fn is_ignored_row(&self, row: (NodeIndex, u64), now: Instant) -> bool {
         self.has_just_dropped(now) && self.is_dropped(row)
     }
 
-    /// Like [`Engine::is_ignored`], for a row of a digest. The sender of an overtaken message may have dropped the row
-    /// since. Nothing would correct its frontier, and the GC rounds would wait for those dots.
+    /// Like [`Engine::is_ignored_row`], for a row of a digest. The sender of an overtaken message may have dropped the
+    /// row since. Nothing would correct its frontier, and the GC rounds would wait for those dots.
     #[inline]
     pub(in crate::engine) fn is_ignored_in_digest<'m, L: Lists<'m>>(
         &self,
@@ -117,12 +135,13 @@ impl<S: Product> Engine<S> {
     ) -> bool {
         let has_dropped = self.level0.ignores_until.is_some();
         let is_overtaken = || self.gossip.is_overtaken(&reading.incoming, &reading.message.header);
-        (self.has_just_dropped(reading.now.at) || has_dropped && is_overtaken()) && self.is_dropped(row)
+        let may_predate_archive = self.has_just_dropped(reading.now.at) || (has_dropped && is_overtaken());
+        may_predate_archive && self.is_dropped(row)
     }
 
     fn is_dropped(&self, (node, epoch): (NodeIndex, u64)) -> bool {
         let Causality { members, rows, .. } = &self.replica.causality;
-        !members.ranks().contains(node)
-            && rows.find(node, epoch).is_some_and(|row| rows.get(row).highest() == 0 && !rows.is_provisional(row))
+        let was_emptied = |row| rows.get(row).highest() == 0 && !rows.is_provisional(row);
+        !members.ranks().contains(node) && rows.find(node, epoch).is_some_and(was_emptied)
     }
 }

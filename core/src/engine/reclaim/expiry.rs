@@ -55,29 +55,34 @@ impl<S: Storage> Expiry<S> {
 }
 
 impl<S: Product> Expiry<S> {
-    fn next(&self) -> Instant {
+    fn next_timeout(&self) -> Instant {
         self.next_scan.unwrap_or(NEVER).min(self.due)
     }
 
     /// Called after the switch to level 1. Carries over this node's deadline for the value in a slot, if it has one.
     pub(super) fn carry_over(&self, replica: &mut Replica<S>, at: u32) {
         let Some(seen) = self.seen.get(at as usize).filter(|seen| seen.due != NEVER) else { return };
-        if let Some((row, _)) = replica.store.map.written(at).filter(|(_, stamp_us)| *stamp_us == seen.stamp_us) {
-            let delay_us = 1_000 * delete_delay_ms(replica, replica.causality.rows.get(row).node);
-            // The timer of level 1 hides an overdue value, and emits its event.
-            let deadline_us = seen.due.as_micros().saturating_sub(delay_us).max(replica.store.map.now_us() + 1);
-            replica.store.map.set_deadline(&replica.causality, at, deadline_us);
+        let Some((row, stamp_us)) = replica.store.map.written(at) else { return };
+        if stamp_us != seen.stamp_us {
+            return;
         }
+
+        let delay_us = 1_000 * delete_delay_ms(replica, replica.causality.rows.get(row).node);
+        // The timer of level 1 hides an overdue value, and emits its event.
+        let deadline_us = seen.due.as_micros().saturating_sub(delay_us).max(replica.store.map.now_us() + 1);
+        replica.store.map.set_deadline(&replica.causality, at, deadline_us);
     }
 
     /// Computes deadlines for the keys written since the last scan. O(keys).
     fn scan(&mut self, replica: &Replica<S>, now: Instant) {
         self.due = NEVER;
+
         for at in 0..replica.store.map.slots() {
             let Some((row, stamp_us)) = replica.store.map.written(at) else { continue };
-            if self.seen.len() <= at as usize && self.seen.push(ScannedSlot { stamp_us: 0, due: NEVER }).is_err() {
-                return;
+            if self.seen.len() <= at as usize {
+                let Ok(()) = self.seen.push(ScannedSlot { stamp_us: 0, due: NEVER }) else { return };
             }
+
             let Some(seen) = self.seen.get_mut(at as usize) else { return };
             if seen.stamp_us != stamp_us {
                 let value = replica.store.map.slot(at).and_then(|(_, value, _)| value);
@@ -98,34 +103,53 @@ fn delete_delay_ms<S: Product>(replica: &Replica<S>, writer: NodeIndex) -> u64 {
     if writer == members.me() {
         return 0;
     }
+
     let rank = members.ranks().rank(members.me()).unwrap_or(0);
     NON_WRITER_DELAY_MS + STAGGER_MS * u64::from(rank.min(STAGGER_RANK_MAX))
+}
+
+/// Copies a key into an empty buffer. Returns `None` if it does not fit.
+fn copy_key<'b>(key: Value<'_>, buffer: &'b mut impl Text) -> Option<Value<'b>> {
+    let text = match key {
+        Value::Int(int) => return Some(Value::Int(int)),
+        Value::Text(text) => text,
+    };
+
+    for char in text.chars() {
+        let fits = buffer.push(char);
+        if !fits {
+            return None;
+        }
+    }
+    Some(Value::Text(buffer.as_str()))
 }
 
 impl<S: Product> Engine<S> {
     /// Schedules a scan if a value with a TTL has been written.
     #[inline]
-    pub(in crate::engine) fn note_expiring(&mut self, now: Instant) {
-        if let Some(expiry) = self.level0.expiry.as_deref_mut()
-            && self.replica.store.map.take_expiring_news()
-            && expiry.next_scan.is_none()
-        {
+    pub(in crate::engine) fn schedule_expiry_scan(&mut self, now: Instant) {
+        let Some(expiry) = self.level0.expiry.as_deref_mut() else { return };
+
+        let has_new_ttl = self.replica.store.map.take_expiring_news();
+        if has_new_ttl && expiry.next_scan.is_none() {
             expiry.next_scan = Some(expiry.last_scan.plus_ms(SCAN_INTERVAL_MS).max(now));
-            self.gossip.call_at(expiry.next());
+            self.gossip.call_at(expiry.next_timeout());
         }
     }
 
     /// Deletes expired keys, if the engine has its own [`Expiry`] and a deadline or scan is due.
     pub(in crate::engine) fn delete_expired_keys(&mut self, now: Now) {
-        if self.level0.expiry.as_deref().is_none_or(|expiry| expiry.next() > now.at) {
+        if self.level0.expiry.as_deref().is_none_or(|expiry| expiry.next_timeout() > now.at) {
             return;
         }
+
         let Some(mut expiry) = self.level0.expiry.take() else { return };
         self.expire_with(&mut expiry, now.at);
-        self.gossip.call_at(expiry.next());
+        self.gossip.call_at(expiry.next_timeout());
         self.level0.expiry = Some(expiry);
+
         // A node without peers needs no tombstones.
-        self.collect_tombstones();
+        self.purge_tombstones();
     }
 
     /// Scans for new writes and deletes expired keys. O(keys).
@@ -133,37 +157,44 @@ impl<S: Product> Engine<S> {
         if self.is_level_1() {
             return;
         }
-        (expiry.next_scan, expiry.last_scan) = (None, now);
+
+        expiry.next_scan = None;
+        expiry.last_scan = now;
         expiry.scan(&self.replica, now);
         if expiry.due > now {
             return;
         }
+
         let due = expiry.seen.iter_mut().zip(0..).filter(|(seen, _)| seen.due <= now);
         for (seen, at) in due.take(DELETE_BATCH_SIZE) {
             let is_gone = self.delete_expired(at, seen.stamp_us, now);
             seen.due = if is_gone { NEVER } else { now.plus_ms(DELETE_RETRY_INTERVAL_MS) };
         }
+
         expiry.due = expiry.seen.iter().map(|seen| seen.due).min().unwrap_or(NEVER);
     }
 
     /// Deletes the key in a slot if its value still has the timestamp `stamp_us`. Returns false if a retry is needed.
     fn delete_expired(&mut self, at: u32, stamp_us: u64, now: Instant) -> bool {
-        let mut borrowed = self.scratch.lend();
-        let [buffer, ..] = borrowed.as_mut();
+        let stores_value = |map: &LwwMap<S>| {
+            map.slot(at).is_some_and(|(_, value, written_us)| value.is_some() && written_us == stamp_us)
+        };
+        let mut scratch = self.scratch.lend();
+        let [buffer, ..] = scratch.as_mut();
         buffer.clear();
-        let held = |map: &LwwMap<S>| map.slot(at).is_some_and(|slot| slot.1.is_some() && slot.2 == stamp_us);
+
+        // The key is copied, because the deletion changes the map that it borrows from.
         let map = &self.replica.store.map;
-        let slot = map.slot(at).filter(|_| held(map));
-        let key = slot.and_then(|(key, ..)| match key {
-            Value::Int(int) => Some(Some(int)),
-            Value::Text(text) => text.chars().all(|char| buffer.push(char)).then_some(None),
-        });
-        if let Some(int) = key {
-            let key = int.map_or(Value::Text(buffer.as_str()), Value::Int);
+        let key = match map.slot(at) {
+            Some((key, ..)) if stores_value(map) => copy_key(key, buffer),
+            Some(_) | None => None,
+        };
+        if let Some(key) = key {
             // The deletion may be rejected or staged, so the slot is checked again below.
             let _ = self.change(&Change::Entry(LwwMap::<S>::delete(key, stamp_us)), now);
         }
-        self.scratch.give_back(borrowed);
-        !held(&self.replica.store.map)
+
+        self.scratch.give_back(scratch);
+        !stores_value(&self.replica.store.map)
     }
 }

@@ -22,8 +22,8 @@ pub(super) struct Migration<S: Storage> {
 impl<S: Product> Engine<S> {
     /// Called on the switch to level 1. Migrates the first batch.
     pub(in crate::engine) fn start_migration(&mut self, now: Instant) {
-        self.level0.migration =
-            self.level0.expiry.take().and_then(|expiry| S::Chosen::new(Migration { expiry, next_slot: 0 }));
+        let expiry = self.level0.expiry.take();
+        self.level0.migration = expiry.and_then(|expiry| S::Chosen::new(Migration { expiry, next_slot: 0 }));
         self.migrate(now);
     }
 
@@ -31,14 +31,21 @@ impl<S: Product> Engine<S> {
     pub(super) fn migrate(&mut self, now: Instant) {
         let Some(Migration { expiry, next_slot }) = self.level0.migration.as_deref_mut() else { return };
         let slots = self.replica.store.map.slots();
-        let end = slots.min(next_slot.saturating_add(BATCH_SLOTS));
-        for at in core::mem::replace(next_slot, end)..end {
-            if self.replica.store.map.start_lifetime(at) {
+        let start = *next_slot;
+        let end = slots.min(start.saturating_add(BATCH_SLOTS));
+        *next_slot = end;
+
+        for at in start..end {
+            let has_started = self.replica.store.map.start_lifetime(at);
+            if has_started {
                 expiry.carry_over(&mut self.replica, at);
             }
         }
-        self.gossip.call_at(if end < slots { now.plus_ms(1) } else { NEVER });
-        if end == slots {
+
+        if end < slots {
+            self.gossip.call_at(now.plus_ms(1));
+        } else {
+            self.gossip.call_at(NEVER);
             self.level0.migration = None;
         }
     }

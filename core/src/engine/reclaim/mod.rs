@@ -9,9 +9,9 @@ mod expiry;
 mod migration;
 mod restart;
 
-use super::Engine;
 use super::events::Queued;
 use super::receive::Reading;
+use super::{Engine, NO_SOURCE_PEER};
 use crate::causality::{Arg, Dot, Entry, RowId};
 use crate::gossip::{DotRange, Rule};
 use crate::rare::{Rare, reached};
@@ -56,10 +56,11 @@ impl<S: Product> Engine<S> {
     #[inline]
     pub(super) fn run_level_0_timers(&mut self, now: Now) {
         self.delete_expired_keys(now);
+
         if self.level0.is_migrating() {
             self.migrate(now.at);
             // The batch may contain the earliest deadline.
-            self.end_input(now);
+            self.end_keyspace_input(now);
         }
     }
 
@@ -78,32 +79,54 @@ impl<S: Product> Engine<S> {
     }
 
     /// Purges the tombstones that no member needs any more. O(1), plus O(log keys) per purged tombstone.
-    pub(super) fn collect_tombstones(&mut self) {
-        if self.is_level_1() || self.tells_deletions && self.events.wait() {
+    pub(super) fn purge_tombstones(&mut self) {
+        // A queued event finds its key through the tombstone.
+        let events_need_tombstones = self.tells_deletions && self.events.is_awaiting_poll();
+        if self.is_level_1() || events_need_tombstones {
             return;
         }
+
+        let era = self.gossip.era();
+        let done_era = self.gossip.done_era(self.replica.sum().short());
+        self.replica.store.map.begin_era(era);
+        if self.replica.store.map.tombstones() > 0 {
+            self.purge_tombstones_up_to(done_era);
+        }
+    }
+
+    /// Purges the tombstones that the GC rounds have confirmed, and stops at the first that is still needed locally.
+    #[inline]
+    fn purge_tombstones_up_to(&mut self, done_era: u32) {
         let Self { replica, gossip, reads, journal, .. } = self;
-        let (era, done) = (gossip.era(), gossip.done_era(replica.sum().short()));
-        replica.store.map.begin_era(era);
-        if replica.store.map.tombstones() > 0 {
-            let mut journal = journal.as_deref_mut();
-            let since_us = replica.staged_since_us();
-            let has_lost = replica.causality.rows.len() > replica.causality.members.len();
-            let floor = replica.store.map.forget(done, |slot, tombstone| {
-                let is_older = tombstone.args().last().and_then(Arg::as_unsigned).is_some_and(|at_us| at_us < since_us);
-                let may_go = is_older && journal.as_mut().is_none_or(|journal| journal.log_purge(tombstone));
-                if may_go {
-                    reached(Rare::TombstoneForgotten, true);
-                    reached(Rare::TombstoneForgottenAfterLoss, has_lost);
-                    if let Some(reads) = reads.as_deref_mut() {
-                        reads.freed(slot);
-                    }
-                }
-                may_go
-            });
-            if gossip.keeps(Rule::Floor) {
-                replica.store.map.raise_watermark(floor);
+        let mut journal = journal.as_deref_mut();
+        let staged_since_us = replica.staged_since_us();
+        let has_past_epochs = replica.causality.rows.len() > replica.causality.members.len();
+
+        let watermark = replica.store.map.forget(done_era, |slot, tombstone| {
+            // A newer tombstone may have to supersede a staged write.
+            let stamp_us = tombstone.args().last().and_then(Arg::as_unsigned);
+            let predates_staged = stamp_us.is_some_and(|stamp_us| stamp_us < staged_since_us);
+            if !predates_staged {
+                return false;
             }
+
+            if let Some(journal) = journal.as_mut() {
+                let is_logged = journal.log_purge(tombstone);
+                if !is_logged {
+                    return false;
+                }
+            }
+
+            reached(Rare::TombstoneForgotten, true);
+            reached(Rare::TombstoneForgottenAfterLoss, has_past_epochs);
+            if let Some(reads) = reads.as_deref_mut() {
+                reads.clear_slot(slot);
+            }
+            true
+        });
+
+        if gossip.keeps(Rule::Floor) {
+            replica.store.map.raise_watermark(watermark);
         }
     }
 
@@ -125,7 +148,9 @@ impl<S: Product> Engine<S> {
                 self.events.push(Queued::Applied(dot));
             }
         };
-        if let Some(from) = self.replica.store.map.infer_each_deletion(&self.replica.causality, row, from, to, notify) {
+
+        let deleted_from = self.replica.store.map.infer_each_deletion(&self.replica.causality, row, from, to, notify);
+        if let Some(from) = deleted_from {
             self.mark_unsaved(DotRange { row, from, to, source: None }, reading.now.at);
         }
     }
@@ -142,7 +167,8 @@ impl<S: Product> Engine<S> {
         if !self.gossip.keeps(Rule::LateOnly) {
             return self.delete_again(reading, dot, entry);
         }
-        self.count(Outcome::Forgotten);
+
+        self.count_outcome(Outcome::Forgotten);
         Outcome::Forgotten
     }
 
@@ -156,22 +182,29 @@ impl<S: Product> Engine<S> {
         dot: Dot,
         entry: &Entry<'_>,
     ) -> Outcome {
-        let deletion = LwwMap::<S>::deletion_of(entry).filter(|_| self.gossip.keeps(Rule::DeletedAgain));
-        match deletion.map(|deletion| self.replica.apply(&deletion)) {
-            Some(Err(error)) => {
-                let refused = error.as_released();
-                self.report_outcome(reading, DotRange::dot(dot, None), Outcome::Refused(refused), Some(entry));
-                return Outcome::Refused(refused);
+        let range = DotRange::dot(dot, NO_SOURCE_PEER);
+
+        if let Some(deletion) = LwwMap::<S>::deletion_of(entry)
+            && self.gossip.keeps(Rule::DeletedAgain)
+        {
+            match self.replica.apply(&deletion) {
+                Ok(Some(accepted)) => {
+                    self.stats.deleted_again += 1;
+                    reached(Rare::DeletedAgain, true);
+                    self.on_accepted(accepted, NO_SOURCE_PEER, reading.now.at);
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    // The dot stays unmarked, so the peer resends the write.
+                    let outcome = Outcome::Refused(error.as_released());
+                    self.report_outcome(reading, range, outcome, Some(entry));
+                    return outcome;
+                }
             }
-            Some(Ok(Some(accepted))) => {
-                self.stats.deleted_again += 1;
-                reached(Rare::DeletedAgain, true);
-                self.on_accepted(accepted, None, reading.now.at);
-            }
-            Some(Ok(None)) | None => {}
         }
+
         let outcome = self.replica.cover(dot);
-        self.report_outcome(reading, DotRange::dot(dot, None), outcome, Some(entry));
+        self.report_outcome(reading, range, outcome, Some(entry));
         outcome
     }
 }

@@ -2,7 +2,9 @@
 //! changes of a primary, travel in one message.
 
 use super::{Draft, EntryWriter};
-use crate::causality::{Dot, Entry, Range};
+use crate::causality::{Dot, Entry, Range, RowId};
+use crate::engine::Engine;
+use crate::gossip::Plan;
 use crate::output::Sink;
 use crate::replicated::Product;
 use crate::wire::gossip::{Form, Note};
@@ -24,14 +26,29 @@ impl Size {
     /// compact form differs from the log only in its numbers.
     const fn at_most<F: Form>(range: Range, log_bytes: usize) -> Self {
         let entries = (range.last - range.after) as usize;
-        Self { entries, bytes: log_bytes * if F::IS_LINE { 6 } else { 2 } + entries * framing_bytes::<F>() }
+        let expansion = if F::IS_LINE { 6 } else { 2 };
+        Self { entries, bytes: log_bytes * expansion + entries * framing_bytes::<F>() }
+    }
+}
+
+impl<S: Product> Engine<S> {
+    /// Limits the entries that a planned message may carry.
+    #[inline(always)]
+    pub(super) fn restrict_plan_for_keyspace(&self, plan: &mut Plan) {
+        if self.is_in_outage(plan.to()) || self.has_doubtful_deadlines() || self.allowed_bytes() == 0 {
+            plan.withhold_entries();
+        }
+        if self.is_primary() {
+            plan.avoid_gaps();
+        }
     }
 }
 
 impl<S: Product, F: Form> Draft<'_, S, F> {
     /// The number of entries in a range and their size in a message, unless that exceeds `bytes_max`.
     fn measure(&self, range: Range, bytes_max: usize) -> Option<Size> {
-        let (mut entries, mut size) = (self.engine.replica.entries(range), Size { entries: 0, bytes: 0 });
+        let mut entries = self.engine.replica.entries(range);
+        let mut size = Size { entries: 0, bytes: 0 };
         while let Some((_, entry, _)) = entries.next() {
             size.entries += 1;
             size.bytes += F::entry_len(&entry) + framing_bytes::<F>();
@@ -44,14 +61,41 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
 }
 
 impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
+    /// Resets the state for a chunk of `row` that follows the sequence number `from`.
+    #[inline(always)]
+    pub(super) fn begin_keyspace_chunk(&mut self, row: RowId, from: u64) {
+        let engine = self.draft.engine;
+        self.row = row;
+        self.seq = from;
+        self.reserved_to = 0;
+        if self.draft.uses_keyspace() {
+            self.confirmed = engine.unconfirmed_in(row).map_or(u64::MAX, |unconfirmed| unconfirmed.after);
+        }
+        self.horizon = engine.replica.store.map.horizon(row);
+    }
+
+    /// Writes a skip that no entry follows.
+    #[inline(always)]
+    pub(super) fn write_keyspace_skip(&mut self, superseded: u64) -> bool {
+        let no_entry = None;
+        let no_deadline = None;
+        self.write_with_keyspace_notes(superseded, no_entry, no_deadline)
+    }
+
     /// Writes a skip and an entry with the notes of feature level 1.
-    pub(super) fn annotated(&mut self, superseded: u64, entry: Option<&Entry<'_>>, deadline_us: Option<u64>) -> bool {
+    pub(super) fn write_with_keyspace_notes(
+        &mut self,
+        superseded: u64,
+        entry: Option<&Entry<'_>>,
+        deadline_us: Option<u64>,
+    ) -> bool {
         let map = &self.draft.engine.replica.store.map;
         let horizon = (superseded > 0 && self.seq < self.horizon).then_some(Note::Horizon(self.horizon));
         let note = match entry {
             Some(_) => deadline_us.map(|deadline_us| Note::Remaining(map.remaining_ms(deadline_us))),
             None => map.first_hole(Range::of(Dot { row: self.row, seq: self.seq + 1 })).map(|_| Note::Hole),
         };
+
         if horizon.is_some() {
             self.horizon = 0;
         }
@@ -59,30 +103,46 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
         self.data.annotated([horizon, note], superseded, entry)
     }
 
-    /// Whether the entry after `superseded` dots may be written. Changes that belong together and do not fit wait for
-    /// the next message, unless they start this one.
-    pub(super) fn may_start(&mut self, superseded: u64, entry: &Entry<'_>) -> bool {
-        let (engine, dot) = (self.draft.engine, Dot { row: self.row, seq: self.seq + superseded + 1 });
-        let Some(transactions) = engine.transactions().filter(|_| dot.seq > self.reserved_to) else { return true };
-        if !self.data.has_data() && !self.is_allowed(F::entry_len(entry)) {
-            return false;
-        }
-        if dot.seq > self.confirmed
-            && let Some(fits) = self.start_unconfirmed(dot)
-        {
-            return fits;
-        }
-        self.reserved_to = transactions.end_of(dot);
-        let range = Range { last: self.reserved_to, ..Range::of(dot) };
-        let is_small = |bytes| self.has_space(Size::at_most::<F>(range, bytes));
-        if range.last == dot.seq || transactions.bytes_max(dot).is_some_and(is_small) {
+    /// Reserves space for the changes that belong together with the entry after `superseded` dots, and returns whether
+    /// the entry may be written. Changes that do not fit wait for the next message, unless they start this one.
+    pub(super) fn reserve_keyspace_transaction(&mut self, superseded: u64, entry: &Entry<'_>) -> bool {
+        let engine = self.draft.engine;
+        let dot = Dot { row: self.row, seq: self.seq + superseded + 1 };
+        let Some(transactions) = engine.transactions() else { return true };
+        if dot.seq <= self.reserved_to {
             return true;
         }
+
+        if !self.data.has_data() {
+            let has_memory = self.request_memory(F::entry_len(entry));
+            if !has_memory {
+                return false;
+            }
+        }
+
+        if dot.seq > self.confirmed {
+            let reserved = self.reserve_unconfirmed(dot);
+            if let Some(fits) = reserved {
+                return fits;
+            }
+        }
+
+        self.reserved_to = transactions.end_of(dot);
+        let range = Range { last: self.reserved_to, ..Range::of(dot) };
+        let is_single_entry = range.last == dot.seq;
+        let surely_fits = |log_bytes| self.has_space(Size::at_most::<F>(range, log_bytes));
+        if is_single_entry || transactions.bytes_max(dot).is_some_and(surely_fits) {
+            return true;
+        }
+
         // A transaction that exceeds every message is split.
-        let Some(size) = self.draft.measure(range, self.data.space()) else { return !self.data.has_data() };
+        let starts_message = !self.data.has_data();
+        let Some(size) = self.draft.measure(range, self.data.space()) else { return starts_message };
+
         // If later changes have superseded a part of the transaction, it is incomplete without them.
-        if !self.data.has_data()
-            && (size.entries as u64) < superseded + range.last - range.after
+        let is_partly_superseded = || (size.entries as u64) < superseded + range.last - range.after;
+        if starts_message
+            && is_partly_superseded()
             && let Some(rest) = self.draft.measure(self.rest_from(dot), self.data.space().min(3 * size.bytes))
         {
             return self.reserve(self.rest_from(dot), rest);
@@ -90,22 +150,27 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
         self.reserve(range, size)
     }
 
-    /// Like [`EntryWriter::may_start`], for the first unconfirmed change. Returns `None` if they have to be split.
-    fn start_unconfirmed(&mut self, dot: Dot) -> Option<bool> {
-        let (engine, range, space) = (self.draft.engine, self.rest_from(dot), self.data.space());
+    /// Reserves space for the unconfirmed changes from `dot` on. Returns whether they fit, or `None` if they are split.
+    fn reserve_unconfirmed(&mut self, dot: Dot) -> Option<bool> {
+        let engine = self.draft.engine;
+        let range = self.rest_from(dot);
+        let space = self.data.space();
         let unconfirmed = engine.unconfirmed_in(dot.row)?;
         self.confirmed = u64::MAX;
+
         let estimate = unconfirmed.bytes.map(|bytes| Size::at_most::<F>(range, bytes));
         let is_small = |size: &Size| size.bytes <= space.min(engine.allowed_bytes());
         match estimate.filter(is_small).or_else(|| self.draft.measure(range, space.min(unconfirmed.bytes_max))) {
             Some(size) => Some(self.reserve(range, size)),
-            None => self.data.has_data().then_some(false),
+            None if self.data.has_data() => Some(false),
+            None => None,
         }
     }
 
     /// The changes from `dot` up to the frontier of its row.
     fn rest_from(&self, dot: Dot) -> Range {
-        Range { last: self.draft.engine.replica.causality.rows.get(dot.row).frontier.max(dot.seq), ..Range::of(dot) }
+        let frontier = self.draft.engine.replica.causality.rows.get(dot.row).frontier;
+        Range { last: frontier.max(dot.seq), ..Range::of(dot) }
     }
 
     fn has_space(&self, size: Size) -> bool {
@@ -113,7 +178,7 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
     }
 
     /// Whether the driver has the memory for a message of this size. If not, the size is reported to the driver.
-    fn is_allowed(&mut self, bytes: usize) -> bool {
+    fn request_memory(&mut self, bytes: usize) -> bool {
         let is_allowed = bytes <= self.draft.engine.allowed_bytes();
         self.needed_bytes = if is_allowed { 0 } else { bytes };
         is_allowed
@@ -125,8 +190,11 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
         if self.data.has_data() {
             return self.has_space(size);
         }
+
         self.data.reserve(size.bytes);
-        self.entries_left.as_deref_mut().into_iter().for_each(|left| *left = size.entries.max(*left));
-        self.is_allowed(size.bytes)
+        if let Some(left) = self.entries_left.as_deref_mut() {
+            *left = size.entries.max(*left);
+        }
+        self.request_memory(size.bytes)
     }
 }
