@@ -1,15 +1,20 @@
 //! Bounds how long nodes may keep sending and diverging after the clients stop and all faults are healed. If a run's
 //! recovery time is shorter, its final state cannot be judged, and the findings say so.
 //!
-//! The bounds are those of the protocol for up to 25 nodes, a 460 ms gossip interval and a 100 ms delay. They grow with
-//! the interval and the delay. Beyond 25 nodes they grow with the logarithm of the node count, because an update needs that
-//! many rounds to reach every node.
+//! With a long recovery time, as in the soak, the deadline is half of that time, whatever the node's timers and the
+//! faults. Idle time costs a simulation almost nothing.
+//!
+//! Other runs need an estimate. Its bounds are those of the protocol for up to 25 nodes, a 460 ms gossip interval and a
+//! 100 ms delay. They grow with the interval and the delay. Beyond 25 nodes they grow with the logarithm of the node
+//! count, because an update needs that many rounds to reach every node.
 
 use super::words::seconds;
 use crate::history::{History, Phase};
 use crate::settings::{LatencyDist, Micros, SECOND, Settings};
 use crate::trace::{FaultChange, Trace};
 
+/// From this recovery time on, the deadline is half of that time.
+const LONG_RECOVERY_US: Micros = 1_200 * SECOND;
 /// The bound without faults, measured from the last operation.
 const NO_FAULT_BOUND_US: Micros = 4 * SECOND;
 /// The bound after a partition, measured from the last operation.
@@ -26,7 +31,7 @@ pub(crate) const FIRST_MESSAGE_TIMEOUT_US: Micros = 12 * SECOND;
 /// Peers probe a node with increasing backoff once it has been unreachable for this long.
 const BACKOFF_AFTER_US: Micros = 20 * SECOND;
 /// The maximum interval between probes of an unreachable node.
-pub(crate) const MAX_PROBE_INTERVAL_US: Micros = 30 * SECOND;
+const MAX_PROBE_INTERVAL_US: Micros = 30 * SECOND;
 /// The interval, delay and node count for which the bounds are stated.
 const INTERVAL_US: Micros = 460_000;
 const DELAY_US: Micros = 100_000;
@@ -50,6 +55,16 @@ pub(crate) struct Deadline {
 impl Deadline {
     /// Computes the deadline from a run's settings and events.
     pub(crate) fn new(settings: &Settings, history: &History, trace: &Trace) -> Self {
+        // A workload without shared state skips its recovery time, and so does an aborted run.
+        if trace.final_us.saturating_sub(trace.healed_us).min(settings.recovery_us) < LONG_RECOVERY_US {
+            return Self::estimate(settings, history, trace);
+        }
+
+        let until_us = trace.healed_us + settings.recovery_us / 2;
+        Self { until_us, healed_us: trace.healed_us, final_us: trace.final_us, why: "after the last fault" }
+    }
+
+    fn estimate(settings: &Settings, history: &History, trace: &Trace) -> Self {
         let main = history.ops.iter().filter(|op| op.phase == Phase::Main).map(|op| op.completed_us);
         let calm = main.max().unwrap_or(trace.main_from_us).max(trace.healed_us);
         // A node that was asked to `configure` a longer interval may be slower.
@@ -137,7 +152,7 @@ impl Deadline {
             return String::new();
         }
         let (allowed, quiet) = (self.until_us - self.healed_us, self.final_us.saturating_sub(self.healed_us));
-        let enough = allowed.div_ceil(SECOND) + 1;
+        let enough = recovery_for(allowed.next_multiple_of(SECOND) + SECOND) / SECOND;
         let advice = if has_option { format!("; --recovery {enough} is enough") } else { String::new() };
         format!(
             " (this could not be judged: {}, nodes may need {:.1} s, and the recovery time was {:.1} s{advice})",
@@ -149,20 +164,34 @@ impl Deadline {
 }
 
 /// The time between two check-ins of a node at feature level 1 or 2.
-pub(super) fn check_in_period_us(settings: &Settings) -> Micros {
+fn check_in_period_us(settings: &Settings) -> Micros {
     (settings.nodes as Micros * SECOND / 5).max(SECOND)
 }
 
 /// The time that feature levels 1 and 2 add to every bound. The members agree again after a switch or a resync pass.
 /// Then they purge, which may take a check-in that was already running and two more. Each can be followed by an inquiry,
 /// which asks one member after the other.
-pub(crate) fn higher_level_us(settings: &Settings) -> Micros {
+fn higher_level_us(settings: &Settings) -> Micros {
     let inquiry_us = settings.nodes as Micros * 2 * settings.latency_us.saturating_sub(DELAY_US);
     scaled(NO_FAULT_BOUND_US, settings) + 3 * (check_in_period_us(settings) + inquiry_us)
 }
 
 /// The default recovery time: long enough for every fault that the settings allow.
 pub fn recovery_us(settings: &Settings) -> Micros {
+    recovery_for(longest_bound_us(settings))
+}
+
+/// The default recovery time at feature levels 1 and 2.
+pub(crate) fn higher_level_recovery_us(settings: &Settings) -> Micros {
+    recovery_for(longest_bound_us(settings) + higher_level_us(settings))
+}
+
+/// The recovery time in which nodes get `needed_us` to converge.
+fn recovery_for(needed_us: Micros) -> Micros {
+    if needed_us < LONG_RECOVERY_US { needed_us } else { 2 * needed_us }
+}
+
+fn longest_bound_us(settings: &Settings) -> Micros {
     use crate::settings::{DiskState, FaultKind, Planned};
     let faults = &settings.faults;
     let is_random = |kind| faults.schedule.is_empty() && faults.kinds.contains(&kind);
@@ -200,7 +229,7 @@ fn patient(bound: Micros, settings: &Settings) -> Micros {
 }
 
 /// The delay of a slow message.
-pub(super) fn slowest_us(settings: &Settings) -> Micros {
+fn slowest_us(settings: &Settings) -> Micros {
     settings.latency_us
         * match settings.latency_dist {
             LatencyDist::Constant => 1,
