@@ -17,6 +17,8 @@ use crate::seat::{Roster, Seat};
 
 /// The polling interval of [`Cluster::converge`] and [`Cluster::fall_silent`], in milliseconds.
 const POLL_INTERVAL_MS: u64 = 10;
+/// The steps per node after which an exchange that takes no time counts as endless.
+const MAX_STEPS_PER_INSTANT: u64 = 100_000;
 
 /// A log entry for a message between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -321,8 +323,22 @@ impl<N: Machine> Cluster<N> {
     }
 
     /// Runs all events up to `until_us`, and advances the clock to that time.
+    ///
+    /// # Panics
+    /// The nodes answer each other endlessly over links without delay, so that the time cannot advance.
     pub fn run_until(&mut self, until_us: Micros) {
-        while self.step(until_us).is_some() {}
+        let mut instant_us = None;
+        let mut steps_left = 0;
+        while self.step(until_us).is_some() {
+            if instant_us != Some(self.now_us) {
+                instant_us = Some(self.now_us);
+                // All earlier messages may arrive now, and every node may overhear them.
+                steps_left = (MAX_STEPS_PER_INSTANT + self.counts().sent) * self.len() as u64;
+            }
+            assert!(steps_left > 0, "an endless exchange at {} µs: {}", self.now_us, self.summary());
+            steps_left -= 1;
+        }
+
         self.now_us = self.now_us.max(until_us);
     }
 

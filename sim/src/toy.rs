@@ -19,6 +19,8 @@ pub(crate) struct Toy {
     pub(crate) outbox: VecDeque<(Transmit, &'static str)>,
     /// The timer deadline, in microseconds.
     pub(crate) due_us: Option<u64>,
+    /// The peer that gets a message for every line received.
+    pub(crate) answers: Option<u32>,
 }
 
 impl Toy {
@@ -39,6 +41,9 @@ impl Machine for Toy {
             return Err(Rejected::Stranger);
         }
         self.happened.push((now, String::from_utf8_lossy(line).into_owned()));
+        if let Some(peer) = self.answers {
+            self.say(peer, "answer");
+        }
         Ok(())
     }
 

@@ -44,6 +44,18 @@ fn events_run_in_time_order_with_messages_first() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
+#[should_panic(expected = "an endless exchange at 0 µs")]
+fn endless_exchange_without_delay_ends_at_the_step_limit() {
+    let mut cluster = toys(Links { delay: Delay::Constant(0), ..Links::default() });
+    cluster.with(0, |toy, _| toy.answers = Some(1));
+    cluster.with(1, |toy, _| toy.answers = Some(0));
+
+    cluster.with(0, |toy, _| toy.say(1, "first"));
+    cluster.run_for_ms(1);
+}
+
+#[test]
 fn nodes_in_range_overhear_a_message() {
     let mut cluster = toys(Links::default());
     cluster.let_nodes_overhear();
