@@ -9,7 +9,7 @@ use super::this_command;
 use crate::check::members::{DELETED_DURING_TURNOVER, SPLIT_BY_TURNOVER};
 use crate::diagnostic::{Diagnosis, Diagnostic};
 use crate::judgement::Validity;
-use crate::sim::Simulated;
+use crate::sim::{Simulated, full_stores};
 use crate::trace::FaultChange;
 
 /// The summary of one of many runs.
@@ -24,7 +24,7 @@ pub(super) struct RunSummary {
     /// The number of processes that were killed or exited after a disk failure.
     kills: usize,
     steps: u64,
-    /// Whether all violations are documented limits of hurried membership changes.
+    /// Whether all violations are documented limits.
     is_limit: bool,
 }
 
@@ -65,8 +65,11 @@ impl RunSummary {
         let set = judgement.set.as_ref();
         let worst = judgement.findings.iter().find(|finding| finding.validity == judgement.validity);
         let is_split = diagnostics.iter().any(|found| found.rule == SPLIT_BY_TURNOVER);
-        let is_limit =
-            |found: &Diagnostic| found.rule == DELETED_DURING_TURNOVER || is_split && may_follow_from_a_split(found);
+        let is_limit = |found: &Diagnostic| {
+            found.rule == DELETED_DURING_TURNOVER
+                || is_split && may_follow_from_a_split(found)
+                || full_stores::explain(done, found)
+        };
         Self {
             seed: done.settings.seed,
             validity: judgement.validity,
@@ -185,7 +188,10 @@ pub(super) fn summary(summaries: &[RunSummary], took: f64) -> String {
     let limits = invalid.iter().filter(|run| run.is_limit).count();
     if limits > 0 {
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "{limits} of the invalid runs met a documented limit of hurried membership changes");
+        let _ = writeln!(
+            text,
+            "{limits} of the invalid runs met a documented limit of hurried membership changes or full stores"
+        );
     }
     let mut table = comfy_table::Table::new();
     table.load_style(comfy_table::presets::UTF8_HORIZONTAL_ONLY);

@@ -382,3 +382,54 @@ fn message_outcomes_match_the_network_counters() {
         assert!(known.len() > 3 * alone.len(), "{} by messages, {} by clients", known.len(), alone.len());
     }
 }
+
+/// Whether a run of two partitioned nodes with small stores, which must be invalid, counts as a documented limit.
+fn is_documented_limit(live_keys: usize, feature_level: u8) -> bool {
+    let schedule = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("small-stores.schedule");
+    std::fs::write(schedule, "2 partition one n1\n").unwrap();
+    let command = format!(
+        "sim -w churn --node-count 2 --rate 10 --time-limit 12 --write-share 1 --keys {live_keys} --summary \
+         small-stores.txt --schedule small-stores.schedule -- --max-keys 20 --feature-level {feature_level}"
+    );
+
+    let (status, out, err) = crate::cli::lab(&command.split(' ').collect::<Vec<_>>());
+    assert_eq!(status, Some(1), "{out}{err}");
+    out.contains("met a documented limit")
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn full_stores_are_a_documented_limit_only_with_tombstones_at_level_0() {
+    assert!(is_documented_limit(2, 0));
+    assert!(!is_documented_limit(100, 0), "no key is deleted");
+    assert!(!is_documented_limit(12, 1), "the live keys do not fit");
+}
+
+/// Regression: every fourth seed chose a staging buffer too small to log the evictions that one message causes.
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn small_store_with_a_disk_evicts_with_every_seed() {
+    let schedule = vec![Scheduled { at_us: 3 * SECOND, what: Planned::Pause(0) }];
+    for seed in 0..8 {
+        let churn = Settings {
+            nodes: 3,
+            concurrency: 3,
+            rate: 80.0,
+            write_share: 0.9,
+            keys: 2,
+            has_disks: true,
+            disk_us: 30_000,
+            faults: FaultPlan { schedule: schedule.clone(), ..FaultPlan::default() },
+            ..settings(Workload::Churn, seed)
+        };
+        let limits = Limits { keys: 100, ..sim::limits_for(&churn) };
+
+        let (_, judgement) = started(churn, |program| {
+            program.config.strategy = rumormill_core::Strategy::Relay;
+            program.config.gossip_interval_ms = Some(900);
+            program.feature_level = 2;
+            program.limits = Some(limits);
+        });
+        assert!(!wrong(&judgement).contains(&"capacity"), "seed {seed}: {:#?}", judgement.findings);
+    }
+}

@@ -1,0 +1,37 @@
+//! Recognizes a documented limit of feature level 0, where a full store cannot evict its tombstones.
+
+use rumormill_core::Member;
+use rumormill_core::storage::Heap;
+
+use super::Simulated;
+use crate::diagnostic::Diagnostic;
+use crate::history::{Op, Outcome};
+
+/// Whether a node has tombstones that it cannot evict.
+pub(super) fn has_pinned_tombstones(member: &Member<Heap>) -> bool {
+    member.feature_level() == 0 && member.store().map.tombstones() > 0
+}
+
+/// Whether such tombstones leave no space for another key.
+pub(super) fn is_blocked(member: &Member<Heap>) -> bool {
+    has_pinned_tombstones(member) && member.store().map.room() == 0
+}
+
+/// Whether a finding follows from such tombstones.
+pub(crate) fn explain(done: &Simulated, found: &Diagnostic) -> bool {
+    let journeys = &done.trace.journeys;
+    match found.rule {
+        "store-full" => {
+            let is_rejected =
+                |op: &&Op| matches!(&op.outcome, Outcome::Fail { text, .. } if text.starts_with("store full"));
+            let had_tombstones =
+                |op: &Op| journeys.pinned_tombstones_us.get(&op.node).is_some_and(|at_us| op.invoked_us <= *at_us);
+            done.history.ops.iter().filter(is_rejected).all(had_tombstones)
+        }
+        // A full node refuses its peers' keys, and without those keys it purges no tombstone.
+        "different-memory" | "different-winners" | "outdated-winner" | "still-sending" => {
+            journeys.ends_with_blocked_store
+        }
+        _ => false,
+    }
+}
