@@ -136,7 +136,7 @@ impl<T: Policy<Small>> Bench<T> {
         self.shared.refresh(self.sum);
         let range = DotRange::dot(Dot { row, seq }, source.map(NodeIndex));
         if self.shared.has_peers() {
-            self.policy.news(&mut self.shared, lane, range, self.now);
+            self.policy.spread_change(&mut self.shared, lane, range, self.now);
         }
     }
 
@@ -154,8 +154,8 @@ impl<T: Policy<Small>> Bench<T> {
     pub(super) fn receive(&mut self, observed: Observed) -> Vec<Message> {
         let from = observed.from;
         let view = self.shared.view_name();
-        self.shared.peers.link_mut(from).heard(self.now);
-        self.shared.peers.remember(from);
+        self.shared.peers.link_mut(from).mark_heard(self.now);
+        self.shared.peers.track_vector(from);
         if observed.same_view {
             self.shared.peers.record_peer_view(from, view, (view, self.shared.view.version()), 0, self.now);
         }
@@ -168,7 +168,7 @@ impl<T: Policy<Small>> Bench<T> {
         if observed.equal && observed.same_view && observed.peer_settled {
             self.shared.agreement.join_all();
         }
-        self.policy.received(&mut self.shared, observed, &self.rows, self.now);
+        self.policy.handle_received(&mut self.shared, observed, &self.rows, self.now);
         self.drain()
     }
 
@@ -208,11 +208,11 @@ impl<T: Policy<Small>> Bench<T> {
             let Self { shared, policy, rows, now, sum, .. } = self;
             shared.peers.record_view_sent(to, shared.view_name(), *now);
             let key = shared.key();
-            let became_distant = shared.peers.link_mut(to).sent(key, *now);
-            let last = shared.peers.done();
+            let became_distant = shared.peers.link_mut(to).record_sent(key, *now);
+            let last = shared.peers.dequeue();
             let sent =
                 Sent { to, data, delta: why.delta, full: why.delta, want: why.want, sum: *sum, last, became_distant };
-            policy.sent(shared, sent, rows, *now);
+            policy.handle_sent(shared, sent, rows, *now);
             written.push(Message {
                 at_ms: self.ms(),
                 to: to.0,

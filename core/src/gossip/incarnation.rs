@@ -98,7 +98,7 @@ impl OwnIncarnation {
 
     /// Performs the pending bump and starts an epoch with the same number. Returns `None` if no bump is due or the
     /// numbers are exhausted.
-    pub(super) fn take(&mut self, now: Instant) -> Option<u64> {
+    pub(super) fn bump_if_due(&mut self, now: Instant) -> Option<u64> {
         let (above, at) = self.wanted.filter(|(_, at)| *at <= now && self.held_until <= now)?;
         self.wanted = None;
         if above >= INCARNATION_MAX {
@@ -131,11 +131,11 @@ mod tests {
         for _ in 0..12 {
             own.schedule_bump_above(own.incarnation() + 3, MS(now));
             let due = own.due().unwrap();
-            assert!(due == MS(now) || own.take(MS(now)).is_none(), "a bump should not happen before it is due");
+            assert!(due == MS(now) || own.bump_if_due(MS(now)).is_none(), "a bump should not happen before it is due");
             pauses.push(due.ms_since(MS(now)));
             now += pauses.last().unwrap();
             let before = own.incarnation();
-            assert_eq!(own.take(MS(now)), Some(before + 4));
+            assert_eq!(own.bump_if_due(MS(now)), Some(before + 4));
         }
         assert_eq!(pauses, [0, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 128_000, 256_000, 300_000, 300_000]);
     }
@@ -145,8 +145,8 @@ mod tests {
         let mut own = OwnIncarnation::new(5);
         own.schedule_bump_above(9, MS(0));
         own.schedule_bump_above(7, MS(0));
-        assert_eq!((own.take(MS(0)), own.incarnation(), own.epoch()), (Some(10), 10, 10));
-        assert_eq!(own.take(MS(0)), None);
+        assert_eq!((own.bump_if_due(MS(0)), own.incarnation(), own.epoch()), (Some(10), 10, 10));
+        assert_eq!(own.bump_if_due(MS(0)), None);
     }
 
     #[test]
@@ -155,7 +155,7 @@ mod tests {
         let taken = [(5, 0), (SEEN - 9, 0), (SEEN - 9, 1)].map(|(first, ms)| {
             let mut own = OwnIncarnation::new(first);
             own.schedule_bump_above(SEEN, MS(ms));
-            own.take(MS(ms)).unwrap()
+            own.bump_if_due(MS(ms)).unwrap()
         });
         assert!(taken[0] != taken[1] && taken[1] != taken[2], "{taken:?}");
         assert!(taken.iter().all(|taken| (SEEN + 1..=SEEN + BUMP_JITTER_US).contains(taken)), "{taken:?}");
@@ -165,7 +165,7 @@ mod tests {
     fn no_bump_exceeds_the_maximum() {
         let mut own = OwnIncarnation::new(5);
         own.schedule_bump_above(INCARNATION_MAX, MS(0));
-        assert_eq!((own.take(MS(0)), own.is_exhausted(), own.incarnation()), (None, true, 5));
+        assert_eq!((own.bump_if_due(MS(0)), own.is_exhausted(), own.incarnation()), (None, true, 5));
         assert_eq!(INCARNATION_MAX, (1 << 53) - 1, "the maximum should be the largest safe integer in JSON");
     }
 }

@@ -30,7 +30,7 @@ pub struct Incoming {
     was_distant: bool,
     now: Instant,
     /// Whether the frontiers in the digest have already been recorded.
-    digest_learned: bool,
+    is_digest_recorded: bool,
     scans: u32,
     /// The number of entries that changed the state or the version vector. `changes_before` is its value at the start
     /// of the current chunk.
@@ -42,7 +42,7 @@ pub struct Incoming {
     has_gap: bool,
     /// Set if some chunk contained only known entries: the lowest version at which the row of such a chunk last
     /// advanced.
-    known: Option<u64>,
+    duplicate_version: Option<u64>,
     /// Whether the peer has dots that this node is missing and can store. An unknown row counts only if the row table
     /// has space for it.
     can_pull: bool,
@@ -51,9 +51,9 @@ pub struct Incoming {
     /// The number of changes in those rows that this node is missing.
     missing: u64,
     /// Whether the peer has unknown rows that fit into this node's row table.
-    unknown: bool,
+    has_unknown_rows: bool,
     /// Whether the message listed incarnations of members.
-    incarnations: bool,
+    has_incarnations: bool,
     /// Whether the digest lists the row of this node's current epoch.
     lists_own: bool,
     /// Whether equal vectors with different states may start a repair.
@@ -68,18 +68,18 @@ impl Incoming {
             met,
             was_distant: false,
             now,
-            digest_learned: met == Incarnation::Old,
+            is_digest_recorded: met == Incarnation::Old,
             scans: 0,
             changes: 0,
             changes_before: 0,
             refused: false,
             has_gap: false,
-            known: None,
+            duplicate_version: None,
             can_pull: false,
             rows_behind: 0,
             missing: 0,
-            unknown: false,
-            incarnations: false,
+            has_unknown_rows: false,
+            has_incarnations: false,
             lists_own: false,
             may_repair: true,
         }
@@ -146,7 +146,7 @@ impl Incoming {
     /// Whether the caller must record the digest's frontiers now. They are needed because a skip is accepted only up to
     /// the frontier that the sender has reported. Returns true once per message, and never for a stale incarnation.
     pub fn must_record_digest(&mut self) -> bool {
-        !core::mem::replace(&mut self.digest_learned, true)
+        !core::mem::replace(&mut self.is_digest_recorded, true)
     }
 
     /// Counts one search of the digest for a row. Returns false once the limit per message is reached.
@@ -158,7 +158,7 @@ impl Incoming {
 
     /// Whether the message had entries but none of them changed anything.
     fn made_no_progress(&self) -> bool {
-        self.changes == 0 && (self.refused || self.known.is_some() && !self.has_gap)
+        self.changes == 0 && (self.refused || self.duplicate_version.is_some() && !self.has_gap)
     }
 }
 
@@ -187,7 +187,7 @@ struct Comparison {
 impl<S: Product> Gossip<S> {
     /// Records a message from another implementation, which only proves that the peer is alive.
     pub fn mark_heard(&mut self, peer: NodeIndex, now: Instant) {
-        self.shared.peers.link_mut(peer).heard(now);
+        self.shared.peers.link_mut(peer).mark_heard(now);
     }
 
     /// Records that a peer has the same state as this node. `sum` is this node's short digest.
@@ -200,14 +200,14 @@ impl<S: Product> Gossip<S> {
     /// one, everything known about the peer's state is discarded and the view changes.
     pub fn meet(&mut self, peer: NodeIndex, incarnation: u64, now: Instant) -> Incoming {
         let was_distant = self.shared.is_distant(peer);
-        let met = self.shared.meet(peer, incarnation, now);
+        let met = self.shared.record_sender(peer, incarnation, now);
         match met {
             Incarnation::New => self.on_new_incarnation(peer, now),
             Incarnation::Old | Incarnation::Present => {}
         }
         let old = met == Incarnation::Old;
         if !old {
-            self.shared.peers.remember(peer);
+            self.shared.peers.track_vector(peer);
         }
         Incoming {
             was_distant: was_distant && met == Incarnation::Present,
@@ -235,7 +235,7 @@ impl<S: Product> Gossip<S> {
     pub fn end_chunk(&mut self, incoming: &mut Incoming, rows: &Rows<S>, row: Option<RowId>, to: u64) {
         if incoming.changes == incoming.changes_before {
             let moved = row.map(|row| rows.get(row).moved).filter(|moved| *moved > 0).unwrap_or(u64::MAX);
-            incoming.known = Some(incoming.known.unwrap_or(u64::MAX).min(moved));
+            incoming.duplicate_version = Some(incoming.duplicate_version.unwrap_or(u64::MAX).min(moved));
         }
         // A peer that sends a change from its own current epoch also has all earlier changes of that epoch.
         if let Some(id) = row
@@ -272,7 +272,7 @@ impl<S: Product> Gossip<S> {
     /// The frontier of `row` that the sender has reported in the message's incarnation.
     #[must_use]
     pub fn shown(&self, incoming: &Incoming, row: RowId) -> u64 {
-        if incoming.is_old() { 0 } else { self.known(incoming.from, row) }
+        if incoming.is_old() { 0 } else { self.known_frontier(incoming.from, row) }
     }
 
     /// Whether this node has all dots of a peer whose version vector has this hash. O(rows).
@@ -281,13 +281,13 @@ impl<S: Product> Gossip<S> {
         vector == rows.vector_hash() || rows.cover(self.shared.peers.vector(peer).unwrap_or(&[]), vector)
     }
 
-    fn known(&self, peer: NodeIndex, row: RowId) -> u64 {
+    fn known_frontier(&self, peer: NodeIndex, row: RowId) -> u64 {
         self.shared.peers.vector(peer).and_then(|known| known.get(row.at())).copied().unwrap_or(0)
     }
 
     /// Records a member's incarnation listed in the message. See [`Gossip::named`].
     pub fn incarnation_named(&mut self, incoming: &mut Incoming, node: NodeIndex, incarnation: u64) {
-        incoming.incarnations = true;
+        incoming.has_incarnations = true;
         self.named(node, incarnation, incoming.now);
     }
 
@@ -310,7 +310,7 @@ impl<S: Product> Gossip<S> {
             // Do not allocate a row just because a digest mentions it.
             let fits = rows.has_capacity_for_epoch(node, epoch);
             incoming.can_pull |= fits;
-            incoming.unknown |= fits;
+            incoming.has_unknown_rows |= fits;
             incoming.rows_behind += 1;
             incoming.missing = incoming.missing.saturating_add(frontier);
             return None;
@@ -354,7 +354,7 @@ impl<S: Product> Gossip<S> {
         let can_pull = incoming.can_pull && !incoming.made_no_progress();
         let Header { sum: theirs, want, full, control, .. } = *header;
         let (refuses, no_row) = (header.refuses != Refuses::Nothing, header.refuses == Refuses::Row);
-        let agreed = self.agree(&incoming, header, replica);
+        let agreed = self.update_agreement(&incoming, header, replica);
         self.select_digest_rows(&incoming, theirs, mine, rows);
         // An echo does not acknowledge entries that the peer refused.
         let echoed =
@@ -394,15 +394,15 @@ impl<S: Product> Gossip<S> {
             can_pull,
             want,
             data,
-            incarnations: incoming.incarnations,
-            unknown: incoming.unknown,
+            has_incarnations: incoming.has_incarnations,
+            has_unknown_rows: incoming.has_unknown_rows,
             far_behind: incoming.missing > MAX_UNREQUESTED_CHANGES,
             behind: incoming.rows_behind > 0,
             full,
             control,
         };
         let floor_us = if self.join_gc_round(from, header, agreed.same_view, replica) { header.floor_us } else { 0 };
-        self.received(observed, mine.short(), rows, now);
+        self.handle_received(observed, mine.short(), rows, now);
         Learned { repair_begins, is_without_row, floor_us }
     }
 
@@ -414,16 +414,22 @@ impl<S: Product> Gossip<S> {
         }
         self.named(peer, incarnation, now);
         (self.incarnation_of(peer) == Some(incarnation)).then(|| {
-            self.shared.peers.link_mut(peer).overheard();
+            self.shared.peers.link_mut(peer).mark_overheard();
             Incoming::new(peer, incarnation, Incarnation::Present, now)
         })
     }
 
     /// Like [`Gossip::learned`], for an overheard message. Returns [`Learned::floor_us`].
     pub(crate) fn overheard(&mut self, incoming: &Incoming, header: &Header<'_>, replica: &Replica<S>) -> u64 {
-        let Comparison { equal, same_view, .. } = self.agree(incoming, header, replica);
+        let Comparison { equal, same_view, .. } = self.update_agreement(incoming, header, replica);
         if let Active::Rumor(rumor) = &mut self.policy {
-            rumor.overheard(&mut self.shared, incoming.from, equal, incoming.is_behind() || !same_view, incoming.now);
+            rumor.handle_overheard(
+                &mut self.shared,
+                incoming.from,
+                equal,
+                incoming.is_behind() || !same_view,
+                incoming.now,
+            );
         }
         if self.join_gc_round(incoming.from, header, same_view, replica) { header.floor_us } else { 0 }
     }
@@ -434,7 +440,7 @@ impl<S: Product> Gossip<S> {
         let report = match theirs {
             Some(RESTARTING) if !incoming.is_behind() => Report::Restarting,
             Some(Sum { vector, .. }) if self.covers_sender(from, vector, replica) => {
-                self.shared.peers.catch_up(from);
+                self.shared.peers.mark_caught_up(from);
                 Report::Complete
             }
             Some(_) | None => Report::Missing,
@@ -447,13 +453,13 @@ impl<S: Product> Gossip<S> {
 
     /// Compares the digest and view of a message with this node's. If both are equal, merges the agreement sets.
     /// Otherwise removes the peer from the set, unless a newer message from that peer has already arrived.
-    fn agree(&mut self, incoming: &Incoming, header: &Header<'_>, replica: &Replica<S>) -> Comparison {
+    fn update_agreement(&mut self, incoming: &Incoming, header: &Header<'_>, replica: &Replica<S>) -> Comparison {
         let Incoming { from, now, .. } = *incoming;
         let mine = replica.sum();
         self.shared.refresh(mine.short());
         let view = self.shared.view_name();
         let shown = if self.keeps(Rule::Views) { header.view } else { Some(view) };
-        let newest = self.shared.peers.is_newest(from, header.number);
+        let newest = self.shared.peers.record_message_number(from, header.number);
         if newest && let Some(shown) = shown {
             let mine = (view, self.shared.view.version());
             let loss_timeout_us = self.loss_timeout_us(from);
@@ -487,14 +493,14 @@ impl<S: Product> Gossip<S> {
     /// Decides which rows the next digest to the peer lists in addition to those that have advanced.
     fn select_digest_rows(&mut self, incoming: &Incoming, theirs: Option<Sum>, mine: Sum, rows: &Rows<S>) {
         let from = incoming.from;
-        if let Some(moved) = incoming.known {
+        if let Some(moved) = incoming.duplicate_version {
             // The peer sent entries that this node already has, so it does not know this node's frontier.
             self.shared.peers.relist(from, moved - 1);
         }
         let differs = theirs.is_some_and(|theirs| theirs.vector != mine.vector) && incoming.rows_behind == 0;
         let is_missing_data = differs && self.shared.is_missing_data(from, rows);
         let is_unexplained = differs && !is_missing_data;
-        let (_, was_unexplained, _) = self.shared.peers.listed(from);
+        let (_, was_unexplained, _) = self.shared.peers.digest_progress(from);
         if is_unexplained && was_unexplained {
             // No listed row explains the difference, so it must be in a dormant row.
             self.shared.peers.reset_vector(from);

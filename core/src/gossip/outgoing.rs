@@ -65,7 +65,7 @@ pub struct Plan {
     sum: u64,
     now: Instant,
     is_member: bool,
-    /// See [`Gossip::notice`].
+    /// See [`Gossip::membership_notice`].
     notice: Option<DotRange>,
     is_withheld: bool,
 }
@@ -167,7 +167,7 @@ impl<S: Product> Gossip<S> {
         let may_follow = self.shared.peers.may_burst(to, now) || !self.shared.has_flow_control();
         let last = burst + 1 >= reasons.burst.max(1) || window <= max || (burst == 0 && !may_follow);
         let is_member = !S::MEMBERS_CHANGE || self.shared.ranks.contains(to);
-        let notice = if S::MEMBERS_CHANGE { self.notice(to, is_member, replica, now) } else { None };
+        let notice = if S::MEMBERS_CHANGE { self.membership_notice(to, is_member, replica, now) } else { None };
         Some(Plan { to, reasons, last, window, sum, now, is_member, notice, is_withheld: false })
     }
 
@@ -178,7 +178,13 @@ impl<S: Product> Gossip<S> {
     /// when it receives the entry. The same applies to a member that has restarted and stopped responding. A member
     /// with a known incarnation counts as heard, because it has responded to some other member. That does not help a
     /// newcomer that no member knows.
-    fn notice(&self, to: NodeIndex, is_member: bool, replica: &Replica<S>, now: Instant) -> Option<DotRange> {
+    fn membership_notice(
+        &self,
+        to: NodeIndex,
+        is_member: bool,
+        replica: &Replica<S>,
+        now: Instant,
+    ) -> Option<DotRange> {
         let members = &replica.store.members;
         let has_left = !is_member && members.status(self.shared.me()) == Some(Status::Out);
         let dot = members.dot(if has_left { self.shared.me() } else { to })?;
@@ -218,7 +224,7 @@ impl<S: Product> Gossip<S> {
             peer,
             // Ignore the recorded vector of a peer that may have restarted.
             vector: peers.vector(peer).filter(|_| plan.notice.is_none()).unwrap_or(&[]),
-            all: plan.notice.is_some() || peers.is_missing_dormant(peer),
+            includes_dormant: plan.notice.is_some() || peers.is_missing_dormant(peer),
             rumors: match &plan.notice {
                 Some(notice) => core::slice::from_ref(notice),
                 None if agrees || !reasons.rumors || is_withheld || avoids_gaps => &[],
@@ -228,7 +234,7 @@ impl<S: Product> Gossip<S> {
             assumed: offer.assumed.filter(|_| plan.notice.is_none() && !avoids_gaps),
             window: if self.has_window(offer) { plan.window } else { usize::MAX },
             first_row: resume.row,
-            rows: false,
+            includes_rows: false,
             digest_first: false,
             repair_from: None,
         };
@@ -238,7 +244,7 @@ impl<S: Product> Gossip<S> {
         if !is_open || self.needs_digest(plan, offer, &selection) {
             selection.digest_first = reasons.delta && offer.assumed.is_some();
         } else if !self.may_have_restarted(plan, replica) {
-            selection.rows = is_due || offer.assumed.is_none() && self.may_send_unrequested(plan, &selection);
+            selection.includes_rows = is_due || offer.assumed.is_none() && self.may_send_unrequested(plan, &selection);
         }
         selection.repair_from = (is_open && reasons.delta && peers.is_diverged(peer)).then_some(resume.repaired_to);
         selection
@@ -302,7 +308,7 @@ impl<S: Product> Gossip<S> {
             self.shared.peers.set_listed(to, ended.listed.rows.is_ok().then_some(version), past_from);
         }
         let key = self.shared.key();
-        let became_distant = self.shared.peers.link_mut(to).sent(key, now);
+        let became_distant = self.shared.peers.link_mut(to).record_sent(key, now);
         let sent = Sent {
             to,
             data: ended.last.is_some(),
@@ -311,9 +317,9 @@ impl<S: Product> Gossip<S> {
             want: ended.want,
             sum,
             became_distant,
-            last: is_end && self.shared.peers.done(),
+            last: is_end && self.shared.peers.dequeue(),
         };
-        self.sent(sent, rows, now);
+        self.handle_sent(sent, rows, now);
         self.sending.bytes += if ended.last.is_some() { bytes } else { 0 };
         self.sending.place = (!is_end).then_some(ended.end);
         if !is_end {
@@ -338,7 +344,7 @@ impl<S: Product> Gossip<S> {
             let truncated = (ended.ord > 0 || self.shared.fast_transfers.is_some()) && ended.end.phase != Phase::Done;
             self.shared.peers.record_entries_sent(to, last, bytes, burst + 1, truncated, now);
         }
-        self.shared.peers.burst(to, burst + 1, now);
+        self.shared.peers.record_burst(to, burst + 1, now);
         (self.sending.burst, self.sending.bytes) = (0, 0);
         if let Some(resume) = ended.resume(self.shared.peers.resume(to)) {
             self.shared.peers.set_resume(to, resume);
@@ -379,7 +385,8 @@ impl<'e, S: Product> Outgoing<'e, S> {
     /// Whether the message is a push that starts no digest exchange, and so lists only a few rows and incarnations.
     #[inline(always)]
     fn is_brief(&self) -> bool {
-        let is_push = self.selection.recent.is_some() && self.selection.rows && !self.selection.rumors.is_empty();
+        let is_push =
+            self.selection.recent.is_some() && self.selection.includes_rows && !self.selection.rumors.is_empty();
         is_push && self.plan.reasons.want == Want::Nothing && self.gossip.shared.ranks.len() > FULLY_LISTED_MEMBERS
     }
 
@@ -482,7 +489,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
     /// show a peer that it has missed older changes.
     pub fn digest(&self, mut write: impl FnMut(RowId, u64) -> bool) -> Listed {
         let rows = &self.selection.replica.causality.rows;
-        let (before, all, past_from) = self.gossip.shared.peers.listed(self.plan.to);
+        let (before, all, past_from) = self.gossip.shared.peers.digest_progress(self.plan.to);
         let Plan { is_member, notice, .. } = self.plan;
         let (ranks, me) = (&self.gossip.shared.ranks, self.gossip.shared.me());
         let is_brief = self.is_brief();
@@ -519,7 +526,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
             let id = RowId((start % count + step) % count);
             let row = rows.get(id);
             // Skip dormant rows unless the peer may be missing them: they cannot explain the difference.
-            let all = all && !is_brief && (self.selection.all || !rows.is_dormant(id));
+            let all = all && !is_brief && (self.selection.includes_dormant || !rows.is_dormant(id));
             if row.frontier == 0 || first(id, row) {
                 continue;
             }
@@ -551,7 +558,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
             listed,
             ord: self.control.map_or(0, |control| control.ord),
             repairs: self.selection.repair_from.is_some(),
-            has_rows: self.selection.rows,
+            has_rows: self.selection.includes_rows,
             full: delta && self.control.is_some() && done && !self.selection.digest_first,
             want,
         }

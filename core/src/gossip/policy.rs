@@ -164,18 +164,18 @@ pub(super) trait Policy<S: Storage> {
     /// Activates the strategy. From now on it may send to peers.
     fn start(&mut self, shared: &mut Shared<S>, reason: StartReason, now: Instant);
     /// Called when the fanout or interval has changed. Shortens armed timers immediately.
-    fn reconfigured(&mut self, shared: &mut Shared<S>, now: Instant);
+    fn apply_config(&mut self, shared: &mut Shared<S>, now: Instant);
     /// Called when a local change or a peer's entry has changed the state or version vector. Peers may be missing
     /// `range`. Never called on a node without peers. O(1).
-    fn news(&mut self, shared: &mut Shared<S>, lane: Lane, range: DotRange, now: Instant);
+    fn spread_change(&mut self, shared: &mut Shared<S>, lane: Lane, range: DotRange, now: Instant);
     /// Called after a peer's message was merged. O(1) for `rumor`; O(rows) for `relay`, which compares version vectors.
-    fn received(&mut self, shared: &mut Shared<S>, observed: Observed, rows: &Rows<S>, now: Instant);
+    fn handle_received(&mut self, shared: &mut Shared<S>, observed: Observed, rows: &Rows<S>, now: Instant);
     /// Called when a new incarnation of `member` has changed the view. The member may be this node.
-    fn view_changed(&mut self, shared: &mut Shared<S>, member: NodeIndex, now: Instant);
+    fn handle_view_change(&mut self, shared: &mut Shared<S>, member: NodeIndex, now: Instant);
     /// Returns the strategy's contribution to the message being built for `to`.
     fn offer(&self, shared: &Shared<S>, to: NodeIndex, now: Instant) -> Offer<'_>;
     /// Called after a message was written.
-    fn sent(&mut self, shared: &mut Shared<S>, sent: Sent, rows: &Rows<S>, now: Instant);
+    fn handle_sent(&mut self, shared: &mut Shared<S>, sent: Sent, rows: &Rows<S>, now: Instant);
     /// The time after which a message that has had no visible effect counts as lost.
     fn loss_timeout_us(&self, peer: NodeIndex) -> u64;
     /// The earliest deadline that the strategy keeps in its own state instead of [`Shared::timers`].
@@ -185,7 +185,7 @@ pub(super) trait Policy<S: Storage> {
     /// Runs each due timer once. O(peers), or O(peers · rows) for a relay's flush.
     fn timeout(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant);
     /// If all members are known to have this node's state, stops all timers and returns true.
-    fn settle(&mut self, shared: &mut Shared<S>) -> bool;
+    fn stop_if_converged(&mut self, shared: &mut Shared<S>) -> bool;
     /// Runs a round immediately: chooses `fanout` random peers and sends each what it is missing. Returns the number of
     /// peers chosen and the number of messages queued.
     fn round_now(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) -> (u64, u64);

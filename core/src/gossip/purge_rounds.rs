@@ -83,7 +83,7 @@ impl<S: Storage> TombstoneGc<S> {
     }
 
     /// The current round and the members reached in it.
-    pub(super) fn stated(&self) -> (u32, &Agreement<S>) {
+    pub(super) fn progress(&self) -> (u32, &Agreement<S>) {
         (self.round, &self.reached)
     }
 
@@ -94,7 +94,7 @@ impl<S: Storage> TombstoneGc<S> {
 
     /// The latest era whose tombstones can be purged, or 0 if there is none. Such tombstones existed at the start of a
     /// round that was followed by `rounds` more rounds.
-    pub(super) fn done(&self, rounds: u32) -> u32 {
+    pub(super) fn purgeable_era(&self, rounds: u32) -> u32 {
         if self.round < rounds { 0 } else { self.era.saturating_sub(rounds + 1) }
     }
 }
@@ -115,7 +115,7 @@ impl<S: Storage> Gossip<S> {
         self.shared.refresh(sum);
         let rounds = if self.keeps(Rule::SecondRound) { 2 } else { 1 };
         let gc = self.shared.gc.as_deref().filter(|_| !self.shared.is_settled() && self.keeps(Rule::Cut));
-        gc.map_or(u32::MAX, |gc| gc.done(rounds))
+        gc.map_or(u32::MAX, |gc| gc.purgeable_era(rounds))
     }
 
     /// Whether `epoch` may have ended, because its member has started again. The view reaches every node, whereas only
@@ -133,7 +133,7 @@ impl<S: Product> Gossip<S> {
     #[inline]
     pub(super) fn gc_round(&self, replica: &Replica<S>) -> Option<(u32, u64, &Agreement<S>)> {
         let map = &replica.store.map;
-        let (round, reached) = self.shared.gc.as_deref()?.stated();
+        let (round, reached) = self.shared.gc.as_deref()?.progress();
         let is_needed = !map.is_level_1() && (map.tombstones() > 0 || map.watermark().stamp_us > 0);
         is_needed.then(|| (round, self.shared.own.epoch(), reached))
     }
@@ -185,19 +185,19 @@ mod tests {
         let mut gc = gc();
         let era = gc.era();
         gc.join(NodeIndex(0), NodeIndex(1), 0, NOBODY);
-        assert_eq!((gc.stated().0, gc.stated().1.count()), (0, 2));
+        assert_eq!((gc.progress().0, gc.progress().1.count()), (0, 2));
         gc.join(NodeIndex(0), NodeIndex(1), 0, Holders::Listed(Digits::Bits { words: &[0b110], count: 1 }));
-        assert_eq!((gc.stated().0, gc.stated().1.count(), gc.era()), (1, 1, era + 1));
+        assert_eq!((gc.progress().0, gc.progress().1.count(), gc.era()), (1, 1, era + 1));
     }
 
     #[test]
     fn only_a_peer_exactly_one_round_ahead_advances_this_node() {
         let mut gc = gc();
         gc.join(NodeIndex(0), NodeIndex(1), 1, NOBODY);
-        assert_eq!((gc.stated().0, gc.stated().1.count()), (1, 2));
+        assert_eq!((gc.progress().0, gc.progress().1.count()), (1, 2));
         for round in [0, 3, u32::MAX] {
             gc.join(NodeIndex(0), NodeIndex(2), round, NOBODY);
-            assert_eq!((gc.stated().0, gc.stated().1.count()), (1, 2), "round {round}");
+            assert_eq!((gc.progress().0, gc.progress().1.count()), (1, 2), "round {round}");
         }
     }
 
@@ -207,14 +207,14 @@ mod tests {
         // The eras of tombstones created before round 0 and before round 1 of this view.
         let eras = [gc.era() - 1, gc.era()];
         let ahead = |gc: &mut TombstoneGc<Small>, round| gc.join(NodeIndex(0), NodeIndex(1), round, NOBODY);
-        assert_eq!(gc.done(2), 0);
+        assert_eq!(gc.purgeable_era(2), 0);
         ahead(&mut gc, 1);
-        assert_eq!(gc.done(2), 0);
+        assert_eq!(gc.purgeable_era(2), 0);
         ahead(&mut gc, 2);
-        assert_eq!(gc.done(2), eras[0]);
+        assert_eq!(gc.purgeable_era(2), eras[0]);
         ahead(&mut gc, 3);
-        assert_eq!(gc.done(2), eras[1]);
+        assert_eq!(gc.purgeable_era(2), eras[1]);
         gc.refresh(NodeIndex(0), 8);
-        assert_eq!((gc.done(2), gc.stated().0), (0, 0), "a view change should reset the GC rounds");
+        assert_eq!((gc.purgeable_era(2), gc.progress().0), (0, 0), "a view change should reset the GC rounds");
     }
 }

@@ -412,7 +412,7 @@ impl<S: Storage> Relay<S> {
 
 impl<S: Storage> Policy<S> for Relay<S> {
     fn start(&mut self, shared: &mut Shared<S>, reason: StartReason, now: Instant) {
-        self.reconfigured(shared, now);
+        self.apply_config(shared, now);
         if !shared.has_peers() {
             return;
         }
@@ -423,7 +423,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
         }
     }
 
-    fn reconfigured(&mut self, shared: &mut Shared<S>, now: Instant) {
+    fn apply_config(&mut self, shared: &mut Shared<S>, now: Instant) {
         self.pace(shared, now);
         let latest = after(now, self.interval_us);
         for timer in [&mut self.uplink.slot, &mut self.flush.at] {
@@ -434,7 +434,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
     }
 
     #[inline]
-    fn news(&mut self, shared: &mut Shared<S>, _: Lane, _: DotRange, now: Instant) {
+    fn spread_change(&mut self, shared: &mut Shared<S>, _: Lane, _: DotRange, now: Instant) {
         if self.is_adapted {
             self.count_load(shared, now);
         }
@@ -445,7 +445,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
         }
     }
 
-    fn received(&mut self, shared: &mut Shared<S>, observed: Observed, rows: &Rows<S>, now: Instant) {
+    fn handle_received(&mut self, shared: &mut Shared<S>, observed: Observed, rows: &Rows<S>, now: Instant) {
         if !self.keeps(Rule::Asking) {
             self.ask_at = NEVER;
         }
@@ -469,7 +469,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
         self.poll(shared, rows, now);
     }
 
-    fn view_changed(&mut self, shared: &mut Shared<S>, member: NodeIndex, now: Instant) {
+    fn handle_view_change(&mut self, shared: &mut Shared<S>, member: NodeIndex, now: Instant) {
         if member == shared.me() {
             // Echoes addressed to the previous incarnation no longer count.
             self.deliveries.all_mut().for_each(Delivery::clear_echoes);
@@ -509,7 +509,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
         self.poll(shared, rows, now);
     }
 
-    fn settle(&mut self, shared: &mut Shared<S>) -> bool {
+    fn stop_if_converged(&mut self, shared: &mut Shared<S>) -> bool {
         shared.is_settled()
     }
 
@@ -543,7 +543,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
         Offer { assumed: Some(self.assumed_of(shared, to)), control: Some(self.control(to, now)), ..Offer::default() }
     }
 
-    fn sent(&mut self, shared: &mut Shared<S>, sent: Sent, rows: &Rows<S>, now: Instant) {
+    fn handle_sent(&mut self, shared: &mut Shared<S>, sent: Sent, rows: &Rows<S>, now: Instant) {
         let Sent { to, data, delta, full, want, sum, .. } = sent;
         // Refused entries are retransmitted in the same way as lost ones.
         let full = full || (delta && self.delivery(to).refuses);

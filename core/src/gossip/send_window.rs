@@ -129,7 +129,7 @@ impl SendWindow {
     }
 
     /// Records that `messages` messages were sent back to back, and pauses if there were several.
-    pub(super) fn burst(&mut self, messages: u8, now: Instant) {
+    pub(super) fn record_burst(&mut self, messages: u8, now: Instant) {
         if messages > 1 {
             self.paused_until = now.plus_ms(BURST_PAUSE_MS * u64::from(messages));
         }
@@ -143,7 +143,7 @@ impl SendWindow {
     }
 
     /// Records that the transport is still transmitting a message. The timeout starts only afterwards.
-    pub(super) fn transmitting(&mut self, now: Instant) {
+    pub(super) fn record_transmitting(&mut self, now: Instant) {
         self.at = now.plus_ms(TRANSMITTING_MS);
     }
 
@@ -158,9 +158,9 @@ impl SendWindow {
 
     /// Records a burst of `messages` messages with `bytes` bytes of entries, ending with `last`. `truncated` means that
     /// more data follows after the peer replies.
-    pub(super) fn sent(&mut self, last: Goal, bytes: usize, messages: u8, truncated: bool, now: Instant) {
+    pub(super) fn record_sent(&mut self, last: Goal, bytes: usize, messages: u8, truncated: bool, now: Instant) {
         if self.is_overdue(now) {
-            self.lost();
+            self.record_loss();
         }
         if self.goal.is_none() {
             (self.since, self.bytes, self.after, self.messages) = (now, self.after, 0, 0);
@@ -187,7 +187,7 @@ impl SendWindow {
     }
 
     /// Treats the data in flight as lost. If the window was full, halves it and backs off.
-    pub(super) fn lost(&mut self) {
+    pub(super) fn record_loss(&mut self) {
         if self.is_full() {
             reached(Rare::WindowLost, true);
             self.tries = self.tries.saturating_add(1);
@@ -199,7 +199,7 @@ impl SendWindow {
     /// Records that the peer has not reached the goal, and that its frontier in the goal's row is `frontier`. If the
     /// frontier has advanced, the peer accepts entries and some were merely lost, so the backoff is reset and the
     /// result is true.
-    pub(super) fn short_of_goal(&mut self, row: RowId, frontier: u64) -> bool {
+    pub(super) fn record_frontier(&mut self, row: RowId, frontier: u64) -> bool {
         let has_advanced = self.shown.0 == row && self.shown.1 != frontier as u32;
         if has_advanced {
             self.tries = 0;
@@ -216,7 +216,7 @@ impl SendWindow {
     }
 
     /// Records that the goal and everything before it have arrived, and resizes the window.
-    pub(super) fn arrived(&mut self, now: Instant) {
+    pub(super) fn record_arrival(&mut self, now: Instant) {
         if self.bytes >= self.window / 2 {
             let took_ms = u32::try_from(now.ms_since(self.since)).unwrap_or(u32::MAX);
             self.expected_ms = took_ms.min(MAX_TIMEOUT_MS as u32);
@@ -228,12 +228,12 @@ impl SendWindow {
             }
         }
         let after = self.after;
-        self.done();
+        self.acknowledge_all();
         self.after = after;
     }
 
     /// Records that the peer has everything it was sent.
-    pub(super) fn done(&mut self) {
+    pub(super) fn acknowledge_all(&mut self) {
         (self.goal, self.bytes, self.after, self.messages, self.tries) = (None, 0, 0, 0, 0);
     }
 }
@@ -249,16 +249,16 @@ mod tests {
     #[test]
     fn the_window_grows_only_after_fast_delivery() {
         let mut flow = SendWindow::NEW;
-        flow.sent(LAST, WINDOW, 1, false, MS(0));
+        flow.record_sent(LAST, WINDOW, 1, false, MS(0));
         assert!(!flow.may_send(MS(100)), "a full window should block sending");
-        flow.arrived(MS(100));
+        flow.record_arrival(MS(100));
         assert!(flow.may_send(MS(100)));
         assert_eq!(flow.window(), 2 * WINDOW);
-        flow.sent(LAST, 2 * WINDOW, 1, false, MS(100));
-        flow.arrived(MS(1_100));
+        flow.record_sent(LAST, 2 * WINDOW, 1, false, MS(100));
+        flow.record_arrival(MS(1_100));
         assert_eq!(flow.window(), 2 * WINDOW);
-        flow.sent(LAST, 2 * WINDOW, 1, false, MS(1_100));
-        flow.arrived(MS(4_000));
+        flow.record_sent(LAST, 2 * WINDOW, 1, false, MS(1_100));
+        flow.record_arrival(MS(4_000));
         assert_eq!(flow.window(), WINDOW);
     }
 
@@ -267,21 +267,21 @@ mod tests {
         let mut flow = SendWindow::NEW;
         for ms in 0..10 {
             assert!(flow.may_send(MS(ms)));
-            flow.sent(LAST, 100, 1, false, MS(ms));
+            flow.record_sent(LAST, 100, 1, false, MS(ms));
         }
-        flow.arrived(MS(20));
+        flow.record_arrival(MS(20));
         assert_eq!(flow.window(), WINDOW);
-        (0..16).for_each(|ms| flow.sent(LAST, 1, 1, false, MS(ms)));
+        (0..16).for_each(|ms| flow.record_sent(LAST, 1, 1, false, MS(ms)));
         assert!(!flow.may_send(MS(16)), "the limit on messages in flight should block sending");
     }
 
     #[test]
     fn small_sends_do_not_extend_the_timeout() {
         let mut flow = SendWindow::NEW;
-        flow.sent(LAST, WINDOW, 1, false, MS(0));
+        flow.record_sent(LAST, WINDOW, 1, false, MS(0));
         let timeout_ms = (0..).find(|ms| flow.may_send(MS(*ms))).unwrap();
         for ms in (0..timeout_ms).step_by(100) {
-            flow.sent(Goal { row: RowId(1), seq: ms, ord: 0 }, 100, 1, false, MS(ms));
+            flow.record_sent(Goal { row: RowId(1), seq: ms, ord: 0 }, 100, 1, false, MS(ms));
             assert_eq!(flow.goal(), Some(LAST));
         }
         assert!(flow.may_send(MS(timeout_ms)));
@@ -293,23 +293,23 @@ mod tests {
         let mut now = 0;
         let mut pauses = std::vec::Vec::new();
         for _ in 0..8 {
-            flow.sent(LAST, WINDOW, 1, false, MS(now));
+            flow.record_sent(LAST, WINDOW, 1, false, MS(now));
             let pause = (0..).find(|ms| flow.may_send(MS(now + ms))).unwrap();
             pauses.push(pause);
             now += pause;
         }
         assert_eq!(pauses, [1_900, 3_800, 7_600, 15_200, 30_000, 30_000, 30_000, 30_000]);
-        flow.done();
-        flow.sent(LAST, WINDOW, 1, false, MS(now));
+        flow.acknowledge_all();
+        flow.record_sent(LAST, WINDOW, 1, false, MS(now));
         assert!(flow.may_send(MS(now + 1_900)), "the backoff should be reset");
     }
 
     #[test]
     fn pushes_into_a_full_window_do_not_postpone_its_timeout() {
         let mut flow = SendWindow::NEW;
-        flow.sent(LAST, WINDOW, 1, false, MS(0));
+        flow.record_sent(LAST, WINDOW, 1, false, MS(0));
         let timeout_ms = flow.loss_timeout_ms();
-        flow.sent(LAST, WINDOW, 1, false, MS(timeout_ms - 1));
+        flow.record_sent(LAST, WINDOW, 1, false, MS(timeout_ms - 1));
         assert!(flow.may_send(MS(timeout_ms)));
     }
 
@@ -317,12 +317,12 @@ mod tests {
     fn the_timeout_stops_growing_when_part_of_a_window_arrives() {
         let mut flow = SendWindow::NEW;
         let first_ms = flow.loss_timeout_ms();
-        flow.sent(LAST, WINDOW, 1, false, MS(0));
-        flow.short_of_goal(LAST.row, 3);
-        flow.sent(LAST, WINDOW, 1, false, MS(first_ms));
-        flow.short_of_goal(LAST.row, 3);
+        flow.record_sent(LAST, WINDOW, 1, false, MS(0));
+        flow.record_frontier(LAST.row, 3);
+        flow.record_sent(LAST, WINDOW, 1, false, MS(first_ms));
+        flow.record_frontier(LAST.row, 3);
         assert_eq!(flow.loss_timeout_ms(), 2 * first_ms);
-        flow.short_of_goal(LAST.row, 4);
+        flow.record_frontier(LAST.row, 4);
         assert_eq!(flow.loss_timeout_ms(), first_ms);
     }
 
@@ -330,7 +330,7 @@ mod tests {
     fn progress_corrects_a_timeout_that_a_loss_has_inflated() {
         let mut flow = SendWindow::NEW;
         let window = after(&mut flow, WINDOW, 6_000);
-        flow.sent(LAST, window, 1, false, MS(10_000));
+        flow.record_sent(LAST, window, 1, false, MS(10_000));
         flow.restart_timeout(MS(10_200));
         assert!(!flow.may_send(MS(11_799)) && flow.may_send(MS(11_800)));
     }
@@ -338,10 +338,10 @@ mod tests {
     #[test]
     fn the_timeout_starts_when_the_transport_has_finished() {
         let mut flow = SendWindow::NEW;
-        flow.sent(LAST, 1_000_000, 1, false, MS(0));
+        flow.record_sent(LAST, 1_000_000, 1, false, MS(0));
         for ms in (0..=60_000).step_by(500) {
             assert!(!flow.may_send(MS(ms)), "{ms}");
-            flow.transmitting(MS(ms));
+            flow.record_transmitting(MS(ms));
         }
         assert!(flow.is_transmitting(MS(60_999)) && !flow.is_transmitting(MS(61_000)));
         assert!(!flow.may_send(MS(62_899)) && flow.may_send(MS(62_900)));
@@ -350,25 +350,25 @@ mod tests {
     #[test]
     fn lost_bytes_are_no_longer_in_flight() {
         let mut flow = SendWindow::NEW;
-        flow.sent(LAST, WINDOW - 1, 1, false, MS(0));
-        flow.sent(LAST, 100, 1, false, MS(60_000));
+        flow.record_sent(LAST, WINDOW - 1, 1, false, MS(0));
+        flow.record_sent(LAST, 100, 1, false, MS(60_000));
         assert!(flow.may_send(MS(60_001)), "only the last 100 bytes should count as in flight");
     }
 
     #[test]
     fn a_burst_is_followed_by_a_pause() {
         let mut flow = SendWindow::NEW;
-        flow.burst(1, MS(0));
+        flow.record_burst(1, MS(0));
         assert!(flow.may_send(MS(0)));
-        flow.burst(4, MS(0));
+        flow.record_burst(4, MS(0));
         assert!(!flow.may_send(MS(399)) && !flow.may_burst(MS(399)));
         assert!(flow.may_send(MS(400)));
     }
 
     /// Sends `bytes`, acknowledges them after `took_ms`, and returns the new window size.
     fn after(flow: &mut SendWindow, bytes: usize, took_ms: u64) -> usize {
-        flow.sent(LAST, bytes, 1, false, MS(0));
-        flow.arrived(MS(took_ms));
+        flow.record_sent(LAST, bytes, 1, false, MS(0));
+        flow.record_arrival(MS(took_ms));
         flow.window()
     }
 
@@ -414,7 +414,7 @@ mod tests {
         for (took_ms, loss_timeout_ms) in [(100, 1_600), (400, 3_400), (500, 2_500), (1_000, 4_000), (60_000, 30_000)] {
             let mut flow = SendWindow::NEW;
             let window = after(&mut flow, WINDOW, took_ms);
-            flow.sent(LAST, window, 1, false, MS(100_000));
+            flow.record_sent(LAST, window, 1, false, MS(100_000));
             assert!(!flow.may_send(MS(100_000 + loss_timeout_ms - 1)), "{took_ms}");
             assert!(flow.may_send(MS(100_000 + loss_timeout_ms)), "{took_ms}");
         }
@@ -425,7 +425,7 @@ mod tests {
         let mut flow = SendWindow::NEW;
         let windows = [0, 100_000, 200_000, 300_000].map(|ms| {
             let window = flow.window();
-            flow.sent(LAST, window, 1, false, MS(ms));
+            flow.record_sent(LAST, window, 1, false, MS(ms));
             flow.window()
         });
         assert_eq!(windows, [WINDOW, WINDOW / 2, WINDOW / 4, WINDOW / 4]);

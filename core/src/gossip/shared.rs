@@ -167,12 +167,12 @@ impl<S: Storage> Shared<S> {
     }
 
     /// Records a message from `incarnation` of a peer, and compares that incarnation with the known one.
-    pub(super) fn meet(&mut self, peer: NodeIndex, incarnation: u64, now: Instant) -> Incarnation {
+    pub(super) fn record_sender(&mut self, peer: NodeIndex, incarnation: u64, now: Instant) -> Incarnation {
         if self.view.incarnation(peer).is_some_and(|known| incarnation < known) {
             return Incarnation::Old;
         }
         let met = if self.learn_incarnation(peer, incarnation) { Incarnation::New } else { Incarnation::Present };
-        self.peers.link_mut(peer).heard(now);
+        self.peers.link_mut(peer).mark_heard(now);
         met
     }
 
@@ -331,7 +331,7 @@ impl<S: Storage> Shared<S> {
             let Self { peers, agreement, ranks, me, .. } = self;
             let others = || ranks.iter().filter(|peer| peer != me);
             // Let a new member receive the existing dormant rows before adding more.
-            if peers.hold_dormant(rows, |peer| agreement.contains(peer), others()) {
+            if peers.record_dormant_holders(rows, |peer| agreement.contains(peer), others()) {
                 peers.make_dormant(rows, |peer| agreement.contains(peer), ranks, others());
             }
         }
@@ -350,17 +350,17 @@ impl<S: Storage> Shared<S> {
             let version = rows.seal();
             peers.make_dormant(rows, |_| true, ranks, others());
             for peer in others() {
-                let (_, _, past_from) = peers.listed(peer);
+                let (_, _, past_from) = peers.digest_progress(peer);
                 peers.set_listed(peer, Some(version), past_from);
             }
         }
         if rows.dormant() > 0 {
-            peers.hold_dormant(rows, |_| true, others());
+            peers.record_dormant_holders(rows, |_| true, others());
         }
         if view.has_changed_members() {
             // Every member is alive, even if only another member has heard it. Reset the links, or a member that
             // looks unreachable would first be sent a membership notice.
-            peers.links_mut().for_each(Link::confirmed);
+            peers.links_mut().for_each(Link::mark_confirmed);
         }
     }
 

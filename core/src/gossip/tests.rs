@@ -27,7 +27,7 @@ fn written(gossip: &mut Gossip<Small>) -> std::vec::Vec<(NodeIndex, Want)> {
     let mut written = std::vec::Vec::new();
     while let Some((to, why)) = gossip.shared.peers.first() {
         written.push((to, why.want));
-        gossip.shared.peers.done();
+        gossip.shared.peers.dequeue();
     }
     written
 }
@@ -169,6 +169,6 @@ fn an_equal_peer_is_notified_of_convergence() {
     gossip.start(MS(0));
     gossip.shared.refresh(1);
     gossip.shared.agreement.join_all();
-    gossip.received(Observed { equal: true, ..message(PEER.0) }, 1, &nothing(), MS(0));
+    gossip.handle_received(Observed { equal: true, ..message(PEER.0) }, 1, &nothing(), MS(0));
     assert_eq!(written(&mut gossip), [(PEER, Want::Nothing)]);
 }

@@ -53,7 +53,7 @@ impl<S: Storage> Gossip<S> {
     /// Records that the transport is still transmitting entries to `peer`. Does nothing if `peer` is not a member.
     pub(crate) fn note_transmitting(&mut self, peer: NodeIndex, now: Instant) {
         if peer != self.shared.me() && self.shared.ranks.contains(peer) {
-            self.shared.peers.transmitting(peer, now);
+            self.shared.peers.record_transmitting(peer, now);
         }
     }
 

@@ -99,7 +99,7 @@ impl<S: Storage> Gossip<S> {
         // The head of the queue may be in the middle of a burst.
         let mut is_sending = self.sending.is_in_burst();
         while let Some((peer, reasons)) = peers.first().filter(|(peer, _)| Some(*peer) != first_kept) {
-            peers.done();
+            peers.dequeue();
             if core::mem::take(&mut is_sending) || peers.link(peer).heard_at().is_some() || is_awaited(peer) {
                 first_kept.get_or_insert(peer);
                 peers.enqueue(peer, reasons);

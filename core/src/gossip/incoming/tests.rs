@@ -42,7 +42,7 @@ fn a_peer_with_equal_state_and_view_agrees_and_has_all_rows() {
     let decoded = decoded(&gossip, replica.sum(), 1);
     gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
     assert!(gossip.agreement().contains(PEER));
-    assert_eq!((gossip.known(PEER, OWN_ROW), gossip.shared.peers.own_acked(PEER)), (1, 1));
+    assert_eq!((gossip.known_frontier(PEER, OWN_ROW), gossip.shared.peers.own_acked(PEER)), (1, 1));
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn an_excessive_claim_on_an_own_row_is_not_recorded() {
     change(&mut replica, 1);
     let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
     assert_eq!(gossip.digest_shown(&mut incoming, &mut replica, (ME, INCARNATION), 9), Some(OWN_ROW));
-    assert_eq!(gossip.known(PEER, OWN_ROW), 1, "the claim should be capped at this node's frontier");
+    assert_eq!(gossip.known_frontier(PEER, OWN_ROW), 1, "the claim should be capped at this node's frontier");
     assert_eq!((incoming.rows_behind, incoming.can_pull), (0, false));
 }
 
@@ -93,9 +93,9 @@ fn longer_or_unknown_rows_of_a_peer_count_as_missing() {
     assert_eq!(gossip.digest_shown(&mut incoming, &mut replica, (OTHER, INCARNATION), 1), None);
     assert_eq!((incoming.rows_behind, incoming.can_pull), (0, false));
     gossip.digest_shown(&mut incoming, &mut replica, (OTHER, INCARNATION), 2);
-    assert_eq!((incoming.rows_behind, incoming.can_pull, incoming.unknown), (1, true, false));
+    assert_eq!((incoming.rows_behind, incoming.can_pull, incoming.has_unknown_rows), (1, true, false));
     gossip.digest_shown(&mut incoming, &mut replica, (PEER, INCARNATION), 2);
-    assert_eq!((incoming.rows_behind, incoming.unknown), (2, true));
+    assert_eq!((incoming.rows_behind, incoming.has_unknown_rows), (2, true));
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn a_change_in_the_senders_epoch_implies_all_earlier_ones() {
         incoming.begin_chunk();
         gossip.end_chunk(&mut incoming, &replica.causality.rows, Some(row), 7);
     }
-    assert_eq!([present, past, other].map(|row| gossip.known(PEER, row)), [7, 0, 0]);
+    assert_eq!([present, past, other].map(|row| gossip.known_frontier(PEER, row)), [7, 0, 0]);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn frontiers_from_a_stale_incarnation_are_ignored() {
     assert!(old.is_old() && !old.must_record_digest());
     assert_eq!(gossip.shown(&old, OWN_ROW), 0);
     gossip.end_chunk(&mut old, &replica.causality.rows, Some(OWN_ROW), 9);
-    assert_eq!(gossip.known(PEER, OWN_ROW), 4);
+    assert_eq!(gossip.known_frontier(PEER, OWN_ROW), 4);
     gossip.learned_from_old_incarnation(&old);
     assert!(gossip.is_waiting(), "a notification to the peer should be queued");
 }
@@ -235,10 +235,10 @@ fn each_chunk_is_classified_as_known_or_new_separately() {
         DotRange { row: OWN_ROW, from: 0, to: 1, source: Some(PEER) },
     );
     gossip.end_chunk(&mut incoming, rows, None, 1);
-    assert_eq!(incoming.known, None);
+    assert_eq!(incoming.duplicate_version, None);
     incoming.begin_chunk();
     gossip.end_chunk(&mut incoming, rows, None, 3);
-    assert_eq!(incoming.known, Some(u64::MAX));
+    assert_eq!(incoming.duplicate_version, Some(u64::MAX));
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn two_unexplained_vector_mismatches_reset_the_recorded_vector() {
         let incoming = gossip.meet(PEER, INCARNATION, NOW);
         let decoded = decoded(&gossip, sum, 1);
         gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
-        gossip.known(PEER, OWN_ROW)
+        gossip.known_frontier(PEER, OWN_ROW)
     });
     assert_eq!(known, [1, 1, 0]);
 }

@@ -77,12 +77,12 @@ pub(super) struct Selection<'e, S: Product> {
     /// The peer's known frontier in each row. Rows beyond the slice count as 0.
     pub(super) vector: &'e [u64],
     /// Whether the peer may be missing dormant rows.
-    pub(super) all: bool,
+    pub(super) includes_dormant: bool,
     pub(super) rumors: &'e [DotRange],
     /// What the peer is assumed to have in addition to `vector`.
     pub(super) assumed: Option<Assumed<'e>>,
     /// Whether the entries that the peer is missing follow the rumors. `recent` restricts them to those changes.
-    pub(super) rows: bool,
+    pub(super) includes_rows: bool,
     pub(super) recent: Option<&'e [DotRange]>,
     /// Whether to ask for the peer's digest before sending it any entries.
     pub(super) digest_first: bool,
@@ -107,7 +107,7 @@ impl<'e, S: Product> Selection<'e, S> {
     }
 
     fn rows_start(&self) -> Position {
-        if self.rows { Phase::Rows.at_start() } else { self.repair_start() }
+        if self.includes_rows { Phase::Rows.at_start() } else { self.repair_start() }
     }
 
     fn repair_start(&self) -> Position {
@@ -133,7 +133,7 @@ impl<'e, S: Product> Selection<'e, S> {
             // by zero.
             while step < end {
                 let at = (first + step) % count.max(1);
-                let next = rows.next_awake(self.all, at as usize).min(count as usize) as u32;
+                let next = rows.next_awake(self.includes_dormant, at as usize).min(count as usize) as u32;
                 step += next - at;
                 if next < count {
                     step += 1;
@@ -153,7 +153,8 @@ impl<'e, S: Product> Selection<'e, S> {
         page: &mut impl Page,
     ) -> (Position, Option<(RowId, u64)>) {
         page.bound(self.window);
-        let mut writing = Writing { page, last: None, vector: self.vector, all: self.all };
+        let mut writing =
+            ChunkWriter { page, last: None, vector: self.vector, includes_dormant: self.includes_dormant };
         let end = self.visit(start, end, &mut writing);
         (end, writing.last)
     }
@@ -179,7 +180,7 @@ impl<'e, S: Product> Selection<'e, S> {
         for (step, range) in (start.step..).zip(self.rumors.get(start.step as usize..).unwrap_or(&[])) {
             if range.is_news_to(self.peer, self.vector) {
                 let sent = if step == start.step { start.seq } else { 0 };
-                let from = range.from.max(sent).max(self.known(range.row).min(range.to));
+                let from = range.from.max(sent).max(self.known_frontier(range.row).min(range.to));
                 let truncated = |seq| Position { phase: Phase::Rumors, step, seq };
                 visitor.visit_range(self.replica, range.row, from, range.to).map_err(truncated)?;
             }
@@ -243,7 +244,7 @@ impl<'e, S: Product> Selection<'e, S> {
     /// Whether dots of this row are sent because the peer is missing them. The digest must then list the row, because a
     /// receiver accepts a skip only up to the frontier in the digest.
     pub(super) fn is_missing_data(&self, id: RowId, row: &Row) -> bool {
-        self.rows && self.start_of(id).is_some_and(|start| start < row.frontier)
+        self.includes_rows && self.start_of(id).is_some_and(|start| start < row.frontier)
     }
 
     /// Whether the dots of this row may include a skip, or are so many that listing the row costs little.
@@ -258,17 +259,17 @@ impl<'e, S: Product> Selection<'e, S> {
     /// Counts the changes that would follow the rumors. O(rows · recent changes).
     pub(super) fn count_changes(&self) -> u64 {
         let missing = |(id, row): (RowId, &Row)| Some(row.frontier.saturating_sub(self.start_of(id)?));
-        self.replica.causality.rows.awake(self.all).filter_map(missing).fold(0, u64::saturating_add)
+        self.replica.causality.rows.awake(self.includes_dormant).filter_map(missing).fold(0, u64::saturating_add)
     }
 
     /// The sequence number after which a row is sent; `None` if it has no recent change for the peer.
     fn start_of(&self, id: RowId) -> Option<u64> {
-        let Some(recent) = self.recent else { return Some(self.known(id)) };
+        let Some(recent) = self.recent else { return Some(self.known_frontier(id)) };
         let news = recent.iter().filter(|range| range.row == id && range.is_news_to(self.peer, self.vector));
-        Some(news.map(|range| range.from).min()?.max(self.known(id)))
+        Some(news.map(|range| range.from).min()?.max(self.known_frontier(id)))
     }
 
-    fn known(&self, id: RowId) -> u64 {
+    fn known_frontier(&self, id: RowId) -> u64 {
         let shown = self.vector.get(id.at()).copied().unwrap_or(0);
         match &self.assumed {
             Some(assumed) => shown.max(assumed.frontier(self.peer, id, self.replica.causality.rows.get(id))),
@@ -278,7 +279,7 @@ impl<'e, S: Product> Selection<'e, S> {
 
     /// If a message starting at `start` has exactly one entry and that entry is a value of the set, returns the value.
     pub(super) fn only_value(&self, start: Position) -> Option<Value<'e>> {
-        let mut first = First { entries: 0, row: RowId(0), seq: 0 };
+        let mut first = FirstEntry { entries: 0, row: RowId(0), seq: 0 };
         self.visit(start, None, &mut first);
         if first.entries != 1 {
             return None;
@@ -290,13 +291,13 @@ impl<'e, S: Product> Selection<'e, S> {
 }
 
 /// Finds the first entry, and whether there is a second one.
-struct First {
+struct FirstEntry {
     entries: u32,
     row: RowId,
     seq: u64,
 }
 
-impl<S: Product> Visitor<S> for First {
+impl<S: Product> Visitor<S> for FirstEntry {
     fn visit_range(&mut self, replica: &Replica<S>, row: RowId, from: u64, to: u64) -> Result<(), u64> {
         for (seq, _) in entries_between(&replica.store, &replica.causality, row, from, to) {
             self.entries += 1;
@@ -310,16 +311,16 @@ impl<S: Product> Visitor<S> for First {
 }
 
 /// Writes each range as a chunk, until the page is full.
-struct Writing<'p, P: Page> {
+struct ChunkWriter<'p, P: Page> {
     page: &'p mut P,
     /// The last dot written.
     last: Option<(RowId, u64)>,
-    /// `vector` and `all` are copied from [`Selection`].
+    /// `vector` and `includes_dormant` are copied from [`Selection`].
     vector: &'p [u64],
-    all: bool,
+    includes_dormant: bool,
 }
 
-impl<P: Page> Writing<'_, P> {
+impl<P: Page> ChunkWriter<'_, P> {
     /// Writes the holes after `covered` up to `last`, and the dots before each, as separate skips. Returns false if one
     /// does not fit.
     #[inline(always)]
@@ -336,11 +337,11 @@ impl<P: Page> Writing<'_, P> {
     }
 }
 
-impl<S: Product, P: Page> Visitor<S> for Writing<'_, P> {
+impl<S: Product, P: Page> Visitor<S> for ChunkWriter<'_, P> {
     fn visit_range(&mut self, replica: &Replica<S>, row: RowId, from: u64, to: u64) -> Result<(), u64> {
         let rows = &replica.causality.rows;
         let shown = |id: RowId| self.vector.get(id.at()).copied().unwrap_or(0);
-        let is_missing_data = |id| (self.all || !rows.is_dormant(id)) && shown(id) < rows.get(id).frontier;
+        let is_missing_data = |id| (self.includes_dormant || !rows.is_dormant(id)) && shown(id) < rows.get(id).frontier;
         let to = if may_be_archived(&replica.causality, row, is_missing_data) {
             // End the range at the first skip. The peer requests the rest as if it had been lost.
             let entries = entries_between(&replica.store, &replica.causality, row, from, to);

@@ -357,7 +357,7 @@ fn a_peer_without_a_recorded_vector_is_sent_what_it_requests() {
         let mut sender = Sender::new(3, 2);
         sender.arm_tick();
         if heard {
-            sender.gossip.shared.peers.link_mut(PEER).heard(NOW);
+            sender.gossip.shared.peers.link_mut(PEER).mark_heard(NOW);
         }
         sender.send(PEER, delta, 1);
         assert_eq!(sender.entries(9).concat().len(), entries, "{heard} {delta}");
@@ -419,8 +419,8 @@ fn a_push_includes_older_changes_only_beside_the_counter() {
     for (has_counter, entries) in [(false, &[(0, 1)][..]), (true, &[(0, 1), (1, 1), (1, 2)])] {
         let mut sender = Sender::new(3, 0);
         sender.merge(OTHER, 2);
-        sender.gossip.shared.peers.link_mut(PEER).heard(NOW);
-        sender.gossip.shared.peers.remember(PEER);
+        sender.gossip.shared.peers.link_mut(PEER).mark_heard(NOW);
+        sender.gossip.shared.peers.track_vector(PEER);
         sender.change(7);
         if has_counter {
             sender.arm_tick();
@@ -433,7 +433,7 @@ fn a_push_includes_older_changes_only_beside_the_counter() {
 fn recent_changes_are_repeated_to_a_peer_that_answers() {
     let mut sender = Sender::new(3, 2);
     assert_eq!(pushed(&mut sender).len(), 2);
-    sender.gossip.shared.peers.link_mut(OTHER).suspected();
+    sender.gossip.shared.peers.link_mut(OTHER).mark_suspected();
     [PEER, OTHER].into_iter().for_each(|peer| sender.send(peer, false, 6));
     assert_eq!(sender.entries(9), [&[(0, 1), (0, 2)][..], &[]]);
 }
@@ -456,8 +456,8 @@ fn a_push_in_a_large_cluster_lists_the_peers_row_the_rows_of_skips_and_four_more
 fn a_rumor_beyond_a_gap_is_sent_once_along_with_earlier_entries() {
     let mut sender = Sender::new(3, 0);
     let row = merge_beyond(&mut sender, OTHER, &[3, 5]);
-    sender.gossip.shared.peers.link_mut(PEER).heard(NOW);
-    sender.gossip.shared.peers.remember(PEER);
+    sender.gossip.shared.peers.link_mut(PEER).mark_heard(NOW);
+    sender.gossip.shared.peers.track_vector(PEER);
     sender.arm_tick();
     sender.gossip.news(Lane::Push, DotRange { row, from: 4, to: 5, source: None }, NOW);
     assert_eq!(pushed(&mut sender), [(1, 5), (1, 3)]);
@@ -478,7 +478,7 @@ fn a_relay_waits_for_the_echo_of_a_truncated_message() {
     for (strategy, then) in [(Strategy::Rumor, &[(0, 2), (0, 3)][..]), (Strategy::Relay, &[][..])] {
         let mut sender = Sender::new(3, 3);
         sender.gossip.use_strategy(strategy, NOW);
-        sender.gossip.shared.peers.remember(PEER);
+        sender.gossip.shared.peers.track_vector(PEER);
         sender.send(PEER, true, 1);
         let first = sender.write(1, 9).unwrap();
         assert_eq!((first.entries, first.want), (std::vec![(0, 1)], Want::Reply));
@@ -540,7 +540,7 @@ fn a_message_without_entries_does_not_use_the_window() {
 fn rumors_count_against_the_window() {
     let mut sender = Sender::new(3, 0);
     // No version vector is kept for the peer.
-    sender.gossip.shared.peers.link_mut(PEER).heard(NOW);
+    sender.gossip.shared.peers.link_mut(PEER).mark_heard(NOW);
     sender.bytes = sender.gossip.shared.peers.window(PEER);
     sender.change(7);
     assert_eq!(pushed(&mut sender), [(0, 1)]);

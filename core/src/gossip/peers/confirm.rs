@@ -22,7 +22,7 @@ impl<S: Storage> Peers<S> {
     }
 
     /// Records that this node has everything the peer has.
-    pub(in crate::gossip) fn catch_up(&mut self, peer: NodeIndex) {
+    pub(in crate::gossip) fn mark_caught_up(&mut self, peer: NodeIndex) {
         self.peers.get_mut(peer).caught_up = true;
     }
 

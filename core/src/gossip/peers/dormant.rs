@@ -37,7 +37,7 @@ impl<S: Storage> Peers<S> {
     /// Records which of `others` have all dormant rows. `agrees` returns whether a peer has this node's whole state.
     /// Returns false if a responsive peer may be missing a dormant row. O(peers), plus O(rows) for each peer not yet
     /// known to have them.
-    pub(in crate::gossip) fn hold_dormant(
+    pub(in crate::gossip) fn record_dormant_holders(
         &mut self,
         rows: &Rows<S>,
         agrees: impl Fn(NodeIndex) -> bool,

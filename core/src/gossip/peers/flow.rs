@@ -32,11 +32,11 @@ impl<S: Storage> Peers<S> {
     }
 
     /// Records that a peer was sent `messages` messages back to back.
-    pub(in crate::gossip) fn burst(&mut self, peer: NodeIndex, messages: u8, now: Instant) {
-        self.peers.get_mut(peer).flow.burst(messages, now);
+    pub(in crate::gossip) fn record_burst(&mut self, peer: NodeIndex, messages: u8, now: Instant) {
+        self.peers.get_mut(peer).flow.record_burst(messages, now);
     }
 
-    /// Records that a peer was sent entries. See `SendWindow::sent`.
+    /// Records that a peer was sent entries. See `SendWindow::record_sent`.
     pub(in crate::gossip) fn record_entries_sent(
         &mut self,
         peer: NodeIndex,
@@ -46,11 +46,11 @@ impl<S: Storage> Peers<S> {
         truncated: bool,
         now: Instant,
     ) {
-        self.peers.get_mut(peer).flow.sent(last, bytes, messages, truncated, now);
+        self.peers.get_mut(peer).flow.record_sent(last, bytes, messages, truncated, now);
         if self.is_catching_up(peer) {
             // A transfer changes its row with each part, and progress shows only against the frontier before that part.
             let frontier = self.vector(peer).and_then(|vector| vector.get(last.row.at())).copied();
-            self.peers.get_mut(peer).flow.short_of_goal(last.row, frontier.unwrap_or(0));
+            self.peers.get_mut(peer).flow.record_frontier(last.row, frontier.unwrap_or(0));
         }
     }
 
@@ -72,8 +72,8 @@ impl<S: Storage> Peers<S> {
         let frontier = known.and_then(|known| known.frontiers.get(row.at())).copied();
         let flow = &mut self.peers.get_mut(peer).flow;
         if frontier.is_some_and(|frontier| frontier >= seq) || (ord > 0 && echoed >= ord) {
-            flow.arrived(now);
-        } else if flow.short_of_goal(row, frontier.unwrap_or(0)) && flow.is_catching_up {
+            flow.record_arrival(now);
+        } else if flow.record_frontier(row, frontier.unwrap_or(0)) && flow.is_catching_up {
             flow.restart_timeout(now);
         }
     }
@@ -83,9 +83,9 @@ impl<S: Storage> Peers<S> {
         self.peers.get_mut(peer).flow.end_pause_if_acknowledged();
     }
 
-    /// See `SendWindow::transmitting`.
-    pub(in crate::gossip) fn transmitting(&mut self, peer: NodeIndex, now: Instant) {
-        self.peers.get_mut(peer).flow.transmitting(now);
+    /// See `SendWindow::record_transmitting`.
+    pub(in crate::gossip) fn record_transmitting(&mut self, peer: NodeIndex, now: Instant) {
+        self.peers.get_mut(peer).flow.record_transmitting(now);
     }
 
     /// Whether the transport is still transmitting entries to a peer.
@@ -101,8 +101,8 @@ impl<S: Storage> Peers<S> {
     }
 
     /// Treats the entries in flight to a peer as lost.
-    pub(in crate::gossip) fn lost(&mut self, peer: NodeIndex) {
-        self.peers.get_mut(peer).flow.lost();
+    pub(in crate::gossip) fn record_loss(&mut self, peer: NodeIndex) {
+        self.peers.get_mut(peer).flow.record_loss();
     }
 
     /// Whether a peer's send window is half full, so that an acknowledgement is needed soon.

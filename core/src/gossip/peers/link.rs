@@ -70,7 +70,7 @@ impl Link {
     }
 
     /// A message with the digest and view `key` was sent to the peer. Returns true if the peer has become distant.
-    pub(in crate::gossip) fn sent(&mut self, key: u64, now: Instant) -> bool {
+    pub(in crate::gossip) fn record_sent(&mut self, key: u64, now: Instant) -> bool {
         let was_distant = self.state.is_distant();
         (self.sent_at, self.sent_key) = (now, key);
         self.unanswered = self.unanswered.saturating_add(1);
@@ -91,12 +91,12 @@ impl Link {
     }
 
     /// A message from the peer to this node has arrived.
-    pub(in crate::gossip) fn heard(&mut self, now: Instant) {
+    pub(in crate::gossip) fn mark_heard(&mut self, now: Instant) {
         (self.state, self.attempts, self.unanswered, self.heard_at) = (LinkState::Responsive, 0, 0, now);
     }
 
     /// A message from the peer to another member has arrived. That does not prove that the peer hears this node.
-    pub(in crate::gossip) fn overheard(&mut self) {
+    pub(in crate::gossip) fn mark_overheard(&mut self) {
         self.state = match self.state {
             LinkState::Unknown => LinkState::Responsive,
             LinkState::OutOfRange => LinkState::Lost,
@@ -105,13 +105,13 @@ impl Link {
     }
 
     /// Other members have confirmed that the peer is running and knows the cluster.
-    pub(in crate::gossip) fn confirmed(&mut self) {
+    pub(in crate::gossip) fn mark_confirmed(&mut self) {
         let state = if self.heard_at == NEVER { LinkState::Unknown } else { LinkState::Responsive };
         (self.state, self.attempts, self.unanswered) = (state, 0, 0);
     }
 
     /// The peer may have lost its state, so its earlier messages prove nothing. Its next one resolves the doubt.
-    pub(in crate::gossip) fn suspected(&mut self) {
+    pub(in crate::gossip) fn mark_suspected(&mut self) {
         self.heard_at = NEVER;
         if self.state.is_healthy() {
             self.degrade();
@@ -166,9 +166,9 @@ mod tests {
     fn link(was_heard: bool, unanswered: usize) -> Link {
         let mut link = Link::NEW;
         if was_heard {
-            link.heard(MS(0));
+            link.mark_heard(MS(0));
         }
-        (0..unanswered).for_each(|_| _ = link.sent(7, MS(0)));
+        (0..unanswered).for_each(|_| _ = link.record_sent(7, MS(0)));
         link
     }
 
@@ -182,21 +182,21 @@ mod tests {
         assert_eq!([3, 4, 300].map(|count| link(false, count).state()), [Unknown, OutOfRange, OutOfRange]);
         let mut link = link(false, 300);
         assert_eq!(link.unanswered(), u8::MAX);
-        link.heard(MS(1));
+        link.mark_heard(MS(1));
         assert_eq!((link.state(), link.unanswered(), link.heard_at()), (Responsive, 0, Some(MS(1))));
     }
 
     #[test]
     fn only_the_message_that_makes_a_peer_distant_reports_it() {
         let mut link = link(true, 0);
-        assert!((1..=20).filter(|_| link.sent(7, MS(0))).eq([8]));
+        assert!((1..=20).filter(|_| link.record_sent(7, MS(0))).eq([8]));
     }
 
     #[test]
     fn overhearing_shows_that_a_peer_is_in_range_but_is_no_answer() {
         for (mut link, state) in [(link(false, 3), Responsive), (link(false, 4), Lost), (link(true, 4), Doubtful)] {
             let unanswered = link.unanswered();
-            link.overheard();
+            link.mark_overheard();
             assert_eq!((link.state(), link.unanswered()), (state, unanswered));
         }
     }
@@ -205,9 +205,9 @@ mod tests {
     fn a_suspected_peer_is_not_healthy_until_it_is_confirmed() {
         for (was_heard, state) in [(true, Doubtful), (false, OutOfRange)] {
             let mut link = link(was_heard, 0);
-            link.suspected();
+            link.mark_suspected();
             assert_eq!((link.state(), link.heard_at()), (state, None));
-            link.confirmed();
+            link.mark_confirmed();
             assert_eq!(link.state(), Unknown);
         }
     }
@@ -215,10 +215,10 @@ mod tests {
     #[test]
     fn an_unanswered_digest_is_not_repeated_within_500_ms() {
         let mut link = Link::NEW;
-        link.sent(7, MS(1_000));
+        link.record_sent(7, MS(1_000));
         assert_eq!(link.next_digest(7), MS(1_500));
         assert_eq!(link.next_digest(8), Instant::ZERO, "a different digest should be due immediately");
-        link.heard(MS(1_100));
+        link.mark_heard(MS(1_100));
         assert_eq!(link.next_digest(7), Instant::ZERO);
     }
 

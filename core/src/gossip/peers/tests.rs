@@ -22,11 +22,11 @@ const LOSS_TIMEOUT_US: u64 = 500_000;
 fn a_new_incarnation_resets_the_peer_state() {
     let mut peers = peers(3);
     peers.begin_incarnation(A);
-    peers.link_mut(A).heard(MS(10));
-    peers.link_mut(A).sent(7, MS(20));
+    peers.link_mut(A).mark_heard(MS(10));
+    peers.link_mut(A).record_sent(7, MS(20));
     peers.learn(A, ROW, 9);
     peers.learn_own(A, 9);
-    peers.is_newest(A, Some(50));
+    peers.record_message_number(A, Some(50));
     peers.record_peer_view(A, 3, (3, 4), LOSS_TIMEOUT_US, MS(20));
     peers.set_listed(A, Some(6), 2);
     peers.set_resume(A, Resume { row: 5, repaired_to: 5 });
@@ -42,9 +42,13 @@ fn a_new_incarnation_resets_the_peer_state() {
         "the send history should be reset"
     );
     assert_eq!((peers.vector(A), peers.own_acked(A)), (Some(&[][..]), 0), "the acknowledged versions should be reset");
-    assert!(peers.is_newest(A, Some(1)), "the message number should be reset");
+    assert!(peers.record_message_number(A, Some(1)), "the message number should be reset");
     assert_eq!((peers.is_missing_view(A, 3), peers.view_version(A)), (true, 0), "the peer's view should be reset");
-    assert_eq!((peers.listed(A), peers.resume(A)), ((0, false, 0), Resume::default()), "listing should restart");
+    assert_eq!(
+        (peers.digest_progress(A), peers.resume(A)),
+        ((0, false, 0), Resume::default()),
+        "listing should restart"
+    );
     assert!(
         !peers.any_without_row() && !peers.is_diverged(A) && peers.may_send_entries(A, MS(21)),
         "the missing-row flag, divergence and the send window should be reset"
@@ -63,9 +67,9 @@ fn a_queued_message_survives_a_new_incarnation() {
 fn a_message_is_newest_if_its_number_is_the_highest() {
     let mut peers = peers(3);
     let numbers = [Some(3), Some(3), Some(2), Some(9), Some(8), None, Some(10)];
-    let newest: Vec<bool> = numbers.into_iter().map(|number| peers.is_newest(A, number)).collect();
+    let newest: Vec<bool> = numbers.into_iter().map(|number| peers.record_message_number(A, number)).collect();
     assert_eq!(newest, [true, false, false, true, false, true, true]);
-    assert!(peers.is_newest(B, Some(1)), "message numbers should be tracked per peer");
+    assert!(peers.record_message_number(B, Some(1)), "message numbers should be tracked per peer");
 }
 
 #[test]
@@ -118,12 +122,12 @@ fn a_truncated_digest_does_not_advance_the_listed_version() {
     let mut peers = peers(3);
     peers.set_listed(A, Some(5), 3);
     peers.set_listed(A, None, 4);
-    assert_eq!(peers.listed(A), (5, false, 4));
+    assert_eq!(peers.digest_progress(A), (5, false, 4));
     peers.set_list_all(A, true);
     peers.relist(A, 7);
-    assert_eq!(peers.listed(A), (5, true, 4), "relisting should never advance the listed version");
+    assert_eq!(peers.digest_progress(A), (5, true, 4), "relisting should never advance the listed version");
     peers.relist(A, 2);
-    assert_eq!(peers.listed(A), (2, true, 4));
+    assert_eq!(peers.digest_progress(A), (2, true, 4));
 }
 
 #[test]
@@ -209,9 +213,9 @@ fn queued_requests_for_a_peer_merge_into_one_message() {
     let all =
         Reasons { cause: Cause::Request, lane: Some(Lane::Tick), rumors: true, delta: true, want: Want::Gap, burst: 3 };
     assert_eq!(peers.first(), Some((A, all)));
-    assert!(!peers.done());
+    assert!(!peers.dequeue());
     assert_eq!(peers.first(), Some((B, Reasons::default())));
-    assert!(peers.done() && !peers.is_waiting());
+    assert!(peers.dequeue() && !peers.is_waiting());
 }
 
 #[test]
@@ -221,7 +225,7 @@ fn a_queue_that_never_drains_drops_no_message() {
     (1..3).for_each(|peer| peers.enqueue(NodeIndex(peer), Reasons::default()));
     for peer in (0..100).map(|turn| NodeIndex(1 + turn % 2)) {
         assert_eq!(peers.first().map(|first| first.0), Some(peer));
-        assert!(!peers.done());
+        assert!(!peers.dequeue());
         peers.enqueue(peer, Reasons::default());
     }
 }

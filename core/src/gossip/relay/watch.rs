@@ -258,7 +258,7 @@ impl<S: Storage> Relay<S> {
                 delivery.asked = true;
                 delivery.deadline = after(now, rto_us);
                 if shared.fast_transfers.is_none() || !shared.peers.is_transmitting(peer, now) {
-                    shared.peers.lost(peer);
+                    shared.peers.record_loss(peer);
                 }
                 if self.retransmit(peer, now) {
                     Self::write_full(shared, peer, Cause::Query, Want::Reply);
@@ -339,7 +339,7 @@ impl<S: Storage> Relay<S> {
     /// so it is also sent the membership notice.
     fn ask_suspect(shared: &mut Shared<S>, peer: NodeIndex) {
         if shared.peers.link(peer).heard_at().is_none() {
-            shared.peers.link_mut(peer).suspected();
+            shared.peers.link_mut(peer).mark_suspected();
         }
         Self::write(shared, peer, Cause::Probe, Want::Reply);
     }

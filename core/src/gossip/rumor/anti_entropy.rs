@@ -24,13 +24,13 @@ const MAX_PATIENCE_MS: u64 = 3_600;
 /// When idle, the interval between digest exchanges is the time since the last change divided by this.
 const IDLE_BACKOFF_DIVISOR: u64 = 8;
 /// A digest grows with the cluster. Under load, a node therefore leaves out one exchange for each this many peers.
-const PEERS_PER_SKIPPED_POLL: usize = 64;
+const PEERS_PER_SKIPPED_EXCHANGE: usize = 64;
 
 impl<S: Storage> Rumor<S> {
     /// Starts a digest exchange with a peer that may answer and is not known to agree. If there is none, only distant
     /// members are missing, and this node polls for their agreement.
-    pub(super) fn anti_entropy(&mut self, shared: &mut Shared<S>, now: Instant) {
-        if self.settle(shared) {
+    pub(super) fn run_anti_entropy(&mut self, shared: &mut Shared<S>, now: Instant) {
+        if self.stop_if_converged(shared) {
             return;
         }
         if !shared.timers.is_armed(Timer::Probe) {
@@ -38,8 +38,8 @@ impl<S: Storage> Rumor<S> {
         }
         let left_ms = patience_ms(shared).saturating_sub(now.ms_since(self.last_change));
         let is_busy = self.last_push.is_some_and(|last| now.ms_since(last) <= shared.interval(Lane::Push));
-        if is_busy && self.polls_to_skip > 0 {
-            self.polls_to_skip -= 1;
+        if is_busy && self.exchanges_to_skip > 0 {
+            self.exchanges_to_skip -= 1;
             return self.arm_anti_entropy(shared, now);
         }
         if self.may_wait() && left_ms > 0 {
@@ -49,9 +49,9 @@ impl<S: Storage> Rumor<S> {
             shared.timers.set(Timer::Exchange, now.plus_ms(delay_ms));
             return;
         }
-        self.polls_to_skip = u8::try_from(shared.peer_count() / PEERS_PER_SKIPPED_POLL).unwrap_or(u8::MAX);
+        self.exchanges_to_skip = u8::try_from(shared.peer_count() / PEERS_PER_SKIPPED_EXCHANGE).unwrap_or(u8::MAX);
         if let Some(source) = shared.exclusive_source(now) {
-            self.ask(shared, source, Cause::Exchange);
+            self.request_digest(shared, source, Cause::Exchange);
             let next = now.plus_ms(shared.jittered(SOURCE_TIMEOUT_MS / 4));
             shared.timers.set(Timer::Exchange, next);
             return;
@@ -60,7 +60,7 @@ impl<S: Storage> Rumor<S> {
         if shared.peers_by_rank().any(|peer| shared.is_undecided(peer)) {
             let is_due = |shared: &Shared<S>, peer| shared.peers.link(peer).next_digest(shared.key()) <= now;
             if let Some(peer) = shared.pick(|shared, peer| shared.is_undecided(peer) && is_due(shared, peer)) {
-                self.ask(shared, peer, Cause::Exchange);
+                self.request_digest(shared, peer, Cause::Exchange);
             }
         } else {
             pause_ms = pause_ms.max(min_pause_ms(shared));
@@ -86,7 +86,7 @@ impl<S: Storage> Rumor<S> {
         }
     }
 
-    pub(super) fn ask(&mut self, shared: &mut Shared<S>, peer: NodeIndex, cause: Cause) {
+    pub(super) fn request_digest(&mut self, shared: &mut Shared<S>, peer: NodeIndex, cause: Cause) {
         self.rounds += 1;
         shared.peers.enqueue(peer, Reasons::digest(cause, Want::Reply));
     }
@@ -136,7 +136,7 @@ impl<S: Storage> Rumor<S> {
     }
 
     /// Keeps anti-entropy running on a node that has not converged.
-    pub(super) fn keep_polling(&mut self, shared: &mut Shared<S>, now: Instant) {
+    pub(super) fn keep_exchanging(&mut self, shared: &mut Shared<S>, now: Instant) {
         if self.started && shared.keeps(Rule::Asking) {
             self.arm_anti_entropy(shared, now);
         } else {

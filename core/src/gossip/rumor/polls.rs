@@ -67,7 +67,7 @@ impl<S: Storage> Rumor<S> {
         let polls =
             if is_resting { is_idle && draws_other() && draws_other() } else { quiet_ms < EAGER_MS || draws_other() };
         if polls && let Some(peer) = peer_to_poll(shared, pause_ms, now) {
-            self.ask(shared, peer, Cause::Poll);
+            self.request_digest(shared, peer, Cause::Poll);
         }
     }
 }

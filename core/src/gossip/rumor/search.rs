@@ -54,11 +54,11 @@ impl Search {
 impl<S: Storage> Rumor<S> {
     /// Asks one distant peer for its digest. O(peers).
     pub(super) fn probe(&mut self, shared: &mut Shared<S>, now: Instant) {
-        let Some(peer) = self.search.next_peer(shared).filter(|_| !self.settle(shared)) else { return };
+        let Some(peer) = self.search.next_peer(shared).filter(|_| !self.stop_if_converged(shared)) else { return };
         let others = (shared.peer_count() - shared.distant_peers().count()) as u64;
         self.search.earliest = now.plus_ms((others * PAUSE_PER_PEER_MS).min(MAX_RETRY_INTERVAL_MS));
         self.search.turn = (self.search.turn + 1) % 3;
-        self.ask(shared, peer, Cause::Probe);
+        self.request_digest(shared, peer, Cause::Probe);
         self.arm_probe(shared, Some(peer), now);
     }
 

@@ -56,7 +56,7 @@ fn pushes_go_to_all_peers_and_favour_none() {
             let pushed = pushes(bench.run(200));
             assert_eq!(pushed.len(), 2);
             pushed.iter().for_each(|push| counts[push.to as usize - 1] += 1);
-            (1..nodes as u32).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).heard(bench.now));
+            (1..nodes as u32).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).mark_heard(bench.now));
         }
         assert!(*counts.iter().max().unwrap() < 2 * counts.iter().min().unwrap(), "{counts:?}");
     }
@@ -84,14 +84,14 @@ fn follows_a_cycle(fanout: u8, prepare: fn(&mut Link, Instant)) -> bool {
 
 #[test]
 fn a_push_follows_the_cycle_unless_the_fanout_is_one() {
-    assert_eq!([1, 2].map(|fanout| follows_a_cycle(fanout, Link::heard)), [false, true]);
+    assert_eq!([1, 2].map(|fanout| follows_a_cycle(fanout, Link::mark_heard)), [false, true]);
 }
 
 #[test]
 fn the_cycle_skips_doubtful_peers() {
     assert!(!follows_a_cycle(2, |link, now| {
-        link.heard(now);
-        (0..4).for_each(|_| _ = link.sent(0, now));
+        link.mark_heard(now);
+        (0..4).for_each(|_| _ = link.record_sent(0, now));
         assert!(!link.state().is_healthy());
     }));
 }
@@ -127,7 +127,7 @@ fn a_rumor_is_pushed_once() {
     let mut bench = bench(9, &[]);
     bench.write();
     assert_eq!(pushes(bench.run(10_000)).len(), 2);
-    assert!(bench.policy.rumors().is_empty());
+    assert!(bench.policy.rumors_in_push().is_empty());
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn a_rumor_that_joins_during_a_push_waits_for_the_next_one() {
     let now = bench.now;
     bench.policy.timeout(&mut bench.shared, &bench.rows, now);
     bench.write();
-    assert_eq!(bench.policy.rumors().len(), 1, "the push in progress is unchanged");
+    assert_eq!(bench.policy.rumors_in_push().len(), 1, "the push in progress is unchanged");
     assert_eq!(times(&pushes(bench.drain())), [0, 0]);
     assert_eq!(times(&pushes(bench.run(200))), [200, 200]);
 }
@@ -197,7 +197,7 @@ fn a_dropped_rumor_is_removed_from_the_push_in_progress() {
     bench.write();
     let now = bench.now;
     bench.policy.timeout(&mut bench.shared, &bench.rows, now);
-    assert_eq!(bench.policy.rumors().len(), 1);
+    assert_eq!(bench.policy.rumors_in_push().len(), 1);
     for at in 0..Small::LIMITS.rumors as u32 {
         bench.change(1 + at % 2, Some(1 + at % 2), Lane::Push);
     }
@@ -214,7 +214,7 @@ fn a_manual_round_includes_pending_rumors() {
     bench.write();
     let now = bench.now;
     assert_eq!(bench.policy.round_now(&mut bench.shared, &bench.rows, now), (2, 2));
-    assert_eq!(bench.policy.rumors().len(), 1);
+    assert_eq!(bench.policy.rumors_in_push().len(), 1);
     assert_eq!(receivers(&pushes(bench.drain())), [1, 2]);
     assert_eq!(bench.policy.pushed, bench.policy.rumors.len(), "no rumor should still be pending");
 }
@@ -236,9 +236,9 @@ fn rumors_stay_recent_for_four_pushes_and_the_last_sixteen_for_longer() {
 #[test]
 fn pushes_go_only_to_the_peers_that_answer() {
     let mut bench = bench(25, &[]);
-    (3..25).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).suspected());
+    (3..25).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).mark_suspected());
     for _ in 0..240 {
-        (1..3).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).heard(bench.now));
+        (1..3).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).mark_heard(bench.now));
         bench.write();
         assert_eq!(receivers(&pushes(bench.run(200))), [1, 2]);
     }
@@ -291,7 +291,7 @@ fn the_next_tick_is_timed_from_the_previous_tick() {
     bench.change(0, None, Lane::Tick);
     bench.run(100);
     bench.shared.agreement.join_all();
-    assert!(bench.policy.settle(&mut bench.shared));
+    assert!(bench.policy.stop_if_converged(&mut bench.shared));
     bench.run(30);
     bench.change(0, None, Lane::Tick);
     assert_eq!(times(&bench.run(100)), [200, 200]);
@@ -321,9 +321,9 @@ fn a_converged_node_has_no_timers_and_no_rumors() {
     bench.start();
     bench.write();
     bench.change(0, None, Lane::Tick);
-    assert!(!bench.policy.settle(&mut bench.shared) && bench.next_timeout().is_some());
+    assert!(!bench.policy.stop_if_converged(&mut bench.shared) && bench.next_timeout().is_some());
     bench.shared.agreement.join_all();
-    assert!(bench.policy.settle(&mut bench.shared));
+    assert!(bench.policy.stop_if_converged(&mut bench.shared));
     assert_eq!(bench.next_timeout(), None);
     assert!(bench.policy.rumors.is_empty());
 }
@@ -335,8 +335,8 @@ fn a_push_in_progress_keeps_its_rumors_on_convergence() {
     let now = bench.now;
     bench.policy.timeout(&mut bench.shared, &bench.rows, now);
     bench.shared.agreement.join_all();
-    assert!(bench.policy.settle(&mut bench.shared));
-    assert_eq!(bench.policy.rumors().len(), 1);
+    assert!(bench.policy.stop_if_converged(&mut bench.shared));
+    assert_eq!(bench.policy.rumors_in_push().len(), 1);
 }
 
 #[test]
@@ -384,10 +384,10 @@ fn a_peers_new_incarnation_ends_quiescence() {
         let mut bench = bench(3, off);
         bench.start();
         bench.shared.agreement.join_all();
-        bench.policy.settle(&mut bench.shared);
+        bench.policy.stop_if_converged(&mut bench.shared);
         bench.shared.learn_incarnation(NodeIndex(2), 2);
         bench.shared.refresh(bench.sum);
-        bench.policy.view_changed(&mut bench.shared, NodeIndex(2), bench.now);
+        bench.policy.handle_view_change(&mut bench.shared, NodeIndex(2), bench.now);
         assert_eq!(!questions(bench.run(3_000)).is_empty(), asks, "{off:?}");
     }
 }
@@ -396,7 +396,7 @@ fn a_peers_new_incarnation_ends_quiescence() {
 fn an_incarnation_bump_ends_quiescence() {
     let mut bench = bench(3, &[]);
     let me = bench.shared.me();
-    bench.policy.view_changed(&mut bench.shared, me, bench.now);
+    bench.policy.handle_view_change(&mut bench.shared, me, bench.now);
     assert!(!questions(bench.run(3_000)).is_empty());
 }
 
@@ -410,7 +410,7 @@ fn a_shorter_interval_shortens_armed_timers() {
     bench.run(0);
     bench.write();
     bench.shared.configure(2, Some(50));
-    bench.policy.reconfigured(&mut bench.shared, bench.now);
+    bench.policy.apply_config(&mut bench.shared, bench.now);
     assert_eq!(times(&pushes(bench.run(60))), [50, 50]);
 }
 
@@ -421,7 +421,7 @@ fn a_longer_interval_does_not_change_armed_timers() {
     bench.run(0);
     bench.write();
     bench.shared.configure(2, Some(5_000));
-    bench.policy.reconfigured(&mut bench.shared, bench.now);
+    bench.policy.apply_config(&mut bench.shared, bench.now);
     assert_eq!(times(&pushes(bench.run(1_000))), [200, 200]);
 }
 
@@ -492,7 +492,7 @@ fn a_change_at_the_time_of_a_tick_waits_for_the_next_tick() {
     bench.change(0, None, Lane::Tick);
     bench.run(100);
     bench.shared.agreement.join_all();
-    assert!(bench.policy.settle(&mut bench.shared));
+    assert!(bench.policy.stop_if_converged(&mut bench.shared));
     bench.run(100);
     bench.change(0, None, Lane::Tick);
     assert_eq!(times(&bench.run(100)), [300, 300]);

@@ -43,7 +43,7 @@ fn an_agreeing_member_is_not_sent_a_membership_notice() {
     let mut shared = Shared::uninit(3, members.me(), &Heap::LIMITS, XorShiftRng::seed_from_u64(reseed(1)), INCARNATION);
     shared.init(&members, &Heap::LIMITS);
     shared.set_members(&members, false);
-    shared.peers.link_mut(PEER).suspected();
+    shared.peers.link_mut(PEER).mark_suspected();
     assert!(shared.is_distant(PEER));
     shared.make_all_dormant(&mut Rows::new(8));
     assert!(!shared.is_distant(PEER));
@@ -63,9 +63,9 @@ fn agreement_is_valid_for_one_state() {
 #[test]
 fn a_stale_message_does_not_mark_the_peer_as_heard() {
     let mut shared = shared(3, 0, &[]);
-    assert_eq!(shared.meet(PEER, INCARNATION - 1, MS(0)), Incarnation::Old);
+    assert_eq!(shared.record_sender(PEER, INCARNATION - 1, MS(0)), Incarnation::Old);
     assert!(shared.peers.link(PEER).heard_at().is_none());
-    assert_eq!(shared.meet(PEER, INCARNATION, MS(0)), Incarnation::Present);
+    assert_eq!(shared.record_sender(PEER, INCARNATION, MS(0)), Incarnation::Present);
     assert!(shared.peers.link(PEER).heard_at().is_some());
 }
 
@@ -74,7 +74,7 @@ fn a_new_incarnation_resets_the_peer_and_marks_it_as_heard() {
     let mut shared = shared(3, 0, &[]);
     shared.peers.learn_own(PEER, 9);
     let before = shared.view_name();
-    assert_eq!(shared.meet(PEER, INCARNATION + 1, MS(0)), Incarnation::New);
+    assert_eq!(shared.record_sender(PEER, INCARNATION + 1, MS(0)), Incarnation::New);
     assert_eq!((shared.peers.own_acked(PEER), shared.peers.link(PEER).heard_at().is_some()), (0, true));
     assert_ne!(shared.view_name(), before);
 }

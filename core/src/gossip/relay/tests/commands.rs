@@ -10,7 +10,7 @@ fn a_shorter_interval_shortens_armed_timers() {
     bench.write();
     bench.run(0);
     bench.shared.configure(2, Some(50));
-    bench.policy.reconfigured(&mut bench.shared, bench.now);
+    bench.policy.apply_config(&mut bench.shared, bench.now);
     assert_eq!(times(&bench.run(60)), [50]);
 }
 

@@ -181,7 +181,7 @@ fn a_change_that_comes_with_a_new_incarnation_counts_as_traffic() {
     let mut bench = bench_without_pulls(5, 2, &[]);
     bench.run(10_000);
     bench.shared.learn_incarnation(NodeIndex(4), INCARNATION + 1);
-    bench.policy.view_changed(&mut bench.shared, NodeIndex(4), bench.now);
+    bench.policy.handle_view_change(&mut bench.shared, NodeIndex(4), bench.now);
     bench.change(4, Some(4), Lane::Push);
     let question = Observed { want: Want::Reply, ..next(&bench, 3) };
     assert!(!to(&bench.receive(question), 3)[0].full, "a busy node should not reply with a full delta");

@@ -57,7 +57,7 @@ fn a_newer_incarnation_of_a_peer_is_sent_everything_again() {
     run_with(&mut bench, &[1], T);
     assert!(bench.run(T).is_empty());
     bench.shared.learn_incarnation(NodeIndex(1), INCARNATION + 1);
-    bench.policy.view_changed(&mut bench.shared, NodeIndex(1), bench.now);
+    bench.policy.handle_view_change(&mut bench.shared, NodeIndex(1), bench.now);
     let again = bench.run(T);
     assert!(again[0].to == 1 && again[0].data);
     let control = again[0].control.unwrap();
@@ -70,7 +70,7 @@ fn an_unsent_view_triggers_a_message() {
     bench.write();
     run_with(&mut bench, &[1, 2], 2 * T);
     bench.shared.learn_incarnation(NodeIndex(2), INCARNATION + 1);
-    bench.policy.view_changed(&mut bench.shared, NodeIndex(2), bench.now);
+    bench.policy.handle_view_change(&mut bench.shared, NodeIndex(2), bench.now);
     let written = bench.run(T);
     assert_eq!(receivers(&written), [1, 2]);
     assert!(!to(&written, 1)[0].data, "n1 should not be sent the data again");
@@ -82,7 +82,7 @@ fn an_incarnation_bump_cancels_pending_deadlines() {
     bench.write();
     bench.run(A);
     let me = bench.shared.me();
-    bench.policy.view_changed(&mut bench.shared, me, bench.now);
+    bench.policy.handle_view_change(&mut bench.shared, me, bench.now);
     bench.run(2 * RTO + 10);
     assert!(!is_suspected(&bench, 1));
     assert_eq!(bench.policy.delivery(NodeIndex(1)).deadline, NEVER);

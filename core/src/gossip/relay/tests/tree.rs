@@ -151,7 +151,7 @@ fn new_incarnations_are_batched_into_one_uplink() {
     let mut uplinks = Vec::new();
     for peer in 1..11 {
         bench.shared.learn_incarnation(NodeIndex(peer), INCARNATION + 1);
-        bench.policy.view_changed(&mut bench.shared, NodeIndex(peer), bench.now);
+        bench.policy.handle_view_change(&mut bench.shared, NodeIndex(peer), bench.now);
         let first = Observed { incarnations: true, ..next(&bench, peer) };
         uplinks.extend(to(&bench.receive(first), 0));
     }
@@ -697,7 +697,7 @@ fn uplinks_are_aligned_if_jitter_is_under_an_eighth_interval() {
     for (interval_ms, at) in [(128, 128 - 50 - 15), (120, 120 - 50 - 15), (96, 96 - 50 - 12), (93, 10)] {
         let mut bench = bench(3, 2, &[]);
         bench.shared.configure(2, Some(interval_ms));
-        bench.policy.reconfigured(&mut bench.shared, bench.now);
+        bench.policy.apply_config(&mut bench.shared, bench.now);
         measure(&mut bench, 0, 50);
         let down = next_with(&bench, 0, |control| control.flush_ms = Some(interval_ms));
         bench.receive(down);

@@ -80,7 +80,7 @@ fn a_new_incarnation_reported_by_others_does_not_clear_suspicion() {
     bench.write();
     bench.run(A + 2 * RTO);
     bench.shared.learn_incarnation(NodeIndex(1), INCARNATION + 1);
-    bench.policy.view_changed(&mut bench.shared, NodeIndex(1), bench.now);
+    bench.policy.handle_view_change(&mut bench.shared, NodeIndex(1), bench.now);
     let suspected = [1, 2].map(|peer| is_suspected(&bench, peer));
     assert_eq!((suspected, bench.policy.watch.suspects), ([true; 2], 2), "both peers should remain suspected");
 }

@@ -5,7 +5,7 @@ use super::*;
 /// Keeps all peers from becoming distant.
 fn hear_all(bench: &mut Bench<Rumor<Small>>) {
     (1..=bench.shared.peer_count() as u32)
-        .for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).heard(bench.now));
+        .for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).mark_heard(bench.now));
 }
 
 /// Runs the timers while all peers answer, and returns the requests.
@@ -66,7 +66,7 @@ fn exchanges_are_left_out_only_under_load_and_until_a_push_shows_a_missed_change
         let mut bench = bench(25, &[]);
         bench.start();
         // As in a cluster of 200, which does not fit into the storage of these tests.
-        bench.policy.polls_to_skip = 3;
+        bench.policy.exchanges_to_skip = 3;
         bench.receive(Observed { behind: is_behind, want, ..message(2) });
         let mut asked = Vec::new();
         for _ in 0..20 {
@@ -85,7 +85,7 @@ fn each_sign_of_a_missed_change_ends_the_patience() {
     let signs: [fn(&mut Bench<Rumor<Small>>); 6] = [
         |bench| drop(bench.receive(Observed { behind: true, ..message(2) })),
         |bench| drop(bench.receive(Observed { same_view: false, ..message(2) })),
-        |bench| bench.policy.view_changed(&mut bench.shared, NodeIndex(2), bench.now),
+        |bench| bench.policy.handle_view_change(&mut bench.shared, NodeIndex(2), bench.now),
         |bench| (2..5).for_each(|peer| bench.change(peer, Some(peer), Lane::Push)),
         |bench| bench.change(2, Some(2), Lane::Tick),
         Bench::write,
@@ -213,7 +213,7 @@ fn a_bulk_transfer_does_not_affect_the_push_in_progress() {
     bench.change(3, Some(3), Lane::Push);
     let now = bench.now;
     bench.policy.timeout(&mut bench.shared, &bench.rows, now);
-    assert_eq!(bench.policy.rumors().len(), 1);
+    assert_eq!(bench.policy.rumors_in_push().len(), 1);
     bench.receive(Observed { news: true, truncated: true, data: true, ..message(3) });
     bench.change(5, Some(5), Lane::Push);
     assert_eq!(pushes(bench.run(200)).len(), 2, "the pending rumor should go out with the next push");
@@ -233,7 +233,7 @@ fn a_request_without_new_entries_gets_no_counter_request() {
 #[test]
 fn the_pause_between_probes_is_a_quarter_of_the_search_from_1_s_to_30_s() {
     let mut bench = bench(2, &[]);
-    bench.shared.peers.link_mut(NodeIndex(1)).suspected();
+    bench.shared.peers.link_mut(NodeIndex(1)).mark_suspected();
     bench.write();
     let asked = times(&questions(bench.run(300_000)));
     assert_eq!(asked[0], 1_000);
@@ -249,10 +249,10 @@ fn every_peer_is_asked_eventually_even_if_it_agrees_and_was_never_heard() {
     bench.start();
     // Peers 1 to 4 are neighbours, 5 and 6 have not been tried, and 7 and 8 are out of range. Only 8 does not agree.
     (1..8).for_each(|peer| bench.shared.agreement.insert(NodeIndex(peer)));
-    (7..9).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).suspected());
+    (7..9).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).mark_suspected());
     let mut asked = Vec::new();
     for _ in 0..60 {
-        (1..5).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).heard(bench.now));
+        (1..5).for_each(|peer| bench.shared.peers.link_mut(NodeIndex(peer)).mark_heard(bench.now));
         asked.extend(receivers(&questions(bench.run(120_000))));
     }
     assert!((1..9).all(|peer| asked.contains(&peer)), "{asked:?}");
