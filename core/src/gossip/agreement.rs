@@ -38,7 +38,8 @@ impl<S: Storage> Agreement<S> {
     /// Resets the set to only `me` after a membership change.
     pub(super) fn set_members(&mut self, ranks: &Ranks<S>, me: NodeIndex) {
         self.bits = S::NodeBits::with_limit(ranks.len().div_ceil(64));
-        (self.ranks, self.agreed) = (ranks.clone(), 0);
+        self.ranks = ranks.clone();
+        self.agreed = 0;
         self.init(me);
     }
 
@@ -53,7 +54,9 @@ impl<S: Storage> Agreement<S> {
         if self.sum == sum && self.view == view {
             return false;
         }
-        (self.sum, self.view) = (sum, view);
+
+        self.sum = sum;
+        self.view = view;
         self.reset(me);
         true
     }
@@ -74,8 +77,10 @@ impl<S: Storage> Agreement<S> {
     fn insert_rank(&mut self, rank: u32) {
         if let Some(word) = self.bits.get_mut(rank as usize / 64) {
             let bit = 1 << (rank % 64);
-            self.agreed += usize::from(*word & bit == 0);
-            *word |= bit;
+            if *word & bit == 0 {
+                *word |= bit;
+                self.agreed += 1;
+            }
         }
     }
 
@@ -84,8 +89,10 @@ impl<S: Storage> Agreement<S> {
         let Some(rank) = self.ranks.rank(node) else { return };
         if let Some(word) = self.bits.get_mut(rank as usize / 64) {
             let bit = 1 << (rank % 64);
-            self.agreed -= usize::from(*word & bit != 0);
-            *word &= !bit;
+            if *word & bit != 0 {
+                *word &= !bit;
+                self.agreed -= 1;
+            }
         }
     }
 

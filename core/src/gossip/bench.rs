@@ -10,8 +10,9 @@ use std::format;
 use std::string::String;
 use std::vec::Vec;
 
+use super::observed::{Comparison, Contents, Lag, Missing, Observed, SenderStatus};
 use super::peers::Peers;
-use super::policy::{DotRange, Observed, Offer, Policy, Sent, StartReason};
+use super::policy::{DotRange, Offer, Policy, Sent, StartReason};
 use super::rule::Rule;
 use super::shared::Shared;
 use crate::causality::{Dot, RowId, Rows};
@@ -51,27 +52,87 @@ pub(super) struct Message {
 }
 
 /// An otherwise empty message from a peer with a different state and the same view.
-pub(super) const fn message(from: u32) -> Observed {
+pub(super) fn message(from: u32) -> Observed {
     Observed {
         from: NodeIndex(from),
         lane: Lane::Push,
-        was_distant: false,
-        equal: false,
-        same_view: true,
-        newest: true,
-        refuses: false,
-        news: false,
-        truncated: false,
-        peer_settled: false,
-        can_pull: false,
         want: Want::Nothing,
-        data: false,
-        behind: false,
-        far_behind: false,
-        incarnations: false,
-        unknown: false,
-        full: false,
         control: None,
+        is_newest: true,
+        sender: SenderStatus::default(),
+        contents: Contents::default(),
+        comparison: Comparison::StateDiffers,
+        missing: Missing::default(),
+    }
+}
+
+/// Builder methods for variations of [`message`].
+impl Observed {
+    pub(super) fn same_state(mut self, value: bool) -> Self {
+        self.comparison = Comparison::new(value, self.comparison.same_view(), false);
+        self
+    }
+
+    pub(super) fn same_view(mut self, value: bool) -> Self {
+        self.comparison = Comparison::new(self.comparison.same_state(), value, false);
+        self
+    }
+
+    pub(super) fn converged(mut self, value: bool) -> Self {
+        self.comparison = Comparison::new(self.comparison.same_state(), self.comparison.same_view(), value);
+        self
+    }
+
+    pub(super) fn behind(mut self, value: bool) -> Self {
+        self.missing.lag = if value { Lag::Behind } else { Lag::UpToDate };
+        self
+    }
+
+    pub(super) fn far_behind(mut self, value: bool) -> Self {
+        if value {
+            self.missing.lag = Lag::FarBehind;
+        }
+        self
+    }
+
+    pub(super) fn can_pull(mut self, value: bool) -> Self {
+        self.missing.can_pull = value;
+        self
+    }
+
+    pub(super) fn unknown_rows(mut self, value: bool) -> Self {
+        self.missing.has_unknown_rows = value;
+        self
+    }
+
+    pub(super) fn refusing(mut self, value: bool) -> Self {
+        self.sender.refuses = value;
+        self
+    }
+
+    pub(super) fn entries(mut self, value: bool) -> Self {
+        self.contents.has_entries = value;
+        self
+    }
+
+    pub(super) fn new_entries(mut self, value: bool) -> Self {
+        self.contents.has_new_entries = value;
+        self
+    }
+
+    pub(super) fn incarnations(mut self, value: bool) -> Self {
+        self.contents.has_incarnations = value;
+        self
+    }
+
+    pub(super) fn full(mut self, value: bool) -> Self {
+        self.contents.is_full = value;
+        self
+    }
+
+    pub(super) fn truncated(mut self, value: bool) -> Self {
+        self.contents.is_truncated = value;
+        self
     }
 }
 
@@ -156,16 +217,16 @@ impl<T: Policy<Small>> Bench<T> {
         let view = self.shared.view_name();
         self.shared.peers.link_mut(from).mark_heard(self.now);
         self.shared.peers.track_vector(from);
-        if observed.same_view {
+        if observed.comparison.same_view() {
             self.shared.peers.record_peer_view(from, view, (view, self.shared.view.version()), 0, self.now);
         }
-        if observed.equal && observed.same_view {
+        if observed.comparison.agrees() {
             self.shared.agreement.insert(from);
             self.shared.peers.learn_all(from, &self.rows);
-        } else if observed.newest {
+        } else if observed.is_newest {
             self.shared.agreement.remove(from);
         }
-        if observed.equal && observed.same_view && observed.peer_settled {
+        if observed.comparison == Comparison::Converged {
             self.shared.agreement.join_all();
         }
         self.policy.handle_received(&mut self.shared, observed, &self.rows, self.now);

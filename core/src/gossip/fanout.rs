@@ -29,12 +29,15 @@ impl<S: Storage> Fanout<S> {
         rng: &mut impl Rng,
         mut accept: impl FnMut(NodeIndex) -> bool,
     ) -> u8 {
-        let (mut drawn, mut chosen) = (Draw::default(), 0);
-        while chosen < k
-            && drawn.0 < usize::from(k) + SPARE_DRAWS
-            && let Some(peer) = self.draw(&mut drawn, peers, rng)
-        {
-            chosen += u8::from(accept(peer));
+        let max_draws = usize::from(k) + SPARE_DRAWS;
+        let mut drawn = Draw::default();
+        let mut chosen = 0;
+        while chosen < k && drawn.0 < max_draws {
+            let Some(peer) = self.draw(&mut drawn, peers, rng) else { break };
+            let is_accepted = accept(peer);
+            if is_accepted {
+                chosen += 1;
+            }
         }
         chosen
     }
@@ -43,8 +46,11 @@ impl<S: Storage> Fanout<S> {
     /// left.
     pub fn draw(&mut self, drawn: &mut Draw, peers: usize, rng: &mut impl Rng) -> Option<NodeIndex> {
         let left = peers.checked_sub(drawn.0).filter(|left| *left > 0)?;
-        let pick = drawn.0 + below(rng, left as u32) as usize;
+        let offset = below(rng, left as u32);
+        let pick = drawn.0 + offset as usize;
         let peer = self.order.item(pick)?;
+
+        // The peers that this pass has drawn are at the front.
         self.order.swap_items(drawn.0, pick);
         drawn.0 += 1;
         Some(NodeIndex(peer))
@@ -82,9 +88,11 @@ pub(super) fn cycle(rank: u32, count: u32, seed: u64) -> impl Iterator<Item = u3
     let is_prime = |n: &u32| (2..*n).take_while(|it| it * it <= *n).all(|it| !n.is_multiple_of(it));
     let prime = (count.max(2)..u32::MAX).find(is_prime).unwrap_or(count);
     let stride = 1 + (((seed >> 32) * u64::from(prime - 1)) >> 32) as u32;
+
     // The positions from `count` on are skipped, which favours their neighbours. So the ranks are rotated at random.
     let rotation = (seed as u32).checked_rem(count).unwrap_or(0);
     let start = (rank + count - rotation).checked_rem(count).unwrap_or(0);
+
     let step = move |at: &u32| (at + stride).checked_rem(prime).filter(|next| *next != start);
     let positions = core::iter::successors(step(&start), step).filter(move |at| *at < count);
     positions.filter_map(move |at| (at + rotation).checked_rem(count)).take(SPARE_DRAWS)
@@ -93,7 +101,8 @@ pub(super) fn cycle(rank: u32, count: u32, seed: u64) -> impl Iterator<Item = u3
 /// Returns a random number below `bound`, using Lemire's multiplication method (2019). The rejection step is omitted
 /// because the bias is below 2^-12 for supported cluster sizes.
 pub(super) fn below(rng: &mut impl Rng, bound: u32) -> u32 {
-    ((u64::from(rng.next_u32()) * u64::from(bound)) >> 32) as u32
+    let random = rng.next_u32();
+    ((u64::from(random) * u64::from(bound)) >> 32) as u32
 }
 
 #[cfg(test)]

@@ -19,14 +19,23 @@ const MAX_BUMP_BACKOFF_MS: u64 = 300_000;
 /// distinct.
 const BUMP_JITTER_US: u64 = 1 << 20;
 
+/// A change to a higher incarnation that has been scheduled.
+#[derive(Clone, Copy, Debug)]
+struct Bump {
+    /// The number that the next incarnation must exceed.
+    above: u64,
+    /// The earliest time for the bump.
+    at: Instant,
+}
+
 /// This node's incarnation and epoch, and any pending bump.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OwnIncarnation {
     incarnation: u64,
     epoch: u64,
-    /// A pending bump: the number that the next incarnation must exceed, and the earliest time for the bump.
-    wanted: Option<(u64, Instant)>,
-    taken_at: Option<Instant>,
+    pending: Option<Bump>,
+    bumped_at: Option<Instant>,
+    /// The minimum time from the last bump to the next.
     pause_ms: u64,
     /// No bump happens before this time. Set by [`OwnIncarnation::postpone`].
     held_until: Instant,
@@ -42,8 +51,8 @@ impl OwnIncarnation {
         Self {
             incarnation,
             epoch: incarnation,
-            wanted: None,
-            taken_at: None,
+            pending: None,
+            bumped_at: None,
             pause_ms: INITIAL_BUMP_BACKOFF_MS,
             held_until: Instant::ZERO,
             exhausted: false,
@@ -77,12 +86,12 @@ impl OwnIncarnation {
     /// Schedules a bump above `seen`, an incarnation of this node's name that this process did not use. The first bump
     /// is immediate; later ones back off from 1 s to 5 min.
     pub(super) fn schedule_bump_above(&mut self, seen: u64, now: Instant) {
-        let at = match self.wanted {
-            Some((_, at)) => at,
-            None => self.taken_at.map_or(now, |taken| taken.plus_ms(self.pause_ms).max(now)),
+        let at = match self.pending {
+            Some(bump) => bump.at,
+            None => self.bumped_at.map_or(now, |last| last.plus_ms(self.pause_ms).max(now)),
         };
-        let above = self.wanted.map_or(seen, |(above, _)| above.max(seen)).max(self.incarnation);
-        self.wanted = Some((above, at));
+        let highest_seen = self.pending.map_or(seen, |bump| bump.above.max(seen));
+        self.pending = Some(Bump { above: highest_seen.max(self.incarnation), at });
     }
 
     /// Delays any bump until `until`.
@@ -93,22 +102,28 @@ impl OwnIncarnation {
     /// When the pending bump is due.
     #[must_use]
     pub(super) fn due(&self) -> Option<Instant> {
-        self.wanted.map(|(_, at)| at.max(self.held_until))
+        self.pending.map(|bump| bump.at.max(self.held_until))
     }
 
     /// Performs the pending bump and starts an epoch with the same number. Returns `None` if no bump is due or the
     /// numbers are exhausted.
     pub(super) fn bump_if_due(&mut self, now: Instant) -> Option<u64> {
-        let (above, at) = self.wanted.filter(|(_, at)| *at <= now && self.held_until <= now)?;
-        self.wanted = None;
+        let Bump { above, at } = self.pending?;
+        if now < at || now < self.held_until {
+            return None;
+        }
+
+        self.pending = None;
         if above >= INCARNATION_MAX {
             self.exhausted = true;
             return None;
         }
-        if self.taken_at.is_some() {
+
+        if self.bumped_at.is_some() {
             self.pause_ms = (2 * self.pause_ms).min(MAX_BUMP_BACKOFF_MS);
         }
-        self.taken_at = Some(at.max(now));
+        self.bumped_at = Some(now);
+
         let spread =
             if above > INCARNATIONS_COUNTED { mix2(self.incarnation, now.as_micros()) % BUMP_JITTER_US } else { 0 };
         self.incarnation = (above + 1 + spread).min(INCARNATION_MAX);

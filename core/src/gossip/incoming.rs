@@ -5,6 +5,7 @@
 //! rows and members by index only.
 
 use super::confirm::restart::RESTARTING;
+use super::observed::{Comparison, Contents, Lag, Missing, SenderStatus};
 use super::outgoing::MAX_UNREQUESTED_CHANGES;
 use super::peers::Report;
 use super::{Active, DotRange, Gossip, Incarnation, Observed, Rule, Want};
@@ -146,19 +147,73 @@ impl Incoming {
     /// Whether the caller must record the digest's frontiers now. They are needed because a skip is accepted only up to
     /// the frontier that the sender has reported. Returns true once per message, and never for a stale incarnation.
     pub fn must_record_digest(&mut self) -> bool {
-        !core::mem::replace(&mut self.is_digest_recorded, true)
+        let was_recorded = self.is_digest_recorded;
+        self.is_digest_recorded = true;
+        !was_recorded
     }
 
     /// Counts one search of the digest for a row. Returns false once the limit per message is reached.
     pub fn may_search_digest(&mut self) -> bool {
-        let may = self.scans < MAX_DIGEST_SCANS;
-        self.scans += u32::from(may);
-        may
+        if self.scans >= MAX_DIGEST_SCANS {
+            return false;
+        }
+        self.scans += 1;
+        true
     }
 
     /// Whether the message had entries but none of them changed anything.
     fn made_no_progress(&self) -> bool {
-        self.changes == 0 && (self.refused || self.duplicate_version.is_some() && !self.has_gap)
+        let has_duplicates = self.duplicate_version.is_some() && !self.has_gap;
+        self.changes == 0 && (self.refused || has_duplicates)
+    }
+
+    /// Records a row in which the sender is ahead by `changes`.
+    #[inline]
+    fn note_row_behind(&mut self, changes: u64) {
+        self.rows_behind += 1;
+        self.missing = self.missing.saturating_add(changes);
+    }
+
+    #[inline]
+    fn lag(&self) -> Lag {
+        if self.missing > MAX_UNREQUESTED_CHANGES {
+            Lag::FarBehind
+        } else if self.is_behind() {
+            Lag::Behind
+        } else {
+            Lag::UpToDate
+        }
+    }
+
+    /// Summarizes the message for the strategy.
+    #[inline]
+    fn summarize(&self, lane: Lane, header: &Header<'_>, has_entries: bool, compared: Compared) -> Observed {
+        let contents = Contents {
+            has_entries,
+            has_new_entries: self.changes > 0,
+            has_incarnations: self.has_incarnations,
+            is_full: header.full,
+            // A complete delta would have brought this node up to date.
+            is_truncated: has_entries && header.want == Want::Reply && self.is_behind(),
+        };
+        let missing = Missing {
+            lag: self.lag(),
+            // If no entry could be applied, do not request more immediately: the exchange would never end.
+            can_pull: self.can_pull && !self.made_no_progress(),
+            has_unknown_rows: self.has_unknown_rows,
+        };
+
+        Observed {
+            from: self.from,
+            lane,
+            want: header.want,
+            control: header.control,
+            is_newest: compared.is_newest,
+            sender: SenderStatus { was_distant: self.was_distant, refuses: header.refuses != Refuses::Nothing },
+            contents,
+            comparison: compared.comparison,
+            missing,
+        }
     }
 }
 
@@ -173,15 +228,12 @@ pub struct Learned {
     pub floor_us: u64,
 }
 
-/// How the digest and view of a message compare with this node's.
+/// The result of [`Gossip::update_agreement`].
 #[derive(Clone, Copy)]
-struct Comparison {
-    equal: bool,
-    same_view: bool,
+struct Compared {
+    comparison: Comparison,
     /// The message is newer than all earlier messages from its sender.
-    newest: bool,
-    /// The sender knows that all members have its state.
-    by_all: bool,
+    is_newest: bool,
 }
 
 impl<S: Product> Gossip<S> {
@@ -205,10 +257,10 @@ impl<S: Product> Gossip<S> {
             Incarnation::New => self.on_new_incarnation(peer, now),
             Incarnation::Old | Incarnation::Present => {}
         }
-        let old = met == Incarnation::Old;
-        if !old {
+        if met != Incarnation::Old {
             self.shared.peers.track_vector(peer);
         }
+
         Incoming {
             was_distant: was_distant && met == Incarnation::Present,
             ..Incoming::new(peer, incarnation, met, now)
@@ -218,7 +270,8 @@ impl<S: Product> Gossip<S> {
     /// Starts processing a message that refers to a different view. As with a stale incarnation, only its entries are
     /// used.
     pub fn begin_other_view(&mut self, peer: NodeIndex, now: Instant) -> Incoming {
-        Incoming::new(peer, 0, Incarnation::Old, now)
+        let unknown_incarnation = 0;
+        Incoming::new(peer, unknown_incarnation, Incarnation::Old, now)
     }
 
     /// Records that an entry or a range of superseded dots changed the state or the version vector.
@@ -233,10 +286,12 @@ impl<S: Product> Gossip<S> {
 
     /// Ends a chunk whose entries were merged up to sequence number `to`. `row` is `None` if this node has no such row.
     pub fn end_chunk(&mut self, incoming: &mut Incoming, rows: &Rows<S>, row: Option<RowId>, to: u64) {
-        if incoming.changes == incoming.changes_before {
+        let is_duplicate = incoming.changes == incoming.changes_before;
+        if is_duplicate {
             let moved = row.map(|row| rows.get(row).moved).filter(|moved| *moved > 0).unwrap_or(u64::MAX);
             incoming.duplicate_version = Some(incoming.duplicate_version.unwrap_or(u64::MAX).min(moved));
         }
+
         // A peer that sends a change from its own current epoch also has all earlier changes of that epoch.
         if let Some(id) = row
             && rows.get(id).node == incoming.from
@@ -311,99 +366,111 @@ impl<S: Product> Gossip<S> {
             let fits = rows.has_capacity_for_epoch(node, epoch);
             incoming.can_pull |= fits;
             incoming.has_unknown_rows |= fits;
-            incoming.rows_behind += 1;
-            incoming.missing = incoming.missing.saturating_add(frontier);
+            incoming.note_row_behind(frontier);
             return None;
         };
+
         let mine = rows.get(row).frontier;
-        let claimed = frontier > mine && rows.is_immune(row);
-        let known = if claimed { mine } else { frontier };
-        if !claimed && frontier > mine {
-            incoming.rows_behind += 1;
-            incoming.missing = incoming.missing.saturating_add(frontier - mine);
+        let is_false_claim = frontier > mine && rows.is_immune(row);
+        let theirs = if is_false_claim { mine } else { frontier };
+        if theirs > mine {
+            incoming.note_row_behind(theirs - mine);
             incoming.can_pull = true;
             rows.wake(row);
         }
+
         if replica.own_row() == Some(row) {
             // Callers track moved changes by the lower sequence numbers that those had in the tentative row.
-            if S::ADJUSTABLE || known >= replica.continued_seq {
-                self.shared.peers.learn_own(incoming.from, known);
+            if S::ADJUSTABLE || theirs >= replica.continued_seq {
+                self.shared.peers.learn_own(incoming.from, theirs);
             }
             incoming.lists_own = true;
         }
-        self.shared.peers.learn(incoming.from, row, known);
-        claimed.then_some(row)
+
+        self.shared.peers.learn(incoming.from, row, theirs);
+        is_false_claim.then_some(row)
     }
 
-    /// Finishes processing a message; `data` is true if it had entries. Compares digests and views, merges the
-    /// agreement sets if both are equal, and then passes the result to the strategy. O(rows).
+    /// Finishes processing a message. Compares digests and views, merges the agreement sets if both are equal, and then
+    /// passes the result to the strategy. O(rows).
     #[expect(clippy::needless_pass_by_value, reason = "taking ownership prevents processing a message twice")]
     pub fn learned(
         &mut self,
         incoming: Incoming,
         lane: Lane,
         header: &Header<'_>,
-        data: bool,
+        has_entries: bool,
         replica: &Replica<S>,
     ) -> Learned {
         debug_assert!(!incoming.is_old(), "the digest of a stale incarnation must be ignored");
         let Incoming { from, now, .. } = incoming;
         let mine = replica.sum();
         let rows = &replica.causality.rows;
-        // If no entry could be applied, do not request more immediately: the exchange would never end.
-        let can_pull = incoming.can_pull && !incoming.made_no_progress();
-        let Header { sum: theirs, want, full, control, .. } = *header;
-        let (refuses, no_row) = (header.refuses != Refuses::Nothing, header.refuses == Refuses::Row);
-        let agreed = self.update_agreement(&incoming, header, replica);
-        self.select_digest_rows(&incoming, theirs, mine, rows);
+
+        let compared = self.update_agreement(&incoming, header, replica);
+        let same_state = compared.comparison.same_state();
+        let same_view = compared.comparison.same_view();
+
+        // Update the rest of what this node knows about the peer.
+        self.select_digest_rows(&incoming, header.sum, mine, rows);
+        self.update_send_window(from, header, now);
+        self.shared.note_refusals(incoming.refused, same_state, now);
+        if self.is_restarting() || !self.shared.peers.has_caught_up(from) {
+            self.check_caught_up(&incoming, header.sum, same_view, replica);
+        }
+
+        // If equal version vectors have different states, no delta can contain the difference.
+        let has_diverged = !same_state && header.sum.is_some_and(|theirs| theirs.vector == mine.vector);
+        let repair_begins = self.shared.peers.note_divergence(from, has_diverged && incoming.may_repair, mine.short());
+        reached(Rare::EqualVectorsDiffer, repair_begins);
+
+        let is_without_row = self.record_row_refusal(&incoming, header, compared.is_newest, rows);
+        let adopts_watermark = self.join_gc_round(from, header, same_view, replica);
+        let floor_us = if adopts_watermark { header.floor_us } else { 0 };
+
+        // The strategy decides whether to answer.
+        let observed = incoming.summarize(lane, header, has_entries, compared);
+        self.handle_received(observed, mine.short(), rows, now);
+        Learned { repair_begins, is_without_row, floor_us }
+    }
+
+    /// Opens the peer's send window if the message acknowledges the entries in flight.
+    #[inline]
+    fn update_send_window(&mut self, from: NodeIndex, header: &Header<'_>, now: Instant) {
         // An echo does not acknowledge entries that the peer refused.
-        let echoed =
-            control.and_then(|control| control.echoed).filter(|_| !refuses && !no_row).map_or(0, |echo| echo.ord);
+        let echoed = match header.control.and_then(|control| control.echoed) {
+            Some(echo) if header.refuses == Refuses::Nothing => echo.ord,
+            Some(_) | None => 0,
+        };
         self.shared.peers.check_acknowledgement(from, echoed, now);
+
         if self.shared.fast_transfers.is_some() {
             self.shared.peers.end_pause_if_acknowledged(from);
         }
-        self.shared.note_refusals(incoming.refused, agreed.equal, now);
-        if self.is_restarting() || !self.shared.peers.has_caught_up(from) {
-            self.check_caught_up(&incoming, theirs, agreed.same_view, replica);
-        }
-        let same_vector = theirs.is_some_and(|theirs| theirs.vector == mine.vector) && !agreed.equal;
-        let repair_begins = self.shared.peers.note_divergence(from, same_vector && incoming.may_repair, mine.short());
-        reached(Rare::EqualVectorsDiffer, repair_begins);
+    }
+
+    /// Records whether the sender has space for this node's row. Returns [`Learned::is_without_row`].
+    #[inline]
+    fn record_row_refusal(
+        &mut self,
+        incoming: &Incoming,
+        header: &Header<'_>,
+        is_newest: bool,
+        rows: &Rows<S>,
+    ) -> Option<bool> {
         // The sender assumes that this node's epoch equals its incarnation, which is wrong if an earlier epoch was
         // continued. A truncated digest may omit that row, but an acknowledgement proves that it fits, and so does the
         // quota if it is this node's only one.
-        let fits = self.epoch() != self.incarnation()
-            && (self.shared.peers.own_acked(from) > 0 || rows.places_of(self.shared.me()).len() == 1);
-        let no_row = no_row && !fits && !incoming.lists_own && !rows.has_private_row;
-        let changed = (agreed.newest || fits) && self.shared.peers.set_no_row(from, no_row);
-        let is_without_row = changed.then(|| self.shared.peers.any_without_row());
-        let observed = Observed {
-            from,
-            lane,
-            was_distant: incoming.was_distant,
-            equal: agreed.equal,
-            same_view: agreed.same_view,
-            newest: agreed.newest,
-            refuses,
-            news: incoming.changes > 0,
-            // A complete delta would have brought this node up to date. If it is still behind, the message was
-            // truncated.
-            truncated: data && want == Want::Reply && incoming.rows_behind > 0,
-            peer_settled: agreed.by_all,
-            can_pull,
-            want,
-            data,
-            has_incarnations: incoming.has_incarnations,
-            has_unknown_rows: incoming.has_unknown_rows,
-            far_behind: incoming.missing > MAX_UNREQUESTED_CHANGES,
-            behind: incoming.rows_behind > 0,
-            full,
-            control,
-        };
-        let floor_us = if self.join_gc_round(from, header, agreed.same_view, replica) { header.floor_us } else { 0 };
-        self.handle_received(observed, mine.short(), rows, now);
-        Learned { repair_begins, is_without_row, floor_us }
+        let has_continued_epoch = self.epoch() != self.incarnation();
+        let is_known_to_fit = has_continued_epoch
+            && (self.shared.peers.own_acked(incoming.from) > 0 || rows.places_of(self.shared.me()).len() == 1);
+        if !is_newest && !is_known_to_fit {
+            return None;
+        }
+
+        let no_row = header.refuses == Refuses::Row && !is_known_to_fit && !incoming.lists_own && !rows.has_private_row;
+        let has_changed = self.shared.peers.set_no_row(incoming.from, no_row);
+        has_changed.then(|| self.shared.peers.any_without_row())
     }
 
     /// Starts processing a message that was addressed to another member. Returns `None` if it cannot be used.
@@ -412,26 +479,26 @@ impl<S: Product> Gossip<S> {
         if !matches!(self.policy, Active::Rumor(_)) || self.is_restarting() {
             return None;
         }
+
         self.named(peer, incarnation, now);
-        (self.incarnation_of(peer) == Some(incarnation)).then(|| {
-            self.shared.peers.link_mut(peer).mark_overheard();
-            Incoming::new(peer, incarnation, Incarnation::Present, now)
-        })
+        if self.incarnation_of(peer) != Some(incarnation) {
+            return None;
+        }
+
+        self.shared.peers.link_mut(peer).mark_overheard();
+        Some(Incoming::new(peer, incarnation, Incarnation::Present, now))
     }
 
     /// Like [`Gossip::learned`], for an overheard message. Returns [`Learned::floor_us`].
     pub(crate) fn overheard(&mut self, incoming: &Incoming, header: &Header<'_>, replica: &Replica<S>) -> u64 {
-        let Comparison { equal, same_view, .. } = self.update_agreement(incoming, header, replica);
+        let Compared { comparison, .. } = self.update_agreement(incoming, header, replica);
         if let Active::Rumor(rumor) = &mut self.policy {
-            rumor.handle_overheard(
-                &mut self.shared,
-                incoming.from,
-                equal,
-                incoming.is_behind() || !same_view,
-                incoming.now,
-            );
+            let has_missed = incoming.is_behind() || !comparison.same_view();
+            rumor.handle_overheard(&mut self.shared, incoming.from, comparison.same_state(), has_missed, incoming.now);
         }
-        if self.join_gc_round(incoming.from, header, same_view, replica) { header.floor_us } else { 0 }
+
+        let adopts_watermark = self.join_gc_round(incoming.from, header, comparison.same_view(), replica);
+        if adopts_watermark { header.floor_us } else { 0 }
     }
 
     /// Records whether this node has everything that the sender has.
@@ -445,49 +512,65 @@ impl<S: Product> Gossip<S> {
             }
             Some(_) | None => Report::Missing,
         };
+
         if self.is_restarting() {
             // A message from another view may predate the last changes of this node's previous incarnation.
-            self.record_report(from, if same_view { report } else { Report::Missing }, incoming.refused, incoming.now);
+            let report = if same_view { report } else { Report::Missing };
+            self.record_report(from, report, incoming.refused, incoming.now);
         }
     }
 
     /// Compares the digest and view of a message with this node's. If both are equal, merges the agreement sets.
     /// Otherwise removes the peer from the set, unless a newer message from that peer has already arrived.
-    fn update_agreement(&mut self, incoming: &Incoming, header: &Header<'_>, replica: &Replica<S>) -> Comparison {
+    fn update_agreement(&mut self, incoming: &Incoming, header: &Header<'_>, replica: &Replica<S>) -> Compared {
         let Incoming { from, now, .. } = *incoming;
         let mine = replica.sum();
         self.shared.refresh(mine.short());
-        let view = self.shared.view_name();
-        let shown = if self.keeps(Rule::Views) { header.view } else { Some(view) };
-        let newest = self.shared.peers.record_message_number(from, header.number);
-        if newest && let Some(shown) = shown {
-            let mine = (view, self.shared.view.version());
+
+        let my_view = self.shared.view_name();
+        let their_view = if self.keeps(Rule::Views) { header.view } else { Some(my_view) };
+        let is_newest = self.shared.peers.record_message_number(from, header.number);
+        if is_newest && let Some(their_view) = their_view {
+            let my_version = self.shared.view.version();
             let loss_timeout_us = self.loss_timeout_us(from);
-            self.shared.peers.record_peer_view(from, shown, mine, loss_timeout_us, now);
+            self.shared.peers.record_peer_view(from, their_view, (my_view, my_version), loss_timeout_us, now);
         }
-        let (equal, same_view) = (header.sum == Some(mine), shown == Some(view));
-        let by_all = equal && same_view && matches!(header.holders, Holders::All);
-        let agreement = &mut self.shared.agreement;
-        if equal && same_view {
-            if !agreement.contains(from) {
-                agreement.insert(from);
-                self.shared.peers.learn_all(from, &replica.causality.rows);
-            }
-            self.shared.peers.learn_own(from, replica.own_seq());
-            match header.holders {
-                Holders::All => agreement.join_all(),
-                Holders::Listed(digits) => agreement.join(digits.iter()),
-                Holders::Sender => {}
-            }
-        } else if newest && self.shared.keeps(Rule::ShowsAnother) && (!equal || shown.is_some()) {
+
+        let same_state = header.sum == Some(mine);
+        let same_view = their_view == Some(my_view);
+        // A message with the same state and without a view neither proves nor refutes agreement.
+        let is_conclusive = !same_state || their_view.is_some();
+        if same_state && same_view {
+            self.merge_agreement(from, header.holders, replica);
+        } else if is_newest && is_conclusive && self.keeps(Rule::ShowsAnother) {
             self.shared.agreement.remove(from);
         }
+
         // Only a handover needs this, and a fixed membership has none.
-        if S::MEMBERS_CHANGE && equal {
+        if S::MEMBERS_CHANGE && same_state {
             self.shared.peers.record_same_state(from);
         }
         self.record_holders(from, header, replica);
-        Comparison { equal, same_view, newest, by_all }
+
+        let sender_has_converged = matches!(header.holders, Holders::All);
+        Compared { comparison: Comparison::new(same_state, same_view, sender_has_converged), is_newest }
+    }
+
+    /// Records that `from`, and the `holders` that it lists, have this node's state and view.
+    #[inline]
+    fn merge_agreement(&mut self, from: NodeIndex, holders: Holders<'_>, replica: &Replica<S>) {
+        let agreement = &mut self.shared.agreement;
+        if !agreement.contains(from) {
+            agreement.insert(from);
+            self.shared.peers.learn_all(from, &replica.causality.rows);
+        }
+        self.shared.peers.learn_own(from, replica.own_seq());
+
+        match holders {
+            Holders::All => agreement.join_all(),
+            Holders::Listed(digits) => agreement.join(digits.iter()),
+            Holders::Sender => {}
+        }
     }
 
     /// Decides which rows the next digest to the peer lists in addition to those that have advanced.
@@ -497,10 +580,10 @@ impl<S: Product> Gossip<S> {
             // The peer sent entries that this node already has, so it does not know this node's frontier.
             self.shared.peers.relist(from, moved - 1);
         }
-        let differs = theirs.is_some_and(|theirs| theirs.vector != mine.vector) && incoming.rows_behind == 0;
-        let is_missing_data = differs && self.shared.is_missing_data(from, rows);
-        let is_unexplained = differs && !is_missing_data;
-        let (_, was_unexplained, _) = self.shared.peers.digest_progress(from);
+
+        let vectors_differ = theirs.is_some_and(|theirs| theirs.vector != mine.vector);
+        let is_unexplained = vectors_differ && !incoming.is_behind() && !self.shared.is_missing_data(from, rows);
+        let was_unexplained = self.shared.peers.digest_progress(from).list_all;
         if is_unexplained && was_unexplained {
             // No listed row explains the difference, so it must be in a dormant row.
             self.shared.peers.reset_vector(from);

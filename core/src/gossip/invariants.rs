@@ -9,15 +9,18 @@ use crate::storage::Storage;
 impl<S: Storage> Gossip<S> {
     /// Panics if an invariant does not hold. `sum` is this node's short digest. O(1).
     pub(crate) fn assert_invariants(&self, sum: u64, awaits_holders: bool) {
-        let (timers, peers) = (&self.shared.timers, &self.shared.peers);
+        let timers = &self.shared.timers;
+        let peers = &self.shared.peers;
         assert!(
             !self.sending.is_in_burst() || peers.is_waiting(),
             "the receiver of a burst stays queued until its end"
         );
+
         // A disabled rule may be the one that arms a timer.
         if self.is_out_of_time || !self.shared.rules.keeps_all() {
             return;
         }
+
         let keeps_trying = match &self.policy {
             Active::Rumor(rumor) => {
                 rumor.assert_invariants();
@@ -30,11 +33,10 @@ impl<S: Storage> Gossip<S> {
                 timers.is_armed(Timer::Relay)
             }
         };
-        let has_converged = !self.has_peers() || self.is_for_digest(sum) && self.agreement().is_complete();
-        assert!(
-            has_converged || if self.started { keeps_trying } else { timers.is_armed(Timer::AutoStart) },
-            "a node that has not converged has a timer armed"
-        );
+
+        let has_converged = !self.has_peers() || (self.is_for_digest(sum) && self.agreement().is_complete());
+        let will_send = if self.started { keeps_trying } else { timers.is_armed(Timer::AutoStart) };
+        assert!(has_converged || will_send, "a node that has not converged has a timer armed");
         assert!(!awaits_holders || timers.next().is_some(), "a leave that waits for its peers has a timer armed");
         assert!(!self.started || !timers.is_armed(Timer::AutoStart), "gossip starts only once");
         assert_eq!(
@@ -42,6 +44,7 @@ impl<S: Storage> Gossip<S> {
             self.shared.own.due().unwrap_or(NEVER),
             "a pending bump has a timer"
         );
+
         assert!(self.is_restarting() || !timers.is_armed(Timer::Restart), "the polls end with the restart");
         assert!(
             !self.is_restarting() || timers.is_armed(Timer::Restart) || self.polling.awaits_response(),

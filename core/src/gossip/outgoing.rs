@@ -6,7 +6,7 @@
 
 mod selection;
 
-use super::peers::Link;
+use super::peers::{DigestProgress, Link};
 use super::policy::Assumed;
 use super::send_window::Goal;
 use super::{Agreement, Control, DotRange, Gossip, Offer, Reasons, Resume, Sent, Want};
@@ -162,10 +162,14 @@ impl<S: Product> Gossip<S> {
         let (to, reasons) = self.shared.peers.first()?;
         let sum = replica.sum().short();
         self.shared.refresh(sum);
+
         let Sending { burst, bytes, .. } = self.sending;
         let window = self.shared.peers.window(to).saturating_sub(bytes);
-        let may_follow = self.shared.peers.may_burst(to, now) || !self.shared.has_flow_control();
-        let last = burst + 1 >= reasons.burst.max(1) || window <= max || (burst == 0 && !may_follow);
+        let may_start_burst = self.shared.peers.may_burst(to, now) || !self.shared.has_flow_control();
+        let reaches_burst_limit = burst + 1 >= reasons.burst.max(1);
+        let may_fill_window = window <= max;
+        let last = reaches_burst_limit || may_fill_window || (burst == 0 && !may_start_burst);
+
         let is_member = !S::MEMBERS_CHANGE || self.shared.ranks.contains(to);
         let notice = if S::MEMBERS_CHANGE { self.membership_notice(to, is_member, replica, now) } else { None };
         Some(Plan { to, reasons, last, window, sum, now, is_member, notice, is_withheld: false })
@@ -187,14 +191,19 @@ impl<S: Product> Gossip<S> {
     ) -> Option<DotRange> {
         let members = &replica.store.members;
         let has_left = !is_member && members.status(self.shared.me()) == Some(Status::Out);
-        let dot = members.dot(if has_left { self.shared.me() } else { to })?;
-        let (peers, link) = (&self.shared.peers, self.shared.peers.link(to));
+        let subject = if has_left { self.shared.me() } else { to };
+        let dot = members.dot(subject)?;
+
+        let peers = &self.shared.peers;
+        let link = peers.link(to);
         let is_recent = |link: &Link| link.was_heard_within(RESTART_AFTER_SILENCE_MS, now);
         let may_be_unknown = || !self.shared.own.is_known && !peers.links().any(is_recent);
-        let was_heard = link.heard_at().is_some() || self.shared.view.incarnation(to).is_some() && !may_be_unknown();
+        let was_heard = link.heard_at().is_some() || (self.shared.view.incarnation(to).is_some() && !may_be_unknown());
         let keeps_up = link.state().is_healthy() && link.unanswered() < RESTART_AFTER_UNANSWERED;
         let answers = was_heard && (keeps_up || link.is_fresh(now, RESTART_AFTER_SILENCE_MS));
-        (!is_member || !answers).then(|| DotRange::dot(dot, None))
+
+        let needs_notice = !is_member || !answers;
+        needs_notice.then(|| DotRange::dot(dot, None))
     }
 
     /// Selects the contents of the planned message.
@@ -208,45 +217,59 @@ impl<S: Product> Gossip<S> {
     /// A message starts with the rumors of its push. If the window is open, an answer then carries all that the peer is
     /// missing, and any other message the recent changes.
     fn select<'e>(&'e self, plan: &'e Plan, offer: &Offer<'e>, replica: &'e Replica<S>) -> Selection<'e, S> {
-        let (&Plan { to: peer, reasons, .. }, peers) = (plan, &self.shared.peers);
-        let agrees = !plan.is_member || self.shared.agreement.contains(peer);
-        let is_withheld = S::ADJUSTABLE && plan.is_withheld || self.is_restarting();
+        let Plan { to: peer, reasons, .. } = *plan;
+        let peers = &self.shared.peers;
+        let has_notice = plan.notice.is_some();
+        let needs_no_entries = !plan.is_member || self.shared.agreement.contains(peer);
+        let is_withheld = (S::ADJUSTABLE && plan.is_withheld) || self.is_restarting();
         let is_open = !is_withheld && self.window_is_open(plan, offer);
+
         // A continued row is sent from the frontier that the peer has reported. An entry behind a gap would replace an
         // older one without appearing in the peer's digest, and this node's next incarnation would receive neither.
         let avoids_gaps = !S::MEMBERS_CHANGE && replica.continued_seq > 0 && peers.own_acked(peer) < replica.own_seq();
-        let is_due = reasons.delta || avoids_gaps && reasons.rumors;
-        // From feature level 1 on, a receiver trusts the sender's skips if the digest shows nothing that it is missing.
-        let needs_all = plan.notice.is_some() || plan.lane() == Lane::Tick || replica.store.map.is_level_1();
+        let is_delta = reasons.delta || (avoids_gaps && reasons.rumors);
+        // With the keyspace, a receiver trusts the sender's skips if the digest shows nothing that it is missing.
+        let needs_all = has_notice || plan.lane() == Lane::Tick || replica.store.map.is_level_1();
+        let sends_only_recent = !is_delta && !avoids_gaps && !needs_all;
+        let sends_rumors = reasons.rumors && !needs_no_entries && !is_withheld && !avoids_gaps;
+
+        // Start with only the rumors, or the notice that takes their place.
         let resume = peers.resume(peer);
         let mut selection = Selection {
             replica,
             peer,
             // Ignore the recorded vector of a peer that may have restarted.
-            vector: peers.vector(peer).filter(|_| plan.notice.is_none()).unwrap_or(&[]),
-            includes_dormant: plan.notice.is_some() || peers.is_missing_dormant(peer),
+            vector: if has_notice { &[] } else { peers.vector(peer).unwrap_or(&[]) },
+            includes_dormant: has_notice || peers.is_missing_dormant(peer),
             rumors: match &plan.notice {
                 Some(notice) => core::slice::from_ref(notice),
-                None if agrees || !reasons.rumors || is_withheld || avoids_gaps => &[],
-                None => offer.rumors,
+                None if sends_rumors => offer.rumors,
+                None => &[],
             },
-            recent: offer.recent.filter(|_| !is_due && !avoids_gaps && !needs_all),
-            assumed: offer.assumed.filter(|_| plan.notice.is_none() && !avoids_gaps),
+            recent: if sends_only_recent { offer.recent } else { None },
+            assumed: if has_notice || avoids_gaps { None } else { offer.assumed },
             window: if self.has_window(offer) { plan.window } else { usize::MAX },
             first_row: resume.row,
             includes_rows: false,
             digest_first: false,
             repair_from: None,
         };
-        if agrees {
+        if needs_no_entries {
             return selection;
         }
+
+        // Add the other entries that the peer is missing.
+        let assumes_delivery = offer.assumed.is_some();
         if !is_open || self.needs_digest(plan, offer, &selection) {
-            selection.digest_first = reasons.delta && offer.assumed.is_some();
+            selection.digest_first = reasons.delta && assumes_delivery;
         } else if !self.may_have_restarted(plan, replica) {
-            selection.includes_rows = is_due || offer.assumed.is_none() && self.may_send_unrequested(plan, &selection);
+            selection.includes_rows = is_delta || (!assumes_delivery && self.may_send_unrequested(plan, &selection));
         }
-        selection.repair_from = (is_open && reasons.delta && peers.is_diverged(peer)).then_some(resume.repaired_to);
+
+        // During a repair, add all entries.
+        if is_open && reasons.delta && peers.is_diverged(peer) {
+            selection.repair_from = Some(resume.repaired_to);
+        }
         selection
     }
 
@@ -256,15 +279,19 @@ impl<S: Product> Gossip<S> {
 
     /// A strategy that assumes delivery (`relay`) needs no pause after a burst, because it paces its own messages.
     fn window_is_open(&self, &Plan { to, now, .. }: &Plan, offer: &Offer<'_>) -> bool {
+        if !self.has_window(offer) {
+            return true;
+        }
+
         let peers = &self.shared.peers;
-        !self.has_window(offer)
-            || if offer.assumed.is_some() { peers.window_is_open(to, now) } else { peers.may_send_entries(to, now) }
+        if offer.assumed.is_some() { peers.window_is_open(to, now) } else { peers.may_send_entries(to, now) }
     }
 
     /// Whether `relay` knows nothing about the peer, and would send much that the peer may already have.
     fn needs_digest(&self, plan: &Plan, offer: &Offer<'_>, selection: &Selection<'_, S>) -> bool {
         let is_unknown = plan.notice.is_none() && self.shared.peers.vector(plan.to).is_none();
-        offer.assumed.is_some_and(|assumed| assumed.at.is_none()) && is_unknown && self.is_bulk(selection)
+        let has_no_snapshot = offer.assumed.is_some_and(|assumed| assumed.at.is_none());
+        has_no_snapshot && is_unknown && self.is_bulk(selection)
     }
 
     /// Whether a membership notice goes to a member that has had the state before, and not to a newcomer. A member that
@@ -278,12 +305,12 @@ impl<S: Product> Gossip<S> {
     /// Recent changes are repeated to any peer that keeps up. For older ones, its last digest must be a good guess.
     fn may_send_unrequested(&self, &Plan { to, now, .. }: &Plan, selection: &Selection<'_, S>) -> bool {
         let peers = &self.shared.peers;
-        let is_useful = match selection.recent {
-            Some(_) => peers.link(to).state().is_healthy() && !peers.is_half_full(to) && !peers.is_catching_up(to),
-            None => {
-                peers.link(to).is_fresh(now, RECENTLY_HEARD_MS)
-                    && (peers.vector(to).is_some() || peers.link(to).heard_at().is_none())
-            }
+        let link = peers.link(to);
+        let is_useful = if selection.recent.is_some() {
+            link.state().is_healthy() && !peers.is_half_full(to) && !peers.is_catching_up(to)
+        } else {
+            let has_lost_vector = || peers.vector(to).is_none() && link.heard_at().is_some();
+            link.is_fresh(now, RECENTLY_HEARD_MS) && !has_lost_vector()
         };
         is_useful && !self.is_bulk(selection)
     }
@@ -295,57 +322,89 @@ impl<S: Product> Gossip<S> {
     /// Records that a message of `bytes` bytes was written. The next message to the peer resumes where this one ended.
     #[expect(clippy::needless_pass_by_value, reason = "taking ownership prevents reusing a plan")]
     pub fn written(&mut self, plan: Plan, named: Named, ended: Ended, bytes: usize, replica: &mut Replica<S>) {
-        let Plan { to, reasons, last, sum, now, .. } = plan;
-        let is_end = last || ended.end.phase == Phase::Done;
-        match named {
-            Named(Ok(())) => self.shared.peers.record_view_sent(to, self.shared.view_name(), now),
-            Named(Err(from)) => self.shared.peers.set_incarnations_from(to, from),
-        }
+        let Plan { to, reasons, sum, now, .. } = plan;
         let rows = &mut replica.causality.rows;
-        let version = rows.seal();
-        self.shared.make_dormant(rows, version);
-        if let Some(past_from) = ended.listed.past_from {
-            self.shared.peers.set_listed(to, ended.listed.rows.is_ok().then_some(version), past_from);
-        }
+        let has_entries = ended.last.is_some();
+        let ends_burst = plan.last || !ended.is_truncated();
+
+        self.record_lists_sent(&plan, named, ended.listed, rows);
         let key = self.shared.key();
         let became_distant = self.shared.peers.link_mut(to).record_sent(key, now);
+
+        // The peer stays at the head of the queue until its burst ends.
+        let is_queue_empty = if ends_burst { self.shared.peers.dequeue() } else { false };
         let sent = Sent {
             to,
-            data: ended.last.is_some(),
-            delta: reasons.delta && is_end,
+            data: has_entries,
+            delta: reasons.delta && ends_burst,
             full: ended.full,
             want: ended.want,
             sum,
             became_distant,
-            last: is_end && self.shared.peers.dequeue(),
+            last: is_queue_empty,
         };
         self.handle_sent(sent, rows, now);
-        self.sending.bytes += if ended.last.is_some() { bytes } else { 0 };
-        self.sending.place = (!is_end).then_some(ended.end);
-        if !is_end {
-            self.sending.burst += 1;
-            return;
+
+        if has_entries {
+            self.sending.bytes += bytes;
         }
-        self.sending.has_truncated |= ended.end.phase != Phase::Done;
-        let Sending { burst, bytes, .. } = self.sending;
+        if ends_burst {
+            self.end_burst(&plan, &ended, rows);
+        } else {
+            self.sending.place = Some(ended.end);
+            self.sending.burst += 1;
+        }
+    }
+
+    /// Records which incarnations and rows a message has listed, so that the next one can list the others.
+    #[inline]
+    fn record_lists_sent(&mut self, plan: &Plan, named: Named, listed: Listed, rows: &mut Rows<S>) {
+        match named {
+            Named(Ok(())) => self.shared.peers.record_view_sent(plan.to, self.shared.view_name(), plan.now),
+            Named(Err(next)) => self.shared.peers.set_incarnations_from(plan.to, next),
+        }
+
+        let version = rows.seal();
+        self.shared.make_dormant(rows, version);
+        if let Some(past_from) = listed.past_from {
+            let listed_version = listed.rows.is_ok().then_some(version);
+            self.shared.peers.set_listed(plan.to, listed_version, past_from);
+        }
+    }
+
+    /// Charges a burst to the peer's send window, and records where the next one starts. `ended` is its last message.
+    #[inline]
+    fn end_burst(&mut self, plan: &Plan, ended: &Ended, rows: &Rows<S>) {
+        let Plan { to, reasons, now, .. } = *plan;
+        let messages = self.sending.burst + 1;
+        let bytes = self.sending.bytes;
+        self.sending.place = None;
+        self.sending.burst = 0;
+        self.sending.bytes = 0;
+        self.sending.has_truncated |= ended.is_truncated();
+
         // An answer that found the window closed counts as truncated. Otherwise the pushes would refill the window each
         // time it opens, and no answer would ever get through.
-        if reasons.delta && ended.ord == 0 && (ended.has_rows || self.shared.is_missing_data(to, rows)) {
-            self.shared.peers.set_catching_up(to, !ended.has_rows || ended.end.phase != Phase::Done);
+        let has_ordinal = ended.ord > 0;
+        let is_answer = reasons.delta && !has_ordinal;
+        if is_answer && (ended.has_rows || self.shared.is_missing_data(to, rows)) {
+            let is_catching_up = !ended.has_rows || ended.is_truncated();
+            self.shared.peers.set_catching_up(to, is_catching_up);
         }
+
         // A peer cannot acknowledge rumors behind its gap, so they would fill the window that it needs for the gap.
         let is_behind_gap = !reasons.delta && !ended.has_rows && self.shared.peers.is_catching_up(to);
         if bytes > 0
             && !is_behind_gap
-            && let Some(last) = ended.last
+            && let Some((row, seq)) = ended.last
         {
-            let last = Goal { row: last.0, seq: last.1, ord: ended.ord };
+            let goal = Goal { row, seq, ord: ended.ord };
             // On a reliable transport, a second request must not get the same part again while it is in flight.
-            let truncated = (ended.ord > 0 || self.shared.fast_transfers.is_some()) && ended.end.phase != Phase::Done;
-            self.shared.peers.record_entries_sent(to, last, bytes, burst + 1, truncated, now);
+            let closes_window = (has_ordinal || self.shared.fast_transfers.is_some()) && ended.is_truncated();
+            self.shared.peers.record_entries_sent(to, goal, bytes, messages, closes_window, now);
         }
-        self.shared.peers.record_burst(to, burst + 1, now);
-        (self.sending.burst, self.sending.bytes) = (0, 0);
+        self.shared.peers.record_burst(to, messages, now);
+
         if let Some(resume) = ended.resume(self.shared.peers.resume(to)) {
             self.shared.peers.set_resume(to, resume);
         }
@@ -353,6 +412,12 @@ impl<S: Product> Gossip<S> {
 }
 
 impl Ended {
+    /// Whether some of the selected entries did not fit.
+    #[inline]
+    fn is_truncated(&self) -> bool {
+        self.end.phase != Phase::Done
+    }
+
     /// Where the next message to the peer starts, given that this one started at `before`.
     fn resume(&self, before: Resume) -> Option<Resume> {
         match self.end.phase {
@@ -360,7 +425,7 @@ impl Ended {
             Phase::Rows => {
                 // Start the next message at the next row, so that a peer that refuses the entries of a long row still
                 // gets the other rows.
-                let next = self.row.wrapping_add(u32::from(self.row == self.first));
+                let next = if self.row == self.first { self.row.wrapping_add(1) } else { self.row };
                 Some(Resume { row: next, repaired_to: 0 })
             }
             Phase::Done => {
@@ -415,7 +480,9 @@ impl<'e, S: Product> Outgoing<'e, S> {
     #[must_use]
     pub fn rank(&self, row: &Row) -> Option<(u32, bool)> {
         let shared = &self.gossip.shared;
-        Some((shared.ranks.rank(row.node)?, shared.view.incarnation(row.node) == Some(row.epoch)))
+        let rank = shared.ranks.rank(row.node)?;
+        let is_current_epoch = shared.view.incarnation(row.node) == Some(row.epoch);
+        Some((rank, is_current_epoch))
     }
 
     /// The delivery control fields of the header, if the strategy is `relay`.
@@ -439,7 +506,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
 
     /// This node's row while it is tentative. No message may mention it.
     pub(crate) fn tentative_row(&self) -> Option<RowId> {
-        self.selection.replica.own_row().filter(|_| self.gossip.is_restarting())
+        if self.gossip.is_restarting() { self.selection.replica.own_row() } else { None }
     }
 
     /// Whether this node has recently refused entries.
@@ -461,18 +528,26 @@ impl<'e, S: Product> Outgoing<'e, S> {
     pub fn incarnations(&self, mut write: impl FnMut(NodeIndex, u64) -> bool) -> Named {
         let to = self.plan.to;
         let shared = &self.gossip.shared;
-        let old = shared.peers.is_old_incarnation(to);
-        if !old && !shared.is_missing_view(to) {
+        let is_stale = shared.peers.is_old_incarnation(to);
+        if !is_stale && !shared.is_missing_view(to) {
             return Named(Ok(()));
         }
-        if old && let Some(incarnation) = shared.view.incarnation(to) {
+
+        // A stale peer bumps its incarnation when it sees a higher one under its own name.
+        if is_stale && let Some(incarnation) = shared.view.incarnation(to) {
             write(to, incarnation);
         }
-        let version = if old { 0 } else { shared.peers.view_version(to) };
-        let others = shared.view.since(version, shared.peers.incarnations_from(to));
+
+        let known_version = if is_stale { 0 } else { shared.peers.view_version(to) };
+        let newer = shared.view.since(known_version, shared.peers.incarnations_from(to));
+        let others = newer.filter(|(node, _)| *node != shared.me() && *node != to);
         let max = if self.is_brief() { SAMPLE_LEN } else { u32::MAX };
-        for ((node, incarnation), count) in others.filter(|(node, _)| *node != shared.me() && *node != to).zip(0..) {
-            if count == max || !write(node, incarnation) {
+        for ((node, incarnation), count) in others.zip(0..) {
+            if count == max {
+                return Named(Err(node.0));
+            }
+            let fits = write(node, incarnation);
+            if !fits {
                 return Named(Err(node.0));
             }
         }
@@ -488,68 +563,117 @@ impl<'e, S: Product> Outgoing<'e, S> {
     /// A brief push needs only the peer's own rows, as an acknowledgement, and the rows of its skips. The few other rows
     /// show a peer that it has missed older changes.
     pub fn digest(&self, mut write: impl FnMut(RowId, u64) -> bool) -> Listed {
-        let rows = &self.selection.replica.causality.rows;
-        let (before, all, past_from) = self.gossip.shared.peers.digest_progress(self.plan.to);
-        let Plan { is_member, notice, .. } = self.plan;
-        let (ranks, me) = (&self.gossip.shared.ranks, self.gossip.shared.me());
+        let progress = self.gossip.shared.peers.digest_progress(self.plan.to);
         let is_brief = self.is_brief();
-        let first = |id: RowId, row: &Row| {
-            // A non-member needs only this node's row and the row of the membership notice.
-            let is_needed = match is_member {
-                true if is_brief && row.node != self.plan.to => self.selection.needs_frontier(id, row),
-                true => {
-                    row.is_newest() && ranks.contains(row.node)
-                        || row.moved > before
-                        || self.selection.is_missing_data(id, row)
-                }
-                false => row.is_newest() && row.node == me || notice.as_ref().is_some_and(|notice| notice.row == id),
-            };
-            row.frontier > 0 && is_needed
+
+        let required = self.list_required_rows(progress, is_brief, &mut write);
+        let past_from = if required.is_ok() && self.plan.is_member {
+            self.list_other_rows(progress, is_brief, &mut write)
+        } else {
+            progress.past_from
         };
-        // This node's own row always exists. `max` only lets the compiler rule out a division by zero.
-        let count = rows.len().max(1) as u32;
-        let from = self.start.step_of_rows();
-        let mut truncated = Ok(());
-        for step in self.selection.steps(from, from + count) {
+        Listed { rows: required, past_from: (!is_brief).then_some(past_from) }
+    }
+
+    /// Whether the digest must list a row. The peer has been sent all frontiers up to `listed_version`.
+    #[inline]
+    fn is_required(&self, id: RowId, row: &Row, listed_version: u64, is_brief: bool) -> bool {
+        let shared = &self.gossip.shared;
+        if row.frontier == 0 {
+            return false;
+        }
+        if !self.plan.is_member {
+            // A non-member needs only this node's row and the row of the membership notice.
+            let is_own_row = row.is_newest() && row.node == shared.me();
+            return is_own_row || self.plan.notice.is_some_and(|notice| notice.row == id);
+        }
+        if is_brief && row.node != self.plan.to {
+            return self.selection.needs_frontier(id, row);
+        }
+
+        let is_current_epoch = row.is_newest() && shared.ranks.contains(row.node);
+        let has_advanced = row.moved > listed_version;
+        is_current_epoch || has_advanced || self.selection.is_missing_data(id, row)
+    }
+
+    /// Lists the required rows. If one does not fit, returns its step as the error.
+    #[inline]
+    fn list_required_rows(
+        &self,
+        progress: DigestProgress,
+        is_brief: bool,
+        write: &mut impl FnMut(RowId, u64) -> bool,
+    ) -> Result<(), u32> {
+        let rows = &self.selection.replica.causality.rows;
+        let first_step = self.start.step_of_rows();
+        for step in self.selection.steps(first_step, first_step + self.selection.row_count()) {
             let id = self.selection.row_at(step);
             let row = rows.get(id);
-            if first(id, row) && !write(id, row.frontier) {
-                truncated = Err(step);
-                break;
-            }
-        }
-        // A node pushes to each peer too rarely for a rotation, so the sample starts at a pseudorandom row.
-        let start = if is_brief { mix2(self.plan.sum, me.0.into()) as u32 } else { past_from };
-        let mut next = past_from;
-        let mut left = SAMPLE_LEN;
-        for step in 0..if truncated.is_ok() && *is_member { count } else { 0 } {
-            let id = RowId((start % count + step) % count);
-            let row = rows.get(id);
-            // Skip dormant rows unless the peer may be missing them: they cannot explain the difference.
-            let all = all && !is_brief && (self.selection.includes_dormant || !rows.is_dormant(id));
-            if row.frontier == 0 || first(id, row) {
+            if !self.is_required(id, row, progress.listed, is_brief) {
                 continue;
             }
-            next = id.0;
-            if left == 0 && !all || !write(id, row.frontier) {
-                break;
+
+            let fits = write(id, row.frontier);
+            if !fits {
+                return Err(step);
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists a sample of the rows that are not required, or all of them while a difference from the peer is
+    /// unexplained. Returns the row at which the next digest resumes.
+    #[inline]
+    fn list_other_rows(
+        &self,
+        progress: DigestProgress,
+        is_brief: bool,
+        write: &mut impl FnMut(RowId, u64) -> bool,
+    ) -> u32 {
+        let rows = &self.selection.replica.causality.rows;
+        let count = self.selection.row_count();
+        let lists_all = progress.list_all && !is_brief;
+        // A node pushes to each peer too rarely for a rotation, so the sample starts at a pseudorandom row.
+        let me = self.gossip.shared.me();
+        let start = if is_brief { mix2(self.plan.sum, me.0.into()) as u32 } else { progress.past_from };
+
+        let mut next = progress.past_from;
+        let mut left = SAMPLE_LEN;
+        for step in 0..count {
+            let id = RowId((start % count + step) % count);
+            let row = rows.get(id);
+            if row.frontier == 0 || self.is_required(id, row, progress.listed, is_brief) {
+                continue;
+            }
+
+            // A dormant row cannot explain the difference, unless the peer may be missing such rows.
+            let may_exceed_sample = lists_all && (self.selection.includes_dormant || !rows.is_dormant(id));
+            if left == 0 && !may_exceed_sample {
+                return id.0;
+            }
+
+            let fits = write(id, row.frontier);
+            if !fits {
+                return id.0;
             }
             next = id.0 + 1;
             left = left.saturating_sub(1);
         }
-        Listed { rows: truncated, past_from: (!is_brief).then_some(next) }
+        next
     }
 
     /// Writes entries until the page is full. Apart from rumors, only rows listed in the digest are included.
     pub fn entries(&self, listed: Listed, page: &mut impl Page) -> Ended {
         let (end, last) = self.selection.write(self.start, listed.rows.err(), page);
-        let done = end.phase == Phase::Done;
-        // After a truncated message, ask for the peer's digest. The rest is sent when it replies.
+        let is_complete = end.phase == Phase::Done;
+
+        // After a truncated burst, ask for the peer's digest. The rest is sent when it replies.
         let Reasons { want, delta, .. } = self.plan.reasons;
-        let is_half_full = self.gossip.shared.peers.is_half_full(self.plan.to);
-        let is_open =
-            self.selection.digest_first || (self.plan.last && !done) || (self.control.is_some() && is_half_full);
-        let want = if is_open { want.max(Want::Reply) } else { want };
+        let is_burst_truncated = self.plan.last && !is_complete;
+        let needs_acknowledgement = self.control.is_some() && self.gossip.shared.peers.is_half_full(self.plan.to);
+        let needs_reply = self.selection.digest_first || is_burst_truncated || needs_acknowledgement;
+        let want = if needs_reply { want.max(Want::Reply) } else { want };
+
         Ended {
             end,
             row: self.selection.row_at(end.step()).0,
@@ -559,7 +683,7 @@ impl<'e, S: Product> Outgoing<'e, S> {
             ord: self.control.map_or(0, |control| control.ord),
             repairs: self.selection.repair_from.is_some(),
             has_rows: self.selection.includes_rows,
-            full: delta && self.control.is_some() && done && !self.selection.digest_first,
+            full: delta && self.control.is_some() && is_complete && !self.selection.digest_first,
             want,
         }
     }
@@ -567,9 +691,10 @@ impl<'e, S: Product> Outgoing<'e, S> {
 
 /// Counts the changes in `rows` that a peer with this version vector is missing. O(rows).
 #[inline(never)]
-pub(super) fn count_missing_changes<S: Storage>(rows: &Rows<S>, vector: &[u64], all: bool) -> u64 {
+pub(super) fn count_missing_changes<S: Storage>(rows: &Rows<S>, vector: &[u64], includes_dormant: bool) -> u64 {
     let known = |id: RowId| vector.get(id.at()).copied().unwrap_or(0);
-    rows.awake(all).fold(0, |sum: u64, (id, row)| sum.saturating_add(row.frontier.saturating_sub(known(id))))
+    let missing = rows.awake(includes_dormant).map(|(id, row)| row.frontier.saturating_sub(known(id)));
+    missing.fold(0, u64::saturating_add)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The interface that a strategy implements, and its argument types.
 
 use super::NEVER;
+use super::observed::Observed;
 use super::shared::Shared;
 use crate::causality::{Dot, Row, RowId, Rows};
 use crate::header::{Control, Want};
@@ -55,47 +56,6 @@ pub(super) struct Sent {
     pub last: bool,
     /// Whether this message was the last attempt before the peer counts as distant.
     pub became_distant: bool,
-}
-
-/// Describes a received message, after its entries were merged.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Observed {
-    pub from: NodeIndex,
-    pub lane: Lane,
-    /// Whether the sender was distant until this message.
-    pub was_distant: bool,
-    /// Whether both nodes now have the same state.
-    pub equal: bool,
-    /// Whether both nodes have the same view.
-    pub same_view: bool,
-    /// Whether the message is newer than all earlier messages from its sender.
-    pub newest: bool,
-    /// Whether the sender is refusing entries.
-    pub refuses: bool,
-    /// Whether the message had entries that were new to this node.
-    pub news: bool,
-    /// Whether the message was truncated. The rest follows after this node replies.
-    pub truncated: bool,
-    /// Whether the peer knows that all members have its state.
-    pub peer_settled: bool,
-    /// Whether the peer has dots that this node is missing and could store if it requested them.
-    pub can_pull: bool,
-    /// What the peer requests.
-    pub want: Want,
-    /// Whether the message had entries.
-    pub data: bool,
-    /// Whether the peer's digest has dots that this node is missing, even if this node cannot store them.
-    pub behind: bool,
-    /// Whether too many dots are missing for one message.
-    pub far_behind: bool,
-    /// Whether the message listed incarnations of members.
-    pub incarnations: bool,
-    /// Whether the peer has rows in which this node has no entry.
-    pub unknown: bool,
-    /// Whether the message had everything that the peer believes this node is missing.
-    pub full: bool,
-    /// The delivery control fields of the header, if the peer uses strategy `relay`.
-    pub control: Option<Control>,
 }
 
 /// The data that a peer is assumed to have because this node sent it, as a snapshot of this node's version vector.

@@ -56,7 +56,8 @@ impl<S: Storage> TombstoneGc<S> {
     }
 
     fn begin(&mut self, me: NodeIndex, round: u32, view: u64) {
-        (self.round, self.era) = (round, self.era.saturating_add(1));
+        self.round = round;
+        self.era = self.era.saturating_add(1);
         self.reached.refresh(me, round.into(), view);
     }
 
@@ -72,11 +73,13 @@ impl<S: Storage> TombstoneGc<S> {
         if round != self.round {
             return;
         }
+
         self.reached.insert(from);
         match holders {
             Holders::Listed(digits) => self.reached.join(digits.iter()),
             Holders::Sender | Holders::All => {}
         }
+
         if self.reached.is_complete() {
             self.begin(me, self.round.saturating_add(1), view);
         }
@@ -102,20 +105,27 @@ impl<S: Storage> TombstoneGc<S> {
 impl<S: Storage> Gossip<S> {
     /// The current era, with which new tombstones are tagged. Query it again after every view change.
     pub fn era(&mut self) -> u32 {
-        let (me, view) = (self.shared.me(), self.shared.view_name());
-        self.shared.gc.as_deref_mut().map_or(0, |gc| {
-            gc.refresh(me, view);
-            gc.era()
-        })
+        let me = self.shared.me();
+        let view = self.shared.view_name();
+        let Some(gc) = self.shared.gc.as_deref_mut() else { return 0 };
+
+        gc.refresh(me, view);
+        gc.era()
     }
 
     /// The latest era whose tombstones can be purged. Once the cluster has converged, those of all eras can. `sum` is
     /// this node's short digest.
     pub fn done_era(&mut self, sum: u64) -> u32 {
+        const ALL_ERAS: u32 = u32::MAX;
+
         self.shared.refresh(sum);
+        let Some(gc) = self.shared.gc.as_deref() else { return ALL_ERAS };
+        if self.shared.is_settled() || !self.keeps(Rule::Cut) {
+            return ALL_ERAS;
+        }
+
         let rounds = if self.keeps(Rule::SecondRound) { 2 } else { 1 };
-        let gc = self.shared.gc.as_deref().filter(|_| !self.shared.is_settled() && self.keeps(Rule::Cut));
-        gc.map_or(u32::MAX, |gc| gc.purgeable_era(rounds))
+        gc.purgeable_era(rounds)
     }
 
     /// Whether `epoch` may have ended, because its member has started again. The view reaches every node, whereas only
@@ -134,6 +144,7 @@ impl<S: Product> Gossip<S> {
     pub(super) fn gc_round(&self, replica: &Replica<S>) -> Option<(u32, u64, &Agreement<S>)> {
         let map = &replica.store.map;
         let (round, reached) = self.shared.gc.as_deref()?.progress();
+        // The keyspace does not use these rounds.
         let is_needed = !map.is_level_1() && (map.tombstones() > 0 || map.watermark().stamp_us > 0);
         is_needed.then(|| (round, self.shared.own.epoch(), reached))
     }
@@ -151,11 +162,13 @@ impl<S: Product> Gossip<S> {
         if self.shared.gc.is_none() {
             return false;
         }
+
         let rows = &replica.causality.rows;
         let shown = self.shared.peers.vector(from).unwrap_or(&[]);
         let covers = theirs.vector == rows.vector_hash() || rows.cover(shown, theirs.vector);
         if covers && same_view {
-            let (me, view) = (self.shared.me(), self.shared.view_name());
+            let me = self.shared.me();
+            let view = self.shared.view_name();
             if let Some(gc) = self.shared.gc.as_deref_mut() {
                 gc.refresh(me, view);
                 gc.join(me, from, round, reached);

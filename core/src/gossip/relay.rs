@@ -25,8 +25,9 @@ mod watch;
 
 use super::Cause;
 use super::fanout::Draw;
+use super::observed::Observed;
 use super::peers::Reasons;
-use super::policy::{Assumed, Counts, DotRange, Observed, Offer, Policy, Sent, StartReason};
+use super::policy::{Assumed, Counts, DotRange, Offer, Policy, Sent, StartReason};
 use super::rule::{Rule, Rules};
 use super::shared::{SOURCE_TIMEOUT_MS, Shared, node_capacity};
 use super::sparse_table::SparseTable;
@@ -449,11 +450,11 @@ impl<S: Storage> Policy<S> for Relay<S> {
         if !self.keeps(Rule::Asking) {
             self.ask_at = NEVER;
         }
-        if observed.news && observed.truncated {
+        if observed.contents.advances_transfer() {
             shared.record_transfer_from(observed.from, now);
         }
-        if observed.newest {
-            let refuses = observed.refuses && self.keeps(Rule::FitRelay);
+        if observed.is_newest {
+            let refuses = observed.sender.refuses && self.keeps(Rule::FitRelay);
             self.delivery_mut(observed.from).refuses = refuses;
         }
         self.clear_suspicion(shared, observed.from, now);

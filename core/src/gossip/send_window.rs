@@ -153,7 +153,9 @@ impl SendWindow {
 
     /// The time after which unacknowledged data counts as lost.
     fn loss_timeout_ms(&self) -> u64 {
-        ((3 * u64::from(self.expected_ms) + TIMEOUT_MARGIN_MS) << self.tries.min(6)).min(MAX_TIMEOUT_MS)
+        let first_timeout_ms = 3 * u64::from(self.expected_ms) + TIMEOUT_MARGIN_MS;
+        let doublings = self.tries.min(6);
+        (first_timeout_ms << doublings).min(MAX_TIMEOUT_MS)
     }
 
     /// Records a burst of `messages` messages with `bytes` bytes of entries, ending with `last`. `truncated` means that
@@ -163,25 +165,35 @@ impl SendWindow {
             self.record_loss();
         }
         if self.goal.is_none() {
-            (self.since, self.bytes, self.after, self.messages) = (now, self.after, 0, 0);
+            // What was sent after the previous goal is still in flight.
+            self.bytes = self.after;
+            self.after = 0;
+            self.messages = 0;
+            self.since = now;
         }
+
+        let has_ordinal = last.ord > 0;
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         // New changes sent during a bulk transfer are much smaller than its parts and may lie beyond a gap, so they
         // must not extend the timeout. Neither may pushes into a full window, which under constant writes would never
         // time out. A message with an ordinal need not become the goal, because ordinals are always echoed.
-        if self.goal.is_none()
-            || truncated
-            || (last.ord == 0 && bytes >= self.part / SMALL_SEND_DIVISOR && !self.is_full())
-        {
-            (self.goal, self.at, self.part, self.after) = (Some(last), now, bytes, 0);
-        } else if last.ord > 0 {
+        let is_small = bytes < self.part / SMALL_SEND_DIVISOR;
+        let replaces_goal = truncated || (!has_ordinal && !is_small && !self.is_full());
+        if self.goal.is_none() || replaces_goal {
+            self.goal = Some(last);
+            self.at = now;
+            self.part = bytes;
+            self.after = 0;
+        } else if has_ordinal {
             self.after = self.after.saturating_add(bytes);
         }
+
         self.bytes = self.bytes.saturating_add(bytes);
         if truncated {
+            // Close the window until the peer has acknowledged this part.
             self.bytes = self.bytes.max(self.window);
         }
-        if last.ord == 0 {
+        if !has_ordinal {
             self.messages = self.messages.saturating_add(messages.into());
         }
     }
@@ -193,14 +205,17 @@ impl SendWindow {
             self.tries = self.tries.saturating_add(1);
             self.window = (self.window / 2).max(MIN_WINDOW_BYTES);
         }
-        (self.goal, self.after) = (None, 0);
+
+        self.goal = None;
+        self.after = 0;
     }
 
     /// Records that the peer has not reached the goal, and that its frontier in the goal's row is `frontier`. If the
     /// frontier has advanced, the peer accepts entries and some were merely lost, so the backoff is reset and the
     /// result is true.
     pub(super) fn record_frontier(&mut self, row: RowId, frontier: u64) -> bool {
-        let has_advanced = self.shown.0 == row && self.shown.1 != frontier as u32;
+        let (last_row, last_frontier) = self.shown;
+        let has_advanced = last_row == row && last_frontier != frontier as u32;
         if has_advanced {
             self.tries = 0;
         }
@@ -211,7 +226,8 @@ impl SendWindow {
     /// Expects the next progress to take no longer than the one just seen. The time of a whole window is too long for
     /// that if it included a loss.
     pub(super) fn restart_timeout(&mut self, now: Instant) {
-        self.expected_ms = self.expected_ms.min(u32::try_from(now.ms_since(self.at)).unwrap_or(u32::MAX));
+        let took_ms = u32::try_from(now.ms_since(self.at)).unwrap_or(u32::MAX);
+        self.expected_ms = self.expected_ms.min(took_ms);
         self.at = self.at.max(now);
     }
 
@@ -227,6 +243,8 @@ impl SendWindow {
                 self.window = (self.window / 2).max(MIN_WINDOW_BYTES);
             }
         }
+
+        // The bytes after the goal have not been acknowledged.
         let after = self.after;
         self.acknowledge_all();
         self.after = after;
@@ -234,7 +252,11 @@ impl SendWindow {
 
     /// Records that the peer has everything it was sent.
     pub(super) fn acknowledge_all(&mut self) {
-        (self.goal, self.bytes, self.after, self.messages, self.tries) = (None, 0, 0, 0, 0);
+        self.goal = None;
+        self.bytes = 0;
+        self.after = 0;
+        self.messages = 0;
+        self.tries = 0;
     }
 }
 

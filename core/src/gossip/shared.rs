@@ -113,6 +113,7 @@ impl<S: Storage> Shared<S> {
         self.ranks = members.ranks().clone();
         self.fanout.set(self.ranks.iter().filter(|node| *node != self.me));
         self.view.set_members(members);
+
         if changed {
             self.agreement.set_members(&self.ranks, self.me);
             let view = self.view_name();
@@ -120,6 +121,8 @@ impl<S: Storage> Shared<S> {
                 gc.set_members(&self.ranks, self.me, view);
             }
         }
+
+        // Discard what is known about the nodes that are not members.
         for node in (0..members.known() as u32).map(NodeIndex).filter(|node| !members.ranks().contains(*node)) {
             self.peers.begin_incarnation(node);
         }
@@ -127,7 +130,8 @@ impl<S: Storage> Shared<S> {
     }
 
     pub(super) fn configure(&mut self, fanout: u8, interval_ms: Option<u32>) {
-        (self.round_size, self.interval_ms) = (fanout, interval_ms);
+        self.round_size = fanout;
+        self.interval_ms = interval_ms;
     }
 
     /// Records this node's short digest. Resets the agreement set if the digest or the view has changed.
@@ -154,16 +158,20 @@ impl<S: Storage> Shared<S> {
 
     /// The only peer that may be asked for data, while it is sending a bulk transfer.
     pub(super) fn exclusive_source(&self, now: Instant) -> Option<NodeIndex> {
-        self.source(now).filter(|_| self.has_flow_control())
+        if self.has_flow_control() { self.source(now) } else { None }
     }
 
     /// Records a peer's incarnation listed in a message. Returns true if it is newer than the known one.
     pub(super) fn learn_incarnation(&mut self, peer: NodeIndex, incarnation: u64) -> bool {
-        let newer = peer != self.me && self.ranks.contains(peer) && self.view.learn(peer, incarnation);
-        if newer {
+        if peer == self.me || !self.ranks.contains(peer) {
+            return false;
+        }
+
+        let is_newer = self.view.learn(peer, incarnation);
+        if is_newer {
             self.peers.begin_incarnation(peer);
         }
-        newer
+        is_newer
     }
 
     /// Records a message from `incarnation` of a peer, and compares that incarnation with the known one.
@@ -171,9 +179,10 @@ impl<S: Storage> Shared<S> {
         if self.view.incarnation(peer).is_some_and(|known| incarnation < known) {
             return Incarnation::Old;
         }
-        let met = if self.learn_incarnation(peer, incarnation) { Incarnation::New } else { Incarnation::Present };
+
+        let is_newer = self.learn_incarnation(peer, incarnation);
         self.peers.link_mut(peer).mark_heard(now);
-        met
+        if is_newer { Incarnation::New } else { Incarnation::Present }
     }
 
     /// The epoch in which a peer creates dots. Without a disk, it equals the peer's incarnation.
@@ -204,6 +213,14 @@ impl<S: Storage> Shared<S> {
     pub(super) fn record_transfer_request(&mut self, from: NodeIndex, now: Instant) {
         if self.source(now).is_none() {
             self.source = Some((from, now.plus_ms(SOURCE_TIMEOUT_MS)));
+        }
+    }
+
+    /// Ends the bulk transfer if `from` is its source.
+    #[inline]
+    pub(super) fn end_transfer_from(&mut self, from: NodeIndex) {
+        if self.source.is_some_and(|(source, _)| source == from) {
+            self.source = None;
         }
     }
 
@@ -315,7 +332,9 @@ impl<S: Storage> Shared<S> {
     /// Returns `ms` with a random jitter of up to ±25 %.
     pub(super) fn jittered(&mut self, ms: u64) -> u64 {
         let spread = u32::try_from(ms / 2).unwrap_or(u32::MAX - 1);
-        (ms - ms / 4 + u64::from(below(&mut self.rng, spread + 1))).max(1)
+        let jitter = below(&mut self.rng, spread + 1);
+        let shortest = ms - ms / 4;
+        (shortest + u64::from(jitter)).max(1)
     }
 
     /// Whether a peer may be missing any of this node's data.
@@ -327,13 +346,18 @@ impl<S: Storage> Shared<S> {
     /// Periodically marks past-epoch rows as dormant if there are many. `version` is the row table's version.
     /// O(peers · rows) when the check runs, otherwise O(1).
     pub(super) fn make_dormant(&mut self, rows: &mut Rows<S>, version: u64) {
-        if S::MEMBERS_CHANGE && version.is_multiple_of(DORMANCY_CHECK_PERIOD) && self.has_many_past_rows(rows) {
-            let Self { peers, agreement, ranks, me, .. } = self;
-            let others = || ranks.iter().filter(|peer| peer != me);
-            // Let a new member receive the existing dormant rows before adding more.
-            if peers.record_dormant_holders(rows, |peer| agreement.contains(peer), others()) {
-                peers.make_dormant(rows, |peer| agreement.contains(peer), ranks, others());
-            }
+        if !S::MEMBERS_CHANGE || !version.is_multiple_of(DORMANCY_CHECK_PERIOD) || !self.has_many_past_rows(rows) {
+            return;
+        }
+
+        let Self { peers, agreement, ranks, me, .. } = self;
+        let others = || ranks.iter().filter(|peer| peer != me);
+        let agrees = |peer| agreement.contains(peer);
+
+        // Let a new member receive the existing dormant rows before adding more.
+        let all_have_dormant = peers.record_dormant_holders(rows, agrees, others());
+        if all_have_dormant {
+            peers.make_dormant(rows, agrees, ranks, others());
         }
     }
 
@@ -343,20 +367,23 @@ impl<S: Storage> Shared<S> {
             return;
         }
         self.own.is_known = self.has_peers();
+
         let has_many_past_rows = self.has_many_past_rows(rows);
         let Self { peers, ranks, me, view, .. } = self;
         let others = || ranks.iter().filter(|peer| peer != me);
+        let all_agree = |_| true;
         if has_many_past_rows {
             let version = rows.seal();
-            peers.make_dormant(rows, |_| true, ranks, others());
+            peers.make_dormant(rows, all_agree, ranks, others());
             for peer in others() {
-                let (_, _, past_from) = peers.digest_progress(peer);
+                let past_from = peers.digest_progress(peer).past_from;
                 peers.set_listed(peer, Some(version), past_from);
             }
         }
         if rows.dormant() > 0 {
-            peers.record_dormant_holders(rows, |_| true, others());
+            peers.record_dormant_holders(rows, all_agree, others());
         }
+
         if view.has_changed_members() {
             // Every member is alive, even if only another member has heard it. Reset the links, or a member that
             // looks unreachable would first be sent a membership notice.

@@ -49,6 +49,7 @@ impl<S: Storage, T: Unknown> SparseTable<S, T> {
         if index < self.records.len() {
             return &mut self.records[index];
         }
+
         self.indices.set_item(peer.at(), self.records.len() as u32);
         // Cannot fail: `records` has capacity for every node.
         let _ = self.records.push(*T::UNKNOWN);
@@ -66,6 +67,7 @@ impl<S: Storage, T: Unknown> SparseTable<S, T> {
     pub(super) fn forget(&mut self, peer: NodeIndex) {
         let Some(index) = self.indices.item(peer.at()).filter(|index| *index != NO_RECORD) else { return };
         *self.indices.item_mut(peer.at()) = NO_RECORD;
+
         let Some((last, others)) = self.records.split_last_mut() else { return };
         // Move the last record into the freed slot.
         if let Some(freed) = others.get_mut(index as usize) {

@@ -169,6 +169,6 @@ fn an_equal_peer_is_notified_of_convergence() {
     gossip.start(MS(0));
     gossip.shared.refresh(1);
     gossip.shared.agreement.join_all();
-    gossip.handle_received(Observed { equal: true, ..message(PEER.0) }, 1, &nothing(), MS(0));
+    gossip.handle_received(message(PEER.0).same_state(true), 1, &nothing(), MS(0));
     assert_eq!(written(&mut gossip), [(PEER, Want::Nothing)]);
 }

@@ -98,7 +98,8 @@ impl Timers {
 
     /// Replaces the deadline of a timer.
     pub(super) fn set(&mut self, timer: Timer, at: Instant) {
-        if let Some(deadline) = self.deadlines.get_mut(timer as usize).filter(|deadline| **deadline != at) {
+        let Some(deadline) = self.deadlines.get_mut(timer as usize) else { return };
+        if *deadline != at {
             *deadline = at;
             self.earliest = self.deadlines.iter().copied().fold(NEVER, Instant::min);
         }
@@ -137,8 +138,13 @@ impl Timers {
 
     /// The earliest deadline.
     pub(super) fn next(&self) -> Option<Wakeup> {
-        let at = Some(self.earliest).filter(|at| *at != NEVER)?;
-        Timer::ALL.iter().find(|timer| self.get(**timer) == at).map(|timer| Wakeup { at, why: timer.public() })
+        let at = self.earliest;
+        if at == NEVER {
+            return None;
+        }
+
+        let timer = Timer::ALL.iter().find(|timer| self.get(**timer) == at)?;
+        Some(Wakeup { at, why: timer.public() })
     }
 }
 

@@ -25,14 +25,14 @@ impl<S: Storage> Gossip<S> {
     /// recently heard peers come first, so that the write does not wait for a dead peer. O(peers · max).
     pub fn copy_to(&mut self, max: usize, rows: &Rows<S>) {
         let shared = &mut self.shared;
-        let mut before = None;
+        let mut previous = None;
         for _ in 0..max {
             // Select the next peer in descending (last heard, index) order, which avoids allocating a sorted list.
-            let place = |peer| (shared.peers.link(peer).heard_at(), peer);
-            let next =
-                shared.peers_by_rank().map(place).filter(|place| before.is_none_or(|before| *place < before)).max();
+            let keys = shared.peers_by_rank().map(|peer| (shared.peers.link(peer).heard_at(), peer));
+            let next = keys.filter(|key| previous.is_none_or(|previous| *key < previous)).max();
             let Some((_, peer)) = next else { return };
-            before = next;
+            previous = next;
+
             if shared.is_missing_data(peer, rows) {
                 shared.peers.enqueue(peer, copy(Cause::Request));
             }
@@ -41,7 +41,8 @@ impl<S: Storage> Gossip<S> {
 
     /// How many of this node's `own` changes a peer is known to have. `sum` is this node's short digest.
     pub(crate) fn acknowledged_by(&self, peer: NodeIndex, sum: u64, own: u64) -> u64 {
-        if self.is_for_digest(sum) && self.agreement().contains(peer) { own } else { self.shared.peers.own_acked(peer) }
+        let agrees = self.is_for_digest(sum) && self.agreement().contains(peer);
+        if agrees { own } else { self.shared.peers.own_acked(peer) }
     }
 
     /// The highest frontier of `row` that a peer has reported. O(peers).

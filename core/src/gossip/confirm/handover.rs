@@ -73,27 +73,37 @@ impl<S: Storage> Gossip<S> {
     ) -> bool {
         self.shared.refresh(sum);
         let shared = &self.shared;
-        let has = |peer: &NodeIndex| {
-            let shown = shared.peers.vector(*peer).unwrap_or(&[]);
-            let shown = |row: RowId| shown.get(row.at()).copied().unwrap_or(0);
-            let knows = rows.iter().all(|(id, row)| row.node != *peer || shown(id) <= row.frontier);
-            let all = (0..).map(RowId).zip(held).all(|(id, held)| *held <= shown(id));
-            shared.agreement.contains(*peer) || shared.peers.reported_same_state(*peer) || all && knows
-        };
         let staying = || shared.peers_by_rank().filter(|peer| stays(*peer));
         let is_early = now.ms_since(since) <= CANDIDATE_TIMEOUT_MS;
         let answers = |peer: &NodeIndex, ms| is_early || shared.peers.link(*peer).was_heard_within(ms, now);
-        let answering = staying().filter(|peer| answers(peer, CANDIDATE_TIMEOUT_MS)).count();
+        let candidates = staying().filter(|peer| answers(peer, CANDIDATE_TIMEOUT_MS)).count();
+
         // A peer that has not been heard for a while may have restarted and lost its state.
-        let holders = || staying().filter(has).filter(|peer| answers(peer, HOLDER_TIMEOUT_MS));
+        let is_holder = |peer: &NodeIndex| self.stores_handover(*peer, rows, held) && answers(peer, HOLDER_TIMEOUT_MS);
+        let holders = || staying().filter(is_holder);
         let confirmed = holders().filter(confirms).count();
+
         // A peer with a full disk responds but never confirms. It must not delay this node longer than a silent one.
-        let enough = if is_early { confirmed } else { holders().count() };
-        let is_done = confirmed > 0 && enough >= answering.min(2);
+        let copies = if is_early { confirmed } else { holders().count() };
+        let is_done = confirmed > 0 && copies >= candidates.min(2);
         if !is_done {
             self.poll_for_handover(stays, now);
         }
         is_done
+    }
+
+    /// Whether a peer stores each row up to its frontier in `held`, and this node has the peer's own changes. O(rows).
+    fn stores_handover(&self, peer: NodeIndex, rows: &Rows<S>, held: &[u64]) -> bool {
+        let shared = &self.shared;
+        if shared.agreement.contains(peer) || shared.peers.reported_same_state(peer) {
+            return true;
+        }
+
+        let vector = shared.peers.vector(peer).unwrap_or(&[]);
+        let reported = |row: RowId| vector.get(row.at()).copied().unwrap_or(0);
+        let has_changes_of_peer = rows.iter().all(|(id, row)| row.node != peer || reported(id) <= row.frontier);
+        let peer_stores_all = (0..).map(RowId).zip(held).all(|(id, held)| *held <= reported(id));
+        peer_stores_all && has_changes_of_peer
     }
 
     /// Asks each remaining peer for its digest after a pause without a message in either direction. The polls need their
@@ -104,14 +114,18 @@ impl<S: Storage> Gossip<S> {
             if !stays(peer) {
                 return;
             }
+
             let link = peers.link(peer);
             let after_pause = |at: Instant| at.plus_ms(retry_pause_ms(link.unanswered()));
             let due = link.heard_at().max(link.sent_at()).map_or(now, after_pause);
-            next = next.min(if due > now { due } else { after_pause(now) });
-            if due <= now {
+            if due > now {
+                next = next.min(due);
+            } else {
+                next = next.min(after_pause(now));
                 peers.enqueue(peer, Reasons::digest(Cause::Handover, Want::Reply));
             }
         });
+
         debug_assert!(next >= now, "a handover that is not complete has a timer ahead");
         self.shared.timers.set(Timer::Handover, next);
     }

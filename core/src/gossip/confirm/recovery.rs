@@ -18,7 +18,7 @@ impl<S: Storage> Gossip<S> {
         if !is_waiting {
             self.shared.timers.stop(Timer::Recovery);
         } else if self.shared.timers.is_expired(Timer::Recovery, now) {
-            self.request_digests(Cause::Recovery, |gossip, peer| gossip.last_heard(peer).1.is_none());
+            self.request_digests(Cause::Recovery, |gossip, peer| !gossip.has_heard(peer));
             self.expect_answers(now);
         }
     }

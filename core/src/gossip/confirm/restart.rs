@@ -49,7 +49,10 @@ impl Polling {
 
     /// Whether the polls have not begun, or have ended without a final result.
     pub(in crate::gossip) const fn awaits_response(self) -> bool {
-        self.left == POLLS_MAX || self.unanswered >= UNANSWERED_POLLS_MAX || self.left == 1 && self.is_held
+        let has_not_begun = self.left == POLLS_MAX;
+        let has_timed_out = self.unanswered >= UNANSWERED_POLLS_MAX;
+        let is_held_at_end = self.left == 1 && self.is_held;
+        has_not_begun || has_timed_out || is_held_at_end
     }
 }
 
@@ -71,7 +74,13 @@ impl<S: Storage> Gossip<S> {
 
     /// Sets whether polling must not end while some members have not reported.
     pub(crate) fn hold_restart(&mut self, is_held: bool, now: Instant) {
-        if self.is_restarting() && core::mem::replace(&mut self.polling.is_held, is_held) && !is_held {
+        if !self.is_restarting() {
+            return;
+        }
+
+        let is_released = self.polling.is_held && !is_held;
+        self.polling.is_held = is_held;
+        if is_released {
             self.shared.timers.advance(Timer::Restart, now);
         }
     }
@@ -96,13 +105,17 @@ impl<S: Storage> Gossip<S> {
     ) {
         let report = self.shared.peers.record_report(from, report);
         let reached = self.reached();
-        let (polling, timers) = (&mut self.polling, &mut self.shared.timers);
+
+        let polling = &mut self.polling;
         if has_refused {
             polling.left = polling.left.min(POLLS_AFTER_REFUSAL);
         }
         if report == Report::Missing || matches!(reached, Reached::Nobody) {
             polling.unanswered = 0;
         }
+
+        // Let `poll_restart` resume the polls, or return the complete result.
+        let timers = &mut self.shared.timers;
         if !timers.is_armed(Timer::Restart) || matches!(reached, Reached::All) {
             timers.set(Timer::Restart, now);
         }
@@ -110,10 +123,16 @@ impl<S: Storage> Gossip<S> {
 
     /// Polls the peers if that is due. Returns the result once it is final.
     pub(crate) fn poll_restart(&mut self, now: Instant) -> Option<Reached> {
-        if !self.is_restarting() || !self.shared.timers.take_expired(Timer::Restart, now) {
+        if !self.is_restarting() {
             return None;
         }
-        let (reached, has_timed_out) = (self.reached(), self.polling.unanswered >= UNANSWERED_POLLS_MAX);
+        let is_due = self.shared.timers.take_expired(Timer::Restart, now);
+        if !is_due {
+            return None;
+        }
+
+        let reached = self.reached();
+        let has_timed_out = self.polling.unanswered >= UNANSWERED_POLLS_MAX;
         let is_over = has_timed_out || self.polling.left == 1;
         match reached {
             Reached::All => return Some(reached),
@@ -136,7 +155,8 @@ impl<S: Storage> Gossip<S> {
 
     /// The peers that have reported so far. O(peers).
     pub(crate) fn reached(&self) -> Reached {
-        let (mut first, mut is_any_missing) = (None, false);
+        let mut first = None;
+        let mut is_any_missing = false;
         for peer in self.shared.peers_by_rank() {
             match self.shared.peers.report(peer) {
                 Report::Missing => is_any_missing = true,
@@ -144,6 +164,7 @@ impl<S: Storage> Gossip<S> {
                 Report::Complete | Report::Equal => first = first.or(Some(peer)),
             }
         }
+
         if is_any_missing { first.map_or(Reached::Nobody, Reached::Part) } else { Reached::All }
     }
 }
@@ -153,8 +174,10 @@ impl<S: Product> Gossip<S> {
     #[inline(always)]
     pub(in crate::gossip) fn covers_sender(&self, from: NodeIndex, vector: u64, replica: &Replica<S>) -> bool {
         let rows = &replica.causality.rows;
-        let withheld = replica.own_row().filter(|_| self.is_restarting()).map(|row| rows.get(row));
-        let mine = rows.vector_hash().wrapping_sub(withheld.map_or(0, |row| row.term(row.frontier)));
+        // No message mentions the tentative row, so the sender's hash cannot include it.
+        let tentative_row = if self.is_restarting() { replica.own_row() } else { None };
+        let tentative_term = tentative_row.map(|id| rows.get(id)).map_or(0, |row| row.term(row.frontier));
+        let mine = rows.vector_hash().wrapping_sub(tentative_term);
         vector == mine || self.covers_peer(from, vector, rows)
     }
 
@@ -163,20 +186,30 @@ impl<S: Product> Gossip<S> {
     #[inline(always)]
     pub(in crate::gossip) fn record_holders(&mut self, from: NodeIndex, header: &Header<'_>, replica: &Replica<S>) {
         // A message from another view may predate this start.
-        let is_current = header.view == Some(self.view_name());
-        let Some(theirs) = header.sum.filter(|_| is_current) else { return };
+        if header.view != Some(self.view_name()) {
+            return;
+        }
+        let Some(theirs) = header.sum else { return };
+
         let members = self.shared.ranks.len();
         let holders = if members <= INDIRECT_REPORTS_MEMBERS_MAX { header.holders } else { Holders::Sender };
         let report = if theirs == replica.sum() { Report::Equal } else { Report::Complete };
-        if matches!(holders, Holders::Sender) && self.shared.peers.report(from) >= report {
+        let is_recorded = matches!(holders, Holders::Sender) && self.shared.peers.report(from) >= report;
+        if is_recorded {
             return;
         }
+
         // Continuing a row skips dots, so the version vector may then cover entries that this node is missing.
-        if report != Report::Equal && (replica.continued_seq > 0 || !self.covers_sender(from, theirs.vector, replica)) {
+        let is_vector_reliable = replica.continued_seq == 0;
+        let has_everything =
+            report == Report::Equal || (is_vector_reliable && self.covers_sender(from, theirs.vector, replica));
+        if !has_everything {
             return;
         }
+
         let shared = &mut self.shared;
         shared.peers.record_report(from, report);
+
         let record = |rank| {
             if let Some(holder) = shared.ranks.node(rank).filter(|holder| *holder != shared.me()) {
                 shared.peers.record_report(holder, report);

@@ -44,28 +44,35 @@ impl<S: Storage> Gossip<S> {
     /// Advances a wait that is not over. `heard_at` is when the least recently heard of the awaited members was heard, and
     /// `sum` is this node's short digest.
     pub(crate) fn advance_wait(&mut self, heard_at: Option<Instant>, sum: u64, now: Instant) -> Turn {
-        let (state, wait) = ((sum ^ self.view_name()) as u32, &mut self.wait);
+        let state = (sum ^ self.view_name()) as u32;
+        let wait = &mut self.wait;
+
         // An answer alone is no progress: a member with a full store would be asked nonstop.
         let has_progressed = heard_at >= Some(wait.asked_at) && state != wait.asked_with;
         let was_abandoned = now.ms_since(wait.retry_at) > MAX_PAUSE_MS;
         if has_progressed || was_abandoned {
             wait.requests = 0;
         }
+
         let asks = wait.requests == 0 || wait.retry_at <= now;
-        let requests = wait.requests.saturating_add(asks.into());
-        let is_direct = requests <= DIRECT_REQUESTS << u8::from(heard_at.is_some());
+        let requests = if asks { wait.requests.saturating_add(1) } else { wait.requests };
+        let max_direct_requests = if heard_at.is_some() { 2 * DIRECT_REQUESTS } else { DIRECT_REQUESTS };
+        let is_direct = requests <= max_direct_requests;
         if asks {
             // Sensors that wait for the same gateway would otherwise keep colliding on a shared channel.
             let pause_ms = retry_pause_ms(requests);
             let pause_ms = if is_direct { pause_ms } else { self.shared.jittered(pause_ms) };
             self.wait = Wait { asked_at: now, retry_at: now.plus_ms(pause_ms), asked_with: state, requests };
+
             if heard_at.is_none() && requests == DIRECT_REQUESTS + 1 {
                 // Look for a neighbour, which also makes up for the discarded messages.
-                self.request_digests(Cause::Wait, |_, _| true);
+                let every_member = |_: &Self, _| true;
+                self.request_digests(Cause::Wait, every_member);
             } else if !is_direct {
                 self.ask_neighbour();
             }
         }
+
         self.shared.timers.set(Timer::Wait, self.wait.retry_at);
         debug_assert!(self.wait.retry_at >= now, "a wait that is not over has a timer ahead");
         Turn { asks, is_direct }
@@ -86,29 +93,37 @@ impl<S: Storage> Gossip<S> {
         if self.has_complete_report(member) {
             self.request(member, copy(Cause::Wait));
         }
+
         // A plain request is always answered, but a strategy may leave the entries to its next round.
         let may_be_behind = !self.has_caught_up(member) || self.wait.requests > DIRECT_REQUESTS;
-        let want = if may_be_behind && self.last_heard(member).1.is_some() { Want::Gap } else { Want::Reply };
+        let want = if may_be_behind && self.has_heard(member) { Want::Gap } else { Want::Reply };
         self.request(member, Reasons::digest(Cause::Wait, want));
     }
 
     /// Discards the queued messages to peers that were never heard and are not `awaited`, as if they had been lost. On a
     /// slow radio, each would delay the wait by its airtime. O(queued messages).
     pub(crate) fn skip_sleepers(&mut self, is_awaited: impl Fn(NodeIndex) -> bool) {
-        let (peers, mut first_kept) = (&mut self.shared.peers, None);
+        let peers = &mut self.shared.peers;
         // The head of the queue may be in the middle of a burst.
-        let mut is_sending = self.sending.is_in_burst();
-        while let Some((peer, reasons)) = peers.first().filter(|(peer, _)| Some(*peer) != first_kept) {
+        let mut is_in_burst = self.sending.is_in_burst();
+
+        // Rotate the queue once: each message that is kept moves to the back.
+        let mut first_kept = None;
+        while let Some((peer, reasons)) = peers.first()
+            && Some(peer) != first_kept
+        {
             peers.dequeue();
-            if core::mem::take(&mut is_sending) || peers.link(peer).heard_at().is_some() || is_awaited(peer) {
+            let is_kept = is_in_burst || peers.link(peer).heard_at().is_some() || is_awaited(peer);
+            if is_kept {
                 first_kept.get_or_insert(peer);
                 peers.enqueue(peer, reasons);
             }
+            is_in_burst = false;
         }
     }
 
     /// Whether this node has everything that the peers had which it has heard. O(peers).
     pub(crate) fn has_reports_of_neighbours(&self) -> bool {
-        self.shared.peers_by_rank().all(|peer| self.last_heard(peer).1.is_none() || self.has_complete_report(peer))
+        self.shared.peers_by_rank().all(|peer| !self.has_heard(peer) || self.has_complete_report(peer))
     }
 }

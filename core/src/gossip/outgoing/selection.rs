@@ -119,14 +119,22 @@ impl<'e, S: Product> Selection<'e, S> {
 
     /// The row `step` rows after `first_row`, wrapping around.
     pub(super) fn row_at(&self, step: u32) -> RowId {
-        let rows = self.replica.causality.rows.len().max(1) as u32;
-        RowId((self.first_row % rows + step) % rows)
+        let count = self.row_count();
+        RowId((self.first_row % count + step) % count)
+    }
+
+    #[inline(always)]
+    pub(super) fn row_count(&self) -> u32 {
+        // This node's own row always exists. `max` only lets the compiler rule out a division by zero.
+        self.replica.causality.rows.len().max(1) as u32
     }
 
     /// The steps in `from..end` whose rows the peer may be missing.
     pub(super) fn steps(&self, from: u32, end: u32) -> impl Iterator<Item = u32> {
         let rows = &self.replica.causality.rows;
-        let (count, first) = (rows.len() as u32, self.row_at(0).0);
+        let count = rows.len() as u32;
+        let first = self.row_at(0).0;
+
         let mut step = from;
         core::iter::from_fn(move || {
             // The loop repeats only when the steps wrap past the last row. `max` lets the compiler rule out a division
@@ -136,8 +144,9 @@ impl<'e, S: Product> Selection<'e, S> {
                 let next = rows.next_awake(self.includes_dormant, at as usize).min(count as usize) as u32;
                 step += next - at;
                 if next < count {
+                    let found = step;
                     step += 1;
-                    return Some(step - 1).filter(|step| *step < end);
+                    return (found < end).then_some(found);
                 }
             }
             None
@@ -153,10 +162,9 @@ impl<'e, S: Product> Selection<'e, S> {
         page: &mut impl Page,
     ) -> (Position, Option<(RowId, u64)>) {
         page.bound(self.window);
-        let mut writing =
-            ChunkWriter { page, last: None, vector: self.vector, includes_dormant: self.includes_dormant };
-        let end = self.visit(start, end, &mut writing);
-        (end, writing.last)
+        let mut writer = ChunkWriter { page, last: None, vector: self.vector, includes_dormant: self.includes_dormant };
+        let stopped_at = self.visit(start, end, &mut writer);
+        (stopped_at, writer.last)
     }
 
     fn visit(&self, start: Position, end: Option<u32>, visitor: &mut impl Visitor<S>) -> Position {
@@ -194,21 +202,26 @@ impl<'e, S: Product> Selection<'e, S> {
             let id = self.row_at(step);
             let row = self.replica.causality.rows.get(id);
             let Some(known) = self.start_of(id).map(|start| start.max(here.seq)) else { continue };
+
             // Do not repeat dots that this message already carries as rumors.
-            let first_rumor =
-                self.rumors.iter().filter(|range| range.row == id && range.from >= known).map(|range| range.from).min();
-            let first_rumor = first_rumor.unwrap_or(u64::MAX);
-            let truncated = |seq| Position { seq, ..here };
-            let is_missing_data =
-                row.frontier.min(first_rumor) > known || row.beyond().any(|seq| seq > known && seq <= first_rumor);
-            if is_missing_data && step > start.step && end.is_some_and(|end| step >= end) {
+            let rumors = self.rumors.iter().filter(|range| range.row == id && range.from >= known);
+            let first_rumor = rumors.map(|range| range.from).min().unwrap_or(u64::MAX);
+            let contiguous_end = row.frontier.min(first_rumor);
+            let is_selected = |seq: u64| seq > known && seq <= first_rumor;
+
+            let is_missing_data = contiguous_end > known || row.beyond().any(is_selected);
+            let is_unlisted = step > start.step && end.is_some_and(|end| step >= end);
+            if is_missing_data && is_unlisted {
                 return Err(here);
             }
-            if row.frontier.min(first_rumor) > known {
-                visitor.visit_range(self.replica, id, known, row.frontier.min(first_rumor)).map_err(truncated)?;
+
+            let truncated = |seq| Position { seq, ..here };
+            if contiguous_end > known {
+                visitor.visit_range(self.replica, id, known, contiguous_end).map_err(truncated)?;
             }
-            let mut beyond = row.beyond().filter(|seq| *seq > known && *seq <= first_rumor).peekable();
-            // Combine consecutive dots into one range.
+
+            // Beyond the frontier, combine consecutive dots into one range.
+            let mut beyond = row.beyond().filter(|seq| is_selected(*seq)).peekable();
             while let Some(first) = beyond.next() {
                 let mut last = first;
                 while beyond.peek() == Some(&(last + 1)) {
@@ -230,6 +243,7 @@ impl<'e, S: Product> Selection<'e, S> {
             if frontier > here.seq {
                 visitor.visit_range(self.replica, id, here.seq, frontier).map_err(truncated)?;
             }
+
             // Beyond the frontier, each entry is sent as its own range. This includes entries too far ahead to be
             // marked in the row: if their author crashed before sending the missing dots, only a repair can spread
             // them.
@@ -265,10 +279,12 @@ impl<'e, S: Product> Selection<'e, S> {
     /// The sequence number after which a row is sent; `None` if it has no recent change for the peer.
     fn start_of(&self, id: RowId) -> Option<u64> {
         let Some(recent) = self.recent else { return Some(self.known_frontier(id)) };
-        let news = recent.iter().filter(|range| range.row == id && range.is_news_to(self.peer, self.vector));
-        Some(news.map(|range| range.from).min()?.max(self.known_frontier(id)))
+        let unknown = recent.iter().filter(|range| range.row == id && range.is_news_to(self.peer, self.vector));
+        let oldest = unknown.map(|range| range.from).min()?;
+        Some(oldest.max(self.known_frontier(id)))
     }
 
+    /// The frontier that the peer has reported, or is assumed to have.
     fn known_frontier(&self, id: RowId) -> u64 {
         let shown = self.vector.get(id.at()).copied().unwrap_or(0);
         match &self.assumed {
@@ -280,10 +296,12 @@ impl<'e, S: Product> Selection<'e, S> {
     /// If a message starting at `start` has exactly one entry and that entry is a value of the set, returns the value.
     pub(super) fn only_value(&self, start: Position) -> Option<Value<'e>> {
         let mut first = FirstEntry { entries: 0, row: RowId(0), seq: 0 };
-        self.visit(start, None, &mut first);
+        let first_unlisted_step = None;
+        self.visit(start, first_unlisted_step, &mut first);
         if first.entries != 1 {
             return None;
         }
+
         let Replica { store, causality, .. } = self.replica;
         let (_, entry) = store.next(&mut store.seek(first.row, first.seq - 1), causality)?;
         if entry.tag == Tag::BARE { entry.args().first()?.as_value() } else { None }
@@ -304,7 +322,8 @@ impl<S: Product> Visitor<S> for FirstEntry {
             if self.entries > 1 {
                 return Err(seq);
             }
-            (self.row, self.seq) = (row, seq);
+            self.row = row;
+            self.seq = seq;
         }
         Ok(())
     }
@@ -321,68 +340,123 @@ struct ChunkWriter<'p, P: Page> {
 }
 
 impl<P: Page> ChunkWriter<'_, P> {
-    /// Writes the holes after `covered` up to `last`, and the dots before each, as separate skips. Returns false if one
-    /// does not fit.
+    /// Writes the holes after `progress.covered` up to `last`, and the dots before each, as separate skips. Only the
+    /// keyspace has holes.
     #[inline(always)]
-    fn skip_holes<S: Product>(&mut self, replica: &Replica<S>, row: RowId, covered: &mut u64, last: u64) -> bool {
-        let Some(holes) = replica.store.map.holes() else { return true };
-        let ends = holes.within(Range { row, after: *covered, last }).flat_map(|hole| [hole.after, hole.last]);
-        for end in ends {
-            if end > *covered && !self.page.skip(end - *covered) {
-                return false;
-            }
-            *covered = end;
+    fn skip_keyspace_holes<S: Product>(
+        &mut self,
+        replica: &Replica<S>,
+        row: RowId,
+        last: u64,
+        progress: &mut RangeProgress,
+    ) -> Result<(), PageFull> {
+        let Some(holes) = replica.store.map.holes() else { return Ok(()) };
+        let rest = Range { row, after: progress.covered, last };
+        for end in holes.within(rest).flat_map(|hole| [hole.after, hole.last]) {
+            self.skip_to(end, progress)?;
         }
-        true
+        Ok(())
+    }
+
+    /// Writes the dots after `progress.covered` up to `end` as one skip.
+    #[inline(always)]
+    fn skip_to(&mut self, end: u64, progress: &mut RangeProgress) -> Result<(), PageFull> {
+        if end > progress.covered {
+            let fits = self.page.skip(end - progress.covered);
+            if !fits {
+                return Err(PageFull);
+            }
+        }
+        progress.covered = end;
+        Ok(())
+    }
+
+    /// Writes the entries and skips of `range` into the open chunk.
+    #[inline(always)]
+    fn write_range<S: Product>(
+        &mut self,
+        replica: &Replica<S>,
+        range: Range,
+        progress: &mut RangeProgress,
+    ) -> Result<(), PageFull> {
+        let Range { row, after, last } = range;
+        let mut entries = replica.entries(range);
+        while let Some((seq, entry, deadline_us)) = entries.next() {
+            if seq <= after {
+                continue;
+            }
+            let previous = seq - 1;
+            self.skip_keyspace_holes(replica, row, previous, progress)?;
+
+            if previous < progress.covered {
+                // Only a malicious peer can cause two entries with the same dot. Send the second in its own chunk:
+                // unless the author sees it, two nodes would diverge permanently.
+                self.end_chunk(progress);
+                self.page.begin(row, previous);
+            }
+
+            let superseded = previous.saturating_sub(progress.covered);
+            let fits = self.page.entry_until(superseded, &entry, deadline_us);
+            if !fits {
+                return Err(PageFull);
+            }
+            progress.covered = seq;
+        }
+
+        self.skip_keyspace_holes(replica, row, last, progress)?;
+        self.skip_to(last, progress)
+    }
+
+    #[inline(always)]
+    fn end_chunk(&mut self, progress: &mut RangeProgress) {
+        let was_written = self.page.end();
+        progress.has_written |= was_written;
+    }
+
+    /// Where the range `(from, to]` has to end. In a row that may be archived, that is before the first skip, and the
+    /// peer requests the rest as if it had been lost.
+    #[inline(always)]
+    fn end_of_range<S: Product>(&self, replica: &Replica<S>, row: RowId, from: u64, to: u64) -> u64 {
+        let rows = &replica.causality.rows;
+        let reported = |id: RowId| self.vector.get(id.at()).copied().unwrap_or(0);
+        let is_missing_data =
+            |id| (self.includes_dormant || !rows.is_dormant(id)) && reported(id) < rows.get(id).frontier;
+        if !may_be_archived(&replica.causality, row, is_missing_data) {
+            return to;
+        }
+
+        let entries = entries_between(&replica.store, &replica.causality, row, from, to);
+        let consecutive = entries.zip(from + 1..).take_while(|((seq, _), expected)| seq == expected);
+        from + consecutive.count() as u64
     }
 }
 
 impl<S: Product, P: Page> Visitor<S> for ChunkWriter<'_, P> {
     fn visit_range(&mut self, replica: &Replica<S>, row: RowId, from: u64, to: u64) -> Result<(), u64> {
-        let rows = &replica.causality.rows;
-        let shown = |id: RowId| self.vector.get(id.at()).copied().unwrap_or(0);
-        let is_missing_data = |id| (self.includes_dormant || !rows.is_dormant(id)) && shown(id) < rows.get(id).frontier;
-        let to = if may_be_archived(&replica.causality, row, is_missing_data) {
-            // End the range at the first skip. The peer requests the rest as if it had been lost.
-            let entries = entries_between(&replica.store, &replica.causality, row, from, to);
-            from + entries.zip(from + 1..).take_while(|((seq, _), next)| seq == next).count() as u64
-        } else {
-            to
-        };
+        let range = Range { row, after: from, last: self.end_of_range(replica, row, from, to) };
+        let mut progress = RangeProgress { covered: from, has_written: false };
+
         self.page.begin(row, from);
-        let (mut covered, mut truncated, mut written) = (from, false, false);
-        let mut entries = replica.entries(Range { row, after: from, last: to });
-        while let Some((seq, entry, deadline_us)) = entries.next() {
-            if seq <= from {
-                continue;
-            }
-            if !self.skip_holes(replica, row, &mut covered, seq - 1) {
-                truncated = true;
-                break;
-            }
-            let superseded = (seq - 1).checked_sub(covered).unwrap_or_else(|| {
-                // Only a malicious peer can cause two entries with the same dot. Send the second in its own chunk:
-                // unless the author sees it, two nodes would diverge permanently.
-                written |= self.page.end();
-                self.page.begin(row, seq - 1);
-                0
-            });
-            if !self.page.entry_until(superseded, &entry, deadline_us) {
-                truncated = true;
-                break;
-            }
-            covered = seq;
+        let result = self.write_range(replica, range, &mut progress);
+        self.end_chunk(&mut progress);
+
+        if progress.has_written {
+            self.last = Some((row, progress.covered));
         }
-        truncated = truncated || !self.skip_holes(replica, row, &mut covered, to);
-        if !truncated && covered < to {
-            truncated = !self.page.skip(to - covered);
-        }
-        if self.page.end() || written {
-            self.last = Some((row, if truncated { covered } else { to }));
-        }
-        if truncated { Err(covered) } else { Ok(()) }
+        result.map_err(|PageFull| progress.covered)
     }
 }
+
+/// How much of a range has been written.
+struct RangeProgress {
+    /// The last sequence number that was written as an entry or a skip.
+    covered: u64,
+    /// Whether any chunk of the range is in the page.
+    has_written: bool,
+}
+
+/// An entry or a skip did not fit.
+struct PageFull;
 
 /// The entries of a row with dots in `(from, to]`, ascending.
 fn entries_between<'a, S: Product>(

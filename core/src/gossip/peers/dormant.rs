@@ -31,7 +31,11 @@ impl<S: Storage> Peers<S> {
 
     /// Resets every peer's recorded frontier in `row` to 0.
     pub(in crate::gossip) fn clear_row(&mut self, row: RowId) {
-        self.known.iter_mut().filter_map(|known| known.frontiers.get_mut(row.at())).for_each(|frontier| *frontier = 0);
+        for known in &mut *self.known {
+            if let Some(frontier) = known.frontiers.get_mut(row.at()) {
+                *frontier = 0;
+            }
+        }
     }
 
     /// Records which of `others` have all dormant rows. `agrees` returns whether a peer has this node's whole state.
@@ -44,26 +48,30 @@ impl<S: Storage> Peers<S> {
         others: impl Iterator<Item = NodeIndex>,
     ) -> bool {
         let dormant = || rows.iter().filter(|(id, _)| rows.is_dormant(*id));
-        let mut all = true;
+        let mut all_have_dormant = true;
         for peer in others {
             let Peer { holds_dormant, known, link, .. } = *self.peers.get(peer);
             if holds_dormant {
                 continue;
             }
+
             let known = known.and_then(|slot| self.known.get_mut(slot as usize));
-            let holds = if agrees(peer) {
-                known.into_iter().for_each(|known| dormant().for_each(|(id, row)| known.learn(id, row.frontier)));
-                true
-            } else {
-                let holds = known.as_ref().is_some_and(|known| dormant().all(|(id, row)| known.holds(id, row)));
-                all &= holds || known.is_none() || !link.state().is_healthy();
-                holds
-            };
-            if holds {
+            if agrees(peer) {
+                if let Some(known) = known {
+                    dormant().for_each(|(id, row)| known.learn(id, row.frontier));
+                }
                 self.peers.get_mut(peer).holds_dormant = true;
+                continue;
+            }
+
+            let Some(known) = known else { continue };
+            if dormant().all(|(id, row)| known.holds(id, row)) {
+                self.peers.get_mut(peer).holds_dormant = true;
+            } else if link.state().is_healthy() {
+                all_have_dormant = false;
             }
         }
-        all
+        all_have_dormant
     }
 
     /// Marks past-epoch rows as dormant if all members have them. Unhealthy links are ignored. O(peers · rows).
@@ -78,22 +86,30 @@ impl<S: Storage> Peers<S> {
         let is_live = |known: &Known<S>| {
             known.peer.is_some_and(|peer| ranks.contains(peer) && peers.get(peer).link.state().is_healthy())
         };
-        let before = rows.dormant();
-        let mut at = rows.next_awake(false, 0);
+
+        let dormant_before = rows.dormant();
+        let includes_dormant = false;
+        let mut at = rows.next_awake(includes_dormant, 0);
         while at < rows.len() {
             let id = RowId(at as u32);
             let row = *rows.get(id);
-            let is_present = row.is_newest() && ranks.contains(row.node);
-            let holds = |known: &Known<S>| known.holds(id, &row) || known.peer.is_some_and(&agrees);
-            if !is_present && known.iter().all(|known| !is_live(known) || holds(known)) && rows.make_dormant(id) {
-                known.iter_mut().filter(|known| is_live(known)).for_each(|known| known.learn(id, row.frontier));
+            let is_current_epoch = row.is_newest() && ranks.contains(row.node);
+            let has_row = |known: &Known<S>| known.holds(id, &row) || known.peer.is_some_and(&agrees);
+            if !is_current_epoch && known.iter().filter(|known| is_live(known)).all(has_row) {
+                let became_dormant = rows.make_dormant(id);
+                if became_dormant {
+                    known.iter_mut().filter(|known| is_live(known)).for_each(|known| known.learn(id, row.frontier));
+                }
             }
-            at = rows.next_awake(false, at + 1);
+            at = rows.next_awake(includes_dormant, at + 1);
         }
-        if rows.dormant() > before {
+
+        // The peers that were ignored above may be missing the new dormant rows.
+        if rows.dormant() > dormant_before {
             for peer in others {
                 let Peer { holds_dormant, known, link, .. } = *peers.get(peer);
-                if holds_dormant && !agrees(peer) && (known.is_none() || !link.state().is_healthy()) {
+                let was_ignored = known.is_none() || !link.state().is_healthy();
+                if holds_dormant && !agrees(peer) && was_ignored {
                     peers.get_mut(peer).holds_dormant = false;
                 }
             }

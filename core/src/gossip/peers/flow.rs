@@ -70,10 +70,17 @@ impl<S: Storage> Peers<S> {
         let Some(Goal { row, seq, ord }) = flow.goal() else { return };
         let known = known.and_then(|slot| self.known.get(slot as usize));
         let frontier = known.and_then(|known| known.frontiers.get(row.at())).copied();
+
         let flow = &mut self.peers.get_mut(peer).flow;
-        if frontier.is_some_and(|frontier| frontier >= seq) || (ord > 0 && echoed >= ord) {
+        let is_in_digest = frontier.is_some_and(|frontier| frontier >= seq);
+        let is_echoed = ord > 0 && echoed >= ord;
+        if is_in_digest || is_echoed {
             flow.record_arrival(now);
-        } else if flow.record_frontier(row, frontier.unwrap_or(0)) && flow.is_catching_up {
+            return;
+        }
+
+        let has_advanced = flow.record_frontier(row, frontier.unwrap_or(0));
+        if has_advanced && flow.is_catching_up {
             flow.restart_timeout(now);
         }
     }

@@ -72,7 +72,9 @@ impl Link {
     /// A message with the digest and view `key` was sent to the peer. Returns true if the peer has become distant.
     pub(in crate::gossip) fn record_sent(&mut self, key: u64, now: Instant) -> bool {
         let was_distant = self.state.is_distant();
-        (self.sent_at, self.sent_key) = (now, key);
+        self.sent_at = now;
+        self.sent_key = key;
+
         self.unanswered = self.unanswered.saturating_add(1);
         self.attempts += 1;
         if self.attempts >= MESSAGES_PER_STAGE {
@@ -92,7 +94,10 @@ impl Link {
 
     /// A message from the peer to this node has arrived.
     pub(in crate::gossip) fn mark_heard(&mut self, now: Instant) {
-        (self.state, self.attempts, self.unanswered, self.heard_at) = (LinkState::Responsive, 0, 0, now);
+        self.state = LinkState::Responsive;
+        self.attempts = 0;
+        self.unanswered = 0;
+        self.heard_at = now;
     }
 
     /// A message from the peer to another member has arrived. That does not prove that the peer hears this node.
@@ -106,8 +111,9 @@ impl Link {
 
     /// Other members have confirmed that the peer is running and knows the cluster.
     pub(in crate::gossip) fn mark_confirmed(&mut self) {
-        let state = if self.heard_at == NEVER { LinkState::Unknown } else { LinkState::Responsive };
-        (self.state, self.attempts, self.unanswered) = (state, 0, 0);
+        self.state = if self.heard_at == NEVER { LinkState::Unknown } else { LinkState::Responsive };
+        self.attempts = 0;
+        self.unanswered = 0;
     }
 
     /// The peer may have lost its state, so its earlier messages prove nothing. Its next one resolves the doubt.

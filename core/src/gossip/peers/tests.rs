@@ -46,7 +46,7 @@ fn a_new_incarnation_resets_the_peer_state() {
     assert_eq!((peers.is_missing_view(A, 3), peers.view_version(A)), (true, 0), "the peer's view should be reset");
     assert_eq!(
         (peers.digest_progress(A), peers.resume(A)),
-        ((0, false, 0), Resume::default()),
+        (DigestProgress { listed: 0, list_all: false, past_from: 0 }, Resume::default()),
         "listing should restart"
     );
     assert!(
@@ -122,12 +122,16 @@ fn a_truncated_digest_does_not_advance_the_listed_version() {
     let mut peers = peers(3);
     peers.set_listed(A, Some(5), 3);
     peers.set_listed(A, None, 4);
-    assert_eq!(peers.digest_progress(A), (5, false, 4));
+    assert_eq!(peers.digest_progress(A), DigestProgress { listed: 5, list_all: false, past_from: 4 });
     peers.set_list_all(A, true);
     peers.relist(A, 7);
-    assert_eq!(peers.digest_progress(A), (5, true, 4), "relisting should never advance the listed version");
+    assert_eq!(
+        peers.digest_progress(A),
+        DigestProgress { listed: 5, list_all: true, past_from: 4 },
+        "relisting should never advance the listed version"
+    );
     peers.relist(A, 2);
-    assert_eq!(peers.digest_progress(A), (2, true, 4));
+    assert_eq!(peers.digest_progress(A), DigestProgress { listed: 2, list_all: true, past_from: 4 });
 }
 
 #[test]

@@ -5,7 +5,7 @@
 
 use super::Relay;
 use super::delivery::{after, since, unless_never};
-use crate::gossip::policy::Observed;
+use crate::gossip::observed::Observed;
 use crate::id::NodeIndex;
 use crate::storage::Storage;
 use crate::time::Instant;
@@ -88,7 +88,7 @@ impl<S: Storage> Relay<S> {
         let Some(last) = unless_never(self.flush.last).filter(|_| self.uses_extra_flushes()) else { return };
         let is_marked =
             observed.control.is_some_and(|control| control.flush_ms == Some(0) && control.relay == Some(me));
-        if !is_marked || !observed.news || since(now, last) >= interval_us * 3 / 4 {
+        if !is_marked || !observed.contents.has_new_entries || since(now, last) >= interval_us * 3 / 4 {
             return;
         }
         let spaced = |at| after(at, (since(at, last) * 2 / 3).max(interval_us / MIN_SPACING_DIVISOR));

@@ -13,7 +13,7 @@
 use super::delivery::{NEVER, after};
 use super::{Cause, MAX_RETRY_INTERVAL_US, Relay, Want};
 use crate::causality::{RowId, Rows};
-use crate::gossip::policy::Observed;
+use crate::gossip::observed::Observed;
 use crate::gossip::shared::Shared;
 use crate::id::NodeIndex;
 use crate::storage::{Buf as _, Storage};

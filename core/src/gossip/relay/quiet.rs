@@ -6,7 +6,7 @@
 
 use super::delivery::{NEVER, after};
 use super::{ACK_GRACE_US, Cause, MAX_RETRY_INTERVAL_US, Relay, Rule, Want};
-use crate::gossip::policy::Observed;
+use crate::gossip::observed::Observed;
 use crate::gossip::shared::Shared;
 use crate::storage::Storage;
 use crate::time::Instant;
@@ -29,7 +29,7 @@ impl<S: Storage> Relay<S> {
     pub(super) fn handle_stable(&mut self, shared: &Shared<S>, observed: &Observed) {
         let is_stable = observed.control.is_some_and(|control| control.stable);
         let known = shared.is_settled() || !self.keeps(Rule::StableByAll);
-        if is_stable && observed.from == self.relay && observed.equal && known && !self.quiet.stable {
+        if is_stable && observed.from == self.relay && observed.comparison.same_state() && known && !self.quiet.stable {
             self.quiet.stable = true;
             self.quiet.notify = true;
         }

@@ -3,7 +3,8 @@
 use super::delivery::{NEVER, after, unless_never};
 use super::{Cause, FLUSHES_PER_TURN, Relay, Rotation, Rule, Want};
 use crate::causality::Rows;
-use crate::gossip::policy::{Observed, Policy as _};
+use crate::gossip::observed::Observed;
+use crate::gossip::policy::Policy as _;
 use crate::gossip::shared::Shared;
 use crate::id::NodeIndex;
 use crate::rare::{Rare, reached};

@@ -4,7 +4,7 @@ use super::delivery::{NEVER, after, since};
 use super::{Cause, MAX_RETRY_INTERVAL_US, Relay, Rule, SOURCE_TIMEOUT_US, Want};
 use crate::causality::Rows;
 use crate::gossip::fanout::Draw;
-use crate::gossip::policy::Observed;
+use crate::gossip::observed::Observed;
 use crate::gossip::shared::Shared;
 use crate::id::NodeIndex;
 use crate::storage::Storage;
@@ -34,7 +34,7 @@ const DELAYED_ACK_US: u64 = 50_000;
 impl<S: Storage> Relay<S> {
     /// Schedules an acknowledgement if the message had entries or incarnations.
     pub(super) fn handle_data(&mut self, observed: &Observed, now: Instant) {
-        if !observed.data && !observed.incarnations {
+        if !observed.contents.has_entries && !observed.contents.has_incarnations {
             return;
         }
         let from = observed.from;
@@ -73,21 +73,23 @@ impl<S: Storage> Relay<S> {
         let path = self.path(from);
         let ack_timeout_us = self.ack_timeout_us();
         // Request a small gap immediately, even during a bulk transfer from another peer.
-        let elsewhere = observed.far_behind && shared.source(now).is_some_and(|source| source != from);
+        let elsewhere = observed.missing.is_far_behind() && shared.source(now).is_some_and(|source| source != from);
         // The part that this node has requested may have arrived from another peer first.
         let may_skip_part = shared.fast_transfers.is_some() && !shared.refuses(now);
         // Most alerts reach nodes that the relay serves, and show only entries that are in flight.
         let alert_wait_us = if self.is_alert(shared, observed) { self.mesh_interval_us() / 4 } else { 0 };
         let delivery = self.delivery_mut(from);
-        delivery.unknown = observed.unknown;
-        if observed.news {
+        delivery.unknown = observed.missing.has_unknown_rows;
+        if observed.contents.has_new_entries {
             delivery.gap_tries = 0;
         }
-        if !observed.behind {
+        if !observed.missing.is_behind() {
             delivery.gap_due = NEVER;
             delivery.gap_tries = 0;
             delivery.gap_asked = false;
-        } else if observed.truncated && (observed.news || may_skip_part && delivery.gap_tries == 1) {
+        } else if observed.contents.is_truncated
+            && (observed.contents.has_new_entries || may_skip_part && delivery.gap_tries == 1)
+        {
             // The rest is sent only on request, and one source is enough.
             delivery.gap_due = if elsewhere {
                 after(now, SOURCE_TIMEOUT_US)
@@ -98,7 +100,7 @@ impl<S: Storage> Relay<S> {
             };
         } else if !delivery.gap_asked {
             let is_stable = observed.control.is_some_and(|control| control.stable);
-            let wait_us = if observed.full && !elsewhere {
+            let wait_us = if observed.contents.is_full && !elsewhere {
                 // On an ordered transport the deviation comes from pauses, and can be as old as the peer's last turn as relay.
                 if shared.fast_transfers.is_none() && path.var_us() > JITTER_THRESHOLD_US {
                     4 * path.var_us()
@@ -138,8 +140,8 @@ impl<S: Storage> Relay<S> {
         let is_missing_data =
             random && !delivery.in_flight(path, now) && self.digest_is_missing_data(shared, from, rows);
         // If either node is full, the two may still differ after a repair, and would answer each one with another.
-        let is_request = observed.want != Want::Nothing && !observed.data;
-        if !is_request && (observed.refuses || shared.refuses(now)) {
+        let is_request = observed.want != Want::Nothing && !observed.contents.has_entries;
+        if !is_request && (observed.sender.refuses || shared.refuses(now)) {
             shared.peers.pause_repair(from);
         }
         let repair = shared.peers.is_diverged(from);
@@ -214,7 +216,7 @@ impl<S: Storage> Relay<S> {
         // The sender of an alert pulls what it is missing, because it has polled many peers.
         let quiet = since(now, self.quiet.last_change) > self.ack_timeout_us() && !self.is_alert(shared, observed);
         let in_flight = self.delivery(observed.from).in_flight(self.path(observed.from), now);
-        if quiet && !observed.equal && !in_flight && self.retransmit(observed.from, now) {
+        if quiet && !observed.comparison.same_state() && !in_flight && self.retransmit(observed.from, now) {
             Self::write_full(shared, observed.from, Cause::Answer, Want::Nothing);
         } else {
             self.answer(shared, observed.from, now);

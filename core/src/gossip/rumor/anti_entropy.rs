@@ -4,9 +4,10 @@ use super::{MAX_RETRY_INTERVAL_MS, Rumor, Timer, min_pause_ms};
 use crate::causality::Rows;
 use crate::gossip::Cause;
 use crate::gossip::fanout::Draw;
+use crate::gossip::observed::Observed;
 use crate::gossip::outgoing::{MAX_UNREQUESTED_CHANGES, count_missing_changes};
 use crate::gossip::peers::Reasons;
-use crate::gossip::policy::{Observed, Policy as _};
+use crate::gossip::policy::Policy as _;
 use crate::gossip::rule::Rule;
 use crate::gossip::shared::{SOURCE_TIMEOUT_MS, Shared};
 use crate::header::Want;
@@ -34,54 +35,74 @@ impl<S: Storage> Rumor<S> {
             return;
         }
         if !shared.timers.is_armed(Timer::Probe) {
-            self.arm_probe(shared, None, now);
+            let queued_probe = None;
+            self.arm_probe(shared, queued_probe, now);
         }
-        let left_ms = patience_ms(shared).saturating_sub(now.ms_since(self.last_change));
-        let is_busy = self.last_push.is_some_and(|last| now.ms_since(last) <= shared.interval(Lane::Push));
+
+        let interval = shared.interval(Lane::Push);
+        let is_busy = self.last_push.is_some_and(|last| now.ms_since(last) <= interval);
         if is_busy && self.exchanges_to_skip > 0 {
             self.exchanges_to_skip -= 1;
-            return self.arm_anti_entropy(shared, now);
+            self.arm_anti_entropy(shared, now);
+            return;
         }
-        if self.may_wait() && left_ms > 0 {
-            // The timer keeps running, so that a node that loses its patience polls as soon as one under load would.
-            let interval = shared.interval(Lane::Push);
-            let delay_ms = left_ms.min((BUSY_INTERVALS - 1) * interval) + shared.jittered(interval);
+
+        let patience_left_ms = patience_ms(shared).saturating_sub(now.ms_since(self.last_change));
+        if self.may_wait() && patience_left_ms > 0 {
+            // The timer keeps running, so that a node that loses its patience starts an exchange as soon as one under
+            // load would.
+            let last_interval_ms = shared.jittered(interval);
+            let delay_ms = patience_left_ms.min((BUSY_INTERVALS - 1) * interval) + last_interval_ms;
             shared.timers.set(Timer::Exchange, now.plus_ms(delay_ms));
             return;
         }
+
         self.exchanges_to_skip = u8::try_from(shared.peer_count() / PEERS_PER_SKIPPED_EXCHANGE).unwrap_or(u8::MAX);
+        let pause_ms = self.exchange_or_poll(shared, now);
+        let delay_ms = shared.jittered(pause_ms);
+        shared.timers.set(Timer::Exchange, now.plus_ms(delay_ms));
+    }
+
+    /// Asks at most one peer for its digest. Returns the pause until the next round, in milliseconds.
+    fn exchange_or_poll(&mut self, shared: &mut Shared<S>, now: Instant) -> u64 {
+        // During a bulk transfer, any other peer would send the same entries again.
         if let Some(source) = shared.exclusive_source(now) {
             self.request_digest(shared, source, Cause::Exchange);
-            let next = now.plus_ms(shared.jittered(SOURCE_TIMEOUT_MS / 4));
-            shared.timers.set(Timer::Exchange, next);
-            return;
+            return SOURCE_TIMEOUT_MS / 4;
         }
-        let mut pause_ms = self.pause_ms(shared, Lane::Push, now);
-        if shared.peers_by_rank().any(|peer| shared.is_undecided(peer)) {
-            let is_due = |shared: &Shared<S>, peer| shared.peers.link(peer).next_digest(shared.key()) <= now;
-            if let Some(peer) = shared.pick(|shared, peer| shared.is_undecided(peer) && is_due(shared, peer)) {
-                self.request_digest(shared, peer, Cause::Exchange);
-            }
-        } else {
-            pause_ms = pause_ms.max(min_pause_ms(shared));
+
+        let pause_ms = self.pause_ms(shared, Lane::Push, now);
+        let has_undecided_peer = shared.peers_by_rank().any(|peer| shared.is_undecided(peer));
+        if !has_undecided_peer {
+            let pause_ms = pause_ms.max(min_pause_ms(shared));
             self.wait_for_distant_members(shared, pause_ms, now);
+            return pause_ms;
         }
-        let at = now.plus_ms(shared.jittered(pause_ms));
-        shared.timers.set(Timer::Exchange, at);
+
+        let is_due = |shared: &Shared<S>, peer| shared.peers.link(peer).next_digest(shared.key()) <= now;
+        let partner = shared.pick(|shared, peer| shared.is_undecided(peer) && is_due(shared, peer));
+        if let Some(peer) = partner {
+            self.request_digest(shared, peer, Cause::Exchange);
+        }
+        pause_ms
     }
 
     /// If `from` has just completed the agreement and some members are distant, passes that on like a rumor. The
     /// neighbours would otherwise learn it by polling, one slow hop at a time.
     pub(super) fn announce_convergence(shared: &mut Shared<S>, from: NodeIndex) {
-        if shared.is_settled() && shared.timers.is_armed(Timer::Exchange) && shared.distant_peers().next().is_some() {
-            let (mut left, mut draw) = (shared.round_size, Draw::default());
-            while left > 0
-                && let Some(peer) = shared.draw(&mut draw)
-            {
-                if peer != from && shared.is_neighbour(peer) {
-                    shared.peers.enqueue(peer, Reasons { cause: Cause::Converged, ..Reasons::default() });
-                    left -= 1;
-                }
+        // The timer is armed until `stop_if_converged` has noticed the convergence.
+        let has_just_converged = shared.is_settled() && shared.timers.is_armed(Timer::Exchange);
+        if !has_just_converged || shared.distant_peers().next().is_none() {
+            return;
+        }
+
+        let mut left = shared.round_size;
+        let mut draw = Draw::default();
+        while left > 0 {
+            let Some(peer) = shared.draw(&mut draw) else { break };
+            if peer != from && shared.is_neighbour(peer) {
+                shared.peers.enqueue(peer, Reasons { cause: Cause::Converged, ..Reasons::default() });
+                left -= 1;
             }
         }
     }
@@ -99,33 +120,50 @@ impl<S: Storage> Rumor<S> {
         rows: &Rows<S>,
         now: Instant,
     ) {
-        let Observed { from, can_pull, want, .. } = *observed;
+        let Observed { from, want: requested, contents, missing, .. } = *observed;
         // During the pause after a burst, the answer could carry none of the entries that the peer wants.
-        if want == Want::Gap && shared.has_flow_control() && !shared.peers.may_burst(from, now) {
+        if requested == Want::Gap && shared.has_flow_control() && !shared.peers.may_burst(from, now) {
             return;
         }
-        // With equal version vectors, either node may hold the entry that the other is missing. This node's own polls
-        // cannot be relied on to fetch it, because each answer postpones them.
-        let can_pull = can_pull || shared.peers.is_diverged(from);
-        let elsewhere = shared.exclusive_source(now).is_some_and(|source| source != from);
-        // Two nodes with full stores miss each other's entries forever. If each answered a request with another
-        // request, they would exchange messages nonstop. So do not answer a gap request with a request unless it
-        // brought new entries.
-        let gains = want == Want::Reply || observed.news;
-        let want = if can_pull && gains && !elsewhere { Want::Gap } else { Want::Nothing };
-        if want == Want::Gap && observed.far_behind && shared.has_flow_control() {
+
+        let pulls = Self::should_pull(shared, observed, now);
+        if pulls && missing.is_far_behind() && shared.has_flow_control() {
             shared.record_transfer_request(from, now);
         }
+
         // A peer that is far behind, but has not asked for entries, may already be receiving them from another node.
         let vector = shared.peers.vector(from).unwrap_or(&[]);
-        let may_have_source = observed.want == Want::Reply
+        let may_have_source = requested == Want::Reply
             && shared.has_flow_control()
             && count_missing_changes(rows, vector, shared.peers.is_missing_dormant(from)) > MAX_UNREQUESTED_CHANGES;
         // Offer them only once per state, or two nodes with full stores would keep offering to each other forever.
-        let offers = may_have_source && want == Want::Nothing && !shared.peers.link(from).was_sent(shared.key());
+        let only_offers = may_have_source && !pulls && !shared.peers.link(from).was_sent(shared.key());
         // A request with entries is usually a push or a tick, which asks only to test the link.
-        let delta = !(offers || may_have_source && observed.data);
-        shared.peers.enqueue(from, Reasons { delta, want: if offers { Want::Reply } else { want }, ..answer });
+        let omits_delta = only_offers || (may_have_source && contents.has_entries);
+
+        let want = if pulls {
+            Want::Gap
+        } else if only_offers {
+            Want::Reply
+        } else {
+            Want::Nothing
+        };
+        shared.peers.enqueue(from, Reasons { delta: !omits_delta, want, ..answer });
+    }
+
+    /// Whether the answer to a request should in turn request the entries that this node is missing.
+    #[inline]
+    fn should_pull(shared: &Shared<S>, observed: &Observed, now: Instant) -> bool {
+        // With equal version vectors, either node may store the entry that the other is missing. This node's own
+        // exchanges cannot be relied on to fetch it, because each answer postpones them.
+        let can_pull = observed.missing.can_pull || shared.peers.is_diverged(observed.from);
+        let has_other_source = shared.exclusive_source(now).is_some_and(|source| source != observed.from);
+
+        // Two nodes with full stores miss each other's entries forever. If each answered a request with another
+        // request, they would exchange messages nonstop. So do not answer a gap request with a request unless it
+        // brought new entries.
+        let may_request = observed.want == Want::Reply || observed.contents.has_new_entries;
+        can_pull && may_request && !has_other_source
     }
 
     /// Records a change of the state or the view, which all members now have to agree on.
@@ -149,9 +187,10 @@ impl<S: Storage> Rumor<S> {
         if !shared.has_peers() {
             return;
         }
-        let pause = self.pause_ms(shared, Lane::Push, now);
-        let at = now.plus_ms(shared.jittered(pause));
-        shared.timers.advance(Timer::Exchange, at);
+
+        let pause_ms = self.pause_ms(shared, Lane::Push, now);
+        let delay_ms = shared.jittered(pause_ms);
+        shared.timers.advance(Timer::Exchange, now.plus_ms(delay_ms));
     }
 
     /// The interval between digest exchanges.
@@ -161,11 +200,14 @@ impl<S: Storage> Rumor<S> {
     /// unreachable or unable to store the missing data.
     pub(super) fn pause_ms(&self, shared: &Shared<S>, lane: Lane, now: Instant) -> u64 {
         let interval = shared.interval(lane);
-        let quiet = now.ms_since(self.last_change);
-        if lane == Lane::Push && quiet < BUSY_INTERVALS * interval {
-            return interval.max(BUSY_INTERVALS * interval - quiet);
+        let quiet_ms = now.ms_since(self.last_change);
+        let busy_ms = BUSY_INTERVALS * interval;
+        if lane == Lane::Push && quiet_ms < busy_ms {
+            return interval.max(busy_ms - quiet_ms);
         }
-        interval.max((quiet / IDLE_BACKOFF_DIVISOR).min(MAX_RETRY_INTERVAL_MS))
+
+        let backoff_ms = (quiet_ms / IDLE_BACKOFF_DIVISOR).min(MAX_RETRY_INTERVAL_MS);
+        interval.max(backoff_ms)
     }
 }
 

@@ -53,20 +53,35 @@ impl Expectation {
 impl<S: Storage> Rumor<S> {
     /// Runs one round, which polls at most one peer. `pause_ms` is the time between rounds. O(peers).
     pub(super) fn wait_for_distant_members(&mut self, shared: &mut Shared<S>, pause_ms: u64, now: Instant) {
-        let (quiet_ms, agreed) = (now.ms_since(self.last_change), shared.agreement.fingerprint());
+        let quiet_ms = now.ms_since(self.last_change);
+        let agreed = shared.agreement.fingerprint();
         if quiet_ms >= EXPECTATION_AFTER_INTERVALS * shared.interval(Lane::Push) {
             self.expectation.next = agreed;
         }
-        let (is_resting, is_idle) = (agreed == self.expectation.current, quiet_ms >= IDLE_AFTER_MS);
+
+        let is_resting = agreed == self.expectation.current;
+        let is_idle = quiet_ms >= IDLE_AFTER_MS;
         if is_idle && !is_resting {
             // A member has left or returned, or it has moved and only a link that was never used leads to it. A sweep
             // thus follows whenever the idle time has doubled.
             self.sweep(shared, self.last_change.plus_ms(quiet_ms / 2), now);
         }
-        let mut draws_other = || shared.draw(&mut Draw::default()).is_some_and(|peer| !shared.is_neighbour(peer));
-        let polls =
-            if is_resting { is_idle && draws_other() && draws_other() } else { quiet_ms < EAGER_MS || draws_other() };
-        if polls && let Some(peer) = peer_to_poll(shared, pause_ms, now) {
+
+        // This is the table above. A random peer is not a neighbour with probability p.
+        let draws = match is_resting {
+            false if quiet_ms < EAGER_MS => 0,
+            false => 1,
+            true if !is_idle => return,
+            true => 2,
+        };
+        for _ in 0..draws {
+            let drawn = shared.draw(&mut Draw::default());
+            if drawn.is_none_or(|peer| shared.is_neighbour(peer)) {
+                return;
+            }
+        }
+
+        if let Some(peer) = peer_to_poll(shared, pause_ms, now) {
             self.request_digest(shared, peer, Cause::Poll);
         }
     }

@@ -46,6 +46,7 @@ impl Search {
                 1 => !shared.agreement.contains(*peer),
                 _ => false,
             };
+            // `false` sorts first, so a sweep takes precedence over the preference.
             (!self.is_unswept(shared, *peer), !is_preferred, link.sent_at())
         })
     }
@@ -54,10 +55,15 @@ impl Search {
 impl<S: Storage> Rumor<S> {
     /// Asks one distant peer for its digest. O(peers).
     pub(super) fn probe(&mut self, shared: &mut Shared<S>, now: Instant) {
-        let Some(peer) = self.search.next_peer(shared).filter(|_| !self.stop_if_converged(shared)) else { return };
+        let Some(peer) = self.search.next_peer(shared) else { return };
+        if self.stop_if_converged(shared) {
+            return;
+        }
+
         let others = (shared.peer_count() - shared.distant_peers().count()) as u64;
         self.search.earliest = now.plus_ms((others * PAUSE_PER_PEER_MS).min(MAX_RETRY_INTERVAL_MS));
         self.search.turn = (self.search.turn + 1) % 3;
+
         self.request_digest(shared, peer, Cause::Probe);
         self.arm_probe(shared, Some(peer), now);
     }
@@ -66,12 +72,14 @@ impl<S: Storage> Rumor<S> {
     pub(super) fn arm_probe(&mut self, shared: &mut Shared<S>, queued: Option<NodeIndex>, now: Instant) {
         let search = &self.search;
         let is_due = |peer| Some(peer) != queued && search.is_unswept(shared, peer);
+        // The maximum is true if any distant peer is due, and `None` if no peer is distant.
         let Some(is_sweeping) = shared.distant_peers().map(is_due).max() else { return };
+
         let backoff_ms = now.ms_since(search.restarted_at) / BACKOFF_DIVISOR;
         let pause_ms = if is_sweeping { 0 } else { backoff_ms.max(search.earliest.ms_since(now)) };
         let pause_ms = pause_ms.max(min_pause_ms(shared)).min(MAX_RETRY_INTERVAL_MS);
-        let at = now.plus_ms(shared.jittered(pause_ms));
-        shared.timers.set(Timer::Probe, at);
+        let delay_ms = shared.jittered(pause_ms);
+        shared.timers.set(Timer::Probe, now.plus_ms(delay_ms));
     }
 
     /// Starts again with the shortest pause.

@@ -343,7 +343,7 @@ fn a_push_in_progress_keeps_its_rumors_on_convergence() {
 fn a_converged_node_notifies_an_unconverged_peer_once() {
     let mut bench = bench(3, &[]);
     bench.shared.agreement.join_all();
-    let unsettled = Observed { equal: true, ..message(1) };
+    let unsettled = message(1).same_state(true);
     assert_eq!(receivers(&bench.receive(unsettled)), [1]);
     assert!(bench.receive(unsettled).is_empty());
 }
@@ -352,20 +352,20 @@ fn a_converged_node_notifies_an_unconverged_peer_once() {
 fn a_converged_node_sends_nothing_to_a_converged_peer() {
     let mut bench = bench(3, &[]);
     bench.shared.agreement.join_all();
-    assert!(bench.receive(Observed { equal: true, peer_settled: true, ..message(1) }).is_empty());
+    assert!(bench.receive(message(1).same_state(true).converged(true)).is_empty());
 }
 
 #[test]
 fn an_unconverged_node_sends_nothing_to_a_peer_that_agrees() {
     let mut bench = bench(3, &[]);
-    assert!(bench.receive(Observed { equal: true, ..message(1) }).is_empty());
+    assert!(bench.receive(message(1).same_state(true)).is_empty());
 }
 
 #[test]
 fn a_request_is_answered_with_the_missing_entries() {
     let mut bench = bench(3, &[]);
     for (equal, want) in [(false, Want::Reply), (false, Want::Gap), (true, Want::Reply)] {
-        let answers = bench.receive(Observed { equal, want, ..message(1) });
+        let answers = bench.receive(Observed { want, ..message(1).same_state(equal) });
         assert_eq!((receivers(&answers), answers[0].full, answers[0].want), (std::vec![1], true, Want::Nothing));
     }
     assert!(bench.receive(message(1)).is_empty(), "a message without a request should get no response");
@@ -374,7 +374,7 @@ fn a_request_is_answered_with_the_missing_entries() {
 #[test]
 fn a_response_requests_locally_missing_entries() {
     let mut bench = bench(3, &[]);
-    let asked = Observed { want: Want::Reply, can_pull: true, ..message(1) };
+    let asked = Observed { want: Want::Reply, ..message(1).can_pull(true) };
     assert_eq!(bench.receive(asked)[0].want, Want::Gap);
 }
 
@@ -502,7 +502,7 @@ fn a_change_at_the_time_of_a_tick_waits_for_the_next_tick() {
 fn a_push_from_a_differing_peer_does_not_trigger_a_tick() {
     let mut bench = bench(3, &[]);
     bench.receive(message(1));
-    bench.receive(Observed { lane: Lane::Tick, equal: true, same_view: false, ..message(2) });
+    bench.receive(Observed { lane: Lane::Tick, ..message(2).same_state(true).same_view(false) });
     assert!(bench.run(700).is_empty());
 }
 

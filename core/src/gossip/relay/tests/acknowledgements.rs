@@ -21,7 +21,7 @@ fn an_echo_acknowledges_despite_missing_newer_changes() {
 fn an_empty_message_acknowledges_entries_within_an_interval() {
     for (off, full) in [(&[][..], false), (&[Rule::EmptyAcknowledgements][..], true)] {
         let mut bench = bench(5, 2, off);
-        let data = Observed { data: true, ..next(&bench, 4) };
+        let data = next(&bench, 4).entries(true);
         assert!(bench.receive(data).is_empty());
         let written = bench.run(900);
         assert_eq!((times(&written), written[0].to, written[0].full), (std::vec![T], 4, full), "{off:?}");
@@ -31,7 +31,7 @@ fn an_empty_message_acknowledges_entries_within_an_interval() {
 #[test]
 fn further_entries_do_not_postpone_an_acknowledgement() {
     let mut bench = bench(5, 2, &[]);
-    let data = |bench: &Bench<_>| Observed { data: true, ..next(bench, 4) };
+    let data = |bench: &Bench<_>| next(bench, 4).entries(true);
     let first = data(&bench);
     bench.receive(first);
     bench.run(300);
@@ -43,7 +43,7 @@ fn further_entries_do_not_postpone_an_acknowledgement() {
 #[test]
 fn a_full_message_acknowledges_a_flush_in_time() {
     let mut bench = bench(5, 2, &[]);
-    let down = Observed { data: true, ..flush(&bench, 0) };
+    let down = flush(&bench, 0).entries(true);
     bench.receive(down);
     let acknowledgements = to(&asking(&bench.run(A), Want::Nothing), 0);
     assert_eq!((times(&acknowledgements), acknowledgements[0].full), (std::vec![A], true));
@@ -52,7 +52,7 @@ fn a_full_message_acknowledges_a_flush_in_time() {
 #[test]
 fn incarnations_are_acknowledged_like_entries() {
     let mut bench = bench(5, 2, &[]);
-    let named = Observed { incarnations: true, ..next(&bench, 4) };
+    let named = next(&bench, 4).incarnations(true);
     bench.receive(named);
     assert_eq!(receivers(&bench.run(T)), [4]);
 }
@@ -60,7 +60,7 @@ fn incarnations_are_acknowledged_like_entries() {
 #[test]
 fn any_message_carries_the_acknowledgement() {
     let mut bench = bench(5, 2, &[]);
-    let data = Observed { data: true, ..next(&bench, 4) };
+    let data = next(&bench, 4).entries(true);
     bench.receive(data);
     bench.run(300);
     let question = Observed { want: Want::Reply, ..next(&bench, 4) };
@@ -145,7 +145,7 @@ fn other_entries_are_acknowledged_within_an_interval() {
         let observed = next_with(&bench, from, |control| {
             (control.relay, control.flush_ms) = (Some(NodeIndex(relay)), flush_ms);
         });
-        assert!(bench.receive(Observed { data: true, ..observed }).is_empty());
+        assert!(bench.receive(observed.entries(true)).is_empty());
         assert_eq!(times(&to(&bench.run(A), from))[0], T, "{from}");
     }
 }

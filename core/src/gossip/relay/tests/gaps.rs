@@ -8,7 +8,7 @@ fn a_gap_after_a_full_message_is_requested_immediately() {
     for (off, asked) in [(&[][..], 1), (&[Rule::Gaps][..], 0)] {
         let mut bench = bench(3, 2, off);
         bench.shows(0, 0, 5);
-        let gap = Observed { full: true, behind: true, data: true, ..next(&bench, 0) };
+        let gap = next(&bench, 0).full(true).behind(true).entries(true);
         assert_eq!(asking(&bench.receive(gap), Want::Gap).len(), asked, "{off:?}");
     }
 }
@@ -18,7 +18,7 @@ fn high_jitter_delays_a_gap_request() {
     let mut bench = bench(3, 2, &[]);
     vary(&mut bench, 0, [100, 300]);
     bench.shows(0, 0, 5);
-    let gap = Observed { full: true, behind: true, data: true, ..next(&bench, 0) };
+    let gap = next(&bench, 0).full(true).behind(true).entries(true);
     assert!(bench.receive(gap).is_empty());
     assert_eq!(asking(&bench.run(600), Want::Gap).len(), 1);
 }
@@ -27,7 +27,7 @@ fn high_jitter_delays_a_gap_request() {
 fn a_gap_after_a_partial_message_waits_for_the_relay() {
     let mut bench = bench_without_pulls(5, 2, &[]);
     bench.shows(4, 0, 5);
-    let gap = Observed { behind: true, data: true, ..next(&bench, 4) };
+    let gap = next(&bench, 4).behind(true).entries(true);
     bench.receive(gap);
     assert_eq!(times(&asking(&to(&bench.run(A), 4), Want::Gap)), [A]);
 }
@@ -36,7 +36,7 @@ fn a_gap_after_a_partial_message_waits_for_the_relay() {
 fn gap_requests_back_off() {
     let mut bench = bench_without_pulls(5, 2, &[]);
     bench.shows(4, 0, 5);
-    let gap = Observed { full: true, behind: true, data: true, ..next(&bench, 4) };
+    let gap = next(&bench, 4).full(true).behind(true).entries(true);
     let mut asked = asking(&bench.receive(gap), Want::Gap);
     asked.extend(asking(&to(&run_with(&mut bench, &[0], 20_000), 4), Want::Gap));
     assert_eq!(pauses(&asked)[..7], [RTO, RTO, RTO, RTO, RTO, 2 * RTO, 4 * RTO], "{:?}", pauses(&asked));
@@ -46,7 +46,7 @@ fn gap_requests_back_off() {
 fn a_closed_gap_is_not_requested_again() {
     let mut bench = bench_without_pulls(5, 2, &[]);
     bench.shows(4, 0, 1);
-    let gap = Observed { full: true, behind: true, data: true, ..next(&bench, 4) };
+    let gap = next(&bench, 4).full(true).behind(true).entries(true);
     bench.receive(gap);
     bench.change(0, Some(4), Lane::Push);
     assert!(asking(&to(&run_with(&mut bench, &[0], 4_000), 4), Want::Gap).is_empty());
@@ -56,7 +56,7 @@ fn a_closed_gap_is_not_requested_again() {
 fn a_truncated_remainder_is_requested_at_most_every_100_ms() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
-    let part = |bench: &Bench<_>| Observed { behind: true, data: true, news: true, truncated: true, ..next(bench, 4) };
+    let part = |bench: &Bench<_>| next(bench, 4).behind(true).entries(true).new_entries(true).truncated(true);
     let first = part(&bench);
     assert_eq!(times(&asking(&bench.receive(first), Want::Gap)), [0]);
     bench.run(30);
@@ -71,9 +71,9 @@ fn no_second_bulk_transfer_is_requested_during_the_first() {
         let mut bench = bench(5, 2, &[]);
         bench.shows(4, 0, 5);
         bench.shows(3, 0, 5);
-        let part = Observed { behind: true, data: true, news: true, truncated: true, ..next(&bench, 4) };
+        let part = next(&bench, 4).behind(true).entries(true).new_entries(true).truncated(true);
         bench.receive(part);
-        let other = Observed { full: true, behind: true, far_behind, ..next(&bench, 3) };
+        let other = next(&bench, 3).full(true).behind(true).far_behind(far_behind);
         assert_eq!(asking(&bench.receive(other), Want::Gap).len(), questions);
     }
 }
@@ -82,11 +82,11 @@ fn no_second_bulk_transfer_is_requested_during_the_first() {
 fn a_full_message_with_a_gap_advances_a_scheduled_request() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
-    let shown = Observed { behind: true, ..next(&bench, 4) };
+    let shown = next(&bench, 4).behind(true);
     assert!(bench.receive(shown).is_empty(), "the request should wait: the entries may still arrive");
-    let full = Observed { full: true, behind: true, ..next(&bench, 4) };
+    let full = next(&bench, 4).full(true).behind(true);
     assert_eq!(asking(&bench.receive(full), Want::Gap).len(), 1);
-    let again = Observed { full: true, behind: true, ..next(&bench, 4) };
+    let again = next(&bench, 4).full(true).behind(true);
     assert!(bench.receive(again).is_empty(), "no second request should be sent while the reply may be in flight");
 }
 
@@ -95,8 +95,7 @@ fn the_first_source_of_a_bulk_transfer_is_kept() {
     let mut bench = bench(5, 2, &[]);
     for peer in [4, 3] {
         bench.shows(peer, 0, 5);
-        let part =
-            Observed { behind: true, far_behind: true, data: true, news: true, truncated: true, ..next(&bench, peer) };
+        let part = next(&bench, peer).behind(true).far_behind(true).entries(true).new_entries(true).truncated(true);
         assert_eq!(asking(&bench.receive(part), Want::Gap).len(), usize::from(peer == 4));
     }
     assert_eq!(bench.shared.source(bench.now), Some(NodeIndex(4)));
@@ -122,7 +121,7 @@ fn a_gap_request_is_answered_unless_a_response_is_in_flight() {
 #[test]
 fn replies_within_100_ms_are_coalesced() {
     let mut bench = bench(5, 2, &[]);
-    let question = |bench: &Bench<_>| Observed { want: Want::Reply, equal: true, ..next(bench, 4) };
+    let question = |bench: &Bench<_>| Observed { want: Want::Reply, ..next(bench, 4).same_state(true) };
     let first = question(&bench);
     assert_eq!(bench.receive(first).len(), 1);
     for _ in 0..3 {
@@ -144,7 +143,7 @@ fn an_idle_node_answers_a_differing_peer_with_a_delta() {
     let quiet = question(&bench);
     assert!(to(&bench.receive(quiet), 4)[0].full);
     bench.run(1_000);
-    let equal = Observed { equal: true, ..question(&bench) };
+    let equal = question(&bench).same_state(true);
     assert!(!to(&bench.receive(equal), 4)[0].full);
 }
 
@@ -194,8 +193,7 @@ fn jitter_above_30_ms_delays_a_gap_request_by_four_deviations() {
         let mut bench = bench(3, 2, &[]);
         bench.policy.delivery_mut(NodeIndex(0)).path.sample(sample_us, Instant::ZERO);
         bench.shows(0, 0, 5);
-        let gap =
-            Observed { full: true, behind: true, data: true, ..next_with(&bench, 0, |control| control.echoed = None) };
+        let gap = next_with(&bench, 0, |control| control.echoed = None).full(true).behind(true).entries(true);
         let mut written = bench.receive(gap);
         written.extend(bench.run(400));
         assert_eq!(times(&asking(&written, Want::Gap)), [at]);
@@ -223,7 +221,7 @@ fn answers_to_one_peer_may_be_exactly_100_ms_apart() {
     let mut bench = bench(5, 2, &[]);
     for (ms, answers) in [(0, 1), (99, 0), (200, 1), (100, 1)] {
         bench.run(ms);
-        let question = Observed { want: Want::Reply, equal: true, ..next(&bench, 4) };
+        let question = Observed { want: Want::Reply, ..next(&bench, 4).same_state(true) };
         assert_eq!(bench.receive(question).len(), answers, "{ms}");
     }
 }
@@ -244,7 +242,7 @@ fn an_immediate_gap_request_needs_truncation_and_new_entries() {
     for (truncated, news) in [(true, false), (false, true)] {
         let mut bench = bench(5, 2, &[]);
         bench.shows(4, 0, 5);
-        let gap = Observed { behind: true, data: true, truncated, news, ..next(&bench, 4) };
+        let gap = next(&bench, 4).behind(true).entries(true).truncated(truncated).new_entries(news);
         assert!(bench.receive(gap).is_empty(), "{truncated} {news}");
         assert_eq!(bench.shared.source(bench.now), None, "{truncated} {news}");
     }
@@ -254,7 +252,7 @@ fn an_immediate_gap_request_needs_truncation_and_new_entries() {
 fn a_gap_is_requested_again_when_a_suspected_peer_returns() {
     let mut bench = bench(3, 2, &[]);
     bench.shows(0, 0, 5);
-    let gap = |bench: &Bench<_>| Observed { full: true, behind: true, data: true, ..next(bench, 0) };
+    let gap = |bench: &Bench<_>| next(bench, 0).full(true).behind(true).entries(true);
     let first = gap(&bench);
     bench.receive(first);
     run_with(&mut bench, &[1], 10_000);

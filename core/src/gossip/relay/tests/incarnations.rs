@@ -36,7 +36,7 @@ fn a_new_incarnation_that_reaches_its_relay_polls_no_others() {
 fn a_new_incarnation_polls_no_other_peer_during_a_bulk_transfer() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(4, 0, 5);
-    let part = Observed { behind: true, data: true, news: true, truncated: true, ..next(&bench, 4) };
+    let part = next(&bench, 4).behind(true).entries(true).new_entries(true).truncated(true);
     bench.receive(part);
     bench.shared.agreement.insert(NodeIndex(4));
     let asked = asking(&bench.run(4_900), Want::Gap);

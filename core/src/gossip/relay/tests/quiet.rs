@@ -6,7 +6,7 @@ use super::*;
 fn settle(bench: &mut Bench<Relay<Small>>, peers: &[u32]) -> Vec<Message> {
     let mut written = Vec::new();
     for peer in peers {
-        let observed = Observed { equal: true, ..next(bench, *peer) };
+        let observed = next(bench, *peer).same_state(true);
         written.extend(bench.receive(observed));
     }
     written
@@ -31,9 +31,9 @@ fn only_a_recovered_suspect_is_sent_stable_again() {
     bench.write();
     run_with(&mut bench, &[1], A + 2 * RTO);
     assert!(is_suspected(&bench, 2));
-    let all = Observed { equal: true, peer_settled: true, ..next(&bench, 1) };
+    let all = next(&bench, 1).same_state(true).converged(true);
     assert_eq!(receivers(&bench.receive(all)), [1]);
-    let back = Observed { equal: true, ..next(&bench, 2) };
+    let back = next(&bench, 2).same_state(true);
     assert_eq!(receivers(&bench.receive(back)), [2]);
 }
 
@@ -42,7 +42,7 @@ fn a_stable_root_polls_a_suspect_that_returns_with_another_state() {
     let mut bench = bench(3, 0, &[]);
     bench.write();
     run_with(&mut bench, &[1], A + 2 * RTO);
-    bench.receive(Observed { equal: true, peer_settled: true, ..next(&bench, 1) });
+    bench.receive(next(&bench, 1).same_state(true).converged(true));
     assert!(bench.policy.quiet.stable && is_suspected(&bench, 2));
     bench.receive(next(&bench, 2));
     assert!(!bench.policy.quiet.stable && bench.policy.quiet.ask_at != NEVER);
@@ -85,7 +85,7 @@ fn stable_from_the_relay_is_accepted_when_all_members_agree() {
     for (off, counts) in [(&[][..], false), (&[Rule::StableByAll][..], true)] {
         let mut bench = bench(3, 2, off);
         let word = next_with(&bench, 0, |control| control.stable = true);
-        bench.policy.handle_stable(&bench.shared, &Observed { equal: true, ..word });
+        bench.policy.handle_stable(&bench.shared, &word.same_state(true));
         assert_eq!(bench.policy.quiet.stable, counts, "{off:?}");
     }
 }
@@ -118,7 +118,7 @@ fn a_node_forwards_stable_to_its_children() {
     let child = next_with(&bench, 3, |control| control.relay = Some(NodeIndex(2)));
     bench.receive(child);
     let word = next_with(&bench, 0, |control| control.stable = true);
-    let notified = bench.receive(Observed { equal: true, peer_settled: true, ..word });
+    let notified = bench.receive(word.same_state(true).converged(true));
     assert_eq!(receivers(&notified), [3]);
     assert!(notified[0].control.unwrap().stable);
 }
@@ -137,7 +137,7 @@ fn a_gap_in_a_stable_message_is_requested_immediately() {
     let mut bench = bench(5, 2, &[]);
     bench.shows(0, 0, 5);
     let word = next_with(&bench, 0, |control| control.stable = true);
-    assert_eq!(asking(&bench.receive(Observed { behind: true, ..word }), Want::Gap).len(), 1);
+    assert_eq!(asking(&bench.receive(word.behind(true)), Want::Gap).len(), 1);
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn a_gap_in_a_random_digest_is_requested_immediately() {
         let mut bench = bench(5, 2, &[]);
         bench.shows(4, 0, 5);
         let digest = next_with(&bench, 4, |control| control.random = is_random);
-        let written = bench.receive(Observed { behind: true, ..digest });
+        let written = bench.receive(digest.behind(true));
         assert_eq!(asking(&written, Want::Gap).len(), asked);
     }
 }
@@ -154,7 +154,7 @@ fn a_gap_in_a_random_digest_is_requested_immediately() {
 #[test]
 fn a_gap_in_unknown_rows_is_requested_again() {
     let mut bench = bench(5, 2, &[]);
-    let gap = Observed { full: true, behind: true, unknown: true, ..next(&bench, 4) };
+    let gap = next(&bench, 4).full(true).behind(true).unknown_rows(true);
     bench.receive(gap);
     assert_eq!(times(&asking(&to(&bench.run(700), 4), Want::Gap)), [RTO]);
 }
@@ -165,7 +165,7 @@ fn a_rotating_flush_is_acknowledged_to_the_next_relay() {
     let last = next_with(&bench, 0, |control| {
         (control.turn, control.relay, control.flush_ms) = (1, Some(NodeIndex(1)), Some(T as u32));
     });
-    bench.receive(Observed { data: true, ..last });
+    bench.receive(last.entries(true));
     let acknowledged = asking(&bench.run(A), Want::Nothing);
     assert_eq!((receivers(&acknowledged), times(&acknowledged)), (std::vec![1], std::vec![A]));
 }
@@ -184,7 +184,7 @@ fn a_change_resets_the_backoff_of_random_digests() {
     let next = run_with(&mut bench, &[2, 3], 3_000);
     assert!(next.iter().any(is_random), "the change should reset the backoff");
     let last = next.iter().rfind(|message| is_random(message)).unwrap().to;
-    let question = Observed { want: Want::Reply, equal: true, ..self::next(&bench, last) };
+    let question = Observed { want: Want::Reply, ..self::next(&bench, last).same_state(true) };
     bench.run(200);
     assert!(!to(&bench.receive(question), last)[0].control.unwrap().random, "the reply should not be marked random");
 }
@@ -196,7 +196,7 @@ fn stable_is_accepted_only_from_the_relay() {
     {
         let mut bench = bench(3, 2, &[Rule::StableByAll]);
         let word = next_with(&bench, from, |control| control.stable = decoded);
-        bench.policy.handle_stable(&bench.shared, &Observed { equal, ..word });
+        bench.policy.handle_stable(&bench.shared, &word.same_state(equal));
         assert_eq!(bench.policy.quiet.stable, counts, "{from} {decoded} {equal}");
     }
 }

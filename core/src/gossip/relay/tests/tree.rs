@@ -35,7 +35,7 @@ fn a_flush_goes_to_peers_that_are_missing_data_or_await_an_echo() {
     let mut bench = bench(4, 0, &[]);
     bench.shows(1, 0, 1);
     bench.shows(2, 0, 1);
-    let uplink = Observed { data: true, ..next(&bench, 2) };
+    let uplink = next(&bench, 2).entries(true);
     bench.write();
     assert_eq!(receivers(&bench.receive(uplink)), [2, 3]);
 }
@@ -152,7 +152,7 @@ fn new_incarnations_are_batched_into_one_uplink() {
     for peer in 1..11 {
         bench.shared.learn_incarnation(NodeIndex(peer), INCARNATION + 1);
         bench.policy.handle_view_change(&mut bench.shared, NodeIndex(peer), bench.now);
-        let first = Observed { incarnations: true, ..next(&bench, peer) };
+        let first = next(&bench, peer).incarnations(true);
         uplinks.extend(to(&bench.receive(first), 0));
     }
     uplinks.extend(to(&bench.run(T), 0));
@@ -217,7 +217,7 @@ fn only_flushes_announce_the_next_flush() {
     let mut bench = bench(2, 0, &[]);
     bench.write();
     assert!(bench.run(0)[0].control.unwrap().flush_ms.is_some());
-    let question = Observed { want: Want::Reply, equal: true, ..next(&bench, 1) };
+    let question = Observed { want: Want::Reply, ..next(&bench, 1).same_state(true) };
     bench.run(200);
     assert_eq!(bench.receive(question)[0].control.unwrap().flush_ms, None);
 }
@@ -225,7 +225,7 @@ fn only_flushes_announce_the_next_flush() {
 #[test]
 fn an_answered_peer_needs_no_further_echo() {
     let mut bench = bench(2, 0, &[]);
-    let uplink = Observed { data: true, ..next(&bench, 1) };
+    let uplink = next(&bench, 1).entries(true);
     assert_eq!(bench.receive(uplink).len(), 1);
     bench.write();
     bench.shows(1, 0, 1);
@@ -284,7 +284,7 @@ fn a_peer_with_another_strategy_cannot_be_the_relay() {
 fn a_peer_that_refuses_entries_cannot_be_the_relay() {
     for (off, relay) in [(&[][..], 1), (&[Rule::FitRelay][..], 0)] {
         let mut bench = bench(3, 2, off);
-        let refusing = Observed { refuses: true, ..next(&bench, 0) };
+        let refusing = next(&bench, 0).refusing(true);
         bench.receive(refusing);
         assert_eq!(bench.policy.relay, NodeIndex(relay), "{off:?}");
         let fit = next(&bench, 0);
@@ -466,7 +466,7 @@ fn the_successor_of_a_refusing_relay_is_contacted_immediately() {
     let down = flush(&bench, 0);
     bench.receive(down);
     bench.run(10);
-    let refusing = Observed { refuses: true, ..next(&bench, 0) };
+    let refusing = next(&bench, 0).refusing(true);
     let written = bench.receive(refusing);
     assert_eq!(receivers(&written), [1]);
 }
@@ -492,7 +492,7 @@ fn all_relay_messages_use_the_push_lane() {
     bench.write();
     let mut written = bench.run(0);
     bench.run(200);
-    let question = Observed { want: Want::Reply, equal: true, ..next(&bench, 1) };
+    let question = Observed { want: Want::Reply, ..next(&bench, 1).same_state(true) };
     written.extend(bench.receive(question));
     assert_eq!(
         written.iter().map(|message| (message.full, message.lane)).collect::<Vec<_>>(),
@@ -657,7 +657,7 @@ fn a_new_relay_is_contacted_immediately_despite_a_recent_message() {
     let question = Observed { want: Want::Gap, ..next(&bench, 1) };
     assert_eq!(to(&bench.receive(question), 1).len(), 1);
     bench.run(50);
-    let refusing = Observed { refuses: true, ..next(&bench, 0) };
+    let refusing = next(&bench, 0).refusing(true);
     assert_eq!(receivers(&to(&bench.receive(refusing), 1)), [1]);
 }
 

@@ -67,7 +67,7 @@ fn exchanges_are_left_out_only_under_load_and_until_a_push_shows_a_missed_change
         bench.start();
         // As in a cluster of 200, which does not fit into the storage of these tests.
         bench.policy.exchanges_to_skip = 3;
-        bench.receive(Observed { behind: is_behind, want, ..message(2) });
+        bench.receive(Observed { want, ..message(2).behind(is_behind) });
         let mut asked = Vec::new();
         for _ in 0..20 {
             if writes {
@@ -83,8 +83,8 @@ fn exchanges_are_left_out_only_under_load_and_until_a_push_shows_a_missed_change
 #[test]
 fn each_sign_of_a_missed_change_ends_the_patience() {
     let signs: [fn(&mut Bench<Rumor<Small>>); 6] = [
-        |bench| drop(bench.receive(Observed { behind: true, ..message(2) })),
-        |bench| drop(bench.receive(Observed { same_view: false, ..message(2) })),
+        |bench| drop(bench.receive(message(2).behind(true))),
+        |bench| drop(bench.receive(message(2).same_view(false))),
         |bench| bench.policy.handle_view_change(&mut bench.shared, NodeIndex(2), bench.now),
         |bench| (2..5).for_each(|peer| bench.change(peer, Some(peer), Lane::Push)),
         |bench| bench.change(2, Some(2), Lane::Tick),
@@ -148,7 +148,7 @@ fn agreeing_peers_are_polled_only_when_all_others_are_distant() {
         let mut bench = bench(5, &[]);
         bench.start();
         for peer in [1, 2, 4] {
-            bench.receive(Observed { equal: true, ..message(peer) });
+            bench.receive(message(peer).same_state(true));
         }
         let mut asked = questions(bench.run(2_000));
         assert!(!asked.is_empty() && asked.iter().all(|question| question.to == 3), "{asked:?}");
@@ -172,7 +172,7 @@ fn only_the_source_is_polled_during_a_bulk_transfer() {
         let mut bench = bench(9, off);
         bench.start();
         bench.change(3, Some(3), Lane::Push);
-        bench.receive(Observed { news: true, truncated: true, data: true, ..message(3) });
+        bench.receive(message(3).new_entries(true).truncated(true).entries(true));
         let asked = questions(bench.run(4_900));
         assert!(asked.len() > 2 && (asked.len() < 8 || !alone), "{asked:?}");
         assert_eq!(asked.iter().all(|question| question.to == 3), alone, "{off:?}: {asked:?}");
@@ -187,7 +187,7 @@ fn the_first_source_of_a_bulk_transfer_is_kept() {
     bench.start();
     for peer in [3, 5] {
         bench.change(3, Some(peer), Lane::Push);
-        bench.receive(Observed { news: true, truncated: true, data: true, ..message(peer) });
+        bench.receive(message(peer).new_entries(true).truncated(true).entries(true));
     }
     let asked = questions(bench.run(4_900));
     assert!(!asked.is_empty() && asked.iter().all(|question| question.to == 3), "{asked:?}");
@@ -201,7 +201,7 @@ fn bulk_transfer_entries_are_not_pushed_but_other_entries_are() {
         let mut bench = bench(9, off);
         bench.change(3, Some(3), Lane::Push);
         bench.change(5, Some(5), Lane::Push);
-        bench.receive(Observed { news: true, truncated: true, data: true, ..message(3) });
+        bench.receive(message(3).new_entries(true).truncated(true).entries(true));
         let waiting: Vec<_> = bench.policy.rumors.iter().map(|range| range.source).collect();
         assert_eq!(waiting, sources, "{off:?}");
     }
@@ -214,7 +214,7 @@ fn a_bulk_transfer_does_not_affect_the_push_in_progress() {
     let now = bench.now;
     bench.policy.timeout(&mut bench.shared, &bench.rows, now);
     assert_eq!(bench.policy.rumors_in_push().len(), 1);
-    bench.receive(Observed { news: true, truncated: true, data: true, ..message(3) });
+    bench.receive(message(3).new_entries(true).truncated(true).entries(true));
     bench.change(5, Some(5), Lane::Push);
     assert_eq!(pushes(bench.run(200)).len(), 2, "the pending rumor should go out with the next push");
 }
@@ -222,7 +222,7 @@ fn a_bulk_transfer_does_not_affect_the_push_in_progress() {
 #[test]
 fn a_request_without_new_entries_gets_no_counter_request() {
     let mut bench = bench(3, &[]);
-    let asks = |want, news| Observed { want, news, can_pull: true, ..message(1) };
+    let asks = |want, news| Observed { want, ..message(1).new_entries(news).can_pull(true) };
     for (want, news, asked) in
         [(Want::Reply, false, Want::Gap), (Want::Gap, true, Want::Gap), (Want::Gap, false, Want::Nothing)]
     {
@@ -263,8 +263,8 @@ fn a_bulk_transfer_suppresses_requests_to_other_peers() {
     for (off, want) in [(&[][..], Want::Nothing), (&[Rule::Window][..], Want::Gap)] {
         let mut bench = bench(9, off);
         bench.change(3, Some(3), Lane::Push);
-        bench.receive(Observed { news: true, truncated: true, data: true, ..message(3) });
-        let asks = |peer| Observed { want: Want::Reply, can_pull: true, ..message(peer) };
+        bench.receive(message(3).new_entries(true).truncated(true).entries(true));
+        let asks = |peer| Observed { want: Want::Reply, ..message(peer).can_pull(true) };
         assert_eq!(bench.receive(asks(5))[0].want, want, "{off:?}");
         assert_eq!(bench.receive(asks(3))[0].want, Want::Gap);
     }
@@ -290,7 +290,7 @@ fn a_new_incarnation_polls_until_it_converges() {
     for (off, asks) in [(&[][..], true), (&[Rule::Asking][..], false)] {
         let mut bench = bench(5, off);
         bench.start();
-        bench.receive(Observed { equal: true, ..message(1) });
+        bench.receive(message(1).same_state(true));
         assert_eq!(!questions(bench.run(3_000)).is_empty(), asks, "{off:?}");
     }
 }
@@ -299,7 +299,7 @@ fn a_new_incarnation_polls_until_it_converges() {
 fn an_equal_state_in_another_view_does_not_stop_polling() {
     for (off, asks) in [(&[][..], true), (&[Rule::Asking][..], false)] {
         let mut bench = bench(2, off);
-        bench.receive(Observed { equal: true, same_view: false, ..message(1) });
+        bench.receive(message(1).same_state(true).same_view(false));
         assert_eq!(!questions(bench.run(40_000)).is_empty(), asks, "{off:?}");
     }
 }
