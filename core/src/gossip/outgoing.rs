@@ -4,14 +4,15 @@
 //! A message is built in this order: [`Gossip::plan`], [`Gossip::outgoing`], the lists and entries of [`Outgoing`],
 //! [`Gossip::written`]. This module does no encoding; the writer reports when the message is full.
 
+mod lists;
 mod selection;
 
-use super::peers::{DigestProgress, Link};
+use super::peers::Link;
 use super::policy::Assumed;
 use super::send_window::Goal;
 use super::{Agreement, Control, DotRange, Gossip, Offer, Reasons, Resume, Sent, Want};
 use crate::causality::{Row, RowId, Rows};
-use crate::id::{NodeIndex, Value, mix2};
+use crate::id::{NodeIndex, Value};
 use crate::replicated::{Lane, Product, Replica, Status};
 use crate::storage::Storage;
 use crate::time::Instant;
@@ -28,11 +29,6 @@ pub(super) const MAX_UNREQUESTED_CHANGES: u64 = 1_024;
 const RESTART_AFTER_UNANSWERED: u8 = 2;
 /// How long the member must also have been silent. Replies to a relay can take 1.5 s.
 const RESTART_AFTER_SILENCE_MS: u64 = 2_000;
-/// The number of rows that a digest lists beyond those that it needs, and of incarnations in a push. The limit keeps
-/// restarts and the cluster size from making messages longer.
-const SAMPLE_LEN: u32 = 4;
-/// Up to this many members, a push has a whole digest, because a sample would be hardly shorter.
-const FULLY_LISTED_MEMBERS: usize = 8;
 
 /// The progress of the current burst, including where to resume after a truncated message.
 #[derive(Clone, Copy, Debug, Default)]
@@ -447,14 +443,6 @@ impl<'e, S: Product> Outgoing<'e, S> {
         self.selection.only_value(self.start)
     }
 
-    /// Whether the message is a push that starts no digest exchange, and so lists only a few rows and incarnations.
-    #[inline(always)]
-    fn is_brief(&self) -> bool {
-        let is_push =
-            self.selection.recent.is_some() && self.selection.includes_rows && !self.selection.rumors.is_empty();
-        is_push && self.plan.reasons.want == Want::Nothing && self.gossip.shared.ranks.len() > FULLY_LISTED_MEMBERS
-    }
-
     /// The peer's incarnation, if the peer runs this implementation.
     #[must_use]
     pub fn incarnation_of_peer(&self) -> Option<u64> {
@@ -521,145 +509,6 @@ impl<'e, S: Product> Outgoing<'e, S> {
         let to = self.plan.to;
         let epoch = self.gossip.shared.epoch(to);
         epoch.is_some_and(|epoch| !self.selection.replica.causality.rows.has_capacity_for_epoch(to, epoch))
-    }
-
-    /// Lists the incarnations learned since the view that the peer is known to have. `write` returns false if an item
-    /// does not fit; the next message then starts with that item.
-    pub fn incarnations(&self, mut write: impl FnMut(NodeIndex, u64) -> bool) -> Named {
-        let to = self.plan.to;
-        let shared = &self.gossip.shared;
-        let is_stale = shared.peers.is_old_incarnation(to);
-        if !is_stale && !shared.is_missing_view(to) {
-            return Named(Ok(()));
-        }
-
-        // A stale peer bumps its incarnation when it sees a higher one under its own name.
-        if is_stale && let Some(incarnation) = shared.view.incarnation(to) {
-            write(to, incarnation);
-        }
-
-        let known_version = if is_stale { 0 } else { shared.peers.view_version(to) };
-        let newer = shared.view.since(known_version, shared.peers.incarnations_from(to));
-        let others = newer.filter(|(node, _)| *node != shared.me() && *node != to);
-        let max = if self.is_brief() { SAMPLE_LEN } else { u32::MAX };
-        for ((node, incarnation), count) in others.zip(0..) {
-            if count == max {
-                return Named(Err(node.0));
-            }
-            let fits = write(node, incarnation);
-            if !fits {
-                return Named(Err(node.0));
-            }
-        }
-        Named(Ok(()))
-    }
-
-    /// Lists the rows of the digest, starting with the row of the first entry.
-    ///
-    /// First come the rows that have advanced since they were last listed to the peer, the rows in which the peer is
-    /// behind, and the rows of the members' current epochs. A few past-epoch rows follow, in rotation. `write` returns
-    /// false if a row does not fit; the first row always fits.
-    ///
-    /// A brief push needs only the peer's own rows, as an acknowledgement, and the rows of its skips. The few other rows
-    /// show a peer that it has missed older changes.
-    pub fn digest(&self, mut write: impl FnMut(RowId, u64) -> bool) -> Listed {
-        let progress = self.gossip.shared.peers.digest_progress(self.plan.to);
-        let is_brief = self.is_brief();
-
-        let required = self.list_required_rows(progress, is_brief, &mut write);
-        let past_from = if required.is_ok() && self.plan.is_member {
-            self.list_other_rows(progress, is_brief, &mut write)
-        } else {
-            progress.past_from
-        };
-        Listed { rows: required, past_from: (!is_brief).then_some(past_from) }
-    }
-
-    /// Whether the digest must list a row. The peer has been sent all frontiers up to `listed_version`.
-    #[inline]
-    fn is_required(&self, id: RowId, row: &Row, listed_version: u64, is_brief: bool) -> bool {
-        let shared = &self.gossip.shared;
-        if row.frontier == 0 {
-            return false;
-        }
-        if !self.plan.is_member {
-            // A non-member needs only this node's row and the row of the membership notice.
-            let is_own_row = row.is_newest() && row.node == shared.me();
-            return is_own_row || self.plan.notice.is_some_and(|notice| notice.row == id);
-        }
-        if is_brief && row.node != self.plan.to {
-            return self.selection.needs_frontier(id, row);
-        }
-
-        let is_current_epoch = row.is_newest() && shared.ranks.contains(row.node);
-        let has_advanced = row.moved > listed_version;
-        is_current_epoch || has_advanced || self.selection.is_missing_data(id, row)
-    }
-
-    /// Lists the required rows. If one does not fit, returns its step as the error.
-    #[inline]
-    fn list_required_rows(
-        &self,
-        progress: DigestProgress,
-        is_brief: bool,
-        write: &mut impl FnMut(RowId, u64) -> bool,
-    ) -> Result<(), u32> {
-        let rows = &self.selection.replica.causality.rows;
-        let first_step = self.start.step_of_rows();
-        for step in self.selection.steps(first_step, first_step + self.selection.row_count()) {
-            let id = self.selection.row_at(step);
-            let row = rows.get(id);
-            if !self.is_required(id, row, progress.listed, is_brief) {
-                continue;
-            }
-
-            let fits = write(id, row.frontier);
-            if !fits {
-                return Err(step);
-            }
-        }
-        Ok(())
-    }
-
-    /// Lists a sample of the rows that are not required, or all of them while a difference from the peer is
-    /// unexplained. Returns the row at which the next digest resumes.
-    #[inline]
-    fn list_other_rows(
-        &self,
-        progress: DigestProgress,
-        is_brief: bool,
-        write: &mut impl FnMut(RowId, u64) -> bool,
-    ) -> u32 {
-        let rows = &self.selection.replica.causality.rows;
-        let count = self.selection.row_count();
-        let lists_all = progress.list_all && !is_brief;
-        // A node pushes to each peer too rarely for a rotation, so the sample starts at a pseudorandom row.
-        let me = self.gossip.shared.me();
-        let start = if is_brief { mix2(self.plan.sum, me.0.into()) as u32 } else { progress.past_from };
-
-        let mut next = progress.past_from;
-        let mut left = SAMPLE_LEN;
-        for step in 0..count {
-            let id = RowId((start % count + step) % count);
-            let row = rows.get(id);
-            if row.frontier == 0 || self.is_required(id, row, progress.listed, is_brief) {
-                continue;
-            }
-
-            // A dormant row cannot explain the difference, unless the peer may be missing such rows.
-            let may_exceed_sample = lists_all && (self.selection.includes_dormant || !rows.is_dormant(id));
-            if left == 0 && !may_exceed_sample {
-                return id.0;
-            }
-
-            let fits = write(id, row.frontier);
-            if !fits {
-                return id.0;
-            }
-            next = id.0 + 1;
-            left = left.saturating_sub(1);
-        }
-        next
     }
 
     /// Writes entries until the page is full. Apart from rumors, only rows listed in the digest are included.
