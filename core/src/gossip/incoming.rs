@@ -1,6 +1,13 @@
 //! Updates what this node knows about a peer from an incoming message: its entries, version vector, state and view.
 //!
-//! A message is processed in this order: [`Gossip::meet`], entries, incarnations, digest, [`Gossip::learned`].
+//! A message is processed in this order:
+//!
+//! 1. [`Gossip::meet`] checks the sender's incarnation.
+//! 2. [`Gossip::merged`] passes each new entry to the strategy, which schedules its forwarding.
+//! 3. [`Gossip::incarnation_named`] updates the view.
+//! 4. [`Gossip::digest_shown`] records the sender's frontiers.
+//! 5. [`Gossip::learned`] compares the two nodes, and lets the strategy answer.
+//!
 //! [`Incoming`] collects the results of the earlier steps for the last one. This module does no parsing, and identifies
 //! rows and members by index only.
 
