@@ -28,33 +28,48 @@ macro_rules! if_packed {
     };
 }
 
+mod accessors;
+mod budget;
+mod content;
+#[cfg(feature = "alloc")]
+mod cursor;
 mod edits;
 mod fingerprint;
 mod keyspace;
+mod named;
 mod needs;
+#[cfg(feature = "alloc")]
+mod put;
 mod reclaim;
 mod reserved;
 mod slot;
 mod tombstones;
-use keyspace::budget::Accounting;
-pub use keyspace::budget::StoreBudget;
-use keyspace::content::Content;
+mod totals;
+mod usage;
+
+use budget::Accounting;
+pub use budget::StoreBudget;
+use content::Content;
 #[cfg(feature = "alloc")]
-pub(crate) use keyspace::heap::{Edit, EntryCursor, Location, OpenKey, Order, Position, Record, Upkeep, Walk};
+pub(crate) use cursor::{EntryCursor, Location, Position};
 #[cfg(feature = "alloc")]
 pub use keyspace::heap::{Occupant, PREFETCH_KEYS_MAX};
+#[cfg(feature = "alloc")]
+pub(crate) use keyspace::heap::{OpenKey, Order, Record, Upkeep, Walk};
 pub(crate) use keyspace::holes::{Anchor, DotSet, Holes};
 use keyspace::lifetimes::Lifetimes;
 #[cfg(feature = "alloc")]
 pub(crate) use keyspace::stage::NO_DEADLINE;
 pub(crate) use keyspace::stage::Stage;
-pub(crate) use keyspace::totals::Known;
-pub(super) use keyspace::usage::Usage;
-use keyspace::usage::{Measure, PackedTotals};
 pub use needs::Needs;
+#[cfg(feature = "alloc")]
+pub(crate) use put::Edit;
 use reserved::Reserved;
 use slot::{Slot, SlotQueue, Stored};
 pub use tombstones::GcWatermark;
+pub(crate) use totals::Known;
+pub(super) use usage::Usage;
+use usage::{Measure, PackedTotals};
 
 /// Tag of a write.
 const WRITE: Tag = Tag(b'w');

@@ -13,6 +13,8 @@ pub(crate) mod keyspace;
 mod map;
 mod membership;
 mod product;
+#[cfg(feature = "alloc")]
+pub(crate) mod raw;
 mod replica;
 mod reserved;
 mod seen;

@@ -10,7 +10,7 @@ use super::encoding::parse_integer;
 use super::error::TypeError;
 use crate::id::Value;
 use crate::replicated::LwwMap;
-use crate::replicated::keyspace::raw::Raw;
+use crate::replicated::raw::Raw;
 use crate::storage::Storage;
 
 const PLACES: u32 = 17;

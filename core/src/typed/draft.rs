@@ -8,8 +8,8 @@ use super::error::TypeError;
 use super::score::encode_score;
 use super::transaction::Transaction;
 use super::view::{DRAFT_MARK, DRAFT_TTL_MS, Generation};
-use crate::replicated::keyspace::raw::Raw;
 use crate::replicated::keyspace::typed_entry::{Class, GenerationId, Kind};
+use crate::replicated::raw::Raw;
 use crate::replicated::{NO_DEADLINE, OpenKey, Product};
 
 #[doc(hidden)]

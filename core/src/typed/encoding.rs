@@ -10,10 +10,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use crate::id::{Value, json_len};
-use crate::replicated::keyspace::raw::{Raw, decode_base64, push_utf8};
 use crate::replicated::keyspace::typed_entry::{
     BASE64_PREFIX, DATABASES, DIGITS, EntryId, GenerationId, KEY_PREFIX, database_of,
 };
+use crate::replicated::raw::{Raw, decode_base64, push_utf8};
 use crate::replicated::{KeyText, is_reserved};
 
 /// The database of named counters that have a TTL. Clients use the databases below it.
@@ -258,7 +258,7 @@ mod tests {
             let (raw, text_form) = (encode_value(&name), encode_value(&name).encode());
             prop_assert_eq!(&*Bytes::of_value(raw.as_value().unwrap_or(Value::Text(&text_form))).to_bytes(), &name[..]);
             let (generation, text_form) = (GenerationId { stamp_us, writer: 7 }, Name::of(&member));
-            let text = crate::replicated::keyspace::raw::encode_full_key(key.as_str(), generation, &text_form);
+            let text = crate::replicated::raw::encode_full_key(key.as_str(), generation, &text_form);
             let id = EntryId { key: Value::Text(key.as_str()), generation, name: &text_form };
             prop_assert_eq!(EntryId::of_part(&text), Some(id));
             prop_assert_eq!(&*Key::field_of_entry(Value::Text(&text)).unwrap().to_bytes(), &member[..]);

@@ -16,8 +16,8 @@ use super::score::{encode_score, score_in};
 use super::transaction::Transaction;
 use super::view::{Live, Resolved, View};
 use crate::id::Value;
-use crate::replicated::keyspace::raw::Raw;
 use crate::replicated::keyspace::typed_entry::{EntryId, FieldTag, GenerationId, Kind, name_in};
+use crate::replicated::raw::Raw;
 use crate::replicated::{NO_DEADLINE, OpenKey, Product};
 use crate::storage::Storage;
 

@@ -10,8 +10,8 @@ use super::decimal::Decimal;
 use super::encoding::{Bytes, Key, Name, ROOT, decode_name};
 use super::score::score_in;
 use super::view::{Live, Resolved, Source, View};
-use crate::replicated::keyspace::raw::Raw;
 use crate::replicated::keyspace::typed_entry::{Class, Kind, is_member, name_in, scan_position};
+use crate::replicated::raw::Raw;
 use crate::replicated::{NO_DEADLINE, OpenKey};
 use crate::storage::Storage;
 

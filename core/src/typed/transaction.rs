@@ -12,8 +12,8 @@ use super::found::Found;
 use super::overlay::{Overlay, Pending};
 use super::view::{Clock, Resolved, View};
 use crate::id::Value;
-use crate::replicated::keyspace::raw::Raw;
 use crate::replicated::keyspace::typed_entry::{Class, GenerationId, Kind};
+use crate::replicated::raw::Raw;
 use crate::replicated::{Bound, Edit, Location, NO_DEADLINE, OpenKey, Product, Replica, WriteError};
 
 /// Size limit of the keys and values that one transaction can write.

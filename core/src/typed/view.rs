@@ -12,8 +12,8 @@ use super::encoding::{Bytes, HEAD, Key, OVERRIDE, Part, ROOT};
 use super::overlay::{Overlay, Pending};
 use crate::causality::RowId;
 use crate::id::Value;
-use crate::replicated::keyspace::raw::Raw;
 use crate::replicated::keyspace::typed_entry::{BASE64_PREFIX, Class, GenerationId, Kind};
+use crate::replicated::raw::Raw;
 use crate::replicated::{Expiring, Location, LwwMap, NO_DEADLINE, OpenKey, PREFETCH_KEYS_MAX, Record};
 use crate::storage::Storage;
 

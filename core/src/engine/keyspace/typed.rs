@@ -10,8 +10,8 @@ use super::unconfirmed::ENTRY_BYTES;
 use crate::causality::Dot;
 use crate::engine::Engine;
 use crate::id::Value;
-use crate::replicated::keyspace::raw::Raw;
 use crate::replicated::keyspace::typed_entry::{BASE64_PREFIX, Class, database_of};
+use crate::replicated::raw::Raw;
 use crate::replicated::{
     Accepted, Bound, Edit, Lane, NO_DEADLINE, Needs, OpenKey, Product, Replica, Upkeep, WriteError,
 };

@@ -2,6 +2,4 @@
 
 #[cfg(feature = "alloc")]
 pub(super) mod name_set;
-#[cfg(feature = "alloc")]
-pub(crate) mod raw;
 pub(crate) mod typed_entry;

@@ -1,6 +1,6 @@
 //! Writes, overwrites and frees slots, and keeps what is derived from them up to date.
 
-use super::keyspace::content::Content;
+use super::content::Content;
 use super::reserved::Shape;
 use super::slot::{NONE, Slot, Stored, hashes, owner, text_len};
 use super::{Decoded, Handle, LwwMap};

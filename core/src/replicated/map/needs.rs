@@ -1,7 +1,7 @@
 //! What local writes need before they are applied: space, and a timestamp that supersedes what they replace.
 
 use super::LwwMap;
-use super::keyspace::content::Content as _;
+use super::content::Content as _;
 use super::slot::text_len;
 use crate::id::Value;
 use crate::replicated::{Bound, Merged, Refused, Waiting};

@@ -1,16 +1,13 @@
-//! The map's bookkeeping for reserved keys and expiring values, and the slot accessors that the engine needs for them.
+//! The map's bookkeeping for reserved keys and expiring values.
 
-use super::keyspace::budget::Live;
-use super::keyspace::names::NameIndex;
-use super::keyspace::totals::{self, Known, Totals};
+use super::budget::Live;
+use super::named::NameIndex;
 use super::slot::Stored;
+use super::totals::{self, Known, Totals};
 use super::{Handle, LwwMap};
-use crate::causality::RowId;
 use crate::id::Value;
-#[cfg(feature = "alloc")]
-use crate::replicated::keyspace::raw::Raw;
 use crate::replicated::keyspace::typed_entry::{DATABASES, HEAD_PREFIX, database_in};
-use crate::replicated::reserved::{ReservedKey, has_mark, may_be_named, plain, start_of};
+use crate::replicated::reserved::{ReservedKey, TtlPrefix, has_mark, may_be_named};
 use crate::storage::{Storage, Texts};
 
 /// State derived from the reserved keys.
@@ -108,43 +105,10 @@ impl<S: Storage> Reserved<S> {
 }
 
 impl<S: Storage> LwwMap<S> {
-    #[doc(hidden)]
-    /// The key, value and timestamp in a slot, with any TTL prefix removed from the value.
-    #[must_use]
-    pub fn shown(&self, at: u32) -> Option<(Value<'_>, Value<'_>, u64)> {
-        let (key, value, stamp_us) = self.slot(at).filter(|_| !self.is_gone(at))?;
-        Some((key, plain(value?), stamp_us))
-    }
-
-    /// The key in a slot, if it is a string.
+    /// The TTL with which the value in a slot was written.
     #[inline]
-    pub(crate) fn key_text(&self, at: u32) -> Option<&str> {
-        if let Value::Text(text) = self.slots.get(at as usize)?.key.get(&self.texts)? { Some(text) } else { None }
-    }
-
-    /// The value in a slot, with a long string truncated as by [`start_of`]. O(1).
-    #[inline]
-    pub(super) fn value_start(&self, at: u32) -> Option<Value<'_>> {
-        match &self.slots.get(at as usize)?.value {
-            #[cfg(feature = "alloc")]
-            value @ Stored::Binary(..) => value.raw(&self.texts).map(Raw::start),
-            Stored::Text(handle) => Some(Value::Text(start_of(self.texts.bytes(handle)))),
-            value => value.get(&self.texts),
-        }
-    }
-
-    /// Like [`LwwMap::slot`], but on the heap the value is only its [start](LwwMap::value_start). O(length of the key).
-    #[inline(always)]
-    pub(crate) fn outline(&self, at: u32) -> Option<(Value<'_>, Option<Value<'_>>, u64)> {
-        if !S::ADJUSTABLE {
-            return self.slot(at);
-        }
-        if_packed!(
-            at,
-            self.record(at).and_then(|it| Some((self.key_text_form(&it)?, it.value.map(Raw::start), it.stamp_us)))
-        );
-        let slot = self.slots.get(at as usize)?;
-        Some((slot.key.get(&self.texts)?, self.value_start(at), slot.stamp_us))
+    pub(super) fn ttl_us(&self, at: u32) -> Option<u64> {
+        TtlPrefix::of(self.slots.get(at as usize)?.value.bytes(&self.texts)).map(|prefix| prefix.ttl_ms * 1_000)
     }
 
     #[doc(hidden)]
@@ -154,59 +118,10 @@ impl<S: Storage> LwwMap<S> {
         self.ttl_us(self.find_slot(key)?).map(|ttl_us| ttl_us / 1_000)
     }
 
-    /// The timestamp in a slot, unless it is a tombstone or free.
-    #[cfg(feature = "alloc")]
-    #[inline]
-    pub(crate) fn value_stamp_us(&self, at: u32) -> Option<u64> {
-        self.slots.get(at as usize).filter(|slot| !slot.is_tombstone()).map(|slot| slot.stamp_us)
-    }
-
-    #[inline]
-    pub(crate) fn has_value(&self, at: u32) -> bool {
-        if_packed!(at, self.record(at).is_some_and(|record| record.value.is_some()));
-        self.slots.get(at as usize).is_some_and(|slot| !slot.is_tombstone())
-    }
-
-    /// Whether [`LwwMap::shown`] returns an entry.
-    #[inline]
-    pub(crate) fn is_shown(&self, at: u32) -> bool {
-        self.has_value(at) && !self.is_gone(at)
-    }
-
-    #[doc(hidden)]
-    /// The number of slots, including free slots.
-    #[must_use]
-    pub fn slots(&self) -> u32 {
-        self.slots.len() as u32
-    }
-
-    #[doc(hidden)]
-    /// The row and timestamp of the entry in a slot.
-    #[must_use]
-    pub fn written(&self, at: u32) -> Option<(RowId, u64)> {
-        if_packed!(at, self.record(at).map(|record| (record.dot.row, record.stamp_us)));
-        self.slots.get(at as usize).map(|slot| (slot.row(), slot.stamp_us))
-    }
-
     #[doc(hidden)]
     /// Whether a value with a TTL was written since the last call.
     pub fn take_expiring_news(&mut self) -> bool {
         self.reserved.as_deref_mut().is_some_and(|reserved| core::mem::take(&mut reserved.has_expiring_news))
-    }
-
-    #[doc(hidden)]
-    /// Hashes a key with the map's secret, so that peers cannot predict the result.
-    #[must_use]
-    #[inline]
-    pub fn secret_hash(&self, key: Value<'_>) -> u64 {
-        key.index_hash(self.key)
-    }
-
-    /// [`LwwMap::secret_hash`] for the bytes of a string.
-    #[cfg(feature = "alloc")]
-    #[inline]
-    pub(crate) fn secret_hash_bytes(&self, key: &[u8]) -> u64 {
-        crate::id::index_hash_bytes(self.key, key)
     }
 
     /// The cached total of a counter.

@@ -5,7 +5,7 @@ use crate::causality::RowId;
 use crate::id::{Value, hash_bytes};
 use crate::replicated::chain::{Link, Linked};
 #[cfg(feature = "alloc")]
-use crate::replicated::keyspace::raw::Raw;
+use crate::replicated::raw::Raw;
 use crate::storage::{Owners, Texts};
 
 /// A stored key or value. A string is stored as its handle.

@@ -15,7 +15,6 @@ use crate::causality::{Causality, Dot, Entry, RowId};
 use crate::replicated::chain::{Ends, Link};
 use crate::replicated::map::reserved::Shape;
 use crate::replicated::map::{Decoded, LwwMap};
-use crate::replicated::reserved::TtlPrefix;
 use crate::replicated::{Expiring, GcWatermark};
 use crate::storage::{Buf, Limits, Part as _, Storage, Texts as _};
 
@@ -89,12 +88,6 @@ impl<S: Storage> Lifetimes<S> {
 }
 
 impl<S: Storage> LwwMap<S> {
-    /// The TTL with which the value in a slot was written.
-    #[inline]
-    pub(in crate::replicated::map) fn ttl_us(&self, at: u32) -> Option<u64> {
-        TtlPrefix::of(self.slots.get(at as usize)?.value.bytes(&self.texts)).map(|prefix| prefix.ttl_ms * 1_000)
-    }
-
     /// Sizes the memory of an empty map for the string limit that it will have at feature level 1.
     pub(crate) fn reserve_texts(&mut self, limits: &Limits) {
         debug_assert!(self.slots.is_empty(), "the map must be empty, or its strings would be lost");
@@ -362,22 +355,6 @@ impl<S: Storage> LwwMap<S> {
             self.packed().and_then(|reader| Some(reader.key(reader.generation_at(at)?))).map_or(0, <[u8]>::len)
         );
         self.slots.get(at as usize).map_or(0, |slot| slot.key.size(&self.texts) + slot.value.size(&self.texts))
-    }
-
-    /// The dot of the entry in a slot.
-    pub(crate) fn dot(&self, at: u32) -> Option<Dot> {
-        if_packed!(at, self.packed()?.record(at).map(|record| record.dot));
-        self.slots.get(at as usize).map(|slot| Dot { row: slot.row(), seq: slot.link.seq })
-    }
-
-    /// The slot of the entry with this dot. O(log keys).
-    pub(crate) fn slot_of(&self, dot: Dot) -> Option<u32> {
-        #[cfg(feature = "alloc")]
-        if let Some((_, at)) = self.first_packed(dot.row, dot.seq).filter(|(seq, _)| *seq == dot.seq) {
-            return Some(at);
-        }
-        let at = self.ends.get(dot.row.at())?.floor(&self.slots, dot.seq)?;
-        (self.dot(at) == Some(dot)).then_some(at)
     }
 
     /// A skip of this row up to the returned dot may hide a deletion.

@@ -9,14 +9,14 @@ extern crate alloc;
 
 use alloc::vec::Vec;
 
-use super::cursor::Location;
 use super::packed::{Flag, Generation, Listing, Record, first_page};
 use crate::causality::{Causality, Dot};
-use crate::replicated::keyspace::raw::Raw;
 use crate::replicated::keyspace::typed_entry::{Class, EntryId, GenerationId, Kind, database_in};
 use crate::replicated::map::LwwMap;
+use crate::replicated::map::cursor::Location;
 use crate::replicated::map::keyspace::stage::{NO_DEADLINE, Stage};
 use crate::replicated::map::slot::{Slot, Stored};
+use crate::replicated::raw::Raw;
 use crate::storage::{Buf as _, Index as _, Storage, Texts as _};
 
 /// What has happened to a generation. It decides whether a hidden one restarts its wait for a check-in.
@@ -105,7 +105,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Updates the generations of a key, after its slot got a value or a tombstone.
     #[inline]
-    pub(super) fn root_written(&mut self, causality: &Causality<S>, at: u32, key: &Location) {
+    pub(in crate::replicated::map) fn root_written(&mut self, causality: &Causality<S>, at: u32, key: &Location) {
         if key.listed.is_some() || self.packed().is_some_and(|reader| reader.packed.has_unlisted()) {
             let cause = if self.has_value(at) { Cause::Anchor } else { Cause::LostAnchor };
             self.settle_root(causality, at, Some(key), cause);

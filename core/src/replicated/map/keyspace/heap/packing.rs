@@ -5,20 +5,20 @@ extern crate alloc;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::cursor::EntryCursor;
 use super::generations::Cause;
 use super::packed::{Editor, Flag, Generation, Packed, Place, Reader, Record, Share};
-use super::put::Edit;
 use crate::causality::{Causality, Dot};
 use crate::id::{Value, fast_hash_bytes, hash_bytes, mix2};
-use crate::replicated::keyspace::raw::{Raw, encode_full_key_into};
 use crate::replicated::keyspace::typed_entry::{Class, EntryId, Kind, is_member};
+use crate::replicated::map::content::Content as _;
+use crate::replicated::map::cursor::EntryCursor;
 use crate::replicated::map::fingerprint::term_of;
-use crate::replicated::map::keyspace::content::Content as _;
 use crate::replicated::map::keyspace::stage::NO_DEADLINE;
-use crate::replicated::map::keyspace::usage::{Measure, Usage};
+use crate::replicated::map::put::Edit;
 use crate::replicated::map::slot::Stored;
+use crate::replicated::map::usage::{Measure, Usage};
 use crate::replicated::map::{Handle, LwwMap, Needs};
+use crate::replicated::raw::{Raw, encode_full_key_into};
 use crate::replicated::{Merged, Refused};
 use crate::storage::{Storage, Texts as _};
 
@@ -65,7 +65,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// The share of [`LwwMap::put`] for a head or a part.
     #[inline(never)]
-    pub(super) fn put_part(
+    pub(in crate::replicated::map) fn put_part(
         &mut self,
         causality: &mut Causality<S>,
         dot: Dot,
@@ -340,7 +340,7 @@ impl<S: Storage> LwwMap<S> {
         let Some(packed) = self.packed_mut() else { return };
         let (used, generations) = (packed.totals.used, packed.generations());
         (0..generations).for_each(|generation| _ = packed.update(generation, |it| it.share = Share::default()));
-        (packed.measure, packed.totals) = (measure, crate::replicated::map::keyspace::usage::PackedTotals::NONE);
+        (packed.measure, packed.totals) = (measure, crate::replicated::map::usage::PackedTotals::NONE);
         self.texts.charge(used.bytes, 0);
         for generation in 0..generations {
             let Some(reader) = self.packed() else { return };

@@ -1,17 +1,17 @@
 //! Reads packed entries and raw values, and encodes them for the wire, the log and the text API.
 
-use super::cursor::OpenKey;
+use super::lookup::OpenKey;
 use super::packed::{Generation, Parts, Record, first_page};
 use crate::causality::{Dot, RowId};
 use crate::id::Value;
 use crate::replicated::At;
 use crate::replicated::chain::Ends;
-use crate::replicated::keyspace::raw::{Raw, encode_full_key};
 use crate::replicated::keyspace::typed_entry::{Class, GenerationId, Kind, database_of, name_in, scan_position};
 use crate::replicated::map::LwwMap;
 use crate::replicated::map::keyspace::stage::Stage;
-use crate::replicated::map::keyspace::usage::Usage;
 use crate::replicated::map::slot::Stored;
+use crate::replicated::map::usage::Usage;
+use crate::replicated::raw::{Raw, encode_full_key};
 use crate::storage::Storage;
 
 /// A slot or a generation, with what it is charged.

@@ -9,8 +9,8 @@ use super::packed::ListItems;
 use crate::causality::{Entry, RowId};
 use crate::id::Value;
 use crate::replicated::chain::Ends;
-use crate::replicated::keyspace::raw::encode_full_key_into;
 use crate::replicated::map::LwwMap;
+use crate::replicated::raw::encode_full_key_into;
 use crate::storage::Storage;
 
 /// A position in the slots and the packed entries of a row.

@@ -30,8 +30,8 @@ use crate::id::{index_hash_bytes, mix2};
 use crate::replicated::chain::Ends;
 use crate::replicated::keyspace::typed_entry::{DATABASES, GenerationId};
 use crate::replicated::map::keyspace::stage::Stage;
-use crate::replicated::map::keyspace::usage::{Measure, PackedTotals, Usage};
 use crate::replicated::map::slot::{PACKED, Slot};
+use crate::replicated::map::usage::{Measure, PackedTotals, Usage};
 use crate::storage::{Index as _, LinearIndex, Owners};
 pub(super) use editor::{Editor, Place};
 pub(super) use generation::{Flag, Generation, Listing, Share};
@@ -88,9 +88,9 @@ pub(in crate::replicated::map) struct Packed<H> {
     queues: [Ends; Stage::ALL.len()],
     secret: u64,
     /// Changes when a slot or a generation enters or leaves its index. Never 0.
-    pub(super) index_version: u64,
+    pub(in crate::replicated::map) index_version: u64,
     /// Changes when records move, or are added or removed.
-    pub(super) page_version: u64,
+    pub(in crate::replicated::map) page_version: u64,
     /// How often a slot or a generation has changed its number.
     pub(super) moved_keys: u64,
     /// Space for building a page or a key.

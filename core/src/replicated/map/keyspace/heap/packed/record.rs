@@ -13,8 +13,8 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::causality::{Dot, RowId};
-use crate::replicated::keyspace::raw::Raw;
 use crate::replicated::keyspace::typed_entry::GenerationId;
+use crate::replicated::raw::Raw;
 
 pub(super) const TAG_BITS: u32 = 6;
 pub(super) const TAG_MASK: u32 = (1 << TAG_BITS) - 1;

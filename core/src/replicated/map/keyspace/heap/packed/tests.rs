@@ -6,8 +6,8 @@ use std::vec::Vec;
 
 use crate::causality::{Dot, Range, RowId};
 use crate::id::{NodeIndex, Value, mix2};
-use crate::replicated::keyspace::raw::{Raw, encode_full_key};
 use crate::replicated::keyspace::typed_entry::GenerationId;
+use crate::replicated::raw::{Raw, encode_full_key};
 use crate::replicated::{LwwMap, Replica, Replicated as _, Stage};
 use crate::storage::{Heap, Limits, Storage as _};
 

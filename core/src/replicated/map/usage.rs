@@ -1,7 +1,7 @@
 //! What entries are charged against the capacities and the budget.
 #![cfg_attr(not(feature = "alloc"), allow(dead_code, reason = "only the heap packs entries"))]
 
-use super::stage::Stage;
+use super::keyspace::stage::Stage;
 use crate::replicated::keyspace::typed_entry::HEADER_BYTES;
 
 /// What [`Measure::Packed`] charges a head or a part besides its name and value: its record and its dot.
@@ -14,10 +14,10 @@ const FREE_KEY_BYTES: usize = 128;
 /// A number of entries, and the bytes of their strings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
-    pub(in crate::replicated::map) entries: usize,
+    pub(super) entries: usize,
     /// The share of `bytes` that is in keys.
-    pub(in crate::replicated::map) key_bytes: usize,
-    pub(in crate::replicated::map) bytes: usize,
+    pub(super) key_bytes: usize,
+    pub(super) bytes: usize,
 }
 
 impl Usage {
@@ -39,7 +39,7 @@ impl Usage {
     }
 
     #[inline]
-    pub(in crate::replicated::map) const fn minus(self, other: Self) -> Self {
+    pub(super) const fn minus(self, other: Self) -> Self {
         Self {
             entries: self.entries.saturating_sub(other.entries),
             key_bytes: self.key_bytes.saturating_sub(other.key_bytes),
@@ -60,7 +60,7 @@ pub(crate) enum Measure {
 impl Measure {
     /// The charge of a generation without its entries.
     #[inline]
-    pub(in crate::replicated::map) const fn generation(self, key_len: usize) -> Usage {
+    pub(super) const fn generation(self, key_len: usize) -> Usage {
         match self {
             Self::TextForm => Usage::NONE,
             Self::Packed => Usage::entry(key_len, 0),
@@ -69,7 +69,7 @@ impl Measure {
 
     /// The charge of a head or a part.
     #[inline]
-    pub(in crate::replicated::map) fn part(self, key_len: usize, name_len: usize, value_bytes: usize) -> Usage {
+    pub(super) fn part(self, key_len: usize, name_len: usize, value_bytes: usize) -> Usage {
         let bytes = name_len + value_bytes;
         let overhead = RECORD_BYTES + (bytes / 16).min(PAGE_BYTES) + key_len.saturating_sub(FREE_KEY_BYTES);
         match self {
@@ -80,7 +80,7 @@ impl Measure {
 
     /// An upper bound on the charge of staged changes that take `bytes` bytes in the log.
     #[inline(always)]
-    pub(in crate::replicated::map) const fn staged(self, bytes: usize) -> usize {
+    pub(super) const fn staged(self, bytes: usize) -> usize {
         match self {
             Self::TextForm => bytes,
             Self::Packed => bytes + bytes / 16,
@@ -90,24 +90,24 @@ impl Measure {
 
 /// Sums over the packed entries.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replicated::map) struct PackedTotals {
-    pub(in crate::replicated::map) used: Usage,
+pub(super) struct PackedTotals {
+    pub(super) used: Usage,
     /// The share of `used` that is visible, and the share of tombstones.
-    pub(in crate::replicated::map) live: Usage,
-    pub(in crate::replicated::map) buried: Usage,
+    pub(super) live: Usage,
+    pub(super) buried: Usage,
     /// The number of entries, and how many of them are tombstones.
-    pub(in crate::replicated::map) entries: usize,
-    pub(in crate::replicated::map) tombstones: usize,
+    pub(super) entries: usize,
+    pub(super) tombstones: usize,
     /// The heads and increments of fields that have a value.
-    pub(in crate::replicated::map) field_parts: usize,
+    pub(super) field_parts: usize,
     /// The terms of the visible entries in the fingerprint.
-    pub(in crate::replicated::map) term: u64,
+    pub(super) term: u64,
     /// The number of entries in each stage.
-    pub(in crate::replicated::map) queued: [usize; Stage::ALL.len()],
+    pub(super) queued: [usize; Stage::ALL.len()],
 }
 
 impl PackedTotals {
-    pub(in crate::replicated::map) const NONE: Self = Self {
+    pub(super) const NONE: Self = Self {
         used: Usage::NONE,
         live: Usage::NONE,
         buried: Usage::NONE,

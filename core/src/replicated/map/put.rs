@@ -5,12 +5,12 @@ extern crate alloc;
 use alloc::vec::Vec;
 
 use super::cursor::EntryCursor;
+use super::slot::text_len;
+use super::{Decoded, LwwMap, Needs, Usage};
 use crate::causality::{Causality, Dot};
 use crate::id::Value;
-use crate::replicated::keyspace::raw::Raw;
 use crate::replicated::keyspace::typed_entry::{EntryId, GenerationId};
-use crate::replicated::map::slot::text_len;
-use crate::replicated::map::{Decoded, LwwMap, Needs, Usage};
+use crate::replicated::raw::Raw;
 use crate::replicated::{Merged, Refused, Waiting};
 use crate::storage::Storage;
 

@@ -8,9 +8,9 @@ use crate::storage::{Buf, Storage};
 const TOTALS_MAX: usize = 4_096;
 
 /// Two hashes that identify a counter's name. The first is keyed, so peers cannot compute it.
-pub(in crate::replicated::map) type Name = [u64; 2];
+pub(super) type Name = [u64; 2];
 
-pub(in crate::replicated::map) fn name(text: &str, secret: u64) -> Name {
+pub(super) fn name(text: &str, secret: u64) -> Name {
     [Value::Text(text).keyed_hash(secret), Value::Text(text).hash()]
 }
 
@@ -32,7 +32,7 @@ pub(crate) enum Known {
 }
 
 #[derive(Clone)]
-pub(in crate::replicated::map) struct Totals<S: Storage> {
+pub(super) struct Totals<S: Storage> {
     /// Sorted by name.
     totals: S::PerKey<Total>,
     /// The number of parts whose counters did not fit. While it is nonzero no counter is added, because its total could
@@ -42,7 +42,7 @@ pub(in crate::replicated::map) struct Totals<S: Storage> {
 
 impl<S: Storage> Totals<S> {
     /// Creates a table for a store with capacity for `keys` keys.
-    pub(in crate::replicated::map) fn new(keys: usize) -> Self {
+    pub(super) fn new(keys: usize) -> Self {
         Self { totals: S::PerKey::with_limit(keys.min(TOTALS_MAX)), uncached_parts: 0 }
     }
 
@@ -51,7 +51,7 @@ impl<S: Storage> Totals<S> {
     }
 
     /// O(log counters).
-    pub(in crate::replicated::map) fn get(&self, name: Name) -> Known {
+    pub(super) fn get(&self, name: Name) -> Known {
         match self.find(name).ok().and_then(|at| self.totals.get(at)) {
             Some(total) => Known::Sum(total.sum),
             None if self.uncached_parts == 0 => Known::Absent,
@@ -61,7 +61,7 @@ impl<S: Storage> Totals<S> {
 
     /// Records that a part was added, changed or removed. O(log counters), or O(counters) for a counter's first and
     /// last part.
-    pub(in crate::replicated::map) fn note(&mut self, name: Name, before: Option<i128>, after: Option<i128>) {
+    pub(super) fn note(&mut self, name: Name, before: Option<i128>, after: Option<i128>) {
         let moved = |parts: u32| (parts + u32::from(after.is_some())).saturating_sub(before.is_some().into());
         let at = match self.find(name) {
             Ok(at) => at,

@@ -3,18 +3,18 @@
 //! On the heap a balanced tree orders these slots by a keyed hash: the upper half from the name of the counter or set,
 //! the lower half from the writing node or the element. Fixed storage has no index and scans its few slots.
 
-use super::stage::Stage;
+use super::LwwMap;
+use super::keyspace::stage::Stage;
 use crate::causality::Causality;
 use crate::id::Value;
 use crate::replicated::chain::{Ends, Link};
-use crate::replicated::map::LwwMap;
 use crate::replicated::reserved::{Named, ReservedKey, counterpart, writer_node};
 use crate::storage::{Buf, Storage};
 
 const LOWER_HALF: u64 = u32::MAX as u64;
 
 #[derive(Clone)]
-pub(in crate::replicated::map) struct NameIndex<S: Storage> {
+pub(super) struct NameIndex<S: Storage> {
     /// Indexed by slot. `seq` is the hash.
     links: S::PerKey<Link>,
     tree: Ends,
@@ -27,18 +27,18 @@ fn hash(secret: u64, is_counter: bool, name: &str, within: &str) -> u64 {
 }
 
 impl<S: Storage> NameIndex<S> {
-    pub(in crate::replicated::map) fn new(keys: usize) -> Self {
+    pub(super) fn new(keys: usize) -> Self {
         Self { links: S::PerKey::with_limit(keys), tree: Ends::empty() }
     }
 
     /// Drops the links of the slots from `len` on, which are free.
-    pub(in crate::replicated::map) fn truncate(&mut self, len: usize) {
+    pub(super) fn truncate(&mut self, len: usize) {
         self.links.shrink_to(len);
     }
 
     /// A key with a value has moved to a lower slot.
     #[cfg(feature = "alloc")]
-    pub(in crate::replicated::map) fn move_slot(&mut self, key: Value<'_>, from: u32, to: u32) {
+    pub(super) fn move_slot(&mut self, key: Value<'_>, from: u32, to: u32) {
         if matches!(ReservedKey::of(key), Some(ReservedKey::Counter { .. } | ReservedKey::Element { .. })) {
             self.tree.move_entry(&mut self.links, from, to);
         }
@@ -46,7 +46,7 @@ impl<S: Storage> NameIndex<S> {
 
     /// The key in slot `at` got a value, or lost it.
     #[inline]
-    pub(in crate::replicated::map) fn update(&mut self, at: u32, key: Value<'_>, secret: u64, has_value: bool) {
+    pub(super) fn update(&mut self, at: u32, key: Value<'_>, secret: u64, has_value: bool) {
         let hash = match ReservedKey::of(key) {
             Some(ReservedKey::Counter { name, writer }) => hash(secret, true, name, writer_node(writer)),
             Some(ReservedKey::Element { set, element, .. }) => hash(secret, false, set, element),
@@ -106,7 +106,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// The key in slot `at` has changed. If it is a counter part or an offset, hides both unless the part is newer.
     #[inline]
-    pub(in crate::replicated::map) fn apply_offset(&mut self, causality: &Causality<S>, at: u32) {
+    pub(super) fn apply_offset(&mut self, causality: &Causality<S>, at: u32) {
         if !self.is_level_1() {
             return;
         }

@@ -3,10 +3,10 @@
 //! The budget decides which new entries are admitted. Staged changes and the log were admitted before, so they are
 //! merged without this check. An entry that needs no additional memory, such as a deletion, is always admitted.
 
+use super::slot::text_len;
 use super::usage::Usage;
+use super::{Decoded, LwwMap, Needs};
 use crate::causality::{Causality, Dot, Entry};
-use crate::replicated::map::slot::text_len;
-use crate::replicated::map::{Decoded, LwwMap, Needs};
 use crate::replicated::{Bound, Refused, Replicated as _};
 use crate::storage::{Buf as _, Index as _, Part as _, Storage, Texts as _};
 
@@ -45,28 +45,23 @@ impl StoreBudget {
 }
 
 #[derive(Clone)]
-pub(in crate::replicated::map) struct Accounting {
+pub(super) struct Accounting {
     /// Below feature level 2, and from then on.
     budgets: [StoreBudget; 2],
     /// Total bytes of the string keys in all slots.
-    pub(in crate::replicated::map) key_bytes: usize,
+    pub(super) key_bytes: usize,
     /// Further limits for local writes: entries, and bytes of strings.
     local_limits: Option<(usize, usize)>,
 }
 
 /// Totals of the slots that are neither tombstones nor hidden.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::replicated::map) struct Live(Usage);
+pub(super) struct Live(Usage);
 
 impl Live {
     /// Records that the visible value of a key has changed. All arguments are sizes in bytes.
     #[inline]
-    pub(in crate::replicated::map) fn replace(
-        &mut self,
-        key_bytes: usize,
-        before: Option<usize>,
-        after: Option<usize>,
-    ) {
+    pub(super) fn replace(&mut self, key_bytes: usize, before: Option<usize>, after: Option<usize>) {
         let usage =
             |value_bytes: Option<usize>| value_bytes.map_or(Usage::NONE, |bytes| Usage::entry(key_bytes, bytes));
         self.0 = self.0.minus(usage(before)).plus(usage(after));
@@ -98,10 +93,10 @@ impl<S: Storage> LwwMap<S> {
     /// Returns memory that a much larger store has left behind. Slots keep their numbers, so only those after the last
     /// occupied one can go.
     #[inline(never)]
-    pub(in crate::replicated::map) fn trim(&mut self) {
+    pub(super) fn trim(&mut self) {
         self.texts.trim();
         #[cfg(feature = "alloc")]
-        self.packed_mut().into_iter().for_each(super::heap::Packed::trim);
+        self.packed_mut().into_iter().for_each(super::keyspace::heap::Packed::trim);
         for _ in 0..TRIM_BATCH_SIZE {
             let Some(last) = self.slots.len().checked_sub(1).filter(|last| *last >= SHRINK_STEP) else { return };
             if (self.free.len as usize) < last / 4 || !self.slots[last].is_free() || !self.is_level_2() {
@@ -112,7 +107,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// That slot must be free.
-    pub(in crate::replicated::map) fn drop_last_slot(&mut self) {
+    pub(super) fn drop_last_slot(&mut self) {
         let last = self.slots.len() - 1;
         self.free.take(&mut self.slots, last as u32);
         self.slots.truncate(last);
@@ -254,12 +249,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Checks that one entry fits into the budget, in addition to the staged changes.
     #[inline(always)]
-    pub(in crate::replicated::map) fn admit_needs(
-        &self,
-        needs: &Needs,
-        staged: Usage,
-        is_local: bool,
-    ) -> Result<(), Bound> {
+    pub(super) fn admit_needs(&self, needs: &Needs, staged: Usage, is_local: bool) -> Result<(), Bound> {
         if needs.keys + needs.peak_bytes == 0 {
             return Ok(());
         }

@@ -1,10 +1,10 @@
 //! The two forms in which a value reaches the map: encoded as in an entry, or raw.
 
+use super::slot::{Stored, text_len};
 use super::usage::Measure;
 use crate::id::{Value, json_len};
 #[cfg(feature = "alloc")]
-use crate::replicated::keyspace::raw::Raw;
-use crate::replicated::map::slot::{Stored, text_len};
+use crate::replicated::raw::Raw;
 use crate::storage::{Storage, Texts};
 
 /// A value that is about to be stored.

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
-use super::typed_entry::{
+use super::keyspace::typed_entry::{
     BASE64_PREFIX, EntryId, GenerationId, HEAD_PREFIX, HEADER_BYTES, STAMP_DIGITS, WRITER_DIGITS, put_digits,
 };
 use crate::id::{Value, begin_hash, continue_hash, hash_bytes};

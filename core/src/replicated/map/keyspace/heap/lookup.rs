@@ -1,0 +1,77 @@
+//! Looks up typed keys, their generations and their parts.
+
+use super::packed::Record;
+use crate::id::Value;
+use crate::replicated::keyspace::typed_entry::{EntryId, GenerationId};
+use crate::replicated::map::LwwMap;
+use crate::replicated::map::cursor::{EntryCursor, Location, Position};
+use crate::storage::Storage;
+
+/// A typed key that has been looked up. It is valid until the entries of the map change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OpenKey<'k> {
+    pub(crate) text: &'k str,
+    pub(crate) location: Location,
+}
+
+impl<'k> OpenKey<'k> {
+    /// The id of one of the key's entries.
+    #[inline(always)]
+    pub(crate) fn entry(&self, (generation, name): (GenerationId, &'k [u8])) -> EntryId<'k> {
+        EntryId { key: Value::Text(self.text), generation, name }
+    }
+}
+
+impl<S: Storage> LwwMap<S> {
+    #[inline(always)]
+    pub(crate) fn open<'k>(&self, text: &'k str) -> OpenKey<'k> {
+        OpenKey { text, location: self.location(Value::Text(text), self.secret_hash(Value::Text(text))) }
+    }
+
+    /// Whether a current location is that of this key. A missing key is recognized by its secret hash.
+    #[inline]
+    pub(crate) fn is_at(&self, location: &Location, key: &str) -> bool {
+        match (location.root.and_then(|at| self.slots.get(at as usize)), self.packed().zip(location.listed)) {
+            (Some(slot), _) => slot.key.is(Value::Text(key), &self.texts),
+            (None, Some((reader, listed))) => reader.is_listed(listed, key.as_bytes()),
+            (None, None) => location.hash == self.secret_hash_bytes(key.as_bytes()),
+        }
+    }
+
+    /// The number of one of a key's generations.
+    #[inline]
+    pub(crate) fn generation_of(&self, key: &OpenKey<'_>, id: GenerationId) -> Option<u32> {
+        let reader = self.packed()?;
+        let listed = reader.listed(key.location.listed).find(|(_, it)| it.id() == id);
+        listed.map(|(at, _)| at).or_else(|| reader.unlisted(key.text.as_bytes(), key.location.hash, id))
+    }
+
+    pub(in crate::replicated::map) fn part_position(&self, key: &Location, id: &EntryId<'_>) -> Position {
+        let generation = self.generation_of(&OpenKey { text: id.typed_key(), location: *key }, id.generation);
+        let found = self.packed().zip(generation).and_then(|(reader, it)| reader.search(it, id.name));
+        let version = self.packed().map_or(0, |reader| reader.packed.page_version);
+        let (at, offset) = found.map_or_else(|| (self.unpacked(id), 0), |(at, offset)| (Some(at), offset));
+        Position { generation, at, offset, version }
+    }
+
+    /// The slot of a head or a part that was stored as an opaque key at feature level 0.
+    #[inline]
+    fn unpacked(&self, id: &EntryId<'_>) -> Option<u32> {
+        self.reserved.as_deref().filter(|it| it.has_unpacked).and_then(|_| id.with_text(|key| self.find_slot(key)))
+    }
+
+    /// The entry at a cursor, even if it is hidden.
+    #[inline(always)]
+    pub(crate) fn record_at(&self, id: &EntryId<'_>, cursor: &EntryCursor) -> Option<Record<'_>> {
+        match cursor.position.at? {
+            at if Self::is_packed(at) => self.packed()?.record_at(at, cursor.position.offset, id.generation),
+            at => self.slot_record(at),
+        }
+    }
+
+    /// The entry under a key of the store, even if it is hidden.
+    pub(crate) fn record_of(&self, key: Value<'_>) -> Option<Record<'_>> {
+        let id = self.entry_id(key);
+        self.record_at(&id, &self.locate(&id))
+    }
+}
