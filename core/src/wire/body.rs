@@ -14,6 +14,7 @@ impl<'a> Body<'a> {
     #[must_use]
     pub fn of(line: &'a [u8]) -> Option<Self> {
         let line = core::str::from_utf8(line).ok()?;
+
         // If `body` is duplicated, the first one that is an object wins, as in `Message::decode`.
         let body = |(name, token): (Str<'_>, Token<'a>)| match token {
             Token::Object(object) if name.is("body") => Some(object),
@@ -28,9 +29,10 @@ impl<'a> Body<'a> {
     /// # Errors
     /// The field occurs twice.
     pub fn get(&self, name: &str) -> Result<Option<Token<'a>>, Duplicate> {
-        let mut found = self.fields.clone().filter(|field| field.0.is(name)).map(|field| field.1);
+        let mut found = self.fields.clone().filter(|(key, _)| key.is(name)).map(|(_, token)| token);
         let first = found.next();
-        if found.next().is_some() { Err(Duplicate) } else { Ok(first) }
+        let second = found.next();
+        if second.is_some() { Err(Duplicate) } else { Ok(first) }
     }
 }
 

@@ -103,13 +103,17 @@ pub fn integer(token: Token<'_>, min: i64, max: i64) -> Result<i64, Why> {
     match token {
         Token::Int(int) if (min..=max).contains(&int) => Ok(int),
         Token::Int(_) | Token::Big(_) => Err(Why::OutOfRange { min, max }),
-        Token::Number(text) if text.bytes().all(|byte| byte == b'-' || byte.is_ascii_digit()) && text != "-0" => {
-            Err(Why::OutOfRange { min, max })
-        }
+        Token::Number(text) if is_huge_integer(text) => Err(Why::OutOfRange { min, max }),
         Token::Number(_) | Token::Text(_) | Token::Bool(_) | Token::Null | Token::Array(_) | Token::Object(_) => {
             Err(Why::Not("an integer"))
         }
     }
+}
+
+/// Whether the text of a [`Token::Number`] is an integer beyond 64 bits.
+#[inline(always)]
+fn is_huge_integer(text: &str) -> bool {
+    text.bytes().all(|byte| byte == b'-' || byte.is_ascii_digit()) && text != "-0"
 }
 
 impl<'a> Message<'a> {

@@ -1,6 +1,6 @@
 //! Iterators over validated JSON arrays and objects.
 
-use super::json::{Scanner, Str, Token};
+use super::json::{Scanner, Str, TOP_LEVEL, Token};
 
 /// The items of a validated JSON array.
 #[derive(Clone, Debug)]
@@ -30,7 +30,8 @@ impl<'a> Iterator for Items<'a> {
         if self.scanner.peek() == b']' {
             return None;
         }
-        self.scanner.value(0).ok()
+
+        self.scanner.value(TOP_LEVEL).ok()
     }
 }
 
@@ -60,7 +61,9 @@ impl<'a> Iterator for Pairs<'a> {
         if self.scanner.peek() == b'}' {
             return None;
         }
+
         let key = self.scanner.key().ok()?;
-        Some((key, self.scanner.value(0).ok()?))
+        let value = self.scanner.value(TOP_LEVEL).ok()?;
+        Some((key, value))
     }
 }

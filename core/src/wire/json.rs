@@ -57,6 +57,14 @@ impl core::error::Error for Malformed {}
 /// How deeply arrays and objects may be nested, counting the line's own object.
 pub const DEPTH_MAX: u32 = 32;
 
+/// The depth of a value outside any array or object. Also used to rescan a value whose depth was already checked.
+pub(super) const TOP_LEVEL: u32 = 0;
+
+/// An integer with this many digits always fits in `i64`.
+const I64_SAFE_DIGITS: usize = 18;
+/// A number with this many integer digits and no exponent always fits in `f64`.
+const F64_SAFE_DIGITS: usize = 308;
+
 type Scanned<T> = Result<T, Malformed>;
 
 /// A JSON value borrowed from the line. Arrays and objects are validated but left unparsed.
@@ -148,9 +156,9 @@ impl<'a> Scanner<'a> {
     /// Consumes `byte` if it is next, and returns whether it was.
     #[inline]
     pub fn eat(&mut self, byte: u8) -> bool {
-        let here = self.peek() == byte && byte != 0;
-        self.at += usize::from(here);
-        here
+        let is_next = self.peek() == byte && byte != 0;
+        self.at += usize::from(is_next);
+        is_next
     }
 
     /// Consumes `byte`.
@@ -175,7 +183,7 @@ impl<'a> Scanner<'a> {
         Malformed::Syntax { at: self.at }
     }
 
-    fn text(&self, from: usize, to: usize) -> Scanned<&'a str> {
+    fn validate_utf8(&self, from: usize, to: usize) -> Scanned<&'a str> {
         let bytes = self.bytes.get(from..to).ok_or(Malformed::Syntax { at: from })?;
         core::str::from_utf8(bytes).map_err(|error| Malformed::Syntax { at: from + error.valid_up_to() })
     }
@@ -201,64 +209,75 @@ impl<'a> Scanner<'a> {
     #[inline]
     pub fn string(&mut self) -> Scanned<Str<'a>> {
         self.expect(b'"')?;
+
         let start = self.at;
         let mut escaped = false;
-        let mut high = false;
+        let mut has_non_ascii = false;
         loop {
-            match STRING[usize::from(self.peek())] {
-                Byte::Plain => self.at += 1,
-                Byte::High => {
-                    high = true;
+            match BYTE_CLASSES[usize::from(self.peek())] {
+                ByteClass::Plain => self.at += 1,
+                ByteClass::NonAscii => {
+                    has_non_ascii = true;
                     self.at += 1;
                 }
-                Byte::Quote => break,
-                Byte::Escape => {
+                ByteClass::Quote => break,
+                ByteClass::Escape => {
                     escaped = true;
-                    self.escape()?;
+                    self.skip_escape()?;
                 }
-                Byte::Refused => return Err(self.syntax_error()),
+                ByteClass::Invalid => return Err(self.syntax_error()),
             }
         }
+
         let raw = self.bytes.get(start..self.at).unwrap_or(&[]);
-        if high {
-            self.text(start, self.at)?;
+        if has_non_ascii {
+            self.validate_utf8(start, self.at)?;
         }
+
+        // Consume the closing quote.
         self.at += 1;
         Ok(Str { raw, escaped })
     }
 
-    fn escape(&mut self) -> Scanned<()> {
+    /// Validates and skips an escape, starting at its backslash.
+    fn skip_escape(&mut self) -> Scanned<()> {
         self.at += 1;
         match self.peek() {
             b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't' => {
                 self.at += 1;
                 Ok(())
             }
-            b'u' => {
-                let high = self.unicode()?;
-                match high {
-                    0xd800..=0xdbff => {
-                        self.expect(b'\\')?;
-                        if self.peek() != b'u' || !(0xdc00..=0xdfff).contains(&self.unicode()?) {
-                            return Err(self.syntax_error());
-                        }
-                        Ok(())
-                    }
-                    0xdc00..=0xdfff => Err(self.syntax_error()),
-                    _ => Ok(()),
-                }
-            }
+            // Surrogates are only valid in pairs: a high one, then a low one.
+            b'u' => match self.read_code_unit()? {
+                0xd800..=0xdbff => self.expect_low_surrogate(),
+                0xdc00..=0xdfff => Err(self.syntax_error()),
+                _ => Ok(()),
+            },
+            _ => Err(self.syntax_error()),
+        }
+    }
+
+    #[inline(always)]
+    fn expect_low_surrogate(&mut self) -> Scanned<()> {
+        self.expect(b'\\')?;
+        if self.peek() != b'u' {
+            return Err(self.syntax_error());
+        }
+
+        match self.read_code_unit()? {
+            0xdc00..=0xdfff => Ok(()),
             _ => Err(self.syntax_error()),
         }
     }
 
     /// Reads the `u` of an escape and its four hexadecimal digits.
-    fn unicode(&mut self) -> Scanned<u32> {
+    fn read_code_unit(&mut self) -> Scanned<u32> {
         let digits = self.bytes.get(self.at + 1..self.at + 5).ok_or(self.syntax_error())?;
         let mut code = 0;
         for digit in digits {
             code = code * 16 + char::from(*digit).to_digit(16).ok_or(self.syntax_error())?;
         }
+
         self.at += 5;
         Ok(code)
     }
@@ -281,18 +300,18 @@ impl<'a> Scanner<'a> {
     pub(super) fn recorded_value(&mut self, depth: u32, recorder: &mut impl Recorder) -> Scanned<Token<'a>> {
         match self.peek() {
             b'"' => Ok(Token::Text(self.string()?)),
-            b'-' | b'0'..=b'9' => self.number(),
+            b'-' | b'0'..=b'9' => self.read_number(),
             first @ (b'{' | b'[') => {
                 let start = self.at;
-                self.container(depth, recorder)?;
-                let text = self.text(start, self.at)?;
+                self.skip_container(depth, recorder)?;
+                let text = self.validate_utf8(start, self.at)?;
                 Ok(if first == b'{' { Token::Object(text) } else { Token::Array(text) })
             }
-            _ => self.literal(),
+            _ => self.read_literal(),
         }
     }
 
-    fn literal(&mut self) -> Scanned<Token<'a>> {
+    fn read_literal(&mut self) -> Scanned<Token<'a>> {
         let rest = self.bytes.get(self.at..).unwrap_or(&[]);
         for (word, token) in [("true", Token::Bool(true)), ("false", Token::Bool(false)), ("null", Token::Null)] {
             if rest.starts_with(word.as_bytes()) {
@@ -304,10 +323,10 @@ impl<'a> Scanner<'a> {
     }
 
     #[inline]
-    fn number(&mut self) -> Scanned<Token<'a>> {
+    fn read_number(&mut self) -> Scanned<Token<'a>> {
         match self.short_integer() {
             Some(int) => Ok(Token::Int(int)),
-            None => self.any_number(),
+            None => self.read_any_number(),
         }
     }
 
@@ -320,39 +339,51 @@ impl<'a> Scanner<'a> {
         Some(int)
     }
 
-    fn any_number(&mut self) -> Scanned<Token<'a>> {
+    fn read_any_number(&mut self) -> Scanned<Token<'a>> {
         let start = self.at;
         let negative = self.eat(b'-');
-        let digits = self.at;
+
+        // The magnitude is only used if it has too few digits to wrap.
+        let first_digit = self.at;
         let mut magnitude: u64 = 0;
         while let digit @ b'0'..=b'9' = self.peek() {
             magnitude = magnitude.wrapping_mul(10).wrapping_add(u64::from(digit - b'0'));
             self.at += 1;
         }
-        let count = self.at - digits;
-        if count == 0 || (count > 1 && self.bytes.get(digits) == Some(&b'0')) {
+
+        let digits = self.at - first_digit;
+        let has_leading_zero = digits > 1 && self.bytes.get(first_digit) == Some(&b'0');
+        if digits == 0 || has_leading_zero {
             return Err(self.syntax_error());
         }
-        if matches!(self.peek(), b'.' | b'e' | b'E') || count > 18 || (negative && magnitude == 0) {
-            return self.unusual_number(start, count);
+
+        let has_fraction_or_exponent = matches!(self.peek(), b'.' | b'e' | b'E');
+        let is_negative_zero = negative && magnitude == 0;
+        if has_fraction_or_exponent || digits > I64_SAFE_DIGITS || is_negative_zero {
+            return self.read_unusual_number(start, digits);
         }
+
         let magnitude = magnitude.cast_signed();
         Ok(Token::Int(if negative { -magnitude } else { magnitude }))
     }
 
     /// Reads the rest of a number that is not a plain integer of up to 18 digits. Its integer part was read already.
     #[cold]
-    fn unusual_number(&mut self, start: usize, digits: usize) -> Scanned<Token<'a>> {
-        let mut exponent = false;
+    fn read_unusual_number(&mut self, start: usize, digits: usize) -> Scanned<Token<'a>> {
         if self.eat(b'.') {
-            self.digits()?;
+            self.skip_digits()?;
         }
-        if self.eat(b'e') || self.eat(b'E') {
-            exponent = true;
-            let _ = self.eat(b'+') || self.eat(b'-');
-            self.digits()?;
+
+        let has_exponent = matches!(self.peek(), b'e' | b'E');
+        if has_exponent {
+            self.at += 1;
+            if matches!(self.peek(), b'+' | b'-') {
+                self.at += 1;
+            }
+            self.skip_digits()?;
         }
-        let text = self.text(start, self.at)?;
+
+        let text = self.validate_utf8(start, self.at)?;
         if let Ok(int) = text.parse::<i64>()
             && text != "-0"
         {
@@ -361,15 +392,16 @@ impl<'a> Scanner<'a> {
         if let Ok(big) = text.parse::<u64>() {
             return Ok(Token::Big(big));
         }
+
         // Like `serde_json`, reject a number that overflows a double.
-        let may_overflow = exponent || digits > 308;
+        let may_overflow = has_exponent || digits > F64_SAFE_DIGITS;
         if may_overflow && overflows_a_double(text.as_bytes()) {
             return Err(Malformed::Syntax { at: start });
         }
         Ok(Token::Number(text))
     }
 
-    fn digits(&mut self) -> Scanned<()> {
+    fn skip_digits(&mut self) -> Scanned<()> {
         let start = self.at;
         while self.peek().is_ascii_digit() {
             self.at += 1;
@@ -380,8 +412,9 @@ impl<'a> Scanner<'a> {
     /// Skips a run of comma-prefixed integers, which make up most of a gossip message. Returns true if it stopped after
     /// a comma, at another kind of value.
     #[inline]
-    fn more_integers(&mut self, recorder: &mut impl Recorder) -> bool {
+    fn skip_integer_run(&mut self, recorder: &mut impl Recorder) -> bool {
         recorder.begin(self.at);
+
         let mut has_more = false;
         while self.eat(b',') {
             self.white();
@@ -391,18 +424,19 @@ impl<'a> Scanner<'a> {
             };
             recorder.push(int, self.at);
         }
+
         recorder.end();
         has_more
     }
 
     /// Validates and skips an array or object. `depth` is the number of enclosing arrays and objects.
-    fn container(&mut self, depth: u32, recorder: &mut impl Recorder) -> Scanned<()> {
-        let mut open = Open::default();
+    fn skip_container(&mut self, depth: u32, recorder: &mut impl Recorder) -> Scanned<()> {
+        let mut open = OpenContainers::default();
         loop {
             // A value begins here.
             match self.peek() {
                 b'{' => {
-                    open.push(true, depth)?;
+                    open.push(Container::Object, depth)?;
                     self.at += 1;
                     self.white();
                     if self.peek() != b'}' {
@@ -411,7 +445,7 @@ impl<'a> Scanner<'a> {
                     }
                 }
                 b'[' => {
-                    open.push(false, depth)?;
+                    open.push(Container::Array, depth)?;
                     self.at += 1;
                     self.white();
                     if self.peek() != b']' {
@@ -422,15 +456,19 @@ impl<'a> Scanner<'a> {
                     self.string()?;
                 }
                 b'-' | b'0'..=b'9' => {
-                    self.number()?;
-                    if open.is_array() && self.more_integers(recorder) {
-                        continue;
+                    self.read_number()?;
+                    if open.is_array() {
+                        let is_at_next_value = self.skip_integer_run(recorder);
+                        if is_at_next_value {
+                            continue;
+                        }
                     }
                 }
                 _ => {
-                    self.literal()?;
+                    self.read_literal()?;
                 }
             }
+
             // A value has ended here, or an empty container is about to end.
             loop {
                 self.white();
@@ -449,6 +487,8 @@ impl<'a> Scanner<'a> {
                     }
                     _ => return Err(self.syntax_error()),
                 }
+
+                // Consume the closing bracket or brace.
                 self.at += 1;
                 if open.depth == 0 {
                     return Ok(());
@@ -458,19 +498,26 @@ impl<'a> Scanner<'a> {
     }
 }
 
+#[derive(Clone, Copy)]
+enum Container {
+    Array = 0,
+    Object = 1,
+}
+
 /// The stack of open containers, one bit each: 1 for an object, 0 for an array.
 #[derive(Default)]
-struct Open {
+struct OpenContainers {
     objects: u64,
     depth: u32,
 }
 
-impl Open {
-    fn push(&mut self, object: bool, around: u32) -> Scanned<()> {
-        if around + self.depth >= DEPTH_MAX {
+impl OpenContainers {
+    fn push(&mut self, container: Container, outer_depth: u32) -> Scanned<()> {
+        if outer_depth + self.depth >= DEPTH_MAX {
             return Err(Malformed::TooDeep);
         }
-        self.objects = self.objects << 1 | u64::from(object);
+
+        self.objects = self.objects << 1 | container as u64;
         self.depth += 1;
         Ok(())
     }
@@ -491,28 +538,31 @@ impl Open {
 
 /// The meaning of a byte inside a string.
 #[derive(Clone, Copy)]
-enum Byte {
+enum ByteClass {
     Plain,
-    /// Part of a non-ASCII character.
-    High,
+    NonAscii,
     Quote,
     Escape,
-    Refused,
+    /// A control character, or the end of the line.
+    Invalid,
 }
 
-static STRING: [Byte; 256] = {
-    let mut table = [Byte::Plain; 256];
+static BYTE_CLASSES: [ByteClass; 256] = {
+    let mut table = [ByteClass::Plain; 256];
+
     let mut control = 0;
     while control < 0x20 {
-        table[control] = Byte::Refused;
+        table[control] = ByteClass::Invalid;
         control += 1;
     }
+
     let mut high = 0x80;
     while high < 0x100 {
-        table[high] = Byte::High;
+        table[high] = ByteClass::NonAscii;
         high += 1;
     }
-    table[b'"' as usize] = Byte::Quote;
-    table[b'\\' as usize] = Byte::Escape;
+
+    table[b'"' as usize] = ByteClass::Quote;
+    table[b'\\' as usize] = ByteClass::Escape;
     table
 };

@@ -24,7 +24,7 @@ pub struct Message<'a> {
     /// Whether the message has a non-null `in_reply_to`.
     pub is_reply: bool,
     /// The fields that occur twice in the body, one bit each.
-    pub(super) twice: u64,
+    pub(super) duplicates: u64,
     pub(super) duplicate_envelope_field: Option<&'static str>,
     pub(super) fields: heapless::Vec<(Key, Token<'a>), { Key::ALL.len() }>,
     /// Integers cached from the `data` array, for decoding its entries.
@@ -33,7 +33,7 @@ pub struct Message<'a> {
 
 impl PartialEq for Message<'_> {
     fn eq(&self, other: &Self) -> bool {
-        let fields = |of: &Self| (of.src, of.dest, of.type_name, of.kind, of.msg_id, of.is_reply, of.twice);
+        let fields = |of: &Self| (of.src, of.dest, of.type_name, of.kind, of.msg_id, of.is_reply, of.duplicates);
         fields(self) == fields(other)
             && self.fields.len() == other.fields.len()
             && self.fields.iter().all(|(key, token)| other.written(*key) == Some(*token))
@@ -51,7 +51,7 @@ impl<'a> Message<'a> {
             kind: None,
             msg_id: None,
             is_reply: false,
-            twice: 0,
+            duplicates: 0,
             duplicate_envelope_field: None,
             fields: heapless::Vec::new(),
             tape: Tape::new(),
@@ -70,7 +70,7 @@ impl<'a> Message<'a> {
     #[inline(never)]
     pub fn chunks(&self) -> Option<Chunks<'_>> {
         match self.written(Key::Data)? {
-            Token::Array(data) => Some(Chunks::kept(data, self.tape.kept())),
+            Token::Array(data) => Some(Chunks::with_cache(data, self.tape.kept())),
             Token::Int(_)
             | Token::Big(_)
             | Token::Number(_)
@@ -84,13 +84,13 @@ impl<'a> Message<'a> {
     /// Returns a body field, even if it is `null`.
     #[inline]
     pub(super) fn written(&self, key: Key) -> Option<Token<'a>> {
-        self.fields.iter().find(|field| field.0 == key).map(|field| field.1)
+        self.fields.iter().find(|(name, _)| *name == key).map(|(_, token)| *token)
     }
 
     /// Whether any field is a duplicate.
     #[inline]
     pub(crate) fn has_duplicate(&self) -> bool {
-        self.twice != 0 || self.duplicate_envelope_field.is_some()
+        self.duplicates != 0 || self.duplicate_envelope_field.is_some()
     }
 
     /// The name of a part of the envelope that occurs twice.
@@ -102,11 +102,12 @@ impl<'a> Message<'a> {
     /// Returns a duplicated field that this message type uses, if any.
     #[must_use]
     pub fn duplicate_known_field(&self) -> Option<Key> {
-        if self.twice == 0 {
+        if self.duplicates == 0 {
             return None;
         }
-        let known = self.kind.map_or(&[][..], Kind::fields);
-        let meant = [Key::Type, Key::MsgId].iter().chain(known);
-        meant.copied().find(|key| self.twice >> *key as u64 & 1 == 1)
+
+        let fields_of_kind = self.kind.map_or(&[][..], Kind::fields);
+        let is_duplicate = |key: &Key| (self.duplicates >> *key as u64) & 1 == 1;
+        [Key::Type, Key::MsgId].iter().chain(fields_of_kind).copied().find(is_duplicate)
     }
 }

@@ -68,7 +68,7 @@ impl<'a> Message<'a> {
     ) {
         (self.src, self.dest, self.type_name) = (src, dest, type_name);
         (self.kind, self.msg_id, self.is_reply) = (kind, msg_id, false);
-        (self.twice, self.duplicate_envelope_field) = (0, None);
+        (self.duplicates, self.duplicate_envelope_field) = (0, None);
         self.fields.clear();
         if let Some(field) = field {
             // Cannot fail: `fields` has capacity for every key.

@@ -99,6 +99,7 @@ impl<'a, R: Iterator<Item = (RowName<'a>, u64)> + Clone> Search<R> {
             self.rest = self.digest.clone();
             found = self.rest.find(|(name, _)| name.is(row));
         }
+
         found.map_or(0, |(_, frontier)| frontier)
     }
 }
@@ -108,7 +109,7 @@ impl RowName<'_> {
     fn is(&self, other: RowName<'_>) -> bool {
         match (self, other) {
             (Self::Text(one), RowName::Text(other)) => one.raw() == other.raw(),
-            (Self::Rank(one, epoch), RowName::Rank(other, other_epoch)) => (*one, *epoch) == (other, other_epoch),
+            (Self::Rank(one, epoch), RowName::Rank(other, other_epoch)) => *one == other && *epoch == other_epoch,
             (Self::Own(one), RowName::Own(other)) => *one == other,
             (Self::Text(_) | Self::Own(_) | Self::Rank(..), _) => false,
         }
@@ -133,7 +134,7 @@ impl<'a> Iterator for LineRows<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        self.0.next().map(|(name, frontier)| (RowName::Text(name), unsigned(frontier).unwrap_or(0)))
+        self.0.next().map(|(name, frontier)| (RowName::Text(name), as_u64(frontier).unwrap_or(0)))
     }
 }
 
@@ -154,7 +155,7 @@ impl<'a> Inbound<'a> {
     /// Decodes a message of type `kind`. O(fields), or O(length of the line) for a message from another implementation.
     #[must_use]
     pub fn decode(kind: Kind, message: &'a Message<'a>) -> Self {
-        match message.get(Key::Incarnation).map(incarnation_and_level) {
+        match message.get(Key::Incarnation).map(parse_incarnation_and_level) {
             Some(Some((incarnation, level))) if incarnation <= INCARNATION_MAX => {
                 Self::Ours(Received::decode(incarnation, level, message))
             }
@@ -166,10 +167,14 @@ impl<'a> Inbound<'a> {
 
 impl<'a> Received<'a, Line<'a>> {
     fn decode(incarnation: u64, level: Option<LevelHeader>, message: &'a Message<'a>) -> Self {
-        let (view, holders) = message.get(Key::Agree).map_or((None, Holders::Sender), agree);
+        let (view, holders) = message.get(Key::Agree).map_or((None, Holders::Sender), parse_agree);
         let flag = |key| message.get(key) == Some(Token::Bool(true));
-        let ord = message.get(Key::Ordinal).and_then(small).filter(|ord| *ord > 0);
-        let echoed = ord.and_then(|_| message.get(Key::Echoed)).and_then(echoed);
+
+        // `echoed` and `relay` belong to the control fields, which are only valid together with an ordinal.
+        let ord = message.get(Key::Ordinal).and_then(as_u32).filter(|ord| *ord > 0);
+        let control_field = |key| if ord.is_some() { message.get(key) } else { None };
+        let echoed = control_field(Key::Echoed).and_then(parse_echoed);
+
         Self {
             header: Header {
                 ranked: false,
@@ -179,34 +184,26 @@ impl<'a> Received<'a, Line<'a>> {
                     ord,
                     echoed: echoed.map(|(ack, _)| ack),
                     relay: None,
-                    turn: message.get(Key::Turn).and_then(small).unwrap_or(0),
-                    flush_ms: message.get(Key::Flush).and_then(small),
+                    turn: message.get(Key::Turn).and_then(as_u32).unwrap_or(0),
+                    flush_ms: message.get(Key::Flush).and_then(as_u32),
                     stable: flag(Key::Stable),
                     random: message.get(Key::Old).is_some(),
                 }),
                 echoed_incarnation: echoed.map_or(0, |(_, incarnation)| incarnation),
-                sum: message.get(Key::Sum).and_then(sum),
+                sum: message.get(Key::Sum).and_then(parse_sum),
                 view,
                 holders,
-                refuses: match message.get(Key::Refuses).and_then(small) {
-                    None | Some(0) => Refuses::Nothing,
-                    Some(2) => Refuses::Row,
-                    Some(_) => Refuses::Something,
-                },
-                floor_us: message.get(Key::GcWatermark).and_then(unsigned).unwrap_or(0),
-                gc_round: message.get(Key::Cut).and_then(|token| gc_round(token, incarnation)),
+                refuses: parse_refuses(message.get(Key::Refuses)),
+                floor_us: message.get(Key::GcWatermark).and_then(as_u64).unwrap_or(0),
+                gc_round: message.get(Key::Cut).and_then(|token| parse_gc_round(token, incarnation)),
                 full: flag(Key::Full),
-                want: match message.get(Key::Want) {
-                    Some(Token::Int(1)) => Want::Reply,
-                    Some(Token::Int(2)) => Want::Gap,
-                    _ => Want::Nothing,
-                },
+                want: parse_want(message.get(Key::Want)),
                 number: message.msg_id,
             },
-            relay: ord.and_then(|_| message.get(Key::Relay)).and_then(text).map(RowName::Text),
+            relay: control_field(Key::Relay).and_then(as_text).map(RowName::Text),
             lists: Line {
-                incarnations: object(message.get(Key::Lives)),
-                digest: object(message.get(Key::Digest)),
+                incarnations: object_or_empty(message.get(Key::Lives)),
+                digest: object_or_empty(message.get(Key::Digest)),
                 message,
             },
         }
@@ -220,7 +217,7 @@ impl<'a> Lists<'a> for Line<'a> {
     type Rows = LineRows<'a>;
 
     fn incarnations(&self) -> impl Iterator<Item = (Str<'a>, u64)> {
-        Pairs::new(self.incarnations).filter_map(|(name, incarnation)| Some((name, unsigned(incarnation)?)))
+        Pairs::new(self.incarnations).filter_map(|(name, incarnation)| Some((name, as_u64(incarnation)?)))
     }
 
     fn rows(&self) -> LineRows<'a> {
@@ -237,11 +234,12 @@ impl<'a> Foreign<'a> {
         if kind == Kind::Gossip {
             return message.get(Key::Value).and_then(Scalar::of).map_or(Self::Nothing, Self::Value);
         }
-        let vector = |key| match message.get(key) {
-            Some(Token::Object(vector)) => {
-                Some(Pairs::new(vector)).filter(|vector| vector.clone().all(|(_, number)| unsigned(number).is_some()))
-            }
-            _ => None,
+
+        let vector = |key| {
+            let Token::Object(object) = message.get(key)? else { return None };
+            let vector = Pairs::new(object);
+            let is_valid = vector.clone().all(|(_, number)| as_u64(number).is_some());
+            is_valid.then_some(vector)
         };
         match (vector(Key::PCounters), vector(Key::NCounters)) {
             (Some(p), Some(n)) => Self::Vectors(p, n),
@@ -251,19 +249,19 @@ impl<'a> Foreign<'a> {
 
     /// The numbers of a vector.
     pub fn numbers(vector: Pairs<'a>) -> impl Iterator<Item = (Str<'a>, u64)> {
-        vector.map(|(name, number)| (name, unsigned(number).unwrap_or(0)))
+        vector.map(|(name, number)| (name, as_u64(number).unwrap_or(0)))
     }
 }
 
-fn object(token: Option<Token<'_>>) -> &str {
+fn object_or_empty(token: Option<Token<'_>>) -> &str {
     if let Some(Token::Object(object)) = token { object } else { "{}" }
 }
 
-fn text(token: Token<'_>) -> Option<Str<'_>> {
+fn as_text(token: Token<'_>) -> Option<Str<'_>> {
     if let Token::Text(text) = token { Some(text) } else { None }
 }
 
-fn unsigned(token: Token<'_>) -> Option<u64> {
+fn as_u64(token: Token<'_>) -> Option<u64> {
     match token {
         Token::Int(int) => u64::try_from(int).ok(),
         Token::Big(big) => Some(big),
@@ -271,38 +269,66 @@ fn unsigned(token: Token<'_>) -> Option<u64> {
     }
 }
 
-fn small(token: Token<'_>) -> Option<u32> {
-    unsigned(token).and_then(|int| u32::try_from(int).ok())
+fn as_u32(token: Token<'_>) -> Option<u32> {
+    as_u64(token).and_then(|int| u32::try_from(int).ok())
+}
+
+#[inline(always)]
+fn parse_refuses(token: Option<Token<'_>>) -> Refuses {
+    match token.and_then(as_u32) {
+        None | Some(0) => Refuses::Nothing,
+        Some(2) => Refuses::Row,
+        Some(_) => Refuses::Something,
+    }
+}
+
+#[inline(always)]
+fn parse_want(token: Option<Token<'_>>) -> Want {
+    match token {
+        Some(Token::Int(1)) => Want::Reply,
+        Some(Token::Int(2)) => Want::Gap,
+        _ => Want::Nothing,
+    }
 }
 
 /// Reads `inc`: an incarnation, or `[incarnation, level, wall]`, followed in a probe by its kind and id.
-fn incarnation_and_level(token: Token<'_>) -> Option<(u64, Option<LevelHeader>)> {
-    let Token::Array(array) = token else { return Some((unsigned(token)?, None)) };
-    let mut numbers = Items::new(array).map(unsigned);
-    let (incarnation, level, wall_ms) = (numbers.next()??, numbers.next()??, numbers.next()??);
+fn parse_incarnation_and_level(token: Token<'_>) -> Option<(u64, Option<LevelHeader>)> {
+    let Token::Array(array) = token else { return Some((as_u64(token)?, None)) };
+
+    let mut numbers = Items::new(array).map(as_u64);
+    let incarnation = numbers.next()??;
+    let level = numbers.next()??;
+    let wall_ms = numbers.next()??;
+
     let probe = match numbers.next() {
-        Some(kind) => Some(Probe { kind: ProbeKind::of(kind?)?, id: numbers.next()??.try_into().ok()? }),
+        Some(kind) => {
+            let kind = ProbeKind::of(kind?)?;
+            let id = numbers.next()??.try_into().ok()?;
+            Some(Probe { kind, id })
+        }
         None => None,
     };
+
     let level = u8::try_from(level).ok().filter(|level| *level > 0)?;
     Some((incarnation, Some(LevelHeader { level, wall_ms, probe })))
 }
 
 /// Parses an acknowledgement and the incarnation that it belongs to.
-fn echoed(token: Token<'_>) -> Option<(Ack, u64)> {
+fn parse_echoed(token: Token<'_>) -> Option<(Ack, u64)> {
     let Token::Array(array) = token else {
         return None;
     };
+
     let mut items = Items::new(array);
-    let ord = items.next().and_then(small)?;
-    let incarnation = items.next().and_then(unsigned)?;
-    let held_ms = items.next().and_then(small)?;
+    let ord = items.next().and_then(as_u32)?;
+    let incarnation = items.next().and_then(as_u64)?;
+    let held_ms = items.next().and_then(as_u32)?;
     Some((Ack { ord, held_ms }, incarnation))
 }
 
 /// Reads 32 hexadecimal digits: 16 of the vector, then 16 of the state.
-fn sum(token: Token<'_>) -> Option<Sum> {
-    let (vector, state) = text(token)?.raw().split_at_checked(16)?;
+fn parse_sum(token: Token<'_>) -> Option<Sum> {
+    let (vector, state) = as_text(token)?.raw().split_at_checked(16)?;
     let hex = |digits: &[u8]| {
         let digits = core::str::from_utf8(digits).ok().filter(|digits| digits.len() == 16)?;
         u64::from_str_radix(digits, 16).ok()
@@ -311,8 +337,8 @@ fn sum(token: Token<'_>) -> Option<Sum> {
 }
 
 /// Parses `round[@epoch][:members]`. The epoch defaults to the sender's incarnation.
-fn gc_round(token: Token<'_>, incarnation: u64) -> Option<GcRound<'_>> {
-    let text = core::str::from_utf8(text(token)?.raw()).ok()?;
+fn parse_gc_round(token: Token<'_>, incarnation: u64) -> Option<GcRound<'_>> {
+    let text = core::str::from_utf8(as_text(token)?.raw()).ok()?;
     let (numbers, reached) = match split_at_byte(text, b':') {
         Some((numbers, digits)) => (numbers, Holders::Listed(Digits::Text(digits))),
         None => (text, Holders::Sender),
@@ -321,8 +347,10 @@ fn gc_round(token: Token<'_>, incarnation: u64) -> Option<GcRound<'_>> {
         Some((round, epoch)) => (round, epoch.parse().ok()?),
         None => (numbers, incarnation),
     };
+
     // Parsed as `u64`, so that devices do not link a second parser.
-    Some(GcRound { round: round.parse::<u64>().ok()?.try_into().ok()?, epoch, reached })
+    let round = round.parse::<u64>().ok()?.try_into().ok()?;
+    Some(GcRound { round, epoch, reached })
 }
 
 /// Replaces `str::split_once`, which can add a panic site to the firmware.
@@ -332,10 +360,11 @@ fn split_at_byte(text: &str, separator: u8) -> Option<(&str, &str)> {
 }
 
 /// Parses `view[:members]`, where `view` is 16 hexadecimal digits.
-fn agree(token: Token<'_>) -> (Option<u64>, Holders<'_>) {
+fn parse_agree(token: Token<'_>) -> (Option<u64>, Holders<'_>) {
     let nothing = (None, Holders::Sender);
-    let Some(text) = text(token).and_then(|text| core::str::from_utf8(text.raw()).ok()) else { return nothing };
+    let Some(text) = as_text(token).and_then(|text| core::str::from_utf8(text.raw()).ok()) else { return nothing };
     let Some((name, members)) = text.split_at_checked(16) else { return nothing };
+
     let holders = match members.strip_prefix(':') {
         Some("all") => Holders::All,
         Some(digits) => Holders::Listed(Digits::Text(digits)),

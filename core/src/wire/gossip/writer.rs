@@ -40,7 +40,7 @@ impl<F: Form> SizeLimit<F> {
     }
 
     /// Adds space for one large entry, which the header and the lists cannot use. The space is in addition to that for
-    /// two ordinary strings, so it also covers the longer length prefixes. See [`Data::reserve_large_entry`].
+    /// two ordinary strings, so it also covers the longer length prefixes. See `Data::reserve_huge_entry`.
     #[must_use]
     pub fn with_large_entry(self) -> Self {
         self.with_entry_bytes(LARGE_ENTRY_BYTES)
