@@ -25,12 +25,14 @@ pub(crate) trait Pipe {
 
 /// Discards the backlog and returns the number of lines. A read error is left for the next regular read to report.
 pub(crate) fn discard(pipe: &mut impl Pipe) -> u64 {
-    let (mut lines, mut was_full) = (0, false);
-    while let readable @ 1.. = pipe.readable()
-        && let Some(discarded) = pipe.discard(readable)
-    {
+    let mut lines = 0;
+    let mut was_full = false;
+
+    while let readable @ 1.. = pipe.readable() {
+        let Some(discarded) = pipe.discard(readable) else { break };
         lines += discarded;
         was_full |= readable >= FULL_PIPE_BYTES;
+
         if pipe.elapsed() >= DISCARD_TIMEOUT {
             break;
         }

@@ -16,17 +16,24 @@ pub(crate) struct Backpressure {
 }
 
 impl Backpressure {
-    /// Whether the next line must wait because a change in it could not be staged.
+    /// Whether the next line must wait because a change in it could not be staged. If the queue is full, first tries
+    /// to take a batch from it.
     pub(crate) fn must_wait(
         &mut self,
         node: &mut Node<impl Application>,
         disk: &mut Disk,
         now: impl Fn() -> Now,
     ) -> bool {
-        self.is_paused = node.is_backlogged() && {
-            self.write = self.write.take().or_else(|| disk.next_write(node, now()));
-            disk.is_busy() && !self.has_timed_out
-        };
+        if !node.is_backlogged() {
+            self.is_paused = false;
+            return false;
+        }
+
+        if self.write.is_none() {
+            self.write = disk.next_write(node, now());
+        }
+
+        self.is_paused = disk.is_busy() && !self.has_timed_out;
         self.is_paused
     }
 }

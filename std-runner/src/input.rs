@@ -21,6 +21,7 @@ pub enum Next<'a> {
 #[derive(Debug)]
 pub struct Lines {
     bytes: Vec<u8>,
+    /// `start..end` is the input that has been read but not yet returned.
     start: usize,
     end: usize,
     /// Everything before this offset has been searched for a newline.
@@ -58,7 +59,10 @@ impl Lines {
     }
 
     fn reset(&mut self) {
-        (self.start, self.end, self.searched) = (0, 0, 0);
+        self.start = 0;
+        self.end = 0;
+        self.searched = 0;
+
         if self.bytes.len() > BLOCK {
             // Release the memory that a long line needed.
             self.bytes = vec![0; BLOCK];
@@ -70,6 +74,7 @@ impl Lines {
         self.end -= self.start;
         self.searched -= self.start;
         self.start = 0;
+
         if self.end > self.max_line {
             self.skip_too_long();
             self.reset();
@@ -89,20 +94,25 @@ impl Lines {
     /// Discards all buffered input and returns the number of lines in it. An incomplete line is counted, and its
     /// remainder is skipped when it arrives.
     pub fn discard(&mut self) -> u64 {
-        let waiting = &self.bytes[self.start..self.end];
-        let ended = memchr::memchr_iter(b'\n', waiting).count() as u64;
-        let is_open = waiting.last().is_some_and(|byte| *byte != b'\n');
-        let mut counted_before = false;
-        if ended > 0 {
-            // The line that was being skipped, if there was one, has ended.
-            counted_before = std::mem::take(&mut self.skipping) == Skipping::Stale;
+        let buffered = &self.bytes[self.start..self.end];
+        let mut lines = memchr::memchr_iter(b'\n', buffered).count() as u64;
+        let ends_mid_line = buffered.last().is_some_and(|byte| *byte != b'\n');
+
+        // The first newline ends the line that was being skipped. An earlier call has counted a stale one.
+        if lines > 0 {
+            if self.skipping == Skipping::Stale {
+                lines -= 1;
+            }
+            self.skipping = Skipping::Nothing;
         }
-        let begun = is_open && self.skipping == Skipping::Nothing;
-        if begun {
+
+        if ends_mid_line && self.skipping == Skipping::Nothing {
             self.skipping = Skipping::Stale;
+            lines += 1;
         }
+
         self.reset();
-        ended + u64::from(begun) - u64::from(counted_before)
+        lines
     }
 
     /// Records that `count` bytes were read into [`Lines::room`].
@@ -120,27 +130,32 @@ impl Lines {
             }
             return Next::More;
         };
-        let (start, end) = (self.start, self.searched + found);
+
+        let start = self.start;
+        let end = self.searched + found;
         self.start = end + 1;
         self.searched = end + 1;
-        match std::mem::take(&mut self.skipping) {
-            Skipping::Nothing if end - start <= self.max_line => {}
-            Skipping::Nothing | Skipping::TooLong => return Next::TooLong,
-            Skipping::Stale => return Next::Stale,
+
+        let skipped = std::mem::take(&mut self.skipping);
+        match skipped {
+            Skipping::Nothing if end - start <= self.max_line => Next::Line(&self.bytes[start..end]),
+            Skipping::Nothing | Skipping::TooLong => Next::TooLong,
+            Skipping::Stale => Next::Stale,
         }
-        Next::Line(&self.bytes[start..end])
     }
 
     /// At end of input, returns the last line if it has no newline.
     pub fn rest(&mut self) -> Next<'_> {
-        let (start, end) = (self.start, self.end);
+        let start = self.start;
+        let end = self.end;
         self.start = end;
+
         match self.skipping {
-            Skipping::Nothing if end - start <= self.max_line => {}
-            Skipping::Nothing | Skipping::TooLong => return Next::TooLong,
-            Skipping::Stale => return Next::Stale,
+            Skipping::Nothing if start == end => Next::More,
+            Skipping::Nothing if end - start <= self.max_line => Next::Line(&self.bytes[start..end]),
+            Skipping::Nothing | Skipping::TooLong => Next::TooLong,
+            Skipping::Stale => Next::Stale,
         }
-        if start == end { Next::More } else { Next::Line(&self.bytes[start..end]) }
     }
 }
 

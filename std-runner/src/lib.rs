@@ -24,6 +24,7 @@ mod warnings;
 
 pub use rumormill_store::node as disk;
 
+use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use rumormill_core::Node;
@@ -47,16 +48,16 @@ where
     let node = match options.node::<S>() {
         Ok(node) => node,
         Err(error) => {
-            // If stderr is closed, there is nowhere else to report the error.
-            let _ = std::io::Write::write_all(&mut std::io::stderr(), format!("error: {error}\n").as_bytes());
+            print_to_stderr(&format!("error: {error}\n"));
             return ExitCode::from(2);
         }
     };
-    if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
-        // The hint is best effort.
-        let text = format!("Reading one message per line; Ctrl-D exits. Start with: {}\n", explanation::EXAMPLE);
-        let _ = std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes());
+
+    if io::stdin().is_terminal() {
+        let hint = format!("Reading one message per line; Ctrl-D exits. Start with: {}\n", explanation::EXAMPLE);
+        print_to_stderr(&hint);
     }
+
     let log = options.start_log();
     let code = match threads::run(node, options.max_line_bytes(), options.disk()) {
         Ok(()) => ExitCode::SUCCESS,
@@ -65,6 +66,12 @@ where
             ExitCode::FAILURE
         }
     };
+
     log.finish();
     code
+}
+
+/// Unlike `eprint!`, ignores a closed stderr: there is nowhere else to report that error.
+fn print_to_stderr(text: &str) {
+    let _ = io::stderr().write_all(text.as_bytes());
 }

@@ -50,16 +50,8 @@ impl Shared {
     fn write_all(&self, mut to: impl Write) {
         let mut lines = Vec::with_capacity(BUFFER_BYTES);
         loop {
-            let mut queue = self.queue();
-            queue.is_writing = false;
-            self.changed.notify_all();
-            while queue.waiting.is_empty() && queue.dropped == 0 {
-                queue = self.changed.wait(queue).unwrap_or_else(PoisonError::into_inner);
-            }
-            std::mem::swap(&mut queue.waiting, &mut lines);
-            let dropped = std::mem::take(&mut queue.dropped);
-            queue.is_writing = true;
-            drop(queue);
+            let dropped = self.wait_for_lines(&mut lines);
+
             // If stderr is closed, there is nowhere else to report the error.
             let _ = to.write_all(&lines);
             lines.clear();
@@ -67,6 +59,22 @@ impl Shared {
                 let _ = writeln!(to, "{dropped} log lines dropped: stderr was blocked");
             }
         }
+    }
+
+    /// Reports the previous write as finished, waits for more lines and swaps them into the empty buffer `lines`.
+    /// Returns the number of lines that were dropped after them.
+    fn wait_for_lines(&self, lines: &mut Vec<u8>) -> u64 {
+        let mut queue = self.queue();
+        queue.is_writing = false;
+        self.changed.notify_all();
+
+        while queue.waiting.is_empty() && queue.dropped == 0 {
+            queue = self.changed.wait(queue).unwrap_or_else(PoisonError::into_inner);
+        }
+
+        std::mem::swap(&mut queue.waiting, lines);
+        queue.is_writing = true;
+        std::mem::take(&mut queue.dropped)
     }
 }
 
@@ -79,7 +87,10 @@ impl Log {
     fn write(&self, line: &[u8]) {
         let has_thread = *self.0.thread.get_or_init(|| self.start(io::stderr()));
         let mut queue = self.0.queue();
-        if has_thread && queue.dropped == 0 && queue.waiting.len() + line.len() <= BUFFER_BYTES {
+
+        // After one dropped line, later ones are dropped too, so that their count appears in the right place.
+        let fits = queue.waiting.len() + line.len() <= BUFFER_BYTES;
+        if has_thread && queue.dropped == 0 && fits {
             queue.waiting.extend_from_slice(line);
         } else {
             queue.dropped += 1;

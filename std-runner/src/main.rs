@@ -12,5 +12,6 @@ fn main() -> process::ExitCode {
         report(info);
         process::abort();
     }));
+
     rumormill::main(&Options::parse())
 }

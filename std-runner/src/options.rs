@@ -25,11 +25,11 @@ const CAPACITIES: &str = "Capacities (must be equal on all nodes)";
 pub struct Options {
     /// Maelstrom workload; selects the data type that `read` and `add` use [default: inferred from the latest request;
     /// broadcast until there is one]
-    #[arg(short, long, env = "RUMORMILL_WORKLOAD", value_parser = workload())]
+    #[arg(short, long, env = "RUMORMILL_WORKLOAD", value_parser = workload_parser())]
     workload: Option<Workload>,
 
     /// Gossip strategy [default: rumor, or that of --profile]
-    #[arg(short, long, env = "RUMORMILL_STRATEGY", value_parser = strategies())]
+    #[arg(short, long, env = "RUMORMILL_STRATEGY", value_parser = strategy_parser())]
     strategy: Option<Strategy>,
 
     /// Preset for strategy and interval; --strategy and --gossip-interval-ms override it. Figures are for 25 nodes, 100
@@ -143,13 +143,13 @@ pub struct Options {
 }
 
 /// Parses a workload name, and lists all names in `--help`.
-fn workload() -> impl TypedValueParser<Value = Workload> {
+fn workload_parser() -> impl TypedValueParser<Value = Workload> {
     PossibleValuesParser::new(Workload::ALL.map(Workload::name))
         .try_map(|name| Workload::ALL.into_iter().find(|workload| workload.name() == name).ok_or("unknown workload"))
 }
 
 /// Parses a strategy name, and describes each strategy in `--help`.
-fn strategies() -> impl TypedValueParser<Value = Strategy> {
+fn strategy_parser() -> impl TypedValueParser<Value = Strategy> {
     let described = |strategy: Strategy| {
         PossibleValue::new(strategy.name()).help(match strategy {
             Strategy::Rumor => "Rumor mongering, repaired by anti-entropy",
@@ -218,18 +218,8 @@ impl Options {
             let line = self.max_line_bytes;
             return Err(format!("--max-message-bytes must not be above --max-line-bytes, which is {line}"));
         }
-        Node::with_options(self.of_node()).map_err(|error| {
-            if let ConfigError::MessageBytes { min } = error {
-                return format!(
-                    "--max-message-bytes must be from {min} to {MESSAGE_BYTES_MAX}; lower --max-text-bytes or \
-                     --max-id-bytes to reduce the minimum"
-                );
-            }
-            let ConfigError::Capacity { name, min, max } = error else {
-                return format!("--{}", error.to_string().replace('_', "-"));
-            };
-            format!("--max-{} must be from {min} to {max}", name.replace("_per_node", "").replace('_', "-"))
-        })
+
+        Node::with_options(self.of_node()).map_err(describe_config_error)
     }
 
     /// Returns the options for the core.
@@ -250,6 +240,7 @@ impl Options {
     pub fn of_node_that_asks(&self) -> (rumormill_core::Options, bool) {
         let mut options = self.of_node();
         let longest = Self { max_text_bytes: Some(TEXT_BYTES_MAX), ..self.clone() }.limits();
+
         let takes_longest = self.max_text_bytes.is_none()
             && matches!(self.capacity_profile, ProfileName::Large)
             && options.config.min_message_bytes(&longest) <= options.config.max_message_bytes;
@@ -333,6 +324,7 @@ impl Options {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now_us = u64::try_from(since_1970.as_micros()).unwrap_or(INCARNATION_MAX).min(INCARNATION_MAX);
         let from_clock = since_1970.as_nanos() as u64 ^ u64::from(std::process::id()) << 32;
+
         Config {
             workload: self.workload,
             strategy: self.strategy(),
@@ -355,11 +347,13 @@ impl Options {
             ProfileName::Small => Small::LIMITS,
             ProfileName::Large => Heap::LIMITS,
         };
+
         let nodes = self.max_nodes.unwrap_or(base.nodes);
         let values = self.max_values.unwrap_or(base.values);
         let keys = self.max_keys.unwrap_or(base.keys);
         let text_bytes = self.max_text_bytes.unwrap_or(base.text_bytes);
         let dense_values = if self.max_values.is_some() { values.saturating_mul(8) } else { base.dense_values };
+
         Limits {
             nodes,
             rows: self.max_rows.unwrap_or(base.rows),
@@ -384,13 +378,30 @@ impl Options {
     }
 }
 
+/// Rewords an error of the core in terms of command-line options.
+fn describe_config_error(error: ConfigError) -> String {
+    match error {
+        ConfigError::MessageBytes { min } => format!(
+            "--max-message-bytes must be from {min} to {MESSAGE_BYTES_MAX}; lower --max-text-bytes or \
+             --max-id-bytes to reduce the minimum"
+        ),
+        ConfigError::Capacity { name, min, max } => {
+            let option = name.replace("_per_node", "").replace('_', "-");
+            format!("--max-{option} must be from {min} to {max}")
+        }
+        _ => format!("--{}", error.to_string().replace('_', "-")),
+    }
+}
+
 /// Up to this string limit, the default arena fits maximum-length strings for every key.
 const SHORT_TEXT: usize = 256;
 
 /// The default size of the store's string arena. It is capped, because long strings would make the worst case huge.
 fn store_text_bytes(keys: usize, text_bytes: usize) -> usize {
-    let all = |text_bytes: usize| keys.saturating_mul(2).saturating_mul(text_bytes);
-    all(text_bytes).min(all(SHORT_TEXT).max(32 << 20))
+    // Each entry has two strings: its key and its value.
+    let worst_case = |text_bytes: usize| keys.saturating_mul(2).saturating_mul(text_bytes);
+    let cap = worst_case(SHORT_TEXT).max(32 << 20);
+    worst_case(text_bytes).min(cap)
 }
 
 /// The minimum default payload size, so that a transaction fits a few long strings.

@@ -3,9 +3,9 @@
 use rumormill_core::{Sink, SinkFull};
 
 /// Initial size of the buffer, in bytes.
-const START: usize = 512 << 10;
+const INITIAL_BYTES: usize = 512 << 10;
 /// Maximum size retained after a flush, in bytes.
-const KEEP: usize = 4 << 20;
+const RETAINED_BYTES_MAX: usize = 4 << 20;
 
 /// A growable output buffer. Its spare capacity is initialised, so that messages can be encoded directly into it.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub struct Output {
 
 impl Default for Output {
     fn default() -> Self {
-        Self { memory: vec![0; START], len: 0 }
+        Self { memory: vec![0; INITIAL_BYTES], len: 0 }
     }
 }
 
@@ -42,8 +42,8 @@ impl Output {
     /// Empties the buffer and releases excess memory.
     pub fn clear(&mut self) {
         self.len = 0;
-        self.memory.truncate(KEEP);
-        self.memory.shrink_to(KEEP);
+        self.memory.truncate(RETAINED_BYTES_MAX);
+        self.memory.shrink_to(RETAINED_BYTES_MAX);
     }
 }
 
@@ -63,8 +63,9 @@ impl Sink for Output {
     fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull> {
         let end = self.len + bytes.len();
         if end > self.memory.len() {
-            self.memory.resize(end.next_power_of_two().max(START), 0);
+            self.memory.resize(end.next_power_of_two().max(INITIAL_BYTES), 0);
         }
+
         self.memory[self.len..end].copy_from_slice(bytes);
         self.len = end;
         Ok(())
@@ -79,7 +80,7 @@ mod tests {
     fn output_grows_and_releases_excess_memory() {
         let mut output = Output::default();
         let mut expected = Vec::new();
-        for len in [3, START, 5, 2 * KEEP] {
+        for len in [3, INITIAL_BYTES, 5, 2 * RETAINED_BYTES_MAX] {
             let bytes = vec![len as u8; len];
             assert_eq!(output.put(&bytes), Ok(()));
             expected.extend_from_slice(&bytes);
@@ -91,6 +92,6 @@ mod tests {
             assert!(output.bytes() == expected);
         }
         output.clear();
-        assert!(output.is_empty() && output.memory.capacity() <= KEEP);
+        assert!(output.is_empty() && output.memory.capacity() <= RETAINED_BYTES_MAX);
     }
 }

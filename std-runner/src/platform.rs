@@ -15,7 +15,12 @@ const OPEN_MAX: u64 = 10_240;
 /// macOS, and a Pod has no setting for it.
 pub fn raise_open_files_limit() {
     let limit = getrlimit(Resource::Nofile);
-    higher_limits(limit).any(|files| setrlimit(Resource::Nofile, Rlimit { current: Some(files), ..limit }).is_ok());
+    for files in higher_limits(limit) {
+        let result = setrlimit(Resource::Nofile, Rlimit { current: Some(files), ..limit });
+        if result.is_ok() {
+            return;
+        }
+    }
 }
 
 /// The soft limits to try. macOS reports an infinite hard limit, but refuses an infinite soft one.

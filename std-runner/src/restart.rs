@@ -19,26 +19,39 @@ impl OldRequests {
     /// Whether the next input line is a request that was sent before this process's `init`.
     #[inline(always)]
     pub(crate) fn is_old(&mut self, line: &[u8]) -> bool {
-        self.inspected < INSPECTED_LINES && self.inspect(line)
+        if self.inspected >= INSPECTED_LINES {
+            return false;
+        }
+        self.inspect(line)
     }
 
     #[cold]
     #[inline(never)]
     fn inspect(&mut self, line: &[u8]) -> bool {
         self.inspected += 1;
+
         let line = crate::explanation::without_mark(line).unwrap_or(line);
         let mut message = Message::new();
-        if message.decode(line).is_err() || matches!(message.kind, Some(Kind::Gossip | Kind::Replicate)) {
-            return false;
+        let Ok(()) = message.decode(line) else { return false };
+
+        match message.kind {
+            Some(Kind::Gossip | Kind::Replicate) => false,
+            Some(Kind::Init) => {
+                self.init_id.get_or_insert(find_envelope_id(line).unwrap_or(i64::MIN));
+                false
+            }
+            _ => {
+                let Some(id) = find_envelope_id(line) else { return false };
+                self.init_id.is_none_or(|init_id| id < init_id)
+            }
         }
-        let id = Pairs::new(str::from_utf8(line).unwrap_or_default().trim_start()).find_map(|pair| match pair {
-            (key, Token::Int(id)) if key.is("id") => Some(id),
-            _ => None,
-        });
-        if message.kind == Some(Kind::Init) {
-            self.init_id.get_or_insert(id.unwrap_or(i64::MIN));
-            return false;
-        }
-        id.is_some_and(|id| self.init_id.is_none_or(|init_id| id < init_id))
     }
+}
+
+fn find_envelope_id(line: &[u8]) -> Option<i64> {
+    let envelope = str::from_utf8(line).unwrap_or_default().trim_start();
+    Pairs::new(envelope).find_map(|pair| match pair {
+        (key, Token::Int(id)) if key.is("id") => Some(id),
+        _ => None,
+    })
 }

@@ -13,7 +13,7 @@ pub const BEAT: Duration = Duration::from_millis(500);
 
 /// A longer gap between two checks is a suspension. The threshold is 4 s plus half a [`BEAT`], because a suspension can
 /// start up to one [`BEAT`] after a check. Suspensions over 4.25 s are always detected, those under 3.75 s never.
-const LIMIT: Duration = Duration::from_millis(4_250);
+const SUSPENSION_THRESHOLD: Duration = Duration::from_millis(4_250);
 
 /// What the process was doing since the last clock check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,18 +48,18 @@ impl Standstill {
 
     /// Returns whether the process was suspended since the last call.
     pub fn look(&mut self, doing: Doing) -> bool {
-        let gap = std::mem::replace(&mut self.checked, Instant::now()).elapsed();
+        let previous_check = std::mem::replace(&mut self.checked, Instant::now());
+        let gap = previous_check.elapsed();
         let continued = self.continued.swap(false, Ordering::Relaxed);
         is_suspension(doing, gap, continued)
     }
 }
 
 fn is_suspension(doing: Doing, gap: Duration, continued: bool) -> bool {
-    gap > LIMIT
-        && match doing {
-            Doing::Waiting | Doing::Handling => true,
-            Doing::Blocked => continued,
-        }
+    match doing {
+        Doing::Waiting | Doing::Handling => gap > SUSPENSION_THRESHOLD,
+        Doing::Blocked => gap > SUSPENSION_THRESHOLD && continued,
+    }
 }
 
 #[cfg(test)]

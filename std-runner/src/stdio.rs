@@ -31,7 +31,7 @@ impl Stdio {
             lines: Lines::new(max_line),
             out: Output::default(),
             standstill: Standstill::watch(),
-            clients_wait: !is_file(),
+            clients_wait: !is_stdin_regular_file(),
             more_is_likely: false,
         }
     }
@@ -41,6 +41,7 @@ impl Stdio {
         if timer.is_none() && self.more_is_likely && may_block {
             return None;
         }
+
         self.more_is_likely = false;
         Some(timer.map_or(BEAT, |timer| timer.saturating_duration_since(Instant::now()).min(BEAT)))
     }
@@ -56,23 +57,27 @@ impl Stdio {
     /// Reading failed.
     pub(crate) fn read(&mut self, node: &mut Node<impl Application>, is_ready: bool) -> io::Result<bool> {
         if self.more_is_likely {
+            // The poll was skipped, so this read can block.
             let is_open = self.read_block()?;
-            if self.was_suspended(node, Doing::Blocked) {
+            if self.detect_suspension(node, Doing::Blocked) {
                 self.drop_stale_input(node);
             }
             return Ok(is_open);
         }
-        if self.was_suspended(node, Doing::Waiting) {
+
+        if self.detect_suspension(node, Doing::Waiting) {
             self.drop_stale_input(node);
             return Ok(true);
         }
+
         if is_ready { self.read_block() } else { Ok(true) }
     }
 
     /// Whether the process was suspended since the last check, which makes queued lines stale. Before `init` no client
     /// is waiting, so nothing is stale.
-    fn was_suspended(&mut self, node: &Node<impl Application>, doing: Doing) -> bool {
-        self.standstill.look(doing) && self.clients_wait && node.member().is_some()
+    fn detect_suspension(&mut self, node: &Node<impl Application>, doing: Doing) -> bool {
+        let was_suspended = self.standstill.look(doing);
+        was_suspended && self.clients_wait && node.member().is_some()
     }
 
     /// Reads a block. Returns false at end of input.
@@ -96,16 +101,21 @@ impl Stdio {
         if self.out.is_empty() {
             return Ok(());
         }
-        let (mut written, mut end) = (0, self.out.len());
-        if self.was_suspended(node, Doing::Handling) {
+
+        let mut written = 0;
+        let mut end = self.out.len();
+        if self.detect_suspension(node, Doing::Handling) {
             end = self.drop_stale_output(node, written);
         }
+
         while written < end {
-            written += write(&self.out.bytes()[written..end])?;
-            if self.was_suspended(node, Doing::Blocked) {
+            let count = write_stdout(&self.out.bytes()[written..end])?;
+            written += count;
+            if self.detect_suspension(node, Doing::Blocked) {
                 end = self.drop_stale_output(node, written);
             }
         }
+
         self.out.clear();
         Ok(())
     }
@@ -116,6 +126,7 @@ impl Stdio {
         let end = self.end_of_line(written);
         let late = memchr::memchr_iter(b'\n', &self.out.bytes()[end..]).count() as u64;
         node.skipped(Skipped::Stale, late);
+
         self.drop_stale_input(node);
         end
     }
@@ -132,15 +143,16 @@ impl Stdio {
     /// After a suspension, drops the input that is already readable.
     #[cold]
     fn drop_stale_input(&mut self, node: &mut Node<impl Application>) {
-        let lines =
-            self.lines.discard() + backlog::discard(&mut Stdin { lines: &mut self.lines, since: Instant::now() });
+        let buffered = self.lines.discard();
+        let unread = backlog::discard(&mut Stdin { lines: &mut self.lines, since: Instant::now() });
+
+        let lines = buffered + unread;
         node.skipped(Skipped::Stale, lines);
         tracing::warn!(lines, "the process was suspended for more than 4 s; dropped the queued lines");
     }
 }
 
-/// Whether stdin is a regular file.
-fn is_file() -> bool {
+fn is_stdin_regular_file() -> bool {
     rustix::fs::fstat(rustix::stdio::stdin()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file())
 }
 
@@ -167,6 +179,7 @@ impl backlog::Pipe for Stdin<'_> {
         let free = self.lines.room();
         let len = usize::try_from(bytes).map_or(free.len(), |bytes| bytes.min(free.len()));
         let count = rustix::io::read(rustix::stdio::stdin(), &mut free[..len]).ok()?;
+
         self.lines.filled(count);
         Some(self.lines.discard())
     }
@@ -179,7 +192,7 @@ fn wait_for_input(max_wait: Duration) {
 }
 
 /// Blocks until stdout accepts some of the bytes. Returns the number written.
-fn write(bytes: &[u8]) -> io::Result<usize> {
+fn write_stdout(bytes: &[u8]) -> io::Result<usize> {
     match rustix::io::write(rustix::stdio::stdout(), bytes) {
         Ok(count) => Ok(count),
         Err(Errno::INTR) => Ok(0),

@@ -40,24 +40,31 @@ where
     Node<S>: Send,
 {
     crate::platform::make_stdin_pollable()?;
+
     let signal = if disk.is_on() { Some(nonblocking_pipe()?) } else { None };
     let shared =
         Shared { process: Process::new(node, max_line, disk), has_leader: false, is_exiting: false, polls_until: None };
     let threads = Threads { shared: Mutex::new(shared), change: Condvar::new(), signal };
-    let done = if threads.signal.is_some() {
-        thread::scope(|scope| {
-            let other = thread::Builder::new().name("second".into()).spawn_scoped(scope, || threads.work())?;
-            let done = threads.work();
-            // Only test builds survive a panic, and the panic hook has already reported it.
-            done.and(other.join().unwrap_or_else(|_| Err(io::Error::other("a thread has panicked"))))
-        })
-    } else {
-        threads.work()
-    };
-    match done {
+
+    let result = if threads.signal.is_some() { run_on_two_threads(&threads) } else { threads.take_turns() };
+    match result {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        done => done,
+        result => result,
     }
+}
+
+fn run_on_two_threads<S: Application>(threads: &Threads<S>) -> io::Result<()>
+where
+    Node<S>: Send,
+{
+    thread::scope(|scope| {
+        let second = thread::Builder::new().name("second".into()).spawn_scoped(scope, || threads.take_turns())?;
+        let first_result = threads.take_turns();
+
+        // Only test builds survive a panic, and the panic hook has already reported it.
+        let second_result = second.join().unwrap_or_else(|_| Err(io::Error::other("a thread has panicked")));
+        first_result.and(second_result)
+    })
 }
 
 fn nonblocking_pipe() -> io::Result<(PipeReader, PipeWriter)> {
@@ -112,8 +119,8 @@ impl<S: Application> Threads<S> {
     }
 
     /// Alternates between the roles of leader and writer.
-    fn work(&self) -> io::Result<()> {
-        let _end = ExitGuard(self);
+    fn take_turns(&self) -> io::Result<()> {
+        let _exit_guard = ExitGuard(self);
         let mut shared = self.lock();
         loop {
             while shared.has_leader && !shared.is_exiting {
@@ -122,9 +129,10 @@ impl<S: Application> Threads<S> {
             if shared.is_exiting {
                 return Ok(());
             }
+
             shared.has_leader = true;
             let Some(write) = self.main_loop(shared)? else { return Ok(()) };
-            shared = self.write(write)?;
+            shared = self.write_batches(write)?;
         }
     }
 
@@ -135,6 +143,7 @@ impl<S: Application> Threads<S> {
                 let mut is_ready = true;
                 if let Some(max_wait) = shared.process.time_to_wait() {
                     shared.polls_until = Some(Instant::now() + max_wait);
+                    // Unlock, so that the other thread can complete its batch during the wait.
                     drop(shared);
                     is_ready = self.wait_for_input(max_wait)?;
                     shared = self.lock();
@@ -143,17 +152,23 @@ impl<S: Application> Threads<S> {
                 if shared.is_exiting {
                     return Ok(None);
                 }
-                if !shared.process.read(is_ready)? {
-                    return self.end(shared).map(|()| None);
+
+                let is_open = shared.process.read(is_ready)?;
+                if !is_open {
+                    self.shut_down(shared)?;
+                    return Ok(None);
                 }
             }
+
             shared.process.handle_input()?;
+
             if let Some(write) = shared.process.next_write() {
                 shared.has_leader = false;
                 drop(shared);
                 self.change.notify_all();
                 return Ok(Some(write));
             }
+
             if shared.process.is_paused() {
                 shared = self.wait_for_capacity(shared);
             }
@@ -161,18 +176,23 @@ impl<S: Application> Threads<S> {
     }
 
     /// Writes batches until none is due, while the other thread leads.
-    fn write(&self, mut write: Write) -> io::Result<Guard<'_, S>> {
+    fn write_batches(&self, mut write: Write) -> io::Result<Guard<'_, S>> {
         loop {
             let written = write.run();
             let mut shared = self.lock();
             shared.process.handle_written(written)?;
+
             if let Some(next) = shared.process.next_write() {
                 write = next;
                 self.change.notify_all();
                 continue;
             }
+
             // A newly durable change may have armed a timer.
-            if shared.polls_until.is_some_and(|until| shared.process.next_timer().is_some_and(|timer| timer < until)) {
+            if let Some(polls_until) = shared.polls_until
+                && let Some(timer) = shared.process.next_timer()
+                && timer < polls_until
+            {
                 self.wake_leader();
             }
             self.change.notify_all();
@@ -190,12 +210,14 @@ impl<S: Application> Threads<S> {
     }
 
     /// At end of input, handles the last line and writes batches until everything is durable.
-    fn end(&self, mut shared: Guard<'_, S>) -> io::Result<()> {
+    fn shut_down(&self, mut shared: Guard<'_, S>) -> io::Result<()> {
         let since = Instant::now();
         while shared.process.is_backlogged() && since.elapsed() < BACKLOG_TIMEOUT {
             shared = self.drive_disk(shared)?;
         }
+
         shared.process.handle_last_line()?;
+
         while shared.process.is_waiting_for_disk() && !shared.is_exiting {
             shared = self.drive_disk(shared)?;
         }
@@ -205,12 +227,15 @@ impl<S: Application> Threads<S> {
     /// Writes the next batch if one is due, or else waits briefly.
     fn drive_disk<'a>(&self, mut shared: Guard<'a, S>) -> io::Result<Guard<'a, S>> {
         if let Some(write) = shared.process.next_write() {
-            shared.process.handle_written(write.run())?;
+            let written = write.run();
+            shared.process.handle_written(written)?;
             return Ok(shared);
         }
+
         let (mut shared, _) =
             self.change.wait_timeout(shared, SHUTDOWN_POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner);
-        shared.process.record_wait(false);
+        let backlog_timed_out = false;
+        shared.process.record_wait(backlog_timed_out);
         Ok(shared)
     }
 
@@ -220,13 +245,17 @@ impl<S: Application> Threads<S> {
         // Without a pipe the second slot is a placeholder and is not polled.
         let signal = self.signal.as_ref().map_or(stdin, |(reader, _)| reader.as_fd());
         let mut fds = [PollFd::from_borrowed_fd(stdin, PollFlags::IN), PollFd::from_borrowed_fd(signal, PollFlags::IN)];
-        let fds = &mut fds[..1 + usize::from(self.signal.is_some())];
+        let polled = if self.signal.is_some() { 2 } else { 1 };
+        let fds = &mut fds[..polled];
+
         let timeout = Timespec { tv_sec: max_wait.as_secs() as i64, tv_nsec: i64::from(max_wait.subsec_nanos()) };
         match poll(fds, Some(&timeout)) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
-        if fds.get(1).is_some_and(|signal| !signal.revents().is_empty()) {
+
+        let was_woken = fds.get(1).is_some_and(|signal| !signal.revents().is_empty());
+        if was_woken {
             // Any wake-ups that remain only end the next poll early.
             let _ = rustix::io::read(signal, &mut [0; 64]);
         }

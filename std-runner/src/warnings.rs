@@ -77,6 +77,7 @@ impl Warnings {
                  --workload g-counter, pn-counter or g-set, or the variable RUMORMILL_WORKLOAD"
             );
         }
+
         while let Some(bound) = node.poll_refusal() {
             tracing::warn!("refused, capacity exceeded (logged only once): {bound}");
         }
@@ -93,6 +94,7 @@ impl Warnings {
                  give the node another id",
             ));
         }
+
         let incarnation = node.incarnation();
         if incarnation != self.incarnation {
             tracing::warn!(
