@@ -71,7 +71,7 @@ where
     code
 }
 
-/// Unlike `eprint!`, ignores a closed stderr: there is nowhere else to report that error.
+/// Ignores a failed write, because there is nowhere else to report it.
 fn print_to_stderr(text: &str) {
     let _ = io::stderr().write_all(text.as_bytes());
 }

@@ -123,6 +123,7 @@ fn neighbour<T: Linked>(items: &[T], mut at: u32, side: Side) -> u32 {
     if child != NONE {
         return outermost(items, child, side.other());
     }
+
     let mut parent = link.parent;
     // Bounded by the height of the tree.
     while parent != NONE {
@@ -130,7 +131,8 @@ fn neighbour<T: Linked>(items: &[T], mut at: u32, side: Side) -> u32 {
         if link.child(side) != at {
             return parent;
         }
-        (at, parent) = (parent, link.parent);
+        at = parent;
+        parent = link.parent;
     }
     NONE
 }
@@ -172,7 +174,7 @@ impl Ends {
         } else if link_of(items, self.head).seq > after {
             self.head
         } else {
-            self.split(items, after)[Side::After as usize]
+            self.find_around(items, after)[Side::After as usize]
         };
         (found != NONE).then_some(found)
     }
@@ -185,7 +187,7 @@ impl Ends {
         } else if link_of(items, self.tail).seq <= limit {
             self.tail
         } else {
-            self.split(items, limit)[Side::Before as usize]
+            self.find_around(items, limit)[Side::Before as usize]
         };
         (found != NONE).then_some(found)
     }
@@ -212,6 +214,7 @@ impl Ends {
     /// Inserts the entry at `at` directly after `before`, or first if `before` is `None`. Costs the same as
     /// [`Ends::insert`].
     pub fn insert_after<T: Linked>(&mut self, items: &mut [T], before: Option<u32>, at: u32) {
+        // The entry becomes a leaf: the right child of its predecessor, or else the left child of its successor.
         let (parent, side) = match before {
             None => (self.head, Side::Before),
             Some(before) => match link_of(items, before).child(Side::After) {
@@ -219,19 +222,26 @@ impl Ends {
                 after => (outermost(items, after, Side::Before), Side::Before),
             },
         };
-        relink(items, at, |link| (link.parent, link.children) = (parent, [NONE; 2]));
+
+        relink(items, at, |link| {
+            link.parent = parent;
+            link.children = [NONE; 2];
+        });
         if parent == NONE {
             *self = Self { root: at, head: at, tail: at };
             return;
         }
+
         relink(items, parent, |link| link.set_child(side, at));
+
         if before.is_none() {
             self.head = at;
         }
         if before == Some(self.tail) {
             self.tail = at;
         }
-        self.has_grown(items, parent, side);
+
+        self.rebalance_after_growth(items, parent, side);
     }
 
     /// Removes the entry at `at` from the tree. O(log entries).
@@ -242,30 +252,47 @@ impl Ends {
         if self.tail == at {
             self.tail = neighbour(items, at, Side::Before);
         }
+
         let link = *link_of(items, at);
-        let [before, after] = [Side::Before, Side::After].map(|side| link.child(side));
+        let before = link.child(Side::Before);
+        let after = link.child(Side::After);
         let (shrunk, side) = if before == NONE || after == NONE {
-            let side = self.replace(items, at, if before == NONE { after } else { before });
+            let only_child = if before == NONE { after } else { before };
+            let side = self.replace(items, at, only_child);
             (link.parent, side)
         } else {
-            // The successor replaces the removed entry.
-            let successor = outermost(items, after, Side::Before);
-            let old = *link_of(items, successor);
-            let below = if successor == after {
-                (successor, Side::After)
-            } else {
-                self.replace(items, successor, old.child(Side::After));
-                (old.parent, Side::Before)
-            };
-            self.replace(items, at, successor);
-            let after = if successor == after { old.child(Side::After) } else { after };
-            relink(items, successor, |successor| successor.children = link.children);
-            relink(items, successor, |successor| successor.set_child(Side::After, after));
-            relink(items, before, |before| before.parent = successor);
-            relink(items, after, |after| after.parent = successor);
-            below
+            self.replace_with_successor(items, at, &link)
         };
-        self.has_shrunk(items, shrunk, side);
+
+        self.rebalance_after_shrinking(items, shrunk, side);
+    }
+
+    /// Replaces the entry at `at`, whose `link` has two children, with its successor. Returns the entry and the side
+    /// whose subtree has become shorter.
+    #[inline(always)]
+    fn replace_with_successor<T: Linked>(&mut self, items: &mut [T], at: u32, link: &Link) -> (u32, Side) {
+        let before = link.child(Side::Before);
+        let after = link.child(Side::After);
+        let successor = outermost(items, after, Side::Before);
+        let old = *link_of(items, successor);
+
+        // A direct child keeps its right subtree. A deeper successor leaves that subtree to its parent.
+        let is_direct_child = successor == after;
+        let shrunk = if is_direct_child {
+            (successor, Side::After)
+        } else {
+            self.replace(items, successor, old.child(Side::After));
+            (old.parent, Side::Before)
+        };
+
+        self.replace(items, at, successor);
+        let after = if is_direct_child { old.child(Side::After) } else { after };
+        // Copying the child links also copies the balance.
+        relink(items, successor, |successor| successor.children = link.children);
+        relink(items, successor, |successor| successor.set_child(Side::After, after));
+        relink(items, before, |before| before.parent = successor);
+        relink(items, after, |after| after.parent = successor);
+        shrunk
     }
 
     /// Gives the item at `to` the link and the position of the entry at `from`. O(log entries).
@@ -278,16 +305,15 @@ impl Ends {
     }
 
     /// The last entry up to `limit` and the first one above it. O(log entries).
-    fn split<T: Linked>(&self, items: &[T], limit: u64) -> [u32; 2] {
+    fn find_around<T: Linked>(&self, items: &[T], limit: u64) -> [u32; 2] {
         let mut around = [NONE; 2];
         let mut at = self.root;
         // Bounded by the height of the tree.
         while at != NONE {
             let link = link_of(items, at);
-            let (side, down) =
-                if link.seq <= limit { (Side::Before, Side::After) } else { (Side::After, Side::Before) };
+            let side = if link.seq <= limit { Side::Before } else { Side::After };
             around[side as usize] = at;
-            at = link.child(down);
+            at = link.child(side.other());
         }
         around
     }
@@ -300,13 +326,14 @@ impl Ends {
             self.root = new;
             return Side::Before;
         }
+
         let side = if link_of(items, parent).child(Side::Before) == old { Side::Before } else { Side::After };
         relink(items, parent, |parent| parent.set_child(side, new));
         side
     }
 
     /// Restores the balance after the subtree on one side of `at` has become one level taller.
-    fn has_grown<T: Linked>(&mut self, items: &mut [T], mut at: u32, mut side: Side) {
+    fn rebalance_after_growth<T: Linked>(&mut self, items: &mut [T], mut at: u32, mut side: Side) {
         // Bounded by the height of the tree.
         while at != NONE {
             let link = *link_of(items, at);
@@ -321,13 +348,14 @@ impl Ends {
                     return;
                 }
             }
+
             side = side_of(items, at, link.parent);
             at = link.parent;
         }
     }
 
     /// Restores the balance after the subtree on one side of `at` has become one level shorter.
-    fn has_shrunk<T: Linked>(&mut self, items: &mut [T], mut at: u32, mut side: Side) {
+    fn rebalance_after_shrinking<T: Linked>(&mut self, items: &mut [T], mut at: u32, mut side: Side) {
         // Bounded by the height of the tree.
         while at != NONE {
             let link = *link_of(items, at);
@@ -339,13 +367,14 @@ impl Ends {
                 }
                 Some(taller) if taller == side => relink(items, at, |link| link.set_taller(None)),
                 Some(taller) => {
-                    let level = link_of(items, link.child(taller)).taller().is_none();
+                    let keeps_height = link_of(items, link.child(taller)).taller().is_none();
                     top = self.rotate(items, at, taller);
-                    if level {
+                    if keeps_height {
                         return;
                     }
                 }
             }
+
             side = side_of(items, top, link.parent);
             at = link.parent;
         }
@@ -356,17 +385,22 @@ impl Ends {
         let child = link_of(items, at).child(side);
         let other = side.other();
         let leaning = link_of(items, child).taller();
+
+        // A single rotation suffices unless the child leans inwards.
         if leaning != Some(other) {
             self.lift(items, child, at, side);
-            let level = leaning.is_none();
-            relink(items, at, |link| link.set_taller(level.then_some(side)));
-            relink(items, child, |link| link.set_taller(level.then_some(other)));
+            let was_balanced = leaning.is_none();
+            relink(items, at, |link| link.set_taller(was_balanced.then_some(side)));
+            relink(items, child, |link| link.set_taller(was_balanced.then_some(other)));
             return child;
         }
+
+        // A double rotation makes the inner grandchild the root.
         let grandchild = link_of(items, child).child(other);
         let leaning = link_of(items, grandchild).taller();
         self.lift(items, grandchild, child, other);
         self.lift(items, grandchild, at, side);
+
         relink(items, at, |link| link.set_taller((leaning == Some(side)).then_some(other)));
         relink(items, child, |link| link.set_taller((leaning == Some(other)).then_some(side)));
         relink(items, grandchild, |link| link.set_taller(None));

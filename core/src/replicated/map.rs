@@ -18,7 +18,7 @@ use crate::causality::{Arg, Causality, Dot, Entry, RowId, Tag};
 use crate::id::{Value, mix};
 use crate::storage::{Buf, Index, Limits, Part as _, Storage, Texts};
 
-/// Returns `$result` if `$at` is the number of a packed entry.
+/// Returns `$result` if `$at` is the number of a packed entry, which only the keyspace has.
 macro_rules! if_packed {
     ($at:expr, $result:expr) => {
         #[cfg(feature = "alloc")]
@@ -61,9 +61,10 @@ use keyspace::lifetimes::Lifetimes;
 #[cfg(feature = "alloc")]
 pub(crate) use keyspace::stage::NO_DEADLINE;
 pub(crate) use keyspace::stage::Stage;
+use needs::CREDIT_OLD_VALUE;
 pub use needs::Needs;
 #[cfg(feature = "alloc")]
-pub(crate) use put::Edit;
+pub(crate) use put::{Admission, Edit};
 use reserved::Reserved;
 use slot::{Slot, SlotQueue, Stored};
 pub use tombstones::GcWatermark;
@@ -261,7 +262,9 @@ impl<S: Storage> LwwMap<S> {
         if self.is_level_1() && is_reserved(key) {
             return self.record_of(key).map(|record| record.stamp_us);
         }
-        Some(self.slots.get(self.find_slot(key)? as usize)?.stamp_us)
+
+        let at = self.find_slot(key)?;
+        Some(self.slots.get(at as usize)?.stamp_us)
     }
 
     #[doc(hidden)]
@@ -269,9 +272,9 @@ impl<S: Storage> LwwMap<S> {
     /// or the driver compacts the slots.
     pub fn places_from(&self, first: u32) -> impl Iterator<Item = u32> {
         let slots = self.slots.get(first as usize..).unwrap_or(&[]);
-        let is_shown =
-            |slot: &Slot<_>| !slot.is_tombstone() && slot.key.get(&self.texts).is_some_and(|key| !is_reserved(key));
-        slots.iter().zip(first..).filter(move |(slot, at)| is_shown(slot) && !self.is_gone(*at)).map(|(_, at)| at)
+        let has_plain_key = |slot: &Slot<_>| slot.key.get(&self.texts).is_some_and(|key| !is_reserved(key));
+        let is_shown = move |slot: &Slot<_>, at| !slot.is_tombstone() && has_plain_key(slot) && !self.is_gone(at);
+        slots.iter().zip(first..).filter(move |(slot, at)| is_shown(slot, *at)).map(|(_, at)| at)
     }
 
     #[doc(hidden)]
@@ -320,7 +323,10 @@ impl<S: Storage> LwwMap<S> {
     /// An entry that writes `value` under `key`, or deletes `key`.
     #[inline(always)]
     pub(crate) fn entry_of<'a>(key: Value<'a>, value: Option<Value<'a>>, stamp_us: u64) -> Entry<'a> {
-        value.map_or_else(|| Self::delete(key, stamp_us), |value| Self::write(key, value, stamp_us))
+        match value {
+            Some(value) => Self::write(key, value, stamp_us),
+            None => Self::delete(key, stamp_us),
+        }
     }
 
     /// Whether a value is within the string limit.
@@ -339,7 +345,9 @@ impl<S: Storage> LwwMap<S> {
 #[cold]
 pub(super) fn order<S: Storage>(causality: &Causality<S>, one: RowId, other: RowId) -> Ordering {
     let Causality { members, rows, .. } = causality;
-    let (one, other) = (rows.get(one), rows.get(other));
+    let one = rows.get(one);
+    let other = rows.get(other);
+
     // The indices of the initial members are sorted by id, and a fixed membership has no other indices.
     let ids = if S::MEMBERS_CHANGE {
         members.id_bytes(one.node).cmp(members.id_bytes(other.node))
@@ -349,25 +357,35 @@ pub(super) fn order<S: Storage>(causality: &Causality<S>, one: RowId, other: Row
     ids.then(one.epoch.cmp(&other.epoch))
 }
 
+/// What the merge rule compares of a stored entry, besides its value.
+#[derive(Clone, Copy)]
+struct Version {
+    stamp_us: u64,
+    is_tombstone: bool,
+    dot: Dot,
+}
+
 impl<S: Storage> LwwMap<S> {
-    /// Whether `decoded` does not replace a stored entry, given its timestamp, whether it is a tombstone, its dot and
-    /// the hash of its value.
+    /// The merge rule: whether `decoded` does not replace a stored entry. `stored_hash` hashes the stored value.
     #[inline(always)]
     fn is_older(
         causality: &Causality<S>,
         dot: Dot,
         decoded: &Decoded<'_, impl Content>,
-        stored: (u64, bool),
-        stored_dot: Dot,
+        stored: Version,
         stored_hash: impl FnOnce() -> Option<u64>,
     ) -> bool {
-        let values = || match decoded.value.map(Content::hash).cmp(&stored_hash()) {
+        // On equal timestamps, a deletion wins over a write.
+        let is_deletion = decoded.value.is_none();
+        let by_timestamp = (decoded.stamp_us, is_deletion).cmp(&(stored.stamp_us, stored.is_tombstone));
+        let by_writer = || order(causality, dot.row, stored.dot.row);
+        let by_value = || match decoded.value.map(Content::hash).cmp(&stored_hash()) {
             Ordering::Equal => Ordering::Equal,
             // A node's second write with one timestamp must lose, because released versions ignore it.
-            hashes => stored_dot.seq.cmp(&dot.seq).then(hashes),
+            by_hash => stored.dot.seq.cmp(&dot.seq).then(by_hash),
         };
-        let stamps = (decoded.stamp_us, decoded.value.is_none()).cmp(&stored);
-        stamps.then_with(|| order(causality, dot.row, stored_dot.row).then_with(values)).is_le()
+
+        by_timestamp.then_with(|| by_writer().then_with(by_value)).is_le()
     }
 
     /// Whether the slot's entry is at least as new as `decoded`.
@@ -378,8 +396,9 @@ impl<S: Storage> LwwMap<S> {
         decoded: &Decoded<'_, impl Content>,
         slot: &Slot<Handle<S>>,
     ) -> bool {
-        let (stored, stored_dot) = ((slot.stamp_us, slot.is_tombstone()), Dot { row: slot.row(), seq: slot.link.seq });
-        Self::is_older(causality, dot, decoded, stored, stored_dot, || slot.value.hash(&self.texts))
+        let stored_dot = Dot { row: slot.row(), seq: slot.link.seq };
+        let version = Version { stamp_us: slot.stamp_us, is_tombstone: slot.is_tombstone(), dot: stored_dot };
+        Self::is_older(causality, dot, decoded, version, || slot.value.hash(&self.texts))
     }
 
     #[cfg(feature = "alloc")]
@@ -391,7 +410,8 @@ impl<S: Storage> LwwMap<S> {
         stored: &Record<'_>,
     ) -> bool {
         let Record { stamp_us, value, .. } = *stored;
-        Self::is_older(causality, dot, decoded, (stamp_us, value.is_none()), stored.dot, || value.map(Content::hash))
+        let version = Version { stamp_us, is_tombstone: value.is_none(), dot: stored.dot };
+        Self::is_older(causality, dot, decoded, version, || value.map(Content::hash))
     }
 
     /// Whether the map has an entry that is at least as new as `decoded`.
@@ -399,8 +419,10 @@ impl<S: Storage> LwwMap<S> {
     fn includes(&self, causality: &Causality<S>, dot: Dot, decoded: &Decoded<'_, impl Content>) -> bool {
         #[cfg(feature = "alloc")]
         if self.is_level_1() && is_reserved(decoded.key) {
-            return self.record_of(decoded.key).is_some_and(|it| Self::is_older_than(causality, dot, decoded, &it));
+            let record = self.record_of(decoded.key);
+            return record.is_some_and(|record| Self::is_older_than(causality, dot, decoded, &record));
         }
+
         let slot = self.find_slot(decoded.key).and_then(|at| self.slots.get(at as usize));
         slot.is_some_and(|slot| self.is_superseded(causality, dot, decoded, slot))
     }
@@ -451,12 +473,17 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
     #[inline(never)]
     fn merge(&mut self, causality: &mut Causality<S>, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused> {
         let decoded = Decoded::of(entry).ok_or(Refused::Unreadable)?;
+
         #[cfg(feature = "alloc")]
         if S::ADJUSTABLE {
             let Decoded { key, value, stamp_us } = decoded;
-            return self.put(causality, dot, &self.edit_of(key, value, stamp_us, &mut Default::default()), true);
+            let mut buffer = Default::default();
+            let edit = self.edit_of(key, value, stamp_us, &mut buffer);
+            return self.put(causality, dot, &edit, Admission::Granted);
         }
-        let written = self.put_slot(causality, dot, decoded, self.find_slot(decoded.key))?;
+
+        let slot = self.find_slot(decoded.key);
+        let written = self.put_slot(causality, dot, decoded, slot)?;
         Ok(if written.is_some() { Merged::Applied } else { Merged::Superseded })
     }
 
@@ -481,24 +508,27 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
         if self.covers(causality, dot, entry) {
             return Ok(Merged::Superseded);
         }
+
         let mut needs = Needs::default();
         // An integer stands in for a tombstone, since neither uses string space.
-        self.count(&mut needs, key, value.unwrap_or(Value::Int(0)), true);
+        self.count(&mut needs, key, value.unwrap_or(Value::Int(0)), CREDIT_OLD_VALUE);
         self.check_staged(needs, value.is_some(), waiting)
     }
 
     fn seek(&self, row: RowId, after: u64) -> Option<At> {
         let slot = self.ends.get(row.at()).and_then(|ends| ends.seek(&self.slots, after));
         #[cfg(feature = "alloc")]
-        if let packed @ Some(_) = after.checked_add(1).and_then(|seq| self.first_packed(row, seq)) {
-            return self.position(slot, packed);
+        if let Some(seq) = after.checked_add(1)
+            && let Some(packed) = self.first_packed(row, seq)
+        {
+            return self.position(slot, Some(packed));
         }
         slot.map(At::slot)
     }
 
     fn next(&self, at: At) -> Option<At> {
         #[cfg(feature = "alloc")]
-        if S::ADJUSTABLE && at.step != 0 || Self::is_packed(at.slot) {
+        if (S::ADJUSTABLE && at.step != 0) || Self::is_packed(at.slot) {
             return self.next_position(at);
         }
         Ends::next(&self.slots, at.slot).map(At::slot)

@@ -1,14 +1,14 @@
 //! The state together with its version vector. This is the only place where an entry is applied and then its dot is
 //! marked.
 
-#[cfg(feature = "alloc")]
-use super::Edit;
 use super::staged::Staged;
 use super::{
     Bound, GcWatermark, Lane, LwwMap, Membership, Merged, Product, Refused, Replicated as _, Store, WriteError,
     archive_node,
 };
-use crate::causality::{Causality, Dot, Entry, HybridClock, Mark, RowId, RowRefused, Sum};
+#[cfg(feature = "alloc")]
+use super::{Edit, map::Admission};
+use crate::causality::{Causality, Dot, Entry, HybridClock, Mark, Row, RowId, RowRefused, Sum};
 use crate::id::NodeIndex;
 use crate::storage::Limits;
 
@@ -57,9 +57,7 @@ impl Outcome {
             | Self::SkipTooFar { marked: false } => false,
         }
     }
-}
 
-impl Outcome {
     /// Whether the state now includes the entry.
     #[must_use]
     pub const fn is_included(self) -> bool {
@@ -106,7 +104,9 @@ impl<S: Product> Replica<S> {
     pub fn new(limits: &Limits, max_clock_ahead_us: u64) -> Self {
         let mut new = Self::uninit(limits);
         new.causality.clock = HybridClock::new(max_clock_ahead_us);
-        new.store.fill(limits, 0);
+
+        let hash_key = 0;
+        new.store.fill(limits, hash_key);
         new
     }
 
@@ -114,8 +114,9 @@ impl<S: Product> Replica<S> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     #[must_use]
     pub fn uninit(limits: &Limits) -> Self {
+        let max_clock_ahead_us = 0;
         Self {
-            causality: Causality::new(limits, 0),
+            causality: Causality::new(limits, max_clock_ahead_us),
             store: Store::unfilled(limits),
             own: None,
             continued_seq: 0,
@@ -140,11 +141,14 @@ impl<S: Product> Replica<S> {
         if self.causality.rows.is_empty() {
             self.share_rows();
         }
+
         let Causality { members, rows, .. } = &mut self.causality;
         let me = members.me();
         let own = rows.find_or_add(me, incarnation, members.id(me))?;
         rows.make_immune(own);
-        (self.own, self.open) = (Some(own), Some(own));
+
+        self.own = Some(own);
+        self.open = Some(own);
         Ok(())
     }
 
@@ -156,13 +160,18 @@ impl<S: Product> Replica<S> {
     pub fn take_epoch(&mut self, epoch: u64) -> Result<RowId, RowRefused> {
         let Causality { members, rows, .. } = &mut self.causality;
         let me = members.me();
-        if rows.newest_of(me).is_some_and(|newest| rows.get(newest).epoch >= epoch) {
+        let is_taken = rows.newest_of(me).is_some_and(|newest| rows.get(newest).epoch >= epoch);
+        if is_taken {
             return Err(RowRefused::Taken);
         }
+
         let own = rows.find_or_add(me, epoch, members.id(me))?;
         rows.make_immune(own);
         rows.has_private_row = false;
-        (self.own, self.open, self.continued_seq) = (Some(own), Some(own), 0);
+
+        self.own = Some(own);
+        self.open = Some(own);
+        self.continued_seq = 0;
         Ok(own)
     }
 
@@ -173,9 +182,11 @@ impl<S: Product> Replica<S> {
         // This also closes gaps, which the earlier incarnation can no longer fill.
         rows.mark_range(last.row, 0, last.seq + rows.get(from).frontier);
         rows.clear(from);
+
         rows.make_immune(last.row);
         self.own = Some(last.row);
-        self.over_bound(false);
+        self.reopen_unless_removed();
+
         self.store.set.move_row(from, last);
         self.store.counter.move_row(&mut self.causality, from, last);
     }
@@ -245,11 +256,14 @@ impl<S: Product> Replica<S> {
         if self.is_staging() {
             return Ok(self.update_staged(row, entry)?);
         }
+
         let dot = Dot { row, seq: self.causality.rows.get(row).frontier + 1 };
-        self.store.map.admit(&self.causality, dot, entry, Default::default)?;
+        let nothing_staged = Default::default;
+        self.store.map.admit(&self.causality, dot, entry, nothing_staged)?;
+
         match self.store.merge(&mut self.causality, dot, entry)? {
             Merged::Applied => {
-                self.check_law(dot, entry);
+                self.debug_assert_stored(dot, entry);
                 self.causality.rows.mark(dot);
                 Ok(Some(dot))
             }
@@ -266,10 +280,13 @@ impl<S: Product> Replica<S> {
         if self.is_staging() {
             return Ok(self.put_staged(row, edit)?);
         }
+
         let dot = Dot { row, seq: self.causality.rows.get(row).frontier + 1 };
-        if self.store.map.put(&mut self.causality, dot, edit, false)? == Merged::Superseded {
+        let merged = self.store.map.put(&mut self.causality, dot, edit, Admission::Pending)?;
+        if merged == Merged::Superseded {
             return Ok(None);
         }
+
         self.causality.rows.mark(dot);
         Ok(Some(dot))
     }
@@ -277,7 +294,14 @@ impl<S: Product> Replica<S> {
     /// Records whether some peer has no capacity for this node's row. If so, local changes are rejected, because they
     /// could not be replicated.
     pub fn over_bound(&mut self, over: bool) {
-        self.open = self.own.filter(|_| !over && !self.removed);
+        let accepts_changes = !over && !self.removed;
+        self.open = if accepts_changes { self.own } else { None };
+    }
+
+    #[inline(always)]
+    fn reopen_unless_removed(&mut self) {
+        let is_over_bound = false;
+        self.over_bound(is_over_bound);
     }
 
     /// See [`Replica::retire`].
@@ -289,7 +313,7 @@ impl<S: Product> Replica<S> {
     /// Rejects local changes because this node is leaving or was removed. Passing `false` accepts them again.
     pub fn retire(&mut self, removed: bool) {
         self.removed = removed;
-        self.over_bound(false);
+        self.reopen_unless_removed();
     }
 
     #[cold]
@@ -306,44 +330,32 @@ impl<S: Product> Replica<S> {
     pub fn merge(&mut self, dot: Dot, entry: &Entry<'_>) -> Outcome {
         let row = self.causality.rows.get(dot.row);
         let map = &self.store.map;
-        if !map.is_level_1() {
-            if row.contains(dot.seq) && map.may_be_deleted(&self.causality, dot, entry) {
-                return Outcome::Forgotten;
+
+        // Deleted keys must not return.
+        if map.is_level_1() {
+            if let Some(outcome) = self.screen_for_keyspace(row, dot, entry) {
+                return outcome;
             }
-        } else if let Some(stamp_us) = LwwMap::<S>::stamp_of(entry) {
-            // A dot that was seen is final: its entry is either stored or dead. A stored one may have been corrupted
-            // in transit, so it is merged again.
-            let is_stored = || map.seek(dot.row, dot.seq.saturating_sub(1)).is_some_and(|at| map.seq(at) == dot.seq);
-            if row.contains(dot.seq) && stamp_us <= map.watermark().stamp_us && !is_stored() {
-                return Outcome::Known;
-            }
-            // The rule above requires that the dot of every merged entry is marked.
-            if !self.causality.rows.can_mark(dot) && !self.causality.rows.is_immune(dot.row) {
-                return Outcome::TooFarAhead { news: false };
-            }
+        } else if row.contains(dot.seq) && map.may_be_deleted(&self.causality, dot, entry) {
+            return Outcome::Forgotten;
         }
-        // An archive may have dropped a membership entry that this node made.
-        let may_be_dropped = || {
-            dot.seq <= row.frontier
-                && Membership::<S>::decode(entry).is_some()
-                && archive_node(&self.causality).is_some()
-        };
-        // In a continued row, an earlier incarnation may have made changes that this one has not received.
-        let may_be_unknown = || if S::ADJUSTABLE { may_be_dropped() } else { dot.seq < self.continued_seq };
-        if self.causality.rows.is_immune(dot.row) && !may_be_unknown() {
+
+        if self.causality.rows.is_immune(dot.row) && !self.may_be_missing_own_entry(row, dot, entry) {
             // For each change that this node made, it stores either that change or one that superseded it. Any other
             // entry in its row was forged.
             let is_own = dot.seq <= row.frontier && self.store.covers(&self.causality, dot, entry);
             return if is_own { Outcome::Known } else { Outcome::Impostor };
         }
+
         if let Err(refused) = self.check_staging_capacity(dot, entry) {
             return Outcome::Refused(refused);
         }
+
         let can_mark = self.causality.rows.can_mark(dot);
         match self.store.merge(&mut self.causality, dot, entry) {
             Ok(merged) if !can_mark => Outcome::TooFarAhead { news: merged == Merged::Applied },
             Ok(Merged::Applied) => {
-                self.check_law(dot, entry);
+                self.debug_assert_stored(dot, entry);
                 self.causality.rows.mark(dot);
                 Outcome::News
             }
@@ -353,6 +365,41 @@ impl<S: Product> Replica<S> {
             },
             Err(Refused::Impostor) => Outcome::Impostor,
             Err(refused) => Outcome::Refused(refused),
+        }
+    }
+
+    /// Applies the keyspace's rules to a peer's write or deletion. Returns the outcome if the entry must not be merged.
+    #[inline(always)]
+    fn screen_for_keyspace(&self, row: &Row, dot: Dot, entry: &Entry<'_>) -> Option<Outcome> {
+        let stamp_us = LwwMap::<S>::stamp_of(entry)?;
+        let map = &self.store.map;
+
+        // A dot that was seen is final: its entry is either stored or dead. A stored one may have been corrupted in
+        // transit, so it is merged again.
+        let is_stored = || map.seek(dot.row, dot.seq.saturating_sub(1)).is_some_and(|at| map.seq(at) == dot.seq);
+        let is_dead = row.contains(dot.seq) && stamp_us <= map.watermark().stamp_us && !is_stored();
+        if is_dead {
+            return Some(Outcome::Known);
+        }
+
+        // The rule above requires that the dot of every merged entry is marked.
+        if !self.causality.rows.can_mark(dot) && !self.causality.rows.is_immune(dot.row) {
+            return Some(Outcome::TooFarAhead { news: false });
+        }
+        None
+    }
+
+    /// Whether an entry in one of this node's own rows can be genuine although the state does not include it.
+    #[inline(always)]
+    fn may_be_missing_own_entry(&self, row: &Row, dot: Dot, entry: &Entry<'_>) -> bool {
+        if S::ADJUSTABLE {
+            // An archive may have dropped a membership entry that this node made.
+            dot.seq <= row.frontier
+                && Membership::<S>::decode(entry).is_some()
+                && archive_node(&self.causality).is_some()
+        } else {
+            // In a continued row, an earlier incarnation may have made changes that this one has not received.
+            dot.seq < self.continued_seq
         }
     }
 
@@ -367,6 +414,7 @@ impl<S: Product> Replica<S> {
         if self.causality.rows.is_immune(dot.row) {
             return Outcome::Known;
         }
+
         match self.causality.rows.mark(dot) {
             Mark::New => Outcome::Covered,
             Mark::Known => Outcome::Known,
@@ -388,9 +436,8 @@ impl<S: Product> Replica<S> {
 
     /// Adopts the GC watermark of a peer whose data this node has in full. This node's later timestamps will exceed it.
     pub fn join_watermark(&mut self, floor: GcWatermark) {
-        if self.causality.clock.observe(floor.stamp_us).is_ok() {
-            self.store.map.raise_watermark(floor);
-        }
+        let Ok(()) = self.causality.clock.observe(floor.stamp_us) else { return };
+        self.store.map.raise_watermark(floor);
     }
 
     /// Marks the dots in `(from, to]`, which a peer reports as superseded. The skip is trusted only up to `bound`, the
@@ -403,7 +450,9 @@ impl<S: Product> Replica<S> {
         if self.causality.rows.is_immune(row) {
             return Outcome::Impostor;
         }
-        let marked = self.causality.rows.mark_range(row, from, to.min(bound)) == Mark::New;
+
+        let mark = self.causality.rows.mark_range(row, from, to.min(bound));
+        let marked = mark == Mark::New;
         if to > bound {
             Outcome::SkipTooFar { marked }
         } else if marked {
@@ -417,7 +466,7 @@ impl<S: Product> Replica<S> {
 
     /// In debug builds, checks that a custom data type stores an applied entry under its dot.
     #[inline(always)]
-    fn check_law(&self, dot: Dot, entry: &Entry<'_>) {
+    fn debug_assert_stored(&self, dot: Dot, entry: &Entry<'_>) {
         debug_assert!(
             !Store::<S>::is_own(entry.tag) || self.store.applied(dot, &self.causality).is_some(),
             "`seek` must find an entry under its dot after `merge` reports it as applied"

@@ -35,38 +35,44 @@ impl<S: Storage> SeenSet<S> {
     /// Whether a value was inserted. `value_at` returns the value at a position.
     #[inline(always)]
     pub(super) fn contains<'v>(&self, value: Value<'_>, value_at: impl Fn(u32) -> Value<'v>) -> bool {
-        if let Some((at, mask)) = bit(value)
+        if let Some((at, mask)) = locate_bit(value)
             && let Some(word) = self.dense.get(at)
         {
             return word & mask != 0;
         }
-        self.sparse.find(value.keyed_hash(self.key), |position| value_at(position) == value).is_some()
+
+        let hash = value.keyed_hash(self.key);
+        self.sparse.find(hash, |position| value_at(position) == value).is_some()
     }
 
     /// Inserts a new value, which the caller stores at `position`. Returns false if the set is full.
     #[inline(always)]
     pub(super) fn insert<'v>(&mut self, value: Value<'_>, position: u32, value_at: impl Fn(u32) -> Value<'v>) -> bool {
-        if let Some((at, mask)) = bit(value)
+        if let Some((at, mask)) = locate_bit(value)
             && let Some(word) = self.dense.get_mut(at)
         {
             *word |= mask;
             return true;
         }
-        self.sparse.insert(value.keyed_hash(self.key), position, |other| value_at(other).keyed_hash(self.key))
+
+        let hash = value.keyed_hash(self.key);
+        let hash_at = |other| value_at(other).keyed_hash(self.key);
+        self.sparse.insert(hash, position, hash_at)
     }
 
     /// Whether a value belongs in the bitmap.
     #[inline(always)]
     pub(super) fn is_dense(&self, value: Value<'_>) -> bool {
-        bit(value).is_some_and(|(at, _)| at < self.dense.len())
+        locate_bit(value).is_some_and(|(at, _)| at < self.dense.len())
     }
 }
 
 /// The word and the mask of a non-negative integer in a bitmap.
 #[inline(always)]
-fn bit(value: Value<'_>) -> Option<(usize, u64)> {
+fn locate_bit(value: Value<'_>) -> Option<(usize, u64)> {
     let Value::Int(int) = value else { return None };
-    usize::try_from(int).ok().map(|bit| (bit / 64, 1 << (bit % 64)))
+    let bit = usize::try_from(int).ok()?;
+    Some((bit / 64, 1 << (bit % 64)))
 }
 
 #[cfg(test)]

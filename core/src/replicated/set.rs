@@ -60,7 +60,7 @@ const LEN_BITS: u32 = TEXT_BYTES_MAX.ilog2() + 1;
 
 /// The dot that would extend the last run.
 #[derive(Clone, Copy, Debug)]
-struct Open {
+struct OpenRun {
     /// `None` if the run cannot be extended.
     row: Option<RowId>,
     seq: u64,
@@ -73,9 +73,10 @@ pub struct BroadcastSet<S: Storage> {
     /// One word per value: the integer itself, or a string's offset with its length in the lowest [`LEN_BITS`] bits.
     log: S::PerValue<i64>,
     runs: S::PerValue<Run>,
-    open: Open,
+    open: OpenRun,
     text: S::SetText,
     seen: SeenSet<S>,
+    /// For each row, its runs in dot order.
     ends: S::PerRow<Ends>,
     fingerprint: u64,
     text_bytes: usize,
@@ -134,8 +135,10 @@ impl<S: Storage> BroadcastSet<S> {
         let first = self.runs.partition_point(|run| run.start().at() <= skipped).saturating_sub(1);
         self.runs.iter().enumerate().skip(first).flat_map(move |(slot, run)| {
             let start = run.start();
-            let words = self.log.get(start.at().max(skipped)..start.at() + self.run_len(slot)).unwrap_or(&[]);
-            words.iter().map(move |word| read(*word, start.is_text(), &self.text))
+            let from = start.at().max(skipped);
+            let end = start.at() + self.run_len(slot);
+            let words = self.log.get(from..end).unwrap_or(&[]);
+            words.iter().map(move |word| decode_word(*word, start.is_text(), &self.text))
         })
     }
 
@@ -154,7 +157,8 @@ impl<S: Storage> BroadcastSet<S> {
     /// The number of values in a run, which is at least one.
     fn run_len(&self, slot: usize) -> usize {
         let end = self.runs.get(slot + 1).map_or(self.log.len(), |next| next.start().at());
-        end - self.runs.get(slot).map_or(end, |run| run.start().at())
+        let start = self.runs.get(slot).map_or(end, |run| run.start().at());
+        end - start
     }
 
     /// The first dot of a run.
@@ -183,11 +187,14 @@ impl<S: Storage> BroadcastSet<S> {
             return Ok(Merged::Superseded);
         }
         self.check_space(value, Waiting::default())?;
+
         let Self { log, text, seen, .. } = self;
         let place = Place::new(log.len(), matches!(value, Value::Text(_)));
-        if !seen.insert(value, place.0, |other| value_at(log, text, Place(other))) {
+        let is_inserted = seen.insert(value, place.0, |other| value_at(log, text, Place(other)));
+        if !is_inserted {
             return Err(Refused::Full(Bound::Values(log.limit())));
         }
+
         let word = match value {
             Value::Int(int) => int,
             Value::Text(string) => {
@@ -197,6 +204,7 @@ impl<S: Storage> BroadcastSet<S> {
             }
         };
         self.append(dot, word, place.is_text());
+
         self.fingerprint = self.fingerprint.wrapping_add(value.hash());
         Ok(Merged::Applied)
     }
@@ -207,6 +215,7 @@ impl<S: Storage> BroadcastSet<S> {
         if self.log.room() <= waiting.entries {
             return Err(Refused::Full(Bound::Values(self.log.limit())));
         }
+
         match value {
             Value::Text(text) if json_len(text) > self.text_bytes => Err(Refused::Unreadable),
             Value::Text(text) if text.len() + waiting.bytes > self.text.room() => {
@@ -220,11 +229,13 @@ impl<S: Storage> BroadcastSet<S> {
     #[cfg_attr(feature = "fast", inline(always))]
     fn append(&mut self, dot: Dot, word: i64, is_text: bool) {
         let open = &mut self.open;
-        if dot.seq == open.seq && open.row == Some(dot.row) && open.is_text == is_text {
+        let extends_last_run = dot.seq == open.seq && open.row == Some(dot.row) && open.is_text == is_text;
+        if extends_last_run {
             open.seq = dot.seq.saturating_add(1);
         } else {
             self.begin_run(dot, is_text);
         }
+
         // The caller has checked the capacity.
         let _ = self.log.push(word);
     }
@@ -239,29 +250,44 @@ impl<S: Storage> BroadcastSet<S> {
         let before = self.ends.get(dot.row.at()).and_then(|ends| ends.floor(&self.runs, dot.seq));
         let seq = before.map_or(dot.seq, |before| dot.seq.max(self.last_seq(before)));
         let start = Place::new(self.log.len(), is_text);
+
         // The table has capacity for one run per value.
         let _ = self.runs.push(Run { link: Link::new(seq, start.0) });
         let Some(ends) = self.ends.grown_to(dot.row.at(), Ends::empty()) else { return };
         ends.insert_after(&mut self.runs, before, slot);
+
         // Only the last run of a row can be extended, because later runs may already have the following dots.
         let row = ends.is_tail(slot).then_some(dot.row);
-        self.open = Open { row, seq: seq.saturating_add(1), is_text };
+        self.open = OpenRun { row, seq: seq.saturating_add(1), is_text };
     }
 
     /// Moves the values of `from` behind the dot `last`.
     pub(super) fn move_row(&mut self, from: RowId, last: Dot) {
-        /// Marks the runs first, because relinking one would break the traversal.
+        /// Marks a run that is about to move.
         const MOVED: u64 = 1 << 63;
+
         self.open.row = None;
-        let Some(ends) = self.ends.get_mut(from.at()).filter(|_| Self::IS_THERE) else { return };
-        let mut next = core::mem::replace(ends, Ends::empty()).head();
-        while let Some((slot, run)) = next.and_then(|slot| Some((slot, self.runs.get_mut(slot as usize)?))) {
+        if !Self::IS_THERE {
+            return;
+        }
+
+        let Some(ends) = self.ends.get_mut(from.at()) else { return };
+        let mut next = ends.head();
+        *ends = Ends::empty();
+
+        // Mark all runs first, because relinking one would break the traversal.
+        while let Some(slot) = next
+            && let Some(run) = self.runs.get_mut(slot as usize)
+        {
             run.link.seq |= MOVED;
             next = Ends::next(&self.runs, slot);
         }
+
         let Some(ends) = self.ends.grown_to(last.row.at(), Ends::empty()) else { return };
         for slot in 0..self.runs.len() {
-            if let Some(Run { link }) = self.runs.get_mut(slot).filter(|run| run.link.seq >= MOVED) {
+            if let Some(Run { link }) = self.runs.get_mut(slot)
+                && link.seq >= MOVED
+            {
                 *link = Link::new(last.seq + (link.seq - MOVED), link.note);
                 ends.insert(&mut self.runs, slot as u32);
             }
@@ -275,14 +301,17 @@ impl<S: Storage> BroadcastSet<S> {
 }
 
 fn value_at<'t>(log: &[i64], text: &'t [u8], place: Place) -> Value<'t> {
-    read(log.get(place.at()).copied().unwrap_or(0), place.is_text(), text)
+    let word = log.get(place.at()).copied().unwrap_or(0);
+    decode_word(word, place.is_text(), text)
 }
 
-fn read(word: i64, is_text: bool, text: &[u8]) -> Value<'_> {
+fn decode_word(word: i64, is_text: bool, text: &[u8]) -> Value<'_> {
     if !is_text {
         return Value::Int(word);
     }
-    let (start, len) = ((word >> LEN_BITS) as usize, (word & ((1 << LEN_BITS) - 1)) as usize);
+
+    let start = (word >> LEN_BITS) as usize;
+    let len = (word & ((1 << LEN_BITS) - 1)) as usize;
     let bytes = text.get(start..start + len);
     let text = bytes.and_then(|bytes| core::str::from_utf8(bytes).ok());
     debug_assert!(text.is_some(), "a string's offset and length must refer to valid UTF-8");
@@ -298,7 +327,7 @@ impl<S: Storage> Replicated<S> for BroadcastSet<S> {
         Self {
             log: S::PerValue::with_limit(limits.values),
             runs: S::PerValue::with_limit(limits.values),
-            open: Open { row: None, seq: 0, is_text: false },
+            open: OpenRun { row: None, seq: 0, is_text: false },
             text: S::SetText::with_limit(limits.set_text_bytes),
             seen: SeenSet::uninit(limits),
             ends: S::PerRow::with_limit(limits.rows),
@@ -320,7 +349,8 @@ impl<S: Storage> Replicated<S> for BroadcastSet<S> {
         let [arg] = entry.args() else {
             return Err(Refused::Unreadable);
         };
-        self.insert(dot, arg.as_value().ok_or(Refused::Unreadable)?)
+        let value = arg.as_value().ok_or(Refused::Unreadable)?;
+        self.insert(dot, value)
     }
 
     fn covers(&self, _: &Causality<S>, _: Dot, entry: &Entry<'_>) -> bool {
@@ -334,7 +364,9 @@ impl<S: Storage> Replicated<S> for BroadcastSet<S> {
         if self.contains(value) {
             return Ok(Merged::Superseded);
         }
-        self.check_space(value, waiting).map(|()| Merged::Applied)
+
+        self.check_space(value, waiting)?;
+        Ok(Merged::Applied)
     }
 
     fn seek(&self, row: RowId, after: u64) -> Option<At> {
@@ -342,9 +374,11 @@ impl<S: Storage> Replicated<S> for BroadcastSet<S> {
         let Some(slot) = ends.floor(&self.runs, after) else {
             return ends.head().map(At::slot);
         };
-        // The run begins at or before `after`.
+
+        // The run begins at or before `after`, and may also end before it.
         let step = after.saturating_sub(self.first_seq(slot));
-        self.next(At { slot, step: step.min((self.run_len(slot as usize) as u64).saturating_sub(1)) as u32 })
+        let last_step = (self.run_len(slot as usize) as u64).saturating_sub(1);
+        self.next(At { slot, step: step.min(last_step) as u32 })
     }
 
     fn next(&self, at: At) -> Option<At> {
@@ -362,10 +396,11 @@ impl<S: Storage> Replicated<S> for BroadcastSet<S> {
     fn entry<'a>(&'a self, at: At, _: &'a Causality<S>) -> Entry<'a> {
         let run = self.runs.get(at.slot as usize);
         debug_assert!(run.is_some(), "a position from `seek` or `next` must refer to a run");
-        run.map_or(Entry::NOTHING, |run| {
-            let start = run.start();
-            Entry::bare(read(self.word(start.at() + at.step as usize), start.is_text(), &self.text).into())
-        })
+        let Some(run) = run else { return Entry::NOTHING };
+
+        let start = run.start();
+        let word = self.word(start.at() + at.step as usize);
+        Entry::bare(decode_word(word, start.is_text(), &self.text).into())
     }
 
     fn applied<'a>(&self, entry: &Entry<'a>) -> Applied<'a> {

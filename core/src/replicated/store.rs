@@ -60,7 +60,9 @@ macro_rules! product {
             #[must_use]
             #[inline]
             pub fn lane(tag: Tag) -> Option<Lane> {
-                $(if <$type as Replicated<S>>::IS_THERE && <$type as Replicated<S>>::owns(tag) { return Some(<$type as Replicated<S>>::LANE); })+
+                $(if <$type as Replicated<S>>::IS_THERE && <$type as Replicated<S>>::owns(tag) {
+                    return Some(<$type as Replicated<S>>::LANE);
+                })+
                 None
             }
 
@@ -94,7 +96,9 @@ macro_rules! product {
             /// Whether the state already includes an entry: see [`Replicated::covers`].
             #[must_use]
             pub fn covers(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>) -> bool {
-                $(if <$type as Replicated<S>>::IS_THERE && <$type as Replicated<S>>::owns(entry.tag) { return self.$name.covers(causality, dot, entry); })+
+                $(if <$type as Replicated<S>>::IS_THERE && <$type as Replicated<S>>::owns(entry.tag) {
+                    return self.$name.covers(causality, dot, entry);
+                })+
                 true
             }
 
@@ -140,14 +144,22 @@ macro_rules! product {
             #[doc(hidden)]
             /// Returns the entry at the cursor with its sequence number, and advances the cursor.
             pub fn next<'a>(&'a self, cursor: &mut Cursor, causality: &'a Causality<S>) -> Option<(u64, Entry<'a>)> {
-                let there = [$(<$type as Replicated<S>>::IS_THERE),+];
-                let seqs = [$(cursor.0[$at].filter(|_| there[$at]).map(|at| self.$name.seq(at))),+];
-                let mut first = None;
-                $(if let Some(seq) = seqs[$at] { first = Some(first.map_or(seq, |first| seq.min(first))); })+
-                let first = first?;
-                $(if there[$at] && seqs[$at] == Some(first) && let Some(at) = cursor.0[$at] {
+                // The next sequence number of each data type.
+                let seqs = [$(match cursor.0[$at] {
+                    Some(at) if <$type as Replicated<S>>::IS_THERE => Some(self.$name.seq(at)),
+                    _ => None,
+                }),+];
+
+                let mut lowest = None;
+                $(if let Some(seq) = seqs[$at] {
+                    lowest = Some(lowest.map_or(seq, |lowest| seq.min(lowest)));
+                })+
+                let lowest = lowest?;
+
+                // Only the data type with that entry advances.
+                $(if <$type as Replicated<S>>::IS_THERE && seqs[$at] == Some(lowest) && let Some(at) = cursor.0[$at] {
                     cursor.0[$at] = self.$name.next(at);
-                    return Some((first, self.$name.entry(at, causality)));
+                    return Some((lowest, self.$name.entry(at, causality)));
                 })+
                 None
             }
@@ -156,18 +168,26 @@ macro_rules! product {
             /// The effect of the change with this dot, read from the current state; `None` if it has been superseded.
             #[must_use]
             pub fn applied<'a>(&'a self, dot: Dot, causality: &'a Causality<S>) -> Option<Applied<'a>> {
-                let (seq, entry) = self.next(&mut self.seek(dot.row, dot.seq.checked_sub(1)?), causality)?;
+                let mut cursor = self.seek(dot.row, dot.seq.checked_sub(1)?);
+                let (seq, entry) = self.next(&mut cursor, causality)?;
                 if seq != dot.seq {
                     return None;
                 }
-                $(if <$type as Replicated<S>>::IS_THERE && <$type as Replicated<S>>::owns(entry.tag) { return Some(self.$name.applied(&entry)); })+
+
+                $(if <$type as Replicated<S>>::IS_THERE && <$type as Replicated<S>>::owns(entry.tag) {
+                    return Some(self.$name.applied(&entry));
+                })+
                 None
             }
 
             /// Hash of the state: equal states have equal fingerprints.
             #[must_use]
             pub fn fingerprint(&self) -> u64 {
-                0_u64$(.wrapping_add(if <$type as Replicated<S>>::IS_THERE { self.$name.fingerprint() } else { 0 }))+
+                let mut sum = 0_u64;
+                $(if <$type as Replicated<S>>::IS_THERE {
+                    sum = sum.wrapping_add(self.$name.fingerprint());
+                })+
+                sum
             }
 
             #[doc(hidden)]

@@ -14,14 +14,21 @@ impl<S: Storage> LwwMap<S> {
     /// The key, value and timestamp in a slot, with any TTL prefix removed from the value.
     #[must_use]
     pub fn shown(&self, at: u32) -> Option<(Value<'_>, Value<'_>, u64)> {
-        let (key, value, stamp_us) = self.slot(at).filter(|_| !self.is_gone(at))?;
+        let (key, value, stamp_us) = self.slot(at)?;
+        if self.is_gone(at) {
+            return None;
+        }
         Some((key, plain(value?), stamp_us))
     }
 
     /// The key in a slot, if it is a string.
     #[inline]
     pub(crate) fn key_text(&self, at: u32) -> Option<&str> {
-        if let Value::Text(text) = self.slots.get(at as usize)?.key.get(&self.texts)? { Some(text) } else { None }
+        let slot = self.slots.get(at as usize)?;
+        match slot.key.get(&self.texts)? {
+            Value::Text(text) => Some(text),
+            Value::Int(_) => None,
+        }
     }
 
     /// The value in a slot, with a long string truncated as by [`start_of`]. O(1).
@@ -41,10 +48,11 @@ impl<S: Storage> LwwMap<S> {
         if !S::ADJUSTABLE {
             return self.slot(at);
         }
-        if_packed!(
-            at,
-            self.record(at).and_then(|it| Some((self.key_text_form(&it)?, it.value.map(Raw::start), it.stamp_us)))
-        );
+        if_packed!(at, {
+            let record = self.record(at)?;
+            Some((self.key_text_form(&record)?, record.value.map(Raw::start), record.stamp_us))
+        });
+
         let slot = self.slots.get(at as usize)?;
         Some((slot.key.get(&self.texts)?, self.value_start(at), slot.stamp_us))
     }
@@ -95,6 +103,7 @@ impl<S: Storage> LwwMap<S> {
         if let Some((_, at)) = self.first_packed(dot.row, dot.seq).filter(|(seq, _)| *seq == dot.seq) {
             return Some(at);
         }
+
         let at = self.ends.get(dot.row.at())?.floor(&self.slots, dot.seq)?;
         (self.dot(at) == Some(dot)).then_some(at)
     }

@@ -3,6 +3,7 @@
 //! The budget decides which new entries are admitted. Staged changes and the log were admitted before, so they are
 //! merged without this check. An entry that needs no additional memory, such as a deletion, is always admitted.
 
+use super::needs::CREDIT_OLD_VALUE;
 use super::slot::text_len;
 use super::usage::Usage;
 use super::{Decoded, LwwMap, Needs};
@@ -86,7 +87,9 @@ impl<S: Storage> LwwMap<S> {
     pub(crate) fn prepare_to_trim(&mut self) {
         if self.accounting.is_some() && self.is_level_2() && self.slots.limit() > SHRINK_STEP {
             self.slots.prepare_to_shrink();
-            self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.prepare_to_shrink());
+            if let Some(lifetimes) = self.lifetimes.as_deref_mut() {
+                lifetimes.prepare_to_shrink();
+            }
         }
     }
 
@@ -96,7 +99,10 @@ impl<S: Storage> LwwMap<S> {
     pub(super) fn trim(&mut self) {
         self.texts.trim();
         #[cfg(feature = "alloc")]
-        self.packed_mut().into_iter().for_each(super::keyspace::heap::Packed::trim);
+        if let Some(packed) = self.packed_mut() {
+            packed.trim();
+        }
+
         for _ in 0..TRIM_BATCH_SIZE {
             let Some(last) = self.slots.len().checked_sub(1).filter(|last| *last >= SHRINK_STEP) else { return };
             if (self.free.len as usize) < last / 4 || !self.slots[last].is_free() || !self.is_level_2() {
@@ -111,11 +117,16 @@ impl<S: Storage> LwwMap<S> {
         let last = self.slots.len() - 1;
         self.free.take(&mut self.slots, last as u32);
         self.slots.truncate(last);
+
         if last.is_multiple_of(SHRINK_STEP) {
             self.slots.shrink_to(last);
             self.index.shrink_to(last);
-            self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.truncate(last));
-            self.reserved.iter_mut().for_each(|reserved| reserved.names.truncate(last));
+            if let Some(lifetimes) = self.lifetimes.as_deref_mut() {
+                lifetimes.truncate(last);
+            }
+            if let Some(reserved) = self.reserved.as_deref_mut() {
+                reserved.names.truncate(last);
+            }
         }
     }
 
@@ -139,10 +150,9 @@ impl<S: Storage> LwwMap<S> {
     /// The number of entries, and the bytes of their strings, as they are charged.
     #[must_use]
     pub fn used(&self) -> (usize, usize) {
-        (
-            self.slots.len() - self.free.len as usize + self.packed_totals().used.entries,
-            self.texts.limit() - self.texts.room(),
-        )
+        let entries = self.slots.len() - self.free.len as usize + self.packed_totals().used.entries;
+        let text_bytes = self.texts.limit() - self.texts.room();
+        (entries, text_bytes)
     }
 
     #[doc(hidden)]
@@ -155,7 +165,8 @@ impl<S: Storage> LwwMap<S> {
     /// The cost of long keys depends on their average length, so new entries are priced together with the stored ones.
     #[inline]
     fn budget_with(&self, needs: &Needs) -> Option<(StoreBudget, usize)> {
-        let (Accounting { budgets, key_bytes, .. }, (entries, text_bytes)) = (self.accounting.as_deref()?, self.used());
+        let Accounting { budgets, key_bytes, .. } = self.accounting.as_deref()?;
+        let (entries, text_bytes) = self.used();
         let budget = budgets[usize::from(self.is_level_2())];
         let key_bytes = key_bytes + self.packed_totals().used.key_bytes + needs.key_bytes;
         Some((budget, budget.cost(entries + needs.keys, key_bytes, text_bytes + needs.peak_bytes)))
@@ -166,12 +177,13 @@ impl<S: Storage> LwwMap<S> {
     /// charges, the estimate includes garbage, holes and free slots. It is 0 without a budget. O(1).
     #[must_use]
     pub fn footprint(&self) -> (usize, usize) {
-        let ((garbage, longest), free_slots) = (self.texts.garbage_and_longest(), self.free_slots());
-        (
-            self.budget()
-                .map_or(0, |(budget, used)| used + garbage + self.hole_bytes() + free_slots * budget.entry_bytes),
-            longest,
-        )
+        let (garbage, longest) = self.texts.garbage_and_longest();
+        let free_slots = self.free_slots();
+        let resident = match self.budget() {
+            Some((budget, used)) => used + garbage + self.hole_bytes() + free_slots * budget.entry_bytes,
+            None => 0,
+        };
+        (resident, longest)
     }
 
     #[doc(hidden)]
@@ -179,9 +191,12 @@ impl<S: Storage> LwwMap<S> {
     /// feature level 1 only live data counts, because tombstones and hidden entries give way. O(1).
     #[must_use]
     pub fn live_use(&self) -> [Option<(usize, usize)>; 3] {
-        let live = self.reserved.as_deref().filter(|_| self.is_level_1()).map(|reserved| reserved.live.0);
-        let live = live.map(|live| live.plus(self.packed_totals().live));
+        let live = match self.reserved.as_deref() {
+            Some(reserved) if self.is_level_1() => Some(reserved.live.0.plus(self.packed_totals().live)),
+            _ => None,
+        };
         let (entries, text_bytes) = live.map_or(self.used(), |live| (live.entries, live.bytes));
+
         let (max_entries, max_text_bytes) = self.local_limits().unwrap_or((usize::MAX, usize::MAX));
         let memory = self.budget().map(|(budget, used)| {
             (live.map_or(used, |live| budget.cost(entries, live.key_bytes, text_bytes)), budget.bytes)
@@ -210,7 +225,8 @@ impl<S: Storage> LwwMap<S> {
     /// Checks that a group of local writes fits into the budget.
     #[inline]
     pub(crate) fn admit_group(&self, needs: &Needs) -> Result<(), Bound> {
-        if needs.keys + needs.added == 0 { Ok(()) } else { self.check_budget(needs, true) }
+        let is_local = true;
+        if needs.keys + needs.added == 0 { Ok(()) } else { self.check_budget(needs, is_local) }
     }
 
     /// Checks that an entry of any data type fits into the budget, in addition to the staged changes.
@@ -223,27 +239,37 @@ impl<S: Storage> LwwMap<S> {
         staged: impl FnOnce() -> Usage,
     ) -> Result<(), Refused> {
         if S::ADJUSTABLE && Self::owns(entry.tag) && self.accounting.is_some() {
-            return self.admit_own(causality, dot, entry, staged()).map_err(Refused::Full);
+            return self.admit_map_entry(causality, dot, entry, staged()).map_err(Refused::Full);
         }
         Ok(())
     }
 
     #[inline(never)]
-    fn admit_own(&self, causality: &Causality<S>, dot: Dot, entry: &Entry<'_>, staged: Usage) -> Result<(), Bound> {
+    fn admit_map_entry(
+        &self,
+        causality: &Causality<S>,
+        dot: Dot,
+        entry: &Entry<'_>,
+        staged: Usage,
+    ) -> Result<(), Bound> {
         let Some(decoded @ Decoded { key, value, .. }) = Decoded::of(entry) else { return Ok(()) };
-        let (size, is_local) = (self.size_of(value), causality.rows.is_immune(dot.row));
+        let size = self.size_of(value);
+        let is_local = causality.rows.is_immune(dot.row);
+
         // Assuming a new key saves a lookup unless the store is nearly full.
         let key_bytes = text_len(Some(key));
         let new_key = Needs { keys: 1, key_bytes, peak_bytes: key_bytes + size, ..Needs::default() };
         if self.admit_needs(&new_key, staged, is_local).is_ok() || self.includes(causality, dot, &decoded) {
             return Ok(());
         }
+
         // The merge reports a string that is too long, which is the more useful error.
         if !self.fits(key) || value.is_some_and(|value| !self.fits(value)) {
             return Ok(());
         }
+
         let mut needs = Needs::default();
-        self.count_sized(&mut needs, key, size, true);
+        self.count_sized(&mut needs, key, size, CREDIT_OLD_VALUE);
         self.admit_needs(&needs, staged, is_local)
     }
 
@@ -253,8 +279,14 @@ impl<S: Storage> LwwMap<S> {
         if needs.keys + needs.peak_bytes == 0 {
             return Ok(());
         }
-        let (key_bytes, peak_bytes) = (needs.key_bytes + staged.key_bytes, needs.peak_bytes + staged.bytes);
-        self.check_budget(&Needs { keys: needs.keys + staged.entries, key_bytes, peak_bytes, ..*needs }, is_local)
+
+        let with_staged = Needs {
+            keys: needs.keys + staged.entries,
+            key_bytes: needs.key_bytes + staged.key_bytes,
+            peak_bytes: needs.peak_bytes + staged.bytes,
+            ..*needs
+        };
+        self.check_budget(&with_staged, is_local)
     }
 
     /// Whether only strings can free the space that a change was refused for. The budget is reported as a limit on
@@ -265,7 +297,8 @@ impl<S: Storage> LwwMap<S> {
 
     fn check_budget(&self, needs: &Needs, is_local: bool) -> Result<(), Bound> {
         let Some((budget, used)) = self.budget_with(needs) else { return Ok(()) };
-        if let Some((max_entries, max_text_bytes)) = self.local_limits().filter(|_| is_local) {
+
+        if is_local && let Some((max_entries, max_text_bytes)) = self.local_limits() {
             let (entries, text_bytes) = self.used();
             if needs.keys > max_entries.saturating_sub(entries) {
                 return Err(Bound::Keys(max_entries));
@@ -274,6 +307,7 @@ impl<S: Storage> LwwMap<S> {
                 return Err(Bound::StoreText(max_text_bytes));
             }
         }
+
         let limit = budget.bytes.saturating_add(if is_local { 0 } else { budget.headroom });
         if used > limit {
             return Err(Bound::StoreText(budget.bytes));

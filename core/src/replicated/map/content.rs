@@ -39,14 +39,17 @@ impl Content for Value<'_> {
     fn is_within<S: Storage>(self, limit: usize) -> bool {
         match self {
             // JSON needs at most 6 bytes for each byte, so short strings are not scanned.
-            Value::Text(text) => S::ADJUSTABLE && text.len() <= limit / 6 || json_len(text) <= limit,
+            Value::Text(text) => (S::ADJUSTABLE && text.len() <= limit / 6) || json_len(text) <= limit,
             Value::Int(_) => true,
         }
     }
 
     #[inline(always)]
     fn overwrite<T: Texts>(self, old: &Stored<T::Handle>, texts: &mut T) -> bool {
-        matches!((old, self), (Stored::Text(handle), Value::Text(text)) if texts.overwrite(handle, text))
+        match (old, self) {
+            (Stored::Text(handle), Value::Text(text)) => texts.overwrite(handle, text),
+            _ => false,
+        }
     }
 
     #[inline(always)]
@@ -91,6 +94,7 @@ impl Content for Raw<'_> {
             }
             _ => return false,
         };
+
         let place = texts.bytes_mut(handle);
         let fits = place.len() == self.len();
         if fits {
@@ -104,10 +108,12 @@ impl Content for Raw<'_> {
         if let Raw::Int(int) = self {
             return Some(Stored::Int(int));
         }
+
         let handle = match self {
             Raw::Text(bytes) => texts.append_bytes(&[bytes], owner)?,
             _ => texts.append_bytes(&self.pieces(), owner)?,
         };
+
         let size = self.size(measure);
         texts.charge(0, size);
         Some(if matches!(self, Raw::Text(_)) { Stored::Text(handle) } else { Stored::Binary(handle, size as u32) })

@@ -1,4 +1,6 @@
 //! Looks a key up once, and keeps the result for the reads and writes that follow.
+//!
+//! A plain key has one entry, its *root*, which is in a slot. Generations, pages and versions belong to the keyspace.
 
 use super::LwwMap;
 use crate::id::Value;
@@ -63,13 +65,15 @@ impl<S: Storage> LwwMap<S> {
     #[inline(always)]
     pub(crate) fn cursor(&self, key: Location, id: &EntryId<'_>) -> EntryCursor {
         let root = Position { generation: None, at: key.root, offset: 0, version: 0 };
-        EntryCursor { key, position: if id.is_root() { root } else { self.part_position(&key, id) } }
+        let position = if id.is_root() { root } else { self.part_position(&key, id) };
+        EntryCursor { key, position }
     }
 
     /// Looks up a key and one of its entries.
     #[inline(always)]
     pub(crate) fn locate(&self, id: &EntryId<'_>) -> EntryCursor {
-        self.cursor(self.location(id.key, self.secret_hash(id.key)), id)
+        let location = self.location(id.key, self.secret_hash(id.key));
+        self.cursor(location, id)
     }
 
     /// Repeats as much of a lookup as changes of the map have outdated.

@@ -2,7 +2,7 @@
 
 use super::content::Content;
 use super::reserved::Shape;
-use super::slot::{NONE, Slot, Stored, hashes, owner, text_len};
+use super::slot::{NONE, Slot, Stored, hashes, key_owner, text_len, value_owner};
 use super::{Decoded, Handle, LwwMap};
 use crate::causality::{Causality, Dot};
 use crate::id::Value;
@@ -10,7 +10,7 @@ use crate::replicated::chain::{Ends, Link};
 use crate::replicated::{Bound, Refused};
 use crate::storage::{Buf as _, Index as _, Storage, Texts as _};
 
-/// See [`LwwMap::before`].
+/// See [`LwwMap::capture_derived_state`].
 #[derive(Clone, Copy)]
 struct Replaced {
     /// See [`LwwMap::key_term`].
@@ -36,14 +36,17 @@ impl<S: Storage> LwwMap<S> {
     ) -> Result<Option<u32>, Refused> {
         self.validate(causality, &decoded)?;
         let Decoded { key, value, stamp_us } = decoded;
-        let (at, before) = match found.and_then(|at| Some((at, self.slots.get(at as usize)?))) {
+
+        let existing = found.and_then(|at| Some((at, self.slots.get(at as usize)?)));
+        let (at, before) = match existing {
             Some((at, slot)) => {
                 if self.is_superseded(causality, dot, &decoded, slot) {
                     let _ = causality.clock.observe(stamp_us);
                     self.close_holes(dot, key, stamp_us);
                     return Ok(None);
                 }
-                let before = self.before(causality, at);
+
+                let before = self.capture_derived_state(causality, at);
                 self.overwrite(at, dot, value, stamp_us)?;
                 (at, before)
             }
@@ -51,11 +54,15 @@ impl<S: Storage> LwwMap<S> {
                 if !self.fits(key) {
                     return Err(Refused::Unreadable);
                 }
-                (self.insert(dot, key, value, stamp_us)?, Replaced::NOTHING)
+
+                let at = self.insert(dot, key, value, stamp_us)?;
+                (at, Replaced::NOTHING)
             }
         };
-        self.after(causality, at, before);
+
+        self.update_derived_state(causality, at, before);
         self.close_holes(dot, key, stamp_us);
+
         // The clock ignores a timestamp that is far ahead.
         let _ = causality.clock.observe(stamp_us);
         Ok(Some(at))
@@ -63,20 +70,28 @@ impl<S: Storage> LwwMap<S> {
 
     fn overwrite(&mut self, at: u32, dot: Dot, value: Option<impl Content>, stamp_us: u64) -> Result<(), Refused> {
         let old = self.slots.get(at as usize).map(|slot| &slot.value);
-        let new = match (old, value) {
-            (Some(old), Some(value)) if value.overwrite(old, &mut self.texts) => None,
-            _ => {
-                self.make_room(self.size_of(value), old.map_or(0, |old| old.size(&self.texts)))?;
-                Some(self.keep(value, owner(at, true))?)
-            }
+        let is_overwritten_in_place = match (old, value) {
+            (Some(old), Some(value)) => value.overwrite(old, &mut self.texts),
+            _ => false,
         };
+        let new = if is_overwritten_in_place {
+            None
+        } else {
+            let needed = self.size_of(value);
+            let freed = old.map_or(0, |old| old.size(&self.texts));
+            self.reserve_text_space(needed, freed)?;
+            Some(self.store_value(value, value_owner(at))?)
+        };
+
+        // A slot's dot must not change while the slot is linked.
         self.unlink(at);
         if let Some(slot) = self.slots.get_mut(at as usize) {
             if let Some(new) = new {
                 slot.value.release(&mut self.texts);
                 slot.value = new;
             }
-            (slot.stamp_us, slot.link) = (stamp_us, Link::new(dot.seq, dot.row.0));
+            slot.stamp_us = stamp_us;
+            slot.link = Link::new(dot.seq, dot.row.0);
         }
         self.link(at, dot);
         Ok(())
@@ -87,18 +102,26 @@ impl<S: Storage> LwwMap<S> {
         if self.room() == 0 {
             return Err(full);
         }
-        self.make_room(text_len(Some(key)) + self.size_of(value), 0)?;
+
+        let needed = text_len(Some(key)) + self.size_of(value);
+        let freed = 0;
+        self.reserve_text_space(needed, freed)?;
+
+        // Reuse the oldest free slot, or else append one.
         let free = self.free.first;
         let at = if free == NONE { self.slots.len() as u32 } else { free };
         let Self { slots, texts, index, .. } = self;
-        if !index.insert(key.index_hash(self.key), at, hashes(slots, texts, self.key)) {
+        let is_indexed = index.insert(key.index_hash(self.key), at, hashes(slots, texts, self.key));
+        if !is_indexed {
             return Err(full);
         }
         if let Some(accounting) = self.accounting.as_deref_mut() {
             accounting.key_bytes += text_len(Some(key));
         }
+
         let link = Link::new(dot.seq, dot.row.0);
-        let (key, value) = (self.keep(Some(key), owner(at, false))?, self.keep(value, owner(at, true))?);
+        let key = self.store_value(Some(key), key_owner(at))?;
+        let value = self.store_value(value, value_owner(at))?;
         let slot = Slot { key, value, stamp_us, link };
         if free == NONE {
             self.slots.push(slot).map_err(|_| full)?;
@@ -108,6 +131,7 @@ impl<S: Storage> LwwMap<S> {
                 *place = slot;
             }
         }
+
         self.link(at, dot);
         self.index_changed();
         Ok(at)
@@ -137,11 +161,12 @@ impl<S: Storage> LwwMap<S> {
 
     /// Turns a write into a tombstone that is not queued yet.
     pub(super) fn take_value(&mut self, causality: &Causality<S>, at: u32) {
-        let before = self.before(causality, at);
+        let before = self.capture_derived_state(causality, at);
         if let Some(slot) = self.slots.get_mut(at as usize) {
             slot.value.release(&mut self.texts);
         }
-        self.after(causality, at, before);
+
+        self.update_derived_state(causality, at, before);
         self.root_removed(causality, at);
     }
 
@@ -158,59 +183,70 @@ impl<S: Storage> LwwMap<S> {
 
     /// Captures what a slot contributes to the derived state, before its value changes.
     #[inline]
-    fn before(&self, causality: &Causality<S>, at: u32) -> Replaced {
+    fn capture_derived_state(&self, causality: &Causality<S>, at: u32) -> Replaced {
         let Some(slot) = self.slots.get(at as usize) else { return Replaced::NOTHING };
-        let (key_term, has_value) = (self.key_term(slot), !slot.is_tombstone());
+        let key_term = self.key_term(slot);
+        let has_value = !slot.is_tombstone();
         if self.is_hidden(at) {
             return Replaced { key_term, has_value, ..Replaced::NOTHING };
         }
-        let (term, visible) = (self.term_with(at, causality, key_term), Shape::of(&slot.value, &self.texts));
+
+        let term = self.term_with(at, causality, key_term);
+        let visible = Shape::of(&slot.value, &self.texts);
         Replaced { key_term, term, visible, has_value }
     }
 
     /// Updates the fingerprint, the deadline, the counter totals and the name index after a slot's value has changed.
     #[inline]
-    fn after(&mut self, causality: &Causality<S>, at: u32, before: Replaced) {
+    fn update_derived_state(&mut self, causality: &Causality<S>, at: u32, before: Replaced) {
         self.restart_lifetime(at);
+
         // A new value is never hidden at first.
         let term = self.term_with(at, causality, before.key_term);
         self.fingerprint = self.fingerprint.wrapping_sub(before.term).wrapping_add(term);
-        if let Some((reserved, slot)) = self.reserved.as_deref_mut().zip(self.slots.get(at as usize)) {
-            let shape = Shape::of(&slot.value, &self.texts);
-            if let Some(key) = reserved.note(&slot.key, &self.texts, self.key, [before.visible, shape]) {
-                if before.has_value != shape.has_value {
-                    reserved.names.update(at, key, self.key, shape.has_value);
-                }
-                self.apply_offset(causality, at);
-            }
+
+        let Some(reserved) = self.reserved.as_deref_mut() else { return };
+        let Some(slot) = self.slots.get(at as usize) else { return };
+        let shape = Shape::of(&slot.value, &self.texts);
+        let named_key = reserved.note(&slot.key, &self.texts, self.key, [before.visible, shape]);
+
+        let Some(key) = named_key else { return };
+        if before.has_value != shape.has_value {
+            reserved.names.update(at, key, self.key, shape.has_value);
         }
+        self.apply_offset(causality, at);
     }
 
     /// Frees the slot of a tombstone that has already been removed from the queue.
     pub(super) fn free(&mut self, at: u32) {
         let Self { slots, texts, index, .. } = self;
-        let Some((row, key)) = slots.get(at as usize).and_then(|slot| Some((slot.row(), slot.key.get(texts)?))) else {
-            return;
-        };
+        let Some(slot) = slots.get(at as usize) else { return };
+        let row = slot.row();
+        let Some(key) = slot.key.get(texts) else { return };
+
         index.remove(key.index_hash(self.key), at, hashes(slots, texts, self.key));
         if let Some(accounting) = self.accounting.as_deref_mut() {
             accounting.key_bytes -= text_len(Some(key));
         }
+
         if let Some(ends) = self.ends.get_mut(row.at()) {
             ends.remove(&mut self.slots, at);
         }
         if let Some(slot) = self.slots.get_mut(at as usize) {
             slot.key.release(&mut self.texts);
         }
-        self.free.add(&mut self.slots, at, 0);
+
+        let no_era = 0;
+        self.free.add(&mut self.slots, at, no_era);
         self.index_changed();
     }
 
     #[cfg_attr(feature = "fast", inline(always))]
-    fn make_room(&mut self, bytes: usize, freed: usize) -> Result<(), Refused> {
+    fn reserve_text_space(&mut self, bytes: usize, freed: usize) -> Result<(), Refused> {
         if self.accounting.is_some() {
             self.trim();
         }
+
         let fits = match self.lifetimes.as_deref_mut() {
             #[cfg(feature = "alloc")]
             Some(lifetimes) => {
@@ -223,12 +259,12 @@ impl<S: Storage> LwwMap<S> {
         if fits { Ok(()) } else { Err(Refused::Full(self.texts_full())) }
     }
 
-    /// Stores a value. The caller must have called `make_room`.
+    /// Stores a value. The caller must have called `reserve_text_space`.
     #[cfg_attr(feature = "fast", inline(always))]
-    fn keep(&mut self, value: Option<impl Content>, owner: u32) -> Result<Stored<Handle<S>>, Refused> {
+    fn store_value(&mut self, value: Option<impl Content>, owner: u32) -> Result<Stored<Handle<S>>, Refused> {
         let measure = self.measure();
         let kept = value.map_or(Some(Stored::NOTHING), |value| value.keep(&mut self.texts, owner, measure));
-        debug_assert!(kept.is_some(), "`make_room` must have reserved space for the string");
+        debug_assert!(kept.is_some(), "`reserve_text_space` must have reserved space for the string");
         kept.ok_or(Refused::Full(self.texts_full()))
     }
 }

@@ -45,9 +45,9 @@ impl<S: Storage> LwwMap<S> {
     /// The term that a slot has while it is not hidden.
     pub(super) fn visible_term(&self, at: u32, causality: &Causality<S>) -> u64 {
         let Some(slot) = self.slots.get(at as usize) else { return 0 };
-        let contents = match self.key_term(slot).filter(|_| !slot.is_tombstone()) {
-            Some(key_term) => key_term,
-            None => {
+        let contents = match self.key_term(slot) {
+            Some(key_term) if !slot.is_tombstone() => key_term,
+            _ => {
                 let Some(value) = slot.value.hash(&self.texts) else { return 0 };
                 let Some(key) = slot.key.hash(&self.texts) else { return 0 };
                 mix2(key, value)

@@ -20,9 +20,15 @@ pub(super) struct NameIndex<S: Storage> {
     tree: Ends,
 }
 
+#[derive(Clone, Copy)]
+enum NameKind {
+    Set = 0,
+    Counter = 1,
+}
+
 /// The hash under which an entry is indexed. Never 0, so that a search can start after `hash - 1`.
-fn hash(secret: u64, is_counter: bool, name: &str, within: &str) -> u64 {
-    let upper = Value::Text(name).keyed_hash(secret) >> 34 << 2 | 2 | u64::from(is_counter);
+fn hash(secret: u64, kind: NameKind, name: &str, within: &str) -> u64 {
+    let upper = Value::Text(name).keyed_hash(secret) >> 34 << 2 | 2 | kind as u64;
     upper << 32 | Value::Text(within).keyed_hash(secret) & LOWER_HALF
 }
 
@@ -48,10 +54,11 @@ impl<S: Storage> NameIndex<S> {
     #[inline]
     pub(super) fn update(&mut self, at: u32, key: Value<'_>, secret: u64, has_value: bool) {
         let hash = match ReservedKey::of(key) {
-            Some(ReservedKey::Counter { name, writer }) => hash(secret, true, name, writer_node(writer)),
-            Some(ReservedKey::Element { set, element, .. }) => hash(secret, false, set, element),
+            Some(ReservedKey::Counter { name, writer }) => hash(secret, NameKind::Counter, name, writer_node(writer)),
+            Some(ReservedKey::Element { set, element, .. }) => hash(secret, NameKind::Set, set, element),
             Some(ReservedKey::CounterOffset { .. } | ReservedKey::Unknown) | None => return,
         };
+
         if !has_value {
             self.tree.remove(&mut self.links, at);
         } else if let Some(link) = self.links.grown_to(at as usize, Link::new(0, 0)) {
@@ -71,11 +78,13 @@ impl<S: Storage> LwwMap<S> {
         let Some(NameIndex { links, tree }) = self.reserved.as_deref().map(|reserved| &reserved.names) else {
             return (after.map_or(0, |at| at + 1)..self.slots()).find(matches);
         };
+
         let (hash, wildcard) = match *named {
-            Named::Counter(name) => (hash(self.key, true, name, ""), LOWER_HALF),
-            Named::Set(set) => (hash(self.key, false, set, ""), LOWER_HALF),
-            Named::Element { set, element } => (hash(self.key, false, set, element), 0),
+            Named::Counter(name) => (hash(self.key, NameKind::Counter, name, ""), LOWER_HALF),
+            Named::Set(set) => (hash(self.key, NameKind::Set, set, ""), LOWER_HALF),
+            Named::Element { set, element } => (hash(self.key, NameKind::Set, set, element), 0),
         };
+
         let first = after.map_or_else(|| tree.seek(links, (hash & !wildcard) - 1), |at| Ends::next(links, at));
         core::iter::successors(first, |at| Ends::next(links, *at))
             .take_while(|at| links.get(*at as usize).is_some_and(|link| link.seq <= hash | wildcard))
@@ -90,17 +99,17 @@ impl<S: Storage> LwwMap<S> {
     /// The part of a counter that `node` started last, unless it has an offset. O(log keys).
     pub(crate) fn open_part(&self, name: &str, node: &str) -> Option<u32> {
         let NameIndex { links, tree } = &self.reserved.as_deref()?.names;
-        let at = tree.floor(links, hash(self.key, true, name, node))?;
+        let at = tree.floor(links, hash(self.key, NameKind::Counter, name, node))?;
         let ReservedKey::Counter { name: found, writer } = ReservedKey::of(self.slot(at)?.0)? else { return None };
         (found == name && writer_node(writer) == node && self.counterpart(at).is_none()).then_some(at)
     }
 
     /// The slot of a counter part's offset, or of an offset's part, if that has a value.
     pub(crate) fn counterpart(&self, at: u32) -> Option<u32> {
-        self.with_value(&counterpart(self.slot(at)?.0)?)
+        self.find_with_value(&counterpart(self.slot(at)?.0)?)
     }
 
-    fn with_value(&self, key: &str) -> Option<u32> {
+    fn find_with_value(&self, key: &str) -> Option<u32> {
         self.find(Value::Text(key)).filter(|at| self.slot(*at).is_some_and(|(_, value, _)| value.is_some()))
     }
 
@@ -110,11 +119,14 @@ impl<S: Storage> LwwMap<S> {
         if !self.is_level_1() {
             return;
         }
+
         let Some((key, value, _)) = self.slot(at) else { return };
         let Some(other) = counterpart(key) else { return };
-        let (this, other) = (value.map(|_| at), self.with_value(&other));
+        let this = value.is_some().then_some(at);
+        let other = self.find_with_value(&other);
         let is_part = matches!(ReservedKey::of(key), Some(ReservedKey::Counter { .. }));
         let (part, offset) = if is_part { (this, other) } else { (other, this) };
+
         let stamp_us = |at: Option<u32>| Some(self.slot(at?)?.2);
         let is_spent = offset.is_some() && stamp_us(offset) >= stamp_us(part);
         if (offset.is_some() || part.is_none())
@@ -122,6 +134,7 @@ impl<S: Storage> LwwMap<S> {
         {
             reserved.part_generation += 1;
         }
+
         for at in [part, offset].into_iter().flatten() {
             // Both get the present time, so that neither is confirmed before the other.
             self.set_stage(causality, at, is_spent.then_some((Stage::Hidden, self.now_us())));

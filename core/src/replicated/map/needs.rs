@@ -7,6 +7,9 @@ use crate::id::Value;
 use crate::replicated::{Bound, Merged, Refused, Waiting};
 use crate::storage::{Buf as _, Storage, Texts};
 
+/// The argument `frees` of [`LwwMap::count`] for the last or only write of a key.
+pub(super) const CREDIT_OLD_VALUE: bool = true;
+
 /// The space that a group of writes needs, computed before any of them is applied.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Needs {
@@ -45,9 +48,13 @@ impl<S: Storage> LwwMap<S> {
     #[inline(always)]
     pub(super) fn count_sized(&self, needs: &mut Needs, key: Value<'_>, size: usize, frees: bool) {
         #[cfg(feature = "alloc")]
-        if let Some(id) = Some(self.entry_id(key)).filter(|id| !id.is_root()) {
-            return self.count_part(needs, &id, &self.locate(&id), size, frees);
+        {
+            let id = self.entry_id(key);
+            if !id.is_root() {
+                return self.count_part(needs, &id, &self.locate(&id), size, frees);
+            }
         }
+
         self.count_slot(needs, key, self.find_slot(key), size, frees);
     }
 
@@ -60,10 +67,13 @@ impl<S: Storage> LwwMap<S> {
         if !S::Texts::SHARED {
             return;
         }
+
         let key_bytes = if found.is_none() { text_len(Some(key)) } else { 0 };
         needs.key_bytes += key_bytes;
         needs.added += size + key_bytes;
-        needs.freed += found.filter(|_| frees).map_or(0, |old| old.value.size(&self.texts));
+        if frees && let Some(old) = found {
+            needs.freed += old.value.size(&self.texts);
+        }
         needs.peak_bytes = needs.peak_bytes.max(needs.added.saturating_sub(needs.freed));
     }
 
@@ -71,12 +81,14 @@ impl<S: Storage> LwwMap<S> {
     #[inline(always)]
     pub(super) fn check_staged(&self, mut needs: Needs, has_value: bool, waiting: Waiting) -> Result<Merged, Refused> {
         // The deletion of a stored key only frees space, so it never competes with the staged changes.
-        if has_value || needs.keys > 0 || S::ADJUSTABLE && needs.peak_bytes > 0 {
+        let takes_space = has_value || needs.keys > 0 || (S::ADJUSTABLE && needs.peak_bytes > 0);
+        if takes_space {
             needs.peak_bytes += self.measure().staged(waiting.bytes);
         }
         if needs.keys > 0 {
             needs.keys += waiting.entries;
         }
+
         self.check_capacity(&needs).map_err(Refused::Full)?;
         Ok(Merged::Applied)
     }
@@ -86,6 +98,7 @@ impl<S: Storage> LwwMap<S> {
     pub(crate) fn replaced_us(&self, stored_us: Option<u64>) -> u64 {
         let floor_us = self.watermark.stamp_us;
         let stamp_us = stored_us.unwrap_or(floor_us);
+
         // At level 1 a node that missed a deletion still stores the old value, while others store the tombstone.
         let lifetimes = self.lifetimes.as_deref();
         lifetimes.map_or(stamp_us, |lifetimes| stamp_us.max(floor_us).max(lifetimes.latest_head_us))

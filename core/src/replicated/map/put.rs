@@ -5,6 +5,7 @@ extern crate alloc;
 use alloc::vec::Vec;
 
 use super::cursor::EntryCursor;
+use super::needs::CREDIT_OLD_VALUE;
 use super::slot::text_len;
 use super::{Decoded, LwwMap, Needs, Usage};
 use crate::causality::{Causality, Dot};
@@ -31,23 +32,33 @@ impl<'a> Edit<'a> {
     }
 }
 
+/// Whether an edit still has to be checked against the memory budget.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Pending,
+    Granted,
+}
+
 impl<S: Storage> LwwMap<S> {
     /// Stores an edit under a dot, unless the map has a newer entry. The cursor must be current. Clients, peers and the
-    /// log all change the map through this function. A local edit that is not `is_admitted` yet must fit into the budget.
+    /// log all change the map through this function.
     #[inline(always)]
     pub(crate) fn put(
         &mut self,
         causality: &mut Causality<S>,
         dot: Dot,
         edit: &Edit<'_>,
-        is_admitted: bool,
+        admission: Admission,
     ) -> Result<Merged, Refused> {
+        let is_admitted = admission == Admission::Granted;
         if !edit.id.is_root() {
             return self.put_part(causality, dot, edit, is_admitted);
         }
+
         if !is_admitted {
             self.admit_root(causality, dot, edit)?;
         }
+
         let Some(at) = self.put_slot(causality, dot, edit.decoded(), edit.cursor.key.root)? else {
             return Ok(Merged::Superseded);
         };
@@ -73,18 +84,19 @@ impl<S: Storage> LwwMap<S> {
     #[inline]
     pub(crate) fn fits_edit(&self, id: &EntryId<'_>, value: Option<Raw<'_>>) -> bool {
         // JSON needs at most 6 bytes for each byte, so a short key is not encoded.
-        (id.encoded_len() <= self.text_bytes / 6 || id.with_text(|key| self.fits(key)))
-            && value.is_none_or(|value| self.fits(value))
+        let key_fits = id.encoded_len() <= self.text_bytes / 6 || id.with_text(|key| self.fits(key));
+        key_fits && value.is_none_or(|value| self.fits(value))
     }
 
     /// [`LwwMap::count`] for an edit. Credits the overwritten value.
     #[inline(always)]
     pub(crate) fn count_edit(&self, needs: &mut Needs, edit: &Edit<'_>) {
-        let (Edit { id, cursor, .. }, size) = (edit, self.size_of(edit.value));
+        let Edit { id, cursor, .. } = edit;
+        let size = self.size_of(edit.value);
         if id.is_root() {
-            self.count_slot(needs, id.key, cursor.key.root, size, true);
+            self.count_slot(needs, id.key, cursor.key.root, size, CREDIT_OLD_VALUE);
         } else {
-            self.count_part(needs, id, cursor, size, true);
+            self.count_part(needs, id, cursor, size, CREDIT_OLD_VALUE);
         }
     }
 
@@ -98,28 +110,30 @@ impl<S: Storage> LwwMap<S> {
     fn admit_root(&self, causality: &Causality<S>, dot: Dot, edit: &Edit<'_>) -> Result<(), Refused> {
         let mut needs = Needs::default();
         self.count_edit(&mut needs, edit);
-        match self.admit_needs(&needs, Usage::NONE, true) {
-            Err(full) if self.fits_edit(&edit.id, edit.value) && !self.includes_edit(causality, dot, edit) => {
-                Err(Refused::Full(full))
-            }
-            Ok(()) | Err(_) => Ok(()),
-        }
+        let is_local = true;
+        let Err(full) = self.admit_needs(&needs, Usage::NONE, is_local) else { return Ok(()) };
+
+        // An edit that is too long or superseded is reported as such, even if the store is full.
+        let would_be_stored = self.fits_edit(&edit.id, edit.value) && !self.includes_edit(causality, dot, edit);
+        if would_be_stored { Err(Refused::Full(full)) } else { Ok(()) }
     }
 
     /// The most that a staged edit will be charged, whatever is freed until its merge. `previous` is the hash of the key
     /// and the generation of an earlier part in the same batch, which has paid for that generation.
     pub(crate) fn staged_charge(&self, edit: &Edit<'_>, previous: &mut Option<(u64, GenerationId)>) -> Usage {
-        let (Edit { id, cursor, .. }, size) = (edit, self.size_of(edit.value));
+        let Edit { id, cursor, .. } = edit;
+        let size = self.size_of(edit.value);
         if id.is_root() {
             return Usage::entry(text_len(Some(id.key)), size);
         }
-        let (key_len, generation) = (id.typed_key().len(), (cursor.key.hash, id.generation));
+
+        let generation = (cursor.key.hash, id.generation);
+        let is_generation_paid = *previous == Some(generation);
+        *previous = Some(generation);
+
+        let key_len = id.typed_key().len();
         let part = self.measure().part(key_len, id.name.len(), size);
-        if previous.replace(generation) == Some(generation) {
-            part
-        } else {
-            part.plus(self.measure().generation(key_len))
-        }
+        if is_generation_paid { part } else { part.plus(self.measure().generation(key_len)) }
     }
 
     /// Predicts what [`LwwMap::put`] would return for a local edit after the staged changes.
@@ -134,12 +148,15 @@ impl<S: Storage> LwwMap<S> {
             return Err(Refused::Unreadable);
         }
         self.validate(causality, &edit.decoded())?;
+
         let mut needs = Needs::default();
         self.count_edit(&mut needs, edit);
         if self.includes_edit(causality, dot, edit) {
             return Ok(Merged::Superseded);
         }
-        self.admit_needs(&needs, staged, true).map_err(Refused::Full)?;
+
+        let is_local = true;
+        self.admit_needs(&needs, staged, is_local).map_err(Refused::Full)?;
         self.check_staged(needs, edit.value.is_some(), waiting)
     }
 }

@@ -20,10 +20,15 @@ impl<S: Storage> LwwMap<S> {
             if slot.place_mut().is_none_or(|place| place.era > era) {
                 break;
             }
-            let (at, stamp_us) = (self.tombstones.first, slot.stamp_us);
-            if !self.slot(at).is_some_and(|(key, ..)| may_go(at, &Self::delete(key, stamp_us))) {
+
+            let at = self.tombstones.first;
+            let stamp_us = slot.stamp_us;
+            let Some((key, ..)) = self.slot(at) else { break };
+            let may_purge = may_go(at, &Self::delete(key, stamp_us));
+            if !may_purge {
                 break;
             }
+
             watermark = watermark.max(GcWatermark { stamp_us });
             self.tombstones.take(&mut self.slots, at);
             self.free(at);
@@ -42,12 +47,13 @@ impl<S: Storage> LwwMap<S> {
         let Some(decoded) = Decoded::of(entry).filter(|decoded| decoded.stamp_us <= self.watermark.stamp_us) else {
             return false;
         };
+
         // An absent key suggests a purged deletion. So does an older tombstone, which may have arrived after the purge.
         // An older value normally means that the entry is simply new here. The exception is an entry that this node
         // wrote: it must have been stored once, and then removed.
-        let proves = |slot: &Slot<_>| slot.is_tombstone() || causality.rows.is_immune(dot.row);
+        let suggests_purge = |slot: &Slot<_>| slot.is_tombstone() || causality.rows.is_immune(dot.row);
         let slot = self.find(decoded.key).and_then(|at| self.slots.get(at as usize));
-        slot.is_none_or(|slot| proves(slot) && !self.is_superseded(causality, dot, &decoded, slot))
+        slot.is_none_or(|slot| suggests_purge(slot) && !self.is_superseded(causality, dot, &decoded, slot))
     }
 
     #[doc(hidden)]
@@ -68,8 +74,12 @@ impl<S: Storage> LwwMap<S> {
         to: u64,
         mut deleted: impl FnMut(Dot),
     ) -> Option<u64> {
+        if !Self::IS_THERE || self.watermark.stamp_us == 0 {
+            return None;
+        }
+
         let mut before_first = None;
-        let mut next = if !Self::IS_THERE || self.watermark.stamp_us == 0 { None } else { self.seek(row, from) };
+        let mut next = self.seek(row, from);
         while let Some(At { slot: at, .. }) = next.filter(|at| self.seq(*at) <= to) {
             next = self.next(At::slot(at));
             let Some(slot) = self.slots.get(at as usize) else { break };
@@ -86,23 +96,30 @@ impl<S: Storage> LwwMap<S> {
     /// Moves the entry in a slot to another dot. A tombstone is queued again as if it were new.
     pub(crate) fn move_to(&mut self, causality: &Causality<S>, at: u32, dot: Dot) {
         if_packed!(at, self.move_packed(causality, at, dot));
+
         let before = self.term(at, causality);
         self.unlink(at);
         if let Some(slot) = self.slots.get_mut(at as usize) {
             slot.link = Link::new(dot.seq, dot.row.0);
         }
         self.link(at, dot);
-        self.fingerprint = self.fingerprint.wrapping_sub(before).wrapping_add(self.term(at, causality));
+
+        let after = self.term(at, causality);
+        self.fingerprint = self.fingerprint.wrapping_sub(before).wrapping_add(after);
     }
 
     /// Assigns a later timestamp to an entry that no peer has seen.
     pub(crate) fn restamp(&mut self, causality: &mut Causality<S>, at: u32, stamp_us: u64) {
         let before = self.term(at, causality);
-        if let Some(slot) = self.slots.get_mut(at as usize).filter(|_| causality.clock.is_possible(stamp_us)) {
+        if let Some(slot) = self.slots.get_mut(at as usize)
+            && causality.clock.is_possible(stamp_us)
+        {
             slot.stamp_us = stamp_us;
             let _ = causality.clock.observe(stamp_us);
         }
-        self.fingerprint = self.fingerprint.wrapping_sub(before).wrapping_add(self.term(at, causality));
+
+        let after = self.term(at, causality);
+        self.fingerprint = self.fingerprint.wrapping_sub(before).wrapping_add(after);
     }
 
     /// Frees a value that no peer has seen.
@@ -114,16 +131,20 @@ impl<S: Storage> LwwMap<S> {
     /// Called before a peer's entry is merged while this node's only immune row is tentative. A write in that row must
     /// beat those of the node's earlier incarnations, although a node without a wall clock has restarted its timestamps.
     pub(crate) fn keep_tentative_write(&mut self, causality: &mut Causality<S>, dot: Dot, entry: &Entry<'_>) {
-        if Self::IS_THERE
-            && <Self as Replicated<S>>::owns(entry.tag)
-            && causality.rows.get(dot.row).node == causality.members.me()
-            && let Some(Decoded { key, stamp_us, .. }) = Decoded::of(entry)
-            && let Some(at) = self.find(key)
-            && self
-                .slots
-                .get(at as usize)
-                .is_some_and(|it| causality.rows.is_immune(it.row()) && it.stamp_us <= stamp_us)
-        {
+        if !Self::IS_THERE || !<Self as Replicated<S>>::owns(entry.tag) {
+            return;
+        }
+        let is_from_this_node = causality.rows.get(dot.row).node == causality.members.me();
+        if !is_from_this_node {
+            return;
+        }
+
+        let Some(Decoded { key, stamp_us, .. }) = Decoded::of(entry) else { return };
+        let Some(at) = self.find(key) else { return };
+        let Some(slot) = self.slots.get(at as usize) else { return };
+
+        let is_tentative = causality.rows.is_immune(slot.row());
+        if is_tentative && slot.stamp_us <= stamp_us {
             self.restamp(causality, at, stamp_us.saturating_add(1));
         }
     }

@@ -45,7 +45,8 @@ impl Shape {
 
     #[inline]
     pub(super) fn of<H>(value: &Stored<H>, texts: &impl Texts<Handle = H>) -> Self {
-        let (bytes, int) = (value.bytes(texts), if let Stored::Int(int) = value { Some(*int) } else { None });
+        let bytes = value.bytes(texts);
+        let int = if let Stored::Int(int) = value { Some(*int) } else { None };
         let has_value = !matches!(value, Stored::Nothing(_));
         Self { has_value, is_reserved: has_mark(bytes), int, text_bytes: value.size(texts) }
     }
@@ -58,7 +59,8 @@ impl Shape {
 impl<S: Storage> Reserved<S> {
     /// Creates the bookkeeping for a store with capacity for `keys` keys.
     pub(super) fn new(keys: usize) -> Self {
-        let (totals, names) = (Totals::new(keys), NameIndex::new(keys));
+        let totals = Totals::new(keys);
+        let names = NameIndex::new(keys);
         Self {
             keys: 0,
             roots: [0; DATABASES],
@@ -86,13 +88,23 @@ impl<S: Storage> Reserved<S> {
         let bytes = key.bytes(texts);
         self.live.replace(bytes.len(), before.size(), after.size());
         self.has_expiring_news |= after.is_reserved;
+
         if has_mark(bytes) {
-            for keys in database_in(bytes).and_then(|it| self.roots.get_mut(it)).into_iter().chain([&mut self.keys]) {
-                *keys = (*keys + u32::from(after.has_value)).saturating_sub(before.has_value.into());
+            let recount = |keys: u32| (keys + u32::from(after.has_value)).saturating_sub(before.has_value.into());
+            if let Some(database) = database_in(bytes)
+                && let Some(roots) = self.roots.get_mut(database)
+            {
+                *roots = recount(*roots);
             }
+            self.keys = recount(self.keys);
             self.has_unpacked |= bytes.starts_with(HEAD_PREFIX.as_bytes());
         }
-        let key = may_be_named(bytes).then(|| key.get(texts))??;
+
+        if !may_be_named(bytes) {
+            return None;
+        }
+
+        let key = key.get(texts)?;
         let (name, sign) = match ReservedKey::of(key) {
             Some(ReservedKey::Counter { name, .. }) => (name, 1),
             Some(ReservedKey::CounterOffset { name, .. }) => (name, -1),
@@ -121,7 +133,8 @@ impl<S: Storage> LwwMap<S> {
     #[doc(hidden)]
     /// Whether a value with a TTL was written since the last call.
     pub fn take_expiring_news(&mut self) -> bool {
-        self.reserved.as_deref_mut().is_some_and(|reserved| core::mem::take(&mut reserved.has_expiring_news))
+        let Some(reserved) = self.reserved.as_deref_mut() else { return false };
+        core::mem::take(&mut reserved.has_expiring_news)
     }
 
     /// The cached total of a counter.

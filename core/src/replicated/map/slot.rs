@@ -154,6 +154,16 @@ pub(super) fn owner(slot: u32, is_value: bool) -> u32 {
     slot << 1 | u32::from(is_value)
 }
 
+#[inline(always)]
+pub(super) fn key_owner(slot: u32) -> u32 {
+    owner(slot, false)
+}
+
+#[inline(always)]
+pub(super) fn value_owner(slot: u32) -> u32 {
+    owner(slot, true)
+}
+
 #[derive(Clone)]
 pub(crate) struct Slot<H> {
     pub(super) key: Stored<H>,
@@ -196,26 +206,28 @@ impl<H> Linked for Slot<H> {
 impl<H> Owners<H> for [Slot<H>] {
     fn handle_mut(&mut self, owner: u32) -> Option<&mut H> {
         let slot = self.get_mut((owner >> 1) as usize)?;
-        if owner & 1 == 0 { &mut slot.key } else { &mut slot.value }.handle_mut()
+        let is_key = owner & 1 == 0;
+        let stored = if is_key { &mut slot.key } else { &mut slot.value };
+        stored.handle_mut()
     }
 }
 
 /// Returns a function that hashes the key in a given slot.
-pub(super) fn hashes<H>(slots: &[Slot<H>], texts: &impl Texts<Handle = H>, by: u64) -> impl Fn(u32) -> u64 {
-    move |at| slots.get(at as usize).and_then(|slot| slot.key.get(texts)).map_or(0, |key| key.index_hash(by))
+pub(super) fn hashes<H>(slots: &[Slot<H>], texts: &impl Texts<Handle = H>, secret: u64) -> impl Fn(u32) -> u64 {
+    move |at| slots.get(at as usize).and_then(|slot| slot.key.get(texts)).map_or(0, |key| key.index_hash(secret))
 }
 
 impl SlotQueue {
     /// Appends a tombstone or free slot.
     pub(super) fn add<H>(&mut self, slots: &mut [Slot<H>], at: u32, era: u32) {
-        let place = |slots: &mut [Slot<H>], at: u32, change: &dyn Fn(&mut Place)| {
-            if let Some(place) = slots.get_mut(at as usize).and_then(Slot::place_mut) {
-                change(place);
-            }
-        };
         let last = self.last;
-        place(slots, at, &|place| *place = Place { before: last, after: NONE, era });
-        place(slots, last, &|place| place.after = at);
+        if let Some(place) = slots.get_mut(at as usize).and_then(Slot::place_mut) {
+            *place = Place { before: last, after: NONE, era };
+        }
+        if let Some(place) = slots.get_mut(last as usize).and_then(Slot::place_mut) {
+            place.after = at;
+        }
+
         self.last = at;
         if self.first == NONE {
             self.first = at;
@@ -227,8 +239,15 @@ impl SlotQueue {
     #[cfg(feature = "alloc")]
     pub(super) fn note_moved<H>(&mut self, slots: &mut [Slot<H>], at: u32) {
         let Some(Place { before, after, .. }) = slots[at as usize].place_mut().copied() else { return };
-        *slots.get_mut(before as usize).and_then(Slot::place_mut).map_or(&mut self.first, |it| &mut it.after) = at;
-        *slots.get_mut(after as usize).and_then(Slot::place_mut).map_or(&mut self.last, |it| &mut it.before) = at;
+
+        match slots.get_mut(before as usize).and_then(Slot::place_mut) {
+            Some(place) => place.after = at,
+            None => self.first = at,
+        }
+        match slots.get_mut(after as usize).and_then(Slot::place_mut) {
+            Some(place) => place.before = at,
+            None => self.last = at,
+        }
     }
 
     /// Removes a slot from the queue.
@@ -236,6 +255,7 @@ impl SlotQueue {
         let Some(Place { before, after, .. }) = slots.get_mut(at as usize).and_then(Slot::place_mut).copied() else {
             return;
         };
+
         match slots.get_mut(before as usize).and_then(Slot::place_mut) {
             Some(place) => place.after = after,
             None => self.first = after,

@@ -20,7 +20,10 @@ impl<S: Storage> LwwMap<S> {
     /// Replays the purge of `tombstone` during recovery. A newer entry for the key is kept.
     pub fn replay_purge(&mut self, causality: &Causality<S>, tombstone: &Entry<'_>) {
         let Some(decoded) = Decoded::of(tombstone) else { return };
-        self.holes_mut().into_iter().for_each(|holes| holes.close_replaced(decoded.key, decoded.stamp_us));
+        if let Some(holes) = self.holes_mut() {
+            holes.close_replaced(decoded.key, decoded.stamp_us);
+        }
+
         let Some(at) = self.find(decoded.key) else { return };
         if self.written(at).is_some_and(|(_, stamp_us)| stamp_us <= decoded.stamp_us) {
             self.remove(causality, at);
@@ -32,11 +35,13 @@ impl<S: Storage> LwwMap<S> {
         let at = self.tombstones.first;
         let era = |slot: &Slot<_>| if let Stored::Nothing(place) = slot.value { Some(place.era) } else { None };
         let oldest = self.slots.get(at as usize).and_then(era).map(|era| (at, era));
+
         #[cfg(feature = "alloc")]
         if let Some(packed) = self.packed().and_then(|reader| reader.record(reader.packed.oldest_tombstone()?)) {
             // Within an era, the timestamps approximate the order of arrival.
             let is_older = |(at, era): &(u32, u32)| {
-                (*era, self.written(*at).map(|it| it.1)) <= (packed.era, Some(packed.stamp_us))
+                let stamp_us = self.written(*at).map(|(_, stamp_us)| stamp_us);
+                (*era, stamp_us) <= (packed.era, Some(packed.stamp_us))
             };
             return oldest.filter(is_older).or(Some((packed.at, packed.era)));
         }
@@ -78,7 +83,7 @@ impl<S: Storage> LwwMap<S> {
     #[must_use]
     pub fn deletion_of<'a>(entry: &Entry<'a>) -> Option<Entry<'a>> {
         let Decoded { key, value, stamp_us } = Decoded::of(entry)?;
-        value.map(|_| Self::delete(key, stamp_us))
+        value.is_some().then(|| Self::delete(key, stamp_us))
     }
 
     #[doc(hidden)]

@@ -50,6 +50,20 @@ impl<S: Storage> Totals<S> {
         self.totals.binary_search_by_key(&name, |total| total.name)
     }
 
+    /// Returns the index of a counter's total, or `None` if the total cannot be cached.
+    #[inline]
+    fn find_or_insert(&mut self, name: Name) -> Option<usize> {
+        match self.find(name) {
+            Ok(at) => Some(at),
+            Err(_) if self.uncached_parts > 0 => None,
+            Err(at) => {
+                self.totals.push(Total { name, sum: 0, parts: 0 }).ok()?;
+                self.totals[at..].rotate_right(1);
+                Some(at)
+            }
+        }
+    }
+
     /// O(log counters).
     pub(super) fn get(&self, name: Name) -> Known {
         match self.find(name).ok().and_then(|at| self.totals.get(at)) {
@@ -62,18 +76,16 @@ impl<S: Storage> Totals<S> {
     /// Records that a part was added, changed or removed. O(log counters), or O(counters) for a counter's first and
     /// last part.
     pub(super) fn note(&mut self, name: Name, before: Option<i128>, after: Option<i128>) {
-        let moved = |parts: u32| (parts + u32::from(after.is_some())).saturating_sub(before.is_some().into());
-        let at = match self.find(name) {
-            Ok(at) => at,
-            Err(at) if self.uncached_parts == 0 && self.totals.push(Total { name, sum: 0, parts: 0 }).is_ok() => {
-                self.totals[at..].rotate_right(1);
-                at
-            }
-            Err(_) => return self.uncached_parts = moved(self.uncached_parts),
+        let recount = |parts: u32| (parts + u32::from(after.is_some())).saturating_sub(before.is_some().into());
+        let Some(at) = self.find_or_insert(name) else {
+            self.uncached_parts = recount(self.uncached_parts);
+            return;
         };
+
         let total = &mut self.totals[at];
         total.sum += after.unwrap_or(0) - before.unwrap_or(0);
-        total.parts = moved(total.parts);
+        total.parts = recount(total.parts);
+
         if total.parts == 0 {
             self.totals[at..].rotate_left(1);
             self.totals.truncate(self.totals.len() - 1);
