@@ -9,6 +9,7 @@ mod chain;
 mod change;
 mod counter;
 mod entries;
+pub(crate) mod entry_id;
 pub(crate) mod keyspace;
 mod map;
 mod membership;

@@ -13,9 +13,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::keyspace::typed_entry::{
-    BASE64_PREFIX, EntryId, GenerationId, HEAD_PREFIX, HEADER_BYTES, STAMP_DIGITS, WRITER_DIGITS, put_digits,
+    BASE64_PREFIX, GenerationId, HEAD_PREFIX, HEADER_BYTES, STAMP_DIGITS, WRITER_DIGITS, put_digits,
 };
 use crate::id::{Value, begin_hash, continue_hash, hash_bytes};
+use crate::replicated::entry_id::EntryId;
 use crate::replicated::reserved::{TtlPrefix, has_mark, plain, start_of};
 
 /// A binary value is encoded in pieces of this size to hash it. A multiple of 3 needs no padding.

@@ -4,7 +4,8 @@ use super::encoding::{Key, Name, encode_value};
 use super::score::encode_score;
 use super::view::View;
 use crate::id::Value;
-use crate::replicated::keyspace::typed_entry::{EntryId, GenerationId};
+use crate::replicated::entry_id::EntryId;
+use crate::replicated::keyspace::typed_entry::GenerationId;
 use crate::storage::Storage;
 
 impl<S: Storage> View<'_, S> {

@@ -10,8 +10,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use crate::id::{Value, json_len};
+use crate::replicated::entry_id::EntryId;
 use crate::replicated::keyspace::typed_entry::{
-    BASE64_PREFIX, DATABASES, DIGITS, EntryId, GenerationId, KEY_PREFIX, database_of,
+    BASE64_PREFIX, DATABASES, DIGITS, GenerationId, KEY_PREFIX, database_of,
 };
 use crate::replicated::raw::{Raw, decode_base64, push_utf8};
 use crate::replicated::{KeyText, is_reserved};

@@ -14,7 +14,8 @@ use super::encoding::{HEAD, Part};
 use super::hashed_list::{HashedList, KEPT_ITEMS};
 use crate::causality::Sum;
 use crate::id::{Value, fast_hash_bytes, mix};
-use crate::replicated::keyspace::typed_entry::{Class, EntryId, GenerationId, Kind, is_member, name_in};
+use crate::replicated::entry_id::EntryId;
+use crate::replicated::keyspace::typed_entry::{Class, GenerationId, Kind, is_member, name_in};
 use crate::replicated::raw::Raw;
 use crate::replicated::{
     Edit, EntryCursor, Expiring, Location, LwwMap, NO_DEADLINE, OpenKey, Position, Product, Record, Replica,

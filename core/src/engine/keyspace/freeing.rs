@@ -6,7 +6,8 @@ use crate::causality::{Dot, Entry, Range};
 use crate::id::Value;
 use crate::journal::keyspace::opening;
 use crate::rare::{Rare, reached};
-use crate::replicated::keyspace::typed_entry::{EntryId, Kind};
+use crate::replicated::entry_id::EntryId;
+use crate::replicated::keyspace::typed_entry::Kind;
 use crate::replicated::{Anchor, Bound, GcWatermark, LwwMap, Merged, Outcome, Product, Refused, ReservedKey, Stage};
 use crate::time::Instant;
 

@@ -19,6 +19,7 @@
 #![cfg_attr(not(feature = "alloc"), allow(dead_code, reason = "typed keys are read and written only on the heap"))]
 
 use crate::id::{Value, fast_hash_bytes};
+use crate::replicated::entry_id::EntryId;
 use crate::replicated::reserved::{has_mark, plain};
 
 /// Databases 0 to 15 belong to clients, and the last one to named counters with a TTL.
@@ -186,24 +187,7 @@ pub(crate) fn name_in(suffix: &[u8]) -> &[u8] {
     if suffix.starts_with(b"f") { suffix.get(FieldTag::BYTES..).unwrap_or(&[]) } else { suffix }
 }
 
-/// Identifies an entry of the map. Only the wire, the log and the text API encode it as one key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct EntryId<'a> {
-    /// The key of a root. For a head or a part, the typed key, encoded as its root.
-    pub(crate) key: Value<'a>,
-    /// [`GenerationId::NONE`] for a root.
-    pub(crate) generation: GenerationId,
-    /// What the encoded key has after the key of the head. Empty for a root or a head.
-    pub(crate) name: &'a [u8],
-}
-
 impl<'a> EntryId<'a> {
-    /// The entry in the slot of a key.
-    #[inline]
-    pub(crate) const fn root(key: Value<'a>) -> Self {
-        Self { key, generation: GenerationId::NONE, name: &[] }
-    }
-
     /// Decodes the key of a head or a part.
     pub(crate) fn of_part(text: &'a str) -> Option<Self> {
         let (generation, key_bytes) = header_of(text.as_bytes())?;
@@ -214,11 +198,6 @@ impl<'a> EntryId<'a> {
             name => FieldTag::of(name).is_some(),
         };
         database_of(key).filter(|_| is_valid).map(|_| Self { key: Value::Text(key), generation, name: name.as_bytes() })
-    }
-
-    #[inline]
-    pub(crate) const fn is_root(&self) -> bool {
-        self.name.is_empty() && self.generation.is_root()
     }
 
     #[inline]

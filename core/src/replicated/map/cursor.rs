@@ -4,7 +4,8 @@
 
 use super::LwwMap;
 use crate::id::Value;
-use crate::replicated::keyspace::typed_entry::{EntryId, HEAD_PREFIX};
+use crate::replicated::entry_id::EntryId;
+use crate::replicated::keyspace::typed_entry::HEAD_PREFIX;
 use crate::storage::Storage;
 
 /// What the indexes have for a key.

@@ -11,7 +11,8 @@ use alloc::vec::Vec;
 
 use super::packed::{Flag, Generation, Listing, Record, first_page};
 use crate::causality::{Causality, Dot};
-use crate::replicated::keyspace::typed_entry::{Class, EntryId, GenerationId, Kind, database_in};
+use crate::replicated::entry_id::EntryId;
+use crate::replicated::keyspace::typed_entry::{Class, GenerationId, Kind, database_in};
 use crate::replicated::map::LwwMap;
 use crate::replicated::map::cursor::Location;
 use crate::replicated::map::keyspace::stage::{NO_DEADLINE, Stage};

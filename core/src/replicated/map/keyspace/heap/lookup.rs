@@ -2,7 +2,8 @@
 
 use super::packed::Record;
 use crate::id::Value;
-use crate::replicated::keyspace::typed_entry::{EntryId, GenerationId};
+use crate::replicated::entry_id::EntryId;
+use crate::replicated::keyspace::typed_entry::GenerationId;
 use crate::replicated::map::LwwMap;
 use crate::replicated::map::cursor::{EntryCursor, Location, Position};
 use crate::storage::Storage;

@@ -14,8 +14,9 @@ use core::ops::{Bound, Range};
 
 use crate::causality::Dot;
 use crate::id::fast_hash_bytes;
+use crate::replicated::entry_id::EntryId;
 use crate::replicated::keyspace::name_set::NameSet;
-use crate::replicated::keyspace::typed_entry::{EntryId, FieldTag, GenerationId, is_member, name_in, scan_position};
+use crate::replicated::keyspace::typed_entry::{FieldTag, GenerationId, is_member, name_in, scan_position};
 use crate::replicated::map::LwwMap;
 use crate::replicated::raw::encode_full_key;
 use crate::storage::Storage;

@@ -3,7 +3,7 @@
 use crate::causality::{Dot, Range, RowId};
 use crate::id::{Value, mix2};
 use crate::replicated::chain::{Ends, Link, Linked};
-use crate::replicated::keyspace::typed_entry::EntryId;
+use crate::replicated::entry_id::EntryId;
 use crate::storage::{Buf, Index, Limits, Storage};
 
 /// The memory of an anchor in the index.
