@@ -19,7 +19,7 @@ use crate::id::{Value, mix};
 use crate::storage::{Buf, Index, Limits, Part as _, Storage, Texts};
 
 /// Returns `$result` if `$at` is the number of a packed entry, which only the keyspace has.
-macro_rules! if_packed {
+macro_rules! if_in_keyspace {
     ($at:expr, $result:expr) => {
         #[cfg(feature = "alloc")]
         if Self::is_packed($at) {
@@ -138,7 +138,7 @@ impl<S: Storage> LwwMap<S> {
     #[must_use]
     pub fn len(&self) -> usize {
         let reserved = self.reserved.as_deref().map_or(0, |reserved| reserved.keys);
-        self.slots.len() - (self.tombstones.len + self.free.len + reserved) as usize - self.hidden_slots()
+        self.slots.len() - (self.tombstones.len + self.free.len + reserved) as usize - self.keyspace_hidden_slots()
     }
 
     /// Whether the map has no keys.
@@ -150,7 +150,7 @@ impl<S: Storage> LwwMap<S> {
     /// How many more keys fit.
     #[must_use]
     pub fn room(&self) -> usize {
-        (self.slots.room() + self.free.len as usize).saturating_sub(self.packed_totals().used.entries)
+        (self.slots.room() + self.free.len as usize).saturating_sub(self.keyspace_totals().used.entries)
     }
 
     /// Whether `at` is the number of a [packed](packed) entry, and not of a slot.
@@ -161,7 +161,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[inline(always)]
-    fn packed_totals(&self) -> &PackedTotals {
+    fn keyspace_totals(&self) -> &PackedTotals {
         match self.lifetimes.as_deref() {
             #[cfg(feature = "alloc")]
             Some(lifetimes) => &lifetimes.packed.totals,
@@ -194,7 +194,7 @@ impl<S: Storage> LwwMap<S> {
     /// The number of tombstones. Each occupies the slot of one key.
     #[must_use]
     pub fn tombstones(&self) -> usize {
-        if Self::IS_THERE { self.tombstones.len as usize + self.packed_totals().tombstones } else { 0 }
+        if Self::IS_THERE { self.tombstones.len as usize + self.keyspace_totals().tombstones } else { 0 }
     }
 
     #[doc(hidden)]
@@ -233,7 +233,7 @@ impl<S: Storage> LwwMap<S> {
     /// The key, value and timestamp in a slot from [`LwwMap::find`]. A tombstone has no value.
     #[must_use]
     pub fn slot(&self, at: u32) -> Option<(Value<'_>, Option<Value<'_>>, u64)> {
-        if_packed!(at, self.packed_slot(at));
+        if_in_keyspace!(at, self.packed_slot(at));
         let slot = self.slots.get(at as usize)?;
         Some((slot.key.get(&self.texts)?, self.value_in(slot), slot.stamp_us))
     }
@@ -273,7 +273,8 @@ impl<S: Storage> LwwMap<S> {
     pub fn places_from(&self, first: u32) -> impl Iterator<Item = u32> {
         let slots = self.slots.get(first as usize..).unwrap_or(&[]);
         let has_plain_key = |slot: &Slot<_>| slot.key.get(&self.texts).is_some_and(|key| !is_reserved(key));
-        let is_shown = move |slot: &Slot<_>, at| !slot.is_tombstone() && has_plain_key(slot) && !self.is_gone(at);
+        let is_shown =
+            move |slot: &Slot<_>, at| !slot.is_tombstone() && has_plain_key(slot) && !self.is_gone_in_keyspace(at);
         slots.iter().zip(first..).filter(move |(slot, at)| is_shown(slot, *at)).map(|(_, at)| at)
     }
 
@@ -297,12 +298,12 @@ impl<S: Storage> LwwMap<S> {
     pub fn stored(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
         let stored = self.stored_slots();
         #[cfg(feature = "alloc")]
-        let stored = stored.chain(self.stored_packed());
+        let stored = stored.chain(self.stored_in_keyspace());
         stored
     }
 
     fn stored_slots(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
-        let visible = self.slots.iter().zip(0..).filter(|(_, at)| !self.is_gone(*at));
+        let visible = self.slots.iter().zip(0..).filter(|(_, at)| !self.is_gone_in_keyspace(*at));
         visible.filter_map(|(slot, _)| Some((slot.key.get(&self.texts)?, self.value_in(slot)?, slot.stamp_us)))
     }
 
@@ -519,9 +520,9 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
         let slot = self.ends.get(row.at()).and_then(|ends| ends.seek(&self.slots, after));
         #[cfg(feature = "alloc")]
         if let Some(seq) = after.checked_add(1)
-            && let Some(packed) = self.first_packed(row, seq)
+            && let Some(packed) = self.first_keyspace_entry(row, seq)
         {
-            return self.position(slot, Some(packed));
+            return self.keyspace_position(slot, Some(packed));
         }
         slot.map(At::slot)
     }
@@ -529,13 +530,13 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
     fn next(&self, at: At) -> Option<At> {
         #[cfg(feature = "alloc")]
         if (S::ADJUSTABLE && at.step != 0) || Self::is_packed(at.slot) {
-            return self.next_position(at);
+            return self.next_keyspace_position(at);
         }
         Ends::next(&self.slots, at.slot).map(At::slot)
     }
 
     fn seq(&self, at: At) -> u64 {
-        if_packed!(at.slot, self.dot(at.slot).map_or(0, |dot| dot.seq));
+        if_in_keyspace!(at.slot, self.dot(at.slot).map_or(0, |dot| dot.seq));
         self.slots.get(at.slot as usize).map_or(0, |slot| slot.link.seq)
     }
 
@@ -558,7 +559,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
     }
 
     fn fingerprint(&self) -> u64 {
-        mix(self.fingerprint.wrapping_add(self.packed_totals().term).rotate_left(2))
+        mix(self.fingerprint.wrapping_add(self.keyspace_totals().term).rotate_left(2))
     }
 }
 

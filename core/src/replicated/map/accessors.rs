@@ -15,7 +15,7 @@ impl<S: Storage> LwwMap<S> {
     #[must_use]
     pub fn shown(&self, at: u32) -> Option<(Value<'_>, Value<'_>, u64)> {
         let (key, value, stamp_us) = self.slot(at)?;
-        if self.is_gone(at) {
+        if self.is_gone_in_keyspace(at) {
             return None;
         }
         Some((key, plain(value?), stamp_us))
@@ -48,7 +48,7 @@ impl<S: Storage> LwwMap<S> {
         if !S::ADJUSTABLE {
             return self.slot(at);
         }
-        if_packed!(at, {
+        if_in_keyspace!(at, {
             let record = self.record(at)?;
             Some((self.key_text_form(&record)?, record.value.map(Raw::start), record.stamp_us))
         });
@@ -66,14 +66,14 @@ impl<S: Storage> LwwMap<S> {
 
     #[inline]
     pub(crate) fn has_value(&self, at: u32) -> bool {
-        if_packed!(at, self.record(at).is_some_and(|record| record.value.is_some()));
+        if_in_keyspace!(at, self.record(at).is_some_and(|record| record.value.is_some()));
         self.slots.get(at as usize).is_some_and(|slot| !slot.is_tombstone())
     }
 
     /// Whether [`LwwMap::shown`] returns an entry.
     #[inline]
     pub(crate) fn is_shown(&self, at: u32) -> bool {
-        self.has_value(at) && !self.is_gone(at)
+        self.has_value(at) && !self.is_gone_in_keyspace(at)
     }
 
     #[doc(hidden)]
@@ -87,20 +87,20 @@ impl<S: Storage> LwwMap<S> {
     /// The row and timestamp of the entry in a slot.
     #[must_use]
     pub fn written(&self, at: u32) -> Option<(RowId, u64)> {
-        if_packed!(at, self.record(at).map(|record| (record.dot.row, record.stamp_us)));
+        if_in_keyspace!(at, self.record(at).map(|record| (record.dot.row, record.stamp_us)));
         self.slots.get(at as usize).map(|slot| (slot.row(), slot.stamp_us))
     }
 
     /// The dot of the entry in a slot.
     pub(crate) fn dot(&self, at: u32) -> Option<Dot> {
-        if_packed!(at, self.packed()?.record(at).map(|record| record.dot));
+        if_in_keyspace!(at, self.keyspace_reader()?.record(at).map(|record| record.dot));
         self.slots.get(at as usize).map(|slot| Dot { row: slot.row(), seq: slot.link.seq })
     }
 
     /// The slot of the entry with this dot. O(log keys).
     pub(crate) fn slot_of(&self, dot: Dot) -> Option<u32> {
         #[cfg(feature = "alloc")]
-        if let Some((_, at)) = self.first_packed(dot.row, dot.seq).filter(|(seq, _)| *seq == dot.seq) {
+        if let Some((_, at)) = self.first_keyspace_entry(dot.row, dot.seq).filter(|(seq, _)| *seq == dot.seq) {
             return Some(at);
         }
 

@@ -99,7 +99,7 @@ impl<S: Storage> LwwMap<S> {
     pub(super) fn trim(&mut self) {
         self.texts.trim();
         #[cfg(feature = "alloc")]
-        if let Some(packed) = self.packed_mut() {
+        if let Some(packed) = self.keyspace_packed_mut() {
             packed.trim();
         }
 
@@ -136,7 +136,7 @@ impl<S: Storage> LwwMap<S> {
     pub fn free_slots(&self) -> usize {
         let slots = self.free.len as usize;
         #[cfg(feature = "alloc")]
-        let slots = slots + self.packed().map_or(0, |reader| reader.packed.free_generations());
+        let slots = slots + self.keyspace_reader().map_or(0, |reader| reader.packed.free_generations());
         slots
     }
 
@@ -150,7 +150,7 @@ impl<S: Storage> LwwMap<S> {
     /// The number of entries, and the bytes of their strings, as they are charged.
     #[must_use]
     pub fn used(&self) -> (usize, usize) {
-        let entries = self.slots.len() - self.free.len as usize + self.packed_totals().used.entries;
+        let entries = self.slots.len() - self.free.len as usize + self.keyspace_totals().used.entries;
         let text_bytes = self.texts.limit() - self.texts.room();
         (entries, text_bytes)
     }
@@ -168,7 +168,7 @@ impl<S: Storage> LwwMap<S> {
         let Accounting { budgets, key_bytes, .. } = self.accounting.as_deref()?;
         let (entries, text_bytes) = self.used();
         let budget = budgets[usize::from(self.is_level_2())];
-        let key_bytes = key_bytes + self.packed_totals().used.key_bytes + needs.key_bytes;
+        let key_bytes = key_bytes + self.keyspace_totals().used.key_bytes + needs.key_bytes;
         Some((budget, budget.cost(entries + needs.keys, key_bytes, text_bytes + needs.peak_bytes)))
     }
 
@@ -180,7 +180,7 @@ impl<S: Storage> LwwMap<S> {
         let (garbage, longest) = self.texts.garbage_and_longest();
         let free_slots = self.free_slots();
         let resident = match self.budget() {
-            Some((budget, used)) => used + garbage + self.hole_bytes() + free_slots * budget.entry_bytes,
+            Some((budget, used)) => used + garbage + self.keyspace_hole_bytes() + free_slots * budget.entry_bytes,
             None => 0,
         };
         (resident, longest)
@@ -192,7 +192,7 @@ impl<S: Storage> LwwMap<S> {
     #[must_use]
     pub fn live_use(&self) -> [Option<(usize, usize)>; 3] {
         let live = match self.reserved.as_deref() {
-            Some(reserved) if self.is_level_1() => Some(reserved.live.0.plus(self.packed_totals().live)),
+            Some(reserved) if self.is_level_1() => Some(reserved.live.0.plus(self.keyspace_totals().live)),
             _ => None,
         };
         let (entries, text_bytes) = live.map_or(self.used(), |live| (live.entries, live.bytes));

@@ -53,7 +53,7 @@ impl<S: Storage> LwwMap<S> {
     /// Searches the indexes for a key with this [hash](LwwMap::secret_hash).
     #[inline(always)]
     pub(super) fn location(&self, key: Value<'_>, hash: u64) -> Location {
-        let (listed, version) = match (self.packed(), key) {
+        let (listed, version) = match (self.keyspace_reader(), key) {
             (Some(reader), Value::Text(key)) => {
                 (reader.first_listed(key.as_bytes(), hash), reader.packed.index_version)
             }
@@ -66,7 +66,7 @@ impl<S: Storage> LwwMap<S> {
     #[inline(always)]
     pub(crate) fn cursor(&self, key: Location, id: &EntryId<'_>) -> EntryCursor {
         let root = Position { generation: None, at: key.root, offset: 0, version: 0 };
-        let position = if id.is_root() { root } else { self.part_position(&key, id) };
+        let position = if id.is_root() { root } else { self.keyspace_part_position(&key, id) };
         EntryCursor { key, position }
     }
 
@@ -80,9 +80,9 @@ impl<S: Storage> LwwMap<S> {
     /// Repeats as much of a lookup as changes of the map have outdated.
     #[inline(always)]
     pub(crate) fn refresh(&self, id: &EntryId<'_>, cursor: &mut EntryCursor) {
-        match self.packed().filter(|reader| reader.packed.index_version == cursor.key.version) {
+        match self.keyspace_reader().filter(|reader| reader.packed.index_version == cursor.key.version) {
             Some(reader) if id.is_root() || reader.packed.page_version == cursor.position.version => {}
-            Some(_) => cursor.position = self.part_position(&cursor.key, id),
+            Some(_) => cursor.position = self.keyspace_part_position(&cursor.key, id),
             None => *cursor = self.relocate(id, cursor.key.hash),
         }
     }

@@ -42,7 +42,7 @@ impl<S: Storage> LwwMap<S> {
             Some((at, slot)) => {
                 if self.is_superseded(causality, dot, &decoded, slot) {
                     let _ = causality.clock.observe(stamp_us);
-                    self.close_holes(dot, key, stamp_us);
+                    self.close_keyspace_holes(dot, key, stamp_us);
                     return Ok(None);
                 }
 
@@ -61,7 +61,7 @@ impl<S: Storage> LwwMap<S> {
         };
 
         self.update_derived_state(causality, at, before);
-        self.close_holes(dot, key, stamp_us);
+        self.close_keyspace_holes(dot, key, stamp_us);
 
         // The clock ignores a timestamp that is far ahead.
         let _ = causality.clock.observe(stamp_us);
@@ -133,7 +133,7 @@ impl<S: Storage> LwwMap<S> {
         }
 
         self.link(at, dot);
-        self.index_changed();
+        self.invalidate_keyspace_cursors();
         Ok(at)
     }
 
@@ -167,12 +167,12 @@ impl<S: Storage> LwwMap<S> {
         }
 
         self.update_derived_state(causality, at, before);
-        self.root_removed(causality, at);
+        self.settle_keyspace_after_removal(causality, at);
     }
 
     /// Frees a slot, whether it stores a value or a tombstone.
     pub(super) fn remove(&mut self, causality: &Causality<S>, at: u32) {
-        if_packed!(at, self.remove_packed(causality, at));
+        if_in_keyspace!(at, self.remove_packed(causality, at));
         if self.slots.get(at as usize).is_some_and(Slot::is_tombstone) {
             self.tombstones.take(&mut self.slots, at);
         } else {
@@ -199,7 +199,7 @@ impl<S: Storage> LwwMap<S> {
     /// Updates the fingerprint, the deadline, the counter totals and the name index after a slot's value has changed.
     #[inline]
     fn update_derived_state(&mut self, causality: &Causality<S>, at: u32, before: Replaced) {
-        self.restart_lifetime(at);
+        self.restart_keyspace_lifetime(at);
 
         // A new value is never hidden at first.
         let term = self.term_with(at, causality, before.key_term);
@@ -214,7 +214,7 @@ impl<S: Storage> LwwMap<S> {
         if before.has_value != shape.has_value {
             reserved.names.update(at, key, self.key, shape.has_value);
         }
-        self.apply_offset(causality, at);
+        self.apply_keyspace_offset(causality, at);
     }
 
     /// Frees the slot of a tombstone that has already been removed from the queue.
@@ -238,7 +238,7 @@ impl<S: Storage> LwwMap<S> {
 
         let no_era = 0;
         self.free.add(&mut self.slots, at, no_era);
-        self.index_changed();
+        self.invalidate_keyspace_cursors();
     }
 
     #[cfg_attr(feature = "fast", inline(always))]

@@ -60,7 +60,7 @@ impl<S: Storage> LwwMap<S> {
     pub(crate) fn recompute_fingerprint(&mut self, causality: &Causality<S>) {
         self.fingerprint = (0..self.slots()).map(|at| self.term(at, causality)).fold(0, u64::wrapping_add);
         #[cfg(feature = "alloc")]
-        self.remeasure(causality);
+        self.remeasure_keyspace(causality);
     }
 }
 

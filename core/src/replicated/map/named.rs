@@ -115,7 +115,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// The key in slot `at` has changed. If it is a counter part or an offset, hides both unless the part is newer.
     #[inline]
-    pub(super) fn apply_offset(&mut self, causality: &Causality<S>, at: u32) {
+    pub(super) fn apply_keyspace_offset(&mut self, causality: &Causality<S>, at: u32) {
         if !self.is_level_1() {
             return;
         }
@@ -137,7 +137,7 @@ impl<S: Storage> LwwMap<S> {
 
         for at in [part, offset].into_iter().flatten() {
             // Both get the present time, so that neither is confirmed before the other.
-            self.set_stage(causality, at, is_spent.then_some((Stage::Hidden, self.now_us())));
+            self.set_keyspace_stage(causality, at, is_spent.then_some((Stage::Hidden, self.now_us())));
         }
     }
 

@@ -51,7 +51,7 @@ impl<S: Storage> LwwMap<S> {
         {
             let id = self.entry_id(key);
             if !id.is_root() {
-                return self.count_part(needs, &id, &self.locate(&id), size, frees);
+                return self.count_keyspace_part(needs, &id, &self.locate(&id), size, frees);
             }
         }
 

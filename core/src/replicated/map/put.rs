@@ -53,7 +53,7 @@ impl<S: Storage> LwwMap<S> {
     ) -> Result<Merged, Refused> {
         let is_admitted = admission == Admission::Granted;
         if !edit.id.is_root() {
-            return self.put_part(causality, dot, edit, is_admitted);
+            return self.put_keyspace_part(causality, dot, edit, is_admitted);
         }
 
         if !is_admitted {
@@ -63,7 +63,7 @@ impl<S: Storage> LwwMap<S> {
         let Some(at) = self.put_slot(causality, dot, edit.decoded(), edit.cursor.key.root)? else {
             return Ok(Merged::Superseded);
         };
-        self.root_written(causality, at, &edit.cursor.key);
+        self.settle_keyspace_after_write(causality, at, &edit.cursor.key);
         Ok(Merged::Applied)
     }
 
@@ -97,7 +97,7 @@ impl<S: Storage> LwwMap<S> {
         if id.is_root() {
             self.count_slot(needs, id.key, cursor.key.root, size, CREDIT_OLD_VALUE);
         } else {
-            self.count_part(needs, id, cursor, size, CREDIT_OLD_VALUE);
+            self.count_keyspace_part(needs, id, cursor, size, CREDIT_OLD_VALUE);
         }
     }
 

@@ -95,7 +95,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Moves the entry in a slot to another dot. A tombstone is queued again as if it were new.
     pub(crate) fn move_to(&mut self, causality: &Causality<S>, at: u32, dot: Dot) {
-        if_packed!(at, self.move_packed(causality, at, dot));
+        if_in_keyspace!(at, self.move_packed(causality, at, dot));
 
         let before = self.term(at, causality);
         self.unlink(at);

@@ -37,7 +37,8 @@ impl<S: Storage> LwwMap<S> {
         let oldest = self.slots.get(at as usize).and_then(era).map(|era| (at, era));
 
         #[cfg(feature = "alloc")]
-        if let Some(packed) = self.packed().and_then(|reader| reader.record(reader.packed.oldest_tombstone()?)) {
+        if let Some(packed) = self.keyspace_reader().and_then(|reader| reader.record(reader.packed.oldest_tombstone()?))
+        {
             // Within an era, the timestamps approximate the order of arrival.
             let is_older = |(at, era): &(u32, u32)| {
                 let stamp_us = self.written(*at).map(|(_, stamp_us)| stamp_us);

@@ -235,7 +235,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// An estimate of the memory that holes take.
-    pub(in crate::replicated::map) fn hole_bytes(&self) -> usize {
+    pub(in crate::replicated::map) fn keyspace_hole_bytes(&self) -> usize {
         self.holes
             .as_deref()
             .map_or(0, |it| it.unknown.bytes() + it.unlisted.bytes() + it.skipped.bytes() + it.anchors.bytes())
@@ -270,7 +270,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Closes the hole of an entry that was merged, and those of the generations that it ends.
     #[inline(always)]
-    pub(in crate::replicated::map) fn close_holes(&mut self, dot: Dot, key: Value<'_>, stamp_us: u64) {
+    pub(in crate::replicated::map) fn close_keyspace_holes(&mut self, dot: Dot, key: Value<'_>, stamp_us: u64) {
         if let Some(holes) = self.holes.as_deref_mut().filter(|holes| !holes.unknown.is_empty()) {
             holes.close(Range::of(dot));
             holes.close_replaced(key, stamp_us);

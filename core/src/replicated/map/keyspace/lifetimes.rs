@@ -120,7 +120,7 @@ impl<S: Storage> LwwMap<S> {
     pub(crate) fn start_lifetime(&mut self, at: u32) -> bool {
         let is_pending = self.stage(at).is_none() && !self.is_queued_by_generation(at);
         if is_pending {
-            self.restart_lifetime(at);
+            self.restart_keyspace_lifetime(at);
         }
         is_pending
     }
@@ -155,7 +155,7 @@ impl<S: Storage> LwwMap<S> {
 
     #[inline(always)]
     pub(in crate::replicated::map) fn stage(&self, at: u32) -> Option<(Stage, u64)> {
-        if_packed!(at, self.packed_stage(at));
+        if_in_keyspace!(at, self.packed_stage(at));
         self.lifetimes.as_deref()?.stage(at)
     }
 
@@ -181,11 +181,11 @@ impl<S: Storage> LwwMap<S> {
     /// The number of entries in a queue.
     pub(crate) fn queued(&self, stage: Stage) -> usize {
         let slots = self.lifetimes.as_deref().map_or(0, |lifetimes| lifetimes.lens[stage as usize] as usize);
-        slots + self.packed_totals().queued[stage as usize]
+        slots + self.keyspace_totals().queued[stage as usize]
     }
 
     /// The share of [`LwwMap::hidden`] that has slots.
-    pub(in crate::replicated::map) fn hidden_slots(&self) -> usize {
+    pub(in crate::replicated::map) fn keyspace_hidden_slots(&self) -> usize {
         self.lifetimes
             .as_deref()
             .map_or(0, |lifetimes| lifetimes.lens[Stage::Hidden as usize..].iter().sum::<u32>() as usize)
@@ -214,12 +214,12 @@ impl<S: Storage> LwwMap<S> {
 
     /// Whether readers must not see a slot. Unlike [`LwwMap::is_hidden`] this does not wait for the expiry timer.
     #[inline]
-    pub(in crate::replicated::map) fn is_gone(&self, at: u32) -> bool {
+    pub(in crate::replicated::map) fn is_gone_in_keyspace(&self, at: u32) -> bool {
         self.stage(at).is_some_and(|(stage, time)| stage != Stage::Expiring || time <= self.expired_us())
     }
 
     /// A slot got a new value or lost its value: its TTL, if any, starts now.
-    pub(in crate::replicated::map) fn restart_lifetime(&mut self, at: u32) {
+    pub(in crate::replicated::map) fn restart_keyspace_lifetime(&mut self, at: u32) {
         if !self.is_level_1() {
             return;
         }
@@ -232,7 +232,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Moves a slot that has a value to another queue, or out of all, and updates what depends on its visibility.
-    pub(in crate::replicated::map) fn set_stage(
+    pub(in crate::replicated::map) fn set_keyspace_stage(
         &mut self,
         causality: &Causality<S>,
         at: u32,
@@ -258,19 +258,19 @@ impl<S: Storage> LwwMap<S> {
 
     /// Hides the value with the earliest deadline if that has passed, and returns its dot. O(log keys).
     pub(crate) fn expire_next(&mut self, causality: &Causality<S>) -> Option<Dot> {
-        let (at, deadline_us) = self.first_queued(Stage::Expiring).filter(|(at, _)| self.is_gone(*at))?;
-        if_packed!(at, {
+        let (at, deadline_us) = self.first_queued(Stage::Expiring).filter(|(at, _)| self.is_gone_in_keyspace(*at))?;
+        if_in_keyspace!(at, {
             self.expire_head(causality, at);
             self.dot(at)
         });
-        self.set_stage(causality, at, Some((Stage::Hidden, deadline_us)));
+        self.set_keyspace_stage(causality, at, Some((Stage::Hidden, deadline_us)));
         self.root_restaged(causality, at);
         self.dot(at)
     }
 
     /// Moves a hidden slot to another queue of hidden entries.
     pub(crate) fn park(&mut self, at: u32, stage: Stage) {
-        if_packed!(at, self.park_generation(at, stage));
+        if_in_keyspace!(at, self.park_generation(at, stage));
         if let Some(((_, time_us), lifetimes)) = self.stage(at).zip(self.lifetimes.as_deref_mut()) {
             lifetimes.enqueue(at, stage, time_us);
         }
@@ -278,7 +278,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// The deadline of the value in a slot.
     pub(crate) fn deadline(&self, at: u32) -> Option<u64> {
-        if_packed!(at, self.packed_deadline(&self.record(at)?));
+        if_in_keyspace!(at, self.packed_deadline(&self.record(at)?));
         self.ttl_us(at)?;
         self.stage(at).map(|(_, time_us)| time_us)
     }
@@ -319,12 +319,12 @@ impl<S: Storage> LwwMap<S> {
     /// Sets the deadline of the value in a slot, at most its whole TTL from now. Returns whether that hid the value or
     /// made it visible again.
     pub(crate) fn set_deadline(&mut self, causality: &Causality<S>, at: u32, deadline_us: u64) -> bool {
-        if_packed!(at, self.set_packed_deadline(causality, at, deadline_us));
+        if_in_keyspace!(at, self.set_packed_deadline(causality, at, deadline_us));
         let Some(ttl_us) = self.ttl_us(at) else { return false };
         let (now_us, was_hidden) = (self.now_us(), self.is_hidden(at));
         let deadline_us = deadline_us.min(now_us.saturating_add(ttl_us));
         let stage = if deadline_us <= now_us { Stage::Hidden } else { Stage::Expiring };
-        self.set_stage(causality, at, Some((stage, deadline_us)));
+        self.set_keyspace_stage(causality, at, Some((stage, deadline_us)));
         self.root_restaged(causality, at);
         was_hidden != self.is_hidden(at)
     }
@@ -341,7 +341,7 @@ impl<S: Storage> LwwMap<S> {
                 && (deadline_us.is_none() || time_us > self.now_us())
             {
                 let stage = if stage == Stage::Waiting { stage } else { Stage::Hidden };
-                self.set_stage(causality, at, Some((stage, self.now_us())));
+                self.set_keyspace_stage(causality, at, Some((stage, self.now_us())));
             }
         }
         #[cfg(feature = "alloc")]
@@ -350,9 +350,11 @@ impl<S: Storage> LwwMap<S> {
 
     /// The bytes of the strings in a slot, or of a packed entry's typed key.
     pub(crate) fn slot_bytes(&self, at: u32) -> usize {
-        if_packed!(
+        if_in_keyspace!(
             at,
-            self.packed().and_then(|reader| Some(reader.key(reader.generation_at(at)?))).map_or(0, <[u8]>::len)
+            self.keyspace_reader()
+                .and_then(|reader| Some(reader.key(reader.generation_at(at)?)))
+                .map_or(0, <[u8]>::len)
         );
         self.slots.get(at as usize).map_or(0, |slot| slot.key.size(&self.texts) + slot.value.size(&self.texts))
     }

@@ -12,7 +12,7 @@ impl<S: Storage> LwwMap<S> {
     /// How often a key has changed its slot.
     #[must_use]
     pub fn moved_keys(&self) -> u64 {
-        self.packed().map_or(0, |reader| reader.packed.moved_keys)
+        self.keyspace_reader().map_or(0, |reader| reader.packed.moved_keys)
     }
 
     /// Removes up to `count` free slots from each table, and returns whether there were any. `dropped` receives the
@@ -58,6 +58,6 @@ impl<S: Storage> LwwMap<S> {
             lifetimes.move_slot(from, to);
             lifetimes.packed.moved_keys += 1;
         }
-        self.index_changed();
+        self.invalidate_keyspace_cursors();
     }
 }

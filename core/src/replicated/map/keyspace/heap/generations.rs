@@ -36,7 +36,7 @@ impl<S: Storage> LwwMap<S> {
     /// The key in a slot, if it is a string and there are generations that it could affect.
     #[inline]
     fn root_key(&self, at: u32) -> Option<&[u8]> {
-        self.packed().filter(|reader| !reader.packed.is_empty())?;
+        self.keyspace_reader().filter(|reader| !reader.packed.is_empty())?;
         if let Stored::Text(key) = &self.slots.get(at as usize)?.key { Some(self.texts.bytes(key)) } else { None }
     }
 
@@ -48,7 +48,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// The anchor of a part, if it is stored.
     pub(crate) fn anchor_of(&self, at: u32) -> Option<u32> {
-        let reader = self.packed().filter(|_| Self::is_packed(at))?;
+        let reader = self.keyspace_reader().filter(|_| Self::is_packed(at))?;
         let generation = reader.packed.generation_of(at)?;
         let it = reader.generation(generation)?;
         if it.id().is_root() {
@@ -66,7 +66,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// The number of typed keys in a database. Integer keys count for database 0.
     pub(crate) fn typed_keys(&self, database: usize) -> usize {
-        let heads = self.packed().and_then(|reader| reader.packed.keys.get(database));
+        let heads = self.keyspace_reader().and_then(|reader| reader.packed.keys.get(database));
         let roots = self.reserved.as_deref().and_then(|reserved| reserved.roots.get(database));
         heads.into_iter().chain(roots).sum::<u32>() as usize + if database == 0 { self.len() } else { 0 }
     }
@@ -83,12 +83,12 @@ impl<S: Storage> LwwMap<S> {
 
     /// Whether the engine has to check for losing generations, or to do other upkeep for typed keys.
     pub(crate) fn has_contested(&self) -> bool {
-        self.has_upkeep() || self.packed().is_some_and(|reader| !reader.packed.contested.is_empty())
+        self.has_upkeep() || self.keyspace_reader().is_some_and(|reader| !reader.packed.contested.is_empty())
     }
 
     /// Removes and returns a head whose key may have generations that lose.
     pub(crate) fn pop_contested(&mut self) -> Option<u32> {
-        self.packed_mut()?.contested.pop()
+        self.keyspace_packed_mut()?.contested.pop()
     }
 
     /// Makes all later timestamps exceed that of a head.
@@ -100,21 +100,26 @@ impl<S: Storage> LwwMap<S> {
 
     /// Outdates all cursors, because a key got a slot or lost it.
     #[inline]
-    pub(in crate::replicated::map) fn index_changed(&mut self) {
-        self.packed_mut().into_iter().for_each(|packed| packed.index_version += 1);
+    pub(in crate::replicated::map) fn invalidate_keyspace_cursors(&mut self) {
+        self.keyspace_packed_mut().into_iter().for_each(|packed| packed.index_version += 1);
     }
 
     /// Updates the generations of a key, after its slot got a value or a tombstone.
     #[inline]
-    pub(in crate::replicated::map) fn root_written(&mut self, causality: &Causality<S>, at: u32, key: &Location) {
-        if key.listed.is_some() || self.packed().is_some_and(|reader| reader.packed.has_unlisted()) {
+    pub(in crate::replicated::map) fn settle_keyspace_after_write(
+        &mut self,
+        causality: &Causality<S>,
+        at: u32,
+        key: &Location,
+    ) {
+        if key.listed.is_some() || self.keyspace_reader().is_some_and(|reader| reader.packed.has_unlisted()) {
             let cause = if self.has_value(at) { Cause::Anchor } else { Cause::LostAnchor };
             self.settle_root(causality, at, Some(key), cause);
         }
     }
 
     /// Updates the generations of the key in a slot, after its value was freed.
-    pub(in crate::replicated::map) fn root_removed(&mut self, causality: &Causality<S>, at: u32) {
+    pub(in crate::replicated::map) fn settle_keyspace_after_removal(&mut self, causality: &Causality<S>, at: u32) {
         self.settle_root(causality, at, None, Cause::LostAnchor);
     }
 
@@ -124,7 +129,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     fn settle_root(&mut self, causality: &Causality<S>, at: u32, known: Option<&Location>, cause: Cause) {
-        let Some((reader, key)) = self.packed().zip(self.root_key(at)) else { return };
+        let Some((reader, key)) = self.keyspace_reader().zip(self.root_key(at)) else { return };
         let hash = known.map_or_else(|| self.secret_hash_bytes(key), |known| known.hash);
         let first = known.map_or_else(|| reader.first_listed(key, hash), |known| known.listed);
         let (mut attached, mut head) = (None, None);
@@ -140,7 +145,9 @@ impl<S: Storage> LwwMap<S> {
 
     /// Derives a generation's queue and listing, and the queue of its root, whose slot the caller may know. O(log keys).
     pub(super) fn settle(&mut self, causality: &Causality<S>, generation: u32, root: Option<u32>, cause: Cause) {
-        let Some((reader, it)) = self.packed().and_then(|reader| Some((reader, reader.generation(generation)?))) else {
+        let Some((reader, it)) =
+            self.keyspace_reader().and_then(|reader| Some((reader, reader.generation(generation)?)))
+        else {
             return;
         };
         let (id, current, was_hidden, deadline_us) = (it.id(), it.stage(), it.is_hidden(), it.deadline_us);
@@ -179,7 +186,7 @@ impl<S: Storage> LwwMap<S> {
                     let root_was_hidden = self.is_hidden(root);
                     let stage = if is_expired { Some((Stage::Hidden, now_us)) } else { expiring };
                     if it.is(Flag::HasOverride) && !(is_expired && root_was_hidden) && self.stage(root) != stage {
-                        self.set_stage(causality, root, stage);
+                        self.set_keyspace_stage(causality, root, stage);
                     }
                     recounts = root_was_hidden != self.is_hidden(root);
                     (Listing::ByKey, hidden(Stage::Hidden).filter(|_| self.is_hidden(root)))
@@ -198,9 +205,10 @@ impl<S: Storage> LwwMap<S> {
     }
 
     fn set_counted(&mut self, generation: u32, is_counted: bool) {
-        let Some(reader) = self.packed() else { return };
+        let Some(reader) = self.keyspace_reader() else { return };
         let it = reader.generation(generation).filter(|it| it.is(Flag::Counted) != is_counted);
-        let Some((database, packed)) = it.and_then(|it| database_in(reader.key(it))).zip(self.packed_mut()) else {
+        let Some((database, packed)) = it.and_then(|it| database_in(reader.key(it))).zip(self.keyspace_packed_mut())
+        else {
             return;
         };
         packed.edit(generation, |it| it.set(Flag::Counted, is_counted));
@@ -209,7 +217,8 @@ impl<S: Storage> LwwMap<S> {
 
     /// Counts the key of a generation exactly once if it has a visible anchor, and notes if it has several.
     fn recount(&mut self, of: u32) {
-        let Some((reader, key)) = self.packed().and_then(|reader| Some((reader, reader.key(reader.generation(of)?))))
+        let Some((reader, key)) =
+            self.keyspace_reader().and_then(|reader| Some((reader, reader.key(reader.generation(of)?))))
         else {
             return;
         };
@@ -221,7 +230,8 @@ impl<S: Storage> LwwMap<S> {
         others.iter().for_each(|other| self.set_counted(*other, false));
         let (is_contested, limit) = (has_root || !others.is_empty(), self.slots.limit());
         // If the list is full, the loser stays invisible behind the winner until the key is written again.
-        if let Some(packed) = self.packed_mut().filter(|packed| is_contested && packed.contested.len() < limit) {
+        if let Some(packed) = self.keyspace_packed_mut().filter(|packed| is_contested && packed.contested.len() < limit)
+        {
             packed.contested.push(first_page(first));
         }
     }
@@ -229,7 +239,7 @@ impl<S: Storage> LwwMap<S> {
     /// The deadline of a head or an override that has a TTL.
     pub(in crate::replicated::map) fn packed_deadline(&self, record: &Record<'_>) -> Option<u64> {
         let ttl_us = record.value.filter(|_| Class::of_name(record.name) <= Class::Override)?.ttl_us()?;
-        let it = self.packed()?.generation_at(record.at)?;
+        let it = self.keyspace_reader()?.generation_at(record.at)?;
         // An override does not apply to a deleted head.
         let is_deleted = record.name.is_empty() && it.kind.is_none();
         let latest_us = if is_deleted { self.now_us().saturating_add(ttl_us) } else { NO_DEADLINE };
@@ -243,27 +253,27 @@ impl<S: Storage> LwwMap<S> {
         at: u32,
         deadline_us: u64,
     ) -> bool {
-        let Some(reader) = self.packed() else { return false };
+        let Some(reader) = self.keyspace_reader() else { return false };
         let Some((record, generation)) = reader.record(at).zip(reader.packed.generation_of(at)) else { return false };
         let has_override = reader.generation(generation).is_some_and(|it| it.is(Flag::HasOverride));
         let decides = Class::of_name(record.name) == if has_override { Class::Override } else { Class::Head };
         let Some(ttl_us) = record.value.filter(|_| decides).and_then(Raw::ttl_us) else { return false };
         let (deadline_us, was_hidden) = (deadline_us.min(self.now_us().saturating_add(ttl_us)), self.is_hidden(at));
-        self.packed_mut().and_then(|packed| packed.edit(generation, |it| it.deadline_us = deadline_us));
+        self.keyspace_packed_mut().and_then(|packed| packed.edit(generation, |it| it.deadline_us = deadline_us));
         self.settle(causality, generation, None, Cause::Other);
         was_hidden != self.is_hidden(at)
     }
 
     /// Hides the generation of a head whose deadline has passed.
     pub(in crate::replicated::map) fn expire_head(&mut self, causality: &Causality<S>, head: u32) {
-        if let Some(generation) = self.packed().and_then(|reader| reader.packed.generation_of(head)) {
+        if let Some(generation) = self.keyspace_reader().and_then(|reader| reader.packed.generation_of(head)) {
             self.settle(causality, generation, None, Cause::Other);
         }
     }
 
     /// Parks the whole generation of a hidden entry.
     pub(in crate::replicated::map) fn park_generation(&mut self, at: u32, stage: Stage) {
-        let Some(((_, time_us), packed)) = self.stage(at).zip(self.packed_mut()) else { return };
+        let Some(((_, time_us), packed)) = self.stage(at).zip(self.keyspace_packed_mut()) else { return };
         if let Some(generation) = packed.generation_of(at) {
             packed.set_stage(generation, Some((stage, time_us)));
         }
@@ -271,7 +281,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Whether an entry is a root or a live head with a member or an increment whose dot matches. O(parts).
     pub(crate) fn has_part(&self, anchor: u32, matches: impl Fn(Dot) -> bool) -> bool {
-        let Some(reader) = self.packed() else { return false };
+        let Some(reader) = self.keyspace_reader() else { return false };
         let generation = if Self::is_packed(anchor) {
             reader.packed.generation_of(anchor).filter(|it| reader.generation(*it).is_some_and(|it| it.kind.is_some()))
         } else {
@@ -293,15 +303,16 @@ impl<S: Storage> LwwMap<S> {
         causality: &Causality<S>,
         changed: &mut impl FnMut(Dot),
     ) {
-        for generation in 0..self.packed().map_or(0, |reader| reader.packed.generations()) {
-            let entry = |name: &[u8]| self.packed()?.entry(generation, name).map(|record| (record.at, record.dot));
+        for generation in 0..self.keyspace_reader().map_or(0, |reader| reader.packed.generations()) {
+            let entry =
+                |name: &[u8]| self.keyspace_reader()?.entry(generation, name).map(|record| (record.at, record.dot));
             for (at, dot) in [entry(b""), entry(b"t")].into_iter().flatten() {
                 if self.deadline(at).is_some_and(|deadline_us| self.set_deadline(causality, at, deadline_us)) {
                     changed(dot);
                 }
             }
             let now_us = self.now_us();
-            let Some(packed) = self.packed_mut() else { return };
+            let Some(packed) = self.keyspace_packed_mut() else { return };
             if let Some((stage, _)) =
                 packed.generation(generation).filter(|it| it.is_hidden()).and_then(Generation::stage)
             {

@@ -32,7 +32,7 @@ impl<S: Storage> LwwMap<S> {
     /// Whether a current location is that of this key. A missing key is recognized by its secret hash.
     #[inline]
     pub(crate) fn is_at(&self, location: &Location, key: &str) -> bool {
-        match (location.root.and_then(|at| self.slots.get(at as usize)), self.packed().zip(location.listed)) {
+        match (location.root.and_then(|at| self.slots.get(at as usize)), self.keyspace_reader().zip(location.listed)) {
             (Some(slot), _) => slot.key.is(Value::Text(key), &self.texts),
             (None, Some((reader, listed))) => reader.is_listed(listed, key.as_bytes()),
             (None, None) => location.hash == self.secret_hash_bytes(key.as_bytes()),
@@ -42,15 +42,15 @@ impl<S: Storage> LwwMap<S> {
     /// The number of one of a key's generations.
     #[inline]
     pub(crate) fn generation_of(&self, key: &OpenKey<'_>, id: GenerationId) -> Option<u32> {
-        let reader = self.packed()?;
+        let reader = self.keyspace_reader()?;
         let listed = reader.listed(key.location.listed).find(|(_, it)| it.id() == id);
         listed.map(|(at, _)| at).or_else(|| reader.unlisted(key.text.as_bytes(), key.location.hash, id))
     }
 
-    pub(in crate::replicated::map) fn part_position(&self, key: &Location, id: &EntryId<'_>) -> Position {
+    pub(in crate::replicated::map) fn keyspace_part_position(&self, key: &Location, id: &EntryId<'_>) -> Position {
         let generation = self.generation_of(&OpenKey { text: id.typed_key(), location: *key }, id.generation);
-        let found = self.packed().zip(generation).and_then(|(reader, it)| reader.search(it, id.name));
-        let version = self.packed().map_or(0, |reader| reader.packed.page_version);
+        let found = self.keyspace_reader().zip(generation).and_then(|(reader, it)| reader.search(it, id.name));
+        let version = self.keyspace_reader().map_or(0, |reader| reader.packed.page_version);
         let (at, offset) = found.map_or_else(|| (self.unpacked(id), 0), |(at, offset)| (Some(at), offset));
         Position { generation, at, offset, version }
     }
@@ -65,7 +65,7 @@ impl<S: Storage> LwwMap<S> {
     #[inline(always)]
     pub(crate) fn record_at(&self, id: &EntryId<'_>, cursor: &EntryCursor) -> Option<Record<'_>> {
         match cursor.position.at? {
-            at if Self::is_packed(at) => self.packed()?.record_at(at, cursor.position.offset, id.generation),
+            at if Self::is_packed(at) => self.keyspace_reader()?.record_at(at, cursor.position.offset, id.generation),
             at => self.slot_record(at),
         }
     }

@@ -21,9 +21,9 @@ impl<S: Storage> LwwMap<S> {
         false
     }
 
-    pub(in crate::replicated::map) fn index_changed(&mut self) {}
+    pub(in crate::replicated::map) fn invalidate_keyspace_cursors(&mut self) {}
 
-    pub(in crate::replicated::map) fn root_removed(&mut self, _: &Causality<S>, _: u32) {}
+    pub(in crate::replicated::map) fn settle_keyspace_after_removal(&mut self, _: &Causality<S>, _: u32) {}
 
     pub(in crate::replicated::map) fn root_restaged(&mut self, _: &Causality<S>, _: u32) {}
 }

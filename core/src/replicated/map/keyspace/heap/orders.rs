@@ -288,7 +288,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// If this entry is an increment whose root or head is not visible, returns the key and timestamp of that anchor.
     fn missing_anchor(&self, at: u32) -> Option<(Box<str>, u64)> {
-        let reader = self.packed().filter(|_| Self::is_packed(at))?;
+        let reader = self.keyspace_reader().filter(|_| Self::is_packed(at))?;
         let part = reader.record(at).filter(|part| part.value.is_some())?;
         let FieldTag { anchor, .. } = FieldTag::of(part.name).filter(|tag| !tag.is_head())?;
         let (root, head) = (name_in(part.name), FieldTag { anchor, writer: 0 });

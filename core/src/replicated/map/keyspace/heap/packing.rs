@@ -49,12 +49,12 @@ fn term_hash(id: &EntryId<'_>, is_level_2: bool, text: &mut Vec<u8>) -> u64 {
 impl<S: Storage> LwwMap<S> {
     /// `None` at feature level 0.
     #[inline(always)]
-    pub(in crate::replicated::map) fn packed(&self) -> Option<Reader<'_, S::Texts>> {
+    pub(in crate::replicated::map) fn keyspace_reader(&self) -> Option<Reader<'_, S::Texts>> {
         self.lifetimes.as_deref().map(|lifetimes| Reader { packed: &lifetimes.packed, texts: &self.texts })
     }
 
     #[inline(always)]
-    pub(in crate::replicated::map) fn packed_mut(&mut self) -> Option<&mut Packed<Handle<S>>> {
+    pub(in crate::replicated::map) fn keyspace_packed_mut(&mut self) -> Option<&mut Packed<Handle<S>>> {
         self.lifetimes.as_deref_mut().map(|lifetimes| &mut lifetimes.packed)
     }
 
@@ -66,7 +66,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// The share of [`LwwMap::put`] for a head or a part.
     #[inline(never)]
-    pub(in crate::replicated::map) fn put_part(
+    pub(in crate::replicated::map) fn put_keyspace_part(
         &mut self,
         causality: &mut Causality<S>,
         dot: Dot,
@@ -76,7 +76,7 @@ impl<S: Storage> LwwMap<S> {
         self.validate(causality, &edit.decoded())?;
         let merged = self.replace_if_newer(causality, dot, edit, is_admitted)?;
         if self.holes().is_some() {
-            edit.id.with_text(|key| self.close_holes(dot, key, edit.stamp_us));
+            edit.id.with_text(|key| self.close_keyspace_holes(dot, key, edit.stamp_us));
         }
         let _ = causality.clock.observe(edit.stamp_us);
         Ok(merged)
@@ -101,7 +101,7 @@ impl<S: Storage> LwwMap<S> {
         let contribution = self.contribution(causality, id.typed_key().len(), hash, &new);
         if old.is_none_or(|old| old.contribution.usage.bytes < contribution.usage.bytes) {
             let mut needs = Needs::default();
-            self.count_part(&mut needs, id, cursor, self.size_of(edit.value), true);
+            self.count_keyspace_part(&mut needs, id, cursor, self.size_of(edit.value), true);
             if !is_admitted {
                 self.admit_needs(&needs, Usage::NONE, true).map_err(Refused::Full)?;
             }
@@ -121,7 +121,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// [`LwwMap::count`] for a head or a part, whose value is charged `size` bytes.
-    pub(in crate::replicated::map) fn count_part(
+    pub(in crate::replicated::map) fn count_keyspace_part(
         &self,
         needs: &mut Needs,
         id: &EntryId<'_>,
@@ -152,7 +152,7 @@ impl<S: Storage> LwwMap<S> {
     #[inline]
     fn term_hash(&mut self, id: &EntryId<'_>) -> u64 {
         let is_level_2 = self.is_level_2();
-        self.packed_mut().map_or(0, |packed| term_hash(id, is_level_2, &mut packed.scratch))
+        self.keyspace_packed_mut().map_or(0, |packed| term_hash(id, is_level_2, &mut packed.scratch))
     }
 
     #[inline(always)]
@@ -181,7 +181,7 @@ impl<S: Storage> LwwMap<S> {
     #[inline]
     fn recharge(&mut self, old: Usage, new: Usage) {
         self.texts.charge(old.bytes, new.bytes);
-        if let Some(packed) = self.packed_mut() {
+        if let Some(packed) = self.keyspace_packed_mut() {
             packed.totals.used = packed.totals.used.plus(new).minus(old);
         }
     }
@@ -189,7 +189,7 @@ impl<S: Storage> LwwMap<S> {
     #[inline]
     fn replace_contribution(&mut self, generation: u32, old: Contribution, new: Contribution) {
         self.recharge(old.usage, new.usage);
-        let Some(packed) = self.packed_mut() else { return };
+        let Some(packed) = self.keyspace_packed_mut() else { return };
         packed.update(generation, |it| it.share.replace(old.share, new.share));
         let (totals, buried) =
             (&mut packed.totals, |it: Contribution| if it.is_tombstone { it.usage } else { Usage::NONE });
@@ -208,7 +208,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     fn release_if_unused(&mut self, generation: u32) {
-        let key_len = self.packed().and_then(|reader| Some(reader.key(reader.generation(generation)?).len()));
+        let key_len = self.keyspace_reader().and_then(|reader| Some(reader.key(reader.generation(generation)?).len()));
         if self.editor().is_some_and(|mut editor| editor.release_if_unused(generation)) {
             self.recharge(self.measure().generation(key_len.unwrap_or(0)), Usage::NONE);
         }
@@ -250,7 +250,7 @@ impl<S: Storage> LwwMap<S> {
         new: Option<&Record<'_>>,
     ) {
         let (class, value, now_us) = (Class::of_name(id.name), new.and_then(|new| new.value), self.now_us());
-        let Some(packed) = self.packed_mut() else { return };
+        let Some(packed) = self.keyspace_packed_mut() else { return };
         let was_visible = packed.generation(generation).is_some_and(|it| !it.is_hidden());
         let visible_us = old.and_then(|old| old.value).filter(|_| was_visible).map(|(_, stamp_us)| stamp_us);
         if class <= Class::Override {
@@ -290,7 +290,7 @@ impl<S: Storage> LwwMap<S> {
         at: u32,
         body: impl FnOnce(&mut Self, u32, (&EntryId<'_>, u64), Old),
     ) {
-        let Some(reader) = self.packed() else { return };
+        let Some(reader) = self.keyspace_reader() else { return };
         let Some((record, generation)) = reader.record(at).zip(reader.packed.generation_of(at)) else { return };
         let (key, mut text) = (String::from(self.typed_key(at).unwrap_or("")), Vec::new());
         let (key, name_len) = (Value::Text(&key), record.name.len());
@@ -312,7 +312,9 @@ impl<S: Storage> LwwMap<S> {
 
     /// [`LwwMap::move_to`] for a packed entry.
     pub(in crate::replicated::map) fn move_packed(&mut self, causality: &Causality<S>, at: u32, dot: Dot) {
-        let Some(Record { value, stamp_us, .. }) = self.packed().and_then(|reader| reader.record(at)) else { return };
+        let Some(Record { value, stamp_us, .. }) = self.keyspace_reader().and_then(|reader| reader.record(at)) else {
+            return;
+        };
         let bytes = value.map(|value| value.pieces().concat()).unwrap_or_default();
         let value = value.map(|value| match value {
             Raw::Int(int) => Raw::Int(int),
@@ -335,16 +337,16 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Recomputes the terms and charges of packed entries and binary values for the feature level. O(entries).
-    pub(in crate::replicated::map) fn remeasure(&mut self, causality: &Causality<S>) {
+    pub(in crate::replicated::map) fn remeasure_keyspace(&mut self, causality: &Causality<S>) {
         let is_packed = self.is_level_2() && self.reserved.as_deref().is_some_and(|reserved| reserved.prefers_packed);
         let measure = if is_packed { Measure::Packed } else { Measure::TextForm };
-        let Some(packed) = self.packed_mut() else { return };
+        let Some(packed) = self.keyspace_packed_mut() else { return };
         let (used, generations) = (packed.totals.used, packed.generations());
         (0..generations).for_each(|generation| _ = packed.update(generation, |it| it.share = Share::default()));
         (packed.measure, packed.totals) = (measure, crate::replicated::map::usage::PackedTotals::NONE);
         self.texts.charge(used.bytes, 0);
         for generation in 0..generations {
-            let Some(reader) = self.packed() else { return };
+            let Some(reader) = self.keyspace_reader() else { return };
             let Some(key) = reader.generation(generation).and_then(|it| core::str::from_utf8(reader.key(it)).ok())
             else {
                 continue;

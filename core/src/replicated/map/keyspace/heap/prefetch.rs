@@ -32,7 +32,7 @@ impl<S: Storage> LwwMap<S> {
     /// `hashes` come from [`LwwMap::secret_hash`]. `writes` includes the slots that an overwrite relinks.
     pub(crate) fn prefetch(&self, hashes: &[u64], writes: bool) {
         self.index.prefetch(hashes);
-        self.packed().into_iter().for_each(|reader| reader.prefetch(hashes, PAGE_LINES));
+        self.keyspace_reader().into_iter().for_each(|reader| reader.prefetch(hashes, PAGE_LINES));
         let all = hashes.iter().take(PREFETCH_KEYS_MAX).filter_map(|hash| self.index.find(*hash, |_| true));
         let found: heapless::Vec<u32, PREFETCH_KEYS_MAX> = all.collect();
         let slots = || found.iter().filter_map(|at| self.slots.get(*at as usize));

@@ -48,7 +48,7 @@ impl<S: Storage> LwwMap<S> {
     #[inline]
     pub(crate) fn record(&self, at: u32) -> Option<Record<'_>> {
         if Self::is_packed(at) {
-            return self.packed()?.record(at);
+            return self.keyspace_reader()?.record(at);
         }
         self.slot_record(at)
     }
@@ -65,14 +65,14 @@ impl<S: Storage> LwwMap<S> {
         if !Self::is_packed(at) {
             return self.key_text(at).filter(|key| database_of(key).is_some());
         }
-        let reader = self.packed()?;
+        let reader = self.keyspace_reader()?;
         core::str::from_utf8(reader.key(reader.generation_at(at)?)).ok()
     }
 
     /// Visits the heads of a key in the classes up to `class`. O(1) for each.
     #[inline]
     pub(crate) fn for_each_head(&self, key: &OpenKey<'_>, class: Class, mut visit: impl FnMut(Head)) {
-        let Some(reader) = self.packed() else { return };
+        let Some(reader) = self.keyspace_reader() else { return };
         let mut visit = |generation, it: &Generation<_>| {
             if let Some(kind) = it.kind.filter(|_| class > Class::Head || !it.is_hidden()) {
                 let (deadline_us, members) = (it.deadline_us, it.share.members as usize);
@@ -94,7 +94,7 @@ impl<S: Storage> LwwMap<S> {
     /// The parts of a generation in one class that have a value, even if they are hidden.
     #[inline(always)]
     pub(crate) fn parts(&self, key: &OpenKey<'_>, id: GenerationId, class: Class) -> Option<Parts<'_, S::Texts>> {
-        Some(self.packed()?.parts(self.generation_of(key, id)?, class, || 0..=u32::MAX))
+        Some(self.keyspace_reader()?.parts(self.generation_of(key, id)?, class, || 0..=u32::MAX))
     }
 
     #[inline]
@@ -110,27 +110,28 @@ impl<S: Storage> LwwMap<S> {
         class: Class,
         from: u32,
     ) -> impl Iterator<Item = (u32, Record<'s>)> + use<'s, S> {
-        let found = self.packed().zip(self.generation_of(key, id));
+        let found = self.keyspace_reader().zip(self.generation_of(key, id));
         found.into_iter().flat_map(move |(reader, generation)| reader.parts_from(generation, class, from))
     }
 
     /// Whether any field has a head or an increment.
     #[inline]
     pub(crate) fn has_field_parts(&self) -> bool {
-        self.packed_totals().field_parts > 0
+        self.keyspace_totals().field_parts > 0
     }
 
     /// The heads and increments that the field with this encoded name has in a generation.
     #[inline]
     pub(crate) fn field_parts<'s>(&'s self, generation: u32, name: &[u8]) -> Option<impl Iterator<Item = Record<'s>>> {
-        let parts = self.packed()?.parts(generation, Class::Field, || scan_position(name)..=scan_position(name));
+        let parts =
+            self.keyspace_reader()?.parts(generation, Class::Field, || scan_position(name)..=scan_position(name));
         Some(parts.filter(move |part| name_in(part.name) == name))
     }
 
     /// The queue of a packed entry. Of a visible generation, only the head is queued.
     #[inline(never)]
     pub(in crate::replicated::map) fn packed_stage(&self, at: u32) -> Option<(Stage, u64)> {
-        let reader = self.packed()?;
+        let reader = self.keyspace_reader()?;
         let (it, is_head) = (reader.generation_at(at)?, Some(at) == reader.packed.generation_of(at).map(first_page));
         let has_value = || is_head && it.kind.is_some() || reader.record(at).is_some_and(|it| it.value.is_some());
         it.stage().filter(|_| (is_head || it.is_hidden()) && has_value())
@@ -143,7 +144,7 @@ impl<S: Storage> LwwMap<S> {
         stage: Stage,
         slot: Option<(u32, u64)>,
     ) -> Option<(u32, u64)> {
-        let reader = self.packed()?;
+        let reader = self.keyspace_reader()?;
         let first = reader.packed.queue(stage).next().filter(|first| slot.is_none_or(|slot| first.1 < slot.1));
         first.and_then(|(generation, time_us)| Some((reader.first_value(generation)?, time_us)))
     }
@@ -151,7 +152,8 @@ impl<S: Storage> LwwMap<S> {
     /// The visible roots and heads that have a deadline, earliest first.
     pub(crate) fn expiring_anchors(&self) -> impl Iterator<Item = u32> {
         let mut slots = self.expiring_slots().peekable();
-        let mut heads = self.packed().into_iter().flat_map(|reader| reader.packed.queue(Stage::Expiring)).peekable();
+        let mut heads =
+            self.keyspace_reader().into_iter().flat_map(|reader| reader.packed.queue(Stage::Expiring)).peekable();
         core::iter::from_fn(move || {
             let slot_us = slots.peek().and_then(|slot| self.stage(*slot)).map_or(u64::MAX, |(_, time_us)| time_us);
             heads
@@ -163,12 +165,16 @@ impl<S: Storage> LwwMap<S> {
 
     /// A row's first packed entry with a sequence number of at least `seq`, and that number.
     #[inline]
-    pub(in crate::replicated::map) fn first_packed(&self, row: RowId, seq: u64) -> Option<(u64, u32)> {
-        self.packed().filter(|reader| !reader.packed.is_empty())?.packed.first_in_row(row.0, seq, 0)
+    pub(in crate::replicated::map) fn first_keyspace_entry(&self, row: RowId, seq: u64) -> Option<(u64, u32)> {
+        self.keyspace_reader().filter(|reader| !reader.packed.is_empty())?.packed.first_in_row(row.0, seq, 0)
     }
 
     /// A position in a row, from its next slot and its next packed entry. `step` is 1 more than the later one, or 0.
-    pub(in crate::replicated::map) fn position(&self, slot: Option<u32>, packed: Option<(u64, u32)>) -> Option<At> {
+    pub(in crate::replicated::map) fn keyspace_position(
+        &self,
+        slot: Option<u32>,
+        packed: Option<(u64, u32)>,
+    ) -> Option<At> {
         let slot = slot.and_then(|at| Some((self.dot(at)?.seq, at)));
         let (first, later) =
             if slot.zip(packed).is_some_and(|(slot, packed)| packed < slot) { (packed, slot) } else { (slot, packed) };
@@ -177,14 +183,16 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// [`Replicated::next`](crate::replicated::Replicated::next) in a row with packed entries.
-    pub(in crate::replicated::map) fn next_position(&self, At { slot: at, step }: At) -> Option<At> {
-        let (reader, later) = (self.packed()?, step.checked_sub(1));
+    pub(in crate::replicated::map) fn next_keyspace_position(&self, At { slot: at, step }: At) -> Option<At> {
+        let (reader, later) = (self.keyspace_reader()?, step.checked_sub(1));
         if !Self::is_packed(at) {
-            return self
-                .position(Ends::next(&self.slots, at), later.and_then(|at| Some((reader.record(at)?.dot.seq, at))));
+            return self.keyspace_position(
+                Ends::next(&self.slots, at),
+                later.and_then(|at| Some((reader.record(at)?.dot.seq, at))),
+            );
         }
         let dot = reader.record(at)?.dot;
-        self.position(later, reader.packed.first_in_row(dot.row.0, dot.seq, at + 1))
+        self.keyspace_position(later, reader.packed.first_in_row(dot.row.0, dot.seq, at + 1))
     }
 
     /// A value as entries have it. A binary one is kept until the map is next given the time.
@@ -205,12 +213,12 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// The packed entries that [`LwwMap::stored`] returns.
-    pub(in crate::replicated::map) fn stored_packed(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
+    pub(in crate::replicated::map) fn stored_in_keyspace(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, u64)> {
         let entries = self
-            .packed()
+            .keyspace_reader()
             .into_iter()
             .flat_map(|reader| (0..reader.packed.generations()).flat_map(move |generation| reader.entries(generation)));
-        let visible = entries.filter(|record| !self.is_gone(record.at));
+        let visible = entries.filter(|record| !self.is_gone_in_keyspace(record.at));
         visible
             .filter_map(|record| Some((self.key_text_form(&record)?, self.text_form(record.value?), record.stamp_us)))
     }
@@ -218,7 +226,7 @@ impl<S: Storage> LwwMap<S> {
     /// Slots and generations are numbered together for scans: even *places* are slots, and odd ones generations. This
     /// returns the number of places.
     pub(crate) fn place_count(&self) -> u32 {
-        2 * self.slots().max(self.packed().map_or(0, |reader| reader.packed.generations()))
+        2 * self.slots().max(self.keyspace_reader().map_or(0, |reader| reader.packed.generations()))
     }
 
     /// The slot or the head in a place.
@@ -232,7 +240,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// The place of a slot, or of a packed entry's generation.
     pub(crate) fn place_of(&self, at: u32) -> Option<u32> {
-        if Self::is_packed(at) { Some(2 * self.packed()?.packed.generation_of(at)? + 1) } else { Some(2 * at) }
+        if Self::is_packed(at) { Some(2 * self.keyspace_reader()?.packed.generation_of(at)? + 1) } else { Some(2 * at) }
     }
 
     fn charges(&self, Usage { entries, key_bytes, bytes }: Usage) -> [usize; 3] {
@@ -250,12 +258,12 @@ impl<S: Storage> LwwMap<S> {
             let (key, charges) = (slot.key.get(&self.texts)?, self.charges(Usage::entry(key_bytes, value_bytes)));
             return Some(Occupant { key, is_head: false, is_visible: self.is_shown(at), entries: 1, charges });
         }
-        let reader = self.packed()?;
+        let reader = self.keyspace_reader()?;
         let it = reader.generation_at(at)?;
         Some(Occupant {
             key: Value::Text(self.typed_key(at)?),
             is_head: it.kind.is_some(),
-            is_visible: it.share.values > 0 && !it.is_hidden() && !self.is_gone(at),
+            is_visible: it.share.values > 0 && !it.is_hidden() && !self.is_gone_in_keyspace(at),
             entries: it.share.values as usize,
             charges: self.charges(reader.packed.usage(it)),
         })
@@ -272,19 +280,19 @@ impl<S: Storage> LwwMap<S> {
     /// The number of tombstones of heads and parts, and their [charges](Occupant::charges).
     #[must_use]
     pub fn packed_tombstones(&self) -> (usize, [usize; 3]) {
-        (self.packed_totals().tombstones, self.charges(self.packed_totals().buried))
+        (self.keyspace_totals().tombstones, self.charges(self.keyspace_totals().buried))
     }
 
     #[doc(hidden)]
     /// The number of entries, including tombstones and hidden ones, however they are charged.
     #[must_use]
     pub fn stored_entries(&self) -> usize {
-        self.slots.len() - self.free.len as usize + self.packed_totals().entries
+        self.slots.len() - self.free.len as usize + self.keyspace_totals().entries
     }
 
     /// The typed key and the id of the generation in a place.
     pub(crate) fn generation_in(&self, place: u32) -> Option<(&str, GenerationId)> {
         let at = Self::at_place(place).filter(|at| Self::is_packed(*at))?;
-        Some((self.typed_key(at)?, self.packed()?.generation_at(at)?.id()))
+        Some((self.typed_key(at)?, self.keyspace_reader()?.generation_at(at)?.id()))
     }
 }

@@ -28,7 +28,7 @@ impl<S: Storage> LwwMap<S> {
     /// Starts at the first entry of a row after a sequence number. `None` at feature level 0, which stores only text.
     #[inline]
     pub(crate) fn walk(&self, row: RowId, after: u64) -> Option<Walk<'_, S>> {
-        let mut later_parts = self.packed()?.packed.row_after(row.0, after);
+        let mut later_parts = self.keyspace_reader()?.packed.row_after(row.0, after);
         let slot = self.with_seq(self.ends.get(row.at()).and_then(|ends| ends.seek(&self.slots, after)));
         Some(Walk { map: self, slot, part: later_parts.next(), later_parts, key: Vec::new(), value: String::new() })
     }
@@ -51,7 +51,7 @@ impl<S: Storage> Walk<'_, S> {
         let (map, record) = (self.map, self.map.record(at)?);
         let (key, deadline_us) = if LwwMap::<S>::is_packed(at) {
             self.part = self.later_parts.next();
-            let reader = map.packed()?;
+            let reader = map.keyspace_reader()?;
             encode_full_key_into(&mut self.key, reader.key(reader.generation_at(at)?), record.id, record.name);
             (Value::Text(core::str::from_utf8(&self.key).ok()?), map.packed_deadline(&record))
         } else {

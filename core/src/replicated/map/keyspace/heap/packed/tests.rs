@@ -115,7 +115,7 @@ fn packed_entries_are_sent_summed_and_counted_like_opaque_ones() {
             packed.store.map.free_dead(&packed.causality, at.slot);
         }
         assert_eq!(summary(&packed.store.map), summary(&replica(2).store.map), "seed {seed}");
-        let store = packed.store.map.packed().unwrap().packed;
+        let store = packed.store.map.keyspace_reader().unwrap().packed;
         assert!(store.is_empty() && store.directory.is_empty() && store.pages.used() == 0 && store.unlisted == 0);
     }
 }
