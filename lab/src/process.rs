@@ -11,10 +11,13 @@ pub(crate) mod conversation;
 mod examine;
 mod stderr;
 mod stdin;
+#[cfg(test)]
+pub(crate) mod testing;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
+use std::ops::ControlFlow;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
@@ -164,7 +167,16 @@ struct Processes<'a, 'b> {
 ///
 /// # Errors
 /// The program cannot be started, or a log cannot be written. Any started processes have been killed.
-pub fn run(mut bench: Bench, program: &Program, output: &mut Output<'_>) -> io::Result<(Settings, History, Trace)> {
+pub fn run(bench: Bench, program: &Program, output: &mut Output<'_>) -> io::Result<(Settings, History, Trace)> {
+    run_with(bench, program, output, Processes::run)
+}
+
+fn run_with<'a, 'b>(
+    mut bench: Bench,
+    program: &'a Program,
+    output: &'a mut Output<'b>,
+    event_loop: impl FnOnce(&mut Processes<'a, 'b>, &mut Bench, &Receiver<Line>) -> io::Result<()>,
+) -> io::Result<(Settings, History, Trace)> {
     // Each node takes at least six descriptors.
     rumormill::platform::raise_open_files_limit();
     bench.start_as_in_maelstrom();
@@ -185,7 +197,7 @@ pub fn run(mut bench: Bench, program: &Program, output: &mut Output<'_>) -> io::
         early: Vec::new(),
         began_us: None,
     };
-    processes.run(&mut bench, &from_nodes)?;
+    event_loop(&mut processes, &mut bench, &from_nodes)?;
     (0..nodes).for_each(|node| processes.read_stderr(&mut bench, 0, node, true));
     processes.write_early(0)?;
     processes.examine(&mut bench, &from_nodes);
@@ -216,14 +228,8 @@ impl Processes<'_, '_> {
                 shown = Instant::now();
                 self.children.iter_mut().flatten().for_each(|process| process.stdin.poll());
                 self.clocks.as_ref().map_or(Ok(()), |clocks| clocks.update_drift(now()))?;
-                bench.check_stop_rule();
-                match (self.output.progress)(&bench.progress()) {
-                    Go::On => {}
-                    Go::WithoutClients => bench.stop_clients(now()),
-                    Go::ToTheEnd => {
-                        bench.interrupt(now());
-                        return Ok(());
-                    }
+                if self.poll_stop(bench, now).is_break() {
+                    return Ok(());
                 }
             }
             let due = bench.poll_timeout().unwrap_or(due);
@@ -232,37 +238,58 @@ impl Processes<'_, '_> {
             // The lab itself holds a sender, so the only possible error is a timeout.
             let first = from_nodes.recv_timeout(wait).ok();
             for line in first.into_iter().chain(from_nodes.try_iter().take(MAX_QUEUED_LINES)) {
-                self.take(bench, now(), &line)?;
+                let now = now();
+                self.take(bench, now, &line)?;
+                self.act(bench, now)?;
             }
         }
         (self.output.progress)(&bench.progress());
         Ok(())
     }
 
+    /// Applies the stop rules and the user's interrupts. The rules can take long, so the clock is read after them.
+    fn poll_stop(&mut self, bench: &mut Bench, now: impl Fn() -> Micros) -> ControlFlow<()> {
+        bench.check_stop_rule();
+        match (self.output.progress)(&bench.progress()) {
+            Go::On => {}
+            Go::WithoutClients => bench.stop_clients(now()),
+            Go::ToTheEnd => {
+                bench.interrupt(now());
+                return ControlFlow::Break(());
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
     fn act(&mut self, bench: &mut Bench, now: Micros) -> io::Result<()> {
         while let Some(action) = bench.poll_action() {
-            match action {
-                Action::Start(node) => self.start(node, bench.settings())?,
-                Action::Kill(node) => {
-                    self.read_stderr(bench, now, node, true);
-                    self.kill(node);
-                }
-                Action::Pause(node) => self.signal(node, Signal::STOP),
-                Action::Resume(node) => self.signal(node, Signal::CONT),
-                Action::LoseDisk(node) => self.lose_disk(node)?,
-                Action::Backup(node) => self.data(node).map_or(Ok(()), |data| backup::save(&data))?,
-                Action::Restore(node) => self.data(node).map_or(Ok(()), |data| backup::restore(&data))?,
-                Action::Clock(node, change) => {
-                    self.clocks.as_mut().map_or(Ok(()), |clocks| clocks.change(node, now, change))?;
-                }
-                // `test` rejects plans with this fault.
-                Action::Disk(..) => {}
-                Action::Deliver(node, mut line) => {
-                    self.note_message(bench, now, "->", node, &line)?;
-                    line.push(b'\n');
-                    if let Some(process) = &self.children[node] {
-                        process.stdin.send(line);
-                    }
+            self.execute(bench, now, action)?;
+        }
+        Ok(())
+    }
+
+    fn execute(&mut self, bench: &mut Bench, now: Micros, action: Action) -> io::Result<()> {
+        match action {
+            Action::Start(node) => self.start(node, bench.settings())?,
+            Action::Kill(node) => {
+                self.read_stderr(bench, now, node, true);
+                self.kill(node);
+            }
+            Action::Pause(node) => self.signal(node, Signal::STOP),
+            Action::Resume(node) => self.signal(node, Signal::CONT),
+            Action::LoseDisk(node) => self.lose_disk(node)?,
+            Action::Backup(node) => self.data(node).map_or(Ok(()), |data| backup::save(&data))?,
+            Action::Restore(node) => self.data(node).map_or(Ok(()), |data| backup::restore(&data))?,
+            Action::Clock(node, change) => {
+                self.clocks.as_mut().map_or(Ok(()), |clocks| clocks.change(node, now, change))?;
+            }
+            // `test` rejects plans with this fault.
+            Action::Disk(..) => {}
+            Action::Deliver(node, mut line) => {
+                self.note_message(bench, now, "->", node, &line)?;
+                line.push(b'\n');
+                if let Some(process) = &self.children[node] {
+                    process.stdin.send(line);
                 }
             }
         }
@@ -289,7 +316,7 @@ impl Processes<'_, '_> {
                 bench.handle_exit(now, line.node, &how);
             }
         }
-        self.act(bench, now)
+        Ok(())
     }
 
     fn read_stderr(&mut self, bench: &mut Bench, now: Micros, node: usize, has_ended: bool) {

@@ -13,6 +13,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 /// Starts counting Ctrl-C presses.
 pub(super) fn listen() -> Result<Arc<AtomicUsize>, String> {
+    // Ctrl-C must still end a test binary.
+    if cfg!(test) {
+        return Ok(Arc::default());
+    }
+
     let failed = |error: std::io::Error| format!("cannot install the Ctrl-C handler: {error}");
     let (pressed, ends) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     signal_hook::flag::register_conditional_shutdown(SIGINT, 130, Arc::clone(&ends)).map_err(failed)?;

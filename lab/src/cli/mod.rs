@@ -8,6 +8,8 @@ mod coverage;
 mod executable;
 mod experiment;
 mod explore;
+#[cfg_attr(test, path = "tests/host.rs")]
+mod host;
 mod interrupt;
 mod log_node;
 mod maelstrom;
@@ -20,6 +22,8 @@ mod sim;
 mod summary;
 mod sweep;
 mod test;
+#[cfg(test)]
+mod tests;
 mod units;
 mod window;
 
@@ -140,7 +144,7 @@ pub fn main() -> ExitCode {
 }
 
 fn run() -> Result<ExitCode, String> {
-    let (words, notes) = maelstrom::translate(std::env::args_os().collect())?;
+    let (words, notes) = maelstrom::translate(host::args_os().collect())?;
     notes.iter().for_each(|note| eprintln!("note: {note}"));
     let done = match Lab::try_parse_from(&words)
         .map_err(|error| bare_argument(&error, &words).unwrap_or_else(|| error.exit()))?
@@ -207,7 +211,7 @@ fn this_command() -> String {
 
 /// Like [`this_command`], with the seed that the lab has drawn if the user gave none.
 fn this_command_with(drawn_seed: Option<u64>) -> String {
-    let mut words: Vec<String> = std::env::args_os().skip(1).map(|word| quoted(&word.to_string_lossy())).collect();
+    let mut words: Vec<String> = host::args_os().skip(1).map(|word| quoted(&word.to_string_lossy())).collect();
     let end_of_options = words.iter().position(|word| word == "--").unwrap_or(words.len());
     words.splice(end_of_options..end_of_options, drawn_seed.map(|seed| format!("--seed {seed}")));
     format!("rumormill-lab {}", words.join(" "))

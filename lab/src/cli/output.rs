@@ -1,10 +1,11 @@
 //! Output that the subcommands share: stdout and the results folder.
 
 use std::fs;
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use super::host;
 use crate::settings::Settings;
 
 /// Points `latest` at this run's results. The link is only a convenience, so errors are ignored.
@@ -18,18 +19,18 @@ pub(super) fn link_latest(results: &Path, folder: &Path) {
 
 /// Prints to stdout, ignoring a closed pipe.
 pub(super) fn print(text: &str) -> Result<(), String> {
-    match io::stdout().write_all(text.as_bytes()) {
+    match host::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(format!("stdout: {error}")),
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
 pub(super) fn is_coloured() -> bool {
-    io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none()
+    host::is_terminal() && std::env::var_os("NO_COLOR").is_none()
 }
 
 pub(super) fn width() -> u16 {
-    comfy_table::Table::new().width().unwrap_or(100).clamp(60, 120)
+    comfy_table::Table::new().width().filter(|_| host::is_terminal()).unwrap_or(100).clamp(60, 120)
 }
 
 /// The number of rows that a text takes in a terminal, which wraps long lines.

@@ -41,7 +41,7 @@ pub(super) fn read(options: &ReplayOptions) -> Result<Option<Recording>, String>
 /// options that select the program.
 pub(super) fn with_recorded<T: Args>(recording: &Recording, program: &Program) -> Result<T, String> {
     // Skip the program name and the subcommand.
-    let (given, _) = maelstrom::translate(std::env::args_os().collect())?;
+    let (given, _) = maelstrom::translate(super::host::args_os().collect())?;
     merged(recording, program, given.get(2..).unwrap_or_default())
 }
 

@@ -16,7 +16,7 @@ use super::interrupt;
 use super::options::RunOptions;
 use super::output::{is_coloured, link_latest, new_folder, print, width};
 use super::shrink::{self, Time, Trials};
-use super::{End, fresh_seed, replay, this_command, this_command_with};
+use super::{End, fresh_seed, host, replay, this_command, this_command_with};
 use crate::bench::{Bench, Progress};
 use crate::check::trial_is_over;
 use crate::check::view::View;
@@ -367,7 +367,7 @@ fn run_in(
     let messages = messages.map(|messages| messages as &mut dyn io::Write);
     let faketime = process::faketime();
     let faketime = faketime.as_deref();
-    process::run(bench, program, &mut Output { logs: &logs, data, faketime, show_stderr, messages, progress })
+    host::run_processes(bench, program, &mut Output { logs: &logs, data, faketime, show_stderr, messages, progress })
 }
 
 /// With `--shrink`, searches for the fewest events that reproduce the failure.

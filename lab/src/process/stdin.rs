@@ -53,6 +53,14 @@ impl Stdin {
         }
     }
 
+    /// Waits until this many bytes in all have been written to the pipe.
+    #[cfg(test)]
+    pub(super) fn wait_until_written(&self, bytes: u64) {
+        while self.written_bytes.load(Ordering::SeqCst) < bytes {
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+
     /// The time since the process last read. `None` if it never did.
     pub(super) fn idle(&mut self) -> Option<Duration> {
         self.poll();

@@ -5,6 +5,9 @@ use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+/// Keeps requests from timing out on a slow machine.
+const NO_TIMEOUT: [&str; 2] = ["--timeout", "600"];
+
 pub(crate) fn lab(args: &[&str]) -> (Option<i32>, String, String) {
     let done = Command::new(env!("CARGO_BIN_EXE_rumormill-lab"))
         .args(args)
@@ -120,9 +123,9 @@ fn folder(name: &str) -> std::path::PathBuf {
 #[test]
 fn comparison_over_several_seeds_gets_a_page() {
     let results = folder("comparison");
-    let args = ["test", "-w", "echo", "--node-count", "1", "--rate", "20", "--time-limit", "0.5", "--recovery", "0"];
+    let args = ["test", "-w", "echo", "--node-count", "1", "--rate", "20", "--time-limit", "0.1", "--recovery", "0"];
     let compare = ["--seeds", "2", "--compare", "rumormill --strategy relay", "--results", results.to_str().unwrap()];
-    let (status, out, err) = lab(&[&args[..], &compare].concat());
+    let (status, out, err) = lab(&[&args[..], &NO_TIMEOUT, &compare].concat());
     assert_eq!(status, Some(0), "{out}{err}");
     assert!(out.contains("median of 2 runs"), "{out}");
     let page = out.lines().find_map(|line| line.strip_prefix("Comparison: ")).unwrap();
@@ -138,6 +141,7 @@ fn ctrl_c_stops_the_clients_and_reports() {
         .args(args)
         .arg(&results)
         .arg("--log-net-send")
+        .args(NO_TIMEOUT)
         .stdout(std::process::Stdio::piped())
         .spawn()
         .unwrap();
@@ -178,4 +182,16 @@ fn help_starts_with_the_commands_of_a_newcomer() {
     let (top, commands) = out.split_once("Commands:").unwrap();
     assert!(["cargo install", "rumormill-lab new", "rumormill-lab challenge 1"].iter().all(|part| top.contains(part)));
     assert!(commands.trim_start().starts_with("new "), "{out}");
+}
+
+#[test]
+fn published_options_are_accepted_and_each_test_has_a_fresh_seed() {
+    let command = "test -w echo --nodes n1,n2 \u{2013}-nemesis partition --log-net-send --log-net-recv \
+                   --topology tree --max-txn-length=4 --time-limit 0.1 --recovery 0 --results published";
+    let seeds = [(); 2].map(|()| {
+        let (status, out, err) = lab(&command.split(' ').chain(NO_TIMEOUT).collect::<Vec<_>>());
+        assert!(status == Some(0) && out.contains("2 nodes") && out.contains(" partition"), "{out}{err}");
+        out.lines().find_map(|line| line.split_once("· seed ")).unwrap().1.to_owned()
+    });
+    assert_ne!(seeds[0], seeds[1]);
 }

@@ -42,6 +42,7 @@ fn fanout_judges_each_setting() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn counter_reaches_the_sum_of_its_increments() {
     assert_agree(&experiment("counter"), "final value");
 }

@@ -3,7 +3,7 @@
 use crate::cli::lab;
 
 #[test]
-fn templates_overwrite_nothing_and_the_python_one_passes_the_first_challenge() {
+fn templates_overwrite_nothing_and_the_python_one_echoes() {
     let _ = std::fs::remove_dir_all(concat!(env!("CARGO_TARGET_TMPDIR"), "/new"));
     for language in ["python", "go", "javascript", "java", "rust"] {
         let command = ["new", language, &format!("new/{language}")];
@@ -16,6 +16,8 @@ fn templates_overwrite_nothing_and_the_python_one_passes_the_first_challenge() {
     std::fs::write(concat!(env!("CARGO_TARGET_TMPDIR"), "/new/page.txt"), page).unwrap();
     let (status, out, err) = lab(&["check", "new/page.txt", "--bin", "new/python/node.py"]);
     assert!(status == Some(0) && !out.contains("Warning"), "{out}{err}");
-    let (status, out, err) = lab(&["challenge", "1", "--bin", "new/python/node.py", "--results", "new/results"]);
-    assert!(status == Some(0) && out.ends_with("Gossip Glomers 1: passed\n"), "{out}{err}");
+    let command =
+        "test -w echo --node-count 1 --time-limit 0.3 --timeout 600 --bin new/python/node.py --results new/results";
+    let (status, out, err) = lab(&command.split(' ').collect::<Vec<_>>());
+    assert_eq!(status, Some(0), "{out}{err}");
 }

@@ -1,21 +1,12 @@
 //! A failure has one symptom, its evidence and its cause.
 
-use crate::cli::lab;
-use crate::learners::run;
-use crate::maelstrom::{FLOOD, result_file};
-use crate::unfinished::assert_contains;
-
-fn run_mistake(mistake: &str, command: &str) -> (Option<i32>, String, String) {
-    let node = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/nodes/mistakes.py");
-    let command = format!("{command} --results learners/{mistake} --bin python3 -- -IS");
-    lab(&command.split(' ').chain([node, mistake]).collect::<Vec<_>>())
-}
+use super::*;
 
 /// Runs a node of `mistakes.py` that must fail, and checks the output. Returns its number of lines.
 fn fails(mistake: &str, command: &str, parts: &[&str]) -> usize {
-    let (status, out, err) = run_mistake(mistake, command);
-    assert_eq!(status, Some(1), "{out}{err}");
-    assert_contains(&out.split_whitespace().collect::<Vec<_>>().join(" "), parts);
+    let (status, out) = run_with_status(mistake, command, &source_of("mistakes.py"));
+    assert_eq!(status, ExitCode::from(1), "{out}");
+    assert_contains(&one_line(&out), parts);
     out.lines().count()
 }
 
@@ -30,7 +21,7 @@ fn an_irreversible_failure_ends_a_challenge_early_and_fits_on_a_screen() {
         let verdict = format!("Gossip Glomers {id}: not passed");
         assert!(fails(mistake, &format!("challenge {id}"), &[cause, &format!("{verdict} To reproduce")]) <= 25);
         let page = result_file(mistake, "report.html");
-        assert_contains(&page, &[&format!("challenge {id} --results learners/{mistake} --bin python3 --seed ")]);
+        assert_contains(&page, &[&format!("challenge {id} --seed 0 --results ")]);
         assert_contains(page.split_once("</header>").unwrap().0, &["verdict bad", &verdict, cause]);
         let results: serde_json::Value = result_file(mistake, "results.json").parse().unwrap();
         assert!(results["settings"]["time_limit_us"].as_u64().unwrap() < 20_000_000, "{mistake} got the whole load");
@@ -40,16 +31,16 @@ fn an_irreversible_failure_ends_a_challenge_early_and_fits_on_a_screen() {
 
 #[test]
 fn stderr_appears_between_the_messages() {
-    std::fs::write(concat!(env!("CARGO_TARGET_TMPDIR"), "/split.schedule"), "0 partition one n1").unwrap();
-    let command = "test --node-count 2 --write-share 1 --time-limit 0.5 --recovery 10 --schedule split.schedule";
+    fs::write(path("split.schedule"), "0 partition one n1").unwrap();
+    let command = "test --node-count 2 --write-share 1 --time-limit 0.5 --recovery 10 --schedule @split.schedule";
     fails("no_retry", command, &["n0 logs forwarding 0 to n1", "n0 ✗ n1 broadcast 0", "stderr is approximate"]);
-    let output = run("log-stderr", "challenge 3a --log-stderr", &FLOOD.replace("seen or None", "1 / 0"));
-    assert_contains(&output, &["n0: topology", "ZeroDivisionError"]);
+    let output = run("crash", "challenge 3a", &FLOOD.replace("seen or None", "1 / 0"));
+    assert_contains(&output, &["n0 logs", "ZeroDivisionError"]);
 }
 
 #[test]
 fn the_evidence_has_the_key_in_question_and_no_line_that_repeats_a_message() {
-    let (_, out, _) = run_mistake("late_poll", "challenge 5a --seed 1");
+    let (_, out) = run_with_status("late_poll", "challenge 5a", &source_of("mistakes.py"));
     let key = out.split_once("without offset ").unwrap().1.split_once(" of k").unwrap().1.lines().next().unwrap();
     let polls: Vec<&str> = out.lines().filter(|line| line.contains("  poll_ok ")).collect();
     assert!(!polls.is_empty() && polls.iter().all(|poll| poll.contains(&format!("\"{key}\":["))), "{out}");

@@ -1,0 +1,36 @@
+//! Gives each test its own command line and output, and runs its nodes in virtual time.
+
+use std::cell::RefCell;
+use std::ffi::OsString;
+use std::io::{self, Write};
+
+pub(super) use crate::process::testing::run as run_processes;
+
+thread_local! {
+    pub(super) static ARGS: RefCell<Vec<OsString>> = RefCell::default();
+    pub(super) static OUTPUT: RefCell<Vec<u8>> = RefCell::default();
+}
+
+pub(super) fn args_os() -> impl Iterator<Item = OsString> {
+    ARGS.with_borrow(Vec::clone).into_iter()
+}
+
+pub(super) fn is_terminal() -> bool {
+    false
+}
+
+pub(super) fn stdout() -> impl Write {
+    Captured
+}
+
+struct Captured;
+
+impl Write for Captured {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        OUTPUT.with_borrow_mut(|output| output.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,106 @@
+//! Runs whole commands on Python nodes in virtual time, and checks their output.
+
+mod diagnostics;
+mod learners;
+mod maelstrom;
+mod unfinished;
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use super::host::{ARGS, OUTPUT};
+
+const NODES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/nodes");
+
+/// Sends each value once to all peers. It uses a service before it answers `init`, and exits on an unknown request.
+const FLOOD: &str = r#"
+import json, sys
+seen = []
+def send(dest, **body): print(json.dumps({"src": me, "dest": dest, "body": body}), flush=True)
+for message in map(json.loads, sys.stdin):
+    me, body = message["dest"], message["body"]
+    kind, more = body["type"], {}
+    print(kind, file=sys.stderr, flush=True)
+    if kind == "init":
+        init, peers = message, sorted(set(body["node_ids"]) - {me})
+        send("seq-kv", type="write", key=me, value=0, msg_id=1)
+        continue
+    if kind == "write_ok": message, body = init, init["body"]
+    elif kind == "read": more = {"messages": seen or None}
+    elif kind != "topology": seen.append(body["message"])
+    if kind == "broadcast": [send(peer, type="push", message=body["message"]) for peer in peers]
+    if "msg_id" in body: send(message["src"], type=body["type"] + "_ok", in_reply_to=body["msg_id"], **more)
+"#;
+
+/// A temporary folder for the files of one test.
+struct Folder(PathBuf);
+
+impl Folder {
+    fn new() -> Self {
+        let path = std::env::temp_dir().join(format!("lab-{:09}", super::fresh_seed()));
+        fs::create_dir(&path).unwrap();
+        Self(path)
+    }
+}
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+thread_local! {
+    static FOLDER: Folder = Folder::new();
+}
+
+fn path(name: &str) -> PathBuf {
+    FOLDER.with(|folder| folder.0.join(name))
+}
+
+/// Returns the exit status, and the output with any error. In `command`, `@name` is the test's file of that name.
+fn lab(command: &str) -> (ExitCode, String) {
+    let word = |word: &str| word.strip_prefix('@').map_or_else(|| OsString::from(word), |name| path(name).into());
+    ARGS.set(["rumormill-lab"].into_iter().chain(command.split(' ')).map(word).collect());
+
+    let result = super::run();
+    let output = String::from_utf8(OUTPUT.take()).unwrap().replace(path("").to_str().unwrap(), "");
+    match result {
+        Ok(status) => (status, output),
+        Err(error) => (ExitCode::from(2), format!("{output}error: {error}")),
+    }
+}
+
+/// Runs a command on a Python node, which receives `name` as its argument.
+fn run_unseeded(name: &str, command: &str, source: &str) -> (ExitCode, String) {
+    fs::write(path("lockstep.py"), source_of("lockstep.py")).unwrap();
+    fs::write(path("node.py"), source).unwrap();
+    lab(&format!("{command} --results @{name} --bin python3 -- -IS @lockstep.py @node.py {name}"))
+}
+
+fn run_with_status(name: &str, command: &str, source: &str) -> (ExitCode, String) {
+    run_unseeded(name, &format!("{command} --seed 0"), source)
+}
+
+/// Returns the output as one line.
+fn run(name: &str, command: &str, source: &str) -> String {
+    one_line(&run_with_status(name, command, source).1)
+}
+
+fn one_line(output: &str) -> String {
+    output.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+fn source_of(node: &str) -> String {
+    fs::read_to_string(Path::new(NODES).join(node)).unwrap()
+}
+
+fn result_file(name: &str, file: &str) -> String {
+    fs::read_to_string(path(name).join("latest").join(file)).unwrap()
+}
+
+#[track_caller]
+fn assert_contains(output: &str, parts: &[&str]) {
+    parts.iter().for_each(|part| assert!(output.contains(part), "{part} is not in {output}"));
+}
