@@ -6,12 +6,12 @@ use super::figures::quantiles;
 use super::flood::Flood;
 use super::view::View;
 use super::words::{millis, seconds};
-use crate::diagnostic::{Diagnostic, Evidence, Maelstrom};
+use crate::diagnostic::{Evidence, Maelstrom};
 use crate::history::Phase;
 
 /// Warn if the clients invoke less than this fraction of the requested operations.
 const WARN_BELOW: f64 = 0.8;
-/// Below this fraction, a run proves too little to pass a challenge.
+/// Below this fraction, a flood has spoiled the run, and unanswered requests get a warning too.
 const FEW_BELOW: f64 = 0.5;
 /// If clients spend at least this fraction of the time waiting, the replies are what limits the rate.
 const WAIT_THRESHOLD: f64 = 0.5;
@@ -61,7 +61,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         )
     };
     let message = format!("Clients invoked {} of about {wanted:.0} operations. {why}", main.len());
-    let rule = if is_few { Diagnostic::FEW_OPERATIONS } else { "low-rate" };
+    let rule = "low-rate";
     let low = if settings.throughput.is_some() { found.invalid(rule, message) } else { found.warn(rule, message) };
     if !is_lab_late && let Some(slowest) = main.iter().max_by_key(|op| op.completed_us - op.invoked_us) {
         low.evidence =

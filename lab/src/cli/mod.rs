@@ -55,8 +55,8 @@ enum Subcommands {
     New(new::Options),
     /// Runs a Gossip Glomers challenge with its official options, under several partitions if it has any
     ///
-    /// Maelstrom's rules and the challenge's limits decide, if most operations have run and the nodes do not flood the
-    /// lab. Exit status: 0 passed, 1 not passed, 2 could not judge.
+    /// Maelstrom's rules and the challenge's limits decide, unless the nodes flood the lab. Exit status: 0 passed,
+    /// 1 not passed, 2 could not judge.
     Challenge(challenge::Options),
     /// Plays the sample conversations of an exercise page, each with a fresh process
     ///

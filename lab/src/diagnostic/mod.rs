@@ -86,8 +86,6 @@ impl Example {
 impl Diagnostic {
     /// The rule for nodes that send so many messages that they delay everything else.
     pub(crate) const FLOOD: &str = "flood";
-    /// The rule for a run in which the clients invoked less than half of the operations.
-    pub(crate) const FEW_OPERATIONS: &str = "few-operations";
 
     /// The judge fills in the checker.
     pub(crate) fn new(rule: &'static str, validity: Validity, symptom: String) -> Self {

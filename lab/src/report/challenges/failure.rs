@@ -37,8 +37,7 @@ impl Failure {
 }
 
 impl Challenge {
-    /// The verdict on a run that floods the lab, breaks one of Maelstrom's rules, misses a limit, or has too few
-    /// operations.
+    /// The verdict on a run that floods the lab, breaks one of Maelstrom's rules, or misses a limit.
     pub(crate) fn failure(&self, run: &Report<'_>) -> Option<Failure> {
         if let Some(flood) = run.diagnostics.iter().find(|found| found.is_harmful_flood()) {
             let (diagnostic, reason) = (flood.clone(), flood.symptom.clone());
@@ -55,15 +54,11 @@ impl Challenge {
                 },
             };
             (validity, diagnostic.details.clone(), diagnostic)
-        } else if let Some(limit) = self.limit(run).filter(|limit| limit.verdict == Verdict::Missed) {
+        } else {
+            let limit = self.limit(run).filter(|limit| limit.verdict == Verdict::Missed)?;
             let (diagnostic, is_within_delay) = self.missed(run, &limit);
             is_overloaded |= is_within_delay;
             (Validity::Invalid, limit.details().join(" · "), diagnostic)
-        } else {
-            // Maelstrom accepts such a run, but it proves too little.
-            let mut few = run.diagnostics.iter().find(|found| found.rule == Diagnostic::FEW_OPERATIONS)?.clone();
-            few.append(" A verdict needs at least half of the operations.");
-            (Validity::Unknown, few.symptom.clone(), few)
         };
         let is_excused = is_overloaded && self.is_only_slow(run);
         let validity = if is_excused { Validity::Unknown } else { validity };
@@ -210,9 +205,11 @@ mod tests {
     }
 
     #[test]
-    fn a_challenge_is_not_judged_if_most_operations_never_ran() {
-        let verdict = |operations| screen(3, run_of_3b(operations, 0, |_| String::new())).0;
-        assert_eq!([99, 100].map(verdict), [Validity::Unknown, Validity::Valid]);
+    fn few_operations_are_only_a_warning() {
+        let mut run = run_of_3b(20, 0, |_| String::new());
+        run.trace.lateness.worst_us = 0;
+        let (validity, text) = screen(3, run);
+        assert!(validity == Validity::Valid && text.contains("invoked 20 of about 200 operations"), "{text}");
     }
 
     #[test]
