@@ -72,3 +72,14 @@ fn the_command_of_a_failed_challenge_has_the_seed_that_was_drawn() {
         assert_contains(text, &[&format!("--bin python3 --seed {seed} -- ")]);
     }
 }
+
+#[test]
+fn a_new_key_is_polled_from_zero_whatever_offset_is_listed() {
+    for listed in [-1, 99] {
+        let source = source_of("mistakes.py").replace("[at + 1 :]", "[range(99).index(at) :]");
+        let source = source
+            .replace(r#"{"offsets": {}} if"#, &format!(r#"{{"offsets": dict.fromkeys(body["keys"], {listed})}} if"#));
+        let output = run("late_poll", "test -w kafka --node-count 1 --rate 500 --time-limit 1", &source);
+        assert!(output.starts_with("VALID") && output.contains("never committed"), "{output}");
+    }
+}

@@ -118,10 +118,10 @@ impl Calls for Readers {
                 let read = self.receive(op.client, messages);
                 return (!read.is_empty()).then_some(Call::Commit(read));
             }
-            (Call::Committed(keys), Answer::Offsets(committed)) => {
+            // Maelstrom looks for a key in the body of the reply, not in its `offsets`, and so starts a new key at 0.
+            (Call::Committed(keys), Answer::Offsets(_)) => {
                 let before = self.positions.remove(&op.client).unwrap_or_default();
-                let committed: BTreeMap<u64, i64> = committed.iter().copied().collect();
-                let from = |key: &u64| before.get(key).or_else(|| committed.get(key)).copied().unwrap_or(0);
+                let from = |key: &u64| before.get(key).copied().unwrap_or(0);
                 self.positions.insert(op.client, keys.iter().map(|key| (*key, from(key))).collect());
             }
             _ => {}
