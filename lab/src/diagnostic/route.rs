@@ -16,6 +16,10 @@ pub(crate) struct Learning {
     pub from_messages: BTreeSet<usize>,
     /// Whether a node returns a value that the lab saw in no message to it. Some values then travel unseen.
     pub is_unexplained: bool,
+    /// Whether a node got a value from a peer that had it from another node.
+    pub is_forwarded: bool,
+    /// The last message that brought its receiver a new value.
+    pub latest: Option<usize>,
 }
 
 impl Learning {
@@ -37,17 +41,19 @@ impl Learning {
                 values.to_vec().into_iter().filter(|value| is_added(*value) && !added.contains(&(*value, node)));
             unexplained.extend(foreign.map(|value| (node, value)));
         }
-        let mut from_messages = BTreeSet::new();
+        let mut learning = Self::default();
         for (at, message) in trace.messages.iter().enumerate() {
             let (node, has_arrived) = (message.to as usize, matches!(trace.journeys.end(at), Some((End::Arrived, _))));
             for (first, last) in trace.journeys.values(at).filter(|_| has_arrived).into_iter().flatten() {
                 while let Some(&found) = unexplained.range((node, first)..=(node, last)).next() {
                     unexplained.remove(&found);
-                    from_messages.insert(node);
+                    learning.from_messages.insert(node);
+                    learning.is_forwarded |= !added.contains(&(found.1, message.from as usize));
+                    learning.latest = Some(at);
                 }
             }
         }
-        Self { from_messages, is_unexplained: !unexplained.is_empty() }
+        Self { is_unexplained: !unexplained.is_empty(), ..learning }
     }
 
     /// Whether nodes learn values from each other, and only from messages in which the lab sees them.
@@ -86,6 +92,12 @@ impl<'a> Spread<'a> {
             }
         }
         Some(Self { trace, add, carriers, reached })
+    }
+
+    /// Whether a node that had the value from a peer sent it to a third node.
+    pub(crate) fn is_forwarded(&self) -> bool {
+        let mut sent = self.carriers.iter().map(|(at, _)| &self.trace.messages[*at]);
+        sent.any(|sent| self.reached[&(sent.from as usize)].1.is_some() && sent.to as usize != self.add.node)
     }
 
     /// The messages by which the value first came to a node, each with the time for which its sender kept the value.

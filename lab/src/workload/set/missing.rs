@@ -20,6 +20,8 @@ const MAX_TRACED: usize = 10;
 const MAX_ATTEMPTS: usize = 3;
 /// The time that a node gets to store a value from a message.
 const STORE_TIMEOUT_US: Micros = SECOND;
+/// Values are still spreading if a node receives a new one this shortly before the final reads.
+const STILL_SPREADING_US: Micros = SECOND;
 
 /// Picks one of the values, preferably one with a known cause. `read` is the operation that misses them.
 pub(super) fn explain(view: &View<'_>, node: usize, values: &[i64], read: Option<usize>) -> Example {
@@ -77,9 +79,9 @@ fn follow(view: &View<'_>, learning: &Learning, node: usize, value: i64, read: O
         && trace.messages.len().checked_sub(1).is_none_or(|last| trace.journeys.values(last).is_some());
     let Some(last) = drops.last().map(|(message, _)| &trace.messages[*message]) else {
         let sent = spread.carriers.iter().take(MAX_ATTEMPTS).map(|(message, _)| Event::Message(*message));
-        let receivers = spread.carriers.iter().map(|(message, _)| receiver(*message)).collect();
-        let cause = view.no_replication().or_else(|| never_sent(view, learning, node, value, &receivers));
-        return Some((evidence.with(sent), cause.filter(|_| is_certain)));
+        let (more, cause) = never_sent(view, learning, &spread, node, value);
+        let cause = view.no_replication().or(cause);
+        return Some((evidence.supported_by(more).with(sent), cause.filter(|_| is_certain)));
     };
     let heal = trace.faults.iter().position(|event| event.what == FaultChange::Heal && event.at_us >= last.sent_us);
     let heal = heal.filter(|_| drops.iter().all(|(_, end)| *end == End::Cut));
@@ -116,17 +118,35 @@ fn ignored(view: &View<'_>, learning: &Learning, spread: &Spread<'_>, node: usiz
     Some((evidence, is_certain.then_some(cause)))
 }
 
-/// The cause if the lab can read the messages, and none carried this value to the node.
-fn never_sent(view: &View<'_>, learning: &Learning, node: usize, value: i64, to: &BTreeSet<usize>) -> Option<String> {
-    let others = examples(to.iter().map(|other| view.node(*other)));
+/// Explains a value that no message carried to the node, if the lab can read the messages.
+fn never_sent(view: &View<'_>, learning: &Learning, spread: &Spread<'_>, node: usize, value: i64) -> Explanation {
+    if !learning.is_visible() || !never_arrived(view, node, value) {
+        return Explanation::default();
+    }
+
+    let trace = view.trace;
+    let name = view.node(node);
+    if let Some(late) = learning.latest.filter(|at| trace.messages[*at].sent_us + STILL_SPREADING_US >= trace.final_us)
+    {
+        let cause = format!(
+            "values were still spreading at the final reads, and no node had sent {value} to {name} yet. Send more \
+             often, or several values in one message."
+        );
+        return (Evidence::default().noted(Event::Message(late), "still new to its receiver"), Some(cause));
+    }
+
+    let receivers: BTreeSet<u32> = spread.carriers.iter().map(|(at, _)| trace.messages[*at].to).collect();
+    let others = examples(receivers.iter().map(|other| view.node(*other as usize)));
     let others = if others.is_empty() { "nor to any other node".to_owned() } else { format!("only to {others}") };
-    (learning.is_visible() && never_arrived(view, node, value)).then(|| {
-        format!(
-            "no node ever sent {value} to {}, {others}. Forward values from peers too, and if you push to random \
-             peers, also compare sets periodically.",
-            view.node(node)
-        )
-    })
+    let advice = match learning.is_forwarded || spread.is_forwarded() {
+        true => "Check which peers and values your forwarding skips",
+        false => "Forward values from peers too",
+    };
+    let cause = format!(
+        "no node ever sent {value} to {name}, {others}. {advice}, and if you push to random peers, also compare sets \
+         periodically."
+    );
+    (Evidence::default(), Some(cause))
 }
 
 #[cfg(test)]
@@ -156,6 +176,28 @@ mod tests {
         assert!(failure(&[7], &[7]).cause.unwrap().starts_with("no node ever sent 8 to n1"));
         for unreadable in [failure(&[], &[7]), failure(&[], &[])] {
             assert!(unreadable.cause.is_none() && !unreadable.symptom.contains("never reached"), "{unreadable:?}");
+        }
+    }
+
+    #[test]
+    fn forwarding_is_advised_only_if_no_node_forwards() {
+        // 8 stays at n0, and 7 reaches both other nodes.
+        for (sender, at_ms, advice) in [
+            (0, 200, "Forward values from peers too"),
+            (1, 200, "your forwarding skips"),
+            (1, 19_900, "still spreading"),
+        ] {
+            let mut run = Run::new(Workload::Broadcast, 3);
+            run.add(0, 100, 101, 7);
+            run.add(0, 100, 101, 8);
+            run.trace.arrivals.insert(8, vec![101_000, NEVER, NEVER]);
+            run.send(102, (0, 1), r#"{"message":7}"#, End::Arrived);
+            run.send(at_ms, (sender, 2), r#"{"message":7}"#, End::Arrived);
+            run.read(1, 20_000, 20_001, &[7]);
+            run.read(2, 20_000, 20_001, &[7]);
+
+            let cause = run.diagnostic("convergence").cause.unwrap();
+            assert!(cause.contains(advice), "{cause}");
         }
     }
 
