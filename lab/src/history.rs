@@ -252,6 +252,10 @@ impl Op {
         matches!(&self.outcome, Outcome::Info { why } if why == Self::IN_FLIGHT)
     }
 
+    pub(crate) fn timed_out(&self, timeout_us: Micros) -> bool {
+        self.answer().is_none() && self.completed_us >= self.invoked_us + timeout_us
+    }
+
     /// The reply, if the operation was acknowledged.
     #[must_use]
     pub fn answer(&self) -> Option<&Answer> {

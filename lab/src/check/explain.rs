@@ -117,7 +117,7 @@ impl View<'_> {
     }
 
     pub(crate) fn timed_out(&self, op: &Op) -> bool {
-        op.answer().is_none() && op.completed_us >= op.invoked_us + self.settings.timeout_us
+        op.timed_out(self.settings.timeout_us)
     }
 
     /// Explains one of the trace's complaints with the offending line, and the request that led to it.

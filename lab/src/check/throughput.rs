@@ -60,7 +60,16 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             latency.median
         )
     };
-    let message = format!("Clients invoked {} of about {wanted:.0} operations. {why}", main.len());
+    let mut message = format!("Clients invoked {} of about {wanted:.0} operations. {why}", main.len());
+    if let Some(first) = main.iter().find(|op| view.timed_out(op)) {
+        let kind = settings.workload.request(&first.call);
+        message += &format!(
+            " The first to time out was `{kind}` to {} at {}.",
+            view.node(first.node),
+            view.time(first.invoked_us)
+        );
+    }
+
     let rule = "low-rate";
     let low = if settings.throughput.is_some() { found.invalid(rule, message) } else { found.warn(rule, message) };
     if !is_lab_late && let Some(slowest) = main.iter().max_by_key(|op| op.completed_us - op.invoked_us) {

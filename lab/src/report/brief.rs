@@ -25,7 +25,8 @@ pub(crate) fn brief(report: &Report<'_>, lead: &Lead<'_>, width: usize, height: 
         lead.context.iter().flat_map(|found| paragraph(&format!("Warning: {}", found.symptom), MAX_CONTEXT_LINES)),
     );
     let free = height.saturating_sub(symptom.len() + notes.len() + 2).max(MIN_EVIDENCE_LINES);
-    let mut paragraphs = vec![symptom, sequence::terminal(report, &subject.evidence, width, free)];
+    let evidence = sequence::with_first_timeout(report, subject);
+    let mut paragraphs = vec![symptom, sequence::terminal(report, &evidence, width, free)];
     paragraphs.retain(|lines| !lines.is_empty());
     paragraphs.push(notes);
     paragraphs.join(&String::new())

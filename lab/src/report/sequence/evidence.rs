@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use super::super::Run;
-use crate::diagnostic::{Event, Evidence};
+use crate::diagnostic::{Diagnostic, Event, Evidence};
 use crate::settings::{Micros, SECOND};
 use crate::trace::log::{Log, Logged, Party};
 
@@ -22,6 +22,22 @@ pub(super) enum Row {
     Message(usize),
     Fault(usize),
     Stderr(usize),
+}
+
+/// The evidence for a terminal. If no cause is known, it includes the first request that timed out, because a node that
+/// ignores only one type of request is not reported as silent.
+pub(crate) fn with_first_timeout(run: &Run<'_>, subject: &Diagnostic) -> Evidence {
+    let mut evidence = subject.evidence.clone();
+    let mut timeouts = run.history.ops.iter().filter(|op| op.timed_out(run.settings.timeout_us));
+    let Some(first) = timeouts.next().filter(|_| subject.cause.is_none()) else { return evidence };
+    let note = match timeouts.count() {
+        0 => "no reply in time".to_owned(),
+        more => format!("no reply in time; first of {}", more + 1),
+    };
+
+    let request = Event::Request(first.index);
+    evidence.events.retain(|(event, _)| *event != request);
+    evidence.supported_by(Evidence::default().noted(request, note))
 }
 
 /// The messages and faults of the evidence with their notes, the most important first.

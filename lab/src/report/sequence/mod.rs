@@ -21,6 +21,7 @@ use crate::trace::log::{Logged, MAX_LOGGED_BYTES, MAX_LOGGED_MESSAGES, MAX_STDER
 use crate::trace::{End, Trace};
 use evidence::Row;
 
+pub(super) use evidence::with_first_timeout;
 pub(super) use terminal::terminal;
 
 /// The longest bodies are shortened until all fit into this many bytes of the page.
@@ -176,8 +177,9 @@ fn shows_evidence(subject: &Diagnostic) -> bool {
 /// The evidence of a failure, under a heading, in lines of at most `width` characters.
 pub(crate) fn behind_failure(run: &Run<'_>, subject: Option<&Diagnostic>, width: usize) -> Vec<String> {
     let failure = subject.filter(|subject| shows_evidence(subject));
-    let mut lines =
-        failure.map(|failure| terminal(run, &failure.evidence, width, MAX_TERMINAL_LINES)).unwrap_or_default();
+    let mut lines = failure
+        .map(|failure| terminal(run, &with_first_timeout(run, failure), width, MAX_TERMINAL_LINES))
+        .unwrap_or_default();
     if !lines.is_empty() {
         let what = if failure.is_some_and(Diagnostic::only_warns) { "warning" } else { "failure" };
         lines.splice(0..0, [String::new(), format!("The messages behind the {what}:")]);
