@@ -16,6 +16,11 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         let failure = found
             .invalid("never-succeeds", format!("No `{kind}` succeeded: {mistake}. The first went to {node} at {at}."));
         (failure.evidence, failure.cause) = violation.map_or_else(|| view.failed(first), |at| view.violation(at));
+        if violation.is_none() {
+            let keys = view.settings.workload.data_type().keys(&first.call);
+            let keys: String = keys.iter().map(|key| format!(", `{key}`")).collect();
+            failure.append(&format!(" The reply needs the type `{kind}_ok`{keys} and `in_reply_to`."));
+        }
         failure.label = Some(format!("no valid `{kind}_ok`"));
     } else if main.peek().is_none() {
         // The `protocol` checker reports nodes that failed to start.

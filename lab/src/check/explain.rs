@@ -9,12 +9,18 @@ use super::view::View;
 use crate::diagnostic::{Event, Evidence};
 use crate::history::{Call, Op};
 use crate::settings::{Micros, SECOND};
-use crate::trace::Misdeed;
-use crate::trace::log::{Logged, Party};
+use crate::trace::log::{Logged, Party, joined_messages};
 use crate::trace::patterns::ServiceCall;
+use crate::trace::{Complaint, Misdeed};
 
 /// A message that a node sends within this time of a request, or of its reply, is taken to be sent for that request.
 pub(crate) const REACTION_US: Micros = SECOND / 50;
+
+const TOPOLOGY_CAUSE: &str = concat!(
+    "`topology` got no valid reply. ",
+    r#"Answer {"type":"topology","topology":{"n0":["n1"],"n1":["n0"]},"msg_id":1} "#,
+    r#"with {"type":"topology_ok","in_reply_to":1}. A node may ignore these neighbours."#,
+);
 
 /// The evidence of an example, and its cause if that is known.
 pub(crate) type Explanation = (Evidence, Option<String>);
@@ -120,6 +126,22 @@ impl View<'_> {
         op.timed_out(self.settings.timeout_us)
     }
 
+    /// The `topology` request that a complaint is about: the node has answered it wrongly, or not before it exited or
+    /// the time ran out.
+    fn failed_topology(&self, complaint: &Complaint) -> Option<usize> {
+        let earlier = || self.trace.journeys.log.during(0..=complaint.at_us);
+        if ![Misdeed::NoTopology, Misdeed::Exit].contains(&complaint.what) {
+            return None;
+        }
+
+        let node = Party::Server(complaint.node);
+        let mut requests = earlier().filter(|(_, entry)| entry.to == node && entry.from.server().is_none());
+        // It follows `init`.
+        let (at, request) = requests.nth(1).filter(|(_, entry)| entry.json()["type"] == "topology")?;
+        let is_answered = earlier().any(|(_, entry)| entry.to == request.from);
+        (complaint.what == Misdeed::NoTopology || !is_answered).then_some(at)
+    }
+
     /// Explains one of the trace's complaints with the offending line, and the request that led to it.
     pub(crate) fn violation(&self, index: usize) -> Explanation {
         let (complaint, log) = (&self.trace.complaints[index], &self.trace.journeys.log);
@@ -135,7 +157,12 @@ impl View<'_> {
             let input = log.during(0..=at_us).rfind(|(_, entry)| entry.to == node && self.trace.was_delivered(entry));
             Evidence::default().with(input.map(|(at, _)| Event::Logged(at)))
         };
-        let (request, cause) = op.map_or_else(|| (last_input(), None), |op| self.failed(op));
+        let (request, cause) = match (self.failed_topology(complaint), op) {
+            (Some(at), _) => (Evidence::default().with([Event::Logged(at)]), Some(TOPOLOGY_CAUSE.to_owned())),
+            (None, Some(op)) => self.failed(op),
+            (None, None) => (last_input(), None),
+        };
+        let cause = line.and_then(|(_, line)| joined_messages(&line.body)).map(str::to_owned).or(cause);
         let mut evidence =
             Evidence::default().with([Event::Violation(index)]).with(line.map(|(at, _)| Event::Logged(at)));
         evidence.events.extend(request.events);

@@ -35,6 +35,13 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         };
         let first = view.trace.complaints.iter().position(|complaint| complaint.what == what);
         (diagnostic.evidence, diagnostic.cause) = first.map(|first| view.violation(first)).unwrap_or_default();
+        // With the quoted line, a terminal would cut these symptoms. The evidence or the report has that line.
+        if what == Misdeed::TooEarly
+            || matches!(what, Misdeed::NoTopology | Misdeed::MalformedLine) && diagnostic.cause.is_some()
+        {
+            diagnostic.symptom = summarize(view, what, complaints[0]);
+            diagnostic.details.clone_from(&diagnostic.symptom);
+        }
     }
     let kept = view.trace.complaints.len() as u64;
     if view.trace.complaints_total > kept {
@@ -68,6 +75,14 @@ fn describe(view: &View<'_>, what: Misdeed, complaints: &[&Complaint]) -> String
     format!("{node} {violation} at {at}: {detail}{stop}{rest} {consequence}").trim_end().to_owned()
 }
 
+/// Describes a complaint without its time and the line that it quotes.
+fn summarize(view: &View<'_>, what: Misdeed, complaint: &Complaint) -> String {
+    let (violation, consequence) = explanation(what);
+    let reason = complaint.detail.split('{').next().unwrap_or_default().trim_end_matches([':', ' ']);
+    let colon = if reason.is_empty() { "" } else { ": " };
+    format!("{} {violation}{colon}{reason}. {consequence}", view.node(complaint.node))
+}
+
 const MUTED: &str = "Maelstrom would stop reading the node permanently, and every later request to it would time out.";
 
 /// Describes the violation, and how Maelstrom would react.
@@ -80,8 +95,9 @@ fn explanation(what: Misdeed) -> (&'static str, &'static str) {
         }
         Misdeed::UnknownDestination => ("sent a message to an unknown destination", MUTED),
         Misdeed::TooEarly => (
-            "sent a message to a peer before the first message that follows `init`",
-            "That is valid. In rare runs Maelstrom has not started the peer yet, and then stops reading the node.",
+            "started to gossip directly after `init`",
+            "That is valid, but in rare runs Maelstrom has not started the peer yet, and then stops reading the \
+             sender. To be safe, send nothing to peers until the node has received another message.",
         ),
         Misdeed::ExtraKey => (
             "sent a reply with an unexpected key",
@@ -91,10 +107,7 @@ fn explanation(what: Misdeed) -> (&'static str, &'static str) {
             "sent a reply with a missing key or a value of the wrong type",
             "Maelstrom's client would reject the reply and treat the outcome as unknown.",
         ),
-        Misdeed::NoTopology => (
-            "did not answer `topology` with `topology_ok`",
-            "Maelstrom would report a crash: every node must accept `topology`, even if it ignores the neighbours.",
-        ),
+        Misdeed::NoTopology => ("did not answer `topology` with `topology_ok`", "Maelstrom would report a crash."),
         Misdeed::LateReply => (
             "replied to a client that had timed out",
             "In most workloads Maelstrom closes such a client, and the reply makes it stop reading the node.",

@@ -15,6 +15,7 @@ use crate::process::conversation::{Close, Played, play};
 use crate::report::BUILT_IN;
 use crate::report::text::{cut, plural, printable};
 use crate::samples::{self, Case, Page, differences, is_same_reply};
+use crate::trace::log::joined_messages;
 
 const MAX_PAGE_BYTES: u64 = 16 << 20;
 /// The limits of each list in the output.
@@ -119,6 +120,8 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
 fn details(case: &Case, played: &Played, has_passed: bool) -> Vec<String> {
     let mut lines = case.expected.get(played.matched).map(|expected| explain(expected, played)).unwrap_or_default();
     lines.extend(played.failure.iter().map(|failure| format!("  {failure}")));
+    let joined = played.others.iter().find_map(|(line, _)| joined_messages(line.as_bytes()));
+    lines.extend(joined.map(|cause| format!("  {cause}")));
     let more = |count: usize| (count > MAX_LINES).then(|| format!("  and {} more", count - MAX_LINES));
     let mut others: Vec<_> = played.others.iter().collect();
     // Gossip must not displace the replies.

@@ -10,8 +10,7 @@ use super::candidate::{Selection, first};
 use super::output::{link_latest, new_folder, print, width};
 use super::{End, interrupt, parse, sweep, test, this_command, units};
 use crate::process::{Go, exception};
-use crate::report::headline;
-use crate::report::text::wrap;
+use crate::report::text::{printable, wrap};
 use crate::settings::Settings;
 use crate::studies::experiments::{Answer, Driver, broadcast, counter, fanout, kv};
 
@@ -150,10 +149,15 @@ fn with_processes(
             && let Some(tested) = test::trial(options, &settings, &candidate, &stop)?
         {
             test::save(&tested, run, None)?;
-            let trial = tested.run("");
+            let trial = tested.report("", None);
             if trial.history.ops.is_empty() || trial.judgement.operations.iter().any(|kind| kind.ok == 0) {
                 print(&test::report_line(&tested, None))?;
-                return Err(format!("this experiment needs {}. A trial run was {}", kind.requests(), headline(&trial)));
+                let lead = trial.lead();
+                let mut lines = vec![format!("this experiment needs {}.", kind.requests())];
+                lines.push(format!("A trial run was {}. {}", lead.verdict, lead.reason));
+                lines.extend(lead.subject.and_then(|subject| subject.likely_cause()));
+                lines.extend(lead.context.iter().map(|warning| warning.symptom.clone()));
+                return Err(lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n"));
             }
         }
     }

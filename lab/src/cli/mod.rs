@@ -181,8 +181,13 @@ fn bare_argument(error: &clap::Error, words: &[OsString]) -> Option<String> {
     let takes_bin =
         words.get(1).is_some_and(|name| ["challenge", "check", "experiment", "test"].iter().any(|known| name == known));
     let word = quoted(&word);
-    let advice =
-        if takes_bin && !has_bin { format!(" If it is your node, write --bin {word}.") } else { String::new() };
+    let mut advice = String::new();
+    if words.get(1).is_some_and(|name| name == "check") {
+        advice += " `check` takes one page, so run it once for each.";
+    }
+    if takes_bin && !has_bin {
+        advice += &format!(" If it is your node, write --bin {word}.");
+    }
     Some(format!("unexpected argument {word}.{advice} If it is an argument for the node, put it last, after \"--\""))
 }
 

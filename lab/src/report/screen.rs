@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use comfy_table::{Cell, CellAlignment, Color, ContentArrangement, Table, presets};
 
 use super::limits::{Limit, Verdict, limits, maelstrom_failure};
-use super::text::{bytes, count, cut_at_word, ms, pack, percent, plural, printable, ratio, wrap_at_most};
+use super::text::{bytes, count, cut_at_sentence, ms, pack, percent, plural, printable, ratio, wrap_at_most};
 use super::{Lead, Report, Run, facts, sequence};
 use crate::diagnostic::Diagnostic;
 use crate::judgement::{Finding, Quantiles, Validity};
@@ -68,7 +68,7 @@ pub fn headline(run: &Run<'_>) -> String {
     let messages: Vec<String> = worst
         .into_iter()
         .chain(exception)
-        .map(|finding| printable(&cut_at_word(&finding.message, MAX_HEADLINE_CHARS)))
+        .map(|finding| printable(&cut_at_sentence(&finding.message, MAX_HEADLINE_CHARS)))
         .collect();
     if messages.is_empty() { word.to_owned() } else { format!("{word}. {}", messages.join(" ")) }
 }

@@ -135,6 +135,15 @@ pub(crate) fn cut_at_word(text: &str, max: usize) -> String {
     short.rsplit_once(' ').filter(|_| short != text).map_or_else(|| short.clone(), |(words, _)| format!("{words} …"))
 }
 
+/// Like [`cut_at_word`], but ends after a sentence if that keeps at least half as much.
+pub(crate) fn cut_at_sentence(text: &str, max: usize) -> String {
+    let short = cut_at_word(text, max);
+    match short.rfind(". ") {
+        Some(end) if short != text && 2 * end >= short.len() => short[..=end].to_owned(),
+        Some(_) | None => short,
+    }
+}
+
 /// Escapes a string for HTML and XML content and attributes.
 pub(crate) fn escape(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());

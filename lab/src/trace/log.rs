@@ -56,6 +56,14 @@ impl Logged {
     }
 }
 
+/// The cause of a malformed line, if it has one JSON object directly after another.
+pub(crate) fn joined_messages(line: &[u8]) -> Option<&'static str> {
+    let objects = serde_json::Deserializer::from_slice(line).into_iter::<serde_json::Value>();
+    (objects.take(2).flatten().filter(serde_json::Value::is_object).count() == 2).then_some(
+        "two messages are on one line. If several threads send, print each message and its newline under one lock.",
+    )
+}
+
 /// A line of a node's stderr.
 #[derive(Clone, Debug)]
 pub(crate) struct Printed {

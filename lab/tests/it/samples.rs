@@ -50,6 +50,8 @@ fn check_plays_each_case_with_a_fresh_process() {
     check(PAGE, &script("sed -n 8p page.txt; sed -n 7p page.txt"), 1, &["before a line that must precede it"]);
     check(PAGE, &script("cat >/dev/null; echo broken >&2; exit 3"), 1, &["exit status: 3", "stderr: broken"]);
     check(&PAGE.replace("60 s", "50ms"), &script("sleep 999"), 1, &["within 50 ms"]);
+    check(PAGE, &script("echo $(sed -n 7,8p page.txt)"), 1, &["under one lock"]);
+    check(PAGE, &["other.txt"], 2, &["`check` takes one page"]);
     check("Only prose", &[], 2, &["has no cases", "Expected Output"]);
 }
 

@@ -3,6 +3,7 @@
 mod diagnostics;
 mod learners;
 mod maelstrom;
+mod starters;
 mod unfinished;
 
 use std::ffi::OsString;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::answer::{Answer, row};
 use super::observation::{
-    Driver, Observation, audit, elapsed_ms, final_probes, operation_times, polls, require, supports,
+    Driver, NO_SUCH_KEY, Observation, audit, elapsed_ms, final_probes, operation_times, polls, require, supports,
 };
 use crate::bench::{Bench, Probe, Sample};
 use crate::check::figures::quantiles;
@@ -39,8 +39,20 @@ pub(super) struct Figures {
 
 pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, String> {
     let has_txn = supports(settings, driver, "txn", json!({"txn": [["r", 0, null]]}))?;
-    require(settings, driver, "bench_write", json!({"key": encode(0, has_txn), "value": encode(0, has_txn)}))?;
-    require(settings, driver, "kv_read", json!({"key": encode(0, has_txn)}))?;
+    let zero = encode(0, has_txn);
+    let written = json!({"type": "bench_write_ok", "in_reply_to": 1}).to_string();
+    require(settings, driver, "bench_write", &json!({"key": zero, "value": zero}), &written)?;
+
+    let found = json!({"type": "kv_read_ok", "in_reply_to": 1, "value": zero});
+    let missing = json!({"type": "error", "in_reply_to": 1, "code": NO_SUCH_KEY});
+    require(
+        settings,
+        driver,
+        "kv_read",
+        &json!({"key": zero}),
+        &format!("{found}\nIf the key has no value: {missing}"),
+    )?;
+
     let runs = [observe(settings, has_txn, driver)?, observe(&partitioned(settings), has_txn, driver)?];
     let columns = runs.each_ref().map(|run| [Figures::observed(run), Figures::reported(run)]);
     let line = |name: &str, cell: fn(&Figures) -> String| {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::bench::{Bench, Probe, Sample};
 use crate::check::view::View;
@@ -22,7 +22,7 @@ const MAX_POLLED_RECOVERY_US: Micros = 120 * SECOND;
 /// Bounds the width of a node's figure in a table.
 const MAX_REPORTED: f64 = 1e15;
 /// The error code for a key without a value.
-const NO_SUCH_KEY: u64 = 20;
+pub(super) const NO_SUCH_KEY: u64 = 20;
 
 /// A node's count of its messages may be off by this fraction, because it can send more before it is asked.
 const MESSAGE_TOLERANCE: f64 = 0.02;
@@ -87,16 +87,22 @@ pub(super) fn supports(
     Ok(run.samples(kind).any(|sample| sample.reply["type"] == format!("{kind}_ok")))
 }
 
-/// Fails unless the node answers a request that the experiment needs.
+/// Fails unless the node answers a request that the experiment needs. The error shows the request, and `reply`.
 pub(super) fn require(
     settings: &Settings,
     driver: Driver<'_>,
     kind: &'static str,
-    fields: Value,
+    fields: &Value,
+    reply: &str,
 ) -> Result<(), String> {
-    let run = briefly(settings, driver, 0, kind, fields)?;
-    let mistake = run.mistake().filter(|_| run.samples(kind).all(is_rejected));
-    mistake.map_or(Ok(()), |mistake| Err(format!("this experiment needs a node that answers `{kind}`. {mistake}")))
+    let run = briefly(settings, driver, 0, kind, fields.clone())?;
+    let Some(mistake) = run.mistake().filter(|_| run.samples(kind).all(is_rejected)) else { return Ok(()) };
+
+    let mut request = json!({"type": kind, "msg_id": 1});
+    for (key, value) in fields.as_object().into_iter().flatten() {
+        request[key] = value.clone();
+    }
+    Err(format!("this experiment needs a node that answers `{kind}`. {mistake}\nRequest: {request}\nReply:   {reply}"))
 }
 
 /// A run that consists of one request.
