@@ -51,7 +51,7 @@ fn an_extra_key_in_topology_ok_fails_the_challenge() {
 
 #[test]
 fn a_node_that_exits_on_an_optional_request_is_not_blamed() {
-    let output = run("unconfigurable", "experiment fanout", FLOOD);
+    let output = run("unconfigurable", "experiment fanout --node-count 2", FLOOD);
     assert!(output.contains("needs a node that answers `configure`"), "{output}");
 }
 
@@ -69,7 +69,7 @@ fn the_command_of_a_failed_challenge_has_the_seed_that_was_drawn() {
     let (_, output) = run_unseeded("drawn", "challenge 1", FLOOD);
     let seed = output.split_once(", seed ").unwrap().1.split_once(':').unwrap().0;
     for text in [&output, &result_file("drawn", "report.html")] {
-        assert_contains(text, &[&format!("--bin python3 --seed {seed} -- ")]);
+        assert_contains(text, &[&format!("python3 --seed {seed} -- ")]);
     }
 }
 

@@ -9,7 +9,8 @@ mod unfinished;
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
+use std::sync::LazyLock;
 
 use super::host::{ARGS, OUTPUT};
 
@@ -35,6 +36,12 @@ for message in map(json.loads, sys.stdin):
     if "msg_id" in body: send(message["src"], type=body["type"] + "_ok", in_reply_to=body["msg_id"], **more)
 "#;
 
+/// The interpreter itself. `python3` may be a version manager's script, which takes longer than most runs.
+static PYTHON: LazyLock<String> = LazyLock::new(|| {
+    let found = Command::new("python3").args(["-c", "import sys; print(sys.executable, end='')"]).output().unwrap();
+    String::from_utf8(found.stdout).unwrap()
+});
+
 /// A temporary folder for the files of one test.
 struct Folder(PathBuf);
 
@@ -42,6 +49,7 @@ impl Folder {
     fn new() -> Self {
         let path = std::env::temp_dir().join(format!("lab-{:09}", super::fresh_seed()));
         fs::create_dir(&path).unwrap();
+        std::os::unix::fs::symlink(&*PYTHON, path.join("python3")).unwrap();
         Self(path)
     }
 }
@@ -77,7 +85,7 @@ fn lab(command: &str) -> (ExitCode, String) {
 fn run_unseeded(name: &str, command: &str, source: &str) -> (ExitCode, String) {
     fs::write(path("lockstep.py"), source_of("lockstep.py")).unwrap();
     fs::write(path("node.py"), source).unwrap();
-    lab(&format!("{command} --results @{name} --bin python3 -- -IS @lockstep.py @node.py {name}"))
+    lab(&format!("{command} --results @{name} --bin @python3 -- -IS @lockstep.py @node.py {name}"))
 }
 
 fn run_with_status(name: &str, command: &str, source: &str) -> (ExitCode, String) {
