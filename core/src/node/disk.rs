@@ -4,6 +4,7 @@ use super::{Member, Undone};
 use crate::client::{Answer, Application, Problem, ReplyQueue};
 use crate::journal::Batch;
 use crate::output::{Sink, SinkFull};
+use crate::replicated::Bound;
 use crate::time::{Instant, Now};
 
 /// The error for a client whose reply cannot be queued. The requested change may still take effect.
@@ -90,6 +91,18 @@ impl<S: Application> Member<S> {
         let has_no_row = gossip.epoch() != gossip.incarnation();
         gossip.resume_epoch(gossip.incarnation());
         has_no_row
+    }
+
+    /// Rejects valid local changes with the error `why`, until this is called with `None` or a batch becomes durable.
+    #[doc(hidden)]
+    pub fn reject_changes(&mut self, why: Option<Bound>) {
+        self.engine.close_if_full(|| why);
+    }
+
+    /// Makes [`Member::poll_refusal`] report a table that the driver has found to be full.
+    #[doc(hidden)]
+    pub fn note_refusal(&mut self, bound: Bound) {
+        self.engine.full_tables.note(bound);
     }
 
     /// Returns a ticket for this node's latest change. Call it after [`Member::update`] or a similar method has made a
