@@ -48,6 +48,7 @@ impl<S: Application> Member<S> {
                 queue.committed(index, merged);
             }
         });
+
         if is_known {
             self.measure_convergence(now.at);
             self.run_due(now);
@@ -128,7 +129,8 @@ impl<S: Application> Member<S> {
     /// rolled back, and their requests get error 11. New changes get the same error until a batch is durable again. The
     /// next batch is due after one second.
     pub fn handle_disk_full(&mut self, now: Now, number: u64) {
-        if let Some((commit_index, bound)) = self.engine.handle_disk_full(now, number) {
+        let rolled_back = self.engine.handle_disk_full(now, number);
+        if let Some((commit_index, bound)) = rolled_back {
             self.refuse_after(commit_index, Problem::Full(bound));
         }
     }
@@ -167,7 +169,13 @@ impl<S: Application> Member<S> {
     /// would otherwise get error 11.
     #[must_use]
     pub fn is_backlogged(&mut self) -> bool {
-        self.engine.replica.is_stage_full() || self.queue_mut().is_some_and(|queue| queue.is_full().is_some())
+        if self.engine.replica.is_stage_full() {
+            return true;
+        }
+
+        let Some(queue) = self.queue_mut() else { return false };
+        let full = queue.is_full();
+        full.is_some()
     }
 
     /// Whether this incarnation is durable. Peers must not see it before that.
@@ -193,10 +201,20 @@ impl<S: Application> Member<S> {
     /// that is not durable yet. `from` is the index of the last change before the request.
     pub(super) fn wait_for_disk(&mut self, from: u64, now: Instant) {
         let until = self.engine.replica.staged_index();
-        let waits = until > from || self.reply.answer.names_incarnation() && !self.engine.has_logged_start();
-        let Some(protocol) = self.protocol.as_deref_mut().filter(|_| waits) else { return };
-        let payload = &protocol.payload;
-        if protocol.queue.as_deref_mut().is_some_and(|queue| queue.push(&self.reply, payload, (from, until), now)) {
+        let has_staged_changes = until > from;
+        let must_wait =
+            has_staged_changes || (self.reply.answer.names_incarnation() && !self.engine.has_logged_start());
+        if !must_wait {
+            return;
+        }
+
+        let Some(protocol) = self.protocol.as_deref_mut() else { return };
+        let is_queued = match protocol.queue.as_deref_mut() {
+            Some(queue) => queue.push(&self.reply, &protocol.payload, (from, until), now),
+            None => false,
+        };
+
+        if is_queued {
             self.reply_waits = false;
         } else {
             self.reply.answer = Answer::Error(REPLY_QUEUE_FULL);
@@ -207,16 +225,23 @@ impl<S: Application> Member<S> {
     /// If a queued reply is ready, makes it the next reply to be polled and returns true.
     #[inline(always)]
     pub(super) fn take_durable_reply(&mut self, now: Instant) -> bool {
-        self.engine.replica.is_staging() && self.release_in_time(now)
+        if !self.engine.replica.is_staging() {
+            return false;
+        }
+        self.release_next_reply(now)
     }
 
-    fn release_in_time(&mut self, now: Instant) -> bool {
-        let (commit_index, has_logged_start) = (self.engine.replica.commit_index(), self.engine.has_logged_start());
+    /// Releases the first ready reply that has not timed out, and drops those before it.
+    fn release_next_reply(&mut self, now: Instant) -> bool {
+        let commit_index = self.engine.replica.commit_index();
+        let has_logged_start = self.engine.has_logged_start();
         let Some(protocol) = self.protocol.as_deref_mut() else { return false };
         let Some(queue) = protocol.queue.as_deref_mut() else { return false };
+
         // Bounded by the number of queued replies.
         while queue.is_ready(commit_index, has_logged_start) {
-            if queue.release(&mut self.reply, &mut protocol.payload, now) {
+            let is_in_time = queue.release(&mut self.reply, &mut protocol.payload, now);
+            if is_in_time {
                 return true;
             }
             self.engine.stats.replies_late += 1;

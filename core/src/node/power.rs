@@ -27,10 +27,12 @@ impl<S: Application> Member<S> {
     /// The proof is a message with the same state as this node's. Changes that this node makes meanwhile have to reach
     /// the members first, so leave a round trip between them.
     ///
-    /// Also wait for this before a change that depends on the state, and before the first change of a custom data type.
+    /// Wait for this before any change. A node that is behind may otherwise take a slot that its peers have already
+    /// filled, after which their states can never become equal.
     #[must_use]
     pub fn may_overwrite(&mut self, now: Now, stay_on: &[&str]) -> bool {
-        self.wait_for(now, stay_on, Self::has_matched) && !self.engine.gossip.is_restarting()
+        let has_matched_all = self.wait_for(now, stay_on, Self::has_matched);
+        has_matched_all && !self.engine.gossip.is_restarting()
     }
 
     /// Whether this node can lose power without losing a change: the members in `stay_on` have all changes that it has
@@ -44,6 +46,7 @@ impl<S: Application> Member<S> {
     #[must_use]
     pub fn may_power_down(&mut self, now: Now, stay_on: &[&str]) -> bool {
         let is_confirmed = self.wait_for(now, stay_on, Self::is_confirmed_by);
+
         let is_kept = match self.engine.journal.as_deref_mut() {
             Some(journal) => {
                 journal.flush(now.at);
@@ -51,44 +54,65 @@ impl<S: Application> Member<S> {
             }
             None => stay_on.iter().any(|id| *id != self.id(self.me())),
         };
+
         is_confirmed && is_kept && self.engine.replica.staged() == 0
     }
 
     /// Whether a member has all changes of this start.
     fn is_confirmed_by(&self, member: NodeIndex) -> bool {
         let Engine { replica, stats, .. } = &self.engine;
+
         // An acknowledgement names only dots. It proves nothing if an earlier start may have used the same dots, or if
         // this start has left changes in another row. Equal states are proof in any case.
         let has_unique_dots = replica.continued_seq == 0 && stats.impostors == 0 && stats.sessions_taken == 0;
-        let has_committed_changes = has_unique_dots && self.acknowledged_by(member) >= replica.own_seq()
-            || self.standing(member, Instant::ZERO).agrees;
+        let has_acknowledged = has_unique_dots && self.acknowledged_by(member) >= replica.own_seq();
+        let has_committed_changes = has_acknowledged || self.agrees_with(member);
+
         // After a start, staged changes wait for the member's report.
         has_committed_changes && (replica.staged() == 0 || self.has_state_of(member))
     }
 
     /// Like [`Member::has_state_of`], but only equal states count as proof.
     fn has_matched(&self, member: NodeIndex) -> bool {
-        self.standing(member, Instant::ZERO).agrees
-            || self.engine.gossip.has_equal_report(member) && self.has_state_of(member)
+        self.agrees_with(member) || (self.engine.gossip.has_equal_report(member) && self.has_state_of(member))
     }
 
     /// Whether this node has everything that a member had at some time after it learned of this start.
     pub(super) fn has_state_of(&self, member: NodeIndex) -> bool {
+        if self.agrees_with(member) {
+            return true;
+        }
+
         let engine = &self.engine;
+        engine.gossip.has_complete_report(member) && (!engine.is_level_1() || engine.has_caught_up(member))
+    }
+
+    /// Whether a member is known to have exactly this node's state.
+    #[inline]
+    fn agrees_with(&self, member: NodeIndex) -> bool {
         self.standing(member, Instant::ZERO).agrees
-            || engine.gossip.has_complete_report(member) && (!engine.is_level_1() || engine.has_caught_up(member))
     }
 
     /// Returns whether `is_done` holds for all of `stay_on`, and asks the others.
     fn wait_for(&mut self, now: Now, stay_on: &[&str], is_done: fn(&Self, NodeIndex) -> bool) -> bool {
-        self.check_history(now, stay_on);
+        self.withhold_until_reported(now, stay_on);
+
         let awaited = |node: &Self, id: &str| node.index_of_listed(id).filter(|member| !is_done(node, *member));
-        let heard = stay_on.iter().filter_map(|id| Some(self.engine.gossip.last_heard(awaited(self, id)?).1));
-        let Some(heard_at) = heard.min() else { return self.is_true_of_all(stay_on, |_| true) };
+        let heard = stay_on.iter().filter_map(|id| {
+            let (_, heard_at) = self.engine.gossip.last_heard(awaited(self, id)?);
+            Some(heard_at)
+        });
+        let Some(heard_at) = heard.min() else {
+            // No member is awaited, but the list may contain an id that is not a member's.
+            return stay_on.iter().all(|id| self.index_of_listed(id).is_some());
+        };
+
         let turn = self.engine.gossip.advance_wait(heard_at, self.engine.replica.sum().short(), now.at);
-        for id in stay_on.iter().filter(|_| turn.asks) {
-            if let Some(member) = awaited(self, id) {
-                self.engine.gossip.ask_awaited(member);
+        if turn.asks {
+            for id in stay_on {
+                if let Some(member) = awaited(self, id) {
+                    self.engine.gossip.ask_awaited(member);
+                }
             }
         }
         if turn.is_direct {
@@ -100,15 +124,18 @@ impl<S: Application> Member<S> {
 
     /// After a start, a node withholds its changes until its peers have reported its earlier ones. The members in
     /// `stay_on` have all that were confirmed, so their reports are required, and those of sleeping peers are not.
-    fn check_history(&mut self, now: Now, stay_on: &[&str]) {
+    fn withhold_until_reported(&mut self, now: Now, stay_on: &[&str]) {
         // Two listed members that restart together must not wait for each other.
         let relies_on_list = !stay_on.is_empty() && !stay_on.contains(&self.id(self.me()));
         let has_caught_up = self.is_true_of_all(stay_on, |member| self.has_state_of(member));
+
         let engine = &mut self.engine;
         engine.gossip.hold_restart(relies_on_list && !has_caught_up, now.at);
+
         let journal = engine.journal.as_deref_mut().filter(|journal| journal.waits_for_peers());
         let is_withholding = journal.is_some() || engine.gossip.is_restarting();
-        if relies_on_list && has_caught_up && is_withholding && engine.gossip.has_reports_of_neighbours() {
+        let is_cleared_by_list = relies_on_list && has_caught_up;
+        if is_cleared_by_list && is_withholding && engine.gossip.has_reports_of_neighbours() {
             match journal {
                 Some(journal) => journal.end_wait_for_peers(now.at),
                 None => engine.end_restart(engine.gossip.reached(), now.at),
