@@ -26,7 +26,7 @@ impl Warnings {
 
     /// Logs a rejected line. Before `init`, retries without a byte order mark and logs an example for the user.
     #[cold]
-    pub(crate) fn rejected(&mut self, node: &mut Node<impl Application>, now: Now, why: Rejected, line: &[u8]) {
+    pub(crate) fn handle_rejected(&mut self, node: &mut Node<impl Application>, now: Now, why: Rejected, line: &[u8]) {
         if node.member().is_some() {
             self.log_rejection(why, line);
             return;
@@ -63,7 +63,7 @@ impl Warnings {
         }
     }
 
-    pub(crate) fn too_long(&mut self, node: &mut Node<impl Application>) {
+    pub(crate) fn report_too_long(&mut self, node: &mut Node<impl Application>) {
         node.skipped(Skipped::TooLong, 1);
         self.limit.log(TOO_LONG, b"");
     }

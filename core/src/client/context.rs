@@ -42,7 +42,7 @@ impl<S: Application> Context<'_, S> {
     #[inline(always)]
     pub(super) fn write(&mut self, entry: &Entry<'_>, field: Key) -> Result<bool, Problem> {
         // Only the keyspace has typed keys, so fixed storage needs no second path.
-        if self.engine.is_level_1()
+        if self.engine.uses_keyspace()
             && let Some((key, value, stamp_us)) = LwwMap::<S>::parts_of(entry)
         {
             return match self.engine.write_key(key, value, Some(stamp_us), self.now.at) {

@@ -150,7 +150,7 @@ impl<S: Application> ClientProtocol<S> {
         let slot = cx.engine.read(key);
 
         #[cfg(feature = "alloc")]
-        match cx.engine.untyped(key) {
+        match cx.engine.untyped_keyspace_value(key) {
             Untyped::Root => {}
             Untyped::Other => return Err(super::OperationError::WRONG_TYPE.problem),
             Untyped::Counter(total, stamp_us) => return self.render_keyspace_counter(key, total, stamp_us),
@@ -230,7 +230,7 @@ fn apply_merge<S: Application>(
         // In the keyspace, the entry also competes with a counter, hash or set under its key.
         #[cfg(feature = "alloc")]
         {
-            let typed_stamp_us = cx.engine.created_us(key, cx.now);
+            let typed_stamp_us = cx.engine.keyspace_created_us(key, cx.now);
             if !is_later(typed_stamp_us, stamp_us) {
                 continue;
             }
@@ -262,14 +262,14 @@ pub(super) fn make_space<S: Application>(
         count(cx, &mut needs)?;
 
         let map = &cx.engine.replica.store.map;
-        let fits = map.admit_group(&needs).and_then(|()| map.check_capacity(&needs));
+        let fits = map.admit_group_in_keyspace(&needs).and_then(|()| map.check_capacity(&needs));
         let Err(bound) = fits else { return Ok(needs) };
 
         // Only the keyspace can evict entries.
-        if !cx.engine.is_level_1() {
+        if !cx.engine.uses_keyspace() {
             return Err(Problem::Full(bound));
         }
-        let has_evicted = cx.engine.evict(bound, attempt, cx.now.at);
+        let has_evicted = cx.engine.evict_from_keyspace(bound, attempt, cx.now.at);
         if !has_evicted {
             return Err(Problem::Full(bound));
         }

@@ -162,7 +162,7 @@ impl OperationError {
     /// Translates the rejection of a transaction, whose strings are only limited by the store.
     #[cfg(feature = "alloc")]
     #[cold]
-    pub(crate) fn refused_typed<S: Product>(error: WriteError, engine: &Engine<S>) -> Self {
+    pub(crate) fn refused_by_keyspace<S: Product>(error: WriteError, engine: &Engine<S>) -> Self {
         match error {
             WriteError::TooLong => {
                 Self::too_long("value", &Limits { text_bytes: engine.replica.store.map.text_bytes(), ..*engine.limits })
@@ -340,10 +340,10 @@ fn add_to_keyspace_counter<S: Product>(
     check_length(Value::Text(name), "counter", &engine.limits)?;
     check_name(&Named::Counter(name))?;
 
-    let staged = match engine.add_to_window(name, delta, Some(ttl_ms), now) {
+    let staged = match engine.add_to_keyspace_window(name, delta, Some(ttl_ms), now) {
         Ok(Some((_, staged))) => staged,
         Ok(None) => 0,
-        Err(error) => return Err(OperationError::refused_typed(error, engine)),
+        Err(error) => return Err(OperationError::refused_by_keyspace(error, engine)),
     };
 
     let committed = engine.counter(name).unwrap_or(0);

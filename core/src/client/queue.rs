@@ -63,7 +63,7 @@ impl<S: Storage> ReplyQueue<S> {
 
     /// Makes space for a reply with the largest possible payload. Returns the error for clients if that fails.
     #[inline]
-    pub(crate) fn is_full(&mut self) -> Option<Bound> {
+    pub(crate) fn make_space(&mut self) -> Option<Bound> {
         if self.has_space() {
             return None;
         }
@@ -120,7 +120,7 @@ impl<S: Storage> ReplyQueue<S> {
     /// Called when the change with this index is committed. Corrects the reply if the change was superseded or
     /// rejected.
     #[inline]
-    pub(crate) fn committed(&mut self, index: u64, merged: Result<Merged, Refused>) {
+    pub(crate) fn record_commit(&mut self, index: u64, merged: Result<Merged, Refused>) {
         if merged != Ok(Merged::Applied) {
             self.correct_reply(index, merged);
         }

@@ -161,7 +161,7 @@ fn read_stored<'s, S: Application>(key: Value<'_>, cx: &'s Context<'_, S>) -> Re
     let stored = cx.engine.replica.store.map.get(key).map(|(value, _)| value);
 
     #[cfg(feature = "alloc")]
-    match cx.engine.untyped(key) {
+    match cx.engine.untyped_keyspace_value(key) {
         Untyped::Root => {}
         Untyped::Counter(total, _) => return Ok(Some(Value::Int(total))),
         Untyped::Other => return Err(super::OperationError::WRONG_TYPE.problem),
@@ -190,7 +190,7 @@ fn apply_writes<'a, S: Application>(
 
     // The size is not measured here, so the keyspace treats the transaction as a large one.
     let max_log_bytes = || usize::MAX;
-    cx.engine.end_transaction(seq_before, max_log_bytes);
+    cx.engine.end_keyspace_transaction(seq_before, max_log_bytes);
     Ok(())
 }
 

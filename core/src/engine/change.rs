@@ -63,7 +63,7 @@ impl<S: Product> Engine<S> {
         now: Instant,
     ) -> Result<(Option<Accepted>, u64), WriteError> {
         #[cfg(feature = "alloc")]
-        if self.is_level_1() {
+        if self.uses_keyspace() {
             self.count_keyspace_write(|| keyspace::text_len(key) + value.map_or(0, keyspace::text_len));
             return self.write_keyspace_key(key, value, stamp_us, now);
         }
@@ -131,7 +131,7 @@ impl<S: Product> Engine<S> {
     /// Level 0 stores a TTL in whole seconds.
     #[inline(always)]
     fn storable_ttl_ms(&self, ttl_ms: u64) -> u64 {
-        if self.is_level_1() { ttl_ms } else { ttl_ms.div_ceil(1_000).saturating_mul(1_000) }
+        if self.uses_keyspace() { ttl_ms } else { ttl_ms.div_ceil(1_000).saturating_mul(1_000) }
     }
 
     /// Applies an entry as a local change. The caller passes it on with [`Engine::on_accepted`].
@@ -151,12 +151,12 @@ impl<S: Product> Engine<S> {
         // Terminates because each retry follows the eviction of an entry, or its one move to the last queue.
         loop {
             let error = match change(self) {
-                Err(error) if self.is_level_1() => error,
+                Err(error) if self.uses_keyspace() => error,
                 result => return result,
             };
             let WriteError::Full(bound) = error.into() else { return Err(error) };
 
-            let has_evicted = self.evict(bound, attempt, now);
+            let has_evicted = self.evict_from_keyspace(bound, attempt, now);
             if !has_evicted {
                 return Err(error);
             }
@@ -179,7 +179,7 @@ impl<S: Product> Engine<S> {
         if self.gossip.is_restarting() {
             self.withhold(accepted.dot, now);
         } else {
-            self.gossip.news(accepted.lane, DotRange::dot(accepted.dot, source), now);
+            self.gossip.spread_change(accepted.lane, DotRange::dot(accepted.dot, source), now);
         }
 
         if self.config.events {

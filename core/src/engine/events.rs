@@ -189,7 +189,7 @@ impl<S: Product> Engine<S> {
     /// See [`Member::poll_event`](crate::Member::poll_event).
     pub(crate) fn poll_event(&mut self) -> Option<Event<'_>> {
         #[cfg(feature = "alloc")]
-        self.replica.store.map.clear_text_cache();
+        self.replica.store.map.clear_keyspace_text_cache();
 
         // Bounded by the length of the queue.
         let event = loop {
@@ -253,7 +253,7 @@ impl<S: Product> Engine<S> {
     /// Finds the change of a queued event in the state. Returns `None` if there is none to report.
     fn look_up_change(&self, event: Queued) -> Option<(RowId, Applied<'_>)> {
         let map = &self.replica.store.map;
-        let is_hidden = |key| map.hidden() > 0 && map.find(key).is_some_and(|at| map.is_hidden(at));
+        let is_hidden = |key| map.hidden() > 0 && map.find(key).is_some_and(|at| map.is_hidden_in_keyspace(at));
         let (row, change) = match event {
             Queued::Applied(dot) => match self.replica.store.applied(dot, &self.replica.causality)? {
                 Applied::Written { key, .. } if is_hidden(key) => (dot.row, Applied::Deleted { key }),

@@ -18,14 +18,14 @@ impl<S: Product> Engine<S> {
     }
 
     /// Whether the options allow feature level 1 or a higher one.
-    pub(crate) fn supports_level_1(&self) -> bool {
+    pub(crate) fn allows_keyspace(&self) -> bool {
         self.keyspace.is_some()
     }
 
     /// Whether this node has switched to feature level 1 or a higher one.
     #[inline(always)]
-    pub(crate) fn is_level_1(&self) -> bool {
-        self.replica.store.map.is_level_1()
+    pub(crate) fn uses_keyspace(&self) -> bool {
+        self.replica.store.map.uses_keyspace()
     }
 
     /// Whether a message comes from a node that cannot take part in this cluster, and so must not become a member.
@@ -36,7 +36,7 @@ impl<S: Product> Engine<S> {
             return true;
         }
 
-        self.is_level_1() && keyspace::announced_level(message, own_level) < own_level
+        self.uses_keyspace() && keyspace::announced_level(message, own_level) < own_level
     }
 
     /// Whether the map accepts entries that may not fit into a message of the configured size.

@@ -126,12 +126,12 @@ impl<S: Product> Engine<S> {
     /// Whether [`Limits::nodes`](crate::storage::Limits::nodes) forbids one more member, although the tables have
     /// space for its name. At level 1 only members count. At level 0 all names do, as they must at the other nodes.
     fn is_cluster_full(&self, node: Option<NodeIndex>) -> bool {
-        if !self.supports_level_1() {
+        if !self.allows_keyspace() {
             return false;
         }
 
         let members = &self.replica.causality.members;
-        if self.is_level_1() {
+        if self.uses_keyspace() {
             let is_new_member = node.is_none_or(|node| !members.ranks().contains(node));
             is_new_member && members.len() >= self.limits.nodes
         } else {

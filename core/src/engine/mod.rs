@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | local change | `Engine::change`, or `Replica::apply` and `Engine::on_accepted` | merged, or staged for the disk |
 //! | message from a peer | `Engine::receive` | its entries are merged, and gossip records its digest |
-//! | message to a peer | `Engine::write` | built from the current state |
+//! | message to a peer | `Engine::write_message` | built from the current state |
 //! | batch for the disk | `Engine::write_batch` | contains what the disk is missing |
 //! | batch is durable | `Engine::handle_persisted` | its changes are merged into the state |
 //! | timer | `Engine::handle_timeout` | each due timer fires once |
@@ -166,7 +166,7 @@ impl<S: Product> Engine<S> {
         }
 
         #[cfg(feature = "alloc")]
-        self.replica.store.map.prefer_packed_measure(options.packed_sizes);
+        self.replica.store.map.prefer_packed_keyspace_measure(options.packed_sizes);
         self.replica.causality.clock = HybridClock::new(config.max_clock_ahead_ms.saturating_mul(1_000));
         // Derive a separate hash key, because peers could infer the seed from this node's choice of peers.
         let hash_key = mix2(config.seed, u64::from_be_bytes(*b"hashkeys"));
@@ -202,7 +202,7 @@ impl<S: Product> Engine<S> {
         if options.large_entries {
             let large = Limits { text_bytes: level_2_text_bytes, ..*table_limits };
             self.scratch = S::Scratch::with_limits(&large);
-            self.replica.store.map.reserve_texts(&large);
+            self.replica.store.map.reserve_keyspace_texts(&large);
         }
 
         // Only the tables include the history of the cluster: see `table_limits`.
@@ -222,7 +222,7 @@ impl<S: Product> Engine<S> {
     /// Starts an incarnation once the cluster is known. Continues `epoch` if given, otherwise starts a new epoch.
     #[cold]
     #[inline(never)]
-    pub(crate) fn begin(&mut self, now: Now, epoch: Option<u64>) {
+    pub(crate) fn start_incarnation(&mut self, now: Now, epoch: Option<u64>) {
         let limits = &self.table_limits();
         let Self { config, replica, gossip, .. } = self;
         let members = &replica.causality.members;
@@ -260,7 +260,7 @@ impl<S: Product> Engine<S> {
 
     /// Allows sending to peers. Called for the first message after the cluster became known; later calls do nothing.
     #[inline]
-    pub(crate) fn start_if_first(&mut self, now: Now) {
+    pub(crate) fn ensure_gossip_started(&mut self, now: Now) {
         if !self.gossip.is_started() {
             self.gossip.start(now.at);
         }
@@ -270,13 +270,13 @@ impl<S: Product> Engine<S> {
     #[inline(always)]
     pub(crate) fn begin_input(&mut self, now: Now) {
         self.replica.causality.clock.set_wall(now.wall_us);
-        if self.is_level_1() {
+        if self.uses_keyspace() {
             self.advance_keyspace_clock(now);
         }
     }
 
     /// Runs the timers that can remove values. No reply may be waiting, because it could refer to such a value.
-    pub(crate) fn expire(&mut self, now: Now) {
+    pub(crate) fn run_expiry_timers(&mut self, now: Now) {
         self.run_level_0_timers(now);
         if self.keyspace.is_some() {
             #[cfg(feature = "alloc")]
@@ -394,9 +394,9 @@ impl<S: Product> Engine<S> {
     /// Checks for convergence, which stops gossip's timers and emits one event. Also purges tombstones.
     fn check_convergence(&mut self) {
         let sum = self.replica.sum().short();
-        let settled = self.gossip.settle(sum);
+        let settled = self.gossip.stop_if_converged(sum);
         if settled && !self.settled {
-            self.gossip.settled(&mut self.replica.causality.rows);
+            self.gossip.handle_convergence(&mut self.replica.causality.rows);
             if self.config.events {
                 self.events.push(Queued::Settled);
             }
@@ -414,7 +414,7 @@ impl<S: Product> Engine<S> {
 
     /// See [`Member::has_caught_up_with`](crate::Member::has_caught_up_with).
     pub(crate) fn has_caught_up(&self, peer: NodeIndex) -> bool {
-        self.gossip.has_caught_up(peer) && (!self.is_level_1() || self.is_keyspace_synced_with(peer))
+        self.gossip.has_caught_up(peer) && (!self.uses_keyspace() || self.is_keyspace_synced_with(peer))
     }
 
     /// The node's counters and gauges.

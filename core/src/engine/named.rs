@@ -53,11 +53,11 @@ impl<S: Product> Engine<S> {
         delta: i64,
         now: Instant,
     ) -> Result<(Option<Accepted>, i128), WriteError> {
-        let key = if self.is_level_1() {
+        let key = if self.uses_keyspace() {
             #[cfg(feature = "alloc")]
             {
                 let no_ttl = None;
-                let added = self.add_to_window(name, delta, no_ttl, now)?;
+                let added = self.add_to_keyspace_window(name, delta, no_ttl, now)?;
                 if let Some(added) = added {
                     return Ok(added);
                 }
@@ -125,7 +125,7 @@ impl<S: Product> Engine<S> {
     fn total_without_ttl(&self, name: &str) -> Option<i128> {
         let map = &self.replica.store.map;
         let value = |at| map.shown(at).map_or(0, |(_, value, _)| i128::from(integer(value)));
-        let has_offsets = self.is_level_1();
+        let has_offsets = self.uses_keyspace();
         let offset = |at| if has_offsets { map.counterpart(at).map_or(0, value) } else { 0 };
         let net = |at| value(at) - offset(at);
 
@@ -141,7 +141,7 @@ impl<S: Product> Engine<S> {
         let named = Named::Element { set, element };
         let key = self.own_key(&named, NO_GENERATION)?;
         let accepted = self.change(&Change::Write { key: Value::Text(&key), value: Value::Int(1) }, now)?;
-        if !self.is_level_1() {
+        if !self.uses_keyspace() {
             return Ok(accepted);
         }
 
@@ -200,7 +200,7 @@ impl<S: Product> Engine<S> {
     pub(crate) fn delete_named(&mut self, named: &Named<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
         // The cursor is taken first, because the removals below are staged too.
         let mut staged = self.replica.staged_cursor();
-        let removal = if self.is_level_1() { Removal::PreferOffset } else { Removal::Tombstone };
+        let removal = if self.uses_keyspace() { Removal::PreferOffset } else { Removal::Tombstone };
         let every_slot = |_: &Self, _| true;
         let mut last = self.remove_stored(named, removal, now, every_slot)?;
 

@@ -24,7 +24,7 @@ impl<S: Product> Engine<S> {
         };
 
         // From feature level 1 on, the entries that a node may receive depend on its check-in with the sender.
-        let uses_keyspace = self.is_level_1() || message.header.level.is_some();
+        let uses_keyspace = self.uses_keyspace() || message.header.level.is_some();
         if uses_keyspace {
             return Ok(());
         }
@@ -33,15 +33,17 @@ impl<S: Product> Engine<S> {
         if self.is_impossible_incarnation(message.header.incarnation) {
             return Ok(());
         }
-        let Some(incoming) = self.gossip.overhear(from, message.header.incarnation, now.at) else { return Ok(()) };
-        self.start_if_first(now);
+        let Some(incoming) = self.gossip.begin_overheard(from, message.header.incarnation, now.at) else {
+            return Ok(());
+        };
+        self.ensure_gossip_started(now);
 
         let mut reading = Reading::new(now, &message, Some(view), incoming, uses_keyspace);
         self.merge_next_entries(&mut reading);
         if !self.is_outdated_by_entries(&reading) {
             self.record_incarnations(&mut reading);
             self.record_digest(&mut reading);
-            let stamp_us = self.gossip.overheard(&reading.incoming, &message.header, &self.replica);
+            let stamp_us = self.gossip.end_overheard(&reading.incoming, &message.header, &self.replica);
             self.replica.join_watermark(GcWatermark { stamp_us });
         }
 

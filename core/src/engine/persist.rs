@@ -83,7 +83,7 @@ impl<S: Product> Engine<S> {
             #[cfg(feature = "alloc")]
             {
                 self.restore_keyspace_deadline(dot);
-                self.replica.store.map.follow_commit(dot);
+                self.replica.store.map.follow_commit_in_keyspace(dot);
             }
             self.announce(Accepted { dot, lane }, NO_SOURCE_PEER, now);
         }

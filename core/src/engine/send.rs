@@ -24,18 +24,18 @@ impl<S: Product> Engine<S> {
     /// Whether a message to a peer is ready to be sent.
     #[inline]
     pub(crate) fn has_message(&self) -> bool {
-        let is_queued = self.gossip.is_waiting() || self.next_probe().is_some();
+        let is_queued = self.gossip.is_waiting() || self.next_keyspace_probe().is_some();
         is_queued && !self.withholds_gossip()
     }
 
     /// The receiver of the next message.
     pub(crate) fn next_peer(&self) -> Option<NodeIndex> {
-        self.next_probe().or_else(|| self.gossip.next_peer())
+        self.next_keyspace_probe().or_else(|| self.gossip.next_peer())
     }
 
     /// Why the next message is sent.
     pub(crate) fn next_cause(&self) -> Option<Cause> {
-        if self.next_probe().is_some() { Some(Cause::Request) } else { self.gossip.next_cause() }
+        if self.next_keyspace_probe().is_some() { Some(Cause::Request) } else { self.gossip.next_cause() }
     }
 
     /// See [`Member::limit_entries`](crate::Member::limit_entries).
@@ -62,7 +62,7 @@ impl<S: Product> Engine<S> {
     ///
     /// Gossip plans the message and selects its contents. Afterwards gossip records where the message was truncated.
     #[inline(never)]
-    pub(crate) fn write<W: Sink, F: Form>(
+    pub(crate) fn write_message<W: Sink, F: Form>(
         &mut self,
         now: Now,
         max: usize,
@@ -73,7 +73,7 @@ impl<S: Product> Engine<S> {
         let no_probe = None;
         let level = self.keyspace_header(no_probe, now);
         let size_limit = self.size_limit::<F>(max, level.is_some());
-        if self.next_probe().is_some() {
+        if self.next_keyspace_probe().is_some() {
             return self.write_keyspace_probe(now, size_limit, head, number, sink);
         }
 
@@ -92,7 +92,7 @@ impl<S: Product> Engine<S> {
         // A message that did not fit into the sink is recorded as sent too, like one that the network loses.
         let bytes = *result.as_ref().unwrap_or(&0);
         self.stats.gossip_messages_sent += 1;
-        self.gossip.written(plan, named, ended, bytes, &mut self.replica);
+        self.gossip.record_written(plan, named, ended, bytes, &mut self.replica);
         result.map(|_| Some(to))
     }
 

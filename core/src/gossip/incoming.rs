@@ -2,11 +2,11 @@
 //!
 //! A message is processed in this order:
 //!
-//! 1. [`Gossip::meet`] checks the sender's incarnation.
-//! 2. [`Gossip::merged`] passes each new entry to the strategy, which schedules its forwarding.
-//! 3. [`Gossip::incarnation_named`] updates the view.
-//! 4. [`Gossip::digest_shown`] records the sender's frontiers.
-//! 5. [`Gossip::learned`] compares the two nodes, and lets the strategy answer.
+//! 1. [`Gossip::begin_message`] checks the sender's incarnation.
+//! 2. [`Gossip::record_merge`] passes each new entry to the strategy, which schedules its forwarding.
+//! 3. [`Gossip::record_listed_incarnation`] updates the view.
+//! 4. [`Gossip::record_digest_row`] records the sender's frontiers.
+//! 5. [`Gossip::end_message`] compares the two nodes, and lets the strategy answer.
 //!
 //! [`Incoming`] collects the results of the earlier steps for the last one. This module does no parsing, and identifies
 //! rows and members by index only.
@@ -257,7 +257,7 @@ impl<S: Product> Gossip<S> {
 
     /// Starts processing a message from `incarnation` of `peer`. If that incarnation is newer than the known
     /// one, everything known about the peer's state is discarded and the view changes.
-    pub fn meet(&mut self, peer: NodeIndex, incarnation: u64, now: Instant) -> Incoming {
+    pub fn begin_message(&mut self, peer: NodeIndex, incarnation: u64, now: Instant) -> Incoming {
         let was_distant = self.shared.is_distant(peer);
         let met = self.shared.record_sender(peer, incarnation, now);
         match met {
@@ -283,11 +283,11 @@ impl<S: Product> Gossip<S> {
 
     /// Records that an entry or a range of superseded dots changed the state or the version vector.
     #[inline]
-    pub fn merged(&mut self, incoming: &mut Incoming, outcome: Outcome, lane: Lane, range: DotRange) {
+    pub fn record_merge(&mut self, incoming: &mut Incoming, outcome: Outcome, lane: Lane, range: DotRange) {
         debug_assert!(outcome.is_news(), "only changes may be reported");
         incoming.changes += 1;
         if matches!(outcome, Outcome::News) || self.keeps(Rule::EveryChange) {
-            self.news(lane, range, incoming.now);
+            self.spread_change(lane, range, incoming.now);
         }
     }
 
@@ -310,7 +310,7 @@ impl<S: Product> Gossip<S> {
     }
 
     /// Records that the sender has `row` up to `frontier`.
-    pub fn frontier_shown(&mut self, incoming: &Incoming, row: RowId, frontier: u64) {
+    pub fn record_frontier(&mut self, incoming: &Incoming, row: RowId, frontier: u64) {
         self.shared.peers.learn(incoming.from, row, frontier);
     }
 
@@ -333,7 +333,7 @@ impl<S: Product> Gossip<S> {
 
     /// The frontier of `row` that the sender has reported in the message's incarnation.
     #[must_use]
-    pub fn shown(&self, incoming: &Incoming, row: RowId) -> u64 {
+    pub fn reported_frontier(&self, incoming: &Incoming, row: RowId) -> u64 {
         if incoming.is_old() { 0 } else { self.known_frontier(incoming.from, row) }
     }
 
@@ -347,20 +347,20 @@ impl<S: Product> Gossip<S> {
         self.shared.peers.vector(peer).and_then(|known| known.get(row.at())).copied().unwrap_or(0)
     }
 
-    /// Records a member's incarnation listed in the message. See [`Gossip::named`].
-    pub fn incarnation_named(&mut self, incoming: &mut Incoming, node: NodeIndex, incarnation: u64) {
+    /// Records a member's incarnation listed in the message. See [`Gossip::record_incarnation`].
+    pub fn record_listed_incarnation(&mut self, incoming: &mut Incoming, node: NodeIndex, incarnation: u64) {
         incoming.has_incarnations = true;
-        self.named(node, incarnation, incoming.now);
+        self.record_incarnation(node, incarnation, incoming.now);
     }
 
     /// Ends a message from a stale incarnation. The sender is notified at most once per 500 ms.
-    pub fn learned_from_old_incarnation(&mut self, incoming: &Incoming) {
+    pub fn end_stale_message(&mut self, incoming: &Incoming) {
         self.answer_old_incarnation(incoming.from, incoming.now);
     }
 
     /// Records one frontier from the digest. If the digest claims more changes in one of this node's own rows than this
     /// node has made, the claim is ignored and the row is returned.
-    pub fn digest_shown(
+    pub fn record_digest_row(
         &mut self,
         incoming: &mut Incoming,
         replica: &mut Replica<S>,
@@ -401,7 +401,7 @@ impl<S: Product> Gossip<S> {
     /// Finishes processing a message. Compares digests and views, merges the agreement sets if both are equal, and then
     /// passes the result to the strategy. O(rows).
     #[expect(clippy::needless_pass_by_value, reason = "taking ownership prevents processing a message twice")]
-    pub fn learned(
+    pub fn end_message(
         &mut self,
         incoming: Incoming,
         lane: Lane,
@@ -481,13 +481,13 @@ impl<S: Product> Gossip<S> {
     }
 
     /// Starts processing a message that was addressed to another member. Returns `None` if it cannot be used.
-    pub(crate) fn overhear(&mut self, peer: NodeIndex, incarnation: u64, now: Instant) -> Option<Incoming> {
+    pub(crate) fn begin_overheard(&mut self, peer: NodeIndex, incarnation: u64, now: Instant) -> Option<Incoming> {
         // `relay` infers what its peers have from its own messages, and a restart needs reports to this node.
         if !matches!(self.policy, Active::Rumor(_)) || self.is_restarting() {
             return None;
         }
 
-        self.named(peer, incarnation, now);
+        self.record_incarnation(peer, incarnation, now);
         if self.incarnation_of(peer) != Some(incarnation) {
             return None;
         }
@@ -496,8 +496,8 @@ impl<S: Product> Gossip<S> {
         Some(Incoming::new(peer, incarnation, Incarnation::Present, now))
     }
 
-    /// Like [`Gossip::learned`], for an overheard message. Returns [`Learned::floor_us`].
-    pub(crate) fn overheard(&mut self, incoming: &Incoming, header: &Header<'_>, replica: &Replica<S>) -> u64 {
+    /// Like [`Gossip::end_message`], for an overheard message. Returns [`Learned::floor_us`].
+    pub(crate) fn end_overheard(&mut self, incoming: &Incoming, header: &Header<'_>, replica: &Replica<S>) -> u64 {
         let Compared { comparison, .. } = self.update_agreement(incoming, header, replica);
         if let Active::Rumor(rumor) = &mut self.policy {
             let has_missed = incoming.is_behind() || !comparison.same_view();

@@ -2,7 +2,7 @@
 //! truncated message.
 //!
 //! A message is built in this order: [`Gossip::plan`], [`Gossip::outgoing`], the lists and entries of [`Outgoing`],
-//! [`Gossip::written`]. This module does no encoding; the writer reports when the message is full.
+//! [`Gossip::record_written`]. This module does no encoding; the writer reports when the message is full.
 
 mod lists;
 mod selection;
@@ -225,7 +225,7 @@ impl<S: Product> Gossip<S> {
         let avoids_gaps = !S::MEMBERS_CHANGE && replica.continued_seq > 0 && peers.own_acked(peer) < replica.own_seq();
         let is_delta = reasons.delta || (avoids_gaps && reasons.rumors);
         // With the keyspace, a receiver trusts the sender's skips if the digest shows nothing that it is missing.
-        let needs_all = has_notice || plan.lane() == Lane::Tick || replica.store.map.is_level_1();
+        let needs_all = has_notice || plan.lane() == Lane::Tick || replica.store.map.uses_keyspace();
         let sends_only_recent = !is_delta && !avoids_gaps && !needs_all;
         let sends_rumors = reasons.rumors && !needs_no_entries && !is_withheld && !avoids_gaps;
 
@@ -317,7 +317,7 @@ impl<S: Product> Gossip<S> {
 
     /// Records that a message of `bytes` bytes was written. The next message to the peer resumes where this one ended.
     #[expect(clippy::needless_pass_by_value, reason = "taking ownership prevents reusing a plan")]
-    pub fn written(&mut self, plan: Plan, named: Named, ended: Ended, bytes: usize, replica: &mut Replica<S>) {
+    pub fn record_written(&mut self, plan: Plan, named: Named, ended: Ended, bytes: usize, replica: &mut Replica<S>) {
         let Plan { to, reasons, sum, now, .. } = plan;
         let rows = &mut replica.causality.rows;
         let has_entries = ended.last.is_some();

@@ -145,7 +145,7 @@ impl<S: Product> Gossip<S> {
         let map = &replica.store.map;
         let (round, reached) = self.shared.gc.as_deref()?.progress();
         // The keyspace does not use these rounds.
-        let is_needed = !map.is_level_1() && (map.tombstones() > 0 || map.watermark().stamp_us > 0);
+        let is_needed = !map.uses_keyspace() && (map.tombstones() > 0 || map.watermark().stamp_us > 0);
         is_needed.then(|| (round, self.shared.own.epoch(), reached))
     }
 

@@ -66,7 +66,7 @@ fn a_contacted_node_does_not_poll_immediately() {
 fn a_higher_incarnation_of_the_own_name_triggers_a_bump() {
     for (off, incarnation) in [(&[][..], 10), (&[Rule::HigherSession][..], INCARNATION)] {
         let mut gossip = gossip(off);
-        gossip.named(ME, 9, MS(100));
+        gossip.record_incarnation(ME, 9, MS(100));
         assert_eq!(gossip.is_due(MS(100)), off.is_empty());
         assert_eq!(gossip.take_incarnation(MS(100)), off.is_empty().then_some(10));
         assert_eq!(gossip.shared.own.incarnation(), incarnation, "{off:?}");
@@ -77,8 +77,8 @@ fn a_higher_incarnation_of_the_own_name_triggers_a_bump() {
 #[test]
 fn an_equal_or_lower_own_incarnation_triggers_no_bump() {
     let mut gossip = gossip(&[]);
-    gossip.named(ME, INCARNATION, MS(100));
-    gossip.named(ME, INCARNATION - 1, MS(100));
+    gossip.record_incarnation(ME, INCARNATION, MS(100));
+    gossip.record_incarnation(ME, INCARNATION - 1, MS(100));
     assert_eq!(gossip.take_incarnation(MS(100)), None);
 }
 
@@ -86,7 +86,7 @@ fn an_equal_or_lower_own_incarnation_triggers_no_bump() {
 fn a_bump_starts_a_new_unacknowledged_row() {
     let mut gossip = gossip(&[]);
     gossip.shared.peers.learn_own(PEER, 7);
-    gossip.named(ME, 9, MS(100));
+    gossip.record_incarnation(ME, 9, MS(100));
     gossip.take_incarnation(MS(100));
     assert_eq!(gossip.shared.peers.own_acked(PEER), 0);
 }
@@ -95,10 +95,10 @@ fn a_bump_starts_a_new_unacknowledged_row() {
 fn a_listed_new_incarnation_resets_that_members_state() {
     let mut gossip = gossip(&[]);
     gossip.start(MS(0));
-    gossip.meet(OTHER, 3, MS(0));
+    gossip.begin_message(OTHER, 3, MS(0));
     gossip.shared.peers.learn_own(OTHER, 7);
     let before = gossip.shared.view_name();
-    gossip.named(OTHER, 4, MS(0));
+    gossip.record_incarnation(OTHER, 4, MS(0));
     assert_eq!(
         (gossip.shared.peers.own_acked(OTHER), gossip.shared.peers.link(OTHER).heard_at().is_some()),
         (0, false)
@@ -114,9 +114,9 @@ fn a_new_incarnation_ends_convergence() {
         gossip.start(MS(0));
         gossip.shared.refresh(1);
         gossip.shared.agreement.join_all();
-        assert!(gossip.settle(1));
-        gossip.named(PEER, 4, MS(0));
-        assert!(!gossip.settle(1));
+        assert!(gossip.stop_if_converged(1));
+        gossip.record_incarnation(PEER, 4, MS(0));
+        assert!(!gossip.stop_if_converged(1));
         assert!(gossip.next_timeout().is_some());
     }
 }
@@ -157,9 +157,9 @@ fn a_single_node_sends_nothing() {
     let mut gossip = Gossip::<Small>::uninit(1, ME, &Small::LIMITS, rng, INCARNATION);
     gossip.init(&members(1, ME.0), MS(0));
     gossip.start(MS(0));
-    gossip.news(Lane::Push, DotRange { row: RowId(0), from: 0, to: 1, source: None }, MS(0));
+    gossip.spread_change(Lane::Push, DotRange { row: RowId(0), from: 0, to: 1, source: None }, MS(0));
     assert_eq!(gossip.next_timeout(), None);
-    assert!(gossip.settle(1));
+    assert!(gossip.stop_if_converged(1));
     assert_eq!(gossip.next_timeout(), None);
 }
 

@@ -139,8 +139,8 @@ impl<S: Storage> Journal<S> {
             let saved = self.saved.get(id.at()).copied().unwrap_or(0);
             let (mut last, mut is_complete) = (saved, true);
             // Holes and entries are written in the order of their dots, so that no dot is marked before either.
-            let mut holes = store.map.holes().map(|it| {
-                let unsaved = store.map.holes_within(Range { row: id, after: saved, last: u64::MAX });
+            let mut holes = store.map.keyspace_holes().map(|it| {
+                let unsaved = store.map.keyspace_holes_within(Range { row: id, after: saved, last: u64::MAX });
                 unsaved.flat_map(|hole| it.split_at_anchors(hole))
             });
             while is_complete {
@@ -154,7 +154,7 @@ impl<S: Storage> Journal<S> {
                     last = hole.last;
                 }
             }
-            if store.map.is_level_1() && last > saved {
+            if store.map.uses_keyspace() && last > saved {
                 // An entry must never be recovered without its dot: once deleted, it could be accepted again.
                 self.write_marks(writer, causality, id, last);
             }
@@ -216,7 +216,7 @@ impl<S: Storage> Journal<S> {
         S: Product,
     {
         let rows = &replica.causality.rows;
-        let is_exact = replica.store.map.is_level_1();
+        let is_exact = replica.store.map.uses_keyspace();
         for (id, row) in rows.awake(self.may_miss_dormant(rows)) {
             if is_exact && row.highest() > row.frontier {
                 self.write_marks(writer, &replica.causality, id, u64::MAX);

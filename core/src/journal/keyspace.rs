@@ -53,7 +53,7 @@ pub(crate) fn replay<S: Product>(
 ) -> Option<Range> {
     let (mut anchor, mut transaction) = (None, None);
     for (_, entry) in entries {
-        match (store.map.holes_mut(), entry.tag, entry.args()) {
+        match (store.map.keyspace_holes_mut(), entry.tag, entry.args()) {
             (_, TRANSACTION, _) if S::ADJUSTABLE => transaction = range_of(causality, &entry),
             (Some(_), ANCHOR, [key, stamp]) => {
                 anchor = key.as_unsigned().zip(stamp.as_unsigned()).map(|(key, stamp_us)| Anchor { key, stamp_us });

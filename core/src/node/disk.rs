@@ -45,13 +45,13 @@ impl<S: Application> Member<S> {
         let mut queue = protocol.as_deref_mut().and_then(|protocol| protocol.queue.as_deref_mut());
         let is_known = engine.handle_persisted(now, number, |index, merged| {
             if let Some(queue) = &mut queue {
-                queue.committed(index, merged);
+                queue.record_commit(index, merged);
             }
         });
 
         if is_known {
             self.measure_convergence(now.at);
-            self.run_due(now);
+            self.run_due_timers(now);
         }
     }
 
@@ -174,7 +174,7 @@ impl<S: Application> Member<S> {
         }
 
         let Some(queue) = self.queue_mut() else { return false };
-        let full = queue.is_full();
+        let full = queue.make_space();
         full.is_some()
     }
 
@@ -192,14 +192,14 @@ impl<S: Application> Member<S> {
     }
 
     /// Called before a request. Rejects changes unless the reply queue has space.
-    pub(super) fn prepare_to_wait(&mut self) {
+    pub(super) fn reserve_reply_space(&mut self) {
         let Self { engine, protocol, .. } = self;
-        engine.close_if_full(|| protocol.as_deref_mut()?.queue.as_deref_mut()?.is_full());
+        engine.close_if_full(|| protocol.as_deref_mut()?.queue.as_deref_mut()?.make_space());
     }
 
     /// Called after a request. Queues the reply if the request staged changes, or if the reply contains an incarnation
     /// that is not durable yet. `from` is the index of the last change before the request.
-    pub(super) fn wait_for_disk(&mut self, from: u64, now: Instant) {
+    pub(super) fn queue_reply_until_durable(&mut self, from: u64, now: Instant) {
         let until = self.engine.replica.staged_index();
         let has_staged_changes = until > from;
         let must_wait =

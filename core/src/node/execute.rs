@@ -110,7 +110,7 @@ impl<S: Application> Member<S> {
         let slot = self.engine.read(key);
 
         #[cfg(feature = "alloc")]
-        match self.engine.untyped(key) {
+        match self.engine.untyped_keyspace_value(key) {
             Untyped::Root => {}
             Untyped::Counter(total, stamp_us) => return Ok((Value::Int(total), stamp_us)),
             Untyped::Other => return Err(self.count_error(OperationError::WRONG_TYPE)),
@@ -164,7 +164,7 @@ impl<S: Application> Member<S> {
     pub(super) fn begin_request(&mut self, now: Now) {
         self.engine.stats.lines += 1;
         self.engine.begin_input(now);
-        self.engine.start_if_first(now);
+        self.engine.ensure_gossip_started(now);
     }
 
     /// Runs `write` as one client request.
@@ -182,7 +182,7 @@ impl<S: Application> Member<S> {
         let receipt = match write(self) {
             Ok(executed) => {
                 let awaits_disk = true;
-                Ok(self.receipt(executed, awaits_disk))
+                Ok(self.issue_receipt(executed, awaits_disk))
             }
             Err(error) => {
                 // An operation with several changes may have staged some of them before it failed.
@@ -191,12 +191,12 @@ impl<S: Application> Member<S> {
             }
         };
 
-        self.run_due(now);
+        self.run_due_timers(now);
         receipt
     }
 
     #[inline]
-    pub(super) fn receipt(&self, Executed { stamp_us, counter }: Executed, awaits_disk: bool) -> Receipt {
+    pub(super) fn issue_receipt(&self, Executed { stamp_us, counter }: Executed, awaits_disk: bool) -> Receipt {
         let needs_ticket = awaits_disk && self.engine.replica.staged() > 0;
         let ticket = needs_ticket.then(|| self.ticket());
         Receipt { stamp_us, counter, epoch: self.epoch(), seq: self.latest_change(), ticket }

@@ -104,7 +104,7 @@ impl<S: Application> Member<S> {
     pub fn expire(&mut self, now: Now, expiry: &mut Expiry<S>) {
         self.engine.begin_input(now);
         self.engine.expire_with(expiry, now.at);
-        self.run_due(now);
+        self.run_due_timers(now);
     }
 
     /// Like [`Member::apply_change`], but first validates the name.
@@ -128,7 +128,7 @@ impl<S: Application> Member<S> {
     ) -> Result<Option<Dot>, UpdateError> {
         self.engine.begin_input(now);
         let accepted = change(self, now.at).map_err(|refused| UpdateError::new(refused, &self.engine.limits))?;
-        self.run_due(now);
+        self.run_due_timers(now);
         Ok(accepted.map(|accepted| accepted.dot))
     }
 }

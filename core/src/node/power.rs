@@ -84,7 +84,7 @@ impl<S: Application> Member<S> {
         }
 
         let engine = &self.engine;
-        engine.gossip.has_complete_report(member) && (!engine.is_level_1() || engine.has_caught_up(member))
+        engine.gossip.has_complete_report(member) && (!engine.uses_keyspace() || engine.has_caught_up(member))
     }
 
     /// Whether a member is known to have exactly this node's state.

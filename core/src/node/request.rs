@@ -25,7 +25,7 @@ impl<S: Application> Member<S> {
             return Err(Rejected::Misdelivered);
         }
 
-        self.engine.start_if_first(now);
+        self.engine.ensure_gossip_started(now);
         if let Some(kind @ (Kind::Gossip | Kind::Replicate)) = message.kind {
             return self.receive_line(now, kind, message);
         }
@@ -84,7 +84,7 @@ impl<S: Application> Member<S> {
     fn answer_when_durable(&mut self, now: Now, line: &[u8], message: &Message<'_>, in_reply_to: i64) {
         let staged_index = self.engine.replica.staged_index();
         let mark = self.engine.replica.staged_mark();
-        self.prepare_to_wait();
+        self.reserve_reply_space();
 
         self.answer(now, line, message, in_reply_to);
         if matches!(self.reply.answer, Answer::Error(_)) {
@@ -92,7 +92,7 @@ impl<S: Application> Member<S> {
             self.engine.replica.unstage(mark);
         }
 
-        self.wait_for_disk(staged_index, now.at);
+        self.queue_reply_until_durable(staged_index, now.at);
     }
 
     /// Executes a request and prepares its reply for the next poll.

@@ -19,6 +19,6 @@ impl<S: Application> Member<S> {
         let members = &self.engine.replica.causality.members;
         self.engine.gossip.set_round_trips(|peer| round_trip_us(members.id(peer)), now.at);
 
-        self.run_due(now);
+        self.run_due_timers(now);
     }
 }

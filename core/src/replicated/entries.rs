@@ -20,7 +20,7 @@ impl<S: Product> Replica<S> {
     pub(crate) fn entries(&self, Range { row, after, last }: Range) -> Entries<'_, S> {
         let cursor = self.store.seek(row, after);
         #[cfg(feature = "alloc")]
-        let map = self.store.map.walk(row, after);
+        let map = self.store.map.walk_keyspace(row, after);
         #[cfg(feature = "alloc")]
         let cursor = if map.is_some() { cursor.without_map() } else { cursor };
         Entries {
@@ -46,6 +46,6 @@ impl<S: Product> Entries<'_, S> {
             return map.take(at).map(|(entry, deadline_us)| (seq, entry, deadline_us));
         }
         let (seq, entry) = store.next(&mut self.cursor, causality).filter(|(seq, _)| *seq <= self.last)?;
-        Some((seq, entry, if cfg!(feature = "alloc") { None } else { store.map.deadline_of(&entry) }))
+        Some((seq, entry, if cfg!(feature = "alloc") { None } else { store.map.keyspace_deadline_of(&entry) }))
     }
 }

@@ -214,8 +214,8 @@ impl<S: Storage> LwwMap<S> {
     #[inline(always)]
     pub fn find(&self, key: Value<'_>) -> Option<u32> {
         #[cfg(feature = "alloc")]
-        if self.is_level_1() && is_reserved(key) {
-            return self.record_of(key).map(|record| record.at);
+        if self.uses_keyspace() && is_reserved(key) {
+            return self.keyspace_record_of(key).map(|record| record.at);
         }
         self.find_slot(key)
     }
@@ -242,7 +242,7 @@ impl<S: Storage> LwwMap<S> {
     fn value_in<'s>(&'s self, slot: &'s Slot<Handle<S>>) -> Option<Value<'s>> {
         match &slot.value {
             #[cfg(feature = "alloc")]
-            Stored::Binary(..) => slot.value.raw(&self.texts).map(|value| self.text_form(value)),
+            Stored::Binary(..) => slot.value.raw(&self.texts).map(|value| self.keyspace_text_form(value)),
             value => value.get(&self.texts),
         }
     }
@@ -259,8 +259,8 @@ impl<S: Storage> LwwMap<S> {
     #[must_use]
     pub fn stamp_us(&self, key: Value<'_>) -> Option<u64> {
         #[cfg(feature = "alloc")]
-        if self.is_level_1() && is_reserved(key) {
-            return self.record_of(key).map(|record| record.stamp_us);
+        if self.uses_keyspace() && is_reserved(key) {
+            return self.keyspace_record_of(key).map(|record| record.stamp_us);
         }
 
         let at = self.find_slot(key)?;
@@ -419,8 +419,8 @@ impl<S: Storage> LwwMap<S> {
     #[inline(always)]
     fn includes(&self, causality: &Causality<S>, dot: Dot, decoded: &Decoded<'_, impl Content>) -> bool {
         #[cfg(feature = "alloc")]
-        if self.is_level_1() && is_reserved(decoded.key) {
-            let record = self.record_of(decoded.key);
+        if self.uses_keyspace() && is_reserved(decoded.key) {
+            let record = self.keyspace_record_of(decoded.key);
             return record.is_some_and(|record| Self::is_older_than(causality, dot, decoded, &record));
         }
 

@@ -332,7 +332,7 @@ impl<S: Product> Replica<S> {
         let map = &self.store.map;
 
         // Deleted keys must not return.
-        if map.is_level_1() {
+        if map.uses_keyspace() {
             if let Some(outcome) = self.screen_for_keyspace(row, dot, entry) {
                 return outcome;
             }

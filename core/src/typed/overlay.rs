@@ -80,7 +80,7 @@ impl<'a> Pending<'a> {
     pub(super) fn wins<S: Storage>(&self, map: &LwwMap<S>) -> bool {
         let Edit { id, mut cursor, .. } = self.edit;
         map.refresh(&id, &mut cursor);
-        self.replaces(map.record_at(&id, &cursor))
+        self.replaces(map.keyspace_record_at(&id, &cursor))
     }
 
     #[inline(always)]
@@ -413,7 +413,7 @@ impl Overlay {
     /// Whether an entry adds its member (1), removes it (-1) or does neither, if it replaces the item `found`.
     #[inline(never)]
     fn member_change<S: Storage>(&self, map: &LwwMap<S>, entry: &Pending<'_>, found: Option<u32>) -> isize {
-        let stored = map.record_at(&entry.edit.id, &entry.edit.cursor);
+        let stored = map.keyspace_record_at(&entry.edit.id, &entry.edit.cursor);
         let is_stored = stored.is_some_and(|stored| stored.value.is_some());
         let exists = |entry: &Pending<'_>| if entry.replaces(stored) { entry.edit.value.is_some() } else { is_stored };
         isize::from(exists(entry)) - isize::from(found.map_or(is_stored, |at| exists(&self.entry(at))))

@@ -150,7 +150,7 @@ impl<'a, S: Product> Transaction<'a, S> {
     /// # Errors
     /// It is not.
     pub fn require_level_2(&mut self) -> Result<(), TypeError> {
-        self.lacks_level_2 = !self.replica.store.map.is_level_2();
+        self.lacks_level_2 = !self.replica.store.map.uses_keyspace_level_2();
         if self.lacks_level_2 { Err(TypeError::FeatureLevel) } else { Ok(()) }
     }
 
@@ -312,7 +312,7 @@ impl<'a, S: Product> Transaction<'a, S> {
     pub(super) fn generations(&self, key: &OpenKey<'_>, with_root: bool) -> Vec<GenerationId> {
         let mut ids = self.view().select(key, with_root, Class::EmptyHead, |_| true);
         // Another member may have renewed a head that this node has evicted.
-        if let Some(holes) = self.replica.store.map.holes() {
+        if let Some(holes) = self.replica.store.map.keyspace_holes() {
             let rows = &self.replica.causality.rows;
             holes.for_each_head(key.text, |row, stamp_us| ids.push(GenerationId::head(stamp_us, rows.get(row).hash)));
         }
@@ -428,7 +428,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         let (map, overlay) = (&self.replica.store.map, &*self.overlay);
         let replaced_us = || {
             let id = key.entry(part);
-            let stored_us = map.record_at(&id, &map.cursor(key.location, &id)).map(|it| it.stamp_us);
+            let stored_us = map.keyspace_record_at(&id, &map.cursor(key.location, &id)).map(|it| it.stamp_us);
             map.replaced_us(stored_us).max(overlay.get(key, part).map_or(0, |it| it.edit.stamp_us))
         };
         self.replica.causality.clock.tick_after(replaced_us).unwrap_or_else(|| {
@@ -486,7 +486,7 @@ impl<'a, S: Product> Transaction<'a, S> {
             return Err(OUT_OF_MEMORY);
         }
         let is_known = self.overlay.get(key, (entry.id.generation, entry.id.name)).is_some()
-            || map.record_at(&entry.id, &entry.cursor).is_some();
+            || map.keyspace_record_at(&entry.id, &entry.cursor).is_some();
         let Some(value) = entry.value.filter(|_| !is_known) else { return Ok(()) };
         let charge = map.charge_of(&entry.id, value);
         self.added = core::array::from_fn(|at| self.added[at] + charge[at]);

@@ -300,7 +300,7 @@ impl<'a, S: Storage> View<'a, S> {
     /// A value without a TTL, as the text API encodes it. O(length).
     #[inline]
     pub(super) fn text_form(&self, value: Raw<'a>) -> Bytes<'a> {
-        Bytes::of_value(self.map.text_form(value))
+        Bytes::of_value(self.map.keyspace_text_form(value))
     }
 
     /// A part of `key` in the state, unless the overlay replaces it.
@@ -316,7 +316,7 @@ impl<'a, S: Storage> View<'a, S> {
             return Live::pending(entry);
         }
         let id = key.entry(part);
-        Live::stored(self.map.record_at(&id, &self.map.cursor(key.location, &id))?)
+        Live::stored(self.map.keyspace_record_at(&id, &self.map.cursor(key.location, &id))?)
     }
 
     /// Visits a generation's parts of one class.
@@ -439,7 +439,7 @@ impl<'a, S: Storage> View<'a, S> {
     #[inline]
     pub(super) fn is_draft(&self, key: &OpenKey<'_>, id: GenerationId, deadline_us: u64) -> bool {
         // Most collections are ruled out without a lookup.
-        deadline_us.saturating_sub(self.map.now_us()) <= 2 * DRAFT_TTL_MS * 1_000
+        deadline_us.saturating_sub(self.map.keyspace_now_us()) <= 2 * DRAFT_TTL_MS * 1_000
             && self.live(key, (id, OVERRIDE)).is_some_and(|it| matches!(it.value, Raw::Int(DRAFT_MARK)))
     }
 
@@ -477,7 +477,7 @@ impl<'a, S: Storage> View<'a, S> {
         older.sort_unstable_by_key(|generation| core::cmp::Reverse(generation.id));
         let newest = older.remove(0);
         let pairs = core::iter::once(&newest).chain(&older).zip(&older);
-        let is_summand = |base: Decimal| base.is_integer || self.map.is_level_2();
+        let is_summand = |base: Decimal| base.is_integer || self.map.uses_keyspace_level_2();
         let joins = |(newer, older): &(&Generation, &Generation)| {
             !newer.id.is_root()
                 && older.kind == newest.kind

@@ -122,7 +122,7 @@ impl<S: Product> Context<'_, S> {
     /// When the next round should start. A node with nothing to free starts none.
     fn next_round(&self) -> Instant {
         let map = &self.replica.store.map;
-        if !self.gossip.has_peers() || map.tombstones() + map.hidden() == 0 && map.holes().is_none() {
+        if !self.gossip.has_peers() || map.tombstones() + map.hidden() == 0 && map.keyspace_holes().is_none() {
             return NEVER;
         }
         self.state.check_in.ended.map_or(self.now, |(at, was_blocked)| {
@@ -177,7 +177,8 @@ impl<S: Product> Context<'_, S> {
 
     fn start_round(&mut self) {
         let map = &mut self.replica.store.map;
-        let covers = Confirmed { era: map.end_era(), before_us: map.now_us(), by_all: false, frees_hidden: true };
+        let covers =
+            Confirmed { era: map.end_era(), before_us: map.keyspace_now_us(), by_all: false, frees_hidden: true };
         let ask_at = self.now.plus_ms(SPREAD_MS);
         let (check_in, staged_index) = (&mut self.state.check_in, self.replica.staged_index());
         check_in.round = Some(Round { covers, ask_at, catch_up_until: None, staged_index });
@@ -218,7 +219,7 @@ impl<S: Product> Context<'_, S> {
         }
         // At level 2 another round has to show that the outages continue. A member with nothing to free never reports
         // one, so that round is urgent only while new dots arrive.
-        let is_blocked = !(confirmed.by_all || has_grown && self.replica.store.map.is_level_2());
+        let is_blocked = !(confirmed.by_all || has_grown && self.replica.store.map.uses_keyspace_level_2());
         (check_in.round, check_in.ended) = (None, Some((self.now, is_blocked)));
         self.state.stats.check_ins += 1;
         self.state.check_in.confirmed = Some(confirmed).filter(|_| !self.start_inquiry(Some(confirmed)));
@@ -278,7 +279,7 @@ impl<S: Product> Context<'_, S> {
         {
             peer.check_in.has_confirmed = true;
             check_in.poll_at = self.now;
-            if self.replica.store.map.is_level_2() && !self.outages_continue(from, lists) {
+            if self.replica.store.map.uses_keyspace_level_2() && !self.outages_continue(from, lists) {
                 self.state.check_in.is_shared_current = false;
             }
         }

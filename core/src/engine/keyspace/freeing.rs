@@ -74,7 +74,7 @@ impl<S: Product> Context<'_, S> {
     fn spent_part(&self, at: u32) -> u32 {
         let map = &self.replica.store.map;
         let key = map.key_text(at).and_then(|key| ReservedKey::of(Value::Text(key)));
-        let is_spent_offset = matches!(key, Some(ReservedKey::CounterOffset { .. })) && map.is_hidden(at);
+        let is_spent_offset = matches!(key, Some(ReservedKey::CounterOffset { .. })) && map.is_hidden_in_keyspace(at);
         if is_spent_offset { map.counterpart(at).unwrap_or(at) } else { at }
     }
 
@@ -82,7 +82,9 @@ impl<S: Product> Context<'_, S> {
     /// stored, so that entry has to go before the parts.
     fn first_of_generation(&self, at: u32) -> u32 {
         let map = &self.replica.store.map;
-        map.anchor_of(at).filter(|anchor| map.is_hidden(at) && map.is_hidden(*anchor)).unwrap_or(at)
+        map.anchor_of(at)
+            .filter(|anchor| map.is_hidden_in_keyspace(at) && map.is_hidden_in_keyspace(*anchor))
+            .unwrap_or(at)
     }
 
     /// Frees a slot. Returns false if the next log batch has no space to record that; retry after the batch.
@@ -101,7 +103,7 @@ impl<S: Product> Context<'_, S> {
     }
 
     fn opens_holes(&self) -> bool {
-        self.replica.store.map.is_level_2() && self.gossip.has_peers()
+        self.replica.store.map.uses_keyspace_level_2() && self.gossip.has_peers()
     }
 
     fn free_slot(&mut self, at: u32, leaves_hole: bool) -> bool {
@@ -113,7 +115,7 @@ impl<S: Product> Context<'_, S> {
         if self.journal.as_mut().is_some_and(|journal| !journal.log_purges(entries)) {
             return false;
         }
-        let is_visible = value.is_some() && !map.is_hidden(at);
+        let is_visible = value.is_some() && !map.is_hidden_in_keyspace(at);
         if let Some(events) = &mut self.events {
             if is_visible {
                 events.push_removed(dot, key);
@@ -129,8 +131,8 @@ impl<S: Product> Context<'_, S> {
         }
         self.replica.store.map.free_dead(&self.replica.causality, at);
         #[cfg(feature = "alloc")]
-        self.replica.store.map.clear_text_cache();
-        if let Some(((range, anchor), holes)) = hole.zip(self.replica.store.map.holes_mut()) {
+        self.replica.store.map.clear_keyspace_text_cache();
+        if let Some(((range, anchor), holes)) = hole.zip(self.replica.store.map.keyspace_holes_mut()) {
             holes.open(range, anchor);
         }
         true
@@ -223,7 +225,7 @@ impl<S: Product> Context<'_, S> {
     fn is_unreplicated(&self, at: u32) -> bool {
         let (map, check_in, anchor) = (&self.replica.store.map, &self.state.check_in, self.first_of_generation(at));
         self.opens_holes()
-            && map.is_hidden(at)
+            && map.is_hidden_in_keyspace(at)
             && map.dot(anchor).is_some_and(|dot| self.is_shared(dot))
             && map.has_part(anchor, |dot| !check_in.is_stable(dot))
     }
@@ -236,11 +238,11 @@ impl<S: Product> Context<'_, S> {
         let prefers_parked = needs_string_space || map.queued(Stage::Parked) > map.tombstones();
         let oldest = if prefers_parked { parked.or(tombstone) } else { tombstone.or(parked) };
         if oldest.is_none() && map.queued(Stage::Hidden) == 0 && self.expire_next() {
-            self.gossip.state_changed(self.now);
+            self.gossip.handle_state_change(self.now);
         }
         let map = &self.replica.store.map;
         let timeout_us = if self.opens_holes() { WAITING_WITH_HOLES_TIMEOUT_US } else { WAITING_TIMEOUT_US };
-        let is_overdue = |(_, since_us): &(u32, u64)| since_us.saturating_add(timeout_us) < map.now_us();
+        let is_overdue = |(_, since_us): &(u32, u64)| since_us.saturating_add(timeout_us) < map.keyspace_now_us();
         let hidden = || map.first_queued(Stage::Hidden).or_else(|| map.first_queued(Stage::Waiting).filter(is_overdue));
         let chosen = oldest.or_else(|| hidden().map(|(at, _)| at));
         if let Some(at) = chosen.filter(|at| self.is_unreplicated(*at)) {
@@ -262,7 +264,7 @@ impl<S: Product> Engine<S> {
     #[cfg(feature = "alloc")]
     pub(crate) fn compact_slots(&mut self, count: usize) -> bool {
         let map = &mut self.replica.store.map;
-        map.is_level_2()
+        map.uses_keyspace_level_2()
             && !self.level0.is_migrating()
             && map.compact(count, |at| self.reads.iter_mut().for_each(|reads| reads.clear_slot(at)))
     }
@@ -277,8 +279,8 @@ impl<S: Product> Engine<S> {
     /// Evicts up to 2^`attempt` dead entries, at most `BATCH_SIZE`, because a table is full. The number grows with each
     /// attempt because a long string may need the space of many entries. Returns false if nothing was evicted.
     #[cold]
-    pub(crate) fn evict(&mut self, full: Bound, attempt: u32, now: Instant) -> bool {
-        if !self.is_level_1() || !matches!(full, Bound::Keys(_) | Bound::StoreText(_)) {
+    pub(crate) fn evict_from_keyspace(&mut self, full: Bound, attempt: u32, now: Instant) -> bool {
+        if !self.uses_keyspace() || !matches!(full, Bound::Keys(_) | Bound::StoreText(_)) {
             return false;
         }
         let Some(mut cx) = self.context(now) else { return false };
@@ -338,13 +340,13 @@ impl<S: Product> Engine<S> {
         now: Instant,
     ) -> bool {
         let Some(cx) = self.context(now).filter(Context::opens_holes) else { return true };
-        if let Some(journal) = cx.journal.filter(|_| cx.replica.store.map.holes().is_some()) {
+        if let Some(journal) = cx.journal.filter(|_| cx.replica.store.map.keyspace_holes().is_some()) {
             if !journal.log_purge(&LwwMap::<S>::delete(key, stamp_us)) {
                 return false;
             }
             journal.expedite(now);
         }
-        if let Some(holes) = cx.replica.store.map.holes_mut() {
+        if let Some(holes) = cx.replica.store.map.keyspace_holes_mut() {
             holes.close_replaced(key, stamp_us);
             hole.into_iter().for_each(|dot| holes.open(Range::of(dot), Anchor::of(key, stamp_us)));
         }

@@ -80,7 +80,7 @@ impl<S: Product> Context<'_, S> {
         let (causality, store) = (&self.replica.causality, &self.replica.store);
         let is_dead = |dot: &Dot| {
             store.map.slot_of(*dot).is_none()
-                && store.map.first_hole(Range::of(*dot)).is_none()
+                && store.map.first_keyspace_hole(Range::of(*dot)).is_none()
                 && store.applied(*dot, causality).is_none()
         };
         let dots = causality.rows.iter().flat_map(|(row, it)| it.beyond().map(move |seq| Dot { row, seq }));
@@ -97,7 +97,7 @@ impl<S: Product> Context<'_, S> {
 impl<S: Product> Engine<S> {
     /// Whether a deletion that only this node knows would be lost when it stops.
     pub(in crate::engine) fn must_hand_over_keyspace_deletions(&self) -> bool {
-        self.is_level_1() && (self.journal.is_none() || self.is_leaving())
+        self.uses_keyspace() && (self.journal.is_none() || self.is_leaving())
     }
 
     /// See [`Member::has_handed_deletions_to`](crate::Member::has_handed_deletions_to).
@@ -137,7 +137,7 @@ impl<S: Product> Engine<S> {
                 self.record_keyspace_skip(&before, range, true, now);
                 self.resync_after_missed_deletion(from, dot, now);
                 self.mark_unsaved(DotRange::dot(dot, None), now);
-                self.gossip.state_changed(now);
+                self.gossip.handle_state_change(now);
                 has_marked = true;
             }
         }

@@ -30,17 +30,17 @@ impl<S: Storage> Skips<S> {
 
 impl<S: Product> Context<'_, S> {
     pub(super) fn has_unlisted_holes(&self) -> bool {
-        self.replica.store.map.holes().is_some_and(Holes::has_unlisted)
+        self.replica.store.map.keyspace_holes().is_some_and(Holes::has_unlisted)
     }
 
     pub(super) fn relist_holes(&mut self) {
-        self.replica.store.map.holes_mut().into_iter().for_each(Holes::relist);
+        self.replica.store.map.keyspace_holes_mut().into_iter().for_each(Holes::relist);
     }
 
     /// Closes the holes at the start of a range, and returns the last dot of that part. Returns `None` if the next log
     /// batch has no space to record that.
     pub(super) fn close_holes(&mut self, range: Range) -> Option<u64> {
-        let holes = self.replica.store.map.holes_mut()?;
+        let holes = self.replica.store.map.keyspace_holes_mut()?;
         let range = holes.first_step(range);
         if let Some(journal) = &mut self.journal {
             if !journal.log_purge(&closing(&self.replica.causality, range)) {
@@ -53,7 +53,7 @@ impl<S: Product> Context<'_, S> {
     }
 
     fn first_dead_hole(&self) -> Option<Range> {
-        self.replica.store.map.holes()?.first_dead(!self.gossip.has_peers())
+        self.replica.store.map.keyspace_holes()?.first_dead(!self.gossip.has_peers())
     }
 
     /// Closes a batch of the holes that are known to be dead.
@@ -67,7 +67,7 @@ impl<S: Product> Context<'_, S> {
 
     /// Leaves the skipped holes to an inquiry, because catching up with their senders may not bring the successors.
     pub(super) fn distrust_skips(&mut self) {
-        self.replica.store.map.holes_mut().into_iter().for_each(Holes::distrust_skipped);
+        self.replica.store.map.keyspace_holes_mut().into_iter().for_each(Holes::distrust_skipped);
         self.state.peers.all_mut().iter_mut().for_each(|peer| peer.has_skipped = false);
     }
 }
@@ -76,13 +76,13 @@ impl<S: Product> Engine<S> {
     /// Records the dots that a skip has just marked. `before` is their row before the skip, and `is_hole` tells whether
     /// they are holes of the sender.
     pub(in crate::engine) fn record_keyspace_skip(&mut self, before: &Row, skip: Range, is_hole: bool, now: Instant) {
-        let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.is_level_2()) else { return };
+        let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.uses_keyspace_level_2()) else { return };
         let last = skip.last.min(cx.replica.causality.rows.get(skip.row).highest());
         let mut after = skip.after.max(before.frontier);
         // Dots beyond the frontier that were marked earlier are not part of the skip.
         for marked in before.beyond().filter(|seq| *seq > skip.after && *seq <= last).chain([last + 1]) {
             let new = Range { after, last: marked - 1, ..skip };
-            if let Some(holes) = cx.replica.store.map.holes_mut().filter(|_| new.after < new.last)
+            if let Some(holes) = cx.replica.store.map.keyspace_holes_mut().filter(|_| new.after < new.last)
                 && (is_hole || cx.state.skips.0.push(new).is_err())
             {
                 holes.open(new, None);
@@ -103,8 +103,8 @@ impl<S: Product> Engine<S> {
 
     /// See [`Member::repair_from`](crate::Member::repair_from).
     pub(crate) fn repair_from(&mut self, member: NodeIndex, starts: bool, now: Instant) -> bool {
-        let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.is_level_1()) else { return true };
-        let (has_holes, needs_resync) = (cx.replica.store.map.holes().is_some(), cx.needs_resync());
+        let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.uses_keyspace()) else { return true };
+        let (has_holes, needs_resync) = (cx.replica.store.map.keyspace_holes().is_some(), cx.needs_resync());
         let Some(peer) = cx.state.peers.get_mut(member) else { return false };
         peer.repair.take_if(|_| starts);
         if let Some((task, inquiry)) = peer.repair {
@@ -128,7 +128,7 @@ impl<S: Product> Engine<S> {
         if cx.state.peers.get_mut(from).is_some_and(|peer| core::mem::take(&mut peer.has_skipped))
             && cx.state.peers.all().iter().all(|peer| !peer.has_skipped)
         {
-            cx.replica.store.map.holes_mut().into_iter().for_each(Holes::trust_skipped);
+            cx.replica.store.map.keyspace_holes_mut().into_iter().for_each(Holes::trust_skipped);
         }
     }
 
@@ -136,7 +136,7 @@ impl<S: Product> Engine<S> {
     #[inline]
     pub(in crate::engine) fn end_keyspace_skips(&mut self, from: NodeIndex, now: Instant) {
         let Some(cx) = self.context(now).filter(|cx| !cx.state.skips.0.is_empty()) else { return };
-        if let Some(holes) = cx.replica.store.map.holes_mut() {
+        if let Some(holes) = cx.replica.store.map.keyspace_holes_mut() {
             cx.state.skips.0.iter().for_each(|skip| holes.open_skipped(*skip));
             match cx.state.peers.get_mut(from) {
                 Some(sender) => sender.has_skipped = true,

@@ -125,7 +125,7 @@ impl<S: Storage> Inquiry<S> {
 
     /// Whether there are holes whose entries a reachable member may still return.
     pub(super) fn is_pending(&self, map: &LwwMap<S>) -> bool {
-        map.holes().is_some_and(|holes| self.is_running() || holes.needs_inquiry())
+        map.keyspace_holes().is_some_and(|holes| self.is_running() || holes.needs_inquiry())
     }
 
     pub(super) fn wake_at(&self) -> Instant {
@@ -169,7 +169,7 @@ impl<S: Storage> Inquiry<S> {
             true => Range { after: range.after.max(cursor.seq), ..*range },
             false => *range,
         };
-        self.page.iter().skip(start).map(clip).flat_map(|range| map.holes_within(range))
+        self.page.iter().skip(start).map(clip).flat_map(|range| map.keyspace_holes_within(range))
     }
 }
 
@@ -197,7 +197,7 @@ impl<S: Product> Context<'_, S> {
             phase: Phase::Idle,
             has_restored: false,
             lap: 1,
-            started_us: self.replica.store.map.now_us(),
+            started_us: self.replica.store.map.keyspace_now_us(),
             is_exhaustive: lists_all,
         });
         (inquiry.wake_at, inquiry.overdue_at) = (self.now, NEVER);
@@ -206,7 +206,7 @@ impl<S: Product> Context<'_, S> {
 
     fn start_lap(&mut self) {
         self.distrust_skips();
-        if let Some(holes) = self.replica.store.map.holes_mut() {
+        if let Some(holes) = self.replica.store.map.keyspace_holes_mut() {
             self.state.inquiry.listed = holes.list();
             self.state.inquiry.load_page(FIRST);
         }
@@ -298,7 +298,8 @@ impl<S: Product> Context<'_, S> {
             let Some(range) = self.state.inquiry.page.get(next).copied() else { return self.turn_page(run) };
             let is_by_all = run.verdict.is_none_or(|verdict| verdict.by_all);
             let after = range.after.max(if is_by_all { 0 } else { self.state.check_in.last_shared(range.row) });
-            let hole = self.replica.store.map.holes().and_then(|holes| holes.first_listed(Range { after, ..range }));
+            let hole =
+                self.replica.store.map.keyspace_holes().and_then(|holes| holes.first_listed(Range { after, ..range }));
             let Some(hole) = hole else {
                 next += 1;
                 continue;
@@ -502,7 +503,7 @@ impl<S: Product> Engine<S> {
     fn fill_hole(&mut self, dot: Dot, entry: &Entry<'_>, remaining_ms: Option<u64>, now: Instant) -> bool {
         // A hole can span dots that are not marked, after a crash or an overflow. Gossip delivers those.
         let is_seen = self.replica.causality.rows.get(dot.row).contains(dot.seq);
-        if !is_seen || self.replica.store.map.holes_within(Range::of(dot)).next().is_none() {
+        if !is_seen || self.replica.store.map.keyspace_holes_within(Range::of(dot)).next().is_none() {
             return true;
         }
         if !LwwMap::<S>::owns(entry.tag)
@@ -515,7 +516,7 @@ impl<S: Product> Engine<S> {
         if let Some(cx) = self.context(now) {
             cx.events.into_iter().for_each(|events| events.push_applied(dot));
             cx.state.stats.restored += 1;
-            cx.gossip.state_changed(now);
+            cx.gossip.handle_state_change(now);
             // The member may have missed a deletion of the entry.
             cx.state.resync.add_task_for_any_peer(now);
         }

@@ -204,7 +204,7 @@ impl<S: Product> Context<'_, S> {
     fn schedule(&mut self) {
         let soonest = self.now.plus_ms(1);
         let mut due = self.next_survey();
-        if self.replica.store.map.is_level_1() {
+        if self.replica.store.map.uses_keyspace() {
             let passes = self.state.resync.wake_at().min(self.state.inquiry.wake_at());
             let freeing = self.next_expiry().min(self.next_purge()).min(self.next_closing());
             due = due.min(passes).min(freeing).min(self.next_check_in()).min(self.state.handover_at);
@@ -217,7 +217,7 @@ impl<S: Product> Context<'_, S> {
 
     fn run_timers(&mut self) {
         self.refresh_peers();
-        if self.replica.store.map.is_level_1() {
+        if self.replica.store.map.uses_keyspace() {
             let before = self.replica.sum();
             self.advance_check_in();
             if !self.wait_for_renewals() {
@@ -229,7 +229,7 @@ impl<S: Product> Context<'_, S> {
             self.purge();
             self.free_reserve();
             if self.replica.sum() != before {
-                self.gossip.state_changed(self.now);
+                self.gossip.handle_state_change(self.now);
             }
         }
         self.survey();
@@ -254,8 +254,8 @@ impl<S: Product> Engine<S> {
 
     /// Whether this node has switched to feature level 2.
     #[inline(always)]
-    pub(crate) fn is_level_2(&self) -> bool {
-        self.replica.store.map.is_level_2()
+    pub(crate) fn uses_keyspace_level_2(&self) -> bool {
+        self.replica.store.map.uses_keyspace_level_2()
     }
 
     /// Called after each input of a node that may use level 1.
@@ -274,7 +274,7 @@ impl<S: Product> Engine<S> {
     pub(super) fn run_keyspace_timers(&mut self, now: Now) {
         if let Some(mut cx) = self.context(now.at).filter(|cx| cx.state.wake_at <= now.at && !cx.state.is_finished) {
             cx.run_timers();
-            if self.is_level_1() {
+            if self.uses_keyspace() {
                 self.advance_departure(now.at);
             }
             self.switch_if_all_support(now);
@@ -312,7 +312,7 @@ impl<S: Product> Engine<S> {
 
     /// Called after gossip has processed a peer's message, which may have let this node catch up with the peer.
     pub(super) fn end_keyspace_message(&mut self, from: NodeIndex, now: Now) {
-        if let Some(mut cx) = self.context(now.at).filter(|cx| cx.replica.store.map.is_level_1()) {
+        if let Some(mut cx) = self.context(now.at).filter(|cx| cx.replica.store.map.uses_keyspace()) {
             cx.note_caught_up(from);
         }
         self.switch_if_all_support(now);

@@ -39,7 +39,8 @@ impl<S: Product> Engine<S> {
     /// Whether a member must not be sent entries.
     #[inline]
     pub(in crate::engine) fn is_in_outage(&self, member: NodeIndex) -> bool {
-        let peer = self.keyspace.as_deref().filter(|_| self.is_level_2()).and_then(|state| state.peers.get(member));
+        let peer =
+            self.keyspace.as_deref().filter(|_| self.uses_keyspace_level_2()).and_then(|state| state.peers.get(member));
         peer.is_some_and(|peer| peer.check_in.is_unreachable())
     }
 }

@@ -97,7 +97,7 @@ impl<S: Product> Context<'_, S> {
                 let (outbox, replica) = (&mut self.state.outbox, &*self.replica);
                 let (start, mut budget) = (outbox.ranges.len(), 2 * PAGE_ENTRIES);
                 let is_whole = ranges(causality, &message.lists, |held| {
-                    is_certain &= replica.store.map.first_hole(held).is_none();
+                    is_certain &= replica.store.map.first_keyspace_hole(held).is_none();
                     let push = |dead| outbox.ranges.len() < start + PAGE_RANGES && outbox.ranges.push(dead).is_ok();
                     dead_in(replica, held, &mut budget, push)
                 });
@@ -125,7 +125,7 @@ impl<S: Product> Context<'_, S> {
     ) -> bool {
         let (causality, Probe { kind, id }) = (&self.replica.causality, queued.probe);
         let mut outages = writer.incarnations();
-        if kind == ProbeKind::Confirm && self.replica.store.map.is_level_2() {
+        if kind == ProbeKind::Confirm && self.replica.store.map.uses_keyspace_level_2() {
             self.outages().all(|(node, number)| outages.incarnation(causality.members.id(node), number));
         }
         outages.end();
@@ -179,16 +179,16 @@ impl<S: Product> Engine<S> {
     /// The fields that level 1 adds to a header; `None` at level 0.
     pub(in crate::engine) fn keyspace_header(&self, probe: Option<Probe>, now: Now) -> Option<LevelHeader> {
         let wall_ms = now.wall_us.unwrap_or(0) / 1_000;
-        self.is_level_1().then_some(LevelHeader { level: self.feature_level(), wall_ms, probe })
+        self.uses_keyspace().then_some(LevelHeader { level: self.feature_level(), wall_ms, probe })
     }
 
     /// The receiver of the next probe, if one waits.
     #[inline]
-    pub(crate) fn next_probe(&self) -> Option<NodeIndex> {
+    pub(crate) fn next_keyspace_probe(&self) -> Option<NodeIndex> {
         self.keyspace.as_deref()?.outbox.queued.last().map(|queued| queued.to)
     }
 
-    /// Writes the next probe, like [`Engine::write`].
+    /// Writes the next probe, like [`Engine::write_message`].
     pub(in crate::engine) fn write_keyspace_probe<W: Sink, F: Form>(
         &mut self,
         now: Now,

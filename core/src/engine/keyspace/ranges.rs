@@ -95,7 +95,7 @@ pub(super) fn dead_in<S: Product>(
 ) -> bool {
     let (map, row) = (&replica.store.map, replica.causality.rows.get(range.row));
     let mut each = |mut dead: Range| {
-        for hole in map.holes().into_iter().flat_map(move |holes| holes.within(dead)) {
+        for hole in map.keyspace_holes().into_iter().flat_map(move |holes| holes.within(dead)) {
             if hole.after > dead.after && !each(Range { last: hole.after, ..dead }) {
                 return false;
             }

@@ -155,7 +155,7 @@ impl<S: Product> Engine<S> {
     ) -> Disposition {
         let Header { ranked, incarnation, level, floor_us, .. } = message.header;
         if !ranked && !self.is_impossible_incarnation(incarnation) {
-            self.gossip.named(from, incarnation, now.at);
+            self.gossip.record_incarnation(from, incarnation, now.at);
         }
         let is_current = ranked || self.gossip.incarnation_of(from) == Some(incarnation);
         let (is_incompatible, ours) = (self.is_incompatible(message), self.feature_level());
@@ -231,7 +231,7 @@ impl<S: Product> Engine<S> {
 
     #[cold]
     fn switch(&mut self, level: u8, now: Now) {
-        if !self.is_level_1() {
+        if !self.uses_keyspace() {
             self.enable_level_1(now.at.as_micros());
             self.start_migration(now.at);
             self.context(now.at).iter_mut().for_each(Context::distrust_history);
@@ -256,7 +256,7 @@ impl<S: Product> Engine<S> {
 
     /// Enables what a level adds to level 1.
     fn enable_level(&mut self, level: u8) {
-        if level >= 2 && self.is_level_1() && !self.is_level_2() {
+        if level >= 2 && self.uses_keyspace() && !self.uses_keyspace_level_2() {
             let text_bytes = self.keyspace.as_deref().map_or(0, |state| state.text_bytes[1]);
             let tables = Limits { text_bytes, ..self.table_limits() };
             self.replica.store.map.enable_level_2(&tables);
@@ -267,23 +267,23 @@ impl<S: Product> Engine<S> {
 
     /// Applies a clock record during recovery, which implies at least level 1. `level` is that of the log. Returns
     /// false if this node is limited to level 0.
-    pub(crate) fn recover_clock(&mut self, clock: Clock, level: u8) -> bool {
-        if self.keyspace.is_some() && !self.is_level_1() {
+    pub(crate) fn recover_keyspace_clock(&mut self, clock: Clock, level: u8) -> bool {
+        if self.keyspace.is_some() && !self.uses_keyspace() {
             self.enable_level_1(clock.uptime_us);
             self.level0.drop_expiry();
             let map = &mut self.replica.store.map;
             for at in 0..map.slots() {
-                map.start_lifetime(at);
+                map.start_keyspace_lifetime(at);
             }
         }
         self.enable_level(level);
         self.replica.store.map.set_time(clock.uptime_us, false);
-        self.is_level_1()
+        self.uses_keyspace()
     }
 
     /// Resumes the uptime clock and schedules a resync pass. Called after recovery from a level 1 log, once the new
     /// incarnation has started and the members are restored.
-    pub(crate) fn resume_level_1(&mut self, clocks: Clocks, now: Now) {
+    pub(crate) fn resume_keyspace(&mut self, clocks: Clocks, now: Now) {
         if let Some(mut cx) = self.context(now.at) {
             cx.resume_uptime(clocks, now.wall_us);
             cx.distrust_history();

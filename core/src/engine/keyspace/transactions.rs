@@ -110,7 +110,7 @@ impl<S: Product> Engine<S> {
     }
 
     /// Records that a range of a peer's row, or of a past epoch, may be one large transaction.
-    pub(crate) fn keep_together(&mut self, range: Range) {
+    pub(crate) fn keep_keyspace_range_together(&mut self, range: Range) {
         if let Some(state) = self.keyspace.as_deref_mut().filter(|_| range.last > range.after + 1) {
             state.transactions.keep_together(range);
         }
@@ -119,7 +119,7 @@ impl<S: Product> Engine<S> {
     /// Records that the changes made since [`Replica::last_seq`](crate::replicated::Replica::last_seq) was `after` are
     /// one transaction. `bytes` returns an upper bound on its size in the log.
     #[inline]
-    pub(crate) fn end_transaction(&mut self, after: u64, bytes: impl FnOnce() -> usize) {
+    pub(crate) fn end_keyspace_transaction(&mut self, after: u64, bytes: impl FnOnce() -> usize) {
         if let Some(state) = self.keyspace.as_deref_mut()
             && let Some(row) = self.replica.own_row().filter(|_| self.replica.last_seq() > after + 1)
         {

@@ -80,7 +80,7 @@ impl<S: Product> Engine<S> {
         let clock = self.typed_clock(now);
         let mut overlay: Box<Overlay> = self.overlay.as_deref_mut().and_then(Option::take).unwrap_or_default();
         overlay.wall_offset_us = clock.wall_offset_us;
-        let adopts_parts = self.is_level_1() && self.try_adopt_keyspace_parts(now.at);
+        let adopts_parts = self.uses_keyspace() && self.try_adopt_keyspace_parts(now.at);
         let mut transaction = Transaction::begin(&mut self.replica, &mut overlay, clock);
         transaction.adopts_parts = adopts_parts;
         let result = body(&mut transaction);
@@ -130,7 +130,7 @@ impl<S: Product> Engine<S> {
             done => done,
         };
         if done.is_ok() {
-            self.end_transaction(before, || staged_bytes(overlay));
+            self.end_keyspace_transaction(before, || staged_bytes(overlay));
             overlay.committed(&self.replica);
         } else {
             self.replica.unstage(mark);
@@ -149,7 +149,7 @@ impl<S: Product> Engine<S> {
         buffer: &mut Vec<u8>,
         now: Instant,
     ) -> Result<(), WriteError> {
-        if !self.is_level_1() {
+        if !self.uses_keyspace() {
             return Err(WriteError::NeedsLevel1);
         }
         // Staged changes can be taken back, and a single change fails as a whole.
@@ -171,7 +171,7 @@ impl<S: Product> Engine<S> {
                     map.count_edit(&mut needs, edit);
                 }
             }
-            map.admit_group(&needs).and_then(|()| map.check_capacity(&needs)).map_err(WriteError::Full)
+            map.admit_group_in_keyspace(&needs).and_then(|()| map.check_capacity(&needs)).map_err(WriteError::Full)
         })
     }
 
@@ -200,7 +200,7 @@ impl<S: Product> Engine<S> {
         if let Some(deadline_us) = overlay.and_then(|overlay| overlay.take_deadline(index))
             && let Some(at) = map.slot_of(dot)
         {
-            map.set_deadline(&self.replica.causality, at, deadline_us);
+            map.set_keyspace_deadline(&self.replica.causality, at, deadline_us);
         }
     }
 
@@ -232,9 +232,9 @@ impl<S: Product> Engine<S> {
 
     /// When a counter, hash or set was created under a key. That also counts if it is still staged.
     #[inline]
-    pub(crate) fn created_us(&mut self, key: Value<'_>, now: Now) -> Option<u64> {
+    pub(crate) fn keyspace_created_us(&mut self, key: Value<'_>, now: Now) -> Option<u64> {
         match key {
-            Value::Text(key) if self.is_level_1() && self.may_have_heads(&self.replica.store.map.open(key)) => {
+            Value::Text(key) if self.uses_keyspace() && self.may_have_heads(&self.replica.store.map.open(key)) => {
                 self.transact(now, |transaction| transaction.view().found(key).map(|found| found.stamp_us())).0
             }
             Value::Text(_) | Value::Int(_) => None,
@@ -275,10 +275,12 @@ impl<S: Product> Engine<S> {
     }
 
     /// The value of a plain key for interfaces without types: see [`Untyped`].
-    pub(crate) fn untyped(&self, key: Value<'_>) -> Untyped {
+    pub(crate) fn untyped_keyspace_value(&self, key: Value<'_>) -> Untyped {
         let (map, Value::Text(text)) = (&self.replica.store.map, key) else { return Untyped::Root };
         let now = Now { at: Instant::ZERO, wall_us: None };
-        let Some(found) = self.is_level_1().then(|| self.keys(now).found(text)).flatten() else { return Untyped::Root };
+        let Some(found) = self.uses_keyspace().then(|| self.keys(now).found(text)).flatten() else {
+            return Untyped::Root;
+        };
         let root = || map.get(key).map(|(value, _)| value);
         match found.raw_string() {
             Some(Raw::Text(text)) if !text.starts_with(BASE64_PREFIX.as_bytes()) && !found.is_counter() => {
@@ -292,13 +294,13 @@ impl<S: Product> Engine<S> {
 
     /// The sum of a named counter's generations with a TTL, which are its *windows*.
     pub(in crate::engine) fn keyspace_window_total(&self, name: &str) -> Option<i128> {
-        let key = self.is_level_1().then(|| counter_key(name))??;
+        let key = self.uses_keyspace().then(|| counter_key(name))??;
         self.keys(Now { at: Instant::ZERO, wall_us: None }).found(&key)?.sum()
     }
 
     /// Adds to a named counter's newest window, or opens one if there is none and `ttl_ms` is given. Returns `None` if
     /// it did neither, otherwise what [`Engine::add_to_counter`] returns.
-    pub(crate) fn add_to_window(
+    pub(crate) fn add_to_keyspace_window(
         &mut self,
         name: &str,
         delta: i64,

@@ -139,7 +139,7 @@ impl<S: Product> Context<'_, S> {
             self.replica.store.map.rewind(&self.replica.causality, |dot| {
                 events.iter_mut().for_each(|events| events.push_applied(dot));
             });
-            self.gossip.state_changed(self.now);
+            self.gossip.handle_state_change(self.now);
         }
         true
     }
@@ -188,7 +188,8 @@ impl<S: Product> Context<'_, S> {
         let map = &self.replica.store.map;
         let deadline =
             map.first_queued(Stage::Expiring).map(|(_, deadline_us)| self.state.uptime.instant_of(deadline_us));
-        let is_watched = self.gossip.has_peers() && (deadline.is_some() || map.hidden() > 0 || map.holes().is_some());
+        let is_watched =
+            self.gossip.has_peers() && (deadline.is_some() || map.hidden() > 0 || map.keyspace_holes().is_some());
         deadline.unwrap_or(NEVER).min(if is_watched { self.now.plus_ms(WATCHDOG_INTERVAL_MS) } else { NEVER })
     }
 }
@@ -206,7 +207,7 @@ impl<S: Product> Engine<S> {
         }
         cx.set_map_time();
         now.wall_us.into_iter().for_each(|wall_us| cx.correct_wall_clock(wall_us, max_ahead_us));
-        let (uptime, now_us) = (&mut cx.state.uptime, cx.replica.store.map.now_us());
+        let (uptime, now_us) = (&mut cx.state.uptime, cx.replica.store.map.keyspace_now_us());
         let before = core::mem::replace(&mut uptime.advanced_at, now.at);
         cx.replica.causality.clock.advance_future(now.at.as_micros().saturating_sub(before.as_micros()));
         if uptime.staged.0 <= cx.replica.commit_index() {
@@ -219,8 +220,8 @@ impl<S: Product> Engine<S> {
     #[cfg(feature = "alloc")]
     #[inline]
     pub(crate) fn continue_input(&mut self, now: Now) {
-        if self.is_level_1() && self.keyspace.as_deref().is_some_and(|state| state.uptime.advanced_at == now.at) {
-            self.replica.store.map.clear_text_cache();
+        if self.uses_keyspace() && self.keyspace.as_deref().is_some_and(|state| state.uptime.advanced_at == now.at) {
+            self.replica.store.map.clear_keyspace_text_cache();
         } else {
             self.begin_input(now);
         }
@@ -240,7 +241,7 @@ impl<S: Product> Engine<S> {
 
     /// The clock records for the next batch; `None` at level 0.
     pub(in crate::engine) fn keyspace_clock_records(&self, now: Now) -> Option<Clocks> {
-        let state = self.keyspace.as_deref().filter(|_| self.is_level_1())?;
+        let state = self.keyspace.as_deref().filter(|_| self.uses_keyspace())?;
         let uptime_us = state.uptime.at(now.at);
         if let Some(Clocks { own, cluster }) = state.uptime.unverified {
             return Some(Clocks { own: Clock { uptime_us, ..own }, cluster: Clock { uptime_us, ..cluster } });

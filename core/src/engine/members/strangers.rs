@@ -132,7 +132,7 @@ impl<S: Product> Engine<S> {
         // A leaving node relies on the reply, so wait until the membership entries are durable.
         let is_unsaved = self.journal.is_some() && self.replica.store.members.is_unsaved();
         if S::MEMBERS_CHANGE && !is_unsaved && (is_out(node) || is_out(self.me())) {
-            self.gossip.answer_stranger(node, now);
+            self.gossip.notify_non_member(node, now);
         }
     }
 }

@@ -122,7 +122,7 @@ impl<S: Product> Engine<S> {
         let exceeds_byte_limit = size.text_bytes > self.config.max_message_bytes;
         let exceeds_entry_limit = size.entries > MESSAGE_ENTRIES_MAX && self.fast_transfers.is_some();
         if exceeds_byte_limit || exceeds_entry_limit {
-            self.keep_together(range);
+            self.keep_keyspace_range_together(range);
         }
     }
 }

@@ -17,7 +17,7 @@ const IGNORE_DROPPED_ROWS_MS: u64 = 5_000;
 impl<S: Product> Engine<S> {
     /// See [`Member::archive`](crate::Member::archive).
     pub(crate) fn archive(&mut self, now: Instant) -> Result<bool, WriteError> {
-        let is_allowed = S::ADJUSTABLE && !self.is_level_1() && !self.replica.is_retired();
+        let is_allowed = S::ADJUSTABLE && !self.uses_keyspace() && !self.replica.is_retired();
         // A queued event finds its entry by dot, and archiving changes dots.
         if !is_allowed || self.events.is_awaiting_poll() || self.has_just_dropped(now) {
             return Ok(false);
@@ -34,7 +34,7 @@ impl<S: Product> Engine<S> {
         self.mark_unsaved(range, now);
         self.drop_archived_rows(row, now);
         self.reset_archived_rows(row);
-        self.gossip.news(Lane::Push, range, now);
+        self.gossip.spread_change(Lane::Push, range, now);
         self.check_convergence();
         Ok(true)
     }
@@ -74,7 +74,7 @@ impl<S: Product> Engine<S> {
         let causality = &self.replica.causality;
         if is_archive_node(causality, node)
             && let Some(archive) = causality.rows.find(node, epoch).filter(|row| causality.rows.is_newest(*row))
-            && frontier > self.gossip.shown(incoming, archive)
+            && frontier > self.gossip.reported_frontier(incoming, archive)
         {
             self.reset_archived_rows(archive);
         }

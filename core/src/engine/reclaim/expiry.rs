@@ -69,8 +69,8 @@ impl<S: Product> Expiry<S> {
 
         let delay_us = 1_000 * delete_delay_ms(replica, replica.causality.rows.get(row).node);
         // The timer of level 1 hides an overdue value, and emits its event.
-        let deadline_us = seen.due.as_micros().saturating_sub(delay_us).max(replica.store.map.now_us() + 1);
-        replica.store.map.set_deadline(&replica.causality, at, deadline_us);
+        let deadline_us = seen.due.as_micros().saturating_sub(delay_us).max(replica.store.map.keyspace_now_us() + 1);
+        replica.store.map.set_keyspace_deadline(&replica.causality, at, deadline_us);
     }
 
     /// Computes deadlines for the keys written since the last scan. O(keys).
@@ -133,7 +133,7 @@ impl<S: Product> Engine<S> {
         let has_new_ttl = self.replica.store.map.take_expiring_news();
         if has_new_ttl && expiry.next_scan.is_none() {
             expiry.next_scan = Some(expiry.last_scan.plus_ms(SCAN_INTERVAL_MS).max(now));
-            self.gossip.call_at(expiry.next_timeout());
+            self.gossip.schedule_expiry(expiry.next_timeout());
         }
     }
 
@@ -145,7 +145,7 @@ impl<S: Product> Engine<S> {
 
         let Some(mut expiry) = self.level0.expiry.take() else { return };
         self.expire_with(&mut expiry, now.at);
-        self.gossip.call_at(expiry.next_timeout());
+        self.gossip.schedule_expiry(expiry.next_timeout());
         self.level0.expiry = Some(expiry);
 
         // A node without peers needs no tombstones.
@@ -154,7 +154,7 @@ impl<S: Product> Engine<S> {
 
     /// Scans for new writes and deletes expired keys. O(keys).
     pub(crate) fn expire_with(&mut self, expiry: &mut Expiry<S>, now: Instant) {
-        if self.is_level_1() {
+        if self.uses_keyspace() {
             return;
         }
 

@@ -36,16 +36,16 @@ impl<S: Product> Engine<S> {
         *next_slot = end;
 
         for at in start..end {
-            let has_started = self.replica.store.map.start_lifetime(at);
+            let has_started = self.replica.store.map.start_keyspace_lifetime(at);
             if has_started {
                 expiry.carry_over(&mut self.replica, at);
             }
         }
 
         if end < slots {
-            self.gossip.call_at(now.plus_ms(1));
+            self.gossip.schedule_expiry(now.plus_ms(1));
         } else {
-            self.gossip.call_at(NEVER);
+            self.gossip.schedule_expiry(NEVER);
             self.level0.migration = None;
         }
     }

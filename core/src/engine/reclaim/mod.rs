@@ -67,7 +67,7 @@ impl<S: Product> Engine<S> {
     /// Tags the tombstones of a message that is about to be merged with the current GC era.
     #[inline(always)]
     pub(super) fn begin_era(&mut self) {
-        if !self.is_level_1() {
+        if !self.uses_keyspace() {
             self.replica.store.map.begin_era(self.gossip.era());
         }
     }
@@ -75,14 +75,14 @@ impl<S: Product> Engine<S> {
     /// Whether the skips of a message prove deletions: see [`Engine::infer_deletions`].
     #[inline(always)]
     pub(super) fn may_infer_deletions<'m, L: Lists<'m>>(&self, reading: &Reading<'_, 'm, L>) -> bool {
-        reading.same_vector && self.journal.is_some() && !self.is_level_1() && self.gossip.keeps(Rule::DeletedAgain)
+        reading.same_vector && self.journal.is_some() && !self.uses_keyspace() && self.gossip.keeps(Rule::DeletedAgain)
     }
 
     /// Purges the tombstones that no member needs any more. O(1), plus O(log keys) per purged tombstone.
     pub(super) fn purge_tombstones(&mut self) {
         // A queued event finds its key through the tombstone.
         let events_need_tombstones = self.tells_deletions && self.events.is_awaiting_poll();
-        if self.is_level_1() || events_need_tombstones {
+        if self.uses_keyspace() || events_need_tombstones {
             return;
         }
 

@@ -69,7 +69,7 @@ impl<S: Product> Engine<S> {
 
         range.to = self.replica.own_seq();
         if range.to > range.from {
-            self.gossip.news(Lane::Push, range, now);
+            self.gossip.spread_change(Lane::Push, range, now);
         }
         self.gossip.resume_gossip(now);
     }

@@ -71,7 +71,7 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
         if self.draft.uses_keyspace() {
             self.confirmed = engine.unconfirmed_in(row).map_or(u64::MAX, |unconfirmed| unconfirmed.after);
         }
-        self.horizon = engine.replica.store.map.horizon(row);
+        self.horizon = engine.replica.store.map.keyspace_horizon(row);
     }
 
     /// Writes a skip that no entry follows.
@@ -92,8 +92,8 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
         let map = &self.draft.engine.replica.store.map;
         let horizon = (superseded > 0 && self.seq < self.horizon).then_some(Note::Horizon(self.horizon));
         let note = match entry {
-            Some(_) => deadline_us.map(|deadline_us| Note::Remaining(map.remaining_ms(deadline_us))),
-            None => map.first_hole(Range::of(Dot { row: self.row, seq: self.seq + 1 })).map(|_| Note::Hole),
+            Some(_) => deadline_us.map(|deadline_us| Note::Remaining(map.keyspace_remaining_ms(deadline_us))),
+            None => map.first_keyspace_hole(Range::of(Dot { row: self.row, seq: self.seq + 1 })).map(|_| Note::Hole),
         };
 
         if horizon.is_some() {

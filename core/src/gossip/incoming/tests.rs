@@ -38,9 +38,9 @@ fn decoded(gossip: &Gossip<Small>, sum: Sum, number: i64) -> Header<'static> {
 fn a_peer_with_equal_state_and_view_agrees_and_has_all_rows() {
     let (mut gossip, mut replica) = cluster();
     change(&mut replica, 1);
-    let incoming = gossip.meet(PEER, INCARNATION, NOW);
+    let incoming = gossip.begin_message(PEER, INCARNATION, NOW);
     let decoded = decoded(&gossip, replica.sum(), 1);
-    gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
+    gossip.end_message(incoming, Lane::Push, &decoded, false, &replica);
     assert!(gossip.agreement().contains(PEER));
     assert_eq!((gossip.known_frontier(PEER, OWN_ROW), gossip.shared.peers.own_acked(PEER)), (1, 1));
 }
@@ -51,9 +51,9 @@ fn a_different_state_revokes_agreement_unless_the_message_is_older() {
     let nothing = replica.sum();
     change(&mut replica, 1);
     for (number, sum, agrees) in [(5, replica.sum(), true), (4, nothing, true), (6, nothing, false)] {
-        let incoming = gossip.meet(PEER, INCARNATION, NOW);
+        let incoming = gossip.begin_message(PEER, INCARNATION, NOW);
         let decoded = decoded(&gossip, sum, number);
-        gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
+        gossip.end_message(incoming, Lane::Push, &decoded, false, &replica);
         assert_eq!(gossip.agreement().contains(PEER), agrees, "{number}");
     }
 }
@@ -67,9 +67,9 @@ fn a_state_change_resets_agreement() {
     change(&mut replica, 1);
     assert_eq!(gossip.peers_that_agree(replica.sum().short()), 0);
     gossip.record_equal_digest(OTHER, before.short());
-    let incoming = gossip.meet(PEER, INCARNATION, NOW);
+    let incoming = gossip.begin_message(PEER, INCARNATION, NOW);
     let decoded = decoded(&gossip, before, 1);
-    gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
+    gossip.end_message(incoming, Lane::Push, &decoded, false, &replica);
     assert_eq!(gossip.agreement().count(), 1, "the agreement should contain only this node");
 }
 
@@ -77,8 +77,8 @@ fn a_state_change_resets_agreement() {
 fn an_excessive_claim_on_an_own_row_is_not_recorded() {
     let (mut gossip, mut replica) = cluster();
     change(&mut replica, 1);
-    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
-    assert_eq!(gossip.digest_shown(&mut incoming, &mut replica, (ME, INCARNATION), 9), Some(OWN_ROW));
+    let mut incoming = gossip.begin_message(PEER, INCARNATION, NOW);
+    assert_eq!(gossip.record_digest_row(&mut incoming, &mut replica, (ME, INCARNATION), 9), Some(OWN_ROW));
     assert_eq!(gossip.known_frontier(PEER, OWN_ROW), 1, "the claim should be capped at this node's frontier");
     assert_eq!((incoming.rows_behind, incoming.can_pull), (0, false));
 }
@@ -89,12 +89,12 @@ fn longer_or_unknown_rows_of_a_peer_count_as_missing() {
     let row = replica.open(OTHER, INCARNATION).unwrap();
     replica.merge(Dot { row, seq: 1 }, &Entry::bare(Arg::Int(1)));
     replica.close(row);
-    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
-    assert_eq!(gossip.digest_shown(&mut incoming, &mut replica, (OTHER, INCARNATION), 1), None);
+    let mut incoming = gossip.begin_message(PEER, INCARNATION, NOW);
+    assert_eq!(gossip.record_digest_row(&mut incoming, &mut replica, (OTHER, INCARNATION), 1), None);
     assert_eq!((incoming.rows_behind, incoming.can_pull), (0, false));
-    gossip.digest_shown(&mut incoming, &mut replica, (OTHER, INCARNATION), 2);
+    gossip.record_digest_row(&mut incoming, &mut replica, (OTHER, INCARNATION), 2);
     assert_eq!((incoming.rows_behind, incoming.can_pull, incoming.has_unknown_rows), (1, true, false));
-    gossip.digest_shown(&mut incoming, &mut replica, (PEER, INCARNATION), 2);
+    gossip.record_digest_row(&mut incoming, &mut replica, (PEER, INCARNATION), 2);
     assert_eq!((incoming.rows_behind, incoming.has_unknown_rows), (2, true));
 }
 
@@ -102,14 +102,14 @@ fn longer_or_unknown_rows_of_a_peer_count_as_missing() {
 fn a_message_with_only_known_entries_makes_no_progress() {
     let (mut gossip, replica) = cluster();
     let rows = &replica.causality.rows;
-    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
+    let mut incoming = gossip.begin_message(PEER, INCARNATION, NOW);
     assert!(!incoming.made_no_progress(), "a message without entries should not count as making no progress");
     incoming.begin_chunk();
     gossip.end_chunk(&mut incoming, rows, None, 3);
     assert!(incoming.made_no_progress());
-    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
+    let mut incoming = gossip.begin_message(PEER, INCARNATION, NOW);
     incoming.begin_chunk();
-    gossip.merged(
+    gossip.record_merge(
         &mut incoming,
         Outcome::News,
         Lane::Push,
@@ -129,7 +129,7 @@ fn a_change_in_the_senders_epoch_implies_all_earlier_ones() {
         replica.close(row).unwrap()
     };
     let (present, past, other) = (row(PEER, INCARNATION), row(PEER, INCARNATION - 1), row(OTHER, INCARNATION));
-    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
+    let mut incoming = gossip.begin_message(PEER, INCARNATION, NOW);
     for row in [present, past, other] {
         incoming.begin_chunk();
         gossip.end_chunk(&mut incoming, &replica.causality.rows, Some(row), 7);
@@ -140,22 +140,22 @@ fn a_change_in_the_senders_epoch_implies_all_earlier_ones() {
 #[test]
 fn frontiers_from_a_stale_incarnation_are_ignored() {
     let (mut gossip, replica) = cluster();
-    let present = gossip.meet(PEER, INCARNATION, NOW);
-    gossip.frontier_shown(&present, OWN_ROW, 4);
-    assert_eq!(gossip.shown(&present, OWN_ROW), 4);
-    let mut old = gossip.meet(PEER, INCARNATION - 1, NOW);
+    let present = gossip.begin_message(PEER, INCARNATION, NOW);
+    gossip.record_frontier(&present, OWN_ROW, 4);
+    assert_eq!(gossip.reported_frontier(&present, OWN_ROW), 4);
+    let mut old = gossip.begin_message(PEER, INCARNATION - 1, NOW);
     assert!(old.is_old() && !old.must_record_digest());
-    assert_eq!(gossip.shown(&old, OWN_ROW), 0);
+    assert_eq!(gossip.reported_frontier(&old, OWN_ROW), 0);
     gossip.end_chunk(&mut old, &replica.causality.rows, Some(OWN_ROW), 9);
     assert_eq!(gossip.known_frontier(PEER, OWN_ROW), 4);
-    gossip.learned_from_old_incarnation(&old);
+    gossip.end_stale_message(&old);
     assert!(gossip.is_waiting(), "a notification to the peer should be queued");
 }
 
 #[test]
 fn a_digest_is_learned_once_and_searched_32_times() {
     let (mut gossip, _) = cluster();
-    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
+    let mut incoming = gossip.begin_message(PEER, INCARNATION, NOW);
     assert!(incoming.must_record_digest() && !incoming.must_record_digest());
     assert_eq!((0..100).filter(|_| incoming.may_search_digest()).count(), MAX_DIGEST_SCANS as usize);
 }
@@ -166,9 +166,9 @@ fn a_repair_starts_on_the_second_state_mismatch() {
     change(&mut replica, 1);
     let other = Sum { state: 7, ..replica.sum() };
     let begins = [1, 2, 3].map(|number| {
-        let incoming = gossip.meet(PEER, INCARNATION, NOW);
+        let incoming = gossip.begin_message(PEER, INCARNATION, NOW);
         let decoded = decoded(&gossip, other, number);
-        gossip.learned(incoming, Lane::Push, &decoded, false, &replica).repair_begins
+        gossip.end_message(incoming, Lane::Push, &decoded, false, &replica).repair_begins
     });
     assert_eq!(begins, [false, true, false]);
 }
@@ -177,12 +177,12 @@ fn a_repair_starts_on_the_second_state_mismatch() {
 fn a_peers_full_row_table_is_reported_only_on_change() {
     let (mut gossip, replica) = cluster();
     let changes = [(1, true), (2, true), (3, false)].map(|(number, no_row)| {
-        let incoming = gossip.meet(PEER, INCARNATION, NOW);
+        let incoming = gossip.begin_message(PEER, INCARNATION, NOW);
         let decoded = Header {
             refuses: if no_row { Refuses::Row } else { Refuses::Nothing },
             ..decoded(&gossip, replica.sum(), number)
         };
-        gossip.learned(incoming, Lane::Push, &decoded, false, &replica).is_without_row
+        gossip.end_message(incoming, Lane::Push, &decoded, false, &replica).is_without_row
     });
     assert_eq!(changes, [Some(true), None, Some(false)]);
 }
@@ -194,14 +194,14 @@ fn a_different_view_revokes_agreement() {
     {
         let (mut gossip, mut replica) = cluster();
         change(&mut replica, 1);
-        let incoming = gossip.meet(PEER, INCARNATION, NOW);
+        let incoming = gossip.begin_message(PEER, INCARNATION, NOW);
         let equal = decoded(&gossip, replica.sum(), 1);
-        gossip.learned(incoming, Lane::Push, &equal, false, &replica);
+        gossip.end_message(incoming, Lane::Push, &equal, false, &replica);
         assert!(gossip.agreement().contains(PEER));
-        let incoming = gossip.meet(PEER, INCARNATION, NOW);
+        let incoming = gossip.begin_message(PEER, INCARNATION, NOW);
         let other = if sum { replica.sum() } else { Sum { state: 7, ..replica.sum() } };
         let later = Header { view, ..decoded(&gossip, other, 2) };
-        gossip.learned(incoming, Lane::Push, &later, false, &replica);
+        gossip.end_message(incoming, Lane::Push, &later, false, &replica);
         assert_eq!(gossip.agreement().contains(PEER), agrees, "{view:?} {sum}");
     }
 }
@@ -209,15 +209,15 @@ fn a_different_view_revokes_agreement() {
 #[test]
 fn an_unconfirmed_view_counts_as_lost_after_500_ms() {
     let (mut gossip, replica) = cluster();
-    let incoming = gossip.meet(PEER, INCARNATION, NOW);
+    let incoming = gossip.begin_message(PEER, INCARNATION, NOW);
     let first = decoded(&gossip, replica.sum(), 1);
-    gossip.learned(incoming, Lane::Push, &first, false, &replica);
-    gossip.named(OTHER, 9, NOW);
+    gossip.end_message(incoming, Lane::Push, &first, false, &replica);
+    gossip.record_incarnation(OTHER, 9, NOW);
     gossip.shared.peers.record_view_sent(PEER, gossip.view_name(), NOW);
     for (number, later_ms, untold) in [(2, 500, false), (3, 501, true)] {
-        let incoming = gossip.meet(PEER, INCARNATION, NOW.plus_ms(later_ms));
+        let incoming = gossip.begin_message(PEER, INCARNATION, NOW.plus_ms(later_ms));
         let other = Header { view: Some(7), ..decoded(&gossip, replica.sum(), number) };
-        gossip.learned(incoming, Lane::Push, &other, false, &replica);
+        gossip.end_message(incoming, Lane::Push, &other, false, &replica);
         assert_eq!(gossip.needs_view(PEER), untold, "{later_ms}");
     }
 }
@@ -226,9 +226,9 @@ fn an_unconfirmed_view_counts_as_lost_after_500_ms() {
 fn each_chunk_is_classified_as_known_or_new_separately() {
     let (mut gossip, replica) = cluster();
     let rows = &replica.causality.rows;
-    let mut incoming = gossip.meet(PEER, INCARNATION, NOW);
+    let mut incoming = gossip.begin_message(PEER, INCARNATION, NOW);
     incoming.begin_chunk();
-    gossip.merged(
+    gossip.record_merge(
         &mut incoming,
         Outcome::News,
         Lane::Push,
@@ -244,10 +244,10 @@ fn each_chunk_is_classified_as_known_or_new_separately() {
 #[test]
 fn a_vector_is_kept_only_for_the_current_incarnation() {
     let (mut gossip, _) = cluster();
-    gossip.named(PEER, INCARNATION, NOW);
-    assert!(gossip.meet(PEER, INCARNATION - 1, NOW).is_old());
+    gossip.record_incarnation(PEER, INCARNATION, NOW);
+    assert!(gossip.begin_message(PEER, INCARNATION - 1, NOW).is_old());
     assert_eq!(gossip.shared.peers.vector(PEER), None);
-    let _ = gossip.meet(PEER, INCARNATION, NOW);
+    let _ = gossip.begin_message(PEER, INCARNATION, NOW);
     assert_eq!(gossip.shared.peers.vector(PEER), Some(&[][..]));
 }
 
@@ -258,9 +258,9 @@ fn two_unexplained_vector_mismatches_reset_the_recorded_vector() {
     change(&mut replica, 1);
     let other = Sum { vector: 7, ..replica.sum() };
     let known = [replica.sum(), other, other].map(|sum| {
-        let incoming = gossip.meet(PEER, INCARNATION, NOW);
+        let incoming = gossip.begin_message(PEER, INCARNATION, NOW);
         let decoded = decoded(&gossip, sum, 1);
-        gossip.learned(incoming, Lane::Push, &decoded, false, &replica);
+        gossip.end_message(incoming, Lane::Push, &decoded, false, &replica);
         gossip.known_frontier(PEER, OWN_ROW)
     });
     assert_eq!(known, [1, 1, 0]);

@@ -350,7 +350,7 @@ impl<P: Page> ChunkWriter<'_, P> {
         last: u64,
         progress: &mut RangeProgress,
     ) -> Result<(), PageFull> {
-        let Some(holes) = replica.store.map.holes() else { return Ok(()) };
+        let Some(holes) = replica.store.map.keyspace_holes() else { return Ok(()) };
         let rest = Range { row, after: progress.covered, last };
         for end in holes.within(rest).flat_map(|hole| [hole.after, hole.last]) {
             self.skip_to(end, progress)?;

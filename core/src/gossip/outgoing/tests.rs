@@ -95,7 +95,7 @@ impl Sender {
 
     fn change(&mut self, value: i64) {
         let dot = self.replica.update(&Entry::bare(Arg::Int(value))).unwrap().unwrap();
-        self.gossip.news(Lane::Push, DotRange::dot(dot, None), NOW);
+        self.gossip.spread_change(Lane::Push, DotRange::dot(dot, None), NOW);
     }
 
     /// Merges `changes` changes made by `node`.
@@ -109,7 +109,7 @@ impl Sender {
 
     /// While the counter's timer runs, messages are not limited to the recent changes.
     fn arm_tick(&mut self) {
-        self.gossip.news(Lane::Tick, DotRange { row: OWN_ROW, from: 0, to: 0, source: None }, NOW);
+        self.gossip.spread_change(Lane::Tick, DotRange { row: OWN_ROW, from: 0, to: 0, source: None }, NOW);
     }
 
     fn send(&mut self, peer: NodeIndex, delta: bool, burst: u8) {
@@ -130,7 +130,7 @@ impl Sender {
         let mut page = TestPage { max_entries, chunk: (0, 0), entries: Vec::new(), begun: false };
         let ended = delta.entries(listed, &mut page);
         let message = Message { to: plan.to(), digest, entries: page.entries, want: ended.want };
-        self.gossip.written(plan, named, ended, self.bytes, &mut self.replica);
+        self.gossip.record_written(plan, named, ended, self.bytes, &mut self.replica);
         Some(message)
     }
 
@@ -238,7 +238,7 @@ fn a_single_value_is_detected() {
 #[test]
 fn incarnations_that_did_not_fit_come_first_in_the_next_message() {
     let mut sender = Sender::new(5, 0);
-    (1..5).for_each(|node| sender.gossip.named(NodeIndex(node), 9, NOW));
+    (1..5).for_each(|node| sender.gossip.record_incarnation(NodeIndex(node), 9, NOW));
     let mut first_rumor = Vec::new();
     for _ in 0..2 {
         sender.send(PEER, true, 1);
@@ -253,7 +253,7 @@ fn incarnations_that_did_not_fit_come_first_in_the_next_message() {
         let listed = delta.digest(|_, _| true);
         let mut page = TestPage { max_entries: 9, chunk: (0, 0), entries: Vec::new(), begun: false };
         let ended = delta.entries(listed, &mut page);
-        sender.gossip.written(plan, named, ended, 100, &mut sender.replica);
+        sender.gossip.record_written(plan, named, ended, 100, &mut sender.replica);
         first_rumor.push(nodes);
     }
     assert_eq!(first_rumor, [[2, 3], [4, 2]]);
@@ -445,7 +445,7 @@ fn a_push_in_a_large_cluster_lists_the_peers_row_the_rows_of_skips_and_four_more
         (1..25).for_each(|node| sender.merge(NodeIndex(node), 1));
         let write = |key| Change::Write { key: Value::Int(key), value: Value::Int(0) };
         [1, if skips { 1 } else { 2 }].into_iter().for_each(|key| _ = sender.replica.change(&write(key)).unwrap());
-        sender.gossip.news(Lane::Push, DotRange { row: OWN_ROW, from: 0, to: 2, source: None }, NOW);
+        sender.gossip.spread_change(Lane::Push, DotRange { row: OWN_ROW, from: 0, to: 2, source: None }, NOW);
         sender.gossip.timeout(sender.replica.sum().short(), &sender.replica.causality.rows, NOW);
         let Message { to, digest, .. } = sender.write(99, 99).unwrap();
         assert_eq!(digest[..digest.len() - 4], [0, to.0][usize::from(!skips)..]);
@@ -459,7 +459,7 @@ fn a_rumor_beyond_a_gap_is_sent_once_along_with_earlier_entries() {
     sender.gossip.shared.peers.link_mut(PEER).mark_heard(NOW);
     sender.gossip.shared.peers.track_vector(PEER);
     sender.arm_tick();
-    sender.gossip.news(Lane::Push, DotRange { row, from: 4, to: 5, source: None }, NOW);
+    sender.gossip.spread_change(Lane::Push, DotRange { row, from: 4, to: 5, source: None }, NOW);
     assert_eq!(pushed(&mut sender), [(1, 5), (1, 3)]);
 }
 

@@ -26,7 +26,7 @@ impl<S: Application> Member<S> {
     /// cluster that has switched.
     pub fn hold_feature_level(&mut self, now: Now, is_held: bool) {
         self.engine.hold_feature_level(is_held, now);
-        self.run_due(now);
+        self.run_due_timers(now);
     }
 
     /// The milliseconds until a key expires. `None` if the key does not exist or has no TTL, and at feature level 0.
@@ -47,7 +47,7 @@ impl<S: Application> Member<S> {
     /// Replaces the memory limit for holes, so that a small simulation can reach it. Needs feature level 2.
     #[cfg(all(feature = "ablation", feature = "alloc"))]
     pub fn limit_holes(&mut self, max_bytes: usize) {
-        self.engine.replica.store.map.holes_mut().into_iter().for_each(|holes| holes.set_max_bytes(max_bytes));
+        self.engine.replica.store.map.keyspace_holes_mut().into_iter().for_each(|holes| holes.set_max_bytes(max_bytes));
     }
 
     /// Counters of expiry, eviction and resynchronization. All are 0 at feature level 0.

@@ -43,12 +43,12 @@ impl<S: Application> Member<S> {
     ) -> (T, Result<Receipt, OperationError>) {
         self.engine.stats.lines += 1;
         self.engine.continue_input(now);
-        self.engine.start_if_first(now);
+        self.engine.ensure_gossip_started(now);
         self.engine.close_if_full(|| None);
         let (result, done) = self.engine.transact(now, body);
         let receipt = match done {
-            Ok(done) => Ok(self.receipt(Executed { stamp_us: done.stamp_us, counter: 0 }, done.awaits_disk)),
-            Err(refused) => Err(self.count_error(OperationError::refused_typed(refused, &self.engine))),
+            Ok(done) => Ok(self.issue_receipt(Executed { stamp_us: done.stamp_us, counter: 0 }, done.awaits_disk)),
+            Err(refused) => Err(self.count_error(OperationError::refused_by_keyspace(refused, &self.engine))),
         };
         (result, receipt)
     }
@@ -56,14 +56,14 @@ impl<S: Application> Member<S> {
     #[doc(hidden)]
     /// Runs and schedules the timers after [`Member::transact_in_batch`].
     pub fn end_batch(&mut self, now: Now) {
-        self.run_due(now);
+        self.run_due_timers(now);
     }
 
     /// Switches a node that is alone to feature level 1, even if it is empty or holds its level. Nodes of earlier
     /// versions can then no longer join it. Returns whether the node is at level 1.
     #[inline]
     pub fn require_level_1(&mut self, now: Now) -> bool {
-        self.engine.is_level_1() || self.engine.switch_if_alone(1, now)
+        self.engine.uses_keyspace() || self.engine.switch_if_alone(1, now)
     }
 
     #[doc(hidden)]

@@ -85,7 +85,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Called when the map gets its budget, and when it switches to feature level 2.
     pub(crate) fn prepare_to_trim(&mut self) {
-        if self.accounting.is_some() && self.is_level_2() && self.slots.limit() > SHRINK_STEP {
+        if self.accounting.is_some() && self.uses_keyspace_level_2() && self.slots.limit() > SHRINK_STEP {
             self.slots.prepare_to_shrink();
             if let Some(lifetimes) = self.lifetimes.as_deref_mut() {
                 lifetimes.prepare_to_shrink();
@@ -105,7 +105,7 @@ impl<S: Storage> LwwMap<S> {
 
         for _ in 0..TRIM_BATCH_SIZE {
             let Some(last) = self.slots.len().checked_sub(1).filter(|last| *last >= SHRINK_STEP) else { return };
-            if (self.free.len as usize) < last / 4 || !self.slots[last].is_free() || !self.is_level_2() {
+            if (self.free.len as usize) < last / 4 || !self.slots[last].is_free() || !self.uses_keyspace_level_2() {
                 return;
             }
             self.drop_last_slot();
@@ -167,7 +167,7 @@ impl<S: Storage> LwwMap<S> {
     fn budget_with(&self, needs: &Needs) -> Option<(StoreBudget, usize)> {
         let Accounting { budgets, key_bytes, .. } = self.accounting.as_deref()?;
         let (entries, text_bytes) = self.used();
-        let budget = budgets[usize::from(self.is_level_2())];
+        let budget = budgets[usize::from(self.uses_keyspace_level_2())];
         let key_bytes = key_bytes + self.keyspace_totals().used.key_bytes + needs.key_bytes;
         Some((budget, budget.cost(entries + needs.keys, key_bytes, text_bytes + needs.peak_bytes)))
     }
@@ -192,7 +192,7 @@ impl<S: Storage> LwwMap<S> {
     #[must_use]
     pub fn live_use(&self) -> [Option<(usize, usize)>; 3] {
         let live = match self.reserved.as_deref() {
-            Some(reserved) if self.is_level_1() => Some(reserved.live.0.plus(self.keyspace_totals().live)),
+            Some(reserved) if self.uses_keyspace() => Some(reserved.live.0.plus(self.keyspace_totals().live)),
             _ => None,
         };
         let (entries, text_bytes) = live.map_or(self.used(), |live| (live.entries, live.bytes));
@@ -224,7 +224,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Checks that a group of local writes fits into the budget.
     #[inline]
-    pub(crate) fn admit_group(&self, needs: &Needs) -> Result<(), Bound> {
+    pub(crate) fn admit_group_in_keyspace(&self, needs: &Needs) -> Result<(), Bound> {
         let is_local = true;
         if needs.keys + needs.added == 0 { Ok(()) } else { self.check_budget(needs, is_local) }
     }

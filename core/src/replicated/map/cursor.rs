@@ -44,7 +44,7 @@ impl<S: Storage> LwwMap<S> {
     #[inline(always)]
     pub(crate) fn entry_id<'k>(&self, key: Value<'k>) -> EntryId<'k> {
         let part = match key {
-            Value::Text(text) if self.is_level_1() && text.starts_with(HEAD_PREFIX) => EntryId::of_part(text),
+            Value::Text(text) if self.uses_keyspace() && text.starts_with(HEAD_PREFIX) => EntryId::of_part(text),
             Value::Text(_) | Value::Int(_) => None,
         };
         part.unwrap_or(EntryId::root(key))

@@ -187,7 +187,7 @@ impl<S: Storage> LwwMap<S> {
         let Some(slot) = self.slots.get(at as usize) else { return Replaced::NOTHING };
         let key_term = self.key_term(slot);
         let has_value = !slot.is_tombstone();
-        if self.is_hidden(at) {
+        if self.is_hidden_in_keyspace(at) {
             return Replaced { key_term, has_value, ..Replaced::NOTHING };
         }
 

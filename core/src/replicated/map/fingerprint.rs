@@ -20,14 +20,14 @@ impl<S: Storage> LwwMap<S> {
     /// Tombstones and hidden entries contribute 0, so freeing them does not change the fingerprint.
     #[inline(always)]
     pub(super) fn term(&self, at: u32, causality: &Causality<S>) -> u64 {
-        if self.is_hidden(at) { 0 } else { self.visible_term(at, causality) }
+        if self.is_hidden_in_keyspace(at) { 0 } else { self.visible_term(at, causality) }
     }
 
     /// The hash of a slot's key, if the term omits the value. An overwrite computes it once for both of its terms.
     #[inline(always)]
     pub(super) fn key_term(&self, slot: &Slot<Handle<S>>) -> Option<u64> {
         match &slot.key {
-            Stored::Text(key) if self.is_level_2() => Some(fast_hash_bytes(0, self.texts.bytes(key))),
+            Stored::Text(key) if self.uses_keyspace_level_2() => Some(fast_hash_bytes(0, self.texts.bytes(key))),
             _ => None,
         }
     }

@@ -73,7 +73,8 @@ impl<S: Storage> LwwMap<S> {
     /// in a slot once it has the next one. O(log keys) on the heap, O(keys) on fixed storage.
     pub(crate) fn next_named(&self, named: &Named<'_>, after: Option<u32>) -> Option<u32> {
         let matches = |at: &u32| {
-            !self.is_hidden(*at) && self.slot(*at).is_some_and(|(key, value, _)| value.is_some() && named.matches(key))
+            !self.is_hidden_in_keyspace(*at)
+                && self.slot(*at).is_some_and(|(key, value, _)| value.is_some() && named.matches(key))
         };
         let Some(NameIndex { links, tree }) = self.reserved.as_deref().map(|reserved| &reserved.names) else {
             return (after.map_or(0, |at| at + 1)..self.slots()).find(matches);
@@ -116,7 +117,7 @@ impl<S: Storage> LwwMap<S> {
     /// The key in slot `at` has changed. If it is a counter part or an offset, hides both unless the part is newer.
     #[inline]
     pub(super) fn apply_keyspace_offset(&mut self, causality: &Causality<S>, at: u32) {
-        if !self.is_level_1() {
+        if !self.uses_keyspace() {
             return;
         }
 
@@ -137,7 +138,7 @@ impl<S: Storage> LwwMap<S> {
 
         for at in [part, offset].into_iter().flatten() {
             // Both get the present time, so that neither is confirmed before the other.
-            self.set_keyspace_stage(causality, at, is_spent.then_some((Stage::Hidden, self.now_us())));
+            self.set_keyspace_stage(causality, at, is_spent.then_some((Stage::Hidden, self.keyspace_now_us())));
         }
     }
 

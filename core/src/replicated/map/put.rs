@@ -77,7 +77,7 @@ impl<S: Storage> LwwMap<S> {
         buffer: &'a mut Vec<u8>,
     ) -> Edit<'a> {
         let id = self.entry_id(key);
-        let value = value.map(|it| if self.is_level_1() { Raw::decode(it, buffer) } else { it.into() });
+        let value = value.map(|it| if self.uses_keyspace() { Raw::decode(it, buffer) } else { it.into() });
         Edit { id, cursor: self.locate(&id), value, stamp_us }
     }
 
@@ -102,7 +102,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     fn includes_edit(&self, causality: &Causality<S>, dot: Dot, edit: &Edit<'_>) -> bool {
-        let stored = self.record_at(&edit.id, &edit.cursor);
+        let stored = self.keyspace_record_at(&edit.id, &edit.cursor);
         stored.is_some_and(|stored| Self::is_older_than(causality, dot, &edit.decoded(), &stored))
     }
 

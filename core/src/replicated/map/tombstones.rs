@@ -20,7 +20,7 @@ impl<S: Storage> LwwMap<S> {
     /// Replays the purge of `tombstone` during recovery. A newer entry for the key is kept.
     pub fn replay_purge(&mut self, causality: &Causality<S>, tombstone: &Entry<'_>) {
         let Some(decoded) = Decoded::of(tombstone) else { return };
-        if let Some(holes) = self.holes_mut() {
+        if let Some(holes) = self.keyspace_holes_mut() {
             holes.close_replaced(decoded.key, decoded.stamp_us);
         }
 

@@ -76,7 +76,7 @@ impl<S: Storage> Holes<S> {
     }
 
     /// The holes that overlap `range`, clipped to it and in order. For a range with stored entries, use
-    /// [`LwwMap::holes_within`].
+    /// [`LwwMap::keyspace_holes_within`].
     pub(crate) fn within(&self, range: Range) -> impl Iterator<Item = Range> {
         self.unknown.within(range)
     }
@@ -217,14 +217,14 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[inline(always)]
-    pub(crate) fn is_level_2(&self) -> bool {
+    pub(crate) fn uses_keyspace_level_2(&self) -> bool {
         self.holes.is_some()
     }
 
     /// The feature level in force.
     #[inline(always)]
     pub(crate) fn feature_level(&self) -> u8 {
-        u8::from(self.is_level_1()) + u8::from(self.is_level_2())
+        u8::from(self.uses_keyspace()) + u8::from(self.uses_keyspace_level_2())
     }
 
     /// The number of anchors and blocks that record holes, and the number of overflows.
@@ -243,25 +243,25 @@ impl<S: Storage> LwwMap<S> {
 
     /// `None` if there is no hole.
     #[inline(always)]
-    pub(crate) fn holes(&self) -> Option<&Holes<S>> {
+    pub(crate) fn keyspace_holes(&self) -> Option<&Holes<S>> {
         self.holes.as_deref().filter(|holes| !holes.unknown.is_empty())
     }
 
     /// `None` below feature level 2.
     #[inline(always)]
-    pub(crate) fn holes_mut(&mut self) -> Option<&mut Holes<S>> {
+    pub(crate) fn keyspace_holes_mut(&mut self) -> Option<&mut Holes<S>> {
         self.holes.as_deref_mut()
     }
 
     /// The first hole in `range`, clipped to it.
     #[inline(always)]
-    pub(crate) fn first_hole(&self, range: Range) -> Option<Range> {
-        self.holes()?.within(range).next()
+    pub(crate) fn first_keyspace_hole(&self, range: Range) -> Option<Range> {
+        self.keyspace_holes()?.within(range).next()
     }
 
     /// The holes in `range`, without the stored entries that they span.
-    pub(crate) fn holes_within(&self, range: Range) -> impl Iterator<Item = Range> {
-        self.holes().into_iter().flat_map(move |holes| holes.within(range)).flat_map(move |hole| {
+    pub(crate) fn keyspace_holes_within(&self, range: Range) -> impl Iterator<Item = Range> {
+        self.keyspace_holes().into_iter().flat_map(move |holes| holes.within(range)).flat_map(move |hole| {
             let stored = core::iter::successors(self.seek(hole.row, hole.after), |at| self.next(*at));
             let dots = stored.map(move |at| Range::of(Dot { row: hole.row, seq: self.seq(at) }));
             without(hole, dots.take_while(move |dot| dot.last <= hole.last))

@@ -89,13 +89,13 @@ impl<S: Storage> Lifetimes<S> {
 
 impl<S: Storage> LwwMap<S> {
     /// Sizes the memory of an empty map for the string limit that it will have at feature level 1.
-    pub(crate) fn reserve_texts(&mut self, limits: &Limits) {
+    pub(crate) fn reserve_keyspace_texts(&mut self, limits: &Limits) {
         debug_assert!(self.slots.is_empty(), "the map must be empty, or its strings would be lost");
         self.texts = S::Texts::with_limits(limits);
     }
 
     /// Switches to feature level 1 at uptime `now_us`. The caller must then pass all slots to
-    /// [`LwwMap::start_lifetime`].
+    /// [`LwwMap::start_keyspace_lifetime`].
     pub(crate) fn enable_level_1(&mut self, limits: &Limits, now_us: u64) {
         self.text_bytes = limits.text_bytes;
         self.lifetimes = S::Chosen::new(Lifetimes {
@@ -117,7 +117,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// Starts the whole TTL of a value from level 0, if it has one. Returns false and does nothing if the slot has
     /// been queued since the switch, or if its generation determines its queue.
-    pub(crate) fn start_lifetime(&mut self, at: u32) -> bool {
+    pub(crate) fn start_keyspace_lifetime(&mut self, at: u32) -> bool {
         let is_pending = self.stage(at).is_none() && !self.is_queued_by_generation(at);
         if is_pending {
             self.restart_keyspace_lifetime(at);
@@ -126,7 +126,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[inline(always)]
-    pub(crate) fn is_level_1(&self) -> bool {
+    pub(crate) fn uses_keyspace(&self) -> bool {
         self.lifetimes.is_some()
     }
 
@@ -143,7 +143,7 @@ impl<S: Storage> LwwMap<S> {
         }
     }
 
-    pub(crate) fn now_us(&self) -> u64 {
+    pub(crate) fn keyspace_now_us(&self) -> u64 {
         self.lifetimes.as_deref().map_or(0, |lifetimes| lifetimes.now_us)
     }
 
@@ -173,7 +173,7 @@ impl<S: Storage> LwwMap<S> {
         match self.stage(at) {
             Some((Stage::Expiring, deadline_us)) => deadline_us,
             Some((Stage::Hidden | Stage::Parked | Stage::Waiting | Stage::Unreplicated, _)) => 0,
-            None if self.is_level_1() => NO_DEADLINE,
+            None if self.uses_keyspace() => NO_DEADLINE,
             None => self.ttl_us(at).map_or(NO_DEADLINE, |ttl_us| now_us.saturating_add(ttl_us)),
         }
     }
@@ -208,11 +208,12 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[inline]
-    pub(crate) fn is_hidden(&self, at: u32) -> bool {
+    pub(crate) fn is_hidden_in_keyspace(&self, at: u32) -> bool {
         self.stage(at).is_some_and(|(stage, _)| stage != Stage::Expiring)
     }
 
-    /// Whether readers must not see a slot. Unlike [`LwwMap::is_hidden`] this does not wait for the expiry timer.
+    /// Whether readers must not see a slot. Unlike [`LwwMap::is_hidden_in_keyspace`] this does not wait for the
+    /// expiry timer.
     #[inline]
     pub(in crate::replicated::map) fn is_gone_in_keyspace(&self, at: u32) -> bool {
         self.stage(at).is_some_and(|(stage, time)| stage != Stage::Expiring || time <= self.expired_us())
@@ -220,7 +221,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// A slot got a new value or lost its value: its TTL, if any, starts now.
     pub(in crate::replicated::map) fn restart_keyspace_lifetime(&mut self, at: u32) {
-        if !self.is_level_1() {
+        if !self.uses_keyspace() {
             return;
         }
         let ttl_us = self.ttl_us(at);
@@ -238,13 +239,13 @@ impl<S: Storage> LwwMap<S> {
         at: u32,
         stage: Option<(Stage, u64)>,
     ) {
-        let was_hidden = self.is_hidden(at);
+        let was_hidden = self.is_hidden_in_keyspace(at);
         let Some(lifetimes) = self.lifetimes.as_deref_mut() else { return };
         match stage {
             Some((stage, time_us)) => lifetimes.enqueue(at, stage, time_us),
             None => lifetimes.dequeue(at),
         }
-        if was_hidden == self.is_hidden(at) {
+        if was_hidden == self.is_hidden_in_keyspace(at) {
             return;
         }
         let term = self.visible_term(at, causality);
@@ -285,8 +286,8 @@ impl<S: Storage> LwwMap<S> {
 
     /// The deadline of a stored entry. Looks up the key only if the entry has a TTL.
     #[inline]
-    pub(crate) fn deadline_of(&self, entry: &Entry<'_>) -> Option<u64> {
-        if !self.is_level_1() {
+    pub(crate) fn keyspace_deadline_of(&self, entry: &Entry<'_>) -> Option<u64> {
+        if !self.uses_keyspace() {
             return None;
         }
         let Decoded { key, value, .. } = Decoded::of(entry)?;
@@ -296,18 +297,22 @@ impl<S: Storage> LwwMap<S> {
     /// The milliseconds until the deadline of a stored entry.
     #[inline]
     pub(crate) fn remaining_ms_of(&self, entry: &Entry<'_>) -> Option<u64> {
-        self.deadline_of(entry).map(|deadline_us| self.remaining_ms(deadline_us))
+        self.keyspace_deadline_of(entry).map(|deadline_us| self.keyspace_remaining_ms(deadline_us))
     }
 
     #[inline]
-    pub(crate) fn remaining_ms(&self, deadline_us: u64) -> u64 {
-        deadline_us.saturating_sub(self.now_us()).div_ceil(1_000)
+    pub(crate) fn keyspace_remaining_ms(&self, deadline_us: u64) -> u64 {
+        deadline_us.saturating_sub(self.keyspace_now_us()).div_ceil(1_000)
     }
 
     /// Sets the deadline of the entry with this dot from its remaining time, if it has one.
     pub(crate) fn set_remaining(&mut self, causality: &Causality<S>, dot: Dot, remaining_ms: Option<u64>) {
         if let Some((remaining_ms, at)) = remaining_ms.and_then(|ms| Some((ms, self.slot_of(dot)?))) {
-            self.set_deadline(causality, at, self.now_us().saturating_add(remaining_ms.saturating_mul(1_000)));
+            self.set_keyspace_deadline(
+                causality,
+                at,
+                self.keyspace_now_us().saturating_add(remaining_ms.saturating_mul(1_000)),
+            );
         }
     }
 
@@ -318,15 +323,15 @@ impl<S: Storage> LwwMap<S> {
 
     /// Sets the deadline of the value in a slot, at most its whole TTL from now. Returns whether that hid the value or
     /// made it visible again.
-    pub(crate) fn set_deadline(&mut self, causality: &Causality<S>, at: u32, deadline_us: u64) -> bool {
+    pub(crate) fn set_keyspace_deadline(&mut self, causality: &Causality<S>, at: u32, deadline_us: u64) -> bool {
         if_in_keyspace!(at, self.set_packed_deadline(causality, at, deadline_us));
         let Some(ttl_us) = self.ttl_us(at) else { return false };
-        let (now_us, was_hidden) = (self.now_us(), self.is_hidden(at));
+        let (now_us, was_hidden) = (self.keyspace_now_us(), self.is_hidden_in_keyspace(at));
         let deadline_us = deadline_us.min(now_us.saturating_add(ttl_us));
         let stage = if deadline_us <= now_us { Stage::Hidden } else { Stage::Expiring };
         self.set_keyspace_stage(causality, at, Some((stage, deadline_us)));
         self.root_restaged(causality, at);
-        was_hidden != self.is_hidden(at)
+        was_hidden != self.is_hidden_in_keyspace(at)
     }
 
     /// Adapts all queues after the uptime clock was set back. `changed` receives the dot of each value whose
@@ -334,14 +339,14 @@ impl<S: Storage> LwwMap<S> {
     pub(crate) fn rewind(&mut self, causality: &Causality<S>, mut changed: impl FnMut(Dot)) {
         for at in 0..self.slots() {
             let deadline_us = self.deadline(at);
-            if deadline_us.is_some_and(|deadline_us| self.set_deadline(causality, at, deadline_us)) {
+            if deadline_us.is_some_and(|deadline_us| self.set_keyspace_deadline(causality, at, deadline_us)) {
                 self.dot(at).into_iter().for_each(&mut changed);
             }
-            if let Some((stage, time_us)) = self.stage(at).filter(|_| self.is_hidden(at))
-                && (deadline_us.is_none() || time_us > self.now_us())
+            if let Some((stage, time_us)) = self.stage(at).filter(|_| self.is_hidden_in_keyspace(at))
+                && (deadline_us.is_none() || time_us > self.keyspace_now_us())
             {
                 let stage = if stage == Stage::Waiting { stage } else { Stage::Hidden };
-                self.set_keyspace_stage(causality, at, Some((stage, self.now_us())));
+                self.set_keyspace_stage(causality, at, Some((stage, self.keyspace_now_us())));
             }
         }
         #[cfg(feature = "alloc")]
@@ -361,7 +366,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// A skip of this row up to the returned dot may hide a deletion.
     #[inline]
-    pub(crate) fn horizon(&self, row: RowId) -> u64 {
+    pub(crate) fn keyspace_horizon(&self, row: RowId) -> u64 {
         self.lifetimes.as_deref().and_then(|lifetimes| lifetimes.horizons.get(row.at()).copied()).unwrap_or(0)
     }
 
@@ -386,6 +391,6 @@ impl<S: Storage> LwwMap<S> {
         }
         // The caller has encoded the key, and one input can evict many entries.
         #[cfg(feature = "alloc")]
-        self.clear_text_cache();
+        self.clear_keyspace_text_cache();
     }
 }

@@ -78,7 +78,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     fn is_visible(&self, at: u32) -> bool {
-        self.has_value(at) && !self.is_hidden(at)
+        self.has_value(at) && !self.is_hidden_in_keyspace(at)
     }
 
     /// Whether the engine has to check for losing generations, or to do other upkeep for typed keys.
@@ -154,7 +154,7 @@ impl<S: Storage> LwwMap<S> {
         let (is_expired, has_values, is_head) =
             (deadline_us <= self.expired_us(), it.share.values > 0, it.kind.is_some());
         let expiring = (deadline_us != NO_DEADLINE).then_some((Stage::Expiring, deadline_us));
-        let (now_us, is_in) = (self.now_us(), |stage| current.is_some_and(|(current, _)| current == stage));
+        let (now_us, is_in) = (self.keyspace_now_us(), |stage| current.is_some_and(|(current, _)| current == stage));
         // Parts are hidden no earlier than their anchor, so that they are not confirmed before it.
         let hidden = |stage| match cause {
             Cause::Other if was_hidden => current,
@@ -183,13 +183,13 @@ impl<S: Storage> LwwMap<S> {
                 None => orphaned(root.and_then(|root| self.written(root)).map(|(_, stamp_us)| stamp_us)),
                 Some(root) => {
                     // A root without an override stays in the queue of its own TTL.
-                    let root_was_hidden = self.is_hidden(root);
+                    let root_was_hidden = self.is_hidden_in_keyspace(root);
                     let stage = if is_expired { Some((Stage::Hidden, now_us)) } else { expiring };
                     if it.is(Flag::HasOverride) && !(is_expired && root_was_hidden) && self.stage(root) != stage {
                         self.set_keyspace_stage(causality, root, stage);
                     }
-                    recounts = root_was_hidden != self.is_hidden(root);
-                    (Listing::ByKey, hidden(Stage::Hidden).filter(|_| self.is_hidden(root)))
+                    recounts = root_was_hidden != self.is_hidden_in_keyspace(root);
+                    (Listing::ByKey, hidden(Stage::Hidden).filter(|_| self.is_hidden_in_keyspace(root)))
                 }
             }
         };
@@ -242,11 +242,11 @@ impl<S: Storage> LwwMap<S> {
         let it = self.keyspace_reader()?.generation_at(record.at)?;
         // An override does not apply to a deleted head.
         let is_deleted = record.name.is_empty() && it.kind.is_none();
-        let latest_us = if is_deleted { self.now_us().saturating_add(ttl_us) } else { NO_DEADLINE };
+        let latest_us = if is_deleted { self.keyspace_now_us().saturating_add(ttl_us) } else { NO_DEADLINE };
         Some(it.deadline_us.min(latest_us)).filter(|deadline_us| *deadline_us != NO_DEADLINE)
     }
 
-    /// [`LwwMap::set_deadline`] for a packed entry.
+    /// [`LwwMap::set_keyspace_deadline`] for a packed entry.
     pub(in crate::replicated::map) fn set_packed_deadline(
         &mut self,
         causality: &Causality<S>,
@@ -258,10 +258,11 @@ impl<S: Storage> LwwMap<S> {
         let has_override = reader.generation(generation).is_some_and(|it| it.is(Flag::HasOverride));
         let decides = Class::of_name(record.name) == if has_override { Class::Override } else { Class::Head };
         let Some(ttl_us) = record.value.filter(|_| decides).and_then(Raw::ttl_us) else { return false };
-        let (deadline_us, was_hidden) = (deadline_us.min(self.now_us().saturating_add(ttl_us)), self.is_hidden(at));
+        let (deadline_us, was_hidden) =
+            (deadline_us.min(self.keyspace_now_us().saturating_add(ttl_us)), self.is_hidden_in_keyspace(at));
         self.keyspace_packed_mut().and_then(|packed| packed.edit(generation, |it| it.deadline_us = deadline_us));
         self.settle(causality, generation, None, Cause::Other);
-        was_hidden != self.is_hidden(at)
+        was_hidden != self.is_hidden_in_keyspace(at)
     }
 
     /// Hides the generation of a head whose deadline has passed.
@@ -307,11 +308,11 @@ impl<S: Storage> LwwMap<S> {
             let entry =
                 |name: &[u8]| self.keyspace_reader()?.entry(generation, name).map(|record| (record.at, record.dot));
             for (at, dot) in [entry(b""), entry(b"t")].into_iter().flatten() {
-                if self.deadline(at).is_some_and(|deadline_us| self.set_deadline(causality, at, deadline_us)) {
+                if self.deadline(at).is_some_and(|deadline_us| self.set_keyspace_deadline(causality, at, deadline_us)) {
                     changed(dot);
                 }
             }
-            let now_us = self.now_us();
+            let now_us = self.keyspace_now_us();
             let Some(packed) = self.keyspace_packed_mut() else { return };
             if let Some((stage, _)) =
                 packed.generation(generation).filter(|it| it.is_hidden()).and_then(Generation::stage)

@@ -63,7 +63,7 @@ impl<S: Storage> LwwMap<S> {
 
     /// The entry at a cursor, even if it is hidden.
     #[inline(always)]
-    pub(crate) fn record_at(&self, id: &EntryId<'_>, cursor: &EntryCursor) -> Option<Record<'_>> {
+    pub(crate) fn keyspace_record_at(&self, id: &EntryId<'_>, cursor: &EntryCursor) -> Option<Record<'_>> {
         match cursor.position.at? {
             at if Self::is_packed(at) => self.keyspace_reader()?.record_at(at, cursor.position.offset, id.generation),
             at => self.slot_record(at),
@@ -71,8 +71,8 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// The entry under a key of the store, even if it is hidden.
-    pub(crate) fn record_of(&self, key: Value<'_>) -> Option<Record<'_>> {
+    pub(crate) fn keyspace_record_of(&self, key: Value<'_>) -> Option<Record<'_>> {
         let id = self.entry_id(key);
-        self.record_at(&id, &self.locate(&id))
+        self.keyspace_record_at(&id, &self.locate(&id))
     }
 }

@@ -225,7 +225,9 @@ impl<S: Storage> LwwMap<S> {
     /// finds those collections without counting anything.
     #[inline]
     fn is_sampled(&self, id: &EntryId<'_>) -> bool {
-        is_member(id.name) && scan_position(name_in(id.name)).is_multiple_of(SAMPLED_NAMES) && self.is_level_2()
+        is_member(id.name)
+            && scan_position(name_in(id.name)).is_multiple_of(SAMPLED_NAMES)
+            && self.uses_keyspace_level_2()
     }
 
     #[cold]
@@ -278,7 +280,7 @@ impl<S: Storage> LwwMap<S> {
     /// Called when a change of this node has become durable. An increment's root or head may have ended while the
     /// increment was staged, and [`Self::follow_change`] did not see it then.
     #[inline]
-    pub(crate) fn follow_commit(&mut self, dot: Dot) {
+    pub(crate) fn follow_commit_in_keyspace(&mut self, dot: Dot) {
         if self.has_field_parts()
             && let Some((entry, stamp_us)) = self.slot_of(dot).and_then(|at| self.missing_anchor(at))
         {

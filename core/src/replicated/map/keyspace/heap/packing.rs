@@ -41,9 +41,9 @@ struct Old {
     value: Option<(u64, u64)>,
 }
 
-fn term_hash(id: &EntryId<'_>, is_level_2: bool, text: &mut Vec<u8>) -> u64 {
+fn term_hash(id: &EntryId<'_>, uses_keyspace_level_2: bool, text: &mut Vec<u8>) -> u64 {
     encode_full_key_into(text, id.typed_key().as_bytes(), id.generation, id.name);
-    if is_level_2 { fast_hash_bytes(0, text) } else { hash_bytes(text) }
+    if uses_keyspace_level_2 { fast_hash_bytes(0, text) } else { hash_bytes(text) }
 }
 
 impl<S: Storage> LwwMap<S> {
@@ -75,7 +75,7 @@ impl<S: Storage> LwwMap<S> {
     ) -> Result<Merged, Refused> {
         self.validate(causality, &edit.decoded())?;
         let merged = self.replace_if_newer(causality, dot, edit, is_admitted)?;
-        if self.holes().is_some() {
+        if self.keyspace_holes().is_some() {
             edit.id.with_text(|key| self.close_keyspace_holes(dot, key, edit.stamp_us));
         }
         let _ = causality.clock.observe(edit.stamp_us);
@@ -91,7 +91,7 @@ impl<S: Storage> LwwMap<S> {
         is_admitted: bool,
     ) -> Result<Merged, Refused> {
         let (Edit { id, cursor, .. }, hash) = (edit, self.term_hash(&edit.id));
-        let old = match self.record_at(id, cursor) {
+        let old = match self.keyspace_record_at(id, cursor) {
             Some(old) if Self::is_older_than(causality, dot, &edit.decoded(), &old) => return Ok(Merged::Superseded),
             Some(old) if Self::is_packed(old.at) => Some(self.old(causality, id, hash, &old)),
             None if !self.fits_edit(id, None) => return Err(Refused::Unreadable),
@@ -131,7 +131,7 @@ impl<S: Storage> LwwMap<S> {
     ) {
         let (measure, key_len) = (self.measure(), id.typed_key().len());
         let part = |size| measure.part(key_len, id.name.len(), size);
-        let (mut added, old) = (part(size), self.record_at(id, cursor).filter(|old| Self::is_packed(old.at)));
+        let (mut added, old) = (part(size), self.keyspace_record_at(id, cursor).filter(|old| Self::is_packed(old.at)));
         // The writes to a new generation mostly follow each other.
         if cursor.position.generation.is_none() && needs.new_generation.replace(id.generation) != Some(id.generation) {
             added = added.plus(measure.generation(key_len));
@@ -151,8 +151,8 @@ impl<S: Storage> LwwMap<S> {
     /// The hash of an entry's encoded key in its term of the fingerprint.
     #[inline]
     fn term_hash(&mut self, id: &EntryId<'_>) -> u64 {
-        let is_level_2 = self.is_level_2();
-        self.keyspace_packed_mut().map_or(0, |packed| term_hash(id, is_level_2, &mut packed.scratch))
+        let uses_keyspace_level_2 = self.uses_keyspace_level_2();
+        self.keyspace_packed_mut().map_or(0, |packed| term_hash(id, uses_keyspace_level_2, &mut packed.scratch))
     }
 
     #[inline(always)]
@@ -160,7 +160,7 @@ impl<S: Storage> LwwMap<S> {
         let measure = self.measure();
         let usage = measure.part(key_len, record.name.len(), record.value.map_or(0, |value| value.size(measure)));
         let Some(value) = record.value else { return Contribution { usage, is_tombstone: true, ..Default::default() } };
-        let contents = if self.is_level_2() { hash } else { mix2(hash, value.hash()) };
+        let contents = if self.uses_keyspace_level_2() { hash } else { mix2(hash, value.hash()) };
         let share = Share {
             term: term_of(causality, contents, record.stamp_us, record.dot.row),
             values: 1,
@@ -249,7 +249,7 @@ impl<S: Storage> LwwMap<S> {
         old: Option<Old>,
         new: Option<&Record<'_>>,
     ) {
-        let (class, value, now_us) = (Class::of_name(id.name), new.and_then(|new| new.value), self.now_us());
+        let (class, value, now_us) = (Class::of_name(id.name), new.and_then(|new| new.value), self.keyspace_now_us());
         let Some(packed) = self.keyspace_packed_mut() else { return };
         let was_visible = packed.generation(generation).is_some_and(|it| !it.is_hidden());
         let visible_us = old.and_then(|old| old.value).filter(|_| was_visible).map(|(_, stamp_us)| stamp_us);
@@ -294,7 +294,11 @@ impl<S: Storage> LwwMap<S> {
         let Some((record, generation)) = reader.record(at).zip(reader.packed.generation_of(at)) else { return };
         let (key, mut text) = (String::from(self.typed_key(at).unwrap_or("")), Vec::new());
         let (key, name_len) = (Value::Text(&key), record.name.len());
-        let hash = term_hash(&EntryId { key, generation: record.id, name: record.name }, self.is_level_2(), &mut text);
+        let hash = term_hash(
+            &EntryId { key, generation: record.id, name: record.name },
+            self.uses_keyspace_level_2(),
+            &mut text,
+        );
         let id = EntryId { key, generation: record.id, name: &text[text.len() - name_len..] };
         let old = self.old(causality, &id, hash, &record);
         body(self, generation, (&id, hash), old);
@@ -332,13 +336,14 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// Sets whether the switch to feature level 2 also switches to [`Measure::Packed`].
-    pub(crate) fn prefer_packed_measure(&mut self, prefers: bool) {
+    pub(crate) fn prefer_packed_keyspace_measure(&mut self, prefers: bool) {
         self.reserved.iter_mut().for_each(|reserved| reserved.prefers_packed = prefers);
     }
 
     /// Recomputes the terms and charges of packed entries and binary values for the feature level. O(entries).
     pub(in crate::replicated::map) fn remeasure_keyspace(&mut self, causality: &Causality<S>) {
-        let is_packed = self.is_level_2() && self.reserved.as_deref().is_some_and(|reserved| reserved.prefers_packed);
+        let is_packed =
+            self.uses_keyspace_level_2() && self.reserved.as_deref().is_some_and(|reserved| reserved.prefers_packed);
         let measure = if is_packed { Measure::Packed } else { Measure::TextForm };
         let Some(packed) = self.keyspace_packed_mut() else { return };
         let (used, generations) = (packed.totals.used, packed.generations());
@@ -353,14 +358,19 @@ impl<S: Storage> LwwMap<S> {
             };
             let contribution = |record: Record<'_>| {
                 let id = EntryId { key: Value::Text(key), generation: record.id, name: record.name };
-                self.contribution(causality, key.len(), term_hash(&id, self.is_level_2(), &mut Vec::new()), &record)
+                self.contribution(
+                    causality,
+                    key.len(),
+                    term_hash(&id, self.uses_keyspace_level_2(), &mut Vec::new()),
+                    &record,
+                )
             };
             let contributions: Vec<_> = reader.entries(generation).map(contribution).collect();
             self.recharge(Usage::NONE, measure.generation(key.len()));
             contributions.into_iter().for_each(|it| self.replace_contribution(generation, Contribution::default(), it));
         }
         for at in 0..self.slots() {
-            let is_visible = !self.is_hidden(at);
+            let is_visible = !self.is_hidden_in_keyspace(at);
             let Stored::Binary(handle, size) = &mut self.slots[at as usize].value else { continue };
             let new = Raw::binary(self.texts.bytes(handle)).size(measure);
             let old = core::mem::replace(size, new as u32) as usize;

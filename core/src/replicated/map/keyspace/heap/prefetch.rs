@@ -38,7 +38,7 @@ impl<S: Storage> LwwMap<S> {
         let slots = || found.iter().filter_map(|at| self.slots.get(*at as usize));
         // A slot can span two cache lines.
         load(slots().map(|slot| slot.link.note ^ slot.key.bytes(&self.texts).len() as u32));
-        load(found.iter().map(|at| self.is_hidden(*at).into()));
+        load(found.iter().map(|at| self.is_hidden_in_keyspace(*at).into()));
         let byte =
             |bytes: &[u8], at: usize| bytes.get(at.min(bytes.len().saturating_sub(1))).map_or(0, |it| u32::from(*it));
         load(slots().map(|slot| {

@@ -197,11 +197,11 @@ impl<S: Storage> LwwMap<S> {
 
     /// A value as entries have it. A binary one is kept until the map is next given the time.
     #[inline]
-    pub(crate) fn text_form<'s>(&'s self, value: Raw<'s>) -> Value<'s> {
+    pub(crate) fn keyspace_text_form<'s>(&'s self, value: Raw<'s>) -> Value<'s> {
         value.as_value().unwrap_or_else(|| Value::Text(self.cache_text(value.encode())))
     }
 
-    /// The key of a packed entry as entries have it, which is kept like a [binary value](LwwMap::text_form).
+    /// The key of a packed entry as entries have it, which is kept like a [binary value](LwwMap::keyspace_text_form).
     pub(in crate::replicated::map) fn key_text_form(&self, record: &Record<'_>) -> Option<Value<'_>> {
         Some(Value::Text(self.cache_text(encode_full_key(self.typed_key(record.at)?, record.id, record.name))))
     }
@@ -209,7 +209,7 @@ impl<S: Storage> LwwMap<S> {
     /// [`LwwMap::slot`] for a packed entry.
     pub(in crate::replicated::map) fn packed_slot(&self, at: u32) -> Option<(Value<'_>, Option<Value<'_>>, u64)> {
         let record = self.record(at)?;
-        Some((self.key_text_form(&record)?, record.value.map(|value| self.text_form(value)), record.stamp_us))
+        Some((self.key_text_form(&record)?, record.value.map(|value| self.keyspace_text_form(value)), record.stamp_us))
     }
 
     /// The packed entries that [`LwwMap::stored`] returns.
@@ -219,8 +219,9 @@ impl<S: Storage> LwwMap<S> {
             .into_iter()
             .flat_map(|reader| (0..reader.packed.generations()).flat_map(move |generation| reader.entries(generation)));
         let visible = entries.filter(|record| !self.is_gone_in_keyspace(record.at));
-        visible
-            .filter_map(|record| Some((self.key_text_form(&record)?, self.text_form(record.value?), record.stamp_us)))
+        visible.filter_map(|record| {
+            Some((self.key_text_form(&record)?, self.keyspace_text_form(record.value?), record.stamp_us))
+        })
     }
 
     /// Slots and generations are numbered together for scans: even *places* are slots, and odd ones generations. This

@@ -39,7 +39,7 @@ impl TextCache {
 impl<S: Storage> LwwMap<S> {
     /// Drops all cached text.
     #[inline]
-    pub(crate) fn clear_text_cache(&mut self) {
+    pub(crate) fn clear_keyspace_text_cache(&mut self) {
         self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.text_cache.clear());
     }
 

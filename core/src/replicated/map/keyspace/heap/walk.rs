@@ -27,7 +27,7 @@ pub(crate) struct Walk<'a, S: Storage> {
 impl<S: Storage> LwwMap<S> {
     /// Starts at the first entry of a row after a sequence number. `None` at feature level 0, which stores only text.
     #[inline]
-    pub(crate) fn walk(&self, row: RowId, after: u64) -> Option<Walk<'_, S>> {
+    pub(crate) fn walk_keyspace(&self, row: RowId, after: u64) -> Option<Walk<'_, S>> {
         let mut later_parts = self.keyspace_reader()?.packed.row_after(row.0, after);
         let slot = self.with_seq(self.ends.get(row.at()).and_then(|ends| ends.seek(&self.slots, after)));
         Some(Walk { map: self, slot, part: later_parts.next(), later_parts, key: Vec::new(), value: String::new() })

@@ -20,7 +20,7 @@ fn replica(level: u8) -> Replica<Heap> {
     replica.causality.members.set("a", ["a", "b"].into_iter()).unwrap();
     replica.begin(1).unwrap();
     replica.causality.rows.find_or_add(NodeIndex(1), 1, "b").unwrap();
-    replica.store.map.prefer_packed_measure(true);
+    replica.store.map.prefer_packed_keyspace_measure(true);
     if level > 0 {
         replica.store.map.enable_level_1(&LIMITS, 0);
     }
@@ -176,7 +176,8 @@ fn a_refreshed_cursor_finds_its_entry_after_any_change() {
         let map = &replica.store.map;
         for (id, cursor) in &mut cursors {
             map.refresh(id, cursor);
-            let [found, expected] = [*cursor, map.locate(id)].map(|it| map.record_at(id, &it).map(|it| it.dot));
+            let [found, expected] =
+                [*cursor, map.locate(id)].map(|it| map.keyspace_record_at(id, &it).map(|it| it.dot));
             assert_eq!(found, expected, "step {step}");
         }
     }
