@@ -35,7 +35,7 @@ impl<S: Product> Engine<S> {
 
     /// Why the next message is sent.
     pub(crate) fn next_cause(&self) -> Option<Cause> {
-        if self.next_keyspace_probe().is_some() { Some(Cause::Request) } else { self.gossip.next_cause() }
+        if self.next_keyspace_probe().is_some() { Some(Cause::Keyspace) } else { self.gossip.next_cause() }
     }
 
     /// See [`Member::limit_entries`](crate::Member::limit_entries).

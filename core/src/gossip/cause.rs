@@ -42,6 +42,8 @@ pub enum Cause {
     /// The program or the engine has requested the message.
     #[default]
     Request,
+    /// A check-in, a resync pass or an inquiry of the keyspace.
+    Keyspace,
 }
 
 impl Cause {
@@ -67,6 +69,7 @@ impl Cause {
             Self::Handover => "handover",
             Self::Notice => "notice",
             Self::Request => "request",
+            Self::Keyspace => "keyspace",
         }
     }
 }
