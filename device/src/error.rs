@@ -5,6 +5,9 @@ use rumormill_seal::{Dropped, SealError};
 
 /// The message for a flash failure.
 pub(crate) const NO_FLASH: &str = "the flash is too small for the state, or does not retain writes";
+/// The message for a change that would leave too little of a bank free.
+pub(crate) const FLASH_FULL: &str =
+    "flash full: the state has reached the limit of the log's area; reuse keys, or enlarge the area to area_bytes";
 
 /// Why a running device has stopped.
 #[derive(Clone, Copy)]
@@ -12,6 +15,32 @@ pub(crate) enum Failure {
     Flash,
     /// The device needs a new epoch, and has no free row.
     Rows,
+}
+
+impl Failure {
+    /// The cause, for a device with this many rows.
+    pub(crate) fn bound(self, rows: usize) -> Bound {
+        match self {
+            Self::Flash => Bound::Disk(&NO_FLASH),
+            Self::Rows => Bound::Rows(rows),
+        }
+    }
+}
+
+/// A condition that is reported to the program once.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Notice {
+    Absent,
+    Pending,
+    Reported,
+}
+
+impl Notice {
+    pub(crate) fn raise(&mut self) {
+        if *self == Self::Absent {
+            *self = Self::Pending;
+        }
+    }
 }
 
 /// Why a device cannot start. The data in flash is left unchanged.
@@ -26,7 +55,8 @@ pub enum StartError {
     Recovery(RecoveryError),
     /// The secret is too short.
     Seal(SealError),
-    /// The flash is too small for the state, or does not retain writes.
+    /// The flash is too small for the state, or does not retain writes. A state that has outgrown its area needs
+    /// [`Device::enlarge_log`](crate::Device::enlarge_log).
     Flash,
     /// `BUFFER` was reduced, and a stored batch no longer fits.
     Buffer,
@@ -39,7 +69,8 @@ pub enum StartError {
     },
     /// The flash is neither blank nor a log, so it may hold the firmware.
     OtherData,
-    /// The log was written to a flash area of another size.
+    /// The log was written to a flash area of another size, or the previous area that was passed to
+    /// [`Device::enlarge_log`](crate::Device::enlarge_log) is wrong.
     Resized,
 }
 
@@ -67,7 +98,8 @@ impl core::fmt::Display for StartError {
                 "the flash is neither blank nor a log; pass a partition that excludes the firmware, and erase it once",
             ),
             Self::Resized => f.write_str(
-                "the flash area has changed its size; restore the size, or erase the area and raise Config::incarnation",
+                "the flash area has changed its size; restore the size, call Device::enlarge_log with the previous area \
+                 inside one half of the new one, or erase the area and raise Config::incarnation",
             ),
             Self::Buffer => f.write_str("a stored batch does not fit; restore the previous BUFFER size"),
             Self::NameUsedUp => f.write_str("this node's incarnation numbers are exhausted; give it a new id"),

@@ -8,8 +8,8 @@
 //! # use embedded_storage::nor_flash::{ErrorType, NorFlash, ReadNorFlash};
 //! use rumormill_core::storage::{Limits, Storage};
 //! use rumormill_core::{Change, Config, Now, fixed_storage};
-//! use rumormill_device::{Device, Partition, buffer_bytes};
-//! # struct Flash([u8; 0x8400]);
+//! use rumormill_device::{Device, Partition, area_bytes, buffer_bytes};
+//! # struct Flash([u8; 0x9000]);
 //! # impl ErrorType for Flash { type Error = core::convert::Infallible; }
 //! # impl ReadNorFlash for Flash {
 //! #     const READ_SIZE: usize = 1;
@@ -26,25 +26,32 @@
 //! #         Ok(self.0[at as usize..][..from.len()].copy_from_slice(from))
 //! #     }
 //! # }
-//! # let chips = [Flash([0xff; 0x8400]), Flash([0xff; 0x8400])];
+//! # let chips = [Flash([0xff; 0x9000]), Flash([0xff; 0x9000])];
 //!
 //! fixed_storage! {
 //!     /// A node with only the counter.
 //!     struct Meter { nodes: 2, rows: 4, id_bytes: 8, rumors: 4, staged_bytes: 32, ..Limits::LEAST }
 //! }
 //! const FRAME_BYTES: usize = 222;
+//! const BUFFER: usize = buffer_bytes(&Meter::LIMITS);
+//! // The driver exposes the whole chip, and the firmware is below these pages.
+//! const LOG_AREA: core::ops::Range<u32> = 0x8000..0x9000;
+//! const _: () = assert!((LOG_AREA.end - LOG_AREA.start) as usize >= area_bytes::<Flash>(&Meter::LIMITS, BUFFER));
 //! // With capacity for one peer.
-//! type Node<'n, F> = Device<'n, Meter, F, 1, { buffer_bytes(&Meter::LIMITS) }>;
+//! type Node<'n, F> = Device<'n, Meter, F, 1, BUFFER>;
 //!
 //! let mut now = Now::monotonic_ms(0);
 //! let (secret, ids) = (b"what only the meters know", ["cellar", "roof"]);
-//! // The driver exposes the whole chip, and the firmware is below these pages.
-//! let [one, two] = chips.map(|chip| Partition::new(chip, 0x8000..0x8400).expect("whole pages of the chip"));
+//! let [one, two] = chips.map(|chip| Partition::new(chip, LOG_AREA).expect("whole pages of the chip"));
 //! let mut places = (None, None);
 //! let mut cellar = Node::open(&mut places.0, Config::default(), "cellar", ids, secret, one, FRAME_BYTES, now)?;
 //! let mut roof = Node::open(&mut places.1, Config::default(), "roof", ids, secret, two, FRAME_BYTES, now)?;
-//! cellar.update(now, Change::Add(7))?;
+//! let mut has_counted = false;
 //! while roof.member().store().counter.value() != 7 {
+//!     if !has_counted && cellar.may_overwrite(now, &["roof"]) {
+//!         cellar.update(now, Change::Add(7))?;
+//!         has_counted = true;
+//!     }
 //!     // This stands in for the radio.
 //!     let mut datagram = [0; FRAME_BYTES];
 //!     while let Some((_, len)) = cellar.poll(now, &mut datagram) {
@@ -68,8 +75,9 @@
 //! 2. Whenever the radio is free, call [`Device::poll`] and send the datagram to its peer. Keep no queue of datagrams:
 //!    the node merges pending messages, and builds each from its latest state. Sleep only after `poll` has returned
 //!    `None`.
-//! 3. After a start, wait for [`Device::may_overwrite`] before you write a key. Wait for [`Device::may_power_down`]
+//! 3. After a start, wait for [`Device::may_overwrite`] before any change. Wait for [`Device::may_power_down`]
 //!    before you switch off.
+//! 4. After each input, [`Device::poll_event`] reports what has changed, and [`Device::poll_refusal`] what is full.
 //!
 //! Start all nodes with the same member list. A node's radio address is its index among the sorted ids.
 //!
@@ -77,20 +85,27 @@
 //!
 //! **The device erases and writes all the flash that it is given.** Most drivers, including embassy's, expose the whole
 //! chip with the firmware on it, so pass a [`Partition`]. [`Device::open`] refuses an area that is neither blank nor a
-//! log. The flash must erase to ones, and the area must keep its place and size in later firmware.
+//! log. The flash must erase to ones, and the area must keep its place and size in later firmware, unless that
+//! calls [`Device::enlarge_log`].
 //!
 //! The area is split into two banks. Each must fit the state, some changes, and `BUFFER` more bytes. When one is full,
 //! the state is copied to the other. A change, whoever made it, is saved before the device confirms or forwards it. No
 //! power cut loses durable data, and a failed write is repeated once, in the other bank.
 //!
-//! A damaged log never repeats an incarnation. If a power cut could explain the damage, the device skips ahead, and
-//! otherwise it refuses to start. Only flash that was erased or restored from a copy is beyond detection.
+//! An area of [`area_bytes`] holds all tables in full. In a smaller one, [`Device::update`] rejects changes that would
+//! enlarge the state too far.
+//!
+//! A repeated incarnation would repeat the seal's nonces. If a power cut could explain damage to the log, the device
+//! therefore skips ahead, and otherwise it refuses to start. It cannot detect flash that was erased or restored from a
+//! copy. Three combined faults can also repeat an incarnation: damage, a power cut during its repair, and then the loss
+//! of the repaired bank.
 //!
 //! A device whose log has lost one of its own changes continues in a new epoch, which takes a row on every member, as a
-//! replacement does. Give [`Limits::rows`] one row per member, and a spare one for each such event.
+//! replacement does. Give [`Limits::rows`] twice as many rows as there are members.
 //!
 //! Each call to the driver erases one page, writes one batch, or reads up to 128 bytes, so the driver can feed a
-//! watchdog. On flash with ECC, it must return an error for a word that it cannot correct.
+//! watchdog. On flash with ECC, it must return an error for a word that it cannot correct. The buffers that it
+//! receives may have any alignment in memory.
 //!
 //! After a reset, an attacker can replay each recorded datagram once. The node has already merged them, so this has no
 //! effect.
@@ -113,6 +128,10 @@
 mod error;
 mod log;
 mod partition;
+mod space;
+mod stall;
+
+use core::ops::Range;
 
 use embedded_storage::nor_flash::NorFlash;
 use rumormill_core::config::{MESSAGE_BYTES_MAX, min_compact_bytes};
@@ -120,15 +139,18 @@ use rumormill_core::data_type::Application;
 use rumormill_core::id::NodeIndex;
 use rumormill_core::storage::{ID_BYTES_MAX, INCARNATION_MAX, Limits};
 use rumormill_core::{
-    Bound, Change, Config, Dot, JoinError, Member, Node, Now, Rejected, Sink, SinkFull, Strategy, UpdateError, Wakeup,
+    Bound, Change, Config, Dot, Event, JoinError, Member, Node, Now, Rejected, Sink, SinkFull, Strategy, UpdateError,
+    Wakeup,
 };
 pub use rumormill_seal::Overheard;
 use rumormill_seal::{Seal, ShortTag};
 
-use error::{Failure, NO_FLASH};
+use error::{FLASH_FULL, Failure, Notice};
 pub use error::{Refused, StartError};
 use log::{HEAD, Log, NotWritten, OtherData};
 pub use partition::Partition;
+pub use space::area_bytes;
+use stall::StallTimer;
 
 /// Returns the minimum `BUFFER` of a [`Device`]: the larger of a flash batch and the minimum message size. A batch
 /// holds all member ids, the staged changes, as much again of the state, one more entry, and 16 bytes per row. Larger
@@ -152,6 +174,11 @@ pub struct Device<'n, S: Application, F, const PEERS: usize, const BUFFER: usize
     buffer: [u8; BUFFER],
     /// See [`Device::has_failed`].
     failure: Option<Failure>,
+    is_failure_reported: bool,
+    /// Raised when a change is rejected because of the flash.
+    flash_full: Notice,
+    overwrite_wait: StallTimer,
+    power_down_wait: StallTimer,
 }
 
 impl<S: Application, F, const PEERS: usize, const BUFFER: usize> core::fmt::Debug for Device<'_, S, F, PEERS, BUFFER> {
@@ -183,6 +210,23 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         now: Now,
     ) -> Result<Self, StartError> {
         Self::recover(place, config, me, ids, secret, flash, frame_bytes, now, OtherData::Refuse)
+    }
+
+    /// Moves the log of earlier firmware into the larger area `flash`, with all its data. This also revives a board whose
+    /// state has outgrown its area. Call it before each [`Device::open`]: it resumes after a power cut, and does nothing
+    /// on a new board or once the log has moved.
+    ///
+    /// `previous` is the earlier area, relative to the start of `flash`. It must lie within one half of `flash`. The
+    /// added pages are erased, whatever they contain.
+    ///
+    /// **Firmware with the earlier area must never run again.** It could find blank pages, and repeat nonces.
+    ///
+    /// # Errors
+    /// [`StartError::Resized`] if `previous` is not the log's area or not within one half. Otherwise the log is damaged,
+    /// or the flash has failed. No data is lost, but do not open the device until this call has succeeded.
+    #[inline(never)]
+    pub fn enlarge_log(flash: &mut F, previous: Range<u32>) -> Result<(), StartError> {
+        Log::enlarge(flash, previous, &mut [0; BUFFER])
     }
 
     /// Like [`Device::open`], but **erases flash that holds anything other than a log**. If the driver exposes the whole
@@ -244,7 +288,17 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         member.save_before_sending(now);
         let address = address(member.me());
         let seal = Seal::new(secret, address, member.incarnation()).map_err(StartError::Seal)?;
-        let mut device = Self { member, seal, log, buffer, failure: None };
+        let mut device = Self {
+            member,
+            seal,
+            log,
+            buffer,
+            failure: None,
+            is_failure_reported: false,
+            flash_full: Notice::Absent,
+            overwrite_wait: StallTimer::default(),
+            power_down_wait: StallTimer::default(),
+        };
         device.persist(now);
         if device.has_failed() { Err(StartError::Flash) } else { Ok(device) }
     }
@@ -335,11 +389,15 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// stay pending, because peers may still report that this node's flash has lost a change. The pending change is
     /// then dropped, which only [`Member::is_durable`] reports. To avoid that, wait for [`Device::may_overwrite`].
     ///
+    /// A change that enlarges the state takes O(entries). It is rejected with [`Bound::Disk`] unless it leaves a margin
+    /// in flash for the concurrent changes of peers. A stored key can still be deleted, or overwritten with a value that
+    /// is no longer or with a 32-bit integer. Every [`Change::Entry`] counts as enlarging the state.
+    ///
     /// # Errors
     /// The change was rejected and nothing changed. The exception is a [failure](Device::has_failed) of the flash
     /// ([`Bound::Disk`]), after which the change may appear on the next start.
     pub fn update(&mut self, now: Now, change: Change<'_>) -> Result<Option<Dot>, UpdateError> {
-        let made = self.member.update(now, change)?;
+        let made = self.stage(now, &change)?;
         self.persist(now);
         self.check_failure().and(Ok(made))
     }
@@ -349,17 +407,58 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// # Errors
     /// One change was rejected. The changes before it were made.
     pub fn update_all(&mut self, now: Now, changes: &[Change<'_>]) -> Result<(), UpdateError> {
-        let made = changes.iter().try_for_each(|change| self.member.update(now, *change).map(drop));
+        let made = changes.iter().try_for_each(|change| self.stage(now, change).map(drop));
         self.persist(now);
         self.check_failure().and(made)
     }
 
-    fn check_failure(&self) -> Result<(), UpdateError> {
-        match self.failure {
-            None => Ok(()),
-            Some(Failure::Flash) => Err(UpdateError::Full(Bound::Disk(&NO_FLASH))),
-            Some(Failure::Rows) => Err(UpdateError::Full(Bound::Rows(S::LIMITS.rows))),
+    /// Adds a change to the next batch, if the tables and the flash have space for it.
+    #[inline(never)]
+    fn stage(&mut self, now: Now, change: &Change<'_>) -> Result<Option<Dot>, UpdateError> {
+        self.check_failure()?;
+
+        // The member rejects the change, so that an invalid or redundant one has its usual result.
+        let fits = space::admits::<S, F>(self.member, change, self.log.state_capacity(BUFFER));
+        self.member.reject_changes((!fits).then_some(Bound::Disk(&FLASH_FULL)));
+        let staged = self.member.update(now, *change);
+        self.member.reject_changes(None);
+
+        match staged {
+            Err(UpdateError::Full(Bound::Disk(_))) if !fits => self.flash_full.raise(),
+            Err(UpdateError::Full(bound)) => self.member.note_refusal(bound),
+            Ok(_) | Err(_) => {}
         }
+        staged
+    }
+
+    fn check_failure(&self) -> Result<(), UpdateError> {
+        self.failure.map_or(Ok(()), |failure| Err(UpdateError::Full(failure.bound(S::LIMITS.rows))))
+    }
+
+    /// Returns the next event. Events need [`Config::events`], and a queue of [`Limits::events`]. The data that a start
+    /// loads from flash causes none, so read it from [`Device::member`], as after [`Event::Lagged`].
+    pub fn poll_event(&mut self) -> Option<Event<'_>> {
+        self.member.poll_event()
+    }
+
+    /// Returns the next capacity that has rejected a change of this device or of a peer, or has made the device
+    /// [fail](Device::has_failed). The flash is [`Bound::Disk`]. Each cause is reported once per start.
+    ///
+    /// Members that have filled a table with different entries cannot reach equal states, so their waits do not end. This
+    /// call then names the table. It also reports [`Bound::Rows`] if no spare row is left and a wait has lasted for 30
+    /// seconds although peers answer, because a replaced peer may be unable to store this device's rows.
+    pub fn poll_refusal(&mut self) -> Option<Bound> {
+        if self.flash_full == Notice::Pending {
+            self.flash_full = Notice::Reported;
+            return Some(Bound::Disk(&FLASH_FULL));
+        }
+        if let Some(failure) = self.failure
+            && !self.is_failure_reported
+        {
+            self.is_failure_reported = true;
+            return Some(failure.bound(S::LIMITS.rows));
+        }
+        self.member.poll_refusal()
     }
 
     /// Returns whether changes are waiting to be persisted; see [`Device::update`].
@@ -369,22 +468,28 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     }
 
     /// Whether this node has received everything that the members in `stay_on` had when it started, so that a write
-    /// replaces their value. See [`Member::may_overwrite`].
+    /// replaces their value. Wait for this before any change. See [`Member::may_overwrite`], and
+    /// [`Device::poll_refusal`] if the wait does not end.
     #[must_use]
     pub fn may_overwrite(&mut self, now: Now, stay_on: &[&str]) -> bool {
-        self.member.may_overwrite(now, stay_on) && !self.has_failed()
+        let is_over = self.member.may_overwrite(now, stay_on);
+        self.overwrite_wait.observe(self.member, now.at, is_over);
+        is_over && !self.has_failed()
     }
 
     /// Whether this node's changes are in its flash and on the members in `stay_on`, which may be empty. See
     /// [`Member::may_power_down`].
     #[must_use]
     pub fn may_power_down(&mut self, now: Now, stay_on: &[&str]) -> bool {
-        self.member.may_power_down(now, stay_on) && !self.has_failed()
+        let is_over = self.member.may_power_down(now, stay_on);
+        self.power_down_wait.observe(self.member, now.at, is_over);
+        is_over && !self.has_failed()
     }
 
     /// Whether the state no longer fits into a bank, the flash has failed twice in a row, or the device needs a new
     /// epoch and has no free row. Until the next start, the device then rejects changes and sends nothing, and neither
-    /// wait ends. Without a free row, every start fails until the firmware has more [`Limits::rows`].
+    /// wait ends. Without a free row, every start fails until the firmware has more [`Limits::rows`]. A state that no
+    /// longer fits needs [`Device::enlarge_log`]. [`Device::poll_refusal`] reports the cause.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.failure.is_some()

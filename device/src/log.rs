@@ -8,8 +8,9 @@
 //! | mark | the [`Mark`] and its checksum |
 //! | each batch | number, length, checksum of number and contents, contents |
 //!
-//! This module writes the log, and `open` reads it.
+//! This module writes the log, `open` reads it, and `enlarge` moves it into a larger area.
 
+mod enlarge;
 mod open;
 mod reader;
 
@@ -47,6 +48,11 @@ impl Mark {
         Self(Self::HAS_SIZE | ((pages % 2_047) as u32) << 20 | count & Self::COUNT)
     }
 
+    /// The mark of a bank whose batches were copied from a smaller area. Other banks count from 1.
+    fn moved(pages: usize) -> Self {
+        Self::new(0, pages)
+    }
+
     fn count(self) -> u32 {
         self.0 & Self::COUNT
     }
@@ -74,7 +80,21 @@ pub(crate) struct Log<F> {
 }
 
 impl<F: NorFlash> Log<F> {
-    const ALIGN: usize = if F::WRITE_SIZE > 4 { F::WRITE_SIZE } else { 4 };
+    pub(crate) const ALIGN: usize = if F::WRITE_SIZE > 4 { F::WRITE_SIZE } else { 4 };
+
+    fn unopened(flash: F) -> Self {
+        Self { flash, active: 0, bank: 0, at: 0, mark: Mark::default(), copies_due: 0, is_blank: false }
+    }
+
+    /// The part of a bank that the state cannot use: the mark, and space for a batch of `buffer` bytes.
+    pub(crate) const fn reserved_bytes(buffer: usize) -> usize {
+        Self::aligned(MARK) + Self::aligned(buffer)
+    }
+
+    /// The size of the largest copy of the state after which the log can continue.
+    pub(crate) fn state_capacity(&self, buffer: usize) -> usize {
+        self.size().saturating_sub(Self::reserved_bytes(buffer))
+    }
 
     /// Whether the bank has space for a batch of `buffer` bytes.
     pub(crate) fn has_space(&self, buffer: usize) -> bool {
@@ -114,11 +134,17 @@ impl<F: NorFlash> Log<F> {
 
     /// Activates the current bank, which must contain all needed batches.
     pub(crate) fn complete(&mut self) -> Result<(), NotWritten> {
-        let (mark, mut bytes) = (Mark::new(self.mark.count() + 1, self.pages()), [ERASED; 64]);
+        self.activate(Mark::new(self.mark.count() + 1, self.pages()))
+    }
+
+    fn activate(&mut self, mark: Mark) -> Result<(), NotWritten> {
+        let mut bytes = [ERASED; 64];
         let bytes = bytes.get_mut(..Self::aligned(MARK)).ok_or(NotWritten::NoSpace)?;
         put_words(bytes, [mark.0, checksum(mark.0, &[])]);
         // Even a failed write may leave a valid mark. A start would trust it, so a retry must not erase this bank.
-        (self.active, self.mark, self.copies_due) = (self.bank, mark, self.copies_due.saturating_sub(1));
+        self.active = self.bank;
+        self.mark = mark;
+        self.copies_due = self.copies_due.saturating_sub(1);
         self.write(0, bytes)
     }
 
@@ -160,7 +186,7 @@ impl<F: NorFlash> Log<F> {
     }
 
     /// Rounds up to the write alignment.
-    const fn aligned(at: usize) -> usize {
+    pub(crate) const fn aligned(at: usize) -> usize {
         at.next_multiple_of(Self::ALIGN)
     }
 }

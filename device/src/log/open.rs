@@ -3,7 +3,7 @@
 //! An older log has an older incarnation, and repeating an incarnation repeats the seal's nonces. Damage that no power
 //! cut explains is therefore an error. The rest cannot be told from a power cut: a bad last batch, or a bank without a
 //! mark. The start then *skips* more incarnations than one bank can record, and rewrites both banks. Neither bank is
-//! thus ever further behind than the next skip reaches.
+//! thus ever further behind than the next skip reaches, unless a power cut separates the two rewrites.
 
 use core::ops::Range;
 
@@ -42,7 +42,7 @@ impl<F: NorFlash> Log<F> {
         each: Each<'_>,
     ) -> Result<(Self, u64), StartError> {
         const { assert!(F::READ_SIZE <= 4 && F::WRITE_SIZE <= 64, "READ_SIZE must be <= 4, and WRITE_SIZE <= 64") }
-        let mut log = Self { flash, active: 0, bank: 0, at: 0, mark: Mark::default(), copies_due: 0, is_blank: false };
+        let mut log = Self::unopened(flash);
         let (pages, size, buffer_bytes) = (log.pages(), log.size(), buffer.len());
         let mut banks = Banks { reader: Reader::new(&mut log.flash), size, buffer };
         let marks = [banks.reader.mark(0), banks.reader.mark(size)];
@@ -56,7 +56,8 @@ impl<F: NorFlash> Log<F> {
             let is_first = own.is_some_and(|mark| mark.count() == 1) && banks.reader.is_blank(size..size + MARK + HEAD);
             (log.active, log.bank, log.at, log.mark) =
                 (bank, bank, end - bank * size, own.or(other).unwrap_or_default());
-            let has_marks = is_first || own.is_some() && other.is_some();
+            // A moved bank is a whole skip behind its successor, so it must be rewritten before the device sends.
+            let has_marks = is_first || own.is_some() && other.is_some_and(|mark| mark != Mark::moved(pages));
             // A full bank is left immediately, so it may have had a successor.
             has_marks && !is_torn && log.has_space(buffer_bytes) && !log.is_at_page_end()
         } else {

@@ -1,9 +1,12 @@
 //! The log on flash that is damaged, resized, shared with the firmware, or written by a released version.
 
+use std::ops::Range;
+
 use embedded_storage::nor_flash::NorFlash;
 use rumormill_core::storage::{Limits, Storage};
 use rumormill_core::{Change, Node, Now, RecoveryError, fixed_storage};
 use rumormill_device::{Device, Partition, StartError, buffer_bytes};
+use rumormill_sim::seeds::is_full;
 
 use crate::support::{Flash, PagedFlash, config};
 
@@ -113,6 +116,86 @@ fn a_released_log_opens_whole_and_repeats_no_incarnation_after_a_resize() {
     (21..80).for_each(|start| assert_eq!(run(&flash, 1), Ok((start, start.into()))));
     assert!(run(&resized(RELEASED, 2), 0).unwrap().0 > 20);
     assert_eq!(run(&resized(RELEASED, 8), 0), Err(DAMAGED));
+}
+
+/// Returns an area of `pages` with a log from page `first` on, and the log's addresses. The other pages are not blank.
+fn surrounded(log: &[u8], first: usize, pages: usize) -> (Flash, Range<u32>) {
+    let previous = first * PAGE..first * PAGE + log.len();
+    let mut bytes = vec![0x5a; pages * PAGE];
+    bytes[previous.clone()].copy_from_slice(log);
+    (Flash::of(bytes).with_ecc(), previous.start as u32..previous.end as u32)
+}
+
+/// Like [`run`], for firmware with a larger area.
+fn run_enlarged(flash: &Flash, previous: &Range<u32>, additions: usize) -> Result<(u64, i128), StartError> {
+    Board::enlarge_log(&mut flash.clone(), previous.clone())?;
+    run(flash, additions)
+}
+
+#[test]
+fn an_enlarged_log_keeps_its_data_and_repeats_no_incarnation_despite_power_cuts() {
+    let old = Flash::new(2);
+    for turn in 0..if is_full() { 60 } else { 10 } {
+        let (used, count) = run(&old, 1).unwrap();
+        let (first, pages) = [(0, 4), (2, 4), (1, 6), (4, 6), (0, 5)][turn % 5];
+        for (first_cut, second_cut) in (0..24).flat_map(|calls| [0, 1, 3, 99].map(|more| (calls, more))) {
+            let (flash, previous) = surrounded(&old.bytes(), first, pages);
+            let mut used = used;
+            for calls in [first_cut, second_cut] {
+                flash.cut_after_calls(calls);
+                used = run_enlarged(&flash, &previous, 0).map_or(used, |(next, _)| next.max(used));
+                flash.cut_after(None);
+            }
+
+            let found = run_enlarged(&flash, &previous, 0);
+            let is_right = found.is_ok_and(|(next, kept)| next > used && kept == count);
+            assert!(is_right, "turn {turn}, cuts after {first_cut} and {second_cut} calls: {found:?}");
+        }
+    }
+}
+
+#[test]
+fn a_bank_that_is_lost_after_an_interrupted_enlargement_repeats_no_incarnation() {
+    let old = Flash::new(2);
+    run(&old, 1).unwrap();
+    for bytes in 1..400 {
+        let (flash, previous) = surrounded(&old.bytes(), 0, 4);
+        flash.cut_after(Some(bytes));
+        let _ = run_enlarged(&flash, &previous, 0);
+        flash.cut_after(None);
+        let (used, _) = run_enlarged(&flash, &previous, 0).unwrap();
+
+        let mut damaged = flash.bytes();
+        damaged[..2 * PAGE].fill(0);
+        let mut flash = Flash::of(damaged);
+        Board::enlarge_log(&mut flash, previous).unwrap();
+        let next = open(flash, &mut None).map(|board| board.member().incarnation());
+        assert!(!next.is_ok_and(|next| next <= used), "after {bytes} bytes: {next:?} follows {used}");
+    }
+}
+
+#[test]
+fn a_released_log_is_enlarged_only_once_and_a_new_board_not_at_all() {
+    for ((flash, previous), count) in [(surrounded(RELEASED, 4, 8), 20), ((Flash::new(8), 0..2_048), 0)] {
+        let (first, _) = run_enlarged(&flash, &previous, 0).unwrap();
+        assert!(first > count);
+        for start in 1..100 {
+            assert_eq!(run_enlarged(&flash, &previous, 1), Ok((first + start, (count + start).into())));
+        }
+    }
+}
+
+#[test]
+fn a_wrong_previous_area_is_refused_and_nothing_is_written() {
+    let old = Flash::new(2);
+    run(&old, 20).unwrap();
+    for (pages, previous) in
+        [(4, 512..1_536), (8, 0..1_024), (8, 1_024..2_048), (8, 0..2_048), (8, 500..1_536), (8, 0..0)]
+    {
+        let (flash, _) = surrounded(&old.bytes(), 1, pages);
+        assert_eq!(run_enlarged(&flash, &previous, 0), Err(StartError::Resized), "{previous:?} in {pages} pages");
+        assert_eq!((flash.written(), flash.erased_pages()), (0, 0));
+    }
 }
 
 #[test]

@@ -207,6 +207,18 @@ fn with_an_empty_list_a_board_waits_only_for_its_flash() {
 }
 
 #[test]
+fn two_small_pages_hold_a_reading_and_a_count_of_each_board() {
+    let flash = IDS.iter().map(|_| PagedFlash::<1_024, 4>::new(2));
+    let mut fleet = Field::<Sensor, _, BUFFER>::new(flash, Config::default(), links(0.0), 0);
+    (0..8).for_each(|at| fleet.start(at));
+    for reading in 0..16 {
+        fleet.work(reading % 8, &[write(reading % 8, reading), Change::Add(1)]);
+        fleet.radio.converge(MINUTE_MS);
+    }
+    assert_eq!(fleet.device(0).member().store().counter.value(), 16);
+}
+
+#[test]
 fn no_reading_is_late_on_a_slow_channel_that_is_polled_when_free() {
     let mut fleet = fleet(8, 2);
     fleet.radio.set_airtime(slow_airtime_us);
@@ -251,4 +263,20 @@ fn flash_wears_as_the_guide_says() {
         println!("{pages} pages: {writes} writes erase {erased} pages of a board, and as many starts {by_starts}");
         assert!(100 * erased <= 2 * writes && 100 * by_starts <= 8 * writes);
     }
+}
+
+#[test]
+#[ignore = "slow; the gate runs it"]
+fn a_missing_member_costs_each_board_a_few_frames_a_minute() {
+    let mut fleet = fleet(8, 2);
+    fleet.count_to(8);
+    fleet.radio.crash(7);
+    fleet.update(0, Change::Add(1));
+    fleet.radio.run_for_ms(10 * MINUTE_MS);
+
+    (0..7).for_each(|at| fleet.radio.with(at, |board, _| board.sent = 0));
+    fleet.radio.run_for_ms(60 * MINUTE_MS);
+    let frames: Vec<_> = fleet.radio.nodes().map(|board| board.sent).collect();
+    println!("frames of each board in an hour: {frames:?}");
+    assert!(frames.iter().all(|sent| *sent < 6 * 60));
 }

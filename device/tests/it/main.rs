@@ -1,11 +1,13 @@
 //! Integration tests of a device, one module per subject.
 #![allow(clippy::unwrap_used)]
 
+mod area;
 mod faults;
 mod flash;
 mod fleet;
 #[cfg(feature = "defmt")]
 mod formats;
+mod full;
 mod power;
 mod radio;
 mod support;

@@ -129,7 +129,7 @@ fn corrupt_flash_is_an_error_rather_than_a_fresh_start() {
 }
 
 #[test]
-fn a_state_that_fills_its_bank_fails_without_flash_wear() {
+fn a_state_that_fills_its_bank_stops_growing_without_flash_wear() {
     fixed_storage! { struct Wide { nodes: 2, rows: 4, id_bytes: 8, rumors: 8, values: 512, staged_bytes: 64, ..Limits::LEAST } }
     let (flash, mut place, mut now) = (Flash::new(8), None, Now::monotonic_ms(0));
     let started = Device::<Wide, Flash, 3, { buffer_bytes(&Wide::LIMITS) }>::open(
@@ -149,6 +149,7 @@ fn a_state_that_fills_its_bank_fails_without_flash_wear() {
         kept += 1;
     }
     assert!((100..512).contains(&kept), "{kept} values in 2,048 bytes");
+    assert!(!node.has_failed());
     let written = flash.written();
     node.handle_timeout(now);
     assert_eq!(flash.written(), written);

@@ -128,6 +128,11 @@ impl<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize> Field<S
         Self { radio, listed: flash.len(), flash, config, skips_sleepers: false, nonces: Nonces::default() }
     }
 
+    /// Switches all boards off, and gives them firmware with other capacities. They keep their flash.
+    pub(crate) fn reprogram<T: Application, const OTHER: usize>(self) -> Field<T, F, OTHER> {
+        Field { nonces: self.nonces, ..Field::new(self.flash.into_iter(), Config::default(), links(0.0), 0) }
+    }
+
     /// Starts a board that stays on.
     pub(crate) fn start(&mut self, at: usize) {
         self.boot(at, None).unwrap();

@@ -1,0 +1,116 @@
+//! Random histories that fill every table with the longest entries: an area of `area_bytes` rejects none of them, and a
+//! smaller area stops no board.
+
+use embedded_storage::nor_flash::NorFlash;
+use rumormill_core::data_type::Application;
+use rumormill_core::storage::{Limits, Storage as _};
+use rumormill_core::{Bound, Change, Config, UpdateError, Value, fixed_storage};
+use rumormill_device::{area_bytes, buffer_bytes};
+use rumormill_sim::seeds::{is_full, reseed, seeds};
+
+use crate::support::field::{Field, MINUTE_MS, links};
+use crate::support::{PagedFlash, next};
+
+fixed_storage! {
+    /// A batch holds one or two entries.
+    struct Numbers { nodes: 2, rows: 4, values: 40, keys: 12, id_bytes: 3, rumors: 4, staged_bytes: 32, ..Limits::LEAST }
+}
+fixed_storage! {
+    struct Strings { values: 8, set_text_bytes: 192, keys: 40, text_bytes: 24, staged_bytes: 256, ..Numbers::LIMITS }
+}
+
+/// With small pages, rounding adds little to the area.
+const PAGE: usize = 64;
+
+/// Returns the longest value of the storage, a different one for each number.
+fn longest<S: Application>(number: usize) -> Value<'static> {
+    match S::LIMITS.set_text_bytes {
+        0 => Value::Int(i64::MIN + number as i64),
+        _ => Value::Text(format!("{number:0width$}", width = S::LIMITS.text_bytes).leak()),
+    }
+}
+
+/// Returns changes that fill the set and the store in a random order, with overwrites.
+fn history<S: Application>(random: &mut u64) -> Vec<Change<'static>> {
+    let Limits { values, keys, .. } = S::LIMITS;
+    let additions = (0..values).map(|number| Change::Broadcast(longest::<S>(number)));
+    let writes = (0..2 * keys).map(|turn| Change::Write { key: longest::<S>(turn % keys), value: longest::<S>(turn) });
+
+    let mut changes: Vec<_> = additions.chain(writes).collect();
+    changes.sort_by_cached_key(|_| next(random));
+    changes
+}
+
+/// Replaces two boards in turn until the rows are full, and lets each make a part of the history. Returns whether the
+/// flash has accepted all changes.
+fn holds_all<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize>(
+    blank: impl Fn() -> F,
+    random: &mut u64,
+) -> bool {
+    let Limits { rows, values, keys, .. } = S::LIMITS;
+    let config = Config { incarnation: 100 << 32, ..Config::default() };
+    let mut field = Field::<S, F, BUFFER>::new([blank(), blank()].into_iter(), config, links(0.0), *random);
+    field.radio.set_airtime(|_| 5_000);
+    for at in 0..2 {
+        // Timestamps from a wall clock are the longest.
+        field.radio.set_clock(at, Some(0));
+        field.start(at);
+    }
+
+    let changes = history::<S>(random);
+    let mut is_complete = true;
+    for (row, part) in changes.chunks(changes.len().div_ceil(rows)).enumerate() {
+        let at = row % 2;
+        if row >= 2 {
+            field.flash[at] = blank();
+            field.config.incarnation += 1 << 32;
+            field.wake(at).unwrap();
+            field.radio.converge(10 * MINUTE_MS);
+        }
+        for change in [Change::Add(i64::MAX), Change::Add(-i64::MAX)].iter().chain(part) {
+            let made = field.radio.with(at, |board, now| board.device.update(now, *change));
+            assert!(matches!(made, Ok(_) | Err(UpdateError::Full(Bound::Disk(_)))), "{made:?}");
+            assert!(!field.device(at).has_failed());
+            is_complete &= made.is_ok();
+        }
+        field.radio.converge(10 * MINUTE_MS);
+    }
+
+    // A batch has at least 16 bytes, so these additions make the last board copy its final state.
+    for _ in 0..blank().capacity() / 2 / 16 {
+        field.work(1, &[Change::Add(1)]);
+    }
+    assert!(!field.device(1).has_failed());
+    field.start(1);
+
+    let member = field.device(1).member();
+    let stored = (member.store().set.len(), member.store().map.len(), member.stats().rows as usize);
+    assert_eq!(stored == (values, keys, rows), is_complete, "{stored:?}");
+    is_complete
+}
+
+fn check<S: Application + 'static, const WORD: usize, const BUFFER: usize>(seed: u64) {
+    let mut random = reseed(seed);
+    let pages = area_bytes::<PagedFlash<PAGE, WORD>>(&S::LIMITS, BUFFER) / PAGE;
+    assert!(holds_all::<S, _, BUFFER>(|| PagedFlash::<PAGE, WORD>::new(pages), &mut random));
+
+    let fewer = pages * (40 + next(&mut random) % 10) / 100;
+    let is_complete = holds_all::<S, _, BUFFER>(|| PagedFlash::<PAGE, WORD>::new(fewer), &mut random);
+    assert!(!is_complete, "{fewer} pages are enough, so {pages} are wasteful");
+}
+
+#[test]
+fn the_computed_area_holds_all_tables_in_full_and_a_smaller_one_stops_no_board() {
+    const NUMBERS: usize = buffer_bytes(&Numbers::LIMITS);
+    const STRINGS: usize = buffer_bytes(&Strings::LIMITS);
+    let checks = [
+        check::<Numbers, 4, NUMBERS>,
+        check::<Numbers, 32, NUMBERS>,
+        check::<Strings, 1, STRINGS>,
+        check::<Strings, 16, STRINGS>,
+    ];
+    for seed in seeds(if is_full() { 40 } else { 4 }) {
+        eprintln!("seed {seed}");
+        checks[seed as usize % checks.len()](seed);
+    }
+}

@@ -1,0 +1,285 @@
+//! A fleet that fills each of its capacities in turn, and its flash.
+
+use rumormill_core::data_type::Application;
+use rumormill_core::storage::{Limits, Storage as _};
+use rumormill_core::{Applied, Bound, Change, Config, Event, UpdateError, Value, fixed_storage};
+use rumormill_device::{StartError, buffer_bytes};
+
+use crate::support::PagedFlash;
+use crate::support::field::{Field, MINUTE_MS, Node, int, links, read, write};
+
+fixed_storage! {
+    /// Small tables, and one spare row.
+    struct Narrow { rows: BOARDS + 1, values: 6, set_text_bytes: 96, keys: 6, ..Wide::LIMITS }
+}
+fixed_storage! {
+    /// More than two pages hold.
+    struct Wide {
+        nodes: BOARDS, rows: 2 * BOARDS, values: 16, set_text_bytes: 256, keys: 256, text_bytes: 24, id_bytes: 4,
+        rumors: 8, events: 2, staged_bytes: 128, ..Limits::LEAST
+    }
+}
+
+const BOARDS: usize = 4;
+const PAGE: usize = 4_096;
+const BUFFER: usize = buffer_bytes(&Wide::LIMITS);
+
+type Flash = PagedFlash<PAGE>;
+type Fleet<S> = Field<S, Flash, BUFFER>;
+/// Returns a different new entry for each number.
+type NewEntry = fn(usize) -> Change<'static>;
+
+/// Each table of `Narrow`, with the number of entries that fill it.
+const TABLES: [(Bound, usize, NewEntry); 3] = [
+    (Bound::Values(6), 6, |number| Change::Broadcast(int(number))),
+    (Bound::SetText(96), 4, |number| Change::Broadcast(text(number))),
+    (Bound::Keys(6), 6, |number| write(number, 0)),
+];
+
+fn text(number: usize) -> Value<'static> {
+    Value::Text(format!("{number:024}").leak())
+}
+
+fn write_text(key: usize, value: usize) -> Change<'static> {
+    Change::Write { key: text(key), value: text(value) }
+}
+
+fn fleet<S: Application>() -> Fleet<S> {
+    let config = Config { events: true, ..Config::default() };
+    let mut fleet = Field::new((0..BOARDS).map(|_| Flash::new(2)), config, links(0.0), 0);
+    restart(&mut fleet);
+    fleet
+}
+
+/// Restarts all boards, whose waits must end.
+fn restart<S: Application>(fleet: &mut Fleet<S>) {
+    fleet.radio.set_airtime(|_| 5_000);
+    (0..BOARDS).for_each(|at| fleet.wake(at).unwrap());
+    (0..BOARDS).for_each(|at| fleet.wait(at, 10 * MINUTE_MS));
+    fleet.radio.run_for_ms(2_000);
+    fleet.radio.converge(10 * MINUTE_MS);
+}
+
+fn update<S: Application>(fleet: &mut Fleet<S>, at: usize, change: Change<'_>) -> Result<(), UpdateError> {
+    fleet.radio.with(at, |board, now| board.device.update(now, change)).map(drop)
+}
+
+fn refusals<S: Application>(fleet: &mut Fleet<S>, at: usize) -> Vec<Bound> {
+    fleet.radio.with(at, |board, _| std::iter::from_fn(|| board.device.poll_refusal()).take(10).collect())
+}
+
+/// Makes changes on one board until it rejects one. Returns how many it has accepted.
+fn fill(fleet: &mut Fleet<Wide>, at: usize, entry: impl Fn(usize) -> Change<'static>) -> usize {
+    let mut accepted = 0;
+    while update(fleet, at, entry(accepted)).is_ok() {
+        accepted += 1;
+    }
+    accepted
+}
+
+fn count_on_all<S: Application>(fleet: &mut Fleet<S>) {
+    (0..BOARDS).for_each(|at| update(fleet, at, Change::Add(1)).unwrap());
+    fleet.radio.converge(10 * MINUTE_MS);
+}
+
+#[test]
+fn sleeping_sensors_that_fill_a_table_are_told_so_and_can_still_write() {
+    for (bound, capacity, entry) in TABLES {
+        let mut fleet = fleet::<Narrow>();
+        (1..BOARDS).for_each(|at| fleet.radio.crash(at));
+        for turn in 0..capacity + BOARDS {
+            let at = 1 + turn % (BOARDS - 1);
+            fleet.wake(at).unwrap();
+            fleet.wait(at, MINUTE_MS);
+
+            let expected = (turn >= capacity).then_some(bound);
+            assert_eq!(update(&mut fleet, at, entry(turn)).err(), expected.map(UpdateError::Full));
+            assert_eq!(refusals(&mut fleet, at), expected.as_slice());
+
+            fleet.work(at, &[write(0, turn)]);
+            fleet.wait(at, MINUTE_MS);
+            assert_eq!(read(fleet.device(0), 0), Some(int(turn)));
+            fleet.radio.crash(at);
+        }
+    }
+}
+
+#[test]
+fn a_race_for_the_last_slot_is_reported_and_larger_tables_end_the_wait() {
+    for (bound, capacity, entry) in TABLES {
+        let mut fleet = fleet::<Narrow>();
+        (1..capacity).for_each(|number| update(&mut fleet, 0, entry(number)).unwrap());
+        fleet.radio.converge(MINUTE_MS);
+        (0..2).for_each(|at| update(&mut fleet, at, entry(100 + at)).unwrap());
+        (2..BOARDS).for_each(|at| fleet.radio.crash(at));
+
+        for _ in 0..2 {
+            fleet.wake(1).unwrap();
+            fleet.radio.run_for_ms(MINUTE_MS);
+            assert!(fleet.radio.node(1).wait.is_some());
+            assert_eq!(refusals(&mut fleet, 1), [bound]);
+        }
+        assert_eq!(refusals(&mut fleet, 0), [bound]);
+
+        let mut fleet: Fleet<Wide> = fleet.reprogram();
+        restart(&mut fleet);
+        let store = fleet.device(3).member().store();
+        assert_eq!(store.set.len() + store.map.len(), capacity + 1);
+    }
+}
+
+#[test]
+fn a_replacement_without_a_spare_row_is_reported_and_more_rows_end_the_wait() {
+    for replaced in [0, 1] {
+        let mut fleet = fleet::<Narrow>();
+        count_on_all(&mut fleet);
+        fleet.config.incarnation = 1 << 32;
+        fleet.flash[3] = Flash::new(2);
+        fleet.wake(3).unwrap();
+        fleet.wait(3, MINUTE_MS);
+        count_on_all(&mut fleet);
+        (0..BOARDS).for_each(|at| assert_eq!(refusals(&mut fleet, at), []));
+
+        (2..BOARDS).for_each(|at| fleet.radio.crash(at));
+        fleet.flash[replaced] = Flash::new(2);
+        fleet.start(replaced);
+        fleet.config.incarnation = 0;
+        fleet.wake(1).unwrap();
+        fleet.radio.run_for_ms(MINUTE_MS);
+        assert!(fleet.radio.node(1).wait.is_some());
+        assert_eq!(refusals(&mut fleet, 1), [Bound::Rows(BOARDS + 1)], "board {replaced} was replaced");
+
+        let mut fleet: Fleet<Wide> = fleet.reprogram();
+        restart(&mut fleet);
+        count_on_all(&mut fleet);
+        assert_eq!(fleet.device(replaced).member().store().counter.value(), 12);
+    }
+}
+
+#[test]
+fn a_sensor_that_is_out_of_range_does_not_blame_the_rows() {
+    fixed_storage! { struct NoSpare { rows: BOARDS, ..Narrow::LIMITS } }
+    let mut fleet = fleet::<NoSpare>();
+    count_on_all(&mut fleet);
+    fleet.radio.partition(&[1]);
+    fleet.wake(1).unwrap();
+    fleet.radio.run_for_ms(2 * MINUTE_MS);
+    fleet.radio.heal();
+    fleet.wait(1, MINUTE_MS);
+    assert_eq!(refusals(&mut fleet, 1), []);
+}
+
+#[test]
+fn a_full_flash_rejects_growth_and_leaves_a_margin_for_concurrent_changes() {
+    let alone = fill(&mut fleet(), 0, |key| write_text(key, 0));
+    let mut fleet = fleet::<Wide>();
+    (0..alone - 2).for_each(|key| update(&mut fleet, 0, write_text(key, 0)).unwrap());
+    fleet.radio.converge(10 * MINUTE_MS);
+    let concurrent: usize = (0..BOARDS).map(|at| fill(&mut fleet, at, |key| write_text(100 * (at + 1) + key, 0))).sum();
+    assert!(concurrent >= BOARDS);
+    fleet.radio.converge(10 * MINUTE_MS);
+
+    for change in [write_text(999, 0), Change::Delete { key: text(999) }, Change::Broadcast(int(1))] {
+        let error = update(&mut fleet, 1, change).unwrap_err();
+        assert!(error.to_string().starts_with("flash full"), "{error}");
+    }
+    assert!(matches!(refusals(&mut fleet, 1)[..], [Bound::Disk(_)]));
+    let too_long = Change::Broadcast(Value::Text("a string of more than 24 bytes"));
+    assert_eq!(update(&mut fleet, 1, too_long), Err(UpdateError::TooLong { max_bytes: 24 }));
+
+    let before = fleet.flash[0].erased_pages();
+    for turn in 0..24 {
+        update(&mut fleet, turn % BOARDS, write_text(turn, 1)).unwrap();
+        fleet.radio.converge(MINUTE_MS);
+    }
+    let erased = fleet.flash[0].erased_pages() - before;
+    println!("{alone} keys fit; with {concurrent} for the last two, 24 overwrites erase {erased} pages");
+    assert!(erased <= 8);
+
+    count_on_all(&mut fleet);
+    restart(&mut fleet);
+    assert_eq!(fleet.device(3).member().store().map.len(), alone - 2 + concurrent);
+
+    (0..20).for_each(|key| update(&mut fleet, 0, Change::Delete { key: text(key) }).unwrap());
+    fleet.radio.run_for_ms(MINUTE_MS);
+    assert_eq!(update(&mut fleet, 0, write_text(999, 0)), Ok(()), "deletions should free space");
+}
+
+#[test]
+fn integers_and_timestamps_can_lengthen_in_a_full_flash() {
+    let mut fleet = fleet::<Wide>();
+    (1..BOARDS).for_each(|at| fleet.radio.crash(at));
+    let keys = fill(&mut fleet, 0, |key| write(key, 0));
+    println!("{keys} integer keys fit");
+    assert!((128..Wide::LIMITS.keys).contains(&keys), "{keys}");
+
+    fleet.radio.set_clock(0, Some(0));
+    // Writing each key twice leaves a gap before each entry.
+    (0..2 * keys).for_each(|turn| update(&mut fleet, 0, write(turn / 2, u32::MAX as usize)).unwrap());
+    assert!(update(&mut fleet, 0, Change::Write { key: int(0), value: text(0) }).is_err());
+    fleet.start(0);
+}
+
+#[test]
+fn a_fleet_that_outgrows_its_flash_in_a_partition_recovers_in_a_larger_area() {
+    let mut fleet = fleet::<Wide>();
+    fleet.radio.partition(&[0, 1]);
+    let keys: usize = [0, 2].map(|at| fill(&mut fleet, at, |key| write_text(100 * at + key, 0))).iter().sum();
+    fleet.radio.run_for_ms(MINUTE_MS);
+    (0..BOARDS).for_each(|at| _ = refusals(&mut fleet, at));
+    fleet.radio.heal();
+    fleet.radio.run_for_ms(5 * MINUTE_MS);
+
+    let failed = (0..BOARDS).find(|at| fleet.device(*at).has_failed()).unwrap();
+    assert!(matches!(refusals(&mut fleet, failed)[..], [Bound::Disk(_)]));
+    assert_eq!(fleet.wake(failed), Err(StartError::Flash));
+
+    let mut fleet: Fleet<Wide> = fleet.reprogram();
+    for flash in &mut fleet.flash {
+        let chip = Flash::of([flash.bytes(), vec![0xff; 4 * PAGE]].concat());
+        *flash = enlarge(chip).unwrap();
+    }
+    restart(&mut fleet);
+    update(&mut fleet, failed, write_text(999, 0)).unwrap();
+    fleet.radio.converge(MINUTE_MS);
+    (0..BOARDS).for_each(|at| assert_eq!(fleet.device(at).member().store().map.len(), keys + 1));
+}
+
+/// The guide's step before `Device::open`.
+fn enlarge(mut flash: Flash) -> Result<Flash, StartError> {
+    type MyDevice = Node<Wide, Flash, BUFFER>;
+    // The earlier firmware used the first two pages of this partition.
+    MyDevice::enlarge_log(&mut flash, 0..0x2000)?;
+    Ok(flash)
+}
+
+#[test]
+fn a_board_reports_a_changed_key_and_a_full_event_queue() {
+    let mut fleet = fleet::<Wide>();
+    fleet.radio.with(1, |board, _| while board.device.poll_event().is_some() {});
+    fleet.work(0, &[0, 1, 2, 3].map(|key| write(key, 7)));
+    fleet.radio.converge(MINUTE_MS);
+
+    fleet.radio.with(1, |board, _| {
+        for key in [0, 1].map(int) {
+            let change = Applied::Written { key, value: int(7) };
+            assert_eq!(board.device.poll_event(), Some(Event::Changed { by: "s00", change }));
+        }
+        assert!(matches!(board.device.poll_event(), Some(Event::Lagged { missed: 2.. })));
+        assert_eq!(board.device.poll_event(), None);
+    });
+}
+
+#[test]
+fn an_addition_after_the_first_wait_survives_a_flipped_bit() {
+    let mut fleet = fleet::<Wide>();
+    update(&mut fleet, 1, Change::Add(1)).unwrap();
+    fleet.radio.converge(MINUTE_MS);
+    fleet.flash[1].damage(fleet.flash[1].last_write().start);
+
+    fleet.wake(1).unwrap();
+    fleet.wait(1, MINUTE_MS);
+    fleet.work(1, &[Change::Add(100)]);
+    fleet.wait(1, MINUTE_MS);
+    assert_eq!(fleet.device(0).member().store().counter.value(), 101);
+}
