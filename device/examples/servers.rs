@@ -4,7 +4,8 @@
 //! cargo run -p rumormill-device --example servers      # and beside it: firmware/embassy/run
 //! ```
 //!
-//! Each server adds to the counter too. They exit once each has the full sum and knows that its peers have its share.
+//! Each server adds to the counter too, and the office opens the microcontroller's valve. They exit once each has the
+//! full sum and knows that its peers have its changes.
 
 use std::error::Error;
 use std::net::{SocketAddr, UdpSocket};
@@ -12,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant as Clock, SystemTime, UNIX_EPOCH};
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Change, Config, Instant, Member, Now};
+use rumormill_core::{Change, Config, Instant, Member, Now, Value};
 use rumormill_seal::{Seal, ShortTag};
 
 /// All members, sorted and identical on each node, with their addresses as seen by the servers.
@@ -50,6 +51,9 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
     let config = Config { incarnation, seed: incarnation ^ (me as u64) << 48, ..Config::default() };
     let mut node = Member::<Heap>::join(config, IDS[me], IDS, now())?;
     node.update(now(), Change::Add(SHARE))?;
+    if IDS[me] == "office" {
+        node.update(now(), Change::Write { key: Value::Text("valve"), value: Value::Int(75) })?;
+    }
 
     let (mut message, mut datagram) = (Vec::new(), [0; DATAGRAM]);
     let all = 2 * i128::from(SHARE) + PULSES;

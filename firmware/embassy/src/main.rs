@@ -1,4 +1,4 @@
-//! A pulse meter that shares a counter with two servers: a node in embassy's async tasks.
+//! A pulse meter that shares a counter with two servers, which control its valve: a node in embassy's async tasks.
 //!
 //! `board.rs` stands in for your chip's HAL: network, flash and clock. The servers are in `device/examples/servers.rs`.
 
@@ -20,15 +20,15 @@ use embassy_sync::blocking_mutex::raw::CriticalSectionRawMutex;
 use embassy_sync::channel::Channel;
 use embassy_time::{Duration, Instant, Timer, with_timeout};
 use rumormill_core::storage::{Limits, Storage as _};
-use rumormill_core::{Change, Config, Now, fixed_storage};
-use rumormill_device::{Device, Partition, buffer_bytes};
+use rumormill_core::{Applied, Change, Config, Event, Now, Value, fixed_storage};
+use rumormill_device::{Device, Partition, area_bytes, buffer_bytes};
 use static_cell::StaticCell;
 
 use board::{Ethernet, Flash};
 
 fixed_storage! {
-    /// The counter of a cluster of four nodes.
-    struct Meter { nodes: 4, rows: 8, id_bytes: 8, rumors: 4, staged_bytes: 32, ..Limits::LEAST }
+    /// The counter and the settings of a cluster of four nodes.
+    struct Meter { nodes: 4, rows: 8, keys: 4, events: 4, id_bytes: 8, rumors: 4, staged_bytes: 32, ..Limits::LEAST }
 }
 
 /// All members, sorted and identical on each node, with their addresses as seen by this node.
@@ -40,8 +40,14 @@ const ADDRESSES: [SocketAddrV4; 3] = [
 ];
 /// This node's index in `IDS`.
 const ME: usize = 0;
+/// The members that never power down.
+const STAY_ON: &[&str] = &["office"];
+/// The key under which the servers write how far the valve should be open, in percent.
+const VALVE: Value<'static> = Value::Text("valve");
 /// The pages for the log. The driver exposes the whole chip, and the device would erase the firmware below them.
-const LOG_AREA: Range<u32> = 0x1000..0x2000;
+const LOG_AREA: Range<u32> = 0x1000..0x3000;
+const BUFFER: usize = buffer_bytes(&Meter::LIMITS);
+const _: () = assert!((LOG_AREA.end - LOG_AREA.start) as usize >= area_bytes::<Flash>(&Meter::LIMITS, BUFFER));
 /// A real device gets its cluster's secret from its manufacturer.
 const SECRET: &[u8] = b"a secret for the test bench";
 const DATAGRAM: usize = 1_024;
@@ -78,9 +84,9 @@ async fn node(stack: Stack<'static>, flash: Partition<Flash>) -> ! {
     socket.bind(ADDRESSES[ME].port()).expect("no other socket uses the port");
 
     let (mut place, mut datagram, mut sum) = (None, [0; DATAGRAM], 0);
-    let mut device = Device::<Meter, _, 3, { buffer_bytes(&Meter::LIMITS) }>::open(
+    let mut device = Device::<Meter, _, 3, BUFFER>::open(
         &mut place,
-        Config::default(),
+        Config { events: true, ..Config::default() },
         IDS[ME],
         IDS,
         SECRET,
@@ -89,7 +95,25 @@ async fn node(stack: Stack<'static>, flash: Partition<Flash>) -> ! {
         now(),
     )
     .expect("the flash must be blank or hold this node's data");
+    // The data in flash causes no events.
+    set_valve(device.member().store().map.get(VALVE));
     loop {
+        while let Some(event) = device.poll_event() {
+            match event {
+                Event::Changed {
+                    change: Applied::Written { key: VALVE, .. } | Applied::Deleted { key: VALVE },
+                    ..
+                }
+                | Event::Lagged { .. } => set_valve(device.member().store().map.get(VALVE)),
+                _ => {}
+            }
+        }
+        while let Some(bound) = device.poll_refusal() {
+            defmt::println!("out of capacity: {}", bound);
+        }
+
+        // Changes may stay pending during the first second after a start.
+        let may_change = device.may_overwrite(now(), STAY_ON) && !device.is_waiting();
         while let Some((to, len)) = device.poll(now(), &mut datagram) {
             send(stack, &datagram[..len], ADDRESSES[to.at()]).await;
         }
@@ -103,22 +127,27 @@ async fn node(stack: Stack<'static>, flash: Partition<Flash>) -> ! {
                 None => pending().await,
             }
         };
-        // Changes may stay pending during the first second after a start.
-        let change = async { if device.is_waiting() { pending().await } else { CHANGES.receive().await } };
+        let change = async { if may_change { CHANGES.receive().await } else { pending().await } };
         match select3(socket.recv_from(&mut datagram), change, due).await {
             Either3::First(Ok((len, _))) => {
                 if let Err(why) = device.receive(now(), &mut datagram[..len]) {
                     defmt::println!("ignored a datagram: {}", why);
                 }
             }
-            Either3::Second(change) => {
-                let dot = device.update(now(), change).expect("the flash write should succeed");
-                defmt::println!("made change {}; the next timer is {}", dot, device.poll_timeout());
-            }
+            Either3::Second(change) => match device.update(now(), change) {
+                Ok(dot) => defmt::println!("made change {}; the next timer is {}", dot, device.poll_timeout()),
+                Err(why) => defmt::println!("rejected a change: {}", why),
+            },
             Either3::First(Err(_)) | Either3::Third(()) => {}
         }
         device.handle_timeout(now());
     }
+}
+
+/// Stands in for an actuator. The valve closes unless its key has a valid setting.
+fn set_valve(setting: Option<(Value<'_>, u64)>) {
+    let percent = if let Some((Value::Int(percent @ 0..=100), _)) = setting { percent as u32 } else { 0 };
+    board::show("the valve is set to ", percent);
 }
 
 /// Sends a datagram, or drops it, since gossip retransmits. Each send uses a new socket, because a datagram for a

@@ -7,14 +7,14 @@ use embedded_storage::nor_flash::{
 use super::File;
 
 const PAGE: usize = 1_024;
-const PAGES: usize = 8;
+const PAGES: usize = 20;
 
-/// A whole chip with eight pages of 1,024 bytes, of which the first four stand for the firmware.
+/// A whole chip with 20 pages of 1,024 bytes, of which the first four stand for the firmware.
 #[derive(Debug)]
 pub struct Flash(File);
 
 impl Flash {
-    /// Opens an existing file of 8,192 bytes.
+    /// Opens an existing file of 20,480 bytes.
     pub fn open(name: &str) -> Option<Self> {
         File::open(name).map(Self)
     }

@@ -11,13 +11,13 @@ use core::ops::Range;
 
 use rumormill_core::storage::{Limits, Storage};
 use rumormill_core::{Change, Config, Value, fixed_storage};
-use rumormill_device::{Device, Partition, buffer_bytes};
+use rumormill_device::{Device, Partition, area_bytes, buffer_bytes};
 use rumormill_semihosting::Flash;
 
 use board::{Radio, host};
 
 fixed_storage! {
-    /// A counter and a set, for a cluster of eight nodes.
+    /// A counter and a set, for a cluster of eight nodes. It has only two spare rows, to fit into 16 KiB of RAM.
     struct Sensor {
         nodes: 8,
         rows: 10,
@@ -35,7 +35,9 @@ const IDS: [&str; 8] = ["gate", "p1", "p2", "s1", "s2", "s3", "s4", "s5"];
 /// The members that never power down.
 const STAY_ON: &[&str] = &["gate"];
 /// The pages for the log. The driver exposes the whole chip, and the device would erase the firmware below them.
-const LOG_AREA: Range<u32> = 0x1000..0x2000;
+const LOG_AREA: Range<u32> = 0x1000..0x5000;
+const BUFFER: usize = buffer_bytes(&Sensor::LIMITS);
+const _: () = assert!((LOG_AREA.end - LOG_AREA.start) as usize >= area_bytes::<Flash>(&Sensor::LIMITS, BUFFER));
 /// A real device gets its cluster's secret from its manufacturer.
 const SECRET: &[u8] = b"a secret for the test bench";
 /// The radio's maximum datagram size.
@@ -61,7 +63,7 @@ fn main() -> ! {
     let Ok(flash) = Partition::new(chip, LOG_AREA) else { host::fail("LOG_AREA must be whole pages of the chip") };
     let mut now = board::now();
     let (mut node, mut datagram) = (None, [0; DATAGRAM]);
-    let Ok(mut device) = Device::<Sensor, _, 7, { buffer_bytes(&Sensor::LIMITS) }>::open(
+    let Ok(mut device) = Device::<Sensor, _, 7, BUFFER>::open(
         &mut node,
         Config { incarnation: u64::from(predecessors - b'0') << 32, ..Config::default() },
         id,
