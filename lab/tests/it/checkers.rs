@@ -116,14 +116,13 @@ fn docs_list_every_checker() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn python_and_built_in_nodes_pass_side_by_side() {
     let python = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/python_node.py");
     let folder = results("right");
     let run = [
         ["test", "--workload", "broadcast", "--bin", python.to_str().unwrap(), "--compare", "rumormill"].as_slice(),
         &["--node-count", "5", "--rate", "40", "--latency", "20", "--time-limit", "3", "--seed", "0"],
-        // Timeouts and these checkers depend on the speed of the machine. The simulated runs cover them.
-        &["--timeout", "60", "--ignore", "throughput,silence"],
         &["--results", folder.to_str().unwrap()],
     ]
     .concat();
