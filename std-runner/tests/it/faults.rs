@@ -104,7 +104,7 @@ fn null_optional_gossip_fields_are_absent() {
     let told = |nulls: &str| {
         let mut node = Node::start(2, &["--incarnation", "1", "--seed", "1"]);
         node.send(&format!(r#"{{"src":"n2","dest":"n1","body":{{{ahead}{nulls}}}}}"#));
-        let line = node.next_line(Duration::from_secs(3)).map(|line| line.text);
+        let line = node.next_line(TIMEOUT).map(|line| line.text);
         node.finish_cleanly();
         line
     };
