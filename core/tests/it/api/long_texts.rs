@@ -63,6 +63,7 @@ fn ok(reply: &serde_json::Value, kind: &str) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn the_longest_strings_replicate_with_both_strategies() {
     for strategy in Strategy::ALL {
         let mut sim = three(strategy, CALM);
@@ -136,6 +137,7 @@ fn the_longest_strings_survive_tiny_messages_and_faults() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_string_longer_than_the_window_is_still_transferred() {
     for strategy in Strategy::ALL {
         let mut sim = three(strategy, CALM);

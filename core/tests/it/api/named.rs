@@ -196,6 +196,7 @@ fn old_versions_see_expiring_keys_as_plain_keys() {
 /// Counters, sets and removals on all nodes, with lost, late and duplicate messages, partitions, wrong clocks and
 /// diskless restarts.
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn counters_and_sets_stay_exact_under_faults() {
     for strategy in Strategy::ALL {
         for_seeds(12, |seed| random_run(seed, strategy));

@@ -175,6 +175,7 @@ fn a_log_with_many_deleted_keys_fits_a_small_node() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn the_log_stays_within_a_multiple_of_the_state() {
     let mut disk = Disk::default();
     let mut node = node(&disk, 5, r#"["n1"]"#, at(0));

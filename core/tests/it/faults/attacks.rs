@@ -383,6 +383,7 @@ fn repeated_full_requests_are_limited_to_one_window() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn long_hostile_lines_change_no_more_than_they_carry() {
     // The unit tests of the entry chains count steps, and show that a line costs O(length · log state).
     let mut one = joined(100, Strategy::Relay);

@@ -184,6 +184,7 @@ fn polls_stop_under_load_when_the_links_recover() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_dead_member_causes_bounded_traffic() {
     for nodes in [5, 25] {
         let live: Vec<usize> = (0..nodes - 1).collect();

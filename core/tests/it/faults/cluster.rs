@@ -385,6 +385,7 @@ fn unequal_cells_under_equal_vectors_converge() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_counter_catches_up_within_two_seconds_of_a_heal() {
     for nodes in [3, 5] {
         for seed in 0..100 {

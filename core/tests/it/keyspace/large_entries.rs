@@ -23,6 +23,7 @@ fn stores(sim: &Sim, at: usize, key: &str, value: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn the_largest_entry_arrives_despite_tiny_messages_and_loss() {
     // The escape makes the JSON form use the scratch buffers.
     let longest = "x".repeat(LARGE_TEXT_BYTES - 2) + "\n";

@@ -12,6 +12,7 @@ fn wait_under_load(sim: &mut Sim) -> u64 {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_stale_disk_is_not_ready_until_deleted_keys_are_dropped() {
     let stale = scale("RUMORMILL_STALE_KEYS", 3_000) as i64;
     for strategy in Strategy::ALL {

@@ -256,11 +256,13 @@ pub(super) fn run_seeds(count: u64, run: fn(u64, Strategy)) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn no_acknowledged_write_is_lost_and_no_deletion_is_undone() {
     run_seeds(sample(30), |seed, strategy| run(seed, strategy, false));
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_clean_leave_loses_no_write_and_undoes_no_deletion() {
     run_seeds(10, |seed, strategy| run(seed, strategy, true));
 }

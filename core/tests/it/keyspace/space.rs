@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn ttl_keys_cycle_through_a_small_store_with_a_member_down() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 1_000);

@@ -309,6 +309,7 @@ fn a_partitioned_member_also_drops_archived_nodes() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn an_archived_node_returns_its_data_without_double_counting() {
     for strategy in Strategy::ALL {
         let mut turnover = Turnover::new(3 * BATCH, Config { durable: true, ..with(strategy) }, 1);
@@ -387,6 +388,7 @@ fn a_node_learns_of_its_eviction_by_an_archived_node() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_partial_archive_does_not_revive_rows() {
     for strategy in Strategy::ALL {
         let mut turnover = turned(Config { max_message_bytes: 2_000, ..with(strategy) });
@@ -483,6 +485,7 @@ fn storm(turnover: &mut Turnover) -> usize {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn faults_during_archiving_neither_lose_nor_revive_keys() {
     for seed in seeds(sample(4)) {
         println!("seed {seed}");

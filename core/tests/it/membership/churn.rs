@@ -301,11 +301,13 @@ fn churn(durable: bool) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn churn_loses_nothing_and_members_converge() {
     churn(false);
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn churn_with_disks_and_crashes_loses_nothing() {
     churn(true);
 }

@@ -231,6 +231,7 @@ fn a_removed_node_rejects_writes_until_it_rejoins() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_live_evicted_node_returns_with_its_unreplicated_data() {
     for strategy in Strategy::ALL {
         for (seed, durable, both_forget) in (0..40).map(|seed| (seed, seed % 2 == 0, seed % 4 < 2)) {
@@ -560,6 +561,7 @@ fn a_departed_node_is_notified_immediately() {
 
 /// While a node's departure is being written to disk, other members still report it as leaving.
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_departure_propagates_with_slow_disks() {
     for strategy in Strategy::ALL {
         for seed in 0..60 {

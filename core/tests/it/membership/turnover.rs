@@ -36,6 +36,7 @@ fn cost(cluster: &mut Sim, first: i64, members: &[usize]) -> (u64, u64) {
 /// `RUMORMILL_JOINS` sets how many nodes join and leave. Prints the message cost, and the run time, which grows because
 /// each new node learns of all earlier ones.
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn message_count_and_size_do_not_grow_with_departures() {
     let joins = std::env::var("RUMORMILL_JOINS").map_or(150, |number| number.parse().unwrap());
     for strategy in Strategy::ALL {

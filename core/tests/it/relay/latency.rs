@@ -197,6 +197,7 @@ fn uplinks_are_timed_to_flushes_at_short_intervals_too() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn an_adaptive_interval_adds_little_latency() {
     // The one-way delays are 1 and 40 ms. A change takes two hops and waits for a flush in between. While the relay
     // role rotates, it may take two more hops.
@@ -258,6 +259,7 @@ fn nodes_sleep_between_changes_under_light_load() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_nearly_saturated_link_adds_only_transmission_delay() {
     // A flush takes 80 to 95 ms of each 100, so messages cross while the relay role rotates.
     for bytes_per_second in [110_000.0, 130_000.0] {
@@ -273,6 +275,7 @@ fn a_lost_message_costs_one_rtt_and_one_interval() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn reordered_messages_add_no_delay() {
     let delay = Delay::Uniform { least_us: 0, most_us: 100_000 };
     assert_soon(&Load { links: Links { delay, ..NEAR }, ..Load::default() });
@@ -280,6 +283,7 @@ fn reordered_messages_add_no_delay() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn all_nodes_catch_up_immediately_after_a_10_s_partition() {
     const CUT: &[(u64, Event)] = &[(1_000, Event::CutOff(4)), (11_000, Event::Heal)];
     assert_soon(&Load { seconds: 13, events: CUT, ..Load::default() });
@@ -288,6 +292,7 @@ fn all_nodes_catch_up_immediately_after_a_10_s_partition() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_restart_during_another_nodes_return_adds_no_delay() {
     const BOTH: &[(u64, Event)] = &[(1_000, Event::CutOff(4)), (11_000, Event::Heal), (11_000, Event::Restart(1))];
     assert_soon(&Load { seconds: 13, events: BOTH, ..Load::default() });
@@ -296,6 +301,7 @@ fn a_restart_during_another_nodes_return_adds_no_delay() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_saturated_link_delays_only_the_excess_writes() {
     let bytes_per_second = 60_000.0;
     let links = Links { bytes_per_second: Some(bytes_per_second), ..NEAR };

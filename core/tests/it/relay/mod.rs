@@ -149,6 +149,7 @@ fn load(sim: &mut Sim, seed: u64, secs: u64) -> (f64, u64) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn twenty_five_nodes_at_rate_100_meet_the_targets() {
     for seed in 0..5 {
         for (interval_ms, max) in [(460, 1.0), (1_730, 0.38)] {

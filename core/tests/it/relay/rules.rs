@@ -109,12 +109,14 @@ fn with_state_based_acks_traffic_causes_suspicion() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn without_reply_requests_any_loss_causes_suspicion() {
     // With 10 % loss, the rule saves too little to stand out from chance.
     costs_more_without(Rule::Question, 1.05, Links { loss: 0.2, ..CALM }, |_| {});
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn data_in_every_ack_causes_extra_messages() {
     costs_more_without(Rule::EmptyAcknowledgements, 1.05, CALM, |sim| {
         // The relay is partitioned for a while. Another node takes over the role and later returns it.

@@ -159,6 +159,7 @@ impl Seen {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_write_stays_in_its_site_and_crosses_each_link_once() {
     for of in [TWO, &[1, 0, 1, 0, 0, 1, 1], THREE] {
         let mut sites = Sites::new(of);
@@ -175,6 +176,7 @@ fn without_round_trips_a_write_travels_through_the_other_site() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn writes_in_one_direction_keep_flowing_and_cross_once() {
     for writer in [0, 1, 3, 4] {
         let mut sites = Sites::new(TWO);

@@ -64,6 +64,7 @@ fn a_returning_node_is_ready_only_with_its_evicted_sessions() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn sessions_survive_a_kill_at_any_moment_of_the_catch_up() {
     for (after_ms, checkpoints) in (100..1_700).step_by(200).flat_map(|ms| [(ms, false), (ms + 100, true)]) {
         let mut sim = after_maintenance(Strategy::Relay, 3);
@@ -111,6 +112,7 @@ fn the_members_of_an_evicted_key_take_no_records_of_their_own() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn overflowed_holes_are_repaired_also_after_a_restart() {
     for (restarts, checkpoints) in [(false, false), (true, false), (true, true)] {
         let mut sim = after_evicting_sets(Some(0));
@@ -308,6 +310,7 @@ fn a_repair_fetches_what_a_relayed_partial_transfer_has_skipped() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn holes_do_not_accumulate_while_a_member_is_down() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 400);
@@ -338,6 +341,7 @@ fn a_budget_evicts_tombstones_before_expired_sessions() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_transaction_arrives_whole_if_it_fits_into_a_message() {
     let sizes = [(1_000, 7, 1), (12_000, 7, 90), (50_000, 170, 90)];
     for (strategy, (message_bytes, keys, len)) in Strategy::ALL.into_iter().flat_map(|it| sizes.map(|size| (it, size)))

@@ -115,6 +115,7 @@ fn lone_node(durable: bool, keys: usize, seed: u64) -> Sim {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn random_commands_get_the_replies_of_a_plain_map() {
     for seed in seeds(20) {
         let (mut sim, mut rng, mut model) = (lone_node(seed % 4 > 0, 1_000, seed), Rng::new(seed), Model::default());

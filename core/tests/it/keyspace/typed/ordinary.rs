@@ -502,6 +502,7 @@ fn run_seeds(count: u64, scenario: Scenario) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn single_faults_lose_no_key_and_undo_no_deletion() {
     run_seeds(10, Scenario::SingleFaults);
 }
@@ -513,6 +514,7 @@ fn overlapping_faults_lose_no_key() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn overflowing_holes_lose_no_key() {
     run_seeds(6, Scenario::OverflowingHoles);
 }
@@ -533,6 +535,7 @@ fn a_node_catches_up_after_a_pause_that_follows_a_partition() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_member_stays_deleted_if_its_set_is_hidden_and_then_renewed() {
     assert_eq!(run(9_948, 2, Scenario::OverlappingFaults).err(), None);
 }

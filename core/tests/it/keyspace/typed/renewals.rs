@@ -32,6 +32,7 @@ fn a_node_that_was_down_does_not_expire_what_the_others_kept_renewing() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_rate_limiter_needs_constant_space_while_a_member_is_down() {
     for strategy in Strategy::ALL {
         let mut sim = Sim::three(strategy, 10_000);

@@ -155,6 +155,7 @@ fn run(seed: u64, strategy: Strategy) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn nodes_converge_logouts_last_counts_expire_and_no_space_leaks() {
     run_seeds(15, run);
 }

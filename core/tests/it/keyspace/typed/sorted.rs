@@ -94,6 +94,7 @@ fn indexes_are_bounded_and_released_and_take_no_space_from_data() {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn every_node_indexes_a_large_sorted_set_before_its_first_read() {
     const MEMBERS: usize = 9_000;
     let mut sim = Sim::three(Strategy::Rumor, 20_000);
@@ -118,6 +119,7 @@ fn every_node_indexes_a_large_sorted_set_before_its_first_read() {
 
 /// Pauses and partitions outlast the window, so that some nodes see the key expire or empty it while others add hits.
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_sliding_window_limiter_on_three_nodes_loses_no_hit() {
     const WINDOW_MS: u64 = 8_000;
     for seed in seeds(6) {

@@ -33,6 +33,7 @@ fn await_whole(sim: &mut Sim, at: usize, members: usize) {
 }
 
 #[test]
+#[ignore = "slow; the gate runs it"]
 fn a_large_transaction_stays_whole_when_a_member_forwards_it() {
     for (strategy, members, bytes) in Strategy::ALL.into_iter().flat_map(|it| [(it, MEMBERS, 0), (it, 50, 100_000)]) {
         let mut sim = after_swap(strategy, members, bytes);
