@@ -14,8 +14,9 @@
 //! above. As in any replicated log, a staged change has an *index*, and it is committed once `Engine::commit_index`
 //! reaches that index.
 //!
-//! To follow a value from one peer to the next, read `receive.rs`, `merge.rs` and `send.rs`. A client's value starts in
-//! `change.rs`. Every call into the keyspace has `keyspace` in its name, and a reader of the default node can skip it.
+//! To follow a value from one peer to the next, read `receive.rs`, `merge.rs`, `gossip/rumor.rs` (`spread_change`, then
+//! `push`) and `send.rs`. A client's value starts in `change.rs`. A reader of the default node can skip the calls with
+//! `keyspace` in their name.
 
 mod arrivals;
 mod change;

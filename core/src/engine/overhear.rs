@@ -55,7 +55,7 @@ impl<S: Product> Engine<S> {
     /// Merges each entry that directly follows this node's frontier. The sender has chosen gaps and skips by what the
     /// recipient stores, which this node may be missing.
     fn merge_next_entries<'m, L: Lists<'m>>(&mut self, reading: &mut Reading<'_, 'm, L>) {
-        self.begin_era();
+        self.set_tombstone_era();
         let Some(mut chunks) = reading.message.lists.data() else { return };
 
         while let Some((name, mut seq)) = chunks.chunk() {

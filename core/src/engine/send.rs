@@ -48,7 +48,7 @@ impl<S: Product> Engine<S> {
 
     /// The driver's limit on the entries of the next message: see [`Engine::limit_entries`].
     #[inline(always)]
-    fn allowed_bytes(&self) -> usize {
+    fn keyspace_allowed_bytes(&self) -> usize {
         self.keyspace.as_deref().map_or(usize::MAX, |state| state.allowed_bytes)
     }
 
@@ -155,7 +155,7 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
             Lane::Push => Kind::Gossip,
             Lane::Tick => Kind::Replicate,
         };
-        let size_limit = match self.extra_entry_bytes() {
+        let size_limit = match self.extra_keyspace_entry_bytes() {
             Some(huge_bytes) => size_limit.with_large_entry().with_entry_bytes(huge_bytes),
             None => size_limit,
         };
@@ -182,6 +182,7 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
             }
             list.row(self.name(row), frontier)
         });
+        // Announces the keyspace's levels that are allowed but not in use yet. By default there are none.
         if S::ADJUSTABLE {
             for name in super::keyspace::announcements((engine.feature_level(), engine.allowed_level())) {
                 let frontier = 0;
@@ -210,7 +211,7 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
     }
 
     /// Present if the message has extra space for a large entry: the bytes that it has beyond that for a huge value.
-    fn extra_entry_bytes(&self) -> Option<usize> {
+    fn extra_keyspace_entry_bytes(&self) -> Option<usize> {
         self.engine.has_large_entries().then(|| self.engine.huge_entry_bytes())
     }
 
@@ -319,7 +320,7 @@ struct EntryWriter<'o, 'w, 'n, S: Product, W: Sink, F: Form> {
 impl<'o, 'w, 'n, S: Product, W: Sink, F: Form> EntryWriter<'o, 'w, 'n, S, W, F> {
     #[inline(always)]
     fn new(draft: &'n Draft<'n, S, F>, mut data: Data<'o, 'w, 'n, W, F>) -> Self {
-        if let Some(huge_bytes) = draft.extra_entry_bytes() {
+        if let Some(huge_bytes) = draft.extra_keyspace_entry_bytes() {
             data.reserve_huge_entry(huge_bytes);
         }
 
@@ -341,7 +342,7 @@ impl<'o, 'w, 'n, S: Product, W: Sink, F: Form> EntryWriter<'o, 'w, 'n, S, W, F> 
 
 impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
     fn bound(&mut self, bytes: usize) {
-        self.data.bound(bytes.min(self.draft.engine.allowed_bytes()));
+        self.data.bound(bytes.min(self.draft.engine.keyspace_allowed_bytes()));
     }
 
     fn begin(&mut self, row: RowId, from: u64) {

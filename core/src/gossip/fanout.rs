@@ -1,4 +1,5 @@
-//! Fanout selection: the K random peers that get a push. `Rumor::push` in `rumor.rs` decides which are eligible.
+//! Fanout selection: the K peers that get a push. `Rumor::push` in `rumor.rs` decides which are eligible. It first
+//! tries the successors on the rumors' cycles, if K > 1, and draws the rest at random.
 
 use rand_core::Rng;
 

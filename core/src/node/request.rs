@@ -52,6 +52,7 @@ impl<S: Application> Member<S> {
         let src = message.src.and_then(|src| src.unescape(&mut scratch)).unwrap_or("");
 
         let has_duplicate = message.duplicate_envelope_field().is_some() || message.duplicate_known_field().is_some();
+        // A rumormill peer states its incarnation, so its line is `Ours`. A line without one is `Foreign`.
         let foreign = match Inbound::decode(kind, message) {
             _ if has_duplicate => Foreign::Unreadable,
             Inbound::Ours(received) => return self.receive(now, src, kind, received),

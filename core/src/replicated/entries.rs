@@ -12,7 +12,7 @@ pub(crate) struct Entries<'a, S: Product> {
     last: u64,
     /// If present, it has the entries of the map, and `cursor` has all others.
     #[cfg(feature = "alloc")]
-    map: Option<Walk<'a, S>>,
+    keyspace_walk: Option<Walk<'a, S>>,
 }
 
 impl<S: Product> Replica<S> {
@@ -20,15 +20,15 @@ impl<S: Product> Replica<S> {
     pub(crate) fn entries(&self, Range { row, after, last }: Range) -> Entries<'_, S> {
         let cursor = self.store.seek(row, after);
         #[cfg(feature = "alloc")]
-        let map = self.store.map.walk_keyspace(row, after);
+        let keyspace_walk = self.store.map.walk_keyspace(row, after);
         #[cfg(feature = "alloc")]
-        let cursor = if map.is_some() { cursor.without_map() } else { cursor };
+        let cursor = if keyspace_walk.is_some() { cursor.without_map() } else { cursor };
         Entries {
             replica: self,
             cursor,
             last,
             #[cfg(feature = "alloc")]
-            map,
+            keyspace_walk,
         }
     }
 }
@@ -39,11 +39,11 @@ impl<S: Product> Entries<'_, S> {
     pub(crate) fn next(&mut self) -> Option<(u64, Entry<'_>, Option<u64>)> {
         let Replica { store, causality, .. } = self.replica;
         #[cfg(feature = "alloc")]
-        if let Some(map) = &mut self.map
-            && let Some((seq, at)) = map.peek().filter(|(seq, _)| *seq <= self.last)
+        if let Some(walk) = &mut self.keyspace_walk
+            && let Some((seq, at)) = walk.peek().filter(|(seq, _)| *seq <= self.last)
             && store.peek(&self.cursor).is_none_or(|other| seq < other)
         {
-            return map.take(at).map(|(entry, deadline_us)| (seq, entry, deadline_us));
+            return walk.take(at).map(|(entry, deadline_us)| (seq, entry, deadline_us));
         }
         let (seq, entry) = store.next(&mut self.cursor, causality).filter(|(seq, _)| *seq <= self.last)?;
         Some((seq, entry, if cfg!(feature = "alloc") { None } else { store.map.keyspace_deadline_of(&entry) }))

@@ -66,7 +66,7 @@ impl<S: Product> Engine<S> {
 
     /// Tags the tombstones of a message that is about to be merged with the current GC era.
     #[inline(always)]
-    pub(super) fn begin_era(&mut self) {
+    pub(super) fn set_tombstone_era(&mut self) {
         if !self.uses_keyspace() {
             self.replica.store.map.begin_era(self.gossip.era());
         }

@@ -35,7 +35,7 @@ impl<S: Product> Engine<S> {
     /// Limits the entries that a planned message may carry.
     #[inline(always)]
     pub(super) fn restrict_plan_for_keyspace(&self, plan: &mut Plan) {
-        if self.is_in_outage(plan.to()) || self.has_doubtful_deadlines() || self.allowed_bytes() == 0 {
+        if self.is_in_outage(plan.to()) || self.has_doubtful_deadlines() || self.keyspace_allowed_bytes() == 0 {
             plan.withhold_entries();
         }
         if self.is_primary() {
@@ -159,7 +159,7 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
         self.confirmed = u64::MAX;
 
         let estimate = unconfirmed.bytes.map(|bytes| Size::at_most::<F>(range, bytes));
-        let is_small = |size: &Size| size.bytes <= space.min(engine.allowed_bytes());
+        let is_small = |size: &Size| size.bytes <= space.min(engine.keyspace_allowed_bytes());
         match estimate.filter(is_small).or_else(|| self.draft.measure(range, space.min(unconfirmed.bytes_max))) {
             Some(size) => Some(self.reserve(range, size)),
             None if self.data.has_data() => Some(false),
@@ -179,7 +179,7 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
 
     /// Whether the driver has the memory for a message of this size. If not, the size is reported to the driver.
     fn request_memory(&mut self, bytes: usize) -> bool {
-        let is_allowed = bytes <= self.draft.engine.allowed_bytes();
+        let is_allowed = bytes <= self.draft.engine.keyspace_allowed_bytes();
         self.needed_bytes = if is_allowed { 0 } else { bytes };
         is_allowed
     }
