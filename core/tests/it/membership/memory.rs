@@ -24,7 +24,6 @@ fn member(strategy: Strategy) -> Member<Heap> {
 }
 
 #[test]
-#[ignore = "slow; the gate runs it"]
 fn a_former_member_takes_130_bytes_or_190_with_writes() {
     // The test runs itself in a separate process, because other tests allocate concurrently.
     if std::env::var_os("RUMORMILL_ALONE").is_none() {
