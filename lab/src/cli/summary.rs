@@ -68,7 +68,7 @@ impl RunSummary {
         let is_limit = |found: &Diagnostic| {
             found.rule == DELETED_DURING_TURNOVER
                 || is_split && may_follow_from_a_split(found)
-                || full_stores::explain(done, found)
+                || full_stores::explain(done, found.rule)
         };
         Self {
             seed: done.settings.seed,

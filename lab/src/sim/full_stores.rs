@@ -4,7 +4,6 @@ use rumormill_core::Member;
 use rumormill_core::storage::Heap;
 
 use super::Simulated;
-use crate::diagnostic::Diagnostic;
 use crate::history::{Op, Outcome};
 
 /// Whether a node has tombstones that it cannot evict.
@@ -17,10 +16,10 @@ pub(super) fn is_blocked(member: &Member<Heap>) -> bool {
     has_pinned_tombstones(member) && member.store().map.room() == 0
 }
 
-/// Whether a finding follows from such tombstones.
-pub(crate) fn explain(done: &Simulated, found: &Diagnostic) -> bool {
+/// Whether a violation of `rule` follows from such tombstones.
+pub(crate) fn explain(done: &Simulated, rule: &str) -> bool {
     let journeys = &done.trace.journeys;
-    match found.rule {
+    match rule {
         "store-full" => {
             let is_rejected =
                 |op: &&Op| matches!(&op.outcome, Outcome::Fail { text, .. } if text.starts_with("store full"));
