@@ -142,6 +142,7 @@ impl<S: Application> Process<S> {
 
         let now = self.now();
         self.transmit(now)?;
+        self.send_pending_push(now)?;
         self.send_final_messages(now)?;
 
         let unconfirmed_peers = self.node.member().map_or(0, Member::unconfirmed_peers);
@@ -161,6 +162,13 @@ impl<S: Application> Process<S> {
         let Stats { lines, errors_sent, gossip_messages_sent, gossip_messages_received, .. } = self.node.stats();
         tracing::info!(lines, errors_sent, gossip_messages_sent, gossip_messages_received, "end of input");
         self.stdio.flush(&mut self.node)
+    }
+
+    fn send_pending_push(&mut self, now: Now) -> io::Result<()> {
+        if let Some(member) = self.node.member_mut() {
+            member.push_now(now);
+        }
+        self.transmit(now)
     }
 
     fn send_final_messages(&mut self, now: Now) -> io::Result<()> {

@@ -1,10 +1,11 @@
 //! The last messages of a node that shuts down. It cannot wait for answers, so it sends what peers have not confirmed.
 
 use super::outgoing::MAX_UNREQUESTED_CHANGES;
-use super::{Cause, Gossip, Reasons, Want};
+use super::{Cause, Gossip, Reasons, Timer, Want};
 use crate::causality::Rows;
 use crate::id::NodeIndex;
 use crate::storage::Storage;
+use crate::time::Instant;
 
 /// The maximum number of members that get a final message.
 const MAX_FINAL_MESSAGES: usize = 8;
@@ -20,17 +21,22 @@ pub(crate) enum FinalReceivers {
 }
 
 impl<S: Storage> Gossip<S> {
+    /// Makes a pending push due.
+    pub(crate) fn advance_push(&mut self, now: Instant) {
+        if self.shared.timers.is_armed(Timer::Push) {
+            self.shared.timers.advance(Timer::Push, now);
+        }
+    }
+
     /// Queues a final delta for the first [`MAX_FINAL_MESSAGES`] of `receivers` that may be missing data.
-    pub(super) fn queue_final_messages(&mut self, receivers: FinalReceivers, rows: &Rows<S>) {
+    pub(super) fn queue_final_messages(&mut self, receivers: FinalReceivers, was_ticking: bool, rows: &Rows<S>) {
         let includes_all = receivers == FinalReceivers::All;
-        let includes_unheard = includes_all || self.has_outgrown_pushes(rows) || !self.has_passed_on_state();
+        let includes_unheard = includes_all || self.has_outgrown_pushes(rows) || !self.has_passed_on_state(was_ticking);
 
         let mut queued = 0;
         for rank in 0..self.shared.ranks.len() as u32 {
             let Some(peer) = self.shared.ranks.node(rank) else { continue };
-            // A delta shares the message of a pending push, which alone would leave out the counter.
-            let has_push = self.shared.peers.has_queued_rumors(peer);
-            let is_receiver = includes_all || has_push || self.counts_as_running(peer, includes_unheard);
+            let is_receiver = includes_all || self.counts_as_running(peer, includes_unheard);
             if peer == self.shared.me() || !is_receiver || !self.shared.is_missing_data(peer, rows) {
                 continue;
             }
@@ -63,10 +69,11 @@ impl<S: Storage> Gossip<S> {
         self.sending.has_truncated || changes > MAX_UNREQUESTED_CHANGES
     }
 
-    /// Whether a message with the current state is queued, or was sent to a peer that is not distant.
-    fn has_passed_on_state(&self) -> bool {
+    /// Whether a message with the current state is queued, or was sent to a peer that is not distant. While the counter
+    /// is spreading, earlier messages prove nothing: a push leaves out the additions that follow its first rumor.
+    fn has_passed_on_state(&self, was_ticking: bool) -> bool {
         let shared = &self.shared;
         let was_sent_state = |peer| shared.peers.link(peer).was_sent(shared.key()) && !shared.is_distant(peer);
-        self.next_peer().is_some() || self.has_peer(was_sent_state)
+        self.next_peer().is_some() || (!was_ticking && self.has_peer(was_sent_state))
     }
 }

@@ -37,6 +37,13 @@ impl<S: Application> Member<S> {
         self.engine.finish(FinalReceivers::All, now);
     }
 
+    /// Queues a pending push without waiting for its interval. Send it before [`Member::finish_input`].
+    #[doc(hidden)]
+    pub fn push_now(&mut self, now: Now) {
+        self.engine.gossip.advance_push(now.at);
+        self.handle_timeout(now);
+    }
+
     /// Like [`Member::finish`], for a process whose peers may exist only in its `init`: a change that was pushed is
     /// repeated only to peers that are known to run.
     #[doc(hidden)]

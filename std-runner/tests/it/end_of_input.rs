@@ -87,7 +87,7 @@ fn a_pending_push_goes_out_and_is_repeated_to_running_peers() {
 
     let finished = finish(node);
     for value in [r#""second""#, r#""third""#] {
-        assert_eq!(receivers(&finished.rest, value), ["n2", "n2", "n2", "n2", "n2", "n3"], "{value}");
+        assert_eq!(receivers(&finished.rest, value), ["n2", "n2", "n2", "n2", "n2", "n2", "n3"], "{value}");
     }
     assert_eq!(finished.stderr.matches(WARNING).count(), 1, "{}", finished.stderr);
 }
