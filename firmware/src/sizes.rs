@@ -15,8 +15,8 @@ macro_rules! sizes {
 }
 
 sizes! {
-    Node<Tiny>: 22_416,
-    Node<Small>: 296_256,
+    Node<Tiny>: 22_568,
+    Node<Small>: 296_792,
     Replica<Tiny>: 12_200,
     Store<Tiny>: 10_152,
     Gossip<Tiny>: 6_632,
