@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn faults_do_not_depend_on_the_polling_rate() {
-        for seed in 0..rumormill_sim::seeds::sample(50) {
+        for seed in 0..50 {
             let plan = plan(&ALL_KINDS);
             let at_once = faults(&plan, 7, seed, 200 * SECOND);
             let mut nemesis = Nemesis::new(&plan, 7, seed, START);
