@@ -125,7 +125,7 @@ impl Config {
 /// How to stop a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shutdown {
-    /// Hand the data over, and remain a member.
+    /// Hand the data over, and remain a member unless a leave has already started.
     Stop,
     /// Hand the data over, and leave the cluster.
     Leave,
@@ -348,7 +348,11 @@ impl Tasks {
 
     async fn hand_over(&mut self, how: Shutdown, limit: Duration) -> Result<(), Error> {
         let started = Instant::now();
-        let left = if how == Shutdown::Leave { leave(&self.handle, limit).await } else { Ok(()) };
+
+        // If a stop interrupted a leave, this node would remain a voter that never returns.
+        let is_leaving = how == Shutdown::Leave || self.handle.status().replica().is_retired;
+        let left = if is_leaving { leave(&self.handle, limit).await } else { Ok(()) };
+
         // If the task has already ended, joining it returns the reason.
         let _ = self.handle.0.commands.send(Command::Stop { spent: started.elapsed() }).await;
         replica_outcome(self.replica.join().await).and(left)

@@ -19,15 +19,20 @@ impl World {
         world
     }
 
-    /// Sends a `leave` request and returns the reply. A node that accepts it is stopped once it has left.
-    fn leave(&mut self, at: usize) -> String {
+    /// Sends a `leave` request and returns the reply.
+    fn start_leave(&mut self, at: usize) -> String {
         let handle = self.node(at).handle.clone();
         let line = json!({"src": "c1", "dest": NAMES[at], "body": {"type": "leave", "msg_id": 1}}).to_string();
         let runtime = &self.processes[at].as_ref().unwrap().runtime;
         let reply = runtime.spawn(async move { handle.lines(stream::iter([line])).concat().await });
         self.until(5, |_| reply.is_finished());
 
-        let reply = String::from_utf8(reply.now_or_never().unwrap().unwrap()).unwrap();
+        String::from_utf8(reply.now_or_never().unwrap().unwrap()).unwrap()
+    }
+
+    /// Like `start_leave`, but a node that accepts the request is stopped once it has left.
+    fn leave(&mut self, at: usize) -> String {
+        let reply = self.start_leave(at);
         if reply.contains("leave_ok") {
             self.until(30, |world| world.node(at).members().len() == 1);
             self.crash(at);
@@ -79,6 +84,25 @@ fn a_healthy_cluster_shrinks_to_one_node_without_a_pause() {
             assert!(reply.contains("leave_ok"), "{reply}");
         }
         assert_eq!(world.ask(last, "INCR a"), ":2");
+    }
+}
+
+#[test]
+fn a_stop_completes_a_leave_that_has_started() {
+    let _log = Log::capture();
+    for [leavers @ .., last] in [[0, 2, 1], [2, 1, 0]] {
+        let mut world = World::with_voters(3);
+        for at in leavers {
+            let reply = world.start_leave(at);
+            assert!(reply.contains("leave_ok"), "{reply}");
+            assert!(world.node(at).members().len() > 1, "the leave should still be in progress");
+
+            world.node(at).supervisor.shut_down(Shutdown::Stop);
+            world.until(10, |world| world.processes[at].is_none());
+        }
+
+        assert_eq!(world.ask(last, "INCR a"), ":2");
+        assert_eq!(world.node(last).members(), [NAMES[last]]);
     }
 }
 
