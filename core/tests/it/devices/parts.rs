@@ -92,7 +92,9 @@ fn a_node_rejects_unsupported_data_types_and_continues() {
     assert_eq!(small.store().counter.value(), 3);
     assert!(small.stats().refused_full > 0 && !small.is_settled() && !whole.is_settled());
     assert!(small.poll_refusal().is_some());
-    // This node does not serve clients.
+
+    // This node does not serve clients. Pending gossip would be mistaken for a reply.
+    deliver(&mut small, &mut whole, now);
     let request = br#"{"src":"c1","dest":"a","body":{"type":"read","msg_id":1}}"#;
     assert_eq!(small.handle_line(now, request), Err(Rejected::Unanswerable));
     assert_eq!(small.poll_transmit(now, &mut Vec::new()), Ok(None));

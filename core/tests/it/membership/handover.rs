@@ -68,6 +68,17 @@ fn a_hand_over_does_not_delay_the_retry_of_a_wait() {
     sim.with(0, |node, now| node.update(now, Change::Broadcast(Value::Int(1)))).unwrap();
     // By then, the handover's own pause is several seconds.
     sim.run_for_ms(60_000);
+
+    // A probe or a poll of the handover that is almost due would hide the retry's deadline, so let those pass.
+    for _ in 0..10 {
+        let now = sim.with(0, |_, now| now.at);
+        assert!(!is_handed_over(&mut sim, now));
+        if sim.node(0).poll_timeout().unwrap().at > now.plus_ms(200) {
+            break;
+        }
+        sim.run_for_ms(200);
+    }
+
     sim.with(0, |node, now| {
         assert!(!node.may_power_down(now, &["n1"]) && !node.is_handed_over(now, now.at));
         assert_eq!(node.poll_timeout().map(|wakeup| wakeup.at), Some(now.at.plus_ms(200)));
