@@ -124,7 +124,7 @@ struct TrackedValue {
     value: i64,
     /// The operation that added it.
     op: usize,
-    /// The node that received the request. Cleared when that node loses its disk and must get the value from peers.
+    /// The node that received the request. Cleared when that node loses its disk, or gets the value from a peer.
     by: Option<usize>,
     /// When each node first stored the value.
     at: Vec<Micros>,
@@ -270,7 +270,16 @@ impl Holdings {
             let known = steps.latest();
             steps.set(Prefix { count: known.count.max(*count), ..known }, now, self.durability_lag_us);
         }
-        carried.values.iter().for_each(|value| self.holds(to, *value, now, now));
+        carried.values.iter().for_each(|value| self.receives_value(to, *value, now));
+    }
+
+    fn receives_value(&mut self, to: usize, value: i64, now: Micros) {
+        // A client may have sent the value to this node in vain. A peer's copy is not durable immediately.
+        if let Ok(index) = self.position(value) {
+            self.tracked[index].by.take_if(|by| *by == to);
+        }
+
+        self.holds(to, value, now, now);
     }
 
     /// Records that a node sent a message, and returns its contents.

@@ -115,3 +115,30 @@ fn learned_deletion_of_an_own_write_may_be_undurable() {
     let (status, out, _) = crate::cli::lab(&run.split(' ').collect::<Vec<_>>());
     assert_eq!(status, Some(0), "{out}");
 }
+
+/// `n0` receives the value from `n1`, and is killed. Whether its slow disk has the value depends on the seed.
+#[test]
+fn a_request_to_a_dead_node_does_not_make_a_peers_copy_durable() {
+    let events = r#"rumormill-lab events, version 1
+options --workload g-set --node-count 2 --time-limit 0.2 --latency 50 --network precise --disk=50 --seed SEED
+program {"args":["--strategy","relay","--gossip-interval-ms","20","--feature-level","1"]}
+0 kill n0
+0 c1 n1 add 7
+0 c0 n0 add 7
+0.068 restart n0
+0.137 kill n0
+0.137 kill n1
+0.137 lose-disk n1
+"#;
+    let folder = format!("{}/peers-copy", env!("CARGO_TARGET_TMPDIR"));
+    std::fs::create_dir_all(&folder).unwrap();
+
+    let mut losses = 0;
+    for seed in 1..=8 {
+        std::fs::write(format!("{folder}/events.txt"), events.replace("SEED", &seed.to_string())).unwrap();
+        let (status, out, err) = crate::cli::lab(&["sim", "--replay", &folder]);
+        assert!(status != Some(1) && out.contains("1 acknowledged of 1"), "seed {seed}: {out}{err}");
+        losses += usize::from(out.contains("1 lost with a killed node, undelivered"));
+    }
+    assert!(losses > 0, "no run has lost the value");
+}
