@@ -5,7 +5,6 @@
 
 use rand_core::SeedableRng;
 use rand_xorshift::XorShiftRng;
-use rumormill_sim::seeds::reseed;
 use std::format;
 use std::string::String;
 use std::vec::Vec;
@@ -24,6 +23,13 @@ use crate::time::Instant;
 
 /// The initial incarnation of every node.
 pub(super) const INCARNATION: u64 = 1;
+
+/// A generator whose seed `RUMORMILL_RESEED` can replace. The published crate cannot use `rumormill-sim` for this.
+pub(super) fn seeded_rng() -> XorShiftRng {
+    let seed = std::env::var("RUMORMILL_RESEED").map_or(1, |text| text.trim().parse().unwrap());
+    std::eprintln!("RUMORMILL_RESEED={seed}");
+    XorShiftRng::seed_from_u64(seed)
+}
 
 /// The strategy under test and its environment.
 pub(super) struct Bench<T> {
@@ -145,7 +151,7 @@ pub(super) fn members(nodes: usize, me: u32) -> Members<Small> {
 
 /// Creates a `Shared` in which all peers are in their first incarnation and the rules in `off` are disabled.
 pub(super) fn shared(nodes: usize, me: u32, off: &[Rule]) -> Shared<Small> {
-    let rng = XorShiftRng::seed_from_u64(reseed(1));
+    let rng = seeded_rng();
     let mut shared = Shared::uninit(nodes, NodeIndex(me), &Small::LIMITS, rng, INCARNATION);
     shared.init(&members(nodes, me), &Small::LIMITS);
     off.iter().for_each(|rule| shared.rules.switch_off(*rule));

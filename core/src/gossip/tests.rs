@@ -1,9 +1,6 @@
 //! Tests of strategy-independent rules: when a node starts gossiping, and how it handles incarnations.
 
-use rand_core::SeedableRng;
-use rumormill_sim::seeds::reseed;
-
-use super::bench::{members, message, rows};
+use super::bench::{members, message, rows, seeded_rng};
 use super::*;
 use crate::causality::{RowId, Rows};
 use crate::output::Timer;
@@ -16,7 +13,7 @@ const MS: fn(u64) -> Instant = Instant::from_millis;
 const INCARNATION: u64 = 5;
 
 fn gossip(off: &[Rule]) -> Gossip<Small> {
-    let rng = XorShiftRng::seed_from_u64(reseed(1));
+    let rng = seeded_rng();
     let mut gossip = Gossip::uninit(3, ME, &Small::LIMITS, rng, INCARNATION);
     gossip.init(&members(3, ME.0), MS(0));
     off.iter().for_each(|rule| gossip.switch_off(*rule));
@@ -153,7 +150,7 @@ fn a_new_strategy_keeps_disseminating_existing_state() {
 
 #[test]
 fn a_single_node_sends_nothing() {
-    let rng = XorShiftRng::seed_from_u64(reseed(1));
+    let rng = seeded_rng();
     let mut gossip = Gossip::<Small>::uninit(1, ME, &Small::LIMITS, rng, INCARNATION);
     gossip.init(&members(1, ME.0), MS(0));
     gossip.start(MS(0));

@@ -1,12 +1,8 @@
 //! Tests of incoming message processing, one rule per test.
 
-use rand_core::SeedableRng;
-use rand_xorshift::XorShiftRng;
-use rumormill_sim::seeds::reseed;
-
 use super::*;
 use crate::causality::{Arg, Dot, Entry};
-use crate::gossip::bench::{INCARNATION, members};
+use crate::gossip::bench::{INCARNATION, members, seeded_rng};
 use crate::storage::{Small, Storage as _};
 
 const ME: NodeIndex = NodeIndex(0);
@@ -19,7 +15,7 @@ fn cluster() -> (Gossip<Small>, Replica<Small>) {
     let mut replica = Replica::<Small>::new(&Small::LIMITS, 0);
     replica.causality.members = members(3, ME.0);
     replica.begin(INCARNATION).unwrap();
-    let mut gossip = Gossip::uninit(3, ME, &Small::LIMITS, XorShiftRng::seed_from_u64(reseed(1)), INCARNATION);
+    let mut gossip = Gossip::uninit(3, ME, &Small::LIMITS, seeded_rng(), INCARNATION);
     gossip.init(&replica.causality.members, NOW);
     gossip.start(NOW);
     (gossip, replica)

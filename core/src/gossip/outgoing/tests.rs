@@ -1,14 +1,11 @@
 //! Tests of outgoing message selection. Each test sets how many entries fit into a message.
 
-use rand_core::SeedableRng;
-use rand_xorshift::XorShiftRng;
-use rumormill_sim::seeds::reseed;
 use std::vec::Vec;
 
 use super::*;
 use crate::causality::{Arg, Dot, Entry};
 use crate::gossip::Strategy;
-use crate::gossip::bench::{INCARNATION, members};
+use crate::gossip::bench::{INCARNATION, members, seeded_rng};
 use crate::replicated::Change;
 use crate::storage::Small;
 
@@ -84,7 +81,7 @@ impl Sender {
         let mut replica = Replica::<Small>::new(&Small::LIMITS, 0);
         replica.causality.members = members(nodes, ME.0);
         replica.begin(INCARNATION).unwrap();
-        let rng = XorShiftRng::seed_from_u64(reseed(1));
+        let rng = seeded_rng();
         let mut gossip = Gossip::uninit(nodes, ME, &Small::LIMITS, rng, INCARNATION);
         gossip.init(&replica.causality.members, NOW);
         gossip.start(NOW);

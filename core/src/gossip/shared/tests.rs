@@ -1,12 +1,9 @@
 //! Tests of `Shared`, one rule per test.
 
-use rand_core::SeedableRng as _;
-use rumormill_sim::seeds::reseed;
-
 use super::*;
 use crate::causality::Dot;
 use crate::causality::RowId;
-use crate::gossip::bench::{INCARNATION, rows, shared};
+use crate::gossip::bench::{INCARNATION, rows, seeded_rng, shared};
 use crate::gossip::policy::{Assumed, DotRange, SNAPSHOTS};
 use crate::storage::{Heap, Small};
 
@@ -40,7 +37,7 @@ fn agreement_is_valid_for_one_view() {
 fn an_agreeing_member_is_not_sent_a_membership_notice() {
     let mut members = Members::<Heap>::new(8, 16);
     members.set("n0", ["n0", "n1", "n2"].into_iter()).unwrap();
-    let mut shared = Shared::uninit(3, members.me(), &Heap::LIMITS, XorShiftRng::seed_from_u64(reseed(1)), INCARNATION);
+    let mut shared = Shared::uninit(3, members.me(), &Heap::LIMITS, seeded_rng(), INCARNATION);
     shared.init(&members, &Heap::LIMITS);
     shared.set_members(&members, false);
     shared.peers.link_mut(PEER).mark_suspected();
