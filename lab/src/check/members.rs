@@ -80,7 +80,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         found.remark(
             "retried-changes",
             format!(
-                "{} retried at the end, because the process that accepted the change died before replicating it.",
+                "{} retried at the end, because the process that accepted the change died before replicating it, \
+                 or did not know the removed process.",
                 were(views.repeated, "request")
             ),
         );
