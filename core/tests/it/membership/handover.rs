@@ -53,6 +53,8 @@ fn a_hand_over_completes_when_two_peers_have_the_data() {
         sim.heal();
         let took = (0..60).find(|_| {
             sim.run_for_ms(100);
+            // One peer is enough 5 s after `since`, which can be before the next poll of the others.
+            let since = sim.with(0, |_, now| now.at);
             is_handed_over(&mut sim, since)
         });
         assert!(took.is_some(), "{strategy:?}");
