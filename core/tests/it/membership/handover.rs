@@ -23,8 +23,14 @@ fn remaining_members_keep_a_stopped_nodes_increments() {
                 sim.with(0, |node, now| node.update(now, Change::Add(1))).unwrap();
                 sim.run_for_ms(10);
             }
-            // A process does the same at end of input.
-            (0..5).for_each(|_| sim.with(0, Member::finish));
+
+            // A process tries five times at end of input. Random loss could drop all five, so exactly one gets through.
+            for attempt in 0..5 {
+                sim.links_mut().loss = if attempt == seed % 5 { 0.0 } else { 1.0 };
+                sim.with(0, Member::finish);
+            }
+            sim.links_mut().loss = 0.1;
+
             sim.run_for_ms(50);
             sim.crash(0);
             sim.run_for_ms(5_000);
