@@ -22,7 +22,7 @@ PROGRAMS = pathlib.Path(os.environ.get("PROGRAMS") or ROOT / "target/debug")
 PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
 UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "s": 1000}
 # Options of other programs, and of ours those that `--help` does not show.
-OTHERS = {"--shard", "--release", "--test", "--max-txn-length", "--max-writes-per-key"}
+OTHERS = {"--shard", "--release", "--test", "--manifest-path", "--max-txn-length", "--max-writes-per-key"}
 TABLE = r"^\| {} \|.*\n\|---.*\n((?:\|.*\n)+)"
 
 
