@@ -36,8 +36,7 @@ const OUTLIER_FACTOR: u64 = 4;
 const OUTLIER_PERIOD_MS: u32 = 2_000;
 /// The outlier threshold for the first sample.
 const MAX_FIRST_SAMPLE_US: u64 = 5_000_000;
-/// The number of recent send times kept. It exceeds the number of messages that can be in flight before the RTT is
-/// known.
+/// The number of recent send times kept. With more messages in flight, only [`Delivery::rtt_lower_bound_us`] is known.
 const SEND_TIMES: usize = 8;
 /// Send times are stored as 32 bits in units of 2^4 microseconds, and wrap after 19 hours.
 const SEND_TIME_SHIFT: u32 = 4;
@@ -233,6 +232,18 @@ impl Delivery {
                 self.deadline = after(self.data_at.max(now), loss_timeout_us);
             }
         }
+        self.rtt_sample_us(echo, now)
+    }
+
+    /// A lower bound on the RTT, if the send time of the echoed message has been overwritten. That message is older
+    /// than the oldest one whose send time is kept.
+    pub(super) fn rtt_lower_bound_us(&self, echo: Ack, now: Instant) -> Option<u64> {
+        let oldest_kept = self.sent_ord.saturating_sub(SEND_TIMES as u32 - 1);
+        let is_overwritten = (self.first_timed_ord..oldest_kept).contains(&echo.ord);
+        if is_overwritten { self.rtt_sample_us(Ack { ord: oldest_kept, ..echo }, now) } else { None }
+    }
+
+    fn rtt_sample_us(&self, echo: Ack, now: Instant) -> Option<u64> {
         self.since_send(echo.ord, now)?.checked_sub(u64::from(echo.held_ms) * 1_000)
     }
 
@@ -411,6 +422,19 @@ mod tests {
         delivery.record_send(MS(1_300 + hour));
         delivery.on_new_incarnation();
         assert_eq!(sample(&mut delivery, 11, 1_400 + hour), None);
+    }
+
+    #[test]
+    fn an_overwritten_send_time_yields_a_lower_bound() {
+        let bound = |delivery: &Delivery, ord| delivery.rtt_lower_bound_us(Ack { ord, held_ms: 50 }, MS(2_000));
+        let mut delivery = *Delivery::UNKNOWN;
+        (1..=10).for_each(|ord| delivery.record_send(MS(100 * ord)));
+        let bounds = [0, 1, 2, 3, 11].map(|ord| bound(&delivery, ord));
+        assert_eq!(bounds, [None, Some(1_650_000), Some(1_650_000), None, None]);
+
+        delivery.on_new_incarnation();
+        (11..=19).for_each(|ord| delivery.record_send(MS(100 * ord)));
+        assert_eq!([10, 11].map(|ord| bound(&delivery, ord)), [None, Some(750_000)]);
     }
 
     #[test]

@@ -202,7 +202,11 @@ impl<S: Storage> Relay<S> {
             }
         }
         let later = control.echoed.is_some_and(|echo| delivery.data_ord > 0 && echo.ord > delivery.data_ord);
-        let sample = control.echoed.and_then(|echo| delivery.echoed(echo, acknowledged, now, hold_us + rto_us));
+        let sample = control.echoed.and_then(|echo| {
+            let exact = delivery.echoed(echo, acknowledged, now, hold_us + rto_us);
+            // A timeout far below the RTT causes so many queries that no echo yields an exact sample to correct it.
+            exact.or_else(|| delivery.rtt_lower_bound_us(echo, now).filter(|bound_us| *bound_us > rto_us))
+        });
         let counts = sample.is_some_and(|sample| delivery.path.sample(sample, now));
         // Entries count as lost if the peer's digest is missing them although a round trip has passed, or although the
         // peer echoes a later message. A flush gets the whole timeout, because a new relay has measured the round trip

@@ -7,7 +7,7 @@ mod sites;
 
 use rumormill_core::config::control_bytes;
 use rumormill_core::storage::Limits;
-use rumormill_core::{Config, Strategy};
+use rumormill_core::{Config, Options, Strategy};
 use rumormill_sim::{Delay, Links, State};
 
 use crate::support::{CALM, HOSTILE, Rng, Sim, abuse, for_seeds, limits, operate, sample};
@@ -230,6 +230,30 @@ fn probes_of_a_dead_member_back_off_from_twice_a_second() {
         sim.converge(60_000);
         sim.fall_silent(60_000);
     }
+}
+
+/// The load keeps more messages in flight than a node has send times, so no echo yields an exact round-trip time.
+#[test]
+fn nodes_back_off_beside_a_dead_member_on_links_far_slower_than_assumed() {
+    let mut options = Options::new(Config { gossip_interval_ms: None, ..RELAY });
+    options.limits = Some(limits(3));
+    options.adaptive_interval = true;
+
+    for_seeds(sample(20), |seed| {
+        for delay_ms in [1_500, 2_500, 5_000] {
+            let links = Links { delay: Delay::Constant(delay_ms * 1_000), ..CALM };
+            let mut sim = Sim::with_options(3, seed, links, options);
+            sim.partition(&[0]);
+            busy(&mut sim, &mut Rng::new(seed), 10_000);
+            sim.run_for_ms(600_000);
+
+            let before = sim.counts().sent;
+            sim.run_for_ms(600_000);
+            let sent = sim.counts().sent - before;
+            // Each of three nodes sends at most a probe, a digest and an answer every 30 s, plus or minus a quarter.
+            assert!(sent <= 3 * 3 * 600 / 22, "seed {seed}, {delay_ms} ms: {sent} messages");
+        }
+    });
 }
 
 #[test]
