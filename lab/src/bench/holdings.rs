@@ -157,6 +157,8 @@ pub(super) struct Holdings {
     named: HashMap<(usize, u64), EpochId>,
     /// Each node's current or most recent epoch; `None` if its next process starts a new one.
     epoch: Vec<Option<EpochId>>,
+    /// Whether each node's process is assumed to continue the epoch of its predecessor.
+    continues_epoch: Vec<bool>,
     /// For each node and each epoch that it has heard of: the changes that the node is known to store.
     knows: Vec<HashMap<EpochId, ProgressLog>>,
     /// When each node last lost data in a crash; 0 for never.
@@ -182,6 +184,7 @@ impl Holdings {
             epochs: Vec::new(),
             named: HashMap::new(),
             epoch: vec![None; settings.seats()],
+            continues_epoch: vec![false; settings.seats()],
             knows: vec![HashMap::new(); settings.seats()],
             died_us: vec![0; settings.seats()],
             handed_over: Vec::new(),
@@ -204,12 +207,19 @@ impl Holdings {
         self.workload == Workload::PnCounter
     }
 
-    /// Records a process start. At feature level 0 a process with a disk continues its predecessor's epoch.
+    /// Records a process start. A process with a disk continues its predecessor's epoch, until a message shows that it
+    /// allows feature level 1.
     pub(super) fn start(&mut self, node: usize) {
-        if self.epoch[node].is_none() || self.is_level_1.contains(&true) {
-            self.epoch[node] = Some(self.epochs.len());
-            self.epochs.push(Epoch::default());
+        match self.epoch[node] {
+            Some(_) => self.continues_epoch[node] = true,
+            None => self.begin_epoch(node),
         }
+    }
+
+    fn begin_epoch(&mut self, node: usize) {
+        self.continues_epoch[node] = false;
+        self.epoch[node] = Some(self.epochs.len());
+        self.epochs.push(Epoch::default());
     }
 
     /// Starts tracking a value when the operation that adds it is invoked.
@@ -285,6 +295,10 @@ impl Holdings {
     /// Records that a node sent a message, and returns its contents.
     pub(super) fn sends(&mut self, from: usize, mut seen: Observed) -> Carried {
         self.is_level_1[from] = seen.is_level_1;
+        if self.continues_epoch[from] && (seen.is_level_1 || seen.announces_level) {
+            self.begin_epoch(from);
+        }
+
         seen.values.retain(|value| {
             let Ok(index) = self.position(*value) else { return false };
             let tracked = &mut self.tracked[index];
@@ -450,6 +464,7 @@ impl Holdings {
 
     fn forget_all(&mut self, node: usize, now: Micros) -> Death {
         self.epoch[node] = None;
+        self.continues_epoch[node] = false;
         self.is_level_1[node] = false;
         let mut death = self.forget(node, now, |_| false, |steps| *steps = ProgressLog::default());
         self.knows[node].clear();

@@ -142,3 +142,25 @@ program {"args":["--strategy","relay","--gossip-interval-ms","20","--feature-lev
     }
     assert!(losses > 0, "no run has lost the value");
 }
+
+/// The first write of each of `n0`'s processes has the sequence number 1, and `n1` receives only the second one.
+#[test]
+fn a_restart_before_the_switch_to_level_1_begins_a_new_epoch() {
+    let events = r#"rumormill-lab events, version 1
+options --workload kv --node-count 2 --time-limit 2 --latency 50 --network precise --disk=1 --keep-dead --seed 1
+program {"args":["--strategy","relay","--gossip-interval-ms","20","--feature-level","1"]}
+0 isolate n0
+0 c0 n0 write k1 1
+0.5 kill n0
+0.6 restart n0
+0.7 heal
+0.7 c0 n0 write k2 2
+0.78 kill n0
+"#;
+    let folder = format!("{}/new-epoch", env!("CARGO_TARGET_TMPDIR"));
+    std::fs::create_dir_all(&folder).unwrap();
+    std::fs::write(format!("{folder}/events.txt"), events).unwrap();
+
+    let (status, out, err) = crate::cli::lab(&["sim", "--replay", &folder]);
+    assert_eq!(status, Some(0), "{out}{err}");
+}
