@@ -205,6 +205,7 @@ impl Bench {
     pub fn repeating(settings: Settings, requests: Vec<Request>) -> Self {
         let mut bench = Self::new(settings);
         bench.clients.repeat(requests);
+        bench.trace.journeys.is_replay = true;
         bench
     }
 

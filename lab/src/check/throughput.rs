@@ -48,6 +48,11 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let (answered_ms, unanswered) = (answered.iter().sum::<f64>(), main.len() - answered.len());
     let latency = quantiles(answered);
     let is_lab_late = waited < WAIT_THRESHOLD && found.diagnostics.is_empty();
+    // A replay makes every request, however late. Requests are missing only if they were left out, as by `--shrink`.
+    if is_lab_late && trace.journeys.is_replay {
+        return found;
+    }
+
     let why = if is_lab_late {
         "Clients rarely had to wait, so the lab itself was late, most likely because this machine is busy.".into()
     } else if waits > 2.0 * answered_ms {

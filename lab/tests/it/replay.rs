@@ -144,3 +144,19 @@ fn a_late_replay_runs_and_records_its_last_operation() {
     let [Event::Request(Request { at_us, call: Call::Add(7), .. })] = events[..] else { panic!("{events:?}") };
     assert!(at_us < settings.time_limit_us, "the recording can be replayed in turn");
 }
+
+#[test]
+fn a_replay_of_few_requests_does_not_blame_the_machine() {
+    let events = r#"rumormill-lab events, version 1
+options --workload g-set --node-count 2 --rate 100 --time-limit 2 --seed 1
+program {"args":[]}
+0 c0 n0 add 7
+"#;
+    let folder = results("few-requests");
+    std::fs::create_dir_all(&folder).unwrap();
+    std::fs::write(format!("{folder}/events.txt"), events).unwrap();
+
+    let (status, out) = lab(&["sim", "--replay", &folder, "--results", &folder]);
+    assert_eq!(status, Some(0), "{out}");
+    assert!(!out.contains("Clients invoked"), "{out}");
+}
