@@ -1,6 +1,7 @@
 //! The model of the merge rules under random scripts, and collections that are too large for one step.
 
 use rumormill_core::StoreBudget;
+use rumormill_sim::Condition;
 
 use super::*;
 use crate::support::{reseed, seeds};
@@ -103,12 +104,13 @@ fn a_renewal_restores_a_set_that_is_hidden() {
     // The deadline passes while the renewal waits for the disk.
     let renewal_us = sim.now_us() + 99_900;
     sim.run_until(renewal_us);
+    sim.with_disk(0, |disk| disk.set_condition(Condition::Stands));
     sim.send(0, "persist big");
-    let (end_us, mut least) = (sim.now_us() + 1_000_000, usize::MAX);
-    while sim.step(end_us).is_some() {
-        least = least.min(live_entries(&sim));
-    }
-    assert_eq!(least, 1);
+    sim.run_for_ms(50);
+    assert_eq!(live_entries(&sim), 1);
+
+    sim.with_disk(0, |disk| disk.set_condition(Condition::Works));
+    sim.run_for_ms(1_000);
     assert_eq!((live_entries(&sim), sim.show(0, "big").split(',').count()), (5_003, 5_000));
 }
 
