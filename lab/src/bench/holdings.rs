@@ -86,6 +86,14 @@ impl ProgressLog {
         self.0.drain(..durable.saturating_sub(1));
     }
 
+    /// Drops the changes after `frontier`, which were delivered but not stored.
+    fn limit_to(&mut self, frontier: u64) {
+        for (_, known) in &mut self.0 {
+            known.seq = known.seq.min(frontier);
+            known.shown = known.shown.min(frontier);
+        }
+    }
+
     /// Rolls back to what was known at `until`, which is what survives on the disk.
     fn forget_after(&mut self, until: Micros) {
         let durable = self.0.partition_point(|(at, _)| *at <= until);
@@ -390,10 +398,16 @@ impl Holdings {
                 (tracked.at[node], tracked.since[node]) = (NEVER, NEVER);
             }
         }
-        let known = self.named.iter().filter(|((maker, epoch), _)| *maker == node || frontier(*maker, *epoch) > 0);
-        let known: BTreeSet<EpochId> = known.map(|(_, epoch)| *epoch).collect();
-        let own = self.epoch[node];
-        self.knows[node].retain(|epoch, _| known.contains(epoch) || Some(*epoch) == own);
+
+        // A continued epoch has several names, of which only one is that of its row.
+        let mut frontiers = vec![0; self.epochs.len()];
+        for (&(maker, name), &epoch) in &self.named {
+            frontiers[epoch] = frontiers[epoch].max(frontier(maker, name));
+        }
+
+        for (epoch, progress) in &mut self.knows[node] {
+            progress.limit_to(frontiers[*epoch]);
+        }
     }
 
     /// Accounts for a suspension, during which nothing became durable.
@@ -528,5 +542,30 @@ impl Holdings {
     /// When each node first stored each value.
     pub(super) fn take_arrivals(&mut self) -> BTreeMap<i64, Vec<Micros>> {
         std::mem::take(&mut self.tracked).into_iter().map(|tracked| (tracked.value, tracked.at)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delivered_change_that_was_not_stored_dies_with_its_author() {
+        for (stored, expected) in [(0, vec![1, 2]), (1, vec![2]), (2, vec![])] {
+            let mut holdings = Holdings::new(&Settings { workload: Workload::Kv, nodes: 2, ..Settings::default() });
+            holdings.start(0);
+            holdings.start(1);
+
+            // Node 0 has acknowledged and sent the operations 1 and 2.
+            holdings.named.insert((0, 7), 0);
+            holdings.epochs[0] = Epoch { changes: vec![1, 2], sent: 2, marks: vec![(1, 1), (2, 2)] };
+            holdings.knows[0].insert(0, ProgressLog(vec![(0, Prefix { count: 2, ..Prefix::default() })]));
+
+            let range = DotRange { node: 0, incarnation: 7, from: 0, to: 2, shown: 2 };
+            holdings.receives(1, &Carried { ranges: vec![(0, range)], ..Carried::default() }, SECOND);
+            holdings.stores_only(1, |_| false, |_, _| stored);
+
+            assert_eq!(holdings.kill(0, 2 * SECOND).undelivered, expected, "{stored} stored");
+        }
     }
 }
