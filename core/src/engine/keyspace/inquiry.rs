@@ -10,7 +10,7 @@
 use super::check_in::Confirmed;
 use super::freeing::may_be_renewed;
 use super::peers::Peer;
-use super::ranges::{PAGE_ENTRIES, PAGE_RANGES, RangeWriter, Target, dead_in, find_row, name};
+use super::ranges::{ForeignDot, PAGE_ENTRIES, PAGE_RANGES, RangeWriter, Target, dead_in, find_row, name};
 use super::resync::{ATTEMPTS_MAX, CATCH_UP_TIMEOUT_MS, POLL_MS, RETRY_INTERVAL_MS, SILENT_ATTEMPTS};
 use super::{BATCH_SIZE, Context, Engine, NEVER};
 use crate::causality::{Dot, Entry, Range, RowId};
@@ -40,6 +40,8 @@ const RESPONSE_BYTES: usize = 256 << 10;
 const BACKOFFS_MAX: u8 = 6;
 
 const FIRST: Dot = Dot { row: RowId(0), seq: 0 };
+/// The notes of a skip whose dots the responder knows nothing about.
+const UNKNOWN: [Option<Note>; 2] = [Some(Note::Hole), None];
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
@@ -373,7 +375,6 @@ struct FateWriter<'d, 'o, 'w, 'n, S: Product, W: Sink, F: Form> {
 impl<S: Product, W: Sink, F: Form> FateWriter<'_, '_, '_, '_, S, W, F> {
     /// Returns false if the range does not fit.
     fn push(&mut self, Range { row, after, last }: Range, fate: &Fate<'_>) -> bool {
-        const UNKNOWN: [Option<Note>; 2] = [Some(Note::Hole), None];
         match self.last.filter(|previous| previous.row == row && previous.seq <= after) {
             Some(previous) if previous.seq == after => {}
             Some(previous) if self.data.annotated(UNKNOWN, after - previous.seq, None) => {}
@@ -392,13 +393,15 @@ impl<S: Product, W: Sink, F: Form> FateWriter<'_, '_, '_, '_, S, W, F> {
     }
 }
 
-/// Writes the response to a list of holes. Its last dot tells the requester where to continue.
+/// Writes the response to a list of holes. Its last dot tells the requester where to continue, so a complete response
+/// ends with the last dot of the request. That is `foreign_end` if this node does not know its row.
 ///
 /// An entry counts as live unless it was hidden before `durable_us`, because a renewal may be waiting for the disk.
 pub(super) fn write_fates<'n, S: Product, W: Sink, F: Form>(
     data: &mut Data<'_, '_, 'n, W, F>,
     replica: &'n Replica<S>,
     holes: &[Range],
+    foreign_end: Option<&'n ForeignDot>,
     durable_us: u64,
 ) {
     data.bound(RESPONSE_BYTES);
@@ -432,6 +435,12 @@ pub(super) fn write_fates<'n, S: Product, W: Sink, F: Form>(
     let end = holes.last().map(|hole| Dot { row: hole.row, seq: hole.last });
     if let Some(end) = end.filter(|end| writer.last != Some(*end)) {
         writer.push(Range::of(end), &Fate::Unknown);
+    }
+
+    if let Some(end) = foreign_end {
+        data.end();
+        data.begin(end.row_name(), end.seq - 1);
+        data.annotated(UNKNOWN, 1, None);
     }
 }
 

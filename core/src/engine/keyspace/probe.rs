@@ -4,7 +4,7 @@
 use core::ops;
 
 use super::inquiry::write_fates;
-use super::ranges::{Cursor, PAGE_ENTRIES, PAGE_RANGES, RangeWriter, dead_in, find_row, name, ranges};
+use super::ranges::{Cursor, ForeignDot, PAGE_ENTRIES, PAGE_RANGES, RangeWriter, dead_in, find_row, name, ranges};
 use super::{Context, Engine, announcements};
 use crate::causality::Range;
 use crate::header::{Header, LevelHeader, Probe, ProbeKind};
@@ -27,6 +27,8 @@ struct Queued {
     probe: Probe,
     /// Indices in [`Outbox::ranges`]: the response to `Holdings` and whether it is complete, or the request `Holes`.
     page: (ops::Range<usize>, bool),
+    /// The last dot of the request `Holes`, if only ranges of unknown rows follow the page.
+    foreign_end: Option<ForeignDot>,
 }
 
 /// The probes that wait to be sent: at most one of each kind per peer.
@@ -56,8 +58,11 @@ impl<S: Storage> Outbox<S> {
     }
 
     fn push_page(&mut self, to: NodeIndex, probe: Probe, page: (ops::Range<usize>, bool)) {
-        let new = Queued { to, probe, page };
-        match self.queued.iter_mut().find(|queued| queued.to == to && queued.probe.kind == probe.kind) {
+        self.enqueue(Queued { to, probe, page, foreign_end: None });
+    }
+
+    fn enqueue(&mut self, new: Queued) {
+        match self.queued.iter_mut().find(|queued| queued.to == new.to && queued.probe.kind == new.probe.kind) {
             Some(queued) => *queued = new,
             // Cannot fail: the queue has capacity for one probe of each kind per peer.
             None => drop(self.queued.push(new)),
@@ -104,15 +109,23 @@ impl<S: Product> Context<'_, S> {
                 let kind = if is_certain { ProbeKind::Dead } else { ProbeKind::DeadSoFar };
                 outbox.push_page(from, Probe { kind, id }, (start..outbox.ranges.len(), is_whole));
             }
-            ProbeKind::Holes => {
-                let (start, outbox) = (self.state.outbox.ranges.len(), &mut self.state.outbox);
-                let has_space = |outbox: &Outbox<S>| outbox.ranges.len() < start + PAGE_RANGES;
-                ranges(causality, &message.lists, |hole| has_space(outbox) && outbox.ranges.push(hole).is_ok());
-                outbox.push_page(from, Probe { kind: ProbeKind::Fates, id }, (start..outbox.ranges.len(), false));
-            }
+            ProbeKind::Holes => self.queue_fates(from, id, &message.lists),
             ProbeKind::Dead | ProbeKind::DeadSoFar if self.is_handover(from, id) => self.handle_handover_response(from),
             ProbeKind::Dead | ProbeKind::DeadSoFar => self.handle_dead(from, id, kind == ProbeKind::Dead, message),
         }
+    }
+
+    /// Queues the response to a list of holes.
+    fn queue_fates<'m>(&mut self, to: NodeIndex, id: u32, holes: &impl Lists<'m>) {
+        let causality = &self.replica.causality;
+        let outbox = &mut self.state.outbox;
+        let start = outbox.ranges.len();
+        let push = |hole| outbox.ranges.len() < start + PAGE_RANGES && outbox.ranges.push(hole).is_ok();
+        let is_whole = ranges(causality, holes, push);
+
+        let page = (start..outbox.ranges.len(), false);
+        let foreign_end = if is_whole { ForeignDot::at_end_of(causality, holes) } else { None };
+        outbox.enqueue(Queued { to, probe: Probe { kind: ProbeKind::Fates, id }, page, foreign_end });
     }
 
     /// Writes the digest and ranges of a probe. Returns true only for a handover request, and for a response that has
@@ -151,7 +164,7 @@ impl<S: Product> Context<'_, S> {
             if let Some(huge_bytes) = huge_bytes {
                 data.reserve_huge_entry(huge_bytes);
             }
-            write_fates(&mut data, self.replica, page, self.state.uptime.durable_us());
+            write_fates(&mut data, self.replica, page, queued.foreign_end.as_ref(), self.state.uptime.durable_us());
             data.end();
             return false;
         }

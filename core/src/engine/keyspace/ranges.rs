@@ -3,6 +3,8 @@
 //! A list of ranges is written as chunks of skips, which alternate between a range and the gap before the next one.
 
 use crate::causality::{Causality, Dot, Range, RowId, Rows};
+use crate::engine::merge::seq_after;
+use crate::id::{id_of_row, is_valid_id};
 use crate::output::Sink;
 use crate::replicated::{LwwMap, Product, Replica, Replicated as _};
 use crate::storage::{Buf, ID_BYTES_MAX, Limits, Storage};
@@ -56,9 +58,12 @@ impl<S: Storage> Target<S> {
     }
 }
 
+/// A row's name as text: the node's id and the epoch.
+type RowText = heapless::String<{ ID_BYTES_MAX + 20 }>;
+
 pub(super) fn find_row<S: Storage>(causality: &Causality<S>, name: RowName<'_>) -> Option<RowId> {
     let RowName::Text(name) = name else { return None };
-    let mut scratch = heapless::String::<{ ID_BYTES_MAX + 20 }>::new();
+    let mut scratch = RowText::new();
     causality.find_row(name.unescape(&mut scratch)?)
 }
 
@@ -83,6 +88,38 @@ pub(super) fn ranges<'m, S: Storage>(
         }
     }
     true
+}
+
+/// A dot in a row that this node does not know.
+#[derive(Clone, Debug)]
+pub(super) struct ForeignDot {
+    row: RowText,
+    pub(super) seq: u64,
+}
+
+impl ForeignDot {
+    /// The last dot of a probe's ranges, if its row has a valid name and is unknown here.
+    pub(super) fn at_end_of<'m, S: Storage>(causality: &Causality<S>, lists: &impl Lists<'m>) -> Option<Self> {
+        let mut chunks = lists.data()?;
+        let mut end = None;
+        // Bounded by the length of the message.
+        while let Some((name, mut seq)) = chunks.chunk() {
+            while let Some(item) = chunks.item() {
+                seq = seq_after(seq, &item);
+            }
+            end = Some((name, seq));
+        }
+
+        let (RowName::Text(name), seq @ 1..) = end? else { return None };
+        let row = RowText::try_from(name.unescape(&mut RowText::new())?).ok()?;
+        let is_valid = is_valid_id(id_of_row(&row), causality.members.id_bytes_max());
+        (is_valid && causality.find_row(&row).is_none()).then_some(Self { row, seq })
+    }
+
+    pub(super) fn row_name(&self) -> Name<'_> {
+        // The text already includes the epoch, and an epoch of 0 adds nothing to it.
+        Name::full(&self.row, 0)
+    }
 }
 
 /// Calls `each` for the parts of `range` that are dead: seen by this node, and neither in the map nor holes. Stops and

@@ -177,6 +177,40 @@ fn an_inquiry_ends_if_its_holes_close_before_the_response() {
     }
 }
 
+/// Gives node 1 a hole beyond a gap, in the row of an earlier epoch of node 0. No digest names such a row.
+fn receive_hole_beyond_gap(sim: &mut Sim, epoch: u64) {
+    let row = format!("n0@{epoch}");
+    let body = serde_json::json!({
+        "type": "gossip",
+        "inc": [sim.member(0).incarnation(), 2, 0],
+        "digest": {&row: 7},
+        "data": [[row, 6, ["!", 3, 0], [1]]],
+    });
+    let line = serde_json::json!({"src": "n0", "dest": "n1", "body": body});
+    sim.deliver(1, line.to_string().as_bytes()).unwrap();
+}
+
+#[test]
+fn holes_close_in_rows_that_no_member_knows() {
+    for (strategy, is_compact) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, false), (strategy, true)]) {
+        let mut sim = Sim::start_with(vec![options(strategy, 200); 3], LAN, 1, is_compact);
+        sim.wait_for_switch();
+
+        // The partition keeps node 1 from forwarding the skips.
+        sim.partition(&[1]);
+        receive_hole_beyond_gap(&mut sim, 5);
+        receive_hole_beyond_gap(&mut sim, 6);
+        sim.run_for_ms(60_000);
+        assert_eq!(holes(&sim, 1), 2);
+
+        sim.heal();
+        sim.fall_silent(600_000);
+
+        assert_eq!(sim.member(2).replica().causality.find_row("n0@6"), None);
+        assert_eq!(holes(&sim, 1), 0, "{}", sim.summary());
+    }
+}
+
 #[test]
 fn a_logout_of_an_evicted_session_outlasts_tombstone_and_restart() {
     for logs_out in [false, true] {
