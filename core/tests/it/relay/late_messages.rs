@@ -69,6 +69,8 @@ fn an_uplink_that_misses_the_last_flush_takes_one_more_hop() {
 const NODES: usize = 25;
 const LOAD_US: u64 = 20_000_000;
 const QUIET_US: u64 = 10_000_000;
+/// An uplink that is later than this misses its flush.
+const MARGIN_US: u64 = 33_000;
 
 #[derive(Clone)]
 enum Payload {
@@ -96,6 +98,8 @@ struct Challenge {
     /// The nodes whose client awaits a reply.
     is_busy: [bool; NODES],
     operations: usize,
+    /// The messages, other than flushes, that were delayed by more than [`MARGIN_US`].
+    late_uplinks: u64,
 }
 
 impl Challenge {
@@ -110,16 +114,31 @@ impl Challenge {
             nodes.start(at, member.unwrap());
         }
         let network = Network::new(NODES, Links { delivery: Delivery::Compat, ..CALM }, reseed(seed));
-        Self { nodes, network, rng: Rng::new(seed), elements: Vec::new(), is_busy: [false; NODES], operations: 0 }
+        Self {
+            nodes,
+            network,
+            rng: Rng::new(seed),
+            elements: Vec::new(),
+            is_busy: [false; NODES],
+            operations: 0,
+            late_uplinks: 0,
+        }
     }
 
     /// Sends a node's pending messages, and delays 2 % of them by up to 50 ms more.
     fn drain(&mut self, now_us: u64, at: usize) {
         let mut line = Vec::new();
+        let mut delays_us = Vec::new();
         while let Some(Transmit::Gossip(peer)) = self.nodes.poll_transmit(now_us, at, &mut line) {
             let late_us = if self.rng.chance(20) { self.rng.below(50_001) } else { 0 };
             self.network.set_extra_delay(at, peer.at(), late_us);
             self.network.send(now_us, at, peer.at(), line.len(), Payload::Gossip(line.trim_ascii_end().to_vec()));
+            delays_us.push(late_us);
+        }
+
+        // A flush has many receivers, and an uplink has one.
+        if matches!(delays_us[..], [late_us] if late_us > MARGIN_US) {
+            self.late_uplinks += 1;
         }
     }
 
@@ -171,7 +190,8 @@ impl Challenge {
         self.network.send_from_client(now_us, at, payload);
     }
 
-    /// Returns the messages per operation, and the median and maximum stable latency in milliseconds.
+    /// Returns the messages per operation, and the median and maximum stable latency in milliseconds. The count
+    /// leaves out one extra flush per late uplink, because the seed decides how many uplinks are late.
     fn run(mut self) -> (f64, u64, u64) {
         for at in 0..NODES {
             let topology =
@@ -198,7 +218,9 @@ impl Challenge {
         let latency_ms = |element: &Element| element.absent_us.saturating_sub(element.known_us) / 1_000;
         let mut latencies: Vec<u64> = self.elements.iter().map(latency_ms).collect();
         latencies.sort_unstable();
-        let per_operation = self.network.counts().sent as f64 / self.operations as f64;
+
+        let extra_messages = self.late_uplinks * (NODES as u64 - 1);
+        let per_operation = (self.network.counts().sent - extra_messages) as f64 / self.operations as f64;
         (per_operation, latencies[latencies.len() / 2], latencies[latencies.len() - 1])
     }
 }
@@ -213,10 +235,10 @@ fn assert_limits(interval_ms: u32, max_messages: f64, median_limit_ms: u64, max_
 
 #[test]
 fn low_latency_meets_challenge_3d_with_late_messages() {
-    assert_limits(LOW_LATENCY_MS, 1.3, 400, 600);
+    assert_limits(LOW_LATENCY_MS, 1.22, 400, 600);
 }
 
 #[test]
 fn low_traffic_meets_challenge_3e_with_late_messages() {
-    assert_limits(LOW_TRAFFIC_MS, 0.45, 1_000, 2_000);
+    assert_limits(LOW_TRAFFIC_MS, 0.4, 1_000, 2_000);
 }
