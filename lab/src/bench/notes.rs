@@ -23,6 +23,8 @@ impl Bench {
 
     /// Records that a node rejected the last delivered message because it does not know the sender.
     pub fn note_refused(&mut self) {
+        self.trace.journeys.rejected.extend(self.operator.last_delivery());
+
         let unaware = self.operator.refuse();
         self.trace.journeys.unknown_members.extend(unaware.map(|node| (self.now, node)));
     }

@@ -89,8 +89,8 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     found
 }
 
-/// Whether a process was killed, and no remaining process has ever reached one in another group. Otherwise a node has
-/// forgotten a member, or the members that left have not passed on what they knew.
+/// Whether a process was killed, and no remaining process has accepted a message from one in another group. Otherwise a
+/// node has forgotten a member, or the members that left have not passed on what they knew.
 fn have_never_met(view: &View<'_>) -> bool {
     let trace = view.trace;
     let group = |node: u32, at_us| {
@@ -99,6 +99,9 @@ fn have_never_met(view: &View<'_>) -> bool {
     };
     let have_met = trace.messages.iter().enumerate().any(|(at, sent)| {
         let Some((End::Arrived, took_us)) = trace.journeys.end(at) else { return false };
+        if trace.journeys.rejected.contains(&(sent.from as usize, sent.to as usize, sent.sent_us)) {
+            return false;
+        }
         group(sent.from, sent.sent_us).zip(group(sent.to, sent.sent_us + took_us)).is_some_and(|(from, to)| from != to)
     });
     let is_kill = |what| matches!(what, FaultChange::Kill { .. } | FaultChange::Member { step: Step::Dies, .. });
@@ -212,6 +215,9 @@ mod tests {
             run.trace.journeys.ends(at, End::Arrived, 1000);
         }
         assert!(!is_limit(&run), "n1 has forgotten n2");
+
+        run.trace.journeys.rejected.insert((1, 2, 6_000_000));
+        assert!(is_limit(&run), "n2 has never known the last process of n1");
     }
 
     #[test]
