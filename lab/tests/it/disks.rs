@@ -130,12 +130,10 @@ program {"args":["--strategy","relay","--gossip-interval-ms","20","--feature-lev
 0.137 kill n1
 0.137 lose-disk n1
 "#;
-    let folder = format!("{}/peers-copy", env!("CARGO_TARGET_TMPDIR"));
-    std::fs::create_dir_all(&folder).unwrap();
 
     let mut losses = 0;
     for seed in 1..=8 {
-        std::fs::write(format!("{folder}/events.txt"), events.replace("SEED", &seed.to_string())).unwrap();
+        let folder = crate::replay::save_events("peers-copy", &events.replace("SEED", &seed.to_string()));
         let (status, out, err) = crate::cli::lab(&["sim", "--replay", &folder]);
         assert!(status != Some(1) && out.contains("1 acknowledged of 1"), "seed {seed}: {out}{err}");
         losses += usize::from(out.contains("1 lost with a killed node, undelivered"));
@@ -157,9 +155,7 @@ program {"args":["--strategy","relay","--gossip-interval-ms","20","--feature-lev
 0.7 c0 n0 write k2 2
 0.78 kill n0
 "#;
-    let folder = format!("{}/new-epoch", env!("CARGO_TARGET_TMPDIR"));
-    std::fs::create_dir_all(&folder).unwrap();
-    std::fs::write(format!("{folder}/events.txt"), events).unwrap();
+    let folder = crate::replay::save_events("new-epoch", events);
 
     let (status, out, err) = crate::cli::lab(&["sim", "--replay", &folder]);
     assert_eq!(status, Some(0), "{out}{err}");

@@ -22,6 +22,14 @@ fn results(name: &str) -> String {
     folder.display().to_string()
 }
 
+/// Writes the events of a run, and returns the folder for `--replay`.
+pub(crate) fn save_events(name: &str, events: &str) -> String {
+    let folder = results(name);
+    std::fs::create_dir_all(&folder).unwrap();
+    std::fs::write(format!("{folder}/events.txt"), events).unwrap();
+    folder
+}
+
 /// The commands printed for reproducing a run, without the program name.
 fn commands(out: &str) -> Vec<Vec<&str>> {
     let printed = out.lines().filter_map(|line| line.strip_prefix("To reproduce: rumormill-lab "));
@@ -152,9 +160,7 @@ options --workload g-set --node-count 2 --rate 100 --time-limit 2 --seed 1
 program {"args":[]}
 0 c0 n0 add 7
 "#;
-    let folder = results("few-requests");
-    std::fs::create_dir_all(&folder).unwrap();
-    std::fs::write(format!("{folder}/events.txt"), events).unwrap();
+    let folder = save_events("few-requests", events);
 
     let (status, out) = lab(&["sim", "--replay", &folder, "--results", &folder]);
     assert_eq!(status, Some(0), "{out}");
