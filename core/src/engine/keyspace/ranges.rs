@@ -3,7 +3,6 @@
 //! A list of ranges is written as chunks of skips, which alternate between a range and the gap before the next one.
 
 use crate::causality::{Causality, Dot, Range, RowId, Rows};
-use crate::engine::merge::seq_after;
 use crate::id::{id_of_row, is_valid_id};
 use crate::output::Sink;
 use crate::replicated::{LwwMap, Product, Replica, Replicated as _};
@@ -105,7 +104,8 @@ impl ForeignDot {
         // Bounded by the length of the message.
         while let Some((name, mut seq)) = chunks.chunk() {
             while let Some(item) = chunks.item() {
-                seq = seq_after(seq, &item);
+                let Item::Skip(count) = item else { return None };
+                seq = (seq + count).min(SEQ_MAX);
             }
             end = Some((name, seq));
         }
