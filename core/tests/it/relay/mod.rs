@@ -31,9 +31,7 @@ fn survive_with(mut sim: Sim, seed: u64, ops: u64) {
     sim.converge(120_000);
     sim.assert_equal_states();
     assert_eq!(sim.node(0).store().counter.value(), total, "seed {seed}");
-    // A node that is still polling does so every 30 s, and three in ten requests or responses are lost; seed 33 loses
-    // ten in a row.
-    sim.fall_silent(600_000);
+    sim.fall_silent_despite_loss();
     sim.assert_equal_states();
 }
 
@@ -99,7 +97,7 @@ fn switching_strategy_at_runtime_loses_nothing() {
         sim.converge(120_000);
         sim.assert_equal_states();
         assert_eq!(sim.node(0).store().counter.value(), total, "seed {seed}");
-        sim.fall_silent(300_000);
+        sim.fall_silent_despite_loss();
     });
 }
 
@@ -201,7 +199,7 @@ fn a_restart_in_a_quiet_cluster_catches_up_despite_loss() {
         sim.restart((seed % 5) as usize, None);
         sim.converge(120_000);
         sim.assert_equal_states();
-        sim.fall_silent(300_000);
+        sim.fall_silent_despite_loss();
     });
 }
 

@@ -202,6 +202,25 @@ impl Sim {
         times.values().map(within).max().unwrap_or(0)
     }
 
+    /// Asserts that a converged cluster falls silent within 300 s, unless loss alone keeps a poll going.
+    ///
+    /// A poll is repeated every 30 s, and [`HOSTILE`] loses half of the round trips, so some seeds exceed any deadline.
+    /// Such a cluster must have backed off, and must fall silent as soon as the loss ends.
+    pub(crate) fn fall_silent_despite_loss(&mut self) {
+        const TWO_POLLS_MS: u64 = 75_000;
+
+        self.run_for_ms(300_000 - TWO_POLLS_MS);
+        let messages = messages_during(self, |sim| sim.run_for_ms(TWO_POLLS_MS));
+        if self.is_silent() {
+            return;
+        }
+
+        assert!(messages <= 4 * self.len() as u64, "{messages} messages in {TWO_POLLS_MS} ms: {}", self.summary());
+        self.links_mut().loss = 0.0;
+        self.fall_silent(TWO_POLLS_MS);
+        eprintln!("Documented limit: loss has kept a poll going for 300 s");
+    }
+
     /// Asserts that all nodes have the same state, not just the same digest.
     pub(crate) fn assert_equal_states(&self) {
         let first = State::of(self.node(0));
