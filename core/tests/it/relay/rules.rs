@@ -89,18 +89,21 @@ fn without_alignment_uplinks_are_not_batched() {
 
 #[test]
 fn without_pacing_every_value_is_sent_to_a_dead_relay() {
-    let sent_up = |without| {
-        let mut sim = slow_sim(3, CALM, without, 1_730);
-        let mut rng = Rng::new(3);
+    let sent_up = |seed, without| {
+        let mut sim = slow_sim(seed, CALM, without, 1_730);
+        let mut rng = Rng::new(seed);
         load(&mut sim, &mut rng, 6_000);
         sim.partition(&[0]);
         let before = sim.counts().sent;
         load(&mut sim, &mut rng, 3_000);
         sim.counts().sent - before
     };
-    let (with, without) = (sent_up(None), sent_up(Some(Rule::Pacing)));
+    // The saving depends on how many broadcasts a seed draws in those 3 s.
+    let total = |without| (0..8).map(|seed| sent_up(seed, without)).sum::<u64>();
+
+    let (with, without) = (total(None), total(Some(Rule::Pacing)));
     eprintln!("messages in the 3 s after the relay is gone: {with} with pacing, {without} without");
-    assert!(10 * without > 13 * with);
+    assert!(100 * without > 135 * with);
 }
 
 #[test]
