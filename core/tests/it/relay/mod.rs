@@ -264,9 +264,14 @@ fn offers_to_a_full_member_back_off() {
     assert_eq!(sim.node(4).store().set.len(), 10);
     let before = sim.counts().sent;
     sim.run_for_ms(600_000);
-    // Each node polls its relay every 30 s. An incarnation that has never converged also polls a differing peer: a
-    // request, a response, the missing entries and their acknowledgement.
-    let max = 5 * 5 * 600 / 22;
+
+    // A pull is a request, the missing entries and their acknowledgement. The full node pulls its gaps from each of
+    // four peers every 64 timeouts of 300 ms.
+    let gap_messages = 4 * 3 * 600_000_u64.div_ceil(64 * 300);
+    // Every 30 s, it also pulls from its relay and from a random peer, and answers one message from each peer and a
+    // second one from the relay.
+    let periodic_messages = (2 * 3 + 5 * 2) * 600 / 30;
+    let max = gap_messages + periodic_messages;
     assert!(sim.counts().sent - before <= max, "{} messages, {max} allowed", sim.counts().sent - before);
     assert!(sim.nodes().take(4).all(|node| node.store().set.len() == 30));
 }
