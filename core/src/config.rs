@@ -177,6 +177,12 @@ pub struct Options {
     /// Otherwise each part is a key that repeats the name of its collection, and binary values count in base64. Use the
     /// same setting on all members. Heap storage only.
     pub packed_sizes: bool,
+    /// Whether the store may grow to five times its [`Limits`] for the entries of peers at feature level 0, and for
+    /// those of the log; false by default. The limits still apply to this node's own writes. Heap storage only.
+    ///
+    /// Without this option, members that have filled their stores with different keys stay full even after the keys are
+    /// deleted. With it, a full store allocates, and refuses an entry if that memory is not available.
+    pub store_headroom: bool,
 }
 
 impl Options {
@@ -194,6 +200,7 @@ impl Options {
             huge_values: false,
             fast_transfers: false,
             packed_sizes: false,
+            store_headroom: false,
         }
     }
 

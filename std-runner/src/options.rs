@@ -219,7 +219,9 @@ impl Options {
             return Err(format!("--max-message-bytes must not be above --max-line-bytes, which is {line}"));
         }
 
-        Node::with_options(self.of_node()).map_err(describe_config_error)
+        let mut options = self.of_node();
+        options.store_headroom = true;
+        Node::with_options(options).map_err(describe_config_error)
     }
 
     /// Returns the options for the core.

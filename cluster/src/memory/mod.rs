@@ -121,6 +121,11 @@ impl Memory {
         Self { options, bytes, store, level_2_store, charges_packed_sizes, older_limits }
     }
 
+    /// Whether the user has set a capacity of the store.
+    pub(crate) fn has_explicit_store(&self) -> bool {
+        self.options.has_keys || self.options.has_store_text_bytes
+    }
+
     /// The resident memory that the node divides among its uses.
     pub(crate) fn ceiling(&self) -> usize {
         self.bytes.saturating_add(self.bytes / 4)

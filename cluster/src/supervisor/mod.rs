@@ -75,6 +75,9 @@ impl Config {
         options.limits = options.limits.map(|limits| Limits { events: CORE_EVENTS, ..limits });
         compat::adapt(&mut options, self.evict_after.is_some());
         self.core.feature_level = options.feature_level;
+        // Capacities that are derived from the budget include its headroom.
+        options.store_headroom =
+            options.feature_level == 0 && self.memory.is_some_and(|memory| memory.has_explicit_store());
         if options.feature_level > 0 {
             let limits = options.limits.get_or_insert(Heap::LIMITS);
             (options.large_entries, limits.staged_bytes) = (true, limits.staged_bytes.max(STAGED_BYTES));

@@ -160,7 +160,7 @@ impl<S: Product> Engine<S> {
     /// Initializes the preallocated tables in place.
     pub(crate) fn init(&mut self, options: Options) {
         let config = options.config;
-        self.level0.init(&self.limits);
+        self.level0.init(&self.limits, options.store_headroom);
         let table_limits = *self.limits;
         if S::ADJUSTABLE && options.feature_level > 0 {
             self.init_keyspace(&options, &table_limits);

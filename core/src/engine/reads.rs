@@ -114,6 +114,15 @@ impl<S: Storage> StaleReads<S> {
         self.by_slot.fill_to(limits.keys, [0; 4]);
     }
 
+    /// Extends the per-slot table to `slots`. Returns false if the memory is not available.
+    pub(super) fn try_grow(&mut self, slots: usize) -> bool {
+        let has_grown = self.by_slot.try_grow(slots);
+        if has_grown && let Some(last) = slots.checked_sub(1) {
+            self.by_slot.grown_to(last, [0; 4]);
+        }
+        has_grown
+    }
+
     /// Tracks a read of `slot` at `now_us` on the hybrid clock. O(1).
     fn read(&mut self, map: &LwwMap<S>, key: Value<'_>, slot: Option<u32>, now_us: u64) {
         self.reads += 1;

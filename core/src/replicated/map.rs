@@ -35,6 +35,7 @@ mod content;
 mod cursor;
 mod edits;
 mod fingerprint;
+mod headroom;
 mod keyspace;
 mod named;
 mod needs;
@@ -52,6 +53,7 @@ pub use budget::StoreBudget;
 use content::Content;
 #[cfg(feature = "alloc")]
 pub(crate) use cursor::{EntryCursor, Location, Position};
+use headroom::Headroom;
 #[cfg(feature = "alloc")]
 pub use keyspace::heap::{Occupant, PREFETCH_KEYS_MAX};
 #[cfg(feature = "alloc")]
@@ -121,6 +123,8 @@ pub struct LwwMap<S: Storage> {
     holes: Option<S::Chosen<Holes<S>>>,
     /// Present if the map has a memory budget.
     accounting: Option<S::Chosen<Accounting>>,
+    /// Present once the tables have grown beyond the capacities.
+    headroom: Option<S::Chosen<Headroom>>,
     /// The current era: see [`LwwMap::forget`].
     era: u32,
     watermark: GcWatermark,
@@ -150,6 +154,12 @@ impl<S: Storage> LwwMap<S> {
     /// How many more keys fit.
     #[must_use]
     pub fn room(&self) -> usize {
+        self.room_with_headroom().saturating_sub(self.headroom().keys)
+    }
+
+    /// How many more keys of peers fit.
+    #[inline]
+    fn room_with_headroom(&self) -> usize {
         (self.slots.room() + self.free.len as usize).saturating_sub(self.keyspace_totals().used.entries)
     }
 
@@ -188,7 +198,7 @@ impl<S: Storage> LwwMap<S> {
     /// Bytes left for strings.
     #[must_use]
     pub fn text_room(&self) -> usize {
-        self.texts.room()
+        self.texts.room().saturating_sub(self.headroom().text_bytes)
     }
 
     /// The number of tombstones. Each occupies the slot of one key.
@@ -204,7 +214,7 @@ impl<S: Storage> LwwMap<S> {
     }
 
     fn texts_full(&self) -> Bound {
-        Bound::StoreText(self.texts.limit())
+        Bound::StoreText(self.max_store_text_bytes())
     }
 
     #[doc(hidden)]
@@ -458,6 +468,7 @@ impl<S: Storage> Replicated<S> for LwwMap<S> {
             lifetimes: None,
             holes: None,
             accounting: None,
+            headroom: None,
             era: 1,
             watermark: GcWatermark::default(),
         }

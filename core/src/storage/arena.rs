@@ -39,6 +39,8 @@ pub struct Arena {
     longest: usize,
     /// The guaranteed capacity, in bytes of strings.
     limit: usize,
+    /// The length of the longest string that the memory is sized for.
+    text_bytes: usize,
     /// Total bytes of the live strings.
     live: usize,
     /// What is charged against the limit minus `live`, modulo the range of the type.
@@ -76,6 +78,13 @@ impl Span {
 
 fn header(owner: u32, len: usize) -> [u8; HEADER] {
     ((len as u64) << 32 | u64::from(owner)).to_le_bytes()
+}
+
+/// The memory for `bytes` of strings under `keys` keys, where one string has at most `text_bytes`.
+fn memory_bytes(keys: usize, bytes: usize, text_bytes: usize) -> usize {
+    let longest = HEADER + text_bytes;
+    let guaranteed = bytes.saturating_add((2 * HEADER + UNCHARGED_BYTES) * keys);
+    guaranteed.saturating_add(guaranteed / 2).saturating_add(8 * longest).min(u32::MAX as usize)
 }
 
 impl Arena {
@@ -144,14 +153,13 @@ impl Texts for Arena {
     const SHARED: bool = true;
 
     fn with_limits(limits: &Limits) -> Self {
-        let longest = HEADER + limits.text_bytes;
-        let guaranteed = limits.store_text_bytes.saturating_add((2 * HEADER + UNCHARGED_BYTES) * limits.keys);
-        let memory = guaranteed.saturating_add(guaranteed / 2).saturating_add(8 * longest).min(u32::MAX as usize);
+        let memory = memory_bytes(limits.keys, limits.store_text_bytes, limits.text_bytes);
         Self {
             memory: GrowingBuf::with_limit(memory),
             peak: 0,
             longest: 0,
             limit: limits.store_text_bytes,
+            text_bytes: limits.text_bytes,
             live: 0,
             excess: 0,
             strings: 0,
@@ -167,10 +175,23 @@ impl Texts for Arena {
         if wide {
             self.limit *= 2;
             // The memory limit is never reduced again, because the contents may exceed the smaller limit for a while.
-            self.memory.double_limit();
+            self.memory.raise_limit(2 * self.memory.limit());
         } else {
             self.limit /= 2;
         }
+    }
+
+    fn try_grow(&mut self, keys: usize, bytes: usize) -> bool {
+        let memory = memory_bytes(keys, bytes, self.text_bytes);
+        let has_grown = self.memory.try_grow(memory);
+        if !has_grown {
+            return false;
+        }
+
+        let factor = if self.wide { 2 } else { 1 };
+        self.limit = bytes.saturating_mul(factor);
+        self.memory.raise_limit(memory.saturating_mul(factor).min(u32::MAX as usize));
+        true
     }
 
     fn trim(&mut self) {

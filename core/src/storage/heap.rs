@@ -16,7 +16,8 @@ const HISTORY_RESERVED: usize = 1 << 14;
 /// and 256 bytes per string. [`Member::join_with_limits`](crate::Member::join_with_limits) accepts other capacities.
 /// Reserved memory is not touched until it is used, so a mostly empty node needs little physical memory even with
 /// capacity for a million values. A node allocates again only after it has seen more than 16,384 rows or node names,
-/// or when the store's strings need more than 256 MiB.
+/// when the store's strings need more than 256 MiB, or for the
+/// [headroom](crate::Options::store_headroom) of a full store.
 #[derive(Clone, Copy, Debug)]
 pub struct Heap;
 

@@ -8,7 +8,7 @@ use core::ops::{Deref, DerefMut};
 
 use super::Buf;
 
-/// A `Vec` that never grows beyond the memory that it reserved when it was created.
+/// A `Vec` that allocates only when it is created, or when its limit is raised.
 pub type HeapBuf<T> = GrowingBuf<T, { usize::MAX }>;
 
 /// A bounded `Vec`. It preallocates `min(limit, RESERVED)` items and reallocates only if it grows beyond that.
@@ -19,8 +19,9 @@ pub struct GrowingBuf<T, const RESERVED: usize> {
 }
 
 impl<T, const RESERVED: usize> GrowingBuf<T, RESERVED> {
-    pub(super) fn double_limit(&mut self) {
-        self.limit *= 2;
+    /// Raises the limit to at least `limit`, without reserving memory.
+    pub(super) fn raise_limit(&mut self, limit: usize) {
+        self.limit = self.limit.max(limit);
     }
 
     /// The caller must respect the limit.
@@ -102,6 +103,14 @@ impl<T: Clone, const RESERVED: usize> Buf<T> for GrowingBuf<T, RESERVED> {
             moved.append(&mut self.items);
             self.items = moved;
         }
+    }
+
+    fn try_grow(&mut self, limit: usize) -> bool {
+        let additional = limit.saturating_sub(self.items.len());
+        let Ok(()) = self.items.try_reserve_exact(additional) else { return false };
+
+        self.raise_limit(limit);
+        true
     }
 
     fn extend_all(&mut self, items: &[T]) -> bool {

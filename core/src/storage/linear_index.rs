@@ -134,6 +134,11 @@ impl Index for LinearIndex {
         self.len -= 1;
     }
 
+    fn try_grow(&mut self, limit: usize) -> bool {
+        // The buckets come last, because their limit is that of the index.
+        self.entries.try_grow(2 * limit) && self.buckets.try_grow(limit)
+    }
+
     fn shrink_to(&mut self, slots: usize) {
         while let Some(&first) = self.buckets.last().filter(|_| self.buckets.len() > slots.max(1)) {
             self.buckets.truncate(self.buckets.len() - 1);

@@ -63,6 +63,11 @@ pub trait Texts: Clone {
     /// Returns memory to the allocator if the strings have shrunk a lot. Later strings may then have to allocate.
     fn trim(&mut self) {}
     #[doc(hidden)]
+    /// Raises the capacity to `bytes` for the strings of `keys` keys. Returns false and changes nothing if it cannot.
+    fn try_grow(&mut self, _keys: usize, _bytes: usize) -> bool {
+        false
+    }
+    #[doc(hidden)]
     /// The bytes that were written to and no longer store a string, and the size of the longest string so far.
     fn garbage_and_longest(&self) -> (usize, usize) {
         (0, 0)

@@ -6,14 +6,18 @@ use rumormill_core::storage::Heap;
 use super::Simulated;
 use crate::history::{Op, Outcome};
 
+/// The manual promises that a store with its headroom holds this many full stores.
+const FULL_STORES_MAX: usize = 5;
+
 /// Whether a node has tombstones that it cannot evict.
 pub(super) fn has_pinned_tombstones(member: &Member<Heap>) -> bool {
     member.feature_level() == 0 && member.store().map.tombstones() > 0
 }
 
-/// Whether such tombstones leave no space for another key.
+/// Whether a node with such tombstones has also filled all of its headroom for the keys of peers.
 pub(super) fn is_blocked(member: &Member<Heap>) -> bool {
-    has_pinned_tombstones(member) && member.store().map.room() == 0
+    let (entries, _) = member.store().map.used();
+    has_pinned_tombstones(member) && entries >= FULL_STORES_MAX * member.limits().keys
 }
 
 /// Whether a violation of `rule` follows from such tombstones.
@@ -27,7 +31,7 @@ pub(crate) fn explain(done: &Simulated, rule: &str) -> bool {
                 |op: &Op| journeys.pinned_tombstones_us.get(&op.node).is_some_and(|at_us| op.invoked_us <= *at_us);
             done.history.ops.iter().filter(is_rejected).all(had_tombstones)
         }
-        // A full node refuses its peers' keys, and without those keys it purges no tombstone.
+        // A node without headroom refuses its peers' keys, and without those keys it purges no tombstone.
         "different-memory" | "different-winners" | "outdated-winner" | "still-sending" => {
             journeys.ends_with_blocked_store
         }

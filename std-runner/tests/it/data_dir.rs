@@ -387,3 +387,36 @@ fn a_slow_disk_does_not_prevent_the_final_push() {
     heals.join().unwrap();
     assert!(finished.rest.iter().any(|line| line.text.contains("333")), "{:?}", finished.rest);
 }
+
+#[test]
+fn a_directory_with_more_than_the_capacity_opens_with_the_same_options_and_at_a_higher_level() {
+    for capacity in ["--max-keys=4", "--max-store-text-bytes=20"] {
+        let folder = Folder::new("headroom");
+        let options = ["--data-dir", folder.path(), capacity];
+        let entries = Vec::from_iter((10..28).map(|number| format!(r#"["w","key{number}",1,{number}]"#))).join(",");
+
+        let mut node = Node::start(2, &options);
+        let body = format!(r#"{{"type":"gossip","inc":5,"digest":{{"n2@5":18}},"data":[["n2@5",0,{entries}]]}}"#);
+        node.send(&format!(r#"{{"src":"n2","dest":"n1","body":{body}}}"#));
+        assert!(node.finish().status.success());
+
+        for level in ["--feature-level=0", "--feature-level=2"] {
+            let mut node = Node::start(2, &[&options[..], &[level]].concat());
+            assert_eq!(node.ask(r#""type":"bench_report""#).integer("keys_stored"), 18, "{capacity} {level}");
+            node.expect_error(r#""type":"write","key":"new","value":1"#, 11, &["store full"]);
+        }
+    }
+}
+
+/// Graders of exercises may limit the address space, and the headroom of a full store would not fit.
+#[test]
+#[cfg(target_os = "linux")]
+fn the_default_node_starts_with_little_address_space() {
+    let init = r#"{"src":"c1","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1","n2"]}}"#;
+    let script = r#"ulimit -v 160000 && echo "$1" | "$0""#;
+
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script, env!("CARGO_BIN_EXE_rumormill"), init]).env_remove("RUST_MIN_STACK");
+    let output = shell.output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("init_ok"), "{output:?}");
+}

@@ -55,6 +55,11 @@ impl<S: Storage> Expiry<S> {
 }
 
 impl<S: Product> Expiry<S> {
+    /// Makes space for `slots` slots. Returns false if the memory is not available.
+    pub(super) fn try_grow(&mut self, slots: usize) -> bool {
+        self.seen.try_grow(slots)
+    }
+
     fn next_timeout(&self) -> Instant {
         self.next_scan.unwrap_or(NEVER).min(self.due)
     }

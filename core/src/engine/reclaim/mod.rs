@@ -6,6 +6,7 @@
 
 mod archive;
 mod expiry;
+mod headroom;
 mod migration;
 mod restart;
 
@@ -31,13 +32,18 @@ pub(super) struct Level0<S: Storage> {
     migration: Option<S::Chosen<Migration<S>>>,
     /// Until this time, rows that an archive has replaced are ignored.
     ignores_until: Option<S::Chosen<Instant>>,
+    /// Present with [`Options::store_headroom`](crate::Options::store_headroom).
+    allows_headroom: Option<S::Chosen<()>>,
 }
 
 impl<S: Storage> Level0<S> {
-    pub(super) const UNINIT: Self = Self { expiry: None, migration: None, ignores_until: None };
+    pub(super) const UNINIT: Self = Self { expiry: None, migration: None, ignores_until: None, allows_headroom: None };
 
-    pub(super) fn init(&mut self, limits: &Limits) {
+    pub(super) fn init(&mut self, limits: &Limits, allows_headroom: bool) {
         self.expiry = S::Chosen::new(Expiry::new(limits));
+        if allows_headroom {
+            self.allows_headroom = S::Chosen::new(());
+        }
     }
 
     /// Whether a scan is still converting the values from level 0.

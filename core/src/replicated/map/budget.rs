@@ -2,6 +2,7 @@
 //!
 //! The budget decides which new entries are admitted. Staged changes and the log were admitted before, so they are
 //! merged without this check. An entry that needs no additional memory, such as a deletion, is always admitted.
+//! The same check keeps local writes out of the [headroom](super::headroom).
 
 use super::needs::CREDIT_OLD_VALUE;
 use super::slot::text_len;
@@ -202,8 +203,8 @@ impl<S: Storage> LwwMap<S> {
             (live.map_or(used, |live| budget.cost(entries, live.key_bytes, text_bytes)), budget.bytes)
         });
         [
-            Some((entries, max_entries.min(self.slots.limit()))),
-            Some((text_bytes, max_text_bytes.min(self.texts.limit()))),
+            Some((entries, max_entries.min(self.max_keys()))),
+            Some((text_bytes, max_text_bytes.min(self.max_store_text_bytes()))),
             memory,
         ]
     }
@@ -225,6 +226,8 @@ impl<S: Storage> LwwMap<S> {
     /// Checks that a group of local writes fits into the budget.
     #[inline]
     pub(crate) fn admit_group_in_keyspace(&self, needs: &Needs) -> Result<(), Bound> {
+        self.check_local_capacity(needs, Usage::NONE)?;
+
         let is_local = true;
         if needs.keys + needs.added == 0 { Ok(()) } else { self.check_budget(needs, is_local) }
     }
@@ -238,7 +241,7 @@ impl<S: Storage> LwwMap<S> {
         entry: &Entry<'_>,
         staged: impl FnOnce() -> Usage,
     ) -> Result<(), Refused> {
-        if S::ADJUSTABLE && Self::owns(entry.tag) && self.accounting.is_some() {
+        if S::ADJUSTABLE && Self::owns(entry.tag) && (self.accounting.is_some() || self.headroom.is_some()) {
             return self.admit_map_entry(causality, dot, entry, staged()).map_err(Refused::Full);
         }
         Ok(())
@@ -278,6 +281,9 @@ impl<S: Storage> LwwMap<S> {
     pub(super) fn admit_needs(&self, needs: &Needs, staged: Usage, is_local: bool) -> Result<(), Bound> {
         if needs.keys + needs.peak_bytes == 0 {
             return Ok(());
+        }
+        if is_local {
+            self.check_local_capacity(needs, staged)?;
         }
 
         let with_staged = Needs {

@@ -98,8 +98,8 @@ impl<S: Storage> LwwMap<S> {
     }
 
     fn insert(&mut self, dot: Dot, key: Value<'_>, value: Option<impl Content>, stamp_us: u64) -> Result<u32, Refused> {
-        let full = Refused::Full(Bound::Keys(self.slots.limit()));
-        if self.room() == 0 {
+        let full = Refused::Full(Bound::Keys(self.max_keys()));
+        if self.room_with_headroom() == 0 {
             return Err(full);
         }
 

@@ -37,6 +37,11 @@ impl<S: Storage> NameIndex<S> {
         Self { links: S::PerKey::with_limit(keys), tree: Ends::empty() }
     }
 
+    /// See [`Buf::try_grow`].
+    pub(super) fn try_grow(&mut self, keys: usize) -> bool {
+        self.links.try_grow(keys)
+    }
+
     /// Drops the links of the slots from `len` on, which are free.
     pub(super) fn truncate(&mut self, len: usize) {
         self.links.shrink_to(len);

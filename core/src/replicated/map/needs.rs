@@ -5,7 +5,7 @@ use super::content::Content as _;
 use super::slot::text_len;
 use crate::id::Value;
 use crate::replicated::{Bound, Merged, Refused, Waiting};
-use crate::storage::{Buf as _, Storage, Texts};
+use crate::storage::{Storage, Texts};
 
 /// The argument `frees` of [`LwwMap::count`] for the last or only write of a key.
 pub(super) const CREDIT_OLD_VALUE: bool = true;
@@ -117,8 +117,8 @@ impl<S: Storage> LwwMap<S> {
     /// # Errors
     /// The limit that would be exceeded.
     pub fn check_capacity(&self, needs: &Needs) -> Result<(), Bound> {
-        if needs.keys > self.room() {
-            return Err(Bound::Keys(self.slots.limit()));
+        if needs.keys > self.room_with_headroom() {
+            return Err(Bound::Keys(self.max_keys()));
         }
         if needs.peak_bytes > self.texts.room() {
             return Err(self.texts_full());

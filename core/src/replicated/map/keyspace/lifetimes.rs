@@ -78,6 +78,14 @@ impl<S: Storage> Lifetimes<S> {
         self.links.prepare_to_shrink();
     }
 
+    /// Makes space for `keys` slots and typed keys. Returns false if the memory is not available.
+    pub(in crate::replicated::map) fn try_grow(&mut self, keys: usize) -> bool {
+        let has_grown = self.links.try_grow(keys);
+        #[cfg(feature = "alloc")]
+        let has_grown = has_grown && self.packed.try_grow(keys);
+        has_grown
+    }
+
     fn enqueue(&mut self, at: u32, stage: Stage, time_us: u64) {
         self.dequeue(at);
         let Some(link) = self.links.grown_to(at as usize, UNQUEUED) else { return };
@@ -99,7 +107,7 @@ impl<S: Storage> LwwMap<S> {
     pub(crate) fn enable_level_1(&mut self, limits: &Limits, now_us: u64) {
         self.text_bytes = limits.text_bytes;
         self.lifetimes = S::Chosen::new(Lifetimes {
-            links: S::PerKey::with_limit(limits.keys),
+            links: S::PerKey::with_limit(self.slots.limit()),
             queues: [const { Ends::empty() }; Stage::ALL.len()],
             lens: [0; Stage::ALL.len()],
             horizons: S::PerRow::with_limit(limits.rows),
@@ -107,7 +115,7 @@ impl<S: Storage> LwwMap<S> {
             expired_us: 0,
             latest_head_us: 0,
             #[cfg(feature = "alloc")]
-            packed: super::heap::Packed::new(self.key, limits.keys),
+            packed: super::heap::Packed::new(self.key, self.slots.limit()),
             #[cfg(feature = "alloc")]
             orders: Default::default(),
             #[cfg(feature = "alloc")]

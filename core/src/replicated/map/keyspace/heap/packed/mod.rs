@@ -130,6 +130,11 @@ impl<H> Packed<H> {
         }
     }
 
+    /// Makes space for `limit` keys. Returns false if the memory is not available.
+    pub(in crate::replicated::map) fn try_grow(&mut self, limit: usize) -> bool {
+        self.index.try_grow(limit)
+    }
+
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.generations.used() == 0

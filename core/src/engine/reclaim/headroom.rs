@@ -1,0 +1,63 @@
+//! Lets a full store grow for the entries of peers: see [`Options::store_headroom`](crate::Options::store_headroom).
+//!
+//! At level 0, a node purges no tombstone until it has every entry of every member. Two members that have filled their
+//! stores with different keys would refuse each other's keys, and later each other's tombstones, so that no deletion
+//! could ever free a slot. The capacities therefore limit only a node's own writes.
+
+use super::Engine;
+use crate::causality::{Dot, Entry};
+use crate::replicated::{Bound, Outcome, Product, Refused};
+use crate::storage::Limits;
+
+/// The store grows until it holds this many full stores, such as those of the sides of a partition.
+const FULL_STORES_MAX: usize = 5;
+
+/// Adds one more `capacity` to `headroom`, as far as a table of at most `table_max` allows.
+fn next_headroom(headroom: usize, capacity: usize, table_max: usize) -> usize {
+    let headroom_max = capacity.saturating_mul(FULL_STORES_MAX).min(table_max) - capacity;
+    headroom_max.min(headroom + capacity)
+}
+
+impl<S: Product> Engine<S> {
+    /// Merges a peer's entry, and grows the store if that is necessary and possible.
+    #[inline(always)]
+    pub(in crate::engine) fn merge_with_headroom(&mut self, dot: Dot, entry: &Entry<'_>) -> Outcome {
+        // The loop ends, because each capacity grows only a few times.
+        loop {
+            let outcome = self.replica.merge(dot, entry);
+            let Outcome::Refused(Refused::Full(full)) = outcome else { return outcome };
+
+            let has_grown = S::ADJUSTABLE && self.try_grow_store(full);
+            if !has_grown {
+                return outcome;
+            }
+        }
+    }
+
+    /// Adds headroom to the capacity that is `full`. Returns false if it has reached its maximum, or the memory is not
+    /// available.
+    #[cold]
+    pub(crate) fn try_grow_store(&mut self, full: Bound) -> bool {
+        if self.level0.allows_headroom.is_none() {
+            return false;
+        }
+
+        let Limits { keys, store_text_bytes, .. } = *self.limits;
+        let map = &mut self.replica.store.map;
+        let mut headroom = map.headroom();
+        if matches!(full, Bound::Keys(_)) {
+            headroom.keys = next_headroom(headroom.keys, keys, Limits::MOST.keys);
+        } else if map.needs_string_space(full) {
+            headroom.text_bytes = next_headroom(headroom.text_bytes, store_text_bytes, Limits::MOST.store_text_bytes);
+        }
+        if headroom == map.headroom() {
+            return false;
+        }
+
+        // The map comes last, so that it never has a slot that the other tables cannot track.
+        let slots = keys + headroom.keys;
+        self.level0.expiry.as_deref_mut().is_none_or(|expiry| expiry.try_grow(slots))
+            && self.reads.as_deref_mut().is_none_or(|reads| reads.try_grow(slots))
+            && map.try_grow(&self.limits, headroom)
+    }
+}

@@ -1,0 +1,68 @@
+//! The space that the map's tables have beyond its capacities. Only the entries of peers and of the log may use it.
+//!
+//! `engine/reclaim/headroom.rs` decides when the tables grow, and explains why.
+
+use super::{LwwMap, Needs, Usage};
+use crate::replicated::Bound;
+use crate::storage::{Buf as _, Index as _, Limits, Part as _, Storage, Texts as _};
+
+/// How far the tables exceed the capacities.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Headroom {
+    pub(crate) keys: usize,
+    pub(crate) text_bytes: usize,
+}
+
+impl<S: Storage> LwwMap<S> {
+    #[inline(always)]
+    pub(crate) fn headroom(&self) -> Headroom {
+        self.headroom.as_deref().copied().unwrap_or_default()
+    }
+
+    /// The capacity in keys, without the headroom.
+    #[inline(always)]
+    pub(super) fn max_keys(&self) -> usize {
+        self.slots.limit() - self.headroom().keys
+    }
+
+    /// The capacity in bytes of strings, without the headroom.
+    #[inline(always)]
+    pub(super) fn max_store_text_bytes(&self) -> usize {
+        self.texts.limit() - self.headroom().text_bytes
+    }
+
+    /// Grows the tables until they exceed `capacities` by `headroom`, of which only one field may be new. Returns false
+    /// if the memory is not available; the map then accepts no more than before.
+    pub(crate) fn try_grow(&mut self, capacities: &Limits, headroom: Headroom) -> bool {
+        let keys = capacities.keys + headroom.keys;
+        let text_bytes = capacities.store_text_bytes + headroom.text_bytes;
+
+        // The slots come last, so that no slot exists that another table has no space for.
+        let has_grown = self.index.try_grow(keys)
+            && self.reserved.as_deref_mut().is_none_or(|reserved| reserved.names.try_grow(keys))
+            && self.lifetimes.as_deref_mut().is_none_or(|lifetimes| lifetimes.try_grow(keys))
+            && self.texts.try_grow(keys, text_bytes)
+            && self.slots.try_grow(keys);
+        if has_grown {
+            self.headroom = S::Chosen::new(headroom);
+        }
+        has_grown
+    }
+
+    /// Checks that local writes stay out of the headroom, in addition to the staged changes. A write that adds no key
+    /// is accepted however many keys there are, and likewise for strings.
+    #[inline(always)]
+    pub(super) fn check_local_capacity(&self, needs: &Needs, staged: Usage) -> Result<(), Bound> {
+        if self.headroom.is_none() {
+            return Ok(());
+        }
+
+        if needs.keys > self.room().saturating_sub(staged.entries) {
+            return Err(Bound::Keys(self.max_keys()));
+        }
+        if needs.peak_bytes > self.text_room().saturating_sub(staged.bytes) {
+            return Err(self.texts_full());
+        }
+        Ok(())
+    }
+}
