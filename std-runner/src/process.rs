@@ -147,10 +147,12 @@ impl<S: Application> Process<S> {
 
         let unconfirmed_peers = self.node.member().map_or(0, Member::unconfirmed_peers);
         if unconfirmed_peers > 0 {
-            // Losses can no longer be detected, so each message is sent several times.
-            for _ in 1..FINAL_SENDS {
+            // Losses can no longer be detected, so the messages are repeated. Only the last time is without a limit.
+            for _ in 2..FINAL_SENDS {
                 self.send_final_messages(now)?;
             }
+            self.send_backlog(now)?;
+
             tracing::warn!(
                 unconfirmed_peers,
                 "the input ended before all peers had confirmed this node's data, so they may be missing \
@@ -174,6 +176,13 @@ impl<S: Application> Process<S> {
     fn send_final_messages(&mut self, now: Now) -> io::Result<()> {
         if let Some(member) = self.node.member_mut() {
             member.finish_input(now);
+        }
+        self.transmit(now)
+    }
+
+    fn send_backlog(&mut self, now: Now) -> io::Result<()> {
+        if let Some(member) = self.node.member_mut() {
+            member.finish_input_with_backlog(now);
         }
         self.transmit(now)
     }

@@ -33,8 +33,8 @@ const RESTART_AFTER_SILENCE_MS: u64 = 2_000;
 /// The progress of the current burst, including where to resume after a truncated message.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sending {
-    /// Whether any burst so far has ended before its last entry.
-    pub(super) has_truncated: bool,
+    /// Whether any burst so far has ended before its last entry, or has left its peer's window closed.
+    pub(super) was_throttled: bool,
     place: Option<Position>,
     /// The number of messages already sent in this burst. `bytes` is the total size of those with entries.
     burst: u8,
@@ -162,9 +162,10 @@ impl<S: Product> Gossip<S> {
         let Sending { burst, bytes, .. } = self.sending;
         let window = self.shared.peers.window(to).saturating_sub(bytes);
         let may_start_burst = self.shared.peers.may_burst(to, now) || !self.shared.has_flow_control();
-        let reaches_burst_limit = burst + 1 >= reasons.burst.max(1);
+        let reaches_burst_limit = burst.saturating_add(1) >= reasons.burst.max(1);
         let may_fill_window = window <= max;
-        let last = reaches_burst_limit || may_fill_window || (burst == 0 && !may_start_burst);
+        let must_pause = reaches_burst_limit || may_fill_window || (burst == 0 && !may_start_burst);
+        let last = must_pause && !reasons.sends_whole_backlog::<S>();
 
         let is_member = !S::MEMBERS_CHANGE || self.shared.ranks.contains(to);
         let notice = if S::MEMBERS_CHANGE { self.membership_notice(to, is_member, replica, now) } else { None };
@@ -254,6 +255,11 @@ impl<S: Product> Gossip<S> {
             return selection;
         }
 
+        // No answer can request the rest of a last burst, so it relies only on what the peer has reported.
+        if reasons.sends_whole_backlog::<S>() && !is_withheld {
+            return Selection { assumed: None, window: usize::MAX, includes_rows: true, ..selection };
+        }
+
         // Add the other entries that the peer is missing.
         let assumes_delivery = offer.assumed.is_some();
         if !is_open || self.needs_digest(plan, offer, &selection) {
@@ -321,7 +327,9 @@ impl<S: Product> Gossip<S> {
         let Plan { to, reasons, sum, now, .. } = plan;
         let rows = &mut replica.causality.rows;
         let has_entries = ended.last.is_some();
-        let ends_burst = plan.last || !ended.is_truncated();
+        // A burst without a limit must end even if its next entry fits into no message.
+        let is_stuck = reasons.sends_whole_backlog::<S>() && self.sending.place == Some(ended.end);
+        let ends_burst = plan.last || !ended.is_truncated() || is_stuck;
 
         self.record_lists_sent(&plan, named, ended.listed, rows);
         let key = self.shared.key();
@@ -348,7 +356,7 @@ impl<S: Product> Gossip<S> {
             self.end_burst(&plan, &ended, rows);
         } else {
             self.sending.place = Some(ended.end);
-            self.sending.burst += 1;
+            self.sending.burst = self.sending.burst.saturating_add(1);
         }
     }
 
@@ -372,12 +380,11 @@ impl<S: Product> Gossip<S> {
     #[inline]
     fn end_burst(&mut self, plan: &Plan, ended: &Ended, rows: &Rows<S>) {
         let Plan { to, reasons, now, .. } = *plan;
-        let messages = self.sending.burst + 1;
+        let messages = self.sending.burst.saturating_add(1);
         let bytes = self.sending.bytes;
         self.sending.place = None;
         self.sending.burst = 0;
         self.sending.bytes = 0;
-        self.sending.has_truncated |= ended.is_truncated();
 
         // An answer that found the window closed counts as truncated. Otherwise the pushes would refill the window each
         // time it opens, and no answer would ever get through.
@@ -400,6 +407,7 @@ impl<S: Product> Gossip<S> {
             self.shared.peers.record_entries_sent(to, goal, bytes, messages, closes_window, now);
         }
         self.shared.peers.record_burst(to, messages, now);
+        self.sending.was_throttled |= ended.is_truncated() || !self.shared.peers.may_send_entries(to, now);
 
         if let Some(resume) = ended.resume(self.shared.peers.resume(to)) {
             self.shared.peers.set_resume(to, resume);

@@ -50,6 +50,16 @@ impl<S: Storage> Gossip<S> {
         }
     }
 
+    /// Extends each queued final message to a burst with the peer's whole backlog.
+    pub(crate) fn extend_final_messages(&mut self) {
+        for peer in self.shared.ranks.iter() {
+            if self.shared.peers.has_queued_rumors(peer) {
+                let reasons = Reasons { delta: true, burst: Reasons::WHOLE_BACKLOG, ..Reasons::default() };
+                self.shared.peers.enqueue(peer, reasons);
+            }
+        }
+    }
+
     /// The number of running peers that may be missing some of this node's data. O(peers · rows).
     pub(crate) fn unconfirmed_peers(&self, rows: &Rows<S>) -> usize {
         let includes_unheard = self.has_outgrown_pushes(rows);
@@ -66,7 +76,7 @@ impl<S: Storage> Gossip<S> {
     /// Whether this node has had more data than a push carries, in bytes or in changes.
     fn has_outgrown_pushes(&self, rows: &Rows<S>) -> bool {
         let changes = rows.iter().map(|(_, row)| row.frontier).fold(0, u64::saturating_add);
-        self.sending.has_truncated || changes > MAX_UNREQUESTED_CHANGES
+        self.sending.was_throttled || changes > MAX_UNREQUESTED_CHANGES
     }
 
     /// Whether a message with the current state is queued, or was sent to a peer that is not distant. While the counter

@@ -51,6 +51,14 @@ impl<S: Application> Member<S> {
         self.engine.finish(FinalReceivers::Running, now);
     }
 
+    /// Like [`Member::finish_input`], but ignores flow control on the heap: each receiver gets all that it has not
+    /// confirmed, in as many messages as that takes.
+    #[doc(hidden)]
+    pub fn finish_input_with_backlog(&mut self, now: Now) {
+        self.finish_input(now);
+        self.engine.gossip.extend_final_messages();
+    }
+
     /// After [`Member::finish_input`] and its messages, the number of running peers that may be missing changes.
     #[doc(hidden)]
     #[must_use]

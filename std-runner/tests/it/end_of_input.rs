@@ -124,6 +124,42 @@ fn a_backlog_beyond_the_pushes_is_reported_although_no_peer_was_heard() {
     assert_eq!(log.matches(WARNING).count(), 1, "{log}");
 }
 
+/// Adds `count` strings of 200 bytes to the set, starting with the number `first`.
+fn add_long_values(node: &mut Node, first: usize, count: usize) {
+    let values = Vec::from_iter((first..first + count).map(|value| format!("{value:0200}")));
+    node.ask(&format!(r#""type":"gossip_sync","messages":{values:?}"#));
+}
+
+#[test]
+fn the_whole_backlog_reaches_a_peer_in_messages_of_any_size() {
+    for strategy in ["rumor", "relay"] {
+        // The short messages are more than a burst can count.
+        for message_bytes in ["2000", "1048576"] {
+            let options = ["--strategy", strategy, "--max-message-bytes", message_bytes];
+            let mut node = Node::start(3, &[&NO_TIMERS[..], &options].concat());
+            add_long_values(&mut node, 0, 3_000);
+
+            let mut peer = start_peer();
+            deliver(&finish(node).rest, "n2", &mut peer);
+            let received = ask_peer(&mut peer, r#""type":"gossip_stats""#).integer("unique_messages");
+            assert_eq!(received, 3_000, "{options:?}");
+        }
+    }
+}
+
+#[test]
+fn an_addition_is_sent_although_earlier_pushes_have_filled_the_window() {
+    let mut node = Node::start(3, &NO_TIMERS);
+    add_long_values(&mut node, 0, 200);
+    node.wait_for_peer_lines(2);
+    add_long_values(&mut node, 200, 200);
+    node.ask(r#""type":"add","delta":7"#);
+
+    let mut peer = start_peer();
+    deliver(&finish(node).rest, "n2", &mut peer);
+    assert_eq!(ask_peer(&mut peer, r#""type":"gossip_status""#).integer("local_value"), 7);
+}
+
 #[test]
 fn a_pending_counter_change_is_pushed_at_end_of_input() {
     let mut node = Node::start(3, &["--workload", "pn-counter", "--gossip-interval-ms", "60000"]);
