@@ -140,31 +140,39 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Once the membership has changed, writes entries for the initial members that have none. Nodes may have started
-    /// with different lists, and this makes their views converge. O(1) if the membership has never changed, otherwise
-    /// O(nodes).
-    pub(super) fn publish_initial_members(&mut self, now: Instant) {
-        let membership_has_changed = S::MEMBERS_CHANGE && self.replica.store.members.has_entries();
-        if membership_has_changed && self.may_publish_members() {
-            // If an entry cannot be stored, the next call retries.
-            let _ = self.write_missing_entries(now);
-            self.sync_membership(now);
+    /// Once the membership has changed, writes the entries that the other members need to arrive at this node's view.
+    /// Nodes may have started with different lists, and an earlier entry may have been rejected or rolled back. O(1) if
+    /// the membership has never changed, otherwise O(nodes).
+    #[inline]
+    pub(super) fn publish_view(&mut self, now: Instant) {
+        if !S::MEMBERS_CHANGE || !self.has_membership_changed() || self.replica.is_retired() {
+            return;
         }
+
+        // If an entry cannot be stored, the next call retries.
+        let _ = self.write_missing_entries(now);
+        for rank in 0..self.replica.causality.members.len() as u32 {
+            let Some(node) = self.replica.causality.members.ranks().node(rank) else { continue };
+            self.override_outdated_entry(node, now);
+        }
+        self.sync_membership(now);
+    }
+
+    fn has_membership_changed(&self) -> bool {
+        // After a restart with another list, the view has changed even if its entries were rolled back. A node that
+        // started alone instead receives the entries from the member that admits it.
+        let started_alone = self.replica.causality.members.listed() == 1;
+        self.replica.store.members.has_entries() || (self.gossip.has_changed_members() && !started_alone)
     }
 
     /// Called when a peer sends changes from an unknown node although no membership entries exist, which means that the
     /// two nodes started with different lists. Publishes this node's list, so that the peer adds the missing members.
     #[cold]
     pub(super) fn publish_member_list(&mut self, now: Instant) {
-        if self.may_publish_members() {
+        if !self.replica.is_retired() {
             // If an entry cannot be stored, the next message triggers a retry.
             let _ = self.write_missing_entries(now);
         }
-    }
-
-    #[inline]
-    fn may_publish_members(&self) -> bool {
-        self.replica.staged() == 0 && !self.replica.is_retired()
     }
 
     /// Writes an entry for each member that has none, so that joining nodes learn the full membership.
@@ -172,10 +180,16 @@ impl<S: Product> Engine<S> {
         for rank in 0..self.replica.causality.members.len() as u32 {
             let Some(node) = self.replica.causality.members.ranks().node(rank) else { continue };
             if self.replica.store.members.number(node) == 0 {
-                self.write_member_number(node, Status::In.number(UNKNOWN_INCARNATION), now)?;
+                self.write_unless_staged(node, Status::In.number(UNKNOWN_INCARNATION), now)?;
             }
         }
         Ok(())
+    }
+
+    /// Writes a membership entry, unless that entry or a later one is waiting for the disk.
+    fn write_unless_staged(&mut self, node: NodeIndex, number: u64, now: Instant) -> Result<(), WriteError> {
+        let staged = self.replica.staged_member(self.replica.causality.members.id(node));
+        if staged >= number { Ok(()) } else { self.write_member_number(node, number, now) }
     }
 
     fn write_member_number(&mut self, node: NodeIndex, number: u64, now: Instant) -> Result<(), WriteError> {
@@ -238,7 +252,7 @@ impl<S: Product> Engine<S> {
             }
             self.update_gossip_view(now);
             // The membership has changed, and other nodes may have started with yet another list. If the entries cannot
-            // be stored, the next change triggers a retry.
+            // be stored, `publish_view` retries.
             let _ = self.write_missing_entries(now);
         }
 
@@ -295,17 +309,10 @@ impl<S: Product> Engine<S> {
     fn reconcile_member_entry(&mut self, node: NodeIndex, now: Instant) -> Option<bool> {
         let is_me = node == self.me();
         let number = self.replica.store.members.number(node);
-        let incarnation = if is_me { Some(self.gossip.incarnation()) } else { self.gossip.incarnation_of(node) };
         let status = Status::of(number)?;
 
-        // A removal or departure applies only up to a given incarnation. A later incarnation of the node remains a
-        // member, and the other members must be informed.
-        let number_as_member = incarnation.map(|incarnation| Status::In.number(incarnation));
-        if status != Status::In
-            && let Some(later) = number_as_member.filter(|later| *later > number)
-        {
-            // If the entry cannot be stored now, another member writes it, or this node retries with the next change.
-            let _ = self.write_member_number(node, later, now);
+        let was_outdated = self.override_outdated_entry(node, now);
+        if was_outdated {
             return Some(true);
         }
 
@@ -316,6 +323,24 @@ impl<S: Product> Engine<S> {
         }
 
         Some(status.is_in())
+    }
+
+    /// A removal or departure applies only up to a given incarnation. A later incarnation of the node remains a member,
+    /// and the other members must be informed. Returns whether the node's entry was outdated in this way.
+    fn override_outdated_entry(&mut self, node: NodeIndex, now: Instant) -> bool {
+        let number = self.replica.store.members.number(node);
+        if matches!(Status::of(number), None | Some(Status::In)) {
+            return false;
+        }
+
+        let is_me = node == self.me();
+        let incarnation = if is_me { Some(self.gossip.incarnation()) } else { self.gossip.incarnation_of(node) };
+        let number_as_member = incarnation.map(|incarnation| Status::In.number(incarnation));
+        let Some(later) = number_as_member.filter(|later| *later > number) else { return false };
+
+        // If the entry cannot be stored now, `publish_view` retries.
+        let _ = self.write_unless_staged(node, later, now);
+        true
     }
 
     /// Rejects local changes, because this node is leaving or was removed.

@@ -316,7 +316,7 @@ impl<S: Product> Engine<S> {
 
         // These two run before gossip's timers, because they can make changes, whose push is then due.
         self.advance_departure(now.at);
-        self.publish_initial_members(now.at);
+        self.publish_view(now.at);
 
         self.gossip.timeout(self.replica.sum().short(), &self.replica.causality.rows, now.at);
         self.check_convergence();

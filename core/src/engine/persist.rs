@@ -57,6 +57,8 @@ impl<S: Product> Engine<S> {
         self.commit_durable_changes(now.at, committed);
 
         self.sync_membership(now.at);
+        // The disk has space again for the membership entries that it has rejected or rolled back.
+        self.publish_view(now.at);
         self.schedule_expiry_scan(now.at);
         self.confirm_membership_saved(now.at);
         // Gossip is withheld until the peers' names are durable.

@@ -29,12 +29,12 @@ const EXPECTED: [u64; SAMPLES] = [
     0xef6a_d620_1c7e_a944,
     0x22de_9043_5cb4_bcf2,
     0xbbb1_b24c_1185_407d,
-    0xa0e0_6809_cdd0_4bc9,
+    0x4d06_7df4_b95b_ffb8,
     0x973b_9f21_ce0f_726d,
     0xda3d_46e8_02a8_b789,
-    0x4ef3_a39b_e3b9_abd0,
-    0x4236_8688_d501_c784,
-    0xac15_4def_2962_1120,
+    0x380b_7c91_8fd9_af14,
+    0x2eb6_c151_dc61_47cc,
+    0x3c91_e5e1_23b2_c122,
 ];
 
 /// FNV-1a.

@@ -186,7 +186,11 @@ impl<S: Product> Engine<S> {
                 // The node was asked to stay, was removed, or could not write the entry because its disk was full.
                 self.departure.step = Step::Staying;
                 self.accept_local_changes();
-                self.apply_membership(now);
+
+                // If the cluster's first entries were rolled back, its view must remain that of the initial list.
+                if self.replica.store.members.has_entries() {
+                    self.apply_membership(now);
+                }
             }
             Step::HandingOver(since) => self.announce_departure_if_handed_over(since, now),
             // The entry was rolled back because the disk was full, or a member was asked to keep this node.

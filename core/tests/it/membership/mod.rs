@@ -6,6 +6,7 @@ mod departure;
 mod handover;
 mod large;
 mod memory;
+mod rollback;
 mod turnover;
 
 use rumormill_core::storage::{Heap, Limits, Storage as _};
