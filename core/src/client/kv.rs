@@ -1,4 +1,4 @@
-//! The key-value store: `write`, `kv_read`, `kv_merge`, `kv_delete`.
+//! The key-value store: `write`, `kv_read`, `read` with a key, `kv_merge`, `kv_delete`.
 
 use super::answer::{Source, write_body};
 use super::operation::{Operation, execute};
@@ -15,6 +15,13 @@ use crate::replicated::{LwwMap, Needs};
 use crate::storage::Buf;
 use crate::wire::{BadField, Key, Message, Out, Pairs, Scalar, Str, Token, Why};
 
+/// The two requests that read a key. Their replies differ only in the type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadRequest {
+    KvRead,
+    Read,
+}
+
 /// Replies to requests on the key-value store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
@@ -28,13 +35,13 @@ pub enum Answer {
         /// The timestamp of the deletion.
         stamp_us: u64,
     },
-    /// `kv_read_ok`, from this slot of the store
-    Read(u32),
+    /// `kv_read_ok` or `read_ok`, from this slot of the store
+    Read(ReadRequest, u32),
     /// `kv_merge_ok`, with the number of changed keys
     Updated(u64),
     /// `txn_ok`, from the payload
     Txn,
-    /// `kv_read_ok` for the counter of a typed key, from the payload
+    /// `kv_read_ok` or `read_ok` for the counter of a typed key, from the payload
     #[cfg(feature = "alloc")]
     ReadCounter,
 }
@@ -44,14 +51,14 @@ impl Answer {
         match self {
             Self::Written { stamp_us } => write_body!(out, "write_ok", { "ts" => out.seconds(stamp_us) }),
             Self::Deleted { stamp_us } => write_body!(out, "kv_delete_ok", { "ts" => out.seconds(stamp_us) }),
-            Self::Read(at) => {
+            Self::Read(request, at) => {
                 let slot = source.engine.replica.store.map.shown(at);
                 debug_assert!(
                     slot.is_some(),
                     "the value that the handler found must still exist when the reply is polled"
                 );
                 let Some((key, value, stamp_us)) = slot else { return };
-                write_kv_read_ok(out, key, value, stamp_us);
+                write_read_ok(out, request, key, value, stamp_us);
             }
             #[cfg(feature = "alloc")]
             Self::ReadCounter => out.raw(&source.protocol.payload),
@@ -62,8 +69,12 @@ impl Answer {
 }
 
 #[inline(always)]
-fn write_kv_read_ok<W: Sink>(out: &mut Out<'_, W>, key: Value<'_>, value: Value<'_>, stamp_us: u64) {
-    write_body!(out, "kv_read_ok", {
+fn write_read_ok<W: Sink>(out: &mut Out<'_, W>, request: ReadRequest, key: Value<'_>, value: Value<'_>, stamp_us: u64) {
+    // A body starts with its type, so this prefix makes it `kv_read_ok`.
+    if request == ReadRequest::KvRead {
+        out.str("kv_");
+    }
+    write_body!(out, "read_ok", {
         "key" => out.value(key),
         "value" => out.value(value),
         "ts" => out.seconds(stamp_us),
@@ -142,6 +153,7 @@ impl<S: Application> ClientProtocol<S> {
     pub(super) fn kv_read(
         &mut self,
         message: &Message<'_>,
+        request: ReadRequest,
         cx: &mut Context<'_, S>,
         [for_key, ..]: &mut Strings<S>,
     ) -> Answered {
@@ -153,24 +165,24 @@ impl<S: Application> ClientProtocol<S> {
         match cx.engine.untyped_keyspace_value(key) {
             Untyped::Root => {}
             Untyped::Other => return Err(super::OperationError::WRONG_TYPE.problem),
-            Untyped::Counter(total, stamp_us) => return self.render_keyspace_counter(key, total, stamp_us),
+            Untyped::Counter(total, stamp_us) => return self.render_keyspace_counter(request, key, total, stamp_us),
         }
 
         match slot {
-            Some(at) if cx.engine.replica.store.map.shown(at).is_some() => Ok(Answer::Read(at).into()),
+            Some(at) if cx.engine.replica.store.map.shown(at).is_some() => Ok(Answer::Read(request, at).into()),
             Some(_) | None => Err(Problem::KeyNotFound),
         }
     }
 
-    /// Writes `kv_read_ok` to the payload, because a counter's total has no slot to render the reply from.
+    /// Writes the reply to the payload, because a counter's total has no slot to render the reply from.
     #[cfg(feature = "alloc")]
-    fn render_keyspace_counter(&mut self, key: Value<'_>, total: i64, stamp_us: u64) -> Answered {
+    fn render_keyspace_counter(&mut self, request: ReadRequest, key: Value<'_>, total: i64, stamp_us: u64) -> Answered {
         self.payload.clear();
         let too_long = Why::TooLong { max: self.payload.limit(), unit: "bytes" };
 
         let mut sink = PayloadSink(&mut self.payload);
         let mut out = Out::new(&mut sink);
-        write_kv_read_ok(&mut out, key, Value::Int(total), stamp_us);
+        write_read_ok(&mut out, request, key, Value::Int(total), stamp_us);
         out.finish().map_err(|_| BadField { key: Key::Key, why: too_long })?;
 
         Ok(Answer::ReadCounter.into())

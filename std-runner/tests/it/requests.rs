@@ -939,3 +939,34 @@ fn the_same_input_produces_the_same_bytes() {
     };
     assert_eq!(incarnation(), incarnation());
 }
+
+#[test]
+fn a_read_with_a_key_returns_its_value_and_counts_as_a_read() {
+    for options in [&[][..], &["--workload", "kv"]] {
+        let mut node = Node::start(1, options);
+        node.ask(r#""type":"bench_write","key":"x","value":"v1""#);
+
+        let reply = node.ask(r#""type":"read","key":"x""#);
+        assert_eq!((reply.kind(), reply.string("value")), ("read_ok", "v1"));
+        node.expect_error(r#""type":"read","key":"y""#, 20, &[]);
+        assert_eq!(node.ask(r#""type":"bench_stats""#).integer("reads"), 2);
+
+        let expected = node.ask(r#""type":"kv_read","key":"x""#);
+        assert_eq!((reply.keys(), reply.raw("ts")), (expected.keys(), expected.raw("ts")));
+    }
+}
+
+#[test]
+fn other_workloads_ignore_the_key_of_a_read() {
+    let read = r#""type":"read","key":"x""#;
+    assert_eq!(Node::start(1, &["--workload", "g-counter"]).ask(read).integer("value"), 0);
+    assert_eq!(Node::start(1, &[]).ask(r#""type":"read","key":null"#).raw("messages"), "[]");
+
+    let mut node = Node::start(1, &[]);
+    node.ask(r#""type":"add","delta":3"#);
+    assert_eq!(node.ask(read).integer("value"), 3);
+
+    let mut node = Node::start(2, &[]);
+    node.send(r#"{"src":"n2","dest":"n1","body":{"type":"gossip","value":42}}"#);
+    assert_eq!(node.ask(read).raw("messages"), "[42]");
+}
