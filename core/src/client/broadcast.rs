@@ -5,7 +5,7 @@ use super::{
     Answered, Application, ClientProtocol, Context, Done, Problem, Shape, Strings, check_text_limit, decode_value,
 };
 use crate::causality::{Arg, Entry};
-use crate::id::Value;
+use crate::id::{NodeIndex, Value};
 use crate::output::Sink;
 use crate::replicated::Bound;
 use crate::storage::Text;
@@ -72,7 +72,10 @@ fn write_values<S: Application, W: Sink>(out: &mut Out<'_, W>, source: &Source<'
 impl<S: Application> ClientProtocol<S> {
     #[inline(always)]
     pub(super) fn broadcast(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
-        insert(message, Key::Message, cx)?;
+        match message.src.as_ref().and_then(|src| cx.engine.requesting_peer(src)) {
+            Some(peer) => insert_from_peer(message, peer, cx)?,
+            None => insert(message, Key::Message, cx)?,
+        }
         self.acknowledge_broadcast(cx)
     }
 
@@ -114,6 +117,21 @@ fn insert_text<S: Application>(message: &Message<'_>, key: Key, cx: &mut Context
     cx.with_scratch(|cx, [scratch, ..]| {
         let value = decode_value(&scalar, key, &cx.engine.limits, scratch)?;
         cx.apply(&Entry::bare(value.into()), key)
+    })
+}
+
+/// Adds the value that a node of another implementation passes on as a `broadcast`.
+#[cold]
+fn insert_from_peer<S: Application>(
+    message: &Message<'_>,
+    peer: NodeIndex,
+    cx: &mut Context<'_, S>,
+) -> Result<(), Problem> {
+    let scalar = message.scalar(Key::Message)?;
+    cx.with_scratch(|cx, [scratch, ..]| {
+        let value = decode_value(&scalar, Key::Message, &cx.engine.limits, scratch)?;
+        let applied = cx.engine.apply_peer_request(cx.now, peer, &Entry::bare(value.into()));
+        applied.map_err(|error| cx.translate_error(error, Key::Message))
     })
 }
 

@@ -84,7 +84,7 @@ impl<S: Application> Context<'_, S> {
 
     /// Translates a rejected change into the client's error. `key` is the request's field that the error names.
     #[cold]
-    fn translate_error(&self, error: WriteError, key: Key) -> Problem {
+    pub(super) fn translate_error(&self, error: WriteError, key: Key) -> Problem {
         match error.as_released() {
             Refused::Full(bound) => Problem::Full(bound),
             Refused::ClockAhead => {

@@ -170,6 +170,10 @@ impl<S: Product> Engine<S> {
     pub(crate) fn on_accepted(&mut self, accepted: Accepted, source: Option<NodeIndex>, now: Instant) {
         if !self.replica.is_staging() {
             self.announce(accepted, source, now);
+        } else if let Some(peer) = source
+            && let Some(sources) = self.staged_sources.as_deref_mut()
+        {
+            sources.record(self.replica.staged_index(), peer);
         }
     }
 

@@ -10,7 +10,7 @@ use crate::causality::{Arg, Entry, Row};
 use crate::gossip::Reached;
 use crate::id::{Id, NodeIndex};
 use crate::output::Sink;
-use crate::replicated::{Lane, Outcome, Product, Replica, Replicated as _, Sign};
+use crate::replicated::{Lane, Outcome, Product, Replica, Replicated as _, Sign, WriteError};
 use crate::storage::Scratch as _;
 use crate::time::Now;
 use crate::wire::gossip::{Foreign, Form, Writer};
@@ -25,6 +25,34 @@ impl<S: Product> Engine<S> {
 
         self.read_foreign(now, from, message);
         self.end_message(now, from);
+        Ok(())
+    }
+
+    /// The peer that has sent a request, or `None` if `src` is a client.
+    #[inline(always)]
+    pub(crate) fn requesting_peer(&self, src: &Str<'_>) -> Option<NodeIndex> {
+        if self.replica.causality.members.may_contain(src.raw()) { self.find_escaped_peer(src) } else { None }
+    }
+
+    #[cold]
+    fn find_escaped_peer(&self, src: &Str<'_>) -> Option<NodeIndex> {
+        self.peer(src.unescape(&mut Id::new())?)
+    }
+
+    /// Makes the change that a peer has requested as if it were a client. The change is not pushed back to that peer.
+    ///
+    /// # Errors
+    /// The change was rejected, and nothing changed.
+    pub(crate) fn apply_peer_request(
+        &mut self,
+        now: Now,
+        from: NodeIndex,
+        entry: &Entry<'_>,
+    ) -> Result<(), WriteError> {
+        if let Some(accepted) = self.apply(entry, now.at)? {
+            self.on_accepted(accepted, Some(from), now.at);
+        }
+        self.gossip.mark_heard(from, now.at);
         Ok(())
     }
 

@@ -36,6 +36,7 @@ mod reads;
 mod receive;
 mod reclaim;
 mod send;
+mod staged_sources;
 
 #[cfg(feature = "alloc")]
 extern crate alloc;
@@ -70,6 +71,7 @@ pub use reads::StaleReads;
 pub(crate) use receive::Stranger;
 pub use reclaim::Expiry;
 use reclaim::Level0;
+use staged_sources::StagedSources;
 
 /// Retry interval for an incarnation change that has to wait for the batch in flight.
 const INCARNATION_RETRY_INTERVAL_MS: u64 = 10;
@@ -88,6 +90,8 @@ pub struct Engine<S: Product> {
     pub(crate) gossip: Gossip<S>,
     /// Tracks what is on disk; `None` without a disk.
     pub(crate) journal: Option<S::Durable<Journal<S>>>,
+    /// Present on the heap with a disk.
+    staged_sources: Option<S::Chosen<StagedSources<S>>>,
     pub(crate) stats: Stats,
     pub(crate) full_tables: FullTables,
     /// Stale-read tracking; `None` on storage without clients.
@@ -140,6 +144,7 @@ impl<S: Product> Engine<S> {
             stats: Stats::default(),
             full_tables: FullTables::default(),
             journal: None,
+            staged_sources: None,
             departure: Departure::default(),
             first_tag: None,
             settled: false,
@@ -182,6 +187,7 @@ impl<S: Product> Engine<S> {
         if config.durable {
             self.replica.stage_changes(&self.limits);
             self.journal = S::Durable::new(Journal::new(&table_limits));
+            self.staged_sources = S::Chosen::new(StagedSources::new(&table_limits));
         }
 
         self.config = config;

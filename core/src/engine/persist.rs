@@ -3,7 +3,7 @@
 //! *Durable, then visible.* A local change is staged, written by the driver, and merged into the state when the driver
 //! confirms the write. Only then is it gossiped. An unconfirmed change is never visible.
 
-use super::{Engine, KeyspaceState, NO_SOURCE_PEER};
+use super::{Engine, KeyspaceState};
 use crate::gossip::DotRange;
 use crate::journal::{Batch, Journal};
 use crate::output::{Sink, SinkFull, Timer, Wakeup};
@@ -87,7 +87,12 @@ impl<S: Product> Engine<S> {
                 self.restore_keyspace_deadline(dot);
                 self.replica.store.map.follow_commit_in_keyspace(dot);
             }
-            self.announce(Accepted { dot, lane }, NO_SOURCE_PEER, now);
+
+            let source = self.staged_sources.as_deref().and_then(|sources| sources.get(self.replica.commit_index()));
+            self.announce(Accepted { dot, lane }, source, now);
+        }
+        if let Some(sources) = self.staged_sources.as_deref_mut() {
+            sources.drop_up_to(self.replica.commit_index());
         }
 
         let Self { journal, replica, .. } = self;

@@ -3,7 +3,7 @@
 use super::hash::{hash_bytes, mix2};
 use super::sort::heap_sort;
 use super::{NodeIndex, Ranks, json_len};
-use crate::storage::{Buf, INCARNATION_MAX, Storage};
+use crate::storage::{Buf, INCARNATION_MAX, Part as _, Storage};
 
 /// Why a list of node ids was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +38,14 @@ pub struct Members<S: Storage> {
     id_bytes: usize,
     me: NodeIndex,
     fingerprint: u32,
+    /// The union of [`initial_bit`] over all ids. `None` on fixed storage.
+    initials: Option<S::Chosen<u64>>,
+}
+
+/// One bit that depends on the first byte of an id.
+#[inline(always)]
+fn initial_bit(id: &[u8]) -> u64 {
+    id.first().map_or(0, |initial| 1 << (initial % 64))
 }
 
 impl<S: Storage> core::fmt::Debug for Members<S> {
@@ -60,6 +68,8 @@ impl<S: Storage> Members<S> {
             id_bytes,
             me: NodeIndex(0),
             fingerprint: 0,
+            // An id in JSON can start with an escape, which may stand for any character.
+            initials: S::Chosen::new(initial_bit(b"\\")),
         }
     }
 
@@ -94,6 +104,10 @@ impl<S: Storage> Members<S> {
         let span = Span { start: self.bytes.len() as u32, len: id.len() as u16 };
         if !self.bytes.extend_all(id.as_bytes()) || self.spans.push(span).is_err() {
             return Err(NotACluster::TooMany);
+        }
+
+        if let Some(initials) = self.initials.as_deref_mut() {
+            *initials |= initial_bit(id.as_bytes());
         }
         Ok(())
     }
@@ -201,6 +215,12 @@ impl<S: Storage> Members<S> {
     /// The ids of all known nodes, in index order.
     pub fn all(&self) -> impl Iterator<Item = &str> {
         (0..self.known()).map(|at| self.id(NodeIndex(at as u32)))
+    }
+
+    /// False only if no node has this id, given in JSON without quotes. It spares most clients a lookup. O(1).
+    #[inline(always)]
+    pub(crate) fn may_contain(&self, json_id: &[u8]) -> bool {
+        self.initials.as_deref().is_none_or(|initials| initials & initial_bit(json_id) != 0)
     }
 
     /// Looks up a node by id, whether or not it is a member.

@@ -79,6 +79,22 @@ fn piped_gossip_does_not_return_to_its_source() {
 }
 
 #[test]
+fn the_broadcast_of_a_member_is_acknowledged_and_does_not_return_to_it() {
+    let directory = format!("{}/member-broadcast", env!("CARGO_TARGET_TMPDIR"));
+    for disk in [&[][..], &["--data-dir", &directory]] {
+        for (members, expected) in [(2, &[][..]), (3, &["n3"])] {
+            let _ = std::fs::remove_dir_all(&directory);
+            let mut node = Node::start(members, &[&NO_TIMERS, disk].concat());
+            node.send(r#"{"src":"n2","dest":"n1","body":{"type":"broadcast","msg_id":7,"message":"news"}}"#);
+
+            let lines = finish(node).rest;
+            assert_eq!(receivers(&lines, "broadcast_ok"), ["n2"]);
+            assert_eq!(receivers(&lines, "news"), expected, "{disk:?}");
+        }
+    }
+}
+
+#[test]
 fn a_pending_push_goes_out_and_is_repeated_to_running_peers() {
     let mut node = with_running_peer();
     node.ask(r#""type":"broadcast","message":"second""#);
