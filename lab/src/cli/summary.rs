@@ -68,6 +68,7 @@ impl RunSummary {
         let is_limit = |found: &Diagnostic| {
             found.rule == DELETED_DURING_TURNOVER
                 || is_split && may_follow_from_a_split(found)
+                || done.trace.journeys.has_repeated_incarnation && may_follow_from_a_repeated_incarnation(found)
                 || full_stores::explain(done, found.rule)
         };
         Self {
@@ -112,6 +113,12 @@ impl RunSummary {
 /// Groups that do not know each other miss each other's writes, and keep probing the members that have departed.
 fn may_follow_from_a_split(found: &Diagnostic) -> bool {
     !["protocol", "phantom", "monotonic", "storm"].contains(&found.checker) && found.rule != "returned-members"
+}
+
+/// Two processes with one incarnation generate the same ids, and the changes of one can hide those of the other. The
+/// nodes must still agree and go quiet.
+fn may_follow_from_a_repeated_incarnation(found: &Diagnostic) -> bool {
+    !["protocol", "phantom", "storm", "silence"].contains(&found.checker) && found.rule != "different-memory"
 }
 
 /// Whether a run is counted.
@@ -190,7 +197,7 @@ pub(super) fn summary(summaries: &[RunSummary], took: f64) -> String {
         // Writing to a string cannot fail.
         let _ = writeln!(
             text,
-            "{limits} of the invalid runs met a documented limit of hurried membership changes or full stores"
+            "{limits} of the invalid runs met a documented limit of membership changes, stopped clocks or full stores"
         );
     }
     let mut table = comfy_table::Table::new();

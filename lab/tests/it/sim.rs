@@ -433,3 +433,15 @@ fn small_store_with_a_disk_evicts_with_every_seed() {
         assert!(!wrong(&judgement).contains(&"capacity"), "seed {seed}: {:#?}", judgement.findings);
     }
 }
+
+#[test]
+fn two_replacements_under_a_stopped_clock_are_a_documented_limit() {
+    let schedule = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("stopped-clock.schedule");
+    std::fs::write(schedule, "1 clock n1 rate 0\n2 replace n1\n4 replace n1\n").unwrap();
+    let command =
+        "sim -w unique-ids --node-count 3 --rate 10 --time-limit 6 --seeds 2 --schedule stopped-clock.schedule";
+
+    let (status, out, err) = crate::cli::lab(&command.split(' ').collect::<Vec<_>>());
+    assert_eq!(status, Some(1), "{out}{err}");
+    assert!(out.contains("2 of the invalid runs met a documented limit"), "{out}");
+}
