@@ -10,7 +10,10 @@ use super::Replica;
 /// The step of a readmission that is waiting for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Readmission {
-    Removing,
+    /// The removal has this index among the staged changes.
+    Removing {
+        staged_index: u64,
+    },
     Admitting,
 }
 
@@ -39,7 +42,8 @@ impl Replica {
         if is_member && known_incarnation.is_some_and(|known| known < incarnation) {
             tracing::info!("{peer} has restarted without its data and is rejoining");
             member.expel(now, peer).map_err(|why| why.to_string())?;
-            self.readmissions.insert(Arc::clone(peer), Readmission::Removing);
+            let staged_index = member.replica().staged_index();
+            self.readmissions.insert(Arc::clone(peer), Readmission::Removing { staged_index });
             return Ok(());
         }
         match member.admit_session(now, peer, incarnation) {
@@ -60,7 +64,14 @@ impl Replica {
             return;
         }
         for (peer, mut step) in std::mem::take(&mut self.readmissions) {
-            if step == Readmission::Removing && !self.is_member(&peer) {
+            // The peer asks again if it is still running. Waiting on would undo its next real removal.
+            if let Readmission::Removing { staged_index } = step
+                && self.node.member().is_some_and(|member| member.replica().is_undone(staged_index))
+            {
+                continue;
+            }
+
+            if matches!(step, Readmission::Removing { .. }) && !self.is_member(&peer) {
                 if let Some(Err(why)) = self.node.member_mut().map(|member| member.admit(now, &peer)) {
                     tracing::warn!("{peer} cannot rejoin: {why}");
                     continue;

@@ -316,6 +316,34 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_readmission_that_a_full_disk_rolls_back_does_not_undo_a_later_removal() {
+        let members = ["n1", "n2", "n3"];
+        let mut replica = replica("n2", &members, Strategy::Relay);
+        let mut now = replica.clock.now();
+        let save = |replica: &mut Replica, now| {
+            while let Some(batch) = replica.node.poll_persist(now, &mut Vec::new()).unwrap() {
+                replica.node.handle_persisted(now, batch.number);
+                replica.continue_readmissions(now);
+            }
+        };
+        replica.node = Node::new(rumormill_core::Config { durable: true, ..Default::default() }).unwrap();
+        replica.node.recover("n2", members).unwrap().finish(now).unwrap();
+        let earlier = br#"{"src":"n3","dest":"n2","body":{"type":"gossip","inc":5,"digest":{}}}"#;
+        replica.node.handle_line(now, earlier).unwrap();
+        save(&mut replica, now);
+
+        replica.admit(&"n3".into(), 6, now).unwrap();
+        let batch = replica.node.poll_persist(now, &mut Vec::new()).unwrap().unwrap();
+        replica.node.handle_disk_full(now, batch.number);
+        now.at = now.at.plus_ms(2_000);
+        save(&mut replica, now);
+
+        replica.node.member_mut().unwrap().expel(now, "n3").unwrap();
+        save(&mut replica, now);
+        assert_eq!(Vec::from_iter(replica.node.member().unwrap().members()), ["n1", "n2"]);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn only_current_buffered_messages_are_sent_on_connect() {
         let mut replica = replica("n1", &["n1", "n2"], Strategy::Rumor);
         let frontiers = |replica: &mut Replica| {
