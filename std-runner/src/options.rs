@@ -32,8 +32,7 @@ pub struct Options {
     #[arg(short, long, env = "RUMORMILL_STRATEGY", value_parser = strategy_parser())]
     strategy: Option<Strategy>,
 
-    /// Preset for strategy and interval; --strategy and --gossip-interval-ms override it. Figures are for 25 nodes, 100
-    /// ms apart, and a total of 50 writes per second
+    /// Preset for strategy and interval; --strategy and --gossip-interval-ms override it
     #[arg(short, long, env = "RUMORMILL_PROFILE", value_enum)]
     profile: Option<Preset>,
 
