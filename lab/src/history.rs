@@ -1,5 +1,6 @@
 //! The client history: one record per operation.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::Serialize;
@@ -283,6 +284,19 @@ impl History {
     /// The operations that statistics include: those of the main phase and the final reads.
     pub fn counted(&self) -> impl Iterator<Item = &Op> {
         self.ops.iter().filter(|op| op.phase != Phase::Inspection)
+    }
+
+    /// The first final read of each node that answered none, in order of the nodes. The lab's inspection counts too.
+    pub(crate) fn unanswered_final_reads(&self, is_read: impl Fn(&Call) -> bool) -> Vec<&Op> {
+        let mut first_reads = BTreeMap::new();
+        let mut answering = BTreeSet::new();
+        for read in self.ops.iter().filter(|op| op.phase != Phase::Main && is_read(&op.call)) {
+            first_reads.entry(read.node).or_insert(read);
+            if read.answer().is_some() {
+                answering.insert(read.node);
+            }
+        }
+        first_reads.into_values().filter(|read| !answering.contains(&read.node)).collect()
     }
 }
 

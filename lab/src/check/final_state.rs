@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use super::view::View;
 use super::words::{count, examples};
 use super::{Checker, Found};
-use crate::diagnostic::{Event, Evidence, Example};
+use crate::diagnostic::{Diagnostic, Event, Evidence, Example};
 use crate::history::{Call, Op};
+use crate::judgement::Validity;
 
 /// The maximum number of nodes whose last write of a key is evidence.
 const MAX_WRITERS: usize = 5;
@@ -28,32 +29,30 @@ pub(crate) fn common(view: &View<'_>, is_read: impl Fn(&Call) -> bool, found: &m
         let message = format!("In the end {n} had a different state from the first{hint}: {list}.");
         found.note("different-memory", view.final_validity(), message);
     }
-    silent(view, is_read, found);
-}
 
-/// Reports nodes that answered none of their final reads.
-fn silent(view: &View<'_>, is_read: impl Fn(&Call) -> bool, found: &mut Found) {
-    let mut answered: BTreeMap<usize, bool> = BTreeMap::new();
-    for op in view.closing().filter(|op| is_read(&op.call)) {
-        *answered.entry(op.node).or_default() |= op.answer().is_some();
-    }
-    let silent: Vec<Example> = answered
-        .iter()
-        .filter(|&(&node, &answered)| !answered && view.uptime.alive_at_end(node))
-        .filter_map(|(&node, _)| view.closing().find(|op| op.node == node && is_read(&op.call)))
-        .map(|read| {
-            let (evidence, cause) = view.failed(read);
-            Example { text: view.node(read.node), evidence, cause }
-        })
-        .collect();
-    if !silent.is_empty() {
-        let n = count(silent.len(), "node");
-        found
-            .invalid("silent-nodes", format!("{n} answered no final read after all faults had ended"))
-            .examples(silent);
-    } else if !answered.values().any(|&answered| answered) {
+    let is_any_answered = view.closing().any(|op| is_read(&op.call) && op.answer().is_some());
+    if let Some(failure) = silent_nodes(view, is_read) {
+        found.diagnostics.push(failure);
+    } else if !is_any_answered {
         found.unknown("no-final-read", "No final read was answered, so the final state is unknown.".to_owned());
     }
+}
+
+/// The failure of running nodes that answered none of their final reads.
+pub(crate) fn silent_nodes(view: &View<'_>, is_read: impl Fn(&Call) -> bool) -> Option<Diagnostic> {
+    let mut reads = view.history.unanswered_final_reads(is_read);
+    reads.retain(|read| view.uptime.alive_at_end(read.node));
+    if reads.is_empty() {
+        return None;
+    }
+
+    let symptom = format!("{} answered no final read after all faults had ended", count(reads.len(), "node"));
+    let mut failure = Diagnostic::new(Diagnostic::SILENT_NODES, Validity::Invalid, symptom);
+    failure.examples(reads.into_iter().map(|read| {
+        let (evidence, cause) = view.failed(read);
+        Example { text: view.node(read.node), evidence, cause }
+    }));
+    Some(failure)
 }
 
 /// Returns the parts of a finding: a description of each key on which nodes disagree, the number of these keys, and a

@@ -86,6 +86,8 @@ impl Example {
 impl Diagnostic {
     /// The rule for nodes that send so many messages that they delay everything else.
     pub(crate) const FLOOD: &str = "flood";
+    /// The rule for running nodes that answer no final read.
+    pub(crate) const SILENT_NODES: &str = "silent-nodes";
 
     /// The judge fills in the checker.
     pub(crate) fn new(rule: &'static str, validity: Validity, symptom: String) -> Self {

@@ -1,6 +1,8 @@
 //! Determines which Gossip Glomers challenges a run matches, and whether it passed them.
 
 mod failure;
+#[cfg(test)]
+mod verdict_tests;
 
 use super::limits::{Limit, limits};
 use super::text::{cut_at_word, printable, ratio, seconds};

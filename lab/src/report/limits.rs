@@ -2,6 +2,7 @@
 
 use super::text::{grouped, ms, plural, ratio, seconds};
 use super::{Run, Tuning};
+use crate::history::Call;
 use crate::judgement::Validity;
 use crate::settings::{FaultKind, LatencyDist, SECOND, Workload};
 
@@ -139,8 +140,10 @@ fn broadcast(run: &Run<'_>) -> Vec<Limit> {
     let mut cut = quiet.clone();
     quiet.extend(other_faults(run, &[]));
     cut.extend(other_faults(run, &[FaultKind::Partition]));
+    let all_answer = run.history.unanswered_final_reads(|call| *call == Call::Read).is_empty();
     let timed = |name: &'static str, messages: (f64, bool), median, max| {
-        let valid = if name.starts_with("Gossip Glomers") { maelstrom_failure(run).is_none() } else { valid };
+        let valid =
+            if name.starts_with("Gossip Glomers") { all_answer && maelstrom_failure(run).is_none() } else { valid };
         let parts = vec![cost(run, messages), stable(run, "median", median), stable(run, "max", max)];
         Limit::new(name, &quiet, valid, parts)
     };

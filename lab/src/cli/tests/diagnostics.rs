@@ -83,3 +83,11 @@ fn without_a_cause_the_first_timeout_is_shown() {
         assert_contains(&output, &["without 0", "→ n0 broadcast 3 no reply in time; first of "]);
     }
 }
+
+#[test]
+fn nodes_that_hang_fail_a_challenge() {
+    let hangs = FLOOD.replace("    me, body =", "    if len(seen) >= 10: continue\n    me, body =");
+    let (status, output) = run_with_status("hangs", "challenge 3b", &hangs);
+    assert_eq!(status, ExitCode::from(1), "{output}");
+    assert_contains(&one_line(&output), &["3b: not passed", "5 nodes answered no final read"]);
+}

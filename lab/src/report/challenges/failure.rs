@@ -36,15 +36,23 @@ impl Failure {
     }
 }
 
+/// The failure of running nodes that answered no final read.
+fn silent_nodes<'a>(run: &'a Report<'_>) -> Option<&'a Diagnostic> {
+    run.diagnostics.iter().find(|found| found.rule == Diagnostic::SILENT_NODES && found.validity == Validity::Invalid)
+}
+
 impl Challenge {
-    /// The verdict on a run that floods the lab, breaks one of Maelstrom's rules, or misses a limit.
+    /// The verdict on a run that floods the lab, breaks one of Maelstrom's rules, hangs, or misses a limit.
     pub(crate) fn failure(&self, run: &Report<'_>) -> Option<Failure> {
         if let Some(flood) = run.diagnostics.iter().find(|found| found.is_harmful_flood()) {
             let (diagnostic, reason) = (flood.clone(), flood.symptom.clone());
             return Some(Failure { validity: Validity::Invalid, is_overloaded: false, diagnostic, reason });
         }
         let mut is_overloaded = run.diagnostics.iter().any(|found| found.checker == Finding::MACHINE);
-        let (validity, reason, diagnostic) = if let Some((validity, broken)) = maelstrom_failure(run) {
+        let fails_maelstrom = matches!(maelstrom_failure(run), Some((Validity::Invalid, _)));
+        let (validity, reason, diagnostic) = if !fails_maelstrom && let Some(silent) = silent_nodes(run) {
+            (Validity::Invalid, silent.details.clone(), silent.clone())
+        } else if let Some((validity, broken)) = maelstrom_failure(run) {
             let diagnostic = match broken {
                 Broken::Finding(at) => run.diagnostics[at].clone(),
                 Broken::Incomplete => Diagnostic::new("incomplete", validity, "The run is incomplete.".to_owned()),
@@ -101,7 +109,7 @@ impl Challenge {
         {
             return false;
         }
-        if maelstrom_failure(run).is_none() {
+        if maelstrom_failure(run).is_none() && silent_nodes(run).is_none() {
             // The first part of a limit is the cost per operation, which rises if clients miss their rate.
             return self.limit(run).is_some_and(|limit| limit.parts[0].is_met)
                 || !judgement.passed.contains(&"throughput");

@@ -27,7 +27,7 @@ use super::data_type::{Calls, DataType, Effect, Wrong};
 use super::fields::Fields;
 use crate::check::explain::Explanation;
 use crate::check::words::count;
-use crate::check::{Checker, Found};
+use crate::check::{Checker, Found, final_state};
 use crate::diagnostic::Example;
 use crate::history::{Answer, Call};
 use crate::settings::{Settings, ValueKind};
@@ -142,6 +142,14 @@ fn check(view: &crate::check::view::View<'_>) -> Found {
     {
         first.details += &format!(" {}", example.text);
         first.show(example);
+    }
+
+    // The other nodes may return every message, so a node that hangs need not cause an anomaly.
+    if view.settings.faults.has_only_partitions()
+        && let Some(mut failure) = final_state::silent_nodes(view, |call| matches!(call, Call::Poll(_)))
+    {
+        failure.lab_only();
+        found.diagnostics.push(failure);
     }
     advice::check(&records, &mut found);
     found
