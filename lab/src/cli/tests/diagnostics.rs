@@ -91,3 +91,9 @@ fn nodes_that_hang_fail_a_challenge() {
     assert_eq!(status, ExitCode::from(1), "{output}");
     assert_contains(&one_line(&output), &["3b: not passed", "5 nodes answered no final read"]);
 }
+
+#[test]
+fn the_advice_to_resend_also_helps_a_node_whose_retry_loop_is_stuck() {
+    let advice = ["Resend on a timer", "give each request a timeout", "has acknowledged that value."];
+    assert!(fails("no_retry", "challenge 3c", &advice) <= 25);
+}

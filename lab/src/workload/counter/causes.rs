@@ -66,8 +66,8 @@ fn dropped(view: &View<'_>, read: &Op, shortfall: i128) -> Option<Explanation> {
     let &(op, _, message) = dropped.last()?;
     let evidence = Evidence::default().with([Event::Logged(message)]).ops([op.index]);
     let cause = format!(
-        "{} is missing {shortfall}, which is the sum of the {} whose messages to it were dropped. Resend until the \
-         peer acknowledges, or send each node's total periodically.",
+        "{} is missing {shortfall}, which is the sum of the {} whose messages to it were dropped. Resend each after \
+         a timeout until the peer acknowledges it, or send each node's total periodically.",
         view.node(read.node),
         count(dropped.len(), "increment")
     );

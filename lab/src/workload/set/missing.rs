@@ -87,7 +87,8 @@ fn follow(view: &View<'_>, learning: &Learning, node: usize, value: i64, read: O
     let heal = heal.filter(|_| drops.iter().all(|(_, end)| *end == End::Cut));
     let attempts = drops.iter().rev().take(MAX_ATTEMPTS).map(|(message, _)| Event::Message(*message));
     let cause = format!(
-        "no node sent {value} to {} again after the heal. Resend a value until the peer acknowledges it.",
+        "no node sent {value} to {} again after the heal. Resend on a timer, give each request a timeout, and stop \
+         only when the peer has acknowledged that value.",
         view.node(last.to as usize)
     );
     let evidence = evidence.with(heal.map(Event::Fault)).with(attempts).with(route(last.from as usize));
