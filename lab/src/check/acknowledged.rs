@@ -1,9 +1,9 @@
 //! Checks that each kind of request succeeds. A run without any acknowledged operation cannot be judged otherwise.
 
 use super::Found;
-use super::unanswered::{Unanswered, unanswered};
+use super::unanswered::{NOT_SUPPORTED, Unanswered, unanswered};
 use super::view::View;
-use crate::history::Phase;
+use crate::history::{Outcome, Phase};
 use crate::trace::Misdeed;
 
 pub(crate) fn check(view: &View<'_>) -> Found {
@@ -16,7 +16,10 @@ pub(crate) fn check(view: &View<'_>) -> Found {
         let failure = found
             .invalid("never-succeeds", format!("No `{kind}` succeeded: {mistake}. The first went to {node} at {at}."));
         (failure.evidence, failure.cause) = violation.map_or_else(|| view.failed(first), |at| view.violation(at));
-        if violation.is_none() {
+        // Any other error comes from a handler that exists, and says nothing about the format of its replies.
+        let may_lack_handler =
+            view.timed_out(first) || matches!(first.outcome, Outcome::Fail { code: NOT_SUPPORTED, .. });
+        if violation.is_none() && may_lack_handler {
             let keys = view.settings.workload.data_type().keys(&first.call);
             let keys: String = keys.iter().map(|key| format!(", `{key}`")).collect();
             failure.append(&format!(" The reply needs the type `{kind}_ok`{keys} and `in_reply_to`."));
@@ -43,7 +46,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
 #[cfg(test)]
 mod tests {
     use crate::check::testing::Run;
-    use crate::history::{Answer, Call};
+    use crate::history::{Answer, Call, Outcome};
     use crate::judgement::Validity;
     use crate::settings::Workload;
 
@@ -53,6 +56,24 @@ mod tests {
         run.info(0, 100, Call::Echo("a".into()));
         run.ok(0, 200, 201, Call::Echo("b".into()), Answer::Echo("b".into()));
         run.is_silent("acknowledged");
+    }
+
+    #[test]
+    fn the_format_of_the_reply_is_advised_only_if_a_handler_may_be_missing() {
+        for (outcome, completed_ms, is_advised) in [
+            (Outcome::Fail { code: 20, text: "key does not exist".into() }, 1, false),
+            (Outcome::Info { why: "error 13: crash".into() }, 1, false),
+            (Outcome::Fail { code: 10, text: "not supported".into() }, 1, true),
+            (Outcome::Info { why: "no reply".into() }, 5_000, true),
+        ] {
+            let mut run = Run::new(Workload::GCounter, 1);
+            run.trace.main_until_us *= 2;
+            run.op(0, 0, completed_ms, Call::Read, outcome);
+
+            let symptom = run.diagnostic("acknowledged").symptom;
+            assert!(symptom.starts_with("No `read` succeeded"), "{symptom}");
+            assert_eq!(symptom.contains("The reply needs"), is_advised, "{symptom}");
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ const MALFORMED_TIMEOUT_US: Micros = 2 * SECOND;
 const SUCCESS_TIMEOUT_US: Micros = 10 * SECOND;
 /// With this many operations, a trial has almost certainly tried both reads and writes.
 const TRIAL_OPERATIONS: usize = 20;
-const NOT_SUPPORTED: i64 = 10;
+pub(super) const NOT_SUPPORTED: i64 = 10;
 
 /// A kind of request that never succeeded.
 pub(super) struct Unanswered<'a> {
