@@ -80,6 +80,16 @@ def no_cas(_: str, body: Body) -> Task:
     return {"msgs": {}} if body["type"] == "poll" else {"offsets": {}}
 
 
+def no_append(_: str, body: Body) -> Task:
+    """Replaces the stored log, so every message gets offset 0."""
+    while body["type"] == "send":
+        log = (yield "lin-kv", {"type": "read", "key": body["key"]}).get("value", [])
+        swap = {"type": "cas", "key": body["key"], "from": log, "to": [body["msg"]], "create_if_not_exists": True}
+        if (yield "lin-kv", swap)["type"] == "cas_ok":
+            return {"offset": 0}
+    return {"msgs": {}} if body["type"] == "poll" else {"offsets": {}}
+
+
 def late_poll(_: str, body: Body) -> Body:
     """Starts a poll after its offset, and logs each request as Maelstrom's Go library does."""
     sys.stderr.write(f"2030/01/01 10:00:00 Received {json.dumps(body)}\n")

@@ -97,3 +97,9 @@ fn the_advice_to_resend_also_helps_a_node_whose_retry_loop_is_stuck() {
     let advice = ["Resend on a timer", "give each request a timeout", "has acknowledged that value."];
     assert!(fails("no_retry", "challenge 3c", &advice) <= 25);
 }
+
+#[test]
+fn a_reused_offset_is_shown_with_the_last_write_of_the_later_send() {
+    let parts = ["inconsistent-offsets", "→ lin-kv cas ", "from=[1] to=[2]", "last write"];
+    assert!(fails("no_append", "challenge 5a", &parts) <= 25);
+}

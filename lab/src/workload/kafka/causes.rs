@@ -8,6 +8,7 @@ use crate::diagnostic::{Event, Evidence, Example};
 use crate::history::{Answer, Call, Op};
 use crate::settings::SECOND;
 use crate::trace::log::{Logged, Party};
+use crate::trace::patterns::ServiceCall;
 
 /// Explains all anomalies if most polled pairs match an acknowledged `send` only in reverse.
 pub(super) fn swapped(records: &Records<'_>) -> Option<Example> {
@@ -52,9 +53,23 @@ pub(super) fn shared_offset(records: &Records<'_>, key: u64, offset: i64) -> Exp
     };
     let period = a.invoked_us.min(b.invoked_us)..=a.completed_us.max(b.completed_us);
     let found = records.view.lost_update(period, is_relevant);
-    let (more, cause) =
+    let (mut more, cause) =
         found.or_else(|| refused(records, b, key)).or_else(|| refused(records, a, key)).unwrap_or_default();
+
+    let later = if a.completed_us > b.completed_us { a } else { b };
+    if let Some(write) = last_write(records, later, key) {
+        more = more.noted(Event::Logged(write.request), "last write").with([Event::Logged(write.reply)]);
+    }
     (evidence.supported_by(more), cause.or_else(|| records.view.no_replication().filter(|_| a.node != b.node)))
+}
+
+/// The last `write` or `cas` that a node sent to a store while it handled `send`. Concurrent requests write too, so one
+/// that names the log is preferred.
+fn last_write(records: &Records<'_>, send: &Op, key: u64) -> Option<ServiceCall> {
+    let view = records.view;
+    let mut writes = view.trace.service_calls(view.settings, send.node, send.invoked_us..=send.completed_us);
+    writes.retain(|call| call.asked["type"] == "write" || call.asked["type"] == "cas");
+    writes.into_iter().max_by_key(|write| (names_key(&write.asked, key), write.request))
 }
 
 fn is_during(message: &Logged, op: &Op) -> bool {
