@@ -108,7 +108,7 @@ fn colour_is_opt_in_and_node_escapes_are_removed() {
     assert!(!screen(&sample.run(), 100, false).contains('\x1b'));
     let colourful = screen(&sample.run(), 100, true);
     assert!(colourful.starts_with("\x1b[1;31mINVALID\x1b[0m"));
-    assert!(!colourful.contains("\x1b[31m\\\"nowhere"));
+    assert!(!colourful.contains("\x1b[31m\"nowhere"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Integration tests of the lab, in one binary with a module for each subject.
 #![allow(clippy::unwrap_used)]
 
+mod campaigns;
 mod challenges;
 mod checkers;
 mod cli;

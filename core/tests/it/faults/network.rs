@@ -263,7 +263,7 @@ fn the_counter_keeps_its_tick_when_the_fanout_reaches_all_peers() {
 }
 
 #[test]
-fn frozen_or_jumping_time_is_harmless() {
+fn frozen_or_jumping_time_causes_no_panic() {
     let mut sim = Sim::new(3, 1, CALM, Config::default());
     sim.ask(0, r#""type":"broadcast","message":1"#);
     for at in 0..3 {
