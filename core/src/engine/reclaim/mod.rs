@@ -86,15 +86,20 @@ impl<S: Product> Engine<S> {
 
     /// Purges the tombstones that no member needs any more. O(1), plus O(log keys) per purged tombstone.
     pub(super) fn purge_tombstones(&mut self) {
-        // A queued event finds its key through the tombstone.
-        let events_need_tombstones = self.tells_deletions && self.events.is_awaiting_poll();
-        if self.uses_keyspace() || events_need_tombstones {
+        if self.uses_keyspace() {
             return;
         }
 
-        let era = self.gossip.era();
+        // Even if nothing is purged now: a local deletion that got an earlier era would be purged a round too soon.
+        self.replica.store.map.begin_era(self.gossip.era());
+
+        // A queued event finds its key through the tombstone.
+        let events_need_tombstones = self.tells_deletions && self.events.is_awaiting_poll();
+        if events_need_tombstones {
+            return;
+        }
+
         let done_era = self.gossip.done_era(self.replica.sum().short());
-        self.replica.store.map.begin_era(era);
         if self.replica.store.map.tombstones() > 0 {
             self.purge_tombstones_up_to(done_era);
         }
