@@ -8,6 +8,9 @@ pub(crate) const NO_FLASH: &str = "the flash is too small for the state, or does
 /// The message for a change that would leave too little of a bank free.
 pub(crate) const FLASH_FULL: &str =
     "flash full: the state has reached the limit of the log's area; reuse keys, or enlarge the area to area_bytes";
+/// The message for a change that does not fit into the staging buffer.
+pub(crate) const STAGE_FULL: &str =
+    "the change, with any pending ones, exceeds staged_bytes; raise staged_bytes, or make fewer changes at a time";
 
 /// Why a running device has stopped.
 #[derive(Clone, Copy)]

@@ -88,17 +88,17 @@
 //! log. The flash must erase to ones, and the area must keep its place and size in later firmware, unless that
 //! calls [`Device::enlarge_log`].
 //!
-//! The area is split into two banks. Each must fit the state, some changes, and `BUFFER` more bytes. When one is full,
-//! the state is copied to the other. A change, whoever made it, is saved before the device confirms or forwards it. No
-//! power cut loses durable data, and a failed write is repeated once, in the other bank.
+//! The area is split into two banks. Each should fit the state, some changes, and a margin of `BUFFER` bytes. When one
+//! is full, the state is copied to the other. A change, whoever made it, is saved before the device confirms or forwards
+//! it. No power cut loses durable data, and a failed write is repeated once, in the other bank.
 //!
-//! An area of [`area_bytes`] holds all tables in full. In a smaller one, [`Device::update`] rejects changes that would
-//! enlarge the state too far.
+//! An area of [`area_bytes`] holds all tables in full. In a smaller one, [`Device::update`] starts to reject changes
+//! when the state reaches the margin.
 //!
 //! A repeated incarnation would repeat the seal's nonces. If a power cut could explain damage to the log, the device
-//! therefore skips ahead, and otherwise it refuses to start. It cannot detect flash that was erased or restored from a
-//! copy. Three combined faults can also repeat an incarnation: damage, a power cut during its repair, and then the loss
-//! of the repaired bank.
+//! therefore skips ahead and rewrites the log, and otherwise it refuses to start. It also skips ahead while the state is
+//! in the margin. It cannot detect flash that was erased or restored from a copy. Three combined events can also repeat
+//! an incarnation: a start that skips ahead, a power cut during its rewrite, and then the loss of the rewritten bank.
 //!
 //! A device whose log has lost one of its own changes continues in a new epoch, which takes a row on every member, as a
 //! replacement does. Give [`Limits::rows`] twice as many rows as there are members.
@@ -145,7 +145,7 @@ use rumormill_core::{
 pub use rumormill_seal::Overheard;
 use rumormill_seal::{Seal, ShortTag};
 
-use error::{FLASH_FULL, Failure, Notice};
+use error::{FLASH_FULL, Failure, Notice, STAGE_FULL};
 pub use error::{Refused, StartError};
 use log::{HEAD, Log, NotWritten, OtherData};
 pub use partition::Partition;
@@ -300,7 +300,10 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
             power_down_wait: StallTimer::default(),
         };
         device.persist(now);
-        if device.has_failed() { Err(StartError::Flash) } else { Ok(device) }
+
+        let is_empty = device.member.replica().causality.rows.iter().all(|(_, row)| row.frontier == 0);
+        let is_area_too_small = is_empty && !device.log.has_space(BUFFER);
+        if device.has_failed() || is_area_too_small { Err(StartError::Flash) } else { Ok(device) }
     }
 
     /// Like [`Device::new`], without checking the radio's frame size.
@@ -364,6 +367,8 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         message: &[u8],
         handle: impl FnOnce(&mut Member<S>, Now, &str, &[u8]) -> Result<(), Rejected>,
     ) -> Result<(), Refused> {
+        self.finish_purge(now);
+
         let mut id_buffer = [0; ID_BYTES_MAX];
         let id = self.member.id(NodeIndex(from.into()));
         let place = id_buffer.get_mut(..id.len()).unwrap_or_default();
@@ -389,14 +394,18 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// stay pending, because peers may still report that this node's flash has lost a change. The pending change is
     /// then dropped, which only [`Member::is_durable`] reports. To avoid that, wait for [`Device::may_overwrite`].
     ///
-    /// A change that enlarges the state takes O(entries). It is rejected with [`Bound::Disk`] unless it leaves a margin
-    /// in flash for the concurrent changes of peers. A stored key can still be deleted, or overwritten with a value that
-    /// is no longer or with a 32-bit integer. Every [`Change::Entry`] counts as enlarging the state.
+    /// While the state leaves less than `BUFFER` bytes of a bank free, a change takes O(entries), and new entries are
+    /// rejected with [`Bound::Disk`]. That includes every [`Change::Entry`]. Overwrites go on until a third of `BUFFER` is
+    /// left, or more if they lengthen the value. Counting and the deletion of a stored key go on while they fit.
+    ///
+    /// The change must also fit into [`Limits::staged_bytes`], with any pending ones. A write takes at most twice
+    /// [`Limits::text_bytes`], plus 16 bytes.
     ///
     /// # Errors
     /// The change was rejected and nothing changed. The exception is a [failure](Device::has_failed) of the flash
     /// ([`Bound::Disk`]), after which the change may appear on the next start.
     pub fn update(&mut self, now: Now, change: Change<'_>) -> Result<Option<Dot>, UpdateError> {
+        self.finish_purge(now);
         let made = self.stage(now, &change)?;
         self.persist(now);
         self.check_failure().and(Ok(made))
@@ -407,6 +416,7 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// # Errors
     /// One change was rejected. The changes before it were made.
     pub fn update_all(&mut self, now: Now, changes: &[Change<'_>]) -> Result<(), UpdateError> {
+        self.finish_purge(now);
         let made = changes.iter().try_for_each(|change| self.stage(now, change).map(drop));
         self.persist(now);
         self.check_failure().and(made)
@@ -417,14 +427,19 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     fn stage(&mut self, now: Now, change: &Change<'_>) -> Result<Option<Dot>, UpdateError> {
         self.check_failure()?;
 
+        // The log contains the state, so the state needs measuring only once the log has reached the margin.
+        let fits =
+            self.log.has_space(BUFFER) || space::admits::<S, F>(self.member, change, self.log.capacity(), BUFFER);
+
         // The member rejects the change, so that an invalid or redundant one has its usual result.
-        let fits = space::admits::<S, F>(self.member, change, self.log.state_capacity(BUFFER));
         self.member.reject_changes((!fits).then_some(Bound::Disk(&FLASH_FULL)));
         let staged = self.member.update(now, *change);
         self.member.reject_changes(None);
 
         match staged {
             Err(UpdateError::Full(Bound::Disk(_))) if !fits => self.flash_full.raise(),
+            // The member blames a slow disk for a full staging buffer, but a device never waits for its flash.
+            Err(UpdateError::Full(Bound::Disk(_))) => return Err(UpdateError::Full(Bound::Disk(&STAGE_FULL))),
             Err(UpdateError::Full(bound)) => self.member.note_refusal(bound),
             Ok(_) | Err(_) => {}
         }
@@ -437,8 +452,21 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
 
     /// Returns the next event. Events need [`Config::events`], and a queue of [`Limits::events`]. The data that a start
     /// loads from flash causes none, so read it from [`Device::member`], as after [`Event::Lagged`].
+    ///
+    /// Once a program has called this, a deleted key keeps its slot until the call returns `None`.
     pub fn poll_event(&mut self) -> Option<Event<'_>> {
+        // Not at the start, because a program that never polls its events must still free the slots of deleted keys.
+        self.member.report_all_deletions();
         self.member.poll_event()
+    }
+
+    /// Frees the slots of deleted keys before an input needs them. Purges are logged, and [`Device::poll_event`] writes
+    /// no batch, so it purges only as many tombstones as one batch can record.
+    #[inline(always)]
+    fn finish_purge(&mut self, now: Now) {
+        if S::LIMITS.events > 0 && self.member.store().map.tombstones() > 0 {
+            self.persist(now);
+        }
     }
 
     /// Returns the next capacity that has rejected a change of this device or of a peer, or has made the device
@@ -538,7 +566,7 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         // While the state is being copied to the other bank: the number of the first batch there.
         let mut first = None;
         let mut may_extend = true;
-        // This terminates: each reason for a copy arises at most once, and the staged changes are bounded.
+        // This terminates: a copy saves all that is due, and the staged changes and the purges are bounded.
         loop {
             if first.is_none() && self.seal.session() < self.member.incarnation() {
                 // A peer has made the node raise its incarnation, possibly by more than a start would skip.
@@ -555,22 +583,23 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
             }
             let mut batch = SliceSink { bytes: self.buffer.get_mut(HEAD..).unwrap_or_default(), len: 0 };
             let Some(due) = self.member.poll_persist(now, &mut batch).map_err(|_| NotWritten::NoSpace)? else {
-                if self.log.is_at_page_end() && core::mem::take(&mut may_extend) {
+                if self.log.is_at_page_end() && self.log.has_space(BUFFER) && core::mem::take(&mut may_extend) {
                     self.member.request_batch(now);
                     continue;
                 }
                 return Ok(());
             };
             let len = batch.len;
+            if first.is_none() && !self.log.has_space(HEAD + len) {
+                self.member.cancel_batch();
+                self.log.request_copy();
+                continue;
+            }
             self.log.append(due.number as u32, &mut self.buffer, len)?;
             first = first.map(|first| due.number.min(first));
             if first.is_some_and(|first| due.forget_before >= first) {
-                self.log.complete()?;
+                self.log.complete(BUFFER)?;
                 first = None;
-                if !self.log.has_space(BUFFER) {
-                    // The state alone fills the bank.
-                    return Err(NotWritten::NoSpace);
-                }
             }
             self.member.handle_persisted(now, due.number);
         }

@@ -75,6 +75,8 @@ pub(crate) struct Log<F> {
     mark: Mark,
     /// How often the state has to be copied, even if the active bank has space.
     copies_due: u8,
+    /// Whether the last copy left less than a buffer free. See [`Log::needs_copy`].
+    is_state_in_margin: bool,
     /// Whether nothing was ever written.
     is_blank: bool,
 }
@@ -83,17 +85,26 @@ impl<F: NorFlash> Log<F> {
     pub(crate) const ALIGN: usize = if F::WRITE_SIZE > 4 { F::WRITE_SIZE } else { 4 };
 
     fn unopened(flash: F) -> Self {
-        Self { flash, active: 0, bank: 0, at: 0, mark: Mark::default(), copies_due: 0, is_blank: false }
+        Self {
+            flash,
+            active: 0,
+            bank: 0,
+            at: 0,
+            mark: Mark::default(),
+            copies_due: 0,
+            is_state_in_margin: false,
+            is_blank: false,
+        }
     }
 
-    /// The part of a bank that the state cannot use: the mark, and space for a batch of `buffer` bytes.
+    /// The size of a bank's mark and of its margin, which fits a batch of `buffer` bytes.
     pub(crate) const fn reserved_bytes(buffer: usize) -> usize {
         Self::aligned(MARK) + Self::aligned(buffer)
     }
 
-    /// The size of the largest copy of the state after which the log can continue.
-    pub(crate) fn state_capacity(&self, buffer: usize) -> usize {
-        self.size().saturating_sub(Self::reserved_bytes(buffer))
+    /// The bytes that a bank has for batches, including its margin.
+    pub(crate) fn capacity(&self) -> usize {
+        self.size().saturating_sub(Self::aligned(MARK))
     }
 
     /// Whether the bank has space for a batch of `buffer` bytes.
@@ -102,8 +113,17 @@ impl<F: NorFlash> Log<F> {
     }
 
     /// Whether [`Log::change_bank`] must precede the next batch, which may have `buffer` bytes.
+    ///
+    /// A bank is left when the log reaches its margin. If the state alone reaches it, another copy would gain nothing,
+    /// so the bank is used until a batch does not fit. In both cases, a bank that was left for lack of space has less
+    /// than `buffer` bytes free, which is how [`Log::open`] recognizes that it may have had a successor.
     pub(crate) fn needs_copy(&self, buffer: usize) -> bool {
-        self.copies_due > 0 || !self.has_space(buffer)
+        self.copies_due > 0 || (!self.has_space(buffer) && !self.is_state_in_margin)
+    }
+
+    /// Has the state copied to the other bank.
+    pub(crate) fn request_copy(&mut self) {
+        self.copies_due = self.copies_due.max(1);
     }
 
     /// Whether the log ends with a page. The next start could not tell that from the loss of the following page.
@@ -133,7 +153,8 @@ impl<F: NorFlash> Log<F> {
     }
 
     /// Activates the current bank, which must contain all needed batches.
-    pub(crate) fn complete(&mut self) -> Result<(), NotWritten> {
+    pub(crate) fn complete(&mut self, buffer: usize) -> Result<(), NotWritten> {
+        self.is_state_in_margin = !self.has_space(buffer);
         self.activate(Mark::new(self.mark.count() + 1, self.pages()))
     }
 

@@ -1,15 +1,16 @@
 //! Computes how much of a bank the state takes, and decides whether a local change may enlarge it.
 //!
-//! A bank holds its mark, a copy of the state, a *margin*, and one more batch. A device cannot reject the changes that
-//! its peers have made concurrently, so those go into the margin. The margin also spaces out the erases.
+//! The last `BUFFER` bytes of a bank are its *margin*. No change is rejected before the state reaches the margin, because
+//! released firmware fills its banks that far. A device cannot reject the changes that its peers have made concurrently,
+//! so those go into the margin. So does the growth from overwrites, which lengthen timestamps and leave gaps between dots.
 //!
 //! The sizes follow `docs/internals/records.md`. This module does no I/O.
 
 use embedded_storage::nor_flash::NorFlash;
+use rumormill_core::causality::Entry;
 use rumormill_core::causality::packed::{VARINT_MAX, pack};
-use rumormill_core::causality::{Arg, Entry};
 use rumormill_core::data_type::Application;
-use rumormill_core::replicated::{Replicated as _, Sign};
+use rumormill_core::replicated::Replicated as _;
 use rumormill_core::storage::{INCARNATION_MAX, Limits};
 use rumormill_core::{Change, LwwMap, Member, Value};
 
@@ -21,12 +22,8 @@ const ENTRY_HEAD: usize = 2;
 const SEQ_BYTES_MAX: usize = 5;
 /// The record that completes a copy: its kind, a batch number and a size.
 const WHOLE_BYTES: usize = 10;
-
-// Overwrites lengthen a key's numbers, and leave gaps between the dots. They must go on when the flash is full, so each
-// key is charged in advance for a 32-bit value, a timestamp of 27 bits, and a gap.
-const VALUE_BYTES_MIN: usize = 5;
-const STAMP_BYTES_MIN: usize = 4;
-const GAP_BYTES_MIN: usize = 2;
+/// What a deletion or an addition to the counter takes in a copy besides its key: a number, and its row's records.
+const SMALL_CHANGE_BYTES: usize = 32;
 
 /// Returns the size of a flash area in which a [`Device`](crate::Device) can fill all of its tables, with the longest
 /// strings and numbers. `buffer` is the device's `BUFFER`. The result is an even number of pages of `F`.
@@ -35,6 +32,7 @@ const GAP_BYTES_MIN: usize = 2;
 /// a custom data type: add two [`Limits::keys`] for each of its entries.
 #[must_use]
 pub const fn area_bytes<F: NorFlash>(limits: &Limits, buffer: usize) -> usize {
+    // The results must never change: firmware may size its area with them, and a log of another size does not open.
     let entry = 1 + SEQ_BYTES_MAX + ENTRY_HEAD + VARINT_MAX;
     let key = entry + 2 * max(VARINT_MAX, text_bytes(limits.text_bytes));
     let record = record_bytes(limits.nodes as u64, INCARNATION_MAX, 0) + SEQ_BYTES_MAX;
@@ -49,66 +47,48 @@ pub const fn area_bytes<F: NorFlash>(limits: &Limits, buffer: usize) -> usize {
 
     let preamble = preamble_bytes((limits.nodes + 1) * text_bytes(limits.id_bytes), VARINT_MAX, VARINT_MAX);
     let state = preamble + contents + framing + WHOLE_BYTES + limits.staged_bytes;
-    // The inverse of `margin`.
-    let margin = min(max(concurrent_bytes(limits.nodes, key), state.div_ceil(3)), state);
-    2 * (state + margin + Log::<F>::reserved_bytes(buffer)).next_multiple_of(F::ERASE_SIZE)
+
+    // Headroom for a write from each peer, between a third of the state and all of it.
+    let concurrent = limits.nodes.saturating_sub(1).saturating_mul(key + key / 4);
+    let headroom = min(max(concurrent, state.div_ceil(3)), state);
+    2 * (state + headroom + Log::<F>::reserved_bytes(buffer)).next_multiple_of(F::ERASE_SIZE)
 }
 
-/// Whether a change may be made if a bank has `capacity` bytes for the state and the margin. O(entries) for a change that
-/// enlarges the state, and otherwise O(1).
+/// Whether a change may be made if a bank has `capacity` bytes, including its `margin`. O(entries).
 // Not inlined, so that its stack frame is released before the change is made.
 #[inline(never)]
-pub(crate) fn admits<S: Application, F: NorFlash>(member: &Member<S>, change: &Change<'_>, capacity: usize) -> bool {
-    let growth = growth(member, change);
-    if growth == 0 {
-        return true;
-    }
-
-    // The counter may use the margin, because it has at most two cells per row.
-    let members = member.replica().causality.members.len();
-    let margin = if matches!(change, Change::Add(_)) { 0 } else { margin(capacity, members, growth) };
-    copy_bytes::<S, F>(member) + growth + margin <= capacity
+pub(crate) fn admits<S: Application, F: NorFlash>(
+    member: &Member<S>,
+    change: &Change<'_>,
+    capacity: usize,
+    margin: usize,
+) -> bool {
+    copy_bytes::<S, F>(member) + required_free_bytes(member, change, margin) <= capacity
 }
 
-/// The space that a change of `growth` bytes must leave free. The upper bound keeps a small area usable in a large fleet.
-fn margin(capacity: usize, members: usize, growth: usize) -> usize {
-    concurrent_bytes(members, growth).max(capacity / 4).min(capacity / 2)
-}
-
-/// The space for a change of `growth` bytes from each peer, with an allowance for the heads of records and batches.
-const fn concurrent_bytes(members: usize, growth: usize) -> usize {
-    members.saturating_sub(1).saturating_mul(growth + growth / 4)
-}
-
-/// The bytes that a change adds to the entries.
-fn growth<S: Application>(member: &Member<S>, change: &Change<'_>) -> usize {
-    match *change {
-        Change::Broadcast(value) => packed_bytes(&Entry::bare(value.into())),
-        Change::Add(delta) => {
-            let sign = if delta < 0 { Sign::N } else { Sign::P };
-            let has_cell = member.replica().own_row().is_some_and(|row| member.store().counter.cell(row, sign) > 0);
-            if has_cell { 0 } else { ENTRY_HEAD + VARINT_MAX }
-        }
-        Change::Write { key, value } if LwwMap::<S>::IS_THERE => key_growth(member, key, Some(value)),
-        Change::Delete { key } if LwwMap::<S>::IS_THERE => key_growth(member, key, None),
-        // A custom data type does not reveal which entry a change replaces.
-        Change::Entry(entry) => packed_bytes(&entry),
-        _ => 0,
-    }
-}
-
-fn key_growth<S: Application>(member: &Member<S>, key: Value<'_>, value: Option<Value<'_>>) -> usize {
+/// The space that the state must leave free for a change to be made. Deletions need the least, because they are the
+/// remedy for a full bank.
+fn required_free_bytes<S: Application>(member: &Member<S>, change: &Change<'_>, margin: usize) -> usize {
     let map = &member.store().map;
-    let stamp = Arg::unsigned(member.replica().causality.clock.read());
-    let bytes_with = |value: Option<Value<'_>>| key_bytes(key.into(), value.map(Arg::from), stamp);
+    match *change {
+        Change::Add(_) => SMALL_CHANGE_BYTES,
+        Change::Delete { key } if LwwMap::<S>::IS_THERE && map.find(key).is_some() => {
+            SMALL_CHANGE_BYTES + value_bytes(key)
+        }
+        Change::Write { key, value } if LwwMap::<S>::IS_THERE => {
+            let Some((_, stored, _)) = map.find(key).and_then(|at| map.slot(at)) else { return margin };
 
-    match map.find(key).and_then(|at| map.slot(at)) {
-        Some((_, stored, _)) => bytes_with(value).saturating_sub(bytes_with(stored)),
-        None => GAP_BYTES_MIN + bytes_with(value),
+            // All members may lengthen a value at the same time.
+            let growth = value_bytes(value).saturating_sub(stored.map_or(0, value_bytes));
+            let members = member.replica().causality.members.len();
+            margin.min(margin / 3 + members * growth)
+        }
+        // A new entry. A custom data type does not reveal whether its change replaces one.
+        _ => margin,
     }
 }
 
-/// The size of a copy of the state, with the pending changes and with what the keys are charged in advance.
+/// The size of a copy of the state with the pending changes, slightly rounded up.
 fn copy_bytes<S: Application, F: NorFlash>(member: &Member<S>) -> usize {
     let replica = member.replica();
     let causality = &replica.causality;
@@ -133,34 +113,20 @@ fn copy_bytes<S: Application, F: NorFlash>(member: &Member<S>) -> usize {
                 batch += record;
                 total += 1;
             }
-            batch += entry_bytes::<S>(&entry, seq.saturating_sub(last + 1));
+            batch += gap_bytes(seq.saturating_sub(last + 1)) + packed_bytes(&entry);
             last = seq;
         }
     }
     total + batch + batch_overhead::<F>()
 }
 
-/// The charge for a stored entry that follows a gap of `skipped` dots.
-fn entry_bytes<S: Application>(entry: &Entry<'_>, skipped: u64) -> usize {
-    let gap = if skipped == 0 { 0 } else { 1 + varint_bytes(skipped) };
-    match entry.args() {
-        [key, value @ .., stamp] if LwwMap::<S>::IS_THERE && LwwMap::<S>::owns(entry.tag) => {
-            gap.max(GAP_BYTES_MIN) + key_bytes(*key, value.first().copied(), *stamp)
-        }
-        _ => gap + packed_bytes(entry),
-    }
+/// The size of the marker for `skipped` dots between two entries.
+fn gap_bytes(skipped: u64) -> usize {
+    if skipped == 0 { 0 } else { 1 + varint_bytes(skipped) }
 }
 
-/// The charge for a key or its tombstone.
-fn key_bytes(key: Arg<'_>, value: Option<Arg<'_>>, stamp: Arg<'_>) -> usize {
-    ENTRY_HEAD
-        + arg_bytes(key)
-        + value.map_or(0, arg_bytes).max(VALUE_BYTES_MIN)
-        + arg_bytes(stamp).max(STAMP_BYTES_MIN)
-}
-
-fn arg_bytes(arg: Arg<'_>) -> usize {
-    packed_bytes(&Entry::bare(arg)) - ENTRY_HEAD
+fn value_bytes(value: Value<'_>) -> usize {
+    packed_bytes(&Entry::bare(value.into())) - ENTRY_HEAD
 }
 
 fn packed_bytes(entry: &Entry<'_>) -> usize {

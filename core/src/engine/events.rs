@@ -221,6 +221,28 @@ impl<S: Product> Engine<S> {
         Some(Event::Changed { by, change })
     }
 
+    /// See [`Member::report_all_deletions`](crate::Member::report_all_deletions).
+    pub(crate) fn report_all_deletions(&mut self) {
+        if self.tells_deletions {
+            return;
+        }
+        self.tells_deletions = true;
+
+        let has_purged = self.replica.watermark().stamp_us > 0;
+        if !has_purged {
+            return;
+        }
+
+        // A purged entry cannot be distinguished from a superseded one, so both count as missed.
+        for behind in 0..self.events.waiting {
+            if let Some(&event @ Queued::Applied(_)) = self.events.slots.get(self.events.ring_index(behind))
+                && self.look_up_change(event).is_none()
+            {
+                self.events.missed += 1;
+            }
+        }
+    }
+
     /// See [`Member::skip_data_events`](crate::Member::skip_data_events).
     pub(crate) fn skip_data_events(&mut self) {
         let members = &self.replica.store.members;

@@ -14,6 +14,13 @@ impl<S: Application> Member<S> {
         self.engine.poll_event()
     }
 
+    /// Turns on [`Options::tells_deletions`](crate::Options::tells_deletions). A queued deletion whose tombstone is
+    /// already purged is reported as [`Event::Lagged`].
+    #[doc(hidden)]
+    pub fn report_all_deletions(&mut self) {
+        self.engine.report_all_deletions();
+    }
+
     /// Discards the queued changes of data up to the next event of another kind, such as a change of the membership.
     /// O(1) per event, whereas [`Member::poll_event`] has to look up each change.
     pub fn skip_data_events(&mut self) {

@@ -58,7 +58,7 @@ impl<F: NorFlash> Log<F> {
                 (bank, bank, end - bank * size, own.or(other).unwrap_or_default());
             // A moved bank is a whole skip behind its successor, so it must be rewritten before the device sends.
             let has_marks = is_first || own.is_some() && other.is_some_and(|mark| mark != Mark::moved(pages));
-            // A full bank is left immediately, so it may have had a successor.
+            // A bank without space for a whole buffer may have had a successor.
             has_marks && !is_torn && log.has_space(buffer_bytes) && !log.is_at_page_end()
         } else {
             (log.is_blank, log.copies_due) = (banks.is_blank(other_data)?, 1);

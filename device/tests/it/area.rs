@@ -41,6 +41,17 @@ fn history<S: Application>(random: &mut u64) -> Vec<Change<'static>> {
     changes
 }
 
+/// Whether neither bank has space for a batch of `buffer` bytes.
+fn has_reached_margin<F: NorFlash>(flash: &mut F, buffer: usize) -> bool {
+    let mut bytes = vec![0; flash.capacity()];
+    flash.read(0, &mut bytes).unwrap();
+
+    // One more byte, because a batch may end with an end marker, which looks erased.
+    let margin = buffer.next_multiple_of(F::WRITE_SIZE.max(4)) + 1;
+    let mut banks = bytes.chunks_exact(bytes.len() / 2 / PAGE * PAGE);
+    banks.all(|bank| bank.iter().rev().take(margin).any(|byte| *byte != 0xff))
+}
+
 /// Replaces two boards in turn until the rows are full, and lets each make a part of the history. Returns whether the
 /// flash has accepted all changes.
 fn holds_all<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize>(
@@ -71,6 +82,7 @@ fn holds_all<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize>
             let made = field.radio.with(at, |board, now| board.device.update(now, *change));
             assert!(matches!(made, Ok(_) | Err(UpdateError::Full(Bound::Disk(_)))), "{made:?}");
             assert!(!field.device(at).has_failed());
+            assert!(made.is_ok() || has_reached_margin(&mut field.flash[at], BUFFER), "{made:?}");
             is_complete &= made.is_ok();
         }
         field.radio.converge(10 * MINUTE_MS);
@@ -94,9 +106,19 @@ fn check<S: Application + 'static, const WORD: usize, const BUFFER: usize>(seed:
     let pages = area_bytes::<PagedFlash<PAGE, WORD>>(&S::LIMITS, BUFFER) / PAGE;
     assert!(holds_all::<S, _, BUFFER>(|| PagedFlash::<PAGE, WORD>::new(pages), &mut random));
 
-    let fewer = pages * (40 + next(&mut random) % 10) / 100;
+    // A quarter of the area is headroom, and the rest assumes longer numbers and more padding than a history has.
+    let fewer = pages * (25 + next(&mut random) % 8) / 100;
     let is_complete = holds_all::<S, _, BUFFER>(|| PagedFlash::<PAGE, WORD>::new(fewer), &mut random);
     assert!(!is_complete, "{fewer} pages are enough, so {pages} are wasteful");
+}
+
+#[test]
+fn the_computed_areas_keep_their_released_sizes() {
+    let fleet = Limits { nodes: 24, rows: 24, ..Strings::LIMITS };
+    let few_keys = Limits { keys: 1, text_bytes: 256, ..fleet };
+    let areas = [Numbers::LIMITS, Strings::LIMITS, fleet, few_keys]
+        .map(|limits| area_bytes::<PagedFlash<PAGE, 4>>(&limits, buffer_bytes(&limits)));
+    assert_eq!(areas, [9_856, 12_928, 18_304, 16_896]);
 }
 
 #[test]

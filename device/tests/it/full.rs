@@ -4,9 +4,10 @@ use rumormill_core::data_type::Application;
 use rumormill_core::storage::{Limits, Storage as _};
 use rumormill_core::{Applied, Bound, Change, Config, Event, UpdateError, Value, fixed_storage};
 use rumormill_device::{StartError, buffer_bytes};
+use rumormill_sim::seeds::{is_full, reseed};
 
-use crate::support::PagedFlash;
-use crate::support::field::{Field, MINUTE_MS, Node, int, links, read, write};
+use crate::support::field::{Field, MINUTE_MS, Node, int, links, open, read, write};
+use crate::support::{PagedFlash, next};
 
 fixed_storage! {
     /// Small tables, and one spare row.
@@ -15,7 +16,7 @@ fixed_storage! {
 fixed_storage! {
     /// More than two pages hold.
     struct Wide {
-        nodes: BOARDS, rows: 2 * BOARDS, values: 16, set_text_bytes: 256, keys: 256, text_bytes: 24, id_bytes: 4,
+        nodes: BOARDS, rows: 2 * BOARDS, values: 16, set_text_bytes: 256, keys: 512, text_bytes: 24, id_bytes: 4,
         rumors: 8, events: 2, staged_bytes: 128, ..Limits::LEAST
     }
 }
@@ -205,19 +206,105 @@ fn a_full_flash_rejects_growth_and_leaves_a_margin_for_concurrent_changes() {
     assert_eq!(update(&mut fleet, 0, write_text(999, 0)), Ok(()), "deletions should free space");
 }
 
+/// Restarts a board whose log has reached the margin, so that it copies its state. Returns the free bytes after the copy.
+fn measure_free_bytes(fleet: &mut Fleet<Wide>, at: usize) -> usize {
+    fleet.start(at);
+    fleet.radio.run_for_ms(2_000);
+    fleet.flash[at].bytes().iter().rev().take_while(|byte| **byte == 0xff).count()
+}
+
 #[test]
-fn integers_and_timestamps_can_lengthen_in_a_full_flash() {
+fn a_full_flash_rejects_new_keys_at_the_margin_and_then_overwrites_and_deletions() {
+    /// One change, and what the estimate of a copy rounds up.
+    const ROUNDING: usize = 64;
     let mut fleet = fleet::<Wide>();
     (1..BOARDS).for_each(|at| fleet.radio.crash(at));
+
     let keys = fill(&mut fleet, 0, |key| write(key, 0));
     println!("{keys} integer keys fit");
-    assert!((128..Wide::LIMITS.keys).contains(&keys), "{keys}");
+    let free = measure_free_bytes(&mut fleet, 0);
+    assert!((BUFFER - ROUNDING..BUFFER + 8).contains(&free), "{free}");
 
+    // Timestamps from a wall clock are longer, and writing each key twice leaves a gap before each entry.
     fleet.radio.set_clock(0, Some(0));
-    // Writing each key twice leaves a gap before each entry.
-    (0..2 * keys).for_each(|turn| update(&mut fleet, 0, write(turn / 2, u32::MAX as usize)).unwrap());
-    assert!(update(&mut fleet, 0, Change::Write { key: int(0), value: text(0) }).is_err());
-    fleet.start(0);
+    let lengthened = fill(&mut fleet, 0, |key| Change::Write { key: int(key), value: text(0) });
+    let free = measure_free_bytes(&mut fleet, 0);
+    assert!(free.abs_diff(BUFFER / 3 + BOARDS * 24) < ROUNDING, "{free}");
+
+    let overwritten = fill(&mut fleet, 0, |turn| write(lengthened + turn / 2, 1));
+    let free = measure_free_bytes(&mut fleet, 0);
+    assert!(overwritten > 0 && free.abs_diff(BUFFER / 3) < ROUNDING, "{free}");
+    update(&mut fleet, 0, Change::Add(1)).unwrap();
+
+    // These tombstones are longer than their values, and stay while the peers are down.
+    let deleted = fill(&mut fleet, 0, |turn| Change::Delete { key: int(keys - 1 - 2 * turn) });
+    assert!(!fleet.device(0).has_failed());
+    let free = measure_free_bytes(&mut fleet, 0);
+    assert!(deleted > 0 && free < 32 + ROUNDING, "{free}");
+
+    restart(&mut fleet);
+    assert_eq!(update(&mut fleet, 0, write(0, 0)), Ok(()), "the purge should free space");
+}
+
+#[test]
+fn a_status_can_lengthen_in_a_full_flash() {
+    let mut fleet = fleet::<Wide>();
+    let set = |key, status| Change::Write { key: text(key), value: Value::Text(status) };
+    let keys = fill(&mut fleet, 0, |key| set(key, "open"));
+    for status in ["closed", "open", "closed"] {
+        (0..keys).for_each(|key| update(&mut fleet, 0, set(key, status)).unwrap());
+    }
+    restart(&mut fleet);
+}
+
+#[test]
+fn a_full_flash_loses_no_write_to_a_power_cut_and_repeats_no_incarnation_after_losing_a_bank() {
+    let mut random = reseed(0);
+    let mut fleet = fleet::<Wide>();
+    (1..BOARDS).for_each(|at| fleet.radio.crash(at));
+    let keys = fill(&mut fleet, 0, |key| write_text(key, 0));
+    let flash = fleet.flash[0].clone();
+
+    for turn in 0..if is_full() { 200 } else { 10 } {
+        update(&mut fleet, 0, write_text(0, 0)).unwrap();
+        let used = fleet.device(0).member().incarnation();
+        for bank in [0..PAGE, PAGE..2 * PAGE] {
+            let mut bytes = flash.bytes();
+            bytes[bank].fill(0xff);
+            assert!(fleet.saved(0, Flash::of(bytes)).member().incarnation() > used, "turn {turn}");
+        }
+
+        flash.cut_after(Some(1 + next(&mut random) % (2 * PAGE)));
+        let saved = fill(&mut fleet, 0, |number| write_text(0, number + 1));
+        assert!(flash.is_off());
+        flash.cut_after(Some(1 + next(&mut random) % (2 * PAGE)));
+        let _ = fleet.wake(0);
+
+        flash.cut_after(None);
+        fleet.start(0);
+        fleet.radio.run_for_ms(2_000);
+        let map = &fleet.device(0).member().store().map;
+        let (value, _) = map.get(text(0)).unwrap();
+        assert!(map.len() == keys && [text(saved), text(saved + 1)].contains(&value), "turn {turn}");
+    }
+}
+
+#[test]
+fn an_area_without_space_for_any_entry_is_refused() {
+    let start = |pages| open::<Wide, _, BUFFER>("s00", ["s00", "s01"], PagedFlash::<512>::new(pages)).map(drop);
+    assert_eq!([start(2), start(4)], [Err(StartError::Flash), Ok(())]);
+}
+
+#[test]
+fn changes_that_exceed_the_staging_buffer_get_an_error_that_names_it() {
+    let mut fleet = fleet::<Wide>();
+    fleet.radio.set_clock(0, Some(0));
+    let changes = [0, 1, 2].map(|key| write_text(key, 0));
+    let error = fleet.radio.with(0, |board, now| board.device.update_all(now, &changes)).unwrap_err();
+    assert!(error.to_string().contains("raise staged_bytes"), "{error}");
+
+    let Limits { staged_bytes, text_bytes, .. } = Wide::LIMITS;
+    assert_eq!(fleet.device(0).member().store().map.len(), staged_bytes / (2 * text_bytes + 16));
 }
 
 #[test]
@@ -232,7 +319,11 @@ fn a_fleet_that_outgrows_its_flash_in_a_partition_recovers_in_a_larger_area() {
 
     let failed = (0..BOARDS).find(|at| fleet.device(*at).has_failed()).unwrap();
     assert!(matches!(refusals(&mut fleet, failed)[..], [Bound::Disk(_)]));
-    assert_eq!(fleet.wake(failed), Err(StartError::Flash));
+
+    // The board starts with what it had saved, and fails again when it receives the rest.
+    (0..BOARDS).for_each(|at| fleet.wake(at).unwrap());
+    fleet.radio.run_for_ms(5 * MINUTE_MS);
+    assert!((0..BOARDS).any(|at| fleet.device(at).has_failed()));
 
     let mut fleet: Fleet<Wide> = fleet.reprogram();
     for flash in &mut fleet.flash {

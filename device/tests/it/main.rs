@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod area;
+mod events;
 mod faults;
 mod flash;
 mod fleet;

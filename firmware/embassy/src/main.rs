@@ -26,9 +26,23 @@ use static_cell::StaticCell;
 
 use board::{Ethernet, Flash};
 
+/// The longest string, as a key or as a value.
+const TEXT_BYTES: usize = 8;
+
 fixed_storage! {
     /// The counter and the settings of a cluster of four nodes.
-    struct Meter { nodes: 4, rows: 8, keys: 4, events: 4, id_bytes: 8, rumors: 4, staged_bytes: 32, ..Limits::LEAST }
+    struct Meter {
+        nodes: 4,
+        rows: 8,
+        keys: 4,
+        text_bytes: TEXT_BYTES,
+        events: 4,
+        id_bytes: 8,
+        rumors: 4,
+        // One write with the longest key and value.
+        staged_bytes: 2 * TEXT_BYTES + 16,
+        ..Limits::LEAST
+    }
 }
 
 /// All members, sorted and identical on each node, with their addresses as seen by this node.

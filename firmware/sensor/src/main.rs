@@ -25,6 +25,7 @@ fixed_storage! {
         values: 54,
         id_bytes: 4,
         rumors: 2,
+        // The two changes of an event. A write to a key needs twice `text_bytes`, plus 16.
         staged_bytes: 32,
         ..Limits::LEAST
     }
