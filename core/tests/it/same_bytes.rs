@@ -4,6 +4,9 @@
 //! whether they have disks, whether the membership changes, and which nodes use the compact format. After an intended
 //! change of behavior, copy the new hashes from the failure message; the transcripts often show the change.
 
+mod commands;
+mod keyspace;
+
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -42,6 +45,10 @@ const EXPECTED: [u64; SAMPLES] = [
 struct Hash(u64);
 
 impl Hash {
+    fn shared() -> Rc<RefCell<Self>> {
+        Rc::new(RefCell::new(Self(0xcbf2_9ce4_8422_2325)))
+    }
+
     fn add(&mut self, bytes: &[u8]) {
         let length = (bytes.len() as u64).to_be_bytes();
         for byte in length.iter().chain(bytes) {
@@ -131,7 +138,7 @@ impl Machine for Recorded {
     }
 
     fn max_message_bytes(&self) -> usize {
-        self.node.config().max_message_bytes
+        self.node.max_message_bytes()
     }
 }
 
@@ -258,7 +265,7 @@ fn limits() -> Limits {
 #[test]
 fn messages_and_log_batches_are_byte_identical() {
     let hashes: [u64; SAMPLES] = std::array::from_fn(|sample| {
-        let hash = Rc::new(RefCell::new(Hash(0xcbf2_9ce4_8422_2325)));
+        let hash = Hash::shared();
         (sample as u64..SEEDS).step_by(SAMPLES).for_each(|seed| Run::new(seed, &hash).go());
         let Hash(hash) = *hash.borrow();
         hash
