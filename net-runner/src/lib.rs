@@ -20,6 +20,7 @@ mod failure;
 mod in_force;
 pub mod options;
 mod primary;
+mod redact;
 mod redis;
 mod redis_listeners;
 mod service;

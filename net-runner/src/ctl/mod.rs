@@ -16,7 +16,6 @@ mod outcome;
 mod output;
 mod parts;
 mod progress;
-mod redact;
 mod redis;
 mod scanner;
 mod show;
@@ -40,12 +39,12 @@ use serde_json::{Value, json};
 use tokio::runtime;
 use tokio::time::sleep;
 
+use crate::redact::redact;
 use call::{Node, POLL_INTERVAL};
 use entries::Target;
 use failure::{Done, Failure};
 use options::{Counters, Database, KeyKind, Options, What, ttl_parameter};
 pub use output::print;
-use redact::redact;
 
 /// The path for writing a key. Version 0.1.0 lacks the endpoint that takes parameters.
 fn address(key: &str, of: KeyKind, parameters: &[(&str, Option<&str>)]) -> String {

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 /// Hides the credentials of every argument wherever `text` quotes them, because a URL can be passed to any option.
-pub(super) fn redact(mut text: String, args: &[OsString]) -> String {
+pub(crate) fn redact(mut text: String, args: &[OsString]) -> String {
     // `--from` needs no scheme. For other commands, such an argument is more likely a key.
     let imports = args.iter().any(|arg| arg == "import");
     for arg in args.iter().map(|arg| arg.to_string_lossy()) {
