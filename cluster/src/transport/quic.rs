@@ -5,10 +5,12 @@
 //! Streams are sent and read in order, and no datagram overtakes a bulk transfer. The core tolerates reordering, but
 //! treats it as loss and would send the entries again.
 
+mod write_queue;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -25,6 +27,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 
+use self::write_queue::WriteQueue;
 use super::resolver::Resolver;
 use super::stream::{STREAM_WINDOW_BYTES, TUNNEL_WINDOW_BYTES};
 use super::tls::{Tls, shown_key};
@@ -373,6 +376,8 @@ pub struct QuicConnection {
     /// The number of unacknowledged messages of at least [`BULK_BYTES`].
     bulk_in_flight: Arc<AtomicU64>,
     abandon: Arc<Notify>,
+    /// Starts with the first stream, so only tunnels have one.
+    write_queue: Arc<OnceLock<WriteQueue>>,
     common: Common,
 }
 
@@ -390,8 +395,20 @@ impl From<ConnectionError> for Disconnect {
 impl QuicConnection {
     fn new(connection: quinn::Connection, key_generation: u64, common: &Common) -> Result<Self, Disconnect> {
         let key = key_of(&connection).ok_or_else(|| Disconnect::Failed("it has no key".into()))?;
-        let (bulk_in_flight, abandon) = Default::default();
-        Ok(Self { key, key_generation, connection, bulk_in_flight, abandon, common: common.clone() })
+        Ok(Self {
+            key,
+            key_generation,
+            connection,
+            bulk_in_flight: Arc::default(),
+            abandon: Arc::default(),
+            write_queue: Arc::default(),
+            common: common.clone(),
+        })
+    }
+
+    fn join_halves(&self, send: quinn::SendStream, receive: RecvStream) -> Stream {
+        let writer = self.write_queue.get_or_init(WriteQueue::start).writer(send);
+        Box::new(tokio::io::join(receive, writer))
     }
 
     /// The connection's close reason, or else the error of a single message.
@@ -548,12 +565,12 @@ impl Connection for QuicConnection {
 
     async fn open_stream(&self) -> Result<Stream, Disconnect> {
         let (send, receive) = self.connection.open_bi().await?;
-        Ok(Box::new(tokio::io::join(receive, send)))
+        Ok(self.join_halves(send, receive))
     }
 
     async fn accept_stream(&self) -> Result<Stream, Disconnect> {
         let (send, receive) = self.connection.accept_bi().await?;
-        Ok(Box::new(tokio::io::join(receive, send)))
+        Ok(self.join_halves(send, receive))
     }
 
     fn close(&self, why: CloseReason) {

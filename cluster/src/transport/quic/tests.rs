@@ -1,3 +1,6 @@
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::write_queue::QUEUED_BYTES_MAX;
 use super::*;
 
 const LISTEN: [&str; 2] = ["127.0.0.1:0", "[::1]:0"];
@@ -52,15 +55,13 @@ async fn an_abandoned_message_is_released_and_no_part_of_it_is_delivered() {
 
 #[tokio::test]
 async fn unread_streams_are_bounded_and_delay_no_other_traffic() {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-
     let ((one, _), (two, key)) = (node(1, &LISTEN[..1]), node(2, &LISTEN[..1]));
     let (keys, addresses) = ([key], two.addresses());
     let (gossip, gossip_end) = tokio::join!(one.dial(&keys, &addresses), two.accept());
     let (tunnel, tunnel_end) = tokio::join!(one.dial_tunnel(key, addresses[0]), two.accept());
     let (tunnel, tunnel_end) = (tunnel.unwrap(), tunnel_end.unwrap());
     tunnel_end.allow_streams();
-    let window = STREAM_WINDOW_BYTES as usize;
+    let window = STREAM_WINDOW_BYTES as usize + QUEUED_BYTES_MAX;
     let mut streams = Vec::new();
     for _ in 0..8 {
         let mut opened = tunnel.open_stream().await.unwrap();
@@ -76,6 +77,47 @@ async fn unread_streams_are_bounded_and_delay_no_other_traffic() {
     let (mut last, accepted) = streams.pop().unwrap();
     drop(accepted);
     assert_eq!(last.read_to_end(&mut Vec::new()).await.unwrap(), window);
+}
+
+#[tokio::test]
+async fn every_stream_of_a_busy_tunnel_makes_progress() {
+    let (one, _) = node(1, &LISTEN[..1]);
+    let (two, key) = node(2, &LISTEN[..1]);
+    let (tunnel, tunnel_end) = tokio::join!(one.dial_tunnel(key, two.addresses()[0]), two.accept());
+    let tunnel = tunnel.unwrap();
+    let tunnel_end = tunnel_end.unwrap();
+    tunnel_end.allow_streams();
+    tunnel.connection.set_send_window(2 * QUEUED_BYTES_MAX as u64);
+
+    // A stream that is never read stays at the head of the queue.
+    let mut unread = tunnel.open_stream().await.unwrap();
+    unread.write_all(&vec![0; STREAM_WINDOW_BYTES as usize]).await.unwrap();
+    let _ = timeout(Duration::from_millis(20), unread.write_u8(0)).await;
+    let _unread_end = tunnel_end.accept_stream().await.unwrap();
+
+    let streams = 16;
+    let reply: Bytes = (0..STREAM_WINDOW_BYTES).map(|at| (at % 251) as u8).collect();
+    let started = Arc::new(AtomicU64::new(0));
+    let mut writers = tokio::task::JoinSet::new();
+    for _ in 0..streams {
+        let mut stream = tunnel.open_stream().await.unwrap();
+        let reply = reply.clone();
+        let started = Arc::clone(&started);
+        writers.spawn(async move {
+            let (start, rest) = reply.split_at(2 * QUEUED_BYTES_MAX);
+            stream.write_all(start).await.unwrap();
+            started.fetch_add(1, Relaxed);
+            stream.write_all(rest).await.unwrap();
+            started.load(Relaxed)
+        });
+    }
+
+    assert_eq!(writers.join_all().await.into_iter().min(), Some(streams), "a reply ended before all had started");
+    for _ in 0..streams {
+        let mut received = Vec::new();
+        tunnel_end.accept_stream().await.unwrap().read_to_end(&mut received).await.unwrap();
+        assert!(received == reply);
+    }
 }
 
 #[tokio::test]
