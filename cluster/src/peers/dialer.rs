@@ -127,11 +127,18 @@ impl<T: Transport> PeerManager<T> {
         (dial.next, dial.is_in_flight) = (Instant::now(), false);
     }
 
-    /// This node's first named seed, or else its only discovered one, if it is unreachable. A seed that has left or was
-    /// evicted counts too, because it depends on being dialed just as much when it returns.
+    /// This node's first named seed, or else its only discovered one, if it is unreachable.
+    ///
+    /// A sole seed counts even after it has left or was evicted, because it depends on being dialed when it returns.
+    /// One of several seeds can ask the others, so it counts only while it is a member.
     pub(super) fn missing_first_seed(&self) -> Option<&Arc<str>> {
-        let seed = self.joiner.first_seed().or(self.discovery.sole_member());
-        seed.filter(|name| self.joiner.has_joined() && !self.connections.contains_key(*name))
+        let seed = match self.joiner.first_seed() {
+            Some(seed) if self.joiner.lists_several_seeds() && !self.members.contains(seed) => return None,
+            Some(seed) => seed,
+            None => self.discovery.sole_member()?,
+        };
+        let is_missing = self.joiner.has_joined() && !self.connections.contains_key(seed);
+        is_missing.then_some(seed)
     }
 
     pub(super) fn schedule_redial(&mut self, name: &Arc<str>, born: u64) {

@@ -83,6 +83,8 @@ pub(super) struct Joiner {
     bootstrap_after: Option<Duration>,
     /// The first configured seed that has a name.
     first_seed: Option<Arc<str>>,
+    /// See [`SeedList::has_several`].
+    lists_several_seeds: bool,
     has_hosts: bool,
     survey: Survey,
     expected_members: usize,
@@ -96,11 +98,13 @@ pub(super) struct Joiner {
 }
 
 impl Joiner {
-    pub(super) fn new(SeedList { nodes, hosts, bootstrap_after }: SeedList, me: &str, expected_members: usize) -> Self {
+    pub(super) fn new(list: SeedList, me: &str, expected_members: usize) -> Self {
+        let SeedList { nodes, hosts, bootstrap_after, has_several } = list;
         let mut joiner = Self {
             seeds: BTreeMap::new(),
             bootstrap_after,
             first_seed: nodes.first().map(|seed| Arc::clone(&seed.name)),
+            lists_several_seeds: has_several,
             has_hosts: !hosts.is_empty(),
             survey: Survey::default(),
             expected_members,
@@ -146,6 +150,10 @@ impl Joiner {
 
     pub(super) fn first_seed(&self) -> Option<&Arc<str>> {
         self.first_seed.as_ref()
+    }
+
+    pub(super) fn lists_several_seeds(&self) -> bool {
+        self.lists_several_seeds
     }
 
     /// Whether this node starts a cluster unless it finds one.

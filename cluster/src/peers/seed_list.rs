@@ -23,6 +23,13 @@ pub(super) struct SeedList {
     pub(super) hosts: Vec<Arc<str>>,
     /// If this node is listed first by name: how long it waits before it starts a cluster.
     pub(super) bootstrap_after: Option<Duration>,
+    /// Whether the list has more than one name or host, counting this node.
+    pub(super) has_several: bool,
+}
+
+fn name_or_host(seed: &Seed) -> &str {
+    let (Seed::Node(Target { name: text, .. }) | Seed::Word(text) | Seed::Host(text)) = seed;
+    text
 }
 
 impl SeedList {
@@ -41,6 +48,7 @@ impl SeedList {
             return list;
         }
         list.bootstrap_after = seeds.first().is_some_and(is_me).then_some(BOOTSTRAP_TIMEOUT);
+        list.has_several = seeds.array_windows().any(|[seed, next]| name_or_host(seed) != name_or_host(next));
         for seed in seeds {
             match seed {
                 Seed::Node(_) if is_me(seed) => {}
@@ -75,6 +83,7 @@ mod tests {
             nodes: vec![Target { name: "n2".into(), host: None }],
             hosts: ["n1:7117", "n2:7117", "peers:7117"].map(Arc::from).into(),
             bootstrap_after: Some(BOOTSTRAP_TIMEOUT),
+            has_several: true,
         };
         assert_eq!(list(&["n1", "n2", "peers"], true), expected);
     }

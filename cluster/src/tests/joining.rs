@@ -95,6 +95,33 @@ async fn values_when_ready(node: &Node) -> Vec<i64> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_departed_seed_is_dialed_with_backoff_unless_it_is_the_only_one() {
+    let names = ["n1", "n2", "n3"];
+    for seeds in [&names[..1], &names[..2], &names[..]] {
+        let site = Site::new("retired-seed");
+        let nodes = names.map(|name| site.start(name, seeds));
+        all_have(&nodes.each_ref(), &names, &[]).await;
+        sleep(5 * SECOND).await;
+        nodes[0].supervisor.shut_down(Shutdown::Leave);
+        nodes[0].handle.status().stopped().await.unwrap();
+        site.cluster.network.kill(key("n1"));
+        sleep(MINUTE).await;
+
+        site.cluster.network.heal(key("n1"));
+        let silent = site.cluster.network.node(key("n1"), 1);
+        let deadline = Instant::now() + MINUTE;
+        let mut dials = Vec::new();
+        while let Ok(Some(connection)) = tokio::time::timeout_at(deadline, silent.accept()).await {
+            dials.push(connection);
+        }
+
+        // Two members dial, either every 2 s, or after a backoff of more than 11 s.
+        let expected = if seeds.len() == 1 { 50..=62 } else { 2..=12 };
+        assert!(expected.contains(&dials.len()), "{} dials with the seeds {seeds:?}", dials.len());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_only_seed_finds_its_cluster_again_after_it_has_left() {
     for address in ["n1@127.0.0.1:1", "127.0.0.1:1"] {
         // The absences cover the phases of the longest backoff.
