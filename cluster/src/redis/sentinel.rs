@@ -5,6 +5,7 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
@@ -36,6 +37,8 @@ type Instance = (Arc<str>, String, u16);
 /// The state of one connection.
 struct Sentinel<'s> {
     shared: &'s Shared,
+    /// Unique among the clients of both ports.
+    id: u64,
     /// The address at which the client has reached this node.
     local_ip: IpAddr,
     token: Option<TokenHash>,
@@ -55,7 +58,8 @@ pub(super) async fn serve(
     mut stops: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let (out, subscriptions) = (Replies::new(OUTPUT_BYTES_MAX), Vec::new());
-    let mut it = Sentinel { shared, local_ip, token: None, subscriptions, announced: None, out, is_closing: false };
+    let id = shared.last_client_id.fetch_add(1, Relaxed) + 1;
+    let mut it = Sentinel { shared, id, local_ip, token: None, subscriptions, announced: None, out, is_closing: false };
     let (mut requests, mut process) = (Requests::default(), shared.handle.status().watch_process());
     let login_deadline = deadline_after(CLIENT_TIMEOUT);
     while !it.is_closing {
@@ -219,7 +223,8 @@ impl<'s> Sentinel<'s> {
             (b"ping" | b"echo", 2) => self.out.bulk(args.get(1)),
             (b"client", _) => match Keyword::new(args.get(1)).bytes() {
                 b"setname" | b"setinfo" => self.out.ok(),
-                _ => return Err(unknown_subcommand(args, "CLIENT SETNAME and SETINFO")),
+                b"id" => self.out.integer(self.id as i64),
+                _ => return Err(unknown_subcommand(args, "CLIENT ID, SETNAME and SETINFO")),
             },
             (b"info", _) => self.info(),
             (b"role", 1) => {
@@ -257,9 +262,11 @@ impl<'s> Sentinel<'s> {
         }
         self.require_token()?;
         self.out.is_resp3 = is_resp3;
-        self.out.map(5);
+        self.out.map(6);
         self.strings(&["server", "redis", "version", REDIS_VERSION, "proto"]);
         self.out.integer(if is_resp3 { 3 } else { 2 });
+        self.out.bulk(b"id");
+        self.out.integer(self.id as i64);
         self.strings(&["mode", "sentinel", "modules"]);
         self.out.array(0);
         Ok(())

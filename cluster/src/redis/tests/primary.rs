@@ -358,6 +358,15 @@ async fn stalled_clients_are_disconnected_and_delay_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn hello_on_the_sentinel_port_has_the_fields_of_redis_sentinel() {
+    let (_network, [one, _two, _three]) = cluster().await;
+    for id in 1..=2 {
+        let fields = format!("server redis version 7.0.0 proto :2 id :{id} mode sentinel modules *0");
+        one.sentinel().expect(&format!("HELLO 2 => *12 {fields}\nCLIENT ID => :{id}")).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_sentinel_port_names_the_primary_and_announces_its_successor() {
     let (network, [one, two, _three]) =
         cluster_with([PrimaryMode::Majority; 3], [Some("metrics 0000000000000000"); 3]).await;
@@ -381,7 +390,7 @@ async fn the_sentinel_port_names_the_primary_and_announces_its_successor() {
     old.expect(cases).await;
     let master = "master0:name=mymaster,status=ok,address=127.0.0.1:6001,slaves=2,sentinels=3";
     assert!(old.ask(&[b"INFO"]).await.contains(master));
-    new.expect("HELLO 3 AUTH default 0000000000000000 => %5 ...\nPSUBSCRIBE [-+]sdown => >3...").await;
+    new.expect("HELLO 3 AUTH default 0000000000000000 => %6 ...\nPSUBSCRIBE [-+]sdown => >3...").await;
     network.kill(one.key);
     assert_eq!(old.reply().await, "*3 message +switch-master mymaster 127.0.0.1 6001 127.0.0.1 6002");
     old.expect("UNSUBSCRIBE => *3 unsubscribe +switch-master :0\nPING => +PONG").await;
