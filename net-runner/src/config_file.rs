@@ -28,7 +28,8 @@ impl ConfigFile {
         let text = std::fs::read_to_string(&path).map_err(|error| format!("{shown}: {error}"))?;
         // TOML does not allow CR as a line end.
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
-        let table: Table = text.parse().map_err(|error| format!("{shown}: {error}"))?;
+        let table: Table =
+            text.parse().map_err(|error| format!("{shown}: {}", describe_syntax_error(&error, &text)))?;
         for (key, value) in table {
             let long = key.replace('_', "-");
             let option = command.get_arguments().find(|arg| arg.get_long() == Some(&long));
@@ -40,10 +41,8 @@ impl ConfigFile {
             let values = switch
                 .or_else(|| texts(&value))
                 .ok_or_else(|| format!("{shown}: {key} must be a string, an integer or a list of them"))?;
-            if let Some(ignored) = file.values.insert(long.clone(), values.clone()) {
-                file.warnings.push(format!(
-                    "{shown} sets {long} twice, in different spellings: using {key} = {values:?}, ignoring {ignored:?}"
-                ));
+            if file.values.insert(long.clone(), values).is_some() {
+                file.warnings.push(format!("{shown} sets {long} twice, in different spellings: using {key}"));
             }
         }
         Ok(file)
@@ -51,6 +50,11 @@ impl ConfigFile {
 
     pub(crate) fn sets(&self, long: &str) -> bool {
         self.values.contains_key(long)
+    }
+
+    /// The values of all options.
+    pub(crate) fn values(&self) -> impl Iterator<Item = OsString> {
+        self.values.values().flatten().map(OsString::from)
     }
 
     /// Makes the file's values the command's defaults.
@@ -80,6 +84,16 @@ impl ConfigFile {
         }
         Some(in_file.clone())
     }
+}
+
+/// Locates an error without quoting its line, which may contain a secret.
+fn describe_syntax_error(error: &toml::de::Error, text: &str) -> String {
+    let Some(before) = error.span().and_then(|span| text.get(..span.start)) else {
+        return format!("TOML parse error: {}", error.message());
+    };
+    let line = before.matches('\n').count() + 1;
+    let column = before.chars().rev().take_while(|char| *char != '\n').count() + 1;
+    format!("TOML parse error at line {line}, column {column}: {}", error.message())
 }
 
 /// Finds `--config`, which has to be known before the other options are parsed.

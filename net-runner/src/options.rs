@@ -14,7 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 use crate::client_address::{ClientAddress, address};
 use crate::config_file::ConfigFile;
 use crate::redis::RedisOptions;
-use crate::{environment, in_force};
+use crate::{environment, in_force, redact};
 use rumormill_cluster::runner::address::{Seed, is_host, seed};
 use rumormill_cluster::runner::duration::{parse_duration, parse_millis};
 use rumormill_cluster::runner::eviction::Policy;
@@ -344,8 +344,12 @@ impl ServiceOptions {
     pub fn read(args: &[OsString]) -> Self {
         let mut command = command();
         let file = ConfigFile::read(&command, args);
-        let mut file = file.unwrap_or_else(|why| command.error(clap::error::ErrorKind::Io, why).exit());
-        let matches = file.apply(command.clone()).get_matches_from(args);
+        let mut file =
+            file.unwrap_or_else(|why| redact::exit_with(&command.error(clap::error::ErrorKind::Io, why), args));
+        let matches = file.apply(command.clone()).try_get_matches_from(args).unwrap_or_else(|error| {
+            let inputs: Vec<_> = args.iter().cloned().chain(file.values()).collect();
+            redact::exit_with(&error, &inputs)
+        });
         let mut options = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit());
         options.in_force = in_force::list(&command, &matches, &file);
         options.data_path = matches.get_one::<PathBuf>("data_dir").cloned();

@@ -44,6 +44,11 @@ pub fn is_host(name: &str) -> bool {
 /// Describes the expected form.
 pub fn seed(text: &str) -> Result<Seed, String> {
     let text = text.trim();
+    // The part before the @ would otherwise be quoted as an invalid name, with its password.
+    if text.contains("://") && text.contains('@') {
+        return Err("a seed must be [NAME@]HOST[:PORT], not a URL".into());
+    }
+
     Ok(match text.split_once('@') {
         Some((node, host)) => Seed::Node(Target { name: name(node)?.into(), host: Some(host_with_port(host)?.into()) }),
         None if name(text).is_ok() => Seed::Word(text.into()),

@@ -6,12 +6,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::identity::unreadable_path;
+
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 async fn read(paths: &[PathBuf]) -> Result<Vec<Vec<u8>>, String> {
     let mut texts = Vec::new();
     for path in paths {
-        texts.push(tokio::fs::read(path).await.map_err(|error| format!("{}: {error}", path.display()))?);
+        texts.push(tokio::fs::read(path).await.map_err(|error| format!("{}: {error}", unreadable_path(path)))?);
     }
     Ok(texts)
 }

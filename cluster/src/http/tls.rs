@@ -21,17 +21,28 @@ pub fn normalize_pem(text: &[u8]) -> Vec<u8> {
     lines.collect::<Vec<_>>().join(&b'\n')
 }
 
+/// Describes invalid PEM text. The parser's own errors quote a line, which can be a whole private key. That also holds
+/// for the certificate, because both can be in one file.
+fn describe_pem_error(error: &pem::Error) -> &'static str {
+    match error {
+        pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } => {
+            "-----BEGIN and -----END must each have a line of their own; check the line breaks"
+        }
+        _ => "the text between -----BEGIN and -----END is not valid Base64, or is too long",
+    }
+}
+
 /// Parses a PEM certificate chain and the key of its first certificate.
 fn read(chain: &[u8], key: &[u8]) -> Result<Arc<ServerConfig>, String> {
     let chain: Vec<_> = CertificateDer::pem_slice_iter(&normalize_pem(chain))
         .collect::<Result<_, _>>()
-        .map_err(|error| format!("the certificate cannot be read: {error}"))?;
+        .map_err(|error| format!("the certificate cannot be read: {}", describe_pem_error(&error)))?;
     if chain.is_empty() {
         return Err("the file has no certificate (-----BEGIN CERTIFICATE-----)".into());
     }
     let key = PrivateKeyDer::from_pem_slice(&normalize_pem(key)).map_err(|error| match error {
         pem::Error::NoItemsFound => "the file has no private key, or the key is encrypted".into(),
-        error => format!("the key cannot be read: {error}"),
+        error => format!("the key cannot be read: {}", describe_pem_error(&error)),
     })?;
     #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
     let provider = crate::transport::tls::provider().into();

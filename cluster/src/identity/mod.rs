@@ -110,9 +110,10 @@ impl Identity {
     pub fn listed(own: &str, peers: &[String]) -> Result<Self, BadIdentity> {
         let own = secret_key(own)?;
         let mut listed = BTreeMap::new();
-        for peer in peers {
+        for (peer, number) in peers.iter().zip(1..) {
             let Some((name, key)) = peer.split_once('=') else {
-                return bad(format!("{peer:?} must have the form name=KEY"));
+                // A private key has the same form as a public one, so the value is not quoted.
+                return bad(format!("peer {number} must have the form name=KEY"));
             };
             check_name(name)?;
             let Some(key) = from_hex(key).filter(|key| VerifyingKey::from_bytes(key).is_ok()) else {
@@ -246,15 +247,34 @@ fn is_in_secret_volume(path: &Path, mounts: &str) -> bool {
     innermost.is_some_and(|(_, kind, options)| kind == "tmpfs" && options.split(',').any(|option| option == "ro"))
 }
 
+/// Whether an option's value looks like the contents of a file with secrets: PEM, several lines, a role with its token,
+/// or a long hexadecimal or Base64 word. A passphrase cannot be told from a file name.
+#[must_use]
+pub fn resembles_secret(value: &str) -> bool {
+    let is_encoded = |word: &str| {
+        let is_base64 = word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte));
+        let is_path = word.contains('/') && !word.contains(['+', '=']);
+        word.len() >= SECRET_BYTES_MIN && is_base64 && !is_path
+    };
+    let has_role = ["metrics ", "read ", "write ", "admin "].iter().any(|role| value.starts_with(role));
+    value.contains("-----BEGIN") || value.trim().contains('\n') || has_role || value.split_whitespace().any(is_encoded)
+}
+
+/// Names a file with secrets that cannot be read. The user may have passed its contents instead of its path.
+pub(crate) fn unreadable_path(path: &Path) -> String {
+    let shown = path.display().to_string();
+    if resembles_secret(&shown) { "*** (this looks like a secret; pass the path of its file)".into() } else { shown }
+}
+
 /// Reads a private key or a secret from a file, and warns if other users can read the file.
 ///
 /// # Errors
 /// The file cannot be read.
 pub fn read_key(path: &Path) -> Result<String, BadIdentity> {
-    let shown = path.display();
+    let shown = unreadable_path(path);
     let text = match fs::read_to_string(path) {
         Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !resembles_secret(&path.to_string_lossy()) => {
             return bad(format!("{shown}: {error}. `rumormill-net new-secret > {shown}` generates a new secret"));
         }
         // Do not suggest `new-secret` here: it would overwrite the cluster's secret.

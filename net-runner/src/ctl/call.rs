@@ -92,10 +92,11 @@ impl<'a> Node<'a> {
         limit: Duration,
     ) -> Result<Response<Incoming>, Failure> {
         let address = &*self.address;
+        let shown = address.rsplit_once('@').map_or_else(|| address.to_owned(), |(_, host)| format!("***@{host}"));
         // From this point on, the node may execute the request.
         let was_sent = Cell::new(false);
         let not_reached = |why: String| Failure {
-            why: format!("no node answers at {address}: {why}. Set the address with --node"),
+            why: format!("no node answers at {shown}: {why}. Set the address with --node"),
             was_done: if was_sent.get() { Done::Maybe } else { Done::Not },
         };
         let request =

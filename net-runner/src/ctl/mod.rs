@@ -39,7 +39,7 @@ use serde_json::{Value, json};
 use tokio::runtime;
 use tokio::time::sleep;
 
-use crate::redact::redact;
+use crate::redact::{self, redact};
 use call::{Node, POLL_INTERVAL};
 use entries::Target;
 use failure::{Done, Failure};
@@ -116,11 +116,7 @@ fn parse(args: &[OsString]) -> Options {
                 .error(ErrorKind::InvalidSubcommand, format!("unknown command {wrong}; use `delete` to delete a key"))
                 .exit()
         }
-        let redacted = redact(error.to_string(), args);
-        if error.use_stderr() && redacted != error.to_string() {
-            clap::Error::raw(error.kind(), redacted.trim_start_matches("error: ")).exit()
-        }
-        error.exit()
+        redact::exit_with(&error, args)
     })
 }
 

@@ -1,4 +1,4 @@
-//! Rotating the cluster's secret and the HTTPS certificate while nodes run.
+//! Rotating the cluster's secret and the HTTPS certificate while nodes run, and keeping secrets out of errors.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -173,4 +173,65 @@ fn effective_options_are_shown_with_their_origin() {
     let line = r#"{"src":"c1","dest":"n1","body":{"type":"configure","msg_id":1,"fanout":7}}"#;
     node.answers(&[("POST", "/lines", line, 200, "configure_ok")]);
     assert_eq!(option("fanout"), is("7", "a configure request"));
+}
+
+#[test]
+fn no_error_quotes_a_secret() {
+    let folder = Folder::new("quoted-secrets");
+    let secret = new_secret();
+    let pem = format!("-----BEGIN PRIVATE KEY-----\n{secret}\nAA==\n-----END PRIVATE KEY-----\n");
+    let url = format!("http://user:{secret}@127.0.0.1:0");
+    for (name, text) in [
+        ("cert", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n".to_owned()),
+        ("blanks", pem.replace('\n', " ")),
+        ("escapes", pem.replace('\n', "\\n")),
+        ("key", secret.clone()),
+        ("unquoted.toml", format!("name = 'n1'\nsecret = x{secret}")),
+        ("twice.toml", format!("secret-file = '{secret}'\nsecret_file = '{secret}'")),
+        ("url.toml", format!("join = '{url}'")),
+    ] {
+        fs::write(folder.at(name), text).unwrap();
+    }
+    let expand = |word: &str| word.replace("$SECRET", &secret).replace("$PEM", &pem).replace("$URL", &url);
+    let decimal = format!("{:?}", secret.as_bytes());
+
+    let mut failures = Vec::new();
+    for (line, expected) in [
+        ("--tls-cert-file cert --tls-key-file blanks", "line breaks"),
+        ("--tls-cert-file cert --tls-key-file escapes", "line breaks"),
+        ("--tls-cert-file blanks --tls-key-file blanks", "line breaks"),
+        ("--tls-cert-file cert --tls-key-file $PEM", "***"),
+        ("RUMORMILL_TLS_KEY_FILE=$PEM --tls-cert-file cert", "pass the path"),
+        ("--secret-file $SECRET", "pass the path"),
+        ("--key-file $SECRET", "pass the path"),
+        ("--tokens-file $SECRET", "pass the path"),
+        ("public-key $SECRET", "pass the path"),
+        ("--tokens-file key", "line 1"),
+        ("--key-file key --peer $SECRET", "name=KEY"),
+        ("$SECRET", "unexpected argument"),
+        ("--config key", "line 1"),
+        ("--config unquoted.toml", "line 2, column 10"),
+        ("--config twice.toml", "twice"),
+        ("--config url.toml", "not a URL"),
+        ("--join $URL", "not a URL"),
+        ("RUMORMILL_REDIS=$URL", "***@"),
+        ("RUMORMILL_CTL=$URL ctl --help", "***@"),
+        ("RUMORMILL_CTL=http://user:$SECRET@127.0.0.1:x ctl health", "***@"),
+        ("ctl --node user:$SECRET@127.0.0.1:x health", "***@"),
+        ("ctl --node 127.0.0.1:x import --from redis://127.0.0.1:0?password=a&$SECRET", "%26"),
+    ] {
+        let mut command = binary(&[]);
+        for word in line.split(' ') {
+            match word.split_once('=') {
+                Some((name, value)) if name.starts_with("RUMORMILL_") => command.env(name, expand(value)),
+                _ => command.arg(expand(word)),
+            };
+        }
+        let done = command.env("RUMORMILL_NAME", "n1").current_dir(&folder.0).output().unwrap();
+        let text = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
+        if text.contains(&secret) || text.contains(decimal.trim_matches(['[', ']'])) || !text.contains(expected) {
+            failures.push(format!("{line} => {text}"));
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
 }

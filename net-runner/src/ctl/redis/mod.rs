@@ -31,8 +31,16 @@ pub(super) async fn import(node: &Node<'_>, wait: Wait, url: &str) -> Result<Str
     // A shell that is set up for the target has its token in both variables, and the source must not receive that.
     let token = environment::variable(TOKEN);
     let password = environment::variable(PASSWORD).filter(|it| token.as_deref().map(str::trim) != Some(it.trim()));
+    let has_password_in_query = url.to_ascii_lowercase().contains("password=");
     let url = Url::parse(url, password.as_deref())?;
-    url.ignored.iter().for_each(|name| warn(&format!("ignoring the parameter {name} of the URL")));
+    for name in &url.ignored {
+        if has_password_in_query {
+            // The name may be the rest of the password.
+            warn("ignoring an unknown parameter of the URL; write an & in the password as %26");
+        } else {
+            warn(&format!("ignoring the parameter {name} of the URL"));
+        }
+    }
     wait.until_caught_up(node).await.map_err(unchanged)?;
     if !node.supports(Method::POST, "/import").await.map_err(unchanged)? {
         return Err(unchanged("this needs a node of version 0.1.2 or later, and a token that can write".into()));
