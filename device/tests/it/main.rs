@@ -11,5 +11,6 @@ mod formats;
 mod full;
 mod power;
 mod radio;
+mod same_bytes;
 mod support;
 mod wakings;

@@ -2,4 +2,5 @@
 #![allow(clippy::unwrap_used)]
 
 mod resets;
+mod same_bytes;
 mod seal;

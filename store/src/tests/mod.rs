@@ -3,6 +3,7 @@
 mod damage;
 mod full;
 mod power;
+mod same_bytes;
 mod space;
 
 use std::collections::BTreeMap;
