@@ -21,11 +21,13 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant as Clock, SystemTime, UNIX_EPOCH};
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Change, Config, Instant, Member, Node, Now, Transmit, Value};
+use rumormill_core::{Change, Config, Instant, Member, Node, Now, Ticket, Transmit, Value};
 use rumormill_store::node::Disk;
 
-/// The members, sorted. Peer ports start at 7301, client ports at 7311.
+/// The members, sorted.
 const IDS: [&str; 3] = ["ann", "bob", "cat"];
+const FIRST_PEER_PORT: u16 = 7301;
+const FIRST_CLIENT_PORT: u16 = 7311;
 /// The maximum gossip message size, small enough to avoid IP fragmentation.
 const MESSAGE_BYTES: usize = 1_400;
 /// The maximum request size, and the length of the node's input queue.
@@ -40,43 +42,56 @@ enum Input {
     Request(String, SyncSender<String>),
 }
 
-fn address(port: u16, member: usize) -> SocketAddr {
-    ([127, 0, 0, 1], port + member as u16).into()
+/// A client that waits until its change is durable.
+struct PendingReply {
+    ticket: Ticket,
+    client: SyncSender<String>,
+}
+
+fn address(first_port: u16, member: usize) -> SocketAddr {
+    ([127, 0, 0, 1], first_port + member as u16).into()
 }
 
 fn main() -> Outcome {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [name, data] = &arguments[..] else { return Err("usage: server NAME DIRECTORY".into()) };
     let me = IDS.iter().position(|id| id == name).ok_or("the name must be ann, bob or cat")?;
-    let socket = UdpSocket::bind(address(7301, me))?;
-    let clients = TcpListener::bind(address(7311, me))?;
-    let (to_node, inputs) = sync_channel(QUEUE_LEN);
 
-    let (receiver, to) = (socket.try_clone()?, to_node.clone());
-    std::thread::spawn(move || {
-        let mut datagram = [0; MESSAGE_BYTES];
-        loop {
-            if let Ok((len, from)) = receiver.recv_from(&mut datagram)
-                && (0..IDS.len()).any(|member| from == address(7301, member))
-            {
-                let _ = to.send(Input::Datagram(datagram[..len].to_vec()));
-            }
-        }
-    });
-    std::thread::spawn(move || {
-        for client in clients.incoming().flatten() {
-            let to = to_node.clone();
-            // A disconnected client is not an error.
-            std::thread::spawn(move || drop(serve(&client, &to)));
-        }
-    });
+    let socket = UdpSocket::bind(address(FIRST_PEER_PORT, me))?;
+    let listener = TcpListener::bind(address(FIRST_CLIENT_PORT, me))?;
+    let (requests, inputs) = sync_channel(QUEUE_LEN);
+
+    let receiver = socket.try_clone()?;
+    let datagrams = requests.clone();
+    std::thread::spawn(move || receive_datagrams(&receiver, &datagrams));
+    std::thread::spawn(move || accept_clients(&listener, &requests));
     run(IDS[me], data, &socket, &inputs)
+}
+
+fn receive_datagrams(socket: &UdpSocket, node: &SyncSender<Input>) {
+    let mut datagram = [0; MESSAGE_BYTES];
+    loop {
+        let Ok((len, from)) = socket.recv_from(&mut datagram) else { continue };
+        let is_member = (0..IDS.len()).any(|member| from == address(FIRST_PEER_PORT, member));
+        if is_member {
+            let _ = node.send(Input::Datagram(datagram[..len].to_vec()));
+        }
+    }
+}
+
+fn accept_clients(listener: &TcpListener, node: &SyncSender<Input>) {
+    for client in listener.incoming().flatten() {
+        let node = node.clone();
+        // A disconnected client is not an error.
+        std::thread::spawn(move || drop(serve(&client, &node)));
+    }
 }
 
 /// Serves one request per line.
 fn serve(mut client: &TcpStream, node: &SyncSender<Input>) -> Outcome {
     let (reply_to, reply) = sync_channel(1);
-    let (mut lines, mut line) = (BufReader::new(client), String::new());
+    let mut lines = BufReader::new(client);
+    let mut line = String::new();
     while lines.by_ref().take(REQUEST_BYTES).read_line(&mut line)? > 0 {
         node.send(Input::Request(std::mem::take(&mut line), reply_to.clone()))?;
         client.write_all((reply.recv()? + "\n").as_bytes())?;
@@ -89,52 +104,64 @@ fn run(id: &str, data: &str, socket: &UdpSocket, inputs: &Receiver<Input>) -> Ou
     let started = Clock::now();
     let wall_us = || SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|since| since.as_micros() as u64);
     let now = || Now { at: Instant::from_micros(started.elapsed().as_micros() as u64), wall_us: wall_us() };
+
     let seed = wall_us().ok_or("the clock is before 1970")?;
     let config = Config { durable: true, seed, max_message_bytes: MESSAGE_BYTES, ..Config::default() };
     let mut node = Node::<Heap>::new(config)?;
     let mut disk = Disk::new(Some(data.into()));
+
     // Restore the state from the previous run.
     drop(node.recover(id, IDS)?);
     disk.recover(&mut node, now)?;
 
-    let (mut out, mut waiting) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut pending = Vec::new();
     loop {
         node.handle_timeout(now());
         while let Some(write) = disk.next_write(&mut node, now()) {
             disk.handle_written(&mut node, now(), write.run())?;
         }
+
         let member = node.member_mut().ok_or("the directory belongs to another cluster")?;
         while let Some(to) = member.poll_transmit(now(), &mut out)? {
             if let Transmit::Gossip(peer) = to {
                 // Gossip retransmits the contents of lost datagrams.
-                let _ = socket.send_to(&out, address(7301, peer.at()));
+                let _ = socket.send_to(&out, address(FIRST_PEER_PORT, peer.at()));
             }
             out.clear();
         }
-        waiting.retain(|(change, client): &(_, SyncSender<String>)| {
-            let reply = match member.is_durable(*change) {
-                Ok(false) => return true,
-                Ok(true) => "made".into(),
-                Err(why) => why.to_string(),
-            };
-            let _ = client.try_send(reply);
-            false
-        });
+        send_replies(member, &mut pending);
+
         let due_us = member.poll_timeout().map_or(u64::MAX, |wakeup| wakeup.at.as_micros());
         let wait_us = due_us.saturating_sub(now().at.as_micros()).min(1_000_000);
         let first = inputs.recv_timeout(Duration::from_micros(wait_us)).ok();
+
         // Group commit: all queued inputs share one disk write.
         for input in first.into_iter().chain(inputs.try_iter()).take(QUEUE_LEN) {
             match input {
                 Input::Datagram(message) => {
-                    member.handle_gossip(now(), &message).unwrap_or_else(|why| eprintln!("{id}: {why}"));
+                    if let Err(why) = member.handle_gossip(now(), &message) {
+                        eprintln!("{id}: {why}");
+                    }
                 }
                 Input::Request(request, client) => match answer(member, now(), &request) {
                     Some(reply) => drop(client.try_send(reply)),
-                    None => waiting.push((member.ticket(), client)),
+                    None => pending.push(PendingReply { ticket: member.ticket(), client }),
                 },
             }
         }
+    }
+}
+
+/// Answers the clients whose changes are durable or were rolled back.
+fn send_replies(member: &Member<Heap>, pending: &mut Vec<PendingReply>) {
+    let is_decided = |reply: &mut PendingReply| member.is_durable(reply.ticket) != Ok(false);
+    for PendingReply { ticket, client } in pending.extract_if(.., is_decided) {
+        let reply = match member.is_durable(ticket) {
+            Ok(_) => "made".into(),
+            Err(why) => why.to_string(),
+        };
+        let _ = client.try_send(reply);
     }
 }
 

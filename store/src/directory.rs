@@ -118,18 +118,21 @@ impl Directory {
     /// Opens and verifies the directory of `node` in `parent`, creating it if necessary.
     pub fn open(parent: &Path, node: &str) -> Result<Directory, OpenError> {
         let path = parent.join(folder_name(node));
-        let cannot = |error| OpenError::Io(path.clone(), error);
+        let io_error = |error| OpenError::Io(path.clone(), error);
+
         // Only the owner may read the data.
-        DirBuilder::new().recursive(true).mode(0o700).create(&path).map_err(cannot)?;
-        let lock = OpenOptions::new().create(true).append(true).open(path.join("lock")).map_err(cannot)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&path).map_err(io_error)?;
+
+        let lock = OpenOptions::new().create(true).append(true).open(path.join("lock")).map_err(io_error)?;
         let lock = match lock.try_lock() {
             Ok(()) => Lock(lock),
             Err(TryLockError::WouldBlock) => return Err(OpenError::InUse(path)),
-            Err(TryLockError::Error(error)) => return Err(cannot(error)),
+            Err(TryLockError::Error(error)) => return Err(io_error(error)),
         };
+
         match open_log(&path, node) {
             Ok(log) => Ok(Directory { path, log, _lock: lock }),
-            Err(refusal) => Err(refused(&path, refusal)),
+            Err(refusal) => Err(open_error(&path, refusal)),
         }
     }
 
@@ -142,7 +145,7 @@ impl Directory {
     pub fn read<E>(&self, mut each: impl FnMut(u64, &[u8]) -> Result<(), E>) -> Result<(), ReadError<E>> {
         self.log.read(
             |number, bytes| each(number, bytes).map_err(ReadError::Refused),
-            |refusal| ReadError::Directory(refused(&self.path, refusal)),
+            |refusal| ReadError::Directory(open_error(&self.path, refusal)),
         )
     }
 
@@ -158,7 +161,7 @@ impl Directory {
     }
 }
 
-fn refused(path: &Path, refusal: Refusal) -> OpenError {
+fn open_error(path: &Path, refusal: Refusal) -> OpenError {
     let path = path.to_owned();
     match refusal {
         Refusal::Foreign(node) => OpenError::Foreign(path, node),
@@ -185,18 +188,21 @@ fn folder_name(node: &str) -> String {
 /// Opens the log in a directory, creating it if necessary.
 fn open_log(folder: &Path, node: &str) -> Result<Log, Refusal> {
     let path = folder.join("records");
-    let mut open = OpenOptions::new();
-    open.read(true).write(true);
+    let mut options = OpenOptions::new();
+    options.read(true).write(true);
+
     if !path.try_exists()? {
         let unfinished = folder.join("records.new");
-        let disk: Arc<dyn Disk> = Arc::new(open.clone().create(true).truncate(true).open(&unfinished)?);
-        Log::make(&disk, node, random_key())?;
+        let disk: Arc<dyn Disk> = Arc::new(options.clone().create(true).truncate(true).open(&unfinished)?);
+        Log::create(&disk, node, random_key())?;
         folder.ancestors().skip(1).try_for_each(sync::folder)?;
         fs::rename(unfinished, &path)?;
     }
+
     // Sync even if the log existed: an earlier process may have been killed between the rename and this sync.
     sync::folder(folder)?;
-    let file = open.open(&path)?;
+
+    let file = options.open(&path)?;
     drop_cache(&file)?;
     Log::open(Arc::new(file), node)
 }

@@ -22,8 +22,8 @@ pub(crate) const SEGMENT: u64 = 64 << 10;
 /// Length of a fragment header.
 pub(crate) const HEAD: usize = 32;
 
-const BEGINS: u8 = 1;
-const ENDS: u8 = 2;
+const FIRST: u8 = 1;
+const LAST: u8 = 2;
 
 /// A fragment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,30 +31,35 @@ pub(crate) struct Head {
     pub(crate) place: u64,
     pub(crate) number: u64,
     /// The oldest record still needed once this one is durable.
-    pub(crate) keep: u64,
+    pub(crate) oldest_needed: u64,
+    /// The length of the payload.
     pub(crate) len: u16,
-    pub(crate) begins: bool,
-    pub(crate) ends: bool,
+    /// Whether the fragment starts its record.
+    pub(crate) is_first: bool,
+    /// Whether the fragment ends its record.
+    pub(crate) is_last: bool,
 }
 
 impl Head {
-    /// Encodes the fragment into `to` and returns its checksum. `before` is the previous checksum, or the file's key.
-    pub(crate) fn write(&self, before: u32, bytes: &[u8], to: &mut Vec<u8>) -> u32 {
+    /// Encodes the fragment into `to` and returns its checksum. `seed` is the previous checksum, or the file's key.
+    pub(crate) fn write(&self, seed: u32, payload: &[u8], to: &mut Vec<u8>) -> u32 {
+        let flags = u8::from(self.is_first) * FIRST + u8::from(self.is_last) * LAST;
+
         to.clear();
         to.extend_from_slice(&[0; 4]);
         to.extend_from_slice(&self.len.to_le_bytes());
-        to.extend_from_slice(&[u8::from(self.begins) * BEGINS + u8::from(self.ends) * ENDS, 0]);
-        for number in [self.place, self.number, self.keep] {
+        to.extend_from_slice(&[flags, 0]);
+        for number in [self.place, self.number, self.oldest_needed] {
             to.extend_from_slice(&number.to_le_bytes());
         }
-        to.extend_from_slice(bytes);
-        let checksum = checksum(before, &to[4..]);
+        to.extend_from_slice(payload);
+
+        let checksum = checksum(seed, &to[4..]);
         to[..4].copy_from_slice(&checksum.to_le_bytes());
         checksum
     }
 
-    /// Parses a header without verifying the checksum.
-    pub(crate) fn claimed(bytes: &[u8; HEAD]) -> Head {
+    pub(crate) fn parse_unverified(bytes: &[u8; HEAD]) -> Head {
         let number = |at: usize| {
             let mut number = [0; 8];
             number.copy_from_slice(&bytes[at..at + 8]);
@@ -63,26 +68,35 @@ impl Head {
         Head {
             place: number(8),
             number: number(16),
-            keep: number(24),
+            oldest_needed: number(24),
             len: u16::from_le_bytes([bytes[4], bytes[5]]),
-            begins: bytes[6] & BEGINS != 0,
-            ends: bytes[6] & ENDS != 0,
+            is_first: bytes[6] & FIRST != 0,
+            is_last: bytes[6] & LAST != 0,
         }
     }
 
     /// For the first fragment of a segment: the number of the first record that starts in this segment or later.
-    pub(crate) fn first_to_begin(&self) -> u64 {
-        self.number.saturating_add(u64::from(!self.begins))
+    pub(crate) fn first_record(&self) -> u64 {
+        if self.is_first { self.number } else { self.number.saturating_add(1) }
     }
 }
 
-/// Parses and verifies the fragment at the start of `bytes`. Returns its header, payload and checksum.
-pub(crate) fn read(before: u32, bytes: &[u8]) -> Option<(Head, &[u8], u32)> {
-    let (first, rest) = bytes.split_first_chunk::<HEAD>()?;
-    let head = Head::claimed(first);
-    let record = rest.get(..usize::from(head.len))?;
-    let checksum = checksum(before, &bytes[4..HEAD + record.len()]);
-    (first[..4] == checksum.to_le_bytes()).then_some((head, record, checksum))
+/// A fragment whose checksum was verified.
+pub(crate) struct Fragment<'a> {
+    pub(crate) head: Head,
+    pub(crate) payload: &'a [u8],
+    pub(crate) checksum: u32,
+}
+
+/// Parses and verifies the fragment at the start of `bytes`. `seed` is the previous checksum, or the file's key.
+pub(crate) fn read(seed: u32, bytes: &[u8]) -> Option<Fragment<'_>> {
+    let (head_bytes, rest) = bytes.split_first_chunk::<HEAD>()?;
+    let head = Head::parse_unverified(head_bytes);
+    let payload = rest.get(..usize::from(head.len))?;
+
+    let checksum = checksum(seed, &bytes[4..HEAD + payload.len()]);
+    let is_intact = head_bytes[..4] == checksum.to_le_bytes();
+    is_intact.then_some(Fragment { head, payload, checksum })
 }
 
 /// Returns the place of the fragment that follows `end`, skipping a segment tail too short for any payload.
@@ -91,8 +105,8 @@ pub(crate) fn next_place(end: u64) -> u64 {
     if space <= HEAD as u64 { end.saturating_add(space) } else { end }
 }
 
-fn checksum(before: u32, bytes: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new_with_initial(before);
+fn checksum(seed: u32, bytes: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new_with_initial(seed);
     hasher.update(bytes);
     hasher.finalize()
 }

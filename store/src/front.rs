@@ -26,7 +26,6 @@ pub(crate) const VERSION: u32 = 2;
 const MAGIC: &[u8; 16] = b"rumormill store\n";
 const ID_AT: usize = 28;
 const CHECKSUM_AT: usize = 2044;
-const SEALS_AT: [usize; 2] = [3072, 3584];
 const SEAL_LEN: usize = 20;
 
 /// Why a first page is invalid.
@@ -51,13 +50,36 @@ pub(crate) struct Seal {
 }
 
 impl Seal {
-    fn to_bytes(self) -> [u8; SEAL_LEN] {
+    pub(crate) fn to_bytes(self) -> [u8; SEAL_LEN] {
         let mut bytes = [0; SEAL_LEN];
         bytes[..8].copy_from_slice(&self.number.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.place.to_le_bytes());
         let checksum = crc32fast::hash(&bytes[..16]);
         bytes[16..].copy_from_slice(&checksum.to_le_bytes());
         bytes
+    }
+}
+
+/// One of the two places for a seal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SealSlot {
+    First,
+    Second,
+}
+
+impl SealSlot {
+    pub(crate) fn offset(self) -> usize {
+        match self {
+            Self::First => 3072,
+            Self::Second => 3584,
+        }
+    }
+
+    pub(crate) fn other(self) -> Self {
+        match self {
+            Self::First => Self::Second,
+            Self::Second => Self::First,
+        }
     }
 }
 
@@ -71,15 +93,11 @@ pub(crate) fn new(node: &str, key: u32) -> [u8; LEN] {
     page[ID_AT..ID_AT + node.len()].copy_from_slice(node.as_bytes());
     let checksum = crc32fast::hash(&page[..CHECKSUM_AT]);
     page[CHECKSUM_AT..CHECKSUM_AT + 4].copy_from_slice(&checksum.to_le_bytes());
-    for at in SEALS_AT {
-        page[at..at + SEAL_LEN].copy_from_slice(&Seal::default().to_bytes());
+
+    for slot in [SealSlot::First, SealSlot::Second] {
+        page[slot.offset()..][..SEAL_LEN].copy_from_slice(&Seal::default().to_bytes());
     }
     page
-}
-
-/// Returns the file offset and encoding of the first or second seal.
-pub(crate) fn seal(is_second: bool, seal: Seal) -> (u64, [u8; SEAL_LEN]) {
-    (SEALS_AT[usize::from(is_second)] as u64, seal.to_bytes())
 }
 
 /// The decoded first page.
@@ -89,11 +107,10 @@ pub(crate) struct Front {
     /// The key that seeds checksums.
     pub(crate) key: u32,
     /// The newest intact seal.
-    pub(crate) sealed: Seal,
-    /// Whether `sealed` is the second seal.
-    pub(crate) is_second: bool,
+    pub(crate) seal: Seal,
+    pub(crate) seal_slot: SealSlot,
     /// The number of the last record known to be durable.
-    pub(crate) durable: u64,
+    pub(crate) last_durable: u64,
 }
 
 pub(crate) fn read(page: &[u8; LEN]) -> Result<Front, FrontError> {
@@ -107,21 +124,31 @@ pub(crate) fn read(page: &[u8; LEN]) -> Result<Front, FrontError> {
     if crc32fast::hash(&page[..CHECKSUM_AT]) != u32_at(page, CHECKSUM_AT) {
         return Err(FrontError::Checksum);
     }
+
     let id = ID_AT..ID_AT.saturating_add(u32_at(page, 24) as usize);
     let node = page.get(id).and_then(|id| std::str::from_utf8(id).ok()).ok_or(FrontError::Checksum)?;
-    let seals = SEALS_AT.map(|at| {
-        let seal = Seal { number: u64_at(page, at), place: u64_at(page, at + 8) };
-        (page[at..at + SEAL_LEN] == seal.to_bytes()).then_some(seal)
-    });
-    let (sealed, is_second, durable) = match seals {
-        [Some(first), Some(second)] if first.number < second.number => (second, true, second.number),
-        [Some(first), Some(_)] => (first, false, first.number),
-        // A power cut can tear a seal. The torn seal was for a later record, which was already durable.
-        [Some(first), None] => (first, false, first.number.saturating_add(1)),
-        [None, Some(second)] => (second, true, second.number.saturating_add(1)),
-        [None, None] => return Err(FrontError::Seals),
+
+    let first = read_seal(page, SealSlot::First);
+    let second = read_seal(page, SealSlot::Second);
+    let (seal, seal_slot) = match (first, second) {
+        (Some(first), Some(second)) if first.number < second.number => (second, SealSlot::Second),
+        (Some(first), _) => (first, SealSlot::First),
+        (None, Some(second)) => (second, SealSlot::Second),
+        (None, None) => return Err(FrontError::Seals),
     };
-    Ok(Front { node: node.to_owned(), key: u32_at(page, 20), sealed, is_second, durable })
+
+    // A power cut can tear a seal. The torn seal was for a later record, which was already durable.
+    let has_torn_seal = first.is_none() || second.is_none();
+    let last_durable = if has_torn_seal { seal.number.saturating_add(1) } else { seal.number };
+
+    Ok(Front { node: node.to_owned(), key: u32_at(page, 20), seal, seal_slot, last_durable })
+}
+
+/// Returns `None` if the seal fails its checksum.
+fn read_seal(page: &[u8; LEN], slot: SealSlot) -> Option<Seal> {
+    let at = slot.offset();
+    let seal = Seal { number: u64_at(page, at), place: u64_at(page, at + 8) };
+    (page[at..at + SEAL_LEN] == seal.to_bytes()).then_some(seal)
 }
 
 fn u32_at(page: &[u8; LEN], at: usize) -> u32 {

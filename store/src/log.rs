@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use crate::AppendError;
 use crate::disk::{self, Disk};
-use crate::fragment::{self, HEAD, Head, SEGMENT};
-use crate::front::{self, Front, FrontError, Seal};
+use crate::fragment::{self, Fragment, HEAD, Head, SEGMENT};
+use crate::front::{self, FrontError, Seal, SealSlot};
 use crate::segments::Segments;
 
 /// Why a log cannot be read.
@@ -51,11 +51,16 @@ fn damaged(what: impl Display) -> Refusal {
     Refusal::Damaged(what.to_string())
 }
 
-/// A record's number, oldest needed record and position.
+fn failed(action: &str, cause: &dyn Display) -> AppendError {
+    AppendError::Failed(io::Error::other(format!("{action}: {cause}")))
+}
+
 #[derive(Clone, Copy, Debug)]
 struct RecordInfo {
     number: u64,
-    keep: u64,
+    /// The oldest record that is still needed once this one is durable.
+    oldest_needed: u64,
+    /// Where the record starts.
     place: u64,
 }
 
@@ -79,24 +84,27 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the bytes from `place` to the end of its segment, or nothing if the segment does not exist.
-    fn rest(&mut self, place: u64) -> io::Result<&[u8]> {
-        let begin = place - place % SEGMENT;
-        if self.segment_place != Some(begin) {
-            let Some(at) = self.segments.find(begin) else { return Ok(&[]) };
+    fn read_rest_of_segment(&mut self, place: u64) -> io::Result<&[u8]> {
+        let segment_place = place - place % SEGMENT;
+        if self.segment_place != Some(segment_place) {
+            let Some(offset) = self.segments.offset_of(segment_place) else { return Ok(&[]) };
+
+            // A failed read may overwrite a part of the cached segment.
             self.segment_place = None;
             if self.segment.is_empty() {
                 self.segment = vec![0; SEGMENT as usize];
             }
-            self.disk.read(at, &mut self.segment)?;
-            self.segment_place = Some(begin);
+            self.disk.read(offset, &mut self.segment)?;
+            self.segment_place = Some(segment_place);
         }
-        Ok(&self.segment[(place - begin) as usize..])
+        Ok(&self.segment[(place - segment_place) as usize..])
     }
 
     /// Skips the tail of a record that started in an earlier segment.
     fn skip_end_of_record(&mut self) -> io::Result<()> {
-        if let Some(head) = self.rest(self.place)?.first_chunk().map(Head::claimed)
-            && !head.begins
+        let rest = self.read_rest_of_segment(self.place)?;
+        if let Some(head) = rest.first_chunk().map(Head::parse_unverified)
+            && !head.is_first
         {
             self.place += (HEAD + usize::from(head.len)) as u64;
         }
@@ -107,27 +115,39 @@ impl<'a> Reader<'a> {
     fn next(&mut self) -> io::Result<Option<RecordInfo>> {
         let mut record = std::mem::take(&mut self.record);
         record.clear();
-        let (mut end, mut before) = (self.place, self.key);
+
+        let mut end = self.place;
+        let mut previous_checksum = self.key;
         let mut found = None;
         let is_complete = loop {
-            let (place, begins) = (fragment::next_place(end), found.is_none());
-            let Some((head, bytes, checksum)) = fragment::read(before, self.rest(place)?) else { break false };
-            let RecordInfo { number, .. } =
-                *found.get_or_insert(RecordInfo { number: head.number, keep: head.keep, place });
-            if (head.number, head.begins) != (number, begins) {
+            let place = fragment::next_place(end);
+            let rest = self.read_rest_of_segment(place)?;
+            let Some(Fragment { head, payload, checksum }) = fragment::read(previous_checksum, rest) else {
+                break false;
+            };
+
+            // All fragments of a record have its number, and only one is marked as the first.
+            let is_first = found.is_none();
+            let info =
+                found.get_or_insert(RecordInfo { number: head.number, oldest_needed: head.oldest_needed, place });
+            if head.number != info.number || head.is_first != is_first {
                 break false;
             }
-            record.extend_from_slice(bytes);
-            (end, before) = (place + (HEAD + bytes.len()) as u64, checksum);
-            if head.ends {
+
+            record.extend_from_slice(payload);
+            end = place + (HEAD + payload.len()) as u64;
+            previous_checksum = checksum;
+            if head.is_last {
                 break true;
             }
         };
         self.record = record;
-        if is_complete {
-            self.place = end;
+
+        if !is_complete {
+            return Ok(None);
         }
-        Ok(found.filter(|_| is_complete))
+        self.place = end;
+        Ok(found)
     }
 }
 
@@ -140,11 +160,12 @@ pub(crate) struct Log {
     last: RecordInfo,
     /// Where the last record ends.
     end: u64,
-    /// The last seal that was written, and the last one that is durable.
-    sealed: Seal,
+    /// The last seal that was written, which becomes durable with the next sync.
+    written_seal: Seal,
+    /// Where `written_seal` is. The next seal takes the other slot, so a torn write leaves this one intact.
+    seal_slot: SealSlot,
+    /// After a power cut, the search for the last record may start at this seal, so its segment must not be reused.
     durable_seal: Seal,
-    /// Whether `sealed` is in the file's second seal slot.
-    is_second: bool,
     /// Scratch buffer for the fragment being written.
     fragment: Vec<u8>,
     /// The disk's content is unknown.
@@ -153,7 +174,7 @@ pub(crate) struct Log {
 
 impl Log {
     /// Initializes an empty file as an empty log. `key` must be unknown to clients.
-    pub(crate) fn make(disk: &Arc<dyn Disk>, node: &str, key: u32) -> Result<(), Refusal> {
+    pub(crate) fn create(disk: &Arc<dyn Disk>, node: &str, key: u32) -> Result<(), Refusal> {
         disk.write(0, &front::new(node, key))?;
         Ok(disk.sync()?)
     }
@@ -163,9 +184,10 @@ impl Log {
         if disk.len()? < front::LEN as u64 {
             return Err(damaged("the file is truncated"));
         }
+
         let mut page = [0; front::LEN];
         disk.read(0, &mut page)?;
-        let Front { key, sealed, is_second, durable, .. } = match front::read(&page) {
+        let front = match front::read(&page) {
             Ok(front) if front.node == node => front,
             Ok(front) => return Err(Refusal::Foreign(front.node)),
             Err(FrontError::Version(version)) => return Err(Refusal::Version(version)),
@@ -174,29 +196,35 @@ impl Log {
                 return Err(damaged("the first page of the file is corrupt"));
             }
         };
-        let segments = Segments::claimed(&*disk)?;
-        let (last, end) = find_last(&mut Reader::new(&*disk, &segments, key, sealed.place), sealed.number)?;
-        if last.number < durable {
-            return Err(damaged(format_args!("record {durable} was durable but is missing or corrupt")));
+
+        let segments = Segments::scan(&*disk)?;
+        let mut reader = Reader::new(&*disk, &segments, front.key, front.seal.place);
+        let (last, end) = find_last(&mut reader, front.seal.number)?;
+        drop(reader);
+        if last.number < front.last_durable {
+            return Err(damaged(format_args!("record {} was durable but is missing or corrupt", front.last_durable)));
         }
+
         let mut log = Log {
             disk,
-            key,
+            key: front.key,
             segments,
             last,
             end,
-            sealed,
-            is_second,
-            durable_seal: sealed,
+            written_seal: front.seal,
+            seal_slot: front.seal_slot,
+            durable_seal: front.seal,
             fragment: Vec::new(),
             is_failed: false,
         };
+
+        // Verify all live records before the first write, which removes the remains of a torn record.
         log.read(|_, _| Ok(()), |refusal| refusal)?;
-        // The log is valid, so remove the remains of a torn record.
         log.segments.roll_back(&*log.disk, end)?;
+
         // After a kill, the last record may exist only in the page cache, but the reader will rely on it.
         log.disk.sync()?;
-        log.segments.forget(&*log.disk, last.keep, sealed.place);
+        log.segments.free_obsolete(&*log.disk, last.oldest_needed, log.durable_seal.place);
         Ok(log)
     }
 
@@ -210,23 +238,32 @@ impl Log {
         mut each: impl FnMut(u64, &[u8]) -> Result<(), E>,
         refuse: impl Fn(Refusal) -> E,
     ) -> Result<(), E> {
-        let RecordInfo { number: last, keep, place } = self.last;
+        let RecordInfo { number: last, oldest_needed, place: last_place } = self.last;
         if last == 0 {
             return Ok(());
         }
+
         let missing = |number| refuse(damaged(format_args!("record {number} is missing or corrupt")));
-        let first = self.segments.segment_of(keep, place).ok_or_else(|| missing(keep))?;
-        let mut reader = Reader::new(&*self.disk, &self.segments, self.key, first);
+        let first_segment =
+            self.segments.segment_of(oldest_needed, last_place).ok_or_else(|| missing(oldest_needed))?;
+        let mut reader = Reader::new(&*self.disk, &self.segments, self.key, first_segment);
         reader.skip_end_of_record().map_err(|error| refuse(error.into()))?;
+
         let mut expected = None;
         while expected != Some(last + 1) {
-            let wanted = expected.unwrap_or(keep);
+            let wanted = expected.unwrap_or(oldest_needed);
             let found = reader.next().map_err(|error| refuse(error.into()))?.ok_or_else(|| missing(wanted))?;
-            // The segment may start with obsolete records.
-            if found.number > wanted || expected.is_some_and(|expected| found.number != expected) {
+
+            let is_in_sequence = match expected {
+                Some(expected) => found.number == expected,
+                // The segment may start with obsolete records.
+                None => found.number <= oldest_needed,
+            };
+            if !is_in_sequence {
                 return Err(missing(wanted));
             }
-            if found.number >= keep {
+
+            if found.number >= oldest_needed {
                 each(found.number, &reader.record)?;
             }
             expected = Some(found.number + 1);
@@ -237,22 +274,22 @@ impl Log {
     /// Appends a record durably and drops those before `forget_before`. The new record is always kept, because the next
     /// number is derived from it.
     pub(crate) fn append(&mut self, number: u64, bytes: &[u8], forget_before: u64) -> Result<(), AppendError> {
-        let failed =
-            |doing: &str, error: &dyn Display| AppendError::Failed(io::Error::other(format!("{doing}: {error}")));
         if self.is_failed {
             return Err(failed("writing records", &"an earlier write failed"));
         }
+
         // Any early return leaves the disk in an unknown state.
         self.is_failed = true;
         if number != self.next_number() {
             return Err(failed("writing records", &format_args!("record {number} instead of {}", self.next_number())));
         }
+
         let record = RecordInfo {
             number,
-            keep: forget_before.clamp(self.last.keep, number),
+            oldest_needed: forget_before.clamp(self.last.oldest_needed, number),
             place: fragment::next_place(self.end),
         };
-        let end = match self.put(record, bytes) {
+        let end = match self.write_fragments(record, bytes) {
             Ok(end) => end,
             Err(error) if disk::is_full(&error) => {
                 let undone = self.segments.roll_back(&*self.disk, self.end);
@@ -262,55 +299,80 @@ impl Log {
             }
             Err(error) => return Err(failed("writing records", &error)),
         };
+
         // Even "no space" is fatal here: it is unknown how much of the record reached the disk.
         self.disk.sync().map_err(|error| failed("making records durable", &error))?;
-        (self.last, self.end, self.durable_seal) = (record, end, self.sealed);
-        self.segments.forget(&*self.disk, record.keep, self.durable_seal.place);
+        self.last = record;
+        self.end = end;
+        self.durable_seal = self.written_seal;
+
+        self.segments.free_obsolete(&*self.disk, record.oldest_needed, self.durable_seal.place);
         self.is_failed = false;
         self.seal();
         Ok(())
     }
 
     /// Writes the fragments of a record, and returns where the last one ends.
-    fn put(&mut self, record: RecordInfo, mut bytes: &[u8]) -> io::Result<u64> {
-        let RecordInfo { number, keep, mut place } = record;
-        let mut before = self.key;
+    fn write_fragments(&mut self, record: RecordInfo, mut bytes: &[u8]) -> io::Result<u64> {
+        let RecordInfo { number, oldest_needed, mut place } = record;
+        let mut previous_checksum = self.key;
         loop {
-            let begins = place == record.place;
             let space = (SEGMENT - place % SEGMENT) as usize - HEAD;
-            let (part, following) = bytes.split_at(bytes.len().min(space));
-            let head = Head { place, number, keep, len: part.len() as u16, begins, ends: following.is_empty() };
+            let (payload, rest) = bytes.split_at(bytes.len().min(space));
+            let head = Head {
+                place,
+                number,
+                oldest_needed,
+                len: payload.len() as u16,
+                is_first: place == record.place,
+                is_last: rest.is_empty(),
+            };
+
             if place % SEGMENT == 0 {
-                self.segments.add(&*self.disk, place, head.first_to_begin())?;
+                self.segments.add(&*self.disk, place, head.first_record())?;
             }
-            let at = self.segments.find(place).ok_or_else(|| io::Error::other("the log has lost its last segment"))?;
-            before = head.write(before, part, &mut self.fragment);
-            self.disk.write(at, &self.fragment)?;
-            place += self.fragment.len() as u64;
-            if head.ends {
-                return Ok(place);
+            let offset =
+                self.segments.offset_of(place).ok_or_else(|| io::Error::other("the log has lost its last segment"))?;
+            previous_checksum = head.write(previous_checksum, payload, &mut self.fragment);
+            self.disk.write(offset, &self.fragment)?;
+
+            let end = place + self.fragment.len() as u64;
+            if head.is_last {
+                return Ok(end);
             }
-            (place, bytes) = (fragment::next_place(place), following);
+            place = fragment::next_place(end);
+            bytes = rest;
         }
     }
 
     /// Seals the last record, so that corruption of it can be distinguished from a torn write.
     fn seal(&mut self) {
         let seal = Seal { number: self.last.number, place: self.last.place };
-        let (at, bytes) = front::seal(!self.is_second, seal);
+        let slot = self.seal_slot.other();
+
         // The record is durable without its seal, and the next append will detect a broken disk.
-        if self.disk.write(at, &bytes).is_ok() {
-            (self.sealed, self.is_second) = (seal, !self.is_second);
+        let written = self.disk.write(slot.offset() as u64, &seal.to_bytes());
+        if written.is_ok() {
+            self.written_seal = seal;
+            self.seal_slot = slot;
         }
     }
 }
 
 /// Returns the last complete record and its end. The reader must be positioned at record `sealed`, or at the first one.
 fn find_last(reader: &mut Reader<'_>, sealed: u64) -> io::Result<(RecordInfo, u64)> {
-    let mut last = RecordInfo { number: 0, keep: 1, place: 0 };
-    let (mut expected, mut end) = (sealed.max(1), reader.place);
-    while let Some(found) = reader.next()?.filter(|found| found.number == expected) {
-        (last, expected, end) = (found, expected + 1, reader.place);
+    let mut last = RecordInfo { number: 0, oldest_needed: 1, place: 0 };
+    let mut end = reader.place;
+    let mut expected = sealed.max(1);
+
+    while let Some(found) = reader.next()? {
+        // A reused slot still has intact records of an older segment.
+        if found.number != expected {
+            break;
+        }
+        last = found;
+        end = reader.place;
+        expected += 1;
     }
     Ok((last, end))
 }

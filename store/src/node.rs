@@ -106,10 +106,12 @@ impl Disk {
     pub fn recover<S: Application>(&mut self, node: &mut Node<S>, now: impl Fn() -> Now) -> io::Result<()> {
         let (Some(parent), DirectoryState::Unknown) = (&self.parent, &self.directory) else { return Ok(()) };
         let Some(mut recovery) = node.recovery() else { return Ok(()) };
+
         let began = Clock::now();
         let directory = Directory::open(parent, recovery.id()).map_err(io::Error::other)?;
         let path = directory.path().display().to_string();
         let refused = |cause| io::Error::other(Unusable { path: path.clone(), cause });
+
         match directory.read(|number, batch| recovery.read(number, batch)) {
             Ok(()) => {}
             Err(ReadError::Refused(why @ RecoveryError::OtherMembers)) => {
@@ -120,13 +122,20 @@ impl Disk {
             Err(why) => return Err(io::Error::other(why.to_string())),
         }
         let found = recovery.finish(now()).map_err(refused)?;
+
         let took_ms = began.elapsed().as_millis() as u64;
         if found.is_used {
-            let (row, changes, own) = (found.life, found.changes, found.own_changes);
-            tracing::info!(row, changes, own, took_ms, "loaded the data directory {path}");
+            tracing::info!(
+                row = found.life,
+                changes = found.changes,
+                own = found.own_changes,
+                took_ms,
+                "loaded the data directory {path}"
+            );
         } else {
             tracing::info!(took_ms, "created the data directory {path}");
         }
+
         self.directory = DirectoryState::Idle(directory);
         Ok(())
     }
@@ -136,6 +145,7 @@ impl Disk {
         if !matches!(self.directory, DirectoryState::Idle(_)) {
             return None;
         }
+
         // A `Vec` sink is never full.
         let batch = node.poll_persist(now, &mut self.bytes).ok()??;
         let DirectoryState::Idle(directory) = std::mem::replace(&mut self.directory, DirectoryState::Lent) else {
@@ -151,19 +161,23 @@ impl Disk {
     /// The disk's content is unknown, so the process must exit.
     pub fn handle_written<S: Application>(&mut self, node: &mut Node<S>, now: Now, written: Written) -> io::Result<()> {
         let Written { write, result } = written;
-        (self.directory, self.bytes) = (DirectoryState::Idle(write.directory), write.bytes);
+        self.directory = DirectoryState::Idle(write.directory);
+        self.bytes = write.bytes;
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES);
+
         match result {
             Ok(()) => {
                 node.handle_persisted(now, write.batch.number);
-                if std::mem::take(&mut self.full) {
+                if self.full {
+                    self.full = false;
                     tracing::warn!("the disk has free space again; accepting writes");
                 }
             }
             Err(AppendError::NoRoom) => {
                 node.handle_disk_full(now, write.batch.number);
-                if !std::mem::replace(&mut self.full, true) {
+                if !self.full {
+                    self.full = true;
                     tracing::error!("the disk is full; rejecting writes until space is freed");
                 }
             }

@@ -117,7 +117,8 @@ fn a_torn_seal_is_not_corruption() {
             // Restore the slot's previous seal, except for the first `written` bytes.
             let seal = |number: u64| {
                 let place = number.saturating_sub(1) * (HEAD + b"record".len()) as u64;
-                front::seal(number % 2 == 1, Seal { number, place })
+                let slot = if number % 2 == 1 { front::SealSlot::Second } else { front::SealSlot::First };
+                (slot.offset() as u64, Seal { number, place }.to_bytes())
             };
             let (at, seal, (_, before)) = (seal(number).0 as usize, seal(number).1, seal(number.saturating_sub(2)));
             assert!(disk.state().bytes[at..at + seal.len()] == seal, "wrong seal offset in the test");

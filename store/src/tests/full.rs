@@ -92,7 +92,7 @@ fn fragments_of_two_attempts_do_not_combine() {
         is_mixed |= is_second_segment;
     }
     for seal in [3_072, 3_584] {
-        file[seal..seal + 20].copy_from_slice(&front::seal(false, front::Seal::default()).1);
+        file[seal..seal + 20].copy_from_slice(&front::Seal::default().to_bytes());
     }
     assert!(
         is_mixed

@@ -59,7 +59,7 @@ impl MemoryDisk {
     /// Returns a disk with an empty log.
     fn with_log() -> Arc<MemoryDisk> {
         let disk = MemoryDisk::new(Vec::new());
-        Log::make(&as_disk(&disk), "n1", 7).unwrap();
+        Log::create(&as_disk(&disk), "n1", 7).unwrap();
         disk
     }
 
