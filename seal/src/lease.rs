@@ -30,9 +30,11 @@ impl core::error::Error for LeaseError {}
 /// # Errors
 /// The flash did not retain the number. The device must not seal messages then.
 pub fn next_session(flash: &mut impl Cells) -> Result<u64, LeaseError> {
-    let kept = [flash.read(0), flash.read(1)].map(|cell| number(&cell).unwrap_or(0));
-    let older = usize::from(kept[1] < kept[0]);
-    let next = kept[0].max(kept[1]) + 1;
+    let first = decode_cell(&flash.read(0)).unwrap_or(0);
+    let second = decode_cell(&flash.read(1)).unwrap_or(0);
+    let older = usize::from(second < first);
+    let next = first.max(second) + 1;
+
     let cell = encode_cell(next);
     flash.write(older, &cell);
     if flash.read(older) == cell { Ok(next) } else { Err(LeaseError) }
@@ -40,13 +42,14 @@ pub fn next_session(flash: &mut impl Cells) -> Result<u64, LeaseError> {
 
 fn encode_cell(number: u64) -> [u8; CELL_BYTES] {
     let mut cell = [0; CELL_BYTES];
-    let (place, check) = cell.split_at_mut(8);
-    place.copy_from_slice(&number.to_le_bytes());
-    check.copy_from_slice(&checksum(number).to_le_bytes());
+    let (number_part, checksum_part) = cell.split_at_mut(8);
+    number_part.copy_from_slice(&number.to_le_bytes());
+    checksum_part.copy_from_slice(&checksum(number).to_le_bytes());
     cell
 }
 
-fn number(cell: &[u8; CELL_BYTES]) -> Option<u64> {
+/// Returns `None` if the cell is blank or torn, or if its number has no successor.
+fn decode_cell(cell: &[u8; CELL_BYTES]) -> Option<u64> {
     let number = u64::from_le_bytes(*cell.first_chunk()?);
     (encode_cell(number) == *cell && number < u64::MAX).then_some(number)
 }

@@ -82,9 +82,9 @@ const LABEL: &[u8] = b"rumormill datagram 1";
 const KEY_BYTES: usize = 16;
 const VERSION: u8 = 0b1000_0000;
 const VERSION_BITS: u8 = 0b1100_0000;
-const FULL: u8 = 0b0010_0000;
-const KNOWS: u8 = 0b0001_0000;
-const KNOWN_BITS: u8 = 0b0000_1111;
+const FULL_FLAG: u8 = 0b0010_0000;
+const KNOWN_SESSION_FLAG: u8 = 0b0001_0000;
+const KNOWN_SESSION_BITS: u8 = 0b0000_1111;
 /// After this many unanswered messages, full headers are sent again, because the peer may have restarted.
 const UNCONFIRMED_MAX: u8 = 16;
 /// After this many, the peer may have missed more than a short sequence number can bridge. Its next message does not
@@ -167,6 +167,7 @@ struct Peer {
     address: Address,
     /// The newest session with an authenticated message; 0 for none.
     session: u64,
+    /// The key and the replay window of that session.
     key: Key,
     window: Window,
     /// Number of messages sealed for this peer.
@@ -230,8 +231,10 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         if session == 0 {
             return Err(SealError::NoSession);
         }
+
+        // As in RFC 4615, a secret that has the length of a key is used as it is.
         let root = Key::try_from(secret).unwrap_or_else(|_| mac(&[0; KEY_BYTES], &[secret]));
-        let key = key_of(&root, me, session);
+        let key = derive_key(&root, me, session);
         Ok(Self { root, me, session, key, peers: [None; PEERS], tag: core::marker::PhantomData })
     }
 
@@ -244,19 +247,24 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
     /// Switches to a higher session number at runtime. Does nothing if `session` is not higher, because a key must
     /// never be reused.
     pub fn begin(&mut self, session: u64) {
-        if session > self.session {
-            (self.session, self.key) = (session, key_of(&self.root, self.me, session));
-            for peer in self.peers.iter_mut().flatten() {
-                (peer.sent, peer.unconfirmed) = (0, UNCONFIRMED_MAX);
-            }
+        if session <= self.session {
+            return;
+        }
+        self.session = session;
+        self.key = derive_key(&self.root, self.me, session);
+
+        // Under a new key, the sequence numbers may start again.
+        for peer in self.peers.iter_mut().flatten() {
+            peer.sent = 0;
+            peer.unconfirmed = UNCONFIRMED_MAX;
         }
     }
 
     /// Returns the number of bytes that sealing will add to the next message for `to`.
     #[must_use]
     pub fn overhead(&self, to: Address) -> usize {
-        let known = self.peers.iter().flatten().find(|known| known.address == to);
-        Header::next(self.me, self.session, known.unwrap_or(&Peer::new(to))).bytes().len() + Self::TAG
+        let header = Header::next(self.me, self.session, self.find_peer(to).unwrap_or(&Peer::new(to)));
+        header.bytes().len() + Self::TAG
     }
 
     /// Restores a peer's newest known session, for example from disk. Messages from older sessions are then dropped;
@@ -265,10 +273,12 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
     /// # Errors
     /// The peer table is full.
     pub fn know(&mut self, peer: Address, session: u64) -> Result<(), SealError> {
-        let key = key_of(&self.root, peer, session);
-        let known = self.peer(peer).ok_or(SealError::TooManyPeers)?;
+        let key = derive_key(&self.root, peer, session);
+        let known = self.find_or_add_peer(peer).ok_or(SealError::TooManyPeers)?;
         if known.session < session {
-            (known.session, known.key, known.window) = (session, key, Window::default());
+            known.session = session;
+            known.key = key;
+            known.window = Window::default();
         }
         Ok(())
     }
@@ -276,8 +286,8 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
     /// Returns the newest known session of `peer`.
     #[must_use]
     pub fn session_of(&self, peer: Address) -> Option<u64> {
-        let known = self.peers.iter().flatten().find(|known| known.address == peer)?;
-        Some(known.session).filter(|session| *session > 0)
+        let session = self.find_peer(peer)?.session;
+        (session > 0).then_some(session)
     }
 
     /// Seals `message` for node `to` into `datagram`, and returns the datagram's length.
@@ -285,20 +295,25 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
     /// # Errors
     /// `datagram` is too small, or the peer table is full.
     pub fn seal(&mut self, to: Address, message: &[u8], datagram: &mut [u8]) -> Result<usize, SealError> {
-        let (me, own, key) = (self.me, self.session, self.key);
-        let peer = self.peer(to).ok_or(SealError::TooManyPeers)?;
+        let Self { me, session, key, .. } = *self;
+        let peer = self.find_or_add_peer(to).ok_or(SealError::TooManyPeers)?;
         let number = peer.sent + 1;
-        let header = Header::next(me, own, peer);
+        let header = Header::next(me, session, peer);
         let header = header.bytes();
+
         let len = header.len() + message.len() + Self::TAG;
-        let (place, rest) =
-            datagram.get_mut(..len).and_then(|all| all.split_at_mut_checked(header.len())).ok_or(SealError::NoRoom)?;
-        let (text, tag) = rest.split_at_mut_checked(message.len()).ok_or(SealError::NoRoom)?;
-        place.copy_from_slice(header);
-        text.copy_from_slice(message);
-        let made = cipher::<M>(&key).encrypt_inout_detached(&nonce::<M>(to, number), header, InOutBuf::from(text));
-        tag.copy_from_slice(&made.map_err(|_| SealError::NoRoom)?);
-        (peer.sent, peer.unconfirmed) = (number, peer.unconfirmed.saturating_add(1));
+        let datagram = datagram.get_mut(..len).ok_or(SealError::NoRoom)?;
+        let (header_part, rest) = datagram.split_at_mut_checked(header.len()).ok_or(SealError::NoRoom)?;
+        let (message_part, tag_part) = rest.split_at_mut_checked(message.len()).ok_or(SealError::NoRoom)?;
+
+        header_part.copy_from_slice(header);
+        message_part.copy_from_slice(message);
+        let tag =
+            cipher::<M>(&key).encrypt_inout_detached(&nonce::<M>(to, number), header, InOutBuf::from(message_part));
+        tag_part.copy_from_slice(&tag.map_err(|_| SealError::NoRoom)?);
+
+        peer.sent = number;
+        peer.unconfirmed = peer.unconfirmed.saturating_add(1);
         peer.full_due =
             if peer.unconfirmed >= ABSENT_AFTER { FULL_AFTER_ABSENCE } else { peer.full_due.saturating_sub(1) };
         Ok(len)
@@ -310,36 +325,48 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
     /// The reason for dropping the datagram, whose contents are then undefined. Only authentic messages change peer
     /// state.
     pub fn open<'d>(&mut self, datagram: &'d mut [u8]) -> Result<(Address, &'d [u8]), Dropped> {
-        let read = ParsedHeader::of(datagram).ok_or(Dropped::Malformed)?;
-        let known = self.peers.iter().flatten().find(|known| known.address == read.from).copied();
-        if known.is_none() && self.peers.iter().all(Option::is_some) {
+        let header = ParsedHeader::parse(datagram).ok_or(Dropped::Malformed)?;
+        let sender = self.find_peer(header.from);
+        if sender.is_none() && self.peers.iter().all(Option::is_some) {
             return Err(Dropped::TooManyPeers);
         }
-        let present = known.filter(|known| known.session > 0);
-        let (session, number) = match (read.full, &present) {
-            (Some(full), _) => full,
-            (None, Some(known)) => (known.session, known.window.expand(read.short)),
-            (None, None) => return Err(Dropped::Unheard),
+
+        let heard = sender.filter(|sender| sender.session > 0);
+        let (session, number) = match (header.sequence, heard) {
+            (Sequence::Full { session, number }, _) => (session, number),
+            (Sequence::Short { low_bits }, Some(sender)) => (sender.session, sender.window.expand(low_bits)),
+            (Sequence::Short { .. }, None) => return Err(Dropped::Unheard),
         };
-        let (key, mut window) = match present {
-            Some(known) if session < known.session => return Err(Dropped::OldSession),
-            Some(known) if session == known.session => (known.key, known.window),
-            Some(_) | None => (key_of(&self.root, read.from, session), Window::default()),
+
+        // The header is not authenticated yet, so its number is recorded in a copy of the window.
+        let (key, mut window) = match heard {
+            Some(sender) if session < sender.session => return Err(Dropped::OldSession),
+            Some(sender) if session == sender.session => (sender.key, sender.window),
+            Some(_) | None => (derive_key(&self.root, header.from, session), Window::default()),
         };
-        if session == 0 || !window.record(number) {
+        let is_new = window.record(number);
+        if session == 0 || !is_new {
             return Err(Dropped::Repeated);
         }
-        let text = decrypt::<M>(&key, self.me, number, read.len, datagram)?;
-        let knows_me = read.knows == Some(self.session as u8 & KNOWN_BITS);
+
+        let message = decrypt::<M>(&key, self.me, number, header.len, datagram)?;
+        let knows_my_session = header.known_session == Some(self.session as u8 & KNOWN_SESSION_BITS);
+
         // The peer table's capacity was checked above.
-        let peer = self.peer(read.from).ok_or(Dropped::TooManyPeers)?;
-        (peer.session, peer.key, peer.window) = (session, key, window);
-        peer.unconfirmed = if knows_me { 0 } else { UNCONFIRMED_MAX };
-        Ok((read.from, text))
+        let peer = self.find_or_add_peer(header.from).ok_or(Dropped::TooManyPeers)?;
+        peer.session = session;
+        peer.key = key;
+        peer.window = window;
+        peer.unconfirmed = if knows_my_session { 0 } else { UNCONFIRMED_MAX };
+        Ok((header.from, message))
     }
 
-    /// Returns the state of a peer, creating it if necessary. `None` if the table is full.
-    fn peer(&mut self, address: Address) -> Option<&mut Peer> {
+    fn find_peer(&self, address: Address) -> Option<&Peer> {
+        self.peers.iter().flatten().find(|peer| peer.address == address)
+    }
+
+    /// Returns `None` if the peer is new and the table is full.
+    fn find_or_add_peer(&mut self, address: Address) -> Option<&mut Peer> {
         let found = self.peers.iter().position(|peer| peer.is_some_and(|peer| peer.address == address));
         let at = found.or_else(|| self.peers.iter().position(Option::is_none))?;
         Some(self.peers.get_mut(at)?.get_or_insert(Peer::new(address)))
@@ -356,16 +383,17 @@ fn decrypt<'d, M: TagLen>(
     datagram: &'d mut [u8],
 ) -> Result<&'d [u8], Dropped> {
     let (header, rest) = datagram.split_at_mut_checked(header_len).ok_or(Dropped::Malformed)?;
-    let end = rest.len().checked_sub(M::USIZE).ok_or(Dropped::Malformed)?;
-    let (text, tag) = rest.split_at_mut_checked(end).ok_or(Dropped::Malformed)?;
+    let message_len = rest.len().checked_sub(M::USIZE).ok_or(Dropped::Malformed)?;
+    let (message, tag) = rest.split_at_mut_checked(message_len).ok_or(Dropped::Malformed)?;
     let tag = <&Tag<Ccm<Aes128, M, U13>>>::try_from(&*tag).map_err(|_| Dropped::Malformed)?;
-    let opened =
-        cipher::<M>(key).decrypt_inout_detached(&nonce::<M>(to, number), header, InOutBuf::from(&mut *text), tag);
-    opened.map_err(|_| Dropped::Forged)?;
-    Ok(text)
+
+    cipher::<M>(key)
+        .decrypt_inout_detached(&nonce::<M>(to, number), header, InOutBuf::from(&mut *message), tag)
+        .map_err(|_| Dropped::Forged)?;
+    Ok(message)
 }
 
-fn key_of(root: &Key, sender: Address, session: u64) -> Key {
+fn derive_key(root: &Key, sender: Address, session: u64) -> Key {
     // The block counter comes first, and the key length in bits last.
     mac(
         root,
@@ -376,7 +404,9 @@ fn key_of(root: &Key, sender: Address, session: u64) -> Key {
 /// AES-CMAC (RFC 4493) of the concatenated parts.
 fn mac(key: &Key, parts: &[&[u8]]) -> Key {
     let mut mac = <Cmac<Aes128> as cmac::KeyInit>::new(&(*key).into());
-    parts.iter().for_each(|part| mac.update(part));
+    for part in parts {
+        mac.update(part);
+    }
     mac.finalize().into_bytes().into()
 }
 
@@ -406,13 +436,21 @@ impl Header {
     fn next(me: Address, session: u64, peer: &Peer) -> Self {
         let number = peer.sent + 1;
         let is_full = peer.unconfirmed >= UNCONFIRMED_MAX || peer.full_due > 0 || number.is_multiple_of(FULL_EVERY);
-        let known = if peer.session > 0 { KNOWS | peer.session as u8 & KNOWN_BITS } else { 0 };
-        let mut header = Self::default();
-        header.push(VERSION | if is_full { FULL } else { 0 } | known);
-        header.varint(me.into());
+
+        let mut flags = VERSION;
         if is_full {
-            header.varint(session);
-            header.varint(number);
+            flags |= FULL_FLAG;
+        }
+        if peer.session > 0 {
+            flags |= KNOWN_SESSION_FLAG | (peer.session as u8 & KNOWN_SESSION_BITS);
+        }
+
+        let mut header = Self::default();
+        header.push(flags);
+        header.push_varint(me.into());
+        if is_full {
+            header.push_varint(session);
+            header.push_varint(number);
         } else {
             header.push(number as u8);
         }
@@ -427,7 +465,7 @@ impl Header {
         }
     }
 
-    fn varint(&mut self, mut int: u64) {
+    fn push_varint(&mut self, mut int: u64) {
         while int >= 0x80 {
             self.push(int as u8 | 0x80);
             int >>= 7;
@@ -443,39 +481,57 @@ impl Header {
 /// A decoded header.
 struct ParsedHeader {
     from: Address,
-    /// Session and sequence number, in a full header.
-    full: Option<(u64, u64)>,
-    /// The low bits of the sequence number, in a short header.
-    short: u8,
+    sequence: Sequence,
     /// The low bits of the receiver's session, as known to the sender.
-    knows: Option<u8>,
+    known_session: Option<u8>,
     len: usize,
 }
 
+/// How a header numbers its message.
+#[derive(Clone, Copy)]
+enum Sequence {
+    Full {
+        session: u64,
+        number: u64,
+    },
+    /// The receiver infers the session and the rest of the number from earlier messages.
+    Short {
+        low_bits: u8,
+    },
+}
+
 impl ParsedHeader {
-    fn of(datagram: &[u8]) -> Option<Self> {
+    fn parse(datagram: &[u8]) -> Option<Self> {
         let mut rest = datagram.iter().copied();
-        let first = rest.next().filter(|first| first & VERSION_BITS == VERSION)?;
-        let from = Address::try_from(varint(&mut rest)?).ok()?;
-        let (mut full, mut short) = (None, 0);
-        if first & FULL == 0 {
-            short = rest.next()?;
-        } else {
-            full = Some((varint(&mut rest)?, varint(&mut rest)?));
+        let flags = rest.next()?;
+        if flags & VERSION_BITS != VERSION {
+            return None;
         }
-        let knows = (first & KNOWS != 0).then_some(first & KNOWN_BITS);
-        Some(Self { from, full, short, knows, len: datagram.len() - rest.len() })
+
+        let from = Address::try_from(read_varint(&mut rest)?).ok()?;
+        let sequence = if flags & FULL_FLAG == 0 {
+            Sequence::Short { low_bits: rest.next()? }
+        } else {
+            let session = read_varint(&mut rest)?;
+            let number = read_varint(&mut rest)?;
+            Sequence::Full { session, number }
+        };
+
+        let known_session = (flags & KNOWN_SESSION_FLAG != 0).then_some(flags & KNOWN_SESSION_BITS);
+        Some(Self { from, sequence, known_session, len: datagram.len() - rest.len() })
     }
 }
 
-fn varint(bytes: &mut impl Iterator<Item = u8>) -> Option<u64> {
+fn read_varint(bytes: &mut impl Iterator<Item = u8>) -> Option<u64> {
     let mut int = 0;
     for shift in (0..64).step_by(7) {
         let byte = bytes.next()?;
         let bits = u64::from(byte & 0x7f);
-        if bits << shift >> shift != bits {
+        let overflows = bits << shift >> shift != bits;
+        if overflows {
             return None;
         }
+
         int |= bits << shift;
         if byte < 0x80 {
             return Some(int);

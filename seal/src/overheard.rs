@@ -1,7 +1,7 @@
 //! Opens datagrams that are addressed to other nodes.
 
 use crate::window::Window;
-use crate::{Address, Dropped, KEY_BYTES, Key, ParsedHeader, Seal, TagLen, decrypt, key_of};
+use crate::{Address, Dropped, KEY_BYTES, Key, ParsedHeader, Seal, Sequence, TagLen, decrypt, derive_key};
 
 /// The replay protection of [`Seal::overhear`], for a cluster whose addresses are below `NODES`. It takes
 /// `NODES × (24 + 8 × NODES)` bytes. Keep one for as long as its [`Seal`].
@@ -56,27 +56,43 @@ impl<M: TagLen, const PEERS: usize> Seal<M, PEERS> {
         to: Address,
         datagram: &'d mut [u8],
     ) -> Result<(Address, &'d [u8]), Dropped> {
-        let read = ParsedHeader::of(datagram).ok_or(Dropped::Malformed)?;
-        if to == self.me || read.from == self.me {
+        let header = ParsedHeader::parse(datagram).ok_or(Dropped::Malformed)?;
+        if to == self.me || header.from == self.me {
             return Err(Dropped::Repeated);
         }
-        let known = overheard.senders.get_mut(usize::from(read.from)).ok_or(Dropped::TooManyPeers)?;
-        let newest = known.session.max(self.session_of(read.from).unwrap_or(0));
-        let session = read.full.map_or(newest, |(session, _)| session);
-        // Only an authentic datagram may change the state, so this is a copy.
-        let mut sender = match session {
-            0 => return Err(Dropped::Unheard),
-            _ if session < newest => return Err(Dropped::OldSession),
-            _ if session == known.session => *known,
-            _ => Sender { session, key: key_of(&self.root, read.from, session), highest: [0; NODES] },
+
+        let known = overheard.senders.get_mut(usize::from(header.from)).ok_or(Dropped::TooManyPeers)?;
+        let newest_session = known.session.max(self.session_of(header.from).unwrap_or(0));
+        let session = match header.sequence {
+            Sequence::Full { session, .. } => session,
+            Sequence::Short { .. } => newest_session,
         };
+        if session == 0 {
+            return Err(Dropped::Unheard);
+        }
+        if session < newest_session {
+            return Err(Dropped::OldSession);
+        }
+
+        // Only an authentic datagram may change the state, so this is a copy.
+        let mut sender = if session == known.session {
+            *known
+        } else {
+            Sender { session, key: derive_key(&self.root, header.from, session), highest: [0; NODES] }
+        };
+
         let highest = sender.highest.get_mut(usize::from(to)).ok_or(Dropped::TooManyPeers)?;
-        let number = read.full.map_or_else(|| Window::up_to(*highest).expand(read.short), |(_, number)| number);
-        if number <= core::mem::replace(highest, number) {
+        let number = match header.sequence {
+            Sequence::Full { number, .. } => number,
+            Sequence::Short { low_bits } => Window::up_to(*highest).expand(low_bits),
+        };
+        if number <= *highest {
             return Err(Dropped::Repeated);
         }
-        let message = decrypt::<M>(&sender.key, to, number, read.len, datagram)?;
+        *highest = number;
+
+        let message = decrypt::<M>(&sender.key, to, number, header.len, datagram)?;
         *known = sender;
-        Ok((read.from, message))
+        Ok((header.from, message))
     }
 }

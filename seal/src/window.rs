@@ -20,14 +20,22 @@ impl Window {
         if number == 0 {
             return false;
         }
+
         if number > self.highest {
             let ahead = number - self.highest;
             let shifted = if ahead < 64 { self.seen << ahead } else { 0 };
-            (self.highest, self.seen) = (number, shifted | 1);
+            self.highest = number;
+            self.seen = shifted | 1;
             return true;
         }
-        let bit = 1_u64.checked_shl(u32::try_from(self.highest - number).unwrap_or(u32::MAX)).unwrap_or(0);
-        let is_new = bit != 0 && self.seen & bit == 0;
+
+        let behind = self.highest - number;
+        if behind >= 64 {
+            return false;
+        }
+
+        let bit = 1 << behind;
+        let is_new = self.seen & bit == 0;
         self.seen |= bit;
         is_new
     }
