@@ -45,18 +45,21 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
         at: Instant::from_micros(started.elapsed().as_micros() as u64),
         wall_us: SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|since| since.as_micros() as u64),
     };
+
     // Must increase with each start, because peers reject a reused incarnation.
     let incarnation = now().wall_us.ok_or("the clock is before 1970")?;
     let mut seal = Seal::<ShortTag, 2>::new(SECRET, me as u16, incarnation)?;
     let config = Config { incarnation, seed: incarnation ^ (me as u64) << 48, ..Config::default() };
     let mut node = Member::<Heap>::join(config, IDS[me], IDS, now())?;
+
     node.update(now(), Change::Add(SHARE))?;
     if IDS[me] == "office" {
         node.update(now(), Change::Write { key: Value::Text("valve"), value: Value::Int(75) })?;
     }
 
-    let (mut message, mut datagram) = (Vec::new(), [0; DATAGRAM]);
-    let all = 2 * i128::from(SHARE) + PULSES;
+    let mut message = Vec::new();
+    let mut datagram = [0; DATAGRAM];
+    let full_sum = 2 * i128::from(SHARE) + PULSES;
     let mut is_done = false;
     while UNFINISHED.load(Relaxed) > 0 {
         while let Some(to) = node.next_peer() {
@@ -67,23 +70,31 @@ fn serve(me: usize) -> Result<(), Box<dyn Error>> {
             let _ = socket.send_to(&datagram[..len], addresses[to.at()]);
             message.clear();
         }
+
         // Sleep until a datagram arrives or a timer is due.
         let due_us = node.poll_timeout().map_or(u64::MAX, |wakeup| wakeup.at.as_micros());
         let wait_us = due_us.saturating_sub(now().at.as_micros()).clamp(1, 100_000);
         socket.set_read_timeout(Some(Duration::from_micros(wait_us)))?;
+
         // Forged and replayed datagrams are ignored.
         if let Ok(len) = socket.recv(&mut datagram)
             && let Ok((from, message)) = seal.open(&mut datagram[..len])
             && let Some(from) = IDS.get(usize::from(from))
         {
-            node.handle_compact(now(), from, message).unwrap_or_else(|why| eprintln!("{}: {why}", IDS[me]));
+            let handled = node.handle_compact(now(), from, message);
+            if let Err(why) = handled {
+                eprintln!("{}: {why}", IDS[me]);
+            }
         }
         node.handle_timeout(now());
-        if !is_done && node.store().counter.value() >= all && node.copies(node.latest_change()) == IDS.len() {
+
+        let has_full_sum = node.store().counter.value() >= full_sum;
+        if !is_done && has_full_sum && node.copies(node.latest_change()) == IDS.len() {
             is_done = true;
             UNFINISHED.fetch_sub(1, Relaxed);
         }
     }
+
     println!("{}: the cluster counts {}", IDS[me], node.store().counter.value());
     Ok(())
 }

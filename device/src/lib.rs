@@ -267,25 +267,34 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         const { assert!(!S::MEMBERS_CHANGE, "changing_members must be 0: an address is an index into the member list") }
         const { assert!(PEERS + 1 >= S::LIMITS.nodes, "PEERS is too small: a node may write to each other node") }
         const { assert!(BUFFER >= buffer_bytes(&S::LIMITS), "BUFFER is too small: see `buffer_bytes`") }
+
         let min = config.min_compact_bytes(&S::LIMITS) + Seal::<ShortTag, PEERS>::OVERHEAD_MAX;
         if frame_bytes < min {
             return Err(StartError::FrameBytes { min });
         }
+
         // A device sends no JSON, so only `frame_bytes` limits its messages.
-        let max_message_bytes = MESSAGE_BYTES_MAX;
-        let config = Config { durable: true, incarnation: config.incarnation.max(1), max_message_bytes, ..config };
+        let config = Config {
+            durable: true,
+            incarnation: config.incarnation.max(1),
+            max_message_bytes: MESSAGE_BYTES_MAX,
+            ..config
+        };
         let node = Node::new_in(place, config)?;
+
         let mut recovery = node.recover(me, ids).map_err(StartError::Join)?;
         let mut buffer = [0; BUFFER];
         let (log, skipped) =
             Log::open(flash, other_data, &mut buffer, &mut |number, batch| recovery.read(number.into(), batch))?;
         recovery.skip_incarnations(skipped);
         recovery.finish(now).map_err(StartError::Recovery)?;
+
         let Some(member) = node.member_mut() else { return Err(StartError::Join(JoinError::Absent)) };
         if member.incarnation() >= INCARNATION_MAX {
             return Err(StartError::NameUsedUp);
         }
         member.save_before_sending(now);
+
         let address = address(member.me());
         let seal = Seal::new(secret, address, member.incarnation()).map_err(StartError::Seal)?;
         let mut device = Self {
@@ -299,6 +308,8 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
             overwrite_wait: StallTimer::default(),
             power_down_wait: StallTimer::default(),
         };
+
+        // The new incarnation must be durable before the seal uses it.
         device.persist(now);
 
         let is_empty = device.member.replica().causality.rows.iter().all(|(_, row)| row.frontier == 0);
@@ -369,13 +380,15 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     ) -> Result<(), Refused> {
         self.finish_purge(now);
 
+        // The id is copied, because `handle` borrows the member mutably.
         let mut id_buffer = [0; ID_BYTES_MAX];
         let id = self.member.id(NodeIndex(from.into()));
-        let place = id_buffer.get_mut(..id.len()).unwrap_or_default();
-        place.copy_from_slice(id.as_bytes());
-        let done = handle(self.member, now, core::str::from_utf8(place).unwrap_or(""), message);
+        let id_copy = id_buffer.get_mut(..id.len()).unwrap_or_default();
+        id_copy.copy_from_slice(id.as_bytes());
+
+        let handled = handle(self.member, now, core::str::from_utf8(id_copy).unwrap_or(""), message);
         self.persist(now);
-        done.map_err(Refused::Rejected)
+        handled.map_err(Refused::Rejected)
     }
 
     /// Runs due timers. Calling it late is fine, and calling it early does nothing.
@@ -387,7 +400,8 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// Returns when to call [`Device::handle_timeout`] next, or `None` if no timer is armed.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Wakeup> {
-        self.member.poll_timeout().filter(|_| !self.has_failed())
+        let wakeup = self.member.poll_timeout();
+        if self.has_failed() { None } else { wakeup }
     }
 
     /// Makes a change, which is durable and visible when this returns. In the first second after a start the change may
@@ -406,9 +420,10 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// ([`Bound::Disk`]), after which the change may appear on the next start.
     pub fn update(&mut self, now: Now, change: Change<'_>) -> Result<Option<Dot>, UpdateError> {
         self.finish_purge(now);
-        let made = self.stage(now, &change)?;
+        let dot = self.stage(now, &change)?;
         self.persist(now);
-        self.check_failure().and(Ok(made))
+        self.check_failure()?;
+        Ok(dot)
     }
 
     /// Makes several changes, like [`Device::update`]. They are persisted atomically.
@@ -417,9 +432,17 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// One change was rejected. The changes before it were made.
     pub fn update_all(&mut self, now: Now, changes: &[Change<'_>]) -> Result<(), UpdateError> {
         self.finish_purge(now);
-        let made = changes.iter().try_for_each(|change| self.stage(now, change).map(drop));
+        let staged = self.stage_all(now, changes);
         self.persist(now);
-        self.check_failure().and(made)
+        self.check_failure()?;
+        staged
+    }
+
+    fn stage_all(&mut self, now: Now, changes: &[Change<'_>]) -> Result<(), UpdateError> {
+        for change in changes {
+            self.stage(now, change)?;
+        }
+        Ok(())
     }
 
     /// Adds a change to the next batch, if the tables and the flash have space for it.
@@ -447,7 +470,10 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     }
 
     fn check_failure(&self) -> Result<(), UpdateError> {
-        self.failure.map_or(Ok(()), |failure| Err(UpdateError::Full(failure.bound(S::LIMITS.rows))))
+        match self.failure {
+            Some(failure) => Err(UpdateError::Full(failure.bound(S::LIMITS.rows))),
+            None => Ok(()),
+        }
     }
 
     /// Returns the next event. Events need [`Config::events`], and a queue of [`Limits::events`]. The data that a start
@@ -480,12 +506,14 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
             self.flash_full = Notice::Reported;
             return Some(Bound::Disk(&FLASH_FULL));
         }
+
         if let Some(failure) = self.failure
             && !self.is_failure_reported
         {
             self.is_failure_reported = true;
             return Some(failure.bound(S::LIMITS.rows));
         }
+
         self.member.poll_refusal()
     }
 
@@ -530,13 +558,18 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// [`Seal::OVERHEAD_MAX`], messages may stay pending, which [`Stats::sink_full`](rumormill_core::Stats) counts.
     #[inline(never)]
     pub fn poll(&mut self, now: Now, datagram: &mut [u8]) -> Option<(NodeIndex, usize)> {
-        let to = self.member.next_peer().filter(|_| !self.has_failed())?;
+        let to = self.member.next_peer()?;
+        if self.has_failed() {
+            return None;
+        }
+
         let max_bytes = datagram.len().saturating_sub(self.seal.overhead(address(to))).min(BUFFER);
         let mut message = SliceSink { bytes: &mut self.buffer, len: 0 };
         let to = self.member.poll_compact(now, max_bytes, &mut message).ok()??;
-        let len = message.len;
-        let sealed = self.seal.seal(address(to), self.buffer.get(..len)?, datagram).ok()?;
-        Some((to, sealed))
+        let message_len = message.len;
+
+        let datagram_len = self.seal.seal(address(to), self.buffer.get(..message_len)?, datagram).ok()?;
+        Some((to, datagram_len))
     }
 
     /// Returns the underlying member, for reading its state and statistics.
@@ -550,58 +583,82 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
         if self.has_failed() {
             return;
         }
+
         let mut written = self.write_batches(now);
         if written == Err(NotWritten::Flash) {
             // A half-written word cannot be written again without an erase.
             self.member.cancel_batch();
-            self.log.rewrite();
+            self.log.request_rewrite();
             written = self.write_batches(now);
         }
+
         if written.is_err() {
             self.failure = Some(Failure::Flash);
         }
     }
 
+    /// Writes the due batches, and copies the state to the other bank whenever the log needs that.
+    ///
+    /// A copy is a checkpoint of the member's journal, and can take many batches. It is complete when the member needs
+    /// no batch from before the copy. Only then does the new bank get its mark.
     fn write_batches(&mut self, now: Now) -> Result<(), NotWritten> {
-        // While the state is being copied to the other bank: the number of the first batch there.
-        let mut first = None;
-        let mut may_extend = true;
+        let mut is_copying = false;
+        let mut first_of_copy = None;
+        let mut has_padded = false;
+
         // This terminates: a copy saves all that is due, and the staged changes and the purges are bounded.
         loop {
-            if first.is_none() && self.seal.session() < self.member.incarnation() {
-                // A peer has made the node raise its incarnation, possibly by more than a start would skip.
-                self.seal.begin(self.member.incarnation());
-                self.log.rewrite();
-                if self.member.log_epoch_without_row() {
-                    self.failure = Some(Failure::Rows);
-                }
+            if !is_copying && self.seal.session() < self.member.incarnation() {
+                self.adopt_raised_incarnation();
             }
-            if first.is_none() && self.log.needs_copy(BUFFER) {
+            if !is_copying && self.log.needs_copy(BUFFER) {
                 self.log.change_bank()?;
                 self.member.restart_log();
-                first = Some(u64::MAX);
+                is_copying = true;
+                first_of_copy = None;
             }
-            let mut batch = SliceSink { bytes: self.buffer.get_mut(HEAD..).unwrap_or_default(), len: 0 };
-            let Some(due) = self.member.poll_persist(now, &mut batch).map_err(|_| NotWritten::NoSpace)? else {
-                if self.log.is_at_page_end() && self.log.has_space(BUFFER) && core::mem::take(&mut may_extend) {
-                    self.member.request_batch(now);
-                    continue;
+
+            let mut contents = SliceSink { bytes: self.buffer.get_mut(HEAD..).unwrap_or_default(), len: 0 };
+            let Some(batch) = self.member.poll_persist(now, &mut contents).map_err(|_| NotWritten::NoSpace)? else {
+                // An empty batch moves the log past the end of a page, so that the next start need not skip ahead.
+                let needs_padding = self.log.is_at_page_end() && self.log.has_space(BUFFER);
+                if !needs_padding || has_padded {
+                    return Ok(());
                 }
-                return Ok(());
+                has_padded = true;
+                self.member.request_batch(now);
+                continue;
             };
-            let len = batch.len;
-            if first.is_none() && !self.log.has_space(HEAD + len) {
+            let len = contents.len;
+
+            if !is_copying && !self.log.has_space(HEAD + len) {
+                // The margin is used up. The copy will include the contents of this batch.
                 self.member.cancel_batch();
                 self.log.request_copy();
                 continue;
             }
-            self.log.append(due.number as u32, &mut self.buffer, len)?;
-            first = first.map(|first| due.number.min(first));
-            if first.is_some_and(|first| due.forget_before >= first) {
-                self.log.complete(BUFFER)?;
-                first = None;
+            self.log.append(batch.number as u32, &mut self.buffer, len)?;
+
+            if is_copying {
+                let first = *first_of_copy.get_or_insert(batch.number);
+                if batch.forget_before >= first {
+                    self.log.complete(BUFFER)?;
+                    is_copying = false;
+                }
             }
-            self.member.handle_persisted(now, due.number);
+            self.member.handle_persisted(now, batch.number);
+        }
+    }
+
+    /// Called when a peer has made the node raise its incarnation. The step may be larger than a start would skip, so
+    /// both banks have to record it.
+    fn adopt_raised_incarnation(&mut self) {
+        self.seal.begin(self.member.incarnation());
+        self.log.request_rewrite();
+
+        let has_no_row = self.member.log_epoch_without_row();
+        if has_no_row {
+            self.failure = Some(Failure::Rows);
         }
     }
 }

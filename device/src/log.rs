@@ -45,7 +45,8 @@ impl Mark {
 
     fn new(count: u32, pages: usize) -> Self {
         // The modulus is odd, so that large powers of two differ.
-        Self(Self::HAS_SIZE | ((pages % 2_047) as u32) << 20 | count & Self::COUNT)
+        let size = (pages % 2_047) as u32;
+        Self(Self::HAS_SIZE | (size << 20) | (count & Self::COUNT))
     }
 
     /// The mark of a bank whose batches were copied from a smaller area. Other banks count from 1.
@@ -60,6 +61,11 @@ impl Mark {
     fn has_size(self) -> bool {
         self.0 & Self::HAS_SIZE != 0
     }
+
+    /// Whether the mark records that a bank has this many pages.
+    fn is_for(self, pages: usize) -> bool {
+        self == Self::new(self.count(), pages)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -70,7 +76,7 @@ pub(crate) struct Log<F> {
     /// The bank being written. It differs from `active` during a copy.
     bank: usize,
     /// The offset of the next batch in that bank.
-    at: usize,
+    offset: usize,
     /// The newest mark.
     mark: Mark,
     /// How often the state has to be copied, even if the active bank has space.
@@ -89,7 +95,7 @@ impl<F: NorFlash> Log<F> {
             flash,
             active: 0,
             bank: 0,
-            at: 0,
+            offset: 0,
             mark: Mark::default(),
             copies_due: 0,
             is_state_in_margin: false,
@@ -104,12 +110,12 @@ impl<F: NorFlash> Log<F> {
 
     /// The bytes that a bank has for batches, including its margin.
     pub(crate) fn capacity(&self) -> usize {
-        self.size().saturating_sub(Self::aligned(MARK))
+        self.bank_bytes().saturating_sub(Self::aligned(MARK))
     }
 
     /// Whether the bank has space for a batch of `buffer` bytes.
     pub(crate) fn has_space(&self, buffer: usize) -> bool {
-        self.at + Self::aligned(buffer) <= self.size()
+        self.offset + Self::aligned(buffer) <= self.bank_bytes()
     }
 
     /// Whether [`Log::change_bank`] must precede the next batch, which may have `buffer` bytes.
@@ -129,39 +135,44 @@ impl<F: NorFlash> Log<F> {
     /// Whether the log ends with a page. The next start could not tell that from the loss of the following page.
     pub(crate) fn is_at_page_end(&self) -> bool {
         // With pages no longer than an empty batch, that cannot be avoided.
-        F::ERASE_SIZE > Self::aligned(HEAD) && self.at.is_multiple_of(F::ERASE_SIZE)
+        F::ERASE_SIZE > Self::aligned(HEAD) && self.offset.is_multiple_of(F::ERASE_SIZE)
     }
 
     /// Has the state copied to both banks, so that no damage to one of them can lead back to an earlier state.
-    pub(crate) fn rewrite(&mut self) {
+    pub(crate) fn request_rewrite(&mut self) {
         self.copies_due = 2;
     }
 
     /// Erases the bank that is not active, and continues there. It becomes active with [`Log::complete`].
     pub(crate) fn change_bank(&mut self) -> Result<(), NotWritten> {
-        self.at = Self::aligned(MARK);
+        self.offset = Self::aligned(MARK);
+
         // An interrupted erase can leave any bytes, which would look like another program's data. A new board therefore
         // starts in bank 0 without an erase, and keeps even a torn batch there until bank 1 is complete.
-        if core::mem::take(&mut self.is_blank) {
+        if self.is_blank {
+            self.is_blank = false;
             return Ok(());
         }
+
         self.bank = 1 - self.active;
-        (0..self.pages()).try_for_each(|page| {
-            let from = self.place(page * F::ERASE_SIZE) as u32;
-            self.flash.erase(from, from + F::ERASE_SIZE as u32).map_err(|_| NotWritten::Flash)
-        })
+        for page in 0..self.bank_pages() {
+            let from = self.address(page * F::ERASE_SIZE) as u32;
+            self.flash.erase(from, from + F::ERASE_SIZE as u32).map_err(|_| NotWritten::Flash)?;
+        }
+        Ok(())
     }
 
     /// Activates the current bank, which must contain all needed batches.
     pub(crate) fn complete(&mut self, buffer: usize) -> Result<(), NotWritten> {
         self.is_state_in_margin = !self.has_space(buffer);
-        self.activate(Mark::new(self.mark.count() + 1, self.pages()))
+        self.activate(Mark::new(self.mark.count() + 1, self.bank_pages()))
     }
 
     fn activate(&mut self, mark: Mark) -> Result<(), NotWritten> {
         let mut bytes = [ERASED; 64];
         let bytes = bytes.get_mut(..Self::aligned(MARK)).ok_or(NotWritten::NoSpace)?;
         put_words(bytes, [mark.0, checksum(mark.0, &[])]);
+
         // Even a failed write may leave a valid mark. A start would trust it, so a retry must not erase this bank.
         self.active = self.bank;
         self.mark = mark;
@@ -171,44 +182,53 @@ impl<F: NorFlash> Log<F> {
 
     /// Durably appends the `len` bytes that follow the header space in `buffer`.
     pub(crate) fn append(&mut self, number: u32, buffer: &mut [u8], len: usize) -> Result<(), NotWritten> {
-        let all = Self::aligned(HEAD + len);
-        let bytes = buffer.get_mut(..all).filter(|_| self.has_space(all)).ok_or(NotWritten::NoSpace)?;
+        let padded_len = Self::aligned(HEAD + len);
+        if !self.has_space(padded_len) {
+            return Err(NotWritten::NoSpace);
+        }
+
+        let bytes = buffer.get_mut(..padded_len).ok_or(NotWritten::NoSpace)?;
         let (head, rest) = bytes.split_at_mut(HEAD);
         let (batch, padding) = rest.split_at_mut(len);
         padding.fill(ERASED);
         put_words(head, [number, len as u32, checksum(number, batch)]);
-        self.write(self.at, bytes)?;
-        self.at += all;
+
+        self.write(self.offset, bytes)?;
+        self.offset += padded_len;
         Ok(())
     }
 
     /// Writes, and reads back.
-    fn write(&mut self, at: usize, bytes: &[u8]) -> Result<(), NotWritten> {
-        let from = self.place(at);
+    fn write(&mut self, offset: usize, bytes: &[u8]) -> Result<(), NotWritten> {
+        let from = self.address(offset);
         self.flash.write(from as u32, bytes).map_err(|_| NotWritten::Flash)?;
-        let (mut reader, mut words) = (Reader::new(&mut self.flash), bytes.as_chunks().0.iter().enumerate());
-        let is_stored = words.all(|(index, word)| reader.word(from + 4 * index) == Some(u32::from_le_bytes(*word)));
-        if is_stored { Ok(()) } else { Err(NotWritten::Flash) }
+
+        let mut reader = Reader::new(&mut self.flash);
+        let (words, _) = bytes.as_chunks();
+        for (index, word) in words.iter().enumerate() {
+            if reader.word(from + 4 * index) != Some(u32::from_le_bytes(*word)) {
+                return Err(NotWritten::Flash);
+            }
+        }
+        Ok(())
     }
 
-    /// The pages of one bank.
-    fn pages(&self) -> usize {
+    fn bank_pages(&self) -> usize {
         self.flash.capacity() / 2 / F::ERASE_SIZE
     }
 
-    /// The size of one bank.
-    fn size(&self) -> usize {
-        self.pages() * F::ERASE_SIZE
+    fn bank_bytes(&self) -> usize {
+        self.bank_pages() * F::ERASE_SIZE
     }
 
     /// Converts an offset in the current bank to a flash address.
-    fn place(&self, at: usize) -> usize {
-        self.bank * self.size() + at
+    fn address(&self, offset: usize) -> usize {
+        self.bank * self.bank_bytes() + offset
     }
 
     /// Rounds up to the write alignment.
-    pub(crate) const fn aligned(at: usize) -> usize {
-        at.next_multiple_of(Self::ALIGN)
+    pub(crate) const fn aligned(bytes: usize) -> usize {
+        bytes.next_multiple_of(Self::ALIGN)
     }
 }
 
@@ -219,10 +239,11 @@ fn put_words<const N: usize>(bytes: &mut [u8], words: [u32; N]) {
 }
 
 fn checksum(number: u32, bytes: &[u8]) -> u32 {
-    add(add(0x811c_9dc5, &number.to_le_bytes()), bytes)
+    const FNV_OFFSET_BASIS: u32 = 0x811c_9dc5;
+    extend_checksum(extend_checksum(FNV_OFFSET_BASIS, &number.to_le_bytes()), bytes)
 }
 
-/// Adds bytes to a checksum: FNV-1a.
-fn add(sum: u32, bytes: &[u8]) -> u32 {
+/// FNV-1a.
+fn extend_checksum(sum: u32, bytes: &[u8]) -> u32 {
     bytes.iter().fold(sum, |sum, byte| (sum ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
 }

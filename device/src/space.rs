@@ -95,29 +95,34 @@ fn copy_bytes<S: Application, F: NorFlash>(member: &Member<S>) -> usize {
     let ids = member.members().chain([member.id(member.me())]).map(|id| text_bytes(id.len())).sum();
     let preamble = preamble_bytes(ids, varint_bytes(member.incarnation()), varint_bytes(causality.clock.last()));
 
+    // This follows how the journal splits a checkpoint into batches.
     let mut total = preamble + replica.staged_bytes().len() + WHOLE_BYTES;
-    let mut batch = 0;
+    let mut open_batch = 0;
     for (id, row) in causality.rows.iter() {
+        // The record of the row's frontier. Its size also stands for the head of a record of the row's entries.
         let record = record_bytes(row.node.0.into(), row.epoch, row.frontier);
         total += record;
 
         let mut cursor = replica.store.seek(id, 0);
-        let mut last = 0;
+        let mut last_seq = 0;
         while let Some((seq, entry)) = replica.store.next(&mut cursor, causality) {
-            if batch >= S::LIMITS.staged_bytes {
-                total += Log::<F>::aligned(HEAD + batch);
-                batch = 0;
+            if open_batch >= S::LIMITS.staged_bytes {
+                total += Log::<F>::aligned(HEAD + open_batch);
+                open_batch = 0;
             }
-            if batch == 0 || last == 0 {
-                // The end marker is written after the batch is found to be full.
-                batch += record;
+
+            let starts_record = open_batch == 0 || last_seq == 0;
+            if starts_record {
+                open_batch += record;
+                // The record's end marker is written after the batch is found to be full.
                 total += 1;
             }
-            batch += gap_bytes(seq.saturating_sub(last + 1)) + packed_bytes(&entry);
-            last = seq;
+
+            open_batch += gap_bytes(seq.saturating_sub(last_seq + 1)) + packed_bytes(&entry);
+            last_seq = seq;
         }
     }
-    total + batch + batch_overhead::<F>()
+    total + open_batch + batch_overhead::<F>()
 }
 
 /// The size of the marker for `skipped` dots between two entries.

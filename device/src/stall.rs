@@ -10,9 +10,11 @@ use rumormill_core::{Bound, Instant, Member, NodeIndex};
 /// A wait that lasts this long is stalled. It allows for several retries at the longest backoff.
 const STALL_TIMEOUT_S: u8 = 30;
 
-/// The start of a wait in seconds, modulo 256 to save RAM. A waiting program makes its call far more often than that.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct StallTimer(Option<u8>);
+pub(crate) struct StallTimer {
+    /// The start of a wait in seconds, modulo 256 to save RAM. A waiting program makes its call far more often than that.
+    start_s: Option<u8>,
+}
 
 impl StallTimer {
     /// Records the result of a wait's call, and reports the rows as full if they can explain a stall. Time without
@@ -20,12 +22,12 @@ impl StallTimer {
     #[inline(never)]
     pub(crate) fn observe<S: Application>(&mut self, member: &mut Member<S>, now: Instant, is_over: bool) {
         if is_over || !hears_a_peer(member, now) {
-            self.0 = None;
+            self.start_s = None;
             return;
         }
 
         let now_s = (now.as_micros() / 1_000_000) as u8;
-        let start_s = *self.0.get_or_insert(now_s);
+        let start_s = *self.start_s.get_or_insert(now_s);
         if now_s.wrapping_sub(start_s) >= STALL_TIMEOUT_S && !has_spare_row(member) {
             member.note_refusal(Bound::Rows(S::LIMITS.rows));
         }

@@ -19,32 +19,36 @@ impl<F: NorFlash> Log<F> {
     pub(crate) fn enlarge(flash: F, previous: Range<u32>, buffer: &mut [u8]) -> Result<(), StartError> {
         let mut log = Self::unopened(flash);
         let addresses = previous.start as usize..previous.end as usize;
-        let source = usize::from(addresses.start >= log.size());
-        if addresses.is_empty() || addresses.end > (source + 1) * log.size() {
+        let source = usize::from(addresses.start >= log.bank_bytes());
+        if addresses.is_empty() || addresses.end > (source + 1) * log.bank_bytes() {
             return Err(StartError::Resized);
         }
 
-        match [log.own_mark(source), log.own_mark(1 - source)] {
-            [None, None] if log.has_previous_log(&addresses)? => log.copy_previous(previous, source, buffer)?,
+        let target = 1 - source;
+        match (log.own_mark(source), log.own_mark(target)) {
+            (None, None) if log.has_previous_log(&addresses)? => log.copy_previous(previous, source, buffer)?,
             // A power cut may have interrupted the last step.
-            [None, Some(mark)] if mark == Mark::moved(log.pages()) => log.active = 1 - source,
+            (None, Some(mark)) if mark == Mark::moved(log.bank_pages()) => log.active = target,
+            // The board is new, or its log has already moved.
             _ => return Ok(()),
         }
+
+        // The target is active now, so this erases the bank with the previous area.
         log.change_bank().map_err(start_error)
     }
 
     /// Returns the mark of a bank, if it was written for an area of this size.
     fn own_mark(&mut self, bank: usize) -> Option<Mark> {
-        let at = bank * self.size();
+        let at = bank * self.bank_bytes();
         let mark = Reader::new(&mut self.flash).mark(at)?;
-        (mark == Mark::new(mark.count(), self.pages())).then_some(mark)
+        mark.is_for(self.bank_pages()).then_some(mark)
     }
 
     /// Whether a page of `previous` starts with a mark. Fails if another page does: the range is then wrong, and may
     /// contain only the older bank.
     fn has_previous_log(&mut self, previous: &Range<usize>) -> Result<bool, StartError> {
         let mut has_mark = false;
-        for at in (0..2 * self.size()).step_by(F::ERASE_SIZE) {
+        for at in (0..2 * self.bank_bytes()).step_by(F::ERASE_SIZE) {
             let is_mark = Reader::new(&mut self.flash).mark(at).is_some();
             if is_mark && !previous.contains(&at) {
                 return Err(StartError::Resized);
@@ -59,18 +63,18 @@ impl<F: NorFlash> Log<F> {
         let offset = previous.start as usize;
         let area = Partition::new(&mut self.flash, previous).map_err(|_| StartError::Resized)?;
         let (old, _) = Log::open(area, OtherData::Refuse, buffer, &mut |_, _| Ok(()))?;
-        let mut at = offset + old.place(Self::aligned(MARK));
-        let end = offset + old.place(old.at);
+        let mut at = offset + old.address(Self::aligned(MARK));
+        let end = offset + old.address(old.offset);
 
         self.active = source;
         self.change_bank().map_err(start_error)?;
         while at < end {
             let batch = Reader::new(&mut self.flash).batch(at, end, buffer.get_mut(HEAD..).unwrap_or_default());
-            let (number, len) = batch.ok_or(StartError::Recovery(RecoveryError::Damaged))?;
-            self.append(number, buffer, len).map_err(start_error)?;
-            at += Self::aligned(HEAD + len);
+            let batch = batch.ok_or(StartError::Recovery(RecoveryError::Damaged))?;
+            self.append(batch.number, buffer, batch.len).map_err(start_error)?;
+            at += Self::aligned(HEAD + batch.len);
         }
-        self.activate(Mark::moved(self.pages())).map_err(start_error)
+        self.activate(Mark::moved(self.bank_pages())).map_err(start_error)
     }
 }
 

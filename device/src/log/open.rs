@@ -11,6 +11,7 @@ use embedded_storage::nor_flash::NorFlash;
 use rumormill_core::RecoveryError;
 use rumormill_core::journal::{Record, Records};
 
+use super::reader::BatchHead;
 use super::{HEAD, Log, MARK, Mark, Reader};
 use crate::StartError;
 
@@ -21,7 +22,7 @@ const START_BYTES_MIN: usize = HEAD + 4;
 const UNRECORDED_BANK_BYTES: usize = 1 << 20;
 
 /// Receives the number and the contents of a batch.
-type Each<'e> = &'e mut dyn FnMut(u32, &[u8]) -> Result<(), RecoveryError>;
+type OnBatch<'e> = &'e mut dyn FnMut(u32, &[u8]) -> Result<(), RecoveryError>;
 
 /// What to do with flash that is neither blank nor a log.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,35 +40,49 @@ impl<F: NorFlash> Log<F> {
         flash: F,
         other_data: OtherData,
         buffer: &mut [u8],
-        each: Each<'_>,
+        each: OnBatch<'_>,
     ) -> Result<(Self, u64), StartError> {
         const { assert!(F::READ_SIZE <= 4 && F::WRITE_SIZE <= 64, "READ_SIZE must be <= 4, and WRITE_SIZE <= 64") }
         let mut log = Self::unopened(flash);
-        let (pages, size, buffer_bytes) = (log.pages(), log.size(), buffer.len());
+        let pages = log.bank_pages();
+        let size = log.bank_bytes();
+        let buffer_bytes = buffer.len();
         let mut banks = Banks { reader: Reader::new(&mut log.flash), size, buffer };
+
         let marks = [banks.reader.mark(0), banks.reader.mark(size)];
-        if marks.iter().flatten().any(|mark| mark.has_size() && *mark != Mark::new(mark.count(), pages)) {
+        if marks.iter().flatten().any(|mark| mark.has_size() && !mark.is_for(pages)) {
             return Err(StartError::Resized);
         }
-        let is_certain = if let Some(bank) = banks.newest(marks)? {
-            let [own, other] = if bank == 0 { marks } else { [marks[1], marks[0]] };
+
+        let has_lost_nothing = if let Some(bank) = banks.find_newest(marks)? {
             let end = banks.replay(bank, each)?;
             let is_torn = banks.is_torn(end..(bank + 1) * size)?;
-            let is_first = own.is_some_and(|mark| mark.count() == 1) && banks.reader.is_blank(size..size + MARK + HEAD);
-            (log.active, log.bank, log.at, log.mark) =
-                (bank, bank, end - bank * size, own.or(other).unwrap_or_default());
+
+            // Only a log that has never left its first bank has a single mark.
+            let [own_mark, other_mark] = if bank == 0 { marks } else { [marks[1], marks[0]] };
+            let is_first_bank =
+                own_mark.is_some_and(|mark| mark.count() == 1) && banks.reader.is_blank(size..size + MARK + HEAD);
             // A moved bank is a whole skip behind its successor, so it must be rewritten before the device sends.
-            let has_marks = is_first || own.is_some() && other.is_some_and(|mark| mark != Mark::moved(pages));
-            // A bank without space for a whole buffer may have had a successor.
-            has_marks && !is_torn && log.has_space(buffer_bytes) && !log.is_at_page_end()
+            let has_both_marks = own_mark.is_some() && other_mark.is_some_and(|mark| mark != Mark::moved(pages));
+
+            log.active = bank;
+            log.bank = bank;
+            log.offset = end - bank * size;
+            log.mark = own_mark.or(other_mark).unwrap_or_default();
+
+            // The log may have continued in a bank or a page that was lost.
+            let may_have_continued = !log.has_space(buffer_bytes) || log.is_at_page_end();
+            (is_first_bank || has_both_marks) && !is_torn && !may_have_continued
         } else {
-            (log.is_blank, log.copies_due) = (banks.is_blank(other_data)?, 1);
+            log.is_blank = banks.is_blank(other_data)?;
+            log.copies_due = 1;
             log.is_blank
         };
-        if is_certain {
+        if has_lost_nothing {
             return Ok((log, 0));
         }
-        log.rewrite();
+
+        log.request_rewrite();
         let lost_bytes = if log.mark.has_size() { size } else { size.max(UNRECORDED_BANK_BYTES) };
         Ok((log, (lost_bytes / START_BYTES_MIN) as u64))
     }
@@ -87,40 +102,49 @@ impl<F: NorFlash> Banks<'_, F> {
     }
 
     /// Returns the newest bank that has a complete state.
-    fn newest(&mut self, marks: [Option<Mark>; 2]) -> Result<Option<usize>, StartError> {
+    fn find_newest(&mut self, marks: [Option<Mark>; 2]) -> Result<Option<usize>, StartError> {
         if let [Some(first), Some(second)] = marks {
-            return Ok(Some(usize::from(second.count() == (first.count() + 1) & Mark::COUNT)));
+            let is_second_newer = second.count() == (first.count() + 1) & Mark::COUNT;
+            return Ok(Some(usize::from(is_second_newer)));
         }
-        // A mark may be torn or damaged, or outlive its batches in an interrupted erase, so the batches decide.
+
+        // A mark may be torn or damaged, or outlive its batches in an interrupted erase, so the number of each bank's
+        // first batch decides. A bank without a readable one has `None`, which is below every number.
         let mut newest = None;
+        let mut highest_number = None;
         for (bank, mark) in marks.iter().enumerate() {
             let Range { start, end } = self.batches(bank);
-            let first = self.reader.batch(start, end, &mut []).map(|(number, _)| number);
-            if mark.is_some() || self.has_checkpoint(bank)? {
-                newest = newest.max(Some((first, bank)));
+            let number = self.reader.batch(start, end, &mut []).map(|batch| batch.number);
+            let is_complete = mark.is_some() || self.has_checkpoint(bank)?;
+            if is_complete && number >= highest_number {
+                newest = Some(bank);
+                highest_number = number;
             }
         }
-        Ok(newest.map(|(_, bank)| bank))
+        Ok(newest)
     }
 
     fn has_checkpoint(&mut self, bank: usize) -> Result<bool, StartError> {
         let mut is_whole = false;
         self.read(bank, &mut |_, batch| {
-            is_whole |= Records::new(batch).map_while(|record| record).any(|it| matches!(it, Record::Whole { .. }));
+            let mut records = Records::new(batch).map_while(|record| record);
+            is_whole |= records.any(|record| matches!(record, Record::Whole { .. }));
             Ok(())
         })?;
         Ok(is_whole)
     }
 
     /// Like [`Banks::read`], for the active bank, which has at least one batch.
-    fn replay(&mut self, bank: usize, each: Each<'_>) -> Result<usize, StartError> {
-        Some(self.read(bank, each)?).filter(|end| *end > self.batches(bank).start).ok_or(DAMAGED)
+    fn replay(&mut self, bank: usize, each: OnBatch<'_>) -> Result<usize, StartError> {
+        let end = self.read(bank, each)?;
+        if end > self.batches(bank).start { Ok(end) } else { Err(DAMAGED) }
     }
 
     /// Passes batches to `each` for as long as they are intact. Returns the address after the last.
-    fn read(&mut self, bank: usize, each: Each<'_>) -> Result<usize, StartError> {
+    fn read(&mut self, bank: usize, each: OnBatch<'_>) -> Result<usize, StartError> {
         let Range { start: mut at, end } = self.batches(bank);
-        while let Some((number, len)) = self.reader.batch(at, end, self.buffer) {
+        while let Some(BatchHead { number, len }) = self.reader.batch(at, end, self.buffer) {
+            // The reader copies only whole words.
             let batch = self.buffer.get(..len.next_multiple_of(4)).and_then(|words| words.get(..len));
             each(number, batch.ok_or(StartError::Buffer)?).map_err(StartError::Recovery)?;
             at += Log::<F>::aligned(HEAD + len);
@@ -131,9 +155,12 @@ impl<F: NorFlash> Banks<'_, F> {
     /// Whether the rest of the active bank has a half-written batch. Fails if it has more than that.
     fn is_torn(&mut self, Range { start, end }: Range<usize>) -> Result<bool, StartError> {
         // The previous firmware may have had a larger buffer.
-        let behind = end.min(start + Log::<F>::aligned(2 * self.buffer.len()));
-        let is_torn = !self.reader.is_blank(start..behind);
-        if is_torn && self.reader.has_batch(start..behind, self.buffer.len()) || !self.reader.is_blank(behind..end) {
+        let torn_end = end.min(start + Log::<F>::aligned(2 * self.buffer.len()));
+        let is_torn = !self.reader.is_blank(start..torn_end);
+
+        // A power cut can tear only the last batch.
+        let has_later_batch = is_torn && self.reader.has_batch(start..torn_end, self.buffer.len());
+        if has_later_batch || !self.reader.is_blank(torn_end..end) {
             return Err(DAMAGED);
         }
         Ok(is_torn)
@@ -141,22 +168,30 @@ impl<F: NorFlash> Banks<'_, F> {
 
     /// Whether an area without a complete state is blank. Fails if it must not be overwritten.
     fn is_blank(&mut self, other_data: OtherData) -> Result<bool, StartError> {
-        let (first, end) = (self.batches(0).start, 2 * self.size);
+        let area_end = 2 * self.size;
+        let batch_start = self.batches(0).start;
+        let batch_end = batch_start + Log::<F>::aligned(self.buffer.len());
+        let reader = &mut self.reader;
+
         // A power cut during the first start leaves a part of the first batch in bank 0, and no mark. Further cuts can
         // then leave anything in bank 1.
-        let behind = first + Log::<F>::aligned(self.buffer.len());
-        let reader = &mut self.reader;
-        let rest = if reader.is_blank(first..behind) { end } else { self.size };
-        if end == 0 || reader.word(0).or(reader.word(self.size)).is_none() {
-            Err(StartError::Flash)
-        } else if reader.is_blank(0..end) {
-            Ok(true)
-        } else if reader.has_batch(0..end, self.buffer.len()) {
-            Err(DAMAGED)
-        } else if other_data == OtherData::Refuse && (reader.has_data(0..first) || reader.has_data(behind..rest)) {
-            Err(StartError::OtherData)
-        } else {
-            Ok(false)
+        let must_be_blank_until = if reader.is_blank(batch_start..batch_end) { area_end } else { self.size };
+
+        let is_unusable = area_end == 0 || reader.word(0).or(reader.word(self.size)).is_none();
+        if is_unusable {
+            return Err(StartError::Flash);
         }
+        if reader.is_blank(0..area_end) {
+            return Ok(true);
+        }
+        if reader.has_batch(0..area_end, self.buffer.len()) {
+            return Err(DAMAGED);
+        }
+        if other_data == OtherData::Erase {
+            return Ok(false);
+        }
+
+        let has_other_data = reader.has_data(0..batch_start) || reader.has_data(batch_end..must_be_blank_until);
+        if has_other_data { Err(StartError::OtherData) } else { Ok(false) }
     }
 }
