@@ -10,19 +10,33 @@ REGION_ALIAS("REGION_HEAP", RAM);
 REGION_ALIAS("REGION_STACK", RAM);
 "#;
 
+struct Board {
+    name: &'static str,
+    flash_origin: u32,
+    ram_origin: u32,
+    ram_kib: u32,
+    aliases: &'static str,
+}
+
+const LM3S6965: Board = Board { name: "lm3s6965", flash_origin: 0, ram_origin: 0x2000_0000, ram_kib: 64, aliases: "" };
+const MICROBIT: Board = Board { name: "microbit", ram_kib: 16, ..LM3S6965 };
+const HIFIVE1: Board =
+    Board { name: "hifive1", flash_origin: 0x2040_0000, ram_origin: 0x8000_0000, ram_kib: 16, aliases: ALIASES };
+
 fn main() {
     let target = std::env::var("TARGET").unwrap_or_default();
-    // The board, its flash and RAM origins, the RAM size in KiB, and extra linker script.
-    let (board, flash, memory, size, more) = match target.as_str() {
-        "thumbv6m-none-eabi" => ("microbit", 0, 0x2000_0000_u32, 16, ""),
-        "riscv32imac-unknown-none-elf" => ("hifive1", 0x2040_0000, 0x8000_0000, 16, ALIASES),
-        _ => ("lm3s6965", 0, 0x2000_0000, 64, ""),
+    let Board { name: board, flash_origin, ram_origin, ram_kib, aliases } = match target.as_str() {
+        "thumbv6m-none-eabi" => MICROBIT,
+        "riscv32imac-unknown-none-elf" => HIFIVE1,
+        _ => LM3S6965,
     };
-    let map = format!(
-        "MEMORY\n{{\n  FLASH : ORIGIN = {flash:#x}, LENGTH = 256K\n  RAM : ORIGIN = {memory:#x}, LENGTH = {size}K\n}}\n{more}"
-    );
+
+    let flash = format!("FLASH : ORIGIN = {flash_origin:#x}, LENGTH = 256K");
+    let ram = format!("RAM : ORIGIN = {ram_origin:#x}, LENGTH = {ram_kib}K");
+    let map = format!("MEMORY\n{{\n  {flash}\n  {ram}\n}}\n{aliases}");
     let out = std::env::var("OUT_DIR").unwrap_or_default();
     std::fs::write(format!("{out}/memory.x"), map).expect("the memory map can be written");
+
     println!("cargo:rustc-link-search={out}");
     if board == "hifive1" {
         println!("cargo:rustc-link-arg-bins=-Tmemory.x");
@@ -31,6 +45,7 @@ fn main() {
     println!("cargo:rustc-link-arg-bins=--nmagic");
     // Merges identical functions.
     println!("cargo:rustc-link-arg-bins=--icf=all");
+
     println!("cargo:rustc-check-cfg=cfg(board, values(\"lm3s6965\", \"microbit\", \"hifive1\"))");
     println!("cargo:rustc-cfg=board=\"{board}\"");
     println!("cargo:rerun-if-changed=build.rs");

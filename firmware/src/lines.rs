@@ -31,19 +31,25 @@ impl<const BYTES: usize> Lines<BYTES> {
     pub(crate) fn next(&mut self, uart: &mut Uart) -> Next<'_> {
         loop {
             let byte = uart.read();
-            if byte != Byte::NoneYet && core::mem::take(&mut self.complete) {
+            if self.complete && byte != Byte::NoneYet {
+                self.complete = false;
                 self.line.clear();
                 self.too_long = false;
             }
+
             match byte {
                 Byte::NoneYet => return Next::Nothing,
                 Byte::Data(b'\n') => break,
-                Byte::Data(byte) => self.too_long |= self.line.push(byte).is_err(),
+                Byte::Data(byte) => {
+                    let pushed = self.line.push(byte);
+                    self.too_long |= pushed.is_err();
+                }
                 Byte::End if self.line.is_empty() => return Next::End,
                 // The last line has no newline. The next UART read returns the end again.
                 Byte::End => break,
             }
         }
+
         self.complete = true;
         if self.too_long { Next::TooLong } else { Next::Line(&self.line) }
     }

@@ -34,6 +34,7 @@ fn main() -> ! {
     let config = Config { max_message_bytes: LINE_BYTES, ..Config::default() };
     let config = options::read(config).unwrap_or_else(|error| host::refuse(error));
     let node = start(config).unwrap_or_else(|| host::refuse("an option is out of range"));
+
     let Some(lines) = singleton!(: Lines<LINE_BYTES> = Lines::new()) else { host::fail("started twice") };
     let mut report = Report::default();
     loop {
@@ -51,9 +52,11 @@ fn main() -> ! {
             Next::Nothing => node.handle_timeout(now),
             Next::End => break,
         }
+
         transmit(node, now, &mut uart);
         uart.sleep();
     }
+
     let now = clock.now();
     node.finish(now);
     transmit(node, now, &mut uart);

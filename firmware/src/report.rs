@@ -10,12 +10,12 @@ const BURST: u32 = 10;
 /// A rate limiter for reports.
 pub(crate) struct Report {
     allowed: u32,
-    second: Instant,
+    refilled_at: Instant,
 }
 
 impl Default for Report {
     fn default() -> Self {
-        Self { allowed: BURST, second: Instant::ZERO }
+        Self { allowed: BURST, refilled_at: Instant::ZERO }
     }
 }
 
@@ -31,10 +31,11 @@ impl Report {
     }
 
     fn log(&mut self, why: &str, now: Now) {
-        if now.at.ms_since(self.second) >= 1_000 {
-            self.second = now.at;
+        if now.at.ms_since(self.refilled_at) >= 1_000 {
+            self.refilled_at = now.at;
             self.allowed = self.allowed.max(1);
         }
+
         if self.allowed > 0 {
             self.allowed -= 1;
             host::log("line not answered: ");

@@ -37,25 +37,33 @@ const RX_OVERHEAD: usize = 6;
 /// The controller's length field excludes the two addresses and the type.
 const HEADER: usize = 14;
 
-/// Milliseconds since the start, and the queue of sleeping tasks.
-struct Clock(Mutex<RefCell<(u64, Queue)>>);
+struct Clock(Mutex<RefCell<ClockState>>);
 
-embassy_time_driver::time_driver_impl!(static CLOCK: Clock = Clock(Mutex::new(RefCell::new((0, Queue::new())))));
+struct ClockState {
+    /// Milliseconds since the start.
+    millis: u64,
+    /// The sleeping tasks.
+    queue: Queue,
+}
+
+embassy_time_driver::time_driver_impl!(
+    static CLOCK: Clock = Clock(Mutex::new(RefCell::new(ClockState { millis: 0, queue: Queue::new() })))
+);
 
 impl embassy_time_driver::Driver for Clock {
     fn now(&self) -> u64 {
-        critical_section::with(|section| self.0.borrow_ref(section).0)
+        critical_section::with(|section| self.0.borrow_ref(section).millis)
     }
 
     fn schedule_wake(&self, at: u64, waker: &Waker) {
-        critical_section::with(|section| self.0.borrow_ref_mut(section).1.schedule_wake(at, waker));
+        critical_section::with(|section| self.0.borrow_ref_mut(section).queue.schedule_wake(at, waker));
     }
 }
 
 #[exception]
 fn SysTick() {
     critical_section::with(|section| {
-        let (millis, queue) = &mut *CLOCK.0.borrow_ref_mut(section);
+        let ClockState { millis, queue } = &mut *CLOCK.0.borrow_ref_mut(section);
         *millis += 1;
         // Wake the tasks that are due.
         queue.next_expiration(*millis);
@@ -79,6 +87,7 @@ pub(crate) fn start() -> (Ethernet, Flash) {
     core.SYST.clear_current();
     core.SYST.enable_counter();
     core.SYST.enable_interrupt();
+
     set(CLOCK_GATING_2, get(CLOCK_GATING_2) | ETHERNET);
     set(ADDRESS[0], u32::from_le_bytes([MAC[0], MAC[1], MAC[2], MAC[3]]));
     set(ADDRESS[1], u32::from_le_bytes([MAC[4], MAC[5], 0, 0]));
@@ -88,6 +97,7 @@ pub(crate) fn start() -> (Ethernet, Flash) {
     set(INTERRUPT_MASK, 1);
     // SAFETY: no critical section depends on this interrupt being masked.
     unsafe { NVIC::unmask(Interrupt::ETHERNET) };
+
     let mut memory = [0; 160];
     let name = host::command_line(&mut memory).and_then(|line| line.split_ascii_whitespace().nth(1));
     (Ethernet, name.and_then(Flash::open).expect("the first argument must name the flash file"))
@@ -138,10 +148,13 @@ impl RxToken for Ethernet {
         let first = get(DATA).to_le_bytes();
         let len = usize::from(u16::from_le_bytes([first[0], first[1]]));
         frame[..4].copy_from_slice(&first);
+
         for at in (4..len).step_by(4) {
             let word = get(DATA).to_le_bytes();
             let place = frame.get_mut(at..).unwrap_or_default();
-            place.iter_mut().zip(word).for_each(|(to, from)| *to = from);
+            for (to, from) in place.iter_mut().zip(word) {
+                *to = from;
+            }
         }
         f(frame.get_mut(2..len.saturating_sub(RX_OVERHEAD) + 2).unwrap_or_default())
     }
@@ -150,9 +163,11 @@ impl RxToken for Ethernet {
 impl TxToken for Ethernet {
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, len: usize, f: F) -> R {
         while get(TRANSMIT) & 1 != 0 {}
+
         let mut frame = [0; 2 + FRAME];
         frame[..2].copy_from_slice(&(len.saturating_sub(HEADER) as u16).to_le_bytes());
         let result = f(&mut frame[2..2 + len]);
+
         for word in frame[..2 + len].chunks(4) {
             let mut bytes = [0; 4];
             bytes[..word.len()].copy_from_slice(word);

@@ -73,6 +73,7 @@ static CHANGES: Channel<CriticalSectionRawMutex, Change<'static>, 4> = Channel::
 async fn main(spawner: Spawner) {
     let (ethernet, chip) = board::start();
     let flash = Partition::new(chip, LOG_AREA).expect("LOG_AREA must be whole pages of the chip");
+
     let address = Ipv4Cidr::new(*ADDRESSES[ME].ip(), 24);
     let config = StaticConfigV4 { address, gateway: None, dns_servers: Default::default() };
     static RESOURCES: StaticCell<StackResources<2>> = StaticCell::new();
@@ -80,6 +81,7 @@ async fn main(spawner: Spawner) {
     let (stack, runner) = embassy_net::new(ethernet, embassy_net::Config::ipv4_static(config), resources, 1);
     spawner.spawn(network(runner).expect("the task is spawned only once"));
     spawner.spawn(node(stack, flash).expect("the task is spawned only once"));
+
     loop {
         Timer::after_millis(300).await;
         CHANGES.send(Change::Add(1)).await;
@@ -93,11 +95,12 @@ async fn network(mut runner: Runner<'static, Ethernet>) -> ! {
 
 #[embassy_executor::task]
 async fn node(stack: Stack<'static>, flash: Partition<Flash>) -> ! {
-    let (mut packets, mut bytes) = ([PacketMetadata::EMPTY; 4], [0; 2 * DATAGRAM]);
+    let mut packets = [PacketMetadata::EMPTY; 4];
+    let mut bytes = [0; 2 * DATAGRAM];
     let mut socket = UdpSocket::new(stack, &mut packets, &mut bytes, &mut [], &mut []);
     socket.bind(ADDRESSES[ME].port()).expect("no other socket uses the port");
 
-    let (mut place, mut datagram, mut sum) = (None, [0; DATAGRAM], 0);
+    let mut place = None;
     let mut device = Device::<Meter, _, 3, BUFFER>::open(
         &mut place,
         Config { events: true, ..Config::default() },
@@ -109,8 +112,12 @@ async fn node(stack: Stack<'static>, flash: Partition<Flash>) -> ! {
         now(),
     )
     .expect("the flash must be blank or hold this node's data");
+
     // The data in flash causes no events.
     set_valve(device.member().store().map.get(VALVE));
+
+    let mut datagram = [0; DATAGRAM];
+    let mut sum = 0;
     loop {
         while let Some(event) = device.poll_event() {
             match event {
@@ -131,10 +138,12 @@ async fn node(stack: Stack<'static>, flash: Partition<Flash>) -> ! {
         while let Some((to, len)) = device.poll(now(), &mut datagram) {
             send(stack, &datagram[..len], ADDRESSES[to.at()]).await;
         }
+
         if device.member().store().counter.value() != sum {
             sum = device.member().store().counter.value();
             board::show("the cluster counts ", sum as u32);
         }
+
         let due = async {
             match device.poll_timeout() {
                 Some(wakeup) => Timer::at(Instant::from_millis(wakeup.at.as_micros().div_ceil(1_000))).await,
@@ -167,11 +176,13 @@ fn set_valve(setting: Option<(Value<'_>, u64)>) {
 /// Sends a datagram, or drops it, since gossip retransmits. Each send uses a new socket, because a datagram for a
 /// powered-off neighbour would block the socket's queue. Incoming datagrams go to the older socket.
 async fn send(stack: Stack<'static>, datagram: &[u8], to: SocketAddrV4) {
-    let (mut packets, mut bytes) = ([PacketMetadata::EMPTY; 1], [0; DATAGRAM]);
+    let mut packets = [PacketMetadata::EMPTY; 1];
+    let mut bytes = [0; DATAGRAM];
     let mut socket = UdpSocket::new(stack, &mut [], &mut [], &mut packets, &mut bytes);
-    if socket.bind(ADDRESSES[ME].port()).is_ok() && socket.send_to(datagram, to).await.is_ok() {
-        let _ = with_timeout(Duration::from_millis(50), socket.flush()).await;
-    }
+
+    let Ok(()) = socket.bind(ADDRESSES[ME].port()) else { return };
+    let Ok(()) = socket.send_to(datagram, to).await else { return };
+    let _ = with_timeout(Duration::from_millis(50), socket.flush()).await;
 }
 
 fn now() -> Now {

@@ -18,6 +18,8 @@ const fn has(part: &str) -> usize {
         None => b"set",
     };
     let part = part.as_bytes();
+
+    // `str::contains` is not available in a `const fn`.
     let mut at = 0;
     while at + part.len() <= parts.len() {
         let mut same = 0;
@@ -72,10 +74,12 @@ fn stop() -> ! {
 
 #[cortex_m_rt::entry]
 fn main() -> ! {
-    let (now, mut buffer) = (Now::monotonic_ms(black_box(1)), Buffer::new());
+    let now = Now::monotonic_ms(black_box(1));
+    let mut buffer = Buffer::new();
     let config = Config { incarnation: black_box(1), durable: FLASH, ..Config::default() };
     let mut place = None;
     let Ok(node) = Node::<Parts>::new_in(&mut place, config) else { stop() };
+
     if FLASH {
         let Ok(mut recovery) = node.recover("a", IDS) else { stop() };
         let _ = recovery.read(black_box(1), black_box(&buffer));
@@ -85,6 +89,7 @@ fn main() -> ! {
     }
     let Some(node) = node.member_mut() else { stop() };
     let mut seal = if SEAL { Seal::<ShortTag, 7>::new(black_box(&buffer), 1, black_box(1)).ok() } else { None };
+
     loop {
         let now = Now::monotonic_ms(black_box(1));
         buffer.clear();
@@ -100,6 +105,7 @@ fn main() -> ! {
             let _ = node.poll_transmit(now, &mut buffer);
         }
         node.handle_timeout(now);
+
         let _ = node.update(now, Change::Add(black_box(1)));
         if SET {
             let _ = node.update(now, Change::Broadcast(Value::Int(black_box(1))));
@@ -110,6 +116,7 @@ fn main() -> ! {
         if MEMBERS {
             let _ = node.admit(now, black_box("i"));
         }
+
         if FLASH && let Ok(Some(batch)) = node.poll_persist(now, &mut buffer) {
             node.handle_persisted(now, batch.number);
         }

@@ -47,7 +47,10 @@ impl NorFlash for Flash {
 
     fn erase(&mut self, from: u32, to: u32) -> Result<(), Self::Error> {
         check_erase(self, from, to)?;
-        (from..to).step_by(64).try_for_each(|at| self.put(at, &[0xff; 64]))
+        for at in (from..to).step_by(64) {
+            self.put(at, &[0xff; 64])?;
+        }
+        Ok(())
     }
 
     fn write(&mut self, offset: u32, bytes: &[u8]) -> Result<(), Self::Error> {

@@ -69,7 +69,11 @@ impl File {
     pub fn open(name: &str) -> Option<Self> {
         // The host expects a NUL-terminated string.
         let mut text = [0; 128];
-        text.get_mut(..name.len()).filter(|place| place.len() < 128)?.copy_from_slice(name.as_bytes());
+        if name.len() >= text.len() {
+            return None;
+        }
+        text.get_mut(..name.len())?.copy_from_slice(name.as_bytes());
+
         let handle = call(OPEN, [text.as_ptr() as u32, READ_AND_WRITE, name.len() as u32].as_ptr());
         (handle != u32::MAX).then_some(Self(handle))
     }
@@ -84,8 +88,14 @@ impl File {
         self.transfer(WRITE, at, bytes.as_ptr() as u32, bytes.len())
     }
 
-    fn transfer(&mut self, operation: u32, at: u32, bytes: u32, len: usize) -> bool {
-        call(SEEK, [self.0, at].as_ptr()) == 0 && call(operation, [self.0, bytes, len as u32].as_ptr()) == 0
+    fn transfer(&mut self, operation: u32, at: u32, address: u32, len: usize) -> bool {
+        let seek_status = call(SEEK, [self.0, at].as_ptr());
+        if seek_status != 0 {
+            return false;
+        }
+
+        let remaining = call(operation, [self.0, address, len as u32].as_ptr());
+        remaining == 0
     }
 }
 
@@ -95,7 +105,9 @@ pub fn log(what: &str) {
     for piece in what.as_bytes().chunks(BYTES) {
         // The host expects a NUL-terminated string.
         let mut text = [0; BYTES + 1];
-        text.iter_mut().zip(piece).for_each(|(to, from)| *to = *from);
+        for (to, from) in text.iter_mut().zip(piece) {
+            *to = *from;
+        }
         call(WRITE0, text.as_ptr().cast());
     }
 }
@@ -113,8 +125,10 @@ pub fn log_number(number: u32) {
             break;
         }
     }
-    let digits = text.iter().rev().take(len).rev();
-    digits.for_each(|digit| log(core::str::from_utf8(&[*digit]).unwrap_or("?")));
+
+    for digit in text.iter().skip(text.len() - len) {
+        log(core::str::from_utf8(&[*digit]).unwrap_or("?"));
+    }
 }
 
 /// Returns the peak stack usage: the bytes that no longer have the pattern written by cortex-m-rt's `paint-stack`
@@ -126,7 +140,9 @@ pub fn stack_used() -> usize {
         static _stack_start: u32;
         static _stack_end: u32;
     }
-    let (top, bottom) = (&raw const _stack_start as usize, &raw const _stack_end as usize);
+    let top = &raw const _stack_start as usize;
+    let bottom = &raw const _stack_end as usize;
+
     // SAFETY: the words are within the stack and are only read.
     let is_painted = |at: &usize| unsafe { core::ptr::read_volatile(*at as *const u32) } == COLOUR;
     let clean = (bottom..top).step_by(4).take_while(is_painted).count();

@@ -33,20 +33,25 @@ fn main() -> ! {
     // SAFETY: `main` runs once, and nothing else refers to `NODE`.
     let place = unsafe { &mut *place };
     let mut radio = Radio::start();
+
     // A real device has a constant address, and counts its starts in a backup register or in EEPROM.
     let mut memory = [0; 8];
     let Some(&[address @ b'a'..=b'h', b' ', starts @ b'1'..=b'9']) = host::command_line(&mut memory).map(str::as_bytes)
     else {
         host::refuse("usage: [a-h] [1-9]")
     };
-    let (address, starts) = (address - b'a', starts - b'0');
+    let address = address - b'a';
+    let starts = starts - b'0';
+
     let config = Config { incarnation: starts.into(), ..Config::default() };
     let Ok(node) = Node::new_in(place.write(None), config) else { host::fail("invalid settings") };
     let Ok(node) = node.join(IDS[usize::from(address)], IDS, board::now()) else { host::fail("invalid member list") };
-    if node.update(board::now(), Change::Broadcast(Value::Int((10 * address + starts).into()))).is_err() {
-        host::fail("the set is full");
-    }
-    let (mut received, mut values) = ([0; DATAGRAM], 0);
+
+    let value = Value::Int((10 * address + starts).into());
+    let Ok(_) = node.update(board::now(), Change::Broadcast(value)) else { host::fail("the set is full") };
+
+    let mut received = [0; DATAGRAM];
+    let mut values = 0;
     loop {
         let now = board::now();
         if let Some([from, message @ ..]) = radio.receive(&mut received).and_then(|len| received.get(..len))
@@ -56,13 +61,16 @@ fn main() -> ! {
             let _ = node.handle_compact(now, from, message);
         }
         node.handle_timeout(now);
+
         let mut datagram = heapless::Vec::<u8, DATAGRAM>::new();
-        while datagram.push(address).is_ok()
-            && let Ok(Some(to)) = node.poll_compact(now, DATAGRAM - 1, &mut datagram)
-        {
+        loop {
+            // The datagram is empty, so the address fits.
+            let _ = datagram.push(address);
+            let Ok(Some(to)) = node.poll_compact(now, DATAGRAM - 1, &mut datagram) else { break };
             radio.send(to.0 as u8, &datagram);
             datagram.clear();
         }
+
         if node.store().set.len() != values {
             values = node.store().set.len();
             host::log("values ");

@@ -53,17 +53,21 @@ const SERIES: i64 = 4;
 #[board::entry]
 fn main() -> ! {
     let mut radio = Radio::start();
+
+    // A real device gets its id, and the number of boards that have had this id before, when it is programmed.
     let mut memory = [0; 160];
     let mut words = host::command_line(&mut memory).unwrap_or("").split_ascii_whitespace().skip(1);
-    // A real device gets its id, and the number of boards that have had this id before, when it is programmed.
-    let (Some(id), Some(chip), Some(&[predecessors @ b'0'..=b'9'])) =
-        (words.next(), words.next().and_then(Flash::open), words.next().map(str::as_bytes))
-    else {
+    let id = words.next();
+    let chip = words.next().and_then(Flash::open);
+    let predecessors = words.next().map(str::as_bytes);
+    let (Some(id), Some(chip), Some(&[predecessors @ b'0'..=b'9'])) = (id, chip, predecessors) else {
         host::fail("the arguments are an id, a file for the flash, and the number of predecessors")
     };
+
     let Ok(flash) = Partition::new(chip, LOG_AREA) else { host::fail("LOG_AREA must be whole pages of the chip") };
     let mut now = board::now();
-    let (mut node, mut datagram) = (None, [0; DATAGRAM]);
+    let mut node = None;
+    let mut datagram = [0; DATAGRAM];
     let Ok(mut device) = Device::<Sensor, _, 7, BUFFER>::open(
         &mut node,
         Config { incarnation: u64::from(predecessors - b'0') << 32, ..Config::default() },
@@ -76,7 +80,8 @@ fn main() -> ! {
     ) else {
         host::fail("the frames are too small, or the flash is corrupt or of another cluster")
     };
-    let mut next = now.at.plus_ms(EVENT_INTERVAL_MS);
+
+    let mut next_event_at = now.at.plus_ms(EVENT_INTERVAL_MS);
     let mut is_series_over = false;
     loop {
         while let Some(len) = radio.receive(&mut datagram) {
@@ -84,26 +89,29 @@ fn main() -> ! {
             let _ = device.receive(now, &mut datagram[..len]);
         }
         device.handle_timeout(now);
+
         if is_series_over {
             if device.may_power_down(now, STAY_ON) {
                 // A real device sets an alarm and switches off.
                 host::succeed();
             }
-        } else if device.may_overwrite(now, STAY_ON) && now.at >= next && !device.is_waiting() {
-            // A replacement board now has the events of its predecessor, and continues after them.
-            next = now.at.plus_ms(EVENT_INTERVAL_MS);
+        } else if device.may_overwrite(now, STAY_ON) && now.at >= next_event_at && !device.is_waiting() {
+            next_event_at = now.at.plus_ms(EVENT_INTERVAL_MS);
             #[cfg(feature = "footprint")]
             board::log_stack();
-            let number = i64::from(device.member().me().0) * 100;
-            let seen = |event: &i64| device.member().store().set.contains(Value::Int(number + event));
-            if let Some(event) = (1..=EVENTS).find(|event| !seen(event)) {
-                let changes = [Change::Add(1), Change::Broadcast(Value::Int(number + event))];
+
+            // A replacement board now has the events of its predecessor, and continues after them.
+            let base = i64::from(device.member().me().0) * 100;
+            let is_counted = |event: &i64| device.member().store().set.contains(Value::Int(base + event));
+            if let Some(event) = (1..=EVENTS).find(|event| !is_counted(event)) {
+                let changes = [Change::Add(1), Change::Broadcast(Value::Int(base + event))];
                 device.update_all(now, &changes).unwrap_or_else(|_| host::fail("an event was not counted"));
                 is_series_over = event % SERIES == 0;
                 // A wait must see each input before the next frame is polled.
                 continue;
             }
         }
+
         // The radio is free here, because `send` blocks.
         match device.poll(now, &mut datagram) {
             Some((to, len)) => radio.send(to.0 as u8, &datagram[..len]),

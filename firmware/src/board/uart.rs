@@ -57,11 +57,12 @@ fn UART0() {
     let mut received = RECEIVED.load(Ordering::Relaxed);
     while get(FLAGS) & RECEIVE_EMPTY == 0 {
         if received.wrapping_sub(READ.load(Ordering::Acquire)) == RING {
-            // `Uart::received` re-enables the interrupt.
+            // `Uart::pop_received` re-enables the interrupt.
             set(INTERRUPT_MASK, 0);
             STOPPED.store(true, Ordering::Release);
             break;
         }
+
         BYTES[received % RING].store(get(DATA) as u8, Ordering::Relaxed);
         received = received.wrapping_add(1);
         RECEIVED.store(received, Ordering::Release);
@@ -107,28 +108,33 @@ impl Uart {
             if self.ended {
                 return Byte::End;
             }
-            let Some(byte) = self.received() else { return Byte::NoneYet };
-            match (core::mem::take(&mut self.escaped), byte) {
-                (false, DLE) => self.escaped = true,
-                (false, SYN) => {}
-                (true, EOT) => {
+
+            let Some(byte) = self.pop_received() else { return Byte::NoneYet };
+            let is_escaped = core::mem::take(&mut self.escaped);
+            match byte {
+                DLE if !is_escaped => self.escaped = true,
+                SYN if !is_escaped => {}
+                EOT if is_escaped => {
                     // Later reads keep returning the end.
                     self.ended = true;
                     return Byte::End;
                 }
-                (false | true, byte) => return Byte::Data(byte),
+                byte => return Byte::Data(byte),
             }
         }
     }
 
-    fn received(&mut self) -> Option<u8> {
+    fn pop_received(&mut self) -> Option<u8> {
         let read = READ.load(Ordering::Relaxed);
         if RECEIVED.load(Ordering::Acquire) == read {
             return None;
         }
+
         let byte = BYTES[read % RING].load(Ordering::Relaxed);
         READ.store(read.wrapping_add(1), Ordering::Release);
-        if STOPPED.swap(false, Ordering::AcqRel) {
+
+        let was_stopped = STOPPED.swap(false, Ordering::AcqRel);
+        if was_stopped {
             set(INTERRUPT_MASK, RECEIVE);
         }
         Some(byte)

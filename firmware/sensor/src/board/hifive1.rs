@@ -28,7 +28,9 @@ pub(super) fn send(byte: u8) {
 
 pub(super) fn millis() -> u64 {
     loop {
-        let (high, low) = (get(TIME + 4), get(TIME));
+        let high = get(TIME + 4);
+        let low = get(TIME);
+        // Otherwise the low half has wrapped between the two reads.
         if get(TIME + 4) == high {
             return (u64::from(high) << 32 | u64::from(low)) * 1_000 / TICKS_PER_SECOND;
         }

@@ -36,6 +36,7 @@ pub(super) fn start() {
     // Eight data bits with FIFOs; then enable the UART, transmitter and receiver.
     set(LINE_CONTROL, 0b11 << 5 | 1 << 4);
     set(CONTROL, 1 | 1 << 8 | 1 << 9);
+
     if let Some(mut core) = cortex_m::Peripherals::take() {
         core.SYST.set_clock_source(SystClkSource::Core);
         core.SYST.set_reload(CORE_HZ / 1_000 - 1);
@@ -46,7 +47,10 @@ pub(super) fn start() {
 }
 
 pub(super) fn receive() -> Option<u8> {
-    (get(FLAGS) & RECEIVE_EMPTY == 0).then(|| get(DATA) as u8)
+    if get(FLAGS) & RECEIVE_EMPTY != 0 {
+        return None;
+    }
+    Some(get(DATA) as u8)
 }
 
 pub(super) fn send(byte: u8) {
@@ -56,7 +60,8 @@ pub(super) fn send(byte: u8) {
 
 pub(super) fn millis() -> u64 {
     loop {
-        let (high, low) = (HIGH.load(Ordering::Acquire), LOW.load(Ordering::Acquire));
+        let high = HIGH.load(Ordering::Acquire);
+        let low = LOW.load(Ordering::Acquire);
         // Otherwise the interrupt has wrapped the low half between the two loads.
         if HIGH.load(Ordering::Relaxed) == high {
             return u64::from(high) << 32 | u64::from(low);

@@ -25,8 +25,9 @@ impl Radio {
     /// Returns the length of the next complete datagram, after copying it to `datagram`.
     pub(crate) fn receive(&mut self, datagram: &mut [u8; FRAME]) -> Option<usize> {
         while let Some(byte) = chip::receive() {
-            let byte = match (core::mem::take(&mut self.escaped), byte) {
-                (_, END) => {
+            let is_escaped = core::mem::take(&mut self.escaped);
+            let byte = match byte {
+                END => {
                     let len = core::mem::take(&mut self.len);
                     if len > 0 && len <= FRAME {
                         *datagram = self.frame;
@@ -34,14 +35,15 @@ impl Radio {
                     }
                     continue;
                 }
-                (_, ESCAPE) => {
+                ESCAPE => {
                     self.escaped = true;
                     continue;
                 }
-                (true, ESCAPED_END) => END,
-                (true, ESCAPED_ESCAPE) => ESCAPE,
-                (_, byte) => byte,
+                ESCAPED_END if is_escaped => END,
+                ESCAPED_ESCAPE if is_escaped => ESCAPE,
+                byte => byte,
             };
+
             if let Some(place) = self.frame.get_mut(self.len) {
                 *place = byte;
             }
@@ -54,8 +56,14 @@ impl Radio {
     pub(crate) fn send(&mut self, to: u8, datagram: &[u8]) {
         for byte in core::iter::once(to).chain(datagram.iter().copied()) {
             match byte {
-                END => [ESCAPE, ESCAPED_END].into_iter().for_each(chip::send),
-                ESCAPE => [ESCAPE, ESCAPED_ESCAPE].into_iter().for_each(chip::send),
+                END => {
+                    chip::send(ESCAPE);
+                    chip::send(ESCAPED_END);
+                }
+                ESCAPE => {
+                    chip::send(ESCAPE);
+                    chip::send(ESCAPED_ESCAPE);
+                }
                 byte => chip::send(byte),
             }
         }
