@@ -1,4 +1,6 @@
-//! Checks that each kind of request succeeds. A run without any acknowledged operation cannot be judged otherwise.
+//! Checks that each kind of request succeeds at least once. A run without any acknowledged operation cannot be judged.
+//!
+//! Maelstrom checks this too.
 
 use super::Found;
 use super::unanswered::{NOT_SUPPORTED, Unanswered, unanswered};
@@ -9,22 +11,8 @@ use crate::trace::Misdeed;
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let mut main = view.history.ops.iter().filter(|op| op.phase == Phase::Main).peekable();
-    if let Some(Unanswered { kind, first, mistake, violation }) =
-        unanswered(view.settings, view.history, view.trace, None)
-    {
-        let (node, at) = (view.node(first.node), view.time(first.invoked_us));
-        let failure = found
-            .invalid("never-succeeds", format!("No `{kind}` succeeded: {mistake}. The first went to {node} at {at}."));
-        (failure.evidence, failure.cause) = violation.map_or_else(|| view.failed(first), |at| view.violation(at));
-        // Any other error comes from a handler that exists, and says nothing about the format of its replies.
-        let may_lack_handler =
-            view.timed_out(first) || matches!(first.outcome, Outcome::Fail { code: NOT_SUPPORTED, .. });
-        if violation.is_none() && may_lack_handler {
-            let keys = view.settings.workload.data_type().keys(&first.call);
-            let keys: String = keys.iter().map(|key| format!(", `{key}`")).collect();
-            failure.append(&format!(" The reply needs the type `{kind}_ok`{keys} and `in_reply_to`."));
-        }
-        failure.label = Some(format!("no valid `{kind}_ok`"));
+    if let Some(unanswered) = unanswered(view.settings, view.history, view.trace, None) {
+        report_unanswered(view, unanswered, &mut found);
     } else if main.peek().is_none() {
         // The `protocol` checker reports nodes that failed to start.
         if view.trace.complaints.iter().any(|complaint| matches!(complaint.what, Misdeed::NoInit | Misdeed::Exit)) {
@@ -35,12 +23,30 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             "No operation was invoked. The nodes did not start, or the run was too short.".to_owned(),
         );
     } else if main.all(|op| op.answer().is_none()) {
-        found.unknown("no-acknowledgement", 
-            "No operation was acknowledged. Does the node answer requests of this workload, and does it flush after \
-             each line?"
-                .to_owned(),).evidence = view.failed(&view.history.ops[0]).0;
+        let symptom = "No operation was acknowledged. Does the node answer requests of this workload, and does it \
+                       flush after each line?";
+        let unknown = found.unknown("no-acknowledgement", symptom.to_owned());
+        unknown.evidence = view.explain_failure(&view.history.ops[0]).evidence;
     }
     found
+}
+
+fn report_unanswered(view: &View<'_>, unanswered: Unanswered<'_>, found: &mut Found) {
+    let Unanswered { kind, first, mistake, violation } = unanswered;
+    let node = view.node(first.node);
+    let symptom =
+        format!("No `{kind}` succeeded: {mistake}. The first went to {node} at {}.", view.time(first.invoked_us));
+    let failure = found.invalid("never-succeeds", symptom);
+    failure.label = Some(format!("no valid `{kind}_ok`"));
+    failure.explain(violation.map_or_else(|| view.explain_failure(first), |at| view.explain_violation(at)));
+
+    // Any other error comes from a handler that exists, and says nothing about the format of its replies.
+    let may_lack_handler = view.timed_out(first) || matches!(first.outcome, Outcome::Fail { code: NOT_SUPPORTED, .. });
+    if violation.is_none() && may_lack_handler {
+        let keys = view.settings.workload.data_type().keys(&first.call);
+        let keys: String = keys.iter().map(|key| format!(", `{key}`")).collect();
+        failure.append(&format!(" The reply needs the type `{kind}_ok`{keys} and `in_reply_to`."));
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
-//! Checks that the required fraction of operations succeeds.
+//! Checks that the fraction of operations that `--availability` requires succeeds.
+//!
+//! Maelstrom checks this too. Without the option, only the lab warns of many rejections.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +16,12 @@ const WARN_COUNT: usize = 5;
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let Some(wanted) = view.settings.availability else {
-        if let Some(symptom) = refused(view) {
+        if let Some(symptom) = describe_rejections(view) {
             found.warn("rejections", symptom);
         }
         return found;
     };
+
     let completed = || view.history.counted().filter(|op| !op.is_in_flight());
     let all = completed().count();
     let ok = view.history.counted().filter(|op| op.answer().is_some()).count();
@@ -32,7 +35,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             format!("{ok} of {all} operations succeeded, {share:.2} %; {wanted:.2} % are required."),
         );
         if let Some(first) = completed().find(|op| op.answer().is_none()) {
-            (failure.evidence, failure.cause) = view.failed(first);
+            failure.explain(view.explain_failure(first));
             // An overloaded machine may yet excuse a timeout.
             failure.is_irreversible = wanted >= 100.0 && !view.timed_out(first);
         }
@@ -41,7 +44,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
 }
 
 /// Returns a warning if nodes rejected many operations. Operations on a node that is down do not count.
-fn refused(view: &View<'_>) -> Option<String> {
+fn describe_rejections(view: &View<'_>) -> Option<String> {
     let mut all = 0;
     let mut refusals: BTreeMap<(i64, &str), usize> = BTreeMap::new();
     for op in view.history.counted() {
@@ -54,12 +57,15 @@ fn refused(view: &View<'_>) -> Option<String> {
             Outcome::Ok { .. } | Outcome::Info { .. } => all += 1,
         }
     }
+
     let count: usize = refusals.values().sum();
     let (&(code, text), max) = refusals.iter().max_by_key(|(_, count)| **count)?;
-    (count > WARN_COUNT && count as f64 > WARN_FRACTION * all as f64).then(|| {
-        let which = if *max == count { "with" } else { "most of them with" };
-        format!("Nodes rejected {count} of {all} operations, {which} error {code}: \"{text}\".")
-    })
+    if count <= WARN_COUNT || count as f64 <= WARN_FRACTION * all as f64 {
+        return None;
+    }
+
+    let which = if *max == count { "with" } else { "most of them with" };
+    Some(format!("Nodes rejected {count} of {all} operations, {which} error {code}: \"{text}\"."))
 }
 
 #[cfg(test)]

@@ -5,6 +5,22 @@ pub(crate) fn has(row: &[u64], bit: usize) -> bool {
     row[bit / 64] >> (bit % 64) & 1 == 1
 }
 
+/// Sets each bit of `row` that is set in `other`.
+pub(crate) fn unite(row: &mut [u64], other: &[u64]) {
+    for (word, other) in row.iter_mut().zip(other) {
+        *word |= other;
+    }
+}
+
+/// The bits that are set in `row` but not in `other`, in order.
+pub(crate) fn difference(row: &[u64], other: &[u64]) -> Vec<usize> {
+    let mut bits = Vec::new();
+    for (word_number, (word, other)) in row.iter().zip(other).enumerate() {
+        for_each_bit(word_number, word & !other, |bit| bits.push(bit));
+    }
+    bits
+}
+
 /// Calls `each` with the row-relative index of every set bit in a word.
 pub(crate) fn for_each_bit(word_number: usize, mut word: u64, mut each: impl FnMut(usize)) {
     while word != 0 {

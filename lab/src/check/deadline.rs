@@ -10,7 +10,7 @@
 
 use super::words::seconds;
 use crate::history::{History, Phase};
-use crate::settings::{LatencyDist, Micros, SECOND, Settings};
+use crate::settings::{DiskState, FaultKind, LatencyDist, Micros, Planned, SECOND, Settings};
 use crate::trace::{FaultChange, Trace};
 
 /// From this recovery time on, the deadline is half of that time.
@@ -64,24 +64,15 @@ impl Deadline {
         Self { until_us, healed_us: trace.healed_us, final_us: trace.final_us, why: "after the last fault" }
     }
 
+    /// The latest of the deadlines that the load and each fault imply.
     fn estimate(settings: &Settings, history: &History, trace: &Trace) -> Self {
         let main = history.ops.iter().filter(|op| op.phase == Phase::Main).map(|op| op.completed_us);
         let calm = main.max().unwrap_or(trace.main_from_us).max(trace.healed_us);
+
         // A node that was asked to `configure` a longer interval may be slower.
         let configured = trace.faults.iter().filter_map(|fault| match fault.what {
             FaultChange::Configure { interval_ms } => interval_ms,
-            FaultChange::Partition { .. }
-            | FaultChange::Heal
-            | FaultChange::Kill { .. }
-            | FaultChange::LoseDisk { .. }
-            | FaultChange::Disk { .. }
-            | FaultChange::Restart { .. }
-            | FaultChange::Pause { .. }
-            | FaultChange::Resume { .. }
-            | FaultChange::Loss { .. }
-            | FaultChange::Duplicate { .. }
-            | FaultChange::Clock { .. }
-            | FaultChange::Member { .. } => None,
+            _ => None,
         });
         let configured_us = configured.max().map_or(0, |ms| Micros::from(ms) * 1_000);
         let is_relay = trace.journeys.by_relay >= trace.messages.len().max(1);
@@ -89,19 +80,29 @@ impl Deadline {
             let bound = if is_relay { bound } else { patient(bound, settings) };
             scaled_for(bound, settings, settings.interval_us.max(configured_us))
         };
-        let mut longest = (calm + scaled(NO_FAULT_BOUND_US), "after the last operation");
-        let mut extend = |until: Micros, why| {
-            if until > longest.0 {
-                longest = (until, why);
+
+        let mut deadline = Self {
+            until_us: calm + scaled(NO_FAULT_BOUND_US),
+            healed_us: trace.healed_us,
+            final_us: trace.final_us,
+            why: "after the last operation",
+        };
+        let mut extend = |until_us: Micros, why| {
+            if until_us > deadline.until_us {
+                deadline = Self { until_us, why, ..deadline };
             }
         };
+
         // A large state takes as long as its message size, its bandwidth and its losses require.
-        if let Some(equal_us) = trace.converged_us.filter(|_| settings.preload > 0) {
+        if settings.preload > 0
+            && let Some(equal_us) = trace.converged_us
+        {
             extend(equal_us + scaled(LOSS_BOUND_US), "after a transfer");
         }
+
         // A node that hears a peer keeps sending it entries, with pauses that double from the first loss.
         let backoff_after_us = if settings.faults.one_way { 0 } else { BACKOFF_AFTER_US };
-        let mut cut_since = None;
+        let mut partitioned_since = None;
         let mut paused_since = vec![None; settings.seats()];
         for fault in &trace.faults {
             let mut on_recovery = |since: Option<Micros>, bound: Micros, why| {
@@ -111,9 +112,9 @@ impl Deadline {
             };
             match fault.what {
                 FaultChange::Partition { .. } => {
-                    cut_since.get_or_insert(fault.at_us);
+                    partitioned_since.get_or_insert(fault.at_us);
                 }
-                FaultChange::Heal => on_recovery(cut_since.take(), PARTITION_BOUND_US, "after partitions"),
+                FaultChange::Heal => on_recovery(partitioned_since.take(), PARTITION_BOUND_US, "after partitions"),
                 FaultChange::Pause { node } => paused_since[node] = Some(fault.at_us),
                 FaultChange::Resume { node } => on_recovery(paused_since[node].take(), LOSS_BOUND_US, "after pauses"),
                 FaultChange::Kill { .. } | FaultChange::LoseDisk { .. } | FaultChange::Disk { .. } => {}
@@ -136,9 +137,11 @@ impl Deadline {
                 | FaultChange::Configure { .. } => {}
             }
         }
-        let (until_us, why) = longest;
-        let until_us = until_us + if trace.journeys.deletion_probes.is_empty() { 0 } else { higher_level_us(settings) };
-        Self { until_us, healed_us: trace.healed_us, final_us: trace.final_us, why }
+
+        if !trace.journeys.deletion_probes.is_empty() {
+            deadline.until_us += higher_level_us(settings);
+        }
+        deadline
     }
 
     /// Whether the deadline is after the end of the recovery time, so that the final state cannot be judged.
@@ -151,7 +154,9 @@ impl Deadline {
         if !self.exceeds_recovery() {
             return String::new();
         }
-        let (allowed, quiet) = (self.until_us - self.healed_us, self.final_us.saturating_sub(self.healed_us));
+
+        let allowed = self.until_us - self.healed_us;
+        let quiet = self.final_us.saturating_sub(self.healed_us);
         let enough = recovery_for(allowed.next_multiple_of(SECOND) + SECOND) / SECOND;
         let advice = if has_option { format!("; --recovery {enough} is enough") } else { String::new() };
         format!(
@@ -192,11 +197,10 @@ fn recovery_for(needed_us: Micros) -> Micros {
 }
 
 fn longest_bound_us(settings: &Settings) -> Micros {
-    use crate::settings::{DiskState, FaultKind, Planned};
     let faults = &settings.faults;
     let is_random = |kind| faults.schedule.is_empty() && faults.kinds.contains(&kind);
     let planned = |is: fn(&Planned) -> bool| faults.schedule.iter().any(|event| is(&event.what));
-    let cuts = |what: &Planned| {
+    let partitions = |what: &Planned| {
         matches!(
             what,
             Planned::Partition(..) | Planned::Isolate(_) | Planned::OneWay(_) | Planned::Ring(..) | Planned::Cut(..)
@@ -204,8 +208,9 @@ fn longest_bound_us(settings: &Settings) -> Micros {
     };
     let loses =
         |what: &Planned| matches!(what, Planned::Pause(_)) || matches!(what, Planned::Loss(rate) if *rate > 0.0);
+
     let mut bound = scaled(NO_FAULT_BOUND_US, settings);
-    if is_random(FaultKind::Partition) || planned(cuts) {
+    if is_random(FaultKind::Partition) || planned(partitions) {
         bound = scaled(PARTITION_BOUND_US, settings);
     }
     if is_random(FaultKind::Loss) || is_random(FaultKind::Pause) || planned(loses) {
@@ -216,13 +221,16 @@ fn longest_bound_us(settings: &Settings) -> Micros {
     if restarts || settings.members_change() || planned(starts) {
         bound = FIRST_MESSAGE_TIMEOUT_US + scaled(LOSS_BOUND_US, settings);
     }
+
     (bound + 2 * SECOND).max(10 * SECOND)
 }
 
+/// Adapts a bound to the run's settings.
 fn scaled(bound: Micros, settings: &Settings) -> Micros {
     scaled_for(patient(bound, settings), settings, settings.interval_us)
 }
 
+/// Raises a bound towards [`PATIENT_BOUND_US`], in proportion to the size of the cluster.
 fn patient(bound: Micros, settings: &Settings) -> Micros {
     let size = (settings.nodes.clamp(IMPATIENT_NODES, NODES) - IMPATIENT_NODES) as Micros;
     bound + PATIENT_BOUND_US.saturating_sub(bound) * size / (NODES - IMPATIENT_NODES) as Micros

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use serde_json::Value;
 
 use super::view::View;
-use crate::diagnostic::{Event, Evidence};
+use crate::diagnostic::{Event, Evidence, Explanation};
 use crate::history::{Call, Op};
 use crate::settings::{Micros, SECOND};
 use crate::trace::log::{Logged, Party, joined_messages};
@@ -21,9 +21,6 @@ const TOPOLOGY_CAUSE: &str = concat!(
     r#"Answer {"type":"topology","topology":{"n0":["n1"],"n1":["n0"]},"msg_id":1} "#,
     r#"with {"type":"topology_ok","in_reply_to":1}. A node may ignore these neighbours."#,
 );
-
-/// The evidence of an example, and its cause if that is known.
-pub(crate) type Explanation = (Evidence, Option<String>);
 
 fn refusal(call: &ServiceCall) -> Evidence {
     Evidence::default().noted(Event::Logged(call.reply), "refused").with([Event::Logged(call.request)])
@@ -45,40 +42,54 @@ impl View<'_> {
         is_relevant: impl Fn(&Logged, &Logged) -> bool,
     ) -> Option<Explanation> {
         let [first, second] = self.trace.lost_update(self.settings, during, is_relevant)?;
-        let [read, write, overwrite] = [first[1], first[2], second[2]].map(|at| &self.trace.journeys.log.entries[at]);
-        let [value, key] = [&read.json()["value"], &write.json()["key"]].map(ToString::to_string);
-        let [store, a, b] = [write.to, write.from, overwrite.from].map(|party| party.name(self.settings));
-        let who = if a == b { format!("Two handlers of {a}") } else { format!("{a} and {b}") };
+        let [first_read, first_reply, first_write] = first;
+        let [second_read, second_reply, second_write] = second;
+
+        let entries = &self.trace.journeys.log.entries;
+        let value = entries[first_reply].json()["value"].to_string();
+        let key = entries[first_write].json()["key"].to_string();
+        let store = entries[first_write].to.name(self.settings);
+        let writer = entries[first_write].from.name(self.settings);
+        let overwriter = entries[second_write].from.name(self.settings);
+        let who = if writer == overwriter {
+            format!("Two handlers of {writer}")
+        } else {
+            format!("{writer} and {overwriter}")
+        };
+
         let evidence = Evidence::default()
-            .noted(Event::Logged(second[2]), format!("overwrites the write of {a}"))
-            .with([first[2], first[1], second[1], first[0], second[0]].map(Event::Logged));
+            .noted(Event::Logged(second_write), format!("overwrites the write of {writer}"))
+            .with([first_write, first_reply, second_reply, first_read, second_read].map(Event::Logged));
         let cause = format!(
             "a read and then a write loses updates. {who} both read {value:.40} from {key:.40} in {store}, and then \
              wrote. Use `cas`, and retry if it fails."
         );
-        Some((evidence, Some(cause)))
+        Some(Explanation { evidence, cause: Some(cause) })
     }
 
     /// Explains an operation that did not succeed, with a message that was refused or dropped during it.
-    pub(crate) fn failed(&self, op: &Op) -> Explanation {
+    pub(crate) fn explain_failure(&self, op: &Op) -> Explanation {
         let period = op.invoked_us..=op.completed_us;
         let mut evidence = Evidence::default().ops([op.index]);
         let mut cause = None;
         if self.timed_out(op) {
             evidence = Evidence::default().noted(Event::Request(op.index), "no reply in time");
-            cause = self.trace.journeys.silence_causes.get(&op.node).cloned().filter(|_| self.is_silent_since(op));
+            if self.is_silent_since(op) {
+                cause = self.trace.journeys.silence_causes.get(&op.node).cloned();
+            }
             if let Some(load) = self.trace.service_load(self.settings, op.node, period.clone()) {
-                return (
-                    evidence.with(load.entries.iter().copied().map(Event::Logged)),
-                    cause.or_else(|| load.cause()),
-                );
+                let evidence = evidence.with(load.entries.iter().copied().map(Event::Logged));
+                return Explanation { evidence, cause: cause.or_else(|| load.cause()) };
             }
         }
+
         let calls = self.trace.service_calls(self.settings, op.node, period);
         let refused = calls.iter().rfind(|call| call.error.is_some()).map(refusal).unwrap_or_default();
-        let (dropped, waits) = self.dropped_during(op).unwrap_or_default();
-        evidence.events.extend(dropped.events.into_iter().chain(refused.events));
-        (Evidence { value: dropped.value, ..evidence }, waits.or(cause))
+        let dropped = self.dropped_during(op).unwrap_or_default();
+        evidence.value = dropped.evidence.value;
+        evidence.events.extend(dropped.evidence.events);
+        evidence.events.extend(refused.events);
+        Explanation { evidence, cause: dropped.cause.or(cause) }
     }
 
     /// Finds a message that an operation's node sent for it, and that was dropped. If that was a request and the
@@ -90,21 +101,25 @@ impl View<'_> {
         let dropped = self.trace.dropped(op.invoked_us..=op.completed_us);
         let own = dropped.filter(|(_, entry)| entry.from == Party::Server(op.node));
         let (at, entry) = own.min_by_key(|(_, entry)| !carries(entry))?;
+
         // Without a handler for this kind of request, the dropped message would be unrelated gossip.
         let has_handler = || {
             let mut answered = self.history.ops.iter().filter(|other| other.answer().is_some());
             answered.any(|other| discriminant(&other.call) == discriminant(&op.call))
         };
-        let is_related = carries(entry) || entry.sent_us <= op.invoked_us + REACTION_US && has_handler();
+        let is_related = carries(entry) || (entry.sent_us <= op.invoked_us + REACTION_US && has_handler());
         let body = entry.json();
-        let waits = is_related && self.timed_out(op) && !body["msg_id"].is_null() && body["in_reply_to"].is_null();
+        let is_request = !body["msg_id"].is_null() && body["in_reply_to"].is_null();
+        let waits = is_related && is_request && self.timed_out(op);
+
         let cause = format!(
             "{} waits for the reply to a request that never reached {}. Answer the client first, and retry in the \
              background.",
             self.node(op.node),
             entry.to.name(self.settings)
         );
-        Some((Evidence { value, ..Evidence::default() }.with([Event::Logged(at)]), waits.then_some(cause)))
+        let evidence = Evidence { value, ..Evidence::default() }.with([Event::Logged(at)]);
+        Some(Explanation { evidence, cause: waits.then_some(cause) })
     }
 
     /// Finds a refused `cas` that an operation's node sent during the operation, and after which it changed nothing.
@@ -143,32 +158,51 @@ impl View<'_> {
     }
 
     /// Explains one of the trace's complaints with the offending line, and the request that led to it.
-    pub(crate) fn violation(&self, index: usize) -> Explanation {
-        let (complaint, log) = (&self.trace.complaints[index], &self.trace.journeys.log);
-        let (node, at_us) = (Party::Server(complaint.node), complaint.at_us);
-        let line = log.during(at_us..=at_us).find(|(_, entry)| entry.from == node && complaint.what != Misdeed::Silent);
-        let mut failed = self.history.ops.iter().filter(|op| op.node == complaint.node && op.answer().is_none());
-        let op = match line {
-            Some((_, line)) => line.op.and_then(|op| self.history.ops.get(op)),
+    pub(crate) fn explain_violation(&self, index: usize) -> Explanation {
+        let complaint = &self.trace.complaints[index];
+        let mut evidence = Evidence::default().with([Event::Violation(index)]);
+
+        let mut line = None;
+        let mut simultaneous = self.trace.journeys.log.during(complaint.at_us..=complaint.at_us);
+        if complaint.what != Misdeed::Silent
+            && let Some((at, entry)) = simultaneous.find(|(_, entry)| entry.from == Party::Server(complaint.node))
+        {
+            evidence = evidence.with([Event::Logged(at)]);
+            line = Some(entry);
+        }
+
+        let input = self.explain_input(complaint, line);
+        evidence.value = input.evidence.value;
+        evidence.events.extend(input.evidence.events);
+
+        let mut cause = line.and_then(|line| joined_messages(&line.body)).map(str::to_owned).or(input.cause);
+        if cause.is_none() && matches!(complaint.what, Misdeed::Silent | Misdeed::NoInit) {
+            cause = self.trace.journeys.silence_causes.get(&complaint.node).cloned();
+        }
+        Explanation { evidence, cause }
+    }
+
+    /// Finds the input that led to a violation: `topology`, an operation, or else the node's last input.
+    fn explain_input(&self, complaint: &Complaint, offending_line: Option<&Logged>) -> Explanation {
+        if let Some(at) = self.failed_topology(complaint) {
+            let evidence = Evidence::default().with([Event::Logged(at)]);
+            return Explanation { evidence, cause: Some(TOPOLOGY_CAUSE.to_owned()) };
+        }
+
+        let Complaint { node, at_us, .. } = *complaint;
+        let mut failed = self.history.ops.iter().filter(|op| op.node == node && op.answer().is_none());
+        let op = match offending_line {
+            Some(line) => line.op.and_then(|op| self.history.ops.get(op)),
             None if complaint.what == Misdeed::LateReply => failed.rfind(|op| op.completed_us <= at_us),
             None => failed.find(|op| [op.invoked_us, op.completed_us].contains(&at_us)),
         };
-        let last_input = || {
-            let input = log.during(0..=at_us).rfind(|(_, entry)| entry.to == node && self.trace.was_delivered(entry));
-            Evidence::default().with(input.map(|(at, _)| Event::Logged(at)))
-        };
-        let (request, cause) = match (self.failed_topology(complaint), op) {
-            (Some(at), _) => (Evidence::default().with([Event::Logged(at)]), Some(TOPOLOGY_CAUSE.to_owned())),
-            (None, Some(op)) => self.failed(op),
-            (None, None) => (last_input(), None),
-        };
-        let cause = line.and_then(|(_, line)| joined_messages(&line.body)).map(str::to_owned).or(cause);
-        let mut evidence =
-            Evidence::default().with([Event::Violation(index)]).with(line.map(|(at, _)| Event::Logged(at)));
-        evidence.events.extend(request.events);
-        let examined = self.trace.journeys.silence_causes.get(&complaint.node);
-        let examined = examined.filter(|_| matches!(complaint.what, Misdeed::Silent | Misdeed::NoInit));
-        (Evidence { value: request.value, ..evidence }, cause.or_else(|| examined.cloned()))
+        if let Some(op) = op {
+            return self.explain_failure(op);
+        }
+
+        let mut earlier = self.trace.journeys.log.during(0..=at_us);
+        let input = earlier.rfind(|(_, entry)| entry.to == Party::Server(node) && self.trace.was_delivered(entry));
+        Explanation::without_cause(Evidence::default().with(input.map(|(at, _)| Event::Logged(at))))
     }
 }
 
@@ -189,7 +223,8 @@ mod tests {
             let mut run = Run::new(Workload::Broadcast, 2);
             let op = run.info(0, 100, Call::Add(7));
             let dropped = run.send(101, (0, 1), body, End::Cut);
-            let (evidence, cause) = View::new(&run.settings, &run.history, &run.trace).failed(&run.history.ops[op]);
+            let Explanation { evidence, cause } =
+                View::new(&run.settings, &run.history, &run.trace).explain_failure(&run.history.ops[op]);
             assert_eq!((evidence.events[1].0, cause.is_some()), (Event::Logged(dropped), is_blamed), "{body}");
         }
     }

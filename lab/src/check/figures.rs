@@ -13,8 +13,9 @@ use crate::trace::PeerMessage;
 pub(crate) fn plain(view: &View<'_>, name: impl Fn(&Call) -> &'static str) -> Judgement {
     let invocations = view.history.counted().filter(|op| !op.call.is_part()).count();
     let net = &view.trace.net;
-    let (busiest_node_share, worst_second) = load(view);
-    let converged_ms = view.trace.converged_us.filter(|_| view.trace.diverged.is_empty());
+    let Load { busiest_node_share, worst_second } = measure_load(view);
+    let converged_us = if view.trace.diverged.is_empty() { view.trace.converged_us } else { None };
+
     Judgement {
         validity: Validity::Unknown,
         findings: Vec::new(),
@@ -33,7 +34,7 @@ pub(crate) fn plain(view: &View<'_>, name: impl Fn(&Call) -> &'static str) -> Ju
         reads: 0,
         stale_reads: 0,
         last_message_ms: None,
-        converged_ms: converged_ms.map(|at| millis(at.saturating_sub(view.calm_from_us()))),
+        converged_ms: converged_us.map(|at| millis(at.saturating_sub(view.calm_from_us()))),
         catch_up_ms: Vec::new(),
         heals: 0,
         slowest: Vec::new(),
@@ -61,6 +62,7 @@ fn operations(view: &View<'_>, name: impl Fn(&Call) -> &'static str) -> Vec<OpCo
         info: usize,
         latencies: Vec<f64>,
     }
+
     let mut rows: BTreeMap<&'static str, Row> = BTreeMap::new();
     for op in view.history.counted() {
         let row = rows.entry(name(&op.call)).or_default();
@@ -70,6 +72,7 @@ fn operations(view: &View<'_>, name: impl Fn(&Call) -> &'static str) -> Vec<OpCo
             Outcome::Info { .. } => row.info += 1,
         }
     }
+
     rows.into_iter()
         .map(|(kind, Row { fail, info, latencies })| OpCount {
             kind: kind.to_owned(),
@@ -81,13 +84,19 @@ fn operations(view: &View<'_>, name: impl Fn(&Call) -> &'static str) -> Vec<OpCo
         .collect()
 }
 
-/// The busiest node's fraction of all messages, and the most messages that one node sent within a second.
+/// The fields of the same names in [`Judgement`].
+struct Load {
+    busiest_node_share: f64,
+    worst_second: u64,
+}
+
 #[allow(clippy::cast_precision_loss)]
-fn load(view: &View<'_>) -> (f64, u64) {
+fn measure_load(view: &View<'_>) -> Load {
     // Exclude messages sent by services.
     let is_of_node = |message: &&PeerMessage| (message.from as usize) < view.settings.seats();
     let messages: Vec<PeerMessage> = view.trace.messages.iter().filter(is_of_node).copied().collect();
     let nodes = messages.iter().map(|message| message.from as usize + 1).max().unwrap_or(0);
+
     // A counting sort groups the send times by sender, keeping their order.
     let mut starts = vec![0; nodes + 1];
     for message in &messages {
@@ -104,14 +113,16 @@ fn load(view: &View<'_>) -> (f64, u64) {
         times[*place] = message.sent_us;
         *place += 1;
     }
+
     let worst = starts.windows(2).map(|range| max_per_second(&times[range[0]..range[1]])).max();
     let share = if messages.is_empty() { 0.0 } else { busiest as f64 / view.trace.messages.len() as f64 };
-    (share, worst.unwrap_or(0))
+    Load { busiest_node_share: share, worst_second: worst.unwrap_or(0) }
 }
 
 /// The maximum number of these sorted times in any window [t, t + 1 s).
 fn max_per_second(times: &[Micros]) -> u64 {
-    let (mut from, mut max) = (0, 0);
+    let mut from = 0;
+    let mut max = 0;
     for (place, &time) in times.iter().enumerate() {
         while time.saturating_sub(times[from]) >= SECOND {
             from += 1;

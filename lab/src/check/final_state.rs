@@ -1,6 +1,9 @@
 //! Checks that all nodes end in the same state: in the final reads, in the lab's inspection and, in simulation, in
 //! memory.
 //!
+//! Maelstrom does not compare nodes, and tolerates a final read without a reply. A running node that answers none still
+//! fails a challenge.
+//!
 //! Each data type compares its own results. This module has the parts that all data types share.
 
 use std::collections::BTreeMap;
@@ -14,6 +17,8 @@ use crate::judgement::Validity;
 
 /// The maximum number of nodes whose last write of a key is evidence.
 const MAX_WRITERS: usize = 5;
+/// The number of different results that a finding lists.
+const MAX_RESULTS: usize = 3;
 
 /// Wraps a data type's implementation of this checker.
 pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
@@ -24,7 +29,8 @@ pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
 /// `is_read` selects the read-only calls.
 pub(crate) fn common(view: &View<'_>, is_read: impl Fn(&Call) -> bool, found: &mut Found) {
     if !view.trace.diverged.is_empty() {
-        let (n, hint) = (count(view.trace.diverged.len(), "node"), view.recovery_hint());
+        let n = count(view.trace.diverged.len(), "node");
+        let hint = view.recovery_hint();
         let list = examples(view.trace.diverged.iter().cloned());
         let message = format!("In the end {n} had a different state from the first{hint}: {list}.");
         found.note("different-memory", view.final_validity(), message);
@@ -48,24 +54,23 @@ pub(crate) fn silent_nodes(view: &View<'_>, is_read: impl Fn(&Call) -> bool) -> 
 
     let symptom = format!("{} answered no final read after all faults had ended", count(reads.len(), "node"));
     let mut failure = Diagnostic::new(Diagnostic::SILENT_NODES, Validity::Invalid, symptom);
-    failure.examples(reads.into_iter().map(|read| {
-        let (evidence, cause) = view.failed(read);
-        Example { text: view.node(read.node), evidence, cause }
-    }));
+    failure
+        .examples(reads.into_iter().map(|read| Example::explained(view.node(read.node), view.explain_failure(read))));
     Some(failure)
 }
 
-/// Returns the parts of a finding: a description of each key on which nodes disagree, the number of these keys, and a
-/// hint if the final state cannot be judged.
-/// `writes` tells whether an operation changes a key.
+/// Describes each key on which nodes disagree. `keys` has each key's final results with their reads, and `writes`
+/// returns whether an operation changes a key.
 pub(crate) fn differing(
     view: &View<'_>,
     keys: BTreeMap<u64, Vec<(String, &Op)>>,
     writes: impl Fn(&Op, u64) -> bool,
-) -> (Vec<Example>, String, String) {
+) -> Vec<Example> {
     let mut differ = Vec::new();
     for (key, shown) in keys {
         let Some(mut example) = disagreement(view, &format!("k{key} is "), shown) else { continue };
+
+        // Only the evidence of the first example is shown.
         if differ.is_empty() {
             let changes = view.history.ops.iter().filter(|op| op.may_have_happened() && writes(op, key));
             let last: BTreeMap<usize, usize> = changes.map(|op| (op.node, op.index)).collect();
@@ -74,8 +79,7 @@ pub(crate) fn differing(
         }
         differ.push(example);
     }
-    let n = count(differ.len(), "key");
-    (differ, n, view.recovery_hint())
+    differ
 }
 
 /// Lists the distinct results and the nodes that returned them, most frequent first:
@@ -85,6 +89,7 @@ pub(crate) fn disagreement<'a>(
     prefix: &str,
     shown: impl IntoIterator<Item = (String, &'a Op)>,
 ) -> Option<Example> {
+    // For each result, the last read of each node that returned it.
     let mut groups: BTreeMap<String, BTreeMap<usize, usize>> = BTreeMap::new();
     for (what, read) in shown {
         groups.entry(what).or_default().insert(read.node, read.index);
@@ -92,17 +97,19 @@ pub(crate) fn disagreement<'a>(
     if groups.len() < 2 {
         return None;
     }
+
     let mut groups: Vec<_> = groups.into_iter().collect();
     groups.sort_by_key(|(_, nodes)| std::cmp::Reverse(nodes.len()));
-    let rest = groups.len().saturating_sub(3);
+    let rest = groups.len().saturating_sub(MAX_RESULTS);
+    groups.truncate(MAX_RESULTS);
+
     let reads = groups
         .iter()
-        .take(3)
         .filter_map(|(what, reads)| Some((Event::Reply(*reads.values().next()?), format!("{prefix}{what}"))));
     let evidence = Evidence { events: reads.collect(), ..Evidence::default() };
+
     let list: Vec<String> = groups
         .into_iter()
-        .take(3)
         .map(|(what, nodes)| format!("{what} at {}", examples(nodes.into_keys().map(|node| view.node(node)))))
         .collect();
     let list = list.join("; ");

@@ -1,5 +1,7 @@
 //! Detects nodes that send so many messages that they, and not the machine, delay the lab and each other. The
 //! `throughput` checker reports them.
+//!
+//! Maelstrom has no such rule, but a harmful flood fails a challenge.
 
 use super::Found;
 use super::view::View;
@@ -33,11 +35,15 @@ impl Flood {
 
     fn until(settings: &Settings, history: &History, trace: &Trace, until_us: Micros) -> Option<Self> {
         // A simulation has no log, and messages take none of its time.
-        trace.journeys.log.entries.first()?;
+        if trace.journeys.log.entries.is_empty() {
+            return None;
+        }
+
         let sent = &trace.messages[..trace.messages.partition_point(|message| message.sent_us <= until_us)];
         let messages = sent.iter().filter(|sent| (sent.from.max(sent.to) as usize) < settings.seats()).count() as u64;
         let lasted_us = (until_us - sent.first()?.sent_us).max(SECOND);
         let operations = history.ops.iter().filter(|op| op.phase == Phase::Main).count() as u64;
+
         let is_flood = messages >= FLOOD_PER_OP * operations
             && messages * SECOND >= FLOOD_PER_NODE_S * settings.nodes as u64 * lasted_us;
         is_flood.then_some(Self { messages, operations })
@@ -50,26 +56,33 @@ impl Flood {
     /// A flood is a failure if it is overwhelming, if a request has timed out, if most operations never ran, or if a
     /// forwarding loop makes it grow without a bound.
     pub(super) fn report(&self, view: &View<'_>, has_few_operations: bool, found: &mut Found) {
-        let has = |what| view.trace.complaints.iter().any(|complaint| complaint.what == what);
         let has_timeouts = view.history.ops.is_empty() || view.history.ops.iter().any(|op| view.timed_out(op));
-        let harm = match (has_few_operations, has_timeouts) {
-            (true, _) => ", and most operations never ran",
-            (false, true) => ", and requests timed out",
-            (false, false) => "",
+        let harm = if has_few_operations {
+            ", and most operations never ran"
+        } else if has_timeouts {
+            ", and requests timed out"
+        } else {
+            ""
         };
         let Self { messages, operations } = self;
         let symptom = format!("Nodes flooded each other with {messages} messages for {operations} operations{harm}.");
+
         // After a heal, the retries of a correct node can look like a loop.
         let is_endless = view.trace.faults.is_empty() && view.trace.forwarding_loop().is_some();
+        let is_harmful = self.is_overwhelming() || is_endless || has_few_operations || has_timeouts;
         // An exit states its own cause.
-        let diagnostic = match (self.is_overwhelming() || is_endless || !harm.is_empty()) && !has(Misdeed::Exit) {
-            true => found.note(Diagnostic::FLOOD, Validity::Invalid, symptom),
-            false => found.warn(Diagnostic::FLOOD, symptom),
+        let has_exit = view.trace.complaints.iter().any(|complaint| complaint.what == Misdeed::Exit);
+        let diagnostic = if is_harmful && !has_exit {
+            found.note(Diagnostic::FLOOD, Validity::Invalid, symptom)
+        } else {
+            found.warn(Diagnostic::FLOOD, symptom)
         };
         diagnostic.is_irreversible = true;
+
         if let Some(example) = too_many(view.settings, view.history, view.trace) {
             diagnostic.append(&format!(" {}", example.text));
-            (diagnostic.evidence, diagnostic.cause) = (example.evidence, example.cause);
+            diagnostic.evidence = example.evidence;
+            diagnostic.cause = example.cause;
         }
     }
 }

@@ -1,5 +1,7 @@
-//! Detects scheduling delays of the lab itself. Nodes are not blamed for slow replies while the lab was delayed,
-//! unless their own flood delayed it.
+//! Checks that the lab itself ran on time. Nodes are not blamed for slow replies while the lab was delayed, unless
+//! their own flood delayed it.
+//!
+//! Maelstrom does not check this. The finding is only a warning, but can make a failed challenge "not judged".
 
 use super::Found;
 use super::flood::Flood;
@@ -20,18 +22,15 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     // Many short delays count too, if they add up to a tenth of the run.
     let was_late = late.worst_us >= WARN_DELAY_US || late.sum_us >= STALL_US.max(view.trace.end_us / 10);
     if was_late && Flood::of(view.settings, view.history, view.trace).is_none() {
-        found
-            .warn(
-                "overloaded",
-                format!(
-                    "The machine was overloaded or suspended: the lab itself ran up to {:.0} ms late ({}; {:.1} s in \
-             total). This, and not the nodes, may have caused slow replies and timeouts.",
-                    millis(late.worst_us),
-                    view.time(late.at_us),
-                    seconds(late.sum_us)
-                ),
-            )
-            .maelstrom = Maelstrom::Unrelated;
+        let symptom = format!(
+            "The machine was overloaded or suspended: the lab itself ran up to {:.0} ms late ({}; {:.1} s in total). \
+             This, and not the nodes, may have caused slow replies and timeouts.",
+            millis(late.worst_us),
+            view.time(late.at_us),
+            seconds(late.sum_us)
+        );
+        let warning = found.warn("overloaded", symptom);
+        warning.maelstrom = Maelstrom::Unrelated;
     }
     found
 }

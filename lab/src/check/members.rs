@@ -1,5 +1,7 @@
 //! Checks membership changes: all changes complete, every member finally lists exactly the intended members, and no
 //! departed member reappears.
+//!
+//! Maelstrom has no membership changes.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +20,6 @@ pub(crate) const DELETED_DURING_TURNOVER: &str = "deleted-during-turnover";
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let views = &view.trace.views;
-    let names = |nodes: &mut dyn Iterator<Item = usize>| examples(nodes.map(|node| view.node(node)));
     if !views.returned.is_empty() {
         let list = examples(views.returned.iter().map(|(at_us, node, member)| {
             format!("{} listed {} at {}", view.node(*node), view.node(*member), view.time(*at_us))
@@ -31,23 +32,13 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     if !views.is_judged {
         return found;
     }
+
     found.figures = Figures::Members(figures(view));
     if views.parts.len() > 1 {
-        let list = examples(views.parts.iter().map(|part| format!("({})", names(&mut part.iter().copied()))));
-        let message = format!(
-            "In the end the nodes were split into {} groups that no longer know each other: {list}.",
-            views.parts.len()
-        );
-        let is_limit = have_never_met(view);
-        let rule = if is_limit { SPLIT_BY_TURNOVER } else { "split" };
-        found.note(rule, view.final_validity(), message).cause = is_limit.then(|| {
-            "a documented limit: the nodes that knew both groups were gone before the groups had met. Replace one member \
-             at a time, and join a node of one group to the other."
-                .to_owned()
-        });
+        report_split(view, &mut found);
     }
     if !views.unfinished.is_empty() {
-        let list = names(&mut views.unfinished.iter().copied());
+        let list = names(view, &views.unfinished);
         found.note(
             "unfinished-changes",
             view.final_validity(),
@@ -56,26 +47,18 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             ),
         );
     }
-    let differs = |listed: &BTreeSet<usize>| {
-        let (more, less) = (listed.difference(&views.wanted), views.wanted.difference(listed));
-        let (more, less) = (names(&mut more.copied()), names(&mut less.copied()));
-        match (more.is_empty(), less.is_empty()) {
-            (true, true) => None,
-            (false, true) => Some(format!("{more} (not a member)")),
-            (true, false) => Some(format!("all but {less}")),
-            (false, false) => Some(format!("{more} (not a member), and omitted {less}")),
-        }
-    };
+
     let wrong: Vec<String> = views
         .listed
         .iter()
-        .filter_map(|(node, listed)| Some(format!("{} lists {}", view.node(*node), differs(listed)?)))
+        .filter_map(|(node, listed)| Some(format!("{} lists {}", view.node(*node), describe_mistakes(view, listed)?)))
         .collect();
     if !wrong.is_empty() {
         let n = count(wrong.len(), "node");
         let message = format!("In the end {n} listed the wrong members{}: {}.", view.recovery_hint(), examples(wrong));
         found.note("wrong-members", view.final_validity(), message);
     }
+
     if views.repeated > 0 {
         found.remark(
             "retried-changes",
@@ -89,13 +72,48 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     found
 }
 
+fn names<'a>(view: &View<'_>, nodes: impl IntoIterator<Item = &'a usize>) -> String {
+    examples(nodes.into_iter().map(|node| view.node(*node)))
+}
+
+fn report_split(view: &View<'_>, found: &mut Found) {
+    let groups = &view.trace.views.parts;
+    let list = examples(groups.iter().map(|group| format!("({})", names(view, group))));
+    let symptom =
+        format!("In the end the nodes were split into {} groups that no longer know each other: {list}.", groups.len());
+
+    if have_never_met(view) {
+        let cause = "a documented limit: the nodes that knew both groups were gone before the groups had met. Replace \
+                     one member at a time, and join a node of one group to the other.";
+        let failure = found.note(SPLIT_BY_TURNOVER, view.final_validity(), symptom);
+        failure.cause = Some(cause.to_owned());
+    } else {
+        found.note("split", view.final_validity(), symptom);
+    }
+}
+
+/// How a node's list differs from the intended members. `None` if it is right.
+fn describe_mistakes(view: &View<'_>, listed: &BTreeSet<usize>) -> Option<String> {
+    let wanted = &view.trace.views.wanted;
+    let extra = names(view, listed.difference(wanted));
+    let omitted = names(view, wanted.difference(listed));
+    match (extra.as_str(), omitted.as_str()) {
+        ("", "") => None,
+        (_, "") => Some(format!("{extra} (not a member)")),
+        ("", _) => Some(format!("all but {omitted}")),
+        _ => Some(format!("{extra} (not a member), and omitted {omitted}")),
+    }
+}
+
 /// Whether a process was killed, and no remaining process has accepted a message from one in another group. Otherwise a
 /// node has forgotten a member, or the members that left have not passed on what they knew.
 fn have_never_met(view: &View<'_>) -> bool {
     let trace = view.trace;
     let group = |node: u32, at_us| {
-        let is_last_process = !view.uptime.killed_since(node as usize, at_us);
-        trace.views.parts.iter().position(|part| is_last_process && part.contains(&(node as usize)))
+        if view.uptime.killed_since(node as usize, at_us) {
+            return None;
+        }
+        trace.views.parts.iter().position(|part| part.contains(&(node as usize)))
     };
     let have_met = trace.messages.iter().enumerate().any(|(at, sent)| {
         let Some((End::Arrived, took_us)) = trace.journeys.end(at) else { return false };
@@ -104,6 +122,7 @@ fn have_never_met(view: &View<'_>) -> bool {
         }
         group(sent.from, sent.sent_us).zip(group(sent.to, sent.sent_us + took_us)).is_some_and(|(from, to)| from != to)
     });
+
     let is_kill = |what| matches!(what, FaultChange::Kill { .. } | FaultChange::Member { step: Step::Dies, .. });
     !have_met && trace.faults.iter().any(|event| is_kill(event.what))
 }
@@ -116,14 +135,16 @@ fn figures(view: &View<'_>) -> MemberFigures {
         MemberFigures { repeated: trace.views.repeated, parts: trace.views.parts.len(), ..MemberFigures::default() };
     figures.replaced = trace.schedule.iter().filter(|event| matches!(event.what, Planned::Replace(_))).count();
     figures.over_time.push((0.0, members.len()));
+
     for event in &trace.faults {
         let FaultChange::Member { node, step } = event.what else { continue };
-        let (counted, has_changed) = match step {
+        let counted = match step {
             Step::Starts | Step::Leaves | Step::Dies => continue,
-            Step::Joined => (&mut figures.joined, members.insert(node)),
-            Step::Left => (&mut figures.left, members.remove(&node)),
-            Step::Removed => (&mut figures.removed, members.remove(&node)),
+            Step::Joined => &mut figures.joined,
+            Step::Left => &mut figures.left,
+            Step::Removed => &mut figures.removed,
         };
+        let has_changed = if matches!(step, Step::Joined) { members.insert(node) } else { members.remove(&node) };
         if has_changed {
             *counted += 1;
             figures.over_time.push((trace.seconds(event.at_us), members.len()));

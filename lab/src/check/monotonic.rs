@@ -2,6 +2,8 @@
 //!
 //! A read is later if it was invoked after the earlier read completed. A restarted process starts empty, and a read
 //! that overlaps a process exit is not compared. Each data type defines how reads are ordered.
+//!
+//! Maelstrom does not check this.
 
 use std::collections::BTreeMap;
 
@@ -30,47 +32,39 @@ pub(crate) fn findings(broken: Vec<Example>) -> Found {
 
 /// Adds a read to the list of those that returned less. The first also gets the earlier read, which `has_more` selects.
 pub(crate) fn add(view: &View<'_>, broken: &mut Vec<Example>, text: String, read: &Op, has_more: impl Fn(&Op) -> bool) {
-    let before = &view.history.ops[..if broken.is_empty() { read.index } else { 0 }];
-    let earlier = before.iter().rfind(|op| op.node == read.node && op.completed_us < read.invoked_us && has_more(op));
+    let is_witness = |op: &&Op| op.node == read.node && op.completed_us < read.invoked_us && has_more(op);
+    let earlier = if broken.is_empty() { view.history.ops[..read.index].iter().rfind(is_witness) } else { None };
     broken.push(Example::of(text, std::iter::once(read).chain(earlier).map(|op| op.index)));
 }
 
-/// The acknowledged operations of one incarnation, sorted both by invocation and by completion.
-struct Incarnation<'a> {
-    invoked: Vec<&'a Op>,
-    completed: Vec<&'a Op>,
-}
-
-/// Calls `each` with every operation of an incarnation, in order of invocation, after calling `past` with all
-/// operations that had completed by then.
+/// Replays the acknowledged operations of each incarnation, in order of invocation.
+///
+/// `key_of` selects the operations, and only those with the same key share a state `S`. Before `check` receives an
+/// operation, `remember` has added to that state all operations that had completed by its invocation.
 pub(crate) fn replay<'a, K: Ord, S: Default>(
     view: &View<'a>,
-    relevant: impl Fn(&'a Op) -> Option<K>,
-    mut past: impl FnMut(&mut S, &'a Op),
-    mut each: impl FnMut(&S, &'a Op),
+    key_of: impl Fn(&'a Op) -> Option<K>,
+    mut remember: impl FnMut(&mut S, &'a Op),
+    mut check: impl FnMut(&S, &'a Op),
 ) {
-    let mut incarnations: BTreeMap<(usize, usize, K), Incarnation<'a>> = BTreeMap::new();
+    let mut groups: BTreeMap<_, Vec<&Op>> = BTreeMap::new();
     for op in view.history.ops.iter().filter(|op| op.answer().is_some()) {
-        let (Some(key), Some(incarnation)) =
-            (relevant(op), view.uptime.incarnation(op.node, op.invoked_us, op.completed_us))
-        else {
-            continue;
-        };
-        let incarnation = incarnations
-            .entry((op.node, incarnation, key))
-            .or_insert_with(|| Incarnation { invoked: vec![], completed: vec![] });
-        incarnation.invoked.push(op);
-        incarnation.completed.push(op);
+        let Some(key) = key_of(op) else { continue };
+        let Some(incarnation) = view.incarnation(op) else { continue };
+        groups.entry((op.node, incarnation, key)).or_default().push(op);
     }
-    for mut incarnation in incarnations.into_values() {
-        incarnation.completed.sort_by_key(|op| op.completed_us);
+
+    for by_invocation in groups.into_values() {
+        let mut by_completion = by_invocation.clone();
+        by_completion.sort_by_key(|op| op.completed_us);
+        let mut completed = by_completion.into_iter().peekable();
+
         let mut state = S::default();
-        let mut done = incarnation.completed.into_iter().peekable();
-        for op in incarnation.invoked {
-            while let Some(before) = done.next_if(|before| before.completed_us < op.invoked_us) {
-                past(&mut state, before);
+        for op in by_invocation {
+            while let Some(earlier) = completed.next_if(|earlier| earlier.completed_us < op.invoked_us) {
+                remember(&mut state, earlier);
             }
-            each(&state, op);
+            check(&state, op);
         }
     }
 }

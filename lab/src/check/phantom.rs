@@ -1,5 +1,7 @@
 //! Checks that a read returns no value that was never written, whose write failed, or whose write was invoked later. A
 //! read may return a value whose write has an unknown outcome.
+//!
+//! Maelstrom does not check this for sets, and a finding of this checker fails no challenge.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +51,12 @@ fn shows(n: usize) -> String {
 /// Pairs of a key and a value.
 type Entries = Vec<(u64, i64)>;
 
+/// All writes of one value to one key.
+struct Writes {
+    first_invoked_us: Micros,
+    may_have_happened: bool,
+}
+
 /// Finds the phantoms of a key-value data type. `written` returns the pairs that an operation writes, and `shown` those
 /// in its reply.
 pub(crate) fn under_keys(
@@ -56,29 +64,27 @@ pub(crate) fn under_keys(
     written: impl Fn(&Op) -> Entries,
     shown: impl Fn(&Op) -> Entries,
 ) -> Phantoms {
-    // For each pair: the earliest invocation of a write, and whether a write may have happened.
-    let mut writes: BTreeMap<(u64, i64), (Micros, bool)> = BTreeMap::new();
+    let mut writes_by_entry = BTreeMap::new();
     for op in &view.history.ops {
         for entry in written(op) {
-            let write = writes.entry(entry).or_insert((op.invoked_us, false));
-            write.1 |= op.may_have_happened();
+            let writes = writes_by_entry
+                .entry(entry)
+                .or_insert(Writes { first_invoked_us: op.invoked_us, may_have_happened: false });
+            writes.may_have_happened |= op.may_have_happened();
         }
     }
+
     let mut phantoms = Phantoms::default();
     for op in &view.history.ops {
         for (key, value) in shown(op) {
-            let describe = || {
-                Example::of(
-                    format!("k{key}={value} by {} at {}", view.node(op.node), view.time(op.completed_us)),
-                    [op.index],
-                )
+            let list = match writes_by_entry.get(&(key, value)) {
+                None => &mut phantoms.never,
+                Some(writes) if !writes.may_have_happened => &mut phantoms.failed,
+                Some(writes) if writes.first_invoked_us > op.completed_us => &mut phantoms.early,
+                Some(_) => continue,
             };
-            match writes.get(&(key, value)) {
-                None => phantoms.never.push(describe()),
-                Some((_, false)) => phantoms.failed.push(describe()),
-                Some(&(invoked_us, true)) if invoked_us > op.completed_us => phantoms.early.push(describe()),
-                Some((_, true)) => {}
-            }
+            let text = format!("k{key}={value} by {} at {}", view.node(op.node), view.time(op.completed_us));
+            list.push(Example::of(text, [op.index]));
         }
     }
     phantoms

@@ -1,4 +1,7 @@
-//! Describes the protocol violations of nodes. Maelstrom does not report most of them.
+//! Checks that every line, reply and process follows the protocol. The bench records each violation as a complaint.
+//!
+//! Maelstrom fails a run for those of [`Misdeed::fails_maelstrom`], mostly without naming them, and for malformed or
+//! missing replies if no request of their kind succeeds. Only the lab checks the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,35 +17,40 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     for complaint in &view.trace.complaints {
         kinds.entry(complaint.what).or_default().push(complaint);
     }
+
     let mut kinds: Vec<_> = kinds.into_iter().collect();
     // A process exit comes first, because it states its cause. A node that only stopped answering may be a consequence
     // of something else.
     kinds.sort_by_key(|(what, _)| (*what != Misdeed::Exit, *what));
+
     // Maelstrom tolerates a malformed or missing reply only if other requests of its kind succeed.
     let never_succeeds =
         || view.history.ops.is_empty() || unanswered(view.settings, view.history, view.trace, None).is_some();
     for (what, complaints) in kinds {
         let message = describe(view, what, &complaints);
-        let (rule, _) = explanation(what);
+        let rule = violation(what);
+        let spoils_a_reply = what.is_malformed() || what == Misdeed::Silent;
         let diagnostic = if what == Misdeed::NoInit && no_node_started(view, &complaints) {
             found.unknown(rule, format!("No node came up. {message}"))
         } else if what == Misdeed::TooEarly {
             found.warn(rule, message)
-        } else if what.fails_maelstrom() || (what.is_malformed() || what == Misdeed::Silent) && never_succeeds() {
+        } else if what.fails_maelstrom() || (spoils_a_reply && never_succeeds()) {
             found.invalid(rule, message)
         } else {
             found.lab_only(rule, message)
         };
-        let first = view.trace.complaints.iter().position(|complaint| complaint.what == what);
-        (diagnostic.evidence, diagnostic.cause) = first.map(|first| view.violation(first)).unwrap_or_default();
+        if let Some(first) = view.trace.complaints.iter().position(|complaint| complaint.what == what) {
+            diagnostic.explain(view.explain_violation(first));
+        }
+
         // With the quoted line, a terminal would cut these symptoms. The evidence or the report has that line.
-        if what == Misdeed::TooEarly
-            || matches!(what, Misdeed::NoTopology | Misdeed::MalformedLine) && diagnostic.cause.is_some()
-        {
+        let is_explained = matches!(what, Misdeed::NoTopology | Misdeed::MalformedLine) && diagnostic.cause.is_some();
+        if what == Misdeed::TooEarly || is_explained {
             diagnostic.symptom = summarize(view, what, complaints[0]);
             diagnostic.details.clone_from(&diagnostic.symptom);
         }
     }
+
     let kept = view.trace.complaints.len() as u64;
     if view.trace.complaints_total > kept {
         found.remark(
@@ -62,8 +70,6 @@ fn no_node_started(view: &View<'_>, complaints: &[&Complaint]) -> bool {
 /// would do.
 fn describe(view: &View<'_>, what: Misdeed, complaints: &[&Complaint]) -> String {
     let Some((first, more)) = complaints.split_first() else { return String::new() };
-    let (node, at, detail) = (view.node(first.node), view.time(first.at_us), first.detail.trim_end_matches('.'));
-    let (violation, consequence) = explanation(what);
     let rest = if more.is_empty() {
         String::new()
     } else {
@@ -71,68 +77,75 @@ fn describe(view: &View<'_>, what: Misdeed, complaints: &[&Complaint]) -> String
         let nodes = examples(nodes.into_iter().map(|node| view.node(node)));
         format!(" {} more of this kind, by {nodes}.", more.len())
     };
+
+    let node = view.node(first.node);
+    let at = view.time(first.at_us);
+    let detail = first.detail.trim_end_matches('.');
     let stop = if detail.ends_with(['?', '!']) { "" } else { "." };
-    format!("{node} {violation} at {at}: {detail}{stop}{rest} {consequence}").trim_end().to_owned()
+    format!("{node} {} at {at}: {detail}{stop}{rest} {}", violation(what), consequence(what)).trim_end().to_owned()
 }
 
 /// Describes a complaint without its time and the line that it quotes.
 fn summarize(view: &View<'_>, what: Misdeed, complaint: &Complaint) -> String {
-    let (violation, consequence) = explanation(what);
     let reason = complaint.detail.split('{').next().unwrap_or_default().trim_end_matches([':', ' ']);
     let colon = if reason.is_empty() { "" } else { ": " };
-    format!("{} {violation}{colon}{reason}. {consequence}", view.node(complaint.node))
+    format!("{} {}{colon}{reason}. {}", view.node(complaint.node), violation(what), consequence(what))
 }
 
-const MUTED: &str = "Maelstrom would stop reading the node permanently, and every later request to it would time out.";
-
-/// Describes the violation, and how Maelstrom would react.
-fn explanation(what: Misdeed) -> (&'static str, &'static str) {
+/// What the node did.
+fn violation(what: Misdeed) -> &'static str {
     match what {
-        Misdeed::MalformedLine => ("printed a line that is not a message", MUTED),
-        Misdeed::EnvelopeKey => ("sent a message with an unknown key in its envelope", MUTED),
-        Misdeed::WrongSource => {
-            ("sent a message with a `src` other than its own id", "Maelstrom would deliver it without a warning.")
+        Misdeed::MalformedLine => "printed a line that is not a message",
+        Misdeed::EnvelopeKey => "sent a message with an unknown key in its envelope",
+        Misdeed::WrongSource => "sent a message with a `src` other than its own id",
+        Misdeed::UnknownDestination => "sent a message to an unknown destination",
+        Misdeed::TooEarly => "started to gossip directly after `init`",
+        Misdeed::ExtraKey => "sent a reply with an unexpected key",
+        Misdeed::BadReply => "sent a reply with a missing key or a value of the wrong type",
+        Misdeed::NoTopology => "did not answer `topology` with `topology_ok`",
+        Misdeed::LateReply => "replied to a client that had timed out",
+        Misdeed::UnknownRequest => "replied to a request that was never made",
+        Misdeed::SecondReply => "replied to a request a second time",
+        Misdeed::NumberTwice => "reused a number, or sent a timestamp that went backwards",
+        Misdeed::Exit => "exited unexpectedly",
+        Misdeed::NoInit => "did not answer `init` in time",
+        Misdeed::Silent => "stopped answering",
+        Misdeed::Unsafe => "violated an invariant of its state",
+    }
+}
+
+/// How Maelstrom, or a peer, would react.
+fn consequence(what: Misdeed) -> &'static str {
+    match what {
+        Misdeed::MalformedLine | Misdeed::EnvelopeKey | Misdeed::UnknownDestination => {
+            "Maelstrom would stop reading the node permanently, and every later request to it would time out."
         }
-        Misdeed::UnknownDestination => ("sent a message to an unknown destination", MUTED),
-        Misdeed::TooEarly => (
-            "started to gossip directly after `init`",
+        Misdeed::WrongSource => "Maelstrom would deliver it without a warning.",
+        Misdeed::TooEarly => {
             "That is valid, but in rare runs Maelstrom has not started the peer yet, and then stops reading the \
-             sender. To be safe, send nothing to peers until the node has received another message.",
-        ),
-        Misdeed::ExtraKey => (
-            "sent a reply with an unexpected key",
-            "Maelstrom's client would reject the reply and treat the outcome as unknown.",
-        ),
-        Misdeed::BadReply => (
-            "sent a reply with a missing key or a value of the wrong type",
-            "Maelstrom's client would reject the reply and treat the outcome as unknown.",
-        ),
-        Misdeed::NoTopology => ("did not answer `topology` with `topology_ok`", "Maelstrom would report a crash."),
-        Misdeed::LateReply => (
-            "replied to a client that had timed out",
-            "In most workloads Maelstrom closes such a client, and the reply makes it stop reading the node.",
-        ),
-        Misdeed::UnknownRequest => {
-            ("replied to a request that was never made", "Maelstrom's client would silently ignore it.")
+             sender. To be safe, send nothing to peers until the node has received another message."
         }
-        Misdeed::SecondReply => (
-            "replied to a request a second time",
-            "Maelstrom's client would ignore it, and once that client is gone Maelstrom would stop reading the node.",
-        ),
-        Misdeed::NumberTwice => (
-            "reused a number, or sent a timestamp that went backwards",
-            "Peers that store the first change with this number would never accept the second.",
-        ),
-        Misdeed::Exit => ("exited unexpectedly", "Maelstrom would report a crash, even with exit status 0."),
-        Misdeed::NoInit => ("did not answer `init` in time", ""),
-        Misdeed::Silent => ("stopped answering", ""),
-        Misdeed::Unsafe => ("violated an invariant of its state", "Only a simulation can detect this."),
+        Misdeed::ExtraKey | Misdeed::BadReply => {
+            "Maelstrom's client would reject the reply and treat the outcome as unknown."
+        }
+        Misdeed::NoTopology => "Maelstrom would report a crash.",
+        Misdeed::LateReply => {
+            "In most workloads Maelstrom closes such a client, and the reply makes it stop reading the node."
+        }
+        Misdeed::UnknownRequest => "Maelstrom's client would silently ignore it.",
+        Misdeed::SecondReply => {
+            "Maelstrom's client would ignore it, and once that client is gone Maelstrom would stop reading the node."
+        }
+        Misdeed::NumberTwice => "Peers that store the first change with this number would never accept the second.",
+        Misdeed::Exit => "Maelstrom would report a crash, even with exit status 0.",
+        Misdeed::NoInit | Misdeed::Silent => "",
+        Misdeed::Unsafe => "Only a simulation can detect this.",
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::explanation;
+    use super::{consequence, violation};
     use crate::check::testing::Run;
     use crate::judgement::Validity;
     use crate::settings::Workload;
@@ -161,7 +174,7 @@ mod tests {
         for what in ALL {
             let mut run = Run::new(Workload::Broadcast, 3);
             run.complain(2310, 1, what, "the detail");
-            let (violation, consequence) = explanation(what);
+            let (violation, consequence) = (violation(what), consequence(what));
             run.finds("protocol", Validity::Invalid, &["n1", "2.31 s", "the detail", violation, consequence]);
         }
     }

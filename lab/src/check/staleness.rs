@@ -3,6 +3,8 @@
 //!
 //! Eventual consistency permits stale reads, so this checker never fails a run. Changes lost with a killed process do
 //! not make a read stale. Each data type defines what a read must return.
+//!
+//! Maelstrom does not count stale reads.
 
 use super::view::View;
 use super::{Checker, Figures, Found};
@@ -12,7 +14,20 @@ pub(crate) const fn checker(run: fn(&View<'_>) -> Found) -> Checker {
     Checker { name: "staleness", meaning: "counts reads that miss a previously acknowledged change; never fails", run }
 }
 
-/// Builds the result from the number of reads and of stale reads.
-pub(crate) fn findings((reads, stale): (usize, usize)) -> Found {
-    Found { figures: Figures::Reads { reads, stale }, ..Found::default() }
+/// The reads of the main phase, and the stale ones among them.
+#[derive(Debug, Default)]
+pub(crate) struct ReadCounts {
+    pub(super) reads: usize,
+    pub(super) stale: usize,
+}
+
+impl ReadCounts {
+    pub(crate) fn record(&mut self, is_stale: bool) {
+        self.reads += 1;
+        self.stale += usize::from(is_stale);
+    }
+
+    pub(crate) fn findings(self) -> Found {
+        Found { figures: Figures::Reads(self), ..Found::default() }
+    }
 }

@@ -1,5 +1,7 @@
 //! Checks that clients achieved the requested rate. A client waits for each reply, so slow nodes receive fewer
 //! requests.
+//!
+//! Maelstrom does not check this. A low rate fails no challenge, unless the nodes' own flood has caused it.
 
 use super::Found;
 use super::figures::quantiles;
@@ -19,7 +21,7 @@ const WAIT_THRESHOLD: f64 = 0.5;
 #[allow(clippy::cast_precision_loss)]
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
-    let (settings, trace) = (view.settings, view.trace);
+    let View { settings, trace, .. } = *view;
     let lasted_us = trace.main_until_us.saturating_sub(trace.main_from_us);
     let wanted = settings.rate * seconds(settings.ops_until_us.map_or(lasted_us, |until| until.min(lasted_us)));
     let main: Vec<_> = view.history.ops.iter().filter(|op| op.phase == Phase::Main).collect();
@@ -27,6 +29,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     // The gaps between operations are random, so tolerate four standard deviations from the requested count.
     let is_noise = (wanted - main.len() as f64) < 4.0 * (wanted / 3.0).sqrt() + 1.0;
     let is_few = !is_noise && share < FEW_BELOW;
+
     if let Some(flood) = Flood::of(settings, view.history, trace) {
         flood.report(view, is_few, &mut found);
         if settings.throughput.is_none() {
@@ -36,18 +39,19 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     if main.is_empty() || is_noise || share >= settings.throughput.unwrap_or(WARN_BELOW) {
         return found;
     }
+
     let answered: Vec<f64> =
         main.iter().filter(|op| op.answer().is_some()).map(|op| millis(op.completed_us - op.invoked_us)).collect();
     // Other checkers report nodes that do not answer.
-    if answered.is_empty() || 2 * answered.len() < main.len() && !is_few {
+    let are_most_unanswered = 2 * answered.len() < main.len();
+    if answered.is_empty() || (are_most_unanswered && !is_few) {
         return found;
     }
-    // The fraction of the time that clients spent waiting for replies.
-    let waits = main.iter().map(|op| millis(op.completed_us - op.invoked_us)).sum::<f64>();
-    let waited = waits / (settings.concurrency as f64 * millis(lasted_us)).max(1.0);
-    let (answered_ms, unanswered) = (answered.iter().sum::<f64>(), main.len() - answered.len());
-    let latency = quantiles(answered);
-    let is_lab_late = waited < WAIT_THRESHOLD && found.diagnostics.is_empty();
+
+    let waited_ms = main.iter().map(|op| millis(op.completed_us - op.invoked_us)).sum::<f64>();
+    let waited_share = waited_ms / (settings.concurrency as f64 * millis(lasted_us)).max(1.0);
+    let has_flood = !found.diagnostics.is_empty();
+    let is_lab_late = waited_share < WAIT_THRESHOLD && !has_flood;
     // A replay makes every request, however late. Requests are missing only if they were left out, as by `--shrink`.
     if is_lab_late && trace.journeys.is_replay {
         return found;
@@ -55,9 +59,11 @@ pub(crate) fn check(view: &View<'_>) -> Found {
 
     let why = if is_lab_late {
         "Clients rarely had to wait, so the lab itself was late, most likely because this machine is busy.".into()
-    } else if waits > 2.0 * answered_ms {
+    } else if waited_ms > 2.0 * answered.iter().sum::<f64>() {
+        let unanswered = main.len() - answered.len();
         format!("Each client waits for a reply before its next request, and {unanswered} requests got no valid one.")
     } else {
+        let latency = quantiles(answered);
         format!(
             "Each client waits for a reply before its next request, and half of the replies took {:.*} ms or \
              longer.",
@@ -78,8 +84,11 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     let rule = "low-rate";
     let low = if settings.throughput.is_some() { found.invalid(rule, message) } else { found.warn(rule, message) };
     if !is_lab_late && let Some(slowest) = main.iter().max_by_key(|op| op.completed_us - op.invoked_us) {
-        low.evidence =
-            if slowest.answer().is_some() { Evidence::default().ops([slowest.index]) } else { view.failed(slowest).0 };
+        low.evidence = if slowest.answer().is_some() {
+            Evidence::default().ops([slowest.index])
+        } else {
+            view.explain_failure(slowest).evidence
+        };
     } else if low.only_warns() {
         low.maelstrom = Maelstrom::Unrelated;
     }

@@ -30,12 +30,15 @@ fn without_success<'a>(settings: &Settings, history: &'a History) -> Vec<(&'stat
     let mut kinds = BTreeMap::new();
     // In Maelstrom, `list_committed_offsets` is part of `assign`, and the final `assign` succeeds without it.
     for op in history.counted().filter(|op| !matches!(op.call, Call::Committed(_))) {
-        kinds.entry(settings.workload.request(&op.call)).or_insert(Some(op)).take_if(|_| op.answer().is_some());
+        let first = kinds.entry(settings.workload.request(&op.call)).or_insert(Some(op));
+        if op.answer().is_some() {
+            *first = None;
+        }
     }
     kinds.into_iter().filter_map(|(kind, first)| Some((kind, first?))).collect()
 }
 
-/// `now` is `None` after the run.
+/// Finds a kind of request that has had enough time to succeed, but never did. `now` is `None` after the run.
 pub(super) fn unanswered<'a>(
     settings: &Settings,
     history: &'a History,
@@ -46,6 +49,7 @@ pub(super) fn unanswered<'a>(
     if !settings.faults.has_only_partitions() || trace.complaints.iter().any(|seen| seen.what == Misdeed::Exit) {
         return None;
     }
+
     without_success(settings, history).into_iter().find_map(|(kind, first)| {
         let reply = format!("\"{kind}_ok\"");
         let is_reply = |seen: &Complaint| {
@@ -54,15 +58,18 @@ pub(super) fn unanswered<'a>(
                 && (seen.at_us == first.completed_us || seen.detail.contains(&reply))
         };
         let violation = trace.complaints.iter().position(is_reply);
-        let (is_malformed, mistake) = match (violation.map(|at| &trace.complaints[at]), &first.outcome) {
-            (Some(seen), _) => (true, seen.detail.clone()),
-            (None, Outcome::Fail { code, text }) => (*code == NOT_SUPPORTED, format!("error {code}: {text}")),
-            (None, Outcome::Info { why }) => (false, why.clone()),
+        let mistake = match (violation, &first.outcome) {
+            (Some(at), _) => trace.complaints[at].detail.clone(),
+            (None, Outcome::Fail { code, text }) => format!("error {code}: {text}"),
+            (None, Outcome::Info { why }) => why.clone(),
             (None, Outcome::Ok { .. }) => return None,
         };
-        let is_decided = match is_malformed {
-            true => now.is_none_or(|now| now >= first.invoked_us + MALFORMED_TIMEOUT_US),
-            false => now.unwrap_or(trace.main_until_us) > first.invoked_us + SUCCESS_TIMEOUT_US && !was_stalled(trace),
+
+        let is_malformed = violation.is_some() || matches!(first.outcome, Outcome::Fail { code: NOT_SUPPORTED, .. });
+        let is_decided = if is_malformed {
+            now.is_none_or(|now| now >= first.invoked_us + MALFORMED_TIMEOUT_US)
+        } else {
+            now.unwrap_or(trace.main_until_us) > first.invoked_us + SUCCESS_TIMEOUT_US && !was_stalled(trace)
         };
         is_decided.then_some(Unanswered { kind, first, mistake, violation })
     })
@@ -76,13 +83,17 @@ pub(crate) fn cannot_pass(settings: &Settings, history: &History, trace: &Trace,
             && ["\"init_ok\"", "\"topology_ok\""].iter().any(|reply| seen.detail.contains(reply));
         (seen.what.fails_maelstrom() || blocks_start) && now >= seen.at_us + MALFORMED_TIMEOUT_US
     };
+
+    if trace.complaints.iter().any(is_fatal) {
+        return true;
+    }
+
     // A correct node may be unavailable until a partition heals.
-    trace.complaints.iter().any(is_fatal)
-        || trace.faults.is_empty() && unanswered(settings, history, trace, Some(now)).is_some()
+    trace.faults.is_empty() && unanswered(settings, history, trace, Some(now)).is_some()
 }
 
 /// Whether a run has shown if the node implements the workload's requests.
 pub(crate) fn trial_is_over(settings: &Settings, history: &History, trace: &Trace, now: Micros) -> bool {
-    history.ops.len() >= TRIAL_OPERATIONS && without_success(settings, history).is_empty()
-        || cannot_pass(settings, history, trace, now)
+    let has_succeeded = history.ops.len() >= TRIAL_OPERATIONS && without_success(settings, history).is_empty();
+    has_succeeded || cannot_pass(settings, history, trace, now)
 }

@@ -5,11 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::settings::Micros;
 use crate::trace::{FaultChange, Misdeed, NEVER, Step, Trace};
 
+/// A start or an exit of a process.
+struct Change {
+    at_us: Micros,
+    is_start: bool,
+}
+
 /// The process starts and exits of each node that has any.
 #[derive(Default)]
 pub(crate) struct Uptime {
-    /// The time of each transition, and whether it is a start; in time order.
-    changes: BTreeMap<usize, Vec<(Micros, bool)>>,
+    /// In time order.
+    changes: BTreeMap<usize, Vec<Change>>,
     /// When each node that was not an initial member joined. [`NEVER`] if it never did.
     joined: BTreeMap<usize, Micros>,
     /// Nodes that left or died permanently.
@@ -21,36 +27,30 @@ impl Uptime {
     pub(crate) fn new(trace: &Trace, nodes: usize, seats: usize) -> Self {
         let mut joined: BTreeMap<usize, Micros> = (nodes..seats).map(|node| (node, NEVER)).collect();
         let mut gone = BTreeSet::new();
-        let mut changes: BTreeMap<usize, Vec<(Micros, bool)>> = BTreeMap::new();
+        let mut changes: BTreeMap<usize, Vec<Change>> = BTreeMap::new();
+        let mut record = |node, change| changes.entry(node).or_default().push(change);
+
         for event in &trace.faults {
+            let at_us = event.at_us;
             match event.what {
-                FaultChange::Kill { node } => changes.entry(node).or_default().push((event.at_us, false)),
-                FaultChange::Restart { node } => changes.entry(node).or_default().push((event.at_us, true)),
-                FaultChange::LoseDisk { .. }
-                | FaultChange::Disk { .. }
-                | FaultChange::Partition { .. }
-                | FaultChange::Heal
-                | FaultChange::Pause { .. }
-                | FaultChange::Resume { .. }
-                | FaultChange::Loss { .. }
-                | FaultChange::Duplicate { .. }
-                | FaultChange::Clock { .. }
-                | FaultChange::Configure { .. } => {}
-                FaultChange::Member { node, step } => match step {
-                    Step::Starts | Step::Leaves | Step::Removed => {}
-                    Step::Joined => drop(joined.insert(node, event.at_us)),
-                    Step::Left | Step::Dies => {
-                        gone.insert(node);
-                        changes.entry(node).or_default().push((event.at_us, false));
-                    }
-                },
+                FaultChange::Kill { node } => record(node, Change { at_us, is_start: false }),
+                FaultChange::Restart { node } => record(node, Change { at_us, is_start: true }),
+                FaultChange::Member { node, step: Step::Joined } => {
+                    joined.insert(node, at_us);
+                }
+                FaultChange::Member { node, step: Step::Left | Step::Dies } => {
+                    gone.insert(node);
+                    record(node, Change { at_us, is_start: false });
+                }
+                _ => {}
             }
         }
         for complaint in trace.complaints.iter().filter(|complaint| complaint.what == Misdeed::Exit) {
-            changes.entry(complaint.node).or_default().push((complaint.at_us, false));
+            record(complaint.node, Change { at_us: complaint.at_us, is_start: false });
         }
+
         for list in changes.values_mut() {
-            list.sort_by_key(|&(at, _)| at);
+            list.sort_by_key(|change| change.at_us);
         }
         Self { changes, joined, gone }
     }
@@ -69,15 +69,17 @@ impl Uptime {
     /// The index of the incarnation that spans `from` to `until`. `None` if the process exited in between.
     pub(crate) fn incarnation(&self, node: usize, from: Micros, until: Micros) -> Option<usize> {
         let Some(changes) = self.changes.get(&node) else { return Some(0) };
-        let ends = |at: Micros| changes.iter().filter(|&&(when, up)| !up && when < at).count();
-        let incarnation = ends(from);
-        let meanwhile = changes.iter().any(|&(when, up)| !up && from <= when && when <= until);
-        (!meanwhile).then_some(incarnation)
+        let exits = || changes.iter().filter(|change| !change.is_start);
+        if exits().any(|exit| (from..=until).contains(&exit.at_us)) {
+            return None;
+        }
+        Some(exits().filter(|exit| exit.at_us < from).count())
     }
 
     /// Whether the process exited at or after this time.
     pub(crate) fn killed_since(&self, node: usize, at: Micros) -> bool {
-        self.changes.get(&node).is_some_and(|changes| changes.iter().any(|&(when, up)| !up && when >= at))
+        let Some(changes) = self.changes.get(&node) else { return false };
+        changes.iter().any(|change| !change.is_start && change.at_us >= at)
     }
 
     /// Whether the process was up just after this time.
@@ -86,7 +88,7 @@ impl Uptime {
             return false;
         }
         let Some(changes) = self.changes.get(&node) else { return true };
-        changes.iter().rev().find(|&&(when, _)| when <= at).is_none_or(|&(_, up)| up)
+        changes.iter().rfind(|change| change.at_us <= at).is_none_or(|change| change.is_start)
     }
 
     /// Whether the process was up at the end of the run.

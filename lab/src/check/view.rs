@@ -48,10 +48,12 @@ impl<'a> View<'a> {
         for death in &trace.deaths {
             died.extend(death.unsent.iter().map(|&op| (op, Fate::Unsent)));
         }
+
         let added = |(op, fate): (&usize, &Fate)| {
             if let Call::Add(value) = history.ops.get(*op)?.call { Some((value, *fate)) } else { None }
         };
         let died_values = died.iter().filter_map(added).collect();
+
         let deadline = Deadline::new(settings, history, trace);
         Self {
             settings,
@@ -74,6 +76,11 @@ impl<'a> View<'a> {
     /// Like [`View::died`], for a value of a set. A death names only one of the operations that have added it.
     pub(crate) fn fate_of_value(&self, value: i64) -> Option<Fate> {
         self.died_values.get(&value).copied()
+    }
+
+    /// The index of the incarnation that handled an operation. `None` if a process exited during the operation.
+    pub(crate) fn incarnation(&self, op: &Op) -> Option<usize> {
+        self.uptime.incarnation(op.node, op.invoked_us, op.completed_us)
     }
 
     /// Returns data that the data type's checkers share, creating it on first use. A run has one data type, so all
@@ -120,6 +127,7 @@ impl<'a> View<'a> {
         let is_restart =
             |event: &&FaultEvent| matches!(event.what, FaultChange::Restart { node: back } if back == node);
         let Some(event) = self.trace.faults.iter().rev().find(is_restart) else { return String::new() };
+
         let later = self.trace.messages.partition_point(|message| message.sent_us < event.at_us);
         let mut sent = self.trace.messages[later..].iter().take_while(|message| message.sent_us <= self.trace.final_us);
         if sent.any(|message| message.from as usize == node) {
@@ -138,10 +146,11 @@ impl<'a> View<'a> {
         if self.had_time_to_converge() { Validity::Invalid } else { Validity::Unknown }
     }
 
-    /// The deadline is that of the built-in node. After partitions, an unknown program gets as long as in Maelstrom.
+    /// The deadline is that of the built-in node. After partitions, an unknown program gets as long as in Maelstrom,
+    /// and so does every program in a challenge.
     fn had_time_to_converge(&self) -> bool {
         let Settings { falls_silent, recovery_us, faults, .. } = self.settings;
-        !self.deadline.exceeds_recovery()
-            || !falls_silent && *recovery_us == MAELSTROM_RECOVERY_US && faults.has_only_partitions()
+        let is_as_in_maelstrom = !falls_silent && *recovery_us == MAELSTROM_RECOVERY_US && faults.has_only_partitions();
+        is_as_in_maelstrom || !self.deadline.exceeds_recovery()
     }
 }

@@ -22,8 +22,9 @@ pub(crate) struct Diagnosis {
 impl Diagnosis {
     /// Adds a warning directly after the failures. It does not change the verdict.
     pub(crate) fn warn(&mut self, checker: &'static str, symptom: String) {
-        let at =
-            self.diagnostics.iter().take_while(|worse| worse.validity != Validity::Valid && !worse.follows).count();
+        let is_failure = |found: &&Diagnostic| found.validity != Validity::Valid && !found.follows;
+        let at = self.diagnostics.iter().take_while(is_failure).count();
+
         let warning = Diagnostic { checker, is_warning: true, ..Diagnostic::new(checker, Validity::Valid, symptom) };
         self.judgement.findings.insert(at, warning.finding());
         self.diagnostics.insert(at, warning);
@@ -49,6 +50,7 @@ pub(crate) struct Diagnostic {
     pub rule: &'static str,
     pub validity: Validity,
     pub is_warning: bool,
+    /// Whether this may be a mere consequence of a failed node or a flood.
     pub follows: bool,
     pub maelstrom: Maelstrom,
     /// Whether no later event can undo the failure, so that a part of a run proves it.
@@ -64,6 +66,19 @@ pub(crate) struct Diagnostic {
     pub cause: Option<String>,
 }
 
+/// The evidence of a mistake, and its cause if the evidence shows it.
+#[derive(Default)]
+pub(crate) struct Explanation {
+    pub evidence: Evidence,
+    pub cause: Option<String>,
+}
+
+impl Explanation {
+    pub(crate) fn without_cause(evidence: Evidence) -> Self {
+        Self { evidence, cause: None }
+    }
+}
+
 /// One occurrence of a mistake.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Example {
@@ -75,6 +90,10 @@ pub(crate) struct Example {
 impl Example {
     pub(crate) fn new(text: String, evidence: Evidence) -> Self {
         Self { text, evidence, cause: None }
+    }
+
+    pub(crate) fn explained(text: String, Explanation { evidence, cause }: Explanation) -> Self {
+        Self { text, evidence, cause }
     }
 
     /// An example that these operations show.
@@ -111,16 +130,23 @@ impl Diagnostic {
     pub(crate) fn examples(&mut self, examples: impl IntoIterator<Item = Example>) -> &mut Self {
         let mut examples = examples.into_iter().peekable();
         let Some(Example { text, evidence, cause }) = examples.next() else { return self };
+
         let link = if examples.peek().is_some() { ". For example" } else { "" };
         self.symptom += &format!("{link}: {text}.");
         self.details += &format!(": {}.", listed(std::iter::once(text).chain(examples.map(|example| example.text))));
-        (self.evidence, self.cause) = (evidence, cause);
-        self
+        self.explain(Explanation { evidence, cause })
     }
 
     /// Replaces the symptom, the evidence and the cause together.
     pub(crate) fn show(&mut self, Example { text, evidence, cause }: Example) -> &mut Self {
-        (self.symptom, self.evidence, self.cause) = (text, evidence, cause);
+        self.symptom = text;
+        self.explain(Explanation { evidence, cause })
+    }
+
+    /// Replaces the evidence and the cause.
+    pub(crate) fn explain(&mut self, explanation: Explanation) -> &mut Self {
+        self.evidence = explanation.evidence;
+        self.cause = explanation.cause;
         self
     }
 
@@ -132,17 +158,22 @@ impl Diagnostic {
 
     /// Marks a rule that is stricter than Maelstrom's version of the checker.
     pub(crate) fn lab_only(&mut self) -> &mut Self {
-        (self.is_warning, self.maelstrom) = (self.validity != Validity::Valid, Maelstrom::Ignores);
+        self.is_warning = self.validity != Validity::Valid;
+        self.maelstrom = Maelstrom::Ignores;
         self
     }
 
     /// Whether both report the same kind of mistake, perhaps in different runs.
     pub(crate) fn is_like(&self, other: &Self) -> bool {
-        (self.checker, self.rule, self.validity) == (other.checker, other.rule, other.validity)
+        self.checker == other.checker && self.rule == other.rule && self.validity == other.validity
     }
 
     pub(crate) fn only_warns(&self) -> bool {
         self.is_warning && self.validity == Validity::Valid
+    }
+
+    pub(crate) fn is_warning_with_cause(&self) -> bool {
+        self.only_warns() && self.cause.is_some()
     }
 
     /// Whether the nodes' flood has spoiled the run, so that it decides the verdict.
@@ -170,7 +201,7 @@ impl Diagnostic {
 
     /// The symptom, the cause and the scope. A warning is printed without its messages, and so without its cause.
     pub(crate) fn scoped(&self) -> String {
-        let cause = self.likely_cause().filter(|_| !self.only_warns());
+        let cause = if self.only_warns() { None } else { self.likely_cause() };
         [Some(&*self.symptom), cause.as_deref(), self.scope()].into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
 

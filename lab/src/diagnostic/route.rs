@@ -25,7 +25,9 @@ pub(crate) struct Learning {
 impl Learning {
     /// Considers the last read of each node.
     pub(crate) fn of(history: &History, trace: &Trace) -> Self {
-        let (mut added, mut reads) = (BTreeSet::new(), BTreeMap::new());
+        // Pairs of a value and a node that got it from a client.
+        let mut added = BTreeSet::new();
+        let mut reads = BTreeMap::new();
         for op in &history.ops {
             if let Call::Add(value) = op.call {
                 added.insert((value, op.node));
@@ -33,6 +35,8 @@ impl Learning {
                 reads.insert(op.node, values);
             }
         }
+
+        // Pairs of a node and a value that it must have learned from a peer.
         let mut unexplained = BTreeSet::new();
         for (node, values) in reads {
             // No client added a preloaded or an invented value.
@@ -41,14 +45,19 @@ impl Learning {
                 values.to_vec().into_iter().filter(|value| is_added(*value) && !added.contains(&(*value, node)));
             unexplained.extend(foreign.map(|value| (node, value)));
         }
+
+        // The first message that delivered such a value explains it.
         let mut learning = Self::default();
         for (at, message) in trace.messages.iter().enumerate() {
-            let (node, has_arrived) = (message.to as usize, matches!(trace.journeys.end(at), Some((End::Arrived, _))));
-            for (first, last) in trace.journeys.values(at).filter(|_| has_arrived).into_iter().flatten() {
-                while let Some(&found) = unexplained.range((node, first)..=(node, last)).next() {
-                    unexplained.remove(&found);
+            if !matches!(trace.journeys.end(at), Some((End::Arrived, _))) {
+                continue;
+            }
+            let node = message.to as usize;
+            for (first, last) in trace.journeys.values(at).into_iter().flatten() {
+                while let Some(&(_, value)) = unexplained.range((node, first)..=(node, last)).next() {
+                    unexplained.remove(&(node, value));
                     learning.from_messages.insert(node);
-                    learning.is_forwarded |= !added.contains(&(found.1, message.from as usize));
+                    learning.is_forwarded |= !added.contains(&(value, message.from as usize));
                     learning.latest = Some(at);
                 }
             }
@@ -67,10 +76,33 @@ pub(crate) struct Spread<'a> {
     trace: &'a Trace,
     /// The first operation that added the value.
     pub add: &'a Op,
-    /// Each message with its outcome, in order of sending.
-    pub carriers: Vec<(usize, End)>,
-    /// When each node first had the value, and the message that brought it, unless a client did.
-    pub reached: BTreeMap<usize, (Micros, Option<usize>)>,
+    /// In order of sending.
+    pub carriers: Vec<Carrier>,
+    /// The value's first arrival at each node that it has reached.
+    pub reached: BTreeMap<usize, Arrival>,
+}
+
+/// A message with the value.
+#[derive(Clone, Copy)]
+pub(crate) struct Carrier {
+    pub message: usize,
+    pub from: usize,
+    pub to: usize,
+    pub end: End,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Arrival {
+    pub at_us: Micros,
+    /// The message that brought the value; `None` if a client did.
+    pub message: Option<usize>,
+}
+
+/// One step of a value's route.
+pub(crate) struct Hop {
+    pub message: usize,
+    /// How long the sender kept the value.
+    waited_us: Micros,
 }
 
 impl<'a> Spread<'a> {
@@ -78,17 +110,25 @@ impl<'a> Spread<'a> {
     pub(crate) fn of(history: &'a History, trace: &'a Trace, value: i64) -> Option<Self> {
         let adds = history.ops.iter().filter(|op| op.call == Call::Add(value) && op.may_have_happened());
         let add = adds.clone().next()?;
-        let (mut reached, mut carriers) = (BTreeMap::new(), Vec::new());
-        reached.extend(adds.rev().map(|op| (op.node, (op.invoked_us, None))));
-        for (at, message) in trace.messages.iter().enumerate().filter(|(at, _)| trace.journeys.carried(*at, value)) {
-            if reached.get(&(message.from as usize)).is_none_or(|(since_us, _)| *since_us > message.sent_us) {
+        // In reverse, so that each node's first add remains.
+        let mut reached = BTreeMap::new();
+        reached.extend(adds.rev().map(|op| (op.node, Arrival { at_us: op.invoked_us, message: None })));
+
+        let mut carriers = Vec::new();
+        for (message, sent) in trace.messages.iter().enumerate().filter(|(at, _)| trace.journeys.carried(*at, value)) {
+            let from = sent.from as usize;
+            let to = sent.to as usize;
+            if reached.get(&from).is_none_or(|arrival| arrival.at_us > sent.sent_us) {
                 continue;
             }
-            let (end, took_us) = trace.journeys.end(at)?;
-            carriers.push((at, end));
+
+            let (end, took_us) = trace.journeys.end(message)?;
+            carriers.push(Carrier { message, from, to, end });
             if end == End::Arrived {
-                let arrival = (message.sent_us + took_us, Some(at));
-                reached.entry(message.to as usize).and_modify(|first| *first = arrival.min(*first)).or_insert(arrival);
+                let at_us = sent.sent_us + took_us;
+                if reached.get(&to).is_none_or(|first| at_us < first.at_us) {
+                    reached.insert(to, Arrival { at_us, message: Some(message) });
+                }
             }
         }
         Some(Self { trace, add, carriers, reached })
@@ -96,19 +136,18 @@ impl<'a> Spread<'a> {
 
     /// Whether a node that had the value from a peer sent it to a third node.
     pub(crate) fn is_forwarded(&self) -> bool {
-        let mut sent = self.carriers.iter().map(|(at, _)| &self.trace.messages[*at]);
-        sent.any(|sent| self.reached[&(sent.from as usize)].1.is_some() && sent.to as usize != self.add.node)
+        self.carriers.iter().any(|sent| self.reached[&sent.from].message.is_some() && sent.to != self.add.node)
     }
 
-    /// The messages by which the value first came to a node, each with the time for which its sender kept the value.
-    pub(crate) fn hops(&self, mut node: usize) -> Vec<(usize, Micros)> {
+    /// The route by which the value first came to a node.
+    pub(crate) fn hops(&self, mut node: usize) -> Vec<Hop> {
         let mut hops = Vec::new();
-        while let Some(&(_, Some(at))) = self.reached.get(&node)
+        while let Some(&Arrival { message: Some(message), .. }) = self.reached.get(&node)
             && hops.len() < self.reached.len()
         {
-            let message = &self.trace.messages[at];
-            node = message.from as usize;
-            hops.push((at, message.sent_us.saturating_sub(self.reached[&node].0)));
+            let sent = &self.trace.messages[message];
+            node = sent.from as usize;
+            hops.push(Hop { message, waited_us: sent.sent_us.saturating_sub(self.reached[&node].at_us) });
         }
         hops.reverse();
         hops
@@ -121,19 +160,31 @@ pub(crate) fn slow_value(history: &History, trace: &Trace, slow: &Slow, min_ms: 
     let Slow { value, last_node, .. } = *slow;
     let spread = Spread::of(history, trace, value)?;
     let hops = spread.hops(last_node);
-    let total_ms = spread.reached.get(&last_node)?.0.saturating_sub(spread.add.invoked_us) / 1_000;
+    let total_ms = spread.reached.get(&last_node)?.at_us.saturating_sub(spread.add.invoked_us) / 1_000;
     if hops.is_empty() || (total_ms as f64) < min_ms || Learning::of(history, trace).is_unexplained {
         return None;
     }
-    let waited_ms = hops.iter().map(|(_, waited_us)| waited_us).sum::<Micros>() / 1_000;
-    let network_ms = total_ms.saturating_sub(waited_ms);
+
     let mut evidence = Evidence::of_value(value).with([Event::Request(spread.add.index)]);
-    for (number, (message, waited_us)) in (1..).zip(&hops) {
-        evidence =
-            evidence.noted(Event::Message(*message), format!("hop {number}, after waiting {} ms", waited_us / 1_000));
+    for (number, hop) in (1..).zip(&hops) {
+        let note = format!("hop {number}, after waiting {} ms", hop.waited_us / 1_000);
+        evidence = evidence.noted(Event::Message(hop.message), note);
     }
+
+    // A fault can force a detour or a wait.
+    let cause = if trace.faults.is_empty() { explain_delay(value, &hops, total_ms, min_ms) } else { None };
+    let text = format!("The slowest value, {value}, took {total_ms} ms from n{} to n{last_node}.", spread.add.node);
+    Some(Example { text, evidence, cause })
+}
+
+/// Blames a latency above `limit_ms` on the waits in nodes or on the number of hops.
+fn explain_delay(value: i64, hops: &[Hop], total_ms: u64, limit_ms: f64) -> Option<String> {
+    let waited_ms = hops.iter().map(|hop| hop.waited_us).sum::<Micros>() / 1_000;
+    let network_ms = total_ms.saturating_sub(waited_ms);
+    let are_waits_decisive = (network_ms as f64) < limit_ms && 4 * waited_ms > total_ms;
+
     let route = if hops.len() == 1 { "1 hop".to_owned() } else { format!("{} hops", hops.len()) };
-    let cause = if waited_ms > network_ms || (network_ms as f64) < min_ms && 4 * waited_ms > total_ms {
+    if waited_ms > network_ms || are_waits_decisive {
         Some(format!(
             "nodes kept {value} for {waited_ms} ms before forwarding it, and its {route} took {network_ms} ms. Send \
              batches more often, or over fewer hops."
@@ -145,8 +196,5 @@ pub(crate) fn slow_value(history: &History, trace: &Trace, slow: &Slow, min_ms: 
                  routes, such as a shallow tree; a node may ignore `topology`."
             )
         })
-    };
-    let text = format!("The slowest value, {value}, took {total_ms} ms from n{} to n{last_node}.", spread.add.node);
-    // A fault can force a detour or a wait.
-    Some(Example { text, evidence, cause: cause.filter(|_| trace.faults.is_empty()) })
+    }
 }

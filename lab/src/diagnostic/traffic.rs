@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 use super::route::{Learning, Spread};
-use super::{Event, Evidence, Example, MAX_LISTED, listed};
+use super::{Event, Evidence, Example, Explanation, MAX_LISTED, listed};
 use crate::history::{Call, History};
 use crate::settings::{SECOND, Settings};
 use crate::trace::Trace;
@@ -24,6 +24,7 @@ const MAX_REPEATS: usize = 3;
 /// The sampled messages of one type.
 struct Kind {
     name: String,
+    count: usize,
     percent: usize,
     is_reply: bool,
     /// The index of one such message in the log.
@@ -31,107 +32,129 @@ struct Kind {
 }
 
 /// The types of the messages between servers, the most frequent first.
-fn kinds(trace: &Trace) -> Vec<Kind> {
+fn sample_kinds(trace: &Trace) -> Vec<Kind> {
     let entries = &trace.journeys.log.entries;
     let all: Vec<usize> = (0..entries.len()).filter(|at| entries[*at].message.is_some()).collect();
     let samples = all.len().min(MAX_SAMPLES);
-    let mut counts = BTreeMap::new();
+
+    let mut by_name = BTreeMap::new();
     for number in 1..=samples as u64 {
         let at = all[(number * SAMPLE_STEP % all.len() as u64) as usize];
         let body = entries[at].json();
         let name: String = body["type"].as_str().unwrap_or("no type").chars().take(MAX_TYPE_CHARS).collect();
-        counts.entry(name).or_insert((0, body["in_reply_to"].as_i64().is_some_and(|id| id != 0), at)).0 += 1;
+        let is_reply = body["in_reply_to"].as_i64().is_some_and(|id| id != 0);
+        let kind = by_name.entry(name.clone()).or_insert(Kind { name, count: 0, percent: 0, is_reply, example: at });
+        kind.count += 1;
+        kind.percent = (100 * kind.count + samples / 2) / samples;
     }
-    let kind = |(name, (count, is_reply, example)): (String, (usize, bool, usize))| Kind {
-        name,
-        percent: (100 * count + samples / 2) / samples,
-        is_reply,
-        example,
-    };
-    let mut kinds: Vec<Kind> = counts.into_iter().map(kind).collect();
+
+    let mut kinds: Vec<Kind> = by_name.into_values().collect();
     kinds.sort_by_key(|kind| Reverse(kind.percent));
     kinds
 }
 
 /// A breakdown of the messages by type, with advice on sending fewer. `None` without a log.
 pub(crate) fn too_many(settings: &Settings, history: &History, trace: &Trace) -> Option<Example> {
-    let kinds = kinds(trace);
+    let kinds = sample_kinds(trace);
     let commonest = kinds.iter().find(|kind| !kind.is_reply).or(kinds.first())?;
     let text = format!(
         "Messages by type: {}.",
         listed(kinds.iter().map(|kind| format!("{} % `{}`", kind.percent, kind.name)))
     );
-    let (mut evidence, cause) = endless(settings, trace).unwrap_or_else(|| {
-        let (evidence, mut cause) = redundant(settings, history, trace).unwrap_or_else(|| {
-            let cause = format!("nodes send `{}` too often. Batch for longer, or send to fewer peers.", commonest.name);
-            (Evidence::default(), cause)
-        });
-        if let Some(replies) = kinds.iter().find(|kind| kind.is_reply && kind.percent >= MANY_REPLIES_PERCENT) {
-            cause += &format!(" Each `{}` counts too: acknowledge batches, not single values.", replies.name);
-        }
-        (evidence, cause)
+
+    let endless = explain_forwarding_loop(settings, trace).or_else(|| explain_restless_link(settings, trace));
+    let is_endless = endless.is_some();
+    let Explanation { mut evidence, cause } =
+        endless.or_else(|| explain_single_values(settings, history, trace)).unwrap_or_default();
+
+    let mut cause = cause.unwrap_or_else(|| {
+        format!("nodes send `{}` too often. Batch for longer, or send to fewer peers.", commonest.name)
     });
+    if !is_endless
+        && let Some(replies) = kinds.iter().find(|kind| kind.is_reply && kind.percent >= MANY_REPLIES_PERCENT)
+    {
+        cause += &format!(" Each `{}` counts too: acknowledge batches, not single values.", replies.name);
+    }
+
     for kind in kinds.iter().take(MAX_LISTED) {
         evidence = evidence.noted(Event::Logged(kind.example), format!("{} % of the messages", kind.percent));
     }
     Some(Example { text, evidence, cause: Some(cause) })
 }
 
-/// Finds traffic that no operation explains: a value that circles, or a link without a pause.
-fn endless(settings: &Settings, trace: &Trace) -> Option<(Evidence, String)> {
-    let on_link = |from: usize, to: usize| {
-        (0..trace.messages.len())
-            .filter(move |at| (trace.messages[*at].from as usize, trace.messages[*at].to as usize) == (from, to))
-    };
-    if let Some(found) = trace.forwarding_loop() {
-        let crossings = on_link(found.from, found.to).filter(|at| trace.journeys.carried(*at, found.value));
-        let (from, to) = (settings.id(found.from), settings.id(found.to));
-        let cause = format!(
-            "an endless forwarding loop: {from} delivered {} to {to} {} times. Forward a value only if it is new, and \
-             stop retrying once the peer has acknowledged it.",
-            found.value, found.crossings
-        );
-        return Some((copies(found.value, crossings), cause));
-    }
+/// The indices of the messages from one node to another.
+fn on_link(trace: &Trace, from: usize, to: usize) -> impl Iterator<Item = usize> {
+    let messages = trace.messages.iter().enumerate();
+    messages.filter(move |(_, sent)| sent.from as usize == from && sent.to as usize == to).map(|(at, _)| at)
+}
+
+/// Finds a value that circles.
+fn explain_forwarding_loop(settings: &Settings, trace: &Trace) -> Option<Explanation> {
+    let found = trace.forwarding_loop()?;
+    let crossings = on_link(trace, found.from, found.to).filter(|at| trace.journeys.carried(*at, found.value));
+    let cause = format!(
+        "an endless forwarding loop: {} delivered {} to {} {} times. Forward a value only if it is new, and stop \
+         retrying once the peer has acknowledged it.",
+        settings.id(found.from),
+        found.value,
+        settings.id(found.to),
+        found.crossings
+    );
+    Some(Explanation { evidence: copies(found.value, crossings), cause: Some(cause) })
+}
+
+/// Finds a node that sends to a peer without a pause.
+fn explain_restless_link(settings: &Settings, trace: &Trace) -> Option<Explanation> {
     let mut links: HashMap<_, u64> = HashMap::new();
     for message in trace.messages.iter().filter(|message| (message.from.max(message.to) as usize) < settings.seats()) {
         *links.entry((message.from as usize, message.to as usize)).or_default() += 1;
     }
+
     let ((from, to), count) = links.into_iter().max_by_key(|(link, count)| (*count, Reverse(*link)))?;
     let per_second = count * SECOND / trace.end_us.saturating_sub(trace.messages[0].sent_us).max(SECOND);
-    let evidence =
-        Evidence::default().with(on_link(from, to).skip(count as usize / 2).take(MAX_REPEATS).map(Event::Message));
+    if per_second < RESTLESS_LINK_PER_S {
+        return None;
+    }
+
+    let from_the_middle = on_link(trace, from, to).skip(count as usize / 2).take(MAX_REPEATS);
+    let evidence = Evidence::default().with(from_the_middle.map(Event::Message));
     let cause = format!(
         "{} sends to {} almost without a pause, {per_second} times per second. Wait in each round of a timer or a \
          retry loop, and do not answer replies.",
         settings.id(from),
         settings.id(to)
     );
-    (per_second >= RESTLESS_LINK_PER_S).then_some((evidence, cause))
+    Some(Explanation { evidence, cause: Some(cause) })
 }
 
 /// Follows a value from the middle of the run, if values travel in messages of their own.
-fn redundant(settings: &Settings, history: &History, trace: &Trace) -> Option<(Evidence, String)> {
+fn explain_single_values(settings: &Settings, history: &History, trace: &Trace) -> Option<Explanation> {
     let mut later = history.ops[history.ops.len() / 2..].iter();
     let value = later.find_map(|op| if let Call::Add(value) = op.call { Some(value) } else { None })?;
-    let mut alone: Vec<usize> = Spread::of(history, trace, value)?.carriers.into_iter().map(|(at, _)| at).collect();
-    alone.retain(|at| trace.journeys.values(*at).is_some_and(|values| values.eq([(value, value)])));
-    let (sent, needed) = (alone.len(), settings.nodes - 1);
+    let mut alone = Spread::of(history, trace, value)?.carriers;
+    alone.retain(|carrier| trace.journeys.values(carrier.message).is_some_and(|values| values.eq([(value, value)])));
+
+    let sent = alone.len();
+    let needed = settings.nodes - 1;
     if sent < needed || !Learning::of(history, trace).is_visible() {
         return None;
     }
-    let to = |node| alone.iter().copied().filter(move |at| trace.messages[*at].to as usize == node);
-    let busiest = (0..settings.nodes).max_by_key(|node| to(*node).count())?;
-    let cause = match 2 * sent > 3 * needed {
-        true => format!(
+
+    let sent_to = |node| alone.iter().filter(move |carrier| carrier.to == node).map(|carrier| carrier.message);
+    let busiest = (0..settings.nodes).max_by_key(|node| sent_to(*node).count())?;
+    let is_redundant = 2 * sent > 3 * needed;
+    let cause = if is_redundant {
+        format!(
             "nodes sent {value} in {sent} messages of its own, although {needed} reach every node. Forward along a \
              tree, and send several values in one message."
-        ),
-        false => format!("nodes sent {value} in {sent} messages of its own. Send several values in one message."),
+        )
+    } else {
+        format!("nodes sent {value} in {sent} messages of its own. Send several values in one message.")
     };
-    Some((copies(value, to(busiest)), cause))
+    Some(Explanation { evidence: copies(value, sent_to(busiest)), cause: Some(cause) })
 }
 
+/// The first few messages with the same value.
 fn copies(value: i64, messages: impl Iterator<Item = usize>) -> Evidence {
     let note = |(message, number)| {
         (Event::Message(message), if number == 1 { String::new() } else { format!("{value} again") })

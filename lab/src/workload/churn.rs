@@ -1,7 +1,7 @@
 //! Short-lived keys, `churn`. Each key is written once and deleted at most once, by the same client.
 //!
 //! A client has at most `--keys` + 1 live keys, so a store that fills up is wasting space on deleted keys. The `lww`
-//! checker finds lost writes and undone deletions.
+//! checker finds lost writes and undone deletions. Maelstrom has no such workload.
 
 use std::collections::BTreeMap;
 
@@ -105,17 +105,20 @@ impl Calls for Turnover {
         if !is_write {
             return Call::KvRead(rng.random_range(0..self.next_key.max(1)));
         }
+
         let live = self.live.entry(client).or_default();
         if live.len() > self.live_max {
             let at = if rng.random_bool(RANDOM_DELETIONS) { rng.random_range(0..live.len()) } else { live.len() - 1 };
             return Call::Delete(live.remove(at));
         }
+
         let key = self.next_key;
         self.next_key += 1;
         Call::Write { key, value: key.cast_signed() }
     }
 
     fn ended(&mut self, op: &Op) -> Option<Call> {
+        // A key is live after its write has succeeded, and again if its deletion is rejected.
         if let (&Call::Write { key, .. }, Outcome::Ok { .. }) | (&Call::Delete(key), Outcome::Fail { .. }) =
             (&op.call, &op.outcome)
         {
@@ -141,21 +144,20 @@ fn capacity(view: &View<'_>) -> Found {
     let ops = &view.history.ops;
     let is_full = |op: &&Op| matches!(&op.outcome, Outcome::Fail { text, .. } if text.starts_with(STORE_FULL));
     let Some(first) = ops.iter().find(is_full) else { return found };
+
     let earlier = || ops.iter().filter(|op| op.invoked_us <= first.completed_us);
     let written = earlier().filter(|op| matches!(op.call, Call::Write { .. }) && op.may_have_happened()).count();
     let deleted = earlier().filter(|op| matches!(op.call, Call::Delete(_)) && op.answer().is_some()).count();
-    found
-        .invalid(
-            "store-full",
-            format!(
-                "A full store rejected {}, first at {} at {}, when at most {} of {} were live.",
-                count(ops.iter().filter(is_full).count(), "operation"),
-                view.node(first.node),
-                view.time(first.completed_us),
-                written.saturating_sub(deleted),
-                count(written, "key")
-            ),
-        )
-        .evidence = Evidence::default().ops([first.index]);
+
+    let symptom = format!(
+        "A full store rejected {}, first at {} at {}, when at most {} of {} were live.",
+        count(ops.iter().filter(is_full).count(), "operation"),
+        view.node(first.node),
+        view.time(first.completed_us),
+        written.saturating_sub(deleted),
+        count(written, "key")
+    );
+    let failure = found.invalid("store-full", symptom);
+    failure.evidence = Evidence::default().ops([first.index]);
     found
 }

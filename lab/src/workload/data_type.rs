@@ -127,9 +127,50 @@ pub(crate) trait Calls: fmt::Debug {
     fn inspection(&self) -> Vec<Call>;
 }
 
-/// Picks one of `count` keys as Maelstrom does: each is twice as likely as the one before it.
-pub(super) fn exponential_index(count: usize, rng: &mut XorShiftRng) -> usize {
-    count - 1 - rng.random::<u64>().trailing_zeros() as usize % count
+/// The keys in use by transactions or logs, as in Maelstrom.
+#[derive(Debug)]
+pub(super) struct KeyPool {
+    slots: Vec<Slot>,
+    /// The lowest key that was never in use.
+    pub(super) next_key: u64,
+}
+
+/// A key in use, and the last value that was written to it. Values count from 1.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Slot {
+    pub(super) key: u64,
+    pub(super) value: i64,
+}
+
+impl KeyPool {
+    /// The number of writes to a key before a new key replaces it.
+    const WRITES_PER_KEY: i64 = 16;
+
+    pub(super) fn new(keys: u64) -> Self {
+        Self { slots: (0..keys).map(|key| Slot { key, value: 0 }).collect(), next_key: keys }
+    }
+
+    /// Picks the index of a slot. Each is twice as likely as the one before it.
+    pub(super) fn pick(&self, rng: &mut XorShiftRng) -> usize {
+        let count = self.slots.len();
+        count - 1 - rng.random::<u64>().trailing_zeros() as usize % count
+    }
+
+    pub(super) fn key(&self, slot: usize) -> u64 {
+        self.slots[slot].key
+    }
+
+    /// Returns the key of a slot with its next value.
+    pub(super) fn write(&mut self, slot: usize) -> Slot {
+        self.slots[slot].value += 1;
+        let written = self.slots[slot];
+
+        if written.value == Self::WRITES_PER_KEY {
+            self.slots[slot] = Slot { key: self.next_key, value: 0 };
+            self.next_key += 1;
+        }
+        written
+    }
 }
 
 /// An operation that took effect.

@@ -1,4 +1,6 @@
 //! `echo`: clients send a string and expect it back.
+//!
+//! The checker requires that every echo equals its request. Maelstrom checks this too.
 
 use rand_xorshift::XorShiftRng;
 use rumormill_core::Workload;
@@ -88,33 +90,24 @@ impl Calls for Texts {
 
 /// Checks that every echo equals the value that was sent.
 fn check(view: &View<'_>) -> Found {
+    let mut wrong = Vec::new();
+    for op in &view.history.ops {
+        let (Call::Echo(sent), Some(answer)) = (&op.call, op.answer()) else { continue };
+        let back = match answer {
+            Answer::Echo(back) if back == sent => continue,
+            Answer::Echo(back) => format!("{back:?}"),
+            _ => "something else".to_owned(),
+        };
+        let text =
+            format!("{} got {sent:?} and sent back {back} at {}", view.node(op.node), view.time(op.completed_us));
+        wrong.push(Example::of(text, [op.index]));
+    }
+
     let mut found = Found::default();
-    let wrong: Vec<Example> = view
-        .history
-        .ops
-        .iter()
-        .filter_map(|op| match (&op.call, op.answer()) {
-            (Call::Echo(_), Some(Answer::Echo(back))) if op.call == Call::Echo(back.clone()) => None,
-            (Call::Echo(sent), Some(answer)) => {
-                let back =
-                    if let Answer::Echo(back) = answer { format!("{back:?}") } else { "something else".to_owned() };
-                Some(Example::of(
-                    format!(
-                        "{} got {sent:?} and sent back {back} at {}",
-                        view.node(op.node),
-                        view.time(op.completed_us)
-                    ),
-                    [op.index],
-                ))
-            }
-            (_, _) => None,
-        })
-        .collect();
     if !wrong.is_empty() {
-        found
-            .invalid("wrong-echo", format!("{} not what had been sent", were(wrong.len(), "echo")))
-            .examples(wrong)
-            .is_irreversible = true;
+        let symptom = format!("{} not what had been sent", were(wrong.len(), "echo"));
+        let failure = found.invalid("wrong-echo", symptom).examples(wrong);
+        failure.is_irreversible = true;
     }
     found
 }

@@ -1,4 +1,7 @@
 //! Keys that expire, `lease`. Each client repeatedly writes its own keys with a ttl, and reads the keys of all clients.
+//!
+//! The checker requires that no key expires early, and that none outlives its ttl for long. Maelstrom has no such
+//! workload.
 
 use std::collections::BTreeMap;
 
@@ -111,6 +114,7 @@ impl Calls for Renewals {
         if !is_write {
             return Call::KvRead(rng.random_range(0..self.keys));
         }
+
         let key = client as u64 % self.clients + self.clients * rng.random_range(0..KEYS_PER_CLIENT);
         let value = self.next;
         self.next += 1;
@@ -130,14 +134,15 @@ impl Calls for Renewals {
 
 fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
-    let writes = view.history.ops.iter().filter(|op| matches!(op.call, Call::Write { .. }) && op.may_have_happened());
     let mut by_key: BTreeMap<u64, Vec<&Op>> = BTreeMap::new();
-    for op in writes {
+    for op in view.history.ops.iter().filter(|op| op.may_have_happened()) {
         if let Call::Write { key, .. } = op.call {
             by_key.entry(key).or_default().push(op);
         }
     }
-    let (mut early, mut late) = (Vec::new(), Vec::new());
+
+    let mut early = Vec::new();
+    let mut late = Vec::new();
     let calm_us = view.calm_from_us();
     for read in &view.history.ops {
         let (&Call::KvRead(key), Some(answer)) = (&read.call, read.answer()) else { continue };
@@ -151,50 +156,54 @@ fn check(view: &View<'_>) -> Found {
             );
             Example::of(text, [read.index, op.index])
         };
+
         match answer {
             Answer::Missing => {
-                early.extend(writes.iter().find(|op| must_hold(view, op, read, writes)).map(|op| describe_read(op)));
+                if let Some(write) = writes.iter().find(|write| must_be_live(view, write, read, writes)) {
+                    early.push(describe_read(write));
+                }
             }
-            Answer::Value(value, _) => {
-                let written = |op: &&&Op| matches!(op.call, Call::Write { value: found, .. } if found == *value);
+            &Answer::Value(value, _) => {
+                let Some(write) = writes.iter().find(|op| op.call == Call::Write { key, value }) else { continue };
                 // Until the heal, a node may have been waiting for the write or for its deletion.
-                let is_late =
-                    |op: &&&Op| read.invoked_us > calm_us.max(op.completed_us) + TTL_S * SECOND + EXPIRY_GRACE_US;
-                late.extend(writes.iter().find(written).filter(is_late).map(|op| describe_read(op)));
+                let deadline_us = calm_us.max(write.completed_us) + TTL_S * SECOND + EXPIRY_GRACE_US;
+                if read.invoked_us > deadline_us {
+                    late.push(describe_read(write));
+                }
             }
             _ => {}
         }
     }
+
     if !early.is_empty() {
         let n = count(early.len(), "read");
         found.invalid("early-expiry", format!("{n} showed no value although the ttl had not elapsed")).examples(early);
     }
     if !late.is_empty() {
-        let (n, hint) = (count(late.len(), "read"), view.recovery_hint());
-        found
-            .note(
-                "late-expiry",
-                view.final_validity(),
-                format!("{n} showed a value long after its ttl had elapsed{hint}"),
-            )
-            .examples(late);
+        let n = count(late.len(), "read");
+        let symptom = format!("{n} showed a value long after its ttl had elapsed{}", view.recovery_hint());
+        found.note("late-expiry", view.final_validity(), symptom).examples(late);
     }
     found
 }
 
-/// Whether the read goes to the incarnation that acknowledged this write, within the TTL. With wrong clocks, an earlier
-/// write by another incarnation may have a later timestamp; it then wins and expires sooner.
-fn must_hold(view: &View<'_>, write: &Op, read: &Op, writes: &[&Op]) -> bool {
-    let incarnation = |op: &Op| view.uptime.incarnation(op.node, op.invoked_us, op.completed_us);
-    write.answer().is_some()
-        && write.node == read.node
-        && write.completed_us <= read.invoked_us
-        && read.completed_us < write.invoked_us + TTL_S * SECOND
-        && incarnation(write).is_some_and(|written| {
-            let is_same = |op: &&Op| op.node == write.node && incarnation(op) == Some(written);
-            let all_same = || writes.iter().take_while(|op| op.invoked_us <= read.completed_us).all(is_same);
-            incarnation(read) == Some(written) && (!view.settings.has_wrong_clocks() || all_same())
-        })
+/// Whether the read goes to the incarnation that acknowledged this write, within the TTL.
+fn must_be_live(view: &View<'_>, write: &Op, read: &Op, writes: &[&Op]) -> bool {
+    let is_within_ttl = write.completed_us <= read.invoked_us && read.completed_us < write.invoked_us + TTL_S * SECOND;
+    if write.answer().is_none() || !is_within_ttl {
+        return false;
+    }
+
+    let Some(incarnation) = view.incarnation(write) else { return false };
+    let is_same_process = |op: &Op| op.node == write.node && view.incarnation(op) == Some(incarnation);
+    if !is_same_process(read) {
+        return false;
+    }
+
+    // With wrong clocks, an earlier write by another incarnation may have a later timestamp; it then wins and expires
+    // sooner.
+    let mut earlier_writes = writes.iter().copied().take_while(|op| op.invoked_us <= read.completed_us);
+    !view.settings.has_wrong_clocks() || earlier_writes.all(is_same_process)
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! A named set with removal, `named-set`. Clients add unique values, remove some recent ones, and read the set.
+//!
+//! The checker requires that only removed elements disappear, and that no removed element returns. Maelstrom has no
+//! such workload.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,6 +76,7 @@ impl DataType for NamedSet {
         if !matches!(call, Call::Read) {
             return Ok(Answer::Done);
         }
+
         // Elements are strings, so an integer appears as its digits.
         let value = |text: String| text.parse().ok().or_else(|| settings.values.read(&text.into()));
         let texts: Option<Vec<String>> = serde_json::from_str(reply.raw("value")).ok();
@@ -84,7 +88,7 @@ impl DataType for NamedSet {
     fn checkers(&self) -> &'static [Checker] {
         const {
             &[
-                final_state::checker(differ),
+                final_state::checker(compare_final_reads),
                 Checker {
                     name: "named-set",
                     meaning: "only removed elements disappear, and no removed element returns",
@@ -140,29 +144,35 @@ impl Calls for Changes {
     }
 }
 
-/// Each member's last final read.
-fn last_lists(view: &View<'_>) -> BTreeMap<usize, (usize, BTreeSet<i64>)> {
-    let lists = view.closing().filter_map(|op| match op.answer() {
-        Some(Answer::Elements(values)) if view.uptime.is_member_at(op.node, op.completed_us) => {
-            Some((op.node, (op.index, values.to_vec().into_iter().collect())))
-        }
-        Some(_) | None => None,
-    });
-    lists.collect()
+struct FinalRead {
+    op: usize,
+    values: BTreeSet<i64>,
 }
 
-fn differ(view: &View<'_>) -> Found {
+/// Each member's last final read.
+fn final_reads(view: &View<'_>) -> BTreeMap<usize, FinalRead> {
+    let mut reads = BTreeMap::new();
+    for op in view.closing().filter(|op| view.uptime.is_member_at(op.node, op.completed_us)) {
+        if let Some(Answer::Elements(values)) = op.answer() {
+            reads.insert(op.node, FinalRead { op: op.index, values: values.to_vec().into_iter().collect() });
+        }
+    }
+    reads
+}
+
+fn compare_final_reads(view: &View<'_>) -> Found {
+    let reads = final_reads(view);
+    let all: BTreeSet<i64> = reads.values().flat_map(|read| &read.values).copied().collect();
+    let mut missing_by_node = Vec::new();
+    for (node, read) in reads.iter().filter(|(_, read)| read.values != all) {
+        let missing = examples(all.difference(&read.values).map(i64::to_string));
+        missing_by_node.push(Example::of(format!("{} was missing {missing}", view.node(*node)), [read.op]));
+    }
+
     let mut found = Found::default();
-    let lists = last_lists(view);
-    let all: BTreeSet<i64> = lists.values().flat_map(|(_, list)| list).copied().collect();
-    let missing_by_node = lists.iter().filter_map(|(node, (read, list))| {
-        let missing: Vec<String> = all.difference(list).map(i64::to_string).collect();
-        (!missing.is_empty())
-            .then(|| Example::of(format!("{} was missing {}", view.node(*node), examples(missing)), [*read]))
-    });
-    let missing_by_node: Vec<Example> = missing_by_node.collect();
     if !missing_by_node.is_empty() {
-        let (n, hint) = (count(missing_by_node.len(), "node"), view.recovery_hint());
+        let n = count(missing_by_node.len(), "node");
+        let hint = view.recovery_hint();
         let message = format!("In the end {n} missed values that others returned{hint}");
         found.note("missing-values", view.final_validity(), message).examples(missing_by_node);
     }
@@ -175,6 +185,21 @@ fn differ(view: &View<'_>) -> Found {
 struct Fate<'a> {
     added: Vec<&'a Op>,
     removed: Vec<&'a Op>,
+}
+
+impl Fate<'_> {
+    fn must_be_present(&self, view: &View<'_>) -> bool {
+        self.removed.is_empty() && self.added.iter().any(|op| is_certain(view, op))
+    }
+
+    /// A removal after which the value must be absent: its node had the value, and no add was invoked later.
+    fn final_removal(&self, view: &View<'_>, seen: &Seen, value: i64) -> Option<&Op> {
+        self.removed.iter().copied().find(|removal| {
+            is_certain(view, removal)
+                && seen.has(view, removal, value, &self.added)
+                && self.added.iter().all(|add| add.invoked_us <= removal.invoked_us)
+        })
+    }
 }
 
 /// Whether an operation definitely took effect and was not lost in a crash.
@@ -192,37 +217,33 @@ fn check(view: &View<'_>) -> Found {
             _ => {}
         }
     }
+
     let seen = Seen::new(view);
-    let (mut lost, mut back, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
-    for (node, (read, list)) in last_lists(view) {
+    let mut lost = Vec::new();
+    let mut resurrected = Vec::new();
+    let mut unknown = Vec::new();
+    for (node, read) in final_reads(view) {
         let at = view.node(node);
         for (value, fate) in &fates {
-            let is_lost = fate.removed.is_empty() && fate.added.iter().any(|op| is_certain(view, op));
-            if is_lost && !list.contains(value) {
-                lost.push(Example::of(format!("{value} at {at}"), [fate.added[0].index, read]));
+            let is_present = read.values.contains(value);
+            if !is_present && fate.must_be_present(view) {
+                lost.push(Example::of(format!("{value} at {at}"), [fate.added[0].index, read.op]));
             }
-            let saw = |op: &&&Op| {
-                is_certain(view, op)
-                    && seen.has(view, op, *value, &fate.added)
-                    && fate.added.iter().all(|added| added.invoked_us <= op.invoked_us)
-            };
-            if let Some(op) = fate.removed.iter().find(saw).filter(|_| list.contains(value)) {
-                back.push(Example::of(
-                    format!("{value} at {at}, removed by {} at {}", view.node(op.node), view.time(op.invoked_us)),
-                    [op.index, read],
-                ));
+            if is_present && let Some(op) = fate.final_removal(view, &seen, *value) {
+                let text =
+                    format!("{value} at {at}, removed by {} at {}", view.node(op.node), view.time(op.invoked_us));
+                resurrected.push(Example::of(text, [op.index, read.op]));
             }
         }
-        unknown.extend(
-            list.iter()
-                .filter(|value| !fates.contains_key(value))
-                .map(|value| Example::of(format!("{value} at {at}"), [read])),
-        );
+        for value in read.values.iter().filter(|value| !fates.contains_key(value)) {
+            unknown.push(Example::of(format!("{value} at {at}"), [read.op]));
+        }
     }
+
     let hint = view.recovery_hint();
     for (list, what) in [
         (lost, "was added and never removed, but is missing at the end"),
-        (back, "is present at the end, although a node that had seen it removed it"),
+        (resurrected, "is present at the end, although a node that had seen it removed it"),
         (unknown, "is present at the end, although it was never added"),
     ] {
         if !list.is_empty() {
@@ -241,7 +262,7 @@ impl Seen {
         let mut first = BTreeMap::new();
         for op in &view.history.ops {
             let Some(Answer::Elements(values)) = op.answer() else { continue };
-            let Some(incarnation) = view.uptime.incarnation(op.node, op.invoked_us, op.completed_us) else { continue };
+            let Some(incarnation) = view.incarnation(op) else { continue };
             values.with(|values| {
                 for value in values {
                     let at = first.entry((op.node, incarnation, *value)).or_insert(op.completed_us);
@@ -254,15 +275,14 @@ impl Seen {
 
     /// Whether the node had the value when it was asked to remove it.
     fn has(&self, view: &View<'_>, removal: &Op, value: i64, added: &[&Op]) -> bool {
-        let Some(incarnation) = view.uptime.incarnation(removal.node, removal.invoked_us, removal.completed_us) else {
-            return false;
-        };
+        let Some(incarnation) = view.incarnation(removal) else { return false };
+
         let shown = self.0.get(&(removal.node, incarnation, value)).is_some_and(|at| *at <= removal.invoked_us);
         let added_here = added.iter().any(|op| {
             matches!(op.outcome, Outcome::Ok { .. })
                 && op.node == removal.node
                 && op.completed_us <= removal.invoked_us
-                && view.uptime.incarnation(op.node, op.invoked_us, op.completed_us) == Some(incarnation)
+                && view.incarnation(op) == Some(incarnation)
         });
         shown || added_here
     }

@@ -1,4 +1,6 @@
 //! `unique-ids`: clients request ids, which must all differ.
+//!
+//! The checker requires that all ids are distinct, and either all integers or all strings. Maelstrom checks this too.
 
 use rand_xorshift::XorShiftRng;
 use rumormill_core::Workload;
@@ -86,59 +88,73 @@ impl Calls for Generates {
     }
 }
 
-/// Checks that all ids are distinct, and either all integers or all strings.
+/// An id, and the operation that returned it.
+struct Issued<'a> {
+    id: &'a Scalar,
+    op: &'a Op,
+}
+
 fn check(view: &View<'_>) -> Found {
-    let mut found = Found::default();
-    let mut ids: Vec<(&Scalar, &Op)> = Vec::new();
+    let mut ids = Vec::new();
     for op in &view.history.ops {
         if let Some(Answer::Id(id)) = op.answer() {
-            ids.push((id, op));
+            ids.push(Issued { id, op });
         }
     }
-    ids.sort_by_key(|&(id, op)| (id, op.index));
-    let mut same: Vec<_> =
-        ids.windows(2).filter(|pair| pair[0].0 == pair[1].0).map(|pair| (pair[0].0, pair[0].1, pair[1].1)).collect();
-    same.sort_by_key(|(.., second)| second.index);
-    if let Some(&(id, first, second)) = same.first() {
-        let examples = same.iter().map(|(id, first, second)| {
-            let text = format!("{} (by {} and by {})", show(id), view.place(first), view.place(second));
-            Example::of(text, [first.index, second.index])
-        });
-        let failure =
-            found.invalid("duplicate-id", format!("{} issued twice", were(same.len(), "id"))).examples(examples);
-        failure.is_irreversible = true;
-        if is_rounded(id) == Some(true) && ids.iter().all(|(id, _)| is_rounded(id) != Some(false)) {
-            failure.cause = Some(ROUNDED.to_owned());
-        } else if first.node != second.node {
-            failure.cause =
-                Some("different nodes can generate the same id. Make the node's name a part of it.".to_owned());
-        }
-    }
-    let is_object = |id: &Scalar| matches!(id, Scalar::Text(text) if text.strip_prefix(JSON).is_some_and(|json| json.starts_with('{')));
-    if let Some((id, op)) = ids.iter().find(|(id, _)| is_object(id)) {
-        found
-            .unknown(
-                "object-id",
-                format!("Maelstrom cannot sort ids that are JSON objects, such as {}. Use strings.", show(id)),
-            )
-            .evidence = Evidence::default().ops([op.index]);
-    }
-    let number = ids.iter().find(|(id, _)| matches!(id, Scalar::Int(_)));
-    let text = ids.iter().find(|(id, _)| matches!(id, Scalar::Text(text) if !text.starts_with(JSON)));
-    if let (Some((a, first)), Some((b, second))) = (number, text) {
-        let failure = found.invalid(
-            "mixed-ids",
-            format!(
-                "Ids are of two types, integers and strings: {} by {} and {} by {}.",
-                show(a),
-                view.node(first.node),
-                show(b),
-                view.node(second.node)
-            ),
-        );
-        (failure.evidence, failure.is_irreversible) = (Evidence::default().ops([first.index, second.index]), true);
-    }
+    ids.sort_by_key(|issued| (issued.id, issued.op.index));
+
+    let mut found = Found::default();
+    check_distinct(view, &ids, &mut found);
+    check_types(view, &ids, &mut found);
     found
+}
+
+/// `ids` is sorted, so equal ones are neighbours.
+fn check_distinct(view: &View<'_>, ids: &[Issued<'_>], found: &mut Found) {
+    let neighbours = ids.iter().zip(ids.iter().skip(1));
+    let mut duplicates: Vec<_> = neighbours.filter(|(first, second)| first.id == second.id).collect();
+    duplicates.sort_by_key(|(_, second)| second.op.index);
+    let Some(&(first, second)) = duplicates.first() else { return };
+
+    let examples = duplicates.iter().map(|(first, second)| {
+        let text = format!("{} (by {} and by {})", show(first.id), view.place(first.op), view.place(second.op));
+        Example::of(text, [first.op.index, second.op.index])
+    });
+    let failure =
+        found.invalid("duplicate-id", format!("{} issued twice", were(duplicates.len(), "id"))).examples(examples);
+    failure.is_irreversible = true;
+
+    let are_large_ids_rounded =
+        is_rounded(first.id) == Some(true) && ids.iter().all(|issued| is_rounded(issued.id) != Some(false));
+    if are_large_ids_rounded {
+        failure.cause = Some(ROUNDED.to_owned());
+    } else if first.op.node != second.op.node {
+        failure.cause = Some("different nodes can generate the same id. Make the node's name a part of it.".to_owned());
+    }
+}
+
+fn check_types(view: &View<'_>, ids: &[Issued<'_>], found: &mut Found) {
+    if let Some(Issued { id, op }) = ids.iter().find(|issued| is_object(issued.id)) {
+        let symptom = format!("Maelstrom cannot sort ids that are JSON objects, such as {}. Use strings.", show(id));
+        let unknown = found.unknown("object-id", symptom);
+        unknown.evidence = Evidence::default().ops([op.index]);
+    }
+
+    let integer = ids.iter().find(|issued| matches!(issued.id, Scalar::Int(_)));
+    let string = ids.iter().find(|issued| matches!(issued.id, Scalar::Text(text) if !text.starts_with(JSON)));
+    if let (Some(integer), Some(string)) = (integer, string) {
+        let describe = |issued: &Issued<'_>| format!("{} by {}", show(issued.id), view.node(issued.op.node));
+        let symptom =
+            format!("Ids are of two types, integers and strings: {} and {}.", describe(integer), describe(string));
+        let failure = found.invalid("mixed-ids", symptom);
+        failure.evidence = Evidence::default().ops([integer.op.index, string.op.index]);
+        failure.is_irreversible = true;
+    }
+}
+
+fn is_object(id: &Scalar) -> bool {
+    let Scalar::Text(text) = id else { return false };
+    text.strip_prefix(JSON).is_some_and(|json| json.starts_with('{'))
 }
 
 fn show(id: &Scalar) -> String {

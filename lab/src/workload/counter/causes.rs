@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-use crate::check::explain::{Explanation, REACTION_US};
+use crate::check::explain::REACTION_US;
 use crate::check::view::View;
 use crate::check::words::count;
-use crate::diagnostic::{Diagnostic, Event, Evidence, Maelstrom};
+use crate::diagnostic::{Diagnostic, Event, Evidence, Explanation, Maelstrom};
 use crate::history::{Call, Op};
 use crate::trace::log::{Logged, Party};
 
@@ -13,9 +13,10 @@ use crate::trace::log::{Logged, Party};
 /// makes every node's total wrong.
 pub(super) fn explain(view: &View<'_>, read: &Op, shortfall: i128, are_all_wrong: bool, failure: &mut Diagnostic) {
     let is_total = |write: &Logged, _: &Logged| !write.json()["value"].is_string();
-    let in_store = || view.lost_update(0..=view.trace.final_us, is_total).or_else(|| refused(view, shortfall));
-    if are_all_wrong && let Some(found) = in_store() {
-        (failure.evidence, failure.cause) = found;
+    let in_store =
+        || view.lost_update(0..=view.trace.final_us, is_total).or_else(|| explain_refused_cas(view, shortfall));
+    if are_all_wrong && let Some(explanation) = in_store() {
+        failure.explain(explanation);
     } else if let Some(entries) = view.trace.stale_read(view.settings, read.node, read.completed_us) {
         let [reply, write, request] = entries.map(Event::Logged);
         failure.evidence = Evidence::default().noted(reply, "stale").noted(write, "the newest value").with([request]);
@@ -25,9 +26,10 @@ pub(super) fn explain(view: &View<'_>, read: &Op, shortfall: i128, are_all_wrong
                 .to_owned(),
         );
         failure.maelstrom = Maelstrom::OftenMisses("its seq-kv is stale in the final reads only by chance");
+    } else if let Some(explanation) = explain_drops(view, read, shortfall) {
+        failure.explain(explanation);
     } else {
-        (failure.evidence, failure.cause) =
-            dropped(view, read, shortfall).unwrap_or_else(|| (last_steps(view, read), view.no_replication()));
+        failure.explain(Explanation { evidence: last_steps(view, read), cause: view.no_replication() });
     }
 }
 
@@ -38,31 +40,44 @@ fn acknowledged<'a>(view: &View<'a>) -> impl DoubleEndedIterator<Item = (&'a Op,
 }
 
 /// Finds increments that were acknowledged although their `cas` was refused.
-fn refused(view: &View<'_>, shortfall: i128) -> Option<Explanation> {
+fn explain_refused_cas(view: &View<'_>, shortfall: i128) -> Option<Explanation> {
     let changes_total = |request: &Value| request["type"] != "cas" || request["from"] != request["to"];
-    let refused: Vec<_> =
-        acknowledged(view).filter_map(|(op, delta)| Some((op, delta, view.refused_cas(op, changes_total)?))).collect();
-    let sum: i128 = refused.iter().map(|(_, delta, _)| delta).sum();
-    let (op, _, evidence) = refused.first()?;
-    let evidence = evidence.clone().noted(Event::Reply(op.index), "acknowledged anyway").ops([op.index]);
+    let mut sum = 0;
+    let mut first = None;
+    for (op, delta) in acknowledged(view) {
+        if let Some(refusal) = view.refused_cas(op, changes_total) {
+            sum += delta;
+            first.get_or_insert((op, refusal));
+        }
+    }
+
+    // A node that retries after the acknowledgement loses less than this sum.
+    let explains_shortfall = sum == shortfall || (0 < sum && sum < shortfall);
+    if !explains_shortfall {
+        return None;
+    }
+
+    let (op, refusal) = first?;
+    let evidence = refusal.noted(Event::Reply(op.index), "acknowledged anyway").ops([op.index]);
     let cause = format!(
         "{} acknowledged an increment although its `cas` was refused. Read the value again, and retry until the `cas` \
          succeeds.",
         view.node(op.node)
     );
-    // A node that retries after the acknowledgement loses less than this sum.
-    (sum == shortfall || 0 < sum && sum < shortfall).then_some((evidence, Some(cause)))
+    Some(Explanation { evidence, cause: Some(cause) })
 }
 
 /// Finds the increments whose message to the reading node was dropped. They are the cause only if they add up to what
 /// the node is missing, because the lab cannot see whether a later message repeats an increment.
-fn dropped(view: &View<'_>, read: &Op, shortfall: i128) -> Option<Explanation> {
+fn explain_drops(view: &View<'_>, read: &Op, shortfall: i128) -> Option<Explanation> {
     let drop_of = |op: &Op| {
         let link = (Party::Server(op.node), Party::Server(read.node));
         let mut dropped = view.trace.dropped(op.invoked_us..=op.completed_us + REACTION_US);
         dropped.find(|(_, entry)| (entry.from, entry.to) == link).map(|(at, _)| at)
     };
     let dropped: Vec<_> = acknowledged(view).filter_map(|(op, delta)| Some((op, delta, drop_of(op)?))).collect();
+    let sum: i128 = dropped.iter().map(|(_, delta, _)| delta).sum();
+
     let &(op, _, message) = dropped.last()?;
     let evidence = Evidence::default().with([Event::Logged(message)]).ops([op.index]);
     let cause = format!(
@@ -71,7 +86,7 @@ fn dropped(view: &View<'_>, read: &Op, shortfall: i128) -> Option<Explanation> {
         view.node(read.node),
         count(dropped.len(), "increment")
     );
-    Some((evidence, (dropped.iter().map(|(_, delta, _)| delta).sum::<i128>() == shortfall).then_some(cause)))
+    Some(Explanation { evidence, cause: (sum == shortfall).then_some(cause) })
 }
 
 /// The last increment, the last message that the reading node received, and the other nodes' final reads.

@@ -3,6 +3,7 @@
 use rumormill_core::Member;
 use rumormill_core::storage::Heap;
 
+use super::sums::SumRange;
 use crate::history::{Call, History};
 use crate::settings::Settings;
 use crate::workload::inside::{Invariants, Observation};
@@ -12,14 +13,14 @@ use crate::workload::inside::{Invariants, Observation};
 pub(crate) struct Bounded {
     /// The total of each node.
     totals: Vec<i128>,
-    /// The sum of all decrements, and that of all increments, among the first `read` operations.
-    possible: (i128, i128),
-    read: usize,
+    /// The totals that the first `ops_seen` operations allow.
+    possible: SumRange,
+    ops_seen: usize,
 }
 
 impl Bounded {
     pub(crate) fn new(nodes: usize) -> Self {
-        Self { totals: vec![0; nodes], possible: (0, 0), read: 0 }
+        Self { totals: vec![0; nodes], possible: SumRange::default(), ops_seen: 0 }
     }
 }
 
@@ -30,19 +31,23 @@ impl Invariants for Bounded {
 
     fn observe(&mut self, node: usize, member: &Member<Heap>, _: &Settings, history: &History) -> Observation {
         let total = member.store().counter.value();
-        if std::mem::replace(&mut self.totals[node], total) == total {
+        if self.totals[node] == total {
             return Observation::default();
         }
-        for op in &history.ops[self.read..] {
-            let Call::Increment(delta) = op.call else { continue };
-            let sum = if delta < 0 { &mut self.possible.0 } else { &mut self.possible.1 };
-            *sum += i128::from(delta);
+        self.totals[node] = total;
+
+        for op in &history.ops[self.ops_seen..] {
+            if let Call::Increment(delta) = op.call {
+                self.possible.include(delta.into());
+            }
         }
-        self.read = history.ops.len();
+        self.ops_seen = history.ops.len();
+
         let mut observation =
             Observation { total: Some(i64::try_from(total).unwrap_or(i64::MAX)), ..Observation::default() };
-        if total < self.possible.0 || total > self.possible.1 {
-            observation.broken.push(format!("the counter is {total}, but the possible range is {:?}", self.possible));
+        let SumRange { min, max } = self.possible;
+        if !(min..=max).contains(&total) {
+            observation.broken.push(format!("the counter is {total}, but the possible range is ({min}, {max})"));
         }
         observation
     }

@@ -79,11 +79,11 @@ impl DataType for Counter {
     }
 
     fn request(&self, call: &Call) -> &'static str {
-        match (matches!(call, Call::Increment(_)), self.has_name) {
-            (true, false) => "add",
-            (false, false) => "read",
-            (true, true) => "counter_add",
-            (false, true) => "counter_read",
+        match call {
+            Call::Increment(_) if self.has_name => "counter_add",
+            Call::Increment(_) => "add",
+            _ if self.has_name => "counter_read",
+            _ => "read",
         }
     }
 

@@ -1,27 +1,26 @@
 //! Checkers for counter reads: all nodes end with the same total, and a grow-only counter never decreases. Stale reads
 //! are counted.
+//!
+//! Maelstrom checks none of this; its rule is in `sums.rs`.
 
-use super::sums::{Invoked, increment};
+use super::sums::{SumRanges, total};
 use crate::check::final_state::disagreement;
 use crate::check::monotonic::replay;
+use crate::check::staleness::ReadCounts;
 use crate::check::view::View;
-use crate::check::{Found, final_state, monotonic, staleness};
+use crate::check::{Found, final_state, monotonic};
 use crate::diagnostic::Example;
-use crate::history::{Answer, Call, Op, Phase};
-use crate::settings::Micros;
+use crate::history::{Call, Phase};
 
 pub(super) fn final_state(view: &View<'_>) -> Found {
     let mut found = Found::default();
-    differ(view, &mut found);
+    compare_totals(view, &mut found);
     final_state::common(view, |call| matches!(call, Call::Read), &mut found);
     found
 }
 
-fn differ(view: &View<'_>, found: &mut Found) {
-    let totals = view.closing().filter_map(|op| match op.answer() {
-        Some(Answer::Total(total)) => Some((total.to_string(), op)),
-        Some(_) | None => None,
-    });
+fn compare_totals(view: &View<'_>, found: &mut Found) {
+    let totals = view.closing().filter_map(|op| Some((total(op)?.to_string(), op)));
     if let Some(who) = disagreement(view, "", totals) {
         let message = format!("In the end nodes showed different totals{}", view.recovery_hint());
         found.note("final-total", view.final_validity(), message).examples([who]);
@@ -34,10 +33,6 @@ pub(super) fn monotonic(view: &View<'_>) -> Found {
 
 /// Describes the reads that returned less than an earlier read from the same process.
 fn decreases(view: &View<'_>) -> Vec<Example> {
-    let total = |op: &Op| match op.answer() {
-        Some(Answer::Total(total)) => Some(*total),
-        Some(_) | None => None,
-    };
     let mut broken = Vec::new();
     replay(
         view,
@@ -47,8 +42,7 @@ fn decreases(view: &View<'_>) -> Vec<Example> {
             if let (Some(max), Some(now)) = (*max, total(op))
                 && now < max
             {
-                let (node, at) = (view.node(op.node), view.time(op.completed_us));
-                let text = format!("{node} showed {now} at {at} after {max}");
+                let text = format!("{} showed {now} at {} after {max}", view.node(op.node), view.time(op.completed_us));
                 monotonic::add(view, &mut broken, text, op, |earlier| total(earlier) == Some(max));
             }
         },
@@ -57,39 +51,21 @@ fn decreases(view: &View<'_>) -> Vec<Example> {
 }
 
 pub(super) fn staleness(view: &View<'_>) -> Found {
-    staleness::findings(stale(view))
-}
+    let invoked = SumRanges::of_invoked(view);
+    let acknowledged = SumRanges::of_acknowledged(view);
 
-/// Returns the number of reads and of stale reads.
-fn stale(view: &View<'_>) -> (usize, usize) {
-    let asked = Invoked::new(view);
-    // The completion of each acknowledged increment, and its delta.
-    let mut acknowledged: Vec<(Micros, i128)> = Vec::new();
-    for op in view.history.ops.iter().filter(|op| op.answer().is_some() && view.died(op).is_none()) {
-        acknowledged.extend(increment(op).map(|delta| (op.completed_us, delta)));
-    }
-    acknowledged.sort_unstable();
-    let (mut min, mut max) = (0, 0);
-    let sums: Vec<(Micros, i128, i128)> = acknowledged
-        .into_iter()
-        .map(|(at, delta)| {
-            min += delta.min(0);
-            max += delta.max(0);
-            (at, min, max)
-        })
-        .collect();
-    let (mut reads, mut stale) = (0, 0);
+    let mut counts = ReadCounts::default();
     for op in view.history.ops.iter().filter(|op| op.phase == Phase::Main) {
-        let Some(&Answer::Total(total)) = op.answer() else { continue };
-        let before = sums.partition_point(|&(at, ..)| at < op.invoked_us);
-        let (lowering, raising) = before.checked_sub(1).map_or((0, 0), |last| (sums[last].1, sums[last].2));
-        let (min, max) = asked.until(op.completed_us);
-        // A fresh total includes every acknowledged increment, and may include any other that was invoked.
-        let possible = min + raising..=max + lowering;
-        reads += 1;
-        stale += usize::from(!possible.contains(&i128::from(total)));
+        let Some(total) = total(op) else { continue };
+
+        // A fresh total includes every acknowledged increment, and may include any other that was invoked. The lowest
+        // one has all invoked negative increments, but only the acknowledged positive ones.
+        let required = acknowledged.before(op.invoked_us);
+        let possible = invoked.until(op.completed_us);
+        let fresh = possible.min + required.max..=possible.max + required.min;
+        counts.record(!fresh.contains(&i128::from(total)));
     }
-    (reads, stale)
+    counts.findings()
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 //! A final total is the sum of all acknowledged increments, optionally including each increment that has an unknown
 //! outcome or may have been lost with a killed process. A main-phase total may be anywhere between the smallest and the
 //! largest sum of the increments invoked so far, because a node may have received any subset of them.
+//!
+//! Maelstrom checks the final totals too, but also allows each rejected increment. It ignores the earlier totals.
 
 use super::causes;
 use crate::check::Found;
@@ -13,80 +15,82 @@ use crate::diagnostic::{Event, Example};
 use crate::history::{Answer, Call, Op, Outcome, Phase};
 use crate::settings::Micros;
 
+/// An acknowledged read.
+#[derive(Clone, Copy)]
+struct Read<'a> {
+    op: &'a Op,
+    total: i128,
+}
+
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
-    let totals: Vec<(&Op, i64)> = view
-        .history
-        .ops
-        .iter()
-        .filter_map(|op| match op.answer() {
-            Some(Answer::Total(total)) => Some((op, *total)),
-            Some(_) | None => None,
-        })
-        .collect();
-    ends(view, &totals, &mut found);
-    between(view, &totals, &mut found);
+    let reads = view.history.ops.iter().filter_map(|op| Some(Read { op, total: total(op)?.into() }));
+    let (main, last): (Vec<_>, Vec<_>) = reads.partition(|read| read.op.phase == Phase::Main);
+    check_final_totals(view, &last, &mut found);
+    check_main_totals(view, &main, &mut found);
     found
 }
 
-/// Checks the totals after the main phase.
-fn ends(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
-    let sums = Sums::new(view, false);
-    let last: Vec<_> = totals.iter().filter(|(op, _)| op.phase != Phase::Main).collect();
+fn check_final_totals(view: &View<'_>, reads: &[Read<'_>], found: &mut Found) {
+    let sums = Sums::new(view, Rejected::Excluded);
     if sums.acknowledged == 0 {
         found.unknown("no-acknowledgement", "No increment was acknowledged: does the node answer?".to_owned());
-    } else if last.is_empty() {
+    } else if reads.is_empty() {
         found.unknown("no-final-read", "No final read was acknowledged, so the sum is not known.".to_owned());
     }
-    let mut wrong: Vec<_> = last.iter().filter(|(_, total)| !sums.allow(i128::from(*total))).collect();
-    if !wrong.is_empty() {
-        // For Maelstrom, every error in reply to `add` is an unknown outcome.
-        let lenient = Sums::new(view, true);
-        wrong.sort_by_key(|(_, total)| lenient.allow(i128::from(*total)));
-        let (read, total) = **wrong[0];
-        let (n, sum, hint) = (count(wrong.len(), "final read"), sums.describe(), view.recovery_hint());
-        let list = examples(wrong.iter().map(|(op, total)| describe_read(view, op, *total)));
-        let failure = found.note(
-            "final-total",
-            view.final_validity(),
-            format!("{n} showed an impossible sum: {list}; {sum}{hint}."),
-        );
-        failure.symptom = format!("The final read of {} returned {total}, but {sum}{hint}.", view.node(read.node));
-        if lenient.allow(i128::from(total)) {
-            failure.lab_only().append(" The total is possible if rejected increments took effect.");
-        } else {
-            causes::explain(view, read, sums.certain - i128::from(total), wrong.len() == last.len(), failure);
-        }
-        failure
-            .evidence
-            .events
-            .insert(failure.evidence.events.len().min(1), (Event::Reply(read.index), "the final read".to_owned()));
-    }
+
+    report_impossible_totals(view, reads, &sums, found);
+
     if sums.died > 0 {
         found.remark(
             "lost-in-crash",
             format!(
                 "{} may have been lost with a killed process before any message with them had arrived; sums with and \
-             without them are allowed.",
+                 without them are allowed.",
                 count(sums.died, "acknowledged increment")
             ),
         );
     }
 }
 
-/// Checks the totals of the main phase.
-fn between(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
-    let asked = Invoked::new(view);
+fn report_impossible_totals(view: &View<'_>, reads: &[Read<'_>], sums: &Sums, found: &mut Found) {
+    let mut wrong: Vec<Read<'_>> = reads.iter().copied().filter(|read| !sums.allow(read.total)).collect();
+    if wrong.is_empty() {
+        return;
+    }
+
+    // The example is a total that Maelstrom rejects too, if there is one.
+    let sums_in_maelstrom = Sums::new(view, Rejected::Optional);
+    wrong.sort_by_key(|read| sums_in_maelstrom.allow(read.total));
+    let Read { op, total } = wrong[0];
+
+    let expected = sums.describe() + &view.recovery_hint();
+    let list = examples(wrong.iter().map(|read| describe_read(view, read)));
+    let details = format!("{} showed an impossible sum: {list}; {expected}.", count(wrong.len(), "final read"));
+    let failure = found.note("final-total", view.final_validity(), details);
+    failure.symptom = format!("The final read of {} returned {total}, but {expected}.", view.node(op.node));
+
+    if sums_in_maelstrom.allow(total) {
+        failure.lab_only().append(" The total is possible if rejected increments took effect.");
+    } else {
+        let are_all_wrong = wrong.len() == reads.len();
+        causes::explain(view, op, sums.certain - total, are_all_wrong, failure);
+    }
+    let events = &mut failure.evidence.events;
+    events.insert(events.len().min(1), (Event::Reply(op.index), "the final read".to_owned()));
+}
+
+fn check_main_totals(view: &View<'_>, reads: &[Read<'_>], found: &mut Found) {
+    let invoked = SumRanges::of_invoked(view);
     let mut wrong = Vec::new();
-    for (op, total) in totals.iter().filter(|(op, _)| op.phase == Phase::Main) {
-        let (min, max) = asked.until(op.completed_us);
-        if !(min..=max).contains(&i128::from(*total)) {
-            wrong.push(Example::of(
-                format!("{}, possible range {min} to {max}", describe_read(view, op, *total)),
-                [op.index],
-            ));
+    for read in reads {
+        let SumRange { min, max } = invoked.until(read.op.completed_us);
+        if !(min..=max).contains(&read.total) {
+            let text = format!("{}, possible range {min} to {max}", describe_read(view, read));
+            wrong.push(Example::of(text, [read.op.index]));
         }
     }
+
     if !wrong.is_empty() {
         let n = count(wrong.len(), "read");
         found
@@ -95,61 +99,109 @@ fn between(view: &View<'_>, totals: &[(&Op, i64)], found: &mut Found) {
     }
 }
 
-fn describe_read(view: &View<'_>, op: &Op, total: i64) -> String {
+fn describe_read(view: &View<'_>, Read { op, total }: &Read<'_>) -> String {
     format!("{total} by {} at {}", view.node(op.node), view.time(op.completed_us))
 }
 
+/// The result of an acknowledged read.
+pub(super) fn total(op: &Op) -> Option<i64> {
+    if let Answer::Total(total) = op.answer()? { Some(*total) } else { None }
+}
+
 /// The delta of an increment that did not fail.
-pub(crate) fn increment(op: &Op) -> Option<i128> {
+fn increment(op: &Op) -> Option<i128> {
     match op.call {
         Call::Increment(delta) if op.may_have_happened() => Some(i128::from(delta)),
         _ => None,
     }
 }
 
-/// The range of possible sums at each time, from the increments invoked by then.
-pub(crate) struct Invoked {
-    /// A time, the sum of all negative increments until then, and the sum of all positive ones.
-    sums: Vec<(Micros, i128, i128)>,
+/// The smallest and the largest sum of any subset of some increments.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SumRange {
+    /// The sum of the negative increments.
+    pub(super) min: i128,
+    /// The sum of the positive increments.
+    pub(super) max: i128,
 }
 
-impl Invoked {
-    pub(crate) fn new(view: &View<'_>) -> Self {
-        let (mut min, mut max) = (0, 0);
-        let sums = view.history.ops.iter().filter_map(|op| {
-            let delta = increment(op)?;
-            min += delta.min(0);
-            max += delta.max(0);
-            Some((op.invoked_us, min, max))
-        });
-        Self { sums: sums.collect() }
+impl SumRange {
+    pub(super) fn include(&mut self, delta: i128) {
+        self.min += delta.min(0);
+        self.max += delta.max(0);
+    }
+}
+
+/// The range of sums after each increment, in time order.
+pub(super) struct SumRanges(Vec<(Micros, SumRange)>);
+
+impl SumRanges {
+    /// Counts each increment that did not fail from its invocation.
+    pub(super) fn of_invoked(view: &View<'_>) -> Self {
+        Self::accumulate(view.history.ops.iter().filter_map(|op| Some((op.invoked_us, increment(op)?))))
     }
 
-    /// The smallest and largest total that a node can return at this time.
-    pub(crate) fn until(&self, at: Micros) -> (i128, i128) {
-        let n = self.sums.partition_point(|&(invoked_us, ..)| invoked_us <= at);
-        n.checked_sub(1).map_or((0, 0), |last| (self.sums[last].1, self.sums[last].2))
+    /// Counts each increment from its acknowledgement, unless it may have been lost with a killed process.
+    pub(super) fn of_acknowledged(view: &View<'_>) -> Self {
+        let certain = view.history.ops.iter().filter(|op| op.answer().is_some() && view.died(op).is_none());
+        let mut increments: Vec<_> = certain.filter_map(|op| Some((op.completed_us, increment(op)?))).collect();
+        increments.sort_unstable();
+        Self::accumulate(increments)
     }
+
+    fn accumulate(increments: impl IntoIterator<Item = (Micros, i128)>) -> Self {
+        let mut range = SumRange::default();
+        let mut ranges = Vec::new();
+        for (at_us, delta) in increments {
+            range.include(delta);
+            ranges.push((at_us, range));
+        }
+        Self(ranges)
+    }
+
+    /// The range of the increments up to and including this time.
+    pub(super) fn until(&self, until_us: Micros) -> SumRange {
+        let count = self.0.partition_point(|(at_us, _)| *at_us <= until_us);
+        self.0[..count].last().map(|(_, range)| *range).unwrap_or_default()
+    }
+
+    pub(super) fn before(&self, at_us: Micros) -> SumRange {
+        at_us.checked_sub(1).map(|until_us| self.until(until_us)).unwrap_or_default()
+    }
+}
+
+/// How a sum treats the increments that a node has rejected.
+#[derive(Clone, Copy, PartialEq)]
+enum Rejected {
+    Excluded,
+    /// For Maelstrom, every error in reply to `add` is an unknown outcome.
+    Optional,
 }
 
 /// The possible final sums.
 struct Sums {
+    /// The number of acknowledged increments.
     acknowledged: usize,
+    /// How many of them may have been lost with a killed process.
     died: usize,
+    /// The sum of the increments that every total must include.
     certain: i128,
     optional: Subsets,
 }
 
 impl Sums {
-    fn new(view: &View<'_>, includes_rejected: bool) -> Self {
-        let (mut acknowledged, mut died, mut certain) = (0, 0, 0);
+    fn new(view: &View<'_>, rejected: Rejected) -> Self {
+        let mut acknowledged = 0;
+        let mut died = 0;
+        let mut certain = 0;
         let mut optional = Vec::new();
         for op in &view.history.ops {
-            if let (true, Call::Increment(delta), Outcome::Fail { code: 0.., .. }) =
-                (includes_rejected, &op.call, &op.outcome)
+            if rejected == Rejected::Optional
+                && let (Call::Increment(delta), Outcome::Fail { code: 0.., .. }) = (&op.call, &op.outcome)
             {
                 optional.push(i128::from(*delta));
             }
+
             let Some(delta) = increment(op) else { continue };
             match (&op.outcome, view.died(op)) {
                 (Outcome::Ok { .. }, None) => {
@@ -176,7 +228,8 @@ impl Sums {
         if self.optional.min == self.optional.max {
             return format!("the acknowledged increments sum to {certain}");
         }
-        let (min, max) = (certain + self.optional.min, certain + self.optional.max);
+        let min = certain + self.optional.min;
+        let max = certain + self.optional.max;
         format!("the certain increments sum to {certain}; with the uncertain ones the sum is between {min} and {max}")
     }
 }
@@ -204,6 +257,7 @@ impl Subsets {
         if max - min >= Self::MAX_RANGE || words * numbers.len() > Self::MAX_WORK {
             return Self { min, max, exact: None };
         }
+
         let mut exact = vec![0; words];
         // The smallest sum includes all negative numbers. Omitting one raises the sum by its magnitude, just as
         // including a positive number does.
@@ -227,7 +281,8 @@ impl Subsets {
 
 /// `bits |= bits << by`
 fn or_shifted(bits: &mut [u64], by: usize) {
-    let (words, rest) = (by / 64, by % 64);
+    let words = by / 64;
+    let rest = by % 64;
     for place in (words..bits.len()).rev() {
         let mut word = bits[place - words] << rest;
         if rest > 0 && place > words {

@@ -1,4 +1,7 @@
-//! Useful checks that Maelstrom does not perform. None of them makes a run invalid.
+//! Checks that committed offsets are listed, that offsets follow real time across clients, and that a poll starts at
+//! the requested offset.
+//!
+//! Maelstrom checks none of this, and the findings are only warnings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,10 +19,11 @@ const LARGE_OFFSET: i64 = 100_000;
 
 pub(super) fn check(records: &Records<'_>, found: &mut Found) {
     let highest = Highest::new(records);
-    committed(records, found);
-    order(records, &highest, found);
-    polls(records, &highest, found);
-    form(records, found);
+    check_committed(records, found);
+    check_order(records, &highest, found);
+    check_poll_starts(records, found);
+    count_stale_polls(records, &highest, found);
+    check_form(records, found);
 }
 
 fn warn(what: &'static str, list: Vec<Example>, found: &mut Found) {
@@ -36,9 +40,13 @@ impl Highest {
     fn new(records: &Records<'_>) -> Self {
         let mut all: BTreeMap<u64, Vec<(Micros, i64)>> = BTreeMap::new();
         for ((key, _), sent) in &records.sent {
-            let acknowledged = sent.offset.filter(|_| sent.is_acknowledged);
-            all.entry(*key).or_default().extend(acknowledged.map(|offset| (sent.op.completed_us, offset)));
+            if sent.is_acknowledged
+                && let Some(offset) = sent.offset
+            {
+                all.entry(*key).or_default().push((sent.op.completed_us, offset));
+            }
         }
+
         for list in all.values_mut() {
             list.sort_unstable();
             let mut highest = i64::MIN;
@@ -52,50 +60,60 @@ impl Highest {
 
     fn before(&self, key: u64, at_us: Micros) -> Option<i64> {
         let list = self.0.get(&key)?;
-        Some(list[list.partition_point(|(acknowledged_us, _)| *acknowledged_us < at_us).checked_sub(1)?].1)
+        let count = list.partition_point(|(acknowledged_us, _)| *acknowledged_us < at_us);
+        list[..count].last().map(|(_, offset)| *offset)
     }
 }
 
+/// The commits of one key.
+#[derive(Default)]
+struct Commits {
+    first_acknowledged_us: Option<Micros>,
+    offsets: BTreeSet<i64>,
+}
+
 /// Checks that `list_committed_offsets` returns the committed offsets.
-fn committed(records: &Records<'_>, found: &mut Found) {
-    // For each key: when a commit was first acknowledged, and all offsets that were committed.
-    let mut commits: BTreeMap<u64, (Option<Micros>, BTreeSet<i64>)> = BTreeMap::new();
+fn check_committed(records: &Records<'_>, found: &mut Found) {
+    let mut commits: BTreeMap<u64, Commits> = BTreeMap::new();
     let ops = || records.view.history.ops.iter();
     for op in ops() {
         let Call::Commit(offsets) = &op.call else { continue };
         for (key, offset) in offsets {
             let known = commits.entry(*key).or_default();
-            known.1.insert(*offset);
-            let done = op.answer().map(|_| op.completed_us);
-            known.0 = [known.0, done].into_iter().flatten().min();
+            known.offsets.insert(*offset);
+            if op.answer().is_some() && known.first_acknowledged_us.is_none_or(|first| op.completed_us < first) {
+                known.first_acknowledged_us = Some(op.completed_us);
+            }
         }
     }
-    let (mut forgotten, mut invented) = (Vec::new(), Vec::new());
+
+    let mut forgotten = Vec::new();
+    let mut invented = Vec::new();
     for op in ops() {
         let (Call::Committed(keys), Some(Answer::Offsets(listed))) = (&op.call, op.answer()) else { continue };
         let listed: BTreeMap<u64, i64> = listed.iter().copied().collect();
         for key in keys {
             let known = commits.get(key);
+            let committed_us = known.and_then(|known| known.first_acknowledged_us);
+            let must_be_listed = committed_us.is_some_and(|at_us| at_us + COMMIT_PROPAGATION_US < op.invoked_us);
             match listed.get(key) {
-                None if known.is_some_and(|(first, _)| {
-                    first.is_some_and(|first| first + COMMIT_PROPAGATION_US < op.invoked_us)
-                }) =>
-                {
+                None if must_be_listed => {
                     forgotten.push(Example::of(format!("k{key} by {}", records.place(op)), [op.index]));
                 }
-                Some(offset) if known.is_none_or(|(_, all)| !all.contains(offset)) => {
+                Some(offset) if known.is_none_or(|known| !known.offsets.contains(offset)) => {
                     invented.push(Example::of(format!("k{key} at {offset} by {}", records.place(op)), [op.index]));
                 }
                 Some(_) | None => {}
             }
         }
     }
+
     warn("`list_committed_offsets` omitted a key that had been committed", forgotten, found);
     warn("`list_committed_offsets` showed an offset that was never committed", invented, found);
 }
 
 /// Checks that a message sent after another was acknowledged gets a higher offset, even from a different client.
-fn order(records: &Records<'_>, highest: &Highest, found: &mut Found) {
+fn check_order(records: &Records<'_>, highest: &Highest, found: &mut Found) {
     let mut back = Vec::new();
     for ((key, value), sent) in &records.sent {
         let before = highest.before(*key, sent.op.invoked_us);
@@ -109,17 +127,18 @@ fn order(records: &Records<'_>, highest: &Highest, found: &mut Found) {
     warn("A message got a lower offset than one that another client had sent before", back, found);
 }
 
-fn polls(records: &Records<'_>, highest: &Highest, found: &mut Found) {
+fn check_poll_starts(records: &Records<'_>, found: &mut Found) {
     let mut late = Vec::new();
     for poll in &records.polls {
         let (Some(from), Some((first, _))) = (poll.from, poll.list.first()) else { continue };
-        let is_left_out = |offset: &i64, values: &BTreeSet<i64>| {
-            let sent = values.iter().filter_map(|value| records.sent.get(&(poll.key, *value)));
-            offset < first
-                && sent.into_iter().any(|sent| sent.is_acknowledged && sent.op.completed_us < poll.op.invoked_us)
+        let Some((offset, values)) = records.logs.get(&poll.key).and_then(|log| log.range(from..).next()) else {
+            continue;
         };
-        let mut log = records.logs.get(&poll.key).into_iter().flat_map(|log| log.range(from..));
-        if let Some((offset, _)) = log.next().filter(|(offset, values)| is_left_out(offset, values)) {
+
+        let mut sends = values.iter().filter_map(|value| records.sent.get(&(poll.key, *value)));
+        let is_omitted =
+            offset < first && sends.any(|sent| sent.is_acknowledged && sent.op.completed_us < poll.op.invoked_us);
+        if is_omitted {
             let place = records.place(poll.op);
             late.push(Example::of(
                 format!("k{} from {from} began with {first} instead of {offset} by {place}", poll.key),
@@ -128,19 +147,21 @@ fn polls(records: &Records<'_>, highest: &Highest, found: &mut Found) {
         }
     }
     warn("A reply to `poll` did not begin with the first message from the requested offset", late, found);
-    let polls = records.view.history.ops.iter().filter_map(|op| match (&op.call, op.answer()) {
-        (Call::Poll(asked), Some(Answer::Messages(messages))) if !asked.is_empty() => Some((op, asked, messages)),
-        _ => None,
-    });
-    let (mut all, mut old) = (0, 0);
-    for (op, asked, messages) in polls {
-        all += 1;
-        old += usize::from(asked.iter().any(|(key, from)| misses_latest(op, *key, *from, messages, highest)));
+}
+
+fn count_stale_polls(records: &Records<'_>, highest: &Highest, found: &mut Found) {
+    let mut all = 0;
+    let mut stale = 0;
+    for op in &records.view.history.ops {
+        let (Call::Poll(asked), Some(Answer::Messages(messages))) = (&op.call, op.answer()) else { continue };
+        all += usize::from(!asked.is_empty());
+        stale += usize::from(asked.iter().any(|(key, from)| misses_latest(op, *key, *from, messages, highest)));
     }
-    if old > 0 {
+
+    if stale > 0 {
         found.remark(
             "stale-polls",
-            format!("{old} of {} missed a previously acknowledged message, which is allowed.", count(all, "poll")),
+            format!("{stale} of {} missed a previously acknowledged message, which is allowed.", count(all, "poll")),
         );
     }
 }
@@ -153,19 +174,20 @@ fn misses_latest(op: &Op, key: u64, from: i64, messages: &[(u64, Vec<(i64, i64)>
 }
 
 /// Warns of replies that Maelstrom's checker cannot handle.
-fn form(records: &Records<'_>, found: &mut Found) {
+fn check_form(records: &Records<'_>, found: &mut Found) {
     let empty = records.polls.iter().find(|poll| poll.list.is_empty());
     if let Some(poll) = empty {
         found.warn(
             "empty-list",
             format!(
                 "A reply to `poll` has an empty list, first for k{} by {}. Omit such keys: they can crash Maelstrom's \
-             checker or hide later skips from it.",
+                 checker or hide later skips from it.",
                 poll.key,
                 records.place(poll.op)
             ),
         );
     }
+
     let largest = records.logs.iter().filter_map(|(key, log)| Some((*log.keys().next_back()?, *key))).max();
     let messages = 10 * records.sent.len() as i64;
     if let Some((offset, key)) = largest.filter(|(offset, _)| *offset > LARGE_OFFSET.max(messages)) {

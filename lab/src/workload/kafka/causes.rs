@@ -3,8 +3,7 @@
 use serde_json::Value;
 
 use super::records::{Polled, Records};
-use crate::check::explain::Explanation;
-use crate::diagnostic::{Event, Evidence, Example};
+use crate::diagnostic::{Event, Evidence, Example, Explanation};
 use crate::history::{Answer, Call, Op};
 use crate::settings::SECOND;
 use crate::trace::log::{Logged, Party};
@@ -20,8 +19,14 @@ pub(super) fn swapped(records: &Records<'_>) -> Option<Example> {
     let mut reversed =
         pairs.clone().filter(|&(poll, a, b)| send(poll.key, b, a).is_some() && send(poll.key, a, b).is_none());
     let (poll, value, offset) = reversed.next()?;
-    let (key, place) = (poll.key, records.place(poll.op));
-    (2 * (reversed.count() + 1) > pairs.count()).then_some(Example {
+    let are_most_reversed = 2 * (reversed.count() + 1) > pairs.count();
+    if !are_most_reversed {
+        return None;
+    }
+
+    let key = poll.key;
+    let place = records.place(poll.op);
+    Some(Example {
         text: format!("k{key}={value} got offset {offset}, but was returned as [{value}, {offset}] by {place}."),
         evidence: Evidence::of_entry(key, value).ops([send(key, offset, value)?.op.index, poll.op.index]),
         cause: Some("offset and message are swapped in `poll_ok`; each pair must be [offset, message].".to_owned()),
@@ -33,34 +38,38 @@ pub(super) fn shared_offset(records: &Records<'_>, key: u64, offset: i64) -> Exp
     let sends: Vec<&Op> = records.sends(key, offset).take(2).collect();
     let replies = sends.iter().map(|send| Event::Reply(send.index));
     let evidence = Evidence::of_entry(key, offset).with(replies).ops(sends.iter().map(|send| send.index));
-    let got_it = |send: &Op| send.answer() == Some(&Answer::Offset(offset));
+
+    // Unless two acknowledgements have the offset, only polls show the conflict.
+    let got_offset = |send: &Op| send.answer() == Some(&Answer::Offset(offset));
     let (a, b) = match sends[..] {
-        [a, b] if got_it(a) && got_it(b) => (a, b),
+        [a, b] if got_offset(a) && got_offset(b) => (a, b),
         _ => {
             let values = records.logs[&key][&offset].iter().take(2);
-            return (
-                evidence.ops(values.filter_map(|value| records.poll_with(key, |pair| *pair == (offset, *value)))),
-                None,
-            );
+            let polls = values.filter_map(|value| records.poll_with(key, |pair| *pair == (offset, *value)));
+            return Explanation::without_cause(evidence.ops(polls));
         }
     };
+
     // A node stores the log itself, its last offset or its next one.
     let assigns = |write: &Logged, send| {
         is_during(write, send) && write.json()["value"].as_i64().is_none_or(|stored| stored.abs_diff(offset) <= 1)
     };
     let is_relevant = |first: &Logged, second: &Logged| {
-        assigns(first, a) && assigns(second, b) || assigns(first, b) && assigns(second, a)
+        (assigns(first, a) && assigns(second, b)) || (assigns(first, b) && assigns(second, a))
     };
     let period = a.invoked_us.min(b.invoked_us)..=a.completed_us.max(b.completed_us);
     let found = records.view.lost_update(period, is_relevant);
-    let (mut more, cause) =
+    let Explanation { evidence: mut more, mut cause } =
         found.or_else(|| refused(records, b, key)).or_else(|| refused(records, a, key)).unwrap_or_default();
+    if cause.is_none() && a.node != b.node {
+        cause = records.view.no_replication();
+    }
 
     let later = if a.completed_us > b.completed_us { a } else { b };
     if let Some(write) = last_write(records, later, key) {
         more = more.noted(Event::Logged(write.request), "last write").with([Event::Logged(write.reply)]);
     }
-    (evidence.supported_by(more), cause.or_else(|| records.view.no_replication().filter(|_| a.node != b.node)))
+    Explanation { evidence: evidence.supported_by(more), cause }
 }
 
 /// The last `write` or `cas` that a node sent to a store while it handled `send`. Concurrent requests write too, so one
@@ -83,9 +92,10 @@ pub(super) fn skipped(records: &Records<'_>, poll: &Polled<'_>, from: i64, previ
     let Some(&offset) = records.logs[&key].keys().find(|offset| **offset > from) else { return Explanation::default() };
     let send = records.sends(key, offset).next();
     let evidence = without(poll.op, key, offset, send);
-    let rejected = previous.and_then(|_| rejected_commit(records, key, offset, Some(poll.op.client)));
-    let (more, cause) = rejected.or_else(|| not_stored(records, send?, key)).unwrap_or_default();
-    (evidence.supported_by(more).with(previous.map(Event::Reply)), cause)
+
+    let rejected = if previous.is_some() { rejected_commit(records, key, offset, Some(poll.op.client)) } else { None };
+    let found = rejected.or_else(|| not_stored(records, send?, key)).unwrap_or_default();
+    Explanation { evidence: evidence.supported_by(found.evidence).with(previous.map(Event::Reply)), ..found }
 }
 
 /// Explains an acknowledged message that no poll has read.
@@ -99,9 +109,10 @@ pub(super) fn unread(records: &Records<'_>, send: &Op, key: u64, offset: i64) ->
     {
         evidence = without(poll, key, offset, Some(send));
     }
-    let (more, cause) =
+
+    let found =
         rejected_commit(records, key, offset, None).or_else(|| not_stored(records, send, key)).unwrap_or_default();
-    (evidence.supported_by(more), cause)
+    Explanation { evidence: evidence.supported_by(found.evidence), ..found }
 }
 
 /// A poll that omits an offset, and the `send` that got it.
@@ -119,9 +130,11 @@ fn rejected_commit(records: &Records<'_>, key: u64, offset: i64, client: Option<
     let (poll, commit) = polls
         .filter(|poll| poll.list.iter().any(|(polled, _)| *polled == offset))
         .find_map(|poll| Some((poll.op, poll.failed_commit.filter(|commit| !commit.may_have_happened())?)))?;
+
     let cause = "`commit_offsets` was rejected. The client then moves on, but the messages of its poll count as \
                  unread. Retry inside the node instead of returning an error.";
-    Some((Evidence::default().ops([commit.index]).with([Event::Reply(poll.index)]), Some(cause.to_owned())))
+    let evidence = Evidence::default().ops([commit.index]).with([Event::Reply(poll.index)]);
+    Some(Explanation { evidence, cause: Some(cause.to_owned()) })
 }
 
 fn not_stored(records: &Records<'_>, send: &Op, key: u64) -> Option<Explanation> {
@@ -136,7 +149,7 @@ fn names_key(request: &Value, key: u64) -> bool {
 /// Finds a `cas` of a log that was refused while a node handled `send`. It may belong to a concurrent `send`, and so
 /// proves no cause.
 fn refused(records: &Records<'_>, send: &Op, key: u64) -> Option<Explanation> {
-    Some((records.view.refused_cas(send, |request| names_key(request, key))?, None))
+    records.view.refused_cas(send, |request| names_key(request, key)).map(Explanation::without_cause)
 }
 
 /// Finds a lost update of a log that a node stored while it handled `send`. A stored number is an offset, not a log.

@@ -7,10 +7,8 @@ use rand_xorshift::XorShiftRng;
 
 use crate::history::{Answer, Call, Op, Outcome};
 use crate::settings::Settings;
-use crate::workload::data_type::{Calls, exponential_index};
+use crate::workload::data_type::{Calls, KeyPool, Slot};
 
-/// The number of messages sent to a key before a new key replaces it.
-const MESSAGES_PER_KEY: i64 = 16;
 /// One in this many operations assigns new keys to the client.
 const REASSIGN_PERIOD: u32 = 64;
 /// One in this many assignments also includes all keys with unpolled messages.
@@ -21,9 +19,7 @@ const CRASH_INTERVAL_S: f64 = 30.0;
 /// All clients, and what they know of the logs.
 #[derive(Debug)]
 pub(super) struct Readers {
-    /// The keys in use, with each one's last message. Each key is used twice as often as the one before it.
-    pool: Vec<(u64, i64)>,
-    next_key: u64,
+    pool: KeyPool,
     /// For each client: its keys, and the offset from which it polls each.
     positions: BTreeMap<usize, BTreeMap<u64, i64>>,
     /// The highest offset of each key that some client has seen.
@@ -39,8 +35,7 @@ pub(super) struct Readers {
 impl Readers {
     pub(super) fn new(settings: &Settings) -> Self {
         Self {
-            pool: (0..settings.keys).map(|key| (key, 0)).collect(),
-            next_key: settings.keys,
+            pool: KeyPool::new(settings.keys),
             positions: BTreeMap::new(),
             highest: BTreeMap::new(),
             polled: BTreeMap::new(),
@@ -50,19 +45,14 @@ impl Readers {
     }
 
     fn send(&mut self, rng: &mut XorShiftRng) -> Call {
-        let place = exponential_index(self.pool.len(), rng);
-        let (key, before) = self.pool[place];
-        let value = before + 1;
-        self.pool[place].1 = value;
-        if value == MESSAGES_PER_KEY {
-            self.pool[place] = (self.next_key, 0);
-            self.next_key += 1;
-        }
+        let slot = self.pool.pick(rng);
+        let Slot { key, value } = self.pool.write(slot);
         Call::Send { key, value }
     }
 
     fn assign_keys(&self, rng: &mut XorShiftRng) -> Call {
-        let mut keys = BTreeSet::from([self.pool[exponential_index(self.pool.len(), rng)].0]);
+        let slot = self.pool.pick(rng);
+        let mut keys = BTreeSet::from([self.pool.key(slot)]);
         if rng.random_range(0..ASSIGN_UNSEEN_PERIOD) == 0 {
             let is_unseen = |(key, highest): &(&u64, &i64)| self.polled.get(key).is_none_or(|polled| polled < highest);
             keys.extend(self.highest.iter().filter(is_unseen).map(|(key, _)| *key));
@@ -111,9 +101,14 @@ impl Calls for Readers {
             }
             return None;
         };
+
         match (&op.call, answer) {
             (Call::Send { key, .. }, Answer::Offset(offset)) => raise(&mut self.highest, *key, *offset),
-            (Call::Commit(read), _) => read.iter().for_each(|(key, offset)| raise(&mut self.polled, *key, *offset)),
+            (Call::Commit(read), _) => {
+                for (key, offset) in read {
+                    raise(&mut self.polled, *key, *offset);
+                }
+            }
             (Call::Poll(_), Answer::Messages(messages)) => {
                 let read = self.receive(op.client, messages);
                 return (!read.is_empty()).then_some(Call::Commit(read));
@@ -131,9 +126,11 @@ impl Calls for Readers {
 
     /// At the end, every client reads all keys from the start, until it has every message that was observed.
     fn last(&mut self, client: usize) -> Option<Call> {
-        if self.last.insert(client) {
+        let is_first_final_read = self.last.insert(client);
+        if is_first_final_read {
             self.positions.insert(client, self.highest.keys().map(|key| (*key, 0)).collect());
         }
+
         let positions = self.positions.get(&client)?;
         let is_behind = |(key, highest): (&u64, &i64)| positions.get(key).is_some_and(|next| next <= highest);
         self.highest.iter().any(is_behind).then(|| self.poll(client))

@@ -1,6 +1,9 @@
 //! The log of challenge 5, `kafka`. Clients send messages to keys, poll from offsets, and commit the offsets they have
 //! read.
 //!
+//! The checker requires that no message is lost, duplicated, skipped or reordered. Maelstrom checks this too, and the
+//! anomalies have its names. Only the lab requires that every node answers a final poll.
+//!
 //! | module | responsibility |
 //! |---|---|
 //! | `clients` | client requests and read positions |
@@ -25,10 +28,9 @@ use rumormill_core::Workload;
 
 use super::data_type::{Calls, DataType, Effect, Wrong};
 use super::fields::Fields;
-use crate::check::explain::Explanation;
 use crate::check::words::count;
 use crate::check::{Checker, Found, final_state};
-use crate::diagnostic::Example;
+use crate::diagnostic::{Example, Explanation};
 use crate::history::{Answer, Call};
 use crate::settings::{Settings, ValueKind};
 
@@ -137,6 +139,7 @@ fn check(view: &crate::check::view::View<'_>) -> Found {
     let mut found = Found::default();
     reads::check(&records, &mut found);
     order::check(&records, &mut found);
+
     if let Some(first) = found.diagnostics.first_mut()
         && let Some(example) = causes::swapped(&records)
     {
@@ -167,6 +170,6 @@ fn report(name: &'static str, what: &str, list: Vec<Example>, found: &mut Found)
 
 /// Adds an example to a list. Only the first is shown, so only that one is explained, which may search the whole run.
 fn add(list: &mut Vec<Example>, text: String, explain: impl FnOnce() -> Explanation) {
-    let (evidence, cause) = if list.is_empty() { explain() } else { Explanation::default() };
-    list.push(Example { text, evidence, cause });
+    let explanation = if list.is_empty() { explain() } else { Explanation::default() };
+    list.push(Example::explained(text, explanation));
 }

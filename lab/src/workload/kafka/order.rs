@@ -1,4 +1,6 @@
-//! Checks the order in which polls return messages and sends are assigned offsets.
+//! Checks that a client polls the messages of a key in order and without gaps, and that its sends get rising offsets.
+//!
+//! Maelstrom checks this too.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +11,17 @@ use crate::diagnostic::{Evidence, Example};
 use crate::history::{Call, Outcome};
 
 pub(super) fn check(records: &Records<'_>, found: &mut Found) {
-    within_replies(records, found);
-    between_replies(records, found);
-    sends(records, found);
+    check_within_replies(records, found);
+    check_between_replies(records, found);
+    check_sends(records, found);
 }
 
-fn within_replies(records: &Records<'_>, found: &mut Found) {
-    let (mut skips, mut back) = (Vec::new(), Vec::new());
+fn check_within_replies(records: &Records<'_>, found: &mut Found) {
+    let mut skips = Vec::new();
+    let mut back = Vec::new();
     for poll in &records.polls {
-        for pair in poll.list.windows(2) {
-            let (key, (from, _), (to, _)) = (poll.key, pair[0], pair[1]);
+        let key = poll.key;
+        for &[(from, _), (to, _)] in poll.list.array_windows() {
             let place = || records.place(poll.op);
             match records.step(key, from, to) {
                 1 => {}
@@ -34,6 +37,7 @@ fn within_replies(records: &Records<'_>, found: &mut Found) {
             }
         }
     }
+
     report("int-poll-skip", "a reply to `poll` omits messages between others", skips, found);
     report(
         "int-nonmonotonic-poll",
@@ -43,24 +47,43 @@ fn within_replies(records: &Records<'_>, found: &mut Found) {
     );
 }
 
+/// How far a client has read a key.
+struct Position {
+    /// The last offset that it has read.
+    offset: i64,
+    /// The poll that returned that offset.
+    op: usize,
+    /// The offset from which it polls next.
+    next: i64,
+}
+
 /// A client that polls from the offset after its last message continues where it stopped. One that polls from elsewhere
 /// has been reassigned the key.
-fn between_replies(records: &Records<'_>, found: &mut Found) {
-    let (mut skips, mut back) = (Vec::new(), Vec::new());
-    let mut last: BTreeMap<(usize, u64), ((i64, usize), i64)> = BTreeMap::new();
+fn check_between_replies(records: &Records<'_>, found: &mut Found) {
+    let mut skips = Vec::new();
+    let mut back = Vec::new();
+    let mut positions: BTreeMap<_, Position> = BTreeMap::new();
     for poll in &records.polls {
         let (Some((first, _)), Some((end, _))) = (poll.list.first(), poll.list.last()) else { continue };
         let highest = poll.list.iter().map(|(offset, _)| *offset).max().unwrap_or(*end);
-        let (reader, next) = ((poll.op.client, poll.key), highest.saturating_add(1));
-        let before = last.remove(&reader).filter(|(_, next)| poll.from == Some(*next));
+        let next = highest.saturating_add(1);
+        let key = poll.key;
+        let reader = (poll.op.client, key);
+        let before = positions.remove(&reader).filter(|position| poll.from == Some(position.next));
+
         if let Some(commit) = poll.failed_commit {
             // The client moves past the unread messages. After an unknown outcome, a new client replaces it.
-            last.extend(before.filter(|_| !commit.may_have_happened()).map(|(read, _)| (reader, (read, next))));
+            if !commit.may_have_happened()
+                && let Some(before) = before
+            {
+                positions.insert(reader, Position { next, ..before });
+            }
             continue;
         }
-        last.insert(reader, ((*end, poll.op.index), next));
-        let Some(((from, previous), _)) = before else { continue };
-        let (key, place) = (poll.key, records.place(poll.op));
+        positions.insert(reader, Position { offset: *end, op: poll.op.index, next });
+
+        let Some(Position { offset: from, op: previous, .. }) = before else { continue };
+        let place = records.place(poll.op);
         match records.step(key, from, *first) {
             1 => {}
             2.. => {
@@ -74,12 +97,14 @@ fn between_replies(records: &Records<'_>, found: &mut Found) {
             }
         }
     }
+
     report("poll-skip", "a client's poll skipped messages", skips, found);
     report("nonmonotonic-poll", "a client received messages that it had already received", back, found);
 }
 
-fn sends(records: &Records<'_>, found: &mut Found) {
+fn check_sends(records: &Records<'_>, found: &mut Found) {
     let mut back = Vec::new();
+    // By client and key: the offset and the operation of the last send.
     let mut last: BTreeMap<(usize, u64), (i64, usize)> = BTreeMap::new();
     for op in &records.view.history.ops {
         let client = op.client;
@@ -87,14 +112,11 @@ fn sends(records: &Records<'_>, found: &mut Found) {
             Call::Send { key, value } => {
                 if let Some(offset) = records.sent.get(&(*key, *value)).and_then(|sent| sent.offset) {
                     let before = last.insert((client, *key), (offset, op.index));
-                    if let Some((before, previous)) =
-                        before.filter(|(before, _)| records.step(*key, *before, offset) < 1)
+                    if let Some((before, previous)) = before
+                        && records.step(*key, before, offset) < 1
                     {
-                        let place = records.place(op);
-                        back.push(Example::of(
-                            format!("k{key}={value} got {offset} after {before} by {place}"),
-                            [op.index, previous],
-                        ));
+                        let text = format!("k{key}={value} got {offset} after {before} by {}", records.place(op));
+                        back.push(Example::of(text, [op.index, previous]));
                     }
                 }
             }
@@ -103,10 +125,12 @@ fn sends(records: &Records<'_>, found: &mut Found) {
             }
             _ => {}
         }
+
         // A new client replaces this one.
         if matches!(op.outcome, Outcome::Info { .. }) {
             last.retain(|(of, _), _| *of != client);
         }
     }
+
     report("nonmonotonic-send", "a client's later send did not get a higher offset than its earlier one", back, found);
 }

@@ -46,7 +46,10 @@ impl<'a> Records<'a> {
     pub(super) fn new(view: &'a View<'a>) -> Self {
         let mut records =
             Self { view, logs: BTreeMap::new(), ranks: BTreeMap::new(), sent: BTreeMap::new(), polls: Vec::new() };
-        view.history.ops.iter().for_each(|op| records.add(op));
+        for op in &view.history.ops {
+            records.add(op);
+        }
+
         let places =
             records.logs.iter().flat_map(|(key, log)| log.keys().enumerate().map(|(at, offset)| ((*key, *offset), at)));
         records.ranks = places.collect();
@@ -58,13 +61,19 @@ impl<'a> Records<'a> {
         match (&op.call, &op.outcome) {
             (Call::Send { key, value }, outcome) => {
                 let offset = if let Some(Answer::Offset(offset)) = op.answer() { Some(*offset) } else { None };
-                offset.into_iter().for_each(|offset| self.occupy(*key, offset, *value));
-                let (is_acknowledged, has_failed) = (offset.is_some(), matches!(outcome, Outcome::Fail { .. }));
+                if let Some(offset) = offset {
+                    self.occupy(*key, offset, *value);
+                }
+
+                let is_acknowledged = offset.is_some();
+                let has_failed = matches!(outcome, Outcome::Fail { .. });
                 self.sent.insert((*key, *value), Sent { op, offset, is_acknowledged, has_failed, polled_us: None });
             }
             (Call::Poll(asked), Outcome::Ok { answer: Answer::Messages(messages) }) => {
                 for (key, list) in messages {
-                    list.iter().for_each(|(offset, value)| self.occupy(*key, *offset, *value));
+                    for (offset, value) in list {
+                        self.occupy(*key, *offset, *value);
+                    }
                     let from = asked.iter().find(|(asked, _)| asked == key).map(|(_, offset)| *offset);
                     self.polls.push(Polled { op, key: *key, from, list, failed_commit: None });
                 }
@@ -73,7 +82,9 @@ impl<'a> Records<'a> {
             (Call::Commit(_), Outcome::Fail { code: 0.., .. } | Outcome::Info { .. }) => {
                 let mut own = self.polls.iter_mut().rev().filter(|poll| poll.op.client == op.client).peekable();
                 let latest = own.peek().map(|poll| poll.op.index);
-                own.take_while(|poll| Some(poll.op.index) == latest).for_each(|poll| poll.failed_commit = Some(op));
+                for poll in own.take_while(|poll| Some(poll.op.index) == latest) {
+                    poll.failed_commit = Some(op);
+                }
             }
             _ => {}
         }
@@ -83,6 +94,7 @@ impl<'a> Records<'a> {
         self.logs.entry(key).or_default().entry(offset).or_default().insert(value);
     }
 
+    /// Completes each sent message with what the polls show of it.
     fn find_in_polls(&mut self) {
         for poll in self.polls.iter().filter(|poll| poll.failed_commit.is_none()) {
             for (offset, value) in poll.list {

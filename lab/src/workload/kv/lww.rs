@@ -1,6 +1,8 @@
 //! Checks last-writer-wins: all nodes return the same winner, no acknowledged write or deletion is newer than the
 //! winner, and timestamps never decrease. A deletion counts as a write without a value, so a resurrected key appears as
 //! an outdated winner.
+//!
+//! Maelstrom has no such workload.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,98 +24,149 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             "No write was acknowledged: a longer time limit or a higher share of writes may help.".to_owned(),
         );
     }
-    one_winner(view, &mut found);
-    maximal(view, &mut found);
-    authentic(view, &mut found);
-    advancing(view, &mut found);
-    distinct(view, &mut found);
+
+    check_same_winner(view, &mut found);
+    check_latest_wins(view, &mut found);
+    check_timestamps_unchanged(view, &mut found);
+    check_timestamps_advance(view, &mut found);
+    check_timestamps_distinct(view, &mut found);
     found
 }
 
-/// A read's key, and the value and timestamp that it returned, if any.
-fn shown(op: &Op) -> Option<(u64, Option<(i64, u64)>)> {
-    match (&op.call, op.answer()) {
-        (&Call::KvRead(key), Some(&Answer::Value(value, stamp))) => Some((key, Some((value, stamp)))),
-        (&Call::KvRead(key), Some(Answer::Missing)) => Some((key, None)),
-        (_, _) => None,
+/// A value with the timestamp of its write.
+#[derive(Clone, Copy)]
+pub(super) struct Version {
+    value: i64,
+    pub(super) stamp: u64,
+}
+
+impl Version {
+    fn describe(self) -> String {
+        format!("{} with timestamp {}", self.value, self.stamp)
     }
 }
 
-/// The key, value and timestamp of an acknowledged write. A deletion has no value.
-fn written(op: &Op) -> Option<(u64, Option<i64>, u64)> {
-    match (&op.call, op.answer()) {
-        (&Call::Write { key, value }, Some(&Answer::Stamp(stamp))) => Some((key, Some(value), stamp)),
-        (&Call::Delete(key), Some(&Answer::Stamp(stamp))) => Some((key, None, stamp)),
-        (_, _) => None,
+/// An acknowledged read.
+#[derive(Clone, Copy)]
+pub(super) struct Read {
+    pub(super) key: u64,
+    /// `None` if the key had no value.
+    pub(super) winner: Option<Version>,
+}
+
+impl Read {
+    pub(super) fn of(op: &Op) -> Option<Self> {
+        let Call::KvRead(key) = op.call else { return None };
+        match *op.answer()? {
+            Answer::Value(value, stamp) => Some(Self { key, winner: Some(Version { value, stamp }) }),
+            Answer::Missing => Some(Self { key, winner: None }),
+            _ => None,
+        }
+    }
+
+    fn describe(self) -> String {
+        self.winner.map_or("no value".to_owned(), Version::describe)
     }
 }
 
-fn name((value, stamp): (i64, u64)) -> String {
-    format!("{value} with timestamp {stamp}")
+/// An acknowledged write or deletion.
+#[derive(Clone, Copy)]
+pub(super) struct Write<'a> {
+    pub(super) op: &'a Op,
+    pub(super) key: u64,
+    /// `None` for a deletion.
+    value: Option<i64>,
+    pub(super) stamp: u64,
 }
 
-/// Describes an acknowledged write or deletion.
-fn describe_write(value: Option<i64>, stamp: u64) -> String {
-    value.map_or_else(|| format!("a deletion with timestamp {stamp}"), |value| name((value, stamp)))
+impl<'a> Write<'a> {
+    pub(super) fn of(op: &'a Op) -> Option<Self> {
+        let Answer::Stamp(stamp) = *op.answer()? else { return None };
+        match op.call {
+            Call::Write { key, value } => Some(Self { op, key, value: Some(value), stamp }),
+            Call::Delete(key) => Some(Self { op, key, value: None, stamp }),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_deletion(self) -> bool {
+        self.value.is_none()
+    }
+
+    /// At equal timestamps a deletion wins over a write.
+    fn supersedes(self, other: Self) -> bool {
+        self.stamp > other.stamp || (self.stamp == other.stamp && self.is_deletion())
+    }
+
+    fn describe(self) -> String {
+        match self.value {
+            Some(value) => Version { value, stamp: self.stamp }.describe(),
+            None => format!("a deletion with timestamp {}", self.stamp),
+        }
+    }
 }
 
 /// Checks that all nodes end with the same value and timestamp for each key.
-fn one_winner(view: &View<'_>, found: &mut Found) {
+fn check_same_winner(view: &View<'_>, found: &mut Found) {
     let mut keys: BTreeMap<u64, Vec<(String, &Op)>> = BTreeMap::new();
     for op in view.closing() {
-        if let Some((key, winner)) = shown(op) {
-            keys.entry(key).or_default().push((winner.map_or("no value".to_owned(), name), op));
+        if let Some(read) = Read::of(op) {
+            keys.entry(read.key).or_default().push((read.describe(), op));
         }
     }
-    let (differ, n, hint) = differing(view, keys, |op, key| written(op).is_some_and(|(written, ..)| written == key));
+
+    let differ = differing(view, keys, |op, key| Write::of(op).is_some_and(|write| write.key == key));
     if !differ.is_empty() {
-        let message = format!("In the end nodes had different winners for {n}{hint}");
+        let keys = count(differ.len(), "key");
+        let message = format!("In the end nodes had different winners for {keys}{}", view.recovery_hint());
         found.note("different-winners", view.final_validity(), message).examples(differ);
     }
 }
 
 /// Checks that no acknowledged write of a key is newer than the final winner. Keys whose latest write was lost with its
 /// process are skipped, because that write may already have superseded all copies of the others.
-fn maximal(view: &View<'_>, found: &mut Found) {
-    let mut latest: BTreeMap<u64, (u64, &Op)> = BTreeMap::new();
-    for op in &view.history.ops {
-        // At equal timestamps a deletion wins over a write.
-        let is_later = |last: u64, stamp| last < stamp || (last == stamp && matches!(op.call, Call::Delete(_)));
-        if let Some((key, _, stamp)) = written(op)
-            && latest.get(&key).is_none_or(|&(last, _)| is_later(last, stamp))
-        {
-            latest.insert(key, (stamp, op));
+fn check_latest_wins(view: &View<'_>, found: &mut Found) {
+    let mut latest = BTreeMap::new();
+    for write in view.history.ops.iter().filter_map(Write::of) {
+        if latest.get(&write.key).is_none_or(|earlier| write.supersedes(*earlier)) {
+            latest.insert(write.key, write);
         }
     }
-    latest.retain(|_, (_, op)| view.died(op).is_none());
-    let [mut lost, mut known_limit] = [BTreeMap::new(), BTreeMap::new()];
+    latest.retain(|_, write| view.died(write.op).is_none());
+
+    let mut lost = BTreeMap::new();
+    let mut known_limit = BTreeMap::new();
     for op in view.closing() {
-        let Some((key, winner)) = shown(op) else { continue };
-        let Some(&(stamp, write)) = latest.get(&key) else { continue };
-        let value = written(write).and_then(|(_, value, _)| value);
-        let is_missing = || value.is_some() && !may_be_deleted(view, key, write);
-        let is_older = |(value, winner): (i64, u64)| winner < stamp && !follows(view, key, value, write);
-        if winner.map_or_else(is_missing, is_older) {
-            let shows = winner.map_or("no value".to_owned(), name);
-            let text = format!(
-                "{} shows {shows} for k{key}, and {} acknowledged {} at {}",
-                view.node(op.node),
-                view.node(write.node),
-                describe_write(value, stamp),
-                view.time(write.completed_us)
-            );
-            let keys = if value.is_none() && missed_a_member(view, write) { &mut known_limit } else { &mut lost };
-            keys.entry(key).or_insert(Example::of(text, [write.index, op.index]));
+        let Some(read @ Read { key, winner }) = Read::of(op) else { continue };
+        let Some(&write) = latest.get(&key) else { continue };
+        let is_outdated = match winner {
+            None => !write.is_deletion() && !may_be_deleted(view, key, write.op),
+            Some(winner) => winner.stamp < write.stamp && !follows_deletion(view, key, winner.value, write.op),
+        };
+        if !is_outdated {
+            continue;
         }
+
+        let text = format!(
+            "{} shows {} for k{key}, and {} acknowledged {} at {}",
+            view.node(op.node),
+            read.describe(),
+            view.node(write.op.node),
+            write.describe(),
+            view.time(write.op.completed_us)
+        );
+        let keys = if write.is_deletion() && missed_a_member(view, write.op) { &mut known_limit } else { &mut lost };
+        keys.entry(key).or_insert(Example::of(text, [write.op.index, op.index]));
     }
+
     let cause = "a documented limit: the deleting node had started without its state, and purged the tombstone before it \
                  knew all members. Replace one member at a time.";
     for (rule, keys, cause) in [("outdated-winner", lost, None), (DELETED_DURING_TURNOVER, known_limit, Some(cause))] {
         if !keys.is_empty() {
-            let (n, hint) = (count(keys.len(), "key"), view.recovery_hint());
-            let message = format!("The latest write did not win for {n}{hint}");
-            found.note(rule, view.final_validity(), message).examples(keys.into_values()).cause =
-                cause.map(str::to_owned);
+            let message =
+                format!("The latest write did not win for {}{}", count(keys.len(), "key"), view.recovery_hint());
+            let failure = found.note(rule, view.final_validity(), message).examples(keys.into_values());
+            failure.cause = cause.map(str::to_owned);
         }
     }
 }
@@ -127,7 +180,7 @@ fn missed_a_member(view: &View<'_>, op: &Op) -> bool {
 
 /// Whether the value was written after the deletion by a node whose clock may be behind. The tombstone may have been
 /// purged by then, so the write survives, as its client expects.
-fn follows(view: &View<'_>, key: u64, value: i64, deletion: &Op) -> bool {
+fn follows_deletion(view: &View<'_>, key: u64, value: i64, deletion: &Op) -> bool {
     let mut ops = view.history.ops.iter().filter(|op| op.invoked_us >= deletion.completed_us);
     let is_deleted = matches!(deletion.call, Call::Delete(_)) && view.settings.has_wrong_clocks();
     is_deleted && ops.any(|op| op.call == Call::Write { key, value })
@@ -140,34 +193,40 @@ fn may_be_deleted(view: &View<'_>, key: u64, write: &Op) -> bool {
 }
 
 /// Checks that every read returns a value with the timestamp of its write.
-fn authentic(view: &View<'_>, found: &mut Found) {
+fn check_timestamps_unchanged(view: &View<'_>, found: &mut Found) {
     let mut stamps: BTreeMap<(u64, i64), Vec<u64>> = BTreeMap::new();
     // A write with an unknown outcome can account for one more timestamp.
     let mut unknown: BTreeMap<(u64, i64), usize> = BTreeMap::new();
     for op in &view.history.ops {
-        if let Some((key, Some(value), stamp)) = written(op) {
+        if let Some(Write { key, value: Some(value), stamp, .. }) = Write::of(op) {
             stamps.entry((key, value)).or_default().push(stamp);
-        } else if let (&Call::Write { key, value }, true) = (&op.call, op.may_have_happened()) {
+        } else if let Call::Write { key, value } = op.call
+            && op.may_have_happened()
+        {
             *unknown.entry((key, value)).or_default() += 1;
         }
     }
+
     let mut wrong = Vec::new();
     for op in &view.history.ops {
-        let Some((key, Some((value, stamp)))) = shown(op) else { continue };
+        let Some(Read { key, winner: Some(version @ Version { value, stamp }) }) = Read::of(op) else { continue };
         let known = stamps.entry((key, value)).or_default();
         if known.contains(&stamp) {
             continue;
         }
+
         if let Some(left) = unknown.get_mut(&(key, value)).filter(|left| **left > 0) {
             *left -= 1;
             known.push(stamp);
         } else if let Some(first) = known.first() {
-            let (node, at) = (view.node(op.node), view.time(op.completed_us));
+            let node = view.node(op.node);
+            let at = view.time(op.completed_us);
             let text =
-                format!("{node} shows k{key}={} at {at}, elsewhere it has timestamp {first}", name((value, stamp)));
+                format!("{node} shows k{key}={} at {at}, elsewhere it has timestamp {first}", version.describe());
             wrong.push(Example::of(text, [op.index]));
         }
     }
+
     if !wrong.is_empty() {
         let n = count(wrong.len(), "read");
         found
@@ -179,54 +238,52 @@ fn authentic(view: &View<'_>, found: &mut Found) {
 /// Checks that a write's timestamp exceeds every timestamp that its process returned before the write was invoked. If
 /// clocks are over a minute apart, this holds only per key, and only for keys that are never deleted, because a
 /// node purges its tombstones.
-fn advancing(view: &View<'_>, found: &mut Found) {
-    let stamp = |op: &Op| {
-        let read = shown(op).and_then(|(_, winner)| winner).map(|(_, stamp)| stamp);
-        read.max(written(op).map(|(.., stamp)| stamp))
+fn check_timestamps_advance(view: &View<'_>, found: &mut Found) {
+    let stamp = |op: &Op| Write::of(op).map(|write| write.stamp).or_else(|| Some(Read::of(op)?.winner?.stamp));
+    let deleted_key = |op: &Op| if let Call::Delete(key) = op.call { Some(key) } else { None };
+    let deleted: BTreeSet<u64> = view.history.ops.iter().filter_map(deleted_key).collect();
+
+    // Timestamps are compared within a group: one for each key, or else one for all.
+    let is_per_key = view.trace.has_far_clocks(view.settings);
+    let group = |op: &Op| match op.call {
+        _ if !is_per_key => Some(0),
+        Call::Write { key, .. } | Call::KvRead(key) if !deleted.contains(&key) => Some(key),
+        _ => None,
     };
-    let is_far = view.trace.has_far_clocks(view.settings);
-    let deleted = |op: &Op| if let Call::Delete(key) = op.call { Some(key) } else { None };
-    let deleted: BTreeSet<u64> = view.history.ops.iter().filter_map(deleted).filter(|_| is_far).collect();
-    let key = |op: &Op| written(op).map(|(key, ..)| key).or(shown(op).map(|(key, _)| key));
+
     let mut wrong = Vec::new();
     replay(
         view,
-        |op| {
-            let key = stamp(op).and(key(op)).filter(|key| !deleted.contains(key))?;
-            Some(Some(key).filter(|_| is_far))
-        },
+        group,
         |latest: &mut Option<u64>, op| *latest = (*latest).max(stamp(op)),
         |latest, op| {
-            if let (Some((key, value, stamp)), Some(latest)) = (written(op), *latest)
-                && stamp <= latest
+            if let (Some(write), Some(latest)) = (Write::of(op), *latest)
+                && write.stamp <= latest
             {
-                let (node, at) = (view.node(op.node), view.time(op.completed_us));
-                let text =
-                    format!("{node} wrote k{key}={} at {at} after timestamp {latest}", describe_write(value, stamp));
+                let node = view.node(op.node);
+                let at = view.time(op.completed_us);
+                let text = format!("{node} wrote k{}={} at {at} after timestamp {latest}", write.key, write.describe());
                 wrong.push(Example::of(text, [op.index]));
             }
         },
     );
+
     if !wrong.is_empty() {
         let n = count(wrong.len(), "write");
-        found
-            .invalid(
-                "old-timestamp",
-                format!("{n} got a timestamp no later than one that the same process had returned before"),
-            )
-            .examples(wrong);
+        let symptom = format!("{n} got a timestamp no later than one that the same process had returned before");
+        found.invalid("old-timestamp", symptom).examples(wrong);
     }
 }
 
 /// Checks that no process gives two writes the same timestamp, even if they overlap.
-fn distinct(view: &View<'_>, found: &mut Found) {
+fn check_timestamps_distinct(view: &View<'_>, found: &mut Found) {
     let mut given: BTreeMap<(usize, usize, u64), Vec<&Op>> = BTreeMap::new();
-    for op in &view.history.ops {
-        let Some((.., stamp)) = written(op) else { continue };
-        let Some(incarnation) = view.uptime.incarnation(op.node, op.invoked_us, op.completed_us) else { continue };
+    for Write { op, stamp, .. } in view.history.ops.iter().filter_map(Write::of) {
+        let Some(incarnation) = view.incarnation(op) else { continue };
         given.entry((op.node, incarnation, stamp)).or_default().push(op);
     }
-    // `advancing` covers writes that do not overlap.
+
+    // `check_timestamps_advance` covers writes that do not overlap.
     let overlap = |ops: &[&Op]| ops.windows(2).any(|pair| pair[1].invoked_us <= pair[0].completed_us);
     let twice = given.into_iter().filter(|(_, ops)| overlap(ops));
     let twice: Vec<Example> = twice

@@ -4,11 +4,6 @@
 mod lww;
 mod reads;
 
-pub(super) use reads::{final_state, phantom};
-
-pub(super) const LWW: Checker =
-    Checker { name: "lww", meaning: "the latest write wins at every node", run: lww::check };
-
 use rand::RngExt as _;
 use rand_xorshift::XorShiftRng;
 use rumormill_core::storage::Heap;
@@ -22,6 +17,11 @@ use super::inside::{self, Invariants, Observation};
 use crate::check::{Checker, final_state, monotonic, phantom, staleness};
 use crate::history::{Answer, Call, History};
 use crate::settings::{Settings, ValueKind};
+
+pub(super) use reads::{final_state, phantom};
+
+pub(super) const LWW: Checker =
+    Checker { name: "lww", meaning: "the latest write wins at every node", run: lww::check };
 
 /// The error code for a key without a value.
 const NO_SUCH_KEY: i64 = 20;
@@ -59,10 +59,11 @@ impl DataType for Kv {
     }
 
     fn fields(&self, call: &Call, values: ValueKind) -> String {
-        if let Call::Write { key, value } = call {
-            return format!(r#","key":"k{key}","value":{}"#, values.json(*value));
+        match call {
+            Call::Write { key, value } => format!(r#","key":"k{key}","value":{}"#, values.json(*value)),
+            Call::KvRead(key) | Call::Delete(key) => format!(r#","key":"k{key}""#),
+            _ => String::new(),
         }
-        if let Call::KvRead(key) | Call::Delete(key) = call { format!(r#","key":"k{key}""#) } else { String::new() }
     }
 
     fn keys(&self, call: &Call) -> &'static [&'static str] {
@@ -75,6 +76,7 @@ impl DataType for Kv {
         if reply.text("key").is_none_or(|found| found != format!("k{key}")) {
             return Err(Wrong { key: "key", wanted: "the requested key" });
         }
+
         let found = serde_json::from_str(reply.raw("value")).ok().and_then(|value| settings.values.read(&value));
         let value = found.ok_or(Wrong { key: "value", wanted: "a value that the lab writes" })?;
         Ok(Answer::Value(value, stamp()?))
@@ -145,6 +147,7 @@ fn micros(text: &str) -> Option<u64> {
         let seconds: f64 = text.parse().ok()?;
         return (seconds >= 0.0).then_some((seconds * 1e6).round() as u64);
     }
+
     let whole: u64 = whole.parse().ok()?;
     let part: u64 = format!("{part:0<6}").parse().ok()?;
     whole.checked_mul(1_000_000)?.checked_add(part)
@@ -167,6 +170,7 @@ impl Calls for Writes {
         if self.delete_share > 0.0 && rng.random_bool(self.delete_share) {
             return Call::Delete(key);
         }
+
         let value = self.next;
         self.next += 1;
         Call::Write { key, value }

@@ -2,12 +2,16 @@
 //! reads are counted.
 //!
 //! [`super::lww`] determines the winner of each key, so the final check here only compares the nodes' memory.
+//!
+//! Maelstrom has no such workload.
 
 use std::collections::BTreeMap;
 
+use super::lww::{Read, Write};
 use crate::check::monotonic::replay;
+use crate::check::staleness::ReadCounts;
 use crate::check::view::View;
-use crate::check::{Found, final_state, monotonic, phantom, staleness};
+use crate::check::{Found, final_state, monotonic, phantom};
 use crate::diagnostic::Example;
 use crate::history::{Answer, Call, Op, Phase};
 use crate::settings::Micros;
@@ -37,12 +41,10 @@ pub(super) fn monotonic(view: &View<'_>) -> Found {
 /// Describes the reads that returned an older timestamp than an earlier read from the same process.
 fn regressions(view: &View<'_>) -> Vec<Example> {
     // A missing value counts as older than every timestamp, unless the key may have been deleted.
-    let stamp = |op: &Op| match op.answer() {
-        Some(Answer::Value(_, stamp)) => Some(*stamp),
-        Some(_) | None => None,
-    };
+    let stamp = |op: &Op| Some(Read::of(op)?.winner?.stamp);
     let deletions = deletions(view);
     let deletions_of = |key: u64| deletions.get(&key).into_iter().flatten();
+
     // A missing value is attributed to one of the deletions invoked by then, and nothing older may appear afterwards. A
     // deletion with an unknown outcome may have had any timestamp.
     let seen = |latest: Option<u64>, op: &Op| match (stamp(op), latest, &op.call) {
@@ -52,6 +54,7 @@ fn regressions(view: &View<'_>) -> Vec<Example> {
         }
         (shown, _, _) => shown,
     };
+
     // If a clock is behind, a write after a deletion may be older than the deleted value.
     let may_be_behind = |op: &Op, latest: Option<u64>| match op.call {
         Call::KvRead(key) if view.settings.has_wrong_clocks() => {
@@ -59,6 +62,7 @@ fn regressions(view: &View<'_>) -> Vec<Example> {
         }
         _ => false,
     };
+
     let mut broken = Vec::new();
     replay(
         view,
@@ -69,7 +73,8 @@ fn regressions(view: &View<'_>) -> Vec<Example> {
         |latest: &mut Option<u64>, op| *latest = (*latest).max(seen(*latest, op)),
         |latest, op| {
             if seen(*latest, op) < *latest && !may_be_behind(op, *latest) {
-                let (node, at) = (view.node(op.node), view.time(op.completed_us));
+                let node = view.node(op.node);
+                let at = view.time(op.completed_us);
                 let now = stamp(op).map_or("no value".to_owned(), |stamp| format!("timestamp {stamp}"));
                 let key = if let Call::KvRead(key) = op.call { key } else { 0 };
                 let text = format!("{node} showed {now} for k{key} at {at} after timestamp {}", latest.unwrap_or(0));
@@ -101,41 +106,27 @@ fn deletions(view: &View<'_>) -> BTreeMap<u64, Vec<Deletion>> {
 }
 
 pub(super) fn staleness(view: &View<'_>) -> Found {
-    staleness::findings(stale(view))
-}
+    let surviving = view.history.ops.iter().filter(|op| view.died(op).is_none());
+    let mut writes: Vec<Write<'_>> = surviving.filter_map(Write::of).collect();
+    writes.sort_unstable_by_key(|write| write.op.completed_us);
+    let mut acknowledged = writes.into_iter().peekable();
 
-/// Returns the number of reads and of stale reads.
-fn stale(view: &View<'_>) -> (usize, usize) {
-    let mut writes: Vec<(Micros, u64, u64, bool)> = Vec::new();
-    for op in view.history.ops.iter().filter(|op| view.died(op).is_none()) {
-        if let (&(Call::Write { key, .. } | Call::Delete(key)), Some(&Answer::Stamp(stamp))) = (&op.call, op.answer()) {
-            writes.push((op.completed_us, key, stamp, matches!(op.call, Call::Write { .. })));
+    let mut latest_by_key = BTreeMap::new();
+    let mut counts = ReadCounts::default();
+    for op in view.history.ops.iter().filter(|op| op.phase == Phase::Main) {
+        let Some(read) = Read::of(op) else { continue };
+        while let Some(write) = acknowledged.next_if(|write| write.op.completed_us < op.invoked_us) {
+            let latest = latest_by_key.entry(write.key).or_insert(write);
+            *latest = std::cmp::max_by_key(*latest, write, |write| (write.stamp, !write.is_deletion()));
         }
-    }
-    writes.sort_unstable();
-    let mut done = writes.into_iter().peekable();
-    let mut latest: BTreeMap<u64, (u64, bool)> = BTreeMap::new();
-    let (mut reads, mut stale) = (0, 0);
-    for (op, key, stamp) in view.history.ops.iter().filter(|op| op.phase == Phase::Main).filter_map(stamp_read) {
-        while let Some((_, key, stamp, writes)) = done.next_if(|&(at, ..)| at < op.invoked_us) {
-            let entry = latest.entry(key).or_insert((stamp, writes));
-            *entry = (stamp, writes).max(*entry);
-        }
-        reads += 1;
-        // After a deletion, a missing value is up to date.
-        let is_stale = |(latest, writes): &(u64, bool)| stamp.map_or(*writes, |stamp| stamp < *latest);
-        stale += usize::from(latest.get(&key).is_some_and(is_stale));
-    }
-    (reads, stale)
-}
 
-/// An acknowledged read with its key, and the timestamp if the key had a value.
-fn stamp_read(op: &Op) -> Option<(&Op, u64, Option<u64>)> {
-    match (&op.call, op.answer()) {
-        (&Call::KvRead(key), Some(&Answer::Value(_, stamp))) => Some((op, key, Some(stamp))),
-        (&Call::KvRead(key), Some(Answer::Missing)) => Some((op, key, None)),
-        (_, _) => None,
+        let is_stale = latest_by_key.get(&read.key).is_some_and(|latest| match read.winner {
+            Some(winner) => winner.stamp < latest.stamp,
+            None => !latest.is_deletion(),
+        });
+        counts.record(is_stale);
     }
+    counts.findings()
 }
 
 #[cfg(test)]

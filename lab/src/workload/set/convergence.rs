@@ -1,6 +1,9 @@
 //! Checks that every acknowledged value reaches every running node, and measures how long each value takes.
 //!
 //! A node has a value if its last final read returns it. If the node was not read, observed arrivals count instead.
+//!
+//! Maelstrom has this rule in set-full, but notices a missing value only in the read that happens to be invoked last.
+//! This checker applies it to the final read of every node, and its failure fails a challenge.
 
 use std::collections::BTreeMap;
 
@@ -20,66 +23,115 @@ use crate::trace::{FaultChange, FaultEvent, NEVER};
 /// The number of slowest values listed.
 const SLOWEST: usize = 10;
 
-pub(crate) fn check(view: &View<'_>) -> Found {
-    let (nodes, sets) = (view.settings.seats(), sets(view));
-    let last_reads = sets.last_reads(nodes, |read| read.phase != Phase::Main);
-    let up: Vec<usize> = (0..nodes).filter(|&node| view.uptime.alive_at_end(node)).collect();
-    let mut missing_by_node: BTreeMap<usize, Vec<i64>> = BTreeMap::new();
-    let mut unseen: BTreeMap<usize, Vec<i64>> = BTreeMap::new();
-    let mut latencies = Vec::new();
-    let mut slowest = Vec::new();
-    let has_changed = view.settings.members_change();
-    for (number, element, acknowledged_us) in wanted(view) {
-        let arrivals = arrivals(view, element);
-        let mut missing = None;
-        let mut last: (Micros, usize) = (0, element.node);
-        for &node in &up {
-            let mut at = arrivals.get(node).copied().unwrap_or(NEVER);
-            match last_reads[node] {
-                Some(read) if !sets.shows(read, number) => {
-                    missing_by_node.entry(node).or_default().push(element.value);
-                    missing.get_or_insert(node);
-                }
-                Some(read) => at = at.min(sets.reads[read].completed_us),
-                None if at == NEVER => {
-                    unseen.entry(node).or_default().push(element.value);
-                    missing.get_or_insert(node);
-                }
-                None => {}
-            }
-            // A node that joined later does not count towards the latency.
-            if view.uptime.is_member_at(node, acknowledged_us) {
-                last = last.max((at, node));
-            }
-        }
-        // A node that has since left counts if it received the value.
-        let former = |node: &usize| !up.contains(node) && view.uptime.is_member_at(*node, acknowledged_us);
-        if has_changed {
-            let left = (0..nodes).filter(former).filter_map(|node| Some((*arrivals.get(node)?, node)));
-            last = left.filter(|(at, _)| *at != NEVER).fold(last, std::cmp::max);
-        }
-        let latency_ms = missing.is_none().then(|| millis(last.0.saturating_sub(acknowledged_us)));
-        latencies.extend(latency_ms);
-        let last_node = missing.unwrap_or(last.1);
-        slowest.push(Slow { value: element.value, node: element.node, acknowledged_us, latency_ms, last_node });
+/// The acknowledged values that running nodes do not have in the end, by node.
+#[derive(Default)]
+struct Gaps {
+    /// The node's last final read is missing these values.
+    missing: BTreeMap<usize, Vec<i64>>,
+    /// The node answered no final read, and was not seen to receive these values.
+    unseen: BTreeMap<usize, Vec<i64>>,
+}
+
+/// A value that must reach every running node.
+struct Required<'a> {
+    /// The element's number in the bitmaps of reads.
+    number: usize,
+    element: &'a Element,
+    acknowledged_us: Micros,
+    /// When the bench saw the value reach each node.
+    arrivals: &'a [Micros],
+}
+
+impl Required<'_> {
+    fn arrival_us(&self, node: usize) -> Micros {
+        self.arrivals.get(node).copied().unwrap_or(NEVER)
     }
+}
+
+pub(crate) fn check(view: &View<'_>) -> Found {
+    let nodes = view.settings.seats();
+    let last_reads = sets(view).last_reads(nodes, |read| read.phase != Phase::Main);
+    let (running, mut departed): (Vec<usize>, Vec<usize>) =
+        (0..nodes).partition(|&node| view.uptime.alive_at_end(node));
+    if !view.settings.members_change() {
+        departed.clear();
+    }
+
+    let mut gaps = Gaps::default();
+    let mut slowest = Vec::new();
+    for value in required_values(view) {
+        slowest.push(follow_value(view, &value, &running, &departed, &last_reads, &mut gaps));
+    }
+    let latency_ms = |slow: &Slow| slow.latency_ms.unwrap_or(f64::INFINITY);
+    slowest.sort_by(|a, b| latency_ms(b).total_cmp(&latency_ms(a)).then(a.value.cmp(&b.value)));
+
     let mut found = Found::default();
-    report(view, missing_by_node, &last_reads, "was still missing", &mut found);
-    report(view, unseen, &last_reads, "was never seen to receive", &mut found);
-    let incomplete = slowest.len() - latencies.len();
-    slowest.sort_by(|a, b| {
-        let key = |slow: &Slow| slow.latency_ms.unwrap_or(f64::INFINITY);
-        key(b).total_cmp(&key(a)).then(a.value.cmp(&b.value))
-    });
+    report(view, gaps.missing, &last_reads, "was still missing", &mut found);
+    report(view, gaps.unseen, &last_reads, "was never seen to receive", &mut found);
     report_slow(view, &slowest, &mut found);
+
+    let incomplete = slowest.iter().filter(|slow| slow.latency_ms.is_none()).count();
+    let true_latency_ms = quantiles(slowest.iter().map(latency_ms).collect());
+    let CatchUp { catch_up_ms, heals } = measure_catch_up(view);
     slowest.truncate(SLOWEST);
-    latencies.extend(std::iter::repeat_n(f64::INFINITY, incomplete));
-    let true_latency_ms = quantiles(latencies);
-    let (catch_up_ms, heals) = catch_up(view);
     found.figures = Figures::Arrivals { true_latency_ms, incomplete, catch_up_ms, heals, slowest };
     found
 }
 
+/// Records in `gaps` the running nodes that end without a value, and returns how long it took to reach the last node.
+fn follow_value(
+    view: &View<'_>,
+    required: &Required<'_>,
+    running: &[usize],
+    departed: &[usize],
+    last_reads: &[Option<usize>],
+    gaps: &mut Gaps,
+) -> Slow {
+    let Required { number, element, acknowledged_us, .. } = *required;
+    let sets = sets(view);
+    // A node that joined later does not count towards the latency.
+    let was_member = |node| view.uptime.is_member_at(node, acknowledged_us);
+
+    let mut first_without = None;
+    let mut last_arrival = (0, element.node);
+    for &node in running {
+        let mut at_us = required.arrival_us(node);
+        match last_reads[node] {
+            Some(read) if sets.shows(read, number) => at_us = at_us.min(sets.reads[read].completed_us),
+            Some(_) => {
+                gaps.missing.entry(node).or_default().push(element.value);
+                first_without.get_or_insert(node);
+            }
+            None if at_us == NEVER => {
+                gaps.unseen.entry(node).or_default().push(element.value);
+                first_without.get_or_insert(node);
+            }
+            None => {}
+        }
+        if was_member(node) {
+            last_arrival = last_arrival.max((at_us, node));
+        }
+    }
+
+    // A node that has since left counts if it received the value.
+    for &node in departed {
+        let at_us = required.arrival_us(node);
+        if at_us != NEVER && was_member(node) {
+            last_arrival = last_arrival.max((at_us, node));
+        }
+    }
+
+    let (last_us, last_node) = last_arrival;
+    Slow {
+        value: element.value,
+        node: element.node,
+        acknowledged_us,
+        latency_ms: first_without.is_none().then(|| millis(last_us.saturating_sub(acknowledged_us))),
+        last_node: first_without.unwrap_or(last_node),
+    }
+}
+
+/// Fails the run if any node is missing values, unless the nodes had too little time to converge.
 fn report(
     view: &View<'_>,
     nodes: BTreeMap<usize, Vec<i64>>,
@@ -89,12 +141,14 @@ fn report(
 ) {
     let Some((node, values)) = nodes.first_key_value() else { return };
     let example = missing::explain(view, *node, values, last_reads[*node].map(|read| sets(view).reads[read].op));
+
     let hint = view.recovery_hint();
     let list = examples(nodes.into_iter().map(|(node, values)| {
         let what = count(values.len(), "acknowledged value");
         let silent = view.never_synced_hint(node);
         format!("{} {how} {what} ({}){silent}", view.node(node), examples(values.iter().map(i64::to_string)))
     }));
+
     let failure = found.note(missing::RULE, view.final_validity(), format!("In the end {list}{hint}.")).show(example);
     failure.maelstrom = Maelstrom::OftenMisses("it notices a missing value only in the very last read");
 }
@@ -103,82 +157,75 @@ fn report(
 fn report_slow(view: &View<'_>, slowest: &[Slow], found: &mut Found) {
     let Some(limit_ms) = view.settings.max_latency_us.map(millis) else { return };
     let late = || slowest.iter().filter_map(|slow| Some((slow, slow.latency_ms.filter(|ms| *ms > limit_ms)?)));
-    if let Some((first, _)) = late().next() {
-        let list = examples(late().map(|(slow, ms)| {
-            let (from, to) = (view.node(slow.node), view.node(slow.last_node));
-            format!("{} from {from} at {} reached {to} after {ms} ms", slow.value, view.time(slow.acknowledged_us))
-        }));
-        let failure = found.lab_only(
-            "slow-values",
-            format!("{} took longer than {limit_ms} ms: {list}.", count(late().count(), "value")),
-        );
-        if let Some(route) = slow_value(view.history, view.trace, first, limit_ms) {
-            (failure.evidence, failure.cause) = (route.evidence, route.cause);
-        }
+    let Some((first, _)) = late().next() else { return };
+
+    let list = examples(late().map(|(slow, ms)| {
+        let from = view.node(slow.node);
+        let to = view.node(slow.last_node);
+        format!("{} from {from} at {} reached {to} after {ms} ms", slow.value, view.time(slow.acknowledged_us))
+    }));
+    let symptom = format!("{} took longer than {limit_ms} ms: {list}.", count(late().count(), "value"));
+    let failure = found.lab_only("slow-values", symptom);
+
+    if let Some(route) = slow_value(view.history, view.trace, first, limit_ms) {
+        failure.evidence = route.evidence;
+        failure.cause = route.cause;
     }
 }
 
 /// The acknowledged values, except those whose loss in a crash is excused.
-fn wanted<'a>(view: &'a View<'_>) -> impl Iterator<Item = (usize, &'a Element, Micros)> {
+fn required_values<'a>(view: &'a View<'_>) -> impl Iterator<Item = Required<'a>> {
     let sets = sets(view);
-    let elements = sets.elements.iter().enumerate();
-    elements
-        .filter(|&(number, _)| sets.excused(view, number).is_none())
-        .filter_map(|(number, element)| Some((number, element, element.acknowledged_us?)))
+    let unexcused = sets.elements.iter().enumerate().filter(|&(number, _)| sets.excused(view, number).is_none());
+    unexcused.filter_map(|(number, element)| {
+        let arrivals = view.trace.arrivals.get(&element.value).map_or(&[][..], Vec::as_slice);
+        Some(Required { number, element, acknowledged_us: element.acknowledged_us?, arrivals })
+    })
 }
 
-fn arrivals<'a>(view: &'a View<'_>, element: &Element) -> &'a [Micros] {
-    view.trace.arrivals.get(&element.value).map_or(&[], Vec::as_slice)
+struct CatchUp {
+    /// How long the nodes took after each heal; infinite if a value never arrived. A heal is skipped if the next
+    /// partition started too soon.
+    catch_up_ms: Vec<f64>,
+    heals: usize,
 }
 
-/// For each healed partition, the time until all nodes that were up had every value acknowledged before the heal;
-/// infinite if a value never arrived. A heal is skipped if the next partition started too soon. Also returns the number
-/// of heals.
-fn catch_up(view: &View<'_>) -> (Vec<f64>, usize) {
-    let (mut cut, mut heals) = (false, 0);
-    let mut all = Vec::new();
+fn measure_catch_up(view: &View<'_>) -> CatchUp {
+    let is_partition = |event: &FaultEvent| matches!(event.what, FaultChange::Partition { .. });
+    let mut is_partitioned = false;
+    let mut heals = 0;
+    let mut catch_up_ms = Vec::new();
     for (at, event) in view.trace.faults.iter().enumerate() {
-        match event.what {
-            FaultChange::Partition { .. } => cut = true,
-            FaultChange::Heal if cut => {
-                (cut, heals) = (false, heals + 1);
-                let caught_up_us = caught_up(view, event.at_us);
-                let is_cut = |later: &&FaultEvent| matches!(later.what, FaultChange::Partition { .. });
-                let next = view.trace.faults[at..].iter().find(is_cut);
-                if caught_up_us == NEVER {
-                    all.push(f64::INFINITY);
-                } else if next.is_none_or(|next| caught_up_us <= next.at_us) {
-                    all.push(millis(caught_up_us - event.at_us));
-                }
-            }
-            FaultChange::Heal
-            | FaultChange::Kill { .. }
-            | FaultChange::LoseDisk { .. }
-            | FaultChange::Disk { .. }
-            | FaultChange::Restart { .. }
-            | FaultChange::Pause { .. }
-            | FaultChange::Resume { .. }
-            | FaultChange::Loss { .. }
-            | FaultChange::Duplicate { .. }
-            | FaultChange::Clock { .. }
-            | FaultChange::Configure { .. }
-            | FaultChange::Member { .. } => {}
+        is_partitioned |= is_partition(event);
+        if !is_partitioned || event.what != FaultChange::Heal {
+            continue;
+        }
+        is_partitioned = false;
+        heals += 1;
+
+        let caught_up_us = caught_up(view, event.at_us);
+        let next_partition = view.trace.faults[at..].iter().find(|later| is_partition(later));
+        if caught_up_us == NEVER {
+            catch_up_ms.push(f64::INFINITY);
+        } else if next_partition.is_none_or(|next| caught_up_us <= next.at_us) {
+            catch_up_ms.push(millis(caught_up_us - event.at_us));
         }
     }
-    (all, heals)
+    CatchUp { catch_up_ms, heals }
 }
 
+/// When all nodes that were up at a heal had every value that was acknowledged before it.
 fn caught_up(view: &View<'_>, heal_us: Micros) -> Micros {
     let quiet = view.uptime.is_quiet();
     // For nodes that have since left, it is unknown what they would have received.
     let stays = |node| view.uptime.is_member_at(node, NEVER - 1);
     let is_up = |node| view.uptime.alive_at(node, heal_us) && stays(node);
-    let up: Vec<bool> = (0..view.settings.seats()).map(|node| quiet || is_up(node)).collect();
+    let up: Vec<usize> = (0..view.settings.seats()).filter(|&node| quiet || is_up(node)).collect();
+
     let mut latest = heal_us;
-    for (_, element, _) in wanted(view).filter(|&(.., acknowledged_us)| acknowledged_us <= heal_us) {
-        let arrivals = arrivals(view, element);
-        for node in (0..up.len()).filter(|&node| up[node]) {
-            latest = latest.max(arrivals.get(node).copied().unwrap_or(NEVER));
+    for value in required_values(view).filter(|value| value.acknowledged_us <= heal_us) {
+        for &node in &up {
+            latest = latest.max(value.arrival_us(node));
         }
     }
     latest

@@ -1,4 +1,6 @@
 //! Checks that no reply lists a value twice.
+//!
+//! Maelstrom does not check this.
 
 use std::collections::BTreeMap;
 
@@ -19,19 +21,20 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             Example::of(format!("{value} by {} at {}", view.node(read.node), view.time(read.completed_us)), [read.op])
         });
         let symptom = format!("A reply listed a value more than once, {}", count(repeated.len(), "time"));
-        found.invalid("duplicate-value", symptom).examples(list).append(adds_again(view, repeated));
+        found.invalid("duplicate-value", symptom).examples(list).append(retry_hint(view, repeated));
     }
     found
 }
 
 /// Returns a note if retried adds explain all the duplicates.
-fn adds_again(view: &View<'_>, repeated: &[(usize, i64)]) -> &'static str {
+fn retry_hint(view: &View<'_>, repeated: &[(usize, i64)]) -> &'static str {
     let mut adds: BTreeMap<i64, usize> = BTreeMap::new();
     for op in &view.history.ops {
         if let Call::Add(value) = op.call {
             *adds.entry(value).or_default() += 1;
         }
     }
+
     if repeated.iter().all(|(_, value)| adds.get(value).is_some_and(|times| *times > 1)) {
         " Clients retried these adds after lost replies. Maelstrom adds each value once: with --ignore duplicates \
          the run is judged as in Maelstrom."

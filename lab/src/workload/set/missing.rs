@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::sets::sets;
-use crate::check::explain::Explanation;
 use crate::check::view::View;
 use crate::check::words::{count, examples};
-use crate::diagnostic::route::{Learning, Spread};
-use crate::diagnostic::{Event, Evidence, Example};
+use crate::diagnostic::route::{Arrival, Carrier, Learning, Spread};
+use crate::diagnostic::{Event, Evidence, Example, Explanation};
 use crate::history::{Answer, Op};
 use crate::judgement::Validity;
 use crate::settings::{Micros, SECOND};
@@ -29,16 +28,19 @@ pub(super) fn explain(view: &View<'_>, node: usize, values: &[i64], read: Option
     // A value that has arrived comes first: if nodes ignore values, they do not forward them either.
     let (unseen, arrived): (Vec<i64>, Vec<i64>) = values.iter().partition(|value| never_arrived(view, node, **value));
     let candidates = arrived.iter().take(MAX_TRACED).chain(unseen.iter().take(MAX_TRACED));
-    let mut traced = candidates.filter_map(|value| follow(view, &learning, node, *value, read));
-    let (evidence, cause) =
-        traced.clone().find(|(_, cause)| cause.is_some()).or_else(|| traced.next()).unwrap_or_default();
+    let mut traced = candidates.filter_map(|value| explain_value(view, &learning, node, *value, read));
+    let explanation = traced.clone().find(|found| found.cause.is_some()).or_else(|| traced.next()).unwrap_or_default();
+
     let some = format!("{} of {}", values.len(), count(sets(view).elements.len().max(values.len()), "value"));
-    let (name, hints) = (view.node(node), view.never_synced_hint(node) + &view.recovery_hint());
-    let text = match read.is_none() || arrived.is_empty() && sees_input(view, &learning, node) {
-        true => format!("{some} never reached {name}{hints}."),
-        false => format!("The last read of {name} is missing {some}{hints}."),
+    let name = view.node(node);
+    let hints = view.never_synced_hint(node) + &view.recovery_hint();
+    let never_reached = read.is_none() || (arrived.is_empty() && sees_input(view, &learning, node));
+    let text = if never_reached {
+        format!("{some} never reached {name}{hints}.")
+    } else {
+        format!("The last read of {name} is missing {some}{hints}.")
     };
-    Example { text, evidence, cause }
+    Example::explained(text, explanation)
 }
 
 fn never_arrived(view: &View<'_>, node: usize, value: i64) -> bool {
@@ -54,59 +56,103 @@ fn sees_input(view: &View<'_>, learning: &Learning, node: usize) -> bool {
 }
 
 /// The evidence that a node is missing a value, and the cause if the messages show it.
-fn follow(view: &View<'_>, learning: &Learning, node: usize, value: i64, read: Option<usize>) -> Option<Explanation> {
-    let trace = view.trace;
-    let spread = Spread::of(view.history, trace, value)?;
+fn explain_value(
+    view: &View<'_>,
+    learning: &Learning,
+    node: usize,
+    value: i64,
+    read: Option<usize>,
+) -> Option<Explanation> {
+    let spread = Spread::of(view.history, view.trace, value)?;
     let mut evidence = Evidence::of_value(value).with([Event::Request(spread.add.index)]);
     evidence.events.extend(read.map(|read| (Event::Reply(read), format!("without {value}"))));
-    let route = |node| spread.hops(node).into_iter().rev().map(|(message, _)| Event::Message(message));
+    let route = |node| spread.hops(node).into_iter().rev().map(|hop| Event::Message(hop.message));
+
+    // The value arrived, here or at another node, and was not stored.
     let mut nodes = std::iter::once(node).chain(spread.reached.keys().copied());
-    if let Some((more, cause)) = nodes.find_map(|node| ignored(view, learning, &spread, node, value)) {
-        return Some((evidence.supported_by(more).with(route(node)), cause));
+    if let Some(ignored) = nodes.find_map(|node| explain_ignored(view, learning, &spread, node, value)) {
+        return Some(Explanation { evidence: evidence.supported_by(ignored.evidence).with(route(node)), ..ignored });
     }
     if spread.reached.contains_key(&node) {
-        return Some((evidence.with(route(node)), None));
+        return Some(Explanation::without_cause(evidence.with(route(node))));
     }
-    let receiver = |message: usize| trace.messages[message].to as usize;
-    // If nothing was sent to the node itself, the value may have been dropped on its way to a node in between.
-    let mut drops = spread.carriers.clone();
-    drops.retain(|(message, _)| !spread.reached.contains_key(&receiver(*message)));
-    if drops.iter().any(|(message, _)| receiver(*message) == node) {
-        drops.retain(|(message, _)| receiver(*message) == node);
-    }
-    // A message that was not recorded, or that was still to come, may have carried the value.
-    let is_certain = view.final_validity() == Validity::Invalid
-        && trace.messages.len().checked_sub(1).is_none_or(|last| trace.journeys.values(last).is_some());
-    let Some(last) = drops.last().map(|(message, _)| &trace.messages[*message]) else {
-        let sent = spread.carriers.iter().take(MAX_ATTEMPTS).map(|(message, _)| Event::Message(*message));
-        let (more, cause) = never_sent(view, learning, &spread, node, value);
-        let cause = view.no_replication().or(cause);
-        return Some((evidence.supported_by(more).with(sent), cause.filter(|_| is_certain)));
+
+    // The value did not arrive: either the network dropped it, or no node sent it.
+    let drops = find_drops(&spread, node);
+    let cause = if let Some(last) = drops.last() {
+        let dropped = explain_dropped(view, learning, &drops, last, value);
+        evidence.events.extend(dropped.evidence.events);
+        evidence = evidence.with(route(last.from));
+        dropped.cause
+    } else {
+        let unsent = explain_unsent(view, learning, &spread, node, value);
+        let sent = spread.carriers.iter().take(MAX_ATTEMPTS).map(|carrier| Event::Message(carrier.message));
+        evidence = evidence.supported_by(unsent.evidence).with(sent);
+        view.no_replication().or(unsent.cause)
     };
-    let heal = trace.faults.iter().position(|event| event.what == FaultChange::Heal && event.at_us >= last.sent_us);
-    let heal = heal.filter(|_| drops.iter().all(|(_, end)| *end == End::Cut));
-    let attempts = drops.iter().rev().take(MAX_ATTEMPTS).map(|(message, _)| Event::Message(*message));
+
+    // A message that was not recorded, or that was still to come, may have carried the value.
+    let last_message = view.trace.messages.len().checked_sub(1);
+    let are_all_recorded = last_message.is_none_or(|last| view.trace.journeys.values(last).is_some());
+    let is_certain = are_all_recorded && view.final_validity() == Validity::Invalid;
+    Some(Explanation { evidence, cause: if is_certain { cause } else { None } })
+}
+
+/// The messages that would have brought the value to a node. If nothing was sent to the node itself, the value may have
+/// been dropped on its way to a node in between.
+fn find_drops(spread: &Spread<'_>, node: usize) -> Vec<Carrier> {
+    let mut drops = spread.carriers.clone();
+    drops.retain(|carrier| !spread.reached.contains_key(&carrier.to));
+    if drops.iter().any(|carrier| carrier.to == node) {
+        drops.retain(|carrier| carrier.to == node);
+    }
+    drops
+}
+
+/// Shows the last attempts. The cause is known if a partition dropped them all, and healed after the `last` one.
+fn explain_dropped(view: &View<'_>, learning: &Learning, drops: &[Carrier], last: &Carrier, value: i64) -> Explanation {
+    let last_sent_us = view.trace.messages[last.message].sent_us;
+    let is_partition_to_blame = drops.iter().all(|carrier| carrier.end == End::Cut);
+    let heal = if is_partition_to_blame {
+        view.trace.faults.iter().position(|event| event.what == FaultChange::Heal && event.at_us >= last_sent_us)
+    } else {
+        None
+    };
+
+    let attempts = drops.iter().rev().take(MAX_ATTEMPTS).map(|carrier| Event::Message(carrier.message));
+    let evidence = Evidence::default().with(heal.map(Event::Fault)).with(attempts);
+    if heal.is_none() || !sees_input(view, learning, last.to) {
+        return Explanation::without_cause(evidence);
+    }
+
     let cause = format!(
         "no node sent {value} to {} again after the heal. Resend on a timer, give each request a timeout, and stop \
          only when the peer has acknowledged that value.",
-        view.node(last.to as usize)
+        view.node(last.to)
     );
-    let evidence = evidence.with(heal.map(Event::Fault)).with(attempts).with(route(last.from as usize));
-    Some((evidence, (is_certain && heal.is_some() && sees_input(view, learning, last.to as usize)).then_some(cause)))
+    Explanation { evidence, cause: Some(cause) }
 }
 
 /// Explains a node that received the value in a message, and whose last read is missing it.
-fn ignored(view: &View<'_>, learning: &Learning, spread: &Spread<'_>, node: usize, value: i64) -> Option<Explanation> {
-    let &(arrived_us, message) = spread.reached.get(&node)?;
+fn explain_ignored(
+    view: &View<'_>,
+    learning: &Learning,
+    spread: &Spread<'_>,
+    node: usize,
+    value: i64,
+) -> Option<Explanation> {
+    let &Arrival { at_us: arrived_us, message } = spread.reached.get(&node)?;
     let mut reads = view.history.ops.iter().rev().filter(|op| op.node == node);
     let (read, values): (&Op, _) =
         reads.find_map(|op| if let Answer::Elements(values) = op.answer()? { Some((op, values)) } else { None })?;
     if read.invoked_us < arrived_us + STORE_TIMEOUT_US || values.with(|values| values.contains(&value)) {
         return None;
     }
+
     let evidence = Evidence::default()
         .noted(Event::Message(message?), format!("delivers {value}"))
         .noted(Event::Reply(read.index), format!("without {value}"));
+
     // If the node stores other values from messages, this integer may be a sequence number. A kill erases values.
     let is_certain = !learning.is_unexplained
         && !learning.from_messages.contains(&node)
@@ -116,11 +162,11 @@ fn ignored(view: &View<'_>, learning: &Learning, spread: &Spread<'_>, node: usiz
          message reads the fields that the sender writes, and stores the values.",
         view.node(node)
     );
-    Some((evidence, is_certain.then_some(cause)))
+    Some(Explanation { evidence, cause: is_certain.then_some(cause) })
 }
 
 /// Explains a value that no message carried to the node, if the lab can read the messages.
-fn never_sent(view: &View<'_>, learning: &Learning, spread: &Spread<'_>, node: usize, value: i64) -> Explanation {
+fn explain_unsent(view: &View<'_>, learning: &Learning, spread: &Spread<'_>, node: usize, value: i64) -> Explanation {
     if !learning.is_visible() || !never_arrived(view, node, value) {
         return Explanation::default();
     }
@@ -133,21 +179,23 @@ fn never_sent(view: &View<'_>, learning: &Learning, spread: &Spread<'_>, node: u
             "values were still spreading at the final reads, and no node had sent {value} to {name} yet. Send more \
              often, or several values in one message."
         );
-        return (Evidence::default().noted(Event::Message(late), "still new to its receiver"), Some(cause));
+        let evidence = Evidence::default().noted(Event::Message(late), "still new to its receiver");
+        return Explanation { evidence, cause: Some(cause) };
     }
 
-    let receivers: BTreeSet<u32> = spread.carriers.iter().map(|(at, _)| trace.messages[*at].to).collect();
-    let others = examples(receivers.iter().map(|other| view.node(*other as usize)));
+    let receivers: BTreeSet<usize> = spread.carriers.iter().map(|carrier| carrier.to).collect();
+    let others = examples(receivers.iter().map(|other| view.node(*other)));
     let others = if others.is_empty() { "nor to any other node".to_owned() } else { format!("only to {others}") };
-    let advice = match learning.is_forwarded || spread.is_forwarded() {
-        true => "Check which peers and values your forwarding skips",
-        false => "Forward values from peers too",
+    let advice = if learning.is_forwarded || spread.is_forwarded() {
+        "Check which peers and values your forwarding skips"
+    } else {
+        "Forward values from peers too"
     };
     let cause = format!(
         "no node ever sent {value} to {name}, {others}. {advice}, and if you push to random peers, also compare sets \
          periodically."
     );
-    (Evidence::default(), Some(cause))
+    Explanation { evidence: Evidence::default(), cause: Some(cause) }
 }
 
 #[cfg(test)]

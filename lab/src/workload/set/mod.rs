@@ -1,4 +1,6 @@
 //! The set workloads, `broadcast` and `g-set`. Clients add unique values and read the set.
+//!
+//! `set_full` and `convergence` find lost values, and so decide challenge 3. `missing` explains such a loss.
 
 mod convergence;
 mod duplicates;
@@ -180,6 +182,7 @@ fn elements(raw: &str, settings: &Settings) -> Option<Vec<i64>> {
         let list: Vec<serde_json::Value> = serde_json::from_str(raw).ok()?;
         list.iter().map(|value| settings.values.read(value)).collect::<Option<_>>()?
     };
+
     if settings.preload > 0 {
         elements.retain(|value| !settings.is_preloaded(*value));
     }
@@ -207,6 +210,7 @@ impl Calls for Adds {
         if self.repeats && self.next > self.first && rng.random_range(0..REPEAT_PERIOD) == 0 {
             return Call::Add(rng.random_range(self.first.max(self.next - RECENT_VALUES)..self.next));
         }
+
         let value = self.next;
         self.next += 1;
         Call::Add(value)

@@ -191,7 +191,7 @@ proptest! {
         run.trace.faults.sort_by_key(|event| event.at_us);
         let kills: Vec<_> = kills.into_iter().map(|(node, at)| (node, at * 1000)).collect();
         let view = View::new(&run.settings, &run.history, &run.trace);
-        prop_assert_eq!(super::forgotten(&view).len(), by_definition(&run.history, &kills));
+        prop_assert_eq!(super::regressions(&view).len(), by_definition(&run.history, &kills));
     }
 
     #[test]

@@ -1,4 +1,7 @@
-//! Maelstrom's set-full checker, computed as in Maelstrom so that the results are comparable with published ones.
+//! Checks that no element is lost: once an element is *known*, because its add was acknowledged or a read has returned
+//! it, the last read must return it.
+//!
+//! This is Maelstrom's set-full checker, computed as there so that the results are comparable with published ones.
 //!
 //! A read is judged when it completes, and is evidence about every element whose add had been *invoked* by then. Reads
 //! are ordered by *invocation*. A read that overlaps the add of an element also counts: if it misses the element, the
@@ -9,7 +12,7 @@
 //! truncates, and values lost with the only process that stored them are counted separately.
 
 use super::missing;
-use super::sets::{SetRead, Sets, sets};
+use super::sets::{Sets, sets};
 use crate::check::bits::{for_each_bit, prefix};
 use crate::check::figures::quantiles;
 use crate::check::view::{Fate, View};
@@ -29,13 +32,20 @@ pub(super) enum ElementStatus {
     NeverRead,
 }
 
+/// A known element, and the read that is missing it.
+struct Loss {
+    element: usize,
+    read: usize,
+}
+
 /// Checks that no known element goes missing later.
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let sets = sets(view);
     let mut figures = SetFigures { attempted: sets.elements.len(), ..SetFigures::default() };
     let mut latencies = Vec::new();
-    let (mut lost, mut unread) = (Vec::new(), 0);
+    let mut losses = Vec::new();
+    let mut unread = 0;
     for (number, status) in statuses(sets).into_iter().enumerate() {
         let element = &sets.elements[number];
         figures.acknowledged += usize::from(element.acknowledged_us.is_some());
@@ -52,7 +62,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
                 figures.died_undelivered.push(element.value);
             }
             (ElementStatus::Lost(read), None) => {
-                lost.push((number, read));
+                losses.push(Loss { element: number, read });
                 figures.lost.push(element.value);
             }
             (ElementStatus::NeverRead, None) => {
@@ -61,33 +71,22 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             }
         }
     }
+
     figures.stable = latencies.len();
     figures.stable_latency_ms = quantiles(latencies);
     for list in [&mut figures.lost, &mut figures.never_read, &mut figures.died_unsent, &mut figures.died_undelivered] {
         list.sort_unstable();
     }
-    report(view, &figures, &lost, unread, &mut found);
+
+    report(view, &figures, losses, unread, &mut found);
     found.figures = Figures::Set(figures);
     found
 }
 
-fn report(view: &View<'_>, figures: &SetFigures, lost: &[(usize, usize)], unread: usize, found: &mut Found) {
-    if let Some(&(_, read)) = lost.first() {
-        let sets = sets(view);
-        let value = |(number, _): &(usize, usize)| sets.elements[*number].value;
-        let values: Vec<i64> = lost.iter().filter(|(_, other)| *other == read).map(value).collect();
-        let example = missing::explain(view, sets.reads[read].node, &values, Some(sets.reads[read].op));
-        let (mut lost, explained) = (lost.to_vec(), example.evidence.value);
-        lost.sort_by_key(|lost| Some(value(lost)) != explained);
-        let first = lost[0].0;
-        let list = examples(lost.iter().map(|&(number, read)| {
-            let more = if number == first { format!("; {}", who_has(view, number)) } else { String::new() };
-            describe(view, number, read, &more)
-        }));
-        let hint = view.recovery_hint();
-        found
-            .note(missing::RULE, view.final_validity(), format!("{} lost{hint}: {list}.", were(lost.len(), "value")))
-            .show(example);
+/// `unread` is the number of acknowledged elements that are neither stable nor lost.
+fn report(view: &View<'_>, figures: &SetFigures, losses: Vec<Loss>, unread: usize, found: &mut Found) {
+    if !losses.is_empty() {
+        report_losses(view, losses, found);
     } else if figures.acknowledged == 0 {
         found.unknown(
             "no-acknowledgement",
@@ -99,6 +98,7 @@ fn report(view: &View<'_>, figures: &SetFigures, lost: &[(usize, usize)], unread
             "No value was observed to be stable. More reads are needed after the writes.".to_owned(),
         );
     }
+
     if unread > 0 {
         let what = were(unread, "acknowledged value");
         found.remark(
@@ -115,13 +115,32 @@ fn report(view: &View<'_>, figures: &SetFigures, lost: &[(usize, usize)], unread
                 "lost-in-crash",
                 format!(
                     "{} lost with a process that was killed {how}: {}. Without a disk nothing could have kept them, so \
-                 they are not counted as lost.",
+                     they are not counted as lost.",
                     were(list.len(), "acknowledged value"),
                     examples(list.iter().map(i64::to_string)),
                 ),
             );
         }
     }
+}
+
+/// Fails the run, unless the nodes had too little time to converge. `losses` is not empty.
+fn report_losses(view: &View<'_>, mut losses: Vec<Loss>, found: &mut Found) {
+    let sets = sets(view);
+    let value = |loss: &Loss| sets.elements[loss.element].value;
+    let read = losses[0].read;
+    let values: Vec<i64> = losses.iter().filter(|loss| loss.read == read).map(value).collect();
+    let example = missing::explain(view, sets.reads[read].node, &values, Some(sets.reads[read].op));
+
+    // The value that the evidence follows is listed first.
+    losses.sort_by_key(|loss| Some(value(loss)) != example.evidence.value);
+    let list = examples(losses.iter().enumerate().map(|(place, loss)| {
+        let more = if place == 0 { format!("; {}", who_has(view, loss.element)) } else { String::new() };
+        describe(view, loss, &more)
+    }));
+
+    let details = format!("{} lost{}: {list}.", were(losses.len(), "value"), view.recovery_hint());
+    found.note(missing::RULE, view.final_validity(), details).show(example);
 }
 
 /// Describes which nodes finally have an element, which shows whether it was never stored or only not replicated.
@@ -139,9 +158,8 @@ fn who_has(view: &View<'_>, number: usize) -> String {
 }
 
 /// `17 (acknowledged by n3 at 4.21 s, missing from a read of n5 at 9.10 s; only n3 has it)`
-fn describe(view: &View<'_>, number: usize, read: usize, more: &str) -> String {
-    let sets = sets(view);
-    let (element, read) = (&sets.elements[number], &sets.reads[read]);
+fn describe(view: &View<'_>, loss: &Loss, more: &str) -> String {
+    let element = &sets(view).elements[loss.element];
     let known = match element.acknowledged_us {
         Some(at) => format!("acknowledged by {} at {}", view.node(element.node), view.time(at)),
         None => format!(
@@ -150,14 +168,19 @@ fn describe(view: &View<'_>, number: usize, read: usize, more: &str) -> String {
             view.time(element.invoked_us)
         ),
     };
-    let (reader, at) = (view.node(read.node), view.time(read.invoked_us));
+
+    let read = &sets(view).reads[loss.read];
+    let reader = view.node(read.node);
+    let at = view.time(read.invoked_us);
     format!("{} ({known}, missing from a read of {reader} at {at}{more})", element.value)
 }
 
 /// Classifies each element, in time linear in the total size of the reads' bitmaps.
 pub(super) fn statuses(sets: &Sets) -> Vec<ElementStatus> {
-    let counted = |read: &&SetRead| read.phase != Phase::Inspection;
-    let numbers: Vec<usize> = (0..sets.reads.len()).filter(|&read| counted(&&sets.reads[read])).collect();
+    let numbers: Vec<usize> =
+        (0..sets.reads.len()).filter(|&read| sets.reads[read].phase != Phase::Inspection).collect();
+
+    // For each element, the last invoked read that returns it, and the last one that does not.
     let mut last_present = Firsts::new(sets);
     let mut last_absent = Firsts::new(sets);
     for &read in numbers.iter().rev() {
@@ -168,6 +191,8 @@ pub(super) fn statuses(sets: &Sets) -> Vec<ElementStatus> {
             last_absent.see(place, !word & exists, read);
         }
     }
+
+    // The first completed read that returns an element makes it known, even without an acknowledgement.
     let mut by_completion = numbers;
     by_completion.sort_by_key(|&read| sets.reads[read].completed_us);
     let mut first_present = Firsts::new(sets);
@@ -177,6 +202,7 @@ pub(super) fn statuses(sets: &Sets) -> Vec<ElementStatus> {
             first_present.see(place, word & prefix(place, asked), read);
         }
     }
+
     (0..sets.elements.len())
         .map(|number| {
             let shown = first_present.reads[number].map(|read| sets.reads[read].completed_us);
@@ -186,15 +212,21 @@ pub(super) fn statuses(sets: &Sets) -> Vec<ElementStatus> {
         .collect()
 }
 
-fn status(sets: &Sets, known: Option<Micros>, present: Option<usize>, absent: Option<usize>) -> ElementStatus {
+fn status(
+    sets: &Sets,
+    known_us: Option<Micros>,
+    last_present: Option<usize>,
+    last_absent: Option<usize>,
+) -> ElementStatus {
+    let Some(known_us) = known_us else { return ElementStatus::NeverRead };
+    let absent_us = last_absent.map(|read| sets.reads[read].invoked_us);
+
     // `None` is smaller than any read, and reads are numbered in order of invocation.
-    let Some(known) = known else { return ElementStatus::NeverRead };
-    let absent_us = absent.map(|read| sets.reads[read].invoked_us);
-    if present.is_some() && absent < present {
-        return ElementStatus::Stable(absent_us.map_or(0, |at| at.saturating_sub(known)));
+    if last_present > last_absent {
+        return ElementStatus::Stable(absent_us.map_or(0, |at| at.saturating_sub(known_us)));
     }
-    match absent {
-        Some(read) if present < absent && absent_us > Some(known) => ElementStatus::Lost(read),
+    match last_absent {
+        Some(read) if absent_us > Some(known_us) => ElementStatus::Lost(read),
         Some(_) | None => ElementStatus::NeverRead,
     }
 }

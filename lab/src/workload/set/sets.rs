@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use crate::check::bits::has;
+use crate::check::bits::{has, unite};
 use crate::check::view::{Fate, View};
 use crate::history::{Answer, Call, Elements, History, Outcome, Phase};
 use crate::settings::Micros;
@@ -55,6 +55,7 @@ pub(crate) struct Sets {
     /// Pairs of a read and a value that the reply listed more than once.
     pub(crate) repeated: Vec<(usize, i64)>,
     words: usize,
+    /// One bitmap, or row, of `words` words for each read.
     bits: Vec<u64>,
     /// Elements in any read after the main phase.
     end: Vec<u64>,
@@ -66,44 +67,36 @@ impl Sets {
         let lookup = Lookup::new(&elements);
         let words = elements.len().div_ceil(64);
         let mut sets = Self { words, end: vec![0; words], elements, ..Self::default() };
-        let mut unknown_values = Vec::new();
-        let mut last: HashMap<usize, (usize, Elements)> = HashMap::new();
+
+        // The previous read of each node, with its list.
+        let mut previous: HashMap<usize, (usize, Elements)> = HashMap::new();
         for op in &history.ops {
             let (Call::Read, Some(Answer::Elements(values))) = (&op.call, op.answer()) else { continue };
             let read = sets.reads.len();
             let start = sets.bits.len();
             sets.bits.resize(start + words, 0);
+
             // A list that extends the same node's previous list starts with the same bits, unless that list had unknown
             // or repeated values.
-            let shared =
-                last.get(&op.node).filter(|(_, before)| before.shares_with(values) && before.len() <= values.len());
-            let known = shared.map_or(0, |(row, before)| {
+            let mut copied = 0;
+            if let Some((row, list)) = previous.get(&op.node)
+                && list.shares_with(values)
+                && list.len() <= values.len()
+            {
                 sets.bits.copy_within(row * words..(row + 1) * words, start);
-                before.len()
-            });
-            let row = &mut sets.bits[start..];
-            let odd = sets.unknown_values.len() + sets.repeated.len();
-            values.with(|values| {
-                for &value in &values[known..] {
-                    let Some(number) = lookup.number(value) else {
-                        unknown_values.push(value);
-                        continue;
-                    };
-                    let bit = 1 << (number % 64);
-                    if row[number / 64] & bit != 0 {
-                        sets.repeated.push((read, value));
-                    }
-                    row[number / 64] |= bit;
-                }
-            });
-            if op.phase != Phase::Main {
-                sets.end.iter_mut().zip(row).for_each(|(all, word)| *all |= *word);
+                copied = list.len();
             }
-            sets.record_unknown(read, &mut unknown_values);
-            if odd == sets.unknown_values.len() + sets.repeated.len() {
-                last.insert(op.node, (read, values.clone()));
+
+            let anomalies_before = sets.unknown_values.len() + sets.repeated.len();
+            values.with(|values| sets.fill_row(read, &values[copied..], &lookup));
+            if sets.unknown_values.len() + sets.repeated.len() == anomalies_before {
+                previous.insert(op.node, (read, values.clone()));
             } else {
-                last.remove(&op.node);
+                previous.remove(&op.node);
+            }
+
+            if op.phase != Phase::Main {
+                unite(&mut sets.end, &sets.bits[start..]);
             }
             sets.reads.push(SetRead {
                 op: op.index,
@@ -155,6 +148,7 @@ impl Sets {
         if self.shown_at_end(element) {
             return None;
         }
+
         // The author is already dead, although its acknowledgement may have been read after its death.
         let arrivals = view.trace.arrivals.get(&value).into_iter().flatten().enumerate();
         let mut others = arrivals.filter(|&(node, &at)| node != author && at != NEVER);
@@ -170,12 +164,27 @@ impl Sets {
         })
     }
 
-    fn record_unknown(&mut self, read: usize, unknown_values: &mut Vec<i64>) {
+    /// Sets the bits of a read's values, and records those that are unknown or repeated.
+    fn fill_row(&mut self, read: usize, values: &[i64], lookup: &Lookup) {
+        let row = &mut self.bits[read * self.words..];
+        let mut unknown_values = Vec::new();
+        for &value in values {
+            let Some(number) = lookup.number(value) else {
+                unknown_values.push(value);
+                continue;
+            };
+            let bit = 1 << (number % 64);
+            if row[number / 64] & bit != 0 {
+                self.repeated.push((read, value));
+            }
+            row[number / 64] |= bit;
+        }
+
         unknown_values.sort_unstable();
         let repeated = unknown_values.windows(2).filter(|pair| pair[0] == pair[1]);
         self.repeated.extend(repeated.map(|pair| (read, pair[0])));
         unknown_values.dedup();
-        self.unknown_values.extend(unknown_values.drain(..).map(|value| (read, value)));
+        self.unknown_values.extend(unknown_values.into_iter().map(|value| (read, value)));
     }
 }
 
@@ -185,6 +194,7 @@ fn elements(history: &History) -> Vec<Element> {
         history.ops.iter().filter_map(|op| if let Call::Add(value) = op.call { Some((value, op)) } else { None });
     let mut adds: Vec<_> = adds.collect();
     adds.sort_by_key(|&(value, op)| (value, op.index));
+
     let mut elements: Vec<Element> = Vec::with_capacity(adds.len());
     for (value, op) in adds {
         if elements.last().is_none_or(|last| last.value != value) {
@@ -204,21 +214,23 @@ fn elements(history: &History) -> Vec<Element> {
                 element.possible = true;
                 if element.acknowledged_us.is_none_or(|at| op.completed_us < at) {
                     element.acknowledged_us = Some(op.completed_us);
-                    (element.op, element.node) = (op.index, op.node);
+                    element.op = op.index;
+                    element.node = op.node;
                 }
             }
             Outcome::Info { .. } => element.possible = true,
             Outcome::Fail { .. } => {}
         }
     }
+
     elements.sort_by_key(|element| element.first);
     elements
 }
 
 /// Maps a value to its element's number.
 enum Lookup {
-    /// The smallest value, and a table that starts at it. Used for the small dense integers that the lab writes.
-    Table(i64, Vec<u32>),
+    /// A table that starts at the smallest value. Used for the small dense integers that the lab writes.
+    Table { min: i64, table: Vec<u32> },
     /// Values and numbers, sorted by value. Used otherwise.
     Sorted(Vec<(i64, usize)>),
 }
@@ -232,23 +244,25 @@ impl Lookup {
         let (Some(&(min, _)), Some(&(max, _))) = (sorted.first(), sorted.last()) else {
             return Self::Sorted(sorted);
         };
+
         // A table with at most eight slots per element costs less than the rows that it helps to fill.
         let width = i128::from(max) - i128::from(min) + 1;
         let Some(width) = usize::try_from(width).ok().filter(|&width| width <= 8 * elements.len() + 1024) else {
             return Self::Sorted(sorted);
         };
+
         let mut table = vec![Self::NONE; width];
         for (value, number) in sorted {
             if let (Ok(place), Ok(number)) = (usize::try_from(value - min), u32::try_from(number)) {
                 table[place] = number;
             }
         }
-        Self::Table(min, table)
+        Self::Table { min, table }
     }
 
     fn number(&self, value: i64) -> Option<usize> {
         match self {
-            Self::Table(min, table) => {
+            Self::Table { min, table } => {
                 let place = usize::try_from(value.checked_sub(*min)?).ok()?;
                 table.get(place).filter(|&&number| number != Self::NONE).map(|&number| number as usize)
             }

@@ -1,4 +1,5 @@
 //! Checks that transactions exhibit no anomaly that the consistency model forbids. The anomalies follow Adya and Elle.
+//! Maelstrom checks them too, except as the table notes.
 //!
 //! | anomaly | definition | forbidden from |
 //! |---|---|---|
@@ -37,6 +38,7 @@ pub(crate) fn check(view: &View<'_>) -> Found {
             check_txn(op, asked, answered, &writers, &mut seen);
         }
     }
+
     let nodes = view.history.ops.len();
     let overwrites: Vec<Edge> = seen.edges.iter().copied().filter(|edge| !is_read(edge)).collect();
     let g0 = cycles(nodes, &overwrites, |_| true);
@@ -44,13 +46,15 @@ pub(crate) fn check(view: &View<'_>) -> Found {
     // A transaction that overwrites a value has read it, so each G0 is also a G1c. Report it only once.
     let overwritten: BTreeSet<_> = overwrites.iter().map(|edge| (edge.from, edge.to)).collect();
     g1c.retain(|cycle| !cycle.iter().all(|edge| overwritten.contains(&(edge.from, edge.to))));
+
     let mut found = Found::default();
     if txns == 0 {
         found.unknown("no-acknowledgement", "No transaction was acknowledged: does the node answer?".to_owned());
     }
-    if let Some(symptom) = forgotten(view) {
+    if let Some(symptom) = describe_empty_reads(view) {
         found.warn("empty-reads", symptom);
     }
+
     let format_cycles = |list: &[Vec<Edge>]| {
         list.iter().map(|cycle| Example::of(show(cycle), cycle.iter().map(|edge| edge.from))).collect::<Vec<_>>()
     };
@@ -75,13 +79,16 @@ pub(crate) fn check(view: &View<'_>) -> Found {
 }
 
 /// Returns a warning if keys were written and then read, but no read returned a value.
-fn forgotten(view: &View<'_>) -> Option<String> {
-    let (mut written, mut empty) = (BTreeSet::new(), 0);
+fn describe_empty_reads(view: &View<'_>) -> Option<String> {
+    let mut written = BTreeSet::new();
+    let mut empty = 0;
     for op in &view.history.ops {
         let Some(Answer::Txn(micros)) = op.answer() else { continue };
         for micro in micros {
             match micro {
-                Micro::Write(key, _) => drop(written.insert(key)),
+                Micro::Write(key, _) => {
+                    written.insert(key);
+                }
                 Micro::Read(key, None) => empty += usize::from(written.contains(key)),
                 Micro::Read(_, Some(_)) => return None,
             }
@@ -95,8 +102,8 @@ fn report(what: &'static str, list: &[Example], validity: Validity, found: &mut 
     if !list.is_empty() {
         let allowed = if validity == Validity::Valid { ", which the consistency model allows" } else { "" };
         let n = count(list.len(), "time");
-        found.note(what, validity, format!("{what}, {n}{allowed}")).examples(list.iter().cloned()).is_irreversible =
-            true;
+        let anomaly = found.note(what, validity, format!("{what}, {n}{allowed}")).examples(list.iter().cloned());
+        anomaly.is_irreversible = true;
     }
 }
 
@@ -111,8 +118,8 @@ fn is_read(edge: &Edge) -> bool {
 struct Writer {
     txn: usize,
     /// Whether it is the last value that the transaction wrote to the key.
-    last: bool,
-    failed: bool,
+    is_last: bool,
+    has_failed: bool,
 }
 
 /// The writer of each value of each key. Values written more than once are omitted, because a read of one does not
@@ -128,14 +135,16 @@ fn writers(view: &View<'_>) -> BTreeMap<(u64, i64), Writer> {
                 last.insert(*key, *value);
             }
         }
+
         for micro in micros {
             let Micro::Write(key, value) = *micro else { continue };
-            let writer = Writer { txn: op.index, last: last[&key] == value, failed: !op.may_have_happened() };
+            let writer = Writer { txn: op.index, is_last: last[&key] == value, has_failed: !op.may_have_happened() };
             if writers.insert((key, value), writer).is_some() {
                 ambiguous.push((key, value));
             }
         }
     }
+
     for value in ambiguous {
         writers.remove(&value);
     }
@@ -146,12 +155,16 @@ fn writers(view: &View<'_>) -> BTreeMap<(u64, i64), Writer> {
 #[derive(Default)]
 struct Anomalies {
     edges: Vec<Edge>,
+    /// G1a.
     aborted: Vec<Example>,
+    /// G1b.
     intermediate: Vec<Example>,
+    /// Reads that miss the transaction's own write.
     internal: Vec<Example>,
     /// Reads of the transaction's own later write, which are cycles of one transaction.
     future: Vec<Example>,
     unrepeatable: Vec<Example>,
+    /// Replies with other steps than the request.
     foreign: Vec<Example>,
 }
 
@@ -159,8 +172,12 @@ struct Anomalies {
 #[derive(Clone, Copy)]
 enum Known {
     Read(Option<i64>),
-    /// The last value that it wrote itself, and the value that it had read before its first write.
-    Wrote(i64, Option<i64>),
+    Wrote {
+        /// The last value that it wrote itself.
+        value: i64,
+        /// The value that it had read before its first write.
+        base: Option<i64>,
+    },
 }
 
 /// Checks a transaction's reads and writes in order, and collects its edges.
@@ -180,10 +197,11 @@ fn check_txn(
     if asked.len() != answered.len() || !asked.iter().zip(answered).all(same) {
         seen.foreign.push(Example::of(format!("T{txn}"), [txn]));
     }
+
     let mut known: BTreeMap<u64, Known> = BTreeMap::new();
     for micro in answered {
         match (micro, known.get(micro_key(micro)).copied()) {
-            (&Micro::Read(key, value), Some(Known::Wrote(own, _))) => {
+            (&Micro::Read(key, value), Some(Known::Wrote { value: own, .. })) => {
                 if value != Some(own) {
                     seen.internal
                         .push(Example::of(format!("T{txn} wrote k{key}={own} and then read {}", text(value)), [txn]));
@@ -200,21 +218,24 @@ fn check_txn(
                 }
                 known.insert(key, Known::Read(value));
                 if let Some(value) = value {
-                    read(txn, key, value, writers.get(&(key, value)), seen);
+                    check_read(txn, key, value, writers.get(&(key, value)), seen);
                 }
             }
             (&Micro::Write(key, value), before) => {
                 let base = match before {
-                    Some(Known::Read(base) | Known::Wrote(_, base)) => base,
+                    Some(Known::Read(base) | Known::Wrote { base, .. }) => base,
                     None => None,
                 };
-                known.insert(key, Known::Wrote(value, base));
+                known.insert(key, Known::Wrote { value, base });
             }
         }
     }
+
+    // A transaction that has read a value and then written its key comes after that value's writer.
     for (key, known) in known {
-        let Known::Wrote(value, Some(base)) = known else { continue };
-        if let Some(writer) = writers.get(&(key, base)).filter(|w| w.last && !w.failed && w.txn != txn) {
+        let Known::Wrote { value, base: Some(base) } = known else { continue };
+        let Some(writer) = writers.get(&(key, base)) else { continue };
+        if writer.is_last && !writer.has_failed && writer.txn != txn {
             seen.edges.push(Edge { from: writer.txn, to: txn, key, why: Why::WriteWrite(base, value) });
         }
     }
@@ -227,7 +248,7 @@ fn micro_key(micro: &Micro) -> &u64 {
 }
 
 /// Checks a read of a value that another transaction should have written.
-fn read(txn: usize, key: u64, value: i64, writer: Option<&Writer>, seen: &mut Anomalies) {
+fn check_read(txn: usize, key: u64, value: i64, writer: Option<&Writer>, seen: &mut Anomalies) {
     // The `phantom` checker reports values that were never written.
     let Some(writer) = writer else { return };
     let from = writer.txn;
@@ -238,15 +259,16 @@ fn read(txn: usize, key: u64, value: i64, writer: Option<&Writer>, seen: &mut An
             .ops([from, txn]);
         Example { text: format!("T{txn} read k{key}={value} of T{from}"), evidence, cause: Some(cause.to_owned()) }
     };
+
     if from == txn {
         let cause = "writes are applied before earlier reads. Execute the steps of a transaction in order.";
         let example = Example::of(format!("T{txn} read k{key}={value} before it wrote it"), [txn]);
         seen.future.push(Example { cause: Some(cause.to_owned()), ..example });
-    } else if writer.failed {
+    } else if writer.has_failed {
         let cause = "the writes of a rejected transaction are visible. Apply them only when it commits.";
         seen.aborted.push(foreign(format!("T{from} fails"), cause));
     } else {
-        if !writer.last {
+        if !writer.is_last {
             let cause = "a transaction's intermediate write is visible. Apply and replicate only its last write of \
                          each key.";
             seen.intermediate.push(foreign(format!("T{from} overwrites k{key}={value}"), cause));

@@ -28,6 +28,7 @@ const MAX_TRIES: usize = 64;
 pub(super) fn cycles(nodes: usize, edges: &[Edge], needed: impl Fn(&Edge) -> bool) -> Vec<Vec<Edge>> {
     let graph = Graph::new(nodes, edges);
     let component = graph.components();
+
     let mut best: Vec<Option<Vec<Edge>>> = vec![None; nodes];
     let mut tries = vec![0; nodes];
     for edge in edges.iter().filter(|edge| needed(edge)) {
@@ -36,6 +37,7 @@ pub(super) fn cycles(nodes: usize, edges: &[Edge], needed: impl Fn(&Edge) -> boo
             continue;
         }
         tries[component_id] += 1;
+
         let mut cycle = vec![*edge];
         cycle.extend(graph.path(edge.to, edge.from, &component));
         if best[component_id].as_ref().is_none_or(|best| cycle.len() < best.len()) {
@@ -83,11 +85,16 @@ impl<'a> Graph<'a> {
     fn components(&self) -> Vec<usize> {
         const NEW: usize = usize::MAX;
         let nodes = self.out.len();
-        let (mut index, mut low) = (vec![NEW; nodes], vec![0; nodes]);
+        let mut index = vec![NEW; nodes];
+        let mut low = vec![0; nodes];
         let mut component = vec![NEW; nodes];
-        let (mut next_index, mut next_component) = (0, 0);
+        let mut next_index = 0;
+        let mut next_component = 0;
+        // The visited nodes that have no component yet.
         let mut open: Vec<usize> = Vec::new();
+        // The call stack: each node with the number of its edges that are done.
         let mut calls: Vec<(usize, usize)> = Vec::new();
+
         for root in 0..nodes {
             if index[root] != NEW {
                 continue;
@@ -95,10 +102,12 @@ impl<'a> Graph<'a> {
             calls.push((root, 0));
             while let Some((node, done)) = calls.pop() {
                 if done == 0 {
-                    (index[node], low[node]) = (next_index, next_index);
+                    index[node] = next_index;
+                    low[node] = next_index;
                     next_index += 1;
                     open.push(node);
                 }
+
                 if let Some(edge) = self.out[node].get(done) {
                     calls.push((node, done + 1));
                     if index[edge.to] == NEW {
@@ -108,6 +117,8 @@ impl<'a> Graph<'a> {
                     }
                     continue;
                 }
+
+                // All edges are done. A node that reaches no earlier open node is the root of a component.
                 if low[node] == index[node] {
                     while let Some(member) = open.pop() {
                         component[member] = next_component;
@@ -141,6 +152,7 @@ impl<'a> Graph<'a> {
                 }
             }
         }
+
         let mut path = Vec::new();
         let mut at = to;
         while at != from {

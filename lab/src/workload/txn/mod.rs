@@ -13,14 +13,12 @@ use rumormill_core::Workload;
 use self::reads::micros;
 #[cfg(test)]
 use super::data_type::Done;
-use super::data_type::{Calls, DataType, Effect, Wrong, exponential_index};
+use super::data_type::{Calls, DataType, Effect, KeyPool, Slot, Wrong};
 use super::fields::Fields;
 use crate::check::{Checker, final_state, phantom};
 use crate::history::{Answer, Call, Micro};
 use crate::settings::{Settings, ValueKind};
 
-/// The number of writes to a key before a new key replaces it, as in Maelstrom.
-const WRITES_PER_KEY: u64 = 16;
 /// The maximum number of reads and writes in a transaction.
 const LENGTH_MAX: usize = 4;
 /// The maximum number of keys that one inspection transaction reads.
@@ -39,7 +37,7 @@ impl DataType for Txn {
     }
 
     fn calls(&self, settings: &Settings) -> Box<dyn Calls> {
-        Box::new(Txns { pool: (0..settings.keys).map(|key| (key, 0)).collect(), next_key: settings.keys })
+        Box::new(Txns { pool: KeyPool::new(settings.keys) })
     }
 
     fn asks(&self, call: &Call) -> bool {
@@ -128,6 +126,7 @@ fn filled_in(asked: &[Micro], raw: &str) -> Option<Vec<Micro>> {
     if done.len() != asked.len() {
         return None;
     }
+
     let fill = |(asked, (f, key, value)): (&Micro, &(String, u64, Option<i64>))| match (asked, f.as_str(), value) {
         (Micro::Read(wanted, _), "r", value) if wanted == key => Some(Micro::Read(*key, *value)),
         (Micro::Write(wanted, written), "w", Some(value)) if wanted == key && written == value => {
@@ -140,41 +139,35 @@ fn filled_in(asked: &[Micro], raw: &str) -> Option<Vec<Micro>> {
 
 #[derive(Debug)]
 struct Txns {
-    /// Keys in use, and how often each was written.
-    pool: Vec<(u64, u64)>,
-    next_key: u64,
+    pool: KeyPool,
 }
 
 impl Calls for Txns {
     /// Each micro-operation is randomly a read or a write, so `is_write` is ignored.
     fn draw(&mut self, _: usize, rng: &mut XorShiftRng, _: bool) -> Call {
         let length = rng.random_range(1..=LENGTH_MAX);
-        let micros = (0..length).map(|_| {
-            let place = exponential_index(self.pool.len(), rng);
-            let (key, written) = self.pool[place];
-            if rng.random::<bool>() {
-                return Micro::Read(key, None);
-            }
-            if written + 1 >= WRITES_PER_KEY {
-                self.pool[place] = (self.next_key, 0);
-                self.next_key += 1;
+        let mut micros = Vec::with_capacity(length);
+        for _ in 0..length {
+            let slot = self.pool.pick(rng);
+            let is_read: bool = rng.random();
+            if is_read {
+                micros.push(Micro::Read(self.pool.key(slot), None));
             } else {
-                self.pool[place].1 += 1;
+                let Slot { key, value } = self.pool.write(slot);
+                micros.push(Micro::Write(key, value));
             }
-            Micro::Write(key, written as i64 + 1)
-        });
-        Call::Txn(micros.collect())
+        }
+        Call::Txn(micros)
     }
 
     fn note(&mut self, call: &Call) {
-        let keys = micros(call).iter().map(|micro| match micro {
-            Micro::Read(key, _) | Micro::Write(key, _) => key + 1,
-        });
-        self.next_key = keys.fold(self.next_key, u64::max);
+        for Micro::Read(key, _) | Micro::Write(key, _) in micros(call) {
+            self.pool.next_key = self.pool.next_key.max(key + 1);
+        }
     }
 
     fn inspection(&self) -> Vec<Call> {
-        let keys: Vec<u64> = (0..self.next_key).collect();
+        let keys: Vec<u64> = (0..self.pool.next_key).collect();
         let read = |keys: &[u64]| Call::Txn(keys.iter().map(|key| Micro::Read(*key, None)).collect());
         keys.chunks(INSPECTION_BATCH_SIZE).map(read).collect()
     }

@@ -1,18 +1,20 @@
 //! Checkers for transactional reads: all nodes end with the same values, and reads return only written values.
+//!
+//! These are the lab's own rules; Maelstrom's are in `anomalies.rs`.
 
 use std::collections::BTreeMap;
 
 use crate::check::final_state::differing;
 use crate::check::phantom::Phantoms;
 use crate::check::view::View;
-
+use crate::check::words::count;
 use crate::check::{Found, final_state, phantom};
 use crate::history::{Answer, Call, Micro, Op};
 use crate::settings::Consistency;
 
 pub(super) fn final_state(view: &View<'_>) -> Found {
     let mut found = Found::default();
-    differ(view, &mut found);
+    compare_final_reads(view, &mut found);
     final_state::common(view, only_reads, &mut found);
     found
 }
@@ -21,7 +23,7 @@ fn only_reads(call: &Call) -> bool {
     micros(call).iter().all(|micro| matches!(micro, Micro::Read(..)))
 }
 
-fn differ(view: &View<'_>, found: &mut Found) {
+fn compare_final_reads(view: &View<'_>, found: &mut Found) {
     let mut keys: BTreeMap<u64, Vec<(String, &Op)>> = BTreeMap::new();
     for op in view.closing().filter(|op| only_reads(&op.call)) {
         let Some(Answer::Txn(micros)) = op.answer() else { continue };
@@ -32,20 +34,24 @@ fn differ(view: &View<'_>, found: &mut Found) {
             }
         }
     }
+
     let writes = |op: &Op, key| micros(&op.call).iter().filter_map(write).any(|(written, _)| written == key);
-    let (differ, n, hint) = differing(view, keys, writes);
-    if !differ.is_empty() {
-        let message = format!("In the end nodes showed different values for {n}{hint}");
-        match view.settings.consistency {
-            Consistency::ReadUncommitted => {
-                found
-                    .warn("different-values", message)
-                    .examples(differ)
-                    .append(" Read uncommitted allows it, but such nodes never agree.");
-            }
-            Consistency::ReadCommitted => {
-                found.note("different-values", view.final_validity(), message).examples(differ);
-            }
+    let differ = differing(view, keys, writes);
+    if differ.is_empty() {
+        return;
+    }
+
+    let keys = count(differ.len(), "key");
+    let message = format!("In the end nodes showed different values for {keys}{}", view.recovery_hint());
+    match view.settings.consistency {
+        Consistency::ReadUncommitted => {
+            found
+                .warn("different-values", message)
+                .examples(differ)
+                .append(" Read uncommitted allows it, but such nodes never agree.");
+        }
+        Consistency::ReadCommitted => {
+            found.note("different-values", view.final_validity(), message).examples(differ);
         }
     }
 }
