@@ -156,6 +156,7 @@ impl Elements {
         if list[..common] != values[..common] {
             return self;
         }
+
         list.extend(&values[common..]);
         Self { list: Arc::clone(&before.list), len: self.len }
     }

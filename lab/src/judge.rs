@@ -1,4 +1,7 @@
 //! Judges a run: runs the general checkers and those of the data type, in order.
+//!
+//! The result is the lab's verdict, VALID or INVALID. A challenge is decided afterwards, from the same findings, in
+//! `report/challenges/failure.rs`.
 
 use clap::ValueEnum as _;
 
@@ -46,61 +49,92 @@ pub fn judge(settings: &Settings, history: &History, trace: &Trace) -> Judgement
 
 /// Judges a run, and keeps the data behind its findings.
 pub(crate) fn diagnose(view: &View<'_>) -> Diagnosis {
-    let View { settings, history, trace, .. } = *view;
-    let mut judgement = figures::plain(view, |call| settings.workload.request(call));
+    let mut judgement = figures::plain(view, |call| view.settings.workload.request(call));
+    let mut diagnostics = run_checkers(view, &mut judgement);
+
+    let has_flood = diagnostics.iter().any(|found| found.is_harmful_flood() && !is_ignored(view, found.checker));
+    if has_flood {
+        attribute_to_flood(&mut diagnostics);
+    }
+
+    // If a failure has ended the run, what the run left unproven is of no interest.
+    if view.trace.is_cut_short && (has_flood || diagnostics.iter().any(Diagnostic::is_fatal)) {
+        diagnostics.retain(|found| found.validity != Validity::Unknown);
+    }
+
+    // Causes come before consequences, and among each, failures before warnings before remarks.
+    diagnostics.sort_by_key(|found| (found.follows, std::cmp::Reverse((found.validity, found.only_warns()))));
+    judgement.findings = diagnostics.iter().map(Diagnostic::finding).collect();
+
+    // The worst finding is the verdict. An aborted run is never valid.
+    let at_best = if view.trace.is_cut_short { Validity::Unknown } else { Validity::Valid };
+    let counted = diagnostics.iter().filter(|found| !found.follows && !is_ignored(view, found.checker));
+    judgement.validity = counted.map(|found| found.validity).fold(at_best, Validity::max);
+    Diagnosis { judgement, diagnostics }
+}
+
+fn is_ignored(view: &View<'_>, checker: &str) -> bool {
+    view.settings.ignore.iter().any(|ignored| ignored == checker)
+}
+
+/// Runs the workload's checkers, and adds their statistics to the judgement. Marks the diagnostics that may only follow
+/// from a failed node, and downgrades those that the run does not prove.
+fn run_checkers(view: &View<'_>, judgement: &mut Judgement) -> Vec<Diagnostic> {
     let mut diagnostics = Vec::new();
-    let was_stalled = machine::was_stalled(trace);
-    let is_ignored = |name: &str| settings.ignore.iter().any(|ignored| ignored == name);
-    let nothing_acknowledged = history.ops.iter().all(|op| op.answer().is_none());
-    // A protocol violation explains why nothing was acknowledged, and a node failure explains unfinished work.
-    let explains = |complaint: &Complaint| {
-        (nothing_acknowledged || trace.is_cut_short) && complaint.what != Misdeed::TooEarly
-            || complaint.what.is_failure()
-    };
-    let mut has_failed = !is_ignored(PROTOCOL) && trace.complaints.iter().any(explains);
-    for checker in settings.workload.checkers() {
+    let mut has_root_cause = !is_ignored(view, PROTOCOL) && has_explaining_violation(view);
+    for checker in view.settings.workload.checkers() {
         let found = (checker.run)(view);
-        // A kind of request that never succeeds explains the findings of the later checkers.
-        let is_root_cause = checker.name == Finding::ACKNOWLEDGED
-            && found.diagnostics.iter().any(|found| found.validity == Validity::Invalid);
-        has_failed |= is_root_cause && !is_ignored(checker.name);
-        let is_certain = is_root_cause || [PROTOCOL, Finding::MACHINE].contains(&checker.name);
         if found.diagnostics.is_empty() {
             judgement.passed.push(checker.name);
         }
+
+        // A kind of request that never succeeds explains the findings of the later checkers.
+        let is_root_cause = checker.name == Finding::ACKNOWLEDGED
+            && found.diagnostics.iter().any(|found| found.validity == Validity::Invalid);
+        has_root_cause |= is_root_cause && !is_ignored(view, checker.name);
+
+        // Missing results prove nothing in an aborted run, and late ones nothing on a stalled machine.
+        let is_certain = is_root_cause || [PROTOCOL, Finding::MACHINE].contains(&checker.name);
+        let is_incomplete = view.trace.is_cut_short && !is_certain;
+        let is_distorted = machine::was_stalled(view.trace) && TIMING_CHECKERS.contains(&checker.name);
+
         for mut diagnostic in found.diagnostics {
             diagnostic.checker = checker.name;
             // A warning that knows its cause, such as a forwarding loop, may be the reason why a node failed.
-            diagnostic.follows = has_failed && !is_certain && !(diagnostic.only_warns() && diagnostic.cause.is_some());
+            diagnostic.follows = has_root_cause && !is_certain && !diagnostic.is_warning_with_cause();
             if !diagnostic.finding().is_checked_by_maelstrom() && diagnostic.maelstrom != Maelstrom::Unrelated {
                 diagnostic.maelstrom = Maelstrom::Ignores;
             }
-            // Missing results prove nothing in an aborted run.
-            let is_unproven =
-                trace.is_cut_short && !is_certain || was_stalled && TIMING_CHECKERS.contains(&checker.name);
-            if is_unproven && !diagnostic.is_irreversible && diagnostic.validity == Validity::Invalid {
-                (diagnostic.validity, diagnostic.cause) = (Validity::Unknown, None);
+
+            let is_unproven = (is_incomplete || is_distorted) && !diagnostic.is_irreversible;
+            if is_unproven && diagnostic.validity == Validity::Invalid {
+                diagnostic.validity = Validity::Unknown;
+                diagnostic.cause = None;
             }
             diagnostics.push(diagnostic);
         }
-        found.figures.add_to(&mut judgement);
+        found.figures.add_to(judgement);
     }
-    let has_flood = diagnostics.iter().any(|found| found.is_harmful_flood() && !is_ignored(found.checker));
-    // A flood explains whatever delay can explain, so no other cause applies.
-    for found in diagnostics.iter_mut().filter(|_| has_flood) {
+    diagnostics
+}
+
+/// Whether a protocol violation explains the other findings. A node that exits or stops answering always does. Other
+/// violations explain why nothing was acknowledged, or why the run was aborted.
+fn has_explaining_violation(view: &View<'_>) -> bool {
+    let is_unfinished = view.history.ops.iter().all(|op| op.answer().is_none()) || view.trace.is_cut_short;
+    let explains =
+        |complaint: &Complaint| complaint.what.is_failure() || (is_unfinished && complaint.what != Misdeed::TooEarly);
+    view.trace.complaints.iter().any(explains)
+}
+
+/// A flood explains whatever delay can explain, so no other cause applies.
+fn attribute_to_flood(diagnostics: &mut [Diagnostic]) {
+    for found in diagnostics {
         found.follows = !found.is_harmful_flood() && (found.follows || !found.is_irreversible);
-        found.cause.take_if(|_| found.follows);
+        if found.follows {
+            found.cause = None;
+        }
     }
-    if trace.is_cut_short && (has_flood || diagnostics.iter().any(Diagnostic::is_fatal)) {
-        diagnostics.retain(|found| found.validity != Validity::Unknown);
-    }
-    diagnostics.sort_by_key(|found| (found.follows, std::cmp::Reverse((found.validity, found.only_warns()))));
-    judgement.findings = diagnostics.iter().map(Diagnostic::finding).collect();
-    let counts = |finding: &&Finding| !finding.follows && !is_ignored(finding.checker);
-    let worst = judgement.findings.iter().filter(counts).map(|finding| finding.validity).max();
-    let least = if trace.is_cut_short { Validity::Unknown } else { Validity::Valid };
-    judgement.validity = worst.unwrap_or(Validity::Valid).max(least);
-    Diagnosis { judgement, diagnostics }
 }
 
 /// The data behind the findings of a [`Judgement`], which cannot hold it. The run is judged again, and a finding that
@@ -114,6 +148,7 @@ pub(crate) fn diagnostics_of(
     if findings.is_empty() {
         return Vec::new();
     }
+
     let known = diagnose(&View::new(settings, history, trace)).diagnostics;
     let source = |finding: &Finding| known.iter().find(|known| known.finding() == *finding).cloned();
     findings.iter().map(|finding| source(finding).unwrap_or_else(|| finding.into())).collect()
@@ -127,13 +162,15 @@ pub(crate) fn has_failed(settings: &Settings, history: &History, _: &Trace, _: M
         let checkers = settings.workload.data_type().checkers().iter().chain([&AVAILABILITY]);
         checkers.flat_map(|checker| (checker.run)(&view).diagnostics).any(|found| found.is_fatal())
     };
-    match history.ops.len().saturating_sub(settings.workload.data_type().lookback()) {
-        0 => fails(history),
-        older => {
-            let latest = history.ops[older..].iter().map(|op| Op { index: op.index - older, ..op.clone() });
-            fails(&History { ops: latest.collect() }) && fails(history)
-        }
+
+    let skipped = history.ops.len().saturating_sub(settings.workload.data_type().lookback());
+    if skipped == 0 {
+        return fails(history);
     }
+
+    // The clients pause meanwhile, so the whole history is checked only to confirm a failure in its latest part.
+    let latest = history.ops[skipped..].iter().map(|op| Op { index: op.index - skipped, ..op.clone() });
+    fails(&History { ops: latest.collect() }) && fails(history)
 }
 
 #[cfg(test)]

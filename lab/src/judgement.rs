@@ -5,7 +5,7 @@ use serde::ser::{SerializeMap as _, Serializer};
 
 use crate::settings::Micros;
 
-/// Whether a run is valid.
+/// Whether a run is valid. A greater value is worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Validity {
@@ -52,7 +52,7 @@ impl Finding {
     pub fn is_checked_by_maelstrom(&self) -> bool {
         // Set-full misses a value that only some final reads lack, unless one of those happens to be invoked last.
         // `convergence` is the same rule for every order of these reads.
-        const MAELSTROM: [&str; 10] = [
+        const MAELSTROM_CHECKERS: [&str; 10] = [
             "acknowledged",
             "protocol",
             "availability",
@@ -64,7 +64,9 @@ impl Finding {
             "kafka",
             "txn",
         ];
-        MAELSTROM.contains(&self.checker) && self.validity != Validity::Valid && !self.is_warning
+
+        // On a failure, `is_warning` marks a rule that is stricter than Maelstrom's version of the checker.
+        MAELSTROM_CHECKERS.contains(&self.checker) && self.validity != Validity::Valid && !self.is_warning
     }
 }
 
