@@ -14,6 +14,7 @@ pub(crate) fn brief(report: &Report<'_>, lead: &Lead<'_>, width: usize, height: 
     let paragraph = |text: &str, max| wrap_at_most(&printable(text), width, max);
     let symptom = paragraph(&lead.reason, MAX_PARAGRAPH_LINES);
     let Some(subject) = &lead.subject else { return symptom };
+
     let mut notes: Vec<String> = subject
         .likely_cause()
         .iter()
@@ -24,6 +25,7 @@ pub(crate) fn brief(report: &Report<'_>, lead: &Lead<'_>, width: usize, height: 
     notes.extend(
         lead.context.iter().flat_map(|found| paragraph(&format!("Warning: {}", found.symptom), MAX_CONTEXT_LINES)),
     );
+
     let free = height.saturating_sub(symptom.len() + notes.len() + 2).max(MIN_EVIDENCE_LINES);
     let evidence = sequence::with_first_timeout(report, subject);
     let mut paragraphs = vec![symptom, sequence::terminal(report, &evidence, width, free)];

@@ -1,4 +1,5 @@
-//! Determines which Gossip Glomers challenges a run matches, and whether it passed them.
+//! The Gossip Glomers challenges: their settings, which of them a run matches, and the lines with their verdicts.
+//! [`Challenge::failure`] decides whether a run has failed one.
 
 mod failure;
 #[cfg(test)]
@@ -28,6 +29,7 @@ pub(crate) struct Challenge {
     rate: f64,
     seconds: Micros,
     clients_per_node: usize,
+    /// Whether every operation must succeed.
     is_available: bool,
     consistency: Option<Consistency>,
 }
@@ -121,17 +123,27 @@ impl Challenge {
     /// The options of the challenge's official command.
     pub(crate) fn options(&self) -> String {
         let Self { nodes, latency_ms, rate, seconds, clients_per_node, .. } = self;
-        let is_committed = self.consistency == Some(Consistency::ReadCommitted);
-        let model = if is_committed { "read-committed" } else { "read-uncommitted" };
-        let options = [
-            (true, format!("-w {} --node-count {nodes} --rate {rate} --time-limit {seconds}", self.workload.name())),
-            (*latency_ms > 0, format!(" --latency {latency_ms}")),
-            (*clients_per_node > 1, format!(" --concurrency {clients_per_node}n")),
-            (self.workload == Workload::TxnRwRegister, format!(" --consistency-models {model}")),
-            (self.is_available, " --availability total".to_owned()),
-            (self.is_partitioned, " --nemesis partition".to_owned()),
-        ];
-        options.into_iter().filter_map(|(is_used, option)| is_used.then_some(option)).collect()
+        let mut options =
+            format!("-w {} --node-count {nodes} --rate {rate} --time-limit {seconds}", self.workload.name());
+
+        if *latency_ms > 0 {
+            options += &format!(" --latency {latency_ms}");
+        }
+        if *clients_per_node > 1 {
+            options += &format!(" --concurrency {clients_per_node}n");
+        }
+        if self.workload == Workload::TxnRwRegister {
+            let is_committed = self.consistency == Some(Consistency::ReadCommitted);
+            options += " --consistency-models ";
+            options += if is_committed { "read-committed" } else { "read-uncommitted" };
+        }
+        if self.is_available {
+            options += " --availability total";
+        }
+        if self.is_partitioned {
+            options += " --nemesis partition";
+        }
+        options
     }
 
     /// Whether several runs can share a machine.
@@ -144,14 +156,17 @@ impl Challenge {
         self.workload == Workload::Broadcast && self.is_small()
     }
 
+    /// Whether a run has the challenge's cluster and faults. Its load may be lighter.
     pub(crate) fn matches(&self, settings: &Settings) -> bool {
         let faults = &settings.faults;
+        let has_faults = !faults.kinds.is_empty() || !faults.schedule.is_empty();
         settings.workload == self.workload
             && settings.nodes == self.nodes
             && settings.latency_us == self.latency_ms * 1_000
-            && (settings.writers, settings.ops_until_us) == (0, None)
+            && settings.writers == 0
+            && settings.ops_until_us.is_none()
             && faults.has_only_partitions()
-            && self.is_partitioned != (faults.kinds.is_empty() && faults.schedule.is_empty())
+            && self.is_partitioned == has_faults
             && self.consistency.is_none_or(|consistency| settings.consistency == consistency)
     }
 
@@ -178,11 +193,35 @@ impl Challenge {
         limits(run).into_iter().find(|limit| limit.name.strip_prefix("Gossip Glomers ") == Some(self.name))
     }
 
+    /// The verdict on a run with the user's own options. It passes only if it was as hard as the challenge.
     fn result(&self, run: &Report<'_>, shown: Option<&Diagnostic>) -> String {
         if let Some(failure) = self.failure(run) {
             return failure.verdict(shown);
         }
-        let (settings, limit) = (run.settings, self.limit(run));
+
+        let limit = self.limit(run);
+        let missing = self.missing_options(run, limit.as_ref());
+        if !missing.is_empty() {
+            return format!("valid so far; the challenge requires {}", missing.join(" "));
+        }
+        if let Some(limit) = limit.filter(Limit::is_not_comparable) {
+            return format!("valid so far; {}", limit.details().concat());
+        }
+
+        let split_us = longest_split_us(run);
+        if self.is_partitioned && split_us < MIN_SPLIT_US {
+            return format!(
+                "valid so far; the longest split lasted only {}. For a verdict, run rumormill-lab challenge {}",
+                seconds(split_us),
+                self.id()
+            );
+        }
+        "passed".to_owned()
+    }
+
+    /// The options that would make a run as hard as the challenge.
+    fn missing_options(&self, run: &Run<'_>, limit: Option<&Limit>) -> Vec<String> {
+        let settings = run.settings;
         let mut missing = Vec::new();
         if settings.rate < self.rate {
             missing.push(format!("--rate {}", self.rate));
@@ -199,25 +238,15 @@ impl Challenge {
         if settings.timeout_us > Settings::default().timeout_us {
             missing.push("--timeout 5".to_owned());
         }
+
         // A longer recovery time may help nodes to converge, and a shorter one hides messages from a limit.
         let used_more = run.judgement.last_message_ms.is_some_and(|ms| ms * 1e3 > MAELSTROM_RECOVERY_US as f64);
-        if settings.recovery_us > MAELSTROM_RECOVERY_US && used_more
-            || settings.recovery_us < MAELSTROM_RECOVERY_US && limit.is_some()
-        {
+        let is_too_long = settings.recovery_us > MAELSTROM_RECOVERY_US && used_more;
+        let is_too_short = settings.recovery_us < MAELSTROM_RECOVERY_US && limit.is_some();
+        if is_too_long || is_too_short {
             missing.push("--recovery 10".to_owned());
         }
-        if !missing.is_empty() {
-            return format!("valid so far; the challenge requires {}", missing.join(" "));
-        }
-        let (split_us, id) = (longest_split_us(run), self.id());
-        match limit {
-            Some(limit) if limit.is_not_comparable() => format!("valid so far; {}", limit.details().concat()),
-            _ if self.is_partitioned && split_us < MIN_SPLIT_US => format!(
-                "valid so far; the longest split lasted only {}. For a verdict, run rumormill-lab challenge {id}",
-                seconds(split_us)
-            ),
-            Some(_) | None => "passed".to_owned(),
-        }
+        missing
     }
 }
 

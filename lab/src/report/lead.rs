@@ -48,6 +48,13 @@ pub(crate) struct Lead<'a> {
     pub others: Vec<&'a Diagnostic>,
 }
 
+/// The first three fields of a [`Lead`], from which the others follow.
+struct Decision {
+    validity: Validity,
+    verdict: String,
+    subject: Option<Diagnostic>,
+}
+
 impl<'a> Report<'a> {
     pub(crate) fn new(run: Run<'a>, diagnostics: impl Into<Cow<'a, [Diagnostic]>>) -> Self {
         Self { run, diagnostics: diagnostics.into(), challenge: None, is_built_in: false }
@@ -58,6 +65,7 @@ impl<'a> Report<'a> {
         Self::new(*run, diagnostics_of(run.settings, run.history, run.trace, &run.judgement.findings))
     }
 
+    /// Whether a diagnostic affects the lab's verdict.
     fn counts(&self, found: &Diagnostic) -> bool {
         !found.follows && !facts::ignored(self, found.checker)
     }
@@ -72,46 +80,66 @@ impl<'a> Report<'a> {
     }
 
     pub(crate) fn lead(&self) -> Lead<'_> {
-        let warnings = self.diagnostics.iter().filter(|found| self.counts(found) && found.only_warns());
-        let warning = || warnings.min_by_key(|found| found.cause.is_none()).cloned();
-        let (validity, verdict, subject) = match self
-            .challenge
-            .map(|challenge| (challenge.id(), challenge.failure(self)))
-        {
-            Some((id, None)) => (Validity::Valid, format!("Gossip Glomers {id}: this run is ok"), warning()),
-            Some((id, Some(failure))) => {
-                // If a node has failed, that is the mistake to correct first.
-                let root = self.deciding().filter(|_| failure.diagnostic.follows).unwrap_or(&failure.diagnostic);
-                (failure.validity, format!("Gossip Glomers {id}: {}", failure.verdict(Some(root))), Some(root.clone()))
-            }
-            None => {
-                let (validity, missed) =
-                    (self.judgement.validity, || self.missed_limit().map(|failure| failure.diagnostic));
-                let subject =
-                    if validity == Validity::Valid { missed().or_else(warning) } else { self.deciding().cloned() };
-                (validity, facts::word(validity).to_owned(), subject)
-            }
+        let Decision { validity, verdict, subject } = match self.challenge {
+            Some(challenge) => self.decision_of_challenge(challenge),
+            None => self.decision_of_lab(),
         };
+
         let mut others: Vec<&Diagnostic> = self.diagnostics.iter().collect();
         others.sort_by_key(|found| (!self.counts(found), std::cmp::Reverse(found.validity)));
-        if let Some(at) = others.iter().position(|found| subject.as_ref().is_some_and(|subject| subject.is_like(found)))
+        if let Some(subject) = &subject
+            && let Some(at) = others.iter().position(|found| subject.is_like(found))
         {
             others.remove(at);
         }
         let is_context = |found: &mut &Diagnostic| {
-            [Finding::EXCEPTION, Finding::MACHINE].contains(&found.checker)
-                || found.only_warns() && found.cause.is_some()
+            [Finding::EXCEPTION, Finding::MACHINE].contains(&found.checker) || found.is_warning_with_cause()
         };
         let context = others.extract_if(.., is_context).collect();
-        let caveat =
-            subject.as_ref().filter(|_| validity == Validity::Invalid).and_then(|subject| self.caveat(subject));
+
+        let caveat = match &subject {
+            Some(subject) if validity == Validity::Invalid => self.caveat(subject),
+            _ => None,
+        };
         Lead { validity, verdict, reason: self.reason(validity, subject.as_ref()), subject, caveat, context, others }
+    }
+
+    fn decision_of_challenge(&self, challenge: &Challenge) -> Decision {
+        let id = challenge.id();
+        let Some(failure) = challenge.failure(self) else {
+            let verdict = format!("Gossip Glomers {id}: this run is ok");
+            return Decision { validity: Validity::Valid, verdict, subject: self.main_warning() };
+        };
+
+        // If a node has failed, that is the mistake to correct first.
+        let root_cause = if failure.diagnostic.follows { self.deciding() } else { None };
+        let subject = root_cause.unwrap_or(&failure.diagnostic);
+        let verdict = format!("Gossip Glomers {id}: {}", failure.verdict(Some(subject)));
+        Decision { validity: failure.validity, verdict, subject: Some(subject.clone()) }
+    }
+
+    fn decision_of_lab(&self) -> Decision {
+        let validity = self.judgement.validity;
+        let subject = match validity {
+            Validity::Valid => self.missed_limit().map(|failure| failure.diagnostic).or_else(|| self.main_warning()),
+            Validity::Unknown | Validity::Invalid => self.deciding().cloned(),
+        };
+        Decision { validity, verdict: facts::word(validity).to_owned(), subject }
+    }
+
+    /// The first warning with a cause, or else the first warning.
+    fn main_warning(&self) -> Option<Diagnostic> {
+        let warnings = self.diagnostics.iter().filter(|found| self.counts(found) && found.only_warns());
+        warnings.min_by_key(|found| found.cause.is_none()).cloned()
     }
 
     /// The first limit that a run misses, if it has the settings of a challenge and obeys Maelstrom's rules.
     pub(super) fn missed_limit(&self) -> Option<Failure> {
+        if limits::maelstrom_failure(self).is_some() {
+            return None;
+        }
         let mut matching = CHALLENGES.iter().filter(|challenge| challenge.matches(self.settings));
-        matching.find_map(|challenge| challenge.failure(self)).filter(|_| limits::maelstrom_failure(self).is_none())
+        matching.find_map(|challenge| challenge.failure(self))
     }
 
     fn reason(&self, validity: Validity, subject: Option<&Diagnostic>) -> String {
@@ -146,9 +174,12 @@ impl<'a> Report<'a> {
         let is_in_maelstrom = [Workload::GSet, Workload::PnCounter].contains(&workload)
             || CHALLENGES.iter().any(|challenge| challenge.workload == workload);
         let is_noticed = self.diagnostics.iter().any(|found| found.maelstrom == Maelstrom::Checks);
+        if is_noticed || !is_in_maelstrom {
+            return None;
+        }
+
         match subject.maelstrom {
             Maelstrom::Checks | Maelstrom::Unrelated => None,
-            _ if is_noticed || !is_in_maelstrom => None,
             Maelstrom::OftenMisses(why) => Some(format!("Maelstrom often accepts such a node, because {why}.")),
             Maelstrom::Ignores => limits::maelstrom_failure(self)
                 .is_none()

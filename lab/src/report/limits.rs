@@ -3,7 +3,7 @@
 use super::text::{grouped, ms, plural, ratio, seconds};
 use super::{Run, Tuning};
 use crate::history::Call;
-use crate::judgement::Validity;
+use crate::judgement::{Finding, Validity};
 use crate::settings::{FaultKind, LatencyDist, SECOND, Workload};
 
 /// Gossip must send fewer messages per operation than this, with or without faults.
@@ -24,9 +24,67 @@ pub(super) struct Part {
     pub(super) is_met: bool,
     /// `median 311 < 400 ms`. The value is rounded up, so that it never looks better than it is.
     pub(super) text: String,
-    /// For a stable latency: its value and its bound.
-    pub(super) latency_ms: Option<(f64, f64)>,
+    statistic: Statistic,
 }
+
+#[derive(Clone, Copy, Debug)]
+enum Statistic {
+    /// Messages per operation.
+    Cost,
+    StableLatency(Latency),
+    Other,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Latency {
+    pub(super) value_ms: f64,
+    pub(super) bound_ms: f64,
+}
+
+impl Part {
+    pub(super) fn latency(&self) -> Option<Latency> {
+        if let Statistic::StableLatency(latency) = self.statistic { Some(latency) } else { None }
+    }
+}
+
+/// An upper bound on a statistic.
+#[derive(Clone, Copy)]
+enum Bound {
+    Below(f64),
+    AtMost(f64),
+}
+
+impl Bound {
+    fn allows(self, value: f64) -> bool {
+        match self {
+            Self::Below(limit) => value < limit,
+            Self::AtMost(limit) => value <= limit,
+        }
+    }
+
+    /// The comparison operator between a statistic and this bound.
+    const fn sign(self, is_met: bool) -> char {
+        match self {
+            Self::Below(_) if is_met => '<',
+            Self::Below(_) => '≥',
+            Self::AtMost(_) if is_met => '≤',
+            Self::AtMost(_) => '>',
+        }
+    }
+}
+
+/// The bounds on a broadcast without faults: messages per operation, and stable latencies.
+struct Efficiency {
+    cost: Bound,
+    median_ms: f64,
+    max_ms: f64,
+}
+
+const GLOMERS_3D: Efficiency = Efficiency { cost: Bound::Below(30.0), median_ms: 400.0, max_ms: 600.0 };
+const GLOMERS_3E: Efficiency = Efficiency { cost: Bound::Below(20.0), median_ms: 1000.0, max_ms: 2000.0 };
+const RUMOR: Efficiency = Efficiency { cost: Bound::Below(8.0), ..GLOMERS_3E };
+const LOW_TRAFFIC: Efficiency = Efficiency { cost: Bound::AtMost(0.38), ..GLOMERS_3E };
+const LOW_LATENCY: Efficiency = Efficiency { cost: Bound::AtMost(1.3), ..GLOMERS_3D };
 
 /// A limit evaluated for a run.
 #[derive(Clone, Debug)]
@@ -38,12 +96,16 @@ pub(super) struct Limit {
 }
 
 impl Limit {
-    fn new(name: &'static str, differs: &[String], valid: bool, mut parts: Vec<Part>) -> Self {
+    fn new(name: &'static str, differs: &[String], is_valid: bool, mut parts: Vec<Part>) -> Self {
         if !differs.is_empty() {
             return Self { name, verdict: Verdict::NotComparable(differs.join(", ")), parts: Vec::new() };
         }
-        if !valid {
-            parts.insert(0, Part { latency_ms: None, is_met: false, text: "the run is not valid".to_owned() });
+
+        if !is_valid {
+            parts.insert(
+                0,
+                Part { statistic: Statistic::Other, is_met: false, text: "the run is not valid".to_owned() },
+            );
         }
         let verdict = if parts.iter().all(|part| part.is_met) { Verdict::Passed } else { Verdict::Missed };
         Self { name, verdict, parts }
@@ -58,6 +120,14 @@ impl Limit {
                 self.parts.iter().map(mark).collect()
             }
         }
+    }
+
+    pub(super) fn missed_parts(&self) -> impl Iterator<Item = &Part> {
+        self.parts.iter().filter(|part| !part.is_met)
+    }
+
+    pub(super) fn is_cost_met(&self) -> bool {
+        self.parts.iter().any(|part| matches!(part.statistic, Statistic::Cost) && part.is_met)
     }
 
     pub(super) fn is_not_comparable(&self) -> bool {
@@ -80,7 +150,7 @@ type Limits = fn(&Run<'_>) -> Vec<Limit>;
 /// The workloads that have limits.
 const LIMITS: [(Workload, Limits); 2] = [
     (Workload::Broadcast, broadcast),
-    (Workload::PnCounter, |run| run.tuning.map(|_| counter(run)).into_iter().collect()),
+    (Workload::PnCounter, |run| if run.tuning.is_some() { vec![counter(run)] } else { Vec::new() }),
 ];
 
 /// Evaluates all limits for the run's workload. Empty if the run has no operations.
@@ -105,7 +175,15 @@ pub(super) fn by_difference(limits: &[Limit]) -> Vec<(String, Vec<&'static str>)
     reasons
 }
 
+/// A run that is invalid by Maelstrom's rules, or that they cannot judge.
+#[derive(Clone, Copy)]
+pub(super) struct MaelstromFailure {
+    pub(super) validity: Validity,
+    pub(super) broken: Broken,
+}
+
 /// Why a run is not valid by Maelstrom's rules.
+#[derive(Clone, Copy)]
 pub(super) enum Broken {
     /// The index of the finding.
     Finding(usize),
@@ -115,67 +193,76 @@ pub(super) enum Broken {
 }
 
 /// The verdict by Maelstrom's rules alone, which `--ignore` does not relax. `None` if the run is valid.
-pub(super) fn maelstrom_failure(run: &Run<'_>) -> Option<(Validity, Broken)> {
+pub(super) fn maelstrom_failure(run: &Run<'_>) -> Option<MaelstromFailure> {
     let judgement = run.judgement;
-    let failures = || judgement.findings.iter().filter(|finding| finding.validity != Validity::Valid);
-    let unanswered: usize = judgement.operations.iter().map(|op| op.fail + op.info).sum();
-    if let Some((at, finding)) =
-        judgement.findings.iter().enumerate().find(|(_, finding)| finding.is_checked_by_maelstrom())
-    {
+
+    // The findings are sorted, so the first is the most important one.
+    if let Some(at) = judgement.findings.iter().position(Finding::is_checked_by_maelstrom) {
         // A node that fails before it can be judged has not passed.
+        let finding = &judgement.findings[at];
         let validity = if finding.follows { judgement.validity.max(finding.validity) } else { finding.validity };
-        Some((validity, Broken::Finding(at)))
-    } else if run.trace.is_cut_short || judgement.validity != Validity::Valid && failures().next().is_none() {
-        Some((judgement.validity, Broken::Incomplete))
-    } else if run.settings.workload == Workload::Echo && unanswered > 0 {
-        Some((Validity::Invalid, Broken::Echo(unanswered)))
-    } else {
-        None
+        return Some(MaelstromFailure { validity, broken: Broken::Finding(at) });
     }
+
+    let has_failure = judgement.findings.iter().any(|finding| finding.validity != Validity::Valid);
+    let is_unexplained = judgement.validity != Validity::Valid && !has_failure;
+    if run.trace.is_cut_short || is_unexplained {
+        return Some(MaelstromFailure { validity: judgement.validity, broken: Broken::Incomplete });
+    }
+
+    let unanswered: usize = judgement.operations.iter().map(|op| op.fail + op.info).sum();
+    if run.settings.workload == Workload::Echo && unanswered > 0 {
+        return Some(MaelstromFailure { validity: Validity::Invalid, broken: Broken::Echo(unanswered) });
+    }
+    None
 }
 
 fn broadcast(run: &Run<'_>) -> Vec<Limit> {
-    let valid = run.judgement.validity == Validity::Valid;
-    let mut quiet = standard(run);
-    let mut cut = quiet.clone();
-    quiet.extend(other_faults(run, &[]));
-    cut.extend(other_faults(run, &[FaultKind::Partition]));
+    let is_valid = run.judgement.validity == Validity::Valid;
     let all_answer = run.history.unanswered_final_reads(|call| *call == Call::Read).is_empty();
-    let timed = |name: &'static str, messages: (f64, bool), median, max| {
-        let valid =
-            if name.starts_with("Gossip Glomers") { all_answer && maelstrom_failure(run).is_none() } else { valid };
-        let parts = vec![cost(run, messages), stable(run, "median", median), stable(run, "max", max)];
-        Limit::new(name, &quiet, valid, parts)
+    let is_valid_for_challenge = all_answer && maelstrom_failure(run).is_none();
+
+    let mut differs = differences_from_standard(run);
+    differs.extend(other_faults(run, &[]));
+    let latency = run.judgement.set.as_ref().map(|set| set.stable_latency_ms).filter(|latency| latency.count > 0);
+    let efficiency = |name, bounds: Efficiency, is_valid| {
+        let median = stable_latency("median", latency.map(|latency| latency.median), bounds.median_ms);
+        let max = stable_latency("max", latency.map(|latency| latency.max), bounds.max_ms);
+        Limit::new(name, &differs, is_valid, vec![cost(run, bounds.cost), median, max])
     };
+
     let mut limits = vec![
-        timed("Gossip Glomers 3d", (30.0, false), 400.0, 600.0),
-        timed("Gossip Glomers 3e", (20.0, false), 1000.0, 2000.0),
-        Limit::new("message limit", &[], valid, vec![cost(run, (MESSAGES_PER_OP_LIMIT, false))]),
+        efficiency("Gossip Glomers 3d", GLOMERS_3D, is_valid_for_challenge),
+        efficiency("Gossip Glomers 3e", GLOMERS_3E, is_valid_for_challenge),
+        Limit::new("message limit", &[], is_valid, vec![cost(run, Bound::Below(MESSAGES_PER_OP_LIMIT))]),
     ];
     match run.tuning {
         None => return limits,
-        Some(Tuning::Rumor) => limits.push(timed("target: rumor", (8.0, false), 1000.0, 2000.0)),
-        Some(Tuning::LowTraffic) => limits.push(timed("target: low traffic", (0.38, true), 1000.0, 2000.0)),
+        Some(Tuning::Rumor) => limits.push(efficiency("target: rumor", RUMOR, is_valid)),
+        Some(Tuning::LowTraffic) => limits.push(efficiency("target: low traffic", LOW_TRAFFIC, is_valid)),
         Some(Tuning::LowLatency) => {
-            limits.push(timed("target: low latency", (1.3, true), 400.0, 600.0));
-            limits.push(partitions(run, &cut, valid));
+            limits.push(efficiency("target: low latency", LOW_LATENCY, is_valid));
+            limits.push(partitions(run, is_valid));
         }
     }
-    limits.push(silence(run, valid));
+    limits.push(silence(run, is_valid));
     limits
 }
 
-fn partitions(run: &Run<'_>, differs: &[String], valid: bool) -> Limit {
+fn partitions(run: &Run<'_>, is_valid: bool) -> Limit {
+    let mut differs = differences_from_standard(run);
+    differs.extend(other_faults(run, &[FaultKind::Partition]));
+
     let worst = run.judgement.catch_up_ms.iter().copied().reduce(f64::max).unwrap_or(0.0);
     let caught_up = Part {
-        latency_ms: None,
+        statistic: Statistic::Other,
         is_met: worst <= 1400.0,
         text: format!("caught up {} ≤ 1,400 ms after a heal", ms(worst)),
     };
-    Limit::new("target: partitions", differs, valid, vec![cost(run, (1.7, true)), caught_up])
+    Limit::new("target: partitions", &differs, is_valid, vec![cost(run, Bound::AtMost(1.7)), caught_up])
 }
 
-fn silence(run: &Run<'_>, valid: bool) -> Limit {
+fn silence(run: &Run<'_>, is_valid: bool) -> Limit {
     let used = kinds(run);
     let bound_ms = if used.contains(&FaultKind::Loss) {
         15_000.0
@@ -187,49 +274,54 @@ fn silence(run: &Run<'_>, valid: bool) -> Limit {
     } else {
         3_000.0
     };
-    let mut differs = standard(run);
+
+    let mut differs = differences_from_standard(run);
     let unasked = |kind: &&FaultKind| !matches!(kind, FaultKind::Loss | FaultKind::Partition);
     differs.extend(used.iter().find(unasked).map(|kind| format!("faults: {}", super::timeline::kind_name(*kind))));
-    let last = run.judgement.last_message_ms.unwrap_or(0.0);
-    let is_met = last <= bound_ms;
-    let bound = seconds((bound_ms * 1000.0) as u64);
-    let text = format!("last message {} {} {bound} after the load", ms(last), sign(is_met, true));
-    Limit::new("target: silence", &differs, valid, vec![Part { latency_ms: None, is_met, text }])
+
+    let last_ms = run.judgement.last_message_ms.unwrap_or(0.0);
+    let bound = Bound::AtMost(bound_ms);
+    let is_met = bound.allows(last_ms);
+    let allowed = seconds((bound_ms * 1000.0) as u64);
+    let text = format!("last message {} {} {allowed} after the load", ms(last_ms), bound.sign(is_met));
+    Limit::new("target: silence", &differs, is_valid, vec![Part { statistic: Statistic::Other, is_met, text }])
 }
 
 fn counter(run: &Run<'_>) -> Limit {
-    let mut differs = nodes(run, 5);
+    let mut differs = other_node_count(run, 5);
     differs.extend(other_faults(run, &[]));
     if run.judgement.converged_ms.is_none() {
         differs.push("`sim` and `experiment counter` measure convergence".to_owned());
     }
-    let converged = run.judgement.converged_ms.unwrap_or(0.0);
-    let is_met = converged < 1000.0;
-    let text = format!("converged {} {} 1,000 ms after the last add", ms(converged), sign(is_met, false));
-    let valid = run.judgement.validity == Validity::Valid;
-    Limit::new("target: PN-counter", &differs, valid, vec![Part { latency_ms: None, is_met, text }])
+
+    let converged_ms = run.judgement.converged_ms.unwrap_or(0.0);
+    let bound = Bound::Below(1000.0);
+    let is_met = bound.allows(converged_ms);
+    let text = format!("converged {} {} 1,000 ms after the last add", ms(converged_ms), bound.sign(is_met));
+    let is_valid = run.judgement.validity == Validity::Valid;
+    Limit::new("target: PN-counter", &differs, is_valid, vec![Part { statistic: Statistic::Other, is_met, text }])
 }
 
 /// How the settings, apart from faults, differ from 25 nodes, 100 ms, 100 operations per second and 20 s.
-fn standard(run: &Run<'_>) -> Vec<String> {
-    let s = run.settings;
-    let mut differs = nodes(run, 25);
-    if s.latency_us != SECOND / 10 || s.latency_dist != LatencyDist::Constant {
+fn differences_from_standard(run: &Run<'_>) -> Vec<String> {
+    let settings = run.settings;
+    let mut differs = other_node_count(run, 25);
+    if settings.latency_us != SECOND / 10 || settings.latency_dist != LatencyDist::Constant {
         differs.push(format!("latency {} instead of 100 ms constant", latency(run)));
     }
-    if (s.rate - 100.0).abs() > 1e-9 {
-        differs.push(format!("{} operations per second instead of 100", grouped(s.rate)));
+    if (settings.rate - 100.0).abs() > 1e-9 {
+        differs.push(format!("{} operations per second instead of 100", grouped(settings.rate)));
     }
-    if s.time_limit_us != 20 * SECOND {
-        differs.push(format!("{} instead of 20 s", seconds(s.time_limit_us)));
+    if settings.time_limit_us != 20 * SECOND {
+        differs.push(format!("{} instead of 20 s", seconds(settings.time_limit_us)));
     }
-    if (s.write_share - 0.5).abs() > 1e-9 || s.writers != 0 {
+    if (settings.write_share - 0.5).abs() > 1e-9 || settings.writers != 0 {
         differs.push("a different mix of writes and reads".to_owned());
     }
     differs
 }
 
-fn nodes(run: &Run<'_>, asked: usize) -> Vec<String> {
+fn other_node_count(run: &Run<'_>, asked: usize) -> Vec<String> {
     let nodes = run.settings.nodes;
     if nodes == asked { Vec::new() } else { vec![format!("{} instead of {asked}", plural(nodes, "node"))] }
 }
@@ -258,41 +350,36 @@ fn other_faults(run: &Run<'_>, asked: &[FaultKind]) -> Option<String> {
         kinds.retain(|kind| !without.contains(kind));
         kinds.into_iter().map(super::timeline::kind_name).collect::<Vec<_>>().join(", ")
     };
-    let (more, missing) = (names(used.clone(), asked), names(asked.to_vec(), &used));
-    match (more.is_empty(), missing.is_empty()) {
-        (true, true) => None,
-        (true, false) => Some(format!("no {missing}")),
-        (false, _) => Some(format!("faults: {more}")),
+
+    let unwanted = names(used.clone(), asked);
+    if !unwanted.is_empty() {
+        return Some(format!("faults: {unwanted}"));
     }
+    let missing = names(asked.to_vec(), &used);
+    (!missing.is_empty()).then(|| format!("no {missing}"))
 }
 
-fn cost(run: &Run<'_>, (limit, or_equal): (f64, bool)) -> Part {
+fn cost(run: &Run<'_>, bound: Bound) -> Part {
+    let (Bound::Below(limit) | Bound::AtMost(limit)) = bound;
     let value = run.judgement.messages_per_op;
-    let is_met = value < limit || or_equal && value <= limit;
-    let sign = sign(is_met, or_equal);
-    Part { latency_ms: None, is_met, text: format!("{} {sign} {} msgs/op", ratio(value), bound(limit)) }
-}
-
-fn stable(run: &Run<'_>, what: &str, limit: f64) -> Part {
-    let latency = run.judgement.set.as_ref().map(|set| set.stable_latency_ms).unwrap_or_default();
-    let value = if what == "max" { latency.max } else { latency.median };
-    let (is_met, latency_ms) = (latency.count > 0 && value < limit, Some((value, limit)));
-    let value = if latency.count > 0 { grouped(value.ceil()) } else { super::text::NONE.to_owned() };
-    Part { latency_ms, is_met, text: format!("{what} {value} {} {} ms", sign(is_met, false), grouped(limit)) }
-}
-
-/// The comparison operator between a statistic and its bound.
-const fn sign(is_met: bool, or_equal: bool) -> char {
-    match (is_met, or_equal) {
-        (true, true) => '≤',
-        (true, false) => '<',
-        (false, true) => '>',
-        (false, false) => '≥',
+    let is_met = bound.allows(value);
+    Part {
+        statistic: Statistic::Cost,
+        is_met,
+        text: format!("{} {} {limit} msgs/op", ratio(value), bound.sign(is_met)),
     }
 }
 
-fn bound(limit: f64) -> String {
-    if limit.fract() == 0.0 { format!("{limit:.0}") } else { format!("{limit}") }
+/// `value_ms` is `None` if no value was stable, which misses the limit.
+fn stable_latency(name: &str, value_ms: Option<f64>, bound_ms: f64) -> Part {
+    let bound = Bound::Below(bound_ms);
+    let is_met = value_ms.is_some_and(|value| bound.allows(value));
+    let value = value_ms.map_or_else(|| super::text::NONE.to_owned(), |value| grouped(value.ceil()));
+    Part {
+        statistic: Statistic::StableLatency(Latency { value_ms: value_ms.unwrap_or(0.0), bound_ms }),
+        is_met,
+        text: format!("{name} {value} {} {} ms", bound.sign(is_met), grouped(bound_ms)),
+    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `lead` | selects the verdict and the diagnostic that decides it |
+//! | `challenges` | the settings and the rules of the Gossip Glomers |
 //! | `brief` | the terminal output of a failed challenge |
 //! | `screen`, `compare` | the terminal summary |
 //! | `facts` | sentences shared by the summary and the report |

@@ -1,6 +1,9 @@
-//! Determines why a run has failed a challenge, and whether a slow machine excuses it.
+//! Decides whether a run has failed a challenge. [`Challenge::failure`] lists the rules.
+//!
+//! Its input is the diagnostics of [`crate::judge`], which has already run the checkers. For example, a value that a
+//! partition has dropped is reported by `workload/set/convergence.rs`, and fails challenge 3c by the second rule.
 
-use super::super::limits::{Broken, Limit, Verdict, maelstrom_failure};
+use super::super::limits::{Broken, Latency, Limit, MaelstromFailure, Part, Verdict, maelstrom_failure};
 use super::super::text::{cut_at_word, plural, printable};
 use super::super::{Report, Run};
 use super::{Challenge, MAX_REASON_CHARS};
@@ -14,25 +17,96 @@ use crate::trace::Misdeed;
 /// One value may be delayed by several stalls of the lab, or miss a batch because of one.
 const STALLS_PER_VALUE: Micros = 3;
 
-/// Why a run has not passed a challenge.
-pub(crate) struct Failure {
-    pub validity: Validity,
-    is_overloaded: bool,
-    pub diagnostic: Diagnostic,
-    /// The diagnostic in one line.
-    reason: String,
-}
-
-impl Failure {
-    /// The text after the name of the challenge. It gives the reason unless that is `shown` already.
-    pub(in crate::report) fn verdict(&self, shown: Option<&Diagnostic>) -> String {
-        let word = if self.validity == Validity::Invalid { "not passed" } else { "not judged" };
-        let doubt = if self.is_overloaded { " on an overloaded machine" } else { "" };
-        let is_shown = shown.is_some_and(|shown| shown.is_like(&self.diagnostic));
-        match if is_shown { self.diagnostic.label.as_ref() } else { Some(&self.reason) } {
-            Some(reason) => format!("{word}{doubt}: {}", printable(&cut_at_word(reason, MAX_REASON_CHARS))),
-            None => format!("{word}{doubt}"),
+impl Challenge {
+    /// Applies the rules of the challenge in order. The first that the run breaks decides; `None` if it breaks none.
+    pub(crate) fn failure(&self, run: &Report<'_>) -> Option<Failure> {
+        // 1. The nodes do not flood each other. A flood overloads any machine, so nothing excuses it.
+        if let Some(flood) = run.diagnostics.iter().find(|found| found.is_harmful_flood()) {
+            return Some(Failure { reason: flood.symptom.clone(), ..Failure::invalid(flood.clone()) });
         }
+
+        // 2. The run breaks none of Maelstrom's rules: no lost value, no crash, no wrong reply.
+        let by_maelstrom = maelstrom_failure(run);
+        if let Some(failure @ MaelstromFailure { validity: Validity::Invalid, .. }) = by_maelstrom {
+            return Some(self.allow_for_overload(run, Failure::by_maelstrom(run, failure)));
+        }
+
+        // 3. Every running node answers a final read. Otherwise nodes that hang would pass with their earlier replies.
+        if let Some(silent) = silent_nodes(run) {
+            return Some(self.allow_for_overload(run, Failure::invalid(silent.clone())));
+        }
+
+        // 4. Maelstrom's rules have enough to judge. An aborted run, for example, is "not judged".
+        if let Some(undecided) = by_maelstrom {
+            return Some(self.allow_for_overload(run, Failure::by_maelstrom(run, undecided)));
+        }
+
+        // 5. The run meets the challenge's limits on messages and latency, if there are any.
+        if let Some(limit) = self.limit(run).filter(|limit| limit.verdict == Verdict::Missed) {
+            return Some(self.allow_for_overload(run, self.explain_missed_limit(run, &limit)));
+        }
+
+        // Few operations are no failure, because a correct node may wait for its peers during a partition.
+        None
+    }
+
+    /// Turns a failure into "not judged" if the machine was overloaded, and that alone can explain it.
+    fn allow_for_overload(&self, run: &Report<'_>, mut failure: Failure) -> Failure {
+        let is_overloaded =
+            failure.is_overloaded || run.diagnostics.iter().any(|found| found.checker == Finding::MACHINE);
+        if is_overloaded && self.is_only_slow(run) {
+            failure.validity = Validity::Unknown;
+            failure.diagnostic.cause = None;
+        }
+
+        failure.is_overloaded = is_overloaded && !failure.diagnostic.is_fatal();
+        failure
+    }
+
+    /// Whether a slow machine alone can explain a failed run.
+    pub(crate) fn is_only_slow(&self, run: &Report<'_>) -> bool {
+        let Run { judgement, history, trace, settings, .. } = **run;
+        if run.diagnostics.iter().any(Diagnostic::is_fatal) {
+            return false;
+        }
+
+        // A flood or a forwarding loop overloads any machine.
+        if run.diagnostics.iter().any(|found| found.rule == Diagnostic::FLOOD) || trace.forwarding_loop().is_some() {
+            return false;
+        }
+
+        // A slow machine raises latencies. It raises the cost per operation only if clients miss their rate.
+        let misses_only_a_limit = maelstrom_failure(run).is_none() && silent_nodes(run).is_none();
+        if misses_only_a_limit {
+            let has_missed_rate = !judgement.passed.contains(&"throughput");
+            return self.limit(run).is_some_and(|limit| limit.is_cost_met()) || has_missed_rate;
+        }
+
+        let has_timeouts = history.ops.iter().any(|op| op.completed_us >= op.invoked_us + settings.timeout_us);
+        let never_started = history.ops.is_empty();
+        let violates_only_timing = trace.complaints.iter().all(|complaint| {
+            matches!(complaint.what, Misdeed::LateReply | Misdeed::Silent | Misdeed::NoInit | Misdeed::TooEarly)
+        });
+        (has_timeouts || never_started) && violates_only_timing
+    }
+
+    fn explain_missed_limit(&self, run: &Report<'_>, limit: &Limit) -> Failure {
+        let reason = limit.details().join(" · ");
+        let symptom = format!("The run misses the limits of {}: {reason}.", self.name);
+        let mut diagnostic = Diagnostic::new(self.name, Validity::Invalid, symptom);
+
+        // Stalls that are too short for a warning about the machine can still cause a narrow miss.
+        let stalls = run.trace.journeys.lateness;
+        let delay_ms = (stalls.sum_us.min(STALLS_PER_VALUE * stalls.worst_us) / 1_000) as f64;
+        let is_narrow = |latency: Latency| latency.value_ms - latency.bound_ms < delay_ms;
+        let is_overloaded = limit.missed_parts().all(|part| part.latency().is_some_and(is_narrow));
+
+        if is_overloaded {
+            diagnostic.append(&format!(" Stalls of the lab itself may have added {delay_ms} ms."));
+        } else if let Some(example) = find_example(run, limit) {
+            diagnostic.show(Example { text: format!("{} {}", diagnostic.symptom, example.text), ..example });
+        }
+        Failure { validity: Validity::Invalid, is_overloaded, diagnostic, reason }
     }
 }
 
@@ -41,82 +115,56 @@ fn silent_nodes<'a>(run: &'a Report<'_>) -> Option<&'a Diagnostic> {
     run.diagnostics.iter().find(|found| found.rule == Diagnostic::SILENT_NODES && found.validity == Validity::Invalid)
 }
 
-impl Challenge {
-    /// The verdict on a run that floods the lab, breaks one of Maelstrom's rules, hangs, or misses a limit.
-    pub(crate) fn failure(&self, run: &Report<'_>) -> Option<Failure> {
-        if let Some(flood) = run.diagnostics.iter().find(|found| found.is_harmful_flood()) {
-            let (diagnostic, reason) = (flood.clone(), flood.symptom.clone());
-            return Some(Failure { validity: Validity::Invalid, is_overloaded: false, diagnostic, reason });
-        }
-        let mut is_overloaded = run.diagnostics.iter().any(|found| found.checker == Finding::MACHINE);
-        let fails_maelstrom = matches!(maelstrom_failure(run), Some((Validity::Invalid, _)));
-        let (validity, reason, diagnostic) = if !fails_maelstrom && let Some(silent) = silent_nodes(run) {
-            (Validity::Invalid, silent.details.clone(), silent.clone())
-        } else if let Some((validity, broken)) = maelstrom_failure(run) {
-            let diagnostic = match broken {
-                Broken::Finding(at) => run.diagnostics[at].clone(),
-                Broken::Incomplete => Diagnostic::new("incomplete", validity, "The run is incomplete.".to_owned()),
-                Broken::Echo(count) => Diagnostic {
-                    evidence: Evidence::default().ops(run.history.ops.iter().position(|op| op.answer().is_none())),
-                    ..Diagnostic::new("no-echo", validity, format!("{} got no valid echo.", plural(count, "request")))
-                },
-            };
-            (validity, diagnostic.details.clone(), diagnostic)
-        } else {
-            let limit = self.limit(run).filter(|limit| limit.verdict == Verdict::Missed)?;
-            let (diagnostic, is_within_delay) = self.missed(run, &limit);
-            is_overloaded |= is_within_delay;
-            (Validity::Invalid, limit.details().join(" · "), diagnostic)
+/// Illustrates a missed limit with the messages by type, or else with the route of the slowest value.
+fn find_example(run: &Run<'_>, limit: &Limit) -> Option<Example> {
+    let misses_only_latency = limit.missed_parts().all(|part| part.latency().is_some());
+    if !misses_only_latency && let Some(traffic) = too_many(run.settings, run.history, run.trace) {
+        return Some(traffic);
+    }
+
+    let bound_ms = limit.missed_parts().filter_map(Part::latency).map(|latency| latency.bound_ms).reduce(f64::max)?;
+    slow_value(run.history, run.trace, run.judgement.slowest.first()?, bound_ms)
+}
+
+/// Why a run has not passed a challenge.
+pub(crate) struct Failure {
+    /// `Invalid` for "not passed", and `Unknown` for "not judged".
+    pub validity: Validity,
+    /// Whether the verdict mentions an overloaded machine.
+    is_overloaded: bool,
+    pub diagnostic: Diagnostic,
+    /// The diagnostic in one line.
+    reason: String,
+}
+
+impl Failure {
+    fn invalid(diagnostic: Diagnostic) -> Self {
+        Self { validity: Validity::Invalid, is_overloaded: false, reason: diagnostic.details.clone(), diagnostic }
+    }
+
+    fn by_maelstrom(run: &Report<'_>, MaelstromFailure { validity, broken }: MaelstromFailure) -> Self {
+        let diagnostic = match broken {
+            Broken::Finding(at) => run.diagnostics[at].clone(),
+            Broken::Incomplete => Diagnostic::new("incomplete", validity, "The run is incomplete.".to_owned()),
+            Broken::Echo(count) => Diagnostic {
+                evidence: Evidence::default().ops(run.history.ops.iter().position(|op| op.answer().is_none())),
+                ..Diagnostic::new("no-echo", validity, format!("{} got no valid echo.", plural(count, "request")))
+            },
         };
-        let is_excused = is_overloaded && self.is_only_slow(run);
-        let validity = if is_excused { Validity::Unknown } else { validity };
-        let diagnostic = Diagnostic { cause: diagnostic.cause.filter(|_| !is_excused), ..diagnostic };
-        Some(Failure { validity, is_overloaded: is_overloaded && !diagnostic.is_fatal(), diagnostic, reason })
+        Self { validity, ..Self::invalid(diagnostic) }
     }
 
-    /// Describes a missed limit, and returns whether it was missed by less than the lab's own delay.
-    fn missed(&self, run: &Report<'_>, limit: &Limit) -> (Diagnostic, bool) {
-        let symptom = format!("The run misses the limits of {}: {}.", self.name, limit.details().join(" · "));
-        let mut diagnostic = Diagnostic::new(self.name, Validity::Invalid, symptom);
-        let missed = || limit.parts.iter().filter(|part| !part.is_met).map(|part| part.latency_ms);
-        let late = run.trace.journeys.lateness;
-        let delay_ms = (late.sum_us.min(STALLS_PER_VALUE * late.worst_us) / 1_000) as f64;
-        if missed().all(|latency| latency.is_some_and(|(value, bound)| value - bound < delay_ms)) {
-            diagnostic.append(&format!(" Stalls of the lab itself may have added {delay_ms} ms."));
-            return (diagnostic, true);
-        }
-        if missed().any(|latency| latency.is_none())
-            && let Some(traffic) = too_many(run.settings, run.history, run.trace)
-        {
-            diagnostic.show(Example { text: format!("{} {}", diagnostic.symptom, traffic.text), ..traffic });
-            return (diagnostic, false);
-        }
-        let bound = missed().flatten().map(|(_, bound)| bound).reduce(f64::max);
-        if let Some((slow, bound)) = run.judgement.slowest.first().zip(bound)
-            && let Some(route) = slow_value(run.history, run.trace, slow, bound)
-        {
-            diagnostic.show(Example { text: format!("{} {}", diagnostic.symptom, route.text), ..route });
-        }
-        (diagnostic, false)
-    }
+    /// The text after the name of the challenge. It includes the reason unless that is `shown` already.
+    pub(in crate::report) fn verdict(&self, shown: Option<&Diagnostic>) -> String {
+        let word = if self.validity == Validity::Invalid { "not passed" } else { "not judged" };
+        let doubt = if self.is_overloaded { " on an overloaded machine" } else { "" };
 
-    /// Whether a slow machine alone can explain a failed run.
-    pub(crate) fn is_only_slow(&self, run: &Report<'_>) -> bool {
-        let Run { judgement, history, trace, settings, .. } = **run;
-        // A flood or a forwarding loop overloads any machine.
-        if run.diagnostics.iter().any(|found| found.is_fatal() || found.rule == Diagnostic::FLOOD)
-            || trace.forwarding_loop().is_some()
-        {
-            return false;
+        let is_shown = shown.is_some_and(|shown| shown.is_like(&self.diagnostic));
+        let reason = if is_shown { self.diagnostic.label.as_ref() } else { Some(&self.reason) };
+        match reason {
+            Some(reason) => format!("{word}{doubt}: {}", printable(&cut_at_word(reason, MAX_REASON_CHARS))),
+            None => format!("{word}{doubt}"),
         }
-        if maelstrom_failure(run).is_none() && silent_nodes(run).is_none() {
-            // The first part of a limit is the cost per operation, which rises if clients miss their rate.
-            return self.limit(run).is_some_and(|limit| limit.parts[0].is_met)
-                || !judgement.passed.contains(&"throughput");
-        }
-        let timed_out = history.ops.iter().any(|op| op.completed_us >= op.invoked_us + settings.timeout_us);
-        let is_late = |what| matches!(what, Misdeed::LateReply | Misdeed::Silent | Misdeed::NoInit | Misdeed::TooEarly);
-        (timed_out || history.ops.is_empty()) && trace.complaints.iter().all(|complaint| is_late(complaint.what))
     }
 }
 
