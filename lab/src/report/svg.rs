@@ -58,9 +58,9 @@ impl Svg {
     }
 
     pub(super) fn line(&mut self, from: Point, to: Point, pen: Pen) {
-        let (colour, width) = (pen.colour.hex(), pen.width);
+        let colour = pen.colour.hex();
         self.add(format_args!("<path d=\"M{:.1} {:.1}L{:.1} {:.1}\"", from.0, from.1, to.0, to.1));
-        self.add(format_args!(" stroke=\"{colour}\" stroke-width=\"{width}\""));
+        self.add(format_args!(" stroke=\"{colour}\" stroke-width=\"{}\"", pen.width));
         if pen.is_dashed {
             self.0.push_str(" stroke-dasharray=\"5 4\"");
         }
@@ -75,34 +75,45 @@ impl Svg {
         if parts.is_empty() {
             return;
         }
+
         self.0.push_str("<path d=\"");
-        parts.iter().for_each(|(from, to)| self.add(format_args!("M{from:.1} {y:.1}H{to:.1}")));
-        let (colour, width, opacity) = (pen.colour.hex(), pen.width, pen.opacity);
+        for (from, to) in parts {
+            self.add(format_args!("M{from:.1} {y:.1}H{to:.1}"));
+        }
+        let Pen { width, opacity, .. } = pen;
+        let colour = pen.colour.hex();
         self.add(format_args!("\" stroke=\"{colour}\" stroke-width=\"{width}\" stroke-opacity=\"{opacity}\"/>\n"));
     }
 
     /// Draws the head of an arrow that comes from `from`.
     pub(super) fn head(&mut self, from: Point, to: Point, size: f64, (colour, opacity): (Colour, f64)) {
-        let (dx, dy) = (to.0 - from.0, to.1 - from.1);
+        let dx = to.0 - from.0;
+        let dy = to.1 - from.1;
         let length = dx.hypot(dy).max(0.1);
-        let (ux, uy) = (dx / length * size, dy / length * size);
+
+        // The base of the head is `size` back along the arrow, with a corner on either side.
+        let ux = dx / length * size;
+        let uy = dy / length * size;
         let corner = |side: f64| (to.0 - ux + side * uy * 0.45, to.1 - uy - side * ux * 0.45);
-        let (a, b) = (corner(1.0), corner(-1.0));
+        let a = corner(1.0);
+        let b = corner(-1.0);
+
         let colour = colour.hex();
         self.add(format_args!("<path d=\"M{:.1} {:.1}L{:.1} {:.1} {:.1} {:.1}z\"", to.0, to.1, a.0, a.1, b.0, b.1));
         self.add(format_args!(" fill=\"{colour}\" fill-opacity=\"{opacity}\"/>\n"));
     }
 
-    pub(super) fn cross(&mut self, at: Point, size: f64, pen: Pen) {
-        self.line((at.0 - size, at.1 - size), (at.0 + size, at.1 + size), pen);
-        self.line((at.0 - size, at.1 + size), (at.0 + size, at.1 - size), pen);
+    pub(super) fn cross(&mut self, (x, y): Point, size: f64, pen: Pen) {
+        self.line((x - size, y - size), (x + size, y + size), pen);
+        self.line((x - size, y + size), (x + size, y - size), pen);
     }
 
     /// Draws a rectangle from its top left to its bottom right corner.
-    pub(super) fn area(&mut self, from: Point, to: Point, (colour, opacity): (Colour, f64)) {
-        let (width, height) = ((to.0 - from.0).max(0.0), (to.1 - from.1).max(0.0));
+    pub(super) fn area(&mut self, (left, top): Point, (right, bottom): Point, (colour, opacity): (Colour, f64)) {
+        let width = (right - left).max(0.0);
+        let height = (bottom - top).max(0.0);
         let colour = colour.hex();
-        self.add(format_args!("<rect x=\"{:.1}\" y=\"{:.1}\" width=\"{width:.1}\"", from.0, from.1));
+        self.add(format_args!("<rect x=\"{left:.1}\" y=\"{top:.1}\" width=\"{width:.1}\""));
         self.add(format_args!(" height=\"{height:.1}\" fill=\"{colour}\" fill-opacity=\"{opacity}\"/>\n"));
     }
 
@@ -110,21 +121,23 @@ impl Svg {
     pub(super) fn text(&mut self, at: Point, text: &str, size: f64, colour: Colour, anchor: Anchor) {
         let paper = Colour::Paper.hex();
         let edge = format!(" stroke=\"{paper}\" stroke-width=\"3\" paint-order=\"stroke\"");
-        self.letters(at, text, size, (colour, &edge), anchor);
+        self.letters(at, text, size, colour, &edge, anchor);
     }
 
     /// Draws text on a coloured area.
     pub(super) fn text_on_area(&mut self, at: Point, text: &str) {
-        self.letters(at, text, SMALL, (Colour::Ink, ""), Anchor::Start);
+        self.letters(at, text, SMALL, Colour::Ink, "", Anchor::Start);
     }
 
-    fn letters(&mut self, at: Point, text: &str, size: f64, (colour, edge): (Colour, &str), anchor: Anchor) {
+    fn letters(&mut self, at: Point, text: &str, size: f64, colour: Colour, edge: &str, anchor: Anchor) {
         let anchor = match anchor {
             Anchor::Start => "",
             Anchor::Middle => " text-anchor=\"middle\"",
             Anchor::End => " text-anchor=\"end\"",
         };
-        let (colour, text) = (colour.hex(), escape(text));
+
+        let colour = colour.hex();
+        let text = escape(text);
         self.add(format_args!("<text x=\"{:.1}\" y=\"{:.1}\" font-size=\"{size}\"", at.0, at.1 + size * 0.35));
         self.add(format_args!(" fill=\"{colour}\"{edge}{anchor}>{text}</text>\n"));
     }
@@ -153,7 +166,8 @@ impl Svg {
 
     /// Renders the picture for embedding in a page, which supplies the dark theme.
     pub(super) fn inline(&self, class: &str, (width, height): Point, label: &str) -> String {
-        let (label, body) = (escape(label), &self.0);
+        let label = escape(label);
+        let body = &self.0;
         format!(
             "<svg class=\"{class}\" viewBox=\"0 0 {width:.0} {height:.0}\" role=\"img\" aria-label=\"{label}\">\n{body}</svg>\n"
         )
@@ -161,11 +175,13 @@ impl Svg {
 
     /// Renders the picture as a standalone file, with a title, a subtitle and a dark theme.
     pub(super) fn standalone(&self, (width, height): Point, title: &str, sentence: &str) -> String {
-        let (top, rules) = (50.0, theme::dark_rules());
+        let top = 50.0;
+        let rules = theme::dark_rules();
         let mut heading = Self::default();
         heading.area((0.0, -top), (width, height), (Colour::Paper, 1.0));
         heading.text((8.0, 16.0 - top), title, 16.0, Colour::Ink, Anchor::Start);
         heading.text((8.0, 36.0 - top), &cut(sentence, 150), SMALL, Colour::Muted, Anchor::Start);
+
         format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width:.0}\" height=\"{:.0}\" \
              viewBox=\"0 -{top:.0} {width:.0} {:.0}\">\n<title>{}</title>\n<style>text{{font-family:system-ui,sans-serif}}\

@@ -47,6 +47,7 @@ impl Axis {
         sorted.sort_by(f64::total_cmp);
         let largest = sorted.last().copied().unwrap_or(0.0);
         let middle = sorted.get(sorted.len() / 2).copied().unwrap_or(0.0);
+
         if largest > 20.0 * middle.max(min) {
             let smallest = sorted.first().copied().unwrap_or(min);
             let from = if smallest < min { min } else { 10f64.powf(smallest.log10().floor()) };
@@ -96,6 +97,7 @@ impl Axis {
         let power = 10f64.powf(least_step.log10().floor());
         let step = [1.0, 2.0, 5.0, 10.0].into_iter().map(|m| m * power).find(|s| *s >= least_step * 0.999);
         let step = step.unwrap_or(least_step);
+
         let decimals = usize::try_from(-step.log10().floor() as i64).unwrap_or(0);
         let first = (self.from / step - 1e-9).ceil() as i64;
         let last = (self.to / step + 1e-9).floor() as i64;
@@ -103,12 +105,14 @@ impl Axis {
     }
 
     fn log_ticks(&self, max: usize) -> Vec<(f64, String)> {
-        let (first, last) = (self.from.log10().floor() as i32, self.to.log10().ceil() as i32);
+        let first = self.from.log10().floor() as i32;
+        let last = self.to.log10().ceil() as i32;
         let decades = (last - first).unsigned_abs() as usize;
         // A short axis could otherwise have a single tick.
         let is_short = self.to < 50.0 * self.from;
         let multiples: &[f64] = if is_short || decades * 3 <= max { &[1.0, 2.0, 5.0] } else { &[1.0] };
         let every = decades.div_ceil(max.max(1)).max(1);
+
         let mut ticks = Vec::new();
         for exponent in (first..=last).step_by(every) {
             for multiple in multiples {
@@ -118,8 +122,11 @@ impl Axis {
                 }
             }
         }
-        let first = ticks.first_mut().filter(|(value, _)| self.below && *value <= self.from * 1.001);
-        if let Some((_, label)) = first {
+
+        if self.below
+            && let Some((value, label)) = ticks.first_mut()
+            && *value <= self.from * 1.001
+        {
             label.insert_str(0, "≤ ");
         }
         ticks

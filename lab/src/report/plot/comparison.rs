@@ -1,11 +1,8 @@
 //! Plots the propagation latency of several programs together.
 
-use super::convergence::latencies;
+use super::convergence::{Latencies, latencies};
 use super::{Axis, Colour, Layer, Panel, Sheet, at_share, thinned};
 use crate::report::Side;
-
-/// The colours of the programs, which repeat after the sixth.
-const SERIES: [Colour; 6] = [Colour::Blue, Colour::Orange, Colour::Green, Colour::Purple, Colour::Yellow, Colour::Sky];
 
 /// The maximum number of points in a line.
 const MAX_POINTS: usize = 400;
@@ -13,13 +10,13 @@ const MAX_POINTS: usize = 400;
 /// Plots the programs' propagation latency. `None` if the workload has no tracked values.
 #[must_use]
 pub fn comparison(sides: &[Side<'_>]) -> Option<Sheet> {
-    // Each value's latency in milliseconds, and the total number of values, including those that did not reach every
-    // node.
-    let each: Vec<(Vec<f64>, usize)> = sides.iter().map(|side| latencies(side)).collect();
+    let each: Vec<Latencies> = sides.iter().map(|side| latencies(side)).collect();
     // The slowest 1% would compress the rest of the plot.
-    let last = each.iter().map(|(arrived, _)| at_share(arrived, 0.99)).reduce(f64::max).filter(|last| *last > 0.0)?;
+    let last = each.iter().map(|side| at_share(&side.arrived, 0.99)).reduce(f64::max).filter(|last| *last > 0.0)?;
+
     let mut panel = Panel::new(Axis::linear("values that every node has, %", 0.0, 100.0));
-    for ((side, (arrived, all)), colour) in sides.iter().zip(&each).zip(SERIES.into_iter().cycle()) {
+    for ((side, Latencies { arrived, all }), colour) in sides.iter().zip(&each).zip(Colour::SERIES.into_iter().cycle())
+    {
         let share = |at: usize| 100.0 * at as f64 / (*all).max(1) as f64;
         let points: Vec<(f64, f64)> = arrived.iter().enumerate().map(|(at, ms)| (*ms, share(at + 1))).collect();
         let shown = points.partition_point(|(ms, _)| *ms <= last);
@@ -27,6 +24,7 @@ pub fn comparison(sides: &[Side<'_>]) -> Option<Sheet> {
         points.push((last, share(shown)));
         panel = panel.layer(Layer::line(points, colour).named(side.first().map_or("", |run| run.program)));
     }
+
     let sheet = Sheet::new(
         "comparison",
         "Time for values to reach all nodes",

@@ -63,13 +63,18 @@ fn tracked(run: &Run<'_>) -> Vec<Tracked> {
     values
 }
 
-/// The sorted milliseconds until each value of these runs reached the last node, and the total number of values,
-/// including those not seen to reach every node.
-pub(super) fn latencies(runs: &[Run<'_>]) -> (Vec<f64>, usize) {
+pub(super) struct Latencies {
+    /// The sorted milliseconds until each value reached the last node.
+    pub(super) arrived: Vec<f64>,
+    /// The number of values, including those not seen to reach every node.
+    pub(super) all: usize,
+}
+
+pub(super) fn latencies(runs: &[Run<'_>]) -> Latencies {
     let all: Vec<Tracked> = runs.iter().flat_map(tracked).collect();
     let mut arrived: Vec<f64> = all.iter().filter_map(|tracked| tracked.latency).collect();
     arrived.sort_by(f64::total_cmp);
-    (arrived, all.len())
+    Latencies { arrived, all: all.len() }
 }
 
 fn set(run: &Run<'_>) -> Option<Sheet> {
@@ -77,13 +82,15 @@ fn set(run: &Run<'_>) -> Option<Sheet> {
     if values.is_empty() {
         return None;
     }
+
     let (arrived, missing): (Vec<Tracked>, Vec<Tracked>) =
         values.into_iter().partition(|tracked| tracked.latency.is_some());
     let point = |tracked: &Tracked| (tracked.at, tracked.latency.unwrap_or_default());
-    let latencies: Vec<f64> = arrived.iter().map(|tracked| point(tracked).1).collect();
+    let latencies: Vec<f64> = arrived.iter().filter_map(|tracked| tracked.latency).collect();
     let axis = Axis::fitting("until the last node has it, ms", &latencies, 1.0);
     let top = axis.to();
     let missing = thinned(&missing, MAX_MARKS);
+
     let mut caption =
         "One mark per value, at the time of its acknowledgement: higher marks took longer to reach the last node. \
          The line is the moving median of 31 values."
@@ -95,9 +102,10 @@ fn set(run: &Run<'_>) -> Option<Sheet> {
     if drawn.len() < arrived.len() {
         caption.push_str(&format!(" {} of {} marks are shown.", count(drawn.len()), count(arrived.len())));
     }
+
     let crosses = missing.iter().map(|tracked| (tracked.at, top)).collect();
     let median = running_median(&arrived.iter().map(point).collect::<Vec<_>>());
-    let tips = drawn.iter().chain(&missing).map(|f| (f.at, f.latency.unwrap_or(top), f.tip()));
+    let tips = drawn.iter().chain(&missing).map(|value| (value.at, value.latency.unwrap_or(top), value.tip()));
     let panel = Panel::new(axis)
         .tips(tips)
         .layer(
@@ -124,10 +132,12 @@ fn counter(run: &Run<'_>) -> Sheet {
     let replicas = replicas(run);
     let acknowledged = acknowledged(run);
     let all = replicas.iter().flatten().chain(&acknowledged).map(|(_, value)| *value);
-    let (low, high) = all.fold((0.0f64, 0.0f64), |(low, high), value| (low.min(value), high.max(value)));
+    let low = all.clone().fold(0.0, f64::min);
+    let high = all.fold(0.0, f64::max);
     let margin = (high - low).max(1.0) * 0.06;
     let from = if low < 0.0 { low - margin } else { 0.0 };
     let mut panel = Panel::new(Axis::linear("value of the counter", from, high + margin));
+
     let drawn = thinned(&replicas.iter().collect::<Vec<_>>(), MAX_REPLICAS);
     let mut caption =
         "Each thin line is the value at one replica, and the dashed line is the sum of acknowledged increments. \
@@ -136,6 +146,7 @@ fn counter(run: &Run<'_>) -> Sheet {
     if drawn.len() < replicas.len() {
         caption.push_str(&format!(" {} of {} replicas are shown.", drawn.len(), count(replicas.len())));
     }
+
     for points in drawn {
         panel = panel.layer(Layer::steps(&spaced(points), Colour::Blue).small().opacity(0.6).named("a replica"));
     }
@@ -155,6 +166,7 @@ fn replicas(run: &Run<'_>) -> Vec<Vec<(f64, f64)>> {
         replicas[*node].push((run.trace.seconds(*at_us), *value as f64));
     }
     replicas.retain(|points| !points.is_empty());
+
     for points in &mut replicas {
         if let Some((at, value)) = points.last().copied() {
             points.push((at.max(run.trace.seconds(run.trace.end_us)), value));
@@ -172,14 +184,13 @@ fn acknowledged(run: &Run<'_>) -> Vec<(f64, f64)> {
         }
     }
     steps.sort_unstable();
+
     let mut sum = 0i64;
-    let mut points: Vec<_> = steps
-        .into_iter()
-        .map(|(at_us, delta)| {
-            sum = sum.saturating_add(delta);
-            (run.trace.seconds(at_us), sum as f64)
-        })
-        .collect();
+    let mut points = Vec::new();
+    for (at_us, delta) in steps {
+        sum = sum.saturating_add(delta);
+        points.push((run.trace.seconds(at_us), sum as f64));
+    }
     if !points.is_empty() {
         points.push((run.trace.seconds(run.trace.end_us), sum as f64));
     }
@@ -191,6 +202,7 @@ fn spaced(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let (Some(first), Some(last)) = (points.first(), points.last()) else { return Vec::new() };
     let width = (last.0 - first.0) / MAX_STEPS as f64;
     let place = |at: f64| if width > 0.0 { ((at - first.0) / width) as usize } else { 0 };
+
     let mut kept = vec![*first];
     for (i, point) in points.iter().enumerate().skip(1) {
         if points.get(i + 1).is_none_or(|next| place(next.0) != place(point.0)) {

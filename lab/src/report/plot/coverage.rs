@@ -21,11 +21,13 @@ pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
     if values.is_empty() || run.settings.seats() < 2 {
         return None;
     }
+
     let mut last: Vec<f64> =
         values.iter().filter_map(|delays| delays.iter().copied().rfind(|d| d.is_finite())).collect();
     last.sort_by(f64::total_cmp);
     let axis = Axis::fitting("seconds since the value was acknowledged", &last, LEAST);
     let axis = if axis.is_log() { Axis::log(&axis.label, LEAST, axis.to()) } else { axis };
+
     let mut band = Vec::new();
     let mut median = Vec::new();
     for step in 0..=STEPS {
@@ -36,6 +38,7 @@ pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
         band.push((at, at_share(&held, 0.05), at_share(&held, 0.95)));
         median.push((at, at_share(&held, 0.5)));
     }
+
     let tip = |(at, share): &(f64, f64)| (*at, *share, format!("after {at:.2} s {share:.0} % of the nodes have it"));
     let tips: Vec<_> = median.iter().map(tip).collect();
     let panel = Panel::new(Axis::linear("nodes that store a value, %", 0.0, 102.0))
@@ -52,10 +55,14 @@ pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
 fn delays(run: &Run<'_>) -> Vec<Vec<f64>> {
     let mut values: Vec<(Micros, &Vec<Micros>)> = Vec::new();
     for op in run.history.counted() {
-        if let (Call::Add(value), Outcome::Ok { .. }) = (&op.call, &op.outcome) {
-            values.extend(run.trace.arrivals.get(value).filter(|a| !a.is_empty()).map(|a| (op.completed_us, a)));
+        if let (Call::Add(value), Outcome::Ok { .. }) = (&op.call, &op.outcome)
+            && let Some(arrivals) = run.trace.arrivals.get(value)
+            && !arrivals.is_empty()
+        {
+            values.push((op.completed_us, arrivals));
         }
     }
+
     let seconds = |from: Micros, at: Micros| {
         if at == NEVER { f64::INFINITY } else { super::in_seconds(at.saturating_sub(from)) }
     };

@@ -18,33 +18,42 @@ pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
     if ops.is_empty() {
         return None;
     }
-    let drawn = chosen(&ops);
+
+    let drawn = select_ops(&ops);
     let latencies: Vec<f64> = ops.iter().map(|op| latency_ms(op)).collect();
     let mut panel = Panel::new(Axis::fitting("latency, ms", &latencies, LEAST_MS));
     let mut unusual = Vec::new();
     for (i, kind) in kinds(&ops, run.settings.workload).into_iter().enumerate() {
         let colour = Colour::SERIES[i % Colour::SERIES.len()];
         let series = |wanted: fn(&Outcome) -> bool| -> Vec<(f64, f64)> {
-            let mine = drawn.iter().filter(|op| run.settings.workload.request(&op.call) == kind && wanted(&op.outcome));
-            mine.map(|op| (run.trace.seconds(op.invoked_us), latency_ms(op))).collect()
+            let matching =
+                drawn.iter().filter(|op| run.settings.workload.request(&op.call) == kind && wanted(&op.outcome));
+            matching.map(|op| (run.trace.seconds(op.invoked_us), latency_ms(op))).collect()
         };
         let ok = Layer::marks(series(|outcome| matches!(outcome, Outcome::Ok { .. })), colour).opacity(0.6);
         panel = panel.layer(ok.shaped(SHAPES[i % SHAPES.len()]).named(kind));
-        unusual.push(odd(series(|o| matches!(o, Outcome::Fail { .. })), colour, Mark::Cross, kind, "failed"));
-        unusual.push(odd(series(|o| matches!(o, Outcome::Info { .. })), colour, Mark::Triangle, kind, "unknown"));
+        unusual.push(unsuccessful(series(|o| matches!(o, Outcome::Fail { .. })), colour, Mark::Cross, kind, "failed"));
+        unusual.push(unsuccessful(
+            series(|o| matches!(o, Outcome::Info { .. })),
+            colour,
+            Mark::Triangle,
+            kind,
+            "unknown",
+        ));
     }
+
     panel = panel.tips(drawn.iter().map(|op| {
-        let (at, latency) = (run.trace.seconds(op.invoked_us), latency_ms(op));
-        (
-            at,
-            latency,
-            format!("{} at n{}, {at:.2} s: {}", run.settings.workload.request(&op.call), op.node, ms(latency)),
-        )
+        let at = run.trace.seconds(op.invoked_us);
+        let latency = latency_ms(op);
+        let kind = run.settings.workload.request(&op.call);
+        (at, latency, format!("{kind} at n{}, {at:.2} s: {}", op.node, ms(latency)))
     }));
+
     // Draw these on top of the many successful operations.
     for layer in unusual {
         panel = panel.layer(layer);
     }
+
     let mut caption =
         "One mark per operation, at the time of its invocation: higher marks took longer. Crosses failed, and \
          triangles have an unknown outcome."
@@ -60,7 +69,7 @@ pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
     Some(sheet.lanes(fault_lanes(run.trace)).moments(phases(run)).panel(panel))
 }
 
-fn odd(points: Vec<(f64, f64)>, colour: Colour, mark: Mark, kind: &str, what: &str) -> Layer {
+fn unsuccessful(points: Vec<(f64, f64)>, colour: Colour, mark: Mark, kind: &str, what: &str) -> Layer {
     Layer::marks(points, colour).shaped(mark).large().named(&format!("{kind}, {what}"))
 }
 
@@ -70,10 +79,11 @@ fn latency_ms(op: &Op) -> f64 {
 
 /// Selects the operations to draw: all of them or, if there are too many, the unsuccessful ones, the slowest, and a
 /// sample of the rest.
-fn chosen<'a>(ops: &[&'a Op]) -> Vec<&'a Op> {
+fn select_ops<'a>(ops: &[&'a Op]) -> Vec<&'a Op> {
     if ops.len() <= MAX_MARKS {
         return ops.to_vec();
     }
+
     let (usual, unusual): (Vec<&Op>, Vec<&Op>) = ops.iter().partition(|op| op.answer().is_some());
     let mut kept = thinned(&unusual, MAX_MARKS / 4);
     let mut slowest = usual.clone();

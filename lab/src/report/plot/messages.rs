@@ -14,14 +14,15 @@ pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
     if run.trace.messages.is_empty() {
         return None;
     }
+
     let last = run.trace.messages.iter().map(|message| message.sent_us).max().unwrap_or(0);
     let span_us = run.trace.end_us.max(last + 1);
     let width_us = bin_width(span_us);
     let (messages, bytes) = rates(run.trace, span_us, width_us);
+
     let largest = |points: &[(f64, f64)]| points.iter().map(|(_, value)| *value).fold(0.0, f64::max);
     let panel = |label: &str, points: &[(f64, f64)], colour| {
-        let tip = |pair: &[(f64, f64)]| {
-            let (from, to, rate) = (pair[0].0, pair[1].0, pair[0].1);
+        let tip = |&[(from, rate), (to, _)]: &[(f64, f64); 2]| {
             ((from + to) / 2.0, rate, format!("{} {label}, from {from:.2} s to {to:.2} s", ratio(rate)))
         };
         let steps = sheet::stairs(points);
@@ -29,8 +30,9 @@ pub(super) fn sheet(run: &Run<'_>) -> Option<Sheet> {
         Panel::new(Axis::up_to(label, largest(points)))
             .layer(Layer::band(&area, colour))
             .layer(Layer::line(steps, colour))
-            .tips(points.windows(2).map(tip))
+            .tips(points.array_windows().map(tip))
     };
+
     let kilobytes: Vec<_> = bytes.iter().map(|(x, value)| (*x, value / 1000.0)).collect();
     let spans = if width_us == SECOND { "one second".to_owned() } else { crate::report::text::seconds(width_us) };
     let caption = format!(
@@ -53,22 +55,19 @@ type Points = Vec<(f64, f64)>;
 /// Messages and bytes per second at the start of each bin, from 0 to the end of the span.
 fn rates(trace: &Trace, span_us: Micros, width_us: Micros) -> (Points, Points) {
     let bins = span_us.div_ceil(width_us) as usize;
-    let mut sums = vec![(0u64, 0u64); bins];
+    let mut messages = vec![0; bins];
+    let mut bytes = vec![0; bins];
     for message in &trace.messages {
-        let sum = &mut sums[(message.sent_us / width_us) as usize];
-        sum.0 += 1;
-        sum.1 += u64::from(message.bytes);
+        let bin = (message.sent_us / width_us) as usize;
+        messages[bin] += 1;
+        bytes[bin] += u64::from(message.bytes);
     }
-    let per_second = in_seconds(width_us);
-    let at = |i: usize| trace.seconds(0) + i as f64 * per_second;
-    let mut messages: Points = sums.iter().enumerate().map(|(i, sum)| (at(i), sum.0 as f64 / per_second)).collect();
-    let mut bytes: Points = sums.iter().enumerate().map(|(i, sum)| (at(i), sum.1 as f64 / per_second)).collect();
-    for points in [&mut messages, &mut bytes] {
-        if let Some((_, value)) = points.last().copied() {
-            points.push((at(bins), value));
-        }
-    }
-    (messages, bytes)
+
+    // The last bin is repeated, so that its step has an end.
+    let width_s = in_seconds(width_us);
+    let point = |(bin, sum): (usize, &u64)| (trace.seconds(0) + bin as f64 * width_s, *sum as f64 / width_s);
+    let per_second = |sums: &[u64]| sums.iter().chain(sums.last()).enumerate().map(point).collect();
+    (per_second(&messages), per_second(&bytes))
 }
 
 #[cfg(test)]

@@ -83,6 +83,7 @@ pub fn phases(run: &Run<'_>) -> Vec<Moment> {
     if run.settings.workload.is_replicated() {
         moments.push((trace.final_us, "final reads"));
     }
+
     let shown = moments.into_iter().filter(|(at_us, _)| *at_us > 0 && *at_us <= trace.end_us);
     shown.map(|(at_us, label)| Moment { at: trace.seconds(at_us), label: label.to_owned() }).collect()
 }
@@ -91,7 +92,8 @@ pub fn phases(run: &Run<'_>) -> Vec<Moment> {
 #[must_use]
 pub fn time_axis(run: &Run<'_>) -> Axis {
     let last = run.history.ops.iter().map(|op| op.completed_us).max().unwrap_or(0);
-    let (from, to) = (run.trace.seconds(0), run.trace.seconds(run.trace.end_us.max(last)));
+    let from = run.trace.seconds(0);
+    let to = run.trace.seconds(run.trace.end_us.max(last));
     Axis::linear("seconds since clients started", from, to)
 }
 

@@ -5,54 +5,68 @@ use super::theme::{self, FINE, TEXT};
 
 type Pixel = (i32, i32);
 
-/// A rectangle: left, top, right, bottom.
 #[derive(Clone, Copy, Debug)]
-struct Area(i32, i32, i32, i32);
+struct Area {
+    left: i32,
+    top: i32,
+    right: i32,
+    bottom: i32,
+}
 
 impl Area {
-    fn meets(self, other: Self) -> bool {
-        self.0 < other.2 && other.0 < self.2 && self.1 < other.3 && other.1 < self.3
+    fn overlaps(self, other: Self) -> bool {
+        self.left < other.right && other.left < self.right && self.top < other.bottom && other.top < self.bottom
     }
 
-    fn around(point: Pixel, size: i32) -> Self {
-        Self(point.0 - size, point.1 - size, point.0 + size, point.1 + size)
+    fn around((x, y): Pixel, size: i32) -> Self {
+        Self { left: x - size, top: y - size, right: x + size, bottom: y + size }
     }
 
     fn is_inside(self, other: Self) -> bool {
-        self.0 >= other.0 && self.1 >= other.1 && self.2 <= other.2 && self.3 <= other.3
+        self.left >= other.left && self.top >= other.top && self.right <= other.right && self.bottom <= other.bottom
     }
 }
 
 /// Returns the midpoint of each label's left edge, or `None` if the label does not fit. Labels must not cover `marks`.
 /// `corners` bound the panel.
 pub(super) fn place(notes: &[(Pixel, &str)], marks: &[Pixel], corners: [Pixel; 2]) -> Vec<Option<Pixel>> {
-    let panel = Area(corners[0].0, corners[0].1, corners[1].0, corners[1].1);
+    let [(left, top), (right, bottom)] = corners;
+    let panel = Area { left, top, right, bottom };
     let mark = |point: &Pixel| Area::around(*point, 4 * FINE);
     let mut taken: Vec<Area> = marks.iter().map(mark).collect();
+
     let mut places = Vec::new();
-    for (at, text) in notes {
-        let (width, half) = (theme::text_width(text), TEXT / 2);
-        let area = |left: i32, middle: i32| Area(left, middle - half, left + width, middle + half);
-        let (gap, up) = (7 * FINE, TEXT * 9 / 10);
-        let found = [
-            (at.0 + gap, at.1),
-            (at.0 - gap - width, at.1),
-            (at.0 + gap / 2, at.1 - up),
-            (at.0 + gap / 2, at.1 + up),
-            (at.0 - gap / 2 - width, at.1 - up),
-            (at.0 - gap / 2 - width, at.1 + up),
-            (at.0 - width / 2, at.1 - up - FINE),
-            (at.0 - width / 2, at.1 + up + FINE),
-        ]
-        .into_iter()
-        .find(|(left, middle)| {
-            let area = area(*left, *middle);
-            area.is_inside(panel) && !taken.iter().any(|other| area.meets(*other))
-        });
-        taken.extend(found.map(|(left, middle)| area(left, middle)));
+    for &(point, text) in notes {
+        let width = theme::text_width(text);
+        let area = |(left, middle): Pixel| Area {
+            left,
+            top: middle - TEXT / 2,
+            right: left + width,
+            bottom: middle + TEXT / 2,
+        };
+        let is_free = |area: Area| area.is_inside(panel) && !taken.iter().any(|other| area.overlaps(*other));
+
+        let found = candidates(point, width).into_iter().find(|place| is_free(area(*place)));
+        taken.extend(found.map(area));
         places.push(found);
     }
     places
+}
+
+/// The places for a label, the best first: beside the point, diagonal to it, and above or below it.
+fn candidates((x, y): Pixel, width: i32) -> [Pixel; 8] {
+    let gap = 7 * FINE;
+    let up = TEXT * 9 / 10;
+    [
+        (x + gap, y),
+        (x - gap - width, y),
+        (x + gap / 2, y - up),
+        (x + gap / 2, y + up),
+        (x - gap / 2 - width, y - up),
+        (x - gap / 2 - width, y + up),
+        (x - width / 2, y - up - FINE),
+        (x - width / 2, y + up + FINE),
+    ]
 }
 
 #[cfg(test)]

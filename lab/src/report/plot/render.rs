@@ -64,9 +64,11 @@ impl Layout {
         let ticks = sheet.panels.iter().flat_map(|panel| panel.y.ticks(y_ticks(panel)));
         let names = sheet.lanes.iter().map(|lane| theme::text_width(&lane.name));
         let left = ticks.map(|(_, label)| theme::text_width(&label)).chain(names).max().unwrap_or(0) + 12 * FINE;
+
         let legend = 2 * FINE;
         let lanes = legend + legend_rows * ROW + 4 * FINE;
         let labels = lanes + sheet.lanes.len() as i32 * LANE;
+
         let mut y = labels + if sheet.moments.is_empty() { 0 } else { ROW };
         let mut panels = Vec::new();
         for panel in &sheet.panels {
@@ -130,7 +132,7 @@ impl Canvas<'_> {
         self.0.draw(&Polygon::new(points, Self::style(colour, opacity, 1))).map_err(to_io_error)
     }
 
-    fn mark(&self, at: Pixel, mark: Mark, size: i32, (colour, opacity): (Colour, f64)) -> io::Result<()> {
+    fn mark(&self, at: Pixel, mark: Mark, size: i32, colour: Colour, opacity: f64) -> io::Result<()> {
         let style = Self::style(colour, opacity, FINE);
         match mark {
             Mark::Dot => self.0.draw(&Circle::new(at, size, style)),
@@ -155,32 +157,35 @@ fn draw(sheet: &Sheet, width: i32) -> io::Result<(String, Pixel)> {
     let keys = legend(sheet, width);
     let rows = keys.last().map_or(0, |key| key.row + 1);
     let layout = Layout::new(sheet, width, rows);
+
     let mut svg = String::new();
     {
         let size = (layout.width.unsigned_abs(), layout.height.unsigned_abs());
         let canvas = Canvas(SVGBackend::with_string(&mut svg, size).into_drawing_area());
-        shades(&canvas, sheet, &layout)?;
+        draw_shades(&canvas, sheet, &layout)?;
         for index in 0..sheet.panels.len() {
-            frame(&canvas, sheet, &layout, index)?;
+            draw_frame(&canvas, sheet, &layout, index)?;
         }
-        horizontal(&canvas, sheet, &layout)?;
-        moments(&canvas, sheet, &layout)?;
+        draw_horizontal_axis(&canvas, sheet, &layout)?;
+        draw_moments(&canvas, sheet, &layout)?;
         for (index, panel) in sheet.panels.iter().enumerate() {
             for layer in &panel.layers {
-                draw_layer(&canvas, sheet, &layout, (index, panel, layer))?;
+                draw_layer(&canvas, sheet, &layout, index, layer)?;
             }
-            remarks(&canvas, sheet, &layout, (index, panel))?;
+            draw_remarks(&canvas, sheet, &layout, index)?;
         }
         for key in &keys {
             draw_key(&canvas, &layout, key)?;
         }
         canvas.0.present().map_err(to_io_error)?;
     }
+
     let odd = format!("font-size=\"{}\"", f64::from(TEXT) * FONT_FACTOR / FONT_FACTOR);
     let svg = svg.replace(&odd, &format!("font-size=\"{TEXT}\""));
     // These attributes repeat SVG's defaults.
     let svg = svg.replace(" opacity=\"1\"", "").replace(" stroke=\"none\" stroke-width=\"2\"", "");
     let mut svg = svg.replace(" stroke=\"none\"", "");
+
     // A phone has no pointer, so it needs no tooltips.
     if width == WIDE
         && let Some(end) = svg.rfind("</svg>")
@@ -201,15 +206,18 @@ struct Key<'a> {
 /// Lays out the distinct layer names in rows.
 fn legend(sheet: &Sheet, width: i32) -> Vec<Key<'_>> {
     let mut keys: Vec<Key<'_>> = Vec::new();
-    let (mut x, mut row) = (4 * FINE, 0);
+    let mut x = 4 * FINE;
+    let mut row = 0;
     for layer in sheet.panels.iter().flat_map(|panel| &panel.layers) {
         let Some(text) = layer.key.as_deref() else { continue };
         if keys.iter().any(|key| key.text == text) {
             continue;
         }
+
         let needs = 28 * FINE + theme::text_width(text);
         if x + needs > width - RIGHT && x > 4 * FINE {
-            (x, row) = (4 * FINE, row + 1);
+            x = 4 * FINE;
+            row += 1;
         }
         keys.push(Key { layer, text, x, row });
         x += needs + 10 * FINE;
@@ -219,34 +227,38 @@ fn legend(sheet: &Sheet, width: i32) -> Vec<Key<'_>> {
 
 fn draw_key(canvas: &Canvas<'_>, layout: &Layout, key: &Key<'_>) -> io::Result<()> {
     let y = layout.legend + key.row * ROW + ROW / 2;
-    let (from, to) = (key.x, key.x + 20 * FINE);
+    let from = key.x;
+    let to = key.x + 20 * FINE;
     let colour = key.layer.colour;
     match key.layer.shape {
         Shape::Line { width, dashed: false } => canvas.line(vec![(from, y), (to, y)], colour, 1.0, width)?,
         Shape::Line { width, dashed: true } => canvas.dashes(vec![(from, y), (to, y)], colour, width)?,
         Shape::Band => canvas.rectangle([(from, y - 5 * FINE), (to, y + 5 * FINE)], colour, key.layer.opacity)?,
         Shape::Marks { mark, size } => {
-            canvas.mark(((from + to) / 2, y), mark, size.max(3 * FINE), (colour, 1.0))?;
+            canvas.mark(((from + to) / 2, y), mark, size.max(3 * FINE), colour, 1.0)?;
         }
     }
     canvas.text((to + 6 * FINE, y), key.text, Colour::Ink, HPos::Left)
 }
 
 /// Draws the lanes with their intervals, and the shading below them.
-fn shades(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()> {
+fn draw_shades(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()> {
     for (i, lane) in sheet.lanes.iter().enumerate() {
         let top = layout.lanes + i as i32 * LANE;
         let middle = top + LANE / 2;
         canvas.text((layout.left - 6 * FINE, middle), &lane.name, Colour::Muted, HPos::Right)?;
         canvas.line(vec![(layout.left, middle), (layout.right(), middle)], Colour::Grid, 1.0, FINE)?;
+
         // Bars of one lane may overlap, as when two nodes are down; their labels must not.
-        let bars = placed(lane, sheet, layout);
+        let bars = place_bars(lane, sheet, layout);
         let mut labelled = 0;
-        for (i, (from, to, label)) in bars.iter().copied().enumerate() {
+        for (i, &PlacedBar { from, to, label }) in bars.iter().enumerate() {
             canvas.rectangle([(from, top + FINE), (to, top + LANE - FINE)], lane.colour, 0.3)?;
             // The short label may be longer than its bar, if no other bar follows.
-            let available = bars.get(i + 1).map_or(layout.right(), |next| next.0.max(to)) - from;
-            if let Some(label) = fitting(label, to - from, available).filter(|_| from >= labelled) {
+            let available = bars.get(i + 1).map_or(layout.right(), |next| next.from.max(to)) - from;
+            if from >= labelled
+                && let Some(label) = fitting(label, to - from, available)
+            {
                 canvas.text((from + 4 * FINE, middle), label, Colour::Ink, HPos::Left)?;
                 labelled = from + theme::text_width(label) + 8 * FINE;
             }
@@ -258,15 +270,22 @@ fn shades(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()>
     Ok(())
 }
 
+/// A bar in canvas units.
+struct PlacedBar<'a> {
+    from: i32,
+    to: i32,
+    label: &'a str,
+}
+
 /// Converts bars to canvas units, merging adjacent ones if there are very many.
-fn placed<'a>(lane: &'a Lane, sheet: &Sheet, layout: &Layout) -> Vec<(i32, i32, &'a str)> {
-    let mut bars: Vec<(i32, i32, &str)> = Vec::new();
+fn place_bars<'a>(lane: &'a Lane, sheet: &Sheet, layout: &Layout) -> Vec<PlacedBar<'a>> {
+    let mut bars: Vec<PlacedBar<'_>> = Vec::new();
     for bar in &lane.bars {
         let from = layout.x(&sheet.x, bar.from);
         let to = layout.x(&sheet.x, bar.to).max(from + FINE);
         match bars.last_mut() {
-            Some(last) if lane.bars.len() > MAX_BARS && from <= last.1 + 2 * FINE => last.1 = last.1.max(to),
-            _ => bars.push((from, to, &bar.label)),
+            Some(last) if lane.bars.len() > MAX_BARS && from <= last.to + 2 * FINE => last.to = last.to.max(to),
+            _ => bars.push(PlacedBar { from, to, label: &bar.label }),
         }
     }
     bars
@@ -277,7 +296,7 @@ fn placed<'a>(lane: &'a Lane, sheet: &Sheet, layout: &Layout) -> Vec<(i32, i32, 
 fn fitting(label: &str, bar: i32, available: i32) -> Option<&str> {
     let short = label.split(':').next().unwrap_or_default();
     let fits = |text: &str, available: i32| theme::text_width(text) <= available - 6 * FINE;
-    if fits(label, bar) { Some(label) } else { Some(short).filter(|short| fits(short, available)) }
+    if fits(label, bar) { Some(label) } else { fits(short, available).then_some(short) }
 }
 
 /// Renders the tooltips of points and bars.
@@ -287,10 +306,11 @@ fn tips(sheet: &Sheet, layout: &Layout) -> String {
         let place = |x: f64, y: f64| (layout.x(&sheet.x, x), layout.y(&panel.y, index, y));
         points.extend(panel.tips.iter().map(|(x, y, text)| (place(*x, *y), text.as_str())));
     }
+
     let mut bars = Vec::new();
     for (i, lane) in sheet.lanes.iter().enumerate() {
         let top = layout.lanes + i as i32 * LANE;
-        for (from, to, label) in placed(lane, sheet, layout) {
+        for PlacedBar { from, to, label } in place_bars(lane, sheet, layout) {
             bars.push(([(from, top), (to, top + LANE)], format!("{}: {label}", lane.name)));
         }
     }
@@ -298,7 +318,7 @@ fn tips(sheet: &Sheet, layout: &Layout) -> String {
 }
 
 /// Grid, ticks and label of a vertical axis.
-fn frame(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout, index: usize) -> io::Result<()> {
+fn draw_frame(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout, index: usize) -> io::Result<()> {
     let panel = &sheet.panels[index];
     let (top, bottom) = layout.panels[index];
     for (value, label) in panel.y.ticks(y_ticks(panel)) {
@@ -310,6 +330,7 @@ fn frame(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout, index: usize) -> i
         let x = layout.x(&sheet.x, value);
         canvas.line(vec![(x, top), (x, bottom)], Colour::Grid, 0.6, FINE)?;
     }
+
     canvas.line(vec![(layout.left, bottom), (layout.right(), bottom)], Colour::Muted, 1.0, FINE)?;
     let scale = if panel.y.is_log() { " (logarithmic)" } else { "" };
     canvas.text((4 * FINE, top - ROW / 2 - 6 * FINE), &format!("{}{scale}", panel.y.label), Colour::Ink, HPos::Left)
@@ -320,7 +341,7 @@ fn x_ticks(layout: &Layout) -> usize {
 }
 
 /// Ticks and label of the horizontal axis, below the last panel.
-fn horizontal(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()> {
+fn draw_horizontal_axis(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()> {
     let Some((_, bottom)) = layout.panels.last() else { return Ok(()) };
     for (value, label) in sheet.x.ticks(x_ticks(layout)) {
         let x = layout.x(&sheet.x, value);
@@ -328,6 +349,7 @@ fn horizontal(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result
         let inside = x.min(layout.width - half - 2 * FINE);
         canvas.text((inside, bottom + ROW / 2 + 2 * FINE), &label, Colour::Muted, HPos::Center)?;
     }
+
     let scale = if sheet.x.is_log() { " (logarithmic)" } else { "" };
     let at = (layout.right(), bottom + ROW + ROW / 2);
     canvas.text(at, &format!("{}{scale}", sheet.x.label), Colour::Ink, HPos::Right)
@@ -335,9 +357,10 @@ fn horizontal(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result
 
 /// Draws each moment as a line through all panels. Each label ends at its line, and labels that would overlap are
 /// merged.
-fn moments(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()> {
+fn draw_moments(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()> {
     let mut sorted: Vec<_> = sheet.moments.iter().collect();
     sorted.sort_by(|a, b| a.at.total_cmp(&b.at));
+
     let mut groups: Vec<(i32, String)> = Vec::new();
     for moment in sorted {
         let x = layout.x(&sheet.x, moment.at);
@@ -354,6 +377,7 @@ fn moments(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()
             groups.pop();
         }
     }
+
     for (x, text) in groups {
         // At the left edge the label may not fit before the line.
         let end = x.max(theme::text_width(&text) + 4 * FINE);
@@ -362,12 +386,8 @@ fn moments(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout) -> io::Result<()
     Ok(())
 }
 
-fn draw_layer(
-    canvas: &Canvas<'_>,
-    sheet: &Sheet,
-    layout: &Layout,
-    (index, panel, layer): (usize, &Panel, &Layer),
-) -> io::Result<()> {
+fn draw_layer(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout, index: usize, layer: &Layer) -> io::Result<()> {
+    let panel = &sheet.panels[index];
     let place = |x: f64, y: f64| (layout.x(&sheet.x, x), layout.y(&panel.y, index, y));
     let mut points: Vec<Pixel> = layer.points.iter().map(|(x, y)| place(*x, *y)).collect();
     match layer.shape {
@@ -389,9 +409,11 @@ fn draw_layer(
             // On a narrow canvas many marks coincide.
             let cell = if layout.width < WIDE { FINE + 1 } else { 1 };
             let mut seen = std::collections::BTreeSet::new();
-            points.retain(|(x, y)| seen.insert((x / cell, y / cell)));
-            for point in points {
-                canvas.mark(point, mark, size, (layer.colour, layer.opacity))?;
+            for (x, y) in points {
+                let is_new = seen.insert((x / cell, y / cell));
+                if is_new {
+                    canvas.mark((x, y), mark, size, layer.colour, layer.opacity)?;
+                }
             }
         }
     }
@@ -399,12 +421,14 @@ fn draw_layer(
 }
 
 /// Draws thresholds and notes.
-fn remarks(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout, (index, panel): (usize, &Panel)) -> io::Result<()> {
+fn draw_remarks(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout, index: usize) -> io::Result<()> {
+    let panel = &sheet.panels[index];
     for (value, label) in &panel.thresholds {
         let y = layout.y(&panel.y, index, *value);
         canvas.dashes(vec![(layout.left, y), (layout.right(), y)], Colour::Ink, FINE)?;
         canvas.text((layout.right() - 4 * FINE, y - ROW / 2), label, Colour::Ink, HPos::Right)?;
     }
+
     let place = |x: f64, y: f64| (layout.x(&sheet.x, x), layout.y(&panel.y, index, y));
     let is_marks = |layer: &&Layer| matches!(layer.shape, Shape::Marks { .. }) && layer.points.len() <= MARKS_KEPT_FREE;
     let marks = panel.layers.iter().filter(is_marks).flat_map(|layer| &layer.points);
@@ -412,12 +436,13 @@ fn remarks(canvas: &Canvas<'_>, sheet: &Sheet, layout: &Layout, (index, panel): 
     let notes: Vec<(Pixel, &str)> = panel.notes.iter().map(|(x, y, text)| (place(*x, *y), text.as_str())).collect();
     let (top, bottom) = layout.panels[index];
     let corners = [(layout.left, top), (layout.width - 2 * FINE, bottom)];
+
     for ((_, text), at) in notes.iter().zip(super::notes::place(&notes, &marks, corners)) {
-        if let Some(at) = at {
+        if let Some((x, y)) = at {
             // A background keeps lines from crossing the text.
-            let end = (at.0 + theme::text_width(text) * 15 / 16, at.1 + TEXT / 2);
-            canvas.rectangle([(at.0 - FINE, at.1 - TEXT / 2), end], Colour::Paper, 0.75)?;
-            canvas.text(at, text, Colour::Ink, HPos::Left)?;
+            let end = (x + theme::text_width(text) * 15 / 16, y + TEXT / 2);
+            canvas.rectangle([(x - FINE, y - TEXT / 2), end], Colour::Paper, 0.75)?;
+            canvas.text((x, y), text, Colour::Ink, HPos::Left)?;
         }
     }
     Ok(())

@@ -135,8 +135,8 @@ impl Mark {
 /// Converts points to a step function, in which a value holds until the next point.
 pub(super) fn stairs(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let mut path = Vec::with_capacity(2 * points.len());
-    for pair in points.windows(2) {
-        path.extend([pair[0], (pair[1].0, pair[0].1)]);
+    for &[(x, y), (next_x, _)] in points.array_windows() {
+        path.extend([(x, y), (next_x, y)]);
     }
     path.extend(points.last());
     path

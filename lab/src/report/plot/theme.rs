@@ -113,7 +113,8 @@ impl Colour {
 pub fn dark_rules() -> String {
     let mut rules = String::new();
     for colour in Colour::ALL {
-        let (light, dark) = (colour.hex(), colour.dark());
+        let light = colour.hex();
+        let dark = colour.dark();
         // Writing to a string cannot fail.
         let _ = write!(rules, "svg [fill='{light}']{{fill:#{dark:06x}}}svg [stroke='{light}']{{stroke:#{dark:06x}}}");
     }

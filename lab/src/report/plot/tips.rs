@@ -18,12 +18,15 @@ pub(super) fn elements(points: &[(Pixel, &str)], rectangles: &[([Pixel; 2], Stri
     if !rectangles.is_empty() {
         out.push_str("<g fill=\"none\" pointer-events=\"all\">\n");
         for ([(left, top), (right, bottom)], text) in rectangles {
-            let (width, height, text) = ((right - left).max(FINE), (bottom - top).max(FINE), escape(text));
+            let width = (right - left).max(FINE);
+            let height = (bottom - top).max(FINE);
+            let text = escape(text);
             let _ = write!(out, "<rect x=\"{left}\" y=\"{top}\" width=\"{width}\" height=\"{height}\">");
             let _ = writeln!(out, "<title>{text}</title></rect>");
         }
         out.push_str("</g>\n");
     }
+
     if !points.is_empty() {
         let _ = writeln!(out, "<g stroke-width=\"{AROUND}\" stroke-linecap=\"round\" pointer-events=\"stroke\">");
         for ((x, y), text) in points {

@@ -28,8 +28,12 @@ pub(super) enum Row {
 /// ignores only one type of request is not reported as silent.
 pub(crate) fn with_first_timeout(run: &Run<'_>, subject: &Diagnostic) -> Evidence {
     let mut evidence = subject.evidence.clone();
+    if subject.cause.is_some() {
+        return evidence;
+    }
+
     let mut timeouts = run.history.ops.iter().filter(|op| op.timed_out(run.settings.timeout_us));
-    let Some(first) = timeouts.next().filter(|_| subject.cause.is_none()) else { return evidence };
+    let Some(first) = timeouts.next() else { return evidence };
     let note = match timeouts.count() {
         0 => "no reply in time".to_owned(),
         more => format!("no reply in time; first of {}", more + 1),
@@ -53,9 +57,18 @@ pub(super) fn rows<'a>(run: &Run<'_>, evidence: &'a Evidence) -> Vec<(Row, &'a s
         Event::Fault(fault) => Some(Row::Fault(fault)),
         Event::Violation(_) => None,
     };
+
+    // A row keeps the note of its first event.
     let mut seen = HashSet::new();
-    let rows = evidence.events.iter().filter_map(|(event, note)| Some((row(*event)?, note.as_str())));
-    rows.filter(|(row, _)| seen.insert(*row)).collect()
+    let mut rows = Vec::new();
+    for (event, note) in &evidence.events {
+        let Some(row) = row(*event) else { continue };
+        let is_new = seen.insert(row);
+        if is_new {
+            rows.push((row, note.as_str()));
+        }
+    }
+    rows
 }
 
 /// What nodes logged before a violation, before they sent one of these messages, and after they received one. The
@@ -65,7 +78,9 @@ pub(super) fn stderr(run: &Run<'_>, evidence: &Evidence, rows: &[(Row, &str)]) -
     if log.stderr.is_empty() {
         return Vec::new();
     }
-    let (mut before, mut after): (Vec<Vec<usize>>, Vec<Vec<usize>>) = Default::default();
+
+    let mut before: Vec<Vec<usize>> = Vec::new();
+    let mut after: Vec<Vec<usize>> = Vec::new();
     if let Some(complaint) = evidence.violation().map(|at| &run.trace.complaints[at]) {
         let lines = near(log, Party::Server(complaint.node), complaint.at_us);
         before.push(lines.filter(|at| log.stderr[*at].at_us <= complaint.at_us).rev().collect());
@@ -81,18 +96,25 @@ pub(super) fn stderr(run: &Run<'_>, evidence: &Evidence, rows: &[(Row, &str)]) -
             lines.sort_by_key(|at| !log.stderr[*at].text.contains(&to.name(run.settings)));
             before.push(lines);
         }
-        after.extend(events.next().map(|arrived| turn(log, to, arrived).collect()));
+        if let Some(arrived) = events.next() {
+            after.push(turn(log, to, arrived).collect());
+        }
     }
-    before.extend(after);
-    let mut seen = HashSet::new();
-    let by_rank =
-        (0..MAX_LINES_PER_EVENT).flat_map(|rank| before.iter().filter_map(move |lines| lines.get(rank).copied()));
-    by_rank.filter(|line| seen.insert(*line)).collect()
+
+    let mut selected = Vec::new();
+    for rank in 0..MAX_LINES_PER_EVENT {
+        for line in before.iter().chain(&after).filter_map(|lines| lines.get(rank)) {
+            if !selected.contains(line) {
+                selected.push(*line);
+            }
+        }
+    }
+    selected
 }
 
 fn near(log: &Log, node: Party, at_us: Micros) -> impl DoubleEndedIterator<Item = usize> {
-    let [from, until] = [at_us.saturating_sub(NEARBY_US), at_us + NEARBY_US]
-        .map(|us| log.stderr.partition_point(|line| line.at_us < us));
+    let from = log.stderr.partition_point(|line| line.at_us < at_us.saturating_sub(NEARBY_US));
+    let until = log.stderr.partition_point(|line| line.at_us < at_us + NEARBY_US);
     (from..until).filter(move |at| Party::Server(log.stderr[*at].node) == node && !is_echo(&log.stderr[*at].text))
 }
 
@@ -102,14 +124,18 @@ pub(super) fn is_echo(line: &str) -> bool {
     // Times, node names and source locations have digits.
     let words = before.split_whitespace().filter(|word| !word.contains(|c: char| c.is_ascii_digit()));
     let mut words = words.map(|word| word.trim_matches(|c: char| !c.is_alphabetic())).filter(|word| !word.is_empty());
+
     // A line that was cut may have lost its type.
-    (message.ends_with('…') || message.ends_with('}') && (message.contains("\"type\"") || message.contains("'type'")))
-        && words.all(|word| ECHO_WORDS.iter().any(|known| known.eq_ignore_ascii_case(word)))
+    let has_type = message.contains("\"type\"") || message.contains("'type'");
+    let is_message = message.ends_with('…') || (message.ends_with('}') && has_type);
+    is_message && words.all(|word| ECHO_WORDS.iter().any(|known| known.eq_ignore_ascii_case(word)))
 }
 
 /// The lines that a node logged between its last input up to an event and its next one.
 fn turn(log: &Log, node: Party, event: usize) -> impl DoubleEndedIterator<Item = usize> {
-    let (mut sent, mut from, mut until) = (0, 0, log.events.len());
+    let mut sent = 0;
+    let mut from = 0;
+    let mut until = log.events.len();
     for (at, (entry, _)) in log.events.iter().enumerate() {
         // An entry's first event is its sending, and the others are arrivals.
         if *entry == sent {

@@ -35,8 +35,13 @@ const MAX_TERMINAL_LINES: usize = 14;
 /// Why each entry was not delivered, if it was not.
 fn drops(trace: &Trace) -> Vec<Option<&'static str>> {
     let log = &trace.journeys.log;
+
+    // An entry's first event is its sending, and the others are arrivals.
     let mut events = vec![0; log.entries.len()];
-    log.events.iter().for_each(|(entry, _)| events[*entry] += 1);
+    for (entry, _) in &log.events {
+        events[*entry] += 1;
+    }
+
     let reason = |entry: &Logged| match entry.message.and_then(|message| trace.journeys.end(message)) {
         Some((End::Cut, _)) => "dropped by a partition",
         Some((End::Lost, _)) => "dropped by random loss",
@@ -58,8 +63,10 @@ type WriteBody<'a> = &'a dyn Fn(&mut dyn Write, &[u8]) -> io::Result<()>;
 
 fn write_lines(out: &mut dyn Write, settings: &Settings, trace: &Trace, write_body: WriteBody<'_>) -> io::Result<()> {
     for (entry, drop) in trace.journeys.log.entries.iter().zip(drops(trace)) {
-        let (from, to) = (entry.from.name(settings), entry.to.name(settings));
-        let (at_us, outcome) = (entry.sent_us as i64 - trace.main_from_us as i64, drop.unwrap_or("delivered"));
+        let from = entry.from.name(settings);
+        let to = entry.to.name(settings);
+        let at_us = entry.sent_us as i64 - trace.main_from_us as i64;
+        let outcome = drop.unwrap_or("delivered");
         out.write_all(format!("{at_us}\t{from}\t{to}\t{outcome}\t{}\t", entry.body.len()).as_bytes())?;
         write_body(out, &entry.body)?;
         out.write_all(b"\n")?;
@@ -86,24 +93,26 @@ fn write_encoded(out: &mut dyn Write, mut text: &[u8]) -> io::Result<()> {
     out.write_all(text)
 }
 
-/// The section of a page with the diagram. Empty if the run has no log.
-pub(crate) fn section(run: &Run<'_>, subject: Option<&Diagnostic>) -> String {
-    let Run { settings, trace, .. } = *run;
-    let log = &trace.journeys.log;
-    if log.entries.is_empty() {
-        return String::new();
-    }
+/// The length to which bodies are shortened, so that all fit into a page.
+fn max_body_bytes(trace: &Trace) -> usize {
+    let total = |max| trace.journeys.log.entries.iter().map(|entry| entry.body.len().min(max)).sum::<usize>();
     let mut max = MAX_PAGE_BYTES;
-    while max / 2 >= MIN_BODY_BYTES
-        && log.entries.iter().map(|entry| entry.body.len().min(max)).sum::<usize>() > MAX_PAGE_BYTES
-    {
+    while max / 2 >= MIN_BODY_BYTES && total(max) > MAX_PAGE_BYTES {
         max /= 2;
     }
-    let (mut caption, evidence) = opening(run, subject);
+    max
+}
+
+/// The part of the caption that says what is inexact or omitted. Bodies have at most `max` bytes.
+fn describe_omissions(trace: &Trace, max: usize) -> String {
+    let log = &trace.journeys.log;
+    let mut caption = String::new();
     if !log.stderr.is_empty() {
         caption += " The order of stdout and stderr is approximate.";
     }
-    if let Some(last) = log.stderr.last().filter(|_| log.is_stderr_full()) {
+    if log.is_stderr_full()
+        && let Some(last) = log.stderr.last()
+    {
         caption += &format!(
             " From {:.2} s on, stderr is only in the folder nodes: a run keeps at most {} lines and {} MiB of it.",
             trace.seconds(last.at_us),
@@ -111,7 +120,9 @@ pub(crate) fn section(run: &Run<'_>, subject: Option<&Diagnostic>) -> String {
             MAX_STDERR_BYTES >> 20
         );
     }
-    if let Some(last) = log.entries.last().filter(|_| log.omitted > 0) {
+    if log.omitted > 0
+        && let Some(last) = log.entries.last()
+    {
         caption += &format!(
             " The log is missing the last {}, from {:.2} s on: a run keeps at most {} messages and {} MiB.",
             plural(log.omitted, "message"),
@@ -126,6 +137,22 @@ pub(crate) fn section(run: &Run<'_>, subject: Option<&Diagnostic>) -> String {
             count(max)
         );
     }
+    caption
+}
+
+/// The section of a page with the diagram. Empty if the run has no log.
+pub(crate) fn section(run: &Run<'_>, subject: Option<&Diagnostic>) -> String {
+    let Run { settings, trace, .. } = *run;
+    let log = &trace.journeys.log;
+    if log.entries.is_empty() {
+        return String::new();
+    }
+
+    let max = max_body_bytes(trace);
+    let (mut caption, evidence) = opening(run, subject);
+    caption += &describe_omissions(trace, max);
+
+    // `diagram.js` reads these tuples as arrays.
     let faults: Vec<_> = trace.faults.iter().map(|fault| (fault.at_us, &fault.label)).collect();
     let rows = evidence::rows(run, &evidence);
     let messages = rows.iter().filter_map(|(row, note)| {
@@ -138,6 +165,7 @@ pub(crate) fn section(run: &Run<'_>, subject: Option<&Diagnostic>) -> String {
     let data =
         json!({"start": trace.main_from_us, "faults": faults, "evidence": messages.chain(logged).collect::<Vec<_>>()});
     let events: Vec<String> = log.events.iter().map(|(entry, at_us)| format!("[{entry},{at_us}]")).collect();
+
     let mut lines = Vec::new();
     // Writing to a vector cannot fail.
     let _ = write_lines(&mut lines, settings, trace, &|out, body| write_encoded(out, &shortened(body, max)));
@@ -148,6 +176,7 @@ pub(crate) fn section(run: &Run<'_>, subject: Option<&Diagnostic>) -> String {
             format!("{}\t{}\tn{}\t{}\n", line.position, line.at_us, line.node, line.text).as_bytes(),
         );
     }
+
     format!(
         include_str!("section.html"),
         style = include_str!("diagram.css"),
@@ -176,12 +205,10 @@ fn shows_evidence(subject: &Diagnostic) -> bool {
 
 /// The evidence of a failure, under a heading, in lines of at most `width` characters.
 pub(crate) fn behind_failure(run: &Run<'_>, subject: Option<&Diagnostic>, width: usize) -> Vec<String> {
-    let failure = subject.filter(|subject| shows_evidence(subject));
-    let mut lines = failure
-        .map(|failure| terminal(run, &with_first_timeout(run, failure), width, MAX_TERMINAL_LINES))
-        .unwrap_or_default();
+    let Some(subject) = subject.filter(|subject| shows_evidence(subject)) else { return Vec::new() };
+    let mut lines = terminal(run, &with_first_timeout(run, subject), width, MAX_TERMINAL_LINES);
     if !lines.is_empty() {
-        let what = if failure.is_some_and(Diagnostic::only_warns) { "warning" } else { "failure" };
+        let what = if subject.only_warns() { "warning" } else { "failure" };
         lines.splice(0..0, [String::new(), format!("The messages behind the {what}:")]);
     }
     lines

@@ -23,6 +23,7 @@ pub(super) fn in_evidence(trace: &Trace, evidence: &Evidence, entry: &Logged, ma
         .is_some_and(|at| !matches!(trace.complaints[at].what, Misdeed::Silent | Misdeed::LateReply | Misdeed::Exit));
     let (key, offset) = evidence.entry.unzip();
     let subject = Subject { key: key.map(|key| key.to_string()), number: offset.or(evidence.value) };
+
     let text = if is_exact { None } else { subject.message(entry, max) };
     cut(&text.unwrap_or_else(|| String::from_utf8_lossy(&shortened(&entry.body, 4 * max)).into_owned()), max)
 }
@@ -39,6 +40,7 @@ impl Subject {
         let kind = body.get("type")?.as_str()?.to_owned();
         body.retain(|key, _| !["type", "msg_id", "in_reply_to"].contains(&key.as_str()));
         let mut fields: Vec<_> = body.iter().collect();
+
         let text = |fields: &[(&String, &Value)], items| {
             let field = |(key, value): &(&String, &Value)| match body.len() {
                 1 => format!(" {}", self.value(value, items)),
@@ -46,32 +48,39 @@ impl Subject {
             };
             kind.clone() + &fields.iter().map(field).collect::<String>()
         };
-        let fitting = ITEMS.into_iter().map(|items| text(&fields, items)).find(|text| text.chars().count() <= max);
-        fitting.or_else(|| {
-            // The end will be cut off.
-            fields.sort_by_key(|(key, value)| (*key != "key", self.distance(value) != 0));
-            Some(text(&fields, 1))
-        })
+
+        let mut candidates = ITEMS.into_iter().map(|items| text(&fields, items));
+        if let Some(fitting) = candidates.find(|text| text.chars().count() <= max) {
+            return Some(fitting);
+        }
+
+        // The end will be cut off, so the key and the subject come first.
+        fields.sort_by_key(|(key, value)| (*key != "key", self.distance(value) != 0));
+        Some(text(&fields, 1))
     }
 
     /// JSON in which each list and object has only the `max` items around the subject.
     fn value(&self, value: &Value, max: usize) -> String {
-        let (items, open, close): (Vec<(Option<&String>, &Value)>, _, _) = match value {
-            Value::Array(items) if !is_tuple(items) => (items.iter().map(|item| (None, item)).collect(), '[', ']'),
-            Value::Object(fields) => (fields.iter().map(|(key, item)| (Some(key), item)).collect(), '{', '}'),
+        let items: Vec<(Option<&String>, &Value)> = match value {
+            Value::Array(items) if !is_tuple(items) => items.iter().map(|item| (None, item)).collect(),
+            Value::Object(fields) => fields.iter().map(|(key, item)| (Some(key), item)).collect(),
             _ => return value.to_string(),
         };
+
         let named = items.iter().position(|(key, _)| self.is_key(*key));
         let nearest = named.or_else(|| (0..items.len()).min_by_key(|at| self.distance(items[*at].1))).unwrap_or(0);
         // The other keys say nothing about the subject.
         let count = if named.is_some() && max < usize::MAX { 1 } else { max.min(items.len()) };
         let from = nearest.saturating_sub(count / 2).min(items.len() - count);
+
         let shown = items[from..from + count].iter().map(|(key, item)| match key {
             Some(key) => format!("{}:{}", Value::from(key.as_str()), self.value(item, max)),
             None => self.value(item, max),
         });
-        let [before, after] = [from > 0, from + count < items.len()].map(|is_cut| is_cut.then(|| "…".to_owned()));
-        format!("{open}{}{close}", before.into_iter().chain(shown).chain(after).collect::<Vec<_>>().join(","))
+        let before = if from > 0 { "…," } else { "" };
+        let after = if from + count < items.len() { ",…" } else { "" };
+        let list = format!("{before}{}{after}", shown.collect::<Vec<_>>().join(","));
+        if value.is_array() { format!("[{list}]") } else { format!("{{{list}}}") }
     }
 
     fn is_key(&self, key: Option<&String>) -> bool {

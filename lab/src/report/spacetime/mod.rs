@@ -54,20 +54,28 @@ pub(super) fn diagram(
     if run.trace.messages.is_empty() && !(expects_messages && run.judgement.invocations > 0) {
         return None;
     }
+
     let focus = window.map_or_else(|| window::best(run, subject), |window| window::requested(run, subject, window));
     let scene = scene::scene(run, &focus);
     if scene.nodes.is_empty() {
         return None;
     }
+
     let mut picture = draw::Picture::new(run, &focus, &scene);
     let mut targets = BTreeMap::new();
     for (node, at_us) in places {
+        let place = (*node, hundredths(*at_us));
+        if targets.contains_key(&place) {
+            continue;
+        }
         let id = format!("n{node}-{}", hundredths(*at_us));
-        if !targets.contains_key(&(*node, hundredths(*at_us))) && picture.target(&id, *node, *at_us) {
-            targets.insert((*node, hundredths(*at_us)), id);
+        let is_inside = picture.add_target(&id, *node, *at_us);
+        if is_inside {
+            targets.insert(place, id);
         }
     }
     let (svg, size) = picture.finish();
+
     let title = format!("Messages from {} to {}", at(run, focus.from_us), at(run, focus.until_us));
     let mut caption = vec![
         focus.why.clone(),

@@ -111,16 +111,20 @@ struct Observed {
 
 pub(super) fn scene(run: &Run<'_>, focus: &Focus) -> Scene {
     let seen = messages(run, focus);
-    let nodes = chosen(run, focus, &seen);
+    let nodes = select_nodes(run, focus, &seen);
     let mut scene = Scene { nodes, ..Scene::default() };
+
     let left = run.settings.seats().saturating_sub(scene.nodes.partition_point(|node| *node < run.settings.seats()));
     if left > 0 {
         let all = plural(run.settings.seats(), "node");
         scene.notes.push(format!("{} of {all} are not shown, nor are their messages.", count(left)));
     }
-    if let Some(value) = focus.value.filter(|_| seen.iter().all(|seen| seen.part == Part::Other)) {
+    if let Some(value) = focus.value
+        && seen.iter().all(|seen| seen.part == Part::Other)
+    {
         scene.notes.push(format!("No message in this range is known to have carried {value}."));
     }
+
     scene.arrows = arrows(run, focus, &seen, &scene.nodes, &mut scene.notes);
     scene.requests = requests(run, focus, &scene.nodes, &mut scene.notes);
     scene.marks = marks(run, focus, &scene.nodes);
@@ -137,6 +141,7 @@ fn messages(run: &Run<'_>, focus: &Focus) -> Vec<Observed> {
         if ended_us.unwrap_or(message.sent_us) < focus.from_us {
             continue;
         }
+
         let arrival = |value| Some(*run.trace.arrivals.get(&value)?.get(message.to as usize)?);
         let part = match focus.value {
             None => Part::Carries,
@@ -151,43 +156,53 @@ fn messages(run: &Run<'_>, focus: &Focus) -> Vec<Observed> {
 
 /// Selects the nodes to show, sorted: those in focus, those that relayed the value, and those with the most relevant
 /// messages. The services in use come last.
-fn chosen(run: &Run<'_>, focus: &Focus, seen: &[Observed]) -> Vec<usize> {
-    let mut nodes: Vec<usize> = Vec::new();
-    let mut add = |node: usize, max: usize| {
+fn select_nodes(run: &Run<'_>, focus: &Focus, seen: &[Observed]) -> Vec<usize> {
+    let mut candidates = focus.nodes.clone();
+    if !focus.is_complete {
+        candidates.truncate(MAX_NODES / 2);
+        candidates.extend(relays(focus, seen));
+        candidates.extend(busiest_nodes(run, seen));
+    }
+
+    let max = if focus.is_complete { MAX_REQUESTED_NODES } else { MAX_NODES };
+    let mut nodes = Vec::new();
+    for node in candidates {
         if nodes.len() < max && node < run.settings.seats() && !nodes.contains(&node) {
             nodes.push(node);
         }
-    };
-    if focus.is_complete {
-        focus.nodes.iter().for_each(|node| add(*node, MAX_REQUESTED_NODES));
-    } else {
-        focus.nodes.iter().take(MAX_NODES / 2).for_each(|node| add(*node, MAX_NODES));
-        let sources: BTreeMap<usize, usize> = seen
-            .iter()
-            .filter(|seen| seen.part == Part::Delivers)
-            .map(|seen| (seen.message.to as usize, seen.message.from as usize))
-            .collect();
-        for node in &focus.nodes {
-            let mut at = *node;
-            // Without latency the chain may contain a cycle.
-            for _ in 0..MAX_NODES {
-                let Some(from) = sources.get(&at) else { break };
-                add(*from, MAX_NODES);
-                at = *from;
-            }
-        }
-        let mut busy: BTreeMap<usize, usize> = (0..run.settings.seats().min(MAX_NODES)).map(|node| (node, 0)).collect();
-        for seen in seen.iter().filter(|seen| seen.part != Part::Other) {
-            *busy.entry(seen.message.from as usize).or_default() += 1;
-            *busy.entry(seen.message.to as usize).or_default() += 1;
-        }
-        let mut busy: Vec<_> = busy.into_iter().collect();
-        busy.sort_by_key(|(node, messages)| (std::cmp::Reverse(*messages), *node));
-        busy.into_iter().for_each(|(node, _)| add(node, MAX_NODES));
     }
+
     let ends = seen.iter().map(|seen| seen.message.from.max(seen.message.to) as usize);
     nodes.extend(ends.filter(|end| *end >= run.settings.seats()).collect::<BTreeSet<_>>());
     nodes.sort_unstable();
+    nodes
+}
+
+/// The nodes through which the tracked value came to those in focus.
+fn relays(focus: &Focus, seen: &[Observed]) -> Vec<usize> {
+    let deliveries = seen.iter().filter(|seen| seen.part == Part::Delivers);
+    let sources: BTreeMap<usize, usize> =
+        deliveries.map(|seen| (seen.message.to as usize, seen.message.from as usize)).collect();
+
+    let mut relays = Vec::new();
+    for node in &focus.nodes {
+        // Without latency the chain may contain a cycle.
+        let chain = std::iter::successors(sources.get(node), |relay| sources.get(*relay));
+        relays.extend(chain.take(MAX_NODES));
+    }
+    relays
+}
+
+/// The nodes by their number of relevant messages, the busiest first.
+fn busiest_nodes(run: &Run<'_>, seen: &[Observed]) -> Vec<usize> {
+    let mut messages: BTreeMap<usize, usize> = (0..run.settings.seats().min(MAX_NODES)).map(|node| (node, 0)).collect();
+    for seen in seen.iter().filter(|seen| seen.part != Part::Other) {
+        *messages.entry(seen.message.from as usize).or_default() += 1;
+        *messages.entry(seen.message.to as usize).or_default() += 1;
+    }
+
+    let mut nodes: Vec<usize> = messages.keys().copied().collect();
+    nodes.sort_by_key(|node| std::cmp::Reverse(messages[node]));
     nodes
 }
 
@@ -211,6 +226,7 @@ fn arrows(run: &Run<'_>, focus: &Focus, seen: &[Observed], nodes: &[usize], note
         };
         notes.push(format!("{} of {} are omitted{what}.", count(all.len() - kept.len()), plural(all.len(), "message")));
     }
+
     let mut arrows: Vec<Arrow> = kept.iter().filter_map(|seen| arrow(run, focus, seen, nodes)).collect();
     let by_index: BTreeMap<usize, &Observed> = kept.iter().map(|seen| (seen.index, *seen)).collect();
     for (index, took_us) in run.trace.journeys.copies() {
@@ -219,6 +235,7 @@ fn arrows(run: &Run<'_>, focus: &Focus, seen: &[Observed], nodes: &[usize], note
         let copy = Observed { ended_us, part: seen.part.max(Part::Carries), ..**seen };
         arrows.extend(arrow(run, focus, &copy, nodes).map(|arrow| Arrow { label: "duplicate".to_owned(), ..arrow }));
     }
+
     // Draw the most important arrows last, on top of the others.
     arrows.sort_by_key(|arrow| std::cmp::Reverse(arrow.part));
     arrows
@@ -235,9 +252,12 @@ fn arrow(run: &Run<'_>, focus: &Focus, seen: &Observed, nodes: &[usize]) -> Opti
         End::UnderWay if run.trace.journeys.end(seen.index).is_none() => "its outcome was not recorded".to_owned(),
         End::UnderWay => "in flight when the run ended".to_owned(),
     };
-    let (label, list) = contents(run, seen.index);
-    let (from, to, sent) = (message.from, message.to, at(run, message.sent_us));
-    let [sender, receiver] = [from, to].map(|end| run.settings.id(end as usize));
+
+    let Contents { label, list } = contents(run, seen.index).unwrap_or_default();
+    let PeerMessage { from, to, .. } = *message;
+    let sender = run.settings.id(from as usize);
+    let receiver = run.settings.id(to as usize);
+    let sent = at(run, message.sent_us);
     let title = format!("{sender} to {receiver}, sent at {sent}, {end}, {}{list}", bytes(f64::from(message.bytes)));
     Some(Arrow {
         from: row(nodes, from as usize)?,
@@ -255,29 +275,38 @@ fn arrow(run: &Run<'_>, focus: &Focus, seen: &Observed, nodes: &[usize]) -> Opti
     })
 }
 
-/// Describes a message's values, as a short label and as a suffix for the tooltip.
-fn contents(run: &Run<'_>, index: usize) -> (String, String) {
-    let Some(values) = run.trace.journeys.values(index) else { return Default::default() };
-    let segments: Vec<(i64, i64)> = values.collect();
+/// A description of a message's values.
+#[derive(Default)]
+struct Contents {
+    label: String,
+    /// A suffix for the tooltip.
+    list: String,
+}
+
+fn contents(run: &Run<'_>, index: usize) -> Option<Contents> {
+    let segments: Vec<(i64, i64)> = run.trace.journeys.values(index)?.collect();
     let many: usize = segments.iter().map(|(first, last)| last.abs_diff(*first) as usize + 1).sum();
-    let Some((first, last)) = segments.first().copied() else { return Default::default() };
+    let &(first, last) = segments.first()?;
+
     let shown = last.abs_diff(first) as usize + 1;
     let begin = if last > first { format!("{first}–{last}") } else { first.to_string() };
     let label = if many > shown { format!("{begin} +{}", count(many - shown)) } else { begin };
     let part = |(first, last): &(i64, i64)| if first == last { first.to_string() } else { format!("{first}–{last}") };
     let list: Vec<String> = segments.iter().take(12).map(part).collect();
     let dots = if segments.len() > 12 { ", …" } else { "" };
-    (label, format!(", with {}: {}{dots}", plural(many, "value"), list.join(", ")))
+    Some(Contents { label, list: format!(", with {}: {}{dots}", plural(many, "value"), list.join(", ")) })
 }
 
 fn requests(run: &Run<'_>, focus: &Focus, nodes: &[usize], notes: &mut Vec<String>) -> Vec<Request> {
-    let known_us = run.history.ops.iter().find(|op| focus.value.is_some_and(|value| op.call == Call::Add(value)));
-    let known_us = known_us.filter(|op| op.answer().is_some()).map(|op| op.completed_us);
+    let add = run.history.ops.iter().find(|op| focus.value.is_some_and(|value| op.call == Call::Add(value)));
+    let known_us = add.filter(|op| op.answer().is_some()).map(|op| op.completed_us);
     let is_inside = |op: &&Op| op.invoked_us <= focus.until_us && op.completed_us >= focus.from_us;
+
     let mut all: Vec<Request> = Vec::new();
     for op in run.history.ops.iter().filter(is_inside) {
         let Some(row) = row(nodes, op.node) else { continue };
-        let reply = reply(op, focus.value.filter(|_| known_us.is_some_and(|known_us| known_us < op.invoked_us)));
+        let is_known = known_us.is_some_and(|known_us| known_us < op.invoked_us);
+        let reply = reply(op, if is_known { focus.value } else { None });
         let call = call(run, &op.call);
         let how = match &op.outcome {
             Outcome::Ok { .. } if reply == Reply::Missing => "ok, but without the tracked value".to_owned(),
@@ -285,7 +314,9 @@ fn requests(run: &Run<'_>, focus: &Focus, nodes: &[usize], notes: &mut Vec<Strin
             Outcome::Fail { text, .. } => format!("failed: {}", cut(text, 100)),
             Outcome::Info { why } => format!("unknown outcome: {}", cut(why, 100)),
         };
-        let (from, took) = (at(run, op.invoked_us), ms(op.completed_us.saturating_sub(op.invoked_us) as f64 / 1000.0));
+
+        let from = at(run, op.invoked_us);
+        let took = ms(op.completed_us.saturating_sub(op.invoked_us) as f64 / 1000.0);
         let is_tracked = focus.value.is_some_and(|value| op.call == Call::Add(value));
         all.push(Request {
             row,
@@ -296,6 +327,7 @@ fn requests(run: &Run<'_>, focus: &Focus, nodes: &[usize], notes: &mut Vec<Strin
             label: is_tracked.then_some(call),
         });
     }
+
     if all.len() > MAX_REQUESTS {
         notes.push(format!("{} of {} are omitted.", count(all.len() - MAX_REQUESTS), plural(all.len(), "request")));
         all.sort_by_key(|request| (request.label.is_none(), request.reply, request.from_us));
@@ -312,19 +344,7 @@ fn reply(op: &Op, known: Option<i64>) -> Reply {
             Reply::Missing
         }
         (Some(_), Call::Read | Call::KvRead(_) | Call::Poll(_) | Call::Committed(_)) => Reply::Read,
-        (
-            Some(_),
-            Call::Echo(_)
-            | Call::Generate
-            | Call::Add(_)
-            | Call::Remove(_)
-            | Call::Increment(_)
-            | Call::Write { .. }
-            | Call::Delete(_)
-            | Call::Txn(_)
-            | Call::Send { .. }
-            | Call::Commit(_),
-        ) => Reply::Written,
+        (Some(_), _) => Reply::Written,
     }
 }
 
@@ -352,13 +372,22 @@ fn marks(run: &Run<'_>, focus: &Focus, nodes: &[usize]) -> Vec<Mark> {
             let what = format!("n{} at {}: {}", complaint.node, at(run, complaint.at_us), cut(&complaint.detail, 200));
             Some(Mark { row: row(nodes, complaint.node)?, at_us: complaint.at_us, title: what })
         });
+
     let is_short = |what: &FaultChange| matches!(what, FaultChange::LoseDisk { .. } | FaultChange::Clock { .. });
     let faults = run.trace.faults.iter().filter(|fault| is_inside(fault.at_us) && is_short(&fault.what));
     let faults = faults.filter_map(|fault| {
         let title = format!("{} at {}", fault.label, at(run, fault.at_us));
         Some(Mark { row: row(nodes, node_of(&fault.what)?)?, at_us: fault.at_us, title })
     });
-    let mut places = BTreeSet::new();
-    let is_new = |mark: &Mark| places.insert((mark.row, mark.at_us));
-    complaints.chain(faults).filter(is_new).take(MAX_MARKS).collect()
+
+    let mut marks: Vec<Mark> = Vec::new();
+    for mark in complaints.chain(faults) {
+        if marks.len() == MAX_MARKS {
+            break;
+        }
+        if !marks.iter().any(|other| other.row == mark.row && other.at_us == mark.at_us) {
+            marks.push(mark);
+        }
+    }
+    marks
 }

@@ -136,7 +136,10 @@ fn large_run_is_limited_and_labels_do_not_overlap() {
             let texts = picture.texts();
             for (i, a) in texts.iter().enumerate() {
                 for b in &texts[..i] {
-                    assert!(a.0 >= b.2 || b.0 >= a.2 || a.1 >= b.3 || b.1 >= a.3, "{a:?} covers {b:?}");
+                    assert!(
+                        a.left >= b.right || b.left >= a.right || a.top >= b.bottom || b.top >= a.bottom,
+                        "{a:?} covers {b:?}"
+                    );
                 }
             }
         }

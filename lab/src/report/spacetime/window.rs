@@ -42,11 +42,12 @@ pub(crate) struct Focus {
 /// The focus for a range that the user requested.
 pub(super) fn requested(run: &Run<'_>, subject: Option<&Diagnostic>, window: &Window) -> Focus {
     let begin = run.trace.main_from_us;
-    let (from_us, until_us) = (begin.saturating_add(window.from_us), begin.saturating_add(window.until_us));
-    let until_us = until_us.max(from_us + 1);
-    let is_inside = |op: &&Op| (from_us..=until_us).contains(&op.completed_us);
+    let from_us = begin.saturating_add(window.from_us);
+    let until_us = begin.saturating_add(window.until_us).max(from_us + 1);
+
+    let is_inside = |op: &Op| (from_us..=until_us).contains(&op.completed_us);
     let value = subject.and_then(|subject| subject.evidence.value).or_else(|| slowest(run));
-    let value = value.filter(|value| added(run, *value).filter(is_inside).is_some());
+    let value = value.filter(|value| added(run, *value).is_some_and(is_inside));
     let why = "This is the range selected by --diagram.".to_owned();
     Focus { from_us, until_us, nodes: window.nodes.clone(), is_complete: !window.nodes.is_empty(), value, why }
 }
@@ -57,6 +58,7 @@ pub(crate) fn best(run: &Run<'_>, subject: Option<&Diagnostic>) -> Focus {
     if let Some(focus) = subject.and_then(|subject| around_evidence(run, subject)) {
         return focus;
     }
+
     if let Some(value) = slowest(run)
         && let Some(slow) = run.judgement.slowest.first()
         && let Some(focus) = propagation_of(run, value, String::new())
@@ -65,6 +67,7 @@ pub(crate) fn best(run: &Run<'_>, subject: Option<&Diagnostic>) -> Focus {
         let why = format!("The value {value} took longest to reach all nodes: {took} n{}.", slow.last_node);
         return Focus { why, ..focus };
     }
+
     let partition = run.trace.faults.iter().find(|fault| matches!(fault.what, FaultChange::Partition { .. }));
     let (at_us, why) = match partition.or(run.trace.faults.first()) {
         Some(fault) => (fault.at_us, format!("The first fault: {}.", fault.label)),
@@ -83,17 +86,23 @@ fn around_evidence(run: &Run<'_>, Diagnostic { evidence, .. }: &Diagnostic) -> O
         focus.nodes.splice(0..0, nodes);
         return Some(focus);
     }
+
     let (node, at_us) = *places.first()?;
     let why = format!("The evidence is about {} at {}.", run.settings.id(node), at(run, at_us));
     let focus = around(run, at_us, nodes, why);
+
     // A late reply is more than a timeout away from its request.
     let reach_us = if evidence.violation().is_some() { 2 * run.settings.timeout_us } else { span(run) };
     let times = places.iter().map(|(_, us)| *us).filter(|us| us.abs_diff(at_us) <= reach_us);
-    let (first_us, last_us) = (times.clone().min()?, times.max()?);
+    let first_us = times.clone().min()?;
+    let last_us = times.max()?;
     let margin_us = (last_us - first_us) / 8 + run.settings.latency_us + 1_000;
-    let (from_us, until_us) = (first_us.saturating_sub(margin_us), last_us + margin_us);
+    let from_us = first_us.saturating_sub(margin_us);
+    let until_us = last_us + margin_us;
+
     // Particular messages would be lost among those of a wider range.
-    Some(match evidence.events[0].0 {
+    let (main_event, _) = evidence.events[0];
+    Some(match main_event {
         Event::Message(_) | Event::Logged(_) => Focus { from_us, until_us, ..focus },
         Event::Request(_) | Event::Reply(_) | Event::Fault(_) | Event::Violation(_) => {
             Focus { from_us: from_us.min(focus.from_us), until_us: until_us.max(focus.until_us), ..focus }
@@ -115,9 +124,10 @@ fn propagation_of(run: &Run<'_>, value: i64, why: String) -> Option<Focus> {
     let mut arrivals: Vec<(Micros, usize)> =
         run.trace.arrivals.get(&value)?.iter().enumerate().map(|(node, at_us)| (*at_us, node)).collect();
     arrivals.sort_unstable();
-    let missing = arrivals.partition_point(|(at_us, _)| *at_us != NEVER);
-    let last_us = missing.checked_sub(1).map_or(op.completed_us, |last| arrivals[last].0).max(op.completed_us);
+    let last_arrival_us = arrivals.iter().map(|(at_us, _)| *at_us).rfind(|at_us| *at_us != NEVER);
+    let last_us = last_arrival_us.unwrap_or(0).max(op.completed_us);
     let span_us = (last_us - op.invoked_us).max(span(run) / 2);
+
     let mut nodes = vec![op.node];
     // The nodes that got it last or never are the most informative.
     nodes.extend(arrivals.iter().rev().map(|(_, node)| *node).take(2));
