@@ -10,17 +10,46 @@ use super::text::{NONE, bytes, count, escape, ms, percent, plural, printable, ra
 use super::{Run, Side, facts, plot};
 use crate::judgement::Validity;
 
+/// A statistic over the runs of one program.
+#[derive(Clone, Copy)]
+struct Spread {
+    min: f64,
+    median: f64,
+    max: f64,
+}
+
+impl Spread {
+    fn of(mut values: Vec<f64>) -> Option<Self> {
+        values.sort_by(f64::total_cmp);
+        let last = values.len().checked_sub(1)?;
+        let median = f64::midpoint(values[last / 2], values[values.len() / 2]);
+        Some(Self { min: values[0], median, max: values[last] })
+    }
+}
+
 /// A row of the comparison, with one statistic per program. Lower is better.
 struct Line {
     name: &'static str,
-    /// The minimum, median and maximum over each program's runs.
-    figures: Vec<Option<[f64; 3]>>,
+    figures: Vec<Option<Spread>>,
     text: fn(f64) -> String,
 }
 
 impl Line {
     fn medians(&self) -> Vec<Option<f64>> {
-        self.figures.iter().map(|figures| figures.map(|[_, median, _]| median)).collect()
+        self.figures.iter().map(|spread| spread.map(|spread| spread.median)).collect()
+    }
+
+    /// Each program's median, with the range if its runs differ.
+    fn cells_with_ranges(&self) -> Vec<String> {
+        let text = self.text;
+        let cell = |spread: &Option<Spread>| match *spread {
+            None => NONE.to_owned(),
+            Some(Spread { min, median, max }) if min < max => {
+                format!("{} ({} – {})", text(median), text(min), text(max))
+            }
+            Some(Spread { median, .. }) => text(median),
+        };
+        self.figures.iter().map(cell).collect()
     }
 }
 
@@ -32,6 +61,7 @@ pub fn compare(sides: &[Side<'_>], width: u16, colour: bool) -> String {
     if runs.is_empty() || runs.len() < sides.len() {
         return String::new();
     }
+
     let width = width.max(40);
     let mut table = plain_table(width, colour);
     table.load_style(presets::NOTHING.header_separator(LineStyle::new('─', '─', '─', '─')));
@@ -45,24 +75,28 @@ pub fn compare(sides: &[Side<'_>], width: u16, colour: bool) -> String {
         );
     }
     table.set_header(header);
-    let (common, own) = settings(sides);
+
+    let SplitSettings { common, own } = split_settings(sides);
     if own.iter().any(|parts| !parts.is_empty()) {
         let cell = |parts: &Vec<String>| Cell::new(parts.join(", ")).set_alignment(CellAlignment::Right);
         table.add_row([Cell::new("settings")].into_iter().chain(own.iter().map(cell)));
     }
-    table.add_row(validity(sides));
+    table.add_row(verdict_row(sides));
+
     for line in lines(sides) {
         let medians = line.medians();
         let best = medians.iter().flatten().copied().reduce(f64::min);
-        let several = medians.iter().flatten().any(|figure| Some(*figure) != best);
+        let do_differ = medians.iter().flatten().any(|figure| Some(*figure) != best);
         let mut row = vec![Cell::new(line.name)];
         for figure in &medians {
             let text = figure.map_or_else(|| NONE.to_owned(), line.text);
             let cell = Cell::new(text).set_alignment(CellAlignment::Right);
-            row.push(if several && figure.is_some() && *figure == best { cell.fg(Color::Green) } else { cell });
+            let is_best = do_differ && *figure == best;
+            row.push(if is_best { cell.fg(Color::Green) } else { cell });
         }
         table.add_row(row);
     }
+
     let mut text: String = table.lines().map(|line| line.trim_end().to_owned() + "\n").collect();
     for line in wrap(&common.join(" · "), usize::from(width)) {
         text.push_str(&line);
@@ -77,7 +111,7 @@ pub fn compare(sides: &[Side<'_>], width: u16, colour: bool) -> String {
 /// A plot cannot be drawn.
 pub fn compare_page(sides: &[Side<'_>], reports: &[Vec<String>], date: &str) -> io::Result<String> {
     let mut page = Page::new("Comparison");
-    let (common, own) = settings(sides);
+    let SplitSettings { common, own } = split_settings(sides);
     let command = sides.iter().flatten().next().map_or("", |run| run.command);
     page.html(&format!(
         "<h1>Comparison</h1>\n<p>{}</p>\n<p>{}, produced by</p>\n<p><code>{}</code></p>\n",
@@ -85,25 +119,21 @@ pub fn compare_page(sides: &[Side<'_>], reports: &[Vec<String>], date: &str) -> 
         escape(date),
         escape(command)
     ));
+
     let names = sides.iter().map(|side| side.first().map_or("", |run| run.program));
     let columns: Vec<String> = std::iter::once(String::new()).chain(names.map(|name| format!("#{name}"))).collect();
     let row = |name: &str, cells: Vec<String>| std::iter::once(name.to_owned()).chain(cells).collect::<Vec<_>>();
-    let mut rows = vec![row("verdict", sides.iter().map(|side| verdict(side).1).collect())];
+    let mut rows = vec![row("verdict", sides.iter().map(|side| verdict(side)).collect())];
     if own.iter().any(|parts| !parts.is_empty()) {
         rows.push(row("settings", own.iter().map(|parts| parts.join(", ")).collect()));
     }
-    rows.extend(lines(sides).iter().map(|line| {
-        let text = |[min, median, max]: [f64; 3]| match min < max {
-            true => format!("{} ({} – {})", (line.text)(median), (line.text)(min), (line.text)(max)),
-            false => (line.text)(median),
-        };
-        row(line.name, line.figures.iter().map(|figures| figures.map_or_else(|| NONE.to_owned(), text)).collect())
-    }));
+    rows.extend(lines(sides).iter().map(|line| row(line.name, line.cells_with_ranges())));
     page.html(&table(&columns.iter().map(String::as_str).collect::<Vec<_>>(), &rows));
     if sides.iter().any(|side| side.len() > 1) {
         page.html("<p>Each figure is the median of the runs. Their range is in brackets.</p>\n");
     }
     page.figures(plot::comparison(sides).as_slice())?;
+
     page.html("<h2>Reports</h2>\n<ul>\n");
     for (run, report) in sides.iter().zip(reports).flat_map(|(side, reports)| side.iter().zip(reports)) {
         let what = format!("{}, seed {}: {}", run.program, run.settings.seed, facts::word(run.judgement.validity));
@@ -113,31 +143,40 @@ pub fn compare_page(sides: &[Side<'_>], reports: &[Vec<String>], date: &str) -> 
     Ok(page.end())
 }
 
-/// The worst verdict of these runs, and how many runs have it.
-fn verdict(side: &[Run<'_>]) -> (Validity, String) {
-    let worst = side.iter().map(|run| run.judgement.validity).max().unwrap_or(Validity::Unknown);
-    let runs = side.iter().filter(|run| run.judgement.validity == worst).count();
-    let word = facts::word(worst);
-    (worst, if runs == side.len() { word.to_owned() } else { format!("{word} {runs} of {}", side.len()) })
+fn worst_validity(side: &[Run<'_>]) -> Validity {
+    side.iter().map(|run| run.judgement.validity).max().unwrap_or(Validity::Unknown)
 }
 
-fn validity(sides: &[Side<'_>]) -> Vec<Cell> {
+/// The worst verdict of these runs, and how many runs have it.
+fn verdict(side: &[Run<'_>]) -> String {
+    let worst = worst_validity(side);
+    let runs = side.iter().filter(|run| run.judgement.validity == worst).count();
+    let word = facts::word(worst);
+    if runs == side.len() { word.to_owned() } else { format!("{word} {runs} of {}", side.len()) }
+}
+
+fn verdict_row(sides: &[Side<'_>]) -> Vec<Cell> {
     let mut row = vec![Cell::new("verdict")];
     for side in sides {
-        let (worst, text) = verdict(side);
-        let colour = match worst {
+        let colour = match worst_validity(side) {
             Validity::Valid => Color::Green,
             Validity::Unknown => Color::Yellow,
             Validity::Invalid => Color::Red,
         };
-        let cell = Cell::new(text).fg(colour).add_attribute(Attribute::Bold);
+        let cell = Cell::new(verdict(side)).fg(colour).add_attribute(Attribute::Bold);
         row.push(cell.set_alignment(CellAlignment::Right));
     }
     row
 }
 
-/// The settings that all runs share, and each program's remaining settings.
-fn settings(sides: &[Side<'_>]) -> (Vec<String>, Vec<Vec<String>>) {
+struct SplitSettings {
+    /// The settings that all runs share.
+    common: Vec<String>,
+    /// Each program's remaining settings.
+    own: Vec<Vec<String>>,
+}
+
+fn split_settings(sides: &[Side<'_>]) -> SplitSettings {
     let parts = |run: &Run<'_>| -> Vec<String> { facts::settings(run).split(" · ").map(str::to_owned).collect() };
     let mut each: Vec<Vec<String>> = sides.iter().filter_map(|side| side.first()).map(parts).collect();
     let mut common = each.first().cloned().unwrap_or_default();
@@ -145,21 +184,17 @@ fn settings(sides: &[Side<'_>]) -> (Vec<String>, Vec<Vec<String>>) {
     for parts in &mut each {
         parts.retain(|part| !common.contains(part));
     }
+
     let runs = sides.first().map_or(0, Vec::len);
     if runs > 1 {
         common.push(format!("median of {}, with consecutive seeds", plural(runs, "run")));
     }
-    (common, each)
+    SplitSettings { common, own: each }
 }
 
 fn lines(sides: &[Side<'_>]) -> Vec<Line> {
     let line = |name, value: &dyn Fn(&Run<'_>) -> Option<f64>, text| {
-        let figures = sides.iter().map(|side| {
-            let mut values: Vec<f64> = side.iter().filter_map(value).collect();
-            values.sort_by(f64::total_cmp);
-            let (min, max) = (*values.first()?, *values.last()?);
-            Some([min, f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2]), max])
-        });
+        let figures = sides.iter().map(|side| Spread::of(side.iter().filter_map(value).collect()));
         Line { name, figures: figures.collect(), text }
     };
     let has_messages = |run: &Run<'_>| run.judgement.messages_per_op > 0.0;
@@ -168,6 +203,7 @@ fn lines(sides: &[Side<'_>]) -> Vec<Line> {
     let stale =
         |run: &Run<'_>| (run.judgement.reads > 0).then(|| share(run.judgement.stale_reads, run.judgement.reads));
     let whole = |value: f64| count(value as usize);
+
     let mut lines = vec![
         line("findings", &|run| Some(run.judgement.findings.len() as f64), whole),
         line("lost values", &|run| run.judgement.set.as_ref().map(|set| set.lost.len() as f64), whole),

@@ -3,9 +3,9 @@
 use super::Run;
 use super::limits::latency;
 use super::text::{count, grouped, ms, percent, plural, seconds, share};
-use super::timeline::{intervals, kind_name, totals};
+use super::timeline::{Total, intervals, kind_name, totals};
 use crate::judgement::{Quantiles, SetFigures, Slow, Validity};
-use crate::settings::{Micros, NetworkMode, SECOND};
+use crate::settings::{FaultKind, Micros, NetworkMode, SECOND};
 
 /// The verdict in capitals.
 pub(super) const fn word(validity: Validity) -> &'static str {
@@ -36,15 +36,15 @@ pub(super) fn is_measured(latency: &Quantiles) -> bool {
 
 /// The settings of a run in one line: `broadcast · 25 nodes · …`.
 pub(super) fn settings(run: &Run<'_>) -> String {
-    let s = run.settings;
-    let mut parts = vec![s.workload.name().to_owned(), plural(s.nodes, "node")];
-    let rate = if s.rate.fract() == 0.0 { grouped(s.rate) } else { format!("{:.1}", s.rate) };
-    parts.push(format!("{rate} op/s for {}", seconds(s.time_limit_us)));
-    parts.push(if s.latency_us == 0 { "no latency".to_owned() } else { format!("latency {}", latency(run)) });
-    if s.network == NetworkMode::Precise {
+    let settings = run.settings;
+    let mut parts = vec![settings.workload.name().to_owned(), plural(settings.nodes, "node")];
+    let rate = if settings.rate.fract() == 0.0 { grouped(settings.rate) } else { format!("{:.1}", settings.rate) };
+    parts.push(format!("{rate} op/s for {}", seconds(settings.time_limit_us)));
+    parts.push(if settings.latency_us == 0 { "no latency".to_owned() } else { format!("latency {}", latency(run)) });
+    if settings.network == NetworkMode::Precise {
         parts.push("precise network".to_owned());
     }
-    parts.push(format!("seed {}", s.seed));
+    parts.push(format!("seed {}", settings.seed));
     parts.join(" · ")
 }
 
@@ -54,14 +54,13 @@ pub(super) fn faults(run: &Run<'_>) -> Vec<String> {
     if totals.is_empty() {
         return vec!["none".to_owned()];
     }
-    let part = |total: &super::timeline::Total| {
+
+    let part = |total: &Total| {
         let name = kind_name(total.kind);
         let times = match total.kind {
-            crate::settings::FaultKind::Loss | crate::settings::FaultKind::Duplicate => {
-                format!("{name} {}", plural(total.times, "time"))
-            }
-            crate::settings::FaultKind::Clock => plural(total.times, "wrong clock"),
-            crate::settings::FaultKind::Membership => plural(total.times, "membership change"),
+            FaultKind::Loss | FaultKind::Duplicate => format!("{name} {}", plural(total.times, "time")),
+            FaultKind::Clock => plural(total.times, "wrong clock"),
+            FaultKind::Membership => plural(total.times, "membership change"),
             _ => plural(total.times, name),
         };
         format!("{times} ({})", seconds(total.lasted_us))
@@ -73,8 +72,11 @@ pub(super) fn faults(run: &Run<'_>) -> Vec<String> {
 pub(super) fn members(run: &Run<'_>) -> Option<String> {
     let members = run.judgement.members.as_ref()?;
     let counts: Vec<usize> = members.over_time.iter().map(|(_, count)| *count).collect();
-    let (first, last) = (counts.first()?, counts.last()?);
-    let (min, max) = (counts.iter().min()?, counts.iter().max()?);
+    let first = counts.first()?;
+    let last = counts.last()?;
+    let min = counts.iter().min()?;
+    let max = counts.iter().max()?;
+
     let parts = [
         (members.joined, "joined"),
         (members.left, "left"),
@@ -115,25 +117,26 @@ pub(super) fn values(set: &SetFigures) -> Vec<(&'static str, usize)> {
 /// The fraction of stale reads, with an explanation.
 pub(super) fn stale_reads(run: &Run<'_>) -> Option<String> {
     let judgement = run.judgement;
-    let counts = run.settings.workload.is_replicated() && judgement.reads > 0;
+    if !run.settings.workload.is_replicated() || judgement.reads == 0 {
+        return None;
+    }
+
+    let is_normal = judgement.stale_reads > 0 && run.settings.seats() > 1 && judgement.validity == Validity::Valid;
+    let remark = if is_normal { ", which is normal while changes are in flight" } else { "" };
     let part = percent(share(judgement.stale_reads, judgement.reads));
-    counts.then(|| {
-        let normal = if judgement.stale_reads > 0 && run.settings.seats() > 1 && judgement.validity == Validity::Valid {
-            ", which is normal while changes are in flight"
-        } else {
-            ""
-        };
-        let (stale, all) = (count(judgement.stale_reads), count(judgement.reads));
-        format!("{part} ({stale} of {all}) missed a change that was already acknowledged{normal}")
-    })
+    let counts = format!("{} of {}", count(judgement.stale_reads), count(judgement.reads));
+    Some(format!("{part} ({counts}) missed a change that was already acknowledged{remark}"))
 }
 
 /// The catch-up time after heals.
 pub(super) fn catch_up(run: &Run<'_>) -> Option<String> {
     let mut sorted = run.judgement.catch_up_ms.clone();
     sorted.sort_by(f64::total_cmp);
-    let (middle, last) = (sorted.get(sorted.len() / 2)?, sorted.last().filter(|last| last.is_finite())?);
-    let (n, all) = (sorted.len(), run.judgement.heals.max(sorted.len()));
+    let middle = sorted.get(sorted.len() / 2)?;
+    let last = sorted.last().filter(|last| last.is_finite())?;
+
+    let n = sorted.len();
+    let all = run.judgement.heals.max(sorted.len());
     let heals = if n == all { plural(n, "heal") } else { format!("{n} of {}", plural(all, "heal")) };
     Some(match n {
         1 if all == 1 => format!("{} after the heal", ms(*last)),
@@ -150,7 +153,8 @@ pub(super) fn fell_silent(run: &Run<'_>) -> bool {
 
 /// The time until the nodes went quiet, if they sent any messages.
 pub(super) fn silence(run: &Run<'_>) -> Option<String> {
-    (run.trace.net.peer_sent > 0 || run.judgement.messages_per_op > 0.0).then(|| match run.judgement.last_message_ms {
+    let has_messages = run.trace.net.peer_sent > 0 || run.judgement.messages_per_op > 0.0;
+    has_messages.then(|| match run.judgement.last_message_ms {
         _ if !fell_silent(run) => "messages until the last second of the run".to_owned(),
         Some(last) => format!("last message {} after the load", ms(last)),
         None => "no message after the load".to_owned(),

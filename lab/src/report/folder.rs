@@ -58,20 +58,23 @@ pub fn write_folder(folder: &Path, run: &Run<'_>, about: &About) -> io::Result<(
 impl Report<'_> {
     /// See [`write_folder`].
     pub(crate) fn write_folder(&self, folder: &Path, about: &About) -> io::Result<()> {
-        let (run, lead) = (self, self.lead());
-        write_results(&folder.join("results.json"), run, about)?;
-        write_history(&folder.join("history.jsonl"), run)?;
-        let sheets = plot::sheets(run);
+        write_results(&folder.join("results.json"), self, about)?;
+        write_history(&folder.join("history.jsonl"), self)?;
+
+        let sheets = plot::sheets(self);
         for sheet in &sheets {
             fs::write(folder.join(format!("{}.svg", sheet.name)), sheet.standalone()?)?;
         }
-        let diagram = spacetime::diagram(run, lead.subject.as_ref(), about.window.as_ref(), &places(run));
+
+        let lead = self.lead();
+        let diagram = spacetime::diagram(self, lead.subject.as_ref(), about.window.as_ref(), &places(self));
         if let Some(diagram) = &diagram {
             fs::write(folder.join(format!("{}.svg", spacetime::NAME)), diagram.standalone())?;
         }
-        let files = files(folder, run.settings.seats());
-        let with = Extras { about, sheets: &sheets, diagram: diagram.as_ref(), files: &files };
-        fs::write(folder.join("report.html"), html::page(run, &lead, &with)?)
+
+        let files = files(folder, self.settings.seats());
+        let extras = Extras { about, sheets: &sheets, diagram: diagram.as_ref(), files: &files };
+        fs::write(folder.join("report.html"), html::page(self, &lead, &extras)?)
     }
 }
 
@@ -133,6 +136,7 @@ fn write_results(path: &Path, run: &Run<'_>, about: &About) -> io::Result<()> {
         complaints: &trace.complaints,
         diverged: &trace.diverged,
     };
+
     let mut file = BufWriter::new(File::create(path)?);
     serde_json::to_writer_pretty(&mut file, &results)?;
     writeln!(file)?;

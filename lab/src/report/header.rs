@@ -15,7 +15,7 @@ fn class(validity: Validity) -> &'static str {
     }
 }
 
-pub(super) fn verdict(out: &mut String, report: &Report<'_>, lead: &Lead<'_>) {
+pub(super) fn write_verdict(out: &mut String, report: &Report<'_>, lead: &Lead<'_>) {
     let misses_limit =
         lead.validity == Validity::Valid && lead.subject.as_ref().is_some_and(|found| !found.only_warns());
     let class = if misses_limit { "unsure" } else { class(lead.validity) };
@@ -24,6 +24,7 @@ pub(super) fn verdict(out: &mut String, report: &Report<'_>, lead: &Lead<'_>) {
     if let Some(cause) = lead.subject.as_ref().and_then(|subject| subject.cause.as_ref()) {
         add(out, format_args!("<p><b>Likely cause:</b> {}</p>\n", safe(cause)));
     }
+
     let matching =
         if report.challenge.is_none() { challenges::results(report, lead.subject.as_ref()) } else { String::new() };
     let context: Vec<String> =
@@ -32,15 +33,18 @@ pub(super) fn verdict(out: &mut String, report: &Report<'_>, lead: &Lead<'_>) {
     for note in notes.chain(report.is_built_in.then_some(BUILT_IN)).chain(matching.lines()) {
         add(out, format_args!("<p>{}</p>\n", safe(note)));
     }
-    let (settings, program) = (escape(&facts::settings(report)), safe(report.program));
+
+    let settings = escape(&facts::settings(report));
+    let program = safe(report.program);
     add(out, format_args!("<p class=\"small\">{settings} · <code>{program}</code></p>\n</header>\n"));
 }
 
 /// Lists the findings that the header does not show, folded.
-pub(super) fn findings(out: &mut String, report: &Report<'_>, lead: &Lead<'_>, diagram: Option<&Diagram>) {
+pub(super) fn write_findings(out: &mut String, report: &Report<'_>, lead: &Lead<'_>, diagram: Option<&Diagram>) {
     if lead.others.is_empty() && report.trace.diverged.is_empty() {
         return;
     }
+
     let title = match (lead.others.len(), &lead.subject) {
         (0, _) => "Final states".to_owned(),
         (count, Some(_)) => plural(count, "more finding"),
@@ -52,6 +56,7 @@ pub(super) fn findings(out: &mut String, report: &Report<'_>, lead: &Lead<'_>, d
             "<details class=\"fold\"><summary>{title}</summary>\n<div class=\"card\">\n<ul class=\"findings\">\n"
         ),
     );
+
     for found in &lead.others {
         let (word, class) = match found.validity {
             _ if facts::ignored(report, found.checker) => ("ignored", ""),
@@ -61,14 +66,17 @@ pub(super) fn findings(out: &mut String, report: &Report<'_>, lead: &Lead<'_>, d
             Validity::Unknown => ("not judged", "unsure"),
             Validity::Invalid => ("wrong", "bad"),
         };
-        let (finding, links) = (found.finding(), links(report, found, diagram));
-        let (name, text, scope) = (escape(found.checker), safe(&finding.message), found.scope().unwrap_or_default());
+        let name = escape(found.checker);
+        let text = safe(&found.finding().message);
+        let scope = found.scope().unwrap_or_default();
+        let links = links(report, found, diagram);
         add(
             out,
             format_args!("<li><b class=\"{class}\">{name}, {word}:</b> {text} <small>{scope} {links}</small></li>\n"),
         );
     }
     out.push_str("</ul>\n");
+
     let differ: Vec<Vec<String>> = report.trace.diverged.iter().map(|line| vec![line.clone()]).collect();
     table(out, &["node states that differ at the end"], &differ);
     out.push_str("</div>\n</details>\n");
@@ -85,6 +93,7 @@ fn links(report: &Report<'_>, found: &Diagnostic, diagram: Option<&Diagram>) -> 
         "final-state" | "convergence" => Some("#nodes"),
         _ => None,
     };
+
     let targets = [("diagram", place.as_deref()), ("full list", list)].into_iter().filter(|(_, to)| to.is_some());
     targets.map(|(text, to)| link(text, to)).collect::<Vec<_>>().join(" · ")
 }

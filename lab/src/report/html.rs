@@ -8,11 +8,11 @@ use super::nodes::{FinalState, Node, nodes};
 use super::parts::{add, link, linked_table, list, safe, table, tile};
 use super::plot::{Sheet, theme};
 use super::spacetime::{Diagram, NAME};
-use super::text::{NONE, bytes, count, cut, escape, ms, ms_or_none, percent, plural, ratio, seconds};
+use super::text::{NONE, bytes, count, cut, escape, ms, percent, plural, ratio, seconds};
 use super::timeline::{Interval, intervals, kind_name};
-use super::uptime::uptime_chart;
+use super::uptime::{Chart, uptime_chart};
 use super::{About, Lead, Report, Run, facts, header, sequence};
-use crate::judgement::{Quantiles, Validity};
+use crate::judgement::{OpCount, Quantiles, Slow, Validity};
 use crate::trace::{Complaint, Death};
 
 const STYLE: &str = include_str!("report.css");
@@ -41,7 +41,7 @@ pub(super) struct Extras<'a> {
 }
 
 /// Renders the report of a run.
-pub(super) fn page(run: &Report<'_>, lead: &Lead<'_>, with: &Extras<'_>) -> io::Result<String> {
+pub(super) fn page(run: &Report<'_>, lead: &Lead<'_>, extras: &Extras<'_>) -> io::Result<String> {
     let mut out = String::new();
     let title = format!("{}: {}", lead.verdict, facts::settings(run));
     out.push_str("<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\"/>\n");
@@ -51,49 +51,55 @@ pub(super) fn page(run: &Report<'_>, lead: &Lead<'_>, with: &Extras<'_>) -> io::
     add(&mut out, format_args!("<title>{}</title>\n", escape(&title)));
     add(&mut out, format_args!("<style>\n{STYLE}@media (prefers-color-scheme: dark) {{ {rules} }}\n</style>\n"));
     out.push_str("</head>\n<body>\n<main>\n");
-    let faults = intervals(run.trace);
-    header::verdict(&mut out, run, lead);
+
+    header::write_verdict(&mut out, run, lead);
+
     let messages = sequence::section(run, lead.subject.as_ref());
     let has_failed = lead.validity != Validity::Valid || lead.subject.as_ref().is_some_and(|found| !found.only_warns());
     // A failure is followed by one diagram. A simulation has no log for the sequence diagram.
     let leads_with_spacetime = has_failed && messages.is_empty();
     if leads_with_spacetime {
-        spacetime(&mut out, with);
+        write_spacetime(&mut out, extras);
     } else if has_failed {
         out.push_str(&messages);
     }
-    header::findings(&mut out, run, lead, with.diagram);
+    header::write_findings(&mut out, run, lead, extras.diagram);
+
+    // After a failure, everything else is folded.
     if has_failed {
         out.push_str("<details class=\"fold\"><summary>Figures, plots, nodes and files</summary>\n");
     }
-    tiles(&mut out, run);
-    limits_table(&mut out, run);
+    write_tiles(&mut out, run);
+    write_limits_table(&mut out, run);
     if !has_failed {
         out.push_str(&messages);
     }
     if !leads_with_spacetime {
-        spacetime(&mut out, with);
+        write_spacetime(&mut out, extras);
     }
-    plots(&mut out, with.sheets)?;
-    nodes_table(&mut out, run, with, &faults);
-    operations(&mut out, run);
-    values(&mut out, run);
-    slowest(&mut out, run, with);
-    faults_table(&mut out, run, &faults);
-    misdeeds(&mut out, run, with);
-    repeat(&mut out, run, with);
+    write_plots(&mut out, extras.sheets)?;
+    let faults = intervals(run.trace);
+    write_nodes_table(&mut out, run, extras, &faults);
+    write_operations(&mut out, run);
+    write_values(&mut out, run);
+    write_slowest(&mut out, run, extras);
+    write_faults_table(&mut out, run, &faults);
+    write_violations(&mut out, run, extras);
+    write_settings_and_files(&mut out, run, extras);
     if has_failed {
         out.push_str("</details>\n");
     }
+
     add(&mut out, format_args!("</main>\n<script>\n{SCRIPT}</script>\n</body>\n</html>\n"));
     Ok(out)
 }
 
-fn tiles(out: &mut String, run: &Run<'_>) {
+fn write_tiles(out: &mut String, run: &Run<'_>) {
     let judgement = run.judgement;
     if judgement.invocations == 0 {
         return;
     }
+
     out.push_str("<dl class=\"tiles\">\n");
     let unknown: usize = judgement.operations.iter().map(|op| op.info).sum();
     let failed: usize = judgement.operations.iter().map(|op| op.fail).sum();
@@ -105,19 +111,15 @@ fn tiles(out: &mut String, run: &Run<'_>) {
         tile(out, "Messages per operation", &ratio(judgement.messages_per_op), &sent);
         tile(out, "Bytes per operation", &bytes(judgement.bytes_per_op), "between nodes");
     }
-    if judgement.set.is_none() {
-        for op in &judgement.operations {
-            tile_of(out, &format!("Latency of {}", op.kind), &op.latency, "until the client receives the reply");
-        }
-    }
+
     if let Some(set) = &judgement.set {
-        tile_of(
+        latency_tile(
             out,
             "Stable latency",
             &set.stable_latency_ms,
             "until no read misses a value, as Maelstrom measures it",
         );
-        tile_of(out, "True latency", &set.true_latency_ms, "until the last node has a value");
+        latency_tile(out, "True latency", &set.true_latency_ms, "until the last node has a value");
         let died = set.died_unsent.len() + set.died_undelivered.len();
         let apart = if died > 0 {
             format!("{} more lost with a killed node", count(died))
@@ -125,12 +127,18 @@ fn tiles(out: &mut String, run: &Run<'_>) {
             "acknowledged, then missing".to_owned()
         };
         tile(out, "Lost values", &count(set.lost.len()), &apart);
+    } else {
+        for op in &judgement.operations {
+            latency_tile(out, &format!("Latency of {}", op.kind), &op.latency, "until the client receives the reply");
+        }
     }
+
     if let Some(stale) = facts::stale_reads(run) {
         let share = percent(super::text::share(judgement.stale_reads, judgement.reads));
         let of = stale.split_once('(').map_or("", |(_, of)| of);
         tile(out, "Stale reads", &share, &of.replacen(')', "", 1));
     }
+
     if facts::silence(run).is_some() {
         let figure = judgement.last_message_ms.map_or_else(|| "immediately".to_owned(), ms);
         if facts::fell_silent(run) {
@@ -139,6 +147,7 @@ fn tiles(out: &mut String, run: &Run<'_>) {
         let second = format!("of all messages; peak of {} per second", count(judgement.worst_second as usize));
         tile(out, "Busiest node", &percent(judgement.busiest_node_share), &second);
     }
+
     if let Some(converged) = judgement.converged_ms {
         tile(out, "All equal after", &ms(converged), "same state everywhere, counted from the last operation or heal");
     }
@@ -155,27 +164,26 @@ fn tiles(out: &mut String, run: &Run<'_>) {
 }
 
 /// A tile with the median of a latency.
-fn tile_of(out: &mut String, name: &str, q: &Quantiles, meaning: &str) {
+fn latency_tile(out: &mut String, name: &str, q: &Quantiles, meaning: &str) {
     if facts::is_measured(q) {
         tile(out, name, &ms(q.median), &format!("median, at most {}: {meaning}", ms(q.max)));
     }
 }
 
-fn limits_table(out: &mut String, run: &Run<'_>) {
+fn write_limits_table(out: &mut String, run: &Run<'_>) {
     let limits = limits(run);
     if limits.is_empty() || maelstrom_failure(run).is_some() {
         return;
     }
+
     out.push_str("<h2>Limits</h2>\n<div class=\"card\">\n");
     let row = |limit: &Limit| {
         let sign = if limit.verdict == Verdict::Passed { '✓' } else { '✗' };
         vec![limit.name.to_owned(), format!("{sign} {}", limit.word()), limit.details().join(" · ")]
     };
-    let held = limits.iter().filter(|limit| !limit.is_not_comparable());
-    let rows: Vec<_> = held.map(row).collect();
-    if !rows.is_empty() {
-        table(out, &["limit", "verdict", "why"], &rows);
-    }
+    let rows: Vec<_> = limits.iter().filter(|limit| !limit.is_not_comparable()).map(row).collect();
+    table(out, &["limit", "verdict", "why"], &rows);
+
     for (why, names) in by_difference(&limits) {
         let names = names.join(", ");
         add(
@@ -190,43 +198,48 @@ fn limits_table(out: &mut String, run: &Run<'_>) {
     out.push_str("</div>\n");
 }
 
-fn spacetime(out: &mut String, with: &Extras<'_>) {
-    let Some(diagram) = with.diagram else { return };
-    let (title, caption) = (escape(&diagram.title), escape(&diagram.caption));
+fn write_spacetime(out: &mut String, extras: &Extras<'_>) {
+    let Some(diagram) = extras.diagram else { return };
+    let title = escape(&diagram.title);
+    let caption = escape(&diagram.caption);
     add(out, format_args!("<h2 id=\"{NAME}\">Spacetime diagram</h2>\n<figure class=\"card\">\n<h3>{title}</h3>\n"));
     add(out, format_args!("<figcaption>{caption}"));
     add(out, format_args!("</figcaption>\n<div class=\"scroll\">\n{}</div>\n</figure>\n", diagram.inline()));
 }
 
-fn plots(out: &mut String, sheets: &[Sheet]) -> io::Result<()> {
+fn write_plots(out: &mut String, sheets: &[Sheet]) -> io::Result<()> {
     if sheets.is_empty() {
         return Ok(());
     }
+
     out.push_str("<h2>Plots</h2>\n");
     for sheet in sheets {
         let [wide, narrow] = sheet.inline()?;
-        let (title, caption) = (escape(&sheet.title), escape(&sheet.caption));
+        let title = escape(&sheet.title);
+        let caption = escape(&sheet.caption);
         add(out, format_args!("<figure class=\"card\">\n<h3>{title}</h3>\n<figcaption>{caption}</figcaption>\n"));
         add(out, format_args!("{wide}\n{narrow}\n</figure>\n"));
     }
     Ok(())
 }
 
-fn nodes_table(out: &mut String, run: &Run<'_>, with: &Extras<'_>, faults: &[Interval]) {
+fn write_nodes_table(out: &mut String, run: &Run<'_>, extras: &Extras<'_>, faults: &[Interval]) {
     if run.judgement.invocations == 0 {
         return;
     }
+
     let nodes = nodes(run, faults);
     out.push_str("<h2 id=\"nodes\">Nodes</h2>\n");
-    if let Some(([wide, narrow], caption)) = uptime_chart(run, faults) {
+    if let Some(Chart { wide, narrow, caption }) = uptime_chart(run, faults) {
         let members = facts::members(run).map_or_else(String::new, |members| format!(" There were {members}."));
         let caption = escape(&(caption + &members));
         add(out, format_args!("<figure class=\"card\">\n<h3>Node uptime</h3>\n<figcaption>{caption}</figcaption>\n"));
         add(out, format_args!("{wide}{narrow}</figure>\n"));
     }
+
     out.push_str("<div class=\"card\">\n");
-    let log = |node: usize| with.files.logs.get(node).copied().flatten();
-    let has_logs = !with.files.logs.is_empty();
+    let log = |node: usize| extras.files.logs.get(node).copied().flatten();
+    let has_logs = !extras.files.logs.is_empty();
     let row = |(at, node): (usize, &Node)| {
         let figure = |list: &[u64]| list.get(at).copied().unwrap_or_default();
         let mut row = vec![
@@ -240,18 +253,7 @@ fn nodes_table(out: &mut String, run: &Run<'_>, with: &Extras<'_>, faults: &[Int
             count(node.paused),
         ];
         if run.settings.workload.is_replicated() {
-            row.push(match &node.end {
-                FinalState::Unknown => NONE.to_owned(),
-                FinalState::Left => "has left".to_owned(),
-                FinalState::Removed => "was removed".to_owned(),
-                FinalState::Silent => "did not reply".to_owned(),
-                FinalState::All => "has everything".to_owned(),
-                FinalState::Missing(values) => {
-                    format!("is missing {}: {}", plural(values.len(), "value"), values.join(", "))
-                }
-                FinalState::Total(total) => format!("has a different total: {total}"),
-                FinalState::Others(keys) => format!("differs in {}: {}", plural(keys.len(), "key"), keys.join(", ")),
-            });
+            row.push(describe_final_state(&node.end));
         }
         if has_logs {
             row.push(log(at).map_or_else(|| NONE.to_owned(), |length| bytes(length as f64)));
@@ -259,6 +261,7 @@ fn nodes_table(out: &mut String, run: &Run<'_>, with: &Extras<'_>, faults: &[Int
         row
     };
     let rows: Vec<_> = nodes.iter().enumerate().map(row).collect();
+
     let mut columns = vec![
         "node",
         "#answered",
@@ -275,6 +278,7 @@ fn nodes_table(out: &mut String, run: &Run<'_>, with: &Extras<'_>, faults: &[Int
     if has_logs {
         columns.push("#log");
     }
+
     linked_table(out, &columns, &rows, |node, column| {
         let is_log = has_logs && column + 1 == columns.len() && log(node).is_some_and(|length| length > 0);
         is_log.then(|| format!("nodes/n{node}.log"))
@@ -282,12 +286,26 @@ fn nodes_table(out: &mut String, run: &Run<'_>, with: &Extras<'_>, faults: &[Int
     out.push_str("</div>\n");
 }
 
-fn operations(out: &mut String, run: &Run<'_>) {
+fn describe_final_state(state: &FinalState) -> String {
+    match state {
+        FinalState::Unknown => NONE.to_owned(),
+        FinalState::Left => "has left".to_owned(),
+        FinalState::Removed => "was removed".to_owned(),
+        FinalState::Silent => "did not reply".to_owned(),
+        FinalState::All => "has everything".to_owned(),
+        FinalState::Missing(values) => format!("is missing {}: {}", plural(values.len(), "value"), values.join(", ")),
+        FinalState::Total(total) => format!("has a different total: {total}"),
+        FinalState::Others(keys) => format!("differs in {}: {}", plural(keys.len(), "key"), keys.join(", ")),
+    }
+}
+
+fn write_operations(out: &mut String, run: &Run<'_>) {
     if run.judgement.operations.is_empty() {
         return;
     }
+
     out.push_str("<h2>Operations</h2>\n<div class=\"card\">\n");
-    let row = |op: &crate::judgement::OpCount| {
+    let row = |op: &OpCount| {
         let mut row = vec![op.kind.clone(), count(op.ok), count(op.fail), count(op.info)];
         row.extend(quantiles(&op.latency));
         row
@@ -302,7 +320,7 @@ fn quantiles(q: &Quantiles) -> Vec<String> {
     [q.min, q.median, q.p95, q.p99, q.max].map(text).to_vec()
 }
 
-fn values(out: &mut String, run: &Run<'_>) {
+fn write_values(out: &mut String, run: &Run<'_>) {
     let Some(set) = run.judgement.set.as_ref().filter(|set| set.attempted > 0) else { return };
     out.push_str("<h2 id=\"values\">Values</h2>\n<div class=\"card\">\n");
     let row = |name: &str, q: &Quantiles| {
@@ -316,9 +334,11 @@ fn values(out: &mut String, run: &Run<'_>) {
     ];
     let rows: Vec<_> = rows.into_iter().flatten().collect();
     table(out, &["latency", "#values", "#min", "#median", "#95 %", "#99 %", "#max"], &rows);
+
     let mut parts = vec![format!("{} acknowledged of {}", count(set.acknowledged), count(set.attempted))];
     parts.extend(facts::values(set).into_iter().map(|(what, n)| format!("{} {what}", count(n))));
     add(out, format_args!("<p class=\"small\">{}.</p>\n", escape(&parts.join(", "))));
+
     let lists = [
         ("Lost", &set.lost),
         ("Never read", &set.never_read),
@@ -331,54 +351,60 @@ fn values(out: &mut String, run: &Run<'_>) {
     out.push_str("</div>\n");
 }
 
-fn slowest(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
+fn write_slowest(out: &mut String, run: &Run<'_>, extras: &Extras<'_>) {
     if run.judgement.slowest.is_empty() {
         return;
     }
+
     out.push_str("<h2>Slowest values</h2>\n<div class=\"card\">\n");
-    let row = |slow: &crate::judgement::Slow| {
+    let row = |slow: &Slow| {
         vec![
             slow.value.to_string(),
             format!("n{}", slow.node),
             at(run, slow.acknowledged_us),
-            slow.latency_ms.map_or_else(|| "never seen there".to_owned(), |_| ms_or_none(slow.latency_ms)),
+            slow.latency_ms.map_or_else(|| "never seen there".to_owned(), ms),
             format!("n{}", slow.last_node),
         ]
     };
     let rows: Vec<_> = run.judgement.slowest.iter().map(row).collect();
-    linked_table(out, &["#value", "acknowledged by", "#at", "#last node after", "last node"], &rows, |row, column| {
-        let slow = run.judgement.slowest.get(row).filter(|_| column == 2)?;
-        with.diagram?.link(slow.node, slow.acknowledged_us)
+    let columns = ["#value", "acknowledged by", "#at", "#last node after", "last node"];
+    linked_table(out, &columns, &rows, |row, column| {
+        let slow = run.judgement.slowest.get(row)?;
+        if columns[column] == "#at" { extras.diagram?.link(slow.node, slow.acknowledged_us) } else { None }
     });
     out.push_str("</div>\n");
 }
 
-fn faults_table(out: &mut String, run: &Run<'_>, all: &[Interval]) {
+fn write_faults_table(out: &mut String, run: &Run<'_>, all: &[Interval]) {
     if all.is_empty() && run.trace.deaths.is_empty() && facts::dropped(run).is_none() {
         return;
     }
+
     out.push_str("<h2 id=\"faults\">Faults</h2>\n<div class=\"card\">\n");
     add(out, format_args!("<p>{}</p>\n", escape(&facts::faults(run).join(" · "))));
     if let Some(dropped) = facts::dropped(run) {
         add(out, format_args!("<p class=\"small\">{}</p>\n", escape(&dropped)));
     }
+
     if !all.is_empty() {
-        let row = |i: &Interval| {
+        let row = |fault: &Interval| {
             vec![
-                at(run, i.from_us),
-                at(run, i.until_us),
-                seconds(i.until_us - i.from_us),
-                kind_name(i.kind).to_owned(),
-                i.label.clone(),
+                at(run, fault.from_us),
+                at(run, fault.until_us),
+                seconds(fault.until_us - fault.from_us),
+                kind_name(fault.kind).to_owned(),
+                fault.label.clone(),
             ]
         };
         let rows: Vec<_> = all.iter().map(row).collect();
         table(out, &["#from", "#until", "#lasted", "fault", "what"], &rows);
     }
+
     if !run.trace.deaths.is_empty() {
         out.push_str("<h3>Data lost with killed nodes</h3>\n");
         let row = |death: &Death| {
-            let (unsent, undelivered) = (count(death.unsent.len()), count(death.undelivered.len()));
+            let unsent = count(death.unsent.len());
+            let undelivered = count(death.undelivered.len());
             vec![at(run, death.at_us), format!("n{}", death.node), unsent, undelivered]
         };
         let rows: Vec<_> = run.trace.deaths.iter().map(row).collect();
@@ -387,44 +413,57 @@ fn faults_table(out: &mut String, run: &Run<'_>, all: &[Interval]) {
     out.push_str("</div>\n");
 }
 
-fn misdeeds(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
+fn write_violations(out: &mut String, run: &Run<'_>, extras: &Extras<'_>) {
     if run.trace.complaints_total == 0 {
         return;
     }
+
     out.push_str("<h2 id=\"misdeeds\">Protocol violations</h2>\n<div class=\"card\">\n");
-    let (total, kept) = (run.trace.complaints_total as usize, run.trace.complaints.len());
+    let total = run.trace.complaints_total as usize;
+    let kept = run.trace.complaints.len();
     let first = if total > kept { format!("; the first {} are shown", count(kept)) } else { String::new() };
     add(out, format_args!("<p class=\"small\">{}{first}.</p>\n", plural(total, "time")));
+
     let row = |complaint: &Complaint| {
         let what = serde_json::to_value(complaint.what).ok();
         let what = what.as_ref().and_then(serde_json::Value::as_str).unwrap_or_default().replace('-', " ");
         vec![at(run, complaint.at_us), format!("n{}", complaint.node), what, cut(&complaint.detail, 400)]
     };
     let rows: Vec<_> = run.trace.complaints.iter().map(row).collect();
-    linked_table(out, &["#at", "node", "what", "detail"], &rows, |row, column| {
-        let complaint = run.trace.complaints.get(row).filter(|_| column == 0)?;
-        with.diagram?.link(complaint.node, complaint.at_us)
+    let columns = ["#at", "node", "what", "detail"];
+    linked_table(out, &columns, &rows, |row, column| {
+        let complaint = run.trace.complaints.get(row)?;
+        if columns[column] == "#at" { extras.diagram?.link(complaint.node, complaint.at_us) } else { None }
     });
     out.push_str("</div>\n");
 }
 
-fn repeat(out: &mut String, run: &Run<'_>, with: &Extras<'_>) {
+fn write_settings_and_files(out: &mut String, run: &Run<'_>, extras: &Extras<'_>) {
     out.push_str("<h2>Settings and files</h2>\n<div class=\"card\">\n");
-    let date = if with.about.date.is_empty() { String::new() } else { format!("{}, ", escape(&with.about.date)) };
-    let (version, command) = (env!("CARGO_PKG_VERSION"), safe(run.command));
+    let date = if extras.about.date.is_empty() { String::new() } else { format!("{}, ", escape(&extras.about.date)) };
+    let version = env!("CARGO_PKG_VERSION");
+    let command = safe(run.command);
     add(
         out,
         format_args!("<p class=\"small\">{date}rumormill-lab {version}, produced by <code>{command}</code></p>\n"),
     );
+
     let settings = serde_json::to_string_pretty(run.settings).unwrap_or_default();
     let lines: Vec<String> = settings.lines().map(escape).collect();
     out.push_str("<details><summary>all settings</summary>\n<pre><code>");
     out.push_str(&lines.join("\n"));
     out.push_str("</code></pre>\n</details>\n");
+
     let mut files = vec![("results.json", "all figures"), ("history.jsonl", "every client operation")];
-    files.extend(with.files.has_bodies.then_some(("messages.tsv", "every message, with its outcome")));
-    files.extend(with.files.has_messages.then_some(("messages.log", "every line in and out")));
-    files.extend((!with.files.logs.is_empty()).then_some(("nodes/", "what nodes printed on stderr")));
+    if extras.files.has_bodies {
+        files.push(("messages.tsv", "every message, with its outcome"));
+    }
+    if extras.files.has_messages {
+        files.push(("messages.log", "every line in and out"));
+    }
+    if !extras.files.logs.is_empty() {
+        files.push(("nodes/", "what nodes printed on stderr"));
+    }
     let files: Vec<String> = files.iter().map(|(file, what)| format!("{} ({what})", link(file, Some(file)))).collect();
     add(out, format_args!("<p class=\"small\">In the same folder: {}.</p>\n</div>\n", files.join(", ")));
 }

@@ -59,8 +59,9 @@ pub(super) fn nodes(run: &Run<'_>, faults: &[Interval]) -> Vec<Node> {
         node.killed += usize::from(matches!(fault.kind, FaultKind::Kill | FaultKind::KillDisk));
         node.paused += usize::from(fault.kind == FaultKind::Pause);
     }
+
     if run.settings.workload.is_replicated() {
-        ends(run, &mut nodes);
+        fill_final_states(run, &mut nodes);
     }
     for event in &run.trace.faults {
         let FaultChange::Member { node, step } = event.what else { continue };
@@ -69,7 +70,9 @@ pub(super) fn nodes(run: &Run<'_>, faults: &[Interval]) -> Vec<Node> {
             Step::Dies => FinalState::Removed,
             Step::Starts | Step::Joined | Step::Leaves | Step::Removed => continue,
         };
-        nodes.get_mut(node).into_iter().for_each(|node| node.end = end.clone());
+        if let Some(node) = nodes.get_mut(node) {
+            node.end = end;
+        }
     }
     nodes
 }
@@ -91,29 +94,38 @@ struct Shown {
     keys: BTreeMap<u64, BTreeMap<usize, Option<u64>>>,
 }
 
-fn ends(run: &Run<'_>, nodes: &mut [Node]) {
+fn fill_final_states(run: &Run<'_>, nodes: &mut [Node]) {
     let shown = shown(run);
     let mut set = |node: usize, end: FinalState| {
         if let Some(node) = nodes.get_mut(node) {
             node.end = end;
         }
     };
-    shown.asked.iter().for_each(|node| set(*node, FinalState::Silent));
+
+    // A node that was read counts as silent, unless one of the following steps finds its reply.
+    for node in &shown.asked {
+        set(*node, FinalState::Silent);
+    }
+
     let all: BTreeSet<i64> = shown.values.values().flatten().copied().collect();
     for (node, values) in &shown.values {
-        let lacks: Vec<String> = all.difference(values).map(ToString::to_string).collect();
-        set(*node, if lacks.is_empty() { FinalState::All } else { FinalState::Missing(lacks) });
+        let missing: Vec<String> = all.difference(values).map(ToString::to_string).collect();
+        set(*node, if missing.is_empty() { FinalState::All } else { FinalState::Missing(missing) });
     }
+
     let usual = most_frequent(&shown.totals);
     for (node, total) in &shown.totals {
         set(*node, if Some(*total) == usual { FinalState::All } else { FinalState::Total(*total) });
     }
+
     let mut others: BTreeMap<usize, Vec<String>> = BTreeMap::new();
     for (key, stamps) in &shown.keys {
         let usual = most_frequent(stamps);
         for (node, stamp) in stamps {
             let others = others.entry(*node).or_default();
-            others.extend((Some(*stamp) != usual).then(|| format!("k{key}")));
+            if Some(*stamp) != usual {
+                others.push(format!("k{key}"));
+            }
         }
     }
     for (node, others) in others {
@@ -124,7 +136,9 @@ fn ends(run: &Run<'_>, nodes: &mut [Node]) {
 /// The most frequent result. Ties go to the larger one.
 fn most_frequent<T: Copy + Ord>(shown: &BTreeMap<usize, T>) -> Option<T> {
     let mut counts: BTreeMap<T, usize> = BTreeMap::new();
-    shown.values().for_each(|what| *counts.entry(*what).or_default() += 1);
+    for result in shown.values() {
+        *counts.entry(*result).or_default() += 1;
+    }
     counts.into_iter().max_by_key(|(_, nodes)| *nodes).map(|(what, _)| what)
 }
 

@@ -36,7 +36,8 @@ impl Page {
     pub(crate) fn figures(&mut self, sheets: &[Sheet]) -> io::Result<()> {
         for sheet in sheets {
             let [wide, narrow] = sheet.inline()?;
-            let (title, caption) = (escape(&sheet.title), escape(&sheet.caption));
+            let title = escape(&sheet.title);
+            let caption = escape(&sheet.caption);
             self.0.push_str(&format!(
                 "<figure class=\"card\">\n<h3>{title}</h3>\n<figcaption>{caption}</figcaption>\n{wide}\n{narrow}\n</figure>\n"
             ));
@@ -59,6 +60,7 @@ pub(crate) fn table(columns: &[&str], rows: &[Vec<String>]) -> String {
         out.push_str(&format!("<th{}>{}</th>", class(column), escape(column.trim_start_matches('#'))));
     }
     out.push_str("</tr></thead>\n<tbody>\n");
+
     for row in rows {
         out.push_str("<tr>");
         for (column, cell) in columns.iter().zip(row) {

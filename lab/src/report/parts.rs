@@ -39,7 +39,9 @@ pub(super) fn link(text: &str, to: Option<&str>) -> String {
 }
 
 pub(super) fn tile(out: &mut String, name: &str, figure: &str, meaning: &str) {
-    let (name, figure, meaning) = (escape(name), escape(figure), escape(meaning));
+    let name = escape(name);
+    let figure = escape(figure);
+    let meaning = escape(meaning);
     add(out, format_args!("<div class=\"tile\"><dt>{name}</dt><dd class=\"figure\">{figure}</dd>"));
     add(out, format_args!("<dd class=\"meaning\">{meaning}</dd></div>\n"));
 }
@@ -60,14 +62,16 @@ pub(super) fn linked_table(
     if rows.is_empty() {
         return;
     }
+
     let (first, rest) = rows.split_at(rows.len().min(MAX_ROWS));
-    part(out, columns, first, &links);
+    write_rows(out, columns, first, &links);
     if rest.is_empty() {
         return;
     }
+
     let shown = &rest[..rest.len().min(MAX_COLLAPSED)];
     add(out, format_args!("<details><summary>and {} more</summary>\n", count(rest.len())));
-    part(out, columns, shown, |row, column| links(row + MAX_ROWS, column));
+    write_rows(out, columns, shown, |row, column| links(row + MAX_ROWS, column));
     if shown.len() < rest.len() {
         let left = count(rest.len() - shown.len());
         add(out, format_args!("<p class=\"small\">{left} more are in results.json.</p>\n"));
@@ -75,19 +79,25 @@ pub(super) fn linked_table(
     out.push_str("</details>\n");
 }
 
-fn part(out: &mut String, columns: &[&str], rows: &[Vec<String>], links: impl Fn(usize, usize) -> Option<String>) {
+fn write_rows(
+    out: &mut String,
+    columns: &[&str],
+    rows: &[Vec<String>],
+    links: impl Fn(usize, usize) -> Option<String>,
+) {
     out.push_str("<div class=\"scroll\">\n<table>\n<thead><tr>");
-    let number = |column: &str| column.starts_with('#');
+    let is_numeric = |column: &str| column.starts_with('#');
     for column in columns {
-        let class = if number(column) { " class=\"n\"" } else { "" };
+        let class = if is_numeric(column) { " class=\"n\"" } else { "" };
         add(out, format_args!("<th{class}>{}</th>", escape(column.trim_start_matches('#'))));
     }
     out.push_str("</tr></thead>\n<tbody>\n");
+
     for (at, row) in rows.iter().enumerate() {
         out.push_str("<tr>");
         for (place, (column, cell)) in columns.iter().zip(row).enumerate() {
             let class = match cell {
-                _ if number(column) => " class=\"n\"",
+                _ if is_numeric(column) => " class=\"n\"",
                 cell if cell.chars().count() > 40 => " class=\"long\"",
                 _ => "",
             };
@@ -105,7 +115,8 @@ fn folded(text: &str) -> String {
     if text.chars().count() <= LONG_CELL {
         return safe(text);
     }
-    let (begin, whole) = (escape(&cut(text, LONG_CELL / 2)), safe(text));
+    let begin = escape(&cut(text, LONG_CELL / 2));
+    let whole = safe(text);
     format!("<details class=\"text\"><summary>{begin}</summary>{whole}</details>")
 }
 

@@ -8,7 +8,7 @@ use super::limits::{Limit, Verdict, limits, maelstrom_failure};
 use super::text::{bytes, count, cut_at_sentence, ms, pack, percent, plural, printable, ratio, wrap_at_most};
 use super::{Lead, Report, Run, facts, sequence};
 use crate::diagnostic::Diagnostic;
-use crate::judgement::{Finding, Quantiles, Validity};
+use crate::judgement::{Finding, OpCount, Quantiles, Validity};
 use crate::trace::Misdeed;
 
 /// The maximum number of findings below the verdict.
@@ -33,23 +33,20 @@ impl Report<'_> {
     /// See [`screen`].
     pub(crate) fn screen(&self, width: u16, colour: bool) -> String {
         let mut page = Page { width: usize::from(width.max(40)), colour, lines: Vec::new() };
-        let (run, lead) = (self, self.lead());
-        verdict(&mut page, run, &lead);
-        page.lines.extend(sequence::behind_failure(run, lead.subject.as_ref(), page.width));
-        operations(&mut page, run);
-        values(&mut page, run);
-        network(&mut page, run);
-        against_limits(&mut page, run);
-        faults(&mut page, run);
-        let slow: Vec<String> = run
-            .judgement
-            .slowest
-            .iter()
-            .filter(|_| lead.validity == Validity::Valid)
-            .take(MAX_SLOW_VALUES)
-            .map(|slow| facts::slow(run, slow))
-            .collect();
-        page.list("slowest", &slow);
+        let lead = self.lead();
+        add_verdict(&mut page, self, &lead);
+        add_other_findings(&mut page, self, &lead);
+        page.lines.extend(sequence::behind_failure(self, lead.subject.as_ref(), page.width));
+
+        add_operations(&mut page, self);
+        add_values(&mut page, self);
+        add_network(&mut page, self);
+        add_limits(&mut page, self);
+        add_faults(&mut page, self);
+        if lead.validity == Validity::Valid {
+            let slowest = self.judgement.slowest.iter().take(MAX_SLOW_VALUES);
+            page.list("slowest", &slowest.map(|slow| facts::slow(self, slow)).collect::<Vec<_>>());
+        }
         page.lines.join("\n") + "\n"
     }
 }
@@ -59,12 +56,10 @@ impl Report<'_> {
 pub fn headline(run: &Run<'_>) -> String {
     let judgement = run.judgement;
     let word = facts::word(judgement.validity);
-    let worst = judgement
-        .findings
-        .iter()
-        .find(|finding| finding.validity == judgement.validity && !facts::ignored(run, finding.checker));
-    let worst = worst.filter(|_| judgement.validity != Validity::Valid);
+    let decides = |finding: &&Finding| finding.validity == judgement.validity && !facts::ignored(run, finding.checker);
+    let worst = if judgement.validity == Validity::Valid { None } else { judgement.findings.iter().find(decides) };
     let exception = judgement.findings.iter().find(|finding| finding.checker == Finding::EXCEPTION);
+
     let messages: Vec<String> = worst
         .into_iter()
         .chain(exception)
@@ -136,13 +131,10 @@ impl Page {
     fn scope(&mut self, finding: &Diagnostic, indent: usize) {
         let Some(text) = finding.scope() else { return };
         let label = self.paint(text, Paint::Dim);
-        match self
-            .lines
-            .last_mut()
-            .filter(|last| last.starts_with(' ') && last.chars().count() + text.len() < self.width)
-        {
-            Some(last) => *last += &format!(" {label}"),
-            None => self.lines.push(" ".repeat(indent.min(self.width - text.len())) + &label),
+        let has_space = |line: &str| line.starts_with(' ') && line.chars().count() + text.len() < self.width;
+        match self.lines.last_mut() {
+            Some(last) if has_space(last) => *last += &format!(" {label}"),
+            _ => self.lines.push(" ".repeat(indent.min(self.width - text.len())) + &label),
         }
     }
 
@@ -163,6 +155,7 @@ impl Page {
         if rows.is_empty() {
             return;
         }
+
         let mut table = plain_table(self.width as u16, self.colour);
         let title = |(i, text): (usize, &&str)| {
             let cell = Cell::new(text).add_attribute(comfy_table::Attribute::Bold);
@@ -172,6 +165,7 @@ impl Page {
         for row in rows {
             table.add_row(row);
         }
+
         if let Some(first) = table.column_mut(0) {
             first.set_padding((0, 1));
         }
@@ -200,76 +194,81 @@ fn wrong(n: usize) -> Cell {
     if n > 0 { cell.fg(Color::Yellow) } else { cell }
 }
 
-fn verdict(page: &mut Page, run: &Report<'_>, lead: &Lead<'_>) {
+fn add_verdict(page: &mut Page, run: &Report<'_>, lead: &Lead<'_>) {
     page.entry(&lead.verdict, Paint::of(lead.validity), &printable(&lead.reason), 6);
     if let Some(subject) = &lead.subject {
         // The limits of a challenge belong to no checker.
         if lead.caveat.is_none() && !subject.checker.is_empty() {
             page.scope(subject, LABEL_WIDTH);
         }
-        subject
-            .likely_cause()
-            .iter()
-            .chain(&lead.caveat)
-            .for_each(|text| page.entry("", Paint::Plain, &printable(text), 4));
+        for text in subject.likely_cause().iter().chain(&lead.caveat) {
+            page.entry("", Paint::Plain, &printable(text), 4);
+        }
     }
     for found in &lead.context {
         page.entry(&format!("! {}", found.checker), Paint::Unsure, &printable(&found.symptom), 4);
     }
+
     page.entry("", Paint::Plain, &printable(&facts::settings(run)), 2);
     let built_in = if run.is_built_in { "the built-in node: " } else { "" };
     page.entry("", Paint::Plain, &printable(&format!("{built_in}{}", run.program)), 1);
-    let (after, mut others): (Vec<&Diagnostic>, Vec<_>) = lead.others.iter().partition(|finding| finding.follows);
+}
+
+fn add_other_findings(page: &mut Page, run: &Report<'_>, lead: &Lead<'_>) {
+    let (consequences, mut others): (Vec<&Diagnostic>, Vec<_>) =
+        lead.others.iter().partition(|finding| finding.follows);
     // Several checkers may have noticed the same mistake.
     others.retain(|found| {
         lead.subject.as_ref().is_none_or(|subject| subject.rule != found.rule || subject.checker == found.checker)
     });
-    let shown: Vec<_> = others.iter().take(MAX_FINDINGS).map(|finding| (mark(run, finding), finding)).collect();
-    let names = shown.iter().map(|((sign, _), finding)| format!("{sign} {}", finding.checker));
-    let names: Vec<String> = names.collect();
-    let widest = names.iter().map(|name| name.chars().count()).max().unwrap_or(0).max(LABEL_WIDTH - 1);
+
+    let labels: Vec<Label> = others.iter().take(MAX_FINDINGS).map(|finding| label(run, finding)).collect();
+    let widest = labels.iter().map(|label| label.text.chars().count()).max().unwrap_or(0).max(LABEL_WIDTH - 1);
     // These findings get no cause, because the screen does not show their messages.
-    for (((_, paint), finding), name) in shown.into_iter().zip(names) {
-        page.entry(
-            &format!("{name:<widest$}"),
-            paint,
-            &printable(&finding.symptom),
-            if finding.only_warns() { 4 } else { 2 },
-        );
+    for (finding, Label { text, paint }) in others.iter().zip(labels) {
+        let max_lines = if finding.only_warns() { 4 } else { 2 };
+        page.entry(&format!("{text:<widest$}"), paint, &printable(&finding.symptom), max_lines);
         page.scope(finding, widest + 1);
     }
     if others.len() > MAX_FINDINGS {
         page.entry("", Paint::Plain, &format!("… and {} more, see report", others.len() - MAX_FINDINGS), 1);
     }
-    if !after.is_empty() {
-        let names: BTreeSet<&str> = after.iter().map(|finding| finding.checker).collect();
+
+    if !consequences.is_empty() {
+        let names: BTreeSet<&str> = consequences.iter().map(|finding| finding.checker).collect();
         let names = names.into_iter().collect::<Vec<_>>().join(", ");
         page.entry("later", Paint::Bold, &format!("once that is fixed, these can be judged: {names}"), 2);
-    }
-    if run.trace.complaints.iter().any(|complaint| complaint.what != Misdeed::TooEarly) && after.is_empty() {
+    } else if run.trace.complaints.iter().any(|complaint| complaint.what != Misdeed::TooEarly) {
         let text = format!("nodes violated it {}", plural(run.trace.complaints_total as usize, "time"));
         page.entry("protocol", Paint::Bold, &text, 1);
     }
 }
 
-/// The symbol and style for a finding's severity.
-fn mark(run: &Run<'_>, finding: &Diagnostic) -> (&'static str, Paint) {
-    match finding.validity {
+struct Label {
+    text: String,
+    paint: Paint,
+}
+
+/// The name of a finding's checker, with the symbol and style for its severity.
+fn label(run: &Run<'_>, finding: &Diagnostic) -> Label {
+    let (symbol, paint) = match finding.validity {
         _ if facts::ignored(run, finding.checker) => ("(ignored)", Paint::Dim),
         Validity::Valid if finding.is_warning => ("!", Paint::Unsure),
         Validity::Valid => ("·", Paint::Dim),
         Validity::Unknown => ("?", Paint::Unsure),
         Validity::Invalid => ("✗", Paint::Bad),
-    }
+    };
+    Label { text: format!("{symbol} {}", finding.checker), paint }
 }
 
-fn operations(page: &mut Page, run: &Run<'_>) {
+fn add_operations(page: &mut Page, run: &Run<'_>) {
     let judgement = run.judgement;
     if judgement.operations.is_empty() {
         return;
     }
+
     page.gap();
-    let row = |op: &crate::judgement::OpCount| {
+    let row = |op: &OpCount| {
         let latency = |value| if op.latency.count > 0 { right(ms(value)) } else { right("–") };
         vec![
             Cell::new(printable(&op.kind)),
@@ -285,7 +284,7 @@ fn operations(page: &mut Page, run: &Run<'_>) {
     page.table(&header, judgement.operations.iter().map(row).collect());
 }
 
-fn values(page: &mut Page, run: &Run<'_>) {
+fn add_values(page: &mut Page, run: &Run<'_>) {
     let Some(set) = run.judgement.set.as_ref().filter(|set| set.attempted > 0) else { return };
     page.gap();
     let row = |name: &str, q: &Quantiles| {
@@ -294,17 +293,19 @@ fn values(page: &mut Page, run: &Run<'_>) {
     };
     let rows = [row("stable (Maelstrom)", &set.stable_latency_ms), row("true (last node)", &set.true_latency_ms)];
     page.table(&["latency of values", "0.5", "0.95", "0.99", "1"], rows.into_iter().flatten().collect());
+
     let mut parts = vec![format!("{} acknowledged of {}", count(set.acknowledged), count(set.attempted))];
     let named = facts::values(set).into_iter().filter(|(what, n)| *n > 0 || matches!(*what, "lost" | "never read"));
     parts.extend(named.map(|(what, n)| format!("{} {what}", count(n))));
     page.list("values", &parts);
 }
 
-fn network(page: &mut Page, run: &Run<'_>) {
+fn add_network(page: &mut Page, run: &Run<'_>) {
     let judgement = run.judgement;
     if judgement.invocations == 0 {
         return;
     }
+
     page.gap();
     let mut parts = vec![
         format!("{} messages/op", ratio(judgement.messages_per_op)),
@@ -316,22 +317,25 @@ fn network(page: &mut Page, run: &Run<'_>) {
         parts.push(format!("to one peer {}", count(judgement.worst_link_second as usize)));
     }
     page.list("network", &parts);
+
     if let Some(stale) = facts::stale_reads(run) {
         page.entry("reads", Paint::Bold, &stale, 2);
     }
+
     let mut after: Vec<String> = facts::silence(run).into_iter().collect();
     after.extend(judgement.converged_ms.map(|latency| format!("all equal after {}", ms(latency))));
     after.extend(facts::catch_up(run).map(|text| format!("caught up: {text}")));
     page.list("afterwards", &after);
 }
 
-fn against_limits(page: &mut Page, run: &Run<'_>) {
+fn add_limits(page: &mut Page, run: &Run<'_>) {
     // The HTML report lists the limits that apply to other settings.
     let limits = limits(run);
     let comparable: Vec<&Limit> = limits.iter().filter(|limit| !limit.is_not_comparable()).collect();
     if comparable.is_empty() || maelstrom_failure(run).is_some() {
         return;
     }
+
     page.gap();
     let name_width = comparable.iter().map(|limit| limit.name.chars().count()).max().unwrap_or(0) + 1;
     for limit in comparable {
@@ -345,10 +349,11 @@ fn against_limits(page: &mut Page, run: &Run<'_>) {
     }
 }
 
-fn faults(page: &mut Page, run: &Run<'_>) {
+fn add_faults(page: &mut Page, run: &Run<'_>) {
     if run.judgement.invocations == 0 && run.trace.faults.is_empty() {
         return;
     }
+
     page.gap();
     let mut parts = facts::faults(run);
     parts.extend(facts::dropped(run));

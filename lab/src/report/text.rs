@@ -94,6 +94,7 @@ pub(crate) fn grouped(value: f64) -> String {
     if value.is_nan() {
         return NONE.to_owned();
     }
+
     let digits = format!("{:.0}", value.abs());
     let mut text = String::new();
     for (i, digit) in digits.chars().enumerate() {
@@ -132,7 +133,10 @@ pub(crate) fn cut(text: &str, max: usize) -> String {
 /// Like [`cut`], but ends after a word.
 pub(crate) fn cut_at_word(text: &str, max: usize) -> String {
     let short = cut(text, max);
-    short.rsplit_once(' ').filter(|_| short != text).map_or_else(|| short.clone(), |(words, _)| format!("{words} …"))
+    match short.rsplit_once(' ') {
+        Some((words, _)) if short != text => format!("{words} …"),
+        Some(_) | None => short,
+    }
 }
 
 /// Like [`cut_at_word`], but ends after a sentence if that keeps at least half as much.
@@ -176,6 +180,8 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
             line.push(' ');
             used += 1;
         }
+
+        // A word that is longer than a line is broken.
         while used + rest.len() > width {
             let head: String = rest.drain(..width - used).collect();
             lines.push(std::mem::take(&mut line) + &head);
@@ -184,6 +190,7 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
         used += rest.len();
         line.extend(rest);
     }
+
     if !line.is_empty() {
         lines.push(line);
     }

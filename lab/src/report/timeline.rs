@@ -50,51 +50,49 @@ pub(super) const KINDS: [FaultKind; 10] = [
 
 /// The faults of a run, by start time. A fault that never ends lasts until the final heal, or until the end of the run.
 pub(super) fn intervals(trace: &Trace) -> Vec<Interval> {
-    let mut all: Vec<(Interval, bool)> = Vec::new();
+    const OPEN: Micros = Micros::MAX;
+
+    let mut all: Vec<Interval> = Vec::new();
     for event in &trace.faults {
-        let Some((kind, node, begins)) = read(event) else { continue };
-        for (interval, open) in &mut all {
+        let Some(Transition { kind, node, starts }) = transition(event) else { continue };
+        for open in all.iter_mut().filter(|interval| interval.until_us == OPEN && interval.node == node) {
             // A disk has one state at a time.
-            let is_replaced = interval.kind == kind || interval.kind.is_of_disk() && kind.is_of_disk();
-            if *open && is_replaced && interval.node == node {
-                interval.until_us = event.at_us.max(interval.from_us);
-                *open = false;
+            if open.kind == kind || (open.kind.is_of_disk() && kind.is_of_disk()) {
+                open.until_us = event.at_us.max(open.from_us);
             }
         }
-        if begins {
-            let interval = Interval {
-                kind,
-                node,
-                from_us: event.at_us,
-                until_us: Micros::MAX,
-                short: short(event),
-                label: event.label.clone(),
-            };
-            all.push((interval, true));
+        if starts {
+            let label = event.label.clone();
+            all.push(Interval { kind, node, from_us: event.at_us, until_us: OPEN, short: short(event), label });
         }
     }
-    let finish = |(mut interval, open): (Interval, bool)| {
-        if open {
-            let end = if trace.healed_us > interval.from_us { trace.healed_us } else { trace.end_us };
-            interval.until_us = end.max(interval.from_us);
-        }
-        interval
-    };
-    all.into_iter().map(finish).collect()
+
+    for open in all.iter_mut().filter(|interval| interval.until_us == OPEN) {
+        let end_us = if trace.healed_us > open.from_us { trace.healed_us } else { trace.end_us };
+        open.until_us = end_us.max(open.from_us);
+    }
+    all
 }
 
-/// An event's kind and node, and whether it starts a fault. `None` for instantaneous events: lost or failing disks, and
-/// `configure` requests.
-fn read(event: &FaultEvent) -> Option<(FaultKind, Option<usize>, bool)> {
+/// An event that ends the current fault of its kind and node.
+struct Transition {
+    kind: FaultKind,
+    node: Option<usize>,
+    /// Whether the event also starts a fault.
+    starts: bool,
+}
+
+/// `None` for instantaneous events: lost or failing disks, and `configure` requests.
+fn transition(event: &FaultEvent) -> Option<Transition> {
     Some(match event.what {
-        FaultChange::Partition { cuts } => (FaultKind::Partition, None, cuts > 0),
-        FaultChange::Heal => (FaultKind::Partition, None, false),
-        FaultChange::Kill { node } => (FaultKind::Kill, Some(node), true),
-        FaultChange::Restart { node } => (FaultKind::Kill, Some(node), false),
-        FaultChange::Pause { node } => (FaultKind::Pause, Some(node), true),
-        FaultChange::Resume { node } => (FaultKind::Pause, Some(node), false),
-        FaultChange::Loss { rate } => (FaultKind::Loss, None, rate > 0.0),
-        FaultChange::Duplicate { rate } => (FaultKind::Duplicate, None, rate > 0.0),
+        FaultChange::Partition { cuts } => Transition { kind: FaultKind::Partition, node: None, starts: cuts > 0 },
+        FaultChange::Heal => Transition { kind: FaultKind::Partition, node: None, starts: false },
+        FaultChange::Kill { node } => Transition { kind: FaultKind::Kill, node: Some(node), starts: true },
+        FaultChange::Restart { node } => Transition { kind: FaultKind::Kill, node: Some(node), starts: false },
+        FaultChange::Pause { node } => Transition { kind: FaultKind::Pause, node: Some(node), starts: true },
+        FaultChange::Resume { node } => Transition { kind: FaultKind::Pause, node: Some(node), starts: false },
+        FaultChange::Loss { rate } => Transition { kind: FaultKind::Loss, node: None, starts: rate > 0.0 },
+        FaultChange::Duplicate { rate } => Transition { kind: FaultKind::Duplicate, node: None, starts: rate > 0.0 },
         FaultChange::Disk { node, state } => {
             let kind = match state {
                 DiskState::Works | DiskState::Slow => FaultKind::DiskSlow,
@@ -102,12 +100,15 @@ fn read(event: &FaultEvent) -> Option<(FaultKind, Option<usize>, bool)> {
                 DiskState::Full => FaultKind::DiskFull,
                 DiskState::Fails => return None,
             };
-            (kind, Some(node), state != DiskState::Works)
+            Transition { kind, node: Some(node), starts: state != DiskState::Works }
         }
-        FaultChange::Clock { node, change } => (FaultKind::Clock, Some(node), change != ClockChange::Right),
+        FaultChange::Clock { node, change } => {
+            Transition { kind: FaultKind::Clock, node: Some(node), starts: change != ClockChange::Right }
+        }
         // A membership change lasts from its first step to its last.
         FaultChange::Member { node, step } => {
-            (FaultKind::Membership, Some(node), matches!(step, Step::Starts | Step::Leaves | Step::Dies))
+            let starts = matches!(step, Step::Starts | Step::Leaves | Step::Dies);
+            Transition { kind: FaultKind::Membership, node: Some(node), starts }
         }
         FaultChange::LoseDisk { .. } | FaultChange::Configure { .. } => return None,
     })
@@ -143,7 +144,9 @@ pub(super) struct Total {
 pub(super) fn totals(intervals: &[Interval]) -> Vec<Total> {
     let mut totals = Vec::new();
     for kind in KINDS {
-        let (mut times, mut lasted_us, mut covered_us) = (0, 0, 0);
+        let mut times = 0;
+        let mut lasted_us = 0;
+        let mut covered_us = 0;
         for interval in intervals.iter().filter(|interval| interval.kind == kind) {
             times += 1;
             lasted_us += interval.until_us.saturating_sub(interval.from_us.max(covered_us));
