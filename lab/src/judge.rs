@@ -1,7 +1,7 @@
 //! Judges a run: runs the general checkers and those of the data type, in order.
 //!
-//! The result is the lab's verdict, VALID or INVALID. A challenge is decided afterwards, from the same findings, in
-//! `report/challenges/failure.rs`.
+//! The result is the lab's verdict, VALID, INVALID or NOT JUDGED. A challenge is decided afterwards, from the same
+//! findings, in `report/challenges/failure.rs`.
 
 use clap::ValueEnum as _;
 
