@@ -70,15 +70,18 @@ pub fn host_with_port(host: &str) -> Result<String, String> {
 /// Describes the expected form.
 pub fn with_port(host: &str, default: u16) -> Result<String, String> {
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).filter(|host| host.contains(':'));
-    if host.contains("::") && host.ends_with(&format!(":{default}")) && !host.contains('[') {
+    let has_ambiguous_port = host.contains("::") && host.ends_with(&format!(":{default}")) && !host.contains('[');
+    if has_ambiguous_port {
         return Err(format!("{host:?} needs brackets around the address, as [::1]:{default}"));
     }
+
     if let Ok(address) = bare.unwrap_or(host).parse::<IpAddr>() {
         return Ok(SocketAddr::new(address, default).to_string());
     }
     if host.parse::<SocketAddr>().is_ok() {
         return Ok(host.to_owned());
     }
+
     let (name, port) = host.split_once(':').unwrap_or((host, ""));
     let port = if port.is_empty() { Ok(default) } else { port.parse::<u16>() };
     match port {

@@ -9,11 +9,12 @@ const NAMES_WITH_EVICTION: usize = 1 << 16;
 const VECTORS_WITH_EVICTION: usize = 64;
 
 pub(crate) fn adapt(options: &mut Options, evicts_members: bool) {
-    if let Some(limits) = options.limits.as_mut().filter(|_| evicts_members) {
+    if evicts_members && let Some(limits) = &mut options.limits {
         limits.nodes = limits.nodes.max(NAMES_WITH_EVICTION);
         limits.rows = limits.rows.max(2 * NAMES_WITH_EVICTION);
         limits.known_peers = limits.known_peers.min(VECTORS_WITH_EVICTION);
     }
+
     // Level 1 has a longer header. A message size that was valid before has to remain so.
     let message_bytes = options.min_message_bytes(&options.limits.unwrap_or(Heap::LIMITS));
     if options.feature_level > 0 && options.config.max_message_bytes < message_bytes {

@@ -18,8 +18,12 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let trimmed = text.trim();
     let number = trimmed.trim_end_matches(|char: char| char.is_ascii_alphabetic());
     // Units are case-sensitive, because `1M` is a month in other programs.
-    let unit = Some(&trimmed[number.len()..]).filter(|unit| !unit.is_empty()).unwrap_or("s");
+    let unit = match &trimmed[number.len()..] {
+        "" => "s",
+        unit => unit,
+    };
     let (_, unit_ms) = UNITS.into_iter().find(|(name, _)| *name == unit).ok_or_else(invalid)?;
+
     let number = number.strip_prefix('+').unwrap_or(number).trim_end();
     let (whole, decimals) = number.split_once('.').unwrap_or((number, "0"));
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
@@ -29,6 +33,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     if decimals.len() > DECIMALS_MAX {
         return Err(format!("{text:?} has more than {DECIMALS_MAX} decimals"));
     }
+
     // A millionth of a millisecond is a nanosecond.
     let millionths = format!("{whole}{decimals:0<DECIMALS_MAX$}").parse::<u128>().ok();
     let duration = millionths.and_then(|millionths| {
@@ -49,9 +54,12 @@ pub fn parse_millis(text: &str) -> Result<u64, String> {
             .parse()
             .map_err(|_| format!("{text:?} must be whole milliseconds or have a unit, such as 2s"));
     }
-    let duration = Some(parse_duration(text)?).filter(|duration| duration.subsec_nanos() % 1_000_000 == 0);
-    let ms = duration.ok_or_else(|| format!("{text:?} is not a whole number of milliseconds"))?.as_millis();
-    ms.try_into().map_err(|_| format!("{text:?} is too long a duration"))
+
+    let duration = parse_duration(text)?;
+    if duration.subsec_nanos() % 1_000_000 != 0 {
+        return Err(format!("{text:?} is not a whole number of milliseconds"));
+    }
+    duration.as_millis().try_into().map_err(|_| format!("{text:?} is too long a duration"))
 }
 
 #[cfg(test)]

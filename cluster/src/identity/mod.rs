@@ -98,6 +98,7 @@ impl Identity {
                 secret.len()
             ));
         }
+
         let own = derive(secret.as_bytes(), name);
         let secrets = secrets.into_iter().map(str::to_owned).collect();
         Ok(Self { own, others: Others::Derived { secrets, unsplit } })
@@ -174,7 +175,8 @@ fn without_comments(text: &str) -> Vec<&str> {
 /// secret.
 fn secrets(text: &str) -> Vec<&str> {
     let listed = without_comments(text);
-    if listed.is_empty() || listed.iter().any(|line| from_hex(line).is_none()) { vec![text.trim()] } else { listed }
+    let is_list = !listed.is_empty() && listed.iter().all(|line| from_hex(line).is_some());
+    if is_list { listed } else { vec![text.trim()] }
 }
 
 fn derive(secret: &[u8], name: &str) -> SigningKey {
@@ -201,9 +203,13 @@ fn to_hex(key: &Key) -> String {
 
 fn from_hex(text: &str) -> Option<Key> {
     let digits: Vec<_> = text.trim().chars().map(|digit| digit.to_digit(16)).collect::<Option<_>>()?;
+    if digits.len() != 2 * size_of::<Key>() {
+        return None;
+    }
+
     let bytes: Vec<_> =
         digits.chunks(2).map(|pair| pair.iter().fold(0, |byte, digit| byte << 4 | *digit as u8)).collect();
-    bytes.try_into().ok().filter(|_| digits.len() == 64)
+    bytes.try_into().ok()
 }
 
 /// Generates a shared secret or a private key: 64 hexadecimal digits.
