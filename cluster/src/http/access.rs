@@ -51,6 +51,7 @@ impl Tokens {
                 "admin" => Role::Admin,
                 _ => return Err(format!("line {at} must start with metrics, read, write or admin")),
             };
+
             let Some(token) = words.next().filter(|token| token.len() >= TOKEN_BYTES_MIN) else {
                 return Err(format!(
                     "line {at} needs a token of at least {TOKEN_BYTES_MIN} bytes: `rumormill-net new-secret` generates one"
@@ -69,7 +70,7 @@ impl Tokens {
 
     /// Authorizes a request.
     pub(super) fn check(&self, method: &Method, path: &str, headers: &HeaderMap) -> Result<(), Problem> {
-        let Some(needed) = needed(method, path) else { return Ok(()) };
+        let Some(needed) = required_role(method, path) else { return Ok(()) };
         self.require(needed, headers)
     }
 
@@ -126,7 +127,7 @@ pub(crate) const fn name(role: Role) -> &'static str {
 }
 
 /// The role that a request needs, if any.
-fn needed(method: &Method, path: &str) -> Option<Role> {
+fn required_role(method: &Method, path: &str) -> Option<Role> {
     let reads = *method == Method::GET || *method == Method::HEAD;
     match path.trim_start_matches('/').split('/').next().unwrap_or_default() {
         "live" | "ready" | "health" => None,
@@ -149,8 +150,13 @@ fn token(headers: &HeaderMap) -> Option<String> {
     if scheme.eq_ignore_ascii_case("bearer") {
         return Some(rest.to_owned());
     }
-    let pair = BASE64_STANDARD.decode(rest).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
-    Some(String::from_utf8(pair).ok()?.split_once(':')?.1.to_owned())
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+
+    let credentials = String::from_utf8(BASE64_STANDARD.decode(rest).ok()?).ok()?;
+    let (_user, password) = credentials.split_once(':')?;
+    Some(password.to_owned())
 }
 
 /// Loads the file, and reloads it when it changes.

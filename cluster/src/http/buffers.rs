@@ -13,7 +13,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now};
 use tokio::time::timeout;
 
-use super::problem::Problem;
+use super::problem::{Problem, UNAVAILABLE};
 use super::{App, REQUEST_TIMEOUT, Request, RequestBody};
 use crate::memory::pool::{Direction, QUEUED_RETRY_INTERVAL, Reservation, WAIT_TIMEOUT};
 
@@ -22,7 +22,7 @@ pub(super) const OWN_BYTES: usize = 32 << 10;
 
 fn exhausted() -> Problem {
     let detail = "the buffers for clients are full; retry later, or raise --max-memory";
-    Problem { reason: Some("buffers-full"), ..Problem::coded(11, detail) }
+    Problem { reason: Some("buffers-full"), ..Problem::coded(UNAVAILABLE, detail) }
 }
 
 /// The memory of a response that is being built.
@@ -53,8 +53,13 @@ impl Output {
 
     /// For the replica task, which cannot wait.
     pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), Problem> {
-        self.refused = (!self.try_set(bytes)).then_some(bytes);
-        if self.refused.is_none() { Ok(()) } else { Err(exhausted()) }
+        if self.try_set(bytes) {
+            self.refused = None;
+            Ok(())
+        } else {
+            self.refused = Some(bytes);
+            Err(exhausted())
+        }
     }
 
     /// Runs `read` in the replica task. If it cannot [reserve](Output::reserve) its result, it runs again in its turn.
@@ -65,24 +70,35 @@ impl Output {
         let mut output = Self::new(app);
         // The request's timeout bounds the loop.
         loop {
+            // The task needs to own `read` and `output`, and returns them for the next attempt.
+            let attempt = app.handle.read(move |member, now| {
+                let result = read(member, now, &mut output);
+                (result, read, output)
+            });
             let result;
-            (result, read, output) =
-                app.handle.read(move |member, now| (read(member, now, &mut output), read, output)).await?;
-            match output.refused.take() {
-                Some(bytes) if output.wait_for(bytes).await => {}
-                _ => return Ok((result?, output)),
+            (result, read, output) = attempt.await?;
+
+            let should_retry = match output.refused.take() {
+                Some(bytes) => output.wait_for(bytes).await,
+                None => false,
+            };
+            if !should_retry {
+                return Ok((result?, output));
             }
         }
     }
 
     /// Reserves memory for reading `bytes` bytes and one entry of any size, and returns whether there is some. A page
-    /// that already `has` bytes does not wait, because it can end here.
-    pub(super) async fn extend(&mut self, app: &App, has: usize, bytes: usize) -> Result<bool, Problem> {
-        let bytes = (has + bytes + app.handle.status().pools.entry_bytes.load(Relaxed)).saturating_sub(OWN_BYTES);
-        match has {
-            0 => self.reservation.wait_for_up_to(bytes).await.then_some(true).ok_or_else(exhausted),
-            _ => Ok(self.reservation.try_set(bytes)),
+    /// that already has entries does not wait, because it can end here.
+    pub(super) async fn extend(&mut self, app: &App, page_bytes: usize, bytes: usize) -> Result<bool, Problem> {
+        let entry_bytes = app.handle.status().pools.entry_bytes.load(Relaxed);
+        let needed = (page_bytes + bytes + entry_bytes).saturating_sub(OWN_BYTES);
+        if page_bytes > 0 {
+            return Ok(self.reservation.try_set(needed));
         }
+
+        let is_reserved = self.reservation.wait_for_up_to(needed).await;
+        if is_reserved { Ok(true) } else { Err(exhausted()) }
     }
 }
 
@@ -96,12 +112,17 @@ pub(super) async fn buffer_request<B: RequestBody>(
     if request.method().is_safe() || size.upper().is_some_and(|bytes| bytes <= OWN_BYTES as u64) {
         return Ok((request.map(Either::Left), None));
     }
-    let (limit, (head, body)) = (limit(request.uri().path()), request.into_parts());
+
+    let limit = limit(request.uri().path());
+    let (head, body) = request.into_parts();
     let pool = &app.handle.status().pools.clients;
     let mut reservation = Reservation::new(pool, Direction::Input);
     let read = async {
-        let (mut body, mut bytes, mut received) = (pin!(body), Some(Vec::new()), 0);
-        let (mut turn, mut since) = (None, None);
+        let mut body = pin!(body);
+        let mut bytes = Some(Vec::new());
+        let mut received = 0;
+        let mut turn = None;
+        let mut crowded_since = None;
         while received <= limit {
             let frame = body.frame().await.transpose().map_err(|error| {
                 Problem::bad(format!("the request body is incomplete or malformed: {}", error.into()))
@@ -109,19 +130,21 @@ pub(super) async fn buffer_request<B: RequestBody>(
             let Some(frame) = frame else { break };
             let Ok(data) = frame.into_data() else { continue };
             received += data.len();
+
             // Without memory the rest is discarded, because a client that is still sending would miss the response.
             let Some(buffer) = &mut bytes else { continue };
             if received > buffer.capacity() {
                 let capacity = (size.lower() as usize).max(2 * buffer.capacity()).min(limit).max(received);
+                let needed = capacity.saturating_sub(OWN_BYTES);
+
+                // Bodies of unknown size grow in steps. In a crowded pool they take turns, so that one can finish.
                 let mut queued = Box::pin(pool.turns.wait());
-                while size.exact().is_none()
-                    && turn.is_none()
-                    && reservation.is_crowded(capacity.saturating_sub(OWN_BYTES), &mut since)
-                {
+                while size.exact().is_none() && turn.is_none() && reservation.is_crowded(needed, &mut crowded_since) {
                     turn = timeout(QUEUED_RETRY_INTERVAL, &mut queued).await.ok();
                 }
                 drop(queued);
-                if !reservation.wait_for_up_to(capacity.saturating_sub(OWN_BYTES)).await {
+
+                if !reservation.wait_for_up_to(needed).await {
                     bytes = None;
                     continue;
                 }
@@ -131,6 +154,7 @@ pub(super) async fn buffer_request<B: RequestBody>(
         }
         bytes.ok_or_else(exhausted)
     };
+
     let bytes = Box::pin(timeout(REQUEST_TIMEOUT, read)).await;
     let bytes =
         bytes.map_err(|_| Problem::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"))??;
@@ -142,11 +166,21 @@ pub(super) async fn hold_response(app: &App, response: Response<Body>) -> Respon
     if response.body().size_hint().exact().is_none_or(|bytes| bytes <= OWN_BYTES as u64) {
         return response;
     }
-    let ((head, body), rest) = (response.into_parts(), Arc::new(Mutex::new(None)));
+
+    let (head, body) = response.into_parts();
     // A body of a known size is one buffer, so this neither fails nor copies.
-    let (bytes, revoked) = (to_bytes(body, usize::MAX).await.unwrap_or_default(), Arc::downgrade(&rest));
-    let revoke = move || revoked.upgrade().and_then(|rest| lock(&rest).take()).is_some();
-    let (len, pool) = (bytes.len(), &app.handle.status().pools.clients);
+    let bytes = to_bytes(body, usize::MAX).await.unwrap_or_default();
+    let len = bytes.len();
+
+    // The bytes own the reservation, so its callback must not keep them alive.
+    let rest = Arc::new(Mutex::new(None));
+    let weak_rest = Arc::downgrade(&rest);
+    let revoke = move || {
+        let Some(rest) = weak_rest.upgrade() else { return false };
+        let unread = lock(&rest).take();
+        unread.is_some()
+    };
+    let pool = &app.handle.status().pools.clients;
     *lock(&rest) = Some(Reservation::revocable(pool, Direction::Output, revoke).attach(bytes));
     Response::from_parts(head, Body::new(Unread { rest, len }))
 }
@@ -167,9 +201,16 @@ impl http_body::Body for Unread {
 
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let len = self.len.min(OWN_BYTES);
+        if len == 0 {
+            return Poll::Ready(None);
+        }
         self.len -= len;
-        let frame = lock(&self.rest).as_mut().map(|rest| Frame::data(Bytes::copy_from_slice(&rest.split_to(len))));
-        Poll::Ready((len > 0).then_some(frame.ok_or("data needs the memory of this unread response")))
+
+        let frame = match lock(&self.rest).as_mut() {
+            Some(rest) => Ok(Frame::data(Bytes::copy_from_slice(&rest.split_to(len)))),
+            None => Err("data needs the memory of this unread response"),
+        };
+        Poll::Ready(Some(frame))
     }
 
     fn size_hint(&self) -> SizeHint {

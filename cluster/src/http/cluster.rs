@@ -9,7 +9,7 @@ use rumormill_core::Standing;
 use serde_json::{Value as Json, json};
 use tokio::time::{sleep, timeout};
 
-use super::problem::Problem;
+use super::problem::{Problem, UNAVAILABLE};
 use super::response::json;
 use super::{App, Reply};
 use crate::config::address::{Target, host_with_port};
@@ -28,23 +28,32 @@ pub(super) async fn members(State(app): State<App>) -> Reply {
         member.replica().causality.members.ranks().iter().map(standing).collect::<Json>()
     });
     let mut reply = json!({"members": standings.await?});
-    let links = app.handle.connections().await?;
+
+    let connections = app.handle.connections().await?;
     let known = app.handle.status().members();
     for (name, member) in reply["members"].as_object_mut().into_iter().flatten() {
-        let link = links.iter().find(|link| *link.name == **name);
+        let connection = connections.iter().find(|connection| *connection.name == **name);
         let is_me = **name == *app.handle.name();
-        member["reachable"] = (is_me || link.is_some()).into();
-        // They are sorted by name.
+        member["reachable"] = (is_me || connection.is_some()).into();
+
+        // The known members are sorted by name.
         let known = known.binary_search_by(|known| known.name().cmp(name)).ok().map(|at| &known[at]);
         let known = known.and_then(|known| serde_json::to_value(known).ok());
         for field in ["seconds", "ready", "address", "round_trip_ms", "labels"] {
             member[field] = known.as_ref().map_or(Json::Null, |known| known[field].clone());
         }
-        member["version"] =
-            link.map_or_else(|| is_me.then_some(env!("CARGO_PKG_VERSION")), |link| link.version.as_deref()).into();
-        member["secret"] = link.map_or_else(|| is_me.then_some(1), |link| Some(link.secret)).into();
+
+        if let Some(connection) = connection {
+            member["version"] = connection.version.as_deref().into();
+            member["secret"] = connection.secret.into();
+        } else {
+            member["version"] = is_me.then_some(env!("CARGO_PKG_VERSION")).into();
+            // A node uses the first of its secrets.
+            member["secret"] = is_me.then_some(1).into();
+        }
         member["allowed_level"] = app.handle.status().level_allowed_by(name).into();
     }
+
     let primary = app.handle.status().primary();
     if primary.is_some() || app.handle.status().role.is_on() {
         reply["redis_primary"] = primary.as_deref().into();
@@ -72,26 +81,32 @@ pub(super) async fn join(State(app): State<App>, Path(name): Path<String>, body:
         let detail = format!("{name} was not added: {}", CloseReason::OtherClusterName.text());
         return Err(Problem::new(StatusCode::CONFLICT, detail));
     }
+
     let before = app.handle.status().replica().members.clone();
     app.handle.execute(Op::Join { name: name.clone() }).await?;
+    app.handle.connect(Target { name: name.as_str().into(), host }).await?;
+
     let mut reply = json!({});
-    let target = Target { name: name.as_str().into(), host };
-    app.handle.connect(target).await?;
     if !before.contains(&*name) {
         reply["members"] = before.len().into();
-        let theirs = timeout(CONNECT_TIMEOUT, async {
-            loop {
-                if let Some(link) = app.handle.connections().await?.iter().find(|link| *link.name == *name) {
-                    return Ok::<_, Problem>(link.members);
-                }
-                sleep(CONNECT_TIMEOUT / 100).await;
-            }
-        });
-        if let Ok(Ok(Some(theirs))) = theirs.await {
-            reply["its_members"] = theirs.into();
+        if let Ok(Some(connection)) = timeout(CONNECT_TIMEOUT, await_connection(&app, &name)).await
+            && let Some(members) = connection.members
+        {
+            reply["its_members"] = members.into();
         }
     }
     Ok(json(&reply))
+}
+
+/// Returns `None` if this node stops answering.
+async fn await_connection(app: &App, name: &str) -> Option<ConnectionInfo> {
+    loop {
+        let connections = app.handle.connections().await.ok()?;
+        if let Some(connection) = connections.into_iter().find(|connection| *connection.name == *name) {
+            return Some(connection);
+        }
+        sleep(CONNECT_TIMEOUT / 100).await;
+    }
 }
 
 pub(super) async fn remove(State(app): State<App>, Path(name): Path<String>) -> Reply {
@@ -101,7 +116,7 @@ pub(super) async fn remove(State(app): State<App>, Path(name): Path<String>) -> 
 }
 
 pub(super) async fn leave(State(app): State<App>) -> Reply {
-    let refusal = |why| Problem { reason: Some("needed-voter"), ..Problem::coded(11, why) };
+    let refusal = |why| Problem { reason: Some("needed-voter"), ..Problem::coded(UNAVAILABLE, why) };
     app.handle.status().approve_leave(Duration::MAX).await.map_err(refusal)?;
     app.handle.execute(Op::Leave).await?;
     Ok(json(&json!({})))

@@ -38,9 +38,12 @@ impl Figure {
     fn total(term: &'static str, parts: impl Iterator<Item = (String, u64)>) -> Self {
         let mut parts: Vec<_> = parts.filter(|(_, count)| *count > 0).collect();
         parts.sort_by_key(|(_, count)| Reverse(*count));
+
         let mut shown: Vec<_> =
             parts.iter().take(PARTS_MAX).map(|(name, count)| format!("{name}:&nbsp;{}", Number(*count))).collect();
-        shown.extend((parts.len() > PARTS_MAX).then(|| "…".into()));
+        if parts.len() > PARTS_MAX {
+            shown.push("…".into());
+        }
         Self::new(term, Number(parts.iter().map(|(_, count)| count).sum()), shown.join(" · "))
     }
 }
@@ -81,6 +84,7 @@ pub(super) fn activity(counts: &Counts, latest: Option<Sample>) -> Vec<Figure> {
             hit_rate(counts.get(Count::RedisHit), counts.get(Count::RedisMiss)),
         ]);
     }
+
     // The names are constants of the program.
     let commands = counts.refusals().into_iter().map(|(command, count)| (command.to_uppercase(), count));
     let writes = ("no capacity".to_owned(), counts.get(Count::StoreFull) + counts.get(Count::SetFull));

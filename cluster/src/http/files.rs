@@ -22,30 +22,32 @@ fn list(paths: &[PathBuf]) -> String {
     paths.iter().map(|path| Path::display(path).to_string()).collect::<Vec<_>>().join(" and ")
 }
 
-/// Parses the files with `make`, and again whenever one changes. After an invalid change, the previous value is kept.
+/// Parses the files with `parse`, and again whenever one changes. After an invalid change, the previous value is kept.
 ///
 /// # Errors
 /// A file is initially unreadable or invalid.
 pub(super) async fn follow<T: Send + Sync + 'static>(
     paths: Vec<PathBuf>,
-    make: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + 'static,
+    parse: impl Fn(&[Vec<u8>]) -> Result<T, String> + Send + 'static,
 ) -> Result<watch::Receiver<T>, String> {
     let shown = list(&paths);
     let mut known = read(&paths).await;
-    let first =
-        known.as_ref().map_err(String::clone).and_then(|texts| make(texts).map_err(|why| format!("{shown}: {why}")))?;
-    let (made, in_force) = watch::channel(first);
+    let texts = known.as_ref().map_err(String::clone)?;
+    let first = parse(texts).map_err(|why| format!("{shown}: {why}"))?;
+
+    let (sender, in_force) = watch::channel(first);
     tokio::spawn(async move {
-        while !made.is_closed() {
+        while !sender.is_closed() {
             sleep(POLL_INTERVAL).await;
             let found = read(&paths).await;
             if found == known {
                 continue;
             }
-            match found.as_ref().map_err(String::clone).and_then(|texts| make(texts)) {
+
+            match found.as_ref().map_err(String::clone).and_then(|texts| parse(texts)) {
                 Ok(new) => {
                     tracing::info!("reloaded {shown}");
-                    made.send_replace(new);
+                    sender.send_replace(new);
                 }
                 Err(why) => tracing::warn!("{shown}: {why}. Keeping the previous contents"),
             }

@@ -42,6 +42,7 @@ pub(super) async fn record(counts: Arc<Counts>, history: watch::Sender<History>)
     // Do not catch up on ticks missed while the process was suspended.
     steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
     steps.tick().await;
+
     let mut before = total(&counts);
     while !history.is_closed() {
         steps.tick().await;
@@ -51,6 +52,7 @@ pub(super) async fn record(counts: Arc<Counts>, history: watch::Sender<History>)
             messages: now.messages - before.messages,
             bytes: now.bytes - before.bytes,
         };
+
         history.send_modify(|history| {
             let history = Arc::make_mut(history);
             let surplus = (history.len() + 1).saturating_sub(SAMPLES);

@@ -91,7 +91,10 @@ fn first_entries<'de: 'a, 'a, D: Deserializer<'de>>(deserializer: D) -> Result<V
         fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
             let first = std::iter::from_fn(|| items.next_element().transpose()).take(ENTRIES_MAX + 1);
             let entries = first.collect::<Result<Vec<_>, _>>()?;
-            while entries.len() > ENTRIES_MAX && items.next_element::<IgnoredAny>()?.is_some() {}
+            if entries.len() > ENTRIES_MAX {
+                // The parser requires the whole sequence to be read.
+                while items.next_element::<IgnoredAny>()?.is_some() {}
+            }
             Ok(entries)
         }
     }
@@ -130,11 +133,14 @@ impl Entry<'_> {
 
 impl Line<'_> {
     fn into_op(self) -> Result<Op, String> {
-        let (name, ttl_ms) = (bytes("name", self.name, self.name_base64)?, self.ttl_ms);
+        let name = bytes("name", self.name, self.name_base64)?;
+        let ttl_ms = self.ttl_ms;
         if self.db >= COUNTER_DATABASE || ttl_ms == Some(0) {
             return Err(format!("db must be below {COUNTER_DATABASE}, and ttl_ms above 0"));
         }
-        let (key, integer) = (Key::new(self.db, &name).into_owned(), self.value.and_then(|it| it.get().parse().ok()));
+
+        let key = Key::new(self.db, &name).into_owned();
+        let integer = self.value.and_then(|json| json.get().parse().ok());
         let entries = match (self.kind, integer) {
             (Type::Counter, None) => return Err("the value of a counter must be a 64-bit integer".into()),
             (Type::Counter, Some(delta)) => {
@@ -146,8 +152,10 @@ impl Line<'_> {
             }
             (Type::String, Some(value)) => return Ok(Op::SetInteger { key, value, ttl_ms }),
             (Type::String, None) => {
-                let text =
-                    self.value.map(|it| text(it).ok_or("value must be a 64-bit integer or a string")).transpose()?;
+                let text = self
+                    .value
+                    .map(|json| text(json).ok_or("value must be a 64-bit integer or a string"))
+                    .transpose()?;
                 let value = Restored::String(bytes("value", text, self.value_base64)?);
                 return Ok(Op::Restore { key, value, ttl_ms });
             }
@@ -164,7 +172,8 @@ impl Line<'_> {
 
 /// The write of each line, or why the line is invalid.
 pub(super) fn parse_lines(body: &[u8]) -> Result<Vec<Result<Op, String>>, Problem> {
-    let (mut ops, mut entries) = (Vec::new(), 0);
+    let mut ops = Vec::new();
+    let mut entries = 0;
     for line in body.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()) {
         let line = serde_json::from_slice::<Line<'_>>(line);
         entries += line.as_ref().map_or(0, |line| line.entries.len());
@@ -173,9 +182,11 @@ pub(super) fn parse_lines(body: &[u8]) -> Result<Vec<Result<Op, String>>, Proble
                 "a request may have at most {LINES_MAX} lines and {ENTRIES_MAX} entries"
             )));
         }
-        ops.push(
-            line.map_err(|error| error.to_string().chars().take(ERROR_CHARS_MAX).collect()).and_then(Line::into_op),
-        );
+
+        ops.push(match line {
+            Ok(line) => line.into_op(),
+            Err(error) => Err(error.to_string().chars().take(ERROR_CHARS_MAX).collect()),
+        });
     }
     Ok(ops)
 }
@@ -185,7 +196,10 @@ pub(super) fn parse_lines(body: &[u8]) -> Result<Vec<Result<Op, String>>, Proble
 pub(super) async fn import(State(app): State<App>, body: Bytes) -> Reply {
     let lines = parse_lines(&body)?;
     drop(body);
-    let (mut lines, mut in_flight, mut replies) = (lines.into_iter(), VecDeque::new(), String::new());
+
+    let mut lines = lines.into_iter();
+    let mut in_flight = VecDeque::new();
+    let mut replies = String::new();
     loop {
         for line in lines.by_ref().take(PIPELINE_DEPTH - in_flight.len()) {
             let appends = matches!(line, Ok(Op::Restore { value: Restored::Collection { appends: true, .. }, .. }));
@@ -194,6 +208,7 @@ pub(super) async fn import(State(app): State<App>, body: Bytes) -> Reply {
                 Err(why) => Err(why),
             });
         }
+
         let reply = match in_flight.pop_front() {
             None => break,
             Some(Ok((write, appends))) => match app.handle.await_commit(write).await {

@@ -47,6 +47,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 struct Part(Bytes);
 
+/// The name and the value of an entry.
 type Pair<'a> = (&'a [u8], &'a [u8]);
 
 impl Part {
@@ -112,7 +113,9 @@ impl<B: RequestBody> Lines<'_, B> {
 
     async fn next_op(&mut self, app: &App) -> Result<Option<Op>, String> {
         let Some(line) = self.next(app.body_limit(PATH)).await? else { return Ok(None) };
-        parse_lines(&line).map_err(|problem| problem.detail)?.pop().ok_or(MIXED)?.map(Some)
+        let mut ops = parse_lines(&line).map_err(|problem| problem.detail)?;
+        let op = ops.pop().ok_or(MIXED)??;
+        Ok(Some(op))
     }
 
     /// Waits for unread bytes. Returns false at the end of the body.
@@ -159,6 +162,14 @@ impl From<OpError> for Failure {
 
 const MIXED: &str = "all lines must belong to the same hash, set or sorted set";
 
+/// What a collection takes from each of the store's limits.
+#[derive(Clone, Copy, Default)]
+struct Charges {
+    entries: usize,
+    text_bytes: usize,
+    memory_bytes: usize,
+}
+
 /// A collection that has not been written yet.
 struct Upload {
     app: App,
@@ -171,8 +182,8 @@ struct Upload {
     entries: usize,
     /// The memory of `parts`.
     memory: Reservation,
-    /// What the store will charge: entries, bytes of strings, and memory.
-    charges: [usize; 3],
+    charges: Charges,
+    /// The id of the draft, once its first part is written.
     draft: Option<u64>,
     _turn: OwnedMutexGuard<()>,
 }
@@ -186,11 +197,15 @@ enum Received {
 
 async fn receive(app: &App, lines: &mut Lines<'_, impl RequestBody>) -> Result<Received, String> {
     let started = Instant::now();
-    if !timeout(REQUEST_TIMEOUT, lines.fill()).await.map_err(|_| "timed out reading the request body")?? {
+    let has_body = timeout(REQUEST_TIMEOUT, lines.fill()).await.map_err(|_| "timed out reading the request body")??;
+    if !has_body {
         return Ok(Received::Nothing);
     }
+
     let turn = timeout(QUEUE_TIMEOUT, app.import_turn.clone().lock_owned()).await;
     let turn = turn.map_err(|_| "another large collection is being imported; retry later")?;
+
+    // The first line determines the key and its type.
     let (key, entries, ttl_ms) = match lines.next_op(app).await? {
         Some(Op::Restore { key, value: Restored::Collection { entries, .. }, ttl_ms }) => (key, entries, ttl_ms),
         Some(Op::CounterAdd { name, delta: lasting }) => {
@@ -203,6 +218,7 @@ async fn receive(app: &App, lines: &mut Lines<'_, impl RequestBody>) -> Result<R
         }
         _ => return Err(MIXED.into()),
     };
+
     let mut upload = Upload {
         app: app.clone(),
         key,
@@ -212,7 +228,7 @@ async fn receive(app: &App, lines: &mut Lines<'_, impl RequestBody>) -> Result<R
         parts: VecDeque::new(),
         entries: 0,
         memory: Reservation::new(&app.handle.status().pools.upload, Direction::Input),
-        charges: [0; 3],
+        charges: Charges::default(),
         draft: None,
         _turn: turn,
     };
@@ -227,8 +243,10 @@ async fn receive(app: &App, lines: &mut Lines<'_, impl RequestBody>) -> Result<R
             _ => return Err(MIXED.into()),
         }
     }
+
     // Importing again must succeed even if the store has no space for a second copy.
-    if upload.full_table(upload.charges).await.is_ok_and(|full| full.is_some()) && upload.is_stored().await {
+    let is_full = upload.full_table(upload.charges).await.is_ok_and(|full| full.is_some());
+    if is_full && upload.is_stored().await {
         return Ok(Received::Single(Op::Expire { ttl_ms: upload.remaining_ms(), key: upload.key }));
     }
     upload.require_space(upload.charges).await?;
@@ -242,80 +260,107 @@ async fn execute(app: &App, op: Op) -> WriteResult {
 
 /// The id of the draft, if a step has found it.
 fn draft_of(step: WriteResult) -> Result<u64, Failure> {
-    let receipt = Some(step?).filter(|receipt| receipt.stamp_us > 0);
-    receipt.map(|it| it.counter as u64).ok_or(Failure::Unchanged("the key has expired or was replaced".into()))
+    let receipt = step?;
+    if receipt.stamp_us == 0 {
+        return Err(Failure::Unchanged("the key has expired or was replaced".into()));
+    }
+    Ok(receipt.counter as u64)
 }
 
 impl Upload {
     async fn add(&mut self, entries: Entries) -> Result<(), String> {
-        let (part, key, kind) = (Part::pack(&entries), self.key.clone(), self.kind);
+        let part = Part::pack(&entries);
         self.entries += part.pairs().count();
         self.memory.set(self.memory.bytes() + part.memory());
         self.parts.push_back(part.clone());
+
+        let key = self.key.clone();
+        let kind = self.kind;
         let check = Op::CheckRestore { key: key.clone(), value: Restored::Collection { entries, appends: false } };
         execute(&self.app, check).await.map_err(|error| error.to_string())?;
+
         let charges = self.app.handle.read(move |member, now| match kind {
             Kind::SortedSet => {
-                member.keys(now).charges_of_scores(&key, part.pairs().map(|(name, it)| (name, score(it))))
+                member.keys(now).charges_of_scores(&key, part.pairs().map(|(name, value)| (name, score(value))))
             }
             _ => member.keys(now).charges_of_fields(&key, part.pairs()),
         });
         let charges = charges.await.map_err(|error| error.to_string())?.ok_or("a field or member is too long")?;
-        self.charges = std::array::from_fn(|at| self.charges[at] + charges[at]);
+        let [entries, text_bytes, memory_bytes] = charges;
+        self.charges.entries += entries;
+        self.charges.text_bytes += text_bytes;
+        self.charges.memory_bytes += memory_bytes;
+
         // As much as a page of a list is allowed beyond the store. Without a budget, the limit for strings applies.
         let Some(bytes) = self.memory.bytes().checked_sub(self.app.page_bytes()) else { return Ok(()) };
         let text_bytes = if self.app.handle.status().memory.is_some() { 0 } else { bytes };
-        self.require_space([0, text_bytes, bytes]).await
+        self.require_space(Charges { entries: 0, text_bytes, memory_bytes: bytes }).await
     }
 
     /// Whether the key already has exactly these entries. Compares sums of keyed hashes, page by page.
     async fn is_stored(&self) -> bool {
-        let (hasher, kind, mut sum, mut next) = (RandomState::new(), self.kind, 0, Some(0));
+        let hasher = RandomState::new();
+        let mut sum = 0;
         for part in &self.parts {
             sum = part.pairs().map(|pair| hasher.hash_one(pair)).fold(sum, u64::wrapping_add);
             tokio::task::yield_now().await;
         }
-        while let Some(cursor) = next {
-            let (key, hasher) = (self.key.clone(), hasher.clone());
+
+        // The hashes of the same entries in the store cancel the sum, in any order.
+        let kind = self.kind;
+        let mut cursor = 0;
+        loop {
+            let key = self.key.clone();
+            let hasher = hasher.clone();
             let page = self.app.handle.read(move |member, now| {
                 let found = member.keys(now).get(&key).filter(|found| found.kind() == kind)?;
                 let (page, cursor) = found.scan_bytes(cursor, COMPARED_ENTRIES);
                 let hashes = page.iter().map(|[name, value]| {
-                    let score = found.score(name).filter(|_| kind == Kind::SortedSet).map(f64::to_le_bytes);
+                    let score = if kind == Kind::SortedSet { found.score(name).map(f64::to_le_bytes) } else { None };
                     hasher.hash_one((&name[..], score.as_ref().map_or(&value[..], |score| &score[..])))
                 });
-                Some((hashes.fold(sum, u64::wrapping_sub), (cursor > 0).then_some(cursor)))
+                Some((hashes.fold(sum, u64::wrapping_sub), cursor))
             });
-            let Ok(Some(page)) = page.await else { return false };
-            (sum, next) = page;
+
+            let Ok(Some((remainder, next))) = page.await else { return false };
+            if next == 0 {
+                return remainder == 0;
+            }
+            sum = remainder;
+            cursor = next;
         }
-        sum == 0
     }
 
     /// Checks that the store has this much free, after evicting if that is allowed.
-    async fn require_space(&self, needed: [usize; 3]) -> Result<(), String> {
+    async fn require_space(&self, needed: Charges) -> Result<(), String> {
         let check = async {
             if self.full_table(needed).await?.is_none() {
                 return Ok(None);
             }
-            execute(&self.app, Op::MakeSpace { bytes: needed[2] }).await?;
+            execute(&self.app, Op::MakeSpace { bytes: needed.memory_bytes }).await?;
             self.full_table(needed).await
         };
-        check.await.map_err(|error| error.to_string())?.map_or(Ok(()), |full| {
-            Err(format!(
-                "store full: the collection does not fit into the free space, beside any value that it replaces{}",
-                self.app.handle.status().advice(full)
-            ))
-        })
+        let Some(full) = check.await.map_err(|error| error.to_string())? else { return Ok(()) };
+        Err(format!(
+            "store full: the collection does not fit into the free space, beside any value that it replaces{}",
+            self.app.handle.status().advice(full)
+        ))
     }
 
-    async fn full_table(&self, needed: [usize; 3]) -> Result<Option<Bound>, OpError> {
-        let tables = self.app.handle.read(|member, _| member.store().map.live_use()).await?;
-        Ok((0..tables.len()).find_map(|at| {
-            let (used, limit) = tables[at].filter(|_| needed[at] > 0)?;
-            let is_full = used + needed[at] > limit - limit / MARGIN;
-            is_full.then_some(if at == 0 { Bound::Keys(limit) } else { Bound::StoreText(limit) })
-        }))
+    /// The first limit of the store that `needed` would exceed.
+    async fn full_table(&self, needed: Charges) -> Result<Option<Bound>, OpError> {
+        let [entries, text, memory] = self.app.handle.read(|member, _| member.store().map.live_use()).await?;
+        let exceeded_limit = |table: Option<(usize, usize)>, needed: usize| {
+            let (used, limit) = table?;
+            let is_full = needed > 0 && used + needed > limit - limit / MARGIN;
+            is_full.then_some(limit)
+        };
+
+        if let Some(limit) = exceeded_limit(entries, needed.entries) {
+            return Ok(Some(Bound::Keys(limit)));
+        }
+        let limit = exceeded_limit(text, needed.text_bytes).or_else(|| exceeded_limit(memory, needed.memory_bytes));
+        Ok(limit.map(Bound::StoreText))
     }
 
     fn remaining_ms(&self) -> Option<u64> {
@@ -335,16 +380,19 @@ impl Upload {
 
     async fn write(mut self) -> Result<(), Failure> {
         let bytes = self.memory.bytes() + self.entries * (self.key.as_str().len() + TRANSACTION_ENTRY_BYTES);
-        if self.entries <= TRANSACTION_ENTRIES_MAX && bytes <= self.app.handle.status().value_bytes_max() / 2 {
+        let fits_transaction =
+            self.entries <= TRANSACTION_ENTRIES_MAX && bytes <= self.app.handle.status().value_bytes_max() / 2;
+        if fits_transaction {
             match execute(&self.app, self.restore()).await {
                 // Entries that wait for the disk are charged more than stored ones, so fewer at a time may fit.
                 Err(OpError::Full(..)) => {}
                 result => return Ok(result.map(drop)?),
             }
         }
+
         let result = self.write_draft().await;
         if let (Err(Failure::Unchanged(_)), Some(id)) = (&result, self.draft) {
-            // Otherwise it expires.
+            // If this fails too, the draft expires.
             let _ = self.step(DraftStep::Discard { id }).await;
         }
         result
@@ -359,12 +407,15 @@ impl Upload {
             self.append(&Vec::from_iter(part.pairs())).await?;
             self.memory.set(self.memory.bytes() - part.memory());
         }
+
         let Some(id) = self.draft else { return Ok(()) };
         draft_of(self.step(DraftStep::Publish { id, ttl_ms: self.remaining_ms() }).await).map(drop)
     }
 
+    /// Writes entries to the draft. After each refusal, it tries half as many at a time.
     async fn append(&mut self, mut pairs: &[Pair<'_>]) -> Result<(), Failure> {
-        let (mut count, deadline) = (pairs.len(), Instant::now() + RETRY_TIMEOUT);
+        let mut count = pairs.len();
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         while !pairs.is_empty() {
             let (first, rest) = pairs.split_at(count.min(pairs.len()));
             let fields = first.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
@@ -375,7 +426,10 @@ impl Upload {
                     count = count.div_ceil(2);
                     sleep(RETRY_INTERVAL).await;
                 }
-                result => (self.draft, pairs) = (Some(draft_of(result)?), rest),
+                result => {
+                    self.draft = Some(draft_of(result)?);
+                    pairs = rest;
+                }
             }
         }
         Ok(())
@@ -389,6 +443,7 @@ pub(super) async fn import_key(app: &App, request: Request<impl RequestBody>) ->
     }
     reject_unsupported_headers(request.method(), request.headers())?;
     reject_write_parameters(request.method(), request.uri())?;
+
     let mut lines = Lines { body: pin!(request.into_body()), unread: Bytes::new(), has_ended: false };
     let result = match receive(app, &mut lines).await {
         Ok(Received::Collection(upload)) => {
@@ -401,6 +456,7 @@ pub(super) async fn import_key(app: &App, request: Request<impl RequestBody>) ->
             Err(Failure::Unchanged(why))
         }
     };
+
     let reply = match result {
         Ok(()) => json!({}),
         Err(Failure::Unchanged(why)) => json!({"error": why}),

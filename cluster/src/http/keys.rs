@@ -9,12 +9,13 @@ use rumormill_core::typed::{COUNTER_DATABASE, Key};
 use rumormill_core::{Member, Now, OperationErrorKind as Kind, Value};
 
 use super::buffers::Output;
-use super::entries::{self, Selector};
-use super::problem::{Problem, too_long};
+use super::entries::{self, EditQuery, Selector};
+use super::list::ListQuery;
+use super::problem::{MALFORMED, Problem, too_long};
 use super::request::{
     Parameters, body_bytes, decoded, flag, number, parameters, parameters_besides, required_copies, ttl_ms,
 };
-use super::response::{json, method_not_allowed, stored, written};
+use super::response::{json, method_not_allowed, reply_to_write, stored};
 use super::scan::{Detail, read_entry};
 use super::{App, Reply, Request, RequestBody, list, watch};
 use crate::handle::Access;
@@ -28,7 +29,7 @@ pub(super) async fn list(State(app): State<App>, Query(query): Parameters, heade
     let [prefix, from, limit, keys_only, watch, db] =
         parameters(&query, ["prefix", "from", "limit", "keys_only", "watch", "db"])?;
     let detail = if flag("keys_only", keys_only)? { Detail::Names } else { Detail::Full };
-    list::respond(&app, List::Keys(database(db)?), [prefix, from, limit, watch], detail, &headers).await
+    list::respond(&app, List::Keys(database(db)?), ListQuery { prefix, from, limit, watch }, detail, &headers).await
 }
 
 fn database(db: Option<&str>) -> Result<u8, Problem> {
@@ -37,15 +38,17 @@ fn database(db: Option<&str>) -> Result<u8, Problem> {
 
 /// The key that a path and the parameters `db` and `key_base64` name.
 fn key_of(path: &str, db: Option<&str>, base64: Option<&str>) -> Result<Key<'static>, Problem> {
-    let (name, database) = (decoded(path.strip_prefix(PREFIX).unwrap_or_default())?, database(db)?);
+    let name = decoded(path.strip_prefix(PREFIX).unwrap_or_default())?;
+    let database = database(db)?;
     if flag("key_base64", base64)? {
         let name =
             BASE64_STANDARD.decode(&*name).map_err(|_| Problem::bad("with key_base64, the key must be base64"))?;
         return Ok(Key::new(database, &name).into_owned());
     }
+
     if name.starts_with(RESERVED) {
         return Err(Problem::coded(
-            12,
+            MALFORMED,
             "a key that starts with U+FDD0 is reserved, unless it is given with key_base64",
         ));
     }
@@ -54,8 +57,10 @@ fn key_of(path: &str, db: Option<&str>, base64: Option<&str>) -> Result<Key<'sta
 
 /// `/keys/KEY`
 pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply {
-    let (path, selectors) = (request.uri().path(), entries::selectors(request.method()));
+    let path = request.uri().path();
+    let selectors = entries::selectors(request.method());
     let (query, selector) = entries::query(request.uri())?;
+
     match *request.method() {
         Method::GET | Method::HEAD if let Some(selector) = selector => {
             let [db, base64] = parameters_besides(&query, ["db", "key_base64"], selectors)?;
@@ -68,20 +73,31 @@ pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply 
                 selectors,
             )?;
             let key = key_of(path, db, base64)?;
-            let of = || (List::Keys(key.database()), Name::of_bytes(&key.name().to_bytes()));
-            match (flag("watch", watch)?, flag("info", info)?, flag("entries", entries)?, from.or(limit)) {
-                (false, false, false, None) => get(app, key).await,
-                (true, false, false, None) => Ok(watch::respond(app, Filter::One(of()), request.headers())),
-                (false, true, false, None) => Ok(json(&read_info(app, of()).await?)),
-                (false, false, true, _) => {
-                    if read_info(app, of()).await?["type"] == "string" {
-                        return Err(Problem::wrong_type("the key is a string and has no entries"));
-                    }
-                    app.handle.touch(key.as_str());
-                    list::respond(app, List::Fields(key), [None, from, limit, None], Detail::Full, request.headers())
-                        .await
+            let listed_name = || (List::Keys(key.database()), Name::of_bytes(&key.name().to_bytes()));
+            let is_watch = flag("watch", watch)?;
+            let is_info = flag("info", info)?;
+            let is_entries = flag("entries", entries)?;
+            let is_paged = from.is_some() || limit.is_some();
+            let views = u8::from(is_watch) + u8::from(is_info) + u8::from(is_entries);
+            if views > 1 || is_paged && !is_entries {
+                return Err(Problem::bad(
+                    "watch, info and entries exclude each other, and from and limit need entries",
+                ));
+            }
+
+            if is_watch {
+                Ok(watch::respond(app, Filter::One(listed_name()), request.headers()))
+            } else if is_info {
+                Ok(json(&read_info(app, listed_name()).await?))
+            } else if is_entries {
+                if read_info(app, listed_name()).await?["type"] == "string" {
+                    return Err(Problem::wrong_type("the key is a string and has no entries"));
                 }
-                _ => Err(Problem::bad("watch, info and entries exclude each other, and from and limit need entries")),
+                app.handle.touch(key.as_str());
+                let page = ListQuery { prefix: None, from, limit, watch: None };
+                list::respond(app, List::Fields(key), page, Detail::Full, request.headers()).await
+            } else {
+                get(app, key).await
             }
         }
         Method::HEAD => {
@@ -93,7 +109,7 @@ pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply 
         Method::POST => {
             let [ttl, members, db, base64] =
                 parameters_besides(&query, ["ttl", "members", "db", "key_base64"], selectors)?;
-            entries::edit(app, key_of(path, db, base64)?, selector, [ttl, members], request).await
+            entries::edit(app, key_of(path, db, base64)?, selector, EditQuery { ttl, members }, request).await
         }
         Method::PATCH => {
             let [ttl, persist, members, db, base64] =
@@ -106,17 +122,23 @@ pub(super) async fn key(app: &App, request: Request<impl RequestBody>) -> Reply 
             if !body_bytes(app, request).await?.is_empty() {
                 return Err(Problem::bad("PATCH changes only the TTL and takes no body; PUT writes a value"));
             }
+
             let receipt = app.handle.execute(op).await?;
-            if receipt.stamp_us == 0 { Err(Problem::key_not_found()) } else { written(app, receipt, copies).await }
+            if receipt.stamp_us == 0 {
+                Err(Problem::key_not_found())
+            } else {
+                reply_to_write(app, receipt, copies).await
+            }
         }
         Method::DELETE => {
             let [members, db, base64] = parameters_besides(&query, ["members", "db", "key_base64"], selectors)?;
             let key = key_of(path, db, base64)?;
             if selector.is_some() {
-                return entries::edit(app, key, selector, [None, members], request).await;
+                return entries::edit(app, key, selector, EditQuery { ttl: None, members }, request).await;
             }
+
             let copies = required_copies(app, members)?;
-            written(app, app.handle.execute(Op::Remove { key }).await?, copies).await
+            reply_to_write(app, app.handle.execute(Op::Remove { key }).await?, copies).await
         }
         _ => Ok(method_not_allowed("GET,HEAD,PUT,POST,PATCH,DELETE")),
     }
@@ -147,20 +169,29 @@ fn read(
 ) -> Result<(Vec<u8>, Option<u64>), Problem> {
     let info = KeyInfo::read(member, now, key, false);
     let is_plain = info.as_ref().is_none_or(|info| info.content.plain().is_some());
-    let found = info.map(|info| match info.content {
-        Content::String(_) => {
-            let value =
-                member.keys(now).get(key).and_then(|found| found.string_bytes()).ok_or_else(Problem::key_not_found)?;
-            output.reserve(value.len()).map(|()| (value.into_owned(), info.remaining_ms))
+    let found = match info {
+        Some(KeyInfo { content: Content::String(_), remaining_ms, .. }) => {
+            Some(copy_string(member, now, key, output).map(|value| (value, remaining_ms)))
         }
-        Content::Collection(found) => {
-            Err(Problem::wrong_type(format!("the key is a {}; ?entries lists its contents", type_name(found.kind()))))
+        Some(KeyInfo { content: Content::Collection(found), .. }) => {
+            let detail = format!("the key is a {}; ?entries lists its contents", type_name(found.kind()));
+            Some(Err(Problem::wrong_type(detail)))
         }
-    });
+        None => None,
+    };
+
     // Reads of plain keys take part in the statistics and in stale-read tracking.
-    let error = plain_name(key).filter(|_| is_plain).and_then(|name| member.read_key(now, Value::Text(name)).err());
-    let (None, Some(error)) = (&found, error) else { return found.unwrap_or_else(|| Err(Problem::key_not_found())) };
-    let (mut problem, key) = (Problem::from(OpError::Rejected(error)), key.as_str());
+    let error = match plain_name(key) {
+        Some(name) if is_plain => member.read_key(now, Value::Text(name)).err(),
+        _ => None,
+    };
+    if let Some(found) = found {
+        return found;
+    }
+
+    let Some(error) = error else { return Err(Problem::key_not_found()) };
+    let mut problem = Problem::from(OpError::Rejected(error));
+    let key = key.as_str();
     if let (Kind::NotFound, Ok(integer)) = (error.kind(), key.parse())
         && member.read_key(now, Value::Int(integer)).is_ok()
     {
@@ -168,6 +199,12 @@ fn read(
             format!("the string key {key:?} does not exist, but an integer key does: /store/{integer}?integer");
     }
     Err(problem)
+}
+
+fn copy_string(member: &Member<Heap>, now: Now, key: &Key<'_>, output: &mut Output) -> Result<Vec<u8>, Problem> {
+    let value = member.keys(now).get(key).and_then(|found| found.string_bytes()).ok_or_else(Problem::key_not_found)?;
+    output.reserve(value.len())?;
+    Ok(value.into_owned())
 }
 
 /// `PUT /keys/KEY`. The `ttl` parameter is in seconds, and `members` is the number of copies to wait for.
@@ -180,16 +217,23 @@ async fn put(
     let selectors = entries::selectors(request.method());
     let [members, integer, ttl, db, base64] =
         parameters_besides(query, ["members", "integer_value", "ttl", "db", "key_base64"], selectors)?;
-    let (key, is_integer) = (key_of(request.uri().path(), db, base64)?, flag("integer_value", integer)?);
-    match (&selector, is_integer) {
-        (Some(_), true) => return Err(Problem::bad("integer_value applies only to a whole key")),
-        (Some(_), false) => return entries::edit(app, key, selector, [ttl, members], request).await,
-        (None, _) => {}
+    let key = key_of(request.uri().path(), db, base64)?;
+    let is_integer = flag("integer_value", integer)?;
+    if selector.is_some() {
+        if is_integer {
+            return Err(Problem::bad("integer_value applies only to a whole key"));
+        }
+        return entries::edit(app, key, selector, EditQuery { ttl, members }, request).await;
     }
-    let (ttl_ms, copies) = (ttl.map(ttl_ms).transpose()?, required_copies(app, members)?);
+
+    let ttl_ms = ttl.map(ttl_ms).transpose()?;
+    let copies = required_copies(app, members)?;
     let value = body_bytes(app, request).await?;
     let text = str::from_utf8(&value).ok();
-    let (key_bytes, value_bytes) = (json_len(key.as_str()), text.map_or(value.len(), json_len));
+
+    // The operation takes the key and the value, but an error reports their sizes.
+    let key_bytes = json_len(key.as_str());
+    let value_bytes = text.map_or(value.len(), json_len);
     let op = if is_integer {
         let value = text.and_then(|text| text.trim().parse().ok());
         let value = value.ok_or_else(|| Problem::bad("with integer_value, the value must be a 64-bit integer"))?;
@@ -197,8 +241,9 @@ async fn put(
     } else {
         Op::Set { key, value, ttl_ms }
     };
+
     match app.handle.execute(op).await {
-        Ok(receipt) => written(app, receipt, copies).await,
+        Ok(receipt) => reply_to_write(app, receipt, copies).await,
         Err(error) if let Some(why) = too_long(&error) => {
             let mut detail = format!("{why}: the key has {key_bytes} bytes and the value {value_bytes}");
             if ttl_ms.is_some() {

@@ -7,12 +7,13 @@ use std::num::ParseIntError;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use rumormill_core::id::json_len;
-use rumormill_core::{Bound, OperationErrorKind as Kind, Value};
+use rumormill_core::storage::Heap;
+use rumormill_core::{Bound, Member, Now, OperationErrorKind as Kind, Value};
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
 use super::buffers::Output;
-use super::problem::{Problem, too_long};
+use super::problem::{MALFORMED, Problem, too_long};
 use super::request::{PAGE, PAGE_MAX, flag, number};
 use super::response::{self, json, push_entry};
 use super::{App, Reply};
@@ -62,14 +63,15 @@ fn admit_body<'b>(app: &App, body: &'b str) -> Result<&'b str, Problem> {
 
 /// `-0` is not an integer in the line protocol.
 fn integer(json: &str) -> Option<Result<i64, ParseIntError>> {
-    (json != "-0" && json.bytes().all(|byte| byte == b'-' || byte.is_ascii_digit())).then(|| json.parse())
+    let is_integer = json != "-0" && json.bytes().all(|byte| byte == b'-' || byte.is_ascii_digit());
+    is_integer.then(|| json.parse())
 }
 
 /// Parses a JSON integer or string. The error names the `field` of the corresponding request line.
 fn scalar(field: &str, json: &str) -> Result<Stored, Problem> {
     let int = integer(json).and_then(Result::ok).map(Stored::Int);
     let scalar = int.or_else(|| serde_json::from_str(json).ok().map(Stored::Text));
-    scalar.ok_or_else(|| Problem::coded(12, format!("{field} must be a 64-bit integer or a string")))
+    scalar.ok_or_else(|| Problem::coded(MALFORMED, format!("{field} must be a 64-bit integer or a string")))
 }
 
 fn problem(error: OpError) -> Problem {
@@ -82,6 +84,7 @@ fn problem_of_value(error: OpError, value_bytes: Option<usize>) -> Problem {
         let size = value_bytes.map(|bytes| format!(": the value has {bytes}")).unwrap_or_default();
         return Problem { detail: why + &size, ..error.into() };
     }
+
     let kind = if let OpError::Rejected(error) | OpError::Full(error, _) = &error { Some(error.kind()) } else { None };
     let problem = Problem::from(error);
     match kind {
@@ -104,13 +107,17 @@ fn entry(key: Value<'_>, stored: Value<'_>, stamp_us: u64) -> Json {
 pub(super) async fn set(State(app): State<App>, Query(query): Query<HashMap<String, String>>) -> Reply {
     app.handle.admit(Access::Read)?;
     let page = Page::read(&query)?;
+
     let answer = Output::read(&app, move |member, _, output| {
         let set = &member.store().set;
         let values: Vec<_> = set.values_from(page.from).take(page.limit).map(value).collect();
         let answer = page.answer("values", &values, set.len());
-        output.reserve(size(&answer).1 + size_of_val(&*values)).map(|()| answer)
+        let (_, bytes) = size(&answer);
+        output.reserve(bytes + size_of_val(&*values))?;
+        Ok(answer)
     });
-    Ok(json(&answer.await?.0))
+    let (answer, _output) = answer.await?;
+    Ok(json(&answer))
 }
 
 pub(super) async fn add_to_set(State(app): State<App>, body: String) -> Reply {
@@ -125,39 +132,69 @@ pub(super) async fn counter(State(app): State<App>) -> Reply {
 }
 
 pub(super) async fn add_to_counter(State(app): State<App>, body: String) -> Reply {
-    let delta = integer(admit_body(&app, &body)?).ok_or_else(|| Problem::coded(12, "delta must be an integer"))?;
-    let delta = delta.map_err(|_| Problem::coded(12, format!("delta must be from {} to {}", i64::MIN, i64::MAX)))?;
+    let delta =
+        integer(admit_body(&app, &body)?).ok_or_else(|| Problem::coded(MALFORMED, "delta must be an integer"))?;
+    let delta =
+        delta.map_err(|_| Problem::coded(MALFORMED, format!("delta must be from {} to {}", i64::MIN, i64::MAX)))?;
     app.handle.execute(Op::Add { delta }).await?;
     Ok(json(&json!({})))
+}
+
+/// One bounded read of the store's slots.
+struct Step {
+    /// Entries with their slots.
+    found: Vec<(u32, Json)>,
+    /// The position of slot 0 in the current arrangement.
+    base: usize,
+    /// The position after the slots that were read, unless those were the last.
+    next: Option<usize>,
+    /// The number of keys in database 0.
+    count: usize,
+}
+
+impl Step {
+    /// Starts at `position`, or at the first slot if the position belongs to another arrangement.
+    fn read(member: &Member<Heap>, now: Now, position: usize, wanted: usize) -> Self {
+        let base = SLOT_BASE * (1 + member.store().map.moved_keys() % ARRANGEMENTS) as usize;
+        let first = position.checked_sub(base).filter(|slot| *slot < SLOT_BASE).unwrap_or(0);
+        let slots = Budget::slots(member, first as u32, true);
+        let next = (slots.end < slot_count(member)).then_some(base + slots.end as usize);
+
+        let entry = |slot| plain_entry(member, now, slot, |key, new, stamp_us| (slot, entry(key, new, stamp_us)));
+        let found = slots.filter_map(entry).take(wanted).collect();
+        Self { found, base, next, count: member.keys(now).len(0) }
+    }
 }
 
 pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<String, String>>) -> Reply {
     app.handle.admit(Access::Read)?;
     let page = Page::read(&query)?;
+
     // A key keeps its slot when others are deleted, so paging by slot misses none. After a compaction it starts again.
     let mut position = page.from;
     let offset = if page.from < SLOT_BASE { page.from } else { 0 };
-    let (mut skipped, mut entries, mut len) = (offset, String::new(), 0);
+    let mut to_skip = offset;
+    let mut entries = String::new();
+    let mut len = 0;
     let mut output = Output::new(&app);
     output.extend(&app, 0, STEP_BYTES).await?;
+
     loop {
         // One entry more than the page needs shows whether there is another page.
         let wanted = if page.limit > 0 { offset + page.limit + 1 } else { 0 };
-        let step = app.handle.read_step(move |member, _, now| {
-            let entry = |slot| plain_entry(member, now, slot, |key, new, stamp_us| (slot, entry(key, new, stamp_us)));
-            let base = SLOT_BASE * (1 + member.store().map.moved_keys() % ARRANGEMENTS) as usize;
-            let first = position.checked_sub(base).filter(|slot| *slot < SLOT_BASE).unwrap_or(0);
-            let slots = Budget::slots(member, first as u32, true);
-            let next = (slots.end < slot_count(member)).then_some(base + slots.end as usize);
-            (slots.filter_map(entry).take(wanted).collect::<Vec<_>>(), base, next, member.keys(now).len(0))
-        });
-        let (found, base, next, count) = step.await?;
-        if position / SLOT_BASE != base / SLOT_BASE {
-            (skipped, entries, len) = (offset, String::new(), 0);
+        let step = app.handle.read_step(move |member, _, now| Step::read(member, now, position, wanted));
+        let Step { found, base, next, count } = step.await?;
+
+        let has_restarted = position / SLOT_BASE != base / SLOT_BASE;
+        if has_restarted {
+            to_skip = offset;
+            entries = String::new();
+            len = 0;
         }
+
         for (slot, entry) in found {
-            if skipped > 0 {
-                skipped -= 1;
+            if to_skip > 0 {
+                to_skip -= 1;
             } else if len < page.limit && entries.len() < app.page_bytes() {
                 push_entry(&mut entries, &entry.to_string());
                 len += 1;
@@ -165,7 +202,11 @@ pub(super) async fn store(State(app): State<App>, Query(query): Query<HashMap<St
                 return Ok(response::page(entries, count, Some((base + slot as usize).into())));
             }
         }
-        let Some(next) = next.filter(|_| page.limit > 0) else { return Ok(response::page(entries, count, None)) };
+
+        let next = match next {
+            Some(next) if page.limit > 0 => next,
+            _ => return Ok(response::page(entries, count, None)),
+        };
         if !output.extend(&app, entries.len(), STEP_BYTES).await? {
             return Ok(response::page(entries, count, Some(next.into())));
         }
@@ -210,9 +251,12 @@ async fn read_key(app: &App, key: Stored) -> Reply {
         let found = member.read_key_with_stamp(now, key.as_value());
         let (stored, stamp_us) = found.map_err(|error| problem(OpError::Rejected(error)))?;
         let entry = entry(key.as_value(), stored, stamp_us);
-        output.reserve(size(&entry).1).map(|()| entry)
+        let (_, bytes) = size(&entry);
+        output.reserve(bytes)?;
+        Ok(entry)
     });
-    Ok(json(&found.await?.0))
+    let (entry, _output) = found.await?;
+    Ok(json(&entry))
 }
 
 async fn write_key(app: &App, key: Stored, value: Option<Stored>) -> Reply {

@@ -32,14 +32,26 @@ fn decode_cursor(cursor: &str) -> Option<(Name, Option<[u8; 32]>)> {
     let mut parts =
         cursor.trim_start_matches(INTEGER).splitn(2, DIGEST).map(|part| BASE64_URL_SAFE_NO_PAD.decode(part).ok());
     let name = Name { bytes: parts.next()??.into(), is_int: cursor.starts_with(INTEGER) };
-    Some((name, if let Some(digest) = parts.next() { Some(digest?.try_into().ok()?) } else { None }))
+    let digest = match parts.next() {
+        Some(digest) => Some(digest?.try_into().ok()?),
+        None => None,
+    };
+    Some((name, digest))
+}
+
+/// The unparsed parameters of a list.
+pub(super) struct ListQuery<'a> {
+    pub(super) prefix: Option<&'a str>,
+    pub(super) from: Option<&'a str>,
+    pub(super) limit: Option<&'a str>,
+    pub(super) watch: Option<&'a str>,
 }
 
 /// Responds with one page of a list, or with a watch of it.
 pub(super) async fn respond(
     app: &App,
     list: List,
-    [prefix, from, limit, watch]: [Option<&str>; 4],
+    ListQuery { prefix, from, limit, watch }: ListQuery<'_>,
     detail: Detail,
     headers: &HeaderMap,
 ) -> Reply {
@@ -50,20 +62,28 @@ pub(super) async fn respond(
         }
         return Ok(watch::respond(app, Filter::Prefix(list, prefix.to_owned()), headers));
     }
+
     let limit = number("limit", limit, PAGE, 1..=PAGE_MAX)?;
     let from = decode_cursor(from.unwrap_or_default());
     let (from, digest) = from.ok_or_else(|| Problem::bad("from must be the `next` value of an earlier response"))?;
     app.handle.admit(Access::Read)?;
-    let (mut scan, mut entries, mut len) = (Scan::new(list, prefix, from, detail), String::new(), 0);
+
+    let mut scan = Scan::new(list, prefix, from, detail);
     scan.digest = digest;
+    let mut entries = String::new();
+    let mut len = 0;
     let mut output = Output::new(app);
-    while len < limit
-        && entries.len() < app.page_bytes()
-        && output.extend(app, entries.len(), STEP_BYTES).await?
-        && let Some(batch) = scan.read(app, limit - len).await?
-    {
+    while len < limit && entries.len() < app.page_bytes() {
+        let has_memory = output.extend(app, entries.len(), STEP_BYTES).await?;
+        if !has_memory {
+            break;
+        }
+
+        let Some(batch) = scan.read(app, limit - len).await? else { break };
         len += batch.len();
-        batch.iter().for_each(|entry| push_entry(&mut entries, entry));
+        for entry in &batch {
+            push_entry(&mut entries, entry);
+        }
     }
     Ok(page(entries, scan.count.unwrap_or_default(), scan.next.map(|next| encode_cursor(&next).into())))
 }

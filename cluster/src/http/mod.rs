@@ -107,16 +107,15 @@ impl App {
     pub fn new(handle: Handle, config: HttpConfig) -> Self {
         let (samples, history) = tokio::sync::watch::channel(History::default());
         handle.0.runtime.spawn(history::record(Arc::clone(handle.counts()), samples));
-        let watch_permits = Arc::new(Semaphore::new(server::connections_max() / 2));
-        let (scans, process_id) = (usage::Scans::default(), new_secret()[..8].into());
+
         Self(Arc::new(AppState {
             handle,
             config,
             history,
-            watch_permits,
-            scans,
+            watch_permits: Arc::new(Semaphore::new(server::connections_max() / 2)),
+            scans: usage::Scans::default(),
             import_turn: Arc::default(),
-            process_id,
+            process_id: new_secret()[..8].into(),
         }))
     }
 
@@ -198,6 +197,7 @@ pub async fn serve_request(
         app.handle.counts().one(Count::HttpForeign);
         return problem.into_response();
     }
+
     if let Some(tokens) = &app.config.tokens {
         let checked = tokens.borrow().check(request.method(), request.uri().path(), request.headers());
         if let Err(problem) = checked {
@@ -207,6 +207,7 @@ pub async fn serve_request(
             return (AppendHeaders(schemes.map(|scheme| (WWW_AUTHENTICATE, scheme))), problem).into_response();
         }
     }
+
     let response = if request.uri().path() == import_key::PATH {
         // This body is streamed, so the limits of size and time apply to each of its lines.
         Box::pin(import_key::import_key(app, request)).await.unwrap_or_else(IntoResponse::into_response)
@@ -216,6 +217,7 @@ pub async fn serve_request(
             Err(problem) => problem.into_response(),
         }
     };
+
     app.handle.counts().one(match response.status().as_u16() {
         400..500 => Count::HttpClientError,
         500.. => Count::HttpServerError,
@@ -238,8 +240,9 @@ async fn dispatch(app: &App, rest: &TowerToHyperService<Router>, request: Reques
     } else if let Err(problem) = reject_write_parameters(request.method(), request.uri()) {
         problem.into_response()
     } else {
-        let timed_out = || Problem::new(StatusCode::REQUEST_TIMEOUT, "the request timed out").into_response();
-        let Ok(response) = timeout(REQUEST_TIMEOUT, rest.call(request)).await.unwrap_or_else(|_| Ok(timed_out()));
+        let Ok(Ok(response)) = timeout(REQUEST_TIMEOUT, rest.call(request)).await else {
+            return Problem::new(StatusCode::REQUEST_TIMEOUT, "the request timed out").into_response();
+        };
         problem::from_rejection(response).await
     }
 }
@@ -249,13 +252,15 @@ fn check_origin(headers: &HeaderMap, uri: &Uri, is_local: bool, names: &[String]
     let text = |name| headers.get(name).and_then(|value: &axum::http::HeaderValue| value.to_str().ok());
     // HTTP/2 has the host in the URI.
     let host = text(HOST).or_else(|| Some(uri.authority()?.as_str())).unwrap_or_default();
-    if text(ORIGIN).is_some_and(|origin| origin.split_once("://").is_none_or(|(_, from)| from != host)) {
+    let is_same_host = |origin: &str| origin.split_once("://").is_some_and(|(_, from)| from == host);
+    if !text(ORIGIN).is_none_or(is_same_host) {
         return Err(Problem::new(StatusCode::FORBIDDEN, "cross-origin requests are not allowed"));
     }
-    let name = host
-        .rsplit_once(':')
-        .filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()))
-        .map_or(host, |(name, _)| name);
+
+    let name = match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        _ => host,
+    };
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     let is_known = is_address || name == "localhost" || names.iter().any(|known| known.eq_ignore_ascii_case(name));
     if is_local && !host.is_empty() && !is_known {

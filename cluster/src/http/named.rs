@@ -6,9 +6,10 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Method, StatusCode};
 use serde_json::json;
 
+use super::list::ListQuery;
 use super::problem::Problem;
 use super::request::{Parameters, body_bytes, decoded, flag, parameters, query, required_copies, ttl_ms};
-use super::response::{json, method_not_allowed, stored, written};
+use super::response::{json, method_not_allowed, reply_to_write, stored};
 use super::scan::Detail;
 use super::{App, Reply, Request, RequestBody, list, watch};
 use crate::handle::{Access, Required};
@@ -19,22 +20,25 @@ use crate::replica::Op;
 pub(super) const COUNTER_PREFIX: &str = "/counters/";
 pub(super) const SET_PREFIX: &str = "/sets/";
 
-/// The parameters of a list that can be watched.
-const LIST_PARAMETERS: [&str; 4] = ["prefix", "from", "limit", "watch"];
+/// Parses the query of a list that can be watched.
+fn list_query(query: &[(String, String)]) -> Result<ListQuery<'_>, Problem> {
+    let [prefix, from, limit, watch] = parameters(query, ["prefix", "from", "limit", "watch"])?;
+    Ok(ListQuery { prefix, from, limit, watch })
+}
 
 /// `GET /counters`
 pub(super) async fn counters(State(app): State<App>, Query(query): Parameters, headers: HeaderMap) -> Reply {
-    list::respond(&app, List::Counters, parameters(&query, LIST_PARAMETERS)?, Detail::Full, &headers).await
+    list::respond(&app, List::Counters, list_query(&query)?, Detail::Full, &headers).await
 }
 
 /// `GET /sets`
 pub(super) async fn sets(State(app): State<App>, Query(query): Parameters, headers: HeaderMap) -> Reply {
     let [prefix, from, limit] = parameters(&query, ["prefix", "from", "limit"])?;
-    list::respond(&app, List::Sets, [prefix, from, limit, None], Detail::Full, &headers).await
+    list::respond(&app, List::Sets, ListQuery { prefix, from, limit, watch: None }, Detail::Full, &headers).await
 }
 
 async fn write(app: &App, op: Op, copies: Option<Required>) -> Reply {
-    written(app, app.handle.execute(op).await?, copies).await
+    reply_to_write(app, app.handle.execute(op).await?, copies).await
 }
 
 /// `/counters/NAME`
@@ -49,6 +53,7 @@ pub(super) async fn counter(app: &App, request: Request<impl RequestBody>) -> Re
     } else if *request.method() != Method::POST {
         let [] = parameters(&query, [])?;
     }
+
     match *request.method() {
         Method::GET | Method::HEAD => {
             app.handle.admit(Access::Read)?;
@@ -62,6 +67,7 @@ pub(super) async fn counter(app: &App, request: Request<impl RequestBody>) -> Re
             let ttl_ms = ttl.map(ttl_ms).transpose()?;
             let delta = String::from_utf8_lossy(&body_bytes(app, request).await?).trim().parse();
             let delta = delta.map_err(|_| Problem::bad("the body must be the 64-bit integer to add, such as 1"))?;
+
             let op = match ttl_ms {
                 Some(ttl_ms) => Op::CounterAddWithTtl { name, delta, ttl_ms },
                 None => Op::CounterAdd { name, delta },
@@ -77,7 +83,10 @@ pub(super) async fn counter(app: &App, request: Request<impl RequestBody>) -> Re
 /// `/sets/NAME` and `/sets/NAME/ELEMENT`
 pub(super) async fn set(app: &App, request: Request<impl RequestBody>) -> Reply {
     let (request, _) = request.into_parts();
-    let (method, headers, query) = (&request.method, &request.headers, query(&request.uri));
+    let method = &request.method;
+    let headers = &request.headers;
+    let query = query(&request.uri);
+
     let path = request.uri.path().strip_prefix(SET_PREFIX).unwrap_or_default();
     let segments = path.split('/').map(decoded).collect::<Result<Vec<_>, _>>()?;
     // The line protocol can create a set with the empty name, so `/sets/` can list and delete it.
@@ -89,9 +98,10 @@ pub(super) async fn set(app: &App, request: Request<impl RequestBody>) -> Reply 
         [set, element] => ((&**set).into(), Some(element.to_string())),
         _ => return Err(Problem::bad("write / as %2F in set names and elements")),
     };
+
     match (method, element) {
         (&Method::GET | &Method::HEAD, None) => {
-            list::respond(app, List::Elements(set), parameters(&query, LIST_PARAMETERS)?, Detail::Full, headers).await
+            list::respond(app, List::Elements(set), list_query(&query)?, Detail::Full, headers).await
         }
         (&Method::DELETE, None) => {
             let [all] = parameters(&query, ["all"])?;

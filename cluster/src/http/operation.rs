@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use super::access::tokens_changed;
 use super::buffers::Output;
-use super::problem::Problem;
+use super::problem::{INDEFINITE, Problem, UNAVAILABLE};
 use super::response::{UNBUFFERED, json};
 use super::{App, Reply, in_force, queue};
 use crate::handle::is_data_request;
@@ -80,20 +80,26 @@ pub(super) async fn live(State(app): State<App>) -> Response<Body> {
 /// Readiness: whether clients should be sent here.
 pub(super) async fn ready(State(app): State<App>, uri: Uri) -> Response<Body> {
     let asks_for_redis = uri.query().is_some_and(|query| query.split(['&', '=']).any(|word| word == "redis"));
-    let (readiness, stale) = (app.handle.readiness().await, app.handle.status().may_be_stale());
-    let (is_ok, status, detail) = match readiness {
+    let readiness = app.handle.readiness().await;
+    let stale = app.handle.status().may_be_stale();
+    let verdict = match readiness {
         Ok(()) | Err(NotReady::NotVoting(_)) if asks_for_redis && app.handle.status().is_missing_primary() => {
-            (false, "no", app.handle.status().process().election.describe_vacancy())
+            Err(app.handle.status().process().election.describe_vacancy())
         }
         Ok(()) if stale => {
             let detail = "the node has not caught up with any member; it serves its local data, which may be stale";
-            (true, "ok", detail.to_owned())
+            Ok(detail.to_owned())
         }
-        Ok(()) if let Some(disks) = app.handle.status().process().election.full_disks.clone() => (true, "ok", disks),
-        Ok(()) => (true, "ok", "the node has caught up and accepts writes".to_owned()),
-        Err(why) => (false, "no", why.to_string()),
+        Ok(()) if let Some(disks) = app.handle.status().process().election.full_disks.clone() => Ok(disks),
+        Ok(()) => Ok("the node has caught up and accepts writes".to_owned()),
+        Err(why) => Err(why.to_string()),
     };
-    let (name, caught_up) = (app.handle.name(), app.handle.has_caught_up());
+
+    let is_ok = verdict.is_ok();
+    let status = if is_ok { "ok" } else { "no" };
+    let (Ok(detail) | Err(detail)) = verdict;
+    let name = app.handle.name();
+    let caught_up = app.handle.has_caught_up();
     let body = json!({"name": name, "status": status, "detail": detail, "caught_up": caught_up, "stale": stale});
     with_probe_status(json(&body), is_ok)
 }
@@ -119,21 +125,25 @@ pub(super) async fn lines(State(app): State<App>, headers: HeaderMap, body: Byte
     {
         tokens.borrow().require_admin(&headers)?;
     }
-    let (mut pending, mut replies, mut output) =
-        (pin!(app.handle.lines(stream::iter(lines))), Vec::new(), Output::new(&app));
+
+    let mut pending = pin!(app.handle.lines(stream::iter(lines)));
+    let mut replies = Vec::new();
+    let mut output = Output::new(&app);
     let mut may_wait = true;
     while let Some(mut reply) = pending.next().await {
+        let total_bytes = replies.len() + reply.len();
         // The reply to a `txn` repeats its writes, which unread replies of other clients must not block.
-        let is_small =
-            reply.len() <= SMALL_REPLY_BYTES || replies.len() + reply.len() <= 2 * body.len().min(STEP_BYTES);
-        if !is_small && !output.try_set(replies.len() + reply.len()) {
+        let is_small = reply.len() <= SMALL_REPLY_BYTES || total_bytes <= 2 * body.len().min(STEP_BYTES);
+        if !is_small && !output.try_set(total_bytes) {
             // The lines in flight have deadlines, and other requests may be waiting for the memory of this one.
-            may_wait =
-                may_wait && timeout(LINES_WAIT_TIMEOUT, output.wait_for(replies.len() + reply.len())).await == Ok(true);
+            if may_wait {
+                may_wait = timeout(LINES_WAIT_TIMEOUT, output.wait_for(total_bytes)).await == Ok(true);
+            }
             if !may_wait {
                 reply = omitted(&reply).unwrap_or(reply);
             }
         }
+
         output.set(replies.len() + reply.len());
         replies.extend(reply);
     }
@@ -145,8 +155,11 @@ pub(super) async fn lines(State(app): State<App>, headers: HeaderMap, body: Byte
 fn omitted(reply: &[u8]) -> Option<Vec<u8>> {
     let envelope: HashMap<&str, &RawValue> = serde_json::from_slice(reply).ok()?;
     let body: HashMap<&str, &RawValue> = serde_json::from_str(envelope.get("body")?.get()).ok()?;
-    let code = if body.get("type")?.get() == "\"txn_ok\"" { 13 } else { 11 };
-    let (src, dest, id) = (envelope.get("src")?, envelope.get("dest")?, body.get("in_reply_to")?);
+    let code = if body.get("type")?.get() == "\"txn_ok\"" { INDEFINITE } else { UNAVAILABLE };
+    let src = envelope.get("src")?;
+    let dest = envelope.get("dest")?;
+    let id = body.get("in_reply_to")?;
+
     let text = "the request was executed, but its reply exceeds the buffers for clients; send fewer lines";
     let body = format!(r#"{{"type": "error", "code": {code}, "text": "{text}", "in_reply_to": {id}}}"#);
     Some(format!("{{\"src\": {src}, \"dest\": {dest}, \"body\": {body}}}\n").into())
@@ -157,7 +170,9 @@ pub(super) async fn changes(State(app): State<App>) -> Reply {
     let Ok(permit) = app.watch_permits.clone().try_acquire_owned() else {
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too many clients are watching; retry later"));
     };
-    let (events, mut tokens) = (app.handle.events(), app.current_tokens());
+
+    let events = app.handle.events();
+    let mut tokens = app.current_tokens();
     let (sender, receiver) =
         queue::channel(QUEUED_EVENTS_MAX, app.buffer_bytes() as u32, &app.handle.status().pools.clients);
     app.handle.0.runtime.spawn(async move {
@@ -168,8 +183,10 @@ pub(super) async fn changes(State(app): State<App>) -> Reply {
             () = tokens_changed(&mut tokens) => {}
         }
     });
+
     let stream = stream::unfold((receiver, permit), |(mut receiver, permit)| async move {
-        Some((Ok::<_, Infallible>(Event::default().data(receiver.recv().await?)), (receiver, permit)))
+        let event = Event::default().data(receiver.recv().await?);
+        Some((Ok::<_, Infallible>(event), (receiver, permit)))
     });
     Ok((UNBUFFERED, Sse::new(stream).keep_alive(KeepAlive::default())).into_response())
 }
@@ -184,7 +201,14 @@ async fn forward(mut events: broadcast::Receiver<Arc<str>>, to: &queue::Sender<A
             biased;
             Some(()) = report, if missed > 0 => missed = 0,
             event = events.recv() => match event {
-                Ok(event) => missed += u64::from(missed > 0 || !to.try_send(Arc::clone(&event), event.len())),
+                // No event may overtake the report of a gap.
+                Ok(_) if missed > 0 => missed += 1,
+                Ok(event) => {
+                    let is_queued = to.try_send(Arc::clone(&event), event.len());
+                    if !is_queued {
+                        missed += 1;
+                    }
+                }
                 Err(RecvError::Lagged(count)) => missed += count,
                 Err(RecvError::Closed) => return,
             },

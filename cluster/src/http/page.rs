@@ -10,7 +10,8 @@ use axum::extract::State;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName};
 use axum::http::{HeaderMap, Method, Response};
 use axum::response::IntoResponse;
-use rumormill_core::{NodeIndex, Stats};
+use rumormill_core::storage::Heap;
+use rumormill_core::{Member, NodeIndex, Now, Stats};
 
 use super::figures::{Figure, Number, activity, keys, per_second};
 use super::history::{SAMPLES, Sample};
@@ -91,8 +92,36 @@ struct Row {
     connection: Option<ConnectionInfo>,
 }
 
-/// The title and the description of a problem that needs an operator.
-struct Fault(&'static str, String);
+/// The members, sorted by name.
+fn member_rows(member: &Member<Heap>, now: Now, connections: Vec<ConnectionInfo>) -> Vec<Row> {
+    let mut connections: HashMap<_, _> =
+        connections.into_iter().map(|connection| (connection.name.to_string(), connection)).collect();
+    let known_nodes = (0..).map(NodeIndex).take_while(|node| !member.id(*node).is_empty());
+    let members: BTreeSet<&str> = member.members().collect();
+
+    let mut rows = Vec::new();
+    for node in known_nodes.filter(|node| members.contains(member.id(*node))) {
+        let name = member.id(node).to_owned();
+        let standing = member.standing(node, now.at);
+        let connection = connections.remove(&name);
+        let is_me = node == member.me();
+        rows.push(Row { name, agrees: standing.agrees, heard_ms: standing.heard_ms, is_me, connection });
+    }
+    rows.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    rows
+}
+
+/// A problem that needs an operator.
+struct Fault {
+    title: &'static str,
+    description: String,
+}
+
+impl Fault {
+    fn new(title: &'static str, description: String) -> Self {
+        Self { title, description }
+    }
+}
 
 /// Displays a string with HTML escaping.
 struct Escaped<'t>(&'t str);
@@ -122,21 +151,16 @@ pub(super) async fn page(State(app): State<App>, headers: HeaderMap) -> Reply {
     let sizes = app.handle.sizes().await?;
     let not_ready = app.handle.readiness().await.err().map(|why| why.to_string());
     let clock_ahead_s = app.handle.status().peers().clock_ahead_s;
-    let (primary, is_missing_primary) = (app.handle.status().primary(), app.handle.status().is_missing_primary());
+    let primary = app.handle.status().primary();
+    let is_missing_primary = app.handle.status().is_missing_primary();
+
     let snapshot = app.handle.read(move |member, now| {
         let stats = member.stats();
-        let mut connections: HashMap<_, _> = connections.into_iter().map(|it| (it.name.to_string(), it)).collect();
-        let numbers = (0..).map(NodeIndex).take_while(|node| !member.id(*node).is_empty());
-        let is_member: BTreeSet<&str> = member.members().collect();
-        let row = |node| {
-            let (name, standing) = (member.id(node).to_owned(), member.standing(node, now.at));
-            let connection = connections.remove(&name);
-            Row { name, agrees: standing.agrees, heard_ms: standing.heard_ms, is_me: node == member.me(), connection }
-        };
-        let mut members: Vec<_> = numbers.filter(|node| is_member.contains(member.id(*node))).map(row).collect();
-        members.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-        let (counter, tables) = (member.store().counter.value(), metrics::tables(member));
-        let older_member = older_member.filter(|_| member.store().map.local_limits().is_some());
+        let members = member_rows(member, now, connections);
+        let counter = member.store().counter.value();
+        let tables = metrics::tables(member);
+        let has_lowered_limits = member.store().map.local_limits().is_some();
+        let older_member = if has_lowered_limits { older_member } else { None };
         Snapshot {
             members,
             databases: metrics::database_sizes(member, now),
@@ -157,6 +181,7 @@ pub(super) async fn page(State(app): State<App>, headers: HeaderMap) -> Reply {
         }
     });
     let snapshot = snapshot.await?;
+
     let mut html = String::new();
     write(&mut html, app.handle.name(), &snapshot, app.handle.counts(), app.history.borrow().iter().copied())
         .map_err(|error| Problem::new(axum::http::StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
@@ -167,26 +192,32 @@ pub(super) async fn page(State(app): State<App>, headers: HeaderMap) -> Reply {
 
 /// The current problems, most serious first.
 fn faults(snapshot: &Snapshot) -> Vec<Fault> {
-    let mut faults: Vec<_> = snapshot.not_ready.iter().map(|why| Fault("Not ready for clients", why.clone())).collect();
+    let mut faults: Vec<_> =
+        snapshot.not_ready.iter().map(|why| Fault::new("Not ready for clients", why.clone())).collect();
     if snapshot.is_missing_primary {
-        faults.push(Fault("No Redis primary", "this node reaches none, and refuses Redis clients".into()));
+        faults.push(Fault::new("No Redis primary", "this node reaches none, and refuses Redis clients".into()));
     }
+
     let unreachable: Vec<_> =
         snapshot.members.iter().filter(|member| !member.is_me && member.connection.is_none()).collect();
     if !unreachable.is_empty() {
         let mut names: Vec<_> = unreachable.iter().take(NAMES).map(|member| &*member.name).collect();
         let more = format!("{} more", unreachable.len() - names.len());
-        names.extend((unreachable.len() > NAMES).then_some(&*more));
+        if unreachable.len() > NAMES {
+            names.push(&more);
+        }
         let text = format!("{}. Check that each is running and that the network allows UDP", names.join(", "));
-        faults.push(Fault("Unreachable", text));
+        faults.push(Fault::new("Unreachable", text));
     }
+
     faults.extend(snapshot.tables.iter().filter_map(|table| capacity_fault(snapshot, table)));
     if snapshot.clock_ahead_s != 0 {
-        faults.push(Fault(
+        faults.push(Fault::new(
             "Clock skew",
             format!("this machine's clock is {}", describe_clock_skew(snapshot.clock_ahead_s)),
         ));
     }
+
     let all_agree = snapshot.members.iter().all(|member| member.agrees);
     for (count, why) in [
         (snapshot.stats.refused_full, "because a table is full"),
@@ -196,7 +227,7 @@ fn faults(snapshot: &Snapshot) -> Vec<Fault> {
     ] {
         // If all members agree, no entry is missing any more.
         if count > 0 && !all_agree {
-            faults.push(Fault("Rejected", format!("entries from other members {why}")));
+            faults.push(Fault::new("Rejected", format!("entries from other members {why}")));
         }
     }
     faults
@@ -211,9 +242,11 @@ fn amount(table: &Table, count: usize) -> String {
 /// store 90 % full.
 fn capacity_fault(snapshot: &Snapshot, table: &Table) -> Option<Fault> {
     let is_cache = snapshot.evicts_keys && table.name.starts_with("store_");
-    if table.free > table.size / if is_cache { 20 } else { 5 } || snapshot.follows_from_budget(table) {
+    let nearly_full_at = if is_cache { table.size / 20 } else { table.size / 5 };
+    if table.free > nearly_full_at || snapshot.follows_from_budget(table) {
         return None;
     }
+
     let (what, advice, full_below) = match table.name {
         "set_values" => ("values in the unnamed set", "The set only grows. Raise --max-values", 1),
         "set_text_bytes" => ("of strings in the unnamed set", "The set only grows. Raise --max-set-text-bytes", 256),
@@ -221,14 +254,15 @@ fn capacity_fault(snapshot: &Snapshot, table: &Table) -> Option<Fault> {
         MEMORY => ("of store memory", "Delete keys, or raise --max-memory", table.size / 100),
         _ => ("of strings in the store", "Delete keys, or raise --max-store-text-bytes", 256),
     };
+
     let mut text =
         format!("{} of {} {what}. {advice} on all nodes", amount(table, table.used()), amount(table, table.size));
-    if let Some(older) =
-        snapshot.older_member.as_ref().filter(|_| matches!(table.name, "store_keys" | "store_text_bytes"))
+    if let Some(older) = &snapshot.older_member
+        && matches!(table.name, "store_keys" | "store_text_bytes")
     {
         text += &format!(". Member {older} may run version 0.1.1 or earlier, whose default capacities are lower");
     }
-    Some(Fault(if table.free < full_below { "Full" } else { "Nearly full" }, text))
+    Some(Fault::new(if table.free < full_below { "Full" } else { "Nearly full" }, text))
 }
 
 fn write(
@@ -238,7 +272,8 @@ fn write(
     counts: &Counts,
     samples: impl ExactSizeIterator<Item = Sample> + Clone,
 ) -> fmt::Result {
-    let (name, faults) = (Escaped(name), faults(snapshot));
+    let name = Escaped(name);
+    let faults = faults(snapshot);
     let (class, text) = if faults.is_empty() { ("good", "healthy") } else { ("bad", "needs attention") };
     write!(
         to,
@@ -250,9 +285,12 @@ fn write(
     )?;
     if !faults.is_empty() {
         to.push_str("<ul class=\"faults\">");
-        faults.iter().try_for_each(|Fault(title, why)| write!(to, "<li><b>{title}:</b> {}", Escaped(why)))?;
+        for Fault { title, description } in &faults {
+            write!(to, "<li><b>{title}:</b> {}", Escaped(description))?;
+        }
         to.push_str("</ul>");
     }
+
     // While clients write, the members are rarely in sync, so that would be a poor summary.
     let reachable = snapshot.members.iter().filter(|member| member.is_me || member.connection.is_some()).count();
     let mut figures = vec![Figure::new("Reachable members", reachable, format!("of {}", snapshot.members.len()))];
@@ -260,17 +298,22 @@ fn write(
     let latest = samples.clone().last().unwrap_or_default();
     figures.extend(activity(counts, (!snapshot.is_embedded).then_some(latest)));
     to.push_str("<dl>");
-    figures.iter().try_for_each(|figure| write!(to, "{figure}"))?;
+    for figure in &figures {
+        write!(to, "{figure}")?;
+    }
     to.push_str("</dl>");
-    members(to, snapshot)?;
+
+    write_members(to, snapshot)?;
+
     to.push_str("<h2>Last ten minutes</h2><div class=\"plots\">");
     if !snapshot.is_embedded {
-        plot(to, "Commands per second", samples.clone().map(|sample| sample.commands))?;
+        write_plot(to, "Commands per second", samples.clone().map(|sample| sample.commands))?;
     }
-    plot(to, "Peer messages per second", samples.clone().map(|sample| sample.messages))?;
-    plot(to, "Peer kilobytes per second", samples.map(|sample| sample.bytes / 1_000))?;
+    write_plot(to, "Peer messages per second", samples.clone().map(|sample| sample.messages))?;
+    write_plot(to, "Peer kilobytes per second", samples.map(|sample| sample.bytes / 1_000))?;
     to.push_str("</div>");
-    usage(to, snapshot)?;
+
+    write_usage(to, snapshot)?;
     writeln!(
         to,
         "</main><footer>Version {}. Raw data: <a href=\"health\">health</a>, <a href=\"ready\">ready</a>, \
@@ -294,13 +337,13 @@ fn data_figures(snapshot: &Snapshot) -> Vec<Figure> {
         of_table("store_keys", "Store entries"),
         count("Named counters", snapshot.sizes.counters),
         count("Named sets", snapshot.sizes.sets),
-        of_table("set_values", "Values in the unnamed set").filter(|_| uses_set),
+        if uses_set { of_table("set_values", "Values in the unnamed set") } else { None },
         (snapshot.counter != 0).then(|| Figure::new("Unnamed counter", snapshot.counter, "")),
     ];
     figures.into_iter().flatten().collect()
 }
 
-fn members(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
+fn write_members(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
     to.push_str(
         "<h2>Members</h2><table class=\"members\"><thead><tr><th>Name<th>State<th>Address<th class=\"number\">Round trip\
          <th class=\"number\">Last heard</tr></thead><tbody>",
@@ -312,7 +355,7 @@ fn members(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
             Some(_) => "connected".to_owned(),
             None => "<span class=\"bad\">unreachable</span>".to_owned(),
         };
-        let round_trip = connection.as_ref().and_then(|it| it.round_trip_us);
+        let round_trip = connection.as_ref().and_then(|connection| connection.round_trip_us);
         let round_trip = round_trip.map_or_else(String::new, |us| format!("{:.1} ms", us as f64 / 1e3));
         let heard = match heard_ms {
             _ if *is_me => String::new(),
@@ -326,6 +369,7 @@ fn members(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
             false => "not in sync",
         };
         let role = if snapshot.primary.as_deref() == Some(name) { " <b>Redis primary</b>" } else { "" };
+
         write!(
             to,
             "<tr><td>{}{role}<td>{agrees}<td>{address}<td class=\"number\">{round_trip}<td class=\"number\">{heard}</tr>",
@@ -339,29 +383,28 @@ fn members(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
     Ok(())
 }
 
-fn usage(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
+fn write_usage(to: &mut String, snapshot: &Snapshot) -> fmt::Result {
     let Some(usage) = snapshot.usage.as_deref().filter(|usage| !usage.kinds.is_empty()) else { return Ok(()) };
     to.push_str("<h2>Memory use</h2>");
     to.push_str("<p class=\"quiet\">");
     if let Some((store, budget)) = snapshot.table(MEMORY).zip(snapshot.max_memory) {
-        let (store, budget) = (format_size(store.size), format_size(budget));
+        let store = format_size(store.size);
+        let budget = format_size(budget);
         write!(to, "The store gets {store} of the memory budget of {budget}. ")?;
     }
     to.push_str("A counter, a collection or a key whose TTL was changed has several entries.</p>");
+
     to.push_str("<div class=\"usage\">");
-    groups(to, "Kind", &usage.kinds)?;
+    write_groups(to, "Kind", &usage.kinds)?;
     if snapshot.shows_prefixes && !usage.prefixes.is_empty() {
-        groups(
-            to,
-            if usage.approximate { "Largest prefixes (estimated)" } else { "Largest prefixes" },
-            &usage.prefixes,
-        )?;
+        let title = if usage.approximate { "Largest prefixes (estimated)" } else { "Largest prefixes" };
+        write_groups(to, title, &usage.prefixes)?;
     }
     to.push_str("</div>");
     Ok(())
 }
 
-fn groups(to: &mut String, title: &str, groups: &[Group]) -> fmt::Result {
+fn write_groups(to: &mut String, title: &str, groups: &[Group]) -> fmt::Result {
     write!(
         to,
         "<table><thead><tr><th>{title}<th class=\"number\">Entries<th class=\"number\">Memory</tr></thead><tbody>"
@@ -371,7 +414,8 @@ fn groups(to: &mut String, title: &str, groups: &[Group]) -> fmt::Result {
             Some(prefix) => write!(to, "<tr><td>{} <span class=\"quiet\">{kind}</span>", Escaped(prefix))?,
             None => write!(to, "<tr><td>{kind}")?,
         }
-        let (entries, bytes) = (Number(share.entries as u64), format_size(share.bytes));
+        let entries = Number(share.entries as u64);
+        let bytes = format_size(share.bytes);
         write!(to, "<td class=\"number\">{entries}<td class=\"number\">{bytes}</tr>")?;
     }
     to.push_str("</tbody></table>");
@@ -379,7 +423,7 @@ fn groups(to: &mut String, title: &str, groups: &[Group]) -> fmt::Result {
 }
 
 /// A bar for each step, the newest at the right.
-fn plot(to: &mut String, title: &str, steps: impl ExactSizeIterator<Item = u64> + Clone) -> fmt::Result {
+fn write_plot(to: &mut String, title: &str, steps: impl ExactSizeIterator<Item = u64> + Clone) -> fmt::Result {
     let max = steps.clone().max().unwrap_or_default();
     let now = steps.clone().last().unwrap_or_default();
     write!(
@@ -389,6 +433,7 @@ fn plot(to: &mut String, title: &str, steps: impl ExactSizeIterator<Item = u64> 
         per_second(now),
         per_second(max)
     )?;
+
     let first = SAMPLES.saturating_sub(steps.len());
     for (at, count) in steps.enumerate().filter(|(_, count)| *count > 0) {
         let height = 48.0 * count as f64 / max as f64;

@@ -13,9 +13,19 @@ use crate::replica::OpError;
 /// The size limit for the text of one of axum's rejections.
 const DETAIL_BYTES: usize = 4 << 10;
 
+// Error codes of the line protocol.
+const NOT_SUPPORTED: u64 = 10;
+pub(super) const UNAVAILABLE: u64 = 11;
+pub(super) const MALFORMED: u64 = 12;
+/// The request may have taken effect.
+pub(super) const INDEFINITE: u64 = 13;
+pub(super) const KEY_NOT_FOUND: u64 = 20;
+const PRECONDITION_FAILED: u64 = 22;
+
 /// The message for a string that exceeds the core's limit, which a smaller file can do. `None` for other errors.
 pub(super) fn too_long(error: &OpError) -> Option<String> {
-    matches!(error, OpError::Rejected(error) if matches!(error.kind(), OperationErrorKind::TooLong { .. })).then(|| {
+    let OpError::Rejected(rejected) = error else { return None };
+    matches!(rejected.kind(), OperationErrorKind::TooLong { .. }).then(|| {
         format!("{error}. Bytes are counted after JSON escaping, so a quote, backslash or newline counts as 2")
     })
 }
@@ -44,11 +54,11 @@ impl Problem {
     }
 
     pub(super) fn key_not_found() -> Self {
-        Self::coded(20, "Key not found")
+        Self::coded(KEY_NOT_FOUND, "Key not found")
     }
 
     pub(super) fn wrong_type(detail: impl Into<String>) -> Self {
-        Self { reason: Some("wrong-type"), ..Self::coded(22, detail) }
+        Self { reason: Some("wrong-type"), ..Self::coded(PRECONDITION_FAILED, detail) }
     }
 
     /// An addition is not idempotent, and clients such as `curl --retry` repeat a request after 504. So an unknown
@@ -65,10 +75,10 @@ impl Problem {
     /// The problem for an error code of the line protocol.
     pub(super) fn coded(code: u64, detail: impl Into<String>) -> Self {
         let status = match code {
-            10 | 12 => StatusCode::BAD_REQUEST,
-            11 => StatusCode::SERVICE_UNAVAILABLE,
-            20 => StatusCode::NOT_FOUND,
-            22 => StatusCode::CONFLICT,
+            NOT_SUPPORTED | MALFORMED => StatusCode::BAD_REQUEST,
+            UNAVAILABLE => StatusCode::SERVICE_UNAVAILABLE,
+            KEY_NOT_FOUND => StatusCode::NOT_FOUND,
+            PRECONDITION_FAILED => StatusCode::CONFLICT,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self { code: Some(code), ..Self::new(status, detail) }
@@ -77,19 +87,15 @@ impl Problem {
 
 impl From<OpError> for Problem {
     fn from(error: OpError) -> Self {
-        match error.code() {
-            Some(code) => {
-                let reason = match error {
-                    OpError::FeatureLevel(_) => Some("feature-level"),
-                    OpError::Type(TypeError::WrongType, _) => Some("wrong-type"),
-                    OpError::Type(TypeError::Overflow, _) => Some("overflow"),
-                    OpError::Type(..) => Some("not-a-number"),
-                    _ => None,
-                };
-                Self { reason, ..Self::coded(code, error.to_string()) }
-            }
-            None => Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()),
-        }
+        let Some(code) = error.code() else { return Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()) };
+        let reason = match error {
+            OpError::FeatureLevel(_) => Some("feature-level"),
+            OpError::Type(TypeError::WrongType, _) => Some("wrong-type"),
+            OpError::Type(TypeError::Overflow, _) => Some("overflow"),
+            OpError::Type(..) => Some("not-a-number"),
+            _ => None,
+        };
+        Self { reason, ..Self::coded(code, error.to_string()) }
     }
 }
 
@@ -106,6 +112,7 @@ impl IntoResponse for Problem {
         if let Some(reason) = self.reason {
             body["reason"] = reason.into();
         }
+
         let mut response = (self.status, format!("{body}\n")).into_response();
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         response
@@ -119,6 +126,7 @@ pub(super) async fn from_rejection(response: Response<Body>) -> Response<Body> {
     if !is_text || !(status.is_client_error() || status.is_server_error()) {
         return response;
     }
+
     let detail = to_bytes(response.into_body(), DETAIL_BYTES).await.unwrap_or_default();
     Problem::new(status, String::from_utf8_lossy(&detail)).into_response()
 }

@@ -7,22 +7,30 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use super::buffers::OWN_BYTES;
 use crate::memory::pool::{Direction, Pool, Reservation};
 
+struct Queued<T> {
+    item: T,
+    /// The item's share of the queue's bytes.
+    _permit: OwnedSemaphorePermit,
+    reservation: Reservation,
+}
+
 pub(super) struct Sender<T> {
-    items: mpsc::Sender<(T, OwnedSemaphorePermit, Reservation)>,
+    items: mpsc::Sender<Queued<T>>,
     free_bytes: Arc<Semaphore>,
     max_bytes: u32,
     pool: Arc<Pool>,
 }
 
 pub(super) struct Receiver<T> {
-    items: mpsc::Receiver<(T, OwnedSemaphorePermit, Reservation)>,
+    items: mpsc::Receiver<Queued<T>>,
     /// The server buffers an item until it asks for the next.
     last: Option<Reservation>,
 }
 
 /// An item larger than `max_bytes` fits only into an empty queue.
 pub(super) fn channel<T>(max_len: usize, max_bytes: u32, pool: &Arc<Pool>) -> (Sender<T>, Receiver<T>) {
-    let ((items, receiver), free_bytes) = (mpsc::channel(max_len), Arc::new(Semaphore::new(max_bytes as usize)));
+    let (items, receiver) = mpsc::channel(max_len);
+    let free_bytes = Arc::new(Semaphore::new(max_bytes as usize));
     (Sender { items, free_bytes, max_bytes, pool: Arc::clone(pool) }, Receiver { items: receiver, last: None })
 }
 
@@ -33,7 +41,8 @@ impl<T> Sender<T> {
 
     /// What the pool is charged for an item whose permits were just acquired.
     fn charge(&self, bytes: usize) -> usize {
-        if self.max_bytes as usize - self.free_bytes.available_permits() > OWN_BYTES { bytes } else { 0 }
+        let queued_bytes = self.max_bytes as usize - self.free_bytes.available_permits();
+        if queued_bytes > OWN_BYTES { bytes } else { 0 }
     }
 
     /// Waits for space, and only then builds an item of about `bytes` bytes. Returns `None` if the client has gone, the
@@ -42,8 +51,11 @@ impl<T> Sender<T> {
         let place = self.items.reserve().await.ok()?;
         let permit = Arc::clone(&self.free_bytes).acquire_many_owned(self.permits(bytes)).await.ok()?;
         let mut reservation = Reservation::new(&self.pool, Direction::Output);
-        reservation.wait_for_up_to(self.charge(bytes)).await.then_some(())?;
-        place.send((item()?, permit, reservation));
+        if !reservation.wait_for_up_to(self.charge(bytes)).await {
+            return None;
+        }
+
+        place.send(Queued { item: item()?, _permit: permit, reservation });
         Some(())
     }
 
@@ -52,15 +64,24 @@ impl<T> Sender<T> {
         let permit = Arc::clone(&self.free_bytes).acquire_many_owned(self.permits(bytes)).await.ok()?;
         let mut reservation = Reservation::new(&self.pool, Direction::Output);
         reservation.set(self.charge(bytes));
-        self.items.send((item, permit, reservation)).await.ok()
+        self.items.send(Queued { item, _permit: permit, reservation }).await.ok()
     }
 
     /// Returns whether the item was queued.
     pub(super) fn try_send(&self, item: T, bytes: usize) -> bool {
         let Ok(permit) = Arc::clone(&self.free_bytes).try_acquire_many_owned(self.permits(bytes)) else { return false };
-        let (mut reservation, charge) = (Reservation::new(&self.pool, Direction::Output), self.charge(bytes));
-        (charge == 0 || !self.pool.is_tight() && reservation.try_set(charge))
-            && self.items.try_send((item, permit, reservation)).is_ok()
+        let mut reservation = Reservation::new(&self.pool, Direction::Output);
+        let charge = self.charge(bytes);
+        if charge > 0 {
+            if self.pool.is_tight() {
+                return false;
+            }
+            if !reservation.try_set(charge) {
+                return false;
+            }
+        }
+
+        self.items.try_send(Queued { item, _permit: permit, reservation }).is_ok()
     }
 
     pub(super) async fn closed(&self) {
@@ -71,7 +92,7 @@ impl<T> Sender<T> {
 impl<T> Receiver<T> {
     pub(super) async fn recv(&mut self) -> Option<T> {
         self.last = None;
-        let (item, _, reservation) = self.items.recv().await?;
+        let Queued { item, reservation, .. } = self.items.recv().await?;
         self.last = Some(reservation);
         Some(item)
     }

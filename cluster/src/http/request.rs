@@ -66,9 +66,11 @@ pub(super) fn parameters_besides<'a, const N: usize>(
             let allowed = if N == 0 { "none".into() } else { [&allowed, &others[..]].concat().join(", ") };
             return Err(Problem::bad(format!("unknown parameter `{name}`. Allowed: {allowed}")));
         };
-        if values[at].replace(value.as_str()).is_some() {
+
+        if values[at].is_some() {
             return Err(Problem::bad(format!("duplicate parameter `{name}`")));
         }
+        values[at] = Some(value.as_str());
     }
     Ok(values)
 }
@@ -114,6 +116,7 @@ pub(super) fn required_copies(app: &App, members: Option<&str>) -> Result<Option
             .map(Required::Members)
             .map_err(|_| Problem::bad("members must be a positive number or majority"))?,
     };
+
     let size = app.handle.status().replica().members.len();
     if required.members() > size {
         let required = required.members();

@@ -51,15 +51,15 @@ fn json_text(text: String) -> Response<Body> {
 
 /// A stored value and the time until it expires, with headers that keep a browser from running it as a page or a script.
 pub(super) fn stored(value: Vec<u8>, remaining_ms: Option<u64>) -> Response<Body> {
+    let content_type =
+        if str::from_utf8(&value).is_ok() { "text/plain; charset=utf-8" } else { "application/octet-stream" };
     let headers = [
-        (
-            CONTENT_TYPE,
-            if str::from_utf8(&value).is_ok() { "text/plain; charset=utf-8" } else { "application/octet-stream" },
-        ),
+        (CONTENT_TYPE, content_type),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (CONTENT_SECURITY_POLICY, "sandbox"),
         (CACHE_CONTROL, "no-store"),
     ];
+
     let mut response = (headers.map(|(name, value)| (name, HeaderValue::from_static(value))), value).into_response();
     if let Some(remaining_ms) = remaining_ms {
         response.headers_mut().insert(REMAINING_MS, remaining_ms.into());
@@ -68,7 +68,7 @@ pub(super) fn stored(value: Vec<u8>, remaining_ms: Option<u64>) -> Response<Body
 }
 
 /// The response to a committed write, after waiting for the `required` copies. Only writes of keys have a timestamp.
-pub(super) async fn written(app: &App, receipt: Receipt, required: Option<Required>) -> Reply {
+pub(super) async fn reply_to_write(app: &App, receipt: Receipt, required: Option<Required>) -> Reply {
     let mut body = String::with_capacity(48);
     body.push('{');
     // Writing to a String cannot fail.
@@ -76,28 +76,36 @@ pub(super) async fn written(app: &App, receipt: Receipt, required: Option<Requir
         let _ = write!(body, "\"ts\":{}.{:06}", receipt.stamp_us / 1_000_000, receipt.stamp_us % 1_000_000);
     }
     if let Some(required) = required {
-        let members = confirmed(app, receipt, required, true).await?;
+        let members = await_copies(app, receipt, required, Retry::Safe).await?;
         let _ = write!(body, "{}\"members\":{members}", if receipt.stamp_us > 0 { "," } else { "" });
     }
     body.push_str("}\n");
     Ok(json_text(body))
 }
 
+/// What happens if a client repeats a write.
+#[derive(Clone, Copy)]
+pub(super) enum Retry {
+    Safe,
+    CountsTwice,
+}
+
 /// Waits for the `required` copies of a committed write, and returns their number.
-pub(super) async fn confirmed(
+pub(super) async fn await_copies(
     app: &App,
     receipt: Receipt,
     required: Required,
-    is_idempotent: bool,
+    retry: Retry,
 ) -> Result<usize, Problem> {
     let (members, required) = app.handle.await_required(receipt, required, deadline_after(COPIES_TIMEOUT)).await;
     if members >= required {
         return Ok(members);
     }
+
     let why = format!("written, but confirmed by only {members} of {required} required members");
-    Err(match is_idempotent {
-        true => Problem::new(StatusCode::GATEWAY_TIMEOUT, format!("{why}. Safe to retry")),
-        false => Problem::maybe_counted(why),
+    Err(match retry {
+        Retry::Safe => Problem::new(StatusCode::GATEWAY_TIMEOUT, format!("{why}. Safe to retry")),
+        Retry::CountsTwice => Problem::maybe_counted(why),
     })
 }
 

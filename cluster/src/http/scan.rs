@@ -46,13 +46,18 @@ pub(super) fn render(list: &List, name: &Name, current: Option<Json>) -> Json {
     if name.is_int {
         entry["integer_key"] = true.into();
     }
+
     match current {
         Some(Json::Number(number)) => {
             entry["value"] = number.to_string().into();
             entry["integer_value"] = true.into();
         }
         Some(is_in @ Json::Bool(_)) => entry["is_in"] = is_in,
-        Some(Json::Object(fields)) => fields.into_iter().for_each(|(name, value)| entry[name] = value),
+        Some(Json::Object(fields)) => {
+            for (name, value) in fields {
+                entry[name] = value;
+            }
+        }
         Some(value) => entry["value"] = value,
         None => {}
     }
@@ -60,10 +65,14 @@ pub(super) fn render(list: &List, name: &Name, current: Option<Json>) -> Json {
 }
 
 fn read_key(database: u8, name: &Name, detail: Detail, member: &Member<Heap>, now: Now) -> Option<Json> {
-    let (key, int) = (Key::new(database, &name.bytes), name.as_int());
+    let key = Key::new(database, &name.bytes);
+    let int = name.as_int();
     let reads_value = matches!(detail, Detail::Full | Detail::Change);
-    let info =
-        int.map_or_else(|| KeyInfo::read(member, now, &key, reads_value), |int| KeyInfo::of_int(member, now, int))?;
+    let info = match int {
+        Some(int) => KeyInfo::of_int(member, now, int)?,
+        None => KeyInfo::read(member, now, &key, reads_value)?,
+    };
+
     let current = match (detail, &info.content) {
         (Detail::Full | Detail::Change, value) => Some(content(value)),
         (Detail::Names | Detail::Info, Content::Collection(found)) => Some(summary(found)),
@@ -71,6 +80,7 @@ fn read_key(database: u8, name: &Name, detail: Detail, member: &Member<Heap>, no
         (Detail::Names, Content::String(_)) => None,
     };
     let mut entry = render(&List::Keys(database), name, current);
+
     if matches!(detail, Detail::Info | Detail::Full) {
         entry["ts"] = (info.stamp_us as f64 / 1e6).into();
         if let Some(remaining_ms) = info.remaining_ms {
@@ -89,8 +99,11 @@ pub(super) fn read_entry(list: &List, name: &Name, detail: Detail, member: &Memb
         List::Counters => {
             let info = CounterInfo::of(member, now, name.as_text()?)?;
             let mut entry = render(list, name, Some(total(info.total)));
-            if let Some((value, remaining_ms)) = info.window.filter(|_| detail == Detail::Full) {
-                (entry["expiring_value"], entry["remaining_ms"]) = (value.into(), remaining_ms.into());
+            if detail == Detail::Full
+                && let Some((value, remaining_ms)) = info.window
+            {
+                entry["expiring_value"] = value.into();
+                entry["remaining_ms"] = remaining_ms.into();
             }
             Some(entry)
         }
@@ -108,7 +121,12 @@ pub(super) fn read_entry(list: &List, name: &Name, detail: Detail, member: &Memb
 
 /// Where a scan resumes between two names. A long name is shortened, because a cursor has to fit into a URL.
 fn resume_point(previous: Option<&Name>, next: Name) -> Name {
-    let Some(previous) = previous.filter(|_| next.bytes.len() > CURSOR_NAME_BYTES) else { return next };
+    let Some(previous) = previous else { return next };
+    if next.bytes.len() <= CURSOR_NAME_BYTES {
+        return next;
+    }
+
+    // This is the shortest prefix of `next` that sorts after `previous`.
     let shared = previous.bytes.iter().zip(&*next.bytes).take_while(|(one, other)| one == other).count();
     next.bytes.get(..=shared).filter(|start| start.len() <= CURSOR_BYTES_MAX).map(Name::of_bytes).unwrap_or(next)
 }
@@ -135,31 +153,39 @@ impl Scan {
     /// Reads up to `limit` more entries as JSON, possibly none. Returns `None` after the last batch.
     pub(super) async fn read(&mut self, app: &App, limit: usize) -> Result<Option<Vec<String>>, OpError> {
         let Some(from) = self.next.take() else { return Ok(None) };
+
+        // The replica task advances a copy, and returns it.
         let mut scan = Self { list: self.list.clone(), prefix: self.prefix.clone(), next: None, ..*self };
         let window_bytes = app.page_bytes() / 2;
         let step = move |member: &mut Member<Heap>, keyspace: &mut Keyspace, now| {
-            (scan.step(from, (limit, window_bytes), member, keyspace, now), scan)
+            let entries = scan.step(from, limit, window_bytes, member, keyspace, now);
+            (entries, scan)
         };
-        let entries: Vec<_>;
-        (entries, *self) = app.handle.read_step(step).await?;
+        let (entries, advanced) = app.handle.read_step(step).await?;
+        *self = advanced;
         Ok(Some(entries.into_iter().map(|entry| entry.to_string()).collect()))
     }
 
     fn step(
         &mut self,
         mut from: Name,
-        (limit, window_bytes): (usize, usize),
+        limit: usize,
+        window_bytes: usize,
         member: &Member<Heap>,
         keyspace: &mut Keyspace,
         now: Now,
     ) -> Vec<Json> {
-        let (list, mut budget, mut entries) = (&self.list, Budget::new(), Vec::new());
+        let list = &self.list;
+        let mut budget = Budget::new();
+        let mut entries = Vec::new();
         let mut previous = None;
+        // Adds an entry, or ends the step at its name. Returns whether to continue.
         let mut take = |name: Name, set_len: Option<usize>| {
             if entries.len() >= limit || budget.is_spent() {
                 self.next = Some(resume_point(previous.as_ref(), name));
                 return false;
             }
+
             let entry = match set_len {
                 Some(len) => Some(render(list, &name, Some(len.into()))),
                 None => read_entry(list, &name, self.detail, member, now),
@@ -170,6 +196,7 @@ impl Scan {
             previous = Some(name);
             true
         };
+
         if let List::Fields(key) = list {
             let Some(found) = member.keys(now).get(key) else { return Vec::new() };
             if self.count.is_none() && from.bytes.is_empty() {
@@ -181,14 +208,16 @@ impl Scan {
                     found.iter_fields().find(|[name, _]| name.starts_with(&from.bytes) && digest(name) == wanted);
                 from = field.map_or(from, |[name, _]| Name::of_bytes(&name));
             }
-            if let Some(next) =
-                keyspace.lists().fields.visit((key, &found), from, window_bytes, |name| take(name, None))
-            {
+
+            let unvisited = keyspace.lists().fields.visit((key, &found), from, window_bytes, |name| take(name, None));
+            if let Some(next) = unvisited {
                 self.next = Some(resume_point(previous.as_ref(), next));
             }
             return entries;
         }
+
         let Some(listing) = keyspace.lists().prepare(list, member, now) else {
+            // The list is not prepared yet, so the next step starts at the same name.
             self.next = Some(from);
             return Vec::new();
         };
@@ -203,8 +232,9 @@ impl Scan {
                 false
             });
         }
+
         listing.visit(list, &self.prefix, &from, |name| {
-            let set = name.as_text().filter(|_| *list == List::Sets);
+            let set = if *list == List::Sets { name.as_text() } else { None };
             let set_len = set.map(|set| listing.count(&List::Elements(set.into()), ""));
             take(name, set_len)
         });

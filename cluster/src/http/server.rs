@@ -34,6 +34,7 @@ const CONNECTIONS_MAX: usize = 4_096;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a write to the client may block.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The size limit of a request's headers. It fits a Redis key and a field of 16 KiB each, in base64.
 const HEADER_BYTES_MAX: usize = 48 << 10;
 
@@ -63,7 +64,8 @@ async fn listen((listener, tls): (TcpListener, Option<tls::InForce>), app: App, 
     let max = connections_max();
     let router = TowerToHyperService::new(router(app.clone()));
     let permits = Arc::new(Semaphore::new(max));
-    let further = stops.clone();
+    let connection_stops = stops.clone();
+
     let accept_all = async {
         loop {
             let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
@@ -72,11 +74,14 @@ async fn listen((listener, tls): (TcpListener, Option<tls::InForce>), app: App, 
                 Err(error) => {
                     // Out of file descriptors, or the client has already disconnected.
                     tracing::debug!("cannot accept a connection: {error}");
-                    sleep(Duration::from_millis(50)).await;
+                    sleep(ACCEPT_RETRY_INTERVAL).await;
                     continue;
                 }
             };
-            let (app, router, stops) = (app.clone(), router.clone(), further.clone());
+
+            let app = app.clone();
+            let router = router.clone();
+            let stops = connection_stops.clone();
             let tls = tls.as_ref().map(|tls| Arc::clone(&tls.borrow()));
             tokio::spawn(async move {
                 if let Err(why) = serve_one(stream, tls, |request| serve_request(&app, &router, request), stops).await {
@@ -91,6 +96,7 @@ async fn listen((listener, tls): (TcpListener, Option<tls::InForce>), app: App, 
         () = accept_all => {}
         _ = stops.wait_for(|stops| *stops) => {}
     }
+
     // All permits are free once the last connection has closed.
     let _ = permits.acquire_many(max as u32).await;
 }
@@ -106,18 +112,22 @@ async fn serve_one<F: Future<Output = Response<Body>>>(
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     // Nagle's algorithm would delay short responses.
     let _: io::Result<()> = stream.set_nodelay(true);
+
+    // A client without TLS on a TLS port gets an error in plain HTTP.
     let mut first = [TLS_HANDSHAKE];
     if tls.is_some() && timeout(HEADER_TIMEOUT, stream.peek(&mut first)).await?? == 0 {
         return Ok(());
     }
+
     let mut stream = TimeoutStream::new(stream);
     stream.set_write_timeout(Some(WRITE_TIMEOUT));
     let stream = Box::pin(stream);
     let is_refused = first != [TLS_HANDSHAKE];
-    let stream: Stream = match tls.filter(|_| !is_refused) {
-        Some(tls) => Box::new(timeout(HEADER_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??),
-        None => Box::new(stream),
+    let stream: Stream = match tls {
+        Some(tls) if !is_refused => Box::new(timeout(HEADER_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??),
+        _ => Box::new(stream),
     };
+
     let has_served = AtomicBool::new(false);
     let answers = service_fn(|request| {
         has_served.store(true, Relaxed);
@@ -129,6 +139,7 @@ async fn serve_one<F: Future<Output = Response<Body>>>(
             })
         }
     });
+
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)

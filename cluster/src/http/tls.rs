@@ -40,10 +40,12 @@ fn read(chain: &[u8], key: &[u8]) -> Result<Arc<ServerConfig>, String> {
     if chain.is_empty() {
         return Err("the file has no certificate (-----BEGIN CERTIFICATE-----)".into());
     }
+
     let key = PrivateKeyDer::from_pem_slice(&normalize_pem(key)).map_err(|error| match error {
         pem::Error::NoItemsFound => "the file has no private key, or the key is encrypted".into(),
         error => format!("the key cannot be read: {}", describe_pem_error(&error)),
     })?;
+
     #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
     let provider = crate::transport::tls::provider().into();
     #[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]

@@ -50,6 +50,7 @@ pub(super) async fn usage(State(app): State<App>, uri: Uri) -> Reply {
     let query = query(&uri);
     let [prefix, limit] = parameters(&query, ["prefix", "limit"])?;
     let limit = number("limit", limit, PREFIXES, 0..=PREFIXES_MAX)?;
+
     let _exclusive = app.scans.requested.lock().await;
     let mut answer = json!(scan(&app.handle, prefix.unwrap_or_default(), limit).await?);
     let tables = app.handle.read(|member, _| tables(member)).await?.into_iter();
@@ -64,7 +65,8 @@ impl Scans {
     pub(super) async fn recent(&self, handle: &Handle) -> Option<Arc<Usage>> {
         let due = Arc::clone(&self.page_due).try_lock_owned().ok();
         if let Some(mut due) = due.filter(|due| due.is_none_or(|due| due <= Instant::now())) {
-            let (node, result) = (handle.clone(), self.page_result.clone());
+            let node = handle.clone();
+            let result = self.page_result.clone();
             // The scan outlives the request, which a browser may cancel.
             let task = handle.0.runtime.spawn(async move {
                 let started = Instant::now();

@@ -39,11 +39,11 @@ pub(super) fn respond(app: &App, filter: Filter, headers: &HeaderMap) -> Respons
         let later = Event::default().retry(HEARTBEAT_INTERVAL).comment("too many watches; retry later");
         return Sse::new(stream::iter([Ok::<_, Infallible>(later)])).into_response();
     };
-    let resume_after = headers
-        .get(LAST_EVENT_ID)
-        .and_then(|id| id.to_str().ok()?.strip_prefix(&*app.process_id)?.strip_prefix('-')?.parse().ok());
+
+    let resume_after = last_event_number(app, headers);
     let (events, queue) = channel(QUEUE_CAPACITY, QUEUE_BYTES, &app.handle.status().pools.clients);
-    let (app, mut tokens) = (app.clone(), app.current_tokens());
+    let app = app.clone();
+    let mut tokens = app.current_tokens();
     tokio::spawn(async move {
         tokio::select! {
             _ = stream_changes(&app, &filter, resume_after, &events) => {}
@@ -52,28 +52,45 @@ pub(super) fn respond(app: &App, filter: Filter, headers: &HeaderMap) -> Respons
         }
         drop(permit);
     });
+
     let events = stream::unfold(queue, |mut queue| async { Some((Ok::<_, Infallible>(queue.recv().await?), queue)) });
     (UNBUFFERED, Sse::new(events).keep_alive(KeepAlive::default())).into_response()
 }
 
+/// An event without data, whose id lets a client resume after the change `number`.
+fn numbered_event(app: &App, number: u64) -> Event {
+    Event::default().id(format!("{}-{number}", app.process_id))
+}
+
+/// The number of the client's last event, if this process has sent it.
+fn last_event_number(app: &App, headers: &HeaderMap) -> Option<u64> {
+    let id = headers.get(LAST_EVENT_ID)?.to_str().ok()?;
+    id.strip_prefix(&*app.process_id)?.strip_prefix('-')?.parse().ok()
+}
+
+/// Returns the number of the change, unless the changelog has dropped it while it waited, or there is no memory.
+///
+/// The change is never held across a wait, so a stalled client does not keep it in memory.
+async fn send_change(app: &App, change: Weak<Change>, to: &Sender<Event>) -> Option<u64> {
+    let (number, bytes) = change.upgrade().map(|change| (change.number, change.bytes()))?;
+    let in_store = change.upgrade().and_then(|change| Some((change.stored_us?, change.of.clone())));
+    if let Some((stamp_us, of)) = in_store {
+        send_stored(app, of, Some(stamp_us), numbered_event(app, number), to).await?;
+        return Some(number);
+    }
+
+    let event = || {
+        let change = change.upgrade()?;
+        let (list, name) = &change.of;
+        let data = render(list, name, Some(change.value.clone())).to_string();
+        Some(numbered_event(app, number).data(data))
+    };
+    to.send_with(bytes, event).await?;
+    Some(number)
+}
+
 /// Runs until the client has gone or the node stops.
 async fn stream_changes(app: &App, filter: &Filter, mut resume_after: Option<u64>, to: &Sender<Event>) -> Option<()> {
-    let id = |number: u64| Event::default().id(format!("{}-{number}", app.process_id));
-    // Returns the number of the change, unless the changelog has dropped it while it waited, or there is no memory.
-    let send = |change: Weak<Change>| async move {
-        let (number, bytes) = change.upgrade().map(|change| (change.number, change.bytes()))?;
-        if let Some((of, stamp_us)) =
-            change.upgrade().and_then(|it| it.stored_us.map(|stamp_us| (it.of.clone(), stamp_us)))
-        {
-            return send_stored(app, of, Some(stamp_us), id(number), to).await.map(|()| number);
-        }
-        let event = || {
-            let change = change.upgrade()?;
-            let data = render(&change.of.0, &change.of.1, Some(change.value.clone())).to_string();
-            Some(id(number).data(data))
-        };
-        to.send_with(bytes, event).await.map(|()| number)
-    };
     'subscribe: loop {
         // A client takes every key that is missing from the snapshot for deleted.
         while !app.handle.has_caught_up() {
@@ -82,6 +99,7 @@ async fn stream_changes(app: &App, filter: &Filter, mut resume_after: Option<u64
             }
             sleep(RETRY_INTERVAL).await;
         }
+
         let subscribed = async {
             let filter = filter.clone();
             app.handle.read_keyspace(move |_, keyspace, _| keyspace.changelog().subscribe(filter, resume_after)).await
@@ -98,6 +116,7 @@ async fn stream_changes(app: &App, filter: &Filter, mut resume_after: Option<u64
                 continue;
             }
         };
+
         let mut last = subscription.last;
         if resume_after.is_none() {
             // A client that disconnects before `current` has no id, and starts over.
@@ -106,19 +125,21 @@ async fn stream_changes(app: &App, filter: &Filter, mut resume_after: Option<u64
             if !app.handle.has_caught_up() {
                 continue;
             }
-            to.send(id(last).event("current").data("{}"), 0).await?;
+            to.send(numbered_event(app, last).event("current").data("{}"), 0).await?;
         }
+
         for change in subscription.missed {
-            if send(change).await.is_none() {
+            if send_change(app, change, to).await.is_none() {
                 resume_after = None;
                 continue 'subscribe;
             }
         }
+
         loop {
             tokio::select! {
                 change = subscription.changes.recv() => {
                     let Some(change) = change else { break };
-                    let Some(number) = send(change).await else { break };
+                    let Some(number) = send_change(app, change, to).await else { break };
                     last = number;
                 }
                 () = sleep(HEARTBEAT_INTERVAL) => {
@@ -126,7 +147,7 @@ async fn stream_changes(app: &App, filter: &Filter, mut resume_after: Option<u64
                     // Every matching change up to that number has already been queued.
                     if let Ok(latest) = latest && subscription.changes.is_empty() && !subscription.changes.is_closed() {
                         last = latest;
-                        to.send(id(last), 0).await?;
+                        to.send(numbered_event(app, last), 0).await?;
                     }
                 }
             }
@@ -145,12 +166,17 @@ async fn send_stored(
 ) -> Option<()> {
     let mut output = Output::new(app);
     output.extend(app, 0, 0).await.ok()?;
+
     let entry = app.handle.read(move |member, now| {
         if let (List::Keys(database), Some(stamp_us)) = (&list, stamp_us) {
-            member.keys(now).get(&Key::new(*database, &name.bytes)).filter(|found| found.stamp_us() == stamp_us)?;
+            let current_us = member.keys(now).get(&Key::new(*database, &name.bytes))?.stamp_us();
+            if current_us != stamp_us {
+                return None;
+            }
         }
         read_entry(&list, &name, Detail::Change, member, now)
     });
+
     let Some(entry) = entry.await.ok()?.map(|entry| entry.to_string()) else { return Some(()) };
     let bytes = entry.len();
     to.send(event.data(entry), bytes).await
