@@ -7,7 +7,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::call::Node;
-use super::failure::{Done, Failure};
+use super::failure::{Failure, FailureKind};
 use super::outcome::{Outcome, Outcomes, import_outcomes};
 use super::parts;
 use super::progress::Progress;
@@ -26,11 +26,13 @@ struct Batch {
 }
 
 impl Batch {
-    /// Adds a line, and returns whether the batch is full.
-    fn push(&mut self, number: usize, line: &Value) -> bool {
+    fn push(&mut self, number: usize, line: &Value) {
         self.lines += &format!("{line}\n");
         self.numbers.push(number);
         self.weight += line["entries"].as_array().map_or(1, Vec::len);
+    }
+
+    fn is_full(&self) -> bool {
         self.weight >= BATCH_SIZE || self.lines.len() > BATCH_BYTES
     }
 }
@@ -51,15 +53,23 @@ pub(super) struct Writer<'a> {
 impl<'a> Writer<'a> {
     /// `total` is the number of requests, for the progress line.
     pub(super) async fn new(node: &'a Node<'a>, total: usize) -> Result<Self, String> {
-        let (for_lines, for_import, outcomes) = Default::default();
-        let (name, progress) = (node.name().await?, Progress::new());
-        Ok(Self { node, name, total, progress, for_lines, for_import, failure: None, outcomes })
+        Ok(Self {
+            node,
+            name: node.name().await?,
+            total,
+            progress: Progress::new(),
+            for_lines: Batch::default(),
+            for_import: Batch::default(),
+            failure: None,
+            outcomes: Outcomes::default(),
+        })
     }
 
     /// Queues the body of a request for `/lines`.
     pub(super) async fn send(&mut self, number: usize, mut body: Value) {
         body["msg_id"] = number.into();
-        if self.for_lines.push(number, &json!({"src": "ctl", "dest": self.name, "body": body})) {
+        self.for_lines.push(number, &json!({"src": "ctl", "dest": self.name, "body": body}));
+        if self.for_lines.is_full() {
             self.flush().await;
         }
     }
@@ -68,17 +78,23 @@ impl<'a> Writer<'a> {
     pub(super) async fn import(&mut self, number: usize, lines: impl Iterator<Item = Result<Value, String>>) {
         let mut lines = lines.peekable();
         let first = lines.next();
-        if let (Some(Ok(line)), None) = (&first, lines.peek()) {
-            if self.for_import.push(number, line) {
+        let is_single = lines.peek().is_none();
+        if is_single && let Some(Ok(line)) = &first {
+            self.for_import.push(number, line);
+            if self.for_import.is_full() {
                 self.flush().await;
             }
             return;
         }
+
         self.flush().await;
         let lines = first.into_iter().chain(lines).map(|line| Ok(format!("{}\n", line?).into_bytes()));
         let outcome = match &self.failure {
             Some(why) => Outcome::NotWritten(why.clone()),
-            None => parts::write(self.node, lines).await.unwrap_or_else(|failure| self.stop(failure)),
+            None => match parts::write(self.node, lines).await {
+                Ok(outcome) => outcome,
+                Err(failure) => self.stop(failure),
+            },
         };
         self.outcomes.record(number, outcome);
     }
@@ -94,11 +110,15 @@ impl<'a> Writer<'a> {
                 self.outcomes.record(number, replies.remove(&number).unwrap_or_else(|| default.clone()));
             }
         }
+
         let Batch { lines, numbers, .. } = std::mem::take(&mut self.for_import);
         if !numbers.is_empty() {
             let outcomes = self.post_import(lines, numbers.len()).await;
-            numbers.into_iter().zip(outcomes).for_each(|(number, outcome)| self.outcomes.record(number, outcome));
+            for (number, outcome) in numbers.into_iter().zip(outcomes) {
+                self.outcomes.record(number, outcome);
+            }
         }
+
         self.progress.show(&format!("sent {} of {} entries", self.outcomes.count(), self.total));
     }
 
@@ -120,9 +140,9 @@ impl<'a> Writer<'a> {
     }
 
     /// Records that a request has failed as a whole, and returns the outcome of its entries.
-    fn stop(&mut self, Failure { why, was_done }: Failure) -> Outcome {
+    fn stop(&mut self, Failure { why, kind }: Failure) -> Outcome {
         self.failure = Some(why.clone());
-        if was_done == Done::Maybe { Outcome::Unknown(why) } else { Outcome::NotWritten(why) }
+        if kind == FailureKind::MaybeExecuted { Outcome::Unknown(why) } else { Outcome::NotWritten(why) }
     }
 }
 

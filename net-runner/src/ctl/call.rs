@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::failure::{Done, Failure};
+use super::failure::{Failure, FailureKind};
 use super::tls::{self, Trust};
 use rumormill_cluster::runner::address::with_port;
 use rumormill_cluster::runner::transport::Stream;
@@ -50,6 +50,12 @@ fn whole(body: Bytes) -> RequestBody {
     Full::new(body).map_err(|never| match never {}).boxed_unsync()
 }
 
+/// The answer to a question such as "is the node ready?", or the output of a command.
+pub(super) struct Answer {
+    pub(super) text: String,
+    pub(super) is_positive: bool,
+}
+
 /// A node's HTTP endpoint.
 pub(super) struct Node<'a> {
     address: Cow<'a, str>,
@@ -64,14 +70,14 @@ impl<'a> Node<'a> {
         let address = address.trim().trim_end_matches('/');
         let (scheme, rest) = address.split_once("://").unwrap_or(("", address));
         let has_tls = scheme.eq_ignore_ascii_case("https");
-        let usual = match scheme {
+        let default_port = match scheme {
             "" => PORT,
             _ if has_tls => 443,
             _ => 80,
         };
         // An invalid address is reported on the first request.
         Self {
-            address: with_port(rest, usual).map_or(Cow::Borrowed(rest), Cow::Owned),
+            address: with_port(rest, default_port).map_or(Cow::Borrowed(rest), Cow::Owned),
             has_tls,
             idle_timeout: IDLE_TIMEOUT,
             busy_timeout: None,
@@ -88,7 +94,7 @@ impl<'a> Node<'a> {
         method: Method,
         path: &str,
         body: RequestBody,
-        known: &str,
+        last_event_id: &str,
         limit: Duration,
     ) -> Result<Response<Incoming>, Failure> {
         let address = &*self.address;
@@ -97,16 +103,18 @@ impl<'a> Node<'a> {
         let was_sent = Cell::new(false);
         let not_reached = |why: String| Failure {
             why: format!("no node answers at {shown}: {why}. Set the address with --node"),
-            was_done: if was_sent.get() { Done::Maybe } else { Done::Not },
+            kind: if was_sent.get() { FailureKind::MaybeExecuted } else { FailureKind::NotExecuted },
         };
+
         let request =
             Request::builder().method(method).uri(path).header(HOST, address).header(CONTENT_TYPE, "application/json");
-        let request = if known.is_empty() { request } else { request.header("last-event-id", known) };
+        let request = if last_event_id.is_empty() { request } else { request.header("last-event-id", last_event_id) };
         let request = match crate::environment::variable(TOKEN) {
             Some(token) => request.header(AUTHORIZATION, format!("Bearer {}", token.trim())),
             None => request,
         };
         let request = request.body(body).map_err(|error| error.to_string())?;
+
         let answered = async {
             let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
             let stream: Stream = if self.has_tls {
@@ -121,13 +129,13 @@ impl<'a> Node<'a> {
     }
 
     /// Sends a request and returns the response.
-    pub(super) async fn ask(&self, method: Method, path: &str, body: String) -> Result<String, String> {
+    pub(super) async fn request(&self, method: Method, path: &str, body: String) -> Result<String, String> {
         self.change(method, path, body).await.map_err(|failure| failure.why)
     }
 
     /// Sends a request that is not idempotent.
     pub(super) async fn change(&self, method: Method, path: &str, body: impl Into<Vec<u8>>) -> Result<String, Failure> {
-        Self::result_of_change(self.answer(method, path, body.into()).await?)
+        Self::result_of_change(self.exchange(method, path, body.into()).await?)
     }
 
     /// Posts a body piece by piece. After an error in `pieces` the node sees a broken request, never a shorter one.
@@ -136,6 +144,7 @@ impl<'a> Node<'a> {
         path: &str,
         pieces: impl Iterator<Item = Result<Vec<u8>, String>>,
     ) -> Result<String, Failure> {
+        // `None` marks the end of the body, so a channel that closes without it breaks the request.
         let (sender, mut receiver) = mpsc::channel::<Option<Vec<u8>>>(1);
         let frames = stream::poll_fn(move |cx| {
             receiver.poll_recv(cx).map(|piece| match piece {
@@ -143,24 +152,28 @@ impl<'a> Node<'a> {
                 None => Some(Err("the request was cancelled")),
             })
         });
-        let timed_out =
-            |was_done| Failure { why: format!("the node at {} did not answer in time", self.address), was_done };
+
+        let timed_out = |kind| Failure { why: format!("the node at {} did not answer in time", self.address), kind };
         let feed = async {
             let mut count = 0;
             for piece in pieces.map(|piece| piece.map(Some)).chain([Ok(None)]) {
+                let sent = timeout(STREAM_TIMEOUT, sender.send(piece?))
+                    .await
+                    .map_err(|_| timed_out(FailureKind::NotExecuted))?;
                 // If the channel is closed, the response has the reason.
-                if timeout(STREAM_TIMEOUT, sender.send(piece?)).await.map_err(|_| timed_out(Done::Not))?.is_err() {
+                if sent.is_err() {
                     break;
                 }
                 count += 1;
             }
             Ok::<_, Failure>(STREAM_TIMEOUT + Duration::from_secs(count))
         };
+
         let mut response =
             pin!(self.send(Method::POST, path, StreamBody::new(frames).boxed_unsync(), "", Duration::MAX));
         let response = tokio::select! {
             response = &mut response => response,
-            limit = feed => timeout(limit?, response).await.map_err(|_| timed_out(Done::Maybe))?,
+            limit = feed => timeout(limit?, response).await.map_err(|_| timed_out(FailureKind::MaybeExecuted))?,
         };
         Self::result_of_change(self.read_all(response?).await?)
     }
@@ -170,7 +183,8 @@ impl<'a> Node<'a> {
         if status.is_success() {
             return Ok(text);
         }
-        let is_late = matches!(
+
+        let may_have_run = matches!(
             status,
             StatusCode::CONFLICT
                 | StatusCode::REQUEST_TIMEOUT
@@ -180,25 +194,28 @@ impl<'a> Node<'a> {
         );
         let Problem { message, code } = problem(status, &text);
         // Error 22 is a conflict with the key's type or value.
-        let was_done = if is_late && code != Some(22) { Done::Maybe } else { Done::Not };
-        Err(Failure { why: message, was_done })
+        let kind = if may_have_run && code != Some(22) { FailureKind::MaybeExecuted } else { FailureKind::NotExecuted };
+        Err(Failure { why: message, kind })
     }
 
     /// Posts an addition.
     pub(super) async fn add(&self, path: &str, delta: impl Into<Vec<u8>>) -> Result<String, Failure> {
-        self.change(Method::POST, path, delta).await.map_err(|failure| match failure.was_done {
-            Done::Maybe => Failure { why: failure.why + ". It may have been counted: do not repeat it", ..failure },
-            Done::No | Done::Not => failure,
+        self.change(Method::POST, path, delta).await.map_err(|failure| match failure.kind {
+            FailureKind::MaybeExecuted => {
+                Failure { why: failure.why + ". It may have been counted: do not repeat it", ..failure }
+            }
+            FailureKind::Negative | FailureKind::NotExecuted => failure,
         })
     }
 
     /// Asks the node to leave, and repeats that for up to `wait` while the Redis primary needs the node's vote.
     pub(super) async fn start_leave(&self, wait: Duration) -> Result<String, Failure> {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
-            let (status, body) = self.answer(Method::POST, "/leave", Vec::new()).await?;
-            let is_needed = serde_json::from_slice::<Value>(&body).is_ok_and(|it| it["reason"] == "needed-voter");
-            if !is_needed || began.elapsed() >= wait {
+            let (status, body) = self.exchange(Method::POST, "/leave", Vec::new()).await?;
+            let is_needed =
+                serde_json::from_slice::<Value>(&body).is_ok_and(|problem| problem["reason"] == "needed-voter");
+            if !is_needed || started.elapsed() >= wait {
                 return Self::result_of_change((status, body));
             }
             sleep(POLL_INTERVAL).await;
@@ -212,18 +229,18 @@ impl<'a> Node<'a> {
 
     /// Sends an idempotent request without a body to a path that may not exist.
     pub(super) async fn find_with(&self, method: Method, path: &str) -> Result<String, Failure> {
-        let (status, body) = self.answer(method, path, Vec::new()).await?;
+        let (status, body) = self.exchange(method, path, Vec::new()).await?;
         Ok(String::from_utf8_lossy(&found(status, body)?).into_owned())
     }
 
     /// Fetches a path, whatever its status and contents.
     pub(super) async fn fetch(&self, path: &str) -> Result<(StatusCode, Vec<u8>), Failure> {
-        self.answer(Method::GET, path, Vec::new()).await
+        self.exchange(Method::GET, path, Vec::new()).await
     }
 
     /// Whether the node knows an endpoint and its parameters. Older versions reject them in various ways.
     pub(super) async fn supports(&self, method: Method, path: &str) -> Result<bool, String> {
-        let (status, body) = self.answer(method, path, Vec::new()).await.map_err(|failure| failure.why)?;
+        let (status, body) = self.exchange(method, path, Vec::new()).await.map_err(|failure| failure.why)?;
         if matches!(status.as_u16(), 400 | 403 | 404) {
             return Ok(false);
         }
@@ -232,19 +249,19 @@ impl<'a> Node<'a> {
 
     /// Fetches a path as JSON.
     pub(super) async fn json(&self, path: &str) -> Result<Value, String> {
-        let answer = self.ask(Method::GET, path, String::new()).await?;
+        let answer = self.request(Method::GET, path, String::new()).await?;
         serde_json::from_str(&answer).map_err(|error| format!("the response is not JSON: {error}"))
     }
 
     /// Fetches a health or readiness report, and whether it is positive.
-    pub(super) async fn state(&self, path: &str) -> Result<(String, bool), String> {
+    pub(super) async fn probe(&self, path: &str) -> Result<Answer, String> {
         let (status, body) = self.fetch(path).await.map_err(|failure| failure.why)?;
-        Ok((String::from_utf8_lossy(&body).into_owned(), status.is_success()))
+        Ok(Answer { text: String::from_utf8_lossy(&body).into_owned(), is_positive: status.is_success() })
     }
 
     /// The node's name, which requests of the line protocol need as `dest`.
     pub(super) async fn name(&self) -> Result<Value, String> {
-        let (health, _) = self.state("/health").await?;
+        let health = self.probe("/health").await?.text;
         let name = serde_json::from_str::<Value>(&health).unwrap_or_default()["name"].clone();
         if name.is_string() { Ok(name) } else { Err(format!("unexpected response from /health: {health:?}")) }
     }
@@ -257,15 +274,21 @@ impl<'a> Node<'a> {
         Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 
-    async fn answer(&self, method: Method, path: &str, body: Vec<u8>) -> Result<(StatusCode, Vec<u8>), Failure> {
+    /// Sends a request and reads its whole response. Repeats a read while the node is busy, if it may.
+    async fn exchange(&self, method: Method, path: &str, body: Vec<u8>) -> Result<(StatusCode, Vec<u8>), Failure> {
         let is_page = path.split(['?', '&']).any(|parameter| parameter.starts_with("limit="));
-        let busy_timeout = self.busy_timeout.or(is_page.then_some(PAGE_TIMEOUT)).filter(|_| method == Method::GET);
-        let (body, deadline) = (Bytes::from(body), Instant::now() + busy_timeout.unwrap_or_default());
+        let busy_timeout =
+            if method == Method::GET { self.busy_timeout.or(is_page.then_some(PAGE_TIMEOUT)) } else { None };
+        let deadline = Instant::now() + busy_timeout.unwrap_or_default();
         let limit = if busy_timeout.is_some() { PAGE_TIMEOUT } else { TIMEOUT };
+
+        let body = Bytes::from(body);
         loop {
-            let answer = self.read_all(self.send(method.clone(), path, whole(body.clone()), "", limit).await?).await;
+            let response = self.send(method.clone(), path, whole(body.clone()), "", limit).await?;
+            let answer = self.read_all(response).await;
             // A node aborts a response when data needs its memory.
-            if answer.as_ref().is_ok_and(|(status, body)| !is_busy(*status, body)) || Instant::now() >= deadline {
+            let is_final = answer.as_ref().is_ok_and(|(status, body)| !is_busy(*status, body));
+            if is_final || Instant::now() >= deadline {
                 return answer;
             }
             sleep(POLL_INTERVAL).await;
@@ -274,31 +297,36 @@ impl<'a> Node<'a> {
 
     async fn read_all(&self, response: Response<Incoming>) -> Result<(StatusCode, Vec<u8>), Failure> {
         let status = response.status();
-        let (mut body, mut bytes) = (response.into_body(), Vec::new());
-        while let Some(data) = self.read(&mut body).await.map_err(|why| Failure { why, was_done: Done::Maybe })? {
+        let mut body = response.into_body();
+        let mut bytes = Vec::new();
+        while let Some(data) =
+            self.read(&mut body).await.map_err(|why| Failure { why, kind: FailureKind::MaybeExecuted })?
+        {
             bytes.extend_from_slice(&data);
         }
         Ok((status, bytes))
     }
 
     /// Passes each server-sent event to `take` until the stream ends, and returns the reason if it was interrupted.
-    /// `known` is the id of the last event received.
+    /// `last_event_id` is empty for a new stream.
     ///
     /// # Errors
     /// The node rejects the request, or `take` fails.
     pub(super) async fn follow(
         &self,
         path: &str,
-        known: &str,
+        last_event_id: &str,
         mut take: impl FnMut(Message) -> Result<(), String>,
     ) -> Result<Option<String>, String> {
-        let response = match self.send(Method::GET, path, whole(Bytes::new()), known, TIMEOUT).await {
+        let response = match self.send(Method::GET, path, whole(Bytes::new()), last_event_id, TIMEOUT).await {
             Ok(response) => response,
             Err(failure) => return Ok(Some(failure.why)),
         };
+
         let status = response.status();
         let mut body = response.into_body();
-        let (mut rest, mut message) = (Vec::new(), Message::default());
+        let mut rest = Vec::new();
+        let mut message = Message::default();
         loop {
             let data = match self.read(&mut body).await {
                 Ok(Some(data)) => data,
@@ -306,8 +334,12 @@ impl<'a> Node<'a> {
                 Err(why) => return Ok(Some(why)),
             };
             rest.extend_from_slice(&data);
-            let lines = rest.iter().rposition(|byte| *byte == b'\n').filter(|_| status.is_success());
-            let Some(end) = lines else { continue };
+            // The body of an error is kept whole.
+            if !status.is_success() {
+                continue;
+            }
+
+            let Some(end) = rest.iter().rposition(|byte| *byte == b'\n') else { continue };
             for line in String::from_utf8_lossy(&rest[..end]).split('\n') {
                 let (field, value) = line.split_once(':').unwrap_or((line, ""));
                 let value = value.strip_prefix(' ').unwrap_or(value);
@@ -321,6 +353,7 @@ impl<'a> Node<'a> {
             }
             drop(rest.drain(..=end));
         }
+
         let why = || problem(status, &String::from_utf8_lossy(&rest)).message;
         match status.as_u16() {
             200..300 => Ok(None),
@@ -359,8 +392,8 @@ pub(super) fn found(status: StatusCode, body: Vec<u8>) -> Result<Vec<u8>, Failur
     if status.is_success() {
         return Ok(body);
     }
-    let was_done = if status == StatusCode::NOT_FOUND { Done::No } else { Done::Not };
-    Err(Failure { why: problem(status, &String::from_utf8_lossy(&body)).message, was_done })
+    let kind = if status == StatusCode::NOT_FOUND { FailureKind::Negative } else { FailureKind::NotExecuted };
+    Err(Failure { why: problem(status, &String::from_utf8_lossy(&body)).message, kind })
 }
 
 /// An error response.

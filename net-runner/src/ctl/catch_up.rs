@@ -45,7 +45,8 @@ fn judge(health: &Value, ready: &Value) -> State {
 }
 
 pub(super) async fn state(node: &Node<'_>) -> Result<State, String> {
-    let probe = async |path| Ok::<Value, String>(serde_json::from_str(&node.state(path).await?.0).unwrap_or_default());
+    let probe =
+        async |path| Ok::<Value, String>(serde_json::from_str(&node.probe(path).await?.text).unwrap_or_default());
     // Version 0.1.0 has only `/health`.
     Ok(judge(&probe("/health").await?, &probe("/ready").await?))
 }
@@ -53,18 +54,20 @@ pub(super) async fn state(node: &Node<'_>) -> Result<State, String> {
 impl Wait {
     /// Waits until the node has caught up, and warns if its data may be incomplete nevertheless.
     pub(super) async fn until_caught_up(self, node: &Node<'_>) -> Result<(), String> {
-        let (began, mut progress) = (Instant::now(), Progress::new());
+        let started = Instant::now();
+        let mut progress = Progress::new();
         let caveat = loop {
             match state(node).await? {
                 State::CaughtUp(caveat) => break caveat,
                 State::Behind(why) if self.stale => break Some(why),
-                State::Behind(why) if began.elapsed() >= self.wait => {
+                State::Behind(why) if started.elapsed() >= self.wait => {
                     return Err(format!("the node has not caught up: {why}. Raise --wait, or pass --stale"));
                 }
                 State::Behind(_) => progress.show("waiting for the node to catch up"),
             }
             sleep(POLL_INTERVAL).await;
         };
+
         drop(progress);
         if let Some(why) = caveat {
             warn(&format!("the node's data may be incomplete: {why}"));

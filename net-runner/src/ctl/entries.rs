@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::call::{Node, found};
 use super::failure::Failure;
 use super::options::{Database, Selector, ttl_parameter};
-use super::show::plain;
+use super::show::{plain, render_unless_json};
 use super::{many, typed};
 
 /// A key, or one entry of it.
@@ -51,7 +51,8 @@ impl Target<'_> {
     pub(super) async fn edit(
         &self,
         node: &Node<'_>,
-        (method, body): (Method, Vec<u8>),
+        method: Method,
+        body: Vec<u8>,
         ttl: Option<Duration>,
         members: Option<&str>,
         is_json: bool,
@@ -62,7 +63,7 @@ impl Target<'_> {
         } else {
             node.change(method, &path, body).await?
         };
-        let parsed = serde_json::from_str::<Value>(&answer).ok().filter(|_| !is_json);
-        Ok(parsed.map_or(answer, |answer| answer.get("value").map_or_else(|| "ok".into(), plain) + "\n"))
+        let value_or_ok = |answer: &Value| answer.get("value").map_or_else(|| "ok".into(), plain) + "\n";
+        Ok(render_unless_json(answer, is_json, value_or_ok))
     }
 }

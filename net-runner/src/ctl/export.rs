@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::call::Node;
 use super::catch_up::Wait;
-use super::failure::{Done, Failure};
+use super::failure::{Failure, FailureKind};
 use super::formats::{EXPIRES_AT, EXPIRING, FORMAT, FORMAT_VERSION, LINE_COUNT, is_oversized};
 use super::import_lock;
 use super::many::{Pages, has_list, path_of};
@@ -35,19 +35,36 @@ pub(super) fn now_ms() -> u64 {
 /// Only integers and text of up to 64 KiB in database 0 have the field `key`. All other keys have `type` and
 /// `name`, so that a script for the older format does not mistake them.
 fn key_line(entry: &Value, database: u8, now_ms: u64) -> Value {
-    let value = |name: &str, mark: &str| {
-        let integer = entry[name].as_str().filter(|_| entry[mark] == true).and_then(|text| text.parse::<i64>().ok());
-        integer.map_or_else(|| entry[name].clone(), Value::from)
+    let typed_field = |name: &str, integer_flag: &str| match entry[name].as_str() {
+        Some(text)
+            if entry[integer_flag] == true
+                && let Ok(integer) = text.parse::<i64>() =>
+        {
+            Value::from(integer)
+        }
+        _ => entry[name].clone(),
     };
-    let mut line = json!({"key": value("key", "integer_key"), "value": value("value", "integer_value")});
-    if database > 0 || [&line["key"], &line["value"]].into_iter().any(|part| part.is_null() || is_oversized(part)) {
-        let (name, value) = (line["key"].take(), line["value"].take());
+    let key = typed_field("key", "integer_key");
+    let value = typed_field("value", "integer_value");
+
+    let is_plain = |part: &Value| !part.is_null() && !is_oversized(part);
+    let mut line;
+    if database == 0 && is_plain(&key) && is_plain(&value) {
+        line = json!({"key": key, "value": value});
+    } else {
         line = json!({"type": entry["type"].as_str().unwrap_or("string"), "db": database});
-        let binary = [("name_base64", "key_base64"), ("value_base64", "value_base64"), ("entries", "entries")];
-        let fields =
-            [("name", name), ("value", value)].into_iter().chain(binary.map(|(to, from)| (to, entry[from].clone())));
-        fields.filter(|(_, value)| !value.is_null()).for_each(|(name, value)| line[name] = value);
+        let fields = [
+            ("name", key),
+            ("value", value),
+            ("name_base64", entry["key_base64"].clone()),
+            ("value_base64", entry["value_base64"].clone()),
+            ("entries", entry["entries"].clone()),
+        ];
+        for (name, value) in fields.into_iter().filter(|(_, value)| !value.is_null()) {
+            line[name] = value;
+        }
     }
+
     if let Some(ttl_s) = entry["ttl"].as_u64() {
         // Version 0.1.1 reports only when the key was written.
         let written_ms = entry["ts"].as_f64().map_or(now_ms, |ts| (ts * 1e3) as u64);
@@ -56,7 +73,8 @@ fn key_line(entry: &Value, database: u8, now_ms: u64) -> Value {
             None => written_ms.saturating_add(ttl_s.saturating_mul(1_000)),
         };
         // A Redis client can set a deadline beyond the longest TTL that an import accepts.
-        (line["ttl"], line[EXPIRES_AT]) = (ttl_s.min(u32::MAX.into()).into(), deadline_ms.into());
+        line["ttl"] = ttl_s.min(u32::MAX.into()).into();
+        line[EXPIRES_AT] = deadline_ms.into();
     }
     line
 }
@@ -64,7 +82,8 @@ fn key_line(entry: &Value, database: u8, now_ms: u64) -> Value {
 fn counter_line(entry: &Value, now_ms: u64) -> Value {
     let mut line = json!({"counter": entry["counter"], "value": entry["value"]});
     if let Some(remaining_ms) = entry["remaining_ms"].as_u64() {
-        (line[EXPIRING], line["ttl"]) = (entry[EXPIRING].clone(), remaining_ms.div_ceil(1_000).max(1).into());
+        line[EXPIRING] = entry[EXPIRING].clone();
+        line["ttl"] = remaining_ms.div_ceil(1_000).max(1).into();
         line[EXPIRES_AT] = now_ms.saturating_add(remaining_ms).into();
     }
     line
@@ -107,7 +126,8 @@ impl Output {
 
 /// Reads the entries of a hash or set, one per line.
 async fn read_entries(node: &Node<'_>, path: &str) -> Result<Spool, String> {
-    let (mut pages, mut spool) = (Pages::new(node, path, "entries"), Spool::default());
+    let mut pages = Pages::new(node, path, "entries");
+    let mut spool = Spool::default();
     while let Some(page) = pages.next().await? {
         let lines: String = page.iter().map(|entry| format!("{entry}\n")).collect();
         spool.write_all(lines.as_bytes()).map_err(|error| error.to_string())?;
@@ -125,22 +145,27 @@ async fn export_large_key(node: &Node<'_>, mut entry: Value, database: u8, outpu
         let entries = read_entries(node, &format!("{path}&entries")).await;
         let current: Value = match node.find(&format!("{path}&info")).await {
             Ok(info) => serde_json::from_str(&info).map_err(|error| why(&error.to_string()))?,
-            Err(Failure { was_done: Done::No, .. }) => return Ok(()),
+            Err(Failure { kind: FailureKind::Negative, .. }) => return Ok(()),
             Err(failure) => return Err(why(&failure.why)),
         };
         if current["type"] == "string" {
             return Ok(());
         }
+
         // The timestamp is that of the key's creation, so the same one means that all pages belong together.
-        if std::mem::replace(&mut entry, current)["ts"] == entry["ts"] || attempts == READ_ATTEMPTS {
+        let is_same_key = current["ts"] == entry["ts"];
+        entry = current;
+        if is_same_key || attempts == READ_ATTEMPTS {
             break entries.map_err(|error| why(&error))?;
         }
     };
+
     entry["entries"] = Value::Null;
     let mut entries = BufReader::new(entries.reader(0)).lines().peekable();
     if entries.peek().is_none() {
         return Ok(());
     }
+
     output.line(&key_line(&entry, database, now_ms()))?;
     for (at, entry) in entries.enumerate() {
         output.append(if at == 0 { ",\"entries\":[" } else { "," })?;
@@ -153,16 +178,18 @@ async fn export_large_key(node: &Node<'_>, mut entry: Value, database: u8, outpu
 async fn read_set(node: &Node<'_>, set: &str) -> Result<Vec<Value>, String> {
     let name = node.name().await?;
     let request = json!({"src": "ctl", "dest": name, "body": {"type": "set_read", "msg_id": 0, "set": set}});
-    let reply = node.ask(Method::POST, "/lines", request.to_string()).await?;
+    let reply = node.request(Method::POST, "/lines", request.to_string()).await?;
     let elements = serde_json::from_str::<Value>(&reply).unwrap_or_default()["body"]["value"].as_array().cloned();
     elements.ok_or_else(|| format!("unexpected reply {reply:?}"))
 }
 
 async fn export_set(node: &Node<'_>, set: &str, output: &mut Output) -> Result<(), String> {
     let path = format!("/sets/{}", utf8_percent_encode(set, NON_ALPHANUMERIC));
-    let (mut pages, mut is_first) = (Pages::new(node, &path, "entries"), true);
+    let mut pages = Pages::new(node, &path, "entries");
+    let mut is_first = true;
     let cannot_read = |why| format!("cannot read the set {set:?}: {why}");
     let mut add = |element: &Value| output.line(&json!({"set": set, "value": element}));
+
     loop {
         match pages.next().await {
             Ok(Some(page)) => page.iter().try_for_each(|entry| add(&entry["value"]))?,
@@ -197,17 +224,23 @@ pub(super) async fn export(node: &Node<'_>, wait: Wait) -> Result<(), Failure> {
     wait.until_caught_up(node).await?;
     let node = &node.with_busy_timeout(BUSY_TIMEOUT);
     let mut output = Output { buffer: String::new(), lines: 0, progress: Progress::new() };
+
     let counter = node.json("/counter").await?["value"].clone();
     output.line(&json!({"counter": null, "value": counter, FORMAT: FORMAT_VERSION}))?;
     let mut values = Pages::new(node, "/set", "values");
     while let Some(page) = values.next().await? {
-        page.iter().try_for_each(|value| output.line(&json!({"set": null, "value": value})))?;
+        for value in &page {
+            output.line(&json!({"set": null, "value": value}))?;
+        }
     }
+
     if has_list(node, "/counters").await? {
         let mut counters = Pages::new(node, "/counters", "entries");
         while let Some(page) = counters.next().await? {
             let now_ms = now_ms();
-            page.iter().try_for_each(|entry| output.line(&counter_line(entry, now_ms)))?;
+            for entry in &page {
+                output.line(&counter_line(entry, now_ms))?;
+            }
         }
         let mut sets = Pages::new(node, "/sets", "entries");
         while let Some(page) = sets.next().await? {
@@ -216,12 +249,14 @@ pub(super) async fn export(node: &Node<'_>, wait: Wait) -> Result<(), Failure> {
             }
         }
     }
+
     let keys = if has_list(node, "/keys").await? { "/keys" } else { "/store" };
     let databases = if node.supports(Method::GET, "/keys?db=1&limit=1").await? { DATABASES } else { 1 };
     for database in 0..databases {
         let path = if database == 0 { keys.into() } else { format!("{keys}?db={database}") };
         export_database(node, &path, database, &mut output).await?;
     }
+
     wait.check_again(node).await?;
     Ok(output.finish()?)
 }

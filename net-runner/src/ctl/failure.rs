@@ -3,22 +3,22 @@
 /// Why a command failed.
 pub(super) struct Failure {
     pub(super) why: String,
-    pub(super) was_done: Done,
+    pub(super) kind: FailureKind,
 }
 
 /// What a failure means for a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Done {
-    /// The node's answer was negative.
-    No,
+pub(super) enum FailureKind {
+    /// The node's answer was negative: not found, or not ready.
+    Negative,
     /// Nothing changed.
-    Not,
+    NotExecuted,
     /// The node may have executed the request.
-    Maybe,
+    MaybeExecuted,
 }
 
 impl From<String> for Failure {
     fn from(why: String) -> Self {
-        Self { why, was_done: Done::Not }
+        Self { why, kind: FailureKind::NotExecuted }
     }
 }

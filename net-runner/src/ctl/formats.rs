@@ -88,14 +88,18 @@ impl Backup {
     pub(super) fn open(input: Spool, verifies: bool) -> Result<Self, String> {
         let input = decode(input)?;
         let pairs = find_pairs(&input, verifies)?;
-        let (mut len, mut counters) = (0, 0);
+
+        let mut len = 0;
+        let mut counters = 0;
         let warning = if let Some((product, pairs)) = pairs {
             len = pairs.len;
             product.check(pairs, &input)?
         } else {
             let mut markers = Markers::default();
             for entry in lines(&input, |fields| markers.take(fields)) {
-                (len, counters) = (len + 1, counters + usize::from(entry?.1.is_counter()));
+                let (_, entry) = entry?;
+                len += 1;
+                counters += usize::from(entry.is_counter());
             }
             if verifies { markers.verify(len)? } else { None }
         };
@@ -172,7 +176,10 @@ fn decode(input: Spool) -> Result<Spool, String> {
         [0xfe, 0xff, ..] | [0, b'{' | b'[', ..] => u16::from_be_bytes,
         _ => return Ok(input),
     };
-    let (mut reader, mut output, mut is_complete) = (BufReader::new(input.reader(0)), Spool::default(), true);
+
+    let mut reader = BufReader::new(input.reader(0));
+    let mut output = Spool::default();
+    let mut is_complete = true;
     let units = iter::from_fn(|| {
         if reader.fill_buf().is_ok_and(<[u8]>::is_empty) {
             return None;
@@ -181,9 +188,11 @@ fn decode(input: Spool) -> Result<Spool, String> {
         is_complete = reader.read_exact(&mut pair).is_ok();
         is_complete.then(|| unit(pair))
     });
+
     let invalid = "the input is truncated or invalid UTF-16";
     for char in char::decode_utf16(units) {
-        output.write_all(char.map_err(|_| invalid)?.encode_utf8(&mut [0; 4]).as_bytes()).map_err(failed)?;
+        let char = char.map_err(|_| invalid)?;
+        output.write_all(char.encode_utf8(&mut [0; 4]).as_bytes()).map_err(failed)?;
     }
     if is_complete { Ok(output) } else { Err(invalid.into()) }
 }
@@ -235,18 +244,27 @@ fn lines(
     input: &Spool,
     mut take_markers: impl FnMut(&mut Map<String, Value>) -> Result<(), String>,
 ) -> impl Iterator<Item = Numbered> {
-    let (mut scanner, mut number, mut has_more) = (Scanner::by_line(input), 0, true);
+    let mut scanner = Scanner::by_line(input);
+    let mut number = 0;
+    let mut has_more = true;
     iter::from_fn(move || {
-        while std::mem::take(&mut has_more) {
+        while has_more {
+            // An error of the scanner ends the input.
+            has_more = false;
             number += 1;
             let mut read = || -> Result<_, scanner::Error> {
                 // Concatenated files can each have a byte order mark.
-                let object = scanner.peek_after_mark()?.map(|_| scanner.object()).transpose()?;
+                let is_blank = scanner.peek_after_mark()?.is_none();
+                let object = if is_blank { None } else { Some(scanner.object()?) };
                 has_more = scanner.next_line()?;
                 Ok(object)
             };
-            let Some(object) = read().map_err(|error| error.to_string()).transpose() else { continue };
-            let entry = object.and_then(|mut object| take_markers(&mut object.fields).and_then(|()| entry(object)));
+
+            let entry = match read() {
+                Ok(None) => continue,
+                Ok(Some(mut object)) => take_markers(&mut object.fields).and_then(|()| entry(object)),
+                Err(error) => Err(error.to_string()),
+            };
             return Some(entry.map(|entry| (number, entry)).map_err(|why| format!("line {number}: {why}")));
         }
         None
@@ -263,11 +281,13 @@ fn entry(Object { mut fields, mut lists }: Object) -> Result<Entry, String> {
     let ttl_s = fields.shift_remove("ttl").map(|ttl| seconds(ttl).ok_or("ttl must be from 1 to 4294967295 seconds"));
     let expires_at_ms =
         fields.shift_remove(EXPIRES_AT).map(|at| at.as_u64().ok_or(format!("{EXPIRES_AT} must be Unix milliseconds")));
-    let (ttl_s, expires_at_ms) = (ttl_s.transpose()?, expires_at_ms.transpose()?);
+    let ttl_s = ttl_s.transpose()?;
+    let expires_at_ms = expires_at_ms.transpose()?;
     if fields.contains_key("type") {
         check_typed(&fields, &lists)?;
         return Ok(Entry::Typed { line: fields, entries: lists.remove("entries"), ttl_s, expires_at_ms });
     }
+
     let is_value = |value: &Value| value.is_i64() || value.is_string();
     let value = fields.shift_remove("value").filter(is_value).ok_or("value must be a 64-bit integer or a string")?;
     let expiring = fields.get("counter").and(fields.get(EXPIRING)).and_then(Value::as_i64);
@@ -275,6 +295,8 @@ fn entry(Object { mut fields, mut lists }: Object) -> Result<Entry, String> {
         fields.shift_remove(EXPIRING);
     }
     let expires = ttl_s.or(expires_at_ms).is_some();
+
+    // Exactly one field must be left, and it names the key, set or counter.
     let mut rest = fields.into_iter().chain(lists.into_keys().map(|name| (name, Value::Array(Vec::new()))));
     match (rest.next(), rest.next()) {
         (Some((kind, key)), None) if kind == "key" && is_value(&key) => {
@@ -306,7 +328,10 @@ fn check_typed(fields: &Map<String, Value>, lists: &BTreeMap<String, List>) -> R
         Some("hash" | "set" | "zset") => lists.get("entries").is_some_and(|entries| entries.len > 0),
         _ => return Err("type must be string, hash, set or zset".into()),
     };
-    if has("name") && has_contents && fields.len() + lists.len() == 3 + usize::from(fields.contains_key("db")) {
+
+    // The type, the name and the contents, and optionally the database.
+    let expected_fields = 3 + usize::from(fields.contains_key("db"));
+    if has("name") && has_contents && fields.len() + lists.len() == expected_fields {
         return Ok(());
     }
     Err("beside type and db, a line must have a name, and a value for a string or else entries".into())
@@ -340,6 +365,7 @@ impl Product {
             Self::Consul => ("flags", "keys whose Consul flags are dropped"),
             Self::Etcd => ("lease", "keys that had an etcd lease and will not expire"),
         };
+
         let mut affected = 0;
         for (pair, number) in pairs.items(input).zip(1..) {
             let pair = pair.map_err(|error| error.to_string())?;
@@ -363,12 +389,14 @@ impl Product {
             Self::Etcd => key.and_then(base64_bytes),
         };
         let key = key.map_err(|why| format!("key {number} of the {product} export {why}"))?;
+
         let value = base64_bytes(&pair["value"]);
         let value =
             value.map_err(|why| format!("the value of \"{}\" in the {product} export {why}", key.escape_ascii()))?;
         if let (Ok(key), Ok(value)) = (str::from_utf8(&key), str::from_utf8(&value)) {
             return Ok((number, Entry::Key { key: key.into(), value: value.into(), ttl_s: None, expires_at_ms: None }));
         }
+
         let [key, value] = [key, value].map(|bytes| BASE64_STANDARD.encode(bytes));
         let line = [("type", "string"), ("name_base64", &key), ("value_base64", &value)];
         let line = line.into_iter().map(|(name, text)| (name.to_owned(), text.into())).collect();

@@ -35,14 +35,18 @@ async fn read_totals(node: &Node<'_>, entries: &[(usize, Entry)]) -> Result<(Tot
         Entry::Key { .. } | Entry::Element { .. } | Entry::Typed { .. } => None,
     });
     let names: HashSet<&str> = names.collect();
+
     let value = |entry: &Value| total(&entry["value"]).unwrap_or_default();
-    let (mut totals, mut windows) = (Totals::from([(None, value(&node.json("/counter").await?))]), HashSet::new());
+    let mut totals = Totals::from([(None, value(&node.json("/counter").await?))]);
+    let mut windows = HashSet::new();
     if !names.is_empty() && has_list(node, "/counters").await.map_err(|failure| failure.why)? {
         let mut pages = Pages::new(node, "/counters", "entries");
         while let Some(page) = pages.next().await? {
             let named = page.iter().map(|entry| (plain(&entry["counter"]), entry));
             for (name, entry) in named.filter(|(name, _)| names.contains(&**name)) {
-                windows.extend(entry["remaining_ms"].is_u64().then(|| name.clone()));
+                if entry["remaining_ms"].is_u64() {
+                    windows.insert(name.clone());
+                }
                 totals.insert(Some(name), value(entry));
             }
         }
@@ -96,7 +100,8 @@ fn parts(
 ) -> impl Iterator<Item = Result<Value, String>> {
     let mut appends = false;
     iter::from_fn(move || {
-        let (mut part, mut bytes) = (Vec::new(), 0);
+        let mut part = Vec::new();
+        let mut bytes = 0;
         while part.len() < BATCH_SIZE
             && bytes <= BATCH_BYTES
             && let Some(entry) = entries.next()
@@ -105,11 +110,15 @@ fn parts(
             bytes += entry.to_string().len();
             part.push(entry);
         }
-        (!part.is_empty()).then(|| {
-            let mut line = head.clone();
-            (line["entries"], line["append"]) = (part.into(), std::mem::replace(&mut appends, true).into());
-            Ok(line)
-        })
+        if part.is_empty() {
+            return None;
+        }
+
+        let mut line = head.clone();
+        line["entries"] = part.into();
+        line["append"] = appends.into();
+        appends = true;
+        Some(Ok(line))
     })
 }
 
@@ -137,13 +146,19 @@ fn import_lines(
                 Err(expired) if lasting == 0 => Err(expired),
                 Err(_) => Ok(vec![line(top_up(totals, Some(name), lasting)?, None)]),
                 // While a window is open, every addition joins it.
-                Ok(ttl_ms) if !windows.insert(name.clone()) => {
-                    Ok(vec![line(top_up(totals, Some(name), *total)?, ttl_ms)])
-                }
+                Ok(ttl_ms) if windows.contains(name) => Ok(vec![line(top_up(totals, Some(name), *total)?, ttl_ms)]),
                 Ok(ttl_ms) => {
+                    windows.insert(name.clone());
                     let delta = top_up(totals, Some(name), lasting)?;
                     *totals.entry(Some(name.clone())).or_default() += i128::from(*expiring);
-                    Ok((delta != 0).then(|| line(delta, None)).into_iter().chain([line(*expiring, ttl_ms)]).collect())
+
+                    // The lasting part goes first, or it would join the window.
+                    let mut lines = Vec::new();
+                    if delta != 0 {
+                        lines.push(line(delta, None));
+                    }
+                    lines.push(line(*expiring, ttl_ms));
+                    Ok(lines)
                 }
             }
         }
@@ -187,11 +202,13 @@ fn format_ranges(mut ranges: Vec<Range<usize>>) -> String {
 
 /// The output of a successful import of `all` entries, or else the fate of every entry that failed.
 fn report(outcomes: Outcomes, all: usize, unit: &str) -> Result<String, String> {
-    let (written, expired, unread) = (outcomes.written, outcomes.expired, all.saturating_sub(outcomes.count()));
+    let Outcomes { written, expired, .. } = outcomes;
+    let unread = all.saturating_sub(outcomes.count());
     if outcomes.failures.is_empty() && unread == 0 {
         let skipped = if expired > 0 { format!("; expired keys skipped: {expired}") } else { String::new() };
         return Ok(format!("ok: {written} {unit}s{skipped}\n"));
     }
+
     let mut text = format!("{written} of {all} {unit}s were written. Importing again is safe. The others:");
     for (count, fate) in [(expired, "expired, skipped"), (unread, "not written: the input could not be read again")] {
         if count > 0 {
@@ -221,8 +238,14 @@ struct Importer<'a> {
     /// The state of the counters in the current group, including what this import has added.
     totals: Totals,
     windows: HashSet<String>,
-    /// `Some(None)` if the node has rejected the claim.
-    lock: Option<Option<Lock<'a>>>,
+    lock: LockState<'a>,
+}
+
+enum LockState<'a> {
+    Unclaimed,
+    Held(Lock<'a>),
+    /// The node has rejected the claim, and the import continues without the lock.
+    Rejected,
 }
 
 impl Importer<'_> {
@@ -233,6 +256,7 @@ impl Importer<'_> {
                 Err(outcome) => self.writer.outcomes.record(number, outcome),
             };
         }
+
         match (import_lines(entry, &mut self.totals, &mut self.windows, now_ms()), entry) {
             (Ok(mut head), Entry::Typed { entries: Some(entries), .. }) => {
                 self.writer.import(number, parts(head.remove(0), self.backup.items(*entries))).await;
@@ -244,15 +268,24 @@ impl Importer<'_> {
 
     /// Reads the totals of a group of counters, under the lock if the group adds to any.
     async fn prepare(&mut self, group: &[(usize, Entry)]) -> Result<(), String> {
-        (self.totals, self.windows) = read_totals(self.node, group).await?;
+        self.refresh_totals(group).await?;
+
         let adds = |(_, entry): &(usize, Entry)| match entry {
             Entry::Counter { name, total } => missing(*total, self.totals.get(name).copied().unwrap_or_default()) != 0,
             _ => true,
         };
-        if self.lock.is_none() && group.iter().any(adds) {
-            self.lock = Some(Lock::acquire(self.node).await?);
-            (self.totals, self.windows) = read_totals(self.node, group).await?;
+        if matches!(self.lock, LockState::Unclaimed) && group.iter().any(adds) {
+            self.lock = Lock::acquire(self.node).await?.map_or(LockState::Rejected, LockState::Held);
+            // Another import may have added to the counters meanwhile.
+            self.refresh_totals(group).await?;
         }
+        Ok(())
+    }
+
+    async fn refresh_totals(&mut self, group: &[(usize, Entry)]) -> Result<(), String> {
+        let (totals, windows) = read_totals(self.node, group).await?;
+        self.totals = totals;
+        self.windows = windows;
         Ok(())
     }
 
@@ -265,12 +298,14 @@ impl Importer<'_> {
             if group.is_empty() {
                 return Ok(());
             }
+
             if self.writer.failure.is_none() {
                 match self.prepare(&group).await {
                     Err(why) if self.writer.outcomes.count() == 0 => return Err(why),
                     prepared => self.writer.failure = prepared.err(),
                 }
             }
+
             for (number, entry) in &group {
                 self.write(*number, entry).await;
             }
@@ -291,18 +326,30 @@ pub(super) async fn import(node: &Node<'_>, wait: Wait, verifies: bool) -> Resul
     }
     let input = Spool::of_stdin().map_err(|error| unchanged(format!("standard input: {error}")))?;
     let backup = &Backup::open(input, verifies).map_err(unchanged)?;
-    backup.warning.iter().for_each(|warning| warn(warning));
+    if let Some(warning) = &backup.warning {
+        warn(warning);
+    }
     wait.until_caught_up(node).await.map_err(unchanged)?;
 
     let writer = Writer::new(node, backup.len).await.map_err(unchanged)?;
     let has_import = node.supports(Method::POST, "/import").await.map_err(unchanged)?;
-    let (totals, windows) = Default::default();
-    let mut importer = Importer { node, backup, writer, has_import, totals, windows, lock: None };
+    let mut importer = Importer {
+        node,
+        backup,
+        writer,
+        has_import,
+        totals: Totals::new(),
+        windows: HashSet::new(),
+        lock: LockState::Unclaimed,
+    };
+
     let written = importer.write_counters().await;
-    if let Some(lock) = importer.lock.take().flatten() {
+    let lock = std::mem::replace(&mut importer.lock, LockState::Unclaimed);
+    if let LockState::Held(lock) = lock {
         lock.release().await;
     }
     written.map_err(unchanged)?;
+
     for (number, entry) in backup.entries().map_while(Result::ok).filter(|(_, entry)| !entry.is_counter()) {
         importer.write(number, &entry).await;
     }

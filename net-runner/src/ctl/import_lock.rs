@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::call::{Node, POLL_INTERVAL};
-use super::failure::{Done, Failure};
+use super::failure::{Failure, FailureKind};
 use super::many;
 use super::progress::{Progress, warn};
 use super::show::plain;
@@ -31,27 +31,34 @@ pub(super) struct Lock<'a> {
     key: String,
 }
 
-/// The number of reachable members, including the node itself, and the number of all members.
-async fn members(node: &Node<'_>) -> Result<(usize, usize), String> {
+/// Both numbers include the node itself.
+struct MemberCounts {
+    reachable: usize,
+    all: usize,
+}
+
+async fn count_members(node: &Node<'_>) -> Result<MemberCounts, String> {
     let answer = node.json("/members").await?;
     let members = || answer["members"].as_object().into_iter().flatten();
-    Ok((members().filter(|(_, member)| member["reachable"] != false).count(), members().count()))
+    let reachable = members().filter(|(_, member)| member["reachable"] != false).count();
+    Ok(MemberCounts { reachable, all: members().count() })
 }
 
 impl<'a> Lock<'a> {
     /// Waits for other imports. Returns `None`, after a warning, if the node rejects the claim.
     pub(super) async fn acquire(node: &'a Node<'a>) -> Result<Option<Self>, String> {
-        let (reachable, all) = members(node).await?;
-        if reachable < all {
+        let members = count_members(node).await?;
+        if members.reachable < members.all {
             warn("some members are unreachable; if this backup is also imported there, its counters count twice");
         }
+
         let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let lock = Self { node, key: format!("{PREFIX}{nanos}-{}", process::id()) };
         match lock.wait_for_turn().await {
             Ok(()) => Ok(Some(lock)),
             Err(failure) => {
                 lock.withdraw().await;
-                if failure.was_done == Done::Maybe {
+                if failure.kind == FailureKind::MaybeExecuted {
                     return Err(format!("cannot lock the counters: {}", failure.why));
                 }
                 warn(&format!("cannot lock the counters, so do not run another import now: {}", failure.why));
@@ -61,32 +68,41 @@ impl<'a> Lock<'a> {
     }
 
     async fn wait_for_turn(&self) -> Result<(), Failure> {
-        let (began, mut progress, mut has_claimed) = (Instant::now(), Progress::new(), false);
-        while began.elapsed() < ACQUIRE_TIMEOUT {
+        let started = Instant::now();
+        let mut progress = Progress::new();
+        let mut has_claimed = false;
+        while started.elapsed() < ACQUIRE_TIMEOUT {
             // The older claim stays, so that two imports do not keep yielding to each other.
-            if self.other_claims().await?.iter().all(|other| *other > self.key) {
+            let is_oldest = self.other_claims().await?.iter().all(|other| *other > self.key);
+            if is_oldest {
                 has_claimed = true;
                 self.claim().await?;
                 if self.other_claims().await?.is_empty() {
                     return Ok(());
                 }
-            } else if std::mem::take(&mut has_claimed) {
+            } else if has_claimed {
+                has_claimed = false;
                 self.withdraw().await;
             }
+
             progress.show("waiting for another import");
             sleep(POLL_INTERVAL).await;
         }
-        Err(Failure { why: format!("another import is running: see `ctl keys {PREFIX}`"), was_done: Done::Maybe })
+        Err(Failure {
+            why: format!("another import is running: see `ctl keys {PREFIX}`"),
+            kind: FailureKind::MaybeExecuted,
+        })
     }
 
     async fn other_claims(&self) -> Result<Vec<String>, String> {
-        let entries = many::items(self.node, &(many::below(PREFIX, None) + "&keys_only"), "entries").await?;
+        let entries = many::items(self.node, &(many::prefix_path(PREFIX, None) + "&keys_only"), "entries").await?;
         Ok(entries.iter().map(|entry| plain(&entry["key"])).filter(|key| *key != self.key).collect())
     }
 
     /// Writes the claim, and waits until the reachable members have it and all earlier writes of this node.
     async fn claim(&self) -> Result<(), Failure> {
-        let path = format!("/keys/{}?ttl={CLAIM_TTL_S}&members={}", self.key, members(self.node).await?.0);
+        let reachable = count_members(self.node).await?.reachable;
+        let path = format!("/keys/{}?ttl={CLAIM_TTL_S}&members={reachable}", self.key);
         self.node.change(Method::PUT, &path, String::new()).await.map(drop)
     }
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::batch::Writer;
 use super::call::Node;
 use super::catch_up::{self, State};
-use super::failure::{Done, Failure};
+use super::failure::{Failure, FailureKind};
 use super::outcome::Outcome;
 use super::progress::warn;
 use super::show::plain;
@@ -35,6 +35,7 @@ impl<'a> Pages<'a> {
         let Self { node, path, name, from: Some(from) } = self else { return Ok(None) };
         let sign = if path.contains('?') { '&' } else { '?' };
         let mut page = node.json(&format!("{path}{sign}limit={PAGE_SIZE}{from}")).await?;
+
         let items = page.get_mut(*name).and_then(Value::as_array_mut);
         let items = std::mem::take(items.ok_or_else(|| format!("the response of {path} has no list {name:?}"))?);
         self.from = (!page["next"].is_null()).then(|| format!("&from={}", plain(&page["next"])));
@@ -44,7 +45,8 @@ impl<'a> Pages<'a> {
 
 /// Fetches all pages of a list.
 pub(super) async fn items(node: &Node<'_>, path: &str, name: &str) -> Result<Vec<Value>, String> {
-    let (mut pages, mut items) = (Pages::new(node, path, name), Vec::new());
+    let mut pages = Pages::new(node, path, name);
+    let mut items = Vec::new();
     while let Some(page) = pages.next().await? {
         items.extend(page);
     }
@@ -54,13 +56,13 @@ pub(super) async fn items(node: &Node<'_>, path: &str, name: &str) -> Result<Vec
 /// Whether the node has a list that version 0.1.0 does not have.
 pub(super) async fn has_list(node: &Node<'_>, path: &str) -> Result<bool, Failure> {
     match node.find(&format!("{path}?limit=1")).await {
-        Err(Failure { was_done: Done::No, .. }) => Ok(false),
+        Err(Failure { kind: FailureKind::Negative, .. }) => Ok(false),
         found => found.map(|_| true),
     }
 }
 
 /// The path that lists the keys with a prefix.
-pub(super) fn below(prefix: &str, database: Option<u8>) -> String {
+pub(super) fn prefix_path(prefix: &str, database: Option<u8>) -> String {
     let database = database.map_or_else(String::new, |database| format!("&db={database}"));
     format!("/keys?prefix={}{database}", utf8_percent_encode(prefix, NON_ALPHANUMERIC))
 }
@@ -85,12 +87,13 @@ pub(super) fn path_of(entry: &Value, database: u8) -> String {
 /// Deletes all keys with a prefix, and returns their number.
 pub(super) async fn delete(node: &Node<'_>, prefix: &str, database: Option<u8>) -> Result<usize, String> {
     let state = catch_up::state(node).await?;
-    let mut entries = items(node, &(below(prefix, database) + "&keys_only"), "entries").await?;
+    let mut entries = items(node, &(prefix_path(prefix, database) + "&keys_only"), "entries").await?;
     if let State::Behind(why) = state {
         warn(&format!("keys that the node has not received yet will remain: {why}"));
     }
     // A prefix is not meant to match integer keys.
     entries.retain(|entry| entry["integer_key"] != true);
+
     // The line protocol has only text keys in database 0.
     let database = database.unwrap_or(0);
     let (plain, others): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| database == 0 && entry["key"].is_string());
@@ -99,12 +102,14 @@ pub(super) async fn delete(node: &Node<'_>, prefix: &str, database: Option<u8>) 
         writer.send(number, json!({"type": "kv_delete", "key": entry["key"]})).await;
     }
     writer.flush().await;
+
     let failed = |why: &str, done: usize| format!("{why}. {done} of {} deletions are confirmed", entries.len());
     if let Some(Outcome::NotWritten(why) | Outcome::Unknown(why)) = writer.outcomes.failures.keys().next() {
         return Err(failed(why, writer.outcomes.written));
     }
+
     for (entry, done) in others.into_iter().zip(plain.len()..) {
-        let deleted = node.ask(Method::DELETE, &path_of(entry, database), String::new()).await;
+        let deleted = node.request(Method::DELETE, &path_of(entry, database), String::new()).await;
         deleted.map_err(|why| failed(&why, done))?;
     }
     Ok(entries.len())

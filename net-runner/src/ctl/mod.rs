@@ -40,14 +40,14 @@ use tokio::runtime;
 use tokio::time::sleep;
 
 use crate::redact::{self, redact};
-use call::{Node, POLL_INTERVAL};
+use call::{Answer, Node, POLL_INTERVAL};
 use entries::Target;
-use failure::{Done, Failure};
-use options::{Counters, Database, KeyKind, Options, What, ttl_parameter};
+use failure::{Failure, FailureKind};
+use options::{Command, Counters, Database, KeyKind, Options, ttl_parameter};
 pub use output::print;
 
 /// The path for writing a key. Version 0.1.0 lacks the endpoint that takes parameters.
-fn address(key: &str, of: KeyKind, parameters: &[(&str, Option<&str>)]) -> String {
+fn write_path(key: &str, of: KeyKind, parameters: &[(&str, Option<&str>)]) -> String {
     let database = of.database.db.map(|db| db.to_string());
     let database = [("db", database.as_deref())];
     let given: Vec<_> =
@@ -72,15 +72,10 @@ fn read_file(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 /// A list shows the integer key 5 like the string "5". If the string does not exist, the error points to the integer.
-async fn check_key(node: &Node<'_>, name: &str, of: KeyKind) -> Result<(), String> {
-    let is_there = async |of: KeyKind| node.state(&of.path(name)).await.is_ok_and(|(_, is_there)| is_there);
-    let integer = KeyKind { integer_key: true, ..of };
-    if !of.integer_key
-        && of.database.other().is_none()
-        && name.parse::<i64>().is_ok()
-        && !is_there(of).await
-        && is_there(integer).await
-    {
+async fn check_for_integer_key(node: &Node<'_>, name: &str, of: KeyKind) -> Result<(), String> {
+    let may_be_integer = !of.integer_key && of.database.non_default().is_none() && name.parse::<i64>().is_ok();
+    let exists = async |of: KeyKind| node.probe(&of.path(name)).await.is_ok_and(|answer| answer.is_positive);
+    if may_be_integer && !exists(of).await && exists(KeyKind { integer_key: true, ..of }).await {
         return Err(format!(
             "the string key {name:?} does not exist, but the integer key {name} does; use --integer-key"
         ));
@@ -127,56 +122,61 @@ fn parse(args: &[OsString]) -> Options {
 #[must_use]
 pub fn exit_code(args: &[OsString]) -> ExitCode {
     let options = parse(args);
-    let Err(Failure { why, was_done }) = run(&options) else { return ExitCode::SUCCESS };
+    let Err(Failure { why, kind }) = run(&options) else { return ExitCode::SUCCESS };
     // stderr may be closed.
     let _ = writeln!(io::stderr(), "error: {}", redact(why, args));
-    let adds = matches!(options.what, What::Incr { .. } | What::Counters { what: Some(Counters::Add { .. }) });
-    match was_done {
-        Done::Maybe if adds => ExitCode::from(MAYBE_COUNTED),
-        Done::Not | Done::Maybe if options.what.tells_failures() => ExitCode::from(FAILED),
+
+    let adds =
+        matches!(options.command, Command::Incr { .. } | Command::Counters { command: Some(Counters::Add { .. }) });
+    match kind {
+        FailureKind::MaybeExecuted if adds => ExitCode::from(MAYBE_COUNTED),
+        FailureKind::NotExecuted | FailureKind::MaybeExecuted if options.command.distinguishes_failures() => {
+            ExitCode::from(FAILED)
+        }
         _ => ExitCode::FAILURE,
     }
 }
 
 fn run(options: &Options) -> Result<(), Failure> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
-    let (text, is_good) = runtime.block_on(ask(options))?;
-    print(&text)?;
-    if is_good { Ok(()) } else { Err(Failure { why: "the node is unavailable".into(), was_done: Done::No }) }
+    let answer = runtime.block_on(execute(options))?;
+    print(&answer.text)?;
+    if answer.is_positive {
+        Ok(())
+    } else {
+        Err(Failure { why: "the node is unavailable".into(), kind: FailureKind::Negative })
+    }
 }
 
 /// The output of `rumormill-net ctl --node NODE` followed by `command`, for the demo.
 pub(crate) async fn answer(node: &str, command: &str) -> Result<String, String> {
     let args = ["ctl", "--node", node].into_iter().chain(command.split(' '));
     let options = Options::try_parse_from(args).map_err(|error| error.to_string())?;
-    ask(&options).await.map(|(text, _)| text).map_err(|failure| failure.why)
+    execute(&options).await.map(|answer| answer.text).map_err(|failure| failure.why)
 }
 
 /// Polls until the node is ready or the time is up.
-async fn ready(node: &Node<'_>, wait: Duration, is_json: bool) -> Result<(String, bool), String> {
-    let began = Instant::now();
+async fn await_ready(node: &Node<'_>, wait: Duration) -> Result<Answer, String> {
+    let started = Instant::now();
     loop {
-        let answer = node.state("/ready").await;
-        if began.elapsed() < wait && !matches!(answer, Ok((_, true))) {
-            sleep(POLL_INTERVAL).await;
-            continue;
+        let answer = node.probe("/ready").await;
+        if answer.as_ref().is_ok_and(|answer| answer.is_positive) || started.elapsed() >= wait {
+            return answer;
         }
-        let (text, is_good) = answer?;
-        let shown = serde_json::from_str(&text).ok().filter(|_| !is_json);
-        return Ok((shown.map_or(text, |answer| show::text(&What::Health, &answer)), is_good));
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Makes the node leave, and waits until it is no longer a member.
-async fn leave(node: &Node<'_>, wait: Duration) -> Result<(String, bool), String> {
-    let began = Instant::now();
+async fn leave(node: &Node<'_>, wait: Duration) -> Result<String, String> {
+    let started = Instant::now();
     node.start_leave(wait).await.map_err(|failure| failure.why)?;
     loop {
         let members = node.json("/members").await?["members"].take();
         if members.as_object().is_some_and(|members| members.len() <= 1) {
-            return Ok(("ok: the node has left, and can be stopped\n".into(), true));
+            return Ok("ok: the node has left, and can be stopped\n".into());
         }
-        if began.elapsed() >= wait {
+        if started.elapsed() >= wait {
             return Err(format!(
                 "the node is still handing over its data after {wait:?}; run the command again{}",
                 describe_delays(&members)
@@ -188,54 +188,66 @@ async fn leave(node: &Node<'_>, wait: Duration) -> Result<(String, bool), String
 
 /// Names the other members that may be delaying a hand-over, as a continuation of the error message.
 fn describe_delays(members: &Value) -> String {
-    let delay = |(name, member): (&String, &Value)| match ["reachable", "ready", "agrees"].map(|it| member[it] == true)
-    {
-        [false, ..] => Some(format!("{name} is unreachable")),
-        // Only the leaving node has no address for itself.
-        _ if member["address"].is_null() => None,
-        [_, false, _] => Some(format!("{name} is not ready")),
-        [.., false] => Some(format!("{name} is not in sync")),
-        _ => None,
+    let delay = |(name, member): (&String, &Value)| {
+        if member["reachable"] != true {
+            Some(format!("{name} is unreachable"))
+        } else if member["address"].is_null() {
+            // Only the leaving node has no address for itself.
+            None
+        } else if member["ready"] != true {
+            Some(format!("{name} is not ready"))
+        } else if member["agrees"] != true {
+            Some(format!("{name} is not in sync"))
+        } else {
+            None
+        }
     };
     let delays: Vec<_> = members.as_object().into_iter().flatten().filter_map(delay).collect();
     if delays.is_empty() { String::new() } else { format!(". It may be waiting for members: {}", delays.join(", ")) }
 }
 
-/// The output to print, and whether the answer is positive.
-async fn ask(options: &Options) -> Result<(String, bool), Failure> {
+/// Runs a command, and returns the output that it has not printed itself.
+async fn execute(options: &Options) -> Result<Answer, Failure> {
     let node = Node::new(&options.node);
-    if let What::Get { key, of, selector, .. } | What::Delete { key: Some(key), of, selector, .. } = &options.what
+    if let Command::Get { key, of, selector, .. } | Command::Delete { key: Some(key), of, selector, .. } =
+        &options.command
         && !selector.is_given()
     {
-        check_key(&node, key, *of).await?;
+        check_for_integer_key(&node, key, *of).await?;
     }
-    let (method, path, body) = match &options.what {
-        What::Health => (Method::GET, "/health".into(), String::new()),
-        What::Members => (Method::GET, "/members".into(), String::new()),
-        What::Links => (Method::GET, "/links".into(), String::new()),
-        What::Join { member } => {
+
+    let request =
+        async |method, path: &str, body| node.request(method, path, body).await.map(|text| render(options, text));
+    let get = async |path: &str| request(Method::GET, path, String::new()).await;
+    let render_probe = |probe: Answer| Answer { text: render(options, probe.text), ..probe };
+    let member_path = |name: &str| format!("/members/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
+    let text = match &options.command {
+        Command::Health => return Ok(render_probe(node.probe("/health").await?)),
+        Command::Ready { wait } => return Ok(render_probe(await_ready(&node, *wait).await?)),
+        Command::Members => get("/members").await?,
+        Command::Links => get("/links").await?,
+        Command::Join { member } => {
             let (name, host) = member.split_once('@').unwrap_or((member, ""));
-            (Method::POST, format!("/members/{}", utf8_percent_encode(name, NON_ALPHANUMERIC)), host.into())
+            request(Method::POST, &member_path(name), host.into()).await?
         }
-        What::Remove { name } => {
-            (Method::DELETE, format!("/members/{}", utf8_percent_encode(name, NON_ALPHANUMERIC)), String::new())
+        Command::Remove { name } => request(Method::DELETE, &member_path(name), String::new()).await?,
+        Command::Leave { wait: Duration::ZERO } => request(Method::POST, "/leave", String::new()).await?,
+        Command::Leave { wait } => leave(&node, *wait).await?,
+
+        Command::Set(page) if !options.json && !page.is_part() => {
+            let values = many::items(&node, "/set", "values").await?;
+            show::text(&options.command, &json!({"values": values}))
         }
-        What::Leave { wait: Duration::ZERO } => (Method::POST, "/leave".into(), String::new()),
-        What::Leave { wait } => return Ok(leave(&node, *wait).await?),
-        What::Ready { wait } => return Ok(ready(&node, *wait, options.json).await?),
-        What::Set(page) if !options.json && !page.is_part() => {
-            let answer = json!({"values": many::items(&node, "/set", "values").await?});
-            return Ok((show::text(&options.what, &answer), true));
-        }
-        What::Set(page) => (Method::GET, format!("/set?{}", page.query()), String::new()),
-        What::Add { value, kind } => (Method::POST, "/set".into(), kind.json(value)),
-        What::Counter { delta: None } => (Method::GET, "/counter".into(), String::new()),
-        What::Counter { delta: Some(delta) } => (Method::POST, "/counter".into(), delta.to_string()),
-        What::Counters { what } => return Ok((named::counters(&node, what.as_ref(), options.json).await?, true)),
-        What::Sets { what } => return Ok((named::sets(&node, what.as_ref(), options.json).await?, true)),
-        What::Keys { prefix, keys_only, count, page, database } => {
+        Command::Set(page) => get(&format!("/set?{}", page.query())).await?,
+        Command::Add { value, kind } => request(Method::POST, "/set", kind.json(value)).await?,
+        Command::Counter { delta: None } => get("/counter").await?,
+        Command::Counter { delta: Some(delta) } => request(Method::POST, "/counter", delta.to_string()).await?,
+        Command::Counters { command } => named::counters(&node, command.as_ref(), options.json).await?,
+        Command::Sets { command } => named::sets(&node, command.as_ref(), options.json).await?,
+
+        Command::Keys { prefix, keys_only, count, page, database } => {
             let is_whole = !options.json && !count && !page.is_part();
-            let mut path = many::below(prefix.as_deref().unwrap_or_default(), database.other()) + "&";
+            let mut path = many::prefix_path(prefix.as_deref().unwrap_or_default(), database.non_default()) + "&";
             // Version 0.1.0 has only this list, and scripts rely on its JSON and its cursors.
             let is_plain = prefix.is_none() && !keys_only && !count && database.db.is_none();
             if is_plain && !(is_whole && many::has_list(&node, "/keys").await?) {
@@ -244,139 +256,160 @@ async fn ask(options: &Options) -> Result<(String, bool), Failure> {
             if *keys_only || *count {
                 path += "keys_only&";
             }
+
             if is_whole {
                 let mut entries = many::items(&node, path.trim_end_matches(['?', '&']), "entries").await?;
                 entries.sort_by_cached_key(|entry| show::field(entry, "key"));
-                return Ok((show::text(&options.what, &json!({"entries": entries})), true));
+                show::text(&options.command, &json!({"entries": entries}))
+            } else {
+                get(&(path + &page.query())).await?
             }
-            (Method::GET, path + &page.query(), String::new())
         }
-        What::Incr { key, delta, selector, ttl, database, members } => {
-            let (target, request) =
-                (Target { key, database: *database, selector }, (Method::POST, delta.clone().into()));
-            return Ok((target.edit(&node, request, *ttl, members.as_deref(), options.json).await?, true));
+
+        Command::Incr { key, delta, selector, ttl, database, members } => {
+            let target = Target { key, database: *database, selector };
+            target.edit(&node, Method::POST, delta.clone().into(), *ttl, members.as_deref(), options.json).await?
         }
-        What::Get { key, of, raw, selector } if selector.is_given() => {
-            return Ok((Target { key, database: of.database, selector }.get(&node, *raw, options.json).await?, true));
+        Command::Get { key, of, raw, selector } if selector.is_given() => {
+            Target { key, database: of.database, selector }.get(&node, *raw, options.json).await?
         }
-        What::Put { key, value, file, of, ttl, copies, selector, .. } if selector.is_given() => {
-            let value = file.as_deref().map_or_else(|| Ok(value.clone().unwrap_or_default().into()), read_file)?;
-            let (target, members) = (Target { key, database: of.database, selector }, copies.members.as_deref());
-            return Ok((target.edit(&node, (Method::PUT, value), *ttl, members, options.json).await?, true));
+        Command::Put { key, value, file, of, ttl, copies, selector, .. } if selector.is_given() => {
+            let value = match file {
+                Some(file) => read_file(file)?,
+                None => value.clone().unwrap_or_default().into(),
+            };
+            let target = Target { key, database: of.database, selector };
+            target.edit(&node, Method::PUT, value, *ttl, copies.members.as_deref(), options.json).await?
         }
-        What::Delete { key: Some(key), of, copies, selector, .. } if selector.is_given() => {
-            let (target, members) = (Target { key, database: of.database, selector }, copies.members.as_deref());
-            return Ok((target.edit(&node, (Method::DELETE, Vec::new()), None, members, options.json).await?, true));
+        Command::Delete { key: Some(key), of, copies, selector, .. } if selector.is_given() => {
+            let target = Target { key, database: of.database, selector };
+            target.edit(&node, Method::DELETE, Vec::new(), None, copies.members.as_deref(), options.json).await?
         }
-        What::Get { key, of, raw, .. } => {
-            if of.database.other().is_none() {
-                let (status, body) = node.fetch(&of.path(key)).await?;
-                // A conflict means that the key is binary, a hash or a set.
-                if status != StatusCode::CONFLICT {
-                    let answer = String::from_utf8_lossy(&call::found(status, body)?).into_owned();
-                    return Ok((shown(options, answer), true));
-                }
-            }
-            return Ok((typed::get(&node, key, of.database.number(), *raw, options.json).await?, true));
-        }
-        What::Ttl { key, database } => {
-            return Ok((typed::ttl(&node, key, database.number(), options.json).await?, true));
-        }
-        What::Expire { key, database, members, .. } | What::Persist { key, database, members } => {
-            let change = match options.what {
-                What::Expire { ttl, .. } => format!("ttl={}", ttl_parameter(ttl)),
+
+        Command::Get { key, of, raw, .. } => match get_plain(&node, key, *of).await? {
+            Some(answer) => render(options, answer),
+            None => typed::get(&node, key, of.database.number(), *raw, options.json).await?,
+        },
+        Command::Ttl { key, database } => typed::ttl(&node, key, database.number(), options.json).await?,
+        Command::Expire { key, database, members, .. } | Command::Persist { key, database, members } => {
+            let change = match options.command {
+                Command::Expire { ttl, .. } => format!("ttl={}", ttl_parameter(ttl)),
                 _ => "persist".into(),
             };
             let path = many::key_path(key, database.number());
-            return Ok((typed::set_ttl(&node, path, &change, members.as_deref(), options.json).await?, true));
+            typed::set_ttl(&node, path, &change, members.as_deref(), options.json).await?
         }
-        What::Put { key, value, file, kind, of, ttl, copies, .. } => {
+        Command::Put { key, value, file, kind, of, ttl, copies, .. } => {
             let ttl = ttl.map(ttl_parameter);
             let parameters = [("members", copies.members.as_deref()), ("ttl", ttl.as_deref())];
-            let value = match file.as_deref().map(read_file).transpose()? {
-                Some(bytes)
-                    if !of.integer_key
-                        && typed::is_binary(&bytes)
-                        && node.supports(Method::POST, "/import").await? =>
-                {
-                    let of = KeyKind { database: Database { db: Some(of.database.number()) }, ..*of };
-                    let answer = node.change(Method::PUT, &address(key, of, &parameters), bytes).await?;
-                    return Ok((shown(options, answer), true));
-                }
-                Some(bytes) => {
-                    let why = "the file is binary, which needs a string key and a node of version 0.1.2 or later";
-                    Value::from(String::from_utf8(bytes).map_err(|_| why.to_owned())?).to_string()
-                }
-                None => kind.json(value.as_deref().unwrap_or_default()),
-            };
-            let path = address(key, *of, &parameters);
-            if !path.starts_with("/keys/") {
-                (Method::PUT, path, value)
-            } else if let Ok(text) = serde_json::from_str(&value) {
-                (Method::PUT, path, text)
+            let answer = if let Some(file) = file {
+                put_file(&node, key, *of, &parameters, file).await?
             } else {
-                (Method::PUT, path + "&integer_value", value)
-            }
+                let json = kind.json(value.as_deref().unwrap_or_default());
+                put_json(&node, write_path(key, *of, &parameters), json).await?
+            };
+            render(options, answer)
         }
-        What::Delete { prefix: Some(prefix), of, .. } => {
+        Command::Delete { prefix: Some(prefix), of, .. } => {
             if !prefix.ends_with('/') {
                 let why = format!("{prefix:?} must end in /, so that keys with a similar prefix are not deleted");
                 return Err(why.into());
             }
-            return Ok((
-                format!("ok: {} keys deleted\n", many::delete(&node, prefix, of.database.other()).await?),
-                true,
-            ));
+            let deleted = many::delete(&node, prefix, of.database.non_default()).await?;
+            format!("ok: {deleted} keys deleted\n")
         }
-        What::Delete { key, of, copies, .. } => {
-            let path = address(key.as_deref().unwrap_or_default(), *of, &[("members", copies.members.as_deref())]);
-            (Method::DELETE, path, String::new())
+        Command::Delete { key, of, copies, .. } => {
+            let path = write_path(key.as_deref().unwrap_or_default(), *of, &[("members", copies.members.as_deref())]);
+            request(Method::DELETE, &path, String::new()).await?
         }
-        What::Export(wait) => {
+
+        Command::Export(wait) => {
             export::export(&node, *wait).await?;
-            return Ok((String::new(), true));
+            String::new()
         }
-        What::Import { wait, from: Some(url), .. } => return Ok((redis::import(&node, *wait, url).await?, true)),
-        What::Import { wait, no_verify, from: None } => {
-            return Ok((import::import(&node, *wait, !no_verify).await?, true));
-        }
-        What::Usage { prefix, limit } => {
+        Command::Import { wait, from: Some(url), .. } => redis::import(&node, *wait, url).await?,
+        Command::Import { wait, no_verify, from: None } => import::import(&node, *wait, !no_verify).await?,
+        Command::Usage { prefix, limit } => {
             let prefix = utf8_percent_encode(prefix.as_deref().unwrap_or_default(), NON_ALPHANUMERIC);
-            (Method::GET, format!("/usage?prefix={prefix}&limit={limit}"), String::new())
+            get(&format!("/usage?prefix={prefix}&limit={limit}")).await?
         }
-        What::Stats => (Method::GET, "/stats".into(), String::new()),
-        What::Options => (Method::GET, "/options".into(), String::new()),
-        What::Changes => {
+        Command::Stats => get("/stats").await?,
+        Command::Options => get("/options").await?,
+        Command::Changes => {
             watch::changes(&node).await?;
-            return Ok((String::new(), true));
+            String::new()
         }
-        What::Watch { key, prefix, database } => {
-            let path = match (key, database.other()) {
+        Command::Watch { key, prefix, database } => {
+            let path = match (key, database.non_default()) {
                 (Some(key), None) => format!("/keys/{}?watch", utf8_percent_encode(key, NON_ALPHANUMERIC)),
                 (Some(key), Some(database)) => many::key_path(key, database) + "&watch",
-                (None, database) => many::below(prefix.as_deref().unwrap_or_default(), database) + "&watch",
+                (None, database) => many::prefix_path(prefix.as_deref().unwrap_or_default(), database) + "&watch",
             };
             watch::keys(&node, &path).await?;
-            return Ok((String::new(), true));
+            String::new()
         }
-        What::Lines => {
-            let mut lines = String::new();
-            if io::stdin().is_terminal() {
-                eprintln!("Type one request per line, and Ctrl-D at the end.");
-            }
-            io::stdin().read_to_string(&mut lines).map_err(|error| format!("standard input: {error}"))?;
-            return Ok((node.ask(Method::POST, "/lines", lines).await?, true));
+        Command::Lines => send_lines(&node).await?,
+    };
+    Ok(Answer { text, is_positive: true })
+}
+
+/// Reads a key through `/store`, which all versions have. Returns `None` if that endpoint cannot show the key.
+async fn get_plain(node: &Node<'_>, key: &str, of: KeyKind) -> Result<Option<String>, Failure> {
+    if of.database.non_default().is_some() {
+        return Ok(None);
+    }
+
+    let (status, body) = node.fetch(&of.path(key)).await?;
+    // A conflict means that the key is binary, a hash or a set.
+    if status == StatusCode::CONFLICT {
+        return Ok(None);
+    }
+    Ok(Some(String::from_utf8_lossy(&call::found(status, body)?).into_owned()))
+}
+
+async fn put_file(
+    node: &Node<'_>,
+    key: &str,
+    of: KeyKind,
+    parameters: &[(&str, Option<&str>)],
+    file: &Path,
+) -> Result<String, Failure> {
+    let bytes = read_file(file)?;
+    if !of.integer_key && typed::is_binary(&bytes) && node.supports(Method::POST, "/import").await? {
+        // Naming the database selects `/keys`, which takes the bytes as they are.
+        let of = KeyKind { database: Database { db: Some(of.database.number()) }, ..of };
+        return node.change(Method::PUT, &write_path(key, of, parameters), bytes).await;
+    }
+
+    let why = "the file is binary, which needs a string key and a node of version 0.1.2 or later";
+    let text = String::from_utf8(bytes).map_err(|_| why.to_owned())?;
+    Ok(put_json(node, write_path(key, of, parameters), Value::from(text).to_string()).await?)
+}
+
+/// Writes a JSON string or integer. `/store` takes the JSON, and `/keys` the bare value.
+async fn put_json(node: &Node<'_>, mut path: String, json: String) -> Result<String, String> {
+    let mut body = json;
+    if path.starts_with("/keys/") {
+        match serde_json::from_str(&body) {
+            Ok(text) => body = text,
+            Err(_) => path += "&integer_value",
         }
-    };
-    let (answer, is_good) = match options.what {
-        What::Health => node.state("/health").await?,
-        _ => (node.ask(method, &path, body).await?, true),
-    };
-    Ok((shown(options, answer), is_good))
+    }
+    node.request(Method::PUT, &path, body).await
+}
+
+/// Sends standard input to `/lines`, and returns the replies.
+async fn send_lines(node: &Node<'_>) -> Result<String, String> {
+    if io::stdin().is_terminal() {
+        eprintln!("Type one request per line, and Ctrl-D at the end.");
+    }
+
+    let mut lines = String::new();
+    io::stdin().read_to_string(&mut lines).map_err(|error| format!("standard input: {error}"))?;
+    node.request(Method::POST, "/lines", lines).await
 }
 
 /// Formats a response for humans, unless JSON was requested.
-fn shown(options: &Options, answer: String) -> String {
-    let parsed = if options.json { None } else { serde_json::from_str(&answer).ok() };
-    parsed.map_or(answer, |answer| show::text(&options.what, &answer))
+fn render(options: &Options, answer: String) -> String {
+    show::render_unless_json(answer, options.json, |answer| show::text(&options.command, answer))
 }

@@ -8,7 +8,7 @@ use super::call::Node;
 use super::failure::Failure;
 use super::many;
 use super::options::{Counters, Sets, ttl_parameter};
-use super::show::{cell, plain, row};
+use super::show::{cell, plain, render_unless_json, row};
 
 /// Formats a list as lines or as JSON.
 async fn list(node: &Node<'_>, path: &str, is_json: bool, line: impl Fn(&Value) -> String) -> Result<String, Failure> {
@@ -20,9 +20,9 @@ async fn list(node: &Node<'_>, path: &str, is_json: bool, line: impl Fn(&Value) 
 }
 
 /// `ctl counters`.
-pub(super) async fn counters(node: &Node<'_>, what: Option<&Counters>, is_json: bool) -> Result<String, Failure> {
+pub(super) async fn counters(node: &Node<'_>, command: Option<&Counters>, is_json: bool) -> Result<String, Failure> {
     let path = |name: &str| format!("/counters/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
-    match what {
+    match command {
         None => {
             let line = |entry: &Value| row(&plain(&entry["counter"]), &plain(&entry["value"]));
             list(node, "/counters", is_json, line).await
@@ -31,22 +31,22 @@ pub(super) async fn counters(node: &Node<'_>, what: Option<&Counters>, is_json: 
         Some(Counters::Add { name, delta, ttl }) => {
             let path = path(name) + &ttl.map_or_else(String::new, |ttl| format!("?ttl={}", ttl_parameter(ttl)));
             let answer = node.add(&path, delta.to_string()).await?;
-            let value = serde_json::from_str::<Value>(&answer).ok().filter(|_| !is_json);
-            Ok(value.map_or(answer, |answer| plain(&answer["value"]) + "\n"))
+            Ok(render_unless_json(answer, is_json, |answer| plain(&answer["value"]) + "\n"))
         }
         Some(Counters::Remove { name }) => change(node, Method::DELETE, &path(name), is_json).await,
     }
 }
 
 /// `ctl sets`.
-pub(super) async fn sets(node: &Node<'_>, what: Option<&Sets>, is_json: bool) -> Result<String, Failure> {
+pub(super) async fn sets(node: &Node<'_>, command: Option<&Sets>, is_json: bool) -> Result<String, Failure> {
     let set = |name: &str| format!("/sets/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
     let path = |name: &str, element: &str| format!("{}/{}", set(name), utf8_percent_encode(element, NON_ALPHANUMERIC));
     let copies = |members: &Option<String>| {
         let encoded = members.as_ref().map(|members| utf8_percent_encode(members, NON_ALPHANUMERIC));
         encoded.map_or_else(String::new, |members| format!("?members={members}"))
     };
-    match what {
+
+    match command {
         None => {
             let line = |entry: &Value| row(&plain(&entry["set"]), &plain(&entry["count"]));
             list(node, "/sets", is_json, line).await

@@ -32,10 +32,10 @@ pub(super) struct Options {
     pub(super) json: bool,
 
     #[command(subcommand)]
-    pub(super) what: What,
+    pub(super) command: Command,
 }
 
-/// The first command of each group in [`What`], and the group's heading.
+/// The first command of each group in [`Command`], and the group's heading.
 const GROUPS: [(&str, &str); 5] = [
     ("get", "Commands for keys (strings, counters, hashes, sets and sorted sets, shared with Redis clients)"),
     ("counters", "Commands for named counters and sets (separate from the keys)"),
@@ -46,7 +46,7 @@ const GROUPS: [(&str, &str); 5] = [
 
 /// The layout of `--help`. Clap cannot group commands, so the headings are inserted into its list.
 fn help_template() -> String {
-    let commands = What::augment_subcommands(clap::Command::new("ctl")).disable_help_subcommand(true);
+    let commands = Command::augment_subcommands(clap::Command::new("ctl")).disable_help_subcommand(true);
     let list = format!("\n{}", commands.max_term_width(110).help_template("{subcommands}").render_help());
     let list = GROUPS.iter().fold(list, |list, (first, heading)| {
         list.replacen(&format!("\n  {first} "), &format!("\n\n{heading}:\n  {first} "), 1)
@@ -55,7 +55,7 @@ fn help_template() -> String {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum What {
+pub(super) enum Command {
     /// Shows the value of a key of any type, or one field, element or score. Exit code 1 if it does not exist
     Get {
         /// The key
@@ -191,12 +191,12 @@ pub(super) enum What {
     /// Lists the named counters, or operates on one
     Counters {
         #[command(subcommand)]
-        what: Option<Counters>,
+        command: Option<Counters>,
     },
     /// Lists the named sets, or operates on one
     Sets {
         #[command(subcommand)]
-        what: Option<Sets>,
+        command: Option<Sets>,
     },
     /// Shows whether the node is healthy, and if not, why
     Health,
@@ -354,7 +354,7 @@ pub(super) struct Database {
 
 impl Database {
     /// The number, unless it is 0, which older nodes do not accept as a parameter.
-    pub(super) fn other(self) -> Option<u8> {
+    pub(super) fn non_default(self) -> Option<u8> {
         self.db.filter(|db| *db > 0)
     }
 
@@ -390,9 +390,9 @@ impl Kind {
     }
 }
 
-impl What {
+impl Command {
     /// Whether the exit code distinguishes "no" from a failure. Commands from version 0.1.0 exit with 1 for both.
-    pub(super) fn tells_failures(&self) -> bool {
+    pub(super) fn distinguishes_failures(&self) -> bool {
         match self {
             Self::Get { .. }
             | Self::Incr { .. }

@@ -5,7 +5,7 @@ use std::sync::Once;
 use hyper::Method;
 
 use super::call::Node;
-use super::failure::{Done, Failure};
+use super::failure::{Failure, FailureKind};
 use super::outcome::{Outcome, import_outcomes};
 use super::progress::warn;
 
@@ -21,10 +21,11 @@ pub(super) async fn write(
         return match node.post_stream(PATH, lines).await {
             Ok(reply) => Ok(outcome(&reply)),
             // The node may have exited while it was writing.
-            Err(Failure { why, was_done: Done::Maybe }) => Ok(Outcome::Unknown(why)),
+            Err(Failure { why, kind: FailureKind::MaybeExecuted }) => Ok(Outcome::Unknown(why)),
             Err(failure) => Err(failure),
         };
     }
+
     WARNING.call_once(|| {
         warn("before version 0.1.4, a node writes some keys in parts; do not interrupt the import");
     });

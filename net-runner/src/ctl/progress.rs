@@ -13,17 +13,17 @@ pub(super) fn warn(text: &str) {
 
 /// A status line that is shown only on a terminal, and erased when it is dropped.
 pub(super) struct Progress {
-    began: Instant,
+    started: Instant,
     is_shown: bool,
 }
 
 impl Progress {
     pub(super) fn new() -> Self {
-        Self { began: Instant::now(), is_shown: false }
+        Self { started: Instant::now(), is_shown: false }
     }
 
     pub(super) fn show(&mut self, text: &str) {
-        if self.began.elapsed() >= DELAY && io::stderr().is_terminal() {
+        if self.started.elapsed() >= DELAY && io::stderr().is_terminal() {
             self.is_shown = true;
             let _ = write!(io::stderr(), "\r{text}\x1b[K");
         }
@@ -31,7 +31,8 @@ impl Progress {
 
     /// Makes way for other output.
     pub(super) fn erase(&mut self) {
-        if std::mem::take(&mut self.is_shown) {
+        if self.is_shown {
+            self.is_shown = false;
             let _ = write!(io::stderr(), "\r\x1b[K");
         }
     }

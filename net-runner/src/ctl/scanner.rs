@@ -47,8 +47,9 @@ impl List {
     pub(super) fn items(self, input: &Spool) -> impl Iterator<Item = Result<Value, Error>> {
         let mut scanner = Scanner::new(input, self.position);
         (0..self.len).map(move |_| {
-            let item = scanner.value(&mut { PART_BYTES })?;
-            scanner.has_more(b']').map(|_| item)
+            let item = scanner.item()?;
+            scanner.consume_separator(b']')?;
+            Ok(item)
         })
     }
 }
@@ -58,6 +59,34 @@ pub(super) struct Object {
     /// The fields that are not arrays.
     pub(super) fields: Map<String, Value>,
     pub(super) lists: BTreeMap<String, List>,
+}
+
+/// The position within a JSON value that is read in several buffers.
+#[derive(Default)]
+struct Nesting {
+    depth: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl Nesting {
+    /// Advances to the byte that follows the value, and returns its index if it is in `buffer`.
+    fn advance(&mut self, buffer: &[u8], is_by_line: bool) -> Option<usize> {
+        for (at, byte) in buffer.iter().enumerate() {
+            match byte {
+                b'\n' if is_by_line => return Some(at),
+                _ if self.is_escaped => self.is_escaped = false,
+                b'\\' => self.is_escaped = self.is_in_string,
+                b'"' => self.is_in_string = !self.is_in_string,
+                _ if self.is_in_string => {}
+                b',' | b':' | b']' | b'}' if self.depth == 0 => return Some(at),
+                b'[' | b'{' => self.depth += 1,
+                b']' | b'}' => self.depth -= 1,
+                _ => {}
+            }
+        }
+        None
+    }
 }
 
 pub(super) struct Scanner<'a> {
@@ -100,7 +129,9 @@ impl<'a> Scanner<'a> {
     /// Like [`Scanner::peek`], and also skips byte order marks.
     pub(super) fn peek_after_mark(&mut self) -> Result<Option<u8>, Error> {
         while self.peek()? == Some(BYTE_ORDER_MARK[0]) {
-            BYTE_ORDER_MARK.into_iter().try_for_each(|byte| self.expect(byte))?;
+            for byte in BYTE_ORDER_MARK {
+                self.expect(byte)?;
+            }
         }
         self.peek()
     }
@@ -112,13 +143,19 @@ impl<'a> Scanner<'a> {
     /// Consumes the next byte if it is `byte`.
     fn accept(&mut self, byte: u8) -> Result<bool, Error> {
         let is_next = self.peek()?.ok_or(Error::Truncated)? == byte;
-        self.consume(usize::from(is_next));
+        if is_next {
+            self.consume(1);
+        }
         Ok(is_next)
     }
 
     /// Consumes the comma or the closing bracket after an item. Returns whether it was a comma.
-    fn has_more(&mut self, close: u8) -> Result<bool, Error> {
-        if self.accept(b',')? { Ok(true) } else { self.expect(close).map(|()| false) }
+    fn consume_separator(&mut self, close: u8) -> Result<bool, Error> {
+        let is_comma = self.accept(b',')?;
+        if !is_comma {
+            self.expect(close)?;
+        }
+        Ok(is_comma)
     }
 
     /// Consumes the rest of a line, which must be blank. Returns false at the end of the input.
@@ -127,45 +164,44 @@ impl<'a> Scanner<'a> {
             return Err(Error::Invalid);
         }
         let has_newline = self.peek_byte()?.is_some();
-        self.consume(usize::from(has_newline));
+        if has_newline {
+            self.consume(1);
+        }
         Ok(has_newline)
     }
 
     /// Parses a value that a comma, colon or closing bracket follows, and subtracts its size from `free_bytes`.
     fn value(&mut self, free_bytes: &mut usize) -> Result<Value, Error> {
-        let (mut depth, mut is_in_string, mut is_escaped) = (0_usize, false, false);
+        let mut nesting = Nesting::default();
         self.part.clear();
-        let end = loop {
+        loop {
             let buffer = self.reader.fill_buf().map_err(Error::Io)?;
             if buffer.is_empty() {
-                break None;
+                return Err(Error::Truncated);
             }
-            let end = buffer.iter().position(|byte| {
-                match byte {
-                    b'\n' if self.is_by_line => return true,
-                    _ if is_escaped => is_escaped = false,
-                    b'\\' => is_escaped = is_in_string,
-                    b'"' => is_in_string = !is_in_string,
-                    _ if is_in_string => {}
-                    b',' | b':' | b']' | b'}' if depth == 0 => return true,
-                    b'[' | b'{' => depth += 1,
-                    b']' | b'}' => depth -= 1,
-                    _ => {}
-                }
-                false
-            });
-            let (count, end) = (end.unwrap_or(buffer.len()), end.map(|end| buffer[end]));
+
+            let end = nesting.advance(buffer, self.is_by_line);
+            let delimiter = end.map(|end| buffer[end]);
+            let count = end.unwrap_or(buffer.len());
             *free_bytes = free_bytes.checked_sub(count).ok_or(Error::TooLarge)?;
             self.part.extend_from_slice(&buffer[..count]);
             self.consume(count);
-            if end.is_some() {
-                break end;
+
+            match delimiter {
+                Some(b'\n') => return Err(Error::Truncated),
+                Some(_) => break,
+                None => {}
             }
-        };
-        if matches!(end, None | Some(b'\n')) {
-            return Err(Error::Truncated);
         }
-        serde_json::from_str(str::from_utf8(&self.part).map_err(|_| Error::NotUtf8)?).map_err(|_| Error::Invalid)
+
+        let text = str::from_utf8(&self.part).map_err(|_| Error::NotUtf8)?;
+        serde_json::from_str(text).map_err(|_| Error::Invalid)
+    }
+
+    /// Parses an item of a list. Each has the whole size limit to itself.
+    fn item(&mut self) -> Result<Value, Error> {
+        let mut free_bytes = PART_BYTES;
+        self.value(&mut free_bytes)
     }
 
     /// Validates an array without keeping its items.
@@ -174,16 +210,17 @@ impl<'a> Scanner<'a> {
         let mut list = List { position: self.position, len: 0 };
         let mut has_more = !self.accept(b']')?;
         while has_more {
-            self.value(&mut { PART_BYTES })?;
+            self.item()?;
             list.len += 1;
-            has_more = self.has_more(b']')?;
+            has_more = self.consume_separator(b']')?;
         }
         Ok(list)
     }
 
     pub(super) fn object(&mut self) -> Result<Object, Error> {
         self.expect(b'{')?;
-        let (mut object, mut free_bytes) = (Object::default(), PART_BYTES);
+        let mut object = Object::default();
+        let mut free_bytes = PART_BYTES;
         let mut has_more = !self.accept(b'}')?;
         while has_more {
             let Value::String(name) = self.value(&mut free_bytes)? else { return Err(Error::Invalid) };
@@ -193,7 +230,7 @@ impl<'a> Scanner<'a> {
             } else {
                 object.fields.insert(name, self.value(&mut free_bytes)?);
             }
-            has_more = self.has_more(b'}')?;
+            has_more = self.consume_separator(b'}')?;
         }
         Ok(object)
     }

@@ -6,53 +6,64 @@ use rumormill_cluster::runner::size::format_size;
 use rumormill_core::FEATURE_LEVEL_MAX;
 use serde_json::Value;
 
-use super::options::What;
+use super::options::Command;
+
+/// Formats a response with `render`, unless JSON was requested or the response is not JSON.
+pub(super) fn render_unless_json(answer: String, is_json: bool, render: impl FnOnce(&Value) -> String) -> String {
+    if is_json {
+        return answer;
+    }
+    serde_json::from_str(&answer).map_or(answer, |parsed| render(&parsed))
+}
 
 /// Formats a response.
-pub(super) fn text(what: &What, answer: &Value) -> String {
-    match what {
-        What::Health | What::Ready { .. } => format!("{}: {}\n", plain(&answer["name"]), plain(&answer["detail"])),
-        What::Members => members(answer),
-        What::Links => links(answer),
-        What::Set(_) => list(answer, "values", |value| cell(&plain(value))),
-        What::Keys { count: true, .. } => format!("{}\n", plain(&answer["count"])),
-        What::Keys { keys_only: true, .. } => {
+pub(super) fn text(command: &Command, answer: &Value) -> String {
+    match command {
+        Command::Health | Command::Ready { .. } => {
+            format!("{}: {}\n", plain(&answer["name"]), plain(&answer["detail"]))
+        }
+        Command::Members => members(answer),
+        Command::Links => links(answer),
+        Command::Set(_) => list(answer, "values", |value| cell(&plain(value))),
+        Command::Keys { count: true, .. } => format!("{}\n", plain(&answer["count"])),
+        Command::Keys { keys_only: true, .. } => {
             list(answer, "entries", |entry| cell(&field(entry, "key").unwrap_or_default()))
         }
-        What::Keys { .. } => list(answer, "entries", |entry| {
+        Command::Keys { .. } => list(answer, "entries", |entry| {
             let summary = || format!("({} of {})", plain(&entry["type"]), plain(&entry["count"]));
             row(&field(entry, "key").unwrap_or_default(), &field(entry, "value").unwrap_or_else(summary))
         }),
-        What::Get { raw: true, .. } => plain(&answer["value"]),
-        What::Counter { delta: None } | What::Get { .. } => format!("{}\n", plain(&answer["value"])),
-        What::Usage { .. } => usage(answer),
-        What::Stats => stats(answer),
-        What::Options => options(answer),
-        What::Join { .. } if answer["its_members"].as_u64() > Some(1) => {
-            let (here, there) = (plain(&answer["members"]), plain(&answer["its_members"]));
+        Command::Get { raw: true, .. } => plain(&answer["value"]),
+        Command::Counter { delta: None } | Command::Get { .. } => format!("{}\n", plain(&answer["value"])),
+        Command::Usage { .. } => usage(answer),
+        Command::Stats => stats(answer),
+        Command::Options => options(answer),
+        Command::Join { .. } if answer["its_members"].as_u64() > Some(1) => {
+            let here = plain(&answer["members"]);
+            let there = plain(&answer["its_members"]);
             format!("ok: merging this cluster of {here} members with one of {there}\n")
         }
-        What::Remove { name } if answer["was_member"] == false => {
+        Command::Remove { name } if answer["was_member"] == false => {
             format!("ok, but {name} was not a member; `members` lists them\n")
         }
-        What::Join { .. }
-        | What::Remove { .. }
-        | What::Leave { .. }
-        | What::Add { .. }
-        | What::Counter { .. }
-        | What::Counters { .. }
-        | What::Sets { .. }
-        | What::Put { .. }
-        | What::Incr { .. }
-        | What::Expire { .. }
-        | What::Persist { .. }
-        | What::Ttl { .. }
-        | What::Delete { .. }
-        | What::Export(_)
-        | What::Watch { .. }
-        | What::Import { .. }
-        | What::Changes
-        | What::Lines => "ok\n".into(),
+        Command::Join { .. }
+        | Command::Remove { .. }
+        | Command::Leave { .. }
+        | Command::Add { .. }
+        | Command::Counter { .. }
+        | Command::Counters { .. }
+        | Command::Sets { .. }
+        | Command::Put { .. }
+        | Command::Incr { .. }
+        | Command::Expire { .. }
+        | Command::Persist { .. }
+        | Command::Ttl { .. }
+        | Command::Delete { .. }
+        | Command::Export(_)
+        | Command::Watch { .. }
+        | Command::Import { .. }
+        | Command::Changes
+        | Command::Lines => "ok\n".into(),
     }
 }
 
@@ -83,9 +94,11 @@ fn table(head: &[&str]) -> Table {
     table
 }
 
-/// Formats a table. The columns after the first `texts` are numeric.
-fn lines(mut table: Table, texts: usize) -> String {
-    table.column_iter_mut().skip(texts).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+/// The columns after the first `text_columns` are numeric, and aligned to the right.
+fn render_table(mut table: Table, text_columns: usize) -> String {
+    for column in table.column_iter_mut().skip(text_columns) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
     table.trim_fmt() + "\n"
 }
 
@@ -109,21 +122,24 @@ fn members(answer: &Value) -> String {
             known(&member["secret"]),
         ]);
     }
-    let primary = answer.get("redis_primary").map(|name| name.as_str().unwrap_or("none that this node reaches"));
-    let voters = answer["redis_voters"].as_array().map(|names| match &names[..] {
-        [] => "Redis voters: none, so writes are not confirmed\n".to_owned(),
-        names => format!("Redis voters: {}\n", names.iter().map(plain).collect::<Vec<_>>().join(", ")),
-    });
-    lines(table, 3)
-        + &primary.map(|name| format!("Redis primary: {name}\n")).unwrap_or_default()
-        + &voters.unwrap_or_default()
-        + &feature_level(answer)
+
+    let mut text = render_table(table, 3);
+    if let Some(primary) = answer.get("redis_primary") {
+        text += &format!("Redis primary: {}\n", primary.as_str().unwrap_or("none that this node reaches"));
+    }
+    match answer["redis_voters"].as_array().map(Vec::as_slice) {
+        None => {}
+        Some([]) => text += "Redis voters: none, so writes are not confirmed\n",
+        Some(names) => text += &format!("Redis voters: {}\n", names.iter().map(plain).collect::<Vec<_>>().join(", ")),
+    }
+    text + &feature_level(answer)
 }
 
 /// Names the members that keep the cluster from switching to the next feature level. Empty if there is none.
 fn feature_level(answer: &Value) -> String {
     let Some(level) = answer["feature_level"].as_u64() else { return String::new() };
     let Some(release) = LEVEL_RELEASES.get(level as usize) else { return String::new() };
+
     let members = answer["members"].as_object().into_iter().flatten();
     let blocker = |(name, member): (&String, &Value)| match member["allowed_level"].as_u64() {
         Some(allowed) if allowed <= level => Some(format!("{name} (older than {release}, or --feature-level {level})")),
@@ -151,7 +167,7 @@ fn links(answer: &Value) -> String {
             format!("{} s", plain(&link["seconds"])),
         ]);
     }
-    lines(table, 2)
+    render_table(table, 2)
 }
 
 fn options(answer: &Value) -> String {
@@ -160,7 +176,7 @@ fn options(answer: &Value) -> String {
         let value = option["value"].as_str().unwrap_or_default();
         table.add_row([plain(&option["name"]), value.into(), plain(&option["from"])]);
     }
-    lines(table, 3)
+    render_table(table, 3)
 }
 
 fn usage(answer: &Value) -> String {
@@ -171,10 +187,15 @@ fn usage(answer: &Value) -> String {
         let [used, capacity, budget] = [&memory["used"], &memory["capacity"], &answer["max_memory"]].map(size);
         text = format!("The store uses {used} of {capacity}; --max-memory is {budget}\n");
     }
+
     let mut kinds = table(&["kind", "entries", "memory"]);
     for kind in items("kinds") {
         kinds.add_row([plain(&kind["kind"]), plain(&kind["entries"]), size(&kind["bytes"])]);
     }
+    if !kinds.is_empty() {
+        text += &format!("\n{}", render_table(kinds, 1));
+    }
+
     let mut prefixes = table(&["prefix", "kind", "entries", "memory"]);
     for group in items("prefixes") {
         let prefix = plain(&group["prefix"]).escape_debug().to_string();
@@ -184,9 +205,10 @@ fn usage(answer: &Value) -> String {
     if others["entries"] != 0 {
         prefixes.add_row(["(others)".into(), String::new(), plain(&others["entries"]), size(&others["bytes"])]);
     }
-    for (table, texts) in [(kinds, 1), (prefixes, 2)].into_iter().filter(|(table, _)| !table.is_empty()) {
-        text += &format!("\n{}", lines(table, texts));
+    if !prefixes.is_empty() {
+        text += &format!("\n{}", render_table(prefixes, 2));
     }
+
     if answer["approximate"] == true {
         text += "There are too many prefixes to count exactly; these figures are lower bounds\n";
     }
@@ -198,7 +220,7 @@ fn stats(answer: &Value) -> String {
     for (name, count) in answer.as_object().into_iter().flatten() {
         table.add_row([name.clone(), plain(count)]);
     }
-    lines(table, 1)
+    render_table(table, 1)
 }
 
 /// One line per item, and a final line if there is another page.

@@ -32,8 +32,10 @@ fn temporary_file() -> io::Result<File> {
         let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let path = directory.join(format!(".rumormill-ctl-{}-{nanos}", process::id()));
         let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
-        fs::remove_file(path).map(|()| file)
+        fs::remove_file(path)?;
+        Ok(file)
     };
+
     // In the node's container, only the data directory is writable.
     let data_dir = env::var_os("RUMORMILL_DATA_DIR").filter(|path| !path.is_empty()).map(PathBuf::from);
     create(&env::temp_dir()).or_else(|error| data_dir.map_or(Err(error), |path| create(&path)))
@@ -49,6 +51,7 @@ impl Spool {
             let file_bytes = metadata.len().saturating_sub(start);
             return Ok(Self { file: Some(file), start, file_bytes, ..Self::default() });
         }
+
         let mut spool = Self::default();
         io::copy(&mut file, &mut spool)?;
         Ok(spool)
@@ -75,10 +78,11 @@ impl io::Write for Spool {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         static WARNING: Once = Once::new();
         self.tail.extend_from_slice(bytes);
-        if self.tail.len() > MEMORY_BYTES
-            && !self.is_in_memory
-            && let Err(error) = self.move_to_file()
-        {
+        if self.tail.len() <= MEMORY_BYTES || self.is_in_memory {
+            return Ok(bytes.len());
+        }
+
+        if let Err(error) = self.move_to_file() {
             WARNING.call_once(|| warn(&format!("cannot write a temporary file: {error}. Using memory; set TMPDIR")));
             // Dropping the file frees a full disk, which the node may share.
             let mut tail = Vec::new();

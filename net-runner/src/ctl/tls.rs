@@ -89,6 +89,7 @@ pub(super) async fn wrap(stream: TcpStream, address: &str, trust: Trust) -> Resu
         Trust::Any => (builder.dangerous().with_custom_certificate_verifier(Arc::new(Unverified)), ""),
     };
     let config = builder.with_no_client_auth();
+
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned()).map_err(|_| format!("{host} is not a valid host name"))?;
     let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;

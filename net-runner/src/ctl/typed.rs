@@ -28,6 +28,7 @@ pub(super) async fn get(
 ) -> Result<String, Failure> {
     let path = many::key_path(key, database);
     let (status, body) = node.fetch(&path).await?;
+    // A conflict means that the key is a collection.
     if status == StatusCode::CONFLICT && !is_raw {
         let entries = many::items(node, &(path + "&entries"), "entries").await?;
         let line = |entry: &Value| match (field(entry, "field"), field(entry, "value").unwrap_or_default()) {
@@ -52,11 +53,13 @@ pub(super) fn string(key: &str, value: &[u8], is_raw: bool, is_json: bool) -> Re
             _ => Ok(String::new()),
         };
     }
+
     let entry = match str::from_utf8(value) {
         Ok(text) => json!({"key": key, "value": text}),
         Err(_) => json!({"key": key, "value_base64": BASE64_STANDARD.encode(value)}),
     };
-    Ok(if is_json { entry.to_string() } else { field(&entry, "value").unwrap_or_default() } + "\n")
+    let line = if is_json { entry.to_string() } else { field(&entry, "value").unwrap_or_default() };
+    Ok(line + "\n")
 }
 
 /// `ctl ttl`: the remaining seconds, or `none`.

@@ -25,7 +25,10 @@ fn print(line: &str) -> Result<(), String> {
 /// Prints all events until the node stops.
 pub(super) async fn changes(node: &Node<'_>) -> Result<(), String> {
     let print = |message: Message| if message.data.is_empty() { Ok(()) } else { print(&message.data) };
-    node.follow("/changes", "", print).await?.map_or(Ok(()), Err)
+    match node.follow("/changes", "", print).await? {
+        Some(interruption) => Err(interruption),
+        None => Ok(()),
+    }
 }
 
 /// The client's copy of the watched keys.
@@ -33,9 +36,10 @@ pub(super) async fn changes(node: &Node<'_>) -> Result<(), String> {
 struct Watched {
     /// The id of the last event.
     id: String,
+    /// The last event of each key. A key is a JSON object with the fields that name it.
     known: BTreeMap<String, String>,
     /// The keys seen since a `reset`. Those still missing at `current` were deleted.
-    again: Option<BTreeSet<String>>,
+    seen_since_reset: Option<BTreeSet<String>>,
 }
 
 impl Watched {
@@ -44,40 +48,54 @@ impl Watched {
         if let Some(id) = message.id {
             self.id = id;
         }
+
         match &*message.event {
-            "reset" => self.again = Some(BTreeSet::new()),
-            "current" => {
-                let Some(again) = self.again.take() else { return Vec::new() };
-                let gone: Vec<_> = self.known.keys().filter(|key| !again.contains(*key)).cloned().collect();
-                gone.iter().for_each(|key| drop(self.known.remove(key)));
-                return gone.iter().map(|key| format!("{},\"value\":null}}", &key[..key.len() - 1])).collect();
+            "reset" => {
+                self.seen_since_reset = Some(BTreeSet::new());
+                Vec::new()
             }
-            _ => {
-                let Ok(Value::Object(mut entry)) = serde_json::from_str(&message.data) else { return Vec::new() };
-                // A large hash or set can change without a difference in its entry.
-                let is_summary = self.again.is_none() && entry.contains_key("count") && !entry.contains_key("entries");
-                entry.retain(|name, _| name.contains("key"));
-                let key = Value::Object(entry).to_string();
-                if let Some(again) = &mut self.again {
-                    again.insert(key.clone());
-                }
-                let before = if message.data.ends_with("\"value\":null}") {
-                    self.known.remove(&key).map(|_| String::new())
-                } else {
-                    Some(self.known.insert(key, message.data.clone()).unwrap_or_default())
-                };
-                if before.is_some_and(|before| before != message.data || is_summary) {
-                    return vec![message.data];
-                }
-            }
+            "current" => self.finish_snapshot(),
+            _ => self.apply_change(message.data).into_iter().collect(),
         }
-        Vec::new()
+    }
+
+    /// Removes the keys that the snapshot did not have, and returns a deletion for each.
+    fn finish_snapshot(&mut self) -> Vec<String> {
+        let Some(seen) = self.seen_since_reset.take() else { return Vec::new() };
+        let deleted: Vec<_> = self.known.keys().filter(|key| !seen.contains(*key)).cloned().collect();
+        for key in &deleted {
+            self.known.remove(key);
+        }
+        deleted.iter().map(|key| format!("{},\"value\":null}}", &key[..key.len() - 1])).collect()
+    }
+
+    /// Records an entry, and returns it unless it repeats what is known.
+    fn apply_change(&mut self, data: String) -> Option<String> {
+        let Ok(Value::Object(mut entry)) = serde_json::from_str(&data) else { return None };
+        // A large hash or set can change without a difference in its entry.
+        let is_summary =
+            self.seen_since_reset.is_none() && entry.contains_key("count") && !entry.contains_key("entries");
+
+        entry.retain(|name, _| name.contains("key"));
+        let key = Value::Object(entry).to_string();
+        if let Some(seen) = &mut self.seen_since_reset {
+            seen.insert(key.clone());
+        }
+
+        let is_deletion = data.ends_with("\"value\":null}");
+        if is_deletion {
+            self.known.remove(&key)?;
+            return Some(data);
+        }
+        let previous = self.known.insert(key, data.clone());
+        (is_summary || previous.as_ref() != Some(&data)).then_some(data)
     }
 }
 
 /// Prints the entries at a path and then each change. Reconnects after a disconnect.
 pub(super) async fn keys(node: &Node<'_>, path: &str) -> Result<(), String> {
-    let (mut watched, mut was_reached) = (Watched::default(), false);
+    let mut watched = Watched::default();
+    let mut was_reached = false;
     loop {
         let known = watched.id.clone();
         let take = |message| {
@@ -88,6 +106,7 @@ pub(super) async fn keys(node: &Node<'_>, path: &str) -> Result<(), String> {
             Some(why) if !was_reached => return Err(why),
             _ => sleep(RECONNECT_INTERVAL).await,
         }
+
         // Version 0.1.1 serves a watch before it has caught up, and the keys it is missing would look deleted.
         while !matches!(catch_up::state(node).await, Ok(State::CaughtUp(_))) {
             sleep(RECONNECT_INTERVAL).await;

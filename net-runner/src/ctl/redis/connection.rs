@@ -60,7 +60,8 @@ impl Connection {
     pub(super) async fn open(address: &Address) -> io::Result<Self> {
         let tcp = async |address: &str| {
             let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true).map(|()| stream)
+            stream.set_nodelay(true)?;
+            io::Result::Ok(stream)
         };
         let open = async {
             io::Result::<Box<dyn Stream>>::Ok(match address {
@@ -108,7 +109,12 @@ impl Connection {
         if database == self.database {
             return Ok(Ok(Vec::new()));
         }
-        Ok(self.call(&[b"SELECT", database.to_string().as_bytes()]).await?.inspect(|_| self.database = database))
+
+        let reply = self.call(&[b"SELECT", database.to_string().as_bytes()]).await?;
+        if reply.is_ok() {
+            self.database = database;
+        }
+        Ok(reply)
     }
 }
 
@@ -116,17 +122,23 @@ impl Connection {
 async fn read_reply(stream: &mut (impl AsyncBufRead + Unpin), mut budget: usize) -> io::Result<Reply> {
     let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the server does not speak the Redis protocol");
     let closed = || io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection");
-    let (mut reply, mut missing, mut line): (Reply, usize, _) = (Ok(Vec::new()), 1, Vec::new());
+    let mut reply: Reply = Ok(Vec::new());
+    let mut line = Vec::new();
+
+    // An array only adds its elements to those that are missing, so nesting needs no recursion.
+    let mut missing: usize = 1;
     while missing > 0 {
         missing -= 1;
         line.clear();
         if (&mut *stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0 {
             return Err(closed());
         }
+
         let (kind, text) = line.strip_suffix(b"\r\n").and_then(<[u8]>::split_first).ok_or_else(invalid)?;
         let len = match (kind, integer(text).map(usize::try_from)) {
             (b'+' | b':', _) => text.len(),
             (b'$', Some(Ok(len))) => len,
+            // A negative length is a null.
             (b'$' | b'*', Some(Err(_))) => continue,
             (b'*', Some(Ok(len))) => {
                 missing = missing.saturating_add(len);
@@ -138,10 +150,12 @@ async fn read_reply(stream: &mut (impl AsyncBufRead + Unpin), mut budget: usize)
             }
             _ => return Err(invalid()),
         };
+
         match budget.checked_sub(len.saturating_add(STRING_OVERHEAD)) {
             Some(rest) => budget = rest,
             None => reply = Err(Refusal::TooLarge),
         }
+
         match (&mut reply, kind) {
             (Ok(strings), b'$') => {
                 let mut string = vec![0; len + 2];

@@ -53,15 +53,22 @@ enum Purpose {
     Copy,
 }
 
-/// The cursor and the strings of a page.
-type Page = (Vec<u8>, Vec<Vec<u8>>);
+/// The cursor at which a scan starts, and with which it ends.
+const ZERO_CURSOR: &[u8] = b"0";
+
+/// The reply to one step of a scan.
+struct Page {
+    cursor: Vec<u8>,
+    strings: Vec<Vec<u8>>,
+}
 
 fn page(reply: Reply) -> Result<Page, Refusal> {
     let mut strings = reply?;
     if strings.is_empty() {
         return Err(Refusal::Error("a scan without a cursor".into()));
     }
-    Ok((strings.remove(0), strings))
+    let cursor = strings.remove(0);
+    Ok(Page { cursor, strings })
 }
 
 /// Interprets the reply to `PTTL`. The TTL counts from the request, because the reply may have waited in a buffer.
@@ -120,13 +127,17 @@ impl<'a> Copier<'a> {
                 counts.join(", ")
             ));
         }
+
         self.scan_databases(databases, Purpose::Copy).await;
         self.flush().await;
     }
 
     async fn scan_databases(&mut self, databases: &[Database], purpose: Purpose) {
-        let target = self.target;
-        for database in databases.iter().take_while(|_| !target.has_failed()) {
+        for database in databases {
+            if self.target.has_failed() {
+                return;
+            }
+
             let why = match self.scan_database(database, purpose).await {
                 Ok(Ok(())) => continue,
                 Ok(Err(refusal)) => refusal.to_string(),
@@ -141,18 +152,20 @@ impl<'a> Copier<'a> {
             return Ok(Err(refusal));
         }
         self.has_field_ttls = database.has_field_ttls;
-        let mut cursor = b"0".to_vec();
+
+        let mut cursor = ZERO_CURSOR.to_vec();
         while !self.target.has_failed() {
-            let names;
-            (cursor, names) = match self.scan(&[b"SCAN"], &cursor, PAGE_SIZE).await? {
+            let page = match self.scan(&[b"SCAN"], &cursor, PAGE_SIZE).await? {
                 Ok(page) => page,
                 Err(refusal) => return Ok(Err(refusal)),
             };
             match purpose {
-                Purpose::CountUnsupported => self.count_unsupported(&names).await?,
-                Purpose::Copy => self.copy_keys(database, names).await?,
+                Purpose::CountUnsupported => self.count_unsupported(&page.strings).await?,
+                Purpose::Copy => self.copy_keys(database, page.strings).await?,
             }
-            if cursor == b"0" {
+
+            cursor = page.cursor;
+            if cursor == ZERO_CURSOR {
                 break;
             }
         }
@@ -171,7 +184,10 @@ impl<'a> Copier<'a> {
     }
 
     async fn count_unsupported(&mut self, names: &[Vec<u8>]) -> io::Result<()> {
-        names.iter().for_each(|name| self.connection.queue(&[b"TYPE", name]));
+        for name in names {
+            self.connection.queue(&[b"TYPE", name]);
+        }
+
         for _ in names {
             // The copy reports refusals.
             let Ok(kind) = self.connection.reply().await? else { continue };
@@ -188,12 +204,15 @@ impl<'a> Copier<'a> {
     }
 
     async fn copy_keys(&mut self, database: &Database, names: Vec<Vec<u8>>) -> io::Result<()> {
-        let (mut pipeline, mut pipeline_bytes, mut large) = (Vec::new(), 0, Vec::new());
+        let mut pipeline = Vec::new();
+        let mut pipeline_bytes = 0;
+        let mut large = Vec::new();
         for (key, kind, bytes) in self.survey(database, names).await? {
             if kind != Kind::String && bytes > PAGE_BYTES {
                 large.push((key, kind));
                 continue;
             }
+
             pipeline.push((key, kind));
             pipeline_bytes = bytes.saturating_add(pipeline_bytes);
             if pipeline_bytes >= PIPELINE_BYTES {
@@ -202,14 +221,17 @@ impl<'a> Copier<'a> {
             }
         }
         large.extend(self.copy_small(pipeline).await?);
+
         for (key, kind) in large {
-            if !self.target.has_failed() {
-                let result = self.copy_large(&key, kind).await;
-                self.target.record(
-                    &key,
-                    result.as_ref().map_or_else(|error| Outcome::NotWritten(error.to_string()), Outcome::clone),
-                );
-                result?;
+            if self.target.has_failed() {
+                break;
+            }
+            match self.copy_large(&key, kind).await {
+                Ok(outcome) => self.target.record(&key, outcome),
+                Err(error) => {
+                    self.target.record(&key, Outcome::NotWritten(error.to_string()));
+                    return Err(error);
+                }
             }
         }
         Ok(())
@@ -221,9 +243,11 @@ impl<'a> Copier<'a> {
             self.connection.queue(&[b"TYPE", name]);
             self.connection.queue(&[b"MEMORY", b"USAGE", name]);
         }
+
         let mut keys = Vec::with_capacity(names.len());
         for name in names {
-            let (kind, usage) = (self.connection.reply().await?, self.connection.reply().await?);
+            let kind = self.connection.reply().await?;
+            let usage = self.connection.reply().await?;
             let bytes = usage.ok().and_then(|usage| integer(usage.first()?)?.try_into().ok());
             let kind = kind.map_err(Outcome::from).and_then(|kind| match &kind.concat()[..] {
                 b"none" => Err(Outcome::Expired),
@@ -236,6 +260,7 @@ impl<'a> Copier<'a> {
                 kind => Kind::of(kind)
                     .ok_or_else(|| Outcome::NotWritten(format!("the type {} is not supported", kind.escape_ascii()))),
             });
+
             let key = Key { database: database.number, name };
             match kind {
                 Ok(kind) => keys.push((key, kind, bytes.unwrap_or(DEFAULT_KEY_BYTES))),
@@ -249,21 +274,31 @@ impl<'a> Copier<'a> {
     async fn copy_small(&mut self, keys: Vec<(Key, Kind)>) -> io::Result<Vec<(Key, Kind)>> {
         let count = PAGE_SIZE.to_string();
         for (key, kind) in &keys {
-            let words = [kind.command(), &key.name, b"0", b"COUNT", count.as_bytes()];
+            let words = [kind.command(), &key.name, ZERO_CURSOR, b"COUNT", count.as_bytes()];
             self.connection.queue(if *kind == Kind::String { &words[..2] } else { &words });
             self.connection.queue(&[b"PTTL", &key.name]);
         }
-        let (mut large, mut unchecked, requested_at) = (Vec::new(), Vec::new(), Instant::now());
+
+        let mut large = Vec::new();
+        let mut unchecked = Vec::new();
+        let requested_at = Instant::now();
         for (key, kind) in keys {
-            let (value, ttl) = (self.connection.reply().await?, self.connection.reply().await?);
-            let value = if kind == Kind::String { value.map(|value| (b"0".to_vec(), value)) } else { page(value) };
+            let value = self.connection.reply().await?;
+            let ttl = self.connection.reply().await?;
+            // A string counts as a complete scan with one page.
+            let value = if kind == Kind::String {
+                value.map(|strings| Page { cursor: ZERO_CURSOR.to_vec(), strings })
+            } else {
+                page(value)
+            };
+
             match (value, deadline(ttl, requested_at)) {
                 (Err(Refusal::TooLarge), _) if kind != Kind::String => large.push((key, kind)),
                 (Err(refusal), _) => self.target.record(&key, refusal.into()),
                 (_, Err(outcome)) => self.target.record(&key, outcome),
-                (Ok((cursor, _)), _) if cursor != b"0" => large.push((key, kind)),
-                (Ok((_, strings)), _) if strings.is_empty() => self.target.record(&key, Outcome::Expired),
-                (Ok((_, strings)), Ok(deadline)) => {
+                (Ok(page), _) if page.cursor != ZERO_CURSOR => large.push((key, kind)),
+                (Ok(page), _) if page.strings.is_empty() => self.target.record(&key, Outcome::Expired),
+                (Ok(Page { strings, .. }), Ok(deadline)) => {
                     let mut rest = &strings[..];
                     let line = Line::take(&key, kind, &mut rest, deadline);
                     if kind != Kind::String && (!rest.is_empty() || line.json.len() > BATCH_BYTES) {
@@ -278,6 +313,8 @@ impl<'a> Copier<'a> {
                 }
             }
         }
+
+        // The replies about the TTLs of fields follow those of the whole pipeline.
         for (key, line) in unchecked {
             match refuse_field_ttls(self.connection.reply().await?) {
                 Ok(()) => self.write(key, line).await,
@@ -290,8 +327,10 @@ impl<'a> Copier<'a> {
     async fn write(&mut self, key: Key, line: Line) {
         // Only one long line is in memory at a time, and the node's refusal of it affects no other key.
         if line.json.len() > BATCH_BYTES {
-            return self.target.record(&key, self.target.write_alone(line).await);
+            let outcome = self.target.write_alone(line).await;
+            return self.target.record(&key, outcome);
         }
+
         self.batch.push(key, line);
         if self.batch.weight >= BATCH_SIZE || self.batch.bytes > BATCH_BYTES {
             self.flush().await;
@@ -305,14 +344,18 @@ impl<'a> Copier<'a> {
 
     /// Copies a collection that takes several lines. A scan is not a snapshot, so a second one has to confirm it.
     async fn copy_large(&mut self, key: &Key, kind: Kind) -> io::Result<Outcome> {
-        let (mut previous, mut passes) = (None, 0);
+        let mut previous_checksum = None;
+        let mut passes = 0;
         loop {
             let pass = match self.read_pages(key, kind).await? {
                 Ok(pass) => pass,
                 Err(outcome) => return Ok(outcome),
             };
             passes += 1;
-            if previous.replace(pass.checksum) != Some(pass.checksum) {
+
+            let is_confirmed = previous_checksum == Some(pass.checksum);
+            previous_checksum = Some(pass.checksum);
+            if !is_confirmed {
                 if passes < PASSES_MAX {
                     continue;
                 }
@@ -324,24 +367,31 @@ impl<'a> Copier<'a> {
     }
 
     async fn read_pages(&mut self, key: &Key, kind: Kind) -> io::Result<Result<Pass, Outcome>> {
-        let (mut pass, mut cursor, mut count) = (Pass::default(), b"0".to_vec(), FIRST_PAGE_SIZE);
+        let mut pass = Pass::default();
+        let mut cursor = ZERO_CURSOR.to_vec();
+        let mut count = FIRST_PAGE_SIZE;
         loop {
-            let (page, requested_at) = (self.scan(&[kind.command(), &key.name], &cursor, count).await?, Instant::now());
+            let page = self.scan(&[kind.command(), &key.name], &cursor, count).await?;
             // A scan of a key that was deleted meanwhile ends like a complete one.
-            let strings = match (page, deadline(self.connection.call(&[b"PTTL", &key.name]).await?, requested_at)) {
+            let requested_at = Instant::now();
+            let ttl = self.connection.call(&[b"PTTL", &key.name]).await?;
+            let strings = match (page, deadline(ttl, requested_at)) {
                 (Err(refusal), _) => return Ok(Err(refusal.into())),
                 (_, Err(outcome)) => return Ok(Err(outcome)),
-                (Ok((next, strings)), Ok(deadline)) => {
-                    (cursor, pass.deadline) = (next, deadline);
-                    strings
+                (Ok(page), Ok(deadline)) => {
+                    cursor = page.cursor;
+                    pass.deadline = deadline;
+                    page.strings
                 }
             };
+
             if kind == Kind::Hash && self.has_field_ttls && !strings.is_empty() {
                 self.queue_field_ttls(key, &strings);
                 if let Err(outcome) = refuse_field_ttls(self.connection.reply().await?) {
                     return Ok(Err(outcome));
                 }
             }
+
             let hash = |entry| BuildHasherDefault::<DefaultHasher>::new().hash_one(entry);
             pass.checksum = strings.chunks(kind.columns().len()).map(hash).fold(pass.checksum, u64::wrapping_add);
             let mut rest = &strings[..];
@@ -353,9 +403,10 @@ impl<'a> Copier<'a> {
                 pass.lines.write_all(b"\n")?;
             }
             self.target.report.borrow_mut().show(&format!(", {} entries of the next", pass.entries));
-            if cursor == b"0" {
+            if cursor == ZERO_CURSOR {
                 return Ok(if pass.entries > 0 { Ok(pass) } else { Err(Outcome::Expired) });
             }
+
             let entry_bytes = strings.iter().map(Vec::len).sum::<usize>() * kind.columns().len() / strings.len().max(1);
             count = (PAGE_BYTES / entry_bytes.max(1)).clamp(1, PAGE_SIZE);
         }

@@ -82,24 +82,35 @@ impl Line {
     pub(super) fn take(key: &Key, kind: Kind, strings: &mut &[Vec<u8>], deadline: Option<Instant>) -> Self {
         let mut json = format!(r#"{{"type":"{}","db":{},"#, kind.name(), key.database).into_bytes();
         push_field(&mut json, "name", &key.name);
-        json.extend_from_slice(if kind == Kind::String { b"," } else { br#","entries":["# });
-        let (columns, mut weight) = (kind.columns(), 0);
+        let is_collection = kind != Kind::String;
+        json.extend_from_slice(if is_collection { br#","entries":["# } else { b"," });
+
+        let columns = kind.columns();
+        let mut weight = 0;
         // A node stores the key again with each entry.
         while weight < BATCH_SIZE
             && json.len() + weight * key.name.len() <= BATCH_BYTES
             && let Some((entry, rest)) = strings.split_at_checked(columns.len())
         {
-            if kind != Kind::String {
+            if is_collection {
                 json.extend_from_slice(if weight == 0 { b"{" } else { b",{" });
             }
             for (at, (column, string)) in columns.iter().zip(entry).enumerate() {
-                json.extend((at > 0).then_some(b','));
+                if at > 0 {
+                    json.push(b',');
+                }
                 push_field(&mut json, column, string);
             }
-            json.extend((kind != Kind::String).then_some(b'}'));
-            (*strings, weight) = (rest, weight + 1);
+            if is_collection {
+                json.push(b'}');
+            }
+            *strings = rest;
+            weight += 1;
         }
-        json.extend((kind != Kind::String).then_some(b']'));
+
+        if is_collection {
+            json.push(b']');
+        }
         Self { json, weight, deadline }
     }
 
@@ -125,7 +136,9 @@ impl Line {
 fn push_field(json: &mut Vec<u8>, label: &str, bytes: &[u8]) {
     json.push(b'"');
     json.extend_from_slice(label.as_bytes());
-    if let Some(text) = str::from_utf8(bytes).ok().filter(|_| !is_binary(bytes)) {
+    if let Ok(text) = str::from_utf8(bytes)
+        && !is_binary(bytes)
+    {
         json.extend_from_slice(b"\":");
         // Writing to a `Vec` cannot fail.
         let _ = serde_json::to_writer(json, text);

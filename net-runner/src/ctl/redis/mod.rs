@@ -30,7 +30,9 @@ pub(super) async fn import(node: &Node<'_>, wait: Wait, url: &str) -> Result<Str
     let unchanged = |why: String| format!("{}. Nothing was changed", why.trim_end_matches(['.', '?']));
     // A shell that is set up for the target has its token in both variables, and the source must not receive that.
     let token = environment::variable(TOKEN);
-    let password = environment::variable(PASSWORD).filter(|it| token.as_deref().map(str::trim) != Some(it.trim()));
+    let is_token = |password: &str| token.as_deref().map(str::trim) == Some(password.trim());
+    let password = environment::variable(PASSWORD).filter(|password| !is_token(password));
+
     let has_password_in_query = url.to_ascii_lowercase().contains("password=");
     let url = Url::parse(url, password.as_deref())?;
     for name in &url.ignored {
@@ -41,13 +43,16 @@ pub(super) async fn import(node: &Node<'_>, wait: Wait, url: &str) -> Result<Str
             warn(&format!("ignoring the parameter {name} of the URL"));
         }
     }
+
     wait.until_caught_up(node).await.map_err(unchanged)?;
     if !node.supports(Method::POST, "/import").await.map_err(unchanged)? {
         return Err(unchanged("this needs a node of version 0.1.2 or later, and a token that can write".into()));
     }
     let (connection, databases) = source::open(&url).await.map_err(unchanged)?;
+
     let total = databases.iter().fold(0, |total: u64, database| total.saturating_add(database.keys));
-    let (target, (sender, batches)) = (Target { node, report: Report::new(total).into() }, mpsc::channel(1));
+    let target = Target { node, report: Report::new(total).into() };
+    let (sender, batches) = mpsc::channel(1);
     tokio::join!(Copier::new(connection, &target, sender).run(&databases), target.write_batches(batches));
     target.report.into_inner().finish()
 }

@@ -26,13 +26,16 @@ impl Report {
     }
 
     pub(super) fn record(&mut self, key: &Key, outcome: Outcome) {
-        let (fate, why) = match outcome {
-            Outcome::Written => return self.copied += 1,
-            Outcome::Expired => return self.expired += 1,
-            Outcome::NotWritten(why) => ("not copied", why),
-            Outcome::Unknown(why) => ("may not have been copied", why),
-            Outcome::Partial(why) => ("may have been copied in part", why),
-        };
+        match outcome {
+            Outcome::Written => self.copied += 1,
+            Outcome::Expired => self.expired += 1,
+            Outcome::NotWritten(why) => self.record_failure(key, "not copied", &why),
+            Outcome::Unknown(why) => self.record_failure(key, "may not have been copied", &why),
+            Outcome::Partial(why) => self.record_failure(key, "may have been copied in part", &why),
+        }
+    }
+
+    fn record_failure(&mut self, key: &Key, fate: &str, why: &str) {
         self.failed += 1;
         self.progress.erase();
         // stderr may be closed.
@@ -64,7 +67,8 @@ impl Report {
 fn bar(done: u64, total: u64) -> String {
     // The source may gain keys during the copy.
     let total = total.max(done).max(1);
-    let (filled, width) = ((done * BAR_COLUMNS / total) as usize, BAR_COLUMNS as usize);
+    let filled = (done * BAR_COLUMNS / total) as usize;
+    let width = BAR_COLUMNS as usize;
     format!("[{:<width$}] {:>3} %  {done} of {total} keys", "=".repeat(filled), done * 100 / total)
 }
 

@@ -33,11 +33,16 @@ pub(super) async fn open(url: &Url) -> Result<(Connection, Vec<Database>), Strin
     })?;
     let hint = if matches!(url.address, Address::Tcp(_)) { ". If it requires TLS, use rediss://" } else { "" };
     let broken = |why: io::Error| format!("cannot read from {at}: {why}{hint}");
+
     // The password in the environment may be meant for another server, so it is sent only if this one needs any.
     let scan: [&[u8]; 4] = [b"SCAN", b"0", b"COUNT", b"1"];
-    if (url.has_credentials || connection.call(&scan).await.map_err(broken)?.is_err_and(|it| needs_password(&it)))
-        && let Some(refusal) = log_in(&mut connection, &url.logins).await.map_err(broken)?
-    {
+    let needs_login = if url.has_credentials {
+        true
+    } else {
+        let reply = connection.call(&scan).await.map_err(broken)?;
+        reply.is_err_and(|refusal| needs_password(&refusal))
+    };
+    if needs_login && let Some(refusal) = log_in(&mut connection, &url.logins).await.map_err(broken)? {
         return Err(format!("cannot log in to {at}: {refusal}"));
     }
     if let Err(refusal) = connection.call(&scan).await.map_err(broken)? {
@@ -47,6 +52,7 @@ pub(super) async fn open(url: &Url) -> Result<(Connection, Vec<Database>), Strin
             if needs_password(&refusal) { hint } else { "" }
         ));
     }
+
     let keyspace = info(&mut connection, "keyspace").await.map_err(broken)?;
     let mut databases: Vec<_> = keyspace.lines().filter_map(parse_database).collect();
     if databases.is_empty() {
@@ -54,6 +60,7 @@ pub(super) async fn open(url: &Url) -> Result<(Connection, Vec<Database>), Strin
     }
     let is_empty = databases.iter().all(|database| database.keys == 0);
     check_role(&mut connection, at, is_empty).await.map_err(broken)??;
+
     if let Some(only) = url.database {
         let selected = connection.select(only).await.map_err(broken)?;
         selected.map_err(|refusal| format!("cannot select database {only} of {at}: {refusal}"))?;
@@ -75,20 +82,22 @@ async fn info(connection: &mut Connection, section: &str) -> io::Result<String> 
 
 /// Warns if the source may have only a part of the data, and refuses a replica that has not received it.
 async fn check_role(connection: &mut Connection, at: &str, is_empty: bool) -> io::Result<Result<(), String>> {
-    let (cluster, replication) = (info(connection, "cluster").await?, info(connection, "replication").await?);
+    let cluster = info(connection, "cluster").await?;
+    let replication = info(connection, "replication").await?;
     // Every user may run `HELLO`, but Redis 5 has only `INFO`.
     let hello =
         if replication.is_empty() { connection.call(&[b"HELLO", b"2"]).await?.unwrap_or_default() } else { Vec::new() };
     let reports = |name: &str, value: &str| hello.windows(2).any(|pair| pair == [name.as_bytes(), value.as_bytes()]);
+
     if cluster.contains("cluster_enabled:1") || reports("mode", "cluster") {
         warn(&format!("{at} is one shard of a Redis Cluster; repeat the import for each of the other primaries"));
     }
     if !replication.contains("master_link_status:down") && !reports("role", "replica") {
         return Ok(Ok(()));
     }
-    if is_empty
-        || ["master_link_down_since_seconds:-1", "master_sync_in_progress:1"].iter().any(|it| replication.contains(it))
-    {
+
+    let unsynchronized = ["master_link_down_since_seconds:-1", "master_sync_in_progress:1"];
+    if is_empty || unsynchronized.iter().any(|field| replication.contains(field)) {
         return Ok(Err(format!(
             "{at} is a replica that is empty or has not synchronized; import from its primary, or promote it with REPLICAOF NO ONE"
         )));
@@ -109,6 +118,7 @@ async fn log_in(connection: &mut Connection, logins: &[Vec<Vec<u8>>]) -> io::Res
             }
             (reply, _) => reply,
         };
+
         match reply {
             Ok(_) => return Ok(None),
             // A server without this command repeats its arguments.
@@ -144,6 +154,7 @@ async fn probe_databases(connection: &mut Connection, only: Option<u32>) -> io::
             Err(_) => break,
             Ok(_) => {}
         }
+
         let keys = connection.call(&[b"DBSIZE"]).await?.ok().and_then(|reply| integer(reply.first()?));
         databases.push(Database { number, keys: keys.unwrap_or(0).unsigned_abs(), has_field_ttls });
     }

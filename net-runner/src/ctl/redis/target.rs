@@ -12,7 +12,7 @@ use super::line::{Key, Line};
 use super::report::Report;
 use crate::ctl::batch::BATCH_BYTES;
 use crate::ctl::call::Node;
-use crate::ctl::failure::{Done, Failure};
+use crate::ctl::failure::{Failure, FailureKind};
 use crate::ctl::outcome::{Outcome, import_outcomes};
 use crate::ctl::parts;
 use crate::ctl::spool::Spool;
@@ -33,7 +33,8 @@ pub(super) struct Batch {
 
 impl Batch {
     pub(super) fn push(&mut self, key: Key, line: Line) {
-        (self.weight, self.bytes) = (self.weight + line.weight, self.bytes + line.json.len());
+        self.weight += line.weight;
+        self.bytes += line.json.len();
         self.keys.push(key);
         self.lines.push(line);
     }
@@ -62,7 +63,9 @@ impl Target<'_> {
     pub(super) async fn write_batches(&self, mut batches: mpsc::Receiver<Batch>) {
         let write = async |batch: Batch| match self.post(&batch.lines).await {
             Ok(outcomes) => {
-                batch.keys.iter().zip(outcomes).for_each(|(key, outcome)| self.record(key, outcome));
+                for (key, outcome) in batch.keys.iter().zip(outcomes) {
+                    self.record(key, outcome);
+                }
                 self.report.borrow_mut().show("");
             }
             Err(failure) => self.fail(failure.why),
@@ -76,9 +79,9 @@ impl Target<'_> {
         match self.post(&[line]).await {
             Ok(mut outcomes) => outcomes.remove(0),
             // A node may close the connection before it has read a request that it finds too large.
-            Err(Failure { why, was_done }) if is_long && self.node.state("/live").await.is_ok() => {
+            Err(Failure { why, kind }) if is_long && self.node.probe("/live").await.is_ok() => {
                 let why = format!("{why}. The value may exceed the node's limits");
-                if was_done == Done::Maybe { Outcome::Unknown(why) } else { Outcome::NotWritten(why) }
+                if kind == FailureKind::MaybeExecuted { Outcome::Unknown(why) } else { Outcome::NotWritten(why) }
             }
             Err(Failure { why, .. }) => {
                 self.fail(why.clone());
@@ -93,9 +96,10 @@ impl Target<'_> {
         if has_expired() {
             return Outcome::Expired;
         }
+
         let lines = BufReader::new(spool.reader(0)).split(b'\n').map(|json| {
-            let (json, mut body) =
-                (json.map_err(|error| format!("cannot read a temporary file: {error}"))?, Vec::new());
+            let json = json.map_err(|error| format!("cannot read a temporary file: {error}"))?;
+            let mut body = Vec::new();
             Line { json, weight: 0, deadline }.write_to(&mut body, Instant::now());
             Ok(body)
         });
@@ -114,25 +118,42 @@ impl Target<'_> {
         if let Some(why) = self.report.borrow().failure.clone() {
             return Err(why.into());
         }
-        let (now, mut body) = (Instant::now(), Vec::new());
-        lines.iter().filter(|line| !line.has_expired(now)).for_each(|line| line.write_to(&mut body, now));
-        let replies = self.node.change(Method::POST, "/import", body).await?;
-        let mut outcomes = import_outcomes(&replies);
-        let outcome = |line: &Line| match (!line.has_expired(now)).then(|| outcomes.next()) {
-            Some(Some(Outcome::Written)) => Outcome::Written,
-            Some(outcome) if !line.has_expired(Instant::now()) => {
-                outcome.unwrap_or_else(|| Outcome::Unknown("the node did not answer in time".into()))
-            }
-            _ => Outcome::Expired,
-        };
-        let outcomes: Vec<_> = lines.iter().map(outcome).collect();
-        if now.elapsed() > TTL_ERROR_MAX {
-            let (now, mut body) = (Instant::now(), Vec::new());
-            let late =
-                lines.iter().zip(&outcomes).filter(|(line, it)| line.deadline.is_some() && **it == Outcome::Written);
-            late.for_each(|(line, _)| line.write_to(&mut body, now));
-            self.node.change(Method::POST, "/import", body).await?;
+
+        let sent_at = Instant::now();
+        let mut body = Vec::new();
+        for line in lines.iter().filter(|line| !line.has_expired(sent_at)) {
+            line.write_to(&mut body, sent_at);
+        }
+        let response = self.node.change(Method::POST, "/import", body).await?;
+
+        let mut replies = import_outcomes(&response);
+        let mut outcomes = Vec::with_capacity(lines.len());
+        for line in lines {
+            let was_sent = !line.has_expired(sent_at);
+            let reply = if was_sent { replies.next() } else { None };
+            outcomes.push(match reply {
+                Some(Outcome::Written) => Outcome::Written,
+                _ if line.has_expired(Instant::now()) => Outcome::Expired,
+                Some(outcome) => outcome,
+                None => Outcome::Unknown("the node did not answer in time".into()),
+            });
+        }
+
+        if sent_at.elapsed() > TTL_ERROR_MAX {
+            self.correct_ttls(lines, &outcomes).await?;
         }
         Ok(outcomes)
+    }
+
+    /// Repeats the written lines that have a TTL, with the time that they have left now.
+    async fn correct_ttls(&self, lines: &[Line], outcomes: &[Outcome]) -> Result<(), Failure> {
+        let now = Instant::now();
+        let mut body = Vec::new();
+        for (line, outcome) in lines.iter().zip(outcomes) {
+            if line.deadline.is_some() && *outcome == Outcome::Written {
+                line.write_to(&mut body, now);
+            }
+        }
+        self.node.change(Method::POST, "/import", body).await.map(drop)
     }
 }

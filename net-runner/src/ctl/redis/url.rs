@@ -42,9 +42,11 @@ fn decode(text: &str) -> Vec<u8> {
 ///
 /// Any other @ after a ? can belong to the query. The URL is refused if it also names a host in that reading.
 fn split_credentials(text: &str, is_socket: bool) -> Result<(&str, &str), &'static str> {
-    let in_query = ["?password=", "&password=", "?username=", "&username="].into_iter().filter_map(|it| text.find(it));
+    let in_query =
+        ["?password=", "&password=", "?username=", "&username="].into_iter().filter_map(|start| text.find(start));
     let end = if is_socket && text.starts_with('/') { 0 } else { in_query.min().unwrap_or(text.len()) };
     let Some(at) = text[..end].rfind('@') else { return Ok(("", text)) };
+
     let ends_with_host = |before: &str| {
         let location = before.rsplit('@').next().unwrap_or_default();
         // A mistyped address must not send the password to the query's host either.
@@ -68,6 +70,7 @@ impl Url {
             |(scheme, _): &(&str, &str)| scheme.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'+');
         let (scheme, rest) = text.split_once("://").filter(is_scheme).unwrap_or(("redis", text));
         let (credentials, rest) = split_credentials(rest, scheme.to_ascii_lowercase().ends_with("unix"))?;
+
         // redis-rs has this spelling, redis-py `ssl_cert_reqs`, and go-redis `skip_verify`.
         let (rest, mut trust) = rest.strip_suffix("#insecure").map_or((rest, Trust::System), |rest| (rest, Trust::Any));
         let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -79,16 +82,18 @@ impl Url {
             "unix" | "redis+unix" if !location.is_empty() => (Address::Unix(location.into()), ""),
             _ => return Err(FORM),
         };
+
         let (mut user, mut password) = match (credentials.split_once(':'), other_password) {
             (Some(both), _) => both,
             (None, Some(_)) => (credentials, ""),
             // `redis-cli` also takes a single word for the password.
             (None, None) => ("", credentials),
         };
-        let (mut ignored, mut wants_tls) = (Vec::new(), false);
-        for (name, value) in
-            query.split('&').filter(|it| !it.is_empty()).map(|it| it.split_once('=').unwrap_or((it, "")))
-        {
+
+        let mut ignored = Vec::new();
+        let mut wants_tls = false;
+        for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
+            let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
             match (&*name.to_ascii_lowercase(), &*value.to_ascii_lowercase()) {
                 ("db", _) => database = value,
                 ("username", _) => user = value,
@@ -98,6 +103,7 @@ impl Url {
                 _ => ignored.push(name.to_owned()),
             }
         }
+
         let is_about_tls = |name: &String| ["ssl", "tls"].iter().any(|word| name.to_ascii_lowercase().contains(word));
         let address = match address {
             Address::Tls(at, _) => Address::Tls(at, trust),
@@ -105,8 +111,9 @@ impl Url {
             Address::Tcp(_) if trust == Trust::Any || ignored.iter().any(is_about_tls) => return Err(UNCLEAR_TLS),
             Address::Tcp(_) | Address::Unix(_) => address,
         };
+
         let has_credentials = !(user.is_empty() && password.is_empty());
-        let database = (!database.is_empty()).then(|| database.parse()).transpose().map_err(|_| FORM)?;
+        let database = if database.is_empty() { None } else { Some(database.parse().map_err(|_| FORM)?) };
         let passwords = match other_password {
             Some(other) if password.is_empty() => vec![other.into()],
             _ if !has_credentials => Vec::new(),
@@ -119,8 +126,8 @@ impl Url {
 
 fn logins(user: &[u8], mut passwords: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
     passwords.dedup();
-    let user = Some(user.to_vec()).filter(|user| !user.is_empty());
-    passwords.into_iter().map(|password| user.iter().cloned().chain([password]).collect()).collect()
+    let login = |password| if user.is_empty() { vec![password] } else { vec![user.to_vec(), password] };
+    passwords.into_iter().map(login).collect()
 }
 
 #[cfg(test)]
