@@ -16,9 +16,14 @@ const MARKER: &str = "_RUMORMILL_ALLOCATOR";
 pub(crate) fn configure() {
     // A preloaded library is another allocator, or a tool such as Valgrind that would lose the process.
     let is_configured = [MARKER, SETTINGS[0].0, "LD_PRELOAD"].iter().any(|name| env::var_os(name).is_some());
-    let (false, Ok(program), mut args) = (is_configured, env::current_exe(), env::args_os()) else { return };
+    if is_configured {
+        return;
+    }
+
+    let Ok(program) = env::current_exe() else { return };
     // If the dynamic loader was run by name, it is the executable, and its own arguments are lost.
     if program.file_name().is_some_and(|name| !name.as_encoded_bytes().starts_with(b"ld-")) {
+        let mut args = env::args_os();
         let name = args.next().unwrap_or_default();
         // After a failure the node merely uses more memory.
         let _ = Command::new(program).arg0(name).args(args).envs(SETTINGS).env(MARKER, "1").exec();

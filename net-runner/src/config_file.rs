@@ -30,18 +30,24 @@ impl ConfigFile {
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let table: Table =
             text.parse().map_err(|error| format!("{shown}: {}", describe_syntax_error(&error, &text)))?;
+
         for (key, value) in table {
             let long = key.replace('_', "-");
             let option = command.get_arguments().find(|arg| arg.get_long() == Some(&long));
             if option.is_none() || ["config", "help", "version"].contains(&&*long) {
                 return Err(format!("{shown}: unknown option {key}. --help lists all options"));
             }
+
             let is_switch = option.is_some_and(|option| !option.get_action().takes_values());
-            let switch = value.as_bool().filter(|_| is_switch).map(|is_on| vec![is_on.to_string()]);
-            let values = switch
-                .or_else(|| texts(&value))
-                .ok_or_else(|| format!("{shown}: {key} must be a string, an integer or a list of them"))?;
-            if file.values.insert(long.clone(), values).is_some() {
+            let values = match value {
+                Value::Boolean(is_on) if is_switch => Some(vec![is_on.to_string()]),
+                _ => texts(&value),
+            };
+            let values =
+                values.ok_or_else(|| format!("{shown}: {key} must be a string, an integer or a list of them"))?;
+
+            let replaced = file.values.insert(long.clone(), values);
+            if replaced.is_some() {
                 file.warnings.push(format!("{shown} sets {long} twice, in different spellings: using {key}"));
             }
         }
@@ -75,7 +81,9 @@ impl ConfigFile {
         if !is_from_unit || state == std::path::Path::new(in_file) {
             return None;
         }
-        if state.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+
+        let has_data = state.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+        if has_data {
             self.warnings.push(format!(
                 "ignoring data-dir = {in_file:?}, because {} already has data; stop the node and move its contents",
                 state.display()

@@ -22,9 +22,9 @@ fn main() -> ExitCode {
         Some("demo") => demo::main(&args),
         Some(demo::NODE) => {
             demo::end_with_stdin();
-            return node(&args[1..]);
+            return run_node(&args[1..]);
         }
-        _ => return node(&args),
+        _ => return run_node(&args),
     };
     exit_code(done.map_err(Failure::Runtime))
 }
@@ -41,7 +41,7 @@ fn exit_code(done: Result<(), Failure>) -> ExitCode {
 }
 
 /// Runs a node.
-fn node(args: &[OsString]) -> ExitCode {
+fn run_node(args: &[OsString]) -> ExitCode {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     allocator::configure();
     // The tables reserve address space and touch little of it, but a huge page is resident as a whole. If the kernel
@@ -50,16 +50,19 @@ fn node(args: &[OsString]) -> ExitCode {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     // The Redis server warns if the limit remains too low.
     rumormill::platform::raise_open_files_limit();
-    let options = ServiceOptions::read(args);
-    let runtime = options.runtime().map_err(|error| Failure::Runtime(error.to_string()));
-    exit_code(runtime.and_then(|runtime| {
-        // A failed `exec` leaves SIGPIPE fatal.
-        let _ = runtime.block_on(async { signal(SignalKind::pipe()) });
-        let result = runtime.block_on(run_service(&options));
-        // Dropping the runtime would wait for DNS lookups, which cannot be cancelled.
-        runtime.shutdown_timeout(std::time::Duration::from_millis(500));
-        result
-    }))
+
+    exit_code(run_until_stopped(&ServiceOptions::read(args)))
+}
+
+fn run_until_stopped(options: &ServiceOptions) -> Result<(), Failure> {
+    let runtime = options.runtime().map_err(|error| Failure::Runtime(error.to_string()))?;
+    // A failed `exec` leaves SIGPIPE fatal.
+    let _ = runtime.block_on(async { signal(SignalKind::pipe()) });
+
+    let result = runtime.block_on(run_service(options));
+    // Dropping the runtime would wait for DNS lookups, which cannot be cancelled.
+    runtime.shutdown_timeout(std::time::Duration::from_millis(500));
+    result
 }
 
 /// Prints a shell's completion script.

@@ -350,12 +350,14 @@ impl ServiceOptions {
             let inputs: Vec<_> = args.iter().cloned().chain(file.values()).collect();
             redact::exit_with(&error, &inputs)
         });
+
         let mut options = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit());
         options.in_force = in_force::list(&command, &matches, &file);
         options.data_path = matches.get_one::<PathBuf>("data_dir").cloned();
         if let Some(path) = file.data_dir_over_unit(&matches) {
             for option in options.in_force.iter_mut().filter(|option| option.name == "data-dir") {
-                (option.value, option.from) = (Some(path.clone()), "--config".into());
+                option.value = Some(path.clone());
+                option.from = "--config".into();
             }
             options.data_path = Some(path.into());
         }
@@ -400,6 +402,7 @@ impl ServiceOptions {
         if !self.peer.is_empty() {
             return Err("--peer requires --key-file, this node's private key".into());
         }
+
         let secret = match (&self.secret_file, environment::variable(SECRET)) {
             (Some(path), _) => read_secret(path).map_err(|why| why.to_string())?,
             (None, Some(secret)) => secret,
@@ -466,36 +469,51 @@ fn command() -> Command {
         Some(host) => name.required(false).default_value(host).hide_default_value(true),
         None => name,
     });
+
     // Unlike the stdin node, a service logs by default.
     let command = command.mut_arg("log", |log| log.default_value("info").value_name("LEVEL"));
     let command = command.mut_arg("profile", |profile| profile.default_value("adaptive"));
     let command = command.mut_arg("gossip_interval_ms", |arg| arg.value_parser(millis(1..=60_000).map(|ms| ms as u32)));
     let command = command.mut_arg("max_clock_ahead_ms", |arg| arg.value_parser(millis(0..=31_536_000_000)));
     let command = command.mut_arg("capacity_profile", |arg| arg.value_name("PROFILE"));
+
     let reword = |command: Command, (id, help)| command.mut_arg(id, |arg| arg.help(help).long_help(None));
     in_sections(SERVICE_HELP.into_iter().fold(command, reword))
 }
 
+/// Where `--help` lists an option.
+#[derive(Clone, Copy)]
+struct Placement {
+    /// Orders the sections. The capacities, which have no placement, have the rank `SECTIONS.len()`.
+    rank: usize,
+    heading: &'static str,
+    /// The position within the section.
+    position: usize,
+}
+
+fn placement(arg: &Arg) -> Option<Placement> {
+    SECTIONS.into_iter().enumerate().find_map(|(section, (heading, names))| {
+        let position = names.iter().position(|name| arg.get_long() == Some(name))?;
+        let rank = if RARE.contains(&heading) { SECTIONS.len() + section } else { section };
+        Some(Placement { rank, heading, position })
+    })
+}
+
 /// Sorts the options into [`SECTIONS`].
-fn in_sections(command: Command) -> Command {
-    let position = |arg: &Arg| {
-        let find = |(section, (heading, names)): (usize, (&'static str, &[&str]))| {
-            let section = if RARE.contains(&heading) { SECTIONS.len() + section } else { section };
-            Some((section, heading, names.iter().position(|name| arg.get_long() == Some(name))?))
-        };
-        SECTIONS.into_iter().enumerate().find_map(find)
-    };
-    let mut args: Vec<_> = command.get_arguments().map(|arg| (position(arg), arg.get_id().clone())).collect();
-    args.sort_by_key(|(position, _)| position.map_or(SECTIONS.len(), |(section, ..)| section));
+fn in_sections(mut command: Command) -> Command {
+    let mut args: Vec<_> = command.get_arguments().map(|arg| (placement(arg), arg.get_id().clone())).collect();
+    args.sort_by_key(|(placement, _)| placement.map_or(SECTIONS.len(), |placement| placement.rank));
+
     // clap prints headings in the order of the arguments, and `mut_arg` moves an argument to the end.
-    args.into_iter().fold(command, |command, (position, id)| {
-        command.mut_arg(id, |arg| match position {
-            Some((_, heading, at)) => {
-                arg.help_heading(heading).display_order(at).hide_short_help(RARE.contains(&heading))
+    for (placement, id) in args {
+        command = command.mut_arg(id, |arg| match placement {
+            Some(Placement { heading, position, .. }) => {
+                arg.help_heading(heading).display_order(position).hide_short_help(RARE.contains(&heading))
             }
             None => arg,
-        })
-    })
+        });
+    }
+    command
 }
 
 /// The completion script for a shell.

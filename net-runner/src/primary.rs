@@ -57,13 +57,26 @@ fn host_and_port(text: &str, default_port: u16) -> Result<(Arc<str>, u16), Strin
 /// The addresses to announce for the bound ones.
 fn endpoint(redis: SocketAddr, sentinel: Option<SocketAddr>, advertised: Option<&str>) -> Result<Endpoint, String> {
     let mut advertised = advertised.into_iter().flat_map(|text| text.splitn(2, ','));
-    let mut announce = |at: SocketAddr, has_own_host: bool| match advertised.next() {
-        Some(text) => host_and_port(text, at.port()).map(|(host, port)| (Some(host), port)),
-        None => Ok(((has_own_host && !at.ip().is_unspecified()).then(|| at.ip().to_string().into()), at.port())),
-    };
-    let (host, port) = announce(redis, true)?;
-    let (sentinel_host, sentinel_port) = sentinel.map(|at| announce(at, at.ip() != redis.ip())).transpose()?.unzip();
-    Ok(Endpoint { host, port, sentinel_port, sentinel_host: sentinel_host.flatten() })
+    let bound_host = |at: SocketAddr| (!at.ip().is_unspecified()).then(|| at.ip().to_string().into());
+    let mut endpoint =
+        Endpoint { host: bound_host(redis), port: redis.port(), sentinel_port: None, sentinel_host: None };
+    if let Some(text) = advertised.next() {
+        let (host, port) = host_and_port(text, redis.port())?;
+        endpoint.host = Some(host);
+        endpoint.port = port;
+    }
+
+    let Some(sentinel) = sentinel else { return Ok(endpoint) };
+    if let Some(text) = advertised.next() {
+        let (host, port) = host_and_port(text, sentinel.port())?;
+        endpoint.sentinel_host = Some(host);
+        endpoint.sentinel_port = Some(port);
+    } else {
+        // Without a host of its own, the Sentinel port is announced at that of the data port.
+        endpoint.sentinel_host = if sentinel.ip() == redis.ip() { None } else { bound_host(sentinel) };
+        endpoint.sentinel_port = Some(sentinel.port());
+    }
+    Ok(endpoint)
 }
 
 impl PrimaryOptions {
@@ -104,13 +117,16 @@ impl PrimaryOptions {
         sockets: &mut Sockets,
         has_tls: bool,
     ) -> Result<(Option<Endpoint>, Option<u16>), Failure> {
-        let Some(redis) = first_tcp_address(sockets).filter(|_| self.redis_primary != Mode::Off) else {
+        if self.redis_primary == Mode::Off {
             return Ok((None, None));
-        };
+        }
+        let Some(redis) = first_tcp_address(sockets) else { return Ok((None, None)) };
+
         let sentinel = Sockets::bind("--redis-sentinel", std::slice::from_ref(&self.redis_sentinel), has_tls).await?;
         let address = first_tcp_address(&sentinel);
         let endpoint = endpoint(redis, address, self.redis_advertise.as_deref());
         let endpoint = endpoint.map_err(|why| Failure::Options(format!("--redis-advertise {why}")))?;
+
         sockets.listeners.extend(sentinel.listeners);
         sockets.urls.extend(sentinel.urls.iter().map(|url| format!("{url} (Sentinel)")));
         Ok((Some(endpoint), address.map(|address| address.port())))

@@ -59,7 +59,10 @@ impl RedisOptions {
         if self.redis.iter().all(|address| *address == RedisAddress::Off) {
             return Ok(None);
         }
-        if let Some(address) = self.redis.iter().find(|address| tokens.is_none() && address.is_public()) {
+
+        if tokens.is_none()
+            && let Some(address) = self.redis.iter().find(|address| address.is_public())
+        {
             return Err(Failure::Options(format!(
                 "--redis {address} is not a loopback address, so it requires --tokens-file"
             )));
@@ -72,6 +75,7 @@ impl RedisOptions {
                 "--redis-scripts requires a build with the Cargo feature redis-scripts".into(),
             ));
         }
+
         let mut sockets = Sockets::bind("--redis", &self.redis, self.redis_tls).await?;
         let (endpoint, sentinel_port) = self.primary.bind(&mut sockets, self.redis_tls).await?;
         let config = RedisConfig {
@@ -81,7 +85,8 @@ impl RedisOptions {
             tokens: tokens.cloned(),
             local_nx: self.redis_local_nx.iter().map(|pattern| pattern.trim().to_owned()).collect(),
         };
-        Ok(Some(RedisListener { sockets, tls: tls.filter(|_| self.redis_tls).cloned(), config, endpoint }))
+        let tls = if self.redis_tls { tls.cloned() } else { None };
+        Ok(Some(RedisListener { sockets, tls, config, endpoint }))
     }
 }
 

@@ -28,11 +28,15 @@ impl FromStr for RedisAddress {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim();
-        let path = text.strip_prefix("unix://").or_else(|| text.strip_prefix("unix:"));
-        match (text.parse::<u16>(), text.parse(), path) {
-            (Ok(port), ..) => Ok(Self::Tcp((Ipv4Addr::LOCALHOST, port).into())),
-            (_, Ok(address), _) => Ok(Self::Tcp(address)),
-            (.., Some(path)) if !path.is_empty() => Ok(Self::Unix(path.into())),
+        if let Ok(port) = text.parse::<u16>() {
+            return Ok(Self::Tcp((Ipv4Addr::LOCALHOST, port).into()));
+        }
+        if let Ok(address) = text.parse() {
+            return Ok(Self::Tcp(address));
+        }
+
+        match text.strip_prefix("unix://").or_else(|| text.strip_prefix("unix:")) {
+            Some(path) if !path.is_empty() => Ok(Self::Unix(path.into())),
             _ if text.eq_ignore_ascii_case("off") => Ok(Self::Off),
             _ if text.contains('/') && !text.contains("://") => Ok(Self::Unix(text.into())),
             _ => Err("expected a port, an IP address and a port, such as 127.0.0.1:6379 or [::1]:6379, the path of a \
@@ -79,7 +83,10 @@ impl Sockets {
             match address {
                 RedisAddress::Off => {}
                 RedisAddress::Tcp(at) => {
-                    let is_ipv4_twin = |other: &RedisAddress| matches!(other, RedisAddress::Tcp(other) if other.is_ipv4() && other.port() == at.port());
+                    let is_ipv4_twin = |other: &RedisAddress| match other {
+                        RedisAddress::Tcp(other) => other.is_ipv4() && other.port() == at.port(),
+                        RedisAddress::Off | RedisAddress::Unix(_) => false,
+                    };
                     let listener = tcp::listen(*at, addresses.iter().any(is_ipv4_twin)).map_err(failed)?;
                     let scheme = if has_tls { "rediss" } else { "redis" };
                     sockets.urls.push(format!("{scheme}://{}", listener.local_addr().map_err(failed)?));

@@ -50,17 +50,22 @@ pub async fn run(options: &ServiceOptions) -> Result<(), String> {
 /// Why the node could not start, or why it failed.
 pub async fn run_service(options: &ServiceOptions) -> Result<(), Failure> {
     let log = start_log(options);
-    options.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    for warning in &options.warnings {
+        tracing::warn!("{warning}");
+    }
+
     let done = serve(options).await;
     log.finish();
     done
 }
 
 async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
-    let mut signals = [SignalKind::terminate(), SignalKind::interrupt()].map(signal);
+    let mut terminate = signal(SignalKind::terminate());
+    let mut interrupt = signal(SignalKind::interrupt());
     let mut hangup = signal(SignalKind::hangup());
     // With a handler, exceeding `ulimit -f` is treated as a full disk instead of killing the process.
     let _too_large = signal(SignalKind::from_raw(SIGXFSZ));
+
     let options = &options.with_home_expanded().map_err(Failure::Options)?;
     let (secrets, identity) = watch::channel(identity(options).map_err(Failure::Options)?);
     let tokens = match &options.tokens_file {
@@ -73,6 +78,8 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
         }
         None => None,
     };
+
+    // All ports are bound before the data is loaded, so that an address in use fails early.
     let redis = options.redis.bind(tokens.as_ref(), tls.as_ref(), options.cluster_name.clone()).await?;
     // This validates the core's options, with error messages that name the flags.
     drop(options.core.node::<Heap>().map_err(Failure::Options)?);
@@ -81,7 +88,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
     let labels = labels(&options.label).map_err(|why| Failure::Options(format!("--label {why}")))?;
     let quic = Quic::bind(identity.borrow().own(), options.listen(), message_bytes, Arc::clone(&counts));
     let quic = quic.map_err(|why| format!("--listen {}: {why}", list(options.listen())))?;
-    let at = quic.listens_at();
+    let peer_addresses = quic.listens_at();
     let http = match options.http() {
         Some(address) => Some(tcp::listen(address, false).map_err(|why| format!("--http {address}: {why}"))?),
         None => None,
@@ -90,6 +97,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
         Some(path) => Some(Socket::bind(path).await.map_err(|why| format!("--socket {}: {why}", path.display()))?),
         None => None,
     };
+
     let (mut core, negotiate_text_limit) = options.core.of_node_that_asks();
     core.feature_level = options.core.feature_level().unwrap_or(FEATURE_LEVEL_MAX);
     let config = Config {
@@ -112,6 +120,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
         allocated_bytes: rumormill_cluster::runner::memory::allocated_bytes,
         ..Config::new(&options.name, core)
     };
+
     let node = config.recover().and_then(|recovered| Supervisor::start_on_quic(recovered, identity, quic));
     let node = node.map_err(|why| why.to_string())?;
     log_surprises(options);
@@ -123,7 +132,7 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
     let line_bytes = options.core.max_line_bytes();
     let socket = socket.map(|socket| tokio::spawn(socket.serve(handle.clone(), line_bytes)));
     let redis = redis.map(|redis| tokio::spawn(redis.serve(handle.clone(), stops.clone())));
-    let web = http.map(|listener| {
+    let http_server = http.map(|listener| {
         let address = listener.local_addr().ok();
         let is_local = address.is_some_and(|address| address.ip().is_loopback());
         if !is_local && tokens.is_none() {
@@ -133,42 +142,55 @@ async fn serve(options: &ServiceOptions) -> Result<(), Failure> {
         }
         let shown = address.map(|address| address.to_string()).unwrap_or_default();
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let peers = if at.is_empty() { String::new() } else { format!("to nodes at {} and ", list(&at)) };
+        let peers = if peer_addresses.is_empty() {
+            String::new()
+        } else {
+            format!("to nodes at {} and ", list(&peer_addresses))
+        };
         tracing::info!("{} listens {peers}to clients at {scheme}://{shown}", options.name);
-        let (host_names, options) = (options.http_name.clone(), options.in_force.as_slice().into());
-        let app =
-            App::new(handle.clone(), HttpConfig { is_local, host_names, tokens, options, body_bytes: line_bytes });
+
+        let config = HttpConfig {
+            is_local,
+            host_names: options.http_name.clone(),
+            tokens,
+            options: options.in_force.as_slice().into(),
+            body_bytes: line_bytes,
+        };
+        let app = App::new(handle.clone(), config);
         tokio::spawn(server::serve((listener, tls), app, stops))
     });
     tokio::spawn(notify_systemd(handle.clone()));
 
-    let [terminate, interrupt] = &mut signals;
     let why = tokio::select! {
         error = failed() => return Err(error),
-        () = received(terminate) => "SIGTERM",
-        () = received(interrupt) => "SIGINT",
-        () = hung_up(&mut hangup, || read_secrets(options, &secrets)) => "SIGHUP",
+        () = received(&mut terminate) => "SIGTERM",
+        () = received(&mut interrupt) => "SIGINT",
+        () = hung_up(&mut hangup, || reload_secrets(options, &secrets)) => "SIGHUP",
     };
     tracing::info!("shutting down: {why}");
     notify(NotifyState::Stopping);
+
     // This gives clients time to notice that the node is no longer ready.
     node.drain();
     tokio::select! {
         () = sleep(options.drain_seconds) => {}
         error = failed() => return Err(error),
         // A second signal skips the wait.
-        () = received(terminate) => {}
-        () = received(interrupt) => {}
+        () = received(&mut terminate) => {}
+        () = received(&mut interrupt) => {}
     }
+
     // Such an instance has nothing to come back to, and would otherwise remain a member until it is evicted.
     let is_ephemeral = options.forget_after.is_some() && options.data_path.is_none();
     node.shut_down(if is_ephemeral { Shutdown::Leave } else { Shutdown::Stop });
     let outcome = handle.status().stopped().await;
+
     if let Some(socket) = socket {
         socket.abort();
     }
     stop.send_replace(true);
-    let _ = timeout(CLIENT_SHUTDOWN_TIMEOUT, join_all(web.into_iter().chain(redis))).await;
+    let _ = timeout(CLIENT_SHUTDOWN_TIMEOUT, join_all(http_server.into_iter().chain(redis))).await;
+
     match outcome {
         // The log has already reported the writes that no other member confirmed, and a refused leave.
         Ok(()) | Err(Error::Unconfirmed { .. } | Error::LeaveRefused(_)) => Ok(()),
@@ -192,7 +214,9 @@ fn log_surprises(options: &ServiceOptions) {
              cluster, generate a secret with `rumormill-net new-secret` and pass it with --secret-file"
         );
     }
-    if let Some(data_dir) = options.data_path.as_ref().filter(|_| options.is_default("name")) {
+    if options.is_default("name")
+        && let Some(data_dir) = &options.data_path
+    {
         warn_of_other_names(data_dir, &options.name);
     }
 }
@@ -210,27 +234,32 @@ async fn received(signal: &mut io::Result<tokio::signal::unix::Signal>) {
 }
 
 /// Reloads the cluster's secret. The other files are reloaded automatically.
-fn read_secrets(options: &ServiceOptions, secrets: &watch::Sender<Identity>) {
+fn reload_secrets(options: &ServiceOptions, secrets: &watch::Sender<Identity>) {
+    if options.is_standalone() {
+        return;
+    }
+
     match options.identity() {
-        _ if options.is_standalone() => {}
-        Ok(identity) => drop(secrets.send_if_modified(|before| {
-            let is_new = *before != identity;
-            *before = identity;
-            is_new
-        })),
+        Ok(identity) => {
+            secrets.send_if_modified(|current| {
+                let is_new = *current != identity;
+                *current = identity;
+                is_new
+            });
+        }
         Err(why) => tracing::warn!("{why}. Keeping the previous secret"),
     }
 }
 
-/// Resolves when the process's terminal has closed. Any other SIGHUP calls `read_again`.
-async fn hung_up(signal: &mut io::Result<tokio::signal::unix::Signal>, read_again: impl Fn()) {
+/// Resolves when the process's terminal has closed. Any other SIGHUP calls `reload`.
+async fn hung_up(signal: &mut io::Result<tokio::signal::unix::Signal>, reload: impl Fn()) {
     let had_terminal = io::stderr().is_terminal();
     loop {
         received(signal).await;
         if had_terminal && !io::stderr().is_terminal() {
             return;
         }
-        read_again();
+        reload();
     }
 }
 
@@ -261,6 +290,7 @@ fn start_log(options: &ServiceOptions) -> Log {
     let others = level.min(LevelFilter::ERROR);
     let ours = ["rumormill", "rumormill_cluster", "rumormill_net", "rumormill_store"].map(|ours| (ours, level));
     let targets = Targets::new().with_default(others).with_targets(ours);
+
     let layer = fmt::layer().with_writer(log.clone()).log_internal_errors(false);
     let layer = match options.log_format {
         LogFormat::Text => layer.with_ansi(io::stderr().is_terminal()).with_target(false).boxed(),

@@ -20,6 +20,7 @@ use rumormill_cluster::runner::Handle;
 const CONNECTIONS_MAX: usize = 64;
 /// How long a write to the client may block.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The listening socket.
 #[derive(Debug)]
@@ -38,9 +39,11 @@ impl SocketFile {
         if fs::symlink_metadata(path).is_ok_and(|file| !file.file_type().is_socket()) {
             return Err(io::Error::other("the path exists and is not a socket"));
         }
-        if UnixStream::connect(path).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
+        let is_stale = UnixStream::connect(path).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
+        if is_stale {
             fs::remove_file(path)?;
         }
+
         let listener = UnixListener::bind(path)?;
         fs::set_permissions(path, Permissions::from_mode(mode))?;
         Ok((listener, Self(path.to_owned())))
@@ -63,7 +66,7 @@ impl Socket {
                 Ok((stream, _)) => {
                     let handle = handle.clone();
                     tokio::spawn(async move {
-                        if let Err(why) = answer(stream, handle, line_bytes).await {
+                        if let Err(why) = serve_client(stream, handle, line_bytes).await {
                             tracing::debug!("a socket client has disconnected: {why}");
                         }
                         drop(permit);
@@ -71,7 +74,7 @@ impl Socket {
                 }
                 Err(error) => {
                     tracing::debug!("cannot accept a socket connection: {error}");
-                    sleep(Duration::from_millis(50)).await;
+                    sleep(ACCEPT_RETRY_INTERVAL).await;
                 }
             }
         }
@@ -85,19 +88,20 @@ impl Drop for SocketFile {
     }
 }
 
-async fn answer(stream: UnixStream, handle: Handle, line_bytes: usize) -> io::Result<()> {
+async fn serve_client(stream: UnixStream, handle: Handle, line_bytes: usize) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
     let lines = stream::unfold(BufReader::new(read), |mut read| async move {
         let mut line = Vec::new();
         let max = line_bytes as u64 + 1;
-        match (&mut read).take(max).read_until(b'\n', &mut line).await {
-            // An overlong line closes the connection, because the start of the next line is unknown.
-            Ok(count) if count > 0 && (line.ends_with(b"\n") || line.len() <= line_bytes) => {
-                Some((line.trim_ascii().to_vec(), read))
-            }
-            _ => None,
+        let count = (&mut read).take(max).read_until(b'\n', &mut line).await.ok()?;
+        // An overlong line closes the connection, because the start of the next line is unknown.
+        let is_overlong = !line.ends_with(b"\n") && line.len() > line_bytes;
+        if count == 0 || is_overlong {
+            return None;
         }
+        Some((line.trim_ascii().to_vec(), read))
     });
+
     let mut replies = pin!(handle.lines(lines));
     while let Some(reply) = replies.next().await {
         timeout(WRITE_TIMEOUT, write.write_all(&reply)).await??;

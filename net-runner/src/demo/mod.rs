@@ -45,20 +45,24 @@ pub fn main(args: &[OsString]) -> Result<(), String> {
         tokio::pin!(stopped);
         let folder = Folder::new()?;
         let ports = Ports::claim()?;
-        let called = called(&args[0]);
+        let program = program_name(&args[0]);
+
         let nodes = tokio::select! {
             biased;
             () = &mut stopped => Err("the demo was interrupted".into()),
-            nodes = show(&folder, &ports, called) => nodes,
+            nodes = run_steps(&folder, &ports, program) => nodes,
         }?;
         if !options.keep_running {
-            return show_next(called);
+            return show_next(program);
         }
+
         print(
             "\nThe cluster runs until you press Ctrl-C. Meanwhile the commands above work in\n\
              another terminal, and each node has a status page:\n",
         )?;
-        nodes.iter().try_for_each(|node| print(&format!("  {}  http://{}\n", node.name, node.at.http)))?;
+        for node in &nodes {
+            print(&format!("  {}  http://{}\n", node.name, node.at.http))?;
+        }
         stopped.await;
         Ok(())
     })
@@ -87,14 +91,14 @@ fn stopped() -> io::Result<impl Future<Output = ()>> {
 }
 
 /// The program name for the printed commands. A path that would need shell quoting is omitted.
-fn called(program: &OsString) -> &str {
+fn program_name(program: &OsString) -> &str {
     let is_plain = |text: &&str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte));
     program.to_str().filter(is_plain).unwrap_or("rumormill-net")
 }
 
 /// Runs all steps, and returns the nodes.
-async fn show<'f>(folder: &'f Folder, ports: &Ports, called: &str) -> Result<[Node<'f>; 3], String> {
-    let show_start = |node: &Node<'_>| print(&format!("  $ {called} --config {}\n", node.config()));
+async fn run_steps<'f>(folder: &'f Folder, ports: &Ports, program: &str) -> Result<[Node<'f>; 3], String> {
+    let show_start = |node: &Node<'_>| print(&format!("  $ {program} --config {}\n", node.config()));
     let show =
         |node: &Node<'_>, command: &str| print(&format!("  $ redis-cli -p {} {command}\n", node.at.redis.port()));
     let run = async |node: &Node<'_>, command: &str| {
@@ -109,7 +113,7 @@ async fn show<'f>(folder: &'f Folder, ports: &Ports, called: &str) -> Result<[No
     };
 
     print("Three nodes start on this machine, each in its own process:\n")?;
-    let began = Instant::now();
+    let started = Instant::now();
     let mut n1 = Node::start(folder, "n1", ports.nodes[0], None)?;
     show_start(&n1)?;
     n1.await_health("the node is a cluster by itself").await?;
@@ -125,14 +129,14 @@ async fn show<'f>(folder: &'f Folder, ports: &Ports, called: &str) -> Result<[No
         node.await_health("the node is one of 3 members").await?;
     }
     let [p1, p2, p3] = [&n1, &n2, &n3].map(|node| node.at.redis.port());
-    print(&format!("They formed a cluster in {}. Redis ports: n1 {p1}, n2 {p2}, n3 {p3}.\n", since(began)))?;
+    print(&format!("They formed a cluster in {}. Redis ports: n1 {p1}, n2 {p2}, n3 {p3}.\n", since(started)))?;
 
     sleep(PAUSE).await;
     print("\nA session that expires in an hour is written on n1, and read on n2:\n")?;
     run(&n1, "SET session:42 ada EX 3600").await?;
-    let began = Instant::now();
+    let started = Instant::now();
     read(&mut n2, "GET session:42", "\"ada\"").await?;
-    let delay = since(began);
+    let delay = since(started);
     run(&n2, "TTL session:42").await?;
     print(&format!("The session reached n2 within {delay}.\n"))?;
     n3.await_reply("GET session:42", "\"ada\"").await?;
@@ -148,31 +152,31 @@ async fn show<'f>(folder: &'f Folder, ports: &Ports, called: &str) -> Result<[No
 
     sleep(PAUSE).await;
     print("\nn3 restarts. It loads the session from its disk, and gets the rest from the others:\n")?;
-    let began = Instant::now();
+    let started = Instant::now();
     n3.restart()?;
     show_start(&n3)?;
     read(&mut n3, "GET session:42", "\"ada\"").await?;
     read(&mut n3, "GET visits", "\"7\"").await?;
     read(&mut n3, "HGET user:ada plan", "\"free\"").await?;
-    print(&format!("n3 caught up within {} of its start.\n", since(began)))?;
+    print(&format!("n3 caught up within {} of its start.\n", since(started)))?;
     Ok([n1, n2, n3])
 }
 
 /// Suggests next steps.
-fn show_next(called: &str) -> Result<(), String> {
+fn show_next(program: &str) -> Result<(), String> {
     print(&format!(
         "
 To try this cluster yourself, keep it running:
-  $ {called} demo --keep-running
+  $ {program} demo --keep-running
 To start a single node, with a status page at http://127.0.0.1:7118:
-  $ {called} --name n1 --redis 6379 --data-dir data
+  $ {program} --name n1 --redis 6379 --data-dir data
 "
     ))
 }
 
 /// Formats the elapsed time.
-fn since(began: Instant) -> String {
-    let ms = began.elapsed().as_secs_f64() * 1e3;
+fn since(started: Instant) -> String {
+    let ms = started.elapsed().as_secs_f64() * 1e3;
     let digits = usize::from(ms < 10.0);
     format!("{ms:.digits$} ms")
 }

@@ -37,6 +37,7 @@ impl Folder {
         let text = path.to_str().ok_or_else(|| failed("the path is not valid UTF-8"))?.to_owned();
         DirBuilder::new().mode(0o700).create(&path).map_err(|error| failed(&error.to_string()))?;
         let folder = Self(text);
+
         let secret = File::options().write(true).create_new(true).mode(0o600).open(folder.path("secret"));
         let written = secret.and_then(|mut secret| secret.write_all(new_secret().as_bytes()));
         written.map_err(|error| failed(&error.to_string()))?;
@@ -84,14 +85,15 @@ impl<'f> Node<'f> {
         let join = other.map(|other| ("join", format!("{}@{}", other.name, other.at.gossip)));
         let options: Table =
             options.into_iter().chain(join).map(|(key, value)| (key.to_owned(), value.into())).collect();
-        let path = config(folder, name);
+
+        let path = config_path(folder, name);
         fs::write(&path, options.to_string()).map_err(|error| format!("{path}: {error}"))?;
         Ok(Self { folder, name, at, process: spawn(folder, name)? })
     }
 
     /// The node's configuration file.
     pub(super) fn config(&self) -> String {
-        config(self.folder, self.name)
+        config_path(self.folder, self.name)
     }
 
     /// The process id.
@@ -119,22 +121,23 @@ impl<'f> Node<'f> {
 
     /// Repeats a Redis command until it has this reply.
     pub(super) async fn await_reply(&mut self, command: &str, reply: &str) -> Result<(), String> {
-        self.until(command, reply, async |node| node.call(command).await).await
+        self.repeat_until(command, reply, async |node| node.call(command).await).await
     }
 
     /// Waits until `ctl health` describes the node like this.
     pub(super) async fn await_health(&mut self, detail: &str) -> Result<(), String> {
         let line = format!("{}: {detail}", self.name);
-        self.until("ctl health", &line, async |node| ctl::answer(&node.at.http.to_string(), "health").await).await
+        self.repeat_until("ctl health", &line, async |node| ctl::answer(&node.at.http.to_string(), "health").await)
+            .await
     }
 
-    async fn until(
+    async fn repeat_until(
         &mut self,
         command: &str,
         line: &str,
         run: impl AsyncFn(&Self) -> Result<String, String>,
     ) -> Result<(), String> {
-        let began = Instant::now();
+        let started = Instant::now();
         let why = loop {
             let answer = run(self).await.unwrap_or_else(|why| why);
             if answer.trim_end() == line {
@@ -143,7 +146,7 @@ impl<'f> Node<'f> {
             if let Ok(Some(status)) = self.process.try_wait() {
                 break format!("{} has exited ({status})", self.name);
             }
-            if began.elapsed() > TIMEOUT {
+            if started.elapsed() > TIMEOUT {
                 break format!("`{command}` should print {line:?}, but printed {:?}", answer.trim_end());
             }
             sleep(POLL_INTERVAL).await;
@@ -153,7 +156,7 @@ impl<'f> Node<'f> {
 
     /// The end of the node's log.
     fn log(&self) -> String {
-        let path = log(self.folder, self.name);
+        let path = log_path(self.folder, self.name);
         let text = fs::read(path).map_or_else(|error| error.to_string(), |text| String::from_utf8_lossy(&text).into());
         let lines: Vec<_> = text.lines().collect();
         lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
@@ -167,21 +170,21 @@ impl Drop for Node<'_> {
     }
 }
 
-fn config(folder: &Folder, name: &str) -> String {
+fn config_path(folder: &Folder, name: &str) -> String {
     folder.path(&format!("{name}.toml"))
 }
 
-fn log(folder: &Folder, name: &str) -> String {
+fn log_path(folder: &Folder, name: &str) -> String {
     folder.path(&format!("{name}.log"))
 }
 
 fn spawn(folder: &Folder, name: &str) -> Result<Child, String> {
     let process = env::current_exe().and_then(|program| {
-        let log = File::options().create(true).append(true).open(log(folder, name))?;
+        let log = File::options().create(true).append(true).open(log_path(folder, name))?;
         // This process's environment may configure other nodes. Ctrl-C must reach only the demo, which stops its nodes
         // itself.
         let mut command = Command::new(program);
-        command.args([NODE, "--config", &config(folder, name)]).env_clear().process_group(0);
+        command.args([NODE, "--config", &config_path(folder, name)]).env_clear().process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn()
     });
     process.map_err(|error| format!("cannot start {name}: {error}"))
