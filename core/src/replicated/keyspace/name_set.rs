@@ -1,8 +1,8 @@
 //! A compact ordered set of byte strings that can count ranges.
 //!
-//! It is a B+ tree. A leaf stores each name as the length of the prefix that it shares with its predecessor, followed by
-//! the rest, so similar names take a few bytes each. Every operation is O(log names). Nodes are never merged, and are
-//! freed when they become empty.
+//! It is a B+ tree. A leaf stores each name as the length of the prefix that it shares with its predecessor, followed
+//! by the rest, so similar names take a few bytes each. Every operation is O(log names). Nodes are never merged, and
+//! are freed when they become empty.
 
 extern crate alloc;
 
@@ -67,11 +67,15 @@ impl NameSet {
 
     /// Adds a name.
     pub fn insert(&mut self, name: &[u8]) {
-        if self.0.insert(name)
-            && let Some(right) = self.0.split()
-        {
-            let (len, left) = (self.0.len + right.len, core::mem::take(&mut self.0));
-            self.0 = Subtree { start: Box::default(), len, node: Node::Branch(vec![left, right]) };
+        let is_new = self.0.insert(name);
+        if !is_new {
+            return;
+        }
+
+        if let Some(right) = self.0.split() {
+            let left = core::mem::take(&mut self.0);
+            self.0 =
+                Subtree { start: Box::default(), len: left.len + right.len, node: Node::Branch(vec![left, right]) };
         }
     }
 
@@ -97,6 +101,7 @@ impl NameSet {
     /// The number of names that start with `prefix`.
     #[must_use]
     pub fn count(&self, prefix: &[u8]) -> usize {
+        // The range ends at the smallest name that is above all names with the prefix.
         let end = prefix.iter().rposition(|byte| *byte < u8::MAX).map_or(self.len(), |last| {
             let mut end = prefix[..=last].to_vec();
             end[last] += 1;
@@ -167,14 +172,19 @@ impl Subtree {
     fn split(&mut self) -> Option<Self> {
         let right = match &mut self.node {
             Node::Leaf(leaf) if leaf.len() > LEAF_BYTES && self.len > LEAF_NAMES_MIN => {
-                let (mut name, mut entry) = (Vec::new(), Entry::at(leaf, 0)?);
-                entry.encode(&mut name);
+                // Decode the names up to the middle one.
+                let mut name = Vec::new();
+                let mut middle = Entry::at(leaf, 0)?;
+                middle.decode_into(&mut name);
                 for _ in 0..self.len / 2 {
-                    entry = Entry::at(leaf, entry.end)?;
-                    entry.encode(&mut name);
+                    middle = Entry::at(leaf, middle.end)?;
+                    middle.decode_into(&mut name);
                 }
-                let right = [&encode(0, &[&name]), &leaf[entry.end..]].concat();
-                let (start, kept) = (name[..=entry.shared].into(), entry.start);
+
+                // The first name of a leaf is stored whole. Its first differing byte suffices to separate the leaves.
+                let right = [&encode(0, &[&name]), &leaf[middle.end..]].concat();
+                let start = name[..=middle.shared].into();
+                let kept = middle.start;
                 leaf.truncate(kept);
                 leaf.shrink_to_fit();
                 Self { start, len: self.len - self.len / 2, node: Node::Leaf(right) }
@@ -182,11 +192,13 @@ impl Subtree {
             Node::Branch(children) if children.len() > CHILDREN_MAX => {
                 let mut right = children.split_off(children.len() / 2);
                 children.shrink_to_fit();
-                let (start, len) = (core::mem::take(&mut right[0].start), right.iter().map(|child| child.len).sum());
+                let start = core::mem::take(&mut right[0].start);
+                let len = right.iter().map(|child| child.len).sum();
                 Self { start, len, node: Node::Branch(right) }
             }
             Node::Leaf(_) | Node::Branch(_) => return None,
         };
+
         self.len -= right.len;
         Some(right)
     }
@@ -205,10 +217,9 @@ impl Subtree {
     fn visit_ranks(&self, mut ranks: Range<usize>, visit: &mut impl FnMut(&[u8])) {
         match &self.node {
             Node::Leaf(leaf) => {
-                let (mut name, entries) =
-                    (Vec::new(), core::iter::successors(Entry::at(leaf, 0), |entry| Entry::at(leaf, entry.end)));
-                for (rank, entry) in entries.take(ranks.end).enumerate() {
-                    entry.encode(&mut name);
+                let mut name = Vec::new();
+                for (rank, entry) in Entry::all(leaf).take(ranks.end).enumerate() {
+                    entry.decode_into(&mut name);
                     if rank >= ranks.start {
                         visit(&name);
                     }
@@ -218,7 +229,8 @@ impl Subtree {
                 for child in children {
                     if ranks.is_empty() {
                         return;
-                    } else if ranks.start < child.len {
+                    }
+                    if ranks.start < child.len {
                         child.visit_ranks(ranks.clone(), visit);
                     }
                     ranks = ranks.start.saturating_sub(child.len)..ranks.end.saturating_sub(child.len);
@@ -227,19 +239,27 @@ impl Subtree {
         }
     }
 
+    /// Returns false once `visit` has done so.
     fn visit_from(&self, from: &[u8], visit: &mut impl FnMut(&[u8]) -> bool) -> bool {
         match &self.node {
             Node::Leaf(leaf) => {
                 let mut name = Vec::new();
-                core::iter::successors(Entry::at(leaf, 0), |entry| Entry::at(leaf, entry.end)).all(|entry| {
-                    entry.encode(&mut name);
-                    *name < *from || visit(&name)
-                })
+                for entry in Entry::all(leaf) {
+                    entry.decode_into(&mut name);
+                    if *name >= *from && !visit(&name) {
+                        return false;
+                    }
+                }
             }
             Node::Branch(children) => {
-                children[child_for(children, from)..].iter().all(|child| child.visit_from(from, visit))
+                for child in &children[child_for(children, from)..] {
+                    if !child.visit_from(from, visit) {
+                        return false;
+                    }
+                }
             }
         }
+        true
     }
 }
 
@@ -255,12 +275,17 @@ struct Entry<'a> {
 impl<'a> Entry<'a> {
     fn at(leaf: &'a [u8], start: usize) -> Option<Self> {
         let mut at = start;
-        let (shared, len) = (read_varint(leaf, &mut at)?, read_varint(leaf, &mut at)?);
+        let shared = read_varint(leaf, &mut at)?;
+        let len = read_varint(leaf, &mut at)?;
         Some(Self { start, end: at + len, shared, rest: leaf.get(at..at + len)? })
     }
 
+    fn all(leaf: &'a [u8]) -> impl Iterator<Item = Self> {
+        core::iter::successors(Self::at(leaf, 0), move |entry| Self::at(leaf, entry.end))
+    }
+
     /// Turns the previous name into this one.
-    fn encode(&self, name: &mut Vec<u8>) {
+    fn decode_into(&self, name: &mut Vec<u8>) {
         name.truncate(self.shared);
         name.extend_from_slice(self.rest);
     }
@@ -270,7 +295,8 @@ fn read_varint(bytes: &[u8], at: &mut usize) -> Option<usize> {
     let mut number = 0;
     for shift in (0..usize::BITS).step_by(7) {
         let byte = *bytes.get(*at)?;
-        (number, *at) = (number | usize::from(byte & 0x7f) << shift, *at + 1);
+        number |= usize::from(byte & 0x7f) << shift;
+        *at += 1;
         if byte < 0x80 {
             return Some(number);
         }
@@ -289,7 +315,10 @@ fn encode(shared: usize, pieces: &[&[u8]]) -> Vec<u8> {
         }
         entry.push(number as u8);
     }
-    pieces.iter().for_each(|piece| entry.extend_from_slice(piece));
+
+    for piece in pieces {
+        entry.extend_from_slice(piece);
+    }
     entry
 }
 
@@ -305,12 +334,15 @@ struct Position<'a> {
 
 impl<'a> Position<'a> {
     fn of(leaf: &'a [u8], name: &[u8]) -> Self {
-        let (mut rank, mut shared, mut at) = (0, 0, 0);
+        let mut rank = 0;
+        let mut shared = 0;
+        let mut at = 0;
         while let Some(entry) = Entry::at(leaf, at) {
             // An entry that shares more with its predecessor than the name does is smaller, like that predecessor.
             if entry.shared < shared {
                 return Self { rank, shared, next: Some((entry, entry.shared)), is_found: false };
-            } else if entry.shared == shared {
+            }
+            if entry.shared == shared {
                 let rest = &name[shared..];
                 let more = entry.rest.iter().zip(rest).take_while(|(one, other)| one == other).count();
                 match entry.rest.get(more).cmp(&rest.get(more)) {
@@ -318,30 +350,41 @@ impl<'a> Position<'a> {
                     order => return Self { rank, shared, next: Some((entry, shared + more)), is_found: order.is_eq() },
                 }
             }
-            (rank, at) = (rank + 1, entry.end);
+
+            rank += 1;
+            at = entry.end;
         }
         Self { rank, shared, next: None, is_found: false }
     }
 }
 
+/// Returns whether the name is new.
 fn insert_into(leaf: &mut Vec<u8>, name: &[u8]) -> bool {
     let Position { shared, next, is_found: false, .. } = Position::of(leaf, name) else { return false };
-    let (mut entries, mut replaced) = (encode(shared, &[&name[shared..]]), leaf.len()..leaf.len());
+
+    // The next entry gets a new predecessor, so it is encoded again.
+    let mut entries = encode(shared, &[&name[shared..]]);
+    let mut replaced = leaf.len()..leaf.len();
     if let Some((next, shared)) = next {
         entries.extend(encode(shared, &[&next.rest[shared - next.shared..]]));
         replaced = next.start..next.end;
     }
+
     leaf.reserve_exact(entries.len().saturating_sub(replaced.len()));
     leaf.splice(replaced, entries);
     true
 }
 
+/// Returns whether the name existed.
 fn remove_from(leaf: &mut Vec<u8>, name: &[u8]) -> bool {
     let Position { next: Some((entry, _)), is_found: true, .. } = Position::of(leaf, name) else { return false };
+
+    // The next entry takes over the bytes that it has shared only with the removed name.
     let (replaced, next) = Entry::at(leaf, entry.end).map_or((entry.start..entry.end, Vec::new()), |next| {
         let shared = entry.shared.min(next.shared);
         (entry.start..next.end, encode(shared, &[&name[shared..next.shared], next.rest]))
     });
+
     leaf.splice(replaced, next);
     if leaf.capacity() > 2 * leaf.len() {
         leaf.shrink_to_fit();

@@ -100,15 +100,20 @@ impl GenerationId {
     }
 }
 
-/// How heads and parts are grouped.
+/// How heads and parts are grouped. Code compares classes, so their order matters: a lookup of heads includes the
+/// classes up to the given one, those up to `Override` can have a TTL, and those from `Member` on belong to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Class {
+    /// Any head. In a lookup, only a visible one.
     Head = 1,
     ExpiredHead,
     /// The head of a hash or set without members.
     EmptyHead,
+    /// A deadline override.
     Override,
+    /// One writer's total of a counter.
     Count,
+    /// A member, or the root of a field.
     Member,
     /// A head or an increment of a field.
     Field,
@@ -164,7 +169,10 @@ impl FieldTag {
         let (anchor_writer, rest) = number::<WRITER_DIGITS>(rest)?;
         let (writer, name) = number::<WRITER_DIGITS>(rest)?;
         let tag = Self { anchor: GenerationId { stamp_us, writer: anchor_writer }, writer };
-        (matches!(name, [b's' | b'b', ..]) && !(tag.is_head() && tag.anchor.is_root())).then_some(tag)
+
+        let has_name = matches!(name, [b's' | b'b', ..]);
+        let is_head_without_writer = tag.is_head() && tag.anchor.is_root();
+        (has_name && !is_head_without_writer).then_some(tag)
     }
 
     pub(crate) const fn is_head(self) -> bool {
@@ -192,12 +200,16 @@ impl<'a> EntryId<'a> {
     pub(crate) fn of_part(text: &'a str) -> Option<Self> {
         let (generation, key_bytes) = header_of(text.as_bytes())?;
         let (key, name) = text.get(HEADER_BYTES..)?.split_at_checked(key_bytes)?;
+
         let is_valid = match name.as_bytes() {
             [] => !generation.is_root(),
             [b't'] | [b'n' | b's' | b'b', ..] => true,
             name => FieldTag::of(name).is_some(),
         };
-        database_of(key).filter(|_| is_valid).map(|_| Self { key: Value::Text(key), generation, name: name.as_bytes() })
+        if !is_valid || database_of(key).is_none() {
+            return None;
+        }
+        Some(Self { key: Value::Text(key), generation, name: name.as_bytes() })
     }
 
     #[inline]
@@ -229,7 +241,8 @@ impl<'a> EntryId<'a> {
 fn header_of(entry_key: &[u8]) -> Option<(GenerationId, usize)> {
     let (stamp_us, rest) = number::<STAMP_DIGITS>(entry_key.strip_prefix(HEAD_PREFIX.as_bytes())?)?;
     let (writer, rest) = number::<WRITER_DIGITS>(rest)?;
-    Some((GenerationId { stamp_us, writer }, usize::try_from(number::<LENGTH_DIGITS>(rest)?.0).ok()?))
+    let (key_bytes, _) = number::<LENGTH_DIGITS>(rest)?;
+    Some((GenerationId { stamp_us, writer }, usize::try_from(key_bytes).ok()?))
 }
 
 /// The position of a field or member in a scan, from its encoded name. It is the same on all nodes.
@@ -251,7 +264,8 @@ pub(crate) fn database_in(key: &[u8]) -> Option<usize> {
         return Some(0);
     }
     let (database, name) = number::<1>(key.strip_prefix(KEY_PREFIX.as_bytes())?)?;
-    Some(database as usize).filter(|database| *database < DATABASES && matches!(name, [b's' | b'b', ..]))
+    let database = database as usize;
+    (database < DATABASES && matches!(name, [b's' | b'b', ..])).then_some(database)
 }
 
 /// Splits off a number of `N` base 32 digits.
@@ -259,22 +273,28 @@ pub(crate) fn database_in(key: &[u8]) -> Option<usize> {
 fn number<const N: usize>(text: &[u8]) -> Option<(u64, &[u8])> {
     // A table, because branches on random digits are mispredicted.
     const VALUES: [u8; 256] = {
-        let (mut values, mut digit) = ([u8::MAX; 256], 0);
+        let mut values = [u8::MAX; 256];
+        let mut digit = 0;
         while digit < DIGITS.len() {
             values[DIGITS[digit] as usize] = digit as u8;
             digit += 1;
         }
         values
     };
+
     let (digits, rest) = text.split_first_chunk::<N>()?;
-    let (mut number, mut all) = (0_u64, 0);
+    let mut number = 0_u64;
+    let mut digit_bits = 0;
     for digit in digits {
         let value = VALUES[usize::from(*digit)];
-        (number, all) = (number << 5 | u64::from(value), all | value);
+        number = number << 5 | u64::from(value);
+        digit_bits |= value;
     }
+
     // Of 13 digits, the first has only four bits.
     let overflows = N * 5 > 64 && digits.first().is_some_and(|first| VALUES[usize::from(*first)] >= 16);
-    (all < 32 && !overflows).then_some((number, rest))
+    let has_only_digits = digit_bits < 32;
+    (has_only_digits && !overflows).then_some((number, rest))
 }
 
 /// Fills `text` with the lowest base 32 digits of a number.
@@ -282,16 +302,19 @@ fn number<const N: usize>(text: &[u8]) -> Option<(u64, &[u8])> {
 #[inline(always)]
 pub(crate) fn put_digits(text: &mut [u8], mut number: u64) {
     static PAIRS: [[u8; 2]; 1_024] = {
-        let (mut pairs, mut number) = ([[0; 2]; 1_024], 0);
+        let mut pairs = [[0; 2]; 1_024];
+        let mut number = 0;
         while number < pairs.len() {
             pairs[number] = [DIGITS[number / 32], DIGITS[number % 32]];
             number += 1;
         }
         pairs
     };
+
     let (first, pairs) = text.as_rchunks_mut();
     for pair in pairs.iter_mut().rev() {
-        (*pair, number) = (PAIRS[number as usize % PAIRS.len()], number >> 10);
+        *pair = PAIRS[number as usize % PAIRS.len()];
+        number >>= 10;
     }
     first.fill(DIGITS[number as usize % 32]);
 }

@@ -2,6 +2,8 @@
 //!
 //! This is the state that the map needs at feature level 2. The engine decides when a hole opens and closes. Lack of
 //! space never closes one: it widens holes instead, which can then also span dead dots and stored entries.
+//!
+//! A *listing* hands the new holes to an *inquiry*, which asks all members about them. A hole is *unlisted* until then.
 
 mod anchors;
 #[cfg_attr(not(feature = "alloc"), path = "holes/no_dot_set.rs")]
@@ -27,6 +29,7 @@ const FIRST: Dot = Dot { row: RowId(0), seq: 0 };
 
 /// The parts of `range` outside `others`, which lie within it and ascend.
 fn without(range: Range, others: impl Iterator<Item = Range>) -> impl Iterator<Item = Range> {
+    // An empty range at the end yields the gap after the last of the others.
     let gaps = others.chain([Range { after: range.last, ..range }]).scan(range.after, |after, other| {
         Some(Range { after: core::mem::replace(after, other.last), last: other.after, ..other })
     });
@@ -94,7 +97,8 @@ impl<S: Storage> Holes<S> {
 
     /// A start of `range` with few enough anchors to be closed in one step.
     pub(crate) fn first_step(&self, range: Range) -> Range {
-        Range { last: self.anchors.within(range).nth(ANCHORS_PER_STEP).map_or(range.last, |(seq, _)| seq), ..range }
+        let last = self.anchors.within(range).nth(ANCHORS_PER_STEP).map_or(range.last, |(seq, _)| seq);
+        Range { last, ..range }
     }
 
     /// Splits a hole so that each anchor has its own range.
@@ -111,7 +115,8 @@ impl<S: Storage> Holes<S> {
     }
 
     fn insert(&mut self, range: Range) {
-        self.overflows += u64::from(!self.unknown.insert(range));
+        let is_exact = self.unknown.insert(range);
+        self.overflows += u64::from(!is_exact);
         self.unlisted.insert(range);
     }
 
@@ -120,27 +125,36 @@ impl<S: Storage> Holes<S> {
         self.insert(range);
         self.remove_skipped(range);
         self.has_open = true;
-        let dot = Dot { row: range.row, seq: range.last };
-        self.overflows += u64::from(anchor.is_some_and(|anchor| !self.anchors.insert(dot, anchor)));
+
+        if let Some(anchor) = anchor {
+            let has_kept_all = self.anchors.insert(Dot { row: range.row, seq: range.last }, anchor);
+            self.overflows += u64::from(!has_kept_all);
+        }
     }
 
     /// Opens a hole for dots that a peer has skipped, and whose successors have not arrived yet.
     pub(crate) fn open_skipped(&mut self, range: Range) {
         self.insert(range);
         self.trusts_skipped = false;
-        if !self.skipped.insert(range) {
+
+        // Skipped holes close without an inquiry, so their set must never have additional dots.
+        let is_exact = self.skipped.insert(range);
+        if !is_exact {
             self.clear_skipped();
         }
     }
 
     fn remove_skipped(&mut self, range: Range) {
-        if !self.skipped.remove(range) {
+        let is_removed = self.skipped.remove(range);
+        if !is_removed {
             self.clear_skipped();
         }
     }
 
+    /// Leaves all skipped holes to an inquiry.
     fn clear_skipped(&mut self) {
-        self.has_open |= !self.skipped.take().is_empty();
+        let skipped = self.skipped.take();
+        self.has_open |= !skipped.is_empty();
     }
 
     /// Lets the skipped holes close.
@@ -175,18 +189,21 @@ impl<S: Storage> Holes<S> {
         self.distrust_skipped();
         self.has_open = false;
         let unlisted = self.unlisted.take();
-        if core::mem::take(&mut self.relists) { self.unknown.clone() } else { unlisted }
+        let relists = core::mem::take(&mut self.relists);
+        if relists { self.unknown.clone() } else { unlisted }
     }
 
     /// Closes the holes in `range`, unless that needs space that the set does not have.
     pub(crate) fn close(&mut self, range: Range) {
         self.anchors.remove(range);
         self.remove_skipped(range);
-        if self.unknown.remove(range) {
+        let is_closed = self.unknown.remove(range);
+        if is_closed {
             self.unlisted.remove(range);
         } else {
             self.overflows += 1;
         }
+
         if self.unknown.is_empty() {
             self.unlisted.take();
             self.relists = false;
@@ -229,16 +246,14 @@ impl<S: Storage> LwwMap<S> {
 
     /// The number of anchors and blocks that record holes, and the number of overflows.
     pub(crate) fn hole_counts(&self) -> (u64, u64) {
-        self.holes
-            .as_deref()
-            .map_or((0, 0), |holes| ((holes.anchors.len() + holes.unknown.blocks()) as u64, holes.overflows))
+        let Some(holes) = self.holes.as_deref() else { return (0, 0) };
+        ((holes.anchors.len() + holes.unknown.blocks()) as u64, holes.overflows)
     }
 
     /// An estimate of the memory that holes take.
     pub(in crate::replicated::map) fn keyspace_hole_bytes(&self) -> usize {
-        self.holes
-            .as_deref()
-            .map_or(0, |it| it.unknown.bytes() + it.unlisted.bytes() + it.skipped.bytes() + it.anchors.bytes())
+        let Some(holes) = self.holes.as_deref() else { return 0 };
+        holes.unknown.bytes() + holes.unlisted.bytes() + holes.skipped.bytes() + holes.anchors.bytes()
     }
 
     /// `None` if there is no hole.

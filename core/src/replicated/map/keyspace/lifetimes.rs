@@ -174,7 +174,8 @@ impl<S: Storage> LwwMap<S> {
         core::iter::successors(first, |at| Ends::next(&self.lifetimes.as_deref()?.links, *at))
     }
 
-    /// The deadline of a typed key's root, including its override; 0 if it is hidden. At level 0, `now_us` plus its TTL.
+    /// The deadline of a typed key's root, including its override; 0 if it is hidden. At level 0, `now_us` plus its
+    /// TTL.
     #[cfg(feature = "alloc")]
     #[inline]
     pub(crate) fn root_deadline(&self, at: u32, now_us: u64) -> u64 {
@@ -194,9 +195,8 @@ impl<S: Storage> LwwMap<S> {
 
     /// The share of [`LwwMap::hidden`] that has slots.
     pub(in crate::replicated::map) fn keyspace_hidden_slots(&self) -> usize {
-        self.lifetimes
-            .as_deref()
-            .map_or(0, |lifetimes| lifetimes.lens[Stage::Hidden as usize..].iter().sum::<u32>() as usize)
+        let Some(lifetimes) = self.lifetimes.as_deref() else { return 0 };
+        lifetimes.lens[Stage::Hidden as usize..].iter().sum::<u32>() as usize
     }
 
     /// The first entry of a queue, and its time.
@@ -209,7 +209,8 @@ impl<S: Storage> LwwMap<S> {
     }
 
     /// The number of entries that are stored but hidden from readers: expired values, counter parts that were
-    /// reset, and the parts of typed keys that are gone. They give way when their space is needed. Always 0 at feature level 0.
+    /// reset, and the parts of typed keys that are gone. They give way when their space is needed. Always 0 at feature
+    /// level 0.
     #[must_use]
     pub fn hidden(&self) -> usize {
         Stage::ALL[Stage::Hidden as usize..].iter().map(|stage| self.queued(*stage)).sum()
@@ -232,6 +233,7 @@ impl<S: Storage> LwwMap<S> {
         if !self.uses_keyspace() {
             return;
         }
+
         let ttl_us = self.ttl_us(at);
         let Some(lifetimes) = self.lifetimes.as_deref_mut() else { return };
         match ttl_us {
@@ -256,6 +258,8 @@ impl<S: Storage> LwwMap<S> {
         if was_hidden == self.is_hidden_in_keyspace(at) {
             return;
         }
+
+        // Only visible values count in the fingerprint and as live data.
         let term = self.visible_term(at, causality);
         self.fingerprint = self.fingerprint.wrapping_add(if was_hidden { term } else { term.wrapping_neg() });
         if let Some((reserved, slot)) = self.reserved.as_deref_mut().zip(self.slots.get(at as usize)) {
@@ -272,6 +276,7 @@ impl<S: Storage> LwwMap<S> {
             self.expire_head(causality, at);
             self.dot(at)
         });
+
         self.set_keyspace_stage(causality, at, Some((Stage::Hidden, deadline_us)));
         self.root_restaged(causality, at);
         self.dot(at)
@@ -280,7 +285,8 @@ impl<S: Storage> LwwMap<S> {
     /// Moves a hidden slot to another queue of hidden entries.
     pub(crate) fn park(&mut self, at: u32, stage: Stage) {
         if_in_keyspace!(at, self.park_generation(at, stage));
-        if let Some(((_, time_us), lifetimes)) = self.stage(at).zip(self.lifetimes.as_deref_mut()) {
+        let Some((_, time_us)) = self.stage(at) else { return };
+        if let Some(lifetimes) = self.lifetimes.as_deref_mut() {
             lifetimes.enqueue(at, stage, time_us);
         }
     }
@@ -299,7 +305,8 @@ impl<S: Storage> LwwMap<S> {
             return None;
         }
         let Decoded { key, value, .. } = Decoded::of(entry)?;
-        Expiring::of(value?).and_then(|_| self.deadline(self.find(key)?))
+        Expiring::of(value?)?;
+        self.deadline(self.find(key)?)
     }
 
     /// The milliseconds until the deadline of a stored entry.
@@ -315,13 +322,10 @@ impl<S: Storage> LwwMap<S> {
 
     /// Sets the deadline of the entry with this dot from its remaining time, if it has one.
     pub(crate) fn set_remaining(&mut self, causality: &Causality<S>, dot: Dot, remaining_ms: Option<u64>) {
-        if let Some((remaining_ms, at)) = remaining_ms.and_then(|ms| Some((ms, self.slot_of(dot)?))) {
-            self.set_keyspace_deadline(
-                causality,
-                at,
-                self.keyspace_now_us().saturating_add(remaining_ms.saturating_mul(1_000)),
-            );
-        }
+        let Some(remaining_ms) = remaining_ms else { return };
+        let Some(at) = self.slot_of(dot) else { return };
+        let deadline_us = self.keyspace_now_us().saturating_add(remaining_ms.saturating_mul(1_000));
+        self.set_keyspace_deadline(causality, at, deadline_us);
     }
 
     /// Whether a slot has a value that is visible, or was hidden only after `since_us`.
@@ -334,9 +338,11 @@ impl<S: Storage> LwwMap<S> {
     pub(crate) fn set_keyspace_deadline(&mut self, causality: &Causality<S>, at: u32, deadline_us: u64) -> bool {
         if_in_keyspace!(at, self.set_packed_deadline(causality, at, deadline_us));
         let Some(ttl_us) = self.ttl_us(at) else { return false };
-        let (now_us, was_hidden) = (self.keyspace_now_us(), self.is_hidden_in_keyspace(at));
+        let now_us = self.keyspace_now_us();
         let deadline_us = deadline_us.min(now_us.saturating_add(ttl_us));
         let stage = if deadline_us <= now_us { Stage::Hidden } else { Stage::Expiring };
+
+        let was_hidden = self.is_hidden_in_keyspace(at);
         self.set_keyspace_stage(causality, at, Some((stage, deadline_us)));
         self.root_restaged(causality, at);
         was_hidden != self.is_hidden_in_keyspace(at)
@@ -346,17 +352,25 @@ impl<S: Storage> LwwMap<S> {
     /// visibility changes. O(keys · log keys).
     pub(crate) fn rewind(&mut self, causality: &Causality<S>, mut changed: impl FnMut(Dot)) {
         for at in 0..self.slots() {
+            // Setting a deadline again limits it to the value's TTL.
             let deadline_us = self.deadline(at);
-            if deadline_us.is_some_and(|deadline_us| self.set_keyspace_deadline(causality, at, deadline_us)) {
-                self.dot(at).into_iter().for_each(&mut changed);
+            if let Some(deadline_us) = deadline_us {
+                let has_changed_visibility = self.set_keyspace_deadline(causality, at, deadline_us);
+                if has_changed_visibility && let Some(dot) = self.dot(at) {
+                    changed(dot);
+                }
             }
-            if let Some((stage, time_us)) = self.stage(at).filter(|_| self.is_hidden_in_keyspace(at))
+
+            // A hidden value restarts its wait, unless its time in the queue is a deadline that has passed.
+            if let Some((stage, time_us)) = self.stage(at)
+                && stage != Stage::Expiring
                 && (deadline_us.is_none() || time_us > self.keyspace_now_us())
             {
                 let stage = if stage == Stage::Waiting { stage } else { Stage::Hidden };
                 self.set_keyspace_stage(causality, at, Some((stage, self.keyspace_now_us())));
             }
         }
+
         #[cfg(feature = "alloc")]
         self.rewind_generations(causality, &mut changed);
     }

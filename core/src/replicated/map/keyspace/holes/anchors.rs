@@ -10,6 +10,9 @@ use crate::storage::{Buf, Index, Limits, Storage};
 const INDEX_BYTES: usize = 12;
 /// A table that has had more anchors than this returns its memory when it becomes empty.
 const RETAINED_SLOTS: usize = 4_096;
+/// The lowest bits of [`Anchor::key`].
+const HEAD_BIT: u64 = 1;
+const NON_ZERO_BIT: u64 = 2;
 
 /// Identifies the generation whose root or head was evicted, so that a later write of its key closes the hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,16 +27,16 @@ impl Anchor {
     pub(crate) fn of(key: Value<'_>, stamp_us: u64) -> Option<Self> {
         let typed = if let Value::Text(text) = key { EntryId::of_part(text) } else { None };
         match typed {
-            None => Some(Self { key: key.hash() & !1 | 2, stamp_us }),
+            None => Some(Self { key: key.hash() & !HEAD_BIT | NON_ZERO_BIT, stamp_us }),
             Some(EntryId { key, generation, name: [] }) => {
-                Some(Self { key: key.hash() | 3, stamp_us: generation.stamp_us })
+                Some(Self { key: key.hash() | HEAD_BIT | NON_ZERO_BIT, stamp_us: generation.stamp_us })
             }
             Some(_) => None,
         }
     }
 
     const fn is_head(self) -> bool {
-        self.key & 1 == 1
+        self.key & HEAD_BIT != 0
     }
 
     /// Whether this entry ends the generation of `other`, or is its anchor.
@@ -41,10 +44,11 @@ impl Anchor {
         if self.is_head() {
             other.key == self.key && other.stamp_us == self.stamp_us
         } else {
-            other.key & !1 == self.key && other.stamp_us <= self.stamp_us
+            other.key & !HEAD_BIT == self.key && other.stamp_us <= self.stamp_us
         }
     }
 
+    /// The same for the root and the heads of a key.
     const fn index_hash(self, secret: u64) -> u64 {
         mix2(secret, self.key >> 1)
     }
@@ -128,15 +132,19 @@ impl<S: Storage> Anchors<S> {
             self.release((self.replaced % self.len) as u32);
             self.replaced = self.replaced.wrapping_add(1);
         }
+
         let Self { slots, rows, by_key, secret, len, free, .. } = self;
         let Some(tree) = rows.grown_to(dot.row.at(), Ends::empty()) else { return false };
-        let (slot, mut at) = (Slot { link: Link::new(dot.seq, dot.row.0), anchor }, *len as u32);
+        let slot = Slot { link: Link::new(dot.seq, dot.row.0), anchor };
+        let mut at = *len as u32;
         if *len < slots.len() {
             at = *free;
-            *free = core::mem::replace(&mut slots[at as usize], slot).link.note;
+            *free = slots[at as usize].link.note;
+            slots[at as usize] = slot;
         } else if slots.push(slot).is_err() {
             return false;
         }
+
         tree.insert(slots, at);
         by_key.insert(anchor.index_hash(*secret), at, |at| slots[at as usize].anchor.index_hash(*secret));
         *len += 1;
@@ -150,7 +158,9 @@ impl<S: Storage> Anchors<S> {
             tree.remove(slots, at);
         }
         by_key.remove(anchor.index_hash(*secret), at, |at| slots[at as usize].anchor.index_hash(*secret));
-        slots[at as usize].link.note = core::mem::replace(free, at);
+
+        slots[at as usize].link.note = *free;
+        *free = at;
         *len -= 1;
     }
 
@@ -167,7 +177,11 @@ impl<S: Storage> Anchors<S> {
 
     /// The dot of an anchor that a write or deletion replaces.
     pub(super) fn replaced_by(&self, key: Value<'_>, stamp_us: u64) -> Option<Dot> {
-        let new = (self.len > 0).then(|| Anchor::of(key, stamp_us))??;
+        if self.len == 0 {
+            return None;
+        }
+
+        let new = Anchor::of(key, stamp_us)?;
         let at = self.by_key.find(new.index_hash(self.secret), |at| new.replaces(self.slots[at as usize].anchor))?;
         Some(self.slots[at as usize].dot())
     }
@@ -175,10 +189,15 @@ impl<S: Storage> Anchors<S> {
     /// See [`Holes::for_each_head`](super::Holes::for_each_head).
     #[cfg(feature = "alloc")]
     pub(super) fn for_each_head(&self, key: &str, mut visit: impl FnMut(RowId, u64)) {
-        let Some(root) = (self.len > 0).then(|| Anchor::of(Value::Text(key), 0)).flatten() else { return };
+        if self.len == 0 {
+            return;
+        }
+        let Some(root) = Anchor::of(Value::Text(key), 0) else { return };
+
+        // The index has no iterator. A search that accepts nothing visits all candidates.
         self.by_key.find(root.index_hash(self.secret), |at| {
             let slot = &self.slots[at as usize];
-            if slot.anchor.key == root.key | 1 {
+            if slot.anchor.key == root.key | HEAD_BIT {
                 visit(slot.dot().row, slot.anchor.stamp_us);
             }
             false

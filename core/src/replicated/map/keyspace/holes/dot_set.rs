@@ -1,4 +1,5 @@
-//! A compressed set of dots with a memory limit. At that limit it gains dots that were not inserted, but never loses one.
+//! A compressed set of dots with a memory limit. At that limit it gains dots that were not inserted, but never loses
+//! one.
 
 extern crate alloc;
 
@@ -30,25 +31,30 @@ pub(crate) struct DotSet {
 }
 
 fn decode(row: u32, block: &[u8]) -> impl Iterator<Item = Range> {
-    let (mut reader, mut last) = (Unpacker::new(block), 0);
+    let mut reader = Unpacker::new(block);
+    let mut last = 0;
     core::iter::from_fn(move || {
         let distance = reader.varint()?;
         let after = last + distance / 2;
-        last = after + if distance % 2 == 1 { reader.varint()? } else { 1 };
+        let len = if distance % 2 == 1 { reader.varint()? } else { 1 };
+        last = after + len;
         Some(Range { row: RowId(row), after, last })
     })
 }
 
 fn encode(ranges: &[Range]) -> Box<[u8]> {
-    let (mut block, mut previous) = (Vec::with_capacity(4 * BLOCK_RANGES), 0);
+    let mut block = Vec::with_capacity(4 * BLOCK_RANGES);
     let mut put = |number| {
         let (bytes, len) = varint(number);
         block.extend_from_slice(&bytes[..len]);
     };
+
+    let mut previous = 0;
     for Range { after, last, .. } in ranges {
-        put((after - previous) << 1 | u64::from(last - after > 1));
-        if last - after > 1 {
-            put(last - after);
+        let len = last - after;
+        put((after - previous) << 1 | u64::from(len > 1));
+        if len > 1 {
+            put(len);
         }
         previous = *last;
     }
@@ -96,8 +102,9 @@ impl DotSet {
 
     /// The ranges that overlap `range`, clipped to it and in order.
     pub(super) fn within(&self, Range { row, after, last }: Range) -> impl Iterator<Item = Range> {
-        let clip = move |it: Range| Range { after: it.after.max(after), last: it.last.min(last), ..it };
-        self.after(Dot { row, seq: after }).map(clip).take_while(move |it| it.row == row && it.after < it.last)
+        let clip = move |range: Range| Range { after: range.after.max(after), last: range.last.min(last), ..range };
+        let clipped = self.after(Dot { row, seq: after }).map(clip);
+        clipped.take_while(move |range| range.row == row && range.after < range.last)
     }
 
     /// The first block of a row that ends at or after `seq`.
@@ -108,7 +115,8 @@ impl DotSet {
     /// Removes a block, and returns its ranges.
     fn unpack(&mut self, key: Option<BlockKey>) -> Vec<Range> {
         let mut ranges = Vec::with_capacity(BLOCK_RANGES + 1);
-        if let Some(((row, _), block)) = key.and_then(|key| self.blocks.remove_entry(&key)) {
+        let Some(key) = key else { return ranges };
+        if let Some(((row, _), block)) = self.blocks.remove_entry(&key) {
             ranges.extend(decode(row, &block));
             self.ranges -= ranges.len();
             self.bytes -= block.len() + BLOCK_OVERHEAD_BYTES;
@@ -116,11 +124,16 @@ impl DotSet {
         ranges
     }
 
+    /// Stores ranges of one row as a block, or as several if they are too many.
     fn pack(&mut self, ranges: &[Range]) {
         let Some(last) = ranges.last() else { return };
         if ranges.len() > BLOCK_RANGES {
-            return ranges.chunks(ranges.len().div_ceil(2)).for_each(|half| self.pack(half));
+            for half in ranges.chunks(ranges.len().div_ceil(2)) {
+                self.pack(half);
+            }
+            return;
         }
+
         let block = encode(ranges);
         self.ranges += ranges.len();
         self.bytes += block.len() + BLOCK_OVERHEAD_BYTES;
@@ -129,32 +142,45 @@ impl DotSet {
 
     /// Adds dots. Returns false if the set is full, and has therefore also added the smallest gap near them.
     pub(super) fn insert(&mut self, mut new: Range) -> bool {
-        let (row, is_full) = (new.row, self.bytes >= self.max_bytes);
         if new.after >= new.last {
             return true;
         }
+        let row = new.row;
+        let is_full = self.bytes >= self.max_bytes;
+
         let last_block = || self.blocks.range((row.0, 0)..(row.0, new.after)).next_back().map(|(key, _)| *key);
         let mut ranges = self.unpack(self.block_from(row, new.after).or_else(last_block));
-        let (start, count) = (ranges.partition_point(|it| it.last < new.after), ranges.len());
+        let start = ranges.partition_point(|old| old.last < new.after);
+        let count_before = ranges.len();
+
         // Each iteration absorbs the ranges of one block that touch the new one.
         loop {
-            let end = ranges.partition_point(|it| it.after <= new.last);
+            let end = ranges.partition_point(|old| old.after <= new.last);
             for old in ranges.drain(start..end) {
-                (new.after, new.last) = (new.after.min(old.after), new.last.max(old.last));
+                new.after = new.after.min(old.after);
+                new.last = new.last.max(old.last);
             }
-            if ranges.len() > start || self.within(Range { last: new.last + 1, ..new }).next().is_none() {
+
+            let ends_in_block = ranges.len() > start;
+            if ends_in_block || self.within(Range { last: new.last + 1, ..new }).next().is_none() {
                 break;
             }
             ranges.extend(self.unpack(self.block_from(row, new.after)));
         }
         ranges.insert(start, new);
-        let gaps = if is_full && ranges.len() > count { 1..ranges.len() } else { 0..0 };
-        let smallest = gaps.min_by_key(|at| ranges[*at].after - ranges[at - 1].last);
-        if let Some(at) = smallest {
-            ranges[at - 1].last = ranges.remove(at).last;
+
+        // A full set makes up for an additional range by joining the two closest ones.
+        let mut is_exact = true;
+        if is_full
+            && ranges.len() > count_before
+            && let Some(at) = (1..ranges.len()).min_by_key(|at| ranges[*at].after - ranges[at - 1].last)
+        {
+            let joined = ranges.remove(at);
+            ranges[at - 1].last = joined.last;
+            is_exact = false;
         }
         self.pack(&ranges);
-        smallest.is_none()
+        is_exact
     }
 
     /// Removes dots. Returns false and keeps them if the set is full and would have to split a range.
@@ -162,16 +188,18 @@ impl DotSet {
         // Each iteration removes the dots from one block.
         loop {
             let first = self.after(Dot { row: range.row, seq: range.after }).next();
-            let overlaps = |it: &Range| it.row == range.row && it.after.max(range.after) < range.last;
+            let overlaps = |old: &Range| old.row == range.row && old.after.max(range.after) < range.last;
             let Some(first) = first.filter(overlaps) else { return true };
-            if first.after < range.after && range.last < first.last && self.bytes >= self.max_bytes {
+            let splits = first.after < range.after && range.last < first.last;
+            if splits && self.bytes >= self.max_bytes {
                 return false;
             }
+
             let mut ranges = self.unpack(self.block_from(range.row, first.last));
-            let start = ranges.partition_point(|it| it.last <= range.after);
-            let end = ranges.partition_point(|it| it.after < range.last);
+            let start = ranges.partition_point(|old| old.last <= range.after);
+            let end = ranges.partition_point(|old| old.after < range.last);
             let rest = [Range { last: range.after, ..first }, Range { after: range.last, ..ranges[end - 1] }];
-            ranges.splice(start..end, rest.into_iter().filter(|it| it.after < it.last));
+            ranges.splice(start..end, rest.into_iter().filter(|kept| kept.after < kept.last));
             self.pack(&ranges);
         }
     }
