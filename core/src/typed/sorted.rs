@@ -196,7 +196,7 @@ impl<S: Product> Transaction<'_, S> {
             let (map, page) = (&self.replica.store.map, found.large_page(cursor));
             for (name, score) in found.scores_in(page) {
                 let name = name.to_bytes();
-                order.fill([(map.name_hash(&name), sortable(score), &*name)]);
+                order.insert(map.name_hash(&name), &name, sortable(score));
             }
             next = u32::try_from(page.1).ok();
             let more = found.known_len().map_or(0, |len| len.saturating_sub(order.len()));

@@ -27,7 +27,10 @@ impl<S: Storage> LwwMap<S> {
             self.drop_last_slot();
             dropped(last);
         }
-        self.editor().into_iter().for_each(|mut editor| editor.compact(count));
+
+        if let Some(mut editor) = self.editor() {
+            editor.compact(count);
+        }
         self.free_slots() < before
     }
 
@@ -35,25 +38,35 @@ impl<S: Storage> LwwMap<S> {
     fn move_slot(&mut self, from: u32, to: u32) {
         let mut slot = self.slots[from as usize].clone();
         let Some(key) = slot.key.get(&self.texts) else { return };
-        let (hash, row, is_tombstone) = (self.secret_hash(key), slot.row(), slot.is_tombstone());
+        let hash = self.secret_hash(key);
+        let row = slot.row();
+        let is_tombstone = slot.is_tombstone();
+
+        // Point the indexes and the arena to the new slot.
         self.index.remove(hash, from, |_| 0);
         let is_indexed = self.index.insert(hash, to, |_| 0);
         debug_assert!(is_indexed, "the index must have space after the removal");
-        if let Some(reserved) = self.reserved.as_deref_mut().filter(|_| !is_tombstone) {
+        if !is_tombstone && let Some(reserved) = self.reserved.as_deref_mut() {
             reserved.names.move_slot(key, from, to);
         }
         for (stored, is_value) in [(&mut slot.key, false), (&mut slot.value, true)] {
-            stored.handle_mut().into_iter().for_each(|handle| self.texts.set_owner(handle, owner(to, is_value)));
+            if let Some(handle) = stored.handle_mut() {
+                self.texts.set_owner(handle, owner(to, is_value));
+            }
         }
+
         self.free.take(&mut self.slots, to);
         self.slots[to as usize] = slot;
         self.ends[row.at()].move_entry(&mut self.slots, from, to);
         if is_tombstone {
             self.tombstones.note_moved(&mut self.slots, to);
         }
+
         let vacated = &mut self.slots[from as usize];
-        (vacated.key, vacated.value) = (Stored::NOTHING, Stored::NOTHING);
+        vacated.key = Stored::NOTHING;
+        vacated.value = Stored::NOTHING;
         self.free.add(&mut self.slots, from, 0);
+
         if let Some(lifetimes) = self.lifetimes.as_deref_mut() {
             lifetimes.move_slot(from, to);
             lifetimes.packed.moved_keys += 1;

@@ -32,10 +32,12 @@ impl<S: Storage> LwwMap<S> {
     /// Whether a current location is that of this key. A missing key is recognized by its secret hash.
     #[inline]
     pub(crate) fn is_at(&self, location: &Location, key: &str) -> bool {
-        match (location.root.and_then(|at| self.slots.get(at as usize)), self.keyspace_reader().zip(location.listed)) {
-            (Some(slot), _) => slot.key.is(Value::Text(key), &self.texts),
-            (None, Some((reader, listed))) => reader.is_listed(listed, key.as_bytes()),
-            (None, None) => location.hash == self.secret_hash_bytes(key.as_bytes()),
+        if let Some(slot) = location.root.and_then(|at| self.slots.get(at as usize)) {
+            slot.key.is(Value::Text(key), &self.texts)
+        } else if let Some((reader, listed)) = self.keyspace_reader().zip(location.listed) {
+            reader.is_listed(listed, key.as_bytes())
+        } else {
+            location.hash == self.secret_hash_bytes(key.as_bytes())
         }
     }
 
@@ -43,22 +45,28 @@ impl<S: Storage> LwwMap<S> {
     #[inline]
     pub(crate) fn generation_of(&self, key: &OpenKey<'_>, id: GenerationId) -> Option<u32> {
         let reader = self.keyspace_reader()?;
-        let listed = reader.listed(key.location.listed).find(|(_, it)| it.id() == id);
+        let listed = reader.listed(key.location.listed).find(|(_, state)| state.id() == id);
         listed.map(|(at, _)| at).or_else(|| reader.unlisted(key.text.as_bytes(), key.location.hash, id))
     }
 
+    /// Finds a head or a part of a key that has been looked up.
     pub(in crate::replicated::map) fn keyspace_part_position(&self, key: &Location, id: &EntryId<'_>) -> Position {
         let generation = self.generation_of(&OpenKey { text: id.typed_key(), location: *key }, id.generation);
-        let found = self.keyspace_reader().zip(generation).and_then(|(reader, it)| reader.search(it, id.name));
+        let found = generation.and_then(|generation| self.keyspace_reader()?.search(generation, id.name));
         let version = self.keyspace_reader().map_or(0, |reader| reader.packed.page_version);
-        let (at, offset) = found.map_or_else(|| (self.unpacked(id), 0), |(at, offset)| (Some(at), offset));
-        Position { generation, at, offset, version }
+        match found {
+            Some((at, offset)) => Position { generation, at: Some(at), offset, version },
+            None => Position { generation, at: self.unpacked(id), offset: 0, version },
+        }
     }
 
     /// The slot of a head or a part that was stored as an opaque key at feature level 0.
     #[inline]
     fn unpacked(&self, id: &EntryId<'_>) -> Option<u32> {
-        self.reserved.as_deref().filter(|it| it.has_unpacked).and_then(|_| id.with_text(|key| self.find_slot(key)))
+        if !self.reserved.as_deref()?.has_unpacked {
+            return None;
+        }
+        id.with_text(|key| self.find_slot(key))
     }
 
     /// The entry at a cursor, even if it is hidden.

@@ -1,8 +1,8 @@
 //! Local state that follows the members of collections: indexes by score, and increments that have lost their field.
 //!
 //! An index is a cache. The map only records which members have changed, and `typed/sorted.rs` looks up their scores,
-//! so nothing here knows the merge rules. Indexes are not charged to the store. The driver lends them unused memory, and
-//! takes it back by lowering their limit.
+//! so nothing here knows the merge rules. Indexes are not charged to the store. The driver lends them unused memory,
+//! and takes it back by lowering their limit.
 
 extern crate alloc;
 
@@ -25,8 +25,8 @@ use crate::storage::Storage;
 const ORDER_BYTES: usize = 1_024;
 const MEMBER_BYTES: usize = 40;
 const TYPICAL_NAME_BYTES: usize = 16;
-/// All indexes share this fraction of the store's budget, or these bytes without a budget. The one in use may exceed it.
-/// Indexes consist of small allocations, whose memory the allocator cannot always return for data.
+/// All indexes share this fraction of the store's budget, or these bytes without a budget. The one in use may exceed
+/// it. Indexes consist of small allocations, whose memory the allocator cannot always return for data.
 const BUDGET_SHARE: usize = 2;
 const UNBUDGETED_BYTES: usize = 256 << 20;
 /// An index that has missed this many changes is updated without waiting for a read.
@@ -59,6 +59,7 @@ pub(crate) struct Order {
     pub(crate) overlay_clears: u64,
 }
 
+/// A member as [`Order::members`] stores it.
 fn position(score: [u8; 8], name: &[u8]) -> Vec<u8> {
     [&score, name].concat()
 }
@@ -76,26 +77,36 @@ impl Order {
         ORDER_BYTES + MEMBER_BYTES * self.len() + self.name_bytes
     }
 
-    /// Adds members that are not in the index, each as the hash of its name, its score and its name.
-    pub(crate) fn fill<'n>(&mut self, members: impl IntoIterator<Item = (u32, u64, &'n [u8])>) {
-        for (hash, score, name) in members {
-            self.members.insert(&position(score.to_be_bytes(), name));
-            *self.scores.entry((hash, score.to_be_bytes())).or_default() += 1;
-            self.name_bytes += name.len();
+    /// Adds a member that is not in the index. `hash` is that of its name.
+    pub(crate) fn insert(&mut self, hash: u32, name: &[u8], score: u64) {
+        self.members.insert(&position(score.to_be_bytes(), name));
+        *self.scores.entry((hash, score.to_be_bytes())).or_default() += 1;
+        self.name_bytes += name.len();
+    }
+
+    fn remove(&mut self, hash: u32, name: &[u8]) {
+        // Names can have the same hash, so each score under this hash is tried.
+        for (&(_, score), count) in self.scores.range_mut((hash, [0; 8])..=(hash, [u8::MAX; 8])) {
+            let existed = self.members.remove(&position(score, name));
+            if !existed {
+                continue;
+            }
+
+            *count -= 1;
+            if *count == 0 {
+                self.scores.remove(&(hash, score));
+            }
+            self.name_bytes -= name.len();
+            return;
         }
     }
 
     /// Sets the score of a member, or removes the member.
     pub(crate) fn set(&mut self, hash: u32, name: &[u8], score: Option<u64>) {
-        let mut candidates = self.scores.range_mut((hash, [0; 8])..=(hash, [u8::MAX; 8]));
-        if let Some((&old, count)) = candidates.find(|((_, score), _)| self.members.remove(&position(*score, name))) {
-            *count -= 1;
-            if *count == 0 {
-                self.scores.remove(&old);
-            }
-            self.name_bytes -= name.len();
+        self.remove(hash, name);
+        if let Some(score) = score {
+            self.insert(hash, name, score);
         }
-        self.fill(score.map(|score| (hash, score, name)));
     }
 
     pub(crate) fn count_below(&self, score: u64, name: &[u8]) -> usize {
@@ -124,9 +135,11 @@ pub(crate) enum Upkeep {
 pub(in crate::replicated::map) struct Orders {
     by_key: BTreeMap<Box<str>, Box<Order>>,
     bytes: usize,
+    /// The keys that wait for [`Upkeep::Order`].
     outdated: BTreeSet<Box<str>>,
     /// The driver's limit for `bytes`, which also applies to the index in use.
     limit: Option<usize>,
+    /// The keys and timestamps that wait for [`Upkeep::EndedField`].
     ended_fields: Vec<(Box<str>, u64)>,
 }
 
@@ -177,12 +190,19 @@ impl<S: Storage> LwwMap<S> {
         self.orders().and_then(|orders| orders.limit).unwrap_or(usize::MAX)
     }
 
-    /// Drops other indexes for one that is not stored, and that will get `more` further members. Returns false, and drops
-    /// nothing, if it cannot fit.
+    /// Drops other indexes for one that is not stored, and that will get `more` further members. Returns false, and
+    /// drops nothing, if it cannot fit.
     pub(crate) fn make_space_for_order(&mut self, key: &str, order: &Order, more: usize) -> bool {
-        let bytes = key.len() + order.bytes() + more * (MEMBER_BYTES + order.name_bytes / order.len().max(1));
-        let (fits, others) = (bytes <= self.order_limit(), self.order_bytes_max().saturating_sub(bytes));
-        self.orders_mut().filter(|_| fits).map(|orders| orders.shrink_to(others, key)).is_some()
+        let member_bytes = MEMBER_BYTES + order.name_bytes / order.len().max(1);
+        let bytes = key.len() + order.bytes() + more * member_bytes;
+        if bytes > self.order_limit() {
+            return false;
+        }
+
+        let bytes_for_others = self.order_bytes_max().saturating_sub(bytes);
+        let Some(orders) = self.orders_mut() else { return false };
+        orders.shrink_to(bytes_for_others, key);
+        true
     }
 
     pub(crate) fn name_hash(&self, name: &[u8]) -> u32 {
@@ -204,7 +224,11 @@ impl<S: Storage> LwwMap<S> {
     /// Stores the index of a key that has none, if it fits.
     pub(crate) fn store_order(&mut self, key: Box<str>, order: Box<Order>) {
         let fits = self.make_space_for_order(&key, &order, 0);
-        let Some(orders) = self.orders_mut().filter(|_| fits) else { return };
+        if !fits {
+            return;
+        }
+
+        let Some(orders) = self.orders_mut() else { return };
         orders.bytes += order.bytes() + key.len();
         if order.cursor.is_some() {
             orders.outdated.insert(key.clone());
@@ -241,8 +265,10 @@ impl<S: Storage> LwwMap<S> {
     #[inline]
     pub(crate) fn note_member(&mut self, id: &EntryId<'_>) {
         let Some(orders) = self.orders_mut().filter(|orders| !orders.by_key.is_empty()) else { return };
-        let (key, Some(name)) = (id.typed_key(), id.member()) else { return };
+        let Some(name) = id.member() else { return };
+        let key = id.typed_key();
         let Some(order) = orders.by_key.get_mut(key) else { return };
+
         order.changed.insert(name.into());
         if order.changed.len() > order.len() + EXTRA_CHANGES_MAX {
             orders.take(key);
@@ -254,31 +280,32 @@ impl<S: Storage> LwwMap<S> {
     /// Called when a head or a part has changed. `has_head` is whether its generation still has a head, and `ended_us`
     /// the timestamp of a visible value that the entry no longer has.
     #[inline]
-    pub(super) fn follow_change(&mut self, generation: u32, id: &EntryId<'_>, has_head: bool, ended_us: Option<u64>) {
+    pub(super) fn note_change(&mut self, generation: u32, id: &EntryId<'_>, has_head: bool, ended_us: Option<u64>) {
         let key = id.typed_key();
         if self.is_sampled(id) {
             self.suggest_order(key.into());
         }
-        let ended_us = ended_us.filter(|_| self.has_field_parts() && is_member(id.name));
-        if ended_us.is_none() && self.orders().is_none_or(|orders| orders.by_key.is_empty()) {
+
+        let may_orphan_increments = ended_us.is_some() && self.has_field_parts() && is_member(id.name);
+        if !may_orphan_increments && self.orders().is_none_or(|orders| orders.by_key.is_empty()) {
             return;
         }
+
         let is_indexed = self.order(key).is_some_and(|order| order.generations.contains(&id.generation));
-        let has_increments =
-            || self.field_parts(generation, name_in(id.name)).is_some_and(|mut it| it.next().is_some());
-        let ended_us = ended_us.filter(|_| has_increments());
+        let orphans_increments = may_orphan_increments
+            && self.field_parts(generation, name_in(id.name)).is_some_and(|mut parts| parts.next().is_some());
         if id.is_head() && is_indexed && !has_head {
             self.drop_order(key);
-        } else if is_indexed || ended_us.is_some() {
+        } else if is_indexed || orphans_increments {
             self.note_member(id);
-            if let Some(stamp_us) = ended_us {
+            if orphans_increments && let Some(stamp_us) = ended_us {
                 self.note_ended_field(encode_full_key(key, id.generation, id.name).into(), stamp_us);
             }
         }
     }
 
     /// Called when a change of this node has become durable. An increment's root or head may have ended while the
-    /// increment was staged, and [`Self::follow_change`] did not see it then.
+    /// increment was staged, and [`Self::note_change`] did not see it then.
     #[inline]
     pub(crate) fn follow_commit_in_keyspace(&mut self, dot: Dot) {
         if self.has_field_parts()
@@ -290,13 +317,20 @@ impl<S: Storage> LwwMap<S> {
 
     /// If this entry is an increment whose root or head is not visible, returns the key and timestamp of that anchor.
     fn missing_anchor(&self, at: u32) -> Option<(Box<str>, u64)> {
-        let reader = self.keyspace_reader().filter(|_| Self::is_packed(at))?;
+        if !Self::is_packed(at) {
+            return None;
+        }
+        let reader = self.keyspace_reader()?;
         let part = reader.record(at).filter(|part| part.value.is_some())?;
         let FieldTag { anchor, .. } = FieldTag::of(part.name).filter(|tag| !tag.is_head())?;
-        let (root, head) = (name_in(part.name), FieldTag { anchor, writer: 0 });
-        let name = if anchor.is_root() { Cow::from(root) } else { [&head.encode(), root].concat().into() };
-        let found = reader.entry(reader.packed.generation_of(at)?, &name);
-        if found.is_some_and(|it| it.value.is_some() && (!anchor.is_root() || it.stamp_us == anchor.stamp_us)) {
+
+        let field = name_in(part.name);
+        let head = FieldTag { anchor, writer: 0 };
+        let name = if anchor.is_root() { Cow::from(field) } else { [&head.encode(), field].concat().into() };
+
+        // All roots of a field have the same name, so only the timestamp identifies the increment's own.
+        let stored = reader.entry(reader.packed.generation_of(at)?, &name).filter(|record| record.value.is_some());
+        if stored.is_some_and(|record| !anchor.is_root() || record.stamp_us == anchor.stamp_us) {
             return None;
         }
         Some((encode_full_key(self.typed_key(at)?, part.id, &name).into(), anchor.stamp_us))
@@ -314,7 +348,9 @@ impl<S: Storage> LwwMap<S> {
 
     pub(crate) fn pop_upkeep(&mut self) -> Option<Upkeep> {
         let orders = self.orders_mut()?;
-        let field = orders.ended_fields.pop().map(|(entry, stamp_us)| Upkeep::EndedField(entry, stamp_us));
-        field.or_else(|| orders.outdated.pop_first().map(Upkeep::Order))
+        if let Some((entry, stamp_us)) = orders.ended_fields.pop() {
+            return Some(Upkeep::EndedField(entry, stamp_us));
+        }
+        orders.outdated.pop_first().map(Upkeep::Order)
     }
 }

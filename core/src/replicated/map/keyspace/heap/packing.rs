@@ -17,7 +17,7 @@ use crate::replicated::map::fingerprint::term_of;
 use crate::replicated::map::keyspace::stage::NO_DEADLINE;
 use crate::replicated::map::put::Edit;
 use crate::replicated::map::slot::Stored;
-use crate::replicated::map::usage::{Measure, Usage};
+use crate::replicated::map::usage::{Measure, PackedTotals, Usage};
 use crate::replicated::map::{Handle, LwwMap, Needs};
 use crate::replicated::raw::{Raw, encode_full_key_into};
 use crate::replicated::{Merged, Refused};
@@ -32,15 +32,35 @@ struct Contribution {
     is_field_part: bool,
 }
 
+impl Contribution {
+    #[inline]
+    fn entries(&self) -> usize {
+        self.share.values as usize + usize::from(self.is_tombstone)
+    }
+
+    #[inline]
+    fn tombstone_usage(&self) -> Usage {
+        if self.is_tombstone { self.usage } else { Usage::NONE }
+    }
+}
+
 /// An entry that is about to be replaced or removed.
 #[derive(Clone, Copy)]
 struct Old {
     place: Place,
     contribution: Contribution,
-    /// Its place in the order of arrival, and its timestamp, if it has a value.
-    value: Option<(u64, u64)>,
+    /// `None` for a tombstone.
+    value: Option<OldValue>,
 }
 
+#[derive(Clone, Copy)]
+struct OldValue {
+    /// See [`Record::number`].
+    arrival: u64,
+    stamp_us: u64,
+}
+
+/// See [`LwwMap::term_hash`]. Leaves the encoded key in `text`.
 fn term_hash(id: &EntryId<'_>, uses_keyspace_level_2: bool, text: &mut Vec<u8>) -> u64 {
     encode_full_key_into(text, id.typed_key().as_bytes(), id.generation, id.name);
     if uses_keyspace_level_2 { fast_hash_bytes(0, text) } else { hash_bytes(text) }
@@ -75,6 +95,7 @@ impl<S: Storage> LwwMap<S> {
     ) -> Result<Merged, Refused> {
         self.validate(causality, &edit.decoded())?;
         let merged = self.replace_if_newer(causality, dot, edit, is_admitted)?;
+
         if self.keyspace_holes().is_some() {
             edit.id.with_text(|key| self.close_keyspace_holes(dot, key, edit.stamp_us));
         }
@@ -90,13 +111,16 @@ impl<S: Storage> LwwMap<S> {
         edit: &Edit<'_>,
         is_admitted: bool,
     ) -> Result<Merged, Refused> {
-        let (Edit { id, cursor, .. }, hash) = (edit, self.term_hash(&edit.id));
+        let Edit { id, cursor, .. } = edit;
+        let hash = self.term_hash(id);
         let old = match self.keyspace_record_at(id, cursor) {
             Some(old) if Self::is_older_than(causality, dot, &edit.decoded(), &old) => return Ok(Merged::Superseded),
             Some(old) if Self::is_packed(old.at) => Some(self.old(causality, id, hash, &old)),
             None if !self.fits_edit(id, None) => return Err(Refused::Unreadable),
             Some(_) | None => None,
         };
+
+        // Only an entry that is new or grows needs space.
         let new = Record::new(id.generation, id.name, edit.value, edit.stamp_us, dot);
         let contribution = self.contribution(causality, id.typed_key().len(), hash, &new);
         if old.is_none_or(|old| old.contribution.usage.bytes < contribution.usage.bytes) {
@@ -107,13 +131,20 @@ impl<S: Storage> LwwMap<S> {
             }
             self.check_capacity(&needs).map_err(Refused::Full)?;
         }
+
         let full = Refused::Full(self.texts_full());
-        let generation = cursor.position.generation.or_else(|| self.add_generation(id)).ok_or(full)?;
-        if !self.store(generation, old, new, contribution) {
+        let generation = match cursor.position.generation {
+            Some(generation) => generation,
+            None => self.add_generation(id).ok_or(full)?,
+        };
+        let is_stored = self.store(generation, old, new, contribution);
+        if !is_stored {
             self.release_if_unused(generation);
             return Err(full);
         }
-        self.follow(causality, (generation, cursor.key.root), id, old, Some(&new));
+        self.update_generation(causality, generation, cursor.key.root, id, old, Some(&new));
+
+        // Feature level 0 has stored the older version in a slot.
         if let Some(unpacked) = cursor.position.at.filter(|at| !Self::is_packed(*at)) {
             self.remove(causality, unpacked);
         }
@@ -129,18 +160,26 @@ impl<S: Storage> LwwMap<S> {
         size: usize,
         frees: bool,
     ) {
-        let (measure, key_len) = (self.measure(), id.typed_key().len());
-        let part = |size| measure.part(key_len, id.name.len(), size);
-        let (mut added, old) = (part(size), self.keyspace_record_at(id, cursor).filter(|old| Self::is_packed(old.at)));
+        let measure = self.measure();
+        let key_len = id.typed_key().len();
+        let charge = |value_bytes| measure.part(key_len, id.name.len(), value_bytes);
+        let mut added = charge(size);
+        let old = self.keyspace_record_at(id, cursor).filter(|old| Self::is_packed(old.at));
+
         // The writes to a new generation mostly follow each other.
-        if cursor.position.generation.is_none() && needs.new_generation.replace(id.generation) != Some(id.generation) {
+        if cursor.position.generation.is_none() && needs.new_generation != Some(id.generation) {
+            needs.new_generation = Some(id.generation);
             added = added.plus(measure.generation(key_len));
         }
+
+        // An existing entry is already charged for everything but the new value.
         if let Some(old) = old {
-            let kept = part(0);
+            let kept = charge(0);
+            let freed_bytes = if frees { old.value.map_or(0, |value| value.size(measure)) } else { 0 };
             added = added.minus(kept);
-            needs.freed += part(old.value.filter(|_| frees).map_or(0, |old| old.size(measure))).minus(kept).bytes;
+            needs.freed += charge(freed_bytes).minus(kept).bytes;
         }
+
         needs.keys += added.entries;
         needs.key_bytes += added.key_bytes;
         needs.added += added.bytes;
@@ -160,6 +199,7 @@ impl<S: Storage> LwwMap<S> {
         let measure = self.measure();
         let usage = measure.part(key_len, record.name.len(), record.value.map_or(0, |value| value.size(measure)));
         let Some(value) = record.value else { return Contribution { usage, is_tombstone: true, ..Default::default() } };
+
         let contents = if self.uses_keyspace_level_2() { hash } else { mix2(hash, value.hash()) };
         let share = Share {
             term: term_of(causality, contents, record.stamp_us, record.dot.row),
@@ -174,7 +214,8 @@ impl<S: Storage> LwwMap<S> {
     #[inline(always)]
     fn old(&self, causality: &Causality<S>, id: &EntryId<'_>, hash: u64, record: &Record<'_>) -> Old {
         let contribution = self.contribution(causality, id.typed_key().len(), hash, record);
-        Old { place: Place::of(record), contribution, value: record.value.map(|_| (record.number, record.stamp_us)) }
+        let value = record.value.is_some().then_some(OldValue { arrival: record.number, stamp_us: record.stamp_us });
+        Old { place: Place::of(record), contribution, value }
     }
 
     /// Replaces what is charged for something.
@@ -190,13 +231,12 @@ impl<S: Storage> LwwMap<S> {
     fn replace_contribution(&mut self, generation: u32, old: Contribution, new: Contribution) {
         self.recharge(old.usage, new.usage);
         let Some(packed) = self.keyspace_packed_mut() else { return };
-        packed.update(generation, |it| it.share.replace(old.share, new.share));
-        let (totals, buried) =
-            (&mut packed.totals, |it: Contribution| if it.is_tombstone { it.usage } else { Usage::NONE });
-        totals.buried = totals.buried.plus(buried(new)).minus(buried(old));
+        packed.update(generation, |state| state.share.replace(old.share, new.share));
+
+        let totals = &mut packed.totals;
+        totals.buried = totals.buried.plus(new.tombstone_usage()).minus(old.tombstone_usage());
         totals.tombstones = totals.tombstones + usize::from(new.is_tombstone) - usize::from(old.is_tombstone);
-        let entries = |it: Contribution| it.share.values as usize + usize::from(it.is_tombstone);
-        totals.entries = totals.entries + entries(new) - entries(old);
+        totals.entries = totals.entries + new.entries() - old.entries();
         totals.field_parts = totals.field_parts + usize::from(new.is_field_part) - usize::from(old.is_field_part);
     }
 
@@ -209,7 +249,9 @@ impl<S: Storage> LwwMap<S> {
 
     fn release_if_unused(&mut self, generation: u32) {
         let key_len = self.keyspace_reader().and_then(|reader| Some(reader.key(reader.generation(generation)?).len()));
-        if self.editor().is_some_and(|mut editor| editor.release_if_unused(generation)) {
+        let Some(mut editor) = self.editor() else { return };
+        let is_released = editor.release_if_unused(generation);
+        if is_released {
             self.recharge(self.measure().generation(key_len.unwrap_or(0)), Usage::NONE);
         }
     }
@@ -220,17 +262,25 @@ impl<S: Storage> LwwMap<S> {
         let era = self.era;
         let Some(mut editor) = self.editor() else { return false };
         if new.value.is_none() {
-            editor.packed.burials += 1;
-            (new.number, new.era) = (editor.packed.burials, era);
+            editor.packed.tombstones_added += 1;
+            new.number = editor.packed.tombstones_added;
+            new.era = era;
         } else if Class::of_name(new.name) >= Class::Member {
-            let arrival = old.and_then(|old| old.value).map(|(number, _)| number);
-            new.number = arrival.or_else(|| editor.packed.edit(generation, Generation::next_arrival)).unwrap_or(0);
+            // A member that is overwritten keeps its place in the order of arrival.
+            new.number = match old.and_then(|old| old.value) {
+                Some(value) => value.arrival,
+                None => editor.packed.edit(generation, Generation::next_arrival).unwrap_or(0),
+            };
         }
-        if !editor.write(generation, old.map(|old| old.place), &new) {
+
+        let is_written = editor.write(generation, old.map(|old| old.place), &new);
+        if !is_written {
             return false;
         }
+
+        // An overwrite of the same size changes only the fingerprint.
         let old = old.map(|old| old.contribution).unwrap_or_default();
-        if (old.usage, old.is_tombstone) == (contribution.usage, contribution.is_tombstone) {
+        if old.usage == contribution.usage && old.is_tombstone == contribution.is_tombstone {
             editor.packed.add_term(generation, contribution.share.term.wrapping_sub(old.share.term));
         } else {
             self.replace_contribution(generation, old, contribution);
@@ -238,49 +288,62 @@ impl<S: Storage> LwwMap<S> {
         true
     }
 
-    /// Updates what follows from an entry, after `old` was replaced by `new` or removed. The caller may know the slot of
-    /// the key's root.
+    /// Updates what follows from an entry, after `old` was replaced by `new` or removed. The caller may know the slot
+    /// of the key's root.
     #[inline(always)]
-    fn follow(
+    fn update_generation(
         &mut self,
         causality: &Causality<S>,
-        (generation, root): (u32, Option<u32>),
+        generation: u32,
+        root: Option<u32>,
         id: &EntryId<'_>,
         old: Option<Old>,
         new: Option<&Record<'_>>,
     ) {
-        let (class, value, now_us) = (Class::of_name(id.name), new.and_then(|new| new.value), self.keyspace_now_us());
+        let class = Class::of_name(id.name);
+        let value = new.and_then(|new| new.value);
+        let now_us = self.keyspace_now_us();
         let Some(packed) = self.keyspace_packed_mut() else { return };
-        let was_visible = packed.generation(generation).is_some_and(|it| !it.is_hidden());
-        let visible_us = old.and_then(|old| old.value).filter(|_| was_visible).map(|(_, stamp_us)| stamp_us);
-        if class <= Class::Override {
-            packed.edit(generation, |it| {
+        let was_visible = packed.generation(generation).is_some_and(|state| !state.is_hidden());
+        let visible_us = if was_visible { old.and_then(|old| old.value).map(|value| value.stamp_us) } else { None };
+
+        // The generation keeps a copy of its type and deadline, so that lookups need not decode records.
+        let is_head_or_override = class <= Class::Override;
+        if is_head_or_override {
+            packed.edit(generation, |state| {
                 if class == Class::Head {
-                    it.kind = value.and_then(|value| Kind::of_head(value.start()));
+                    state.kind = value.and_then(|value| Kind::of_head(value.start()));
                 } else {
-                    it.set(Flag::HasOverride, value.is_some());
+                    state.set(Flag::HasOverride, value.is_some());
                 }
-                if let Some(value) = value.filter(|_| class == Class::Override || !it.is(Flag::HasOverride)) {
-                    it.deadline_us = value.ttl_us().map_or(NO_DEADLINE, |ttl_us| now_us.saturating_add(ttl_us));
+
+                let decides_deadline = class == Class::Override || !state.is(Flag::HasOverride);
+                if decides_deadline && let Some(value) = value {
+                    state.deadline_us = value.ttl_us().map_or(NO_DEADLINE, |ttl_us| now_us.saturating_add(ttl_us));
                 }
             });
         }
-        let is_live_head = packed.generation(generation).is_some_and(|it| it.kind.is_some());
+        let has_head = packed.generation(generation).is_some_and(Generation::has_head);
+
         let cause = match (class, value) {
             (Class::Head, Some(_)) => Cause::Anchor,
             (Class::Head, None) if new.is_some() || old.is_some_and(|old| old.value.is_some()) => Cause::LostAnchor,
             (_, Some(_)) => Cause::Part,
             (_, None) => Cause::Other,
         };
-        if let Some(head) = new.filter(|_| class == Class::Head) {
+        if class == Class::Head
+            && let Some(head) = new
+        {
             self.note_head(head.stamp_us);
         }
+
         // A new value for a visible field or counter part changes nothing else.
-        if class <= Class::Override || value.is_none() || visible_us.is_none() {
+        if is_head_or_override || value.is_none() || visible_us.is_none() {
             self.settle(causality, generation, root, cause);
         }
+
         let ended_us = visible_us.filter(|old_us| new.is_none_or(|new| new.value.is_none() || new.stamp_us != *old_us));
-        self.follow_change(generation, id, is_live_head, ended_us);
+        self.note_change(generation, id, has_head, ended_us);
     }
 
     /// Calls `body` with the generation and the id of a packed entry, the hash of its key, and the entry.
@@ -288,28 +351,31 @@ impl<S: Storage> LwwMap<S> {
         &mut self,
         causality: &Causality<S>,
         at: u32,
-        body: impl FnOnce(&mut Self, u32, (&EntryId<'_>, u64), Old),
+        body: impl FnOnce(&mut Self, u32, &EntryId<'_>, u64, Old),
     ) {
         let Some(reader) = self.keyspace_reader() else { return };
         let Some((record, generation)) = reader.record(at).zip(reader.packed.generation_of(at)) else { return };
-        let (key, mut text) = (String::from(self.typed_key(at).unwrap_or("")), Vec::new());
-        let (key, name_len) = (Value::Text(&key), record.name.len());
-        let hash = term_hash(
-            &EntryId { key, generation: record.id, name: record.name },
-            self.uses_keyspace_level_2(),
-            &mut text,
-        );
-        let id = EntryId { key, generation: record.id, name: &text[text.len() - name_len..] };
+
+        // `body` changes the pages, so the id borrows copies. The name is the end of the encoded key.
+        let key = String::from(self.typed_key(at).unwrap_or(""));
+        let key = Value::Text(&key);
+        let stored_id = EntryId { key, generation: record.id, name: record.name };
+        let mut encoded = Vec::new();
+        let hash = term_hash(&stored_id, self.uses_keyspace_level_2(), &mut encoded);
+        let id = EntryId { key, generation: record.id, name: &encoded[encoded.len() - record.name.len()..] };
+
         let old = self.old(causality, &id, hash, &record);
-        body(self, generation, (&id, hash), old);
+        body(self, generation, &id, hash, old);
     }
 
     /// Frees a head or a part, or its tombstone.
     pub(in crate::replicated::map) fn remove_packed(&mut self, causality: &Causality<S>, at: u32) {
-        self.with_entry(causality, at, |map, generation, (id, _), old| {
-            map.editor().into_iter().for_each(|mut editor| editor.remove(old.place));
+        self.with_entry(causality, at, |map, generation, id, _, old| {
+            if let Some(mut editor) = map.editor() {
+                editor.remove(old.place);
+            }
             map.replace_contribution(generation, old.contribution, Contribution::default());
-            map.follow(causality, (generation, None), id, Some(old), None);
+            map.update_generation(causality, generation, None, id, Some(old), None);
             map.release_if_unused(generation);
         });
     }
@@ -319,17 +385,21 @@ impl<S: Storage> LwwMap<S> {
         let Some(Record { value, stamp_us, .. }) = self.keyspace_reader().and_then(|reader| reader.record(at)) else {
             return;
         };
+
+        // The value is copied, because its page is about to change.
         let bytes = value.map(|value| value.pieces().concat()).unwrap_or_default();
         let value = value.map(|value| match value {
             Raw::Int(int) => Raw::Int(int),
             Raw::Text(_) => Raw::Text(&bytes),
             Raw::Binary { .. } => Raw::binary(&bytes),
         });
-        self.with_entry(causality, at, |map, generation, (id, hash), old| {
+
+        self.with_entry(causality, at, |map, generation, id, hash, old| {
             let new = Record::new(id.generation, id.name, value, stamp_us, dot);
             let contribution = map.contribution(causality, id.typed_key().len(), hash, &new);
-            // The old entry must leave its row in any case.
-            if !map.store(generation, Some(old), new, contribution) {
+            let is_stored = map.store(generation, Some(old), new, contribution);
+            if !is_stored {
+                // The old entry must leave its row in any case.
                 map.remove_packed(causality, at);
             }
         });
@@ -337,7 +407,9 @@ impl<S: Storage> LwwMap<S> {
 
     /// Sets whether the switch to feature level 2 also switches to [`Measure::Packed`].
     pub(crate) fn prefer_packed_keyspace_measure(&mut self, prefers: bool) {
-        self.reserved.iter_mut().for_each(|reserved| reserved.prefers_packed = prefers);
+        if let Some(reserved) = self.reserved.as_deref_mut() {
+            reserved.prefers_packed = prefers;
+        }
     }
 
     /// Recomputes the terms and charges of packed entries and binary values for the feature level. O(entries).
@@ -346,44 +418,63 @@ impl<S: Storage> LwwMap<S> {
             self.uses_keyspace_level_2() && self.reserved.as_deref().is_some_and(|reserved| reserved.prefers_packed);
         let measure = if is_packed { Measure::Packed } else { Measure::TextForm };
         let Some(packed) = self.keyspace_packed_mut() else { return };
-        let (used, generations) = (packed.totals.used, packed.generations());
-        (0..generations).for_each(|generation| _ = packed.update(generation, |it| it.share = Share::default()));
-        (packed.measure, packed.totals) = (measure, crate::replicated::map::usage::PackedTotals::NONE);
-        self.texts.charge(used.bytes, 0);
+        let used = packed.totals.used;
+        let generations = packed.generations();
+
+        // Reset all sums, and then add each entry again.
         for generation in 0..generations {
-            let Some(reader) = self.keyspace_reader() else { return };
-            let Some(key) = reader.generation(generation).and_then(|it| core::str::from_utf8(reader.key(it)).ok())
-            else {
-                continue;
-            };
-            let contribution = |record: Record<'_>| {
-                let id = EntryId { key: Value::Text(key), generation: record.id, name: record.name };
-                self.contribution(
-                    causality,
-                    key.len(),
-                    term_hash(&id, self.uses_keyspace_level_2(), &mut Vec::new()),
-                    &record,
-                )
-            };
-            let contributions: Vec<_> = reader.entries(generation).map(contribution).collect();
-            self.recharge(Usage::NONE, measure.generation(key.len()));
-            contributions.into_iter().for_each(|it| self.replace_contribution(generation, Contribution::default(), it));
+            packed.update(generation, |state| state.share = Share::default());
         }
+        packed.measure = measure;
+        packed.totals = PackedTotals::NONE;
+        self.texts.charge(used.bytes, 0);
+
+        for generation in 0..generations {
+            self.remeasure_generation(causality, generation, measure);
+        }
+        self.remeasure_binary_roots(measure);
+    }
+
+    /// Charges a generation whose sums were reset.
+    fn remeasure_generation(&mut self, causality: &Causality<S>, generation: u32, measure: Measure) {
+        let Some(reader) = self.keyspace_reader() else { return };
+        let Some(state) = reader.generation(generation) else { return };
+        let Ok(key) = core::str::from_utf8(reader.key(state)) else { return };
+
+        let contribution = |record: Record<'_>| {
+            let id = EntryId { key: Value::Text(key), generation: record.id, name: record.name };
+            let hash = term_hash(&id, self.uses_keyspace_level_2(), &mut Vec::new());
+            self.contribution(causality, key.len(), hash, &record)
+        };
+        let contributions: Vec<_> = reader.entries(generation).map(contribution).collect();
+
+        self.recharge(Usage::NONE, measure.generation(key.len()));
+        for contribution in contributions {
+            self.replace_contribution(generation, Contribution::default(), contribution);
+        }
+    }
+
+    fn remeasure_binary_roots(&mut self, measure: Measure) {
         for at in 0..self.slots() {
             let is_visible = !self.is_hidden_in_keyspace(at);
             let Stored::Binary(handle, size) = &mut self.slots[at as usize].value else { continue };
             let new = Raw::binary(self.texts.bytes(handle)).size(measure);
             let old = core::mem::replace(size, new as u32) as usize;
+
             self.texts.charge(old, new);
-            if let Some(reserved) = self.reserved.as_deref_mut().filter(|_| is_visible) {
+            if is_visible && let Some(reserved) = self.reserved.as_deref_mut() {
                 reserved.live.replace(0, Some(old), Some(new));
             }
         }
     }
 
-    /// What a new entry would add, if the generation of a part exists.
+    /// The entries, bytes of keys and bytes of all strings that a new entry would add, if the generation of a part
+    /// exists.
     pub(crate) fn charge_of(&self, id: &EntryId<'_>, value: Raw<'_>) -> [usize; 3] {
-        let (measure, key_len, size) = (self.measure(), id.typed_key().len(), value.size(self.measure()));
+        let measure = self.measure();
+        let key_len = id.typed_key().len();
+        let size = value.size(measure);
+
         let own = if id.is_root() { Usage::entry(key_len, size) } else { measure.part(key_len, id.name.len(), size) };
         let Usage { entries, key_bytes, bytes } =
             if id.is_head() { own.plus(measure.generation(key_len)) } else { own };

@@ -32,24 +32,32 @@ impl<S: Storage> LwwMap<S> {
     /// `hashes` come from [`LwwMap::secret_hash`]. `writes` includes the slots that an overwrite relinks.
     pub(crate) fn prefetch(&self, hashes: &[u64], writes: bool) {
         self.index.prefetch(hashes);
-        self.keyspace_reader().into_iter().for_each(|reader| reader.prefetch(hashes, PAGE_LINES));
+        if let Some(reader) = self.keyspace_reader() {
+            reader.prefetch(hashes, PAGE_LINES);
+        }
+
         let all = hashes.iter().take(PREFETCH_KEYS_MAX).filter_map(|hash| self.index.find(*hash, |_| true));
         let found: heapless::Vec<u32, PREFETCH_KEYS_MAX> = all.collect();
         let slots = || found.iter().filter_map(|at| self.slots.get(*at as usize));
         // A slot can span two cache lines.
         load(slots().map(|slot| slot.link.note ^ slot.key.bytes(&self.texts).len() as u32));
         load(found.iter().map(|at| self.is_hidden_in_keyspace(*at).into()));
-        let byte =
-            |bytes: &[u8], at: usize| bytes.get(at.min(bytes.len().saturating_sub(1))).map_or(0, |it| u32::from(*it));
+
+        let byte = |bytes: &[u8], at: usize| {
+            bytes.get(at.min(bytes.len().saturating_sub(1))).map_or(0, |byte| u32::from(*byte))
+        };
         load(slots().map(|slot| {
-            let (key, value) = (slot.key.bytes(&self.texts), slot.value.bytes(&self.texts));
-            (0..VALUE_LINES).map(|line| byte(value, line * CACHE_LINE_BYTES)).sum::<u32>()
-                + byte(key, 0)
-                + byte(key, usize::MAX)
+            let key = slot.key.bytes(&self.texts);
+            let value = slot.value.bytes(&self.texts);
+            let value_lines: u32 = (0..VALUE_LINES).map(|line| byte(value, line * CACHE_LINE_BYTES)).sum();
+            value_lines + byte(key, 0) + byte(key, usize::MAX)
         }));
+
         if writes {
             load_neighbours(&self.slots, &found);
-            self.lifetimes.iter().for_each(|lifetimes| lifetimes.prefetch(&found));
+            if let Some(lifetimes) = self.lifetimes.as_deref() {
+                lifetimes.prefetch(&found);
+            }
         }
     }
 }

@@ -9,7 +9,6 @@ use crate::replicated::chain::Ends;
 use crate::replicated::keyspace::typed_entry::{Class, GenerationId, Kind, database_of, name_in, scan_position};
 use crate::replicated::map::LwwMap;
 use crate::replicated::map::keyspace::stage::Stage;
-use crate::replicated::map::slot::Stored;
 use crate::replicated::map::usage::Usage;
 use crate::replicated::raw::{Raw, encode_full_key};
 use crate::storage::Storage;
@@ -56,7 +55,8 @@ impl<S: Storage> LwwMap<S> {
     #[inline(always)]
     pub(super) fn slot_record(&self, at: u32) -> Option<Record<'_>> {
         let slot = self.slots.get(at as usize).filter(|slot| !slot.is_free())?;
-        let (id, dot) = (GenerationId::root(slot.stamp_us), Dot { row: slot.row(), seq: slot.link.seq });
+        let id = GenerationId::root(slot.stamp_us);
+        let dot = Dot { row: slot.row(), seq: slot.link.seq };
         Some(Record { at, ..Record::new(id, &[], slot.value.raw(&self.texts), slot.stamp_us, dot) })
     }
 
@@ -73,13 +73,24 @@ impl<S: Storage> LwwMap<S> {
     #[inline]
     pub(crate) fn for_each_head(&self, key: &OpenKey<'_>, class: Class, mut visit: impl FnMut(Head)) {
         let Some(reader) = self.keyspace_reader() else { return };
-        let mut visit = |generation, it: &Generation<_>| {
-            if let Some(kind) = it.kind.filter(|_| class > Class::Head || !it.is_hidden()) {
-                let (deadline_us, members) = (it.deadline_us, it.share.members as usize);
-                visit(Head { at: first_page(generation), id: it.id(), kind, deadline_us, members });
+        let includes_hidden = class > Class::Head;
+        let mut visit = |generation, state: &Generation<_>| {
+            let Some(kind) = state.kind else { return };
+            if includes_hidden || !state.is_hidden() {
+                let members = state.share.members as usize;
+                visit(Head {
+                    at: first_page(generation),
+                    id: state.id(),
+                    kind,
+                    deadline_us: state.deadline_us,
+                    members,
+                });
             }
         };
-        reader.listed(key.location.listed).for_each(|(generation, it)| visit(generation, it));
+
+        for (generation, state) in reader.listed(key.location.listed) {
+            visit(generation, state);
+        }
         if class >= Class::EmptyHead && reader.packed.has_unlisted() {
             reader.for_each_empty(key.text.as_bytes(), key.location.hash, &mut visit);
         }
@@ -132,9 +143,18 @@ impl<S: Storage> LwwMap<S> {
     #[inline(never)]
     pub(in crate::replicated::map) fn packed_stage(&self, at: u32) -> Option<(Stage, u64)> {
         let reader = self.keyspace_reader()?;
-        let (it, is_head) = (reader.generation_at(at)?, Some(at) == reader.packed.generation_of(at).map(first_page));
-        let has_value = || is_head && it.kind.is_some() || reader.record(at).is_some_and(|it| it.value.is_some());
-        it.stage().filter(|_| (is_head || it.is_hidden()) && has_value())
+        let state = reader.generation_at(at)?;
+        let stage = state.stage()?;
+
+        let is_head = reader.packed.generation_of(at).map(first_page) == Some(at);
+        if !is_head && !state.is_hidden() {
+            return None;
+        }
+
+        // A live head needs no scan of its page.
+        let is_live_head = is_head && state.has_head();
+        let has_value = is_live_head || reader.record(at).is_some_and(|record| record.value.is_some());
+        has_value.then_some(stage)
     }
 
     /// The first entry of the first generation in a queue, if it is ahead of `slot`.
@@ -145,8 +165,11 @@ impl<S: Storage> LwwMap<S> {
         slot: Option<(u32, u64)>,
     ) -> Option<(u32, u64)> {
         let reader = self.keyspace_reader()?;
-        let first = reader.packed.queue(stage).next().filter(|first| slot.is_none_or(|slot| first.1 < slot.1));
-        first.and_then(|(generation, time_us)| Some((reader.first_value(generation)?, time_us)))
+        let (generation, time_us) = reader.packed.queue(stage).next()?;
+        if slot.is_some_and(|(_, slot_us)| slot_us <= time_us) {
+            return None;
+        }
+        Some((reader.first_value(generation)?, time_us))
     }
 
     /// The visible roots and heads that have a deadline, earliest first.
@@ -156,10 +179,10 @@ impl<S: Storage> LwwMap<S> {
             self.keyspace_reader().into_iter().flat_map(|reader| reader.packed.queue(Stage::Expiring)).peekable();
         core::iter::from_fn(move || {
             let slot_us = slots.peek().and_then(|slot| self.stage(*slot)).map_or(u64::MAX, |(_, time_us)| time_us);
-            heads
-                .next_if(|head| head.1 < slot_us)
-                .map(|(generation, _)| first_page(generation))
-                .or_else(|| slots.next())
+            match heads.next_if(|(_, head_us)| *head_us < slot_us) {
+                Some((generation, _)) => Some(first_page(generation)),
+                None => slots.next(),
+            }
         })
     }
 
@@ -169,28 +192,35 @@ impl<S: Storage> LwwMap<S> {
         self.keyspace_reader().filter(|reader| !reader.packed.is_empty())?.packed.first_in_row(row.0, seq, 0)
     }
 
-    /// A position in a row, from its next slot and its next packed entry. `step` is 1 more than the later one, or 0.
+    /// A position in a row, from its next slot and its next packed entry. A row merges those two sequences, so the
+    /// position needs both: `slot` is the earlier entry, and `step` is 1 more than the later one, or 0 without one.
     pub(in crate::replicated::map) fn keyspace_position(
         &self,
         slot: Option<u32>,
         packed: Option<(u64, u32)>,
     ) -> Option<At> {
         let slot = slot.and_then(|at| Some((self.dot(at)?.seq, at)));
-        let (first, later) =
-            if slot.zip(packed).is_some_and(|(slot, packed)| packed < slot) { (packed, slot) } else { (slot, packed) };
-        let step = first.and(later).map_or(0, |(_, at)| at + 1);
-        first.or(later).map(|(_, slot)| At { slot, step })
+        match (slot, packed) {
+            (Some(slot), Some(packed)) => {
+                let (_, earlier) = slot.min(packed);
+                let (_, later) = slot.max(packed);
+                Some(At { slot: earlier, step: later + 1 })
+            }
+            (Some((_, only)), None) | (None, Some((_, only))) => Some(At { slot: only, step: 0 }),
+            (None, None) => None,
+        }
     }
 
     /// [`Replicated::next`](crate::replicated::Replicated::next) in a row with packed entries.
     pub(in crate::replicated::map) fn next_keyspace_position(&self, At { slot: at, step }: At) -> Option<At> {
-        let (reader, later) = (self.keyspace_reader()?, step.checked_sub(1));
+        let reader = self.keyspace_reader()?;
+        let later = step.checked_sub(1);
         if !Self::is_packed(at) {
-            return self.keyspace_position(
-                Ends::next(&self.slots, at),
-                later.and_then(|at| Some((reader.record(at)?.dot.seq, at))),
-            );
+            let next_slot = Ends::next(&self.slots, at);
+            let next_packed = later.and_then(|at| Some((reader.record(at)?.dot.seq, at)));
+            return self.keyspace_position(next_slot, next_packed);
         }
+
         let dot = reader.record(at)?.dot;
         self.keyspace_position(later, reader.packed.first_in_row(dot.row.0, dot.seq, at + 1))
     }
@@ -232,11 +262,11 @@ impl<S: Storage> LwwMap<S> {
 
     /// The slot or the head in a place.
     pub(crate) const fn at_place(place: u32) -> Option<u32> {
-        match (place >> 25, place % 2) {
-            (0, 0) => Some(place / 2),
-            (0, _) => Some(first_page(place / 2)),
-            _ => None,
+        // The index of a generation has 24 bits.
+        if place >= 1 << 25 {
+            return None;
         }
+        Some(if place.is_multiple_of(2) { place / 2 } else { first_page(place / 2) })
     }
 
     /// The place of a slot, or of a packed entry's generation.
@@ -244,6 +274,7 @@ impl<S: Storage> LwwMap<S> {
         if Self::is_packed(at) { Some(2 * self.keyspace_reader()?.packed.generation_of(at)? + 1) } else { Some(2 * at) }
     }
 
+    /// See [`Occupant::charges`].
     fn charges(&self, Usage { entries, key_bytes, bytes }: Usage) -> [usize; 3] {
         [entries, bytes, self.budget().map_or(bytes, |(budget, _)| budget.cost(entries, key_bytes, bytes))]
     }
@@ -255,24 +286,25 @@ impl<S: Storage> LwwMap<S> {
         let at = Self::at_place(place)?;
         if !Self::is_packed(at) {
             let slot = self.slots.get(at as usize)?;
-            let [key_bytes, value_bytes] = [&slot.key, &slot.value].map(|it: &Stored<_>| it.size(&self.texts));
-            let (key, charges) = (slot.key.get(&self.texts)?, self.charges(Usage::entry(key_bytes, value_bytes)));
+            let key = slot.key.get(&self.texts)?;
+            let charges = self.charges(Usage::entry(slot.key.size(&self.texts), slot.value.size(&self.texts)));
             return Some(Occupant { key, is_head: false, is_visible: self.is_shown(at), entries: 1, charges });
         }
+
         let reader = self.keyspace_reader()?;
-        let it = reader.generation_at(at)?;
+        let state = reader.generation_at(at)?;
         Some(Occupant {
             key: Value::Text(self.typed_key(at)?),
-            is_head: it.kind.is_some(),
-            is_visible: it.share.values > 0 && !it.is_hidden() && !self.is_gone_in_keyspace(at),
-            entries: it.share.values as usize,
-            charges: self.charges(reader.packed.usage(it)),
+            is_head: state.has_head(),
+            is_visible: state.share.values > 0 && !state.is_hidden() && !self.is_gone_in_keyspace(at),
+            entries: state.share.values as usize,
+            charges: self.charges(reader.packed.usage(state)),
         })
     }
 
     /// The charges of a generation, including its root. O(1).
     pub(crate) fn charges_of(&self, key: &OpenKey<'_>, id: GenerationId) -> impl Iterator<Item = [usize; 3]> {
-        let root = key.location.root.filter(|_| id.is_root());
+        let root = if id.is_root() { key.location.root } else { None };
         let packed = self.generation_of(key, id).map(first_page);
         root.into_iter().chain(packed).filter_map(|at| Some(self.occupant(self.place_of(at)?)?.charges))
     }

@@ -40,20 +40,26 @@ impl<S: Storage> LwwMap<S> {
     /// Drops all cached text.
     #[inline]
     pub(crate) fn clear_keyspace_text_cache(&mut self) {
-        self.lifetimes.iter_mut().for_each(|lifetimes| lifetimes.text_cache.clear());
+        if let Some(lifetimes) = self.lifetimes.as_deref_mut() {
+            lifetimes.text_cache.clear();
+        }
     }
 
     /// Keeps `text` for as long as the borrow of the map. Empty at feature level 0, which computes nothing.
     pub(crate) fn cache_text(&self, text: String) -> &str {
         let Some(mut node) = self.lifetimes.as_deref().map(|lifetimes| &lifetimes.text_cache) else { return "" };
-        let (mut hash, mut text) = (self.secret_hash(Value::Text(&text)), Some(text));
+        let mut hash = self.secret_hash(Value::Text(&text));
+
+        // Descend to a node with an equal text, or to an empty one, which takes this text.
+        let mut text = Some(text);
         loop {
             let (kept, children) =
                 node.0.get_or_init(|| Box::new((text.take().unwrap_or_default(), Default::default())));
             if text.as_ref().is_none_or(|text| text == kept) {
                 return kept;
             }
-            (node, hash) = (&children[(hash >> 63) as usize], hash.rotate_left(1));
+            node = &children[(hash >> 63) as usize];
+            hash = hash.rotate_left(1);
         }
     }
 }

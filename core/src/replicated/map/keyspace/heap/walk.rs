@@ -43,12 +43,17 @@ impl<S: Storage> Walk<'_, S> {
     /// The sequence number and the number of the next entry.
     #[inline]
     pub(crate) fn peek(&self) -> Option<(u64, u32)> {
-        self.slot.zip(self.part).map_or(self.slot.or(self.part), |(slot, part)| Some(slot.min(part)))
+        match (self.slot, self.part) {
+            (Some(slot), Some(part)) => Some(slot.min(part)),
+            (slot, part) => slot.or(part),
+        }
     }
 
     /// Advances past the entry that [`Walk::peek`] has returned, and returns it with its deadline.
     pub(crate) fn take(&mut self, at: u32) -> Option<(Entry<'_>, Option<u64>)> {
-        let (map, record) = (self.map, self.map.record(at)?);
+        let map = self.map;
+        let record = map.record(at)?;
+
         let (key, deadline_us) = if LwwMap::<S>::is_packed(at) {
             self.part = self.later_parts.next();
             let reader = map.keyspace_reader()?;
@@ -58,6 +63,7 @@ impl<S: Storage> Walk<'_, S> {
             self.slot = map.with_seq(Ends::next(&map.slots, at));
             (map.slots.get(at as usize)?.key.get(&map.texts)?, map.deadline(at))
         };
+
         let value = if let Some(value) = record.value { Some(value.encode_into(&mut self.value)?) } else { None };
         Some((LwwMap::<S>::entry_of(key, value, record.stamp_us), deadline_us))
     }

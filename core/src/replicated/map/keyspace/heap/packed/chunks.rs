@@ -1,7 +1,7 @@
 //! The memory of the chunks of [`Ordered`](super::Ordered): one array without gaps for each capacity.
 //!
-//! Chunks take a third of a store of small members. As separate allocations, they would stay with the allocator after the
-//! members are deleted, where the strings that replace them cannot use the space.
+//! Chunks take a third of a store of small members. As separate allocations, they would stay with the allocator after
+//! the members are deleted, where the strings that replace them cannot use the space.
 
 extern crate alloc;
 
@@ -22,6 +22,7 @@ pub(super) struct Chunk {
     /// The index of the first item in its array.
     pub(super) offset: usize,
     len: u8,
+    /// The array of [`Chunks`] that has the items, which determines the capacity.
     array: u8,
 }
 
@@ -75,6 +76,7 @@ impl Chunks {
         if end > words.capacity() {
             words.reserve_exact(end + end / 16 - words.len());
         }
+
         words.extend([(start >> 64) as u64, start as u64]);
         words.extend_from_slice(items);
         words.resize(end, 0);
@@ -83,10 +85,13 @@ impl Chunks {
 
     /// Frees a chunk. Returns the start of the one whose items have moved to its offset.
     pub(super) fn release(&mut self, chunk: Chunk) -> Option<u128> {
-        let (words, gap) = (&mut self.0[chunk.array as usize], chunk.offset - HEADER_WORDS);
+        // The last chunk of the array fills the gap.
+        let words = &mut self.0[chunk.array as usize];
+        let gap = chunk.offset - HEADER_WORDS;
         let last = words.len() - chunk.capacity() - HEADER_WORDS;
         words.copy_within(last.., gap);
         words.truncate(last);
+
         if words.capacity() > last + last / 8 + SPARE_WORDS {
             words.shrink_to(last + last / 16 + SPARE_WORDS / 2);
         }

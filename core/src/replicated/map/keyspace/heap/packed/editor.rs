@@ -27,7 +27,7 @@ const STEP_MAX: usize = 64;
 const KEPT_BYTES: usize = 128 << 10;
 
 /// A capacity is a multiple of this, so that most changes fit in place.
-fn step(len: usize) -> usize {
+fn capacity_step(len: usize) -> usize {
     (len.next_power_of_two() / 16).clamp(8, STEP_MAX)
 }
 
@@ -37,8 +37,8 @@ pub(crate) struct Place {
     at: u32,
     span: (u32, u32),
     dot: Dot,
-    /// The number of a tombstone.
-    burial: Option<u64>,
+    /// A tombstone's place in the order of arrival.
+    tombstone_number: Option<u64>,
 }
 
 impl Place {
@@ -48,12 +48,20 @@ impl Place {
             at: record.at,
             span: record.span,
             dot: record.dot,
-            burial: record.value.is_none().then_some(record.number),
+            tombstone_number: record.value.is_none().then_some(record.number),
         }
     }
 }
 
-/// Write access to the packed entries. A method that returns false has found the arena full, and changed nothing.
+/// Where a generation belongs in the index.
+struct IndexEntry {
+    listing: Listing,
+    key_hash: u64,
+    /// The hash of the key, or of the key and the id.
+    hash: u64,
+}
+
+/// Write access to the packed entries. A write that fails has found the arena full, and changed nothing.
 pub(crate) struct Editor<'a, T: Texts> {
     pub(in crate::replicated::map::keyspace::heap) packed: &'a mut Packed<T::Handle>,
     pub(in crate::replicated::map::keyspace::heap) texts: &'a mut T,
@@ -67,8 +75,9 @@ impl<T: Texts> Editor<'_, T> {
         Reader { packed: self.packed, texts: self.texts }
     }
 
-    /// Pages are not charged, so this ignores the limit for strings.
-    fn make_room(&mut self, len: usize, pages: usize) -> bool {
+    /// Makes space in the arena for `len` bytes on this many pages. Pages are not charged, so this ignores the limit
+    /// for strings.
+    fn reserve(&mut self, len: usize, pages: usize) -> bool {
         let bytes = len + pages * (STEP_MAX + 8);
         self.texts.make_room(bytes, bytes, &mut AllOwners { slots: self.slots, packed: self.packed })
     }
@@ -76,8 +85,11 @@ impl<T: Texts> Editor<'_, T> {
     /// Replaces the contents of a page. The caller must have reserved space unless they fit into its capacity.
     fn store(&mut self, page: u32, contents: &[u8]) {
         self.packed.page_version += 1;
-        let (step, Some(place)) = (step(contents.len()), self.packed.handle_mut(page)) else { return };
+        let Some(place) = self.packed.handle_mut(page) else { return };
+        let step = capacity_step(contents.len());
         let wanted = contents.len().next_multiple_of(step);
+
+        // The page stays where it is, unless it has to grow and the arena cannot extend it there.
         if let Some(handle) = place {
             let capacity = self.texts.bytes(handle).len();
             if !(contents.len()..wanted + 2 * step).contains(&capacity) {
@@ -85,10 +97,12 @@ impl<T: Texts> Editor<'_, T> {
             }
             if let Some((used, unused)) = self.texts.bytes_mut(handle).split_at_mut_checked(contents.len()) {
                 used.copy_from_slice(contents);
-                return unused.fill(0);
+                unused.fill(0);
+                return;
             }
             self.texts.release_bytes(handle);
         }
+
         *place = self.texts.append_bytes(&[contents, &[0; STEP_MAX][..wanted - contents.len()]], page);
         debug_assert!(place.is_some(), "space for the page must have been reserved");
     }
@@ -101,22 +115,24 @@ impl<T: Texts> Editor<'_, T> {
 
     /// Adds a generation without entries.
     pub(crate) fn add_generation(&mut self, key: &[u8], id: GenerationId) -> Option<u32> {
-        if !self.make_room(key.len(), 1) {
+        if !self.reserve(key.len(), 1) {
             return None;
         }
+
         let generation = self.packed.generations.insert(Generation::new(id, key.len()));
         self.store(first_page(generation), key);
-        self.list(generation, true);
+        self.list(generation);
         Some(generation)
     }
 
     /// Releases a generation if it has no entries, and returns whether it did.
     pub(crate) fn release_if_unused(&mut self, generation: u32) -> bool {
+        let reader = self.reader();
         let is_unused =
-            self.reader().generation(generation).is_some_and(|it| it.share.values == 0 && !it.is(Flag::Paged))
-                && self.reader().frames(first_page(generation)).next().is_none();
+            reader.generation(generation).is_some_and(|state| state.share.values == 0 && !state.is(Flag::Paged))
+                && reader.frames(first_page(generation)).next().is_none();
         if is_unused {
-            self.list(generation, false);
+            self.unlist(generation);
             self.release(first_page(generation));
             self.packed.generations.release(generation);
             self.packed.trim();
@@ -137,15 +153,22 @@ impl<T: Texts> Editor<'_, T> {
     /// Gives a generation the lowest free number, unless it was released. O(pages · log pages).
     fn move_down(&mut self, from: u32) {
         let Some(moved) = self.packed.generation(from).cloned() else { return };
-        let (id, stage) = (moved.id(), moved.stage);
+        let id = moved.id();
+        let stage = moved.stage;
+        let old_page = first_page(from);
         let places: Vec<_> =
-            self.reader().frames(first_page(from)).map(|it| Place::of(&it.decode(first_page(from), id))).collect();
-        self.list(from, false);
+            self.reader().frames(old_page).map(|frame| Place::of(&frame.decode(old_page, id))).collect();
+
+        self.unlist(from);
         let to = self.packed.generations.insert(moved);
-        self.list(to, true);
+        self.list(to);
+
+        // Only the records of the first page have the generation's number in their own.
         for place in places {
             self.relink(place, first_page(to) | place.at & TAG_MASK);
         }
+
+        // Point the further pages, the queue and the arena to the new number.
         let Packed { generations, pages, directory, queues, .. } = self.packed;
         while let Some((&(_, order), &page)) = directory.range((from, 0)..=(from, u64::MAX)).next() {
             directory.remove(&(from, order));
@@ -158,52 +181,72 @@ impl<T: Texts> Editor<'_, T> {
         if let Some(handle) = generations.items[from as usize].page.take() {
             self.texts.set_owner(&handle, first_page(to));
         }
+
         generations.items[from as usize] = Generation::new(id, 0);
         generations.release(from);
         self.packed.page_version += 1;
         self.packed.moved_keys += 1;
     }
 
-    /// Adds a generation to the index, or removes it.
-    fn list(&mut self, generation: u32, adds: bool) {
-        let Some(it) = self.reader().generation(generation) else { return };
-        let (listing, key_hash) = (it.listing(), self.packed.key_hash(self.reader().key(it)));
-        let hash = if listing == Listing::ByKey { key_hash } else { Packed::<T::Handle>::id_hash(key_hash, it.id()) };
+    /// Adds a generation to the index.
+    fn list(&mut self, generation: u32) {
+        let Some(IndexEntry { listing, key_hash, hash }) = self.index_entry(generation) else { return };
         self.packed.index_version += 1;
-        let Packed { index, empty, unlisted, .. } = self.packed;
-        if adds {
-            let is_listed = index.insert(hash, generation, |_| 0);
-            debug_assert!(is_listed, "the index must have space: each generation counts against the key limit");
-            *unlisted += usize::from(listing != Listing::ByKey);
-            empty.extend((listing == Listing::Empty).then_some((key_hash, generation)));
-        } else {
-            index.remove(hash, generation, |_| 0);
-            *unlisted -= usize::from(listing != Listing::ByKey);
-            if listing == Listing::Empty {
-                empty.remove(&(key_hash, generation));
-            }
+        let is_listed = self.packed.index.insert(hash, generation, |_| 0);
+        debug_assert!(is_listed, "the index must have space: each generation counts against the key limit");
+
+        self.packed.unlisted += usize::from(listing != Listing::ByKey);
+        if listing == Listing::Empty {
+            self.packed.empty.insert((key_hash, generation));
         }
+    }
+
+    /// Removes a generation from the index.
+    fn unlist(&mut self, generation: u32) {
+        let Some(IndexEntry { listing, key_hash, hash }) = self.index_entry(generation) else { return };
+        self.packed.index_version += 1;
+        self.packed.index.remove(hash, generation, |_| 0);
+
+        self.packed.unlisted -= usize::from(listing != Listing::ByKey);
+        if listing == Listing::Empty {
+            self.packed.empty.remove(&(key_hash, generation));
+        }
+    }
+
+    #[inline]
+    fn index_entry(&self, generation: u32) -> Option<IndexEntry> {
+        let state = self.reader().generation(generation)?;
+        let listing = state.listing();
+        let key_hash = self.packed.key_hash(self.reader().key(state));
+        let hash =
+            if listing == Listing::ByKey { key_hash } else { Packed::<T::Handle>::id_hash(key_hash, state.id()) };
+        Some(IndexEntry { listing, key_hash, hash })
     }
 
     #[inline]
     pub(crate) fn set_listing(&mut self, generation: u32, listing: Listing) {
-        if self.packed.generation(generation).is_some_and(|it| it.listing() != listing) {
-            self.list(generation, false);
-            self.packed.edit(generation, |it| it.set_listing(listing));
-            self.list(generation, true);
+        if self.packed.generation(generation).is_some_and(|state| state.listing() != listing) {
+            self.unlist(generation);
+            self.packed.edit(generation, |state| state.set_listing(listing));
+            self.list(generation);
+        }
+    }
+
+    /// Adds a record to the list of its row, and a tombstone also to the list of tombstones.
+    #[inline]
+    fn link(&mut self, Place { at, dot, tombstone_number, .. }: Place) {
+        self.packed.lists.insert(dot.row.0, dot.seq, at);
+        if let Some(number) = tombstone_number {
+            self.packed.lists.insert(TOMBSTONES, number, at);
         }
     }
 
     #[inline]
-    fn link(&mut self, Place { at, dot, burial, .. }: Place) {
-        self.packed.lists.insert(dot.row.0, dot.seq, at);
-        burial.into_iter().for_each(|number| self.packed.lists.insert(TOMBSTONES, number, at));
-    }
-
-    #[inline]
-    fn unlink(&mut self, Place { at, dot, burial, .. }: Place) {
+    fn unlink(&mut self, Place { at, dot, tombstone_number, .. }: Place) {
         self.packed.lists.remove(dot.row.0, dot.seq, at);
-        burial.into_iter().for_each(|number| self.packed.lists.remove(TOMBSTONES, number, at));
+        if let Some(number) = tombstone_number {
+            self.packed.lists.remove(TOMBSTONES, number, at);
+        }
     }
 
     fn relink(&mut self, place: Place, at: u32) {
@@ -225,15 +268,27 @@ impl<T: Texts> Editor<'_, T> {
     /// Stores an entry in place of `old`, which has the same name. Ignores `record.at`.
     #[inline(always)]
     pub(crate) fn write(&mut self, generation: u32, old: Option<Place>, record: &Record<'_>) -> bool {
-        old.is_some_and(|old| self.overwrite(old, record)) || self.rebuild_page(generation, old, *record)
+        if let Some(old) = old {
+            let is_written = self.overwrite(old, record);
+            if is_written {
+                return true;
+            }
+        }
+        self.rebuild_page(generation, old, *record)
     }
 
     /// Replaces a record in place if the new one has the same length and belongs to the same page.
     #[inline(always)]
     fn overwrite(&mut self, old: Place, record: &Record<'_>) -> bool {
-        let (record, span) = (Record { at: old.at, ..*record }, old.span.0 as usize..old.span.1 as usize);
-        let page = self.packed.handle(page_of(old.at)).filter(|_| old.burial.is_none() == record.value.is_some());
-        let place = page.and_then(|page| self.texts.bytes_mut(page).get_mut(span));
+        // Tombstones are ordered after all values, so they may belong to another page.
+        if old.tombstone_number.is_some() != record.value.is_none() {
+            return false;
+        }
+
+        let record = Record { at: old.at, ..*record };
+        let (start, end) = old.span;
+        let page = self.packed.handle(page_of(old.at));
+        let place = page.and_then(|page| self.texts.bytes_mut(page).get_mut(start as usize..end as usize));
         let fits = record.encode_into(|len| place.filter(|place| place.len() == len));
         if fits {
             self.link(Place::of(&record));
@@ -247,39 +302,61 @@ impl<T: Texts> Editor<'_, T> {
         let reader = self.reader();
         let page = reader.route(generation, || reader.order(record.name, record.value.is_some()));
         let replaced = old.filter(|old| page_of(old.at) == page);
-        let is_written = self.with_scratch(|this, contents| this.write_into(page, replaced, &record, contents));
-        if let Some(old) = old.filter(|_| is_written && replaced.is_none()) {
+        let is_written = self.with_scratch(|editor, contents| editor.write_into(page, replaced, &record, contents));
+
+        // An old record on another page is removed last, so that a failure changes nothing.
+        if is_written
+            && replaced.is_none()
+            && let Some(old) = old
+        {
             self.remove(old);
         }
         is_written
     }
 
+    /// Adds a record to a page, or replaces `old` there. The new page is built in `contents`, which must be empty.
     #[inline]
     fn write_into(&mut self, page: u32, old: Option<Place>, record: &Record<'_>, contents: &mut Vec<u8>) -> bool {
-        let ((bytes, start), old_tag) = (self.reader().page(page), old.map(|old| old.at & TAG_MASK));
-        let (mut end, mut tags, mut replaced) = (start, 0_u64, None);
+        // Find the end of the records, the tags in use, and the bytes of the old record.
+        let (bytes, start) = self.reader().page(page);
+        let old_tag = old.map(|old| old.at & TAG_MASK);
+        let mut end = start;
+        let mut tags = 0_u64;
+        let mut replaced = None;
         for frame in frames(bytes, start) {
-            (end, tags) = (frame.range.end, tags | 1 << frame.tag());
-            replaced = replaced.or((Some(frame.tag()) == old_tag).then_some(frame.range));
+            end = frame.range.end;
+            tags |= 1 << frame.tag();
+            if replaced.is_none() && Some(frame.tag()) == old_tag {
+                replaced = Some(frame.range);
+            }
         }
+
         // Tag 0 is that of the head.
         let tag = old_tag.unwrap_or(if record.name.is_empty() { 0 } else { (tags | 1).trailing_ones() });
         if tag > TAG_MASK || self.packed.pages.used() + PIECES_MAX > PAGES_MAX {
             return false;
         }
-        let (record, replaced) = (Record { at: page | tag, ..*record }, replaced.unwrap_or(end..end));
+
+        let record = Record { at: page | tag, ..*record };
+        let replaced = replaced.unwrap_or(end..end);
         contents.extend_from_slice(&bytes[..replaced.start]);
         record.encode(contents);
         contents.extend_from_slice(&bytes[replaced.end..end]);
+
         let records = (tags | 1 << tag).count_ones() as usize;
-        let splits = records > PAGE_RECORDS || records > 1 && contents.len() - start > PAGE_BYTES;
-        if (splits || contents.len() > bytes.len())
-            && !self.make_room(contents.len(), if splits { PIECES_MAX } else { 1 })
-        {
-            return false;
+        let splits = records > PAGE_RECORDS || (records > 1 && contents.len() - start > PAGE_BYTES);
+        if splits || contents.len() > bytes.len() {
+            let pages = if splits { PIECES_MAX } else { 1 };
+            if !self.reserve(contents.len(), pages) {
+                return false;
+            }
         }
+
+        // Nothing can fail from here on.
         self.link(Place::of(&record));
-        old.into_iter().for_each(|old| self.unlink(old));
+        if let Some(old) = old {
+            self.unlink(old);
+        }
         if splits {
             self.split(page, record.id, contents, start);
         } else {
@@ -294,41 +371,62 @@ impl<T: Texts> Editor<'_, T> {
         let Some(generation) = self.packed.generation_of(page) else { return };
         let reader = self.reader();
         let mut sorted: Vec<_> =
-            frames(contents, start).map(|it| (reader.order(it.name, it.has_value()), it)).collect();
+            frames(contents, start).map(|frame| (reader.order(frame.name, frame.has_value()), frame)).collect();
         sorted.sort_unstable_by_key(|(order, _)| *order);
-        let (mut target, mut piece, mut records, mut bytes, mut previous) = (page, contents[..start].to_vec(), 0, 0, 0);
+
+        // `piece` collects the contents of `target`. A first page keeps its key.
+        let mut target = page;
+        let mut piece = contents[..start].to_vec();
+        let mut records = 0;
+        let mut bytes = 0;
+        let mut previous_order = 0;
         for (order, frame) in sorted {
-            if records > 0
-                && order > previous
-                && (records >= NEW_PAGE_RECORDS || bytes + frame.range.len() > NEW_PAGE_BYTES)
-            {
+            // A lookup searches one page for an order, so records with the same order stay together.
+            let may_end_page = records > 0 && order > previous_order;
+            let is_full = records >= NEW_PAGE_RECORDS || bytes + frame.range.len() > NEW_PAGE_BYTES;
+            if may_end_page && is_full {
                 self.store(target, &piece);
+                target = self.add_page(generation, order);
                 piece.clear();
-                let index = self.packed.pages.insert(Page { records: None, generation, from: order });
-                (target, records, bytes) = (PACKED | FURTHER | index << TAG_BITS, 0, 0);
-                self.packed.directory.insert((generation, order), target);
-                self.packed.edit(generation, |it| it.set(Flag::Paged, true));
+                records = 0;
+                bytes = 0;
             }
+
             if target != page {
                 self.relink(Place::of(&frame.decode(page, id)), target | frame.tag());
             }
-            (records, bytes, previous) = (records + 1, bytes + frame.range.len(), order);
+            records += 1;
+            bytes += frame.range.len();
+            previous_order = order;
             piece.extend_from_slice(&contents[frame.range]);
         }
         self.store(target, &piece);
     }
 
+    /// Adds a further page for the orders from `from` on. The caller must store its contents.
+    fn add_page(&mut self, generation: u32, from: u64) -> u32 {
+        let index = self.packed.pages.insert(Page { records: None, generation, from });
+        let page = PACKED | FURTHER | index << TAG_BITS;
+        self.packed.directory.insert((generation, from), page);
+        self.packed.edit(generation, |state| state.set(Flag::Paged, true));
+        page
+    }
+
     pub(crate) fn remove(&mut self, place: Place) {
         self.unlink(place);
-        self.with_scratch(|this, contents| {
+        self.with_scratch(|editor, contents| {
             let page = page_of(place.at);
-            let (bytes, start) = this.reader().page(page);
+            let (bytes, start) = editor.reader().page(page);
             contents.extend_from_slice(&bytes[..start]);
-            let others = frames(bytes, start).filter(|frame| frame.tag() != place.at & TAG_MASK);
-            others.for_each(|frame| contents.extend_from_slice(&bytes[frame.range]));
-            this.store(page, contents);
+            for frame in frames(bytes, start) {
+                if frame.tag() != place.at & TAG_MASK {
+                    contents.extend_from_slice(&bytes[frame.range]);
+                }
+            }
+            editor.store(page, contents);
+
             if page & FURTHER != 0 && contents.len() < PAGE_BYTES / 4 {
-                this.join_previous(page, contents);
+                editor.join_previous(page, contents);
             }
         });
     }
@@ -337,19 +435,28 @@ impl<T: Texts> Editor<'_, T> {
     fn join_previous(&mut self, page: u32, contents: &[u8]) {
         let Some(&Page { generation, from, .. }) = self.packed.pages.items.get(index_of(page)) else { return };
         let Some(id) = self.packed.generation(generation).map(Generation::id) else { return };
+
         if !contents.is_empty() {
             let previous = self.reader().route(generation, || from - 1);
             let (bytes, start) = self.reader().page(previous);
-            let (end, mut tags) =
-                frames(bytes, start).fold((start, 1_u64), |(_, tags), it| (it.range.end, tags | 1 << it.tag()));
+            let mut end = start;
+            // Tag 0 is reserved for the head.
+            let mut tags = 1_u64;
+            for frame in frames(bytes, start) {
+                end = frame.range.end;
+                tags |= 1 << frame.tag();
+            }
+
             let records = tags.count_ones() as usize + frames(contents, 0).count();
             if records > NEW_PAGE_RECORDS || end - start + contents.len() > NEW_PAGE_BYTES {
                 return;
             }
             let mut joined = bytes[..end].to_vec();
-            if !self.make_room(joined.len() + contents.len(), 1) {
+            if !self.reserve(joined.len() + contents.len(), 1) {
                 return;
             }
+
+            // Tags are unique only within a page, so the records get new ones.
             for record in frames(contents, 0).map(|frame| frame.decode(page, id)) {
                 let tag = if record.name.is_empty() { 0 } else { tags.trailing_ones() };
                 tags |= 1 << tag;
@@ -358,10 +465,11 @@ impl<T: Texts> Editor<'_, T> {
             }
             self.store(previous, &joined);
         }
+
         self.release(page);
         self.packed.pages.release(index_of(page) as u32);
         self.packed.directory.remove(&(generation, from));
         let is_paged = self.packed.directory.range((generation, 0)..=(generation, u64::MAX)).next().is_some();
-        self.packed.edit(generation, |it| it.set(Flag::Paged, is_paged));
+        self.packed.edit(generation, |state| state.set(Flag::Paged, is_paged));
     }
 }

@@ -56,6 +56,7 @@ pub(crate) struct Generation<H> {
     pub(super) page: Option<H>,
     pub(super) key_len: u32,
     stamp_us: u64,
+    /// The 35 bits of [`GenerationId::writer`], in little-endian order.
     writer: [u8; 5],
     /// `seq` is the time in the queue of `stage`. `note` counts the members that were ever added.
     pub(super) link: Link,
@@ -91,6 +92,13 @@ impl<H> Generation<H> {
         GenerationId { stamp_us: self.stamp_us, writer: u64::from_le_bytes([a, b, c, d, e, 0, 0, 0]) }
     }
 
+    /// Whether the head is stored and not deleted. It may have expired.
+    #[inline]
+    pub(crate) fn has_head(&self) -> bool {
+        self.kind.is_some()
+    }
+
+    /// The generation's queue, and its time there.
     #[inline]
     pub(crate) fn stage(&self) -> Option<(Stage, u64)> {
         Some((self.stage?, self.link.seq))
@@ -99,6 +107,12 @@ impl<H> Generation<H> {
     #[inline]
     pub(crate) fn is_hidden(&self) -> bool {
         self.stage.is_some_and(|stage| stage != Stage::Expiring)
+    }
+
+    /// How many entries a queued generation counts for: all its values if it is hidden, and otherwise its head.
+    #[inline]
+    pub(super) fn queued_entries(&self) -> usize {
+        if self.is_hidden() { self.share.values as usize } else { 1 }
     }
 
     #[inline]

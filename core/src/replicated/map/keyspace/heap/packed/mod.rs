@@ -1,13 +1,18 @@
 //! The heads and parts of [typed keys](crate::typed), packed by generation.
 //!
 //! A generation stores its typed key once, at the start of its first *page*. Its entries follow as [records](record).
-//! A page is a string of the map's arena. One that outgrows about a kilobyte is split by a hash of the names, so finding
-//! an entry costs O(log pages) and a scan of one page. A generation is visible or hidden as a whole, and keeps the sums
-//! over its entries, so hiding it is O(log generations) at any size.
+//! A page is a string of the map's arena. One that outgrows about a kilobyte is split by a hash of the names, so
+//! finding an entry costs O(log pages) and a scan of one page. A generation is visible or hidden as a whole, and keeps
+//! the sums over its entries, so hiding it is O(log generations) at any size.
 //!
 //! The map refers to a packed entry like to a slot, by a number `at`. That consists of [`PACKED`], the page, and the
 //! record's tag in the page. It is valid only until the map changes, except that a head with a value always has the
 //! number of its generation's first page.
+//!
+//! ```text
+//! bit  31       30        29 … 6                                       5 … 0
+//!    │ PACKED │ FURTHER │ index of the generation or the further page │ tag   │
+//! ```
 //!
 //! This module only stores. `heap/generations.rs` has the rules.
 
@@ -98,7 +103,7 @@ pub(in crate::replicated::map) struct Packed<H> {
     pub(in crate::replicated::map) measure: Measure,
     pub(in crate::replicated::map) totals: PackedTotals,
     /// The number of tombstones that were ever stored.
-    pub(super) burials: u64,
+    pub(super) tombstones_added: u64,
     /// The number of keys in each database that have no visible root.
     pub(super) keys: [u32; DATABASES],
     /// Heads whose key has had several visible generations since it was last checked for losers.
@@ -124,7 +129,7 @@ impl<H> Packed<H> {
             scratch: Vec::new(),
             measure: Measure::TextForm,
             totals: PackedTotals::NONE,
-            burials: 0,
+            tombstones_added: 0,
             keys: [0; DATABASES],
             contested: Vec::new(),
         }
@@ -158,7 +163,7 @@ impl<H> Packed<H> {
     /// `None` if the generation was released.
     #[inline]
     pub(super) fn generation(&self, generation: u32) -> Option<&Generation<H>> {
-        self.generations.items.get(generation as usize).filter(|it| it.page.is_some())
+        self.generations.items.get(generation as usize).filter(|state| state.page.is_some())
     }
 
     /// The generation of a packed entry.
@@ -180,11 +185,10 @@ impl<H> Packed<H> {
     fn handle(&self, page: u32) -> Option<&H> {
         let index = index_of(page);
         if page & FURTHER == 0 {
-            &self.generations.items.get(index)?.page
+            self.generations.items.get(index)?.page.as_ref()
         } else {
-            &self.pages.items.get(index)?.records
+            self.pages.items.get(index)?.records.as_ref()
         }
-        .as_ref()
     }
 
     #[inline]
@@ -199,43 +203,60 @@ impl<H> Packed<H> {
 
     /// What the entries of a generation that have a value are charged, together with the generation itself.
     #[inline]
-    pub(super) fn usage(&self, generation: &Generation<H>) -> Usage {
-        let (Share { values, key_bytes, bytes, .. }, own) =
-            (generation.share, self.measure.generation(generation.key_len as usize));
+    pub(super) fn usage(&self, state: &Generation<H>) -> Usage {
+        let Share { values, key_bytes, bytes, .. } = state.share;
+        let own = self.measure.generation(state.key_len as usize);
         let entries = if self.measure == Measure::TextForm { values as usize } else { 0 };
         own.plus(Usage { entries, key_bytes: key_bytes as usize, bytes: bytes as usize })
     }
 
-    /// Adds a generation to the totals, or subtracts it.
     #[inline]
-    pub(super) fn account(&mut self, generation: u32, adds: bool) {
-        let Some(it) = self.generations.items.get(generation as usize).filter(|it| it.share.values > 0) else { return };
-        let (usage, totals) = (self.usage(it), &mut self.totals);
-        if let Some(stage) = it.stage {
-            let (len, entries) = (&mut totals.queued[stage as usize], if it.is_hidden() { it.share.values } else { 1 });
-            *len = if adds { *len + entries as usize } else { *len - entries as usize };
+    fn add_to_totals(&mut self, generation: u32) {
+        let Some(state) = self.generations.items.get(generation as usize) else { return };
+        if state.share.values == 0 {
+            return;
         }
-        if !it.is_hidden() {
-            totals.term = totals.term.wrapping_add(if adds { it.share.term } else { it.share.term.wrapping_neg() });
-            totals.live = if adds { totals.live.plus(usage) } else { totals.live.minus(usage) };
+
+        if let Some(stage) = state.stage {
+            self.totals.queued[stage as usize] += state.queued_entries();
+        }
+        if !state.is_hidden() {
+            self.totals.term = self.totals.term.wrapping_add(state.share.term);
+            self.totals.live = self.totals.live.plus(self.usage(state));
+        }
+    }
+
+    #[inline]
+    fn subtract_from_totals(&mut self, generation: u32) {
+        let Some(state) = self.generations.items.get(generation as usize) else { return };
+        if state.share.values == 0 {
+            return;
+        }
+
+        if let Some(stage) = state.stage {
+            self.totals.queued[stage as usize] -= state.queued_entries();
+        }
+        if !state.is_hidden() {
+            self.totals.term = self.totals.term.wrapping_sub(state.share.term);
+            self.totals.live = self.totals.live.minus(self.usage(state));
         }
     }
 
     /// Changes a generation, and keeps the totals right.
     #[inline]
     pub(super) fn update<T>(&mut self, generation: u32, change: impl FnOnce(&mut Generation<H>) -> T) -> Option<T> {
-        self.account(generation, false);
+        self.subtract_from_totals(generation);
         let result = self.edit(generation, change);
-        self.account(generation, true);
+        self.add_to_totals(generation);
         result
     }
 
     /// Like [`Packed::update`], for a change of the term alone.
     #[inline]
     pub(super) fn add_term(&mut self, generation: u32, term: u64) {
-        let Some(it) = self.generations.items.get_mut(generation as usize) else { return };
-        it.share.term = it.share.term.wrapping_add(term);
-        if !it.is_hidden() {
+        let Some(state) = self.generations.items.get_mut(generation as usize) else { return };
+        state.share.term = state.share.term.wrapping_add(term);
+        if !state.is_hidden() {
             self.totals.term = self.totals.term.wrapping_add(term);
         }
     }
@@ -248,11 +269,18 @@ impl<H> Packed<H> {
 
     /// Moves a generation to a queue, or out of all.
     pub(super) fn set_stage(&mut self, generation: u32, stage: Option<(Stage, u64)>) {
-        let Some(before) = self.generation(generation).map(Generation::stage).filter(|it| *it != stage) else { return };
+        let Some(before) = self.generation(generation).map(Generation::stage) else { return };
+        if before == stage {
+            return;
+        }
+
         if let Some((before, _)) = before {
             self.queues[before as usize].remove(&mut self.generations.items, generation);
         }
-        self.update(generation, |it| (it.stage, it.link.seq) = (stage.map(|it| it.0), stage.map_or(0, |it| it.1)));
+        self.update(generation, |state| {
+            state.stage = stage.map(|(stage, _)| stage);
+            state.link.seq = stage.map_or(0, |(_, time_us)| time_us);
+        });
         if let Some((stage, _)) = stage {
             self.queues[stage as usize].insert(&mut self.generations.items, generation);
         }
@@ -261,7 +289,8 @@ impl<H> Packed<H> {
     /// The generations in a queue, with their times.
     #[inline]
     pub(super) fn queue(&self, stage: Stage) -> impl Iterator<Item = (u32, u64)> {
-        let (items, mut previous) = (&self.generations.items, None);
+        let items = &self.generations.items;
+        let mut previous = None;
         core::iter::from_fn(move || {
             let at = previous.map_or(self.queues[stage as usize].head(), |at| Ends::next(items, at))?;
             previous = Some(at);

@@ -1,4 +1,11 @@
 //! Lists of packed entries, each ordered by a number. An item takes about eight bytes.
+//!
+//! All lists are one sorted sequence of *positions*. Those in a chunk have the same upper half, which is stored once.
+//!
+//! ```text
+//! │ list: 32 bits │ number: 64 bits │ entry: 32 bits │
+//! │     group: 64 bits     │      item: 64 bits      │
+//! ```
 
 extern crate alloc;
 
@@ -25,7 +32,11 @@ struct Section {
 }
 
 /// A section, and the index of a chunk in it.
-type Path = (usize, usize);
+#[derive(Clone, Copy)]
+struct Path {
+    section: usize,
+    index: usize,
+}
 
 /// The last node that satisfies `is_before`.
 #[inline(always)]
@@ -35,8 +46,8 @@ fn floor<T>(nodes: &[T], is_before: impl Fn(&T) -> bool) -> Option<usize> {
     after.checked_sub(1)
 }
 
-/// A B-tree of three levels. Binary searches of its arrays take a third of the instructions of a `BTreeMap` range query.
-/// Only a split of the root's children moves more than a section, once in thousands of insertions.
+/// A B-tree of three levels. Binary searches of its arrays take a third of the instructions of a `BTreeMap` range
+/// query. Only a split of the root's children moves more than a section, once in thousands of insertions.
 #[derive(Clone, Default)]
 pub(super) struct Ordered {
     sections: Vec<Section>,
@@ -47,27 +58,36 @@ impl Ordered {
     /// The last chunk that starts at or before a position.
     #[inline(always)]
     fn find(&self, position: u128) -> Option<Path> {
-        let section = floor(&self.sections, |it| it.start <= position)?;
-        Some((section, floor(&self.sections[section].chunks, |it| it.start <= position)?))
+        let section = floor(&self.sections, |section| section.start <= position)?;
+        let index = floor(&self.sections[section].chunks, |chunk| chunk.start <= position)?;
+        Some(Path { section, index })
     }
 
     pub(super) fn insert(&mut self, list: u32, number: u64, at: u32) {
         let position = position(list, number, at);
-        let (found, group, item) = (self.find(position), position >> 64, position as u64);
-        let chunk = found.map(|path| (path, &mut self.sections[path.0].chunks[path.1]));
-        let Some((path, chunk)) = chunk.filter(|(_, chunk)| chunk.start >> 64 == group) else {
+        let group = position >> 64;
+        let item = position as u64;
+
+        let found = self.find(position);
+        let Some(path) = found else { return self.add_chunk(None, group << 64, &[item]) };
+        let chunk = &mut self.sections[path.section].chunks[path.index];
+        if chunk.start >> 64 != group {
             return self.add_chunk(found, group << 64, &[item]);
-        };
+        }
+
         let items = self.memory.items(chunk);
         let is_last = items.last().is_none_or(|last| *last < item);
         let index = if is_last { items.len() } else { items.partition_point(|other| *other < item) };
         if chunk.len() < chunk.capacity() {
             return self.memory.insert(chunk, index, item);
         }
+
+        // The chunk is full, so it grows or splits.
         let items = [&items[..index], &[item], &items[index..]].concat();
         if items.len() <= CHUNK_ITEMS {
             return self.rewrite(path, &items);
         }
+
         // Appending leaves full chunks behind.
         let (lower, upper) = items.split_at(if is_last { CHUNK_ITEMS } else { CHUNK_ITEMS / 2 });
         self.rewrite(path, lower);
@@ -75,14 +95,16 @@ impl Ordered {
     }
 
     /// Replaces the items of a chunk, and adapts its capacity.
-    fn rewrite(&mut self, (section, index): Path, items: &[u64]) {
+    fn rewrite(&mut self, Path { section, index }: Path, items: &[u64]) {
         let old = self.sections[section].chunks[index];
         self.release(old);
         self.sections[section].chunks[index] = self.memory.add(old.start, items);
     }
 
+    /// Frees the memory of a chunk, and corrects the offset of the chunk that moves there.
     fn release(&mut self, chunk: Chunk) {
-        if let Some((section, index)) = self.memory.release(chunk).and_then(|moved| self.find(moved)) {
+        let Some(moved_start) = self.memory.release(chunk) else { return };
+        if let Some(Path { section, index }) = self.find(moved_start) {
             self.sections[section].chunks[index].offset = chunk.offset;
         }
     }
@@ -90,13 +112,15 @@ impl Ordered {
     /// Adds a chunk after another one, or as the first.
     #[cold]
     fn add_chunk(&mut self, after: Option<Path>, start: u128, items: &[u64]) {
-        let (section, index) = after.map_or((0, 0), |(section, index)| (section, index + 1));
+        let section = after.map_or(0, |path| path.section);
+        let index = after.map_or(0, |path| path.index + 1);
         let chunk = self.memory.add(start, items);
         let Some(Section { start, chunks }) = self.sections.get_mut(section) else {
             return self.sections.push(Section { start, chunks: [chunk].into() });
         };
         chunks.insert(index, chunk);
         *start = chunks[0].start;
+
         if chunks.len() >= SECTION_CHUNKS {
             let upper = chunks.split_off(SECTION_CHUNKS / 2);
             chunks.shrink_to_fit();
@@ -107,44 +131,49 @@ impl Ordered {
     pub(super) fn remove(&mut self, list: u32, number: u64, at: u32) {
         let position = position(list, number, at);
         let Some(path) = self.find(position) else { return };
-        let (chunk, item) = (&mut self.sections[path.0].chunks[path.1], position as u64);
+        let chunk = &mut self.sections[path.section].chunks[path.index];
+        if chunk.start >> 64 != position >> 64 {
+            return;
+        }
+
+        let item = position as u64;
         let items = self.memory.items(chunk);
         // Unlike the loads of a binary search, these do not depend on each other, so their cache misses overlap.
         let lines = items.as_chunks::<LINE_ITEMS>().0.iter().filter(|[.., last]| *last < item).count();
-        let found = items[lines * LINE_ITEMS..].iter().position(|other| *other == item);
-        let Some(found) = found.filter(|_| chunk.start >> 64 == position >> 64) else { return };
+        let Some(found) = items[lines * LINE_ITEMS..].iter().position(|other| *other == item) else { return };
         self.memory.remove(chunk, lines * LINE_ITEMS + found);
+
         let len = chunk.len();
         if chunk.capacity() >= len + 2 * STEP && len > 0 {
             let items = self.memory.items(chunk).to_vec();
             self.rewrite(path, &items);
         }
+
         if len == 0 {
             self.remove_chunk(path);
+            self.compact_section(path.section);
         } else if len <= 2 * STEP && len.is_power_of_two() {
             self.join_chunks(path);
-        } else {
-            return;
+            self.compact_section(path.section);
         }
-        self.compact_section(path.0);
     }
 
-    fn remove_chunk(&mut self, (section, index): Path) {
+    fn remove_chunk(&mut self, Path { section, index }: Path) {
         self.release(self.sections[section].chunks[index]);
         self.sections[section].chunks.remove(index);
     }
 
     /// Joins a small chunk with its neighbours.
     #[cold]
-    fn join_chunks(&mut self, (section, index): Path) {
+    fn join_chunks(&mut self, Path { section, index }: Path) {
         for later in [index + 1, index] {
             if let Some([.., previous, chunk]) = self.sections[section].chunks.get(..=later)
                 && previous.len() + chunk.len() <= CHUNK_ITEMS - 2 * STEP
                 && previous.start >> 64 == chunk.start >> 64
             {
-                let items = [previous, chunk].map(|it| self.memory.items(it)).concat();
-                self.remove_chunk((section, later));
-                self.rewrite((section, later - 1), &items);
+                let items = [self.memory.items(previous), self.memory.items(chunk)].concat();
+                self.remove_chunk(Path { section, index: later });
+                self.rewrite(Path { section, index: later - 1 }, &items);
             }
         }
     }
@@ -153,11 +182,15 @@ impl Ordered {
     #[cold]
     fn compact_section(&mut self, index: usize) {
         let Section { start, chunks } = &mut self.sections[index];
-        let Some(first) = chunks.first() else { return drop(self.sections.remove(index)) };
+        let Some(first) = chunks.first() else {
+            self.sections.remove(index);
+            return;
+        };
         *start = first.start;
         if chunks.capacity() > 4 * chunks.len() {
             chunks.shrink_to(2 * chunks.len());
         }
+
         for later in [index + 1, index] {
             if let Some([.., previous, section]) = self.sections.get_mut(..=later)
                 && previous.chunks.len() + section.chunks.len() <= SECTION_CHUNKS / 2
@@ -171,12 +204,16 @@ impl Ordered {
 
     /// The numbers and entries of a list that are not below the given ones.
     pub(super) fn items_from(&self, list: u32, number: u64, at: u32) -> ListItems<'_> {
-        let (position, Self { sections, memory }) = (position(list, number, at), self);
-        let Some((section, index)) = self.find(position) else {
+        let Self { sections, memory } = self;
+        let position = position(list, number, at);
+        let Some(Path { section, index }) = self.find(position) else {
             return ListItems { list, group: 0, items: &[], chunks: &[], sections, memory };
         };
-        let (chunks, sections) = (&sections[section].chunks, &sections[section + 1..]);
-        let (group, items) = (chunks[index].start >> 64, memory.items(&chunks[index]));
+
+        let chunks = &sections[section].chunks;
+        let sections = &sections[section + 1..];
+        let group = chunks[index].start >> 64;
+        let items = memory.items(&chunks[index]);
         let items = &items[items.partition_point(|item| group << 64 | u128::from(*item) < position)..];
         ListItems { list, group: group as u64, items, chunks: &chunks[index + 1..], sections, memory }
     }
@@ -202,10 +239,14 @@ impl Iterator for ListItems<'_> {
                 self.chunks = &self.sections.split_off_first()?.chunks;
             }
             let chunk = self.chunks.split_off_first()?;
-            (self.group, self.items) = ((chunk.start >> 64) as u64, self.memory.items(chunk));
+            self.group = (chunk.start >> 64) as u64;
+            self.items = self.memory.items(chunk);
         }
+
         let item = *self.items.split_off_first()?;
-        (self.group >> 32 == u64::from(self.list)).then_some((self.group << 32 | item >> 32, item as u32))
+        let is_in_list = self.group >> 32 == u64::from(self.list);
+        let number = self.group << 32 | item >> 32;
+        is_in_list.then_some((number, item as u32))
     }
 }
 

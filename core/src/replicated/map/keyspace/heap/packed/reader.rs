@@ -88,16 +88,18 @@ impl<'a, T: Texts> Reader<'a, T> {
 
     /// The typed key of a generation.
     #[inline]
-    pub(crate) fn key(self, generation: &'a Generation<T::Handle>) -> &'a [u8] {
-        let page = generation.page.as_ref().map(|page| self.texts.bytes(page));
-        page.and_then(|page| page.get(..generation.key_len as usize)).unwrap_or(&[])
+    pub(crate) fn key(self, state: &'a Generation<T::Handle>) -> &'a [u8] {
+        let page = state.page.as_ref().map(|page| self.texts.bytes(page));
+        page.and_then(|page| page.get(..state.key_len as usize)).unwrap_or(&[])
     }
 
     /// The bytes of a page, and the offset of its first record.
     #[inline(always)]
     pub(super) fn page(self, page: u32) -> (&'a [u8], usize) {
-        let first = self.packed.generations.items.get(index_of(page)).filter(|_| page & FURTHER == 0);
-        (self.packed.handle(page).map_or(&[], |it| self.texts.bytes(it)), first.map_or(0, |it| it.key_len as usize))
+        // Only a first page starts with the key.
+        let state = if page & FURTHER == 0 { self.packed.generations.items.get(index_of(page)) } else { None };
+        let bytes = self.packed.handle(page).map_or(&[][..], |handle| self.texts.bytes(handle));
+        (bytes, state.map_or(0, |state| state.key_len as usize))
     }
 
     #[inline(always)]
@@ -123,7 +125,7 @@ impl<'a, T: Texts> Reader<'a, T> {
 
     #[inline(always)]
     pub(crate) fn is_listed(self, generation: u32, key: &[u8]) -> bool {
-        self.generation(generation).is_some_and(|it| it.listing() == Listing::ByKey && self.key(it) == key)
+        self.generation(generation).is_some_and(|state| state.listing() == Listing::ByKey && self.key(state) == key)
     }
 
     /// The first generation that is listed under a key with this hash.
@@ -139,7 +141,9 @@ impl<'a, T: Texts> Reader<'a, T> {
         core::iter::from_fn(move || {
             let generation = match previous {
                 None => first?,
-                Some((at, it)) => self.packed.index.find_after(at, |other| self.is_listed(other, self.key(it)))?,
+                Some((at, state)) => {
+                    self.packed.index.find_after(at, |other| self.is_listed(other, self.key(state)))?
+                }
             };
             previous = Some((generation, self.generation(generation)?));
             previous
@@ -150,29 +154,38 @@ impl<'a, T: Texts> Reader<'a, T> {
     #[inline(never)]
     pub(crate) fn for_each_empty(self, key: &[u8], hash: u64, visit: &mut dyn FnMut(u32, &Generation<T::Handle>)) {
         for &(_, generation) in self.packed.empty.range((hash, 0)..=(hash, u32::MAX)) {
-            self.generation(generation)
-                .into_iter()
-                .filter(|it| self.key(it) == key)
-                .for_each(|it| visit(generation, it));
+            if let Some(state) = self.generation(generation)
+                && self.key(state) == key
+            {
+                visit(generation, state);
+            }
         }
     }
 
     /// Finds a generation that is not listed by key.
     #[inline]
     pub(crate) fn unlisted(self, key: &[u8], key_hash: u64, id: GenerationId) -> Option<u32> {
-        let hash = self.packed.has_unlisted().then(|| Packed::<T::Handle>::id_hash(key_hash, id))?;
-        let is_it = |it: &'a Generation<_>| it.id() == id && it.listing() != Listing::ByKey && self.key(it) == key;
-        self.packed.index.find(hash, |generation| self.generation(generation).is_some_and(is_it))
+        if !self.packed.has_unlisted() {
+            return None;
+        }
+
+        let hash = Packed::<T::Handle>::id_hash(key_hash, id);
+        let matches =
+            |state: &'a Generation<_>| state.id() == id && state.listing() != Listing::ByKey && self.key(state) == key;
+        self.packed.index.find(hash, |generation| self.generation(generation).is_some_and(matches))
     }
 
+    /// The order of a record: see [`TOMBSTONE`].
     pub(super) fn order(self, name: &[u8], has_value: bool) -> u64 {
-        let order = order_from(Class::of_name(name), scan_position(name_in(name)));
-        order | self.packed.key_hash(name) >> (64 - SECRET_BITS) | if has_value { 0 } else { TOMBSTONE }
+        let class_and_position = order_from(Class::of_name(name), scan_position(name_in(name)));
+        let secret_hash = self.packed.key_hash(name) >> (64 - SECRET_BITS);
+        let tombstone = if has_value { 0 } else { TOMBSTONE };
+        tombstone | class_and_position | secret_hash
     }
 
     #[inline(always)]
     fn is_paged(self, generation: u32) -> bool {
-        self.generation(generation).is_some_and(|it| it.is(Flag::Paged))
+        self.generation(generation).is_some_and(|state| state.is(Flag::Paged))
     }
 
     /// The page for the records with an order, which is computed only if there is a choice.
@@ -183,8 +196,10 @@ impl<'a, T: Texts> Reader<'a, T> {
 
     #[inline(never)]
     fn page_for(self, generation: u32, order: u64) -> u32 {
-        let further = self.packed.directory.range(..=(generation, order)).next_back();
-        further.filter(|(from, _)| from.0 == generation).map_or(first_page(generation), |(_, page)| *page)
+        match self.packed.directory.range(..=(generation, order)).next_back() {
+            Some((&(owner, _), &page)) if owner == generation => page,
+            _ => first_page(generation),
+        }
     }
 
     /// The page after another one, if it is for records with orders up to `to`.
@@ -227,13 +242,15 @@ impl<'a, T: Texts> Reader<'a, T> {
 
     #[inline(never)]
     fn search_pages(self, generation: u32, name: &[u8]) -> Option<(u32, u32)> {
-        let within = |page| self.search_page(page, name);
         let order = self.order(name, true);
         let page = self.page_for(generation, order);
-        within(page).or_else(|| {
-            let tombstones = (self.packed.totals.tombstones > 0).then(|| self.page_for(generation, order | TOMBSTONE));
-            within(tombstones.filter(|it| *it != page)?)
-        })
+        let found = self.search_page(page, name);
+        if found.is_some() || self.packed.totals.tombstones == 0 {
+            return found;
+        }
+
+        let tombstone_page = self.page_for(generation, order | TOMBSTONE);
+        if tombstone_page == page { None } else { self.search_page(tombstone_page, name) }
     }
 
     /// The entry of a generation with this name.
@@ -263,11 +280,14 @@ impl<'a, T: Texts> Reader<'a, T> {
         class: Class,
         positions: impl FnOnce() -> RangeInclusive<u32>,
     ) -> Parts<'a, T> {
-        let (mut page, mut to) = (first_page(generation), None);
+        let mut page = first_page(generation);
+        let mut to = None;
         if self.is_paged(generation) {
             let (first, last) = positions().into_inner();
-            (page, to) = (self.page_for(generation, order_from(class, first)), Some(order_to(class, last)));
+            page = self.page_for(generation, order_from(class, first));
+            to = Some(order_to(class, last));
         }
+
         let id = self.generation(generation).map_or(GenerationId::NONE, Generation::id);
         Parts { reader: self, id, class, page, frames: self.frames(page), to }
     }
@@ -280,9 +300,10 @@ impl<'a, T: Texts> Reader<'a, T> {
         from: u32,
     ) -> impl Iterator<Item = (u32, Record<'a>)> {
         self.pages(generation, order_from(class, from), order_to(class, u32::MAX)).flat_map(move |page| {
-            let page = self.select(page, move |frame| frame.has_value() && Class::of_name(frame.name) == class);
-            let mut parts: Vec<_> =
-                page.map(|it| (scan_position(name_in(it.name)), it)).filter(|it| it.0 >= from).collect();
+            // Pages are ordered, but the records within a page are not.
+            let parts = self.select(page, move |frame| frame.has_value() && Class::of_name(frame.name) == class);
+            let parts = parts.map(|part| (scan_position(name_in(part.name)), part));
+            let mut parts: Vec<_> = parts.filter(|(position, _)| *position >= from).collect();
             parts.sort_unstable_by_key(|(position, _)| *position);
             parts
         })
@@ -291,7 +312,7 @@ impl<'a, T: Texts> Reader<'a, T> {
     /// An entry of a generation that has a value: the head, if that has one.
     #[inline]
     pub(crate) fn first_value(self, generation: u32) -> Option<u32> {
-        if self.generation(generation)?.kind.is_some() {
+        if self.generation(generation)?.has_head() {
             return Some(first_page(generation));
         }
         let first = |page| Some(page | self.frames(page).filter(Frame::has_value).map(|frame| frame.tag()).min()?);
@@ -304,12 +325,13 @@ impl<'a, T: Texts> Reader<'a, T> {
             return;
         }
         self.packed.index.prefetch(hashes);
+
         let found = hashes.iter().take(PREFETCH_KEYS_MAX).filter_map(|hash| self.packed.index.find(*hash, |_| true));
         let found = found.filter_map(|at| self.packed.generations.items.get(at as usize));
         let found: heapless::Vec<_, PREFETCH_KEYS_MAX> = found.collect();
-        let found = || found.iter();
-        load(found().map(|it| it.key_len ^ it.link.note ^ it.share.values));
-        let pages = found().filter_map(|it| it.page.as_ref()).map(|page| self.texts.bytes(page));
+        load(found.iter().map(|state| state.key_len ^ state.link.note ^ state.share.values));
+
+        let pages = found.iter().filter_map(|state| state.page.as_ref()).map(|page| self.texts.bytes(page));
         load(pages.flat_map(|page| page.iter().step_by(CACHE_LINE_BYTES).take(lines)).map(|byte| u32::from(*byte)));
     }
 }

@@ -49,21 +49,26 @@ pub(crate) struct Record<'a> {
 fn put(bytes: &mut [u8], mut at: usize, mut number: u64) -> usize {
     while number >= 0x80 {
         bytes[at] = number as u8 | 0x80;
-        (at, number) = (at + 1, number >> 7);
+        at += 1;
+        number >>= 7;
     }
     bytes[at] = number as u8;
     at + 1
 }
 
+/// Splits off a varint.
 #[inline(always)]
 fn take(bytes: &mut &[u8]) -> u64 {
     let Some(&first) = bytes.split_off_first() else { return 0 };
-    let (mut number, mut shift, mut last) = (u64::from(first), 0, first);
+    let mut number = u64::from(first);
+    let mut shift = 0;
+    let mut last = first;
     while last >= 0x80
         && let Some(&byte) = bytes.split_off_first()
     {
+        shift += 7;
+        last = byte;
         // Subtracting 1 clears the continuation bit of the previous byte.
-        (shift, last) = (shift + 7, byte);
         number = number.wrapping_add(u64::from(byte).wrapping_sub(1).wrapping_shl(shift));
     }
     number
@@ -101,27 +106,34 @@ impl<'a> Record<'a> {
     /// Writes the record to the bytes that `place` returns for its length. Returns whether there were any.
     #[inline(always)]
     pub(super) fn encode_into<'p>(&self, place: impl FnOnce(usize) -> Option<&'p mut [u8]>) -> bool {
-        let (form, last) = match self.value {
+        let (form, value_varint) = match self.value {
             None => (TOMBSTONE, Some(self.era.into())),
             Some(Raw::Int(int)) => (INT, Some(zigzag(int))),
             Some(Raw::Text(_)) => (TEXT, None),
             Some(Raw::Binary { .. }) => (BINARY, None),
         };
         let delta = zigzag(self.stamp_us.wrapping_sub(self.id.stamp_us).cast_signed());
-        let (numbers, name_len) = ([self.dot.row.0.into(), self.dot.seq, delta, self.number], self.name.len());
-        let value_len = last.map_or_else(|| self.value.map_or(0, Raw::len), varint_len);
+        let numbers = [self.dot.row.0.into(), self.dot.seq, delta, self.number];
+
+        let name_len = self.name.len();
+        let value_len = value_varint.map_or_else(|| self.value.map_or(0, Raw::len), varint_len);
         let rest_len = numbers.into_iter().map(varint_len).sum::<usize>() + value_len;
-        let lengths = [name_len as u64 + 1, rest_len as u64];
-        let Some(bytes) = place(1 + varint_len(lengths[0]) + varint_len(lengths[1]) + name_len + rest_len) else {
-            return false;
-        };
+        let header_len = 1 + varint_len(name_len as u64 + 1) + varint_len(rest_len as u64);
+        let Some(bytes) = place(header_len + name_len + rest_len) else { return false };
+
         bytes[0] = form << TAG_BITS | (self.at & TAG_MASK) as u8;
-        let at = lengths.into_iter().fold(1, |at, len| put(bytes, at, len));
+        let mut at = put(bytes, 1, name_len as u64 + 1);
+        at = put(bytes, at, rest_len as u64);
         bytes[at..at + name_len].copy_from_slice(self.name);
-        let at = numbers.into_iter().fold(at + name_len, |at, number| put(bytes, at, number));
-        match (last, self.value) {
-            (Some(last), _) => _ = put(bytes, at, last),
-            (None, value) => value.into_iter().for_each(|value| value.copy_to(&mut bytes[at..])),
+        at += name_len;
+
+        for number in numbers {
+            at = put(bytes, at, number);
+        }
+        if let Some(number) = value_varint {
+            put(bytes, at, number);
+        } else if let Some(value) = self.value {
+            value.copy_to(&mut bytes[at..]);
         }
         true
     }
@@ -146,7 +158,9 @@ pub(super) fn frames(page: &[u8], start: usize) -> Frames<'_> {
 /// Splits off the lengths of a record's name and rest.
 #[inline(never)]
 fn long_lengths(mut bytes: &[u8]) -> Option<(u32, u32, &[u8])> {
-    Some((take(&mut bytes).checked_sub(1)? as u32, take(&mut bytes) as u32, bytes))
+    let name_len = take(&mut bytes).checked_sub(1)? as u32;
+    let rest_len = take(&mut bytes) as u32;
+    Some((name_len, rest_len, bytes))
 }
 
 pub(super) struct Frames<'a> {
@@ -159,12 +173,14 @@ impl<'a> Iterator for Frames<'a> {
 
     #[inline(always)]
     fn next(&mut self) -> Option<Frame<'a>> {
+        // Both lengths mostly take one byte. A zero in place of the first one is the unused end of the page.
         let (&[header, name, rest], bytes) = self.rest.split_first_chunk()?;
         let (name_len, rest_len, bytes) = if name | rest < 0x80 {
             (u32::from(name).checked_sub(1)?, rest.into(), bytes)
         } else {
             long_lengths(&self.rest[1..])?
         };
+
         let (record, later) = bytes.split_at_checked(name_len as usize + rest_len as usize)?;
         let (name, rest) = record.split_at_checked(name_len as usize)?;
         let range = self.page_len - self.rest.len()..self.page_len - later.len();
@@ -188,14 +204,19 @@ impl<'a> Frame<'a> {
     #[inline(always)]
     pub(super) fn decode(&self, page: u32, id: GenerationId) -> Record<'a> {
         let mut rest = self.rest;
-        let dot = Dot { row: RowId(take(&mut rest) as u32), seq: take(&mut rest) };
-        let (stamp_us, number) = (id.stamp_us.wrapping_add_signed(unzigzag(take(&mut rest))), take(&mut rest));
+        let row = RowId(take(&mut rest) as u32);
+        let seq = take(&mut rest);
+        let delta_us = unzigzag(take(&mut rest));
+        let number = take(&mut rest);
         let (value, era) = match self.header >> TAG_BITS {
             TOMBSTONE => (None, take(&mut rest) as u32),
             INT => (Some(Raw::Int(unzigzag(take(&mut rest)))), 0),
             TEXT => (Some(Raw::Text(rest)), 0),
             _ => (Some(Raw::binary(rest)), 0),
         };
+
+        let dot = Dot { row, seq };
+        let stamp_us = id.stamp_us.wrapping_add_signed(delta_us);
         let span = (self.range.start as u32, self.range.end as u32);
         Record { at: page | self.tag(), span, id, name: self.name, value, stamp_us, dot, number, era }
     }

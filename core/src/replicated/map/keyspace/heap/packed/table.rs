@@ -37,6 +37,7 @@ impl<T> Table<T> {
             self.items[at as usize] = item;
             return at;
         }
+
         if self.items.len() == self.items.capacity() && self.items.len() >= SHRINK_STEP {
             self.items.reserve(MAPPED_BYTES / size_of::<T>());
         }
@@ -59,10 +60,12 @@ impl<T> Table<T> {
             self.free.pop_last();
             self.items.pop();
         }
-        (self.items.len() + SHRINK_STEP <= self.peak).then(|| {
-            self.peak = self.items.len();
-            self.items.shrink_to(self.peak.max(1));
-            self.peak
-        })
+
+        if self.items.len() + SHRINK_STEP > self.peak {
+            return None;
+        }
+        self.peak = self.items.len();
+        self.items.shrink_to(self.peak.max(1));
+        Some(self.peak)
     }
 }
