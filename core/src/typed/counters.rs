@@ -1,6 +1,6 @@
 //! Increments of strings. Each writer keeps its total in a part of the generation.
 
-use super::decimal::Decimal;
+use super::decimal::{Decimal, Total};
 use super::encoding::{Key, Name};
 use super::error::TypeError;
 use super::transaction::Transaction;
@@ -32,8 +32,9 @@ impl<S: Product> Transaction<'_, S> {
         if let Some(resolved) = self.resolve(key, Kind::String)? {
             return self.add_to_part(key, &resolved, delta);
         }
-        let sum = delta.added_to(Some((Decimal::ZERO, true)))?;
-        // A head stores only an integer.
+        let sum = delta.added_to(Some(Total::MISSING))?;
+
+        // A head stores only an integer, so a decimal goes into a part.
         self.create(key, Value::Int(if delta.is_integer { delta.whole as i64 } else { 0 }), None);
         if !delta.is_integer
             && let Some(resolved) = self.view().resolve(key)
@@ -45,17 +46,22 @@ impl<S: Product> Transaction<'_, S> {
 
     #[inline]
     fn add_to_part(&mut self, key: &OpenKey<'_>, resolved: &Resolved, delta: Decimal) -> Result<Decimal, TypeError> {
-        let (id, mut name) = (resolved.newest.id, [b'n'; 1 + STAMP_DIGITS]);
+        let id = resolved.newest.id;
+        let mut name = [b'n'; 1 + STAMP_DIGITS];
         put_digits(&mut name[1..], self.writer());
+
+        // Find this writer's part, or else the first one that it may continue.
         let mut own = None;
         let current = self.view().sum_visiting(key, resolved, |live, total| {
-            if live.id == id && (live.name == name || own.is_none() && self.may_continue(live)) {
+            if live.id == id && (live.name == name || (own.is_none() && self.may_continue(live))) {
                 own = Some((live.name, total));
             }
         });
         let sum = delta.added_to(current)?;
-        let (own, total) = own.unwrap_or((&name, Decimal::ZERO));
-        let adopted = (own != name).then(|| Name::concat(&[], own));
+
+        // The name of an adopted part is copied, because it borrows from the transaction.
+        let (own_name, total) = own.unwrap_or((&name, Decimal::ZERO));
+        let adopted = (own_name != name).then(|| Name::concat(&[], own_name));
         let part = (id, adopted.as_deref().unwrap_or(&name));
         total.plus(delta).with_stored(|total| self.write(key, part, total.into(), NO_DEADLINE));
         Ok(sum)
@@ -66,7 +72,7 @@ impl<S: Product> Transaction<'_, S> {
     pub(super) fn may_continue(&self, part: &Live<'_>) -> bool {
         let Source::Stored { row, .. } = part.source else { return true };
         let causality = &self.replica.causality;
-        Some(row) == self.replica.own_row()
-            || self.adopts_parts && causality.rows.get(row).node == causality.members.me()
+        let is_current_epoch = Some(row) == self.replica.own_row();
+        is_current_epoch || (self.adopts_parts && causality.rows.get(row).node == causality.members.me())
     }
 }

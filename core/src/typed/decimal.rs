@@ -30,6 +30,19 @@ pub struct Decimal {
     pub(super) is_integer: bool,
 }
 
+/// The number in a string or a field, including all increments.
+#[derive(Clone, Copy)]
+pub(super) struct Total {
+    pub(super) sum: Decimal,
+    /// False for a root to which nothing was added.
+    pub(super) is_counter: bool,
+}
+
+impl Total {
+    /// What the increment of a missing key or field starts from.
+    pub(super) const MISSING: Self = Self { sum: Decimal::ZERO, is_counter: true };
+}
+
 impl Decimal {
     pub(super) const ZERO: Self = Self::integer(0);
 
@@ -44,13 +57,21 @@ impl Decimal {
     pub fn parse(text: &[u8]) -> Result<Self, TypeError> {
         let text = core::str::from_utf8(text).ok().filter(|text| text.len() <= TEXT_BYTES_MAX);
         let text = text.ok_or(TypeError::NotANumber)?;
+
         let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
         let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
         let (before, after) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let digits = before.bytes().chain(after.bytes());
         let is_valid = before.len() + after.len() > 0 && digits.clone().all(|digit| digit.is_ascii_digit());
-        let exponent: i32 = exponent.parse().ok().filter(|_| is_valid).ok_or(TypeError::NotANumber)?;
-        let (mut whole, mut fraction, mut place) = (0_i128, 0_u64, i64::from(exponent) + before.len() as i64);
+        if !is_valid {
+            return Err(TypeError::NotANumber);
+        }
+        let exponent: i32 = exponent.parse().map_err(|_| TypeError::NotANumber)?;
+
+        // Each digit is worth 10 to the power of `place`.
+        let mut whole = 0_i128;
+        let mut fraction = 0_u64;
+        let mut place = i64::from(exponent) + before.len() as i64;
         for digit in digits.map(|digit| digit - b'0') {
             place -= 1;
             if place >= 0 && digit > 0 {
@@ -60,9 +81,11 @@ impl Decimal {
             } else if let Ok(place @ 0..PLACES) = u32::try_from(place + i64::from(PLACES)) {
                 fraction += u64::from(digit) * 10_u64.pow(place);
             } else if place == -1 - i64::from(PLACES) {
+                // The first digit beyond the last place rounds it.
                 fraction += u64::from(digit >= 5);
             }
         }
+
         // The addition carries a fraction that was rounded up to 1.
         let number = Self { whole, fraction, is_integer: false }.plus(Self::ZERO);
         Ok(if text.starts_with('-') { number.negated() } else { number })
@@ -110,6 +133,7 @@ impl Decimal {
     }
 
     fn negated(self) -> Self {
+        // With a fraction, rounding down gives `-whole - 1`, which is the bitwise complement.
         let whole = if self.fraction > 0 { !self.whole } else { self.whole.saturating_neg() };
         Self { whole, fraction: (ONE - self.fraction) % ONE, ..self }
     }
@@ -118,7 +142,8 @@ impl Decimal {
     #[inline]
     pub(super) fn as_i64(self) -> Option<i64> {
         let saturated = self.whole.clamp(i64::MIN.into(), i64::MAX.into());
-        (self.is_integer || self.fraction == 0 && saturated == self.whole).then_some(saturated as i64)
+        let is_exact = self.fraction == 0 && saturated == self.whole;
+        (self.is_integer || is_exact).then_some(saturated as i64)
     }
 
     #[inline]
@@ -126,17 +151,18 @@ impl Decimal {
         self.as_i64().map_or_else(|| Raw::Text(map.cache_text(self.to_string()).as_bytes()), Raw::Int)
     }
 
-    /// The result of a local increment by this number. `current` is `None` for a string that is not a number, and
-    /// otherwise says whether anything was added to the string yet.
+    /// The result of a local increment by this number. `current` is `None` for a string that is not a number.
     #[inline]
-    pub(super) fn added_to(self, current: Option<(Self, bool)>) -> Result<Self, TypeError> {
+    pub(super) fn added_to(self, current: Option<Total>) -> Result<Self, TypeError> {
         if self.is_integer {
-            let current = current.filter(|(sum, is_counter)| sum.is_integer || *is_counter);
-            let sum = current.and_then(|(sum, _)| sum.as_i64()).ok_or(TypeError::NotAnInteger)?;
+            // The string `1.0` is not an integer, but a counter with that sum reads as `1`.
+            let current = current.filter(|current| current.sum.is_integer || current.is_counter);
+            let sum = current.and_then(|current| current.sum.as_i64()).ok_or(TypeError::NotAnInteger)?;
             return sum.checked_add(self.whole as i64).map(Self::integer).ok_or(TypeError::Overflow);
         }
-        let sum = current.ok_or(TypeError::NotANumber)?.0.plus(self);
-        Some(sum).filter(|sum| (-RESULT_MAX..=RESULT_MAX).contains(&sum.whole)).ok_or(TypeError::OutOfRange)
+
+        let sum = current.ok_or(TypeError::NotANumber)?.sum.plus(self);
+        if (-RESULT_MAX..=RESULT_MAX).contains(&sum.whole) { Ok(sum) } else { Err(TypeError::OutOfRange) }
     }
 }
 
@@ -145,7 +171,9 @@ impl fmt::Display for Decimal {
         if self.fraction == 0 {
             return write!(f, "{}", self.whole);
         }
-        let (sign, Self { whole, fraction, .. }) = if self.whole < 0 { ("-", self.negated()) } else { ("", *self) };
+
+        let sign = if self.whole < 0 { "-" } else { "" };
+        let Self { whole, fraction, .. } = if self.whole < 0 { self.negated() } else { *self };
         write!(f, "{sign}{whole}.{}", format!("{fraction:017}").trim_end_matches('0'))
     }
 }

@@ -7,7 +7,7 @@ use super::encoding::{Key, Name, OVERRIDE, encode_value};
 use super::error::TypeError;
 use super::score::encode_score;
 use super::transaction::Transaction;
-use super::view::{DRAFT_MARK, DRAFT_TTL_MS, Generation};
+use super::view::{Anchors, DRAFT_MARK, DRAFT_TTL_MS, Generation};
 use crate::replicated::keyspace::typed_entry::{Class, GenerationId, Kind};
 use crate::replicated::raw::Raw;
 use crate::replicated::{NO_DEADLINE, OpenKey, Product};
@@ -27,6 +27,7 @@ impl<S: Product> Transaction<'_, S> {
     ) -> Result<Option<u64>, TypeError> {
         let key = &self.open(key);
         self.resolve(key, kind)?;
+
         let deadline_ms = self.now_ms().saturating_add(DRAFT_TTL_MS);
         let id = match draft.map(|stamp_us| GenerationId::head(stamp_us, self.writer())) {
             None => self.create(key, kind.head(), Some(deadline_ms)),
@@ -34,36 +35,39 @@ impl<S: Product> Transaction<'_, S> {
             Some(_) => return Ok(None),
         };
         self.write(key, (id, OVERRIDE), Raw::Int(DRAFT_MARK), self.clock.deadline_us(Some(deadline_ms)));
+
         for (name, value) in fields {
-            let score = value
-                .try_into()
-                .ok()
-                .filter(|_| kind == Kind::SortedSet)
-                .map(|it| encode_score(f64::from_le_bytes(it)));
-            self.write(
-                key,
-                (id, &Name::of(name)),
-                encode_value(score.as_ref().map_or(value, AsRef::as_ref)),
-                NO_DEADLINE,
-            );
+            let score = match value.try_into() {
+                Ok(bytes) if kind == Kind::SortedSet => Some(encode_score(f64::from_le_bytes(bytes))),
+                _ => None,
+            };
+            let value = encode_value(score.as_ref().map_or(value, AsRef::as_ref));
+            self.write(key, (id, &Name::of(name)), value, NO_DEADLINE);
         }
         Ok(Some(id.stamp_us))
     }
 
     /// Makes a draft the key's only value. Does nothing if it has expired or was replaced.
     pub fn publish_draft(&mut self, key: &Key<'_>, draft: u64, deadline_ms: Option<u64>) {
-        let (key, id) = (&self.open(key), GenerationId::head(draft, self.writer()));
-        if self.has_draft(key, id) {
-            self.renew(key, id, deadline_ms);
-            self.generations(key, true).into_iter().filter(|it| *it != id).for_each(|it| self.end_generation(key, it));
+        let key = &self.open(key);
+        let id = GenerationId::head(draft, self.writer());
+        if !self.has_draft(key, id) {
+            return;
+        }
+
+        self.renew(key, id, deadline_ms);
+        for other in self.generations(key, Anchors::RootAndHeads) {
+            if other != id {
+                self.end_generation(key, other);
+            }
         }
     }
 
     /// Only the newest draft continues. Two that were published concurrently would end each other.
     fn has_draft(&self, key: &OpenKey<'_>, id: GenerationId) -> bool {
         let view = self.view();
-        let is_draft = |it: &Generation| !view.is_expired(it) && view.is_draft(key, it.id, it.deadline_us);
-        view.select(key, false, Class::ExpiredHead, is_draft).into_iter().max() == Some(id)
+        let is_draft = |head: &Generation| !view.is_expired(head) && view.is_draft(key, head.id, head.deadline_us);
+        view.select(key, Anchors::Heads, Class::ExpiredHead, is_draft).into_iter().max() == Some(id)
     }
 
     /// Deletes a draft before its deadline.

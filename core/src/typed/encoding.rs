@@ -1,4 +1,5 @@
-//! Converts between arbitrary bytes and the text of keys and entries. `replicated/keyspace/typed_entry.rs` has the format.
+//! Converts between arbitrary bytes and the text of keys and entries. `replicated/keyspace/typed_entry.rs` has the
+//! format.
 
 extern crate alloc;
 
@@ -61,7 +62,8 @@ impl<'a> Key<'a> {
     #[must_use]
     pub fn field_of_entry(key: Value<'a>) -> Option<Bytes<'a>> {
         let Value::Text(text) = key else { return None };
-        text.get(text.len() - EntryId::of_part(text)?.member()?.len()..).map(Bytes::of_name)
+        let name = EntryId::of_part(text)?.member()?;
+        text.get(text.len() - name.len()..).map(Bytes::of_name)
     }
 
     /// The key's database.
@@ -100,7 +102,8 @@ pub(crate) const fn text_form(text: &str) -> Key<'_> {
 /// The encoding of a named counter's key. `None` if the name is too long for a counter.
 pub(crate) fn counter_key(name: &str) -> Option<KeyText> {
     let mut text = KeyText::try_from(KEY_PREFIX).ok()?;
-    text.push(DIGITS[usize::from(COUNTER_DATABASE)].into()).and_then(|()| text.push('s')).ok()?;
+    text.push(DIGITS[usize::from(COUNTER_DATABASE)].into()).ok()?;
+    text.push('s').ok()?;
     text.push_str(name).ok()?;
     Some(text)
 }
@@ -176,6 +179,8 @@ pub(super) fn encode_value(bytes: &[u8]) -> Raw<'_> {
     if bytes.len() <= ALWAYS_PLAIN_BYTES && bytes.is_ascii() {
         return Raw::Text(bytes);
     }
+
+    // Long text is stored as binary if JSON's escapes would make it longer than its base64.
     let is_compact = |text: &str| text.len() <= ALWAYS_PLAIN_BYTES || json_len(text) <= text.len() / 3 * 4;
     match core::str::from_utf8(bytes) {
         Ok(text) if !is_reserved(Value::Text(text)) && is_compact(text) => Raw::Text(bytes),

@@ -9,7 +9,7 @@ extern crate alloc;
 
 use alloc::vec::Vec;
 
-use super::decimal::Decimal;
+use super::decimal::{Decimal, Total};
 use super::encoding::{Key, Name};
 use super::error::TypeError;
 use super::score::{encode_score, score_in};
@@ -60,14 +60,19 @@ impl<'a, S: Storage> View<'a, S> {
 
     /// Looks up a field or member by its encoded name. O(log keys), plus its writers.
     pub(super) fn field(&self, key: &OpenKey<'_>, resolved: &Resolved, name: &[u8]) -> Option<Field<'a, S>> {
-        let mut parts = Vec::new();
-        let (mut newest, mut older) = (None::<Anchor<'a>>, Vec::new());
+        // The newest anchor is kept apart, so that a field with a single one allocates no list of them.
+        let mut newest = None::<Anchor<'a>>;
+        let mut older = Vec::new();
         let mut add = |anchor: Anchor<'a>| {
             let is_older = newest.is_some_and(|newest| anchor.id <= newest.id);
-            if let Some(anchor) = if is_older { Some(anchor) } else { newest.replace(anchor) } {
+            if is_older {
                 older.push(anchor);
+            } else if let Some(previous) = newest.replace(anchor) {
+                older.push(previous);
             }
         };
+
+        let mut parts = Vec::new();
         for generation in resolved.merged().map(|generation| generation.id) {
             if let Some(root) = self.live(key, (generation, name)) {
                 add(Anchor { generation, id: GenerationId::root(root.stamp_us), live: root });
@@ -78,12 +83,16 @@ impl<'a, S: Storage> View<'a, S> {
             add(Anchor { generation: *generation, id: tag.anchor, live: *live });
         }
         let newest = newest?;
+
+        // Rule 2: older anchors join until a root has been taken, and a root joins only if it is a number.
         older.sort_unstable_by_key(|anchor| core::cmp::Reverse((anchor.id, anchor.generation)));
         let is_number = |value| resolved.newest.kind == Kind::SortedSet || Decimal::of_root(value).is_some();
         let joins = |(newer, older): &(&Anchor<'a>, &Anchor<'a>)| {
             !newer.id.is_root() && (!older.id.is_root() || is_number(older.live.text()))
         };
-        older.truncate(core::iter::once(&newest).chain(&older).zip(&older).take_while(joins).count());
+        let joined = core::iter::once(&newest).chain(&older).zip(&older).take_while(joins).count();
+        older.truncate(joined);
+
         parts.sort_unstable_by_key(|part| part.tag.writer);
         Some(Field { view: *self, newest, older, parts })
     }
@@ -105,15 +114,19 @@ impl<'a, S: Storage> Field<'a, S> {
 
     /// `None` if the root is not a number.
     fn sum(&self) -> Option<Decimal> {
-        self.anchors().try_fold(Decimal::ZERO, |sum, anchor| {
+        let mut sum = Decimal::ZERO;
+        for anchor in self.anchors() {
             let base = if anchor.id.is_root() {
                 Decimal::of_root(anchor.live.text())?
             } else {
                 Decimal::of_part(anchor.live.text())
             };
-            let totals = self.increments(anchor).map(|part| Decimal::of_part(part.live.text()));
-            Some(totals.fold(sum.plus(base), Decimal::plus))
-        })
+            sum = sum.plus(base);
+            for increment in self.increments(anchor) {
+                sum = sum.plus(Decimal::of_part(increment.live.text()));
+            }
+        }
+        Some(sum)
     }
 
     /// An increment of a score stores its anchor's value plus its writer's total, so that a single writer gets exactly
@@ -132,7 +145,8 @@ impl<'a, S: Storage> Field<'a, S> {
     pub(super) fn value(&self, kind: Kind) -> Raw<'a> {
         if !self.is_counter() {
             return self.newest.live.value;
-        } else if kind == Kind::SortedSet {
+        }
+        if kind == Kind::SortedSet {
             return Raw::Text(self.view.map.cache_text(encode_score(self.score())).as_bytes());
         }
         self.sum().map_or(self.newest.live.value, |sum| sum.to_raw(self.view.map))
@@ -167,14 +181,17 @@ impl<S: Product> Transaction<'_, S> {
         delta: Decimal,
     ) -> Result<Decimal, TypeError> {
         self.require_level_2()?;
-        let (key, name) = (&self.open(key), &Name::of(name));
+        let key = &self.open(key);
+        let name = &Name::of(name);
         let resolved = self.resolve(key, Kind::Hash)?;
+
         let Some(field) = resolved.as_ref().and_then(|resolved| self.view().field(key, resolved, name)) else {
-            let sum = delta.added_to(Some((Decimal::ZERO, true)))?;
+            let sum = delta.added_to(Some(Total::MISSING))?;
             delta.with_stored(|value| self.create_field(key, Kind::Hash, resolved.as_ref(), name, value));
             return Ok(sum);
         };
-        let sum = delta.added_to(field.sum().map(|sum| (sum, field.is_counter())))?;
+
+        let sum = delta.added_to(field.sum().map(|sum| Total { sum, is_counter: field.is_counter() }))?;
         let (target, total) = self.own_increment(&field);
         let total = total.map_or(Decimal::ZERO, Decimal::of_part).plus(delta);
         total.with_stored(|total| self.write_part(key, target, name, total));
@@ -188,8 +205,10 @@ impl<S: Product> Transaction<'_, S> {
     /// The key is not a sorted set, or the sum would be NaN.
     pub fn increment_score(&mut self, key: &Key<'_>, name: &[u8], delta: f64) -> Result<f64, TypeError> {
         self.require_level_2()?;
-        let (key, name) = (&self.open(key), &Name::of(name));
+        let key = &self.open(key);
+        let name = &Name::of(name);
         let resolved = self.resolve(key, Kind::SortedSet)?;
+
         let field = resolved.as_ref().and_then(|resolved| self.view().field(key, resolved, name));
         let sum = field.as_ref().map_or(0.0, Field::score) + delta;
         if sum.is_nan() {
@@ -199,9 +218,11 @@ impl<S: Product> Transaction<'_, S> {
             self.create_field(key, Kind::SortedSet, resolved.as_ref(), name, Value::Text(&encode_score(delta)));
             return Ok(sum);
         };
+
         let (target, score) = self.own_increment(&field);
         let score = score_in(score.unwrap_or(field.newest.live.text())) + delta;
         self.write_part(key, target, name, Value::Text(&encode_score(score)));
+
         // Several writers' scores are added in another order, which can round differently.
         Ok(self.view().field(key, resolved, name).map_or(sum, |field| field.score()))
     }
@@ -224,7 +245,10 @@ impl<S: Product> Transaction<'_, S> {
         name: &[u8],
         value: Value<'_>,
     ) {
-        let generation = resolved.map_or_else(|| self.create(key, kind.head(), None), |resolved| resolved.newest.id);
+        let generation = match resolved {
+            Some(resolved) => resolved.newest.id,
+            None => self.create(key, kind.head(), None),
+        };
         let anchor = self.new_head(key);
         self.write_part(key, Target { generation, tag: FieldTag { anchor, writer: 0 } }, name, value);
     }
@@ -239,7 +263,13 @@ impl<S: Product> Transaction<'_, S> {
         if !self.view().may_have_field_parts() {
             return false;
         }
-        resolved.merged().filter(|generation| self.delete_parts(key, generation.id, name, |_| true)).count() > 0
+
+        let mut had_head = false;
+        for generation in resolved.merged() {
+            let has_deleted_head = self.delete_parts(key, generation.id, name, |_| true);
+            had_head |= has_deleted_head;
+        }
+        had_head
     }
 
     /// Deletes the increments of a root or head that has ended. They were concurrent to its end, and no longer count.
@@ -248,6 +278,7 @@ impl<S: Product> Transaction<'_, S> {
         let Some(id) = EntryId::of_part(entry) else { return };
         let key = &self.view().open(id.typed_key());
         let anchor = FieldTag::of(id.name).map_or(GenerationId::root(stamp_us), |head| head.anchor);
+
         // The anchor may be staged, and thus unknown to the map.
         let live = self.view().live(key, (id.generation, id.name));
         let has_ended = live.is_none_or(|live| anchor.is_root() && live.stamp_us != stamp_us);
@@ -266,7 +297,9 @@ impl<S: Product> Transaction<'_, S> {
     ) -> bool {
         let mut parts = Vec::new();
         self.view().collect_parts(key, id, name, &mut parts);
-        let mut parts: Vec<_> = parts.iter().filter(|it| filter(it.tag)).map(|it| (it.tag, it.live.stamp_us)).collect();
+        let mut parts: Vec<_> =
+            parts.iter().filter(|part| filter(part.tag)).map(|part| (part.tag, part.live.stamp_us)).collect();
+
         // Increments go first, so that no node takes them for orphans.
         parts.sort_unstable_by_key(|(tag, _)| tag.is_head());
         for (tag, stamp_us) in parts.iter().copied() {

@@ -6,11 +6,11 @@ use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::decimal::Decimal;
+use super::decimal::{Decimal, Total};
 use super::encoding::{Bytes, Key, Name, ROOT, decode_name};
 use super::score::score_in;
-use super::view::{Live, Resolved, Source, View};
-use crate::replicated::keyspace::typed_entry::{Class, Kind, is_member, name_in, scan_position};
+use super::view::{Generation, Live, Resolved, Source, View};
+use crate::replicated::keyspace::typed_entry::{Class, GenerationId, Kind, is_member, name_in, scan_position};
 use crate::replicated::raw::Raw;
 use crate::replicated::{NO_DEADLINE, OpenKey};
 use crate::storage::Storage;
@@ -24,6 +24,29 @@ const PAGE_MEMBERS_MAX: usize = 4_096;
 const PAGE_BYTES: usize = 1 << 20;
 /// Above all scan positions.
 const END: u64 = 1 << 32;
+
+/// The scan positions in `from..end`. A member's position is a hash of its name.
+#[derive(Clone, Copy)]
+pub(super) struct Page {
+    from: u32,
+    end: u64,
+}
+
+impl Page {
+    const ALL: Self = Self { from: 0, end: END };
+
+    /// Where the next page starts; `None` after the last.
+    #[inline]
+    pub(super) fn next_start(self) -> Option<u32> {
+        u32::try_from(self.end).ok()
+    }
+
+    /// [`Page::next_start`] for a client, which expects 0 after the last page.
+    #[inline]
+    fn next_cursor(self) -> u64 {
+        self.end % END
+    }
+}
 
 impl<'a, S: Storage> View<'a, S> {
     /// Looks up a key. O(log keys).
@@ -67,19 +90,26 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     /// deadlines, the whole TTL is assumed to remain.
     #[must_use]
     pub fn deadline_ms(&self) -> Option<u64> {
+        let mut latest_ms = 0;
+        for generation in self.resolved.merged() {
+            latest_ms = latest_ms.max(self.deadline_ms_of(generation)?);
+        }
+        Some(latest_ms)
+    }
+
+    #[inline]
+    fn deadline_ms_of(&self, generation: &Generation) -> Option<u64> {
         let clock = self.view.clock;
-        self.resolved.merged().try_fold(0, |latest_ms, generation| {
-            let deadline_ms = if generation.deadline_us == NO_DEADLINE {
-                let mut distant_ms = 0;
-                self.view.for_each(&self.key, generation.id, Class::Override, |it| {
-                    distant_ms = Decimal::of_part(it.text()).whole;
-                });
-                u64::try_from(distant_ms).ok().filter(|distant_ms| *distant_ms > 0)?
-            } else {
-                clock.unix_ms(generation.deadline_us.max(clock.now_us))
-            };
-            Some(deadline_ms.max(latest_ms))
-        })
+        if generation.deadline_us != NO_DEADLINE {
+            return Some(clock.unix_ms(generation.deadline_us.max(clock.now_us)));
+        }
+
+        // A deadline beyond the longest TTL is the value of the override.
+        let mut distant_ms = 0;
+        self.view.for_each(&self.key, generation.id, Class::Override, |renewal| {
+            distant_ms = Decimal::of_part(renewal.text()).whole;
+        });
+        u64::try_from(distant_ms).ok().filter(|distant_ms| *distant_ms > 0)
     }
 
     /// The milliseconds until the key expires.
@@ -107,10 +137,11 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         if self.kind() != Kind::String {
             return None;
         }
-        let (Self { view, key, resolved }, id) = (self, self.resolved.newest.id);
-        if (!id.is_root() || view.has_parts(key, id, Class::Count))
-            && let Some((sum, true)) = view.sum(key, resolved)
-        {
+
+        let Self { view, key, resolved } = self;
+        let id = resolved.newest.id;
+        let may_be_counter = !id.is_root() || view.has_parts(key, id, Class::Count);
+        if may_be_counter && let Some(Total { sum, is_counter: true }) = view.sum(key, resolved) {
             return Some(sum.to_raw(view.map));
         }
         view.live(key, ROOT).map(|root| root.value)
@@ -139,19 +170,19 @@ impl<'a, S: Storage> Found<'a, '_, S> {
 
     /// The exact value of a counter.
     pub(crate) fn sum(&self) -> Option<i128> {
-        self.view.sum(&self.key, &self.resolved).map(|(sum, _)| sum.whole)
+        self.view.sum(&self.key, &self.resolved).map(|total| total.sum.whole)
     }
 
     /// Whether [`Found::string`] is a sum, and not the value of the root.
     pub(crate) fn is_counter(&self) -> bool {
-        self.view.sum(&self.key, &self.resolved).is_some_and(|(_, is_counter)| is_counter)
+        self.view.sum(&self.key, &self.resolved).is_some_and(|total| total.is_counter)
     }
 
     /// The number of fields or members. O(1), or O(members) if the key was created concurrently on several nodes or
     /// has field counters.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.known_len().unwrap_or_else(|| self.pages().map(|(from, end)| self.members_between(from, end).len()).sum())
+        self.known_len().unwrap_or_else(|| self.pages().map(|page| self.members_in(page).len()).sum())
     }
 
     /// [`Found::len`], if no member can have several entries.
@@ -161,7 +192,7 @@ impl<'a, S: Storage> Found<'a, '_, S> {
 
     fn has_counters(&self) -> bool {
         self.view.may_have_field_parts()
-            && self.resolved.merged().any(|it| self.view.has_parts(&self.key, it.id, Class::Field))
+            && self.resolved.merged().any(|generation| self.view.has_parts(&self.key, generation.id, Class::Field))
     }
 
     /// An upper bound on [`Found::len`], which is exact unless the key or a field was created concurrently. O(1).
@@ -205,28 +236,36 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         self.pages().flat_map(|page| self.scores_in(page))
     }
 
-    pub(super) fn scores_in(&self, (from, end): (u32, u64)) -> Vec<(Bytes<'a>, f64)> {
-        let (is_sorted, has_counters) = (self.kind() == Kind::SortedSet, self.has_counters());
-        let score = |live: &Live<'a>| match (is_sorted, has_counters) {
-            (false, _) => 0.0,
-            (true, false) => Some(score_in(live.text())).filter(|score| !score.is_nan()).unwrap_or(0.0),
-            (true, true) => self.score(&self.name_of(live).to_bytes()).unwrap_or(0.0),
+    pub(super) fn scores_in(&self, page: Page) -> Vec<(Bytes<'a>, f64)> {
+        let has_scores = self.kind() == Kind::SortedSet;
+        let has_counters = self.has_counters();
+        let score = |live: &Live<'a>| {
+            if !has_scores {
+                0.0
+            } else if has_counters {
+                self.score(&self.name_of(live).to_bytes()).unwrap_or(0.0)
+            } else {
+                let score = score_in(live.text());
+                if score.is_nan() { 0.0 } else { score }
+            }
         };
-        self.members_between(from, end).iter().map(|live| (self.name_of(live), score(live))).collect()
+
+        self.members_in(page).iter().map(|live| (self.name_of(live), score(live))).collect()
     }
 
     /// Whether a field or member exists. Does not read its value.
     #[must_use]
     pub fn contains(&self, name: &[u8]) -> bool {
         let name = Name::of(name);
-        let has_root = self.resolved.merged().any(|it| self.view.live(&self.key, (it.id, &name)).is_some());
-        has_root || self.view.may_have_field_parts() && self.view.field(&self.key, &self.resolved, &name).is_some()
+        let has_root =
+            self.resolved.merged().any(|generation| self.view.live(&self.key, (generation.id, &name)).is_some());
+        has_root || (self.view.may_have_field_parts() && self.view.field(&self.key, &self.resolved, &name).is_some())
     }
 
     /// The names and values of all fields or members, in no particular order.
     #[must_use]
     pub fn fields(&self) -> Vec<(Bytes<'a>, Bytes<'a>)> {
-        self.fields_between(0, END).map(|field| self.text_form(field)).collect()
+        self.fields_in(Page::ALL).map(|field| self.text_form(field)).collect()
     }
 
     /// The bytes of [`Found::fields`]. This is faster, because it converts no value.
@@ -238,19 +277,19 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     #[doc(hidden)]
     /// [`Found::fields_bytes`] in bounded memory.
     pub fn iter_fields(&self) -> impl Iterator<Item = [Cow<'a, [u8]>; 2]> {
-        let fields = self.pages().flat_map(|(from, end)| self.fields_between(from, end));
+        let fields = self.pages().flat_map(|page| self.fields_in(page));
         fields.map(|(name, value)| [decode_name(name), value.to_bytes()])
     }
 
     /// Ranges of scan positions that cover the collection.
-    fn pages(&self) -> impl Iterator<Item = (u32, u64)> {
-        core::iter::successors(Some(self.large_page(0)), |(_, end)| Some(self.large_page(u32::try_from(*end).ok()?)))
+    fn pages(&self) -> impl Iterator<Item = Page> {
+        core::iter::successors(Some(self.large_page(0)), |page| Some(self.large_page(page.next_start()?)))
     }
 
     /// The scan positions from `from` on that have about [`PAGE_MEMBERS_MAX`] members, because positions are hashes.
-    pub(super) fn large_page(&self, from: u32) -> (u32, u64) {
+    pub(super) fn large_page(&self, from: u32) -> Page {
         let pages = self.len_at_most().div_ceil(PAGE_MEMBERS_MAX).max(1);
-        (from, END.min(u64::from(from) + END.div_ceil(pages as u64)))
+        Page { from, end: END.min(u64::from(from) + END.div_ceil(pages as u64)) }
     }
 
     fn text_form(&self, (name, value): (&'a [u8], Raw<'a>)) -> (Bytes<'a>, Bytes<'a>) {
@@ -262,41 +301,57 @@ impl<'a, S: Storage> Found<'a, '_, S> {
     /// on another node. O(log keys + `count`), plus O(uncommitted members) in a transaction.
     #[must_use]
     pub fn scan(&self, cursor: u64, count: usize) -> (Vec<(Bytes<'a>, Bytes<'a>)>, u64) {
-        let (from, end) = self.page(cursor, count);
-        (self.fields_between(from, end).map(|field| self.text_form(field)).collect(), end % END)
+        let page = self.page(cursor, count);
+        let fields = self.fields_in(page).map(|field| self.text_form(field));
+        (fields.collect(), page.next_cursor())
     }
 
     /// The bytes of [`Found::scan`]. This is faster, because it converts no value.
     #[must_use]
     pub fn scan_bytes(&self, cursor: u64, count: usize) -> (Vec<[Cow<'a, [u8]>; 2]>, u64) {
-        let (from, end) = self.page(cursor, count);
-        (self.fields_between(from, end).map(|(name, value)| [decode_name(name), value.to_bytes()]).collect(), end % END)
+        let page = self.page(cursor, count);
+        let fields = self.fields_in(page).map(|(name, value)| [decode_name(name), value.to_bytes()]);
+        (fields.collect(), page.next_cursor())
     }
 
-    /// The first scan position of a page, and the one after its last.
-    fn page(&self, cursor: u64, count: usize) -> (u32, u64) {
-        let Ok(from) = u32::try_from(cursor) else { return (0, 0) };
-        let (map, is_small) = (self.view.map, self.len_at_most() <= SMALL_MEMBERS);
-        let classes = self.resolved.merged().flat_map(|it| [(it, Class::Member), (it, Class::Field)]);
-        let ends = classes.filter_map(|(generation, class)| {
-            let (mut members, mut bytes, mut last) = (0, 0, None);
-            map.parts_from(&self.key, generation.id, class, from).find_map(|(position, part)| {
-                let has_count = members >= count.min(PAGE_MEMBERS_MAX) && (!is_small || bytes >= SMALL_BYTES);
-                let is_end = (has_count || bytes >= PAGE_BYTES) && last.is_some_and(|last| last < position);
-                (members, bytes, last) =
-                    (members + 1, bytes + part.name.len() + part.value.map_or(0, Raw::len), Some(position));
-                is_end.then_some(u64::from(position))
-            })
-        });
-        (from, ends.min().unwrap_or(END))
+    /// The page of a scan that starts at `cursor`. It is empty for an invalid cursor.
+    fn page(&self, cursor: u64, count: usize) -> Page {
+        let Ok(from) = u32::try_from(cursor) else { return Page { from: 0, end: 0 } };
+        let mut end = END;
+        for generation in self.resolved.merged() {
+            for class in [Class::Member, Class::Field] {
+                end = end.min(self.page_end(generation.id, class, from, count));
+            }
+        }
+        Page { from, end }
     }
 
-    /// The encoded names and the values of the fields or members with scan positions in `from..end`.
-    fn fields_between(&self, from: u32, end: u64) -> impl Iterator<Item = (&'a [u8], Raw<'a>)> {
+    /// The scan position before which the stored parts of one generation and class fill a page.
+    fn page_end(&self, id: GenerationId, class: Class, from: u32, count: usize) -> u64 {
+        let is_small = self.len_at_most() <= SMALL_MEMBERS;
+        let mut bytes = 0;
+        let mut previous = None;
+        for (members, (position, part)) in self.view.map.parts_from(&self.key, id, class, from).enumerate() {
+            let has_count = members >= count.min(PAGE_MEMBERS_MAX) && (!is_small || bytes >= SMALL_BYTES);
+            let is_full = has_count || bytes >= PAGE_BYTES;
+            // A cursor cannot point between two members with the same position.
+            if is_full && previous.is_some_and(|previous| previous < position) {
+                return position.into();
+            }
+
+            bytes += part.name.len() + part.value.map_or(0, Raw::len);
+            previous = Some(position);
+        }
+        END
+    }
+
+    /// The encoded names and the values of the fields or members of a page.
+    fn fields_in(&self, page: Page) -> impl Iterator<Item = (&'a [u8], Raw<'a>)> {
         let has_counters = self.has_counters();
-        self.members_between(from, end).into_iter().map(move |live| {
+        self.members_in(page).into_iter().map(move |live| {
             let name = name_in(live.name);
-            (name, has_counters.then(|| self.raw_field(&decode_name(name))).flatten().unwrap_or(live.value))
+            let with_increments = if has_counters { self.raw_field(&decode_name(name)) } else { None };
+            (name, with_increments.unwrap_or(live.value))
         })
     }
 
@@ -304,40 +359,53 @@ impl<'a, S: Storage> Found<'a, '_, S> {
         Bytes::of_name(core::str::from_utf8(name_in(live.name)).unwrap_or(""))
     }
 
-    /// The newest root or head of each field or member with a scan position in `from..end`.
-    fn members_between(&self, from: u32, end: u64) -> Vec<Live<'a>> {
-        let (view, has_counters, name) = (&self.view, self.has_counters(), |live: &Live<'a>| name_in(live.name));
+    /// The newest root or head of each field or member of a page.
+    fn members_in(&self, Page { from, end }: Page) -> Vec<Live<'a>> {
+        let view = &self.view;
+        let has_counters = self.has_counters();
+        let is_small_and_whole = from == 0 && end == END && self.len_at_most() <= SMALL_MEMBERS;
+        let is_within = |live: &Live<'a>| (from.into()..end).contains(&u64::from(scan_position(name_in(live.name))));
+
         let mut members = Vec::with_capacity(self.len_at_most().min(SMALL_MEMBERS));
         for generation in self.resolved.merged() {
             for class in core::iter::once(Class::Member).chain(has_counters.then_some(Class::Field)) {
-                if (from, end) == (0, END) && self.len_at_most() <= SMALL_MEMBERS {
+                if is_small_and_whole {
                     view.for_each(&self.key, generation.id, class, |live| members.push(live));
                     continue;
                 }
+
                 let stored = view.map.parts_from(&self.key, generation.id, class, from);
                 let stored = stored.take_while(|(position, _)| u64::from(*position) < end);
                 members.extend(stored.filter_map(|(_, part)| view.stored(&self.key, part)));
-                let is_within = |live: &Live<'a>| (from.into()..end).contains(&u64::from(scan_position(name(live))));
                 members.extend(view.uncommitted_parts(&self.key, generation.id, class).filter(is_within));
             }
         }
+
+        // Increments are not members, and a member can have several roots and heads.
         if has_counters {
             members.retain(|live| is_member(live.name));
         }
         if self.resolved.merged > 0 || has_counters {
-            let mut newest = BTreeMap::new();
-            for live in members {
-                let known: &mut Live<'a> = newest.entry(name(&live)).or_insert(live);
-                if live.stamp_us > known.stamp_us {
-                    *known = live;
-                }
-            }
-            members = newest.into_values().collect();
+            members = newest_by_name(members);
         }
+
         if self.resolved.merged == 0 && members.len() <= SMALL_MEMBERS {
-            members
-                .sort_by_key(|live| if let Source::Stored { arrival, .. } = live.source { arrival } else { u64::MAX });
+            members.sort_by_key(|live| match live.source {
+                Source::Stored { arrival, .. } => arrival,
+                Source::Overlay => u64::MAX,
+            });
         }
         members
     }
+}
+
+fn newest_by_name(members: Vec<Live<'_>>) -> Vec<Live<'_>> {
+    let mut newest = BTreeMap::new();
+    for live in members {
+        let known = newest.entry(name_in(live.name)).or_insert(live);
+        if live.stamp_us > known.stamp_us {
+            *known = live;
+        }
+    }
+    newest.into_values().collect()
 }

@@ -13,6 +13,7 @@ pub(super) const KEPT_ITEMS: usize = 4_096;
 
 #[derive(Clone, Debug)]
 pub(super) struct HashedList<T> {
+    /// Each item with its hash.
     items: Vec<(u64, T)>,
     /// Empty while the list is short.
     index: HashTable<u32>,
@@ -37,12 +38,12 @@ impl<T> HashedList<T> {
 
     /// The number of an item with this hash that passes a test.
     #[inline(always)]
-    pub(super) fn find(&self, hash: u64, mut is_it: impl FnMut(&T) -> bool) -> Option<u32> {
-        let mut is_it = |(other, item): &(u64, T)| *other == hash && is_it(item);
+    pub(super) fn find(&self, hash: u64, mut test: impl FnMut(&T) -> bool) -> Option<u32> {
+        let mut matches = |(item_hash, item): &(u64, T)| *item_hash == hash && test(item);
         if self.items.len() <= UNINDEXED_ITEMS_MAX {
-            return self.items.iter().position(is_it).map(|at| at as u32);
+            return self.items.iter().position(matches).map(|at| at as u32);
         }
-        self.index.find(hash, |at| is_it(&self.items[*at as usize])).copied()
+        self.index.find(hash, |at| matches(&self.items[*at as usize])).copied()
     }
 
     /// Appends an item, and returns its number.

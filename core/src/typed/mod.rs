@@ -48,5 +48,5 @@ pub use found::Found;
 pub(crate) use overlay::{Overlay, Pending};
 pub use sorted::Ranking;
 pub use transaction::{TRANSACTION_BYTES_MAX, Transaction};
-pub(crate) use view::Clock;
 pub use view::View;
+pub(crate) use view::{Anchors, Clock};

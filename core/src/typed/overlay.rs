@@ -25,12 +25,34 @@ use crate::storage::Storage;
 /// Buffers that are emptied keep this capacity.
 const KEPT_BYTES: usize = 256 << 10;
 
+/// A string is a range of [`Overlay::bytes`](field@Overlay::bytes).
 #[derive(Clone, Debug)]
-enum Held {
+enum ItemValue {
     Deleted,
     Int(i64),
     Text(Range<usize>),
     Binary(Range<usize>),
+}
+
+#[derive(Clone, Debug)]
+struct ItemKey {
+    /// A range of [`Overlay::text`].
+    text: Range<usize>,
+    location: Location,
+}
+
+/// What the overlay was built on.
+#[derive(Clone, Copy, Debug)]
+struct Basis {
+    commit_index: u64,
+    sum: Sum,
+}
+
+impl Basis {
+    #[inline]
+    fn of<S: Product>(replica: &Replica<S>) -> Self {
+        Self { commit_index: replica.commit_index(), sum: replica.sum() }
+    }
 }
 
 /// The latest edit of one entry.
@@ -41,7 +63,7 @@ struct Item {
     generation: GenerationId,
     name: Range<usize>,
     position: Position,
-    value: Held,
+    value: ItemValue,
     stamp_us: u64,
     deadline_us: u64,
     /// Whether the open transaction has written the entry.
@@ -71,7 +93,9 @@ impl<'a> Pending<'a> {
     /// Adds the TTL prefix, which the map expects. `buffer` takes the bytes that change.
     #[inline(always)]
     pub(crate) fn add_ttl(&mut self, now_us: u64, buffer: &'a mut Vec<u8>) {
-        if let Some(value) = self.edit.value.as_mut().filter(|_| self.deadline_us != NO_DEADLINE) {
+        if self.deadline_us != NO_DEADLINE
+            && let Some(value) = &mut self.edit.value
+        {
             *value = value.with_ttl(self.deadline_us.saturating_sub(now_us) / 1_000, buffer);
         }
     }
@@ -85,7 +109,9 @@ impl<'a> Pending<'a> {
 
     #[inline(always)]
     fn replaces(&self, stored: Option<Record<'_>>) -> bool {
-        stored.is_none_or(|it| (self.edit.stamp_us, self.edit.value.is_none()) >= (it.stamp_us, it.value.is_none()))
+        let Some(stored) = stored else { return true };
+        // With equal timestamps, a deletion beats a value.
+        (self.edit.stamp_us, self.edit.value.is_none()) >= (stored.stamp_us, stored.value.is_none())
     }
 }
 
@@ -100,8 +126,8 @@ struct StagedDeadline {
 /// See the [module](self).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overlay {
-    /// The keys of the items, as ranges of `text`. Consecutive items share theirs.
-    keys: Vec<(Range<usize>, Location)>,
+    /// The keys of the items. Consecutive items share theirs.
+    keys: Vec<ItemKey>,
     text: String,
     /// The names and the values of the items.
     bytes: Vec<u8>,
@@ -115,10 +141,11 @@ pub(crate) struct Overlay {
     pub(super) clears: u64,
     /// The items that the open transaction has written, in order.
     pending: Vec<u32>,
-    /// The commit index and the state for which the items were indexed. `None` forces a rebuild.
-    basis: Option<(u64, Sum)>,
+    /// `None` forces a rebuild.
+    basis: Option<Basis>,
     /// The staged bytes before this offset are indexed.
     indexed_bytes: usize,
+    /// Whether any item is a member, and thus counts in [`Group::members`].
     has_members: bool,
     deadlines: VecDeque<StagedDeadline>,
     /// The index of the last staged head.
@@ -170,29 +197,41 @@ impl Overlay {
 
     #[inline(never)]
     fn index_staged<S: Product>(&mut self, replica: &Replica<S>, now_us: u64) {
-        let (mut cursor, basis) = (replica.staged_cursor(), (replica.commit_index(), replica.sum()));
+        let mut cursor = replica.staged_cursor();
+        let basis = Basis::of(replica);
+
         // Member counts are relative to the state, so they become wrong when that changes.
-        if self.basis.is_some_and(|(index, sum)| index == basis.0 && (sum == basis.1 || !self.has_members)) {
+        let is_valid =
+            |old: Basis| old.commit_index == basis.commit_index && (old.sum == basis.sum || !self.has_members);
+        if self.basis.is_some_and(is_valid) {
             cursor.start = self.indexed_bytes;
         } else {
             self.clear();
         }
+
         // The deadlines are in the order of the staged changes, which is not that of their timestamps.
-        let mut next = self.deadlines.partition_point(|known| known.index <= basis.0);
+        let mut next_deadline = self.deadlines.partition_point(|known| known.index <= basis.commit_index);
         while let Some((key, value, stamp_us)) = replica.next_staged_key(&mut cursor) {
             let Value::Text(_) = key else { continue };
             let expiring = value.and_then(Expiring::of);
-            let deadline_us = expiring.map_or(NO_DEADLINE, |expiring| {
+            let deadline_us = match (expiring, self.deadlines.get(next_deadline)) {
+                (None, _) => NO_DEADLINE,
                 // A deleted head has the TTL 0, and may share its timestamp with another entry.
-                let known = self.deadlines.get(next).filter(|known| known.stamp_us == stamp_us && expiring.ttl_ms > 0);
-                next += usize::from(known.is_some());
-                known.map_or(now_us.saturating_add(expiring.ttl_ms * 1_000), |known| known.deadline_us)
-            });
+                (Some(expiring), Some(known)) if known.stamp_us == stamp_us && expiring.ttl_ms > 0 => {
+                    next_deadline += 1;
+                    known.deadline_us
+                }
+                (Some(expiring), _) => now_us.saturating_add(expiring.ttl_ms * 1_000),
+            };
+
             let value = expiring.map(|expiring| expiring.value).or(value).map(Raw::from);
-            let (map, id) = (&replica.store.map, replica.store.map.entry_id(key));
+            let map = &replica.store.map;
+            let id = map.entry_id(key);
             self.insert(map, &Pending { edit: Edit { id, cursor: map.locate(&id), value, stamp_us }, deadline_us });
         }
-        (self.basis, self.indexed_bytes) = (Some(basis), cursor.end);
+
+        self.basis = Some(basis);
+        self.indexed_bytes = cursor.end;
     }
 
     /// Discards all items. The next [`Overlay::catch_up`] indexes the staged changes again.
@@ -206,7 +245,10 @@ impl Overlay {
 
     fn clear_items(&mut self) {
         let is_large = self.written_bytes > KEPT_BYTES / 2 || self.items.len() > KEPT_ITEMS;
-        (self.clears, self.written_bytes, self.has_members) = (self.clears + 1, 0, false);
+        self.clears += 1;
+
+        self.written_bytes = 0;
+        self.has_members = false;
         self.items.clear();
         self.groups.clear();
         self.field_parts.clear();
@@ -215,6 +257,7 @@ impl Overlay {
         self.bytes.clear();
         self.buffer.clear();
         self.pending.clear();
+
         if is_large {
             self.keys.shrink_to(KEPT_ITEMS);
             self.text.shrink_to(KEPT_BYTES);
@@ -226,14 +269,16 @@ impl Overlay {
 
     /// Ends a transaction whose entries the replica has accepted.
     #[inline]
-    pub(crate) fn committed<S: Product>(&mut self, replica: &Replica<S>) {
+    pub(crate) fn note_committed<S: Product>(&mut self, replica: &Replica<S>) {
         if replica.staged() == 0 {
             return self.clear();
         }
+
         for at in self.pending.drain(..) {
             self.items[at].is_pending = false;
         }
-        (self.basis, self.indexed_bytes) = (Some((replica.commit_index(), replica.sum())), replica.staged_cursor().end);
+        self.basis = Some(Basis::of(replica));
+        self.indexed_bytes = replica.staged_cursor().end;
     }
 
     /// Remembers the deadline of the staged change with this index.
@@ -248,13 +293,16 @@ impl Overlay {
 
     /// Returns the deadline of the change with this index, and forgets all up to it.
     pub(crate) fn take_deadline(&mut self, index: u64) -> Option<u64> {
-        let due = core::iter::from_fn(|| self.deadlines.pop_front_if(|known| known.index <= index));
-        due.last().filter(|known| known.index == index).map(|known| known.deadline_us)
+        let mut last = None;
+        while let Some(known) = self.deadlines.pop_front_if(|known| known.index <= index) {
+            last = Some(known);
+        }
+        last.filter(|known| known.index == index).map(|known| known.deadline_us)
     }
 
     #[inline(always)]
     fn id(&self, item: &Item) -> EntryId<'_> {
-        let key = Value::Text(&self.text[self.keys[item.key as usize].0.clone()]);
+        let key = Value::Text(&self.text[self.keys[item.key as usize].text.clone()]);
         EntryId { key, generation: item.generation, name: &self.bytes[item.name.clone()] }
     }
 
@@ -262,12 +310,13 @@ impl Overlay {
     fn entry(&self, at: u32) -> Pending<'_> {
         let item = &self.items[at];
         let value = match &item.value {
-            Held::Deleted => None,
-            Held::Int(int) => Some(Raw::Int(*int)),
-            Held::Text(bytes) => Some(Raw::Text(&self.bytes[bytes.clone()])),
-            Held::Binary(bytes) => Some(Raw::Binary { prefix: &[], bytes: &self.bytes[bytes.clone()] }),
+            ItemValue::Deleted => None,
+            ItemValue::Int(int) => Some(Raw::Int(*int)),
+            ItemValue::Text(bytes) => Some(Raw::Text(&self.bytes[bytes.clone()])),
+            ItemValue::Binary(bytes) => Some(Raw::Binary { prefix: &[], bytes: &self.bytes[bytes.clone()] }),
         };
-        let cursor = EntryCursor { key: self.keys[item.key as usize].1, position: item.position };
+
+        let cursor = EntryCursor { key: self.keys[item.key as usize].location, position: item.position };
         Pending {
             edit: Edit { id: self.id(item), cursor, value, stamp_us: item.stamp_us },
             deadline_us: item.deadline_us,
@@ -333,6 +382,7 @@ impl Overlay {
         field: Part<'_>,
         mut visit: impl FnMut(Pending<'s>),
     ) {
+        // A search that accepts nothing visits all items with the hash.
         self.field_parts.find(item_hash(&key.location, field), |at| {
             visit(self.entry(*at));
             false
@@ -346,15 +396,23 @@ impl Overlay {
 
     /// Changes the deadline of an entry of the open transaction. Returns false if there is none with this timestamp.
     pub(super) fn amend_deadline(&mut self, key: &OpenKey<'_>, part: Part<'_>, stamp_us: u64, to_us: u64) -> bool {
-        let item = self.find(&key.location, &key.entry(part)).map(|at| &mut self.items[at]);
-        item.filter(|item| item.is_pending && item.stamp_us == stamp_us).map(|item| item.deadline_us = to_us).is_some()
+        let Some(at) = self.find(&key.location, &key.entry(part)) else { return false };
+        let item = &mut self.items[at];
+        if !item.is_pending || item.stamp_us != stamp_us {
+            return false;
+        }
+
+        item.deadline_us = to_us;
+        true
     }
 
     /// Adds an entry with a current cursor to the open transaction. Returns whether it adds a new member.
     #[inline(always)]
     pub(super) fn write<S: Storage>(&mut self, map: &LwwMap<S>, entry: &Pending<'_>) -> bool {
         let (at, is_new_member) = self.insert(map, entry);
-        if !core::mem::replace(&mut self.items[at].is_pending, true) {
+        let item = &mut self.items[at];
+        if !item.is_pending {
+            item.is_pending = true;
             self.pending.push(at);
         }
         is_new_member
@@ -368,39 +426,53 @@ impl Overlay {
 
     #[inline(always)]
     fn keep_key(&mut self, key: &str, location: Location) -> u32 {
-        if self.keys.last().is_none_or(|(text, last)| *last != location || self.text[text.clone()] != *key) {
-            self.keys.push((self.text.len()..self.text.len() + key.len(), location));
+        if self.keys.last().is_none_or(|last| last.location != location || self.text[last.text.clone()] != *key) {
+            self.keys.push(ItemKey { text: self.text.len()..self.text.len() + key.len(), location });
             self.text.push_str(key);
         }
         self.keys.len() as u32 - 1
     }
 
+    /// Adds the item of an entry, or replaces it. Returns its number, and whether it adds a new member.
     #[inline(always)]
     fn insert<S: Storage>(&mut self, map: &LwwMap<S>, entry: &Pending<'_>) -> (u32, bool) {
         let Pending { edit: Edit { ref id, ref cursor, value, stamp_us }, deadline_us } = *entry;
         let hash = item_hash(&cursor.key, (id.generation, id.name));
         let found = self.items.find(hash, |item| self.id(item) == *id);
         let added = is_member(id.name).then(|| self.member_change(map, entry, found));
+
         self.written_bytes += value.map_or(0, Raw::len);
         let value = match value {
-            None => Held::Deleted,
-            Some(Raw::Int(int)) => Held::Int(int),
-            Some(Raw::Text(bytes)) => Held::Text(self.keep(bytes)),
-            Some(Raw::Binary { bytes, .. }) => Held::Binary(self.keep(bytes)),
+            None => ItemValue::Deleted,
+            Some(Raw::Int(int)) => ItemValue::Int(int),
+            Some(Raw::Text(bytes)) => ItemValue::Text(self.keep(bytes)),
+            Some(Raw::Binary { bytes, .. }) => ItemValue::Binary(self.keep(bytes)),
         };
+
         let at = if let Some(at) = found {
             let item = &mut self.items[at];
-            (item.value, item.stamp_us, item.deadline_us) = (value, stamp_us, deadline_us);
+            item.value = value;
+            item.stamp_us = stamp_us;
+            item.deadline_us = deadline_us;
             at
         } else {
             self.written_bytes += id.encoded_len();
-            let (key, name) = (self.keep_key(id.typed_key(), cursor.key), self.keep(id.name));
-            let (generation, position, is_pending) = (id.generation, cursor.position, false);
-            self.items.push(
-                hash,
-                Item { key, generation, name, position, value, stamp_us, deadline_us, is_pending, next: None },
-            )
+            let key = self.keep_key(id.typed_key(), cursor.key);
+            let name = self.keep(id.name);
+            let item = Item {
+                key,
+                generation: id.generation,
+                name,
+                position: cursor.position,
+                value,
+                stamp_us,
+                deadline_us,
+                is_pending: false,
+                next: None,
+            };
+            self.items.push(hash, item)
         };
+
         if !id.is_root() {
             self.regroup(&entry.edit, at, found.is_none());
         }
@@ -416,15 +488,22 @@ impl Overlay {
         let stored = map.keyspace_record_at(&entry.edit.id, &entry.edit.cursor);
         let is_stored = stored.is_some_and(|stored| stored.value.is_some());
         let exists = |entry: &Pending<'_>| if entry.replaces(stored) { entry.edit.value.is_some() } else { is_stored };
-        isize::from(exists(entry)) - isize::from(found.map_or(is_stored, |at| exists(&self.entry(at))))
+        let existed = found.map_or(is_stored, |at| exists(&self.entry(at)));
+        isize::from(exists(entry)) - isize::from(existed)
     }
 
     /// Puts the item of a head or a part into its group.
     fn regroup(&mut self, Edit { id, cursor, value, .. }: &Edit<'_>, at: u32, is_new: bool) {
-        let (class, heads) = (Class::of_name(id.name), |class| group_hash(&cursor.key, GenerationId::NONE, class));
-        if class == Class::Head && value.and_then(|value| Kind::of_head(value.start())).is_none() {
+        let class = Class::of_name(id.name);
+        let heads = |class| group_hash(&cursor.key, GenerationId::NONE, class);
+        let is_deleted_head = class == Class::Head && value.and_then(|value| Kind::of_head(value.start())).is_none();
+
+        if is_deleted_head {
             // Deleted and empty heads leave the group that every command walks.
-            let _ = self.unlink(heads(Class::Head), at) || self.unlink(heads(Class::EmptyHead), at);
+            let was_linked = self.unlink(heads(Class::Head), at);
+            if !was_linked {
+                self.unlink(heads(Class::EmptyHead), at);
+            }
         } else if is_new {
             let generation = if class == Class::Head { GenerationId::NONE } else { id.generation };
             self.link(group_hash(&cursor.key, generation, class), at);
@@ -434,31 +513,37 @@ impl Overlay {
         }
     }
 
+    /// Counts a change of a member, and regroups the head if its collection becomes empty or stops being so.
     fn count_member(&mut self, Edit { id, cursor, .. }: &Edit<'_>, added: isize) {
         self.has_members = true;
         let group = self.group_mut(group_hash(&cursor.key, id.generation, Class::Member));
         group.members += added;
+
         // A transaction may stage the removal of the last member before the addition of another.
-        let classes = match (group.members, added) {
-            (0, -1) => [Class::Head, Class::EmptyHead],
-            (1, 1) => [Class::EmptyHead, Class::Head],
+        let (from, to) = match (group.members, added) {
+            (0, -1) => (Class::Head, Class::EmptyHead),
+            (1, 1) => (Class::EmptyHead, Class::Head),
             _ => return,
         };
-        let [from, to] = classes.map(|class| group_hash(&cursor.key, GenerationId::NONE, class));
-        if let Some(head) = self.find(&cursor.key, &EntryId { name: HEAD, ..*id })
-            && self.unlink(from, head)
-        {
-            self.link(to, head);
+
+        let heads = |class| group_hash(&cursor.key, GenerationId::NONE, class);
+        let Some(head) = self.find(&cursor.key, &EntryId { name: HEAD, ..*id }) else { return };
+        let was_linked = self.unlink(heads(from), head);
+        if was_linked {
+            self.link(heads(to), head);
         }
     }
 
     #[inline(always)]
     fn group_mut(&mut self, hash: u64) -> &mut Group {
-        let found = self.groups.find(hash, |_| true);
-        let at = found.unwrap_or_else(|| self.groups.push(hash, Group { first: None, last: None, members: 0 }));
+        let at = match self.groups.find(hash, |_| true) {
+            Some(at) => at,
+            None => self.groups.push(hash, Group { first: None, last: None, members: 0 }),
+        };
         &mut self.groups[at]
     }
 
+    /// Appends an item to a group.
     #[inline]
     fn link(&mut self, hash: u64, at: u32) {
         let group = self.group_mut(hash);
@@ -471,11 +556,16 @@ impl Overlay {
     /// Returns false if the item is not in the group.
     fn unlink(&mut self, hash: u64, at: u32) -> bool {
         let Some(group) = self.groups.find(hash, |_| true).map(|group| &mut self.groups[group]) else { return false };
-        let (mut before, mut current) = (None, group.first);
-        while let Some(other) = current.filter(|other| *other != at) {
-            (before, current) = (Some(other), self.items[other].next);
+
+        let mut before = None;
+        let mut current = group.first;
+        while current != Some(at) {
+            let Some(other) = current else { return false };
+            before = Some(other);
+            current = self.items[other].next;
         }
-        let Some(next) = current.map(|at| self.items[at].next.take()) else { return false };
+
+        let next = self.items[at].next.take();
         match before {
             Some(before) => self.items[before].next = next,
             None => group.first = next,

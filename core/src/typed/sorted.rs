@@ -1,7 +1,8 @@
 //! Sorted sets, and access to any collection by rank.
 //!
 //! A sorted set is a hash whose values are scores. Its order is not replicated: a small one is sorted when it is read,
-//! and a large one gets a local index (`replicated/map/keyspace/heap/orders.rs`), which this module builds and keeps current.
+//! and a large one gets a local index (`replicated/map/keyspace/heap/orders.rs`), which this module builds and keeps
+//! current.
 
 extern crate alloc;
 
@@ -27,6 +28,7 @@ const PAGE_MEMBERS: usize = 64;
 
 /// An integer with the order of the scores.
 fn sortable(score: f64) -> u64 {
+    // Adding 0 turns -0 into 0. The bits of negative numbers are in reverse order.
     let bits = (score + 0.0).to_bits();
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
@@ -42,6 +44,7 @@ pub struct Ranking<'a>(Ranked<'a>);
 opaque_debug!(impl[] Ranking<'_>, "Ranking");
 
 enum Ranked<'a> {
+    /// The [`sortable`] scores and the names of a small collection.
     Sorted(Vec<(u64, Cow<'a, [u8]>)>),
     Indexed(&'a Order),
 }
@@ -76,7 +79,9 @@ impl Ranking<'_> {
 
     fn count_below(&self, score: u64, name: &[u8]) -> usize {
         match &self.0 {
-            Ranked::Sorted(members) => members.partition_point(|member| (member.0, &*member.1) < (score, name)),
+            Ranked::Sorted(members) => {
+                members.partition_point(|(other_score, other_name)| (*other_score, &**other_name) < (score, name))
+            }
             Ranked::Indexed(order) => order.count_below(score, name),
         }
     }
@@ -85,11 +90,21 @@ impl Ranking<'_> {
     pub fn for_each(&self, ranks: Range<usize>, mut visit: impl FnMut(&[u8], f64)) {
         match &self.0 {
             Ranked::Sorted(members) => {
-                members.iter().take(ranks.end).skip(ranks.start).for_each(|it| visit(&it.1, score_of(it.0)));
+                for (score, name) in members.iter().take(ranks.end).skip(ranks.start) {
+                    visit(name, score_of(*score));
+                }
             }
             Ranked::Indexed(order) => order.for_each(ranks, |score, name| visit(name, score_of(score))),
         }
     }
+}
+
+/// When a new index gets its members.
+#[derive(Clone, Copy)]
+enum Filling {
+    Now,
+    /// A page with each call of [`Transaction::update_order`].
+    InSteps,
 }
 
 impl<S: Product> Transaction<'_, S> {
@@ -114,19 +129,22 @@ impl<S: Product> Transaction<'_, S> {
     /// The key is not of this type.
     pub fn count_members(&mut self, key: &Key<'_>, kind: Kind) -> Result<usize, TypeError> {
         let Some(found) = self.get(key) else { return Ok(0) };
-        match found.known_len().filter(|_| found.kind() == kind) {
-            Some(len) => Ok(len),
-            None => match self.ranking(key, kind).map(|ranking| ranking.len()) {
-                Err(TypeError::OutOfMemory) => Ok(self.get(key).map_or(0, |found| found.len())),
-                len => len,
-            },
+        if let Some(len) = found.known_len()
+            && found.kind() == kind
+        {
+            return Ok(len);
+        }
+
+        match self.ranking(key, kind).map(|ranking| ranking.len()) {
+            Err(TypeError::OutOfMemory) => Ok(self.get(key).map_or(0, |found| found.len())),
+            len => len,
         }
     }
 
     /// The members of a collection in order; none if the key is missing.
     ///
-    /// The first call for a large collection builds an index in O(members · log members). A large sorted set usually has
-    /// one already. From then on, each change of a member costs O(log members).
+    /// The first call for a large collection builds an index in O(members · log members). A large sorted set usually
+    /// has one already. From then on, each change of a member costs O(log members).
     ///
     /// # Errors
     /// The key is not of this type, or the driver's memory limit does not allow the index.
@@ -134,13 +152,18 @@ impl<S: Product> Transaction<'_, S> {
         let Some(resolved) = self.resolve(&self.open(key), kind)? else {
             return Ok(Ranking(Ranked::Sorted(Vec::new())));
         };
+
         let members: usize = resolved.merged().map(|generation| generation.members).sum();
         if members > UNINDEXED_MEMBERS_MAX || self.replica.store.map.order(key.as_str()).is_some() {
             if !self.is_indexed(key.as_str(), &resolved) {
-                self.start_order(key.as_str(), &resolved, false);
+                self.start_order(key.as_str(), &resolved, Filling::Now);
             }
-            while !self.update_order(key.as_str(), &resolved) {}
+            let mut is_complete = false;
+            while !is_complete {
+                is_complete = self.update_order(key.as_str(), &resolved);
+            }
         }
+
         Ok(Ranking(match self.replica.store.map.order(key.as_str()) {
             Some(order) => Ranked::Indexed(order),
             None if members > UNINDEXED_MEMBERS_MAX => return Err(TypeError::OutOfMemory),
@@ -153,17 +176,19 @@ impl<S: Product> Transaction<'_, S> {
         let Some(resolved) = self.view().resolve(&self.view().open(key)) else {
             return self.replica.store.map.drop_order(key);
         };
+
         if !self.is_indexed(key, &resolved) {
             self.replica.store.map.drop_order(key);
             let members = resolved.merged().map(|generation| generation.members).sum();
             let is_large = resolved.newest.kind == Kind::SortedSet && members >= LARGE_MEMBERS;
             if is_large && self.replica.store.map.has_space_for_order(members) {
-                self.start_order(key, &resolved, true);
+                self.start_order(key, &resolved, Filling::InSteps);
             }
         }
         self.update_order(key, &resolved);
     }
 
+    /// Whether a key has an index of exactly its current generations.
     fn is_indexed(&self, key: &str, resolved: &Resolved) -> bool {
         let ids = resolved.merged().map(|generation| &generation.id);
         self.replica.store.map.order(key).is_some_and(|order| order.generations.iter().eq(ids))
@@ -176,14 +201,20 @@ impl<S: Product> Transaction<'_, S> {
         members
     }
 
-    fn start_order(&mut self, key: &str, resolved: &Resolved, is_paged: bool) {
+    fn start_order(&mut self, key: &str, resolved: &Resolved, filling: Filling) {
         self.replica.store.map.drop_order(key);
         let mut order = Order::new(resolved.merged().map(|generation| generation.id).collect(), self.overlay.clears);
-        if is_paged {
-            order.cursor = Some(0);
-        } else if !self.fill_order(key, &mut order) {
-            return;
+        match filling {
+            Filling::InSteps => order.cursor = Some(0),
+            Filling::Now => {
+                let fits = self.fill_order(key, &mut order);
+                if !fits {
+                    return;
+                }
+            }
         }
+
+        // The overlay may be discarded, so `update_order` has to record which members come from it.
         let uncommitted = self.overlay.ids().filter(|id| id.typed_key() == key);
         order.changed.extend(uncommitted.filter_map(|id| id.member()).map(Box::from));
         self.replica.store.map.store_order(key.into(), Box::new(order));
@@ -193,14 +224,17 @@ impl<S: Product> Transaction<'_, S> {
     fn fill_order(&mut self, key: &str, order: &mut Order) -> bool {
         let mut next = Some(0);
         while let Some((cursor, found)) = next.zip(self.view().found(key)) {
-            let (map, page) = (&self.replica.store.map, found.large_page(cursor));
+            let map = &self.replica.store.map;
+            let page = found.large_page(cursor);
             for (name, score) in found.scores_in(page) {
                 let name = name.to_bytes();
                 order.insert(map.name_hash(&name), &name, sortable(score));
             }
-            next = u32::try_from(page.1).ok();
+            next = page.next_start();
+
             let more = found.known_len().map_or(0, |len| len.saturating_sub(order.len()));
-            if !self.replica.store.map.make_space_for_order(key, order, more) {
+            let fits = self.replica.store.map.make_space_for_order(key, order, more);
+            if !fits {
                 return false;
             }
         }
@@ -210,27 +244,41 @@ impl<S: Product> Transaction<'_, S> {
     /// Indexes the members that have changed, and the next page if there is one. Returns whether that was the last.
     fn update_order(&mut self, key: &str, resolved: &Resolved) -> bool {
         let Some((key, mut order)) = self.replica.store.map.take_order(key) else { return true };
-        if let Some((cursor, found)) = order.cursor.take().and_then(|cursor| Some((cursor, self.view().found(&key)?))) {
+
+        let cursor = order.cursor.take();
+        if let Some(cursor) = cursor
+            && let Some(found) = self.view().found(&key)
+        {
             let (page, next) = found.scan_bytes(cursor, PAGE_MEMBERS);
             order.changed.extend(page.iter().map(|[name, _]| Box::from(&*Name::of(name))));
-            order.cursor = Some(next).filter(|next| *next > 0);
+            order.cursor = (next > 0).then_some(next);
         }
+
         // Whatever the overlay contributed has since been committed or discarded.
-        if core::mem::replace(&mut order.overlay_clears, self.overlay.clears) != self.overlay.clears {
+        if order.overlay_clears != self.overlay.clears {
+            order.overlay_clears = self.overlay.clears;
             order.changed.append(&mut order.uncommitted);
         }
-        let (map, open) = (&self.replica.store.map, self.view().open(&key));
+
+        let map = &self.replica.store.map;
+        let open = self.view().open(&key);
         while let Some(text_form) = order.changed.pop_first() {
-            let (name, is_uncommitted) = (decode_name(&text_form), Cell::new(false));
-            let field =
-                View::new(map, Some((self.overlay, &is_uncommitted)), self.clock).field(&open, resolved, &text_form);
+            // A view with its own flag shows whether this member's score comes from the overlay.
+            let is_uncommitted = Cell::new(false);
+            let view = View::new(map, Some((self.overlay, &is_uncommitted)), self.clock);
+            let field = view.field(&open, resolved, &text_form);
             let score = field.map(|field| if resolved.newest.kind == Kind::SortedSet { field.score() } else { 0.0 });
+
+            let name = decode_name(&text_form);
             order.set(map.name_hash(&name), &name, score.map(sortable));
             if is_uncommitted.get() {
                 order.uncommitted.insert(text_form);
             }
         }
-        self.has_read_overlay.set(self.has_read_overlay.get() || !order.uncommitted.is_empty());
+        if !order.uncommitted.is_empty() {
+            self.has_read_overlay.set(true);
+        }
+
         let is_complete = order.cursor.is_none();
         self.replica.store.map.store_order(key, order);
         is_complete

@@ -7,7 +7,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cell::Cell;
 
-use super::decimal::Decimal;
+use super::decimal::{Decimal, Total};
 use super::encoding::{Bytes, HEAD, Key, OVERRIDE, Part, ROOT};
 use super::overlay::{Overlay, Pending};
 use crate::causality::RowId;
@@ -104,8 +104,13 @@ impl<'a> Live<'a> {
     }
 
     fn pending(Pending { edit, .. }: Pending<'a>) -> Option<Self> {
-        let (stamp_us, value) = (edit.stamp_us, edit.value?);
-        Some(Self { stamp_us, id: edit.id.generation, name: edit.id.name, value, source: Source::Overlay })
+        Some(Self {
+            stamp_us: edit.stamp_us,
+            id: edit.id.generation,
+            name: edit.id.name,
+            value: edit.value?,
+            source: Source::Overlay,
+        })
     }
 
     /// The value, for reading a number or a type from it. A binary value has neither. O(length).
@@ -113,6 +118,13 @@ impl<'a> Live<'a> {
     pub(super) fn text(&self) -> Value<'a> {
         self.value.as_value().unwrap_or(Value::Text(BASE64_PREFIX))
     }
+}
+
+/// Selects the generations of a key by the entry that starts them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Anchors {
+    Heads,
+    RootAndHeads,
 }
 
 /// A root or a head.
@@ -127,11 +139,11 @@ pub(super) struct Generation {
 impl Generation {
     /// The generation that a root or head of the overlay starts.
     fn pending(Pending { edit, deadline_us }: Pending<'_>) -> Option<Self> {
-        let (id, kind) = match edit.value? {
-            _ if edit.id.is_root() => (GenerationId::root(edit.stamp_us), Kind::String),
-            value => (edit.id.generation, Kind::of_head(value.start())?),
-        };
-        Some(Self { id, kind, deadline_us, members: 0 })
+        let value = edit.value?;
+        if edit.id.is_root() {
+            return Some(Self { id: GenerationId::root(edit.stamp_us), kind: Kind::String, deadline_us, members: 0 });
+        }
+        Some(Self { id: edit.id.generation, kind: Kind::of_head(value.start())?, deadline_us, members: 0 })
     }
 }
 
@@ -147,7 +159,7 @@ pub(super) struct Resolved {
 impl Resolved {
     /// The generations that make up the value, newest first.
     pub(super) fn merged(&self) -> impl Iterator<Item = &Generation> {
-        (0..self.merged + 1).map(|at| at.checked_sub(1).map_or(&self.newest, |at| &self.older[at]))
+        (0..self.merged + 1).map(|at| if at == 0 { &self.newest } else { &self.older[at - 1] })
     }
 
     pub(super) fn losers(&self) -> impl Iterator<Item = &Generation> {
@@ -188,11 +200,17 @@ impl<'a, S: Storage> View<'a, S> {
     }
 
     fn locate(map: &LwwMap<S>, last_key: Option<&Cell<Option<Location>>>, text: &str) -> Location {
-        last_key.and_then(Cell::get).filter(|last| map.is_at(last, text)).unwrap_or_else(|| {
-            let location = map.open(text).location;
-            last_key.into_iter().for_each(|last| last.set(Some(location)));
-            location
-        })
+        if let Some(last) = last_key.and_then(Cell::get)
+            && map.is_at(&last, text)
+        {
+            return last;
+        }
+
+        let location = map.open(text).location;
+        if let Some(last_key) = last_key {
+            last_key.set(Some(location));
+        }
+        location
     }
 
     /// The current time. It does not advance during a transaction.
@@ -212,9 +230,12 @@ impl<'a, S: Storage> View<'a, S> {
     #[doc(hidden)]
     /// [`View::prefetch`] for names in one database. ASCII names in database 0 need no conversion.
     pub fn prefetch_names<'k>(&self, database: u8, names: impl Iterator<Item = &'k [u8]>, writes: bool) {
-        let hash = |name: &[u8]| match database == 0 && name.is_ascii() {
-            true => self.map.secret_hash_bytes(name),
-            false => self.map.secret_hash(Value::Text(Key::new(database, name).as_str())),
+        let hash = |name: &[u8]| {
+            if database == 0 && name.is_ascii() {
+                self.map.secret_hash_bytes(name)
+            } else {
+                self.map.secret_hash(Value::Text(Key::new(database, name).as_str()))
+            }
         };
         let hashes: heapless::Vec<_, PREFETCH_KEYS_MAX> = names.take(PREFETCH_KEYS_MAX).map(hash).collect();
         self.map.prefetch(&hashes, writes);
@@ -227,10 +248,14 @@ impl<'a, S: Storage> View<'a, S> {
         let overdue = self.expiring_keys().take(OVERDUE_KEYS_MAX).take_while(|key| self.slot_of(key).is_none());
         let mut keys = self.uncommitted_keys();
         keys.extend(overdue);
-        keys.iter().filter(|key| key.database() == database).fold(self.map.typed_keys(database.into()), |len, key| {
-            (len + usize::from(self.resolve(&self.open(key.as_str())).is_some()))
-                .saturating_sub(self.map.counts_key(key.as_str()).into())
-        })
+
+        let mut len = self.map.typed_keys(database.into());
+        for key in keys.iter().filter(|key| key.database() == database) {
+            let exists = self.resolve(&self.open(key.as_str())).is_some();
+            let is_counted = self.map.counts_key(key.as_str());
+            len = (len + usize::from(exists)).saturating_sub(is_counted.into());
+        }
+        len
     }
 
     /// The bytes of the memory budget that live data uses, and its limit. `None` without a budget.
@@ -253,20 +278,25 @@ impl<'a, S: Storage> View<'a, S> {
     pub fn key_in(&self, slot: u32) -> Option<Key<'a>> {
         let at = LwwMap::<S>::at_place(slot).filter(|at| self.map.is_shown(*at))?;
         let key = Key(Cow::Borrowed(self.map.typed_key(at)?));
-        (self.map.generation_in(slot).is_none() || self.slot_of(&key) == Some(slot)).then_some(key)
+        let is_root = self.map.generation_in(slot).is_none();
+        (is_root || self.slot_of(&key) == Some(slot)).then_some(key)
     }
 
     /// See [`View::key_in`].
     #[must_use]
     pub fn slot_of(&self, key: &Key<'_>) -> Option<u32> {
-        let (key, mut oldest) = (self.open(key.as_str()), None);
+        let key = self.open(key.as_str());
+        let mut oldest = None;
         self.map.for_each_head(&key, Class::Head, |head| {
             let is_shown = self.map.is_shown(head.at) && !self.is_draft(&key, head.id, head.deadline_us);
             if is_shown && oldest.is_none_or(|(id, _)| head.id < id) {
                 oldest = Some((head.id, head.at));
             }
         });
-        self.map.place_of(key.location.root.filter(|at| self.map.is_shown(*at)).or(oldest.map(|(_, at)| at))?)
+
+        let root = key.location.root.filter(|at| self.map.is_shown(*at));
+        let oldest_head = oldest.map(|(_, at)| at);
+        self.map.place_of(root.or(oldest_head)?)
     }
 
     /// The keys with entries that are not committed yet. Listings add those that exist to the keys of the slots.
@@ -283,18 +313,22 @@ impl<'a, S: Storage> View<'a, S> {
         map.expiring_anchors().filter_map(move |slot| Some(Key(Cow::Borrowed(map.typed_key(slot)?))))
     }
 
-    /// Whether an entry of the overlay takes effect.
-    fn uses(&self, entry: &Pending<'_>) -> bool {
+    /// Returns whether an entry of the overlay takes effect. If so, records that the result depends on the overlay.
+    fn try_use(&self, entry: &Pending<'_>) -> bool {
         let wins = entry.wins(self.map);
-        if let Some((_, was_read)) = self.overlay.filter(|_| wins) {
+        if wins && let Some((_, was_read)) = self.overlay {
             was_read.set(true);
         }
         wins
     }
 
+    /// The overlay's version of an entry, if it takes effect.
     #[inline(always)]
     fn overlaid(&self, key: &OpenKey<'_>, part: Part<'_>) -> Option<Pending<'a>> {
-        self.overlay?.0.get(key, part).filter(|entry| self.uses(entry))
+        let (overlay, _) = self.overlay?;
+        let entry = overlay.get(key, part)?;
+        let is_used = self.try_use(&entry);
+        is_used.then_some(entry)
     }
 
     /// A value without a TTL, as the text API encodes it. O(length).
@@ -348,7 +382,7 @@ impl<'a, S: Storage> View<'a, S> {
     #[inline]
     fn uncommitted(&self, key: &OpenKey<'_>, id: GenerationId, class: Class) -> impl Iterator<Item = Pending<'a>> {
         let mut related = self.overlay.map(|(overlay, _)| overlay.related(key, id, class));
-        core::iter::from_fn(move || related.as_mut()?.find(|entry| self.uses(entry)))
+        core::iter::from_fn(move || related.as_mut()?.find(|entry| self.try_use(entry)))
     }
 
     /// Whether any field has a head or an increment.
@@ -360,14 +394,20 @@ impl<'a, S: Storage> View<'a, S> {
     /// Visits the heads and increments of a field, which is given by its generation and its encoded name.
     #[inline]
     pub(super) fn for_each_field_part(&self, key: &OpenKey<'_>, field: Part<'_>, mut visit: impl FnMut(Live<'a>)) {
+        let (id, name) = field;
         if self.map.has_field_parts()
-            && let Some(parts) = self.map.generation_of(key, field.0).and_then(|it| self.map.field_parts(it, field.1))
+            && let Some(generation) = self.map.generation_of(key, id)
+            && let Some(parts) = self.map.field_parts(generation, name)
         {
             parts.filter_map(|part| self.stored(key, part)).for_each(&mut visit);
         }
+
         if let Some((overlay, _)) = self.overlay.filter(|(overlay, _)| overlay.has_field_parts()) {
             overlay.for_each_field_part(key, field, |entry| {
-                Some(entry).filter(|entry| self.uses(entry)).and_then(Live::pending).into_iter().for_each(&mut visit);
+                let is_used = self.try_use(&entry);
+                if is_used && let Some(live) = Live::pending(entry) {
+                    visit(live);
+                }
             });
         }
     }
@@ -379,40 +419,52 @@ impl<'a, S: Storage> View<'a, S> {
             || self.overlay.is_some_and(|(overlay, _)| overlay.related(key, id, class).next().is_some())
     }
 
-    /// Visits a key's stored root if `has_root` is set, and its stored heads in the classes up to `class`.
+    /// Visits a key's stored generations. Of the heads, it visits those in the classes up to `class`.
     #[inline(always)]
-    fn for_each_stored(&self, key: &OpenKey<'_>, has_root: bool, class: Class, mut visit: impl FnMut(Generation)) {
-        if let Some(at) = key.location.root.filter(|_| has_root)
+    fn for_each_stored(&self, key: &OpenKey<'_>, anchors: Anchors, class: Class, mut visit: impl FnMut(Generation)) {
+        if anchors == Anchors::RootAndHeads
+            && let Some(at) = key.location.root
             && let Some(stamp_us) = self.map.value_stamp_us(at)
         {
             let deadline_us = self.map.root_deadline(at, self.clock.now_us);
             visit(Generation { id: GenerationId::root(stamp_us), kind: Kind::String, deadline_us, members: 0 });
         }
-        self.map.for_each_head(key, class, |it| {
-            visit(Generation { id: it.id, kind: it.kind, deadline_us: it.deadline_us, members: it.members });
+
+        self.map.for_each_head(key, class, |head| {
+            visit(Generation { id: head.id, kind: head.kind, deadline_us: head.deadline_us, members: head.members });
         });
     }
 
     /// Like [`View::for_each_stored`], with the changes of the overlay.
     #[inline(never)]
-    fn for_each_overlaid(&self, key: &OpenKey<'_>, has_root: bool, class: Class, visit: &mut dyn FnMut(Generation)) {
+    fn for_each_overlaid(&self, key: &OpenKey<'_>, anchors: Anchors, class: Class, visit: &mut dyn FnMut(Generation)) {
         let Some((overlay, was_read)) = self.overlay else { return };
-        let mut visit = |mut it: Generation| {
-            let renewal = self.uncommitted(key, it.id, Class::Override).next();
-            it.deadline_us = renewal.map_or(it.deadline_us, |entry| entry.deadline_us);
-            if let Some(added) = overlay.added_members(key, it.id) {
-                was_read.set(true);
-                it.members = it.members.saturating_add_signed(added);
+
+        // The overlay can change the deadline and the size of any generation.
+        let mut visit = |mut generation: Generation| {
+            if let Some(renewal) = self.uncommitted(key, generation.id, Class::Override).next() {
+                generation.deadline_us = renewal.deadline_us;
             }
-            visit(it);
+            if let Some(added) = overlay.added_members(key, generation.id) {
+                was_read.set(true);
+                generation.members = generation.members.saturating_add_signed(added);
+            }
+            visit(generation);
         };
-        let root = has_root.then(|| self.overlaid(key, ROOT)).flatten();
-        root.and_then(Generation::pending).into_iter().for_each(&mut visit);
-        self.for_each_stored(key, has_root && root.is_none(), class, |it| {
-            if it.id.is_root() || self.overlaid(key, (it.id, HEAD)).is_none() {
-                visit(it);
+
+        let root = if anchors == Anchors::RootAndHeads { self.overlaid(key, ROOT) } else { None };
+        if let Some(generation) = root.and_then(Generation::pending) {
+            visit(generation);
+        }
+
+        // A stored root or head counts unless the overlay replaces it.
+        let stored_anchors = if root.is_some() { Anchors::Heads } else { anchors };
+        self.for_each_stored(key, stored_anchors, class, |stored| {
+            if stored.id.is_root() || self.overlaid(key, (stored.id, HEAD)).is_none() {
+                visit(stored);
             }
         });
+
         self.uncommitted(key, GenerationId::NONE, Class::Head).filter_map(Generation::pending).for_each(&mut visit);
         if overlay.related(key, GenerationId::NONE, Class::EmptyHead).next().is_some() {
             // A key whose only head is empty is missing because of the overlay.
@@ -424,11 +476,17 @@ impl<'a, S: Storage> View<'a, S> {
     }
 
     #[inline(always)]
-    fn for_each_generation(&self, key: &OpenKey<'_>, has_root: bool, class: Class, mut visit: impl FnMut(Generation)) {
+    fn for_each_generation(
+        &self,
+        key: &OpenKey<'_>,
+        anchors: Anchors,
+        class: Class,
+        mut visit: impl FnMut(Generation),
+    ) {
         if self.overlay.is_some() {
-            self.for_each_overlaid(key, has_root, class, &mut visit);
+            self.for_each_overlaid(key, anchors, class, &mut visit);
         } else {
-            self.for_each_stored(key, has_root, class, visit);
+            self.for_each_stored(key, anchors, class, visit);
         }
     }
 
@@ -439,8 +497,9 @@ impl<'a, S: Storage> View<'a, S> {
     #[inline]
     pub(super) fn is_draft(&self, key: &OpenKey<'_>, id: GenerationId, deadline_us: u64) -> bool {
         // Most collections are ruled out without a lookup.
-        deadline_us.saturating_sub(self.map.keyspace_now_us()) <= 2 * DRAFT_TTL_MS * 1_000
-            && self.live(key, (id, OVERRIDE)).is_some_and(|it| matches!(it.value, Raw::Int(DRAFT_MARK)))
+        let expires_soon = deadline_us.saturating_sub(self.map.keyspace_now_us()) <= 2 * DRAFT_TTL_MS * 1_000;
+        expires_soon
+            && self.live(key, (id, OVERRIDE)).is_some_and(|renewal| matches!(renewal.value, Raw::Int(DRAFT_MARK)))
     }
 
     /// The generations of a key that pass a filter, visible or not. Those that are empty need `Class::EmptyHead`.
@@ -448,34 +507,49 @@ impl<'a, S: Storage> View<'a, S> {
     pub(super) fn select(
         &self,
         key: &OpenKey<'_>,
-        has_root: bool,
+        anchors: Anchors,
         class: Class,
         filter: impl Fn(&Generation) -> bool,
     ) -> Vec<GenerationId> {
         let mut ids = Vec::new();
-        self.for_each_generation(key, has_root, class, |it| ids.extend(filter(&it).then_some(it.id)));
+        self.for_each_generation(key, anchors, class, |generation| {
+            if filter(&generation) {
+                ids.push(generation.id);
+            }
+        });
         ids
     }
 
+    /// The visible generations of a key; `None` if the key does not exist.
     pub(super) fn resolve(&self, key: &OpenKey<'_>) -> Option<Resolved> {
-        let (mut first, mut older) = (None, Vec::new());
+        let mut first = None;
+        let mut older = Vec::new();
+
         // A renewal in the overlay can bring back a head that has expired in the state.
-        self.for_each_generation(key, true, Class::ExpiredHead, |generation| {
+        self.for_each_generation(key, Anchors::RootAndHeads, Class::ExpiredHead, |generation| {
             let has_members = || generation.members > 0 && !self.is_draft(key, generation.id, generation.deadline_us);
-            if !self.is_expired(&generation) && (generation.kind == Kind::String || has_members()) {
-                if first.is_none() { first = Some(generation) } else { older.push(generation) }
+            let is_visible = !self.is_expired(&generation) && (generation.kind == Kind::String || has_members());
+            if !is_visible {
+                return;
+            }
+            if first.is_none() {
+                first = Some(generation);
+            } else {
+                older.push(generation);
             }
         });
+
         let newest = first?;
         Some(if older.is_empty() { Resolved { newest, older, merged: 0 } } else { self.merge(key, newest, older) })
     }
 
-    /// Applies rule 2 to several visible generations.
+    /// Applies rule 2 of the [module](super) to several visible generations.
     #[cold]
     fn merge(&self, key: &OpenKey<'_>, first: Generation, mut older: Vec<Generation>) -> Resolved {
         older.push(first);
         older.sort_unstable_by_key(|generation| core::cmp::Reverse(generation.id));
         let newest = older.remove(0);
+
         let pairs = core::iter::once(&newest).chain(&older).zip(&older);
         let is_summand = |base: Decimal| base.is_integer || self.map.uses_keyspace_level_2();
         let joins = |(newer, older): &(&Generation, &Generation)| {
@@ -499,8 +573,8 @@ impl<'a, S: Storage> View<'a, S> {
         }
     }
 
-    /// The exact sum of a counter, and whether anything was added to a root. `None` if the string is not a number.
-    pub(super) fn sum(&self, key: &OpenKey<'_>, resolved: &Resolved) -> Option<(Decimal, bool)> {
+    /// The exact sum of a counter. `None` if the string is not a number.
+    pub(super) fn sum(&self, key: &OpenKey<'_>, resolved: &Resolved) -> Option<Total> {
         self.sum_visiting(key, resolved, |_, _| ())
     }
 
@@ -511,16 +585,18 @@ impl<'a, S: Storage> View<'a, S> {
         key: &OpenKey<'_>,
         resolved: &Resolved,
         mut visit: impl FnMut(&Live<'a>, Decimal),
-    ) -> Option<(Decimal, bool)> {
-        let (mut sum, mut is_counter) = (Decimal::ZERO, !resolved.newest.id.is_root());
+    ) -> Option<Total> {
+        let mut sum = Decimal::ZERO;
+        let mut is_counter = !resolved.newest.id.is_root();
         for generation in resolved.merged() {
             sum = sum.plus(self.base(key, generation.id)?);
             self.for_each(key, generation.id, Class::Count, |part| {
                 let total = Decimal::of_part(part.text());
-                (sum, is_counter) = (sum.plus(total), true);
+                sum = sum.plus(total);
+                is_counter = true;
                 visit(&part, total);
             });
         }
-        Some((sum, is_counter))
+        Some(Total { sum, is_counter })
     }
 }

@@ -16,7 +16,7 @@ use crate::replicated::{
     Accepted, Bound, Edit, Lane, NO_DEADLINE, Needs, OpenKey, Product, Replica, Upkeep, WriteError,
 };
 use crate::time::{Instant, Now};
-use crate::typed::{Clock, Overlay, Pending, Transaction, View, counter_key, text_form};
+use crate::typed::{Anchors, Clock, Overlay, Pending, Transaction, View, counter_key, text_form};
 
 /// Maximum number of keys that one timer step checks for losing generations.
 const CONTESTED_BATCH_SIZE: usize = 512;
@@ -77,17 +77,21 @@ impl<S: Product> Engine<S> {
         now: Now,
         body: impl FnOnce(&mut Transaction<'_, S>) -> T,
     ) -> (T, Result<Transacted, WriteError>) {
+        // The overlay leaves the engine meanwhile, because the commit needs both.
         let clock = self.typed_clock(now);
         let mut overlay: Box<Overlay> = self.overlay.as_deref_mut().and_then(Option::take).unwrap_or_default();
         overlay.wall_offset_us = clock.wall_offset_us;
-        let adopts_parts = self.uses_keyspace() && self.try_adopt_keyspace_parts(now.at);
+
+        let adopts_parts = if self.uses_keyspace() { self.try_adopt_keyspace_parts(now.at) } else { false };
         let mut transaction = Transaction::begin(&mut self.replica, &mut overlay, clock);
         transaction.adopts_parts = adopts_parts;
         let result = body(&mut transaction);
-        let done = transaction.end().and_then(|has_read_staged| {
-            let done = Transacted { accepted: None, stamp_us: 0, awaits_disk: has_read_staged };
-            if overlay.pending_len() == 0 { Ok(done) } else { self.commit(&mut overlay, clock.now_us, now.at) }
-        });
+
+        let done = match transaction.end() {
+            Ok(_) if overlay.pending_len() > 0 => self.commit(&mut overlay, clock.now_us, now.at),
+            Ok(has_read_staged) => Ok(Transacted { accepted: None, stamp_us: 0, awaits_disk: has_read_staged }),
+            Err(error) => Err(error),
+        };
         if let Some(place) = self.overlay.as_deref_mut() {
             *place = Some(overlay);
         }
@@ -95,49 +99,69 @@ impl<S: Product> Engine<S> {
     }
 
     fn commit(&mut self, overlay: &mut Overlay, now_us: u64, now: Instant) -> Result<Transacted, WriteError> {
-        let (mark, mut buffer) = (self.replica.staged_mark(), core::mem::take(&mut overlay.buffer));
+        let mark = self.replica.staged_mark();
         let before = self.replica.last_seq();
-        let done = self.check_transaction(overlay, now_us, &mut buffer, now).and_then(|()| {
-            let mut done = Transacted { accepted: None, stamp_us: 0, awaits_disk: true };
-            for place in 0..overlay.pending_len() {
-                let mut entry = overlay.pending(place);
-                let (stamp_us, deadline_us, deletes) =
-                    (entry.edit.stamp_us, entry.deadline_us, is_deletion(&entry.edit));
-                let expires = deadline_us != NO_DEADLINE && !deletes;
-                let is_staged_head = self.replica.is_staging() && entry.edit.id.is_head();
-                done.stamp_us = done.stamp_us.max(stamp_us);
-                entry.add_ttl(now_us, &mut buffer);
-                let accepted = match self.put(&mut entry.edit, now) {
-                    Err(error) if deletes && is_full(error) => self.delete_without_space(entry.edit, now),
-                    accepted => accepted,
-                };
-                let Some(accepted) = accepted? else { continue };
-                done.accepted = Some(accepted);
-                if is_staged_head {
-                    overlay.last_head_index = self.replica.staged_index();
-                }
-                if self.replica.is_staging() && expires {
-                    overlay.note_deadline(self.replica.staged_index(), stamp_us, deadline_us);
-                }
-            }
-            Ok(done)
-        });
+
+        let mut buffer = core::mem::take(&mut overlay.buffer);
+        let done = self.apply_transaction(overlay, now_us, &mut buffer, now);
         overlay.buffer = buffer;
+
+        // A retry cannot help if the transaction alone exceeds the staging buffer.
         let done = match done {
             Err(WriteError::Full(Bound::Disk(_))) if staged_bytes(overlay) > self.replica.staging_limit() => {
                 Err(WriteError::TransactionTooLargeToLog)
             }
             done => done,
         };
+
         if done.is_ok() {
             self.end_keyspace_transaction(before, || staged_bytes(overlay));
-            overlay.committed(&self.replica);
+            overlay.note_committed(&self.replica);
         } else {
             self.replica.unstage(mark);
             overlay.truncate_deadlines(self.replica.staged_index());
             overlay.clear();
         }
         done
+    }
+
+    /// Stores or stages the pending entries. After an error, the caller must take back those that were staged.
+    #[inline(always)]
+    fn apply_transaction(
+        &mut self,
+        overlay: &mut Overlay,
+        now_us: u64,
+        buffer: &mut Vec<u8>,
+        now: Instant,
+    ) -> Result<Transacted, WriteError> {
+        self.check_transaction(overlay, now_us, buffer, now)?;
+
+        let mut done = Transacted { accepted: None, stamp_us: 0, awaits_disk: true };
+        for place in 0..overlay.pending_len() {
+            let mut entry = overlay.pending(place);
+            let stamp_us = entry.edit.stamp_us;
+            let deadline_us = entry.deadline_us;
+            let deletes = is_deletion(&entry.edit);
+            let expires = deadline_us != NO_DEADLINE && !deletes;
+            let is_staged_head = self.replica.is_staging() && entry.edit.id.is_head();
+            done.stamp_us = done.stamp_us.max(stamp_us);
+
+            entry.add_ttl(now_us, buffer);
+            let accepted = match self.put(&mut entry.edit, now) {
+                Err(error) if deletes && is_full(error) => self.delete_without_space(entry.edit, now),
+                accepted => accepted,
+            };
+            let Some(accepted) = accepted? else { continue };
+            done.accepted = Some(accepted);
+
+            if is_staged_head {
+                overlay.last_head_index = self.replica.staged_index();
+            }
+            if self.replica.is_staging() && expires {
+                overlay.note_deadline(self.replica.staged_index(), stamp_us, deadline_us);
+            }
+        }
+        Ok(done)
     }
 
     /// Checks that all entries will be accepted, and evicts dead entries until they fit.
@@ -156,12 +180,18 @@ impl<S: Product> Engine<S> {
         if self.replica.is_staging() || overlay.pending_len() == 1 {
             return Ok(());
         }
+
         self.retry_with_eviction(now, |engine| {
-            let (map, mut needs) = (&engine.replica.store.map, Needs::default());
+            let map = &engine.replica.store.map;
+            let mut needs = Needs::default();
             for place in 0..overlay.pending_len() {
                 let mut entry = overlay.pending(place);
-                entry.edit.value = entry.edit.value.filter(|_| !is_deletion(&entry.edit));
+                if is_deletion(&entry.edit) {
+                    // A deleted head needs no space: see `delete_without_space`.
+                    entry.edit.value = None;
+                }
                 entry.add_ttl(now_us, buffer);
+
                 let edit = &mut entry.edit;
                 if !map.fits_edit(&edit.id, edit.value) {
                     return Err(WriteError::TooLong);
@@ -171,23 +201,34 @@ impl<S: Product> Engine<S> {
                     map.count_edit(&mut needs, edit);
                 }
             }
-            map.admit_group_in_keyspace(&needs).and_then(|()| map.check_capacity(&needs)).map_err(WriteError::Full)
+
+            map.admit_group_in_keyspace(&needs).map_err(WriteError::Full)?;
+            map.check_capacity(&needs).map_err(WriteError::Full)
         })
     }
 
     fn put(&mut self, edit: &mut Edit<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
         self.count_keyspace_write(|| encoded_len(edit));
-        Ok(self.write_with(now, |replica| Ok((replica.put(edit)?.map(pushed), 0)))?.0)
+        let (accepted, _) = self.write_with(now, |replica| Ok((replica.put(edit)?.map(pushed), 0)))?;
+        Ok(accepted)
     }
 
     /// Applies a deletion that a full store has refused. A head gets a tombstone, which needs no space.
     #[cold]
     fn delete_without_space(&mut self, edit: Edit<'_>, now: Instant) -> Result<Option<Accepted>, WriteError> {
         let done = self.put(&mut Edit { value: None, ..edit }, now);
+        if !done.is_err_and(is_full) {
+            return done;
+        }
+
         edit.id.with_text(|key| {
+            let exists = self.replica.latest_with_staged(key).is_some_and(|(value, _)| value.is_some());
+            if exists {
+                return done;
+            }
+
             // The tombstone of a missing key would be the first entry that a full store evicts.
-            let is_missing = || self.replica.latest_with_staged(key).is_none_or(|(value, _)| value.is_none());
-            let is_dropped = done.is_err_and(is_full) && is_missing() && self.drop_dead(key, edit.stamp_us, None, now);
+            let is_dropped = self.drop_dead(key, edit.stamp_us, None, now);
             if is_dropped { Ok(None) } else { done }
         })
     }
@@ -195,11 +236,11 @@ impl<S: Product> Engine<S> {
     /// Restores the deadline that a transaction chose for a change that has just become durable.
     #[inline]
     pub(in crate::engine) fn restore_keyspace_deadline(&mut self, dot: Dot) {
-        let (index, overlay) = (self.replica.commit_index(), self.overlay.as_deref_mut().and_then(Option::as_mut));
+        let Some(overlay) = self.overlay.as_deref_mut().and_then(Option::as_mut) else { return };
+        let Some(deadline_us) = overlay.take_deadline(self.replica.commit_index()) else { return };
+
         let map = &mut self.replica.store.map;
-        if let Some(deadline_us) = overlay.and_then(|overlay| overlay.take_deadline(index))
-            && let Some(at) = map.slot_of(dot)
-        {
+        if let Some(at) = map.slot_of(dot) {
             map.set_keyspace_deadline(&self.replica.causality, at, deadline_us);
         }
     }
@@ -213,6 +254,7 @@ impl<S: Product> Engine<S> {
                 Upkeep::EndedField(entry, stamp_us) => transaction.end_orphaned_increments(&entry, stamp_us),
             });
         }
+
         for _ in 0..CONTESTED_BATCH_SIZE {
             let Some(at) = self.replica.store.map.pop_contested() else { return };
             if let Some(key) = self.replica.store.map.typed_key(at).map(String::from) {
@@ -225,20 +267,25 @@ impl<S: Product> Engine<S> {
     /// Whether a key may have a head, in the state or staged.
     #[inline]
     fn may_have_heads(&self, key: &OpenKey<'_>) -> bool {
-        self.replica.store.map.has_heads(key, Class::EmptyHead)
-            || self.overlay().is_some_and(|overlay| overlay.last_head_index > self.replica.commit_index())
-                && database_of(key.text).is_some()
+        if self.replica.store.map.has_heads(key, Class::EmptyHead) {
+            return true;
+        }
+
+        let is_any_head_staged =
+            self.overlay().is_some_and(|overlay| overlay.last_head_index > self.replica.commit_index());
+        is_any_head_staged && database_of(key.text).is_some()
     }
 
     /// When a counter, hash or set was created under a key. That also counts if it is still staged.
     #[inline]
     pub(crate) fn keyspace_created_us(&mut self, key: Value<'_>, now: Now) -> Option<u64> {
-        match key {
-            Value::Text(key) if self.uses_keyspace() && self.may_have_heads(&self.replica.store.map.open(key)) => {
-                self.transact(now, |transaction| transaction.view().found(key).map(|found| found.stamp_us())).0
-            }
-            Value::Text(_) | Value::Int(_) => None,
+        let Value::Text(key) = key else { return None };
+        if !self.uses_keyspace() || !self.may_have_heads(&self.replica.store.map.open(key)) {
+            return None;
         }
+
+        let (created_us, _) = self.transact(now, |transaction| Some(transaction.view().found(key)?.stamp_us()));
+        created_us
     }
 
     /// [`Engine::write_key`] from feature level 1 on, where a key may have heads.
@@ -250,18 +297,27 @@ impl<S: Product> Engine<S> {
         stamp_us: Option<u64>,
         now: Instant,
     ) -> Result<(Option<Accepted>, u64), WriteError> {
-        let (mark, mut buffer) = (self.replica.staged_mark(), Vec::new());
+        let mark = self.replica.staged_mark();
+        let mut buffer = Vec::new();
         let edit = self.replica.store.map.edit_of(key, value, 0, &mut buffer);
+        let has_heads = match key {
+            Value::Text(text) => edit.id.is_root() && self.may_have_heads(&OpenKey { text, location: edit.cursor.key }),
+            Value::Int(_) => false,
+        };
+
         let put = |replica: &mut Replica<S>, stamp_us| Ok(replica.put(&mut Edit { stamp_us, ..edit })?.map(pushed));
-        let has_heads = |text| edit.id.is_root() && self.may_have_heads(&OpenKey { text, location: edit.cursor.key });
-        let has_heads = matches!(key, Value::Text(text) if has_heads(text));
         let written = self.write_with(now, |replica| match stamp_us {
             Some(stamp_us) => Ok((put(replica, stamp_us)?, stamp_us)),
             None => replica.stamped(key, put),
         })?;
+
         if has_heads {
-            // Only the deletion of a head that is still staged needs space, so the root can be taken back.
-            self.end_heads(edit.id.typed_key(), now).inspect_err(|_| self.replica.unstage(mark))?;
+            let ended = self.end_heads(edit.id.typed_key(), now);
+            if let Err(error) = ended {
+                // Only the deletion of a head that is still staged needs space, so the root can be taken back.
+                self.replica.unstage(mark);
+                return Err(error);
+            }
         }
         Ok(written)
     }
@@ -269,19 +325,22 @@ impl<S: Product> Engine<S> {
     /// Deletes the heads of a key outside a transaction.
     #[cold]
     fn end_heads(&mut self, key: &str, now: Instant) -> Result<Option<Accepted>, WriteError> {
-        let end =
-            |transaction: &mut Transaction<'_, S>| transaction.end_generations(&transaction.view().open(key), false);
-        Ok(self.transact(Now { at: now, wall_us: None }, end).1?.accepted)
+        let ((), done) = self.transact(Now { at: now, wall_us: None }, |transaction| {
+            transaction.end_generations(&transaction.view().open(key), Anchors::Heads);
+        });
+        Ok(done?.accepted)
     }
 
     /// The value of a plain key for interfaces without types: see [`Untyped`].
     pub(crate) fn untyped_keyspace_value(&self, key: Value<'_>) -> Untyped {
-        let (map, Value::Text(text)) = (&self.replica.store.map, key) else { return Untyped::Root };
-        let now = Now { at: Instant::ZERO, wall_us: None };
-        let Some(found) = self.uses_keyspace().then(|| self.keys(now).found(text)).flatten() else {
+        let Value::Text(text) = key else { return Untyped::Root };
+        if !self.uses_keyspace() {
             return Untyped::Root;
-        };
-        let root = || map.get(key).map(|(value, _)| value);
+        }
+        let now = Now { at: Instant::ZERO, wall_us: None };
+        let Some(found) = self.keys(now).found(text) else { return Untyped::Root };
+
+        let root = || self.replica.store.map.get(key).map(|(value, _)| value);
         match found.raw_string() {
             Some(Raw::Text(text)) if !text.starts_with(BASE64_PREFIX.as_bytes()) && !found.is_counter() => {
                 Untyped::Root
@@ -294,7 +353,10 @@ impl<S: Product> Engine<S> {
 
     /// The sum of a named counter's generations with a TTL, which are its *windows*.
     pub(in crate::engine) fn keyspace_window_total(&self, name: &str) -> Option<i128> {
-        let key = self.uses_keyspace().then(|| counter_key(name))??;
+        if !self.uses_keyspace() {
+            return None;
+        }
+        let key = counter_key(name)?;
         self.keys(Now { at: Instant::ZERO, wall_us: None }).found(&key)?.sum()
     }
 
@@ -307,24 +369,25 @@ impl<S: Product> Engine<S> {
         ttl_ms: Option<u64>,
         now: Instant,
     ) -> Result<Option<(Option<Accepted>, i128)>, WriteError> {
-        let Some(text) =
-            counter_key(name).filter(|key| ttl_ms.is_some() || self.may_have_heads(&self.replica.store.map.open(key)))
-        else {
+        let Some(text) = counter_key(name) else { return Ok(None) };
+        if ttl_ms.is_none() && !self.may_have_heads(&self.replica.store.map.open(&text)) {
             return Ok(None);
-        };
+        }
+
         let key = text_form(&text);
         let (total, done) = self.transact(Now { at: now, wall_us: None }, |transaction| {
-            match (transaction.get(&key).is_some(), ttl_ms) {
-                (true, _) => transaction.increment(&key, delta).map(Some).map_err(|_| WriteError::Overflow),
-                (false, Some(ttl_ms)) => {
-                    transaction.create_counter(&key, delta, Some(transaction.now_ms().saturating_add(ttl_ms)));
-                    Ok(Some(delta))
-                }
-                (false, None) => Ok(None),
+            if transaction.get(&key).is_some() {
+                return transaction.increment(&key, delta).map(Some).map_err(|_| WriteError::Overflow);
             }
+            let Some(ttl_ms) = ttl_ms else { return Ok(None) };
+            transaction.create_counter(&key, delta, Some(transaction.now_ms().saturating_add(ttl_ms)));
+            Ok(Some(delta))
         });
+
         let accepted = done?.accepted;
-        Ok(total?.map(|total| (accepted, i128::from(total) - self.keyspace_window_total(name).unwrap_or(0))))
+        let Some(total) = total? else { return Ok(None) };
+        let uncommitted = i128::from(total) - self.keyspace_window_total(name).unwrap_or(0);
+        Ok(Some((accepted, uncommitted)))
     }
 
     /// Deletes the windows of a named counter.
@@ -333,8 +396,11 @@ impl<S: Product> Engine<S> {
         name: &str,
         now: Instant,
     ) -> Result<Option<Accepted>, WriteError> {
-        let key = counter_key(name).filter(|key| self.may_have_heads(&self.replica.store.map.open(key)));
-        key.map_or(Ok(None), |key| self.end_heads(&key, now))
+        let Some(key) = counter_key(name) else { return Ok(None) };
+        if !self.may_have_heads(&self.replica.store.map.open(&key)) {
+            return Ok(None);
+        }
+        self.end_heads(&key, now)
     }
 }
 
