@@ -38,11 +38,13 @@ pub(super) fn transaction<S: Storage>(causality: &Causality<S>, range: Range) ->
     range_entry(TRANSACTION, causality, range)
 }
 
-fn range_of<S: Storage>(causality: &mut Causality<S>, entry: &Entry<'_>) -> Option<Range> {
+/// Decodes a [`range_entry`], and adds its row if that is new.
+fn read_range<S: Storage>(causality: &mut Causality<S>, entry: &Entry<'_>) -> Option<Range> {
     let [Arg::Row { node, incarnation }, after, last] = *entry.args() else { return None };
-    let (after, last) = (after.as_unsigned()?, last.as_unsigned()?);
+    let after = after.as_unsigned()?;
+    let last = last.as_unsigned()?;
     let row = causality.rows.find_or_add(causality.members.find(node)?, incarnation, node).ok()?;
-    Some(Range { row, after, last }).filter(|_| after < last && last <= NUMBER_MAX)
+    (after < last && last <= NUMBER_MAX).then_some(Range { row, after, last })
 }
 
 /// Replays a record of purged entries in order. All holes need an inquiry afterwards. Returns the bounds of a
@@ -51,17 +53,24 @@ pub(crate) fn replay<S: Product>(
     Replica { causality, store, .. }: &mut Replica<S>,
     entries: Entries<'_>,
 ) -> Option<Range> {
-    let (mut anchor, mut transaction) = (None, None);
+    let mut anchor = None;
+    let mut transaction = None;
     for (_, entry) in entries {
         match (store.map.keyspace_holes_mut(), entry.tag, entry.args()) {
-            (_, TRANSACTION, _) if S::ADJUSTABLE => transaction = range_of(causality, &entry),
+            (_, TRANSACTION, _) if S::ADJUSTABLE => transaction = read_range(causality, &entry),
             (Some(_), ANCHOR, [key, stamp]) => {
                 anchor = key.as_unsigned().zip(stamp.as_unsigned()).map(|(key, stamp_us)| Anchor { key, stamp_us });
             }
             (Some(holes), OPEN, _) => {
-                range_of(causality, &entry).into_iter().for_each(|range| holes.open(range, anchor.take()));
+                if let Some(range) = read_range(causality, &entry) {
+                    holes.open(range, anchor.take());
+                }
             }
-            (Some(holes), CLOSE, _) => range_of(causality, &entry).into_iter().for_each(|range| holes.close(range)),
+            (Some(holes), CLOSE, _) => {
+                if let Some(range) = read_range(causality, &entry) {
+                    holes.close(range);
+                }
+            }
             _ => store.map.replay_purge(causality, &entry),
         }
     }

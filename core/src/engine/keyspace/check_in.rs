@@ -5,6 +5,7 @@
 //! node has caught up with these vectors, every responding member stores what was dead at the time of the snapshot, and
 //! none has an older write of those keys that is missing here.
 
+use super::peers::DeferredConfirmation;
 use super::ranges::Target;
 use super::{Context, NEVER};
 use crate::causality::{Dot, RowId};
@@ -51,14 +52,23 @@ struct Round {
     staged_index: u64,
 }
 
+#[derive(Clone, Copy)]
+struct RoundEnd {
+    at: Instant,
+    /// The round left nothing to do but wait for unreachable members.
+    is_blocked: bool,
+}
+
 #[derive(Clone)]
 pub(super) struct CheckIn<S: Storage> {
     round: Option<Round>,
+    /// The id of the round's requests.
     id: u32,
+    /// This node's frontiers at the start of the round.
     pub(super) snapshot: S::Changing<(RowId, u64)>,
+    /// The frontiers that the members have reported in their confirmations.
     target: Target<S>,
-    /// When the last round ended, and whether it left nothing to do but wait for unreachable members.
-    ended: Option<(Instant, bool)>,
+    ended: Option<RoundEnd>,
     /// The highest dot of each row at the end of the first round after reachability changed. Unreachable members
     /// store no later dots. Feature level 1 assumes this, and level 2 establishes it: see `outages.rs`.
     shared: S::PerRow<u64>,
@@ -109,7 +119,10 @@ impl<S: Product> Context<'_, S> {
     /// back.
     pub(super) fn restart_check_in(&mut self) {
         let check_in = &mut self.state.check_in;
-        (check_in.round, check_in.ended, check_in.is_shared_current) = (None, None, false);
+        check_in.round = None;
+        check_in.ended = None;
+        check_in.is_shared_current = false;
+
         self.state.inquiry.revoke();
         self.distrust_skips();
         self.relist_holes();
@@ -122,15 +135,17 @@ impl<S: Product> Context<'_, S> {
     /// When the next round should start. A node with nothing to free starts none.
     fn next_round(&self) -> Instant {
         let map = &self.replica.store.map;
-        if !self.gossip.has_peers() || map.tombstones() + map.hidden() == 0 && map.keyspace_holes().is_none() {
+        let has_work = || map.tombstones() + map.hidden() > 0 || map.keyspace_holes().is_some();
+        if !self.gossip.has_peers() || !has_work() {
             return NEVER;
         }
-        self.state.check_in.ended.map_or(self.now, |(at, was_blocked)| {
-            let is_blocked = was_blocked
-                && map.queued(Stage::Hidden) + map.queued(Stage::Waiting) == 0
-                && !self.has_unlisted_holes();
-            at.plus_ms(self.period_ms() * if is_blocked { BLOCKED_PERIODS } else { 1 })
-        })
+
+        let Some(ended) = self.state.check_in.ended else { return self.now };
+        let is_still_blocked = ended.is_blocked
+            && map.queued(Stage::Hidden) + map.queued(Stage::Waiting) == 0
+            && !self.has_unlisted_holes();
+        let periods = if is_still_blocked { BLOCKED_PERIODS } else { 1 };
+        ended.at.plus_ms(self.period_ms() * periods)
     }
 
     pub(super) fn next_check_in(&self) -> Instant {
@@ -147,49 +162,65 @@ impl<S: Product> Context<'_, S> {
         if self.state.inquiry.is_running() {
             return;
         }
+
         let next_round = self.next_round();
         if next_round == NEVER {
             self.state.check_in.round = None;
         } else if self.state.check_in.round.is_none() && next_round <= self.now {
             self.start_round();
         }
+
         let Some(mut round) = self.state.check_in.round else { return };
         if round.ask_at <= self.now {
             round.ask_at = self.now.plus_ms(self.period_ms());
             self.ask_members();
         }
         self.state.check_in.round = Some(round);
+
+        self.try_end_round(round);
+    }
+
+    /// Ends the round once all reachable members have confirmed it, and this node has caught up with them.
+    fn try_end_round(&mut self, mut round: Round) {
         let check_ins = || self.state.peers.all().iter().map(|peer| peer.check_in);
         if !check_ins().all(|check_in| check_in.has_confirmed || check_in.is_unreachable()) {
             return;
         }
+
         let is_durable = round.staged_index <= self.replica.commit_index();
         if is_durable && self.state.check_in.target.is_reached(&self.replica.causality.rows) {
             let by_all = check_ins().all(|check_in| check_in.has_confirmed);
             self.end_round(Confirmed { by_all, ..round.covers });
             return;
         }
+
         // The only member that stored the missing dots may have died since.
         let until = *round.catch_up_until.get_or_insert(self.now.plus_ms(3 * self.period_ms()));
-        self.state.check_in.round = Some(round).filter(|_| self.now < until);
+        self.state.check_in.round = (self.now < until).then_some(round);
         self.state.check_in.poll_at = self.now.plus_ms(POLL_MS);
     }
 
     fn start_round(&mut self) {
         let map = &mut self.replica.store.map;
-        let covers =
-            Confirmed { era: map.end_era(), before_us: map.keyspace_now_us(), by_all: false, frees_hidden: true };
+        let era = map.end_era();
+        let covers = Confirmed { era, before_us: map.keyspace_now_us(), by_all: false, frees_hidden: true };
         let ask_at = self.now.plus_ms(SPREAD_MS);
-        let (check_in, staged_index) = (&mut self.state.check_in, self.replica.staged_index());
+        let staged_index = self.replica.staged_index();
+
+        let check_in = &mut self.state.check_in;
         check_in.round = Some(Round { covers, ask_at, catch_up_until: None, staged_index });
         check_in.id = self.state.outbox.next_id(self.gossip.incarnation());
         check_in.target.clear();
+
         check_in.snapshot.clear();
         for (id, row) in self.replica.causality.rows.awake(false).filter(|(_, row)| row.frontier > 0) {
             // Cannot fail: the snapshot has capacity for every row.
             let _ = check_in.snapshot.push((id, row.frontier));
         }
-        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.check_in.has_confirmed = false);
+
+        for peer in self.state.peers.all_mut() {
+            peer.check_in.has_confirmed = false;
+        }
     }
 
     fn ask_members(&mut self) {
@@ -198,38 +229,68 @@ impl<S: Product> Context<'_, S> {
             let state = &mut peer.check_in;
             state.unanswered = state.unanswered.saturating_add(1);
             if state.unanswered > UNREACHABLE_AFTER && !state.is_unreachable() {
-                (state.unreachable_since, check_in.is_shared_current) = (Some(self.now), false);
+                state.unreachable_since = Some(self.now);
+                check_in.is_shared_current = false;
             }
             self.state.outbox.push(peer.node, ProbeKind::CheckIn, check_in.id);
         }
     }
 
     fn end_round(&mut self, confirmed: Confirmed) {
-        let check_in = &mut self.state.check_in;
-        for (row, frontier) in check_in.snapshot.iter().filter(|_| confirmed.by_all) {
-            check_in.stable.grown_to(row.at(), 0).into_iter().for_each(|last| *last = *frontier);
+        let mut has_new_shared_dots = false;
+        if confirmed.by_all {
+            self.record_stable_dots();
+        } else if !self.state.check_in.is_shared_current {
+            has_new_shared_dots = self.record_shared_dots();
         }
-        let is_new = !confirmed.by_all && !core::mem::replace(&mut check_in.is_shared_current, true);
-        let highest = || self.replica.causality.rows.iter().map(|(_, row)| row.highest());
-        let has_grown = is_new && !highest().eq(check_in.shared.iter().copied());
-        if has_grown {
-            check_in.shared.clear();
-            // Cannot fail: the table has capacity for every row.
-            highest().for_each(|seq| _ = check_in.shared.push(seq));
-        }
+
         // At level 2 another round has to show that the outages continue. A member with nothing to free never reports
         // one, so that round is urgent only while new dots arrive.
-        let is_blocked = !(confirmed.by_all || has_grown && self.replica.store.map.uses_keyspace_level_2());
-        (check_in.round, check_in.ended) = (None, Some((self.now, is_blocked)));
+        let needs_another_round = has_new_shared_dots && self.replica.store.map.uses_keyspace_level_2();
+        let is_blocked = !confirmed.by_all && !needs_another_round;
+        self.state.check_in.round = None;
+        self.state.check_in.ended = Some(RoundEnd { at: self.now, is_blocked });
         self.state.stats.check_ins += 1;
-        self.state.check_in.confirmed = Some(confirmed).filter(|_| !self.start_inquiry(Some(confirmed)));
+
+        // An inquiry keeps the result until it ends.
+        let has_inquiry = self.start_inquiry(Some(confirmed));
+        self.state.check_in.confirmed = if has_inquiry { None } else { Some(confirmed) };
+    }
+
+    /// Updates [`CheckIn::stable`].
+    fn record_stable_dots(&mut self) {
+        let check_in = &mut self.state.check_in;
+        for (row, frontier) in check_in.snapshot.iter() {
+            if let Some(last) = check_in.stable.grown_to(row.at(), 0) {
+                *last = *frontier;
+            }
+        }
+    }
+
+    /// Updates [`CheckIn::shared`], and returns whether it has changed.
+    fn record_shared_dots(&mut self) -> bool {
+        let check_in = &mut self.state.check_in;
+        check_in.is_shared_current = true;
+
+        let highest = || self.replica.causality.rows.iter().map(|(_, row)| row.highest());
+        if highest().eq(check_in.shared.iter().copied()) {
+            return false;
+        }
+
+        check_in.shared.clear();
+        for seq in highest() {
+            // Cannot fail: the table has capacity for every row.
+            let _ = check_in.shared.push(seq);
+        }
+        true
     }
 
     /// Marks a member as reachable. Called for any message from it.
     pub(super) fn note_reachable(&mut self, from: NodeIndex) {
         let Some(check_in) = self.state.peers.get_mut(from).map(|peer| &mut peer.check_in) else { return };
         check_in.unanswered = 0;
-        if check_in.unreachable_since.take().is_some() {
+        if check_in.is_unreachable() {
+            check_in.unreachable_since = None;
             self.gossip.reset_window(from, self.now);
             self.restart_check_in();
         }
@@ -248,21 +309,25 @@ impl<S: Product> Context<'_, S> {
         if !is_covered {
             self.state.outbox.push(from, ProbeKind::Behind, id);
         } else if let Some(peer) = self.state.peers.get_mut(from) {
-            let staged_index = self.replica.staged_index();
             // A repeated request keeps its original index. Otherwise, under constant writes, a slow disk would never
             // catch up.
-            peer.check_in.deferred =
-                peer.check_in.deferred.filter(|(open, _)| *open == id).or(Some((id, staged_index)));
+            let is_repeated = peer.check_in.deferred.is_some_and(|deferred| deferred.id == id);
+            if !is_repeated {
+                peer.check_in.deferred = Some(DeferredConfirmation { id, staged_index: self.replica.staged_index() });
+            }
             self.send_deferred();
         }
     }
 
+    /// Sends the confirmations that no longer wait for the disk.
     fn send_deferred(&mut self) {
         let commit_index = self.replica.commit_index();
         for peer in self.state.peers.all_mut() {
-            if let Some((id, _)) = peer.check_in.deferred.take_if(|(_, index)| *index <= commit_index) {
-                self.state.outbox.push(peer.node, ProbeKind::Confirm, id);
-            } else if peer.check_in.deferred.is_some() {
+            let Some(deferred) = peer.check_in.deferred else { continue };
+            if deferred.staged_index <= commit_index {
+                peer.check_in.deferred = None;
+                self.state.outbox.push(peer.node, ProbeKind::Confirm, deferred.id);
+            } else {
                 let poll_at = &mut self.state.check_in.poll_at;
                 *poll_at = self.now.plus_ms(POLL_MS).min(*poll_at);
             }
@@ -272,14 +337,23 @@ impl<S: Product> Context<'_, S> {
     /// Handles a member's confirmation, whose digest is its version vector.
     pub(super) fn handle_confirm<'m>(&mut self, from: NodeIndex, id: u32, lists: &impl Lists<'m>) {
         let check_in = &mut self.state.check_in;
-        if check_in.round.is_some()
-            && id == check_in.id
-            && check_in.target.extend(&self.replica.causality, lists)
-            && let Some(peer) = self.state.peers.get_mut(from)
-        {
-            peer.check_in.has_confirmed = true;
-            check_in.poll_at = self.now;
-            if self.replica.store.map.uses_keyspace_level_2() && !self.outages_continue(from, lists) {
+        if check_in.round.is_none() || id != check_in.id {
+            return;
+        }
+
+        // This node cannot wait for a row that it does not know, so the member is asked again.
+        let knows_all_rows = check_in.target.extend(&self.replica.causality, lists);
+        if !knows_all_rows {
+            return;
+        }
+
+        let Some(peer) = self.state.peers.get_mut(from) else { return };
+        peer.check_in.has_confirmed = true;
+        check_in.poll_at = self.now;
+
+        if self.replica.store.map.uses_keyspace_level_2() {
+            let outages_continue = self.record_outages(from, lists);
+            if !outages_continue {
                 self.state.check_in.is_shared_current = false;
             }
         }

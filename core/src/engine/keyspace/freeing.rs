@@ -21,20 +21,41 @@ const WAITING_WITH_HOLES_TIMEOUT_US: u64 = 1_000_000;
 const EVICTIONS_PER_WRITE_MAX: usize = 8_192;
 const RESERVE_PARTS: usize = 24;
 
+/// What the dot of a freed entry becomes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FreedDot {
+    Dead,
+    Hole,
+}
+
+/// What an eviction has to provide.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    AnySpace,
+    /// A hidden value provides more of it than a tombstone.
+    StringSpace,
+}
+
 /// Whether an entry that is hidden here can be visible elsewhere. Deletions and counter resets are final.
 pub(super) fn may_be_renewed(key: Value<'_>, value: Option<Value<'_>>) -> bool {
     let is_head = matches!(key, Value::Text(key) if EntryId::of_part(key).is_some_and(|id| id.is_head()));
     let is_counter =
         matches!(ReservedKey::of(key), Some(ReservedKey::CounterOffset { .. } | ReservedKey::Counter { .. }));
-    value.is_some_and(|value| !is_counter && (!is_head || Kind::of_head(value).is_some()))
+    let Some(value) = value else { return false };
+    let is_deleted_head = is_head && Kind::of_head(value).is_none();
+    !is_counter && !is_deleted_head
 }
 
 /// The bytes of dead entries to evict in advance: see [`EVICTIONS_PER_WRITE_MAX`].
 fn missing_reserve<S: Product>(map: &LwwMap<S>) -> usize {
     let has_many = map.tombstones() + map.hidden() > EVICTIONS_PER_WRITE_MAX
         && map.tombstones() + map.queued(Stage::Hidden) + map.queued(Stage::Parked) > 0;
-    let budget = if has_many { map.budget() } else { None };
-    budget.map_or(0, |(budget, used)| used.saturating_sub(budget.bytes - budget.bytes / RESERVE_PARTS))
+    if !has_many {
+        return 0;
+    }
+
+    let Some((budget, used)) = map.budget() else { return 0 };
+    used.saturating_sub(budget.bytes - budget.bytes / RESERVE_PARTS)
 }
 
 impl<S: Product> Context<'_, S> {
@@ -42,8 +63,12 @@ impl<S: Product> Context<'_, S> {
     pub(super) fn expire(&mut self) {
         let mut bytes = 0;
         for _ in 0..BATCH_SIZE {
-            let next = self.replica.store.map.first_queued(Stage::Expiring);
-            let Some((at, _)) = next.filter(|_| self.expire_next()) else { break };
+            let Some((at, _)) = self.replica.store.map.first_queued(Stage::Expiring) else { break };
+            let has_expired = self.expire_next();
+            if !has_expired {
+                break;
+            }
+
             bytes += self.replica.store.map.slot_bytes(at);
             if bytes >= BATCH_BYTES {
                 break;
@@ -56,9 +81,11 @@ impl<S: Product> Context<'_, S> {
         self.replica.store.map.text_room().saturating_sub(free_text_bytes) >= BATCH_BYTES
     }
 
+    /// Hides the value with the earliest deadline, and returns false if that has not passed.
     fn expire_next(&mut self) -> bool {
         let Some(dot) = self.replica.store.map.expire_next(&self.replica.causality) else { return false };
         self.state.stats.expired += 1;
+
         // A batch records the uptime. Without one, a restart with a clock that has gone back would revive the value.
         if let Some(journal) = &mut self.journal {
             journal.touched(dot.row, u64::MAX, self.now);
@@ -82,39 +109,52 @@ impl<S: Product> Context<'_, S> {
     /// stored, so that entry has to go before the parts.
     fn first_of_generation(&self, at: u32) -> u32 {
         let map = &self.replica.store.map;
-        map.anchor_of(at)
-            .filter(|anchor| map.is_hidden_in_keyspace(at) && map.is_hidden_in_keyspace(*anchor))
-            .unwrap_or(at)
+        match map.anchor_of(at) {
+            Some(anchor) if map.is_hidden_in_keyspace(at) && map.is_hidden_in_keyspace(anchor) => anchor,
+            _ => at,
+        }
     }
 
     /// Frees a slot. Returns false if the next log batch has no space to record that; retry after the batch.
     pub(super) fn free(&mut self, at: u32) -> bool {
         // A reset offset cancels a counter part. Free the part first: without its offset, it would count again.
         let part = self.spent_part(at);
-        (part == at || self.free_slot(part, false)) && self.free_slot(at, false)
+        if part != at {
+            let is_freed = self.free_slot(part, FreedDot::Dead);
+            if !is_freed {
+                return false;
+            }
+        }
+        self.free_slot(at, FreedDot::Dead)
     }
 
     /// Like [`Context::free`], for an entry that no check-in has confirmed. Its dot becomes a hole if the entry may be
     /// visible on another member.
-    fn forget(&mut self, at: u32) -> bool {
+    fn free_unconfirmed(&mut self, at: u32) -> bool {
         let map = &self.replica.store.map;
         let may_be_visible = map.outline(at).is_some_and(|(key, value, _)| may_be_renewed(key, value));
-        if may_be_visible && self.opens_holes() { self.free_slot(at, true) } else { self.free(at) }
+        if may_be_visible && self.opens_holes() { self.free_slot(at, FreedDot::Hole) } else { self.free(at) }
     }
 
     fn opens_holes(&self) -> bool {
         self.replica.store.map.uses_keyspace_level_2() && self.gossip.has_peers()
     }
 
-    fn free_slot(&mut self, at: u32, leaves_hole: bool) -> bool {
+    fn free_slot(&mut self, at: u32, freed_dot: FreedDot) -> bool {
         let map = &self.replica.store.map;
-        let Some(((key, value, stamp_us), dot)) = map.outline(at).zip(map.dot(at)) else { return false };
-        let hole = leaves_hole.then(|| (Range::of(dot), Anchor::of(key, stamp_us)));
-        let opening = hole.into_iter().flat_map(|(range, anchor)| opening(&self.replica.causality, range, anchor));
-        let entries = [LwwMap::<S>::delete(key, stamp_us)].into_iter().chain(opening);
-        if self.journal.as_mut().is_some_and(|journal| !journal.log_purges(entries)) {
-            return false;
+        let Some((key, value, stamp_us)) = map.outline(at) else { return false };
+        let Some(dot) = map.dot(at) else { return false };
+        let hole = (freed_dot == FreedDot::Hole).then(|| (Range::of(dot), Anchor::of(key, stamp_us)));
+
+        // The hole is logged together with the purge, or the dot would count as dead after a crash.
+        if let Some(journal) = &mut self.journal {
+            let opening = hole.into_iter().flat_map(|(range, anchor)| opening(&self.replica.causality, range, anchor));
+            let is_logged = journal.log_purges([LwwMap::<S>::delete(key, stamp_us)].into_iter().chain(opening));
+            if !is_logged {
+                return false;
+            }
         }
+
         let is_visible = value.is_some() && !map.is_hidden_in_keyspace(at);
         if let Some(events) = &mut self.events {
             if is_visible {
@@ -123,16 +163,19 @@ impl<S: Product> Context<'_, S> {
                 events.keep_key(dot, key);
             }
         }
-        if let Some(journal) = self.journal.as_mut().filter(|_| is_visible) {
+        if is_visible && let Some(journal) = &mut self.journal {
             journal.touched(dot.row, u64::MAX, self.now);
         }
         if let Some(reads) = &mut self.reads {
             reads.clear_slot(at);
         }
+
         self.replica.store.map.free_dead(&self.replica.causality, at);
         #[cfg(feature = "alloc")]
         self.replica.store.map.clear_keyspace_text_cache();
-        if let Some(((range, anchor), holes)) = hole.zip(self.replica.store.map.keyspace_holes_mut()) {
+        if let Some((range, anchor)) = hole
+            && let Some(holes) = self.replica.store.map.keyspace_holes_mut()
+        {
             holes.open(range, anchor);
         }
         true
@@ -142,9 +185,10 @@ impl<S: Product> Context<'_, S> {
     fn purge_tombstone(&mut self, era: u32) -> bool {
         let map = &self.replica.store.map;
         let Some((at, _)) = map.oldest_tombstone().filter(|(_, since)| *since <= era) else { return false };
+
         // Keep the tombstone while a staged write may be older, because the tombstone has to supersede that write.
         let is_needed = map.written(at).is_none_or(|(_, stamp_us)| stamp_us >= self.replica.staged_since_us());
-        let is_purged = !is_needed && self.free(at);
+        let is_purged = if is_needed { false } else { self.free(at) };
         reached(Rare::TombstoneForgotten, is_purged);
         is_purged
     }
@@ -153,22 +197,27 @@ impl<S: Product> Context<'_, S> {
     /// instead: it is kept until all members confirm, or until it is evicted. Returns whether it did either.
     fn purge_hidden(&mut self, confirmed: Confirmed) -> bool {
         let map = &self.replica.store.map;
-        let parked = map.first_queued(Stage::Parked).filter(|_| confirmed.by_all);
-        let first = |stage| map.first_queued(stage).filter(|(_, since_us)| *since_us < confirmed.before_us);
-        let parked = parked.or_else(|| first(Stage::Unreplicated).filter(|_| confirmed.by_all));
-        let Some((at, _)) = parked.or_else(|| first(Stage::Hidden)).or_else(|| first(Stage::Waiting)) else {
-            return false;
+        let first_confirmed = |stage| map.first_queued(stage).filter(|(_, since_us)| *since_us < confirmed.before_us);
+        let set_aside = if confirmed.by_all {
+            map.first_queued(Stage::Parked).or_else(|| first_confirmed(Stage::Unreplicated))
+        } else {
+            None
         };
+        let next = set_aside.or_else(|| first_confirmed(Stage::Hidden)).or_else(|| first_confirmed(Stage::Waiting));
+        let Some((at, _)) = next else { return false };
+
         let first = self.first_of_generation(at);
-        if !confirmed.by_all && map.dot(self.spent_part(first)).is_some_and(|dot| self.is_shared(dot)) {
+        let must_park = !confirmed.by_all && map.dot(self.spent_part(first)).is_some_and(|dot| self.is_shared(dot));
+        if must_park {
             self.replica.store.map.park(at, Stage::Parked);
             return true;
         }
         self.free(first)
     }
 
-    /// What may be purged without a check-in: everything on a node without peers, and tombstones once all members agree.
-    fn unconfirmed(&self) -> Option<Confirmed> {
+    /// What may be purged without a check-in: everything on a node without peers, and tombstones once all members
+    /// agree.
+    fn purgeable_without_check_in(&self) -> Option<Confirmed> {
         let map = &self.replica.store.map;
         if self.gossip.has_peers() {
             let tombstones = Confirmed { era: u32::MAX, before_us: 0, by_all: false, frees_hidden: false };
@@ -181,15 +230,25 @@ impl<S: Product> Context<'_, S> {
 
     /// Frees a batch of the entries that no member needs any more.
     pub(super) fn purge(&mut self) {
-        let Some(confirmed) = self.state.check_in.confirmed.or_else(|| self.unconfirmed()) else { return };
+        let Some(confirmed) = self.state.check_in.confirmed.or_else(|| self.purgeable_without_check_in()) else {
+            return;
+        };
         let purges_tombstones = confirmed.by_all || self.is_settled();
         let free_text_bytes = self.replica.store.map.text_room();
+
         for _ in 0..BATCH_SIZE {
             if self.has_freed_batch(free_text_bytes) {
                 return;
             }
-            let is_purged = purges_tombstones && self.purge_tombstone(confirmed.era);
-            if !(is_purged || confirmed.frees_hidden && self.purge_hidden(confirmed)) {
+
+            let mut is_purged = false;
+            if purges_tombstones {
+                is_purged = self.purge_tombstone(confirmed.era);
+            }
+            if !is_purged && confirmed.frees_hidden {
+                is_purged = self.purge_hidden(confirmed);
+            }
+            if !is_purged {
                 self.state.check_in.confirmed = None;
                 return;
             }
@@ -203,7 +262,11 @@ impl<S: Product> Context<'_, S> {
     /// Evicts a batch of dead entries from a store that is nearly full.
     pub(super) fn free_reserve(&mut self) {
         for _ in 0..BATCH_SIZE {
-            if !(self.needs_reserve() && !self.is_log_full() && self.evict(false)) {
+            if !self.needs_reserve() || self.is_log_full() {
+                break;
+            }
+            let has_progressed = self.evict(Need::AnySpace);
+            if !has_progressed {
                 break;
             }
         }
@@ -215,47 +278,81 @@ impl<S: Product> Context<'_, S> {
     }
 
     pub(super) fn next_purge(&self) -> Instant {
-        let has_work = self.state.check_in.confirmed.is_some() || self.unconfirmed().is_some() || self.needs_reserve();
-        let map = &self.replica.store.map;
-        if has_work && !self.is_log_full() || map.has_contested() { self.now } else { NEVER }
+        let has_work = self.state.check_in.confirmed.is_some()
+            || self.purgeable_without_check_in().is_some()
+            || self.needs_reserve();
+        let can_purge = has_work && !self.is_log_full();
+        if can_purge || self.replica.store.map.has_contested() { self.now } else { NEVER }
     }
 
     /// Whether a member may have renewed the key of a hidden entry without having all of its parts. No inquiry could
     /// restore those.
     fn is_unreplicated(&self, at: u32) -> bool {
-        let (map, check_in, anchor) = (&self.replica.store.map, &self.state.check_in, self.first_of_generation(at));
+        let map = &self.replica.store.map;
+        let anchor = self.first_of_generation(at);
         self.opens_holes()
             && map.is_hidden_in_keyspace(at)
             && map.dot(anchor).is_some_and(|dot| self.is_shared(dot))
-            && map.has_part(anchor, |dot| !check_in.is_stable(dot))
+            && map.has_part(anchor, |dot| !self.state.check_in.is_stable(dot))
     }
 
     /// Frees one dead entry without waiting for a check-in, or sets one aside. Returns false if it did neither.
-    fn evict(&mut self, needs_string_space: bool) -> bool {
-        let map = &self.replica.store.map;
-        let tombstone = map.oldest_tombstone().map(|(at, _)| at);
-        let parked = map.first_queued(Stage::Parked).map(|(at, _)| at);
-        let prefers_parked = needs_string_space || map.queued(Stage::Parked) > map.tombstones();
-        let oldest = if prefers_parked { parked.or(tombstone) } else { tombstone.or(parked) };
-        if oldest.is_none() && map.queued(Stage::Hidden) == 0 && self.expire_next() {
-            self.gossip.handle_state_change(self.now);
+    fn evict(&mut self, need: Need) -> bool {
+        let oldest = self.oldest_tombstone_or_parked(need);
+
+        // A value may have passed its deadline since the last timer.
+        if oldest.is_none() && self.replica.store.map.queued(Stage::Hidden) == 0 {
+            let has_expired = self.expire_next();
+            if has_expired {
+                self.gossip.handle_state_change(self.now);
+            }
         }
-        let map = &self.replica.store.map;
-        let timeout_us = if self.opens_holes() { WAITING_WITH_HOLES_TIMEOUT_US } else { WAITING_TIMEOUT_US };
-        let is_overdue = |(_, since_us): &(u32, u64)| since_us.saturating_add(timeout_us) < map.keyspace_now_us();
-        let hidden = || map.first_queued(Stage::Hidden).or_else(|| map.first_queued(Stage::Waiting).filter(is_overdue));
-        let chosen = oldest.or_else(|| hidden().map(|(at, _)| at));
-        if let Some(at) = chosen.filter(|at| self.is_unreplicated(*at)) {
+
+        let chosen = oldest.or_else(|| self.oldest_hidden());
+        if let Some(at) = chosen
+            && self.is_unreplicated(at)
+        {
             self.replica.store.map.park(at, Stage::Unreplicated);
             return true;
         }
-        // A returned entry is known to be visible, and its key is incomplete without it. A waiting one is usually dead.
-        let gives_way = |(_, since_us): &(u32, u64)| *since_us < self.state.inquiry.displaces_before_us;
-        let last = || map.first_queued(Stage::Unreplicated).or(map.first_queued(Stage::Waiting).filter(gives_way));
-        let chosen = chosen.or_else(|| last().map(|(at, _)| at));
-        let is_evicted = chosen.is_some_and(|at| self.forget(self.first_of_generation(at)));
+
+        let Some(at) = chosen.or_else(|| self.last_resort()) else { return false };
+        let is_evicted = self.free_unconfirmed(self.first_of_generation(at));
         self.state.stats.evicted += u64::from(is_evicted);
         is_evicted
+    }
+
+    /// The first choice for an eviction.
+    fn oldest_tombstone_or_parked(&self, need: Need) -> Option<u32> {
+        let map = &self.replica.store.map;
+        let tombstone = map.oldest_tombstone().map(|(at, _)| at);
+        let parked = map.first_queued(Stage::Parked).map(|(at, _)| at);
+        let prefers_parked = need == Need::StringSpace || map.queued(Stage::Parked) > map.tombstones();
+        if prefers_parked { parked.or(tombstone) } else { tombstone.or(parked) }
+    }
+
+    /// The second choice: an entry that waits for a check-in, or has waited too long for the rest of its key.
+    fn oldest_hidden(&self) -> Option<u32> {
+        let map = &self.replica.store.map;
+        if let Some((at, _)) = map.first_queued(Stage::Hidden) {
+            return Some(at);
+        }
+
+        let (at, since_us) = map.first_queued(Stage::Waiting)?;
+        let timeout_us = if self.opens_holes() { WAITING_WITH_HOLES_TIMEOUT_US } else { WAITING_TIMEOUT_US };
+        (since_us.saturating_add(timeout_us) < map.keyspace_now_us()).then_some(at)
+    }
+
+    /// The last choice: an entry that was set aside, or a waiting one whose space an inquiry needs.
+    fn last_resort(&self) -> Option<u32> {
+        let map = &self.replica.store.map;
+        if let Some((at, _)) = map.first_queued(Stage::Unreplicated) {
+            return Some(at);
+        }
+
+        // A returned entry is known to be visible, and its key is incomplete without it. A waiting one is usually dead.
+        let (at, since_us) = map.first_queued(Stage::Waiting)?;
+        (since_us < self.state.inquiry.displaces_before_us).then_some(at)
     }
 }
 
@@ -264,13 +361,19 @@ impl<S: Product> Engine<S> {
     #[cfg(feature = "alloc")]
     pub(crate) fn compact_slots(&mut self, count: usize) -> bool {
         let map = &mut self.replica.store.map;
-        map.uses_keyspace_level_2()
-            && !self.level0.is_migrating()
-            && map.compact(count, |at| self.reads.iter_mut().for_each(|reads| reads.clear_slot(at)))
+        if !map.uses_keyspace_level_2() || self.level0.is_migrating() {
+            return false;
+        }
+
+        map.compact(count, |at| {
+            if let Some(reads) = self.reads.as_deref_mut() {
+                reads.clear_slot(at);
+            }
+        })
     }
 
-    /// See [`Member::purge_backlog`](crate::Member::purge_backlog). The record of a small member repeats its key, and so has
-    /// about twice its size.
+    /// See [`Member::purge_backlog`](crate::Member::purge_backlog). The record of a small member repeats its key, and
+    /// so has about twice its size.
     #[cfg(feature = "alloc")]
     pub(crate) fn purge_backlog(&self) -> usize {
         self.journal.as_deref().map_or(0, |journal| journal.purge_backlog(2 * missing_reserve(&self.replica.store.map)))
@@ -285,8 +388,15 @@ impl<S: Product> Engine<S> {
         }
         let Some(mut cx) = self.context(now) else { return false };
         let max = 1 << attempt.min(BATCH_SIZE.ilog2());
-        let needs_string_space = cx.replica.store.map.needs_string_space(full);
-        (0..max).take_while(|_| cx.evict(needs_string_space)).count() > 0
+        let need = if cx.replica.store.map.needs_string_space(full) { Need::StringSpace } else { Need::AnySpace };
+
+        for evicted in 0..max {
+            let has_progressed = cx.evict(need);
+            if !has_progressed {
+                return evicted > 0;
+            }
+        }
+        true
     }
 
     /// Merges a peer's write or deletion at level 1. `remaining_ms` is the entry's remaining TTL, as sent by the peer.
@@ -304,27 +414,39 @@ impl<S: Product> Engine<S> {
     ) -> Outcome {
         let merged = self.retry_with_eviction(now, |engine| match engine.replica.merge(dot, entry) {
             Outcome::TooFarAhead { news: false } if same_vector => {
-                engine.replica.remerge(dot, entry).map(|it| Outcome::TooFarAhead { news: it == Merged::Applied })
+                let merged = engine.replica.remerge(dot, entry)?;
+                Ok(Outcome::TooFarAhead { news: merged == Merged::Applied })
             }
             Outcome::Refused(refused) => Err(refused),
             outcome => Ok(outcome),
         });
+
         let map = &mut self.replica.store.map;
         let refused = match merged {
             Ok(outcome) => {
                 let is_applied = matches!(outcome, Outcome::News | Outcome::TooFarAhead { news: true });
-                map.set_remaining(&self.replica.causality, dot, remaining_ms.filter(|_| is_applied));
+                if is_applied {
+                    map.set_remaining(&self.replica.causality, dot, remaining_ms);
+                }
                 return outcome;
             }
             Err(refused) => refused,
         };
+
         // If the store is full and the entry is already dead, treat it as stored and immediately evicted.
         let Some((key, value, stamp_us)) = LwwMap::<S>::parts_of(entry) else { return Outcome::Refused(refused) };
-        let is_dead = matches!(refused, Refused::Full(_)) && (remaining_ms == Some(0) || value.is_none());
-        let hole = Some(dot).filter(|_| may_be_renewed(key, value));
-        if !(is_dead && map.find(key).is_none() && self.drop_dead(key, stamp_us, hole, now)) {
+        let is_full = matches!(refused, Refused::Full(_));
+        let is_dead = remaining_ms == Some(0) || value.is_none();
+        if !is_full || !is_dead || map.find(key).is_some() {
             return Outcome::Refused(refused);
         }
+
+        let hole = may_be_renewed(key, value).then_some(dot);
+        let is_dropped = self.drop_dead(key, stamp_us, hole, now);
+        if !is_dropped {
+            return Outcome::Refused(refused);
+        }
+
         self.replica.store.map.raise_horizon(dot);
         self.replica.restore_watermark(GcWatermark { stamp_us });
         self.replica.cover(dot)
@@ -340,15 +462,21 @@ impl<S: Product> Engine<S> {
         now: Instant,
     ) -> bool {
         let Some(cx) = self.context(now).filter(Context::opens_holes) else { return true };
-        if let Some(journal) = cx.journal.filter(|_| cx.replica.store.map.keyspace_holes().is_some()) {
-            if !journal.log_purge(&LwwMap::<S>::delete(key, stamp_us)) {
+        if let Some(journal) = cx.journal
+            && cx.replica.store.map.keyspace_holes().is_some()
+        {
+            let is_logged = journal.log_purge(&LwwMap::<S>::delete(key, stamp_us));
+            if !is_logged {
                 return false;
             }
             journal.expedite(now);
         }
+
         if let Some(holes) = cx.replica.store.map.keyspace_holes_mut() {
             holes.close_replaced(key, stamp_us);
-            hole.into_iter().for_each(|dot| holes.open(Range::of(dot), Anchor::of(key, stamp_us)));
+            if let Some(dot) = hole {
+                holes.open(Range::of(dot), Anchor::of(key, stamp_us));
+            }
         }
         true
     }

@@ -10,7 +10,7 @@
 //! repairs itself from the sender, and responds once the result is durable. The request is a `Holdings` probe with the
 //! flag `full`. Version 0.1.6 and earlier ignore the flag, and respond immediately.
 
-use super::ranges::{RangeWriter, ranges};
+use super::ranges::{RangeWriter, visit_ranges};
 use super::{Context, Engine, KeyspaceState};
 use crate::causality::{Dot, Range};
 use crate::gossip::DotRange;
@@ -45,7 +45,9 @@ pub(super) struct ReceivedRequest {
 impl<S: Storage> KeyspaceState<S> {
     /// Discards the responses so far, because there is more to hand over.
     pub(in crate::engine) fn restart_keyspace_handover(&mut self) {
-        self.peers.all_mut().iter_mut().for_each(|peer| peer.sent_handover = None);
+        for peer in self.peers.all_mut() {
+            peer.sent_handover = None;
+        }
     }
 
     /// Whether a peer that has all of this node's dots also knows which are dead. Asks the peer until it does.
@@ -56,17 +58,24 @@ impl<S: Storage> KeyspaceState<S> {
         now: Instant,
     ) -> bool {
         let Some(peer) = self.peers.get_mut(to) else { return false };
-        let new = || SentRequest { id: self.outbox.next_id(incarnation), is_answered: false, repeat_at: now };
-        let request = peer.sent_handover.get_or_insert_with(new);
-        if !request.is_answered {
-            if request.repeat_at <= now {
-                request.repeat_at = now.plus_ms(REQUEST_INTERVAL_MS);
-                self.outbox.push(to, ProbeKind::Holdings, request.id);
+        let request = match &mut peer.sent_handover {
+            Some(request) => request,
+            unsent => {
+                let id = self.outbox.next_id(incarnation);
+                unsent.insert(SentRequest { id, is_answered: false, repeat_at: now })
             }
-            self.wake_at = self.wake_at.min(request.repeat_at);
-            self.handover_at = self.handover_at.min(request.repeat_at);
+        };
+        if request.is_answered {
+            return true;
         }
-        request.is_answered
+
+        if request.repeat_at <= now {
+            request.repeat_at = now.plus_ms(REQUEST_INTERVAL_MS);
+            self.outbox.push(to, ProbeKind::Holdings, request.id);
+        }
+        self.wake_at = self.wake_at.min(request.repeat_at);
+        self.handover_at = self.handover_at.min(request.repeat_at);
+        false
     }
 }
 
@@ -77,19 +86,26 @@ impl<S: Product> Context<'_, S> {
     }
 
     pub(super) fn write_dead_beyond_gaps<W: Sink, F: Form>(&self, ranges: &mut RangeWriter<'_, '_, '_, S, W, F>) {
-        let (causality, store) = (&self.replica.causality, &self.replica.store);
+        let causality = &self.replica.causality;
+        let store = &self.replica.store;
         let is_dead = |dot: &Dot| {
             store.map.slot_of(*dot).is_none()
                 && store.map.first_keyspace_hole(Range::of(*dot)).is_none()
                 && store.applied(*dot, causality).is_none()
         };
-        let dots = causality.rows.iter().flat_map(|(row, it)| it.beyond().map(move |seq| Dot { row, seq }));
-        dots.filter(is_dead).all(|dot| ranges.push(Range::of(dot)));
+
+        let dots = causality.rows.iter().flat_map(|(row, state)| state.beyond().map(move |seq| Dot { row, seq }));
+        for dot in dots.filter(is_dead) {
+            if !ranges.push(Range::of(dot)) {
+                break;
+            }
+        }
     }
 
     pub(super) fn handle_handover_response(&mut self, from: NodeIndex) {
         if let Some(request) = self.state.peers.get_mut(from).and_then(|peer| peer.sent_handover.as_mut()) {
-            (request.is_answered, self.state.handover_at) = (true, self.now);
+            request.is_answered = true;
+            self.state.handover_at = self.now;
         }
     }
 }
@@ -106,34 +122,53 @@ impl<S: Product> Engine<S> {
         !self.must_hand_over_keyspace_deletions() || request.is_some_and(|request| request.is_answered)
     }
 
+    /// Handles the request of a departing peer, or a repetition of it.
     #[cold]
     pub(super) fn handle_handover<'m>(&mut self, from: NodeIndex, id: u32, lists: &impl Lists<'m>, now: Instant) {
+        // New holes need a new repair, so the request then counts as a new one.
         let has_marked = self.mark_as_holes(from, lists, now);
         let request = self.keyspace.as_deref().and_then(|state| state.peers.get(from)?.received_handover);
         let request = request.filter(|request| request.id == id && !has_marked);
+
         let mut ticket = request.and_then(|request| request.ticket);
-        if ticket.is_none() && self.repair_from(from, request.is_none(), now) {
-            ticket = Some(self.journal.as_deref_mut().map_or(0, |journal| journal.save_now(now)));
+        if ticket.is_none() {
+            let is_new = request.is_none();
+            let is_repaired = self.repair_from(from, is_new, now);
+            if is_repaired {
+                ticket = match self.journal.as_deref_mut() {
+                    Some(journal) => Some(journal.save_now(now)),
+                    None => Some(0),
+                };
+            }
         }
+
         let Some(cx) = self.context(now) else { return };
         if let Some(peer) = cx.state.peers.get_mut(from) {
             peer.received_handover = Some(ReceivedRequest { id, ticket });
         }
-        if ticket.is_some_and(|ticket| cx.journal.is_none_or(|journal| journal.has_saved(ticket))) {
+        let is_durable = ticket.is_some_and(|ticket| cx.journal.is_none_or(|journal| journal.has_saved(ticket)));
+        if is_durable {
             cx.state.outbox.push(from, ProbeKind::Dead, id);
         }
     }
 
     /// Treats the listed dots like skipped holes of the sender. Returns whether any was new.
     fn mark_as_holes<'m>(&mut self, from: NodeIndex, lists: &impl Lists<'m>, now: Instant) -> bool {
-        let (causality, mut unseen) = (&self.replica.causality, heapless::Vec::<Dot, MARKS_MAX>::new());
-        ranges(causality, lists, |Range { row, last: seq, .. }| {
-            causality.rows.get(row).contains(seq) || unseen.push(Dot { row, seq }).is_ok()
+        let causality = &self.replica.causality;
+        let mut unseen = heapless::Vec::<Dot, MARKS_MAX>::new();
+        visit_ranges(causality, lists, |Range { row, last: seq, .. }| {
+            if causality.rows.get(row).contains(seq) {
+                return true;
+            }
+            unseen.push(Dot { row, seq }).is_ok()
         });
+
         let mut has_marked = false;
         for dot in unseen {
-            let (before, range) = (*self.replica.causality.rows.get(dot.row), Range::of(dot));
-            if self.replica.skip(dot.row, range.after, range.last, range.last).is_news() {
+            let before = *self.replica.causality.rows.get(dot.row);
+            let range = Range::of(dot);
+            let outcome = self.replica.skip(dot.row, range.after, range.last, range.last);
+            if outcome.is_news() {
                 self.record_keyspace_skip(&before, range, true, now);
                 self.resync_after_missed_deletion(from, dot, now);
                 self.mark_unsaved(DotRange::dot(dot, None), now);

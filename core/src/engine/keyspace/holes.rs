@@ -11,6 +11,7 @@
 //! | `Note::Hole` in a chunk | `engine/send.rs`, `engine/merge.rs` |
 //! | record version 3 | `journal/keyspace.rs` |
 
+use super::peers::Repair;
 use super::{BATCH_SIZE, Context, Engine, NEVER};
 use crate::causality::{Range, Row};
 use crate::id::NodeIndex;
@@ -18,13 +19,16 @@ use crate::journal::keyspace::closing;
 use crate::replicated::{Holes, Product};
 use crate::storage::{Buf, Limits, Storage};
 use crate::time::Instant;
+
 /// The skips of the message that is being read. They become holes if the message leaves this node behind its sender.
 #[derive(Clone)]
-pub(super) struct Skips<S: Storage>(S::PerKey<Range>);
+pub(super) struct Skips<S: Storage> {
+    ranges: S::PerKey<Range>,
+}
 
 impl<S: Storage> Skips<S> {
     pub(super) fn new(limits: &Limits) -> Self {
-        Self(S::PerKey::with_limit(limits.keys))
+        Self { ranges: S::PerKey::with_limit(limits.keys) }
     }
 }
 
@@ -34,7 +38,9 @@ impl<S: Product> Context<'_, S> {
     }
 
     pub(super) fn relist_holes(&mut self) {
-        self.replica.store.map.keyspace_holes_mut().into_iter().for_each(Holes::relist);
+        if let Some(holes) = self.replica.store.map.keyspace_holes_mut() {
+            holes.relist();
+        }
     }
 
     /// Closes the holes at the start of a range, and returns the last dot of that part. Returns `None` if the next log
@@ -43,11 +49,13 @@ impl<S: Product> Context<'_, S> {
         let holes = self.replica.store.map.keyspace_holes_mut()?;
         let range = holes.first_step(range);
         if let Some(journal) = &mut self.journal {
-            if !journal.log_purge(&closing(&self.replica.causality, range)) {
+            let is_logged = journal.log_purge(&closing(&self.replica.causality, range));
+            if !is_logged {
                 return None;
             }
             journal.touched(range.row, u64::MAX, self.now);
         }
+
         holes.close(range);
         Some(range.last)
     }
@@ -58,7 +66,13 @@ impl<S: Product> Context<'_, S> {
 
     /// Closes a batch of the holes that are known to be dead.
     pub(super) fn close_dead_holes(&mut self) {
-        (0..BATCH_SIZE).all(|_| self.first_dead_hole().and_then(|range| self.close_holes(range)).is_some());
+        for _ in 0..BATCH_SIZE {
+            let Some(range) = self.first_dead_hole() else { break };
+            let closed = self.close_holes(range);
+            if closed.is_none() {
+                break;
+            }
+        }
     }
 
     pub(super) fn next_closing(&self) -> Instant {
@@ -67,8 +81,12 @@ impl<S: Product> Context<'_, S> {
 
     /// Leaves the skipped holes to an inquiry, because catching up with their senders may not bring the successors.
     pub(super) fn distrust_skips(&mut self) {
-        self.replica.store.map.keyspace_holes_mut().into_iter().for_each(Holes::distrust_skipped);
-        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.has_skipped = false);
+        if let Some(holes) = self.replica.store.map.keyspace_holes_mut() {
+            holes.distrust_skipped();
+        }
+        for peer in self.state.peers.all_mut() {
+            peer.has_skipped = false;
+        }
     }
 }
 
@@ -79,16 +97,22 @@ impl<S: Product> Engine<S> {
         let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.uses_keyspace_level_2()) else { return };
         let last = skip.last.min(cx.replica.causality.rows.get(skip.row).highest());
         let mut after = skip.after.max(before.frontier);
+
         // Dots beyond the frontier that were marked earlier are not part of the skip.
         for marked in before.beyond().filter(|seq| *seq > skip.after && *seq <= last).chain([last + 1]) {
             let new = Range { after, last: marked - 1, ..skip };
-            if let Some(holes) = cx.replica.store.map.keyspace_holes_mut().filter(|_| new.after < new.last)
-                && (is_hole || cx.state.skips.0.push(new).is_err())
+            if new.after < new.last
+                && let Some(holes) = cx.replica.store.map.keyspace_holes_mut()
             {
-                holes.open(new, None);
+                // An ordinary skip waits for the end of its message, if the list has space.
+                let is_waiting = if is_hole { false } else { cx.state.skips.ranges.push(new).is_ok() };
+                if !is_waiting {
+                    holes.open(new, None);
+                }
             }
             after = marked;
         }
+
         if is_hole {
             // The hole may be the successor of an earlier skip.
             cx.distrust_skips();
@@ -104,17 +128,23 @@ impl<S: Product> Engine<S> {
     /// See [`Member::repair_from`](crate::Member::repair_from).
     pub(crate) fn repair_from(&mut self, member: NodeIndex, starts: bool, now: Instant) -> bool {
         let Some(mut cx) = self.context(now).filter(|cx| cx.replica.store.map.uses_keyspace()) else { return true };
-        let (has_holes, needs_resync) = (cx.replica.store.map.keyspace_holes().is_some(), cx.needs_resync());
+        let has_holes = cx.replica.store.map.keyspace_holes().is_some();
+        let needs_resync = cx.needs_resync();
         let Some(peer) = cx.state.peers.get_mut(member) else { return false };
-        peer.repair.take_if(|_| starts);
-        if let Some((task, inquiry)) = peer.repair {
+
+        if starts {
+            peer.repair = None;
+        }
+        if let Some(Repair { task, inquiry }) = peer.repair {
             return peer.resync.completed >= task && (!has_holes || peer.answered_inquiry >= inquiry);
         }
         if !has_holes && !needs_resync {
             return true;
         }
+
         cx.state.resync.add_task(&mut peer.resync, now);
-        (peer.repair, cx.state.inquiry.relist_at) = (Some((peer.resync.due, cx.state.inquiry.next_number())), now);
+        peer.repair = Some(Repair { task: peer.resync.due, inquiry: cx.state.inquiry.next_number() });
+        cx.state.inquiry.relist_at = now;
         cx.relist_holes();
         cx.schedule();
         false
@@ -124,25 +154,34 @@ impl<S: Product> Engine<S> {
     #[inline]
     pub(in crate::engine) fn trust_keyspace_skips(&mut self, from: NodeIndex, now: Instant) {
         let Some(cx) = self.context(now) else { return };
-        cx.state.skips.0.clear();
-        if cx.state.peers.get_mut(from).is_some_and(|peer| core::mem::take(&mut peer.has_skipped))
-            && cx.state.peers.all().iter().all(|peer| !peer.has_skipped)
-        {
-            cx.replica.store.map.keyspace_holes_mut().into_iter().for_each(Holes::trust_skipped);
+        cx.state.skips.ranges.clear();
+
+        let Some(sender) = cx.state.peers.get_mut(from) else { return };
+        if !sender.has_skipped {
+            return;
+        }
+        sender.has_skipped = false;
+
+        // The holes do not record who has skipped them, so they wait for all such peers.
+        let has_caught_up_with_all = cx.state.peers.all().iter().all(|peer| !peer.has_skipped);
+        if has_caught_up_with_all && let Some(holes) = cx.replica.store.map.keyspace_holes_mut() {
+            holes.trust_skipped();
         }
     }
 
     /// Opens holes for the skips of a message that [`Engine::trust_keyspace_skips`] has not accepted.
     #[inline]
     pub(in crate::engine) fn end_keyspace_skips(&mut self, from: NodeIndex, now: Instant) {
-        let Some(cx) = self.context(now).filter(|cx| !cx.state.skips.0.is_empty()) else { return };
+        let Some(cx) = self.context(now).filter(|cx| !cx.state.skips.ranges.is_empty()) else { return };
         if let Some(holes) = cx.replica.store.map.keyspace_holes_mut() {
-            cx.state.skips.0.iter().for_each(|skip| holes.open_skipped(*skip));
+            for skip in cx.state.skips.ranges.iter() {
+                holes.open_skipped(*skip);
+            }
             match cx.state.peers.get_mut(from) {
                 Some(sender) => sender.has_skipped = true,
                 None => holes.distrust_skipped(),
             }
         }
-        cx.state.skips.0.clear();
+        cx.state.skips.ranges.clear();
     }
 }

@@ -10,8 +10,8 @@
 use super::check_in::Confirmed;
 use super::freeing::may_be_renewed;
 use super::peers::Peer;
-use super::ranges::{ForeignDot, PAGE_ENTRIES, PAGE_RANGES, RangeWriter, Target, dead_in, find_row, name};
-use super::resync::{ATTEMPTS_MAX, CATCH_UP_TIMEOUT_MS, POLL_MS, RETRY_INTERVAL_MS, SILENT_ATTEMPTS};
+use super::ranges::{ForeignDot, PAGE_ENTRIES, PAGE_RANGES, RangeWriter, Target, find_row, row_name, visit_dead};
+use super::resync::{Attempts, CATCH_UP_TIMEOUT_MS, POLL_MS, RETRY_INTERVAL_MS};
 use super::{BATCH_SIZE, Context, Engine, NEVER};
 use crate::causality::{Dot, Entry, Range, RowId};
 use crate::gossip::DotRange;
@@ -21,7 +21,7 @@ use crate::output::Sink;
 use crate::replicated::{DotSet, LwwMap, Product, Replica, Replicated as _};
 use crate::storage::{Buf, Limits, Scratch as _, Storage};
 use crate::time::Instant;
-use crate::wire::gossip::{Data, Form, Lists, Note, ReadChunks as _};
+use crate::wire::gossip::{Data, Form, Lists, Note, ReadChunks};
 use crate::wire::{Item, SEQ_MAX};
 
 /// If check-ins do not complete, for example because a member is far behind, an inquiry without a verdict starts after
@@ -47,23 +47,14 @@ const UNKNOWN: [Option<Note>; 2] = [Some(Note::Hole), None];
 enum Phase {
     /// The next request has to be chosen.
     Idle,
-    Asking {
-        id: u32,
-        attempts: u8,
-        silent: u8,
-    },
+    /// Waiting for the response to request `id`.
+    Asking { id: u32, attempts: Attempts },
     /// Waiting for the dots that the member had when it responded, which include the successors of the dead ones.
-    CatchingUp {
-        until: Instant,
-    },
+    CatchingUp { until: Instant },
     /// Closing the dead ranges, from this index on.
-    Closing {
-        next: usize,
-    },
+    Closing { next: usize },
     /// All members have answered for the page. Closing its holes, from this index on.
-    Settling {
-        next: usize,
-    },
+    Settling { next: usize },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -83,6 +74,20 @@ struct Run {
     is_exhaustive: bool,
 }
 
+impl Run {
+    fn note_returned_entry(&mut self, is_stored: bool) {
+        self.has_restored = true;
+        if !is_stored {
+            // The entry is not dead, so its hole must stay open.
+            self.is_exhaustive = false;
+            self.verdict = None;
+        } else if let Some(verdict) = &mut self.verdict {
+            // Entries that were hidden for lack of this one may be visible again.
+            verdict.frees_hidden = false;
+        }
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct Inquiry<S: Storage> {
     run: Option<Run>,
@@ -90,8 +95,10 @@ pub(super) struct Inquiry<S: Storage> {
     listed: DotSet,
     /// The listed ranges that the members are being asked about.
     page: S::PerKey<Range>,
+    /// The dead ranges in the last response, and the frontiers that this node must reach before it closes them.
     dead: S::PerKey<Range>,
     target: Target<S>,
+    /// The number of the last inquiry that has ended.
     completed: u64,
     /// The responses to abandoned requests since the last verdict. They count for all members, because a verdict needs
     /// a timely response from each of them.
@@ -100,6 +107,7 @@ pub(super) struct Inquiry<S: Storage> {
     pub(super) displaces_before_us: u64,
     /// When an inquiry starts even without a verdict.
     overdue_at: Instant,
+    /// An inquiry that starts from then on lists all holes.
     pub(super) relist_at: Instant,
     wake_at: Instant,
 }
@@ -136,7 +144,9 @@ impl<S: Storage> Inquiry<S> {
 
     /// Drops the verdict, because the members or their reachability have changed.
     pub(super) fn revoke(&mut self) {
-        self.run.iter_mut().for_each(|run| run.verdict = None);
+        if let Some(run) = &mut self.run {
+            run.verdict = None;
+        }
     }
 
     /// The number of the first inquiry that will list all holes that are open now.
@@ -149,27 +159,33 @@ impl<S: Storage> Inquiry<S> {
     }
 
     pub(super) fn note_heard(&mut self, from: NodeIndex) {
-        if let Some(Run { phase: Phase::Asking { silent, .. }, .. }) = self.run.as_mut().filter(|it| it.member == from)
+        if let Some(run) = &mut self.run
+            && run.member == from
+            && let Phase::Asking { attempts, .. } = &mut run.phase
         {
-            *silent = 0;
+            attempts.note_heard();
         }
     }
 
+    /// The run, if it waits for the response to request `id`.
     fn asking(&self, id: u32) -> Option<Run> {
         self.run.filter(|run| matches!(run.phase, Phase::Asking { id: open, .. } if open == id))
     }
 
     fn load_page(&mut self, after: Dot) {
         self.page.clear();
-        self.listed.after(after).all(|range| self.page.push(range).is_ok());
+        for range in self.listed.after(after) {
+            if self.page.push(range).is_err() {
+                break;
+            }
+        }
     }
 
     /// The holes of the page after `cursor`.
     fn remaining<'s>(&'s self, map: &'s LwwMap<S>, cursor: Dot) -> impl Iterator<Item = Range> {
         let start = self.page.partition_point(|range| (range.row.0, range.last) <= (cursor.row.0, cursor.seq));
-        let clip = move |range: &Range| match range.row == cursor.row {
-            true => Range { after: range.after.max(cursor.seq), ..*range },
-            false => *range,
+        let clip = move |range: &Range| {
+            if range.row == cursor.row { Range { after: range.after.max(cursor.seq), ..*range } } else { *range }
         };
         self.page.iter().skip(start).map(clip).flat_map(|range| map.keyspace_holes_within(range))
     }
@@ -183,6 +199,7 @@ impl<S: Product> Context<'_, S> {
             self.relist_holes();
         }
         self.start_lap();
+
         let inquiry = &mut self.state.inquiry;
         if lists_all {
             inquiry.relist_at = self.now.plus_ms(RELIST_INTERVAL_MS + inquiry.listed.ranges() as u64 / HOLES_PER_MS);
@@ -190,8 +207,10 @@ impl<S: Product> Context<'_, S> {
         if inquiry.listed.is_empty() {
             return false;
         }
-        self.state.peers.all_mut().iter_mut().for_each(|peer| peer.is_asked = peer.answers_inquiries());
-        let inquiry = &mut self.state.inquiry;
+
+        for peer in self.state.peers.all_mut() {
+            peer.is_asked = peer.answers_inquiries();
+        }
         inquiry.run = Some(Run {
             verdict,
             member: NodeIndex(0),
@@ -202,7 +221,8 @@ impl<S: Product> Context<'_, S> {
             started_us: self.replica.store.map.keyspace_now_us(),
             is_exhaustive: lists_all,
         });
-        (inquiry.wake_at, inquiry.overdue_at) = (self.now, NEVER);
+        inquiry.wake_at = self.now;
+        inquiry.overdue_at = NEVER;
         true
     }
 
@@ -220,7 +240,11 @@ impl<S: Product> Context<'_, S> {
                 self.state.inquiry.wake_at = self.now;
                 self.state.inquiry.run = self.step(run);
             }
-        } else if !self.has_unlisted_holes() {
+            return;
+        }
+
+        // Usually the end of a check-in starts an inquiry. This timer is for check-ins that do not end.
+        if !self.has_unlisted_holes() {
             self.state.inquiry.overdue_at = NEVER;
         } else if self.state.inquiry.overdue_at == NEVER {
             self.state.inquiry.overdue_at = self.now.plus_ms(OVERDUE_PERIODS * self.period_ms());
@@ -241,13 +265,14 @@ impl<S: Product> Context<'_, S> {
             Phase::Asking { .. } if inquiry.remaining(&self.replica.store.map, run.cursor).next().is_none() => {
                 return self.choose_request(run);
             }
-            Phase::Asking { id, attempts, silent } if silent >= SILENT_ATTEMPTS || attempts >= ATTEMPTS_MAX => {
+            Phase::Asking { id, attempts } if attempts.are_exhausted() => {
                 if let Some(peer) = self.state.peers.get_mut(run.member) {
-                    (peer.is_asked, peer.abandoned_request) = (false, Some(id));
+                    peer.is_asked = false;
+                    peer.abandoned_request = Some(id);
                 }
                 return Some(Run { verdict: None, phase: Phase::Idle, ..run });
             }
-            Phase::Asking { id, attempts, silent } => self.ask_about_holes(run.member, id, attempts, silent),
+            Phase::Asking { id, attempts } => self.ask_about_holes(run.member, id, attempts),
             Phase::CatchingUp { .. } if inquiry.target.is_reached(&self.replica.causality.rows) => {
                 Phase::Closing { next: 0 }
             }
@@ -262,11 +287,13 @@ impl<S: Product> Context<'_, S> {
         Some(Run { phase, ..run })
     }
 
-    fn ask_about_holes(&mut self, member: NodeIndex, id: u32, attempts: u8, silent: u8) -> Phase {
+    fn ask_about_holes(&mut self, member: NodeIndex, id: u32, earlier: Attempts) -> Phase {
         self.state.outbox.push(member, ProbeKind::Holes, id);
+
+        let attempts = earlier.plus_one();
         let interval_ms = RETRY_INTERVAL_MS << self.state.inquiry.late_responses;
-        self.state.inquiry.wake_at = self.now.plus_ms(interval_ms * u64::from(attempts + 1));
-        Phase::Asking { id, attempts: attempts + 1, silent: silent + 1 }
+        self.state.inquiry.wake_at = self.now.plus_ms(interval_ms * u64::from(attempts.sent));
+        Phase::Asking { id, attempts }
     }
 
     fn close_dead_ranges(&mut self, mut next: usize) -> Phase {
@@ -276,40 +303,48 @@ impl<S: Product> Context<'_, S> {
                 self.state.inquiry.wake_at = self.now.plus_ms(POLL_MS);
                 break;
             };
+
             self.state.inquiry.dead[next].after = closed;
-            next += usize::from(closed == range.last);
+            if closed == range.last {
+                next += 1;
+            }
         }
         Phase::Closing { next }
     }
 
     /// Continues with the same member, the next member or the next page.
     fn choose_request(&mut self, run: Run) -> Option<Run> {
-        let (inquiry, map) = (&self.state.inquiry, &self.replica.store.map);
+        let inquiry = &self.state.inquiry;
+        let map = &self.replica.store.map;
         let members = self.state.peers.all().iter().filter(|peer| peer.is_asked && peer.node >= run.member);
         let mut requests = members.map(|peer| (peer.node, if peer.node == run.member { run.cursor } else { FIRST }));
-        if let Some((member, cursor)) = requests.find(|(_, cursor)| inquiry.remaining(map, *cursor).next().is_some()) {
-            let id = self.state.outbox.next_id(self.gossip.incarnation());
-            return Some(Run { member, cursor, phase: self.ask_about_holes(member, id, 0, 0), ..run });
-        }
-        self.settle_page(run, 0)
+        let next = requests.find(|(_, cursor)| inquiry.remaining(map, *cursor).next().is_some());
+        let Some((member, cursor)) = next else { return self.settle_page(run, 0) };
+
+        let id = self.state.outbox.next_id(self.gossip.incarnation());
+        let phase = self.ask_about_holes(member, id, Attempts::NONE);
+        Some(Run { member, cursor, phase, ..run })
     }
 
     /// Closes a batch of the page's holes that no member has returned and no unreachable member can store.
     fn settle_page(&mut self, run: Run, mut next: usize) -> Option<Run> {
         for _ in 0..BATCH_SIZE {
             let Some(range) = self.state.inquiry.page.get(next).copied() else { return self.turn_page(run) };
-            let is_by_all = run.verdict.is_none_or(|verdict| verdict.by_all);
-            let after = range.after.max(if is_by_all { 0 } else { self.state.check_in.last_shared(range.row) });
-            let hole =
-                self.replica.store.map.keyspace_holes().and_then(|holes| holes.first_listed(Range { after, ..range }));
-            let Some(hole) = hole else {
+            let has_unreachable = run.verdict.is_some_and(|verdict| !verdict.by_all);
+            let last_shared = if has_unreachable { self.state.check_in.last_shared(range.row) } else { 0 };
+            let closable = Range { after: range.after.max(last_shared), ..range };
+            let Some(hole) = self.replica.store.map.keyspace_holes().and_then(|holes| holes.first_listed(closable))
+            else {
                 next += 1;
                 continue;
             };
+
+            // Without a verdict, the holes stay open for the next inquiry.
             if run.verdict.is_none() {
                 self.relist_holes();
                 return self.turn_page(run);
             }
+
             let Some(closed) = self.close_holes(hole) else {
                 self.state.inquiry.wake_at = self.now.plus_ms(POLL_MS);
                 break;
@@ -329,29 +364,41 @@ impl<S: Product> Context<'_, S> {
         if !inquiry.page.is_empty() {
             return Some(run);
         }
+
         if run.has_restored && run.lap < LAPS_MAX {
             // The returned entries may have displaced other entries of their keys.
             self.start_lap();
             return Some(Run { has_restored: false, lap: run.lap + 1, ..run });
         }
-        inquiry.listed.take();
-        inquiry.completed += 1;
+
+        self.end_inquiry(run);
+        None
+    }
+
+    fn end_inquiry(&mut self, run: Run) {
+        self.state.inquiry.listed.take();
+        self.state.inquiry.completed += 1;
+
         let has_displaced = run.has_restored && self.has_unlisted_holes();
-        let is_exhaustive = run.is_exhaustive && !has_displaced;
-        for peer in self.state.peers.all_mut().iter_mut().filter(|peer| peer.is_asked && is_exhaustive) {
-            peer.answered_inquiry = self.state.inquiry.completed;
+        if run.is_exhaustive && !has_displaced {
+            for peer in self.state.peers.all_mut().iter_mut().filter(|peer| peer.is_asked) {
+                peer.answered_inquiry = self.state.inquiry.completed;
+            }
         }
+
         if run.verdict.is_some() {
             self.state.inquiry.late_responses = 0;
         }
         self.state.check_in.confirmed = run.verdict;
-        None
     }
 
     /// Lists the holes of request `id`, unless it is obsolete.
     pub(super) fn write_holes<W: Sink, F: Form>(&self, id: u32, ranges: &mut RangeWriter<'_, '_, '_, S, W, F>) {
-        if let Some(run) = self.state.inquiry.asking(id) {
-            self.state.inquiry.remaining(&self.replica.store.map, run.cursor).all(|hole| ranges.push(hole));
+        let Some(run) = self.state.inquiry.asking(id) else { return };
+        for hole in self.state.inquiry.remaining(&self.replica.store.map, run.cursor) {
+            if !ranges.push(hole) {
+                break;
+            }
         }
     }
 }
@@ -377,13 +424,18 @@ impl<S: Product, W: Sink, F: Form> FateWriter<'_, '_, '_, '_, S, W, F> {
     fn push(&mut self, Range { row, after, last }: Range, fate: &Fate<'_>) -> bool {
         match self.last.filter(|previous| previous.row == row && previous.seq <= after) {
             Some(previous) if previous.seq == after => {}
-            Some(previous) if self.data.annotated(UNKNOWN, after - previous.seq, None) => {}
-            Some(_) => return false,
+            Some(previous) => {
+                let gap_fits = self.data.annotated(UNKNOWN, after - previous.seq, None);
+                if !gap_fits {
+                    return false;
+                }
+            }
             None => {
                 self.data.end();
-                self.data.begin(name(&self.replica.causality, row), after);
+                self.data.begin(row_name(&self.replica.causality, row), after);
             }
         }
+
         self.last = Some(Dot { row, seq: last });
         match fate {
             Fate::Unknown => self.data.annotated(UNKNOWN, last - after, None),
@@ -405,24 +457,32 @@ pub(super) fn write_fates<'n, S: Product, W: Sink, F: Form>(
     durable_us: u64,
 ) {
     data.bound(RESPONSE_BYTES);
-    let (map, mut writer, mut budget) = (&replica.store.map, FateWriter { data, replica, last: None }, PAGE_ENTRIES);
+    let map = &replica.store.map;
+    let mut writer = FateWriter { data, replica, last: None };
+    let mut budget = PAGE_ENTRIES;
+
     for hole in holes {
         let mut rest = *hole;
         // Each iteration passes one stored entry.
         loop {
             let stored = map.seek(rest.row, rest.after).filter(|at| map.seq(*at) <= rest.last);
             let gap = Range { last: stored.map_or(rest.last, |at| map.seq(at) - 1), ..rest };
-            if !dead_in(replica, gap, &mut { usize::MAX }, |dead| writer.push(dead, &Fate::Dead)) {
+            // A gap has no entries, so it needs no budget.
+            let gap_fits = visit_dead(replica, gap, &mut { usize::MAX }, |dead| writer.push(dead, &Fate::Dead));
+            if !gap_fits {
                 return;
             }
+
             let Some(at) = stored else { break };
             let dot = Range::of(Dot { row: rest.row, seq: map.seq(at) });
             budget -= 1;
+
             // The requester may still store what a skipped deletion has replaced.
             let is_deletion = || map.outline(at.slot).is_some_and(|(key, value, _)| !may_be_renewed(key, value));
             if map.was_visible_since(at.slot, durable_us) || is_deletion() {
                 let entry = map.entry(at, &replica.causality);
-                if !writer.push(dot, &Fate::Live(entry, map.remaining_ms_of(&entry))) || budget == 0 {
+                let fits = writer.push(dot, &Fate::Live(entry, map.remaining_ms_of(&entry)));
+                if !fits || budget == 0 {
                     return;
                 }
             } else if budget == 0 {
@@ -432,6 +492,7 @@ pub(super) fn write_fates<'n, S: Product, W: Sink, F: Form>(
             rest.after = dot.last;
         }
     }
+
     let end = holes.last().map(|hole| Dot { row: hole.row, seq: hole.last });
     if let Some(end) = end.filter(|end| writer.last != Some(*end)) {
         writer.push(Range::of(end), &Fate::Unknown);
@@ -453,17 +514,43 @@ impl<S: Product> Engine<S> {
         if state.peers.get(from).is_some_and(|peer| peer.abandoned_request == Some(id)) {
             inquiry.late_responses = BACKOFFS_MAX.min(inquiry.late_responses + 1);
         }
-        let Some((mut run, mut chunks)) = inquiry.asking(id).filter(|run| run.member == from).zip(lists.data()) else {
-            return;
-        };
+        let Some(mut run) = inquiry.asking(id).filter(|run| run.member == from) else { return };
+        let Some(chunks) = lists.data() else { return };
+
         inquiry.dead.clear();
         // Otherwise the entries of a key that does not fit would displace each other in every lap.
         inquiry.displaces_before_us = run.started_us;
-        let (start, mut scratch) = (run.cursor, self.scratch.lend());
+        let start = run.cursor;
+        self.read_fates(&mut run, chunks, now);
+
+        let Some(inquiry) = self.keyspace.as_deref_mut().map(|state| &mut state.inquiry) else { return };
+        inquiry.displaces_before_us = 0;
+
+        // After a response without progress, the timer repeats the request.
+        if run.cursor != start {
+            run.phase = Phase::Idle;
+            inquiry.wake_at = now;
+            inquiry.target.clear();
+            if !inquiry.dead.is_empty() {
+                let knows_all_rows = inquiry.target.extend(&self.replica.causality, lists);
+                if knows_all_rows {
+                    run.phase = Phase::CatchingUp { until: now.plus_ms(CATCH_UP_TIMEOUT_MS) };
+                }
+            }
+        }
+        inquiry.run = Some(run);
+    }
+
+    /// Applies the items of a response, and advances the run's cursor to its last dot.
+    fn read_fates<'m>(&mut self, run: &mut Run, mut chunks: impl ReadChunks<'m>, now: Instant) {
+        let mut scratch = self.scratch.lend();
         // Bounded by the length of the message.
         while let Some((name, mut seq)) = chunks.chunk() {
             let Some(row) = find_row(&self.replica.causality, name) else { break };
-            let (mut remaining_ms, mut is_unknown) = (None, false);
+
+            // A note applies to the next entry or skip.
+            let mut remaining_ms = None;
+            let mut is_unknown = false;
             while let Some(item) = chunks.item() {
                 let after = seq;
                 match item {
@@ -473,19 +560,19 @@ impl<S: Product> Engine<S> {
                         Some(Note::Horizon(_)) => {}
                         None => {
                             seq = (seq + 1).min(SEQ_MAX);
-                            let (dot, ms) = (Dot { row, seq }, remaining_ms.take());
-                            let entry = raw.resolve(scratch.as_mut());
-                            let is_stored = entry.is_some_and(|entry| self.fill_hole(dot, &entry, ms, now));
-                            run.is_exhaustive &= is_stored;
-                            // Entries that were hidden for lack of this one may be visible again.
-                            let verdict = run.verdict.map(|verdict| Confirmed { frees_hidden: false, ..verdict });
-                            (run.verdict, run.has_restored) = (verdict.filter(|_| is_stored), true);
+                            let is_stored = match raw.resolve(scratch.as_mut()) {
+                                Some(entry) => self.fill_hole(Dot { row, seq }, &entry, remaining_ms, now),
+                                None => false,
+                            };
+                            remaining_ms = None;
+                            run.note_returned_entry(is_stored);
                         }
                     },
                     Item::Skip(count) => {
                         seq = (seq + count).min(SEQ_MAX);
-                        let is_dead = !core::mem::take(&mut is_unknown) && after < seq;
-                        if let Some(state) = self.keyspace.as_deref_mut().filter(|_| is_dead) {
+                        let is_dead = !is_unknown && after < seq;
+                        is_unknown = false;
+                        if is_dead && let Some(state) = self.keyspace.as_deref_mut() {
                             // A range that does not fit is treated like one that the member does not know.
                             let _ = state.inquiry.dead.push(Range { row, after, last: seq });
                         }
@@ -493,19 +580,10 @@ impl<S: Product> Engine<S> {
                     Item::Int(_) => {}
                 }
             }
+
             run.cursor = core::cmp::max_by_key(run.cursor, Dot { row, seq }, |dot| (dot.row.0, dot.seq));
         }
         self.scratch.give_back(scratch);
-        let Some(inquiry) = self.keyspace.as_deref_mut().map(|state| &mut state.inquiry) else { return };
-        inquiry.displaces_before_us = 0;
-        if run.cursor != start {
-            inquiry.target.clear();
-            let has_dead = !inquiry.dead.is_empty() && inquiry.target.extend(&self.replica.causality, lists);
-            run.phase =
-                if has_dead { Phase::CatchingUp { until: now.plus_ms(CATCH_UP_TIMEOUT_MS) } } else { Phase::Idle };
-            inquiry.wake_at = now;
-        }
-        inquiry.run = Some(run);
     }
 
     /// Stores a returned entry under its old dot. Returns false if its hole remains.
@@ -515,15 +593,21 @@ impl<S: Product> Engine<S> {
         if !is_seen || self.replica.store.map.keyspace_holes_within(Range::of(dot)).next().is_none() {
             return true;
         }
-        if !LwwMap::<S>::owns(entry.tag)
-            || self.retry_with_eviction(now, |engine| engine.replica.remerge(dot, entry)).is_err()
-        {
+        if !LwwMap::<S>::owns(entry.tag) {
+            return false;
+        }
+
+        let merged = self.retry_with_eviction(now, |engine| engine.replica.remerge(dot, entry));
+        if merged.is_err() {
             return false;
         }
         self.replica.store.map.set_remaining(&self.replica.causality, dot, remaining_ms);
         self.mark_unsaved(DotRange::dot(dot, None), now);
+
         if let Some(cx) = self.context(now) {
-            cx.events.into_iter().for_each(|events| events.push_applied(dot));
+            if let Some(events) = cx.events {
+                events.push_applied(dot);
+            }
             cx.state.stats.restored += 1;
             cx.gossip.handle_state_change(now);
             // The member may have missed a deletion of the entry.

@@ -114,6 +114,7 @@ pub(super) struct KeyspaceState<S: Storage> {
     wall_clocks: WallClocks<S>,
     transactions: Transactions<S>,
     unconfirmed: Option<Unconfirmed>,
+    /// See [`Member::written_bytes`](crate::Member::written_bytes).
     written_bytes: usize,
     /// See [`Member::limit_entries`](crate::Member::limit_entries).
     pub(super) allowed_bytes: usize,
@@ -121,7 +122,8 @@ pub(super) struct KeyspaceState<S: Storage> {
     /// The highest feature level that the options allow.
     pub(super) allowed_level: u8,
     /// The map's string limit at levels 1 and 2.
-    text_bytes: [usize; 2],
+    level_1_text_bytes: usize,
+    level_2_text_bytes: usize,
     /// The driver has postponed the switch.
     is_held: bool,
     /// When members that have not announced their level are asked again.
@@ -131,14 +133,20 @@ pub(super) struct KeyspaceState<S: Storage> {
     handover_at: Instant,
     /// See [`Engine::try_adopt_keyspace_parts`].
     adopts_parts: Option<bool>,
+    /// The timers have been stopped.
     is_finished: bool,
+    /// When [`Context::run_timers`] is due.
     wake_at: Instant,
     stats: DeletionStats,
 }
 
 impl<S: Storage> KeyspaceState<S> {
     /// `tables` are the capacities including the history of rows and names.
-    pub(super) fn new(tables: &Limits, text_bytes: [usize; 2], allowed_level: u8) -> Self {
+    pub(super) fn new(
+        tables: &Limits,
+        [level_1_text_bytes, level_2_text_bytes]: [usize; 2],
+        allowed_level: u8,
+    ) -> Self {
         Self {
             peers: Peers::new(tables),
             outbox: Outbox::new(tables),
@@ -155,7 +163,8 @@ impl<S: Storage> KeyspaceState<S> {
             allowed_bytes: usize::MAX,
             needed_bytes: 0,
             allowed_level: allowed_level.min(FEATURE_LEVEL_MAX),
-            text_bytes,
+            level_1_text_bytes,
+            level_2_text_bytes,
             is_held: false,
             survey_at: Instant::ZERO,
             survey_pause_ms: 0,
@@ -183,10 +192,11 @@ struct Context<'e, S: Product> {
 impl<S: Product> Context<'_, S> {
     /// Brings the per-member state up to date with the members and their incarnations.
     fn refresh_peers(&mut self) {
-        if self.state.peers.refresh(&self.replica.causality.members, self.gossip) {
+        let has_changed = self.state.peers.refresh(&self.replica.causality.members, self.gossip);
+        if has_changed {
             self.restart_check_in();
             self.restart_survey();
-            self.sort_walls();
+            self.sort_wall_clocks();
             self.state.resync.wake(self.now);
         }
     }
@@ -196,6 +206,7 @@ impl<S: Product> Context<'_, S> {
         self.gossip.is_for_digest(self.replica.sum().short()) && self.gossip.agreement().contains(peer)
     }
 
+    /// Whether all members are known to store exactly this node's state.
     fn is_settled(&self) -> bool {
         self.gossip.is_for_digest(self.replica.sum().short()) && self.gossip.agreement().is_complete()
     }
@@ -209,6 +220,7 @@ impl<S: Product> Context<'_, S> {
             let freeing = self.next_expiry().min(self.next_purge()).min(self.next_closing());
             due = due.min(passes).min(freeing).min(self.next_check_in()).min(self.state.handover_at);
         }
+
         // A timer that is about to fire is kept, or a steady stream of inputs would postpone it forever.
         if self.state.wake_at > soonest {
             self.state.wake_at = due.max(soonest);
@@ -217,23 +229,29 @@ impl<S: Product> Context<'_, S> {
 
     fn run_timers(&mut self) {
         self.refresh_peers();
+
         if self.replica.store.map.uses_keyspace() {
             let before = self.replica.sum();
             self.advance_check_in();
-            if !self.wait_for_renewals() {
+            let awaits_renewals = self.wait_for_renewals();
+            if !awaits_renewals {
                 self.expire();
             }
+
             self.advance_resync();
             self.advance_inquiry();
             self.close_dead_holes();
             self.purge();
             self.free_reserve();
+
             if self.replica.sum() != before {
                 self.gossip.handle_state_change(self.now);
             }
         }
         self.survey();
-        (self.state.wake_at, self.state.handover_at) = (NEVER, NEVER);
+
+        self.state.wake_at = NEVER;
+        self.state.handover_at = NEVER;
         self.schedule();
     }
 }
@@ -272,14 +290,17 @@ impl<S: Product> Engine<S> {
     /// Runs the timers of level 1, if they are due. They can remove values, so the caller must first send all replies
     /// that could refer to one.
     pub(super) fn run_keyspace_timers(&mut self, now: Now) {
-        if let Some(mut cx) = self.context(now.at).filter(|cx| cx.state.wake_at <= now.at && !cx.state.is_finished) {
-            cx.run_timers();
-            if self.uses_keyspace() {
-                self.advance_departure(now.at);
-            }
-            self.switch_if_all_support(now);
-            self.check_convergence();
+        let Some(mut cx) = self.context(now.at) else { return };
+        if now.at < cx.state.wake_at || cx.state.is_finished {
+            return;
         }
+
+        cx.run_timers();
+        if self.uses_keyspace() {
+            self.advance_departure(now.at);
+        }
+        self.switch_if_all_support(now);
+        self.check_convergence();
     }
 
     pub(super) fn next_keyspace_timer(&self) -> Option<Instant> {
@@ -295,10 +316,12 @@ impl<S: Product> Engine<S> {
     /// Compares the sender's digest, `theirs`, with this node's, and forbids a repair unless a resync pass has failed
     /// to remove the difference. Called after the entries of a level 1 gossip message were merged.
     pub(super) fn compare_keyspace_with_peer(&mut self, incoming: &mut Incoming, theirs: Option<Sum>, now: Instant) {
-        let (from, is_behind) = (incoming.from(), incoming.is_behind());
-        let Some((mut cx, theirs)) = self.context(now).zip(theirs) else { return };
-        cx.check_renewals(from, theirs.vector);
-        if !cx.compare(from, theirs, is_behind) {
+        let Some(mut cx) = self.context(now) else { return };
+        let Some(theirs) = theirs else { return };
+        cx.check_renewals(incoming.from(), theirs.vector);
+
+        let may_repair = cx.compare(incoming.from(), theirs, incoming.is_behind());
+        if !may_repair {
             incoming.forbid_repair();
         }
     }
@@ -332,10 +355,12 @@ impl<S: Product> Engine<S> {
         if let Some(decided) = self.keyspace.as_deref().and_then(|state| state.adopts_parts) {
             return decided;
         }
-        let (me, ranks) = (self.me(), self.replica.causality.members.ranks());
+
+        let me = self.me();
+        let ranks = self.replica.causality.members.ranks();
         let is_safe = self.journal.is_some()
             && ranks.iter().all(|peer| peer == me || self.has_caught_up(peer) || self.standing(peer, now).agrees);
-        if let Some(state) = self.keyspace.as_deref_mut().filter(|_| is_safe) {
+        if is_safe && let Some(state) = self.keyspace.as_deref_mut() {
             state.adopts_parts = Some(true);
         }
         is_safe

@@ -19,18 +19,25 @@ impl<S: Product> Context<'_, S> {
 
     /// Records the outages in a member's confirmation. Returns whether they include all members that this node cannot
     /// reach, and have lasted since its previous confirmation.
-    pub(super) fn outages_continue<'m>(&mut self, from: NodeIndex, lists: &impl Lists<'m>) -> bool {
-        let (mut scratch, mut count, mut hash) = (Id::new(), 0, 0_u64);
+    pub(super) fn record_outages<'m>(&mut self, from: NodeIndex, lists: &impl Lists<'m>) -> bool {
+        let mut scratch = Id::new();
+        let mut count = 0;
+        let mut hash = 0_u64;
+        // A confirmation has its outages in the list that gossip uses for incarnations.
         for (name, number) in lists.incarnations() {
             let node = name.unescape(&mut scratch).and_then(|name| self.replica.causality.members.find(name));
             if let Some(peer) = node.and_then(|node| self.state.peers.get(node))
                 && peer.check_in.is_unreachable()
             {
-                (count, hash) = (count + 1, hash.wrapping_add(mix2(peer.node.0.into(), number)));
+                count += 1;
+                hash = hash.wrapping_add(mix2(peer.node.0.into(), number));
             }
         }
-        let reported = Some(hash).filter(|_| count == self.outages().count());
-        let before = self.state.peers.get_mut(from).and_then(|peer| core::mem::replace(&mut peer.outages, reported));
+
+        let includes_all = count == self.outages().count();
+        let reported = includes_all.then_some(hash);
+        let Some(sender) = self.state.peers.get_mut(from) else { return false };
+        let before = core::mem::replace(&mut sender.outages, reported);
         reported.is_some() && reported == before
     }
 }
@@ -39,8 +46,7 @@ impl<S: Product> Engine<S> {
     /// Whether a member must not be sent entries.
     #[inline]
     pub(in crate::engine) fn is_in_outage(&self, member: NodeIndex) -> bool {
-        let peer =
-            self.keyspace.as_deref().filter(|_| self.uses_keyspace_level_2()).and_then(|state| state.peers.get(member));
-        peer.is_some_and(|peer| peer.check_in.is_unreachable())
+        let Some(state) = self.keyspace.as_deref() else { return false };
+        self.uses_keyspace_level_2() && state.peers.get(member).is_some_and(|peer| peer.check_in.is_unreachable())
     }
 }

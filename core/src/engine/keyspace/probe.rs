@@ -1,10 +1,19 @@
 //! Probes: the messages of check-ins, resync passes and inquiries. They use the format of gossip messages, but bypass
 //! the gossip strategy, so they cause no retransmissions and do not count against its windows.
+//!
+//! | request | lists | response |
+//! |---|---|---|
+//! | `CheckIn` | the sender's frontiers | `Confirm`, or `Behind` if the receiver has not reached them |
+//! | `Holdings` | the dots that the sender stores | `Dead`, or `DeadSoFar` if the receiver may have missed deletions |
+//! | `Holes` | the sender's holes | `Fates` |
+//! | `Hello` | nothing; the sender has switched its feature level | gossip |
 
 use core::ops;
 
 use super::inquiry::write_fates;
-use super::ranges::{Cursor, ForeignDot, PAGE_ENTRIES, PAGE_RANGES, RangeWriter, dead_in, find_row, name, ranges};
+use super::ranges::{
+    Cursor, ForeignDot, PAGE_ENTRIES, PAGE_RANGES, RangeWriter, find_row, row_name, visit_dead, visit_ranges,
+};
 use super::{Context, Engine, announcements};
 use crate::causality::Range;
 use crate::header::{Header, LevelHeader, Probe, ProbeKind};
@@ -25,8 +34,10 @@ const PAGE_BYTES: usize = 32 << 10;
 struct Queued {
     to: NodeIndex,
     probe: Probe,
-    /// Indices in [`Outbox::ranges`]: the response to `Holdings` and whether it is complete, or the request `Holes`.
-    page: (ops::Range<usize>, bool),
+    /// Indices in [`Outbox::ranges`]: the response to `Holdings`, or the request `Holes`.
+    page: ops::Range<usize>,
+    /// Whether the page is the complete response to `Holdings`.
+    is_whole: bool,
     /// The last dot of the request `Holes`, if only ranges of unknown rows follow the page.
     foreign_end: Option<ForeignDot>,
 }
@@ -54,11 +65,15 @@ impl<S: Storage> Outbox<S> {
     }
 
     pub(super) fn push(&mut self, to: NodeIndex, kind: ProbeKind, id: u32) {
-        self.push_page(to, Probe { kind, id }, (0..0, false));
+        self.enqueue(Queued { to, probe: Probe { kind, id }, page: 0..0, is_whole: false, foreign_end: None });
     }
 
-    fn push_page(&mut self, to: NodeIndex, probe: Probe, page: (ops::Range<usize>, bool)) {
-        self.enqueue(Queued { to, probe, page, foreign_end: None });
+    /// Adds a range to the page that begins at index `start`. Returns false if the page or the outbox is full.
+    fn push_range(&mut self, start: usize, range: Range) -> bool {
+        if self.ranges.len() >= start + PAGE_RANGES {
+            return false;
+        }
+        self.ranges.push(range).is_ok()
     }
 
     fn enqueue(&mut self, new: Queued) {
@@ -97,22 +112,29 @@ impl<S: Product> Context<'_, S> {
                 self.handle_check_in(from, id, is_covered);
             }
             ProbeKind::Confirm => self.handle_confirm(from, id, &message.lists),
-            ProbeKind::Holdings => {
-                let mut is_certain = !self.needs_resync();
-                let (outbox, replica) = (&mut self.state.outbox, &*self.replica);
-                let (start, mut budget) = (outbox.ranges.len(), 2 * PAGE_ENTRIES);
-                let is_whole = ranges(causality, &message.lists, |held| {
-                    is_certain &= replica.store.map.first_keyspace_hole(held).is_none();
-                    let push = |dead| outbox.ranges.len() < start + PAGE_RANGES && outbox.ranges.push(dead).is_ok();
-                    dead_in(replica, held, &mut budget, push)
-                });
-                let kind = if is_certain { ProbeKind::Dead } else { ProbeKind::DeadSoFar };
-                outbox.push_page(from, Probe { kind, id }, (start..outbox.ranges.len(), is_whole));
-            }
+            ProbeKind::Holdings => self.queue_dead(from, id, &message.lists),
             ProbeKind::Holes => self.queue_fates(from, id, &message.lists),
             ProbeKind::Dead | ProbeKind::DeadSoFar if self.is_handover(from, id) => self.handle_handover_response(from),
             ProbeKind::Dead | ProbeKind::DeadSoFar => self.handle_dead(from, id, kind == ProbeKind::Dead, message),
         }
+    }
+
+    /// Queues the response to a list of the dots that a peer stores.
+    fn queue_dead<'m>(&mut self, to: NodeIndex, id: u32, holdings: &impl Lists<'m>) {
+        let mut is_certain = !self.needs_resync();
+        let replica = &*self.replica;
+        let outbox = &mut self.state.outbox;
+
+        let start = outbox.ranges.len();
+        let mut budget = 2 * PAGE_ENTRIES;
+        let is_whole = visit_ranges(&replica.causality, holdings, |held| {
+            is_certain &= replica.store.map.first_keyspace_hole(held).is_none();
+            visit_dead(replica, held, &mut budget, |dead| outbox.push_range(start, dead))
+        });
+
+        let kind = if is_certain { ProbeKind::Dead } else { ProbeKind::DeadSoFar };
+        let page = start..outbox.ranges.len();
+        outbox.enqueue(Queued { to, probe: Probe { kind, id }, page, is_whole, foreign_end: None });
     }
 
     /// Queues the response to a list of holes.
@@ -120,46 +142,77 @@ impl<S: Product> Context<'_, S> {
         let causality = &self.replica.causality;
         let outbox = &mut self.state.outbox;
         let start = outbox.ranges.len();
-        let push = |hole| outbox.ranges.len() < start + PAGE_RANGES && outbox.ranges.push(hole).is_ok();
-        let is_whole = ranges(causality, holes, push);
+        let has_all_holes = visit_ranges(causality, holes, |hole| outbox.push_range(start, hole));
 
-        let page = (start..outbox.ranges.len(), false);
-        let foreign_end = if is_whole { ForeignDot::at_end_of(causality, holes) } else { None };
-        outbox.enqueue(Queued { to, probe: Probe { kind: ProbeKind::Fates, id }, page, foreign_end });
+        let page = start..outbox.ranges.len();
+        let foreign_end = if has_all_holes { ForeignDot::at_end_of(causality, holes) } else { None };
+        outbox.enqueue(Queued { to, probe: Probe { kind: ProbeKind::Fates, id }, page, is_whole: false, foreign_end });
     }
 
-    /// Writes the digest and ranges of a probe. Returns true only for a handover request, and for a response that has
-    /// all the dead ranges of the requested page. A truncated digest does not affect the result.
-    fn write_lists<W: Sink, F: Form>(
-        &mut self,
-        queued: &Queued,
-        huge_bytes: Option<usize>,
-        writer: &mut Writer<'_, '_, W, F>,
-    ) -> bool {
-        let (causality, Probe { kind, id }) = (&self.replica.causality, queued.probe);
+    fn write_outages<W: Sink, F: Form>(&self, kind: ProbeKind, writer: &mut Writer<'_, '_, W, F>) {
         let mut outages = writer.incarnations();
         if kind == ProbeKind::Confirm && self.replica.store.map.uses_keyspace_level_2() {
-            self.outages().all(|(node, number)| outages.incarnation(causality.members.id(node), number));
+            for (node, number) in self.outages() {
+                let fits = outages.incarnation(self.replica.causality.members.id(node), number);
+                if !fits {
+                    break;
+                }
+            }
         }
         outages.end();
+    }
+
+    /// Writes as many of a probe's frontiers as fit.
+    fn write_digest<W: Sink, F: Form>(&self, queued: &Queued, writer: &mut Writer<'_, '_, W, F>) {
+        let causality = &self.replica.causality;
+        let kind = queued.probe.kind;
         let mut digest = writer.digest();
-        let mut list = |(row, frontier)| frontier == 0 || digest.row(name(causality, row), frontier);
+        let mut try_write =
+            |row, frontier| if frontier == 0 { true } else { digest.row(row_name(causality, row), frontier) };
+
         match kind {
-            ProbeKind::CheckIn => drop(self.state.check_in.snapshot.iter().copied().all(list)),
+            ProbeKind::CheckIn => {
+                for (row, frontier) in self.state.check_in.snapshot.iter() {
+                    if !try_write(*row, *frontier) {
+                        break;
+                    }
+                }
+            }
             ProbeKind::Confirm | ProbeKind::Dead | ProbeKind::DeadSoFar | ProbeKind::Fates => {
                 // This node's own row comes first, because a short message may have no space for the others.
                 let own = self.replica.own_row();
                 let with_dormant = kind != ProbeKind::Confirm && self.gossip.is_missing_dormant(queued.to);
                 let others = causality.rows.awake(with_dormant).map(|(row, _)| row).filter(|row| Some(*row) != own);
-                own.into_iter().chain(others).all(|row| list((row, causality.rows.get(row).frontier)));
+                for row in own.into_iter().chain(others) {
+                    if !try_write(row, causality.rows.get(row).frontier) {
+                        break;
+                    }
+                }
             }
             ProbeKind::Hello | ProbeKind::Behind | ProbeKind::Holdings | ProbeKind::Holes => {}
         }
-        announcements((self.replica.store.map.feature_level(), self.state.allowed_level))
-            .all(|name| digest.row(name, 0));
+
+        for name in announcements((self.replica.store.map.feature_level(), self.state.allowed_level)) {
+            let fits = digest.row(name, 0);
+            if !fits {
+                break;
+            }
+        }
         digest.end();
-        let (mut data, (page, is_whole)) = (writer.data(), queued.page.clone());
-        let page = self.state.outbox.ranges.get(page).unwrap_or(&[]);
+    }
+
+    /// Writes the ranges or fates of a probe, and returns the header's flag `full`. That is set only for a handover
+    /// request, and for a response that has all the dead ranges of the requested page.
+    fn write_data<W: Sink, F: Form>(
+        &mut self,
+        queued: &Queued,
+        huge_bytes: Option<usize>,
+        writer: &mut Writer<'_, '_, W, F>,
+    ) -> bool {
+        let Probe { kind, id } = queued.probe;
+        let page = self.state.outbox.ranges.get(queued.page.clone()).unwrap_or(&[]);
+        let mut data = writer.data();
+
         if kind == ProbeKind::Fates {
             if let Some(huge_bytes) = huge_bytes {
                 data.reserve_huge_entry(huge_bytes);
@@ -168,7 +221,9 @@ impl<S: Product> Context<'_, S> {
             data.end();
             return false;
         }
-        let mut ranges = RangeWriter { data, causality, last: None };
+
+        // The ranges of a request are chosen only now.
+        let mut ranges = RangeWriter { data, causality: &self.replica.causality, last: None };
         ranges.data.bound(PAGE_BYTES);
         if kind == ProbeKind::Holes {
             self.write_holes(id, &mut ranges);
@@ -177,14 +232,26 @@ impl<S: Product> Context<'_, S> {
         if is_handover {
             self.write_dead_beyond_gaps(&mut ranges);
         }
-        match self.state.resync.cursor(id).filter(|_| kind == ProbeKind::Holdings) {
-            Some(Cursor::Start) => self.state.resync.listed(Cursor::FIRST),
-            Some(Cursor::After(start)) => self.state.resync.listed(ranges.holdings(&self.replica.store.map, start)),
-            Some(Cursor::End) | None => {}
+        if kind == ProbeKind::Holdings {
+            match self.state.resync.cursor(id) {
+                Some(Cursor::Start) => self.state.resync.note_listed(Cursor::FIRST),
+                Some(Cursor::After(start)) => {
+                    let next = ranges.write_holdings(&self.replica.store.map, start);
+                    self.state.resync.note_listed(next);
+                }
+                Some(Cursor::End) | None => {}
+            }
         }
-        let fits = page.iter().all(|range| ranges.push(*range));
+
+        let mut is_whole = queued.is_whole;
+        for range in page {
+            if !ranges.push(*range) {
+                is_whole = false;
+                break;
+            }
+        }
         ranges.data.end();
-        is_handover || is_whole && fits
+        is_handover || is_whole
     }
 }
 
@@ -220,6 +287,8 @@ impl<S: Product> Engine<S> {
             number: Some(number.cast_signed()),
             ..Header::default()
         };
+
+        // Only this probe carries entries.
         let is_large = queued.probe.kind == ProbeKind::Fates && self.has_large_entries();
         let huge_bytes = is_large.then(|| self.huge_entry_bytes());
         let size_limit = if let Some(bytes) = huge_bytes {
@@ -227,15 +296,19 @@ impl<S: Product> Engine<S> {
         } else {
             size_limit
         };
+
         let mut out = Out::new(sink);
         let mut writer =
             Writer::new(&mut out, size_limit, head, self.replica.causality.members.id(queued.to), Kind::Gossip);
         writer.header(&header, None);
         if let Some(mut cx) = self.context(now.at) {
-            header.full = cx.write_lists(&queued, huge_bytes, &mut writer);
+            cx.write_outages(queued.probe.kind, &mut writer);
+            cx.write_digest(&queued, &mut writer);
+            header.full = cx.write_data(&queued, huge_bytes, &mut writer);
             cx.state.outbox.pop();
         }
         writer.finish(&header);
+
         self.stats.gossip_messages_sent += 1;
         out.finish().map(|_| Some(queued.to))
     }

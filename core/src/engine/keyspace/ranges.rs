@@ -44,12 +44,18 @@ impl<S: Storage> Target<S> {
         self.0.clear();
     }
 
-    /// Adds the rows in which a digest is ahead. Returns false if it has a row that is unknown here.
+    /// Adds the rows in which a digest is ahead. Returns false if it has a row that is unknown here or does not fit.
     pub(super) fn extend<'m>(&mut self, causality: &Causality<S>, lists: &impl Lists<'m>) -> bool {
-        lists.digest().all(|(name, frontier)| {
-            find_row(causality, name)
-                .is_some_and(|row| causality.rows.get(row).frontier >= frontier || self.0.push((row, frontier)).is_ok())
-        })
+        for (name, frontier) in lists.digest() {
+            let Some(row) = find_row(causality, name) else { return false };
+            if causality.rows.get(row).frontier >= frontier {
+                continue;
+            }
+            if self.0.push((row, frontier)).is_err() {
+                return false;
+            }
+        }
+        true
     }
 
     pub(super) fn is_reached(&self, rows: &Rows<S>) -> bool {
@@ -68,7 +74,7 @@ pub(super) fn find_row<S: Storage>(causality: &Causality<S>, name: RowName<'_>) 
 
 /// Calls `each` for the ranges of a probe, skipping unknown rows. Stops and returns false if `each` returns false or
 /// the probe contains an entry.
-pub(super) fn ranges<'m, S: Storage>(
+pub(super) fn visit_ranges<'m, S: Storage>(
     causality: &Causality<S>,
     lists: &impl Lists<'m>,
     mut each: impl FnMut(Range) -> bool,
@@ -76,14 +82,20 @@ pub(super) fn ranges<'m, S: Storage>(
     let Some(mut chunks) = lists.data() else { return true };
     // Bounded by the length of the message.
     while let Some((name, mut after)) = chunks.chunk() {
-        let (row, mut is_range) = (find_row(causality, name), true);
+        let row = find_row(causality, name);
+        let mut is_gap = false;
         while let Some(item) = chunks.item() {
             let Item::Skip(count) = item else { return false };
             let last = (after + count).min(SEQ_MAX);
-            if row.is_some_and(|row| is_range && !each(Range { row, after, last })) {
+            if !is_gap
+                && let Some(row) = row
+                && !each(Range { row, after, last })
+            {
                 return false;
             }
-            (after, is_range) = (last, !is_range);
+
+            after = last;
+            is_gap = !is_gap;
         }
     }
     true
@@ -124,14 +136,15 @@ impl ForeignDot {
 
 /// Calls `each` for the parts of `range` that are dead: seen by this node, and neither in the map nor holes. Stops and
 /// returns false if `each` returns false or `budget`, the number of entries to visit, runs out.
-pub(super) fn dead_in<S: Product>(
+pub(super) fn visit_dead<S: Product>(
     replica: &Replica<S>,
     range: Range,
     budget: &mut usize,
     mut each: impl FnMut(Range) -> bool,
 ) -> bool {
-    let (map, row) = (&replica.store.map, replica.causality.rows.get(range.row));
-    let mut each = |mut dead: Range| {
+    let map = &replica.store.map;
+    let row = replica.causality.rows.get(range.row);
+    let mut visit_without_holes = |mut dead: Range| {
         for hole in map.keyspace_holes().into_iter().flat_map(move |holes| holes.within(dead)) {
             if hole.after > dead.after && !each(Range { last: hole.after, ..dead }) {
                 return false;
@@ -140,20 +153,34 @@ pub(super) fn dead_in<S: Product>(
         }
         dead.after == dead.last || each(dead)
     };
-    let (mut after, last) = (range.after, range.last.min(row.frontier));
+
+    // All dots up to the frontier were seen, so the candidates are the gaps between the stored entries.
+    let last = range.last.min(row.frontier);
+    let mut after = range.after;
     let mut next = map.seek(range.row, after);
     while after < last {
-        let stored = next.map_or(u64::MAX, |at| map.seq(at)).min(last + 1);
-        if *budget == 0 || stored > after + 1 && !each(Range { after, last: stored - 1, ..range }) {
+        if *budget == 0 {
             return false;
         }
-        (after, next, *budget) = (stored, next.and_then(|at| map.next(at)), *budget - 1);
+        let stored = next.map_or(u64::MAX, |at| map.seq(at)).min(last + 1);
+        let has_gap = stored > after + 1;
+        if has_gap && !visit_without_holes(Range { after, last: stored - 1, ..range }) {
+            return false;
+        }
+
+        after = stored;
+        next = next.and_then(|at| map.next(at));
+        *budget -= 1;
     }
-    row.beyond()
-        .filter(|seq| {
-            *seq > range.after && *seq <= range.last && map.slot_of(Dot { row: range.row, seq: *seq }).is_none()
-        })
-        .all(|seq| each(Range { after: seq - 1, last: seq, ..range }))
+
+    // Beyond the frontier, only single dots were seen.
+    for seq in row.beyond().filter(|seq| *seq > range.after && *seq <= range.last) {
+        let dot = Dot { row: range.row, seq };
+        if map.slot_of(dot).is_none() && !visit_without_holes(Range::of(dot)) {
+            return false;
+        }
+    }
+    true
 }
 
 /// Writes ranges that ascend within each row.
@@ -166,15 +193,17 @@ pub(super) struct RangeWriter<'o, 'w, 'n, S: Storage, W: Sink, F: Form> {
 impl<S: Storage, W: Sink, F: Form> RangeWriter<'_, '_, '_, S, W, F> {
     /// Returns false if the range does not fit.
     pub(super) fn push(&mut self, Range { row, after, last }: Range) -> bool {
-        let is_positioned = match self.last.filter(|previous| previous.row == row && previous.seq < after) {
-            Some(previous) => self.data.skip(after - previous.seq),
-            None => {
-                self.data.end();
-                self.data.begin(name(self.causality, row), after);
-                true
+        if let Some(previous) = self.last.filter(|previous| previous.row == row && previous.seq < after) {
+            let gap_fits = self.data.skip(after - previous.seq);
+            if !gap_fits {
+                return false;
             }
-        };
-        let fits = is_positioned && self.data.skip(last - after);
+        } else {
+            self.data.end();
+            self.data.begin(row_name(self.causality, row), after);
+        }
+
+        let fits = self.data.skip(last - after);
         if fits {
             self.last = Some(Dot { row, seq: last });
         }
@@ -182,22 +211,33 @@ impl<S: Storage, W: Sink, F: Form> RangeWriter<'_, '_, '_, S, W, F> {
     }
 
     /// Lists the dots of the map's entries from `start` on, and returns where the next page starts.
-    pub(super) fn holdings(&mut self, map: &LwwMap<S>, start: Dot) -> Cursor {
+    pub(super) fn write_holdings(&mut self, map: &LwwMap<S>, start: Dot) -> Cursor {
         let mut budget = PAGE_ENTRIES;
         for row in (start.row.0..self.causality.rows.len() as u32).map(RowId) {
             let mut listed = Dot { row, seq: if row == start.row { start.seq } else { 0 } };
             let mut next = map.seek(row, listed.seq);
             budget = budget.saturating_sub(1);
-            while let Some(first) = next.filter(|_| budget > 0) {
+
+            // Each iteration writes a run of consecutive dots.
+            while budget > 0
+                && let Some(first) = next
+            {
                 let mut run = Range { row, after: map.seq(first) - 1, last: map.seq(first) - 1 };
-                while let Some(at) = next.filter(|at| map.seq(*at) <= run.last + 1 && budget > 0) {
-                    (run.last, next, budget) = (map.seq(at), map.next(at), budget - 1);
+                while budget > 0
+                    && let Some(at) = next
+                    && map.seq(at) <= run.last + 1
+                {
+                    run.last = map.seq(at);
+                    next = map.next(at);
+                    budget -= 1;
                 }
+
                 if !self.push(run) {
                     return Cursor::After(listed);
                 }
                 listed.seq = run.last;
             }
+
             if budget == 0 {
                 return Cursor::After(listed);
             }
@@ -206,7 +246,7 @@ impl<S: Storage, W: Sink, F: Form> RangeWriter<'_, '_, '_, S, W, F> {
     }
 }
 
-pub(super) fn name<S: Storage>(causality: &Causality<S>, row: RowId) -> Name<'_> {
+pub(super) fn row_name<S: Storage>(causality: &Causality<S>, row: RowId) -> Name<'_> {
     let (node, epoch) = causality.name(row);
     Name::full(node, epoch)
 }

@@ -8,8 +8,8 @@
 //! A *task* records that this node may have missed a deletion and needs a pass. Tasks are numbered in order. A
 //! finished pass completes the tasks that existed when it started.
 
-use super::peers::{Peer, ResyncState, Stuck};
-use super::ranges::{Cursor, PAGE_RANGES, Target, find_row, ranges};
+use super::peers::{Peer, ResyncState, Stuck, Tasks};
+use super::ranges::{Cursor, PAGE_RANGES, Target, find_row, visit_ranges};
 use super::{BATCH_SIZE, Context, Engine, NEVER};
 use crate::causality::{Dot, Range, Sum};
 use crate::header::ProbeKind;
@@ -23,8 +23,8 @@ use crate::wire::gossip::{Lists, Received};
 pub(super) const RETRY_INTERVAL_MS: u64 = 500;
 /// A pass is abandoned after `SILENT_ATTEMPTS` requests without any message from the source, or after `ATTEMPTS_MAX`
 /// requests without a response.
-pub(super) const SILENT_ATTEMPTS: u8 = 3;
-pub(super) const ATTEMPTS_MAX: u8 = 10;
+const SILENT_ATTEMPTS: u8 = 3;
+const ATTEMPTS_MAX: u8 = 10;
 /// While catching up with the source: the polling interval, and the timeout after which the page is requested again.
 pub(super) const POLL_MS: u64 = 10;
 pub(super) const CATCH_UP_TIMEOUT_MS: u64 = 3_000;
@@ -49,10 +49,34 @@ const KEYS_PER_MS: usize = 100;
 /// A newcomer receives skips in all past rows. Only this many are remembered, because each is searched for in a digest.
 const MISSED_ROWS_MAX: usize = 32;
 
+/// How often a request of a pass or an inquiry was sent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attempts {
+    pub(super) sent: u8,
+    /// The attempts since the last message of any kind from the receiver.
+    silent: u8,
+}
+
+impl Attempts {
+    pub(super) const NONE: Self = Self { sent: 0, silent: 0 };
+
+    pub(super) const fn plus_one(self) -> Self {
+        Self { sent: self.sent + 1, silent: self.silent + 1 }
+    }
+
+    pub(super) const fn note_heard(&mut self) {
+        self.silent = 0;
+    }
+
+    pub(super) const fn are_exhausted(self) -> bool {
+        self.silent >= SILENT_ATTEMPTS || self.sent >= ATTEMPTS_MAX
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Phase {
     /// Waiting for the response to request `id`.
-    Asking { id: u32, attempts: u8, silent: u8 },
+    Asking { id: u32, attempts: Attempts },
     /// Waiting for the dots that the source had when it responded.
     CatchingUp { until: Instant },
     /// Freeing the values in the dead ranges, from this index on.
@@ -62,6 +86,7 @@ enum Phase {
 #[derive(Clone, Copy, Debug)]
 struct Pass {
     source: NodeIndex,
+    /// The latest task at the start of the pass.
     completes: u64,
     phase: Phase,
     cursor: Cursor,
@@ -86,6 +111,7 @@ pub(super) struct Resync<S: Storage> {
     /// For each row, the last skipped dot that has caused a pending task.
     missed: S::Changing<Dot>,
     pass: Option<Pass>,
+    /// The dead ranges in the last response, and the frontiers that this node must reach before it frees them.
     dead: S::Changing<Range>,
     target: Target<S>,
     /// The index of the peer that is considered first for the next pass.
@@ -137,12 +163,28 @@ impl<S: Storage> Resync<S> {
         self.wake(now);
     }
 
-    fn is_completed(&self, with_peer: &ResyncState, (own, any): (u64, u64)) -> bool {
-        with_peer.completed >= own && with_peer.completed.max(self.completed) >= any
+    fn is_completed(&self, with_peer: &ResyncState, tasks: Tasks) -> bool {
+        with_peer.completed >= tasks.with_peer && with_peer.completed.max(self.completed) >= tasks.with_any
+    }
+
+    fn latest_tasks(&self, with_peer: &ResyncState) -> Tasks {
+        Tasks { with_peer: with_peer.due, with_any: self.due }
     }
 
     fn is_pending(&self, with_peer: &ResyncState) -> bool {
-        with_peer.is_reachable && !self.is_completed(with_peer, (with_peer.due, self.due))
+        with_peer.is_reachable && !self.is_completed(with_peer, self.latest_tasks(with_peer))
+    }
+
+    /// When the next pass with a peer is due, but not before `now`. `None` if none is needed.
+    fn pass_due_at(&self, peer: &Peer, now: Instant) -> Option<Instant> {
+        let delays_repair = peer.repair.is_some_and(|repair| peer.resync.completed < repair.task);
+        let delays_readiness = peer.resync.required.is_some() && !self.is_synced(peer);
+        let task_at = if delays_repair || delays_readiness { now } else { self.next_pass_at };
+
+        let for_task = self.is_pending(&peer.resync).then_some(task_at);
+        let for_space = if peer.resync.is_reachable { peer.resync.full_pass_at } else { None };
+        let earliest = for_task.into_iter().chain(for_space).min()?;
+        Some(earliest.max(now))
     }
 
     /// Whether this node has completed the tasks that it had when it caught up with `peer`.
@@ -157,7 +199,7 @@ impl<S: Storage> Resync<S> {
     }
 
     /// Records that the request just written lists the dots before `next`.
-    pub(super) fn listed(&mut self, next: Cursor) {
+    pub(super) fn note_listed(&mut self, next: Cursor) {
         if let Some(pass) = &mut self.pass {
             pass.next = next;
         }
@@ -165,6 +207,7 @@ impl<S: Storage> Resync<S> {
 }
 
 impl<S: Product> Context<'_, S> {
+    /// Scales an interval with the size of the store: see [`KEYS_PER_MS`].
     fn interval_ms(&self, base_ms: u64) -> u64 {
         base_ms + (self.replica.store.map.len() / KEYS_PER_MS) as u64 * (base_ms / PASS_INTERVAL_MS)
     }
@@ -184,40 +227,56 @@ impl<S: Product> Context<'_, S> {
     pub(super) fn note_heard(&mut self, from: NodeIndex) {
         self.note_reachable(from);
         self.state.inquiry.note_heard(from);
+
         let resync = &mut self.state.resync;
-        if self.state.peers.get_mut(from).is_some_and(|peer| !core::mem::replace(&mut peer.resync.is_reachable, true)) {
+        if let Some(peer) = self.state.peers.get_mut(from)
+            && !peer.resync.is_reachable
+        {
+            peer.resync.is_reachable = true;
             resync.wake(self.now);
         }
-        if let Some(Pass { phase: Phase::Asking { silent, .. }, .. }) =
-            resync.pass.as_mut().filter(|pass| pass.source == from)
+        if let Some(pass) = &mut resync.pass
+            && pass.source == from
+            && let Phase::Asking { attempts, .. } = &mut pass.phase
         {
-            *silent = 0;
+            attempts.note_heard();
         }
     }
 
     /// Compares a peer's digest with this node's after its entries were merged. Returns whether a repair may start.
     pub(super) fn compare(&mut self, from: NodeIndex, theirs: Sum, is_behind: bool) -> bool {
-        let (ours, scrub_ms, now) = (self.replica.sum(), self.interval_ms(SCRUB_AFTER_MS), self.now);
-        let (completed, resync) = (self.completed_by_digest(), &mut self.state.resync);
+        let now = self.now;
+        let ours = self.replica.sum();
+        let scrub_ms = self.interval_ms(SCRUB_AFTER_MS);
+        let completed = self.completed_by_digest();
+        let resync = &mut self.state.resync;
         let Some(with_peer) = self.state.peers.get_mut(from).map(|peer| &mut peer.resync) else { return false };
+
         if !is_behind {
             with_peer.full_pass_at = None;
         }
         if theirs == ours {
-            (with_peer.completed, with_peer.differs_since, with_peer.stuck) =
-                (with_peer.completed.max(completed), None, None);
+            with_peer.completed = with_peer.completed.max(completed);
+            with_peer.differs_since = None;
+            with_peer.stuck = None;
             return false;
         }
+
         // A node that has evicted a tombstone can accept an older concurrent write that other nodes reject. No message
         // reports this, so a lasting difference triggers a pass.
-        if now.ms_since(*with_peer.differs_since.get_or_insert(now)) >= scrub_ms && resync.next_scrub_at <= now {
-            (with_peer.differs_since, resync.next_scrub_at) = (None, now.plus_ms(scrub_ms));
+        let differs_since = *with_peer.differs_since.get_or_insert(now);
+        if now.ms_since(differs_since) >= scrub_ms && resync.next_scrub_at <= now {
+            with_peer.differs_since = None;
+            resync.next_scrub_at = now.plus_ms(scrub_ms);
             resync.add_task(with_peer, now);
         }
+
         if theirs.vector != ours.vector {
             with_peer.stuck = None;
             return false;
         }
+
+        // With equal vectors, gossip has nothing to send. A pass is tried first, and then a repair.
         let mut stuck =
             with_peer.stuck.filter(|stuck| stuck.sum == ours).unwrap_or(Stuck { sum: ours, since: now, task: None });
         if stuck.task.is_none() && now.ms_since(stuck.since) >= STUCK_PASS_AFTER_MS {
@@ -225,7 +284,9 @@ impl<S: Product> Context<'_, S> {
             stuck.task = Some(with_peer.due);
         }
         with_peer.stuck = Some(stuck);
-        stuck.task.is_some_and(|due| with_peer.completed >= due) && now.ms_since(stuck.since) >= STUCK_REPAIR_AFTER_MS
+
+        let has_completed_pass = stuck.task.is_some_and(|task| with_peer.completed >= task);
+        has_completed_pass && now.ms_since(stuck.since) >= STUCK_REPAIR_AFTER_MS
     }
 
     /// Once this node has caught up with a peer, records what has to complete before the node is ready.
@@ -237,7 +298,8 @@ impl<S: Product> Context<'_, S> {
             && peer.resync.required.is_none()
             && self.gossip.has_caught_up(from)
         {
-            (peer.resync.required, peer.required_inquiry) = (Some((peer.resync.due, resync.due)), inquiry);
+            peer.resync.required = Some(resync.latest_tasks(&peer.resync));
+            peer.required_inquiry = inquiry;
             resync.wake(self.now);
         }
     }
@@ -246,89 +308,99 @@ impl<S: Product> Context<'_, S> {
         if self.state.resync.wake_at > self.now {
             return;
         }
-        let pass = self.state.resync.pass.take().filter(|pass| self.state.peers.get(pass.source).is_some());
-        self.state.resync.pass = pass.and_then(|pass| self.advance_pass(pass));
+
+        if let Some(pass) = self.state.resync.pass.take() {
+            self.state.resync.pass = self.advance_pass(pass);
+        }
         if self.state.resync.pass.is_none() {
             self.start_pass();
         }
     }
 
-    /// Starts the most urgent pass that is due, or sets the timer for it.
-    fn start_pass(&mut self) {
-        let (is_settled, completed) = (self.is_settled(), self.completed_by_digest());
+    /// Completes the tasks with the peers that are known to have this node's digest.
+    fn complete_tasks_by_agreement(&mut self) {
+        let completed = self.completed_by_digest();
         for at in 0..self.state.peers.all().len() {
             if self.agrees(self.state.peers.all()[at].node) {
                 let with_peer = &mut self.state.peers.all_mut()[at].resync;
-                (with_peer.completed, with_peer.full_pass_at) = (with_peer.completed.max(completed), None);
+                with_peer.completed = with_peer.completed.max(completed);
+                with_peer.full_pass_at = None;
             }
         }
-        let (resync, peers) = (&mut self.state.resync, self.state.peers.all_mut());
-        if is_settled {
-            resync.completed = resync.completed.max(completed);
+
+        if self.is_settled() {
+            self.state.resync.completed = self.state.resync.completed.max(completed);
         }
-        let due_at = |peer: &Peer| {
-            let is_awaited = peer.repair.is_some_and(|(task, _)| peer.resync.completed < task);
-            let is_urgent = is_awaited || peer.resync.required.is_some() && !resync.is_synced(peer);
-            let for_task =
-                resync.is_pending(&peer.resync).then_some(if is_urgent { self.now } else { resync.next_pass_at });
-            for_task.into_iter().chain(peer.resync.full_pass_at.filter(|_| peer.resync.is_reachable)).min()
-        };
+        if self.state.resync.completed == self.state.resync.latest {
+            self.state.resync.missed.clear();
+        }
+    }
+
+    /// Starts the most urgent pass that is due, or sets the timer for it.
+    fn start_pass(&mut self) {
+        self.complete_tasks_by_agreement();
+
+        // Among the passes that are due, one for a full store comes first. Otherwise the peers take turns.
+        let resync = &mut self.state.resync;
+        let peers = self.state.peers.all();
         let in_turn = (0..peers.len()).map(|step| (resync.turn + step) % peers.len());
         let first = in_turn
-            .filter_map(|at| Some((due_at(&peers[at])?.max(self.now), at)))
+            .filter_map(|at| Some((resync.pass_due_at(&peers[at], self.now)?, at)))
             .min_by_key(|(due, at)| (*due, !peers[*at].resync.is_full_pass_due(self.now)));
         resync.wake_at = first.map_or(NEVER, |(due, _)| due);
-        if resync.completed == resync.latest {
-            resync.missed.clear();
-        }
         let Some((_, at)) = first.filter(|(due, _)| *due <= self.now) else { return };
         resync.turn = at + 1;
-        let (source, is_full) = (peers[at].node, peers[at].resync.full_pass_at.is_some());
-        let (cursor, phase) = (if is_full { Cursor::FIRST } else { Cursor::Start }, Phase::Freeing { next: 0 });
+
+        let is_full = peers[at].resync.full_pass_at.is_some();
+        let cursor = if is_full { Cursor::FIRST } else { Cursor::Start };
         let pass = Pass {
-            source,
+            source: peers[at].node,
             completes: resync.latest,
-            phase,
+            // The request replaces this phase.
+            phase: Phase::Freeing { next: 0 },
             cursor,
             next: cursor,
             is_full,
             is_clean: !is_full,
             freed: 0.0,
         };
-        self.state.resync.pass = Some(self.ask(pass, 0, 0));
+        self.state.resync.pass = Some(self.request_page(pass, Attempts::NONE));
     }
 
-    fn ask(&mut self, pass: Pass, attempts: u8, silent: u8) -> Pass {
+    fn request_page(&mut self, pass: Pass, earlier: Attempts) -> Pass {
         let id = self.state.outbox.next_id(self.gossip.incarnation());
         self.state.outbox.push(pass.source, ProbeKind::Holdings, id);
-        self.state.resync.wake_at = self.now.plus_ms(RETRY_INTERVAL_MS * u64::from(attempts + 1));
-        Pass { phase: Phase::Asking { id, attempts: attempts + 1, silent: silent + 1 }, ..pass }
+
+        let attempts = earlier.plus_one();
+        self.state.resync.wake_at = self.now.plus_ms(RETRY_INTERVAL_MS * u64::from(attempts.sent));
+        Pass { phase: Phase::Asking { id, attempts }, ..pass }
     }
 
-    /// Takes the next step of a pass whose timer has fired. Returns `None` when the pass is over.
+    /// Takes the next step of a pass whose timer has fired. Returns `None` when it is over, or its source has departed.
     fn advance_pass(&mut self, mut pass: Pass) -> Option<Pass> {
         let with_peer = &mut self.state.peers.get_mut(pass.source)?.resync;
         if with_peer.completed >= pass.completes && !pass.is_full {
             // The source has shown an equal digest meanwhile.
             return None;
         }
+
         match pass.phase {
             // A full node can neither catch up nor learn new rows, so this pass yields to one that does not wait.
             Phase::Asking { .. } | Phase::CatchingUp { .. } if !pass.is_full && with_peer.full_pass_at.is_some() => {
                 None
             }
-            Phase::Asking { attempts, silent, .. } if silent >= SILENT_ATTEMPTS || attempts >= ATTEMPTS_MAX => {
+            Phase::Asking { attempts, .. } if attempts.are_exhausted() => {
                 with_peer.is_reachable = false;
                 None
             }
-            Phase::Asking { attempts, silent, .. } => Some(self.ask(pass, attempts, silent)),
+            Phase::Asking { attempts, .. } => Some(self.request_page(pass, attempts)),
             Phase::CatchingUp { .. } if self.state.resync.target.is_reached(&self.replica.causality.rows) => {
                 self.advance_pass(Pass { phase: Phase::Freeing { next: 0 }, ..pass })
             }
             Phase::CatchingUp { until } if until <= self.now => {
                 // The missing dots may be those of another peer, which this node refuses.
                 let is_full = self.state.peers.all().iter().any(|peer| peer.resync.is_full_pass_due(self.now));
-                (!is_full).then(|| self.ask(pass, 0, 0))
+                if is_full { None } else { Some(self.request_page(pass, Attempts::NONE)) }
             }
             Phase::CatchingUp { .. } => {
                 self.state.resync.wake_at = self.now.plus_ms(POLL_MS);
@@ -340,7 +412,7 @@ impl<S: Product> Context<'_, S> {
                     self.end_pass(&pass);
                     None
                 }
-                None => Some(self.ask(Pass { cursor: pass.next, ..pass }, 0, 0)),
+                None => Some(self.request_page(Pass { cursor: pass.next, ..pass }, Attempts::NONE)),
             },
         }
     }
@@ -353,6 +425,7 @@ impl<S: Product> Context<'_, S> {
             if self.has_freed_batch(free_text_bytes) {
                 break;
             }
+
             let Range { row, after, last } = *self.state.resync.dead.get(next)?;
             let map = &self.replica.store.map;
             let Some(at) = map.seek(row, after).filter(|at| map.seq(*at) <= last) else {
@@ -360,35 +433,46 @@ impl<S: Product> Context<'_, S> {
                 continue;
             };
             let seq = map.seq(at);
+
             // A value above the floor was not deleted. It was overwritten, and the new write was lost with its author.
             // Keep the value; a repair will restore it on the source.
             let is_dead = map.written(at.slot).is_some_and(|(_, stamp_us)| {
                 map.has_value(at.slot) && (pass.is_full || stamp_us <= map.watermark().stamp_us)
             });
-            let live = map.live_fraction();
-            if is_dead && !self.free(at.slot) {
-                self.state.resync.wake_at = self.now.plus_ms(POLL_MS);
-                break;
+            if is_dead {
+                let live_before = map.live_fraction();
+                let is_freed = self.free(at.slot);
+                if !is_freed {
+                    self.state.resync.wake_at = self.now.plus_ms(POLL_MS);
+                    break;
+                }
+                pass.freed += live_before - self.replica.store.map.live_fraction();
+                self.state.stats.removed_by_resync += 1;
             }
-            pass.freed += live - self.replica.store.map.live_fraction();
-            self.state.stats.removed_by_resync += u64::from(is_dead);
             self.state.resync.dead[next].after = seq;
         }
         Some(next)
     }
 
     fn end_pass(&mut self, pass: &Pass) {
-        let [pause_ms, full_ms] = [PASS_INTERVAL_MS, FULL_INTERVAL_MS].map(|base_ms| self.interval_ms(base_ms));
+        let pause_ms = self.interval_ms(PASS_INTERVAL_MS);
+        let full_ms = self.interval_ms(FULL_INTERVAL_MS);
+
         let resync = &mut self.state.resync;
         if let Some(with_peer) = self.state.peers.get_mut(pass.source).map(|peer| &mut peer.resync) {
             with_peer.completed = with_peer.completed.max(pass.completes);
-            with_peer.full_pass_at = with_peer.full_pass_at.map(|_| self.now.plus_ms(full_ms));
-            with_peer.defers_until = with_peer.defers_until.min(Some(self.now.plus_ms(DEFER_MS)));
+            if let Some(full_pass_at) = &mut with_peer.full_pass_at {
+                *full_pass_at = self.now.plus_ms(full_ms);
+            }
+            with_peer.defers_until = with_peer.defers_until.map(|until| until.min(self.now.plus_ms(DEFER_MS)));
         }
         if pass.freed >= STALE_SHARE {
             // A busy cache can fill the store again before this node has caught up.
-            self.state.peers.all_mut().iter_mut().for_each(|peer| peer.resync.full_pass_at = None);
+            for peer in self.state.peers.all_mut() {
+                peer.resync.full_pass_at = None;
+            }
         }
+
         if pass.is_clean {
             resync.completed = resync.completed.max(pass.completes);
         }
@@ -404,37 +488,66 @@ impl<S: Product> Context<'_, S> {
         is_clean: bool,
         message: &Received<'m, L>,
     ) {
-        let (resync, causality) = (&mut self.state.resync, &self.replica.causality);
+        let resync = &mut self.state.resync;
+        let causality = &self.replica.causality;
         let Some(mut pass) = resync.pass.filter(|pass| pass.source == from && resync.cursor(id).is_some()) else {
             return;
         };
+
+        // After an incomplete response, the next page starts where the response ends.
         resync.dead.clear();
-        let is_whole =
-            ranges(causality, &message.lists, |range| resync.dead.push(range).is_ok()) && message.header.full;
+        let has_read_all = visit_ranges(causality, &message.lists, |range| resync.dead.push(range).is_ok());
+        let is_whole = has_read_all && message.header.full;
         if !is_whole {
             let last = resync.dead.last().map(|range| Cursor::After(Dot { row: range.row, seq: range.last }));
             pass.next = last.unwrap_or(pass.cursor);
         }
+
         // A source that has not received the skips either has no task yet, although it may store the same dead values.
         let has_seen = |dot: &Dot| {
-            message
-                .lists
-                .digest()
-                .any(|(name, frontier)| frontier >= dot.seq && find_row(causality, name) == Some(dot.row))
+            let mut digest = message.lists.digest();
+            digest.any(|(name, frontier)| frontier >= dot.seq && find_row(causality, name) == Some(dot.row))
         };
         pass.is_clean &= is_clean && (pass.cursor != Cursor::Start || resync.missed.iter().all(has_seen));
+
         resync.target.clear();
         let must_wait = !pass.is_full && (pass.cursor == Cursor::Start || !resync.dead.is_empty());
         let makes_progress = pass.next != pass.cursor;
-        if makes_progress && (!must_wait || resync.target.extend(causality, &message.lists)) {
+        let can_continue =
+            if makes_progress && must_wait { resync.target.extend(causality, &message.lists) } else { makes_progress };
+        if can_continue {
             pass.phase = Phase::CatchingUp { until: self.now.plus_ms(CATCH_UP_TIMEOUT_MS) };
             resync.wake_at = self.now;
         } else {
-            // The source has rows that have not arrived here yet, or it was busy. Ask again shortly.
-            pass.phase = Phase::Asking { id: id.wrapping_sub(1), attempts: 0, silent: 0 };
+            // The source has rows that have not arrived here yet, or it was busy. Ask again shortly. No response has
+            // this id.
+            pass.phase = Phase::Asking { id: id.wrapping_sub(1), attempts: Attempts::NONE };
             resync.wake_at = self.now.plus_ms(RETRY_INTERVAL_MS / 5);
         }
         resync.pass = Some(pass);
+    }
+
+    /// Schedules a pass with a peer whose entry this node has refused, unless one is scheduled.
+    fn schedule_full_pass(&mut self, from: NodeIndex, is_store_full: bool) {
+        let Some(peer) = self.state.peers.get(from) else { return };
+        if peer.resync.full_pass_at.is_some() {
+            return;
+        }
+
+        // The store may be full only because staged writes reserve space. The peer then gets time to retry.
+        let is_starting = peer.resync.required.is_none();
+        let is_stale = is_store_full && self.replica.staged() == 0 && (self.needs_resync() || is_starting);
+        let defers_until = is_stale.then(|| self.now.plus_ms(self.interval_ms(FULL_INTERVAL_MS)));
+
+        let Some(peer) = self.state.peers.get_mut(from) else { return };
+        peer.resync.full_pass_at = Some(self.now.plus_ms(if is_stale { 0 } else { PASS_INTERVAL_MS }));
+        peer.resync.defers_until = defers_until;
+
+        let resync = &mut self.state.resync;
+        if is_stale && resync.pass.is_some_and(|pass| !pass.is_full) {
+            resync.pass = None;
+        }
+        resync.wake(self.now);
     }
 }
 
@@ -450,6 +563,7 @@ impl<S: Product> Engine<S> {
             // For further rows, the scrub remains.
             None => _ = cx.state.resync.missed.push(last),
         }
+
         // The task is also recorded for all peers, in case this one does not respond.
         cx.state.resync.add_task_for_any_peer(now);
         if let Some(peer) = cx.state.peers.get_mut(from) {
@@ -463,21 +577,11 @@ impl<S: Product> Engine<S> {
     #[cold]
     pub(in crate::engine) fn resync_after_refusal(&mut self, from: NodeIndex, why: Refused, now: Instant) -> Outcome {
         let is_full = matches!(why, Refused::Full(Bound::Keys(_) | Bound::StoreText(_)));
-        let is_deferred = self.context(now).and_then(|cx| {
-            let peer = cx.state.peers.get(from)?;
-            if peer.resync.full_pass_at.is_none() {
-                // The store may be full only because staged writes reserve space. The peer then gets time to retry.
-                let is_stale =
-                    is_full && cx.replica.staged() == 0 && (cx.needs_resync() || peer.resync.required.is_none());
-                let defers_until = is_stale.then(|| now.plus_ms(cx.interval_ms(FULL_INTERVAL_MS)));
-                let with_peer = &mut cx.state.peers.get_mut(from)?.resync;
-                with_peer.full_pass_at = Some(now.plus_ms(if is_stale { 0 } else { PASS_INTERVAL_MS }));
-                with_peer.defers_until = defers_until;
-                cx.state.resync.pass.take_if(|pass| is_stale && !pass.is_full);
-                cx.state.resync.wake(now);
-            }
-            Some(is_full && now < cx.state.peers.get(from)?.resync.defers_until?)
-        });
-        if is_deferred == Some(true) { Outcome::TooFarAhead { news: false } } else { Outcome::Refused(why) }
+        let Some(mut cx) = self.context(now) else { return Outcome::Refused(why) };
+        cx.schedule_full_pass(from, is_full);
+
+        let defers_until = cx.state.peers.get(from).and_then(|peer| peer.resync.defers_until);
+        let is_deferred = is_full && defers_until.is_some_and(|until| now < until);
+        if is_deferred { Outcome::TooFarAhead { news: false } } else { Outcome::Refused(why) }
     }
 }

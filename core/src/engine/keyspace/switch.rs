@@ -53,14 +53,18 @@ impl<S: Product> Context<'_, S> {
     /// Asks the members whose support for a higher level is undecided. Only the member of rank 0 does this. It is
     /// needed because members can converge without ever talking to each other directly.
     pub(super) fn survey(&mut self) {
-        if self.next_survey() <= self.now {
-            let pause_ms = (self.state.survey_pause_ms * 5 / 4).clamp(MIN_SURVEY_PAUSE_MS, MAX_SURVEY_PAUSE_MS);
-            (self.state.survey_at, self.state.survey_pause_ms) = (self.now.plus_ms(pause_ms), pause_ms);
-            for at in 0..self.state.peers.all().len() {
-                let peer = self.state.peers.all()[at];
-                if self.is_undecided(peer.node, peer.level) {
-                    self.gossip.copy_to_one(peer.node);
-                }
+        let due = self.next_survey();
+        if self.now < due {
+            return;
+        }
+
+        let pause_ms = (self.state.survey_pause_ms * 5 / 4).clamp(MIN_SURVEY_PAUSE_MS, MAX_SURVEY_PAUSE_MS);
+        self.state.survey_at = self.now.plus_ms(pause_ms);
+        self.state.survey_pause_ms = pause_ms;
+
+        for peer in self.state.peers.all() {
+            if self.is_undecided(peer.node, peer.level) {
+                self.gossip.copy_to_one(peer.node);
             }
         }
     }
@@ -80,6 +84,7 @@ impl<S: Product> Context<'_, S> {
         self.replica.store.map.feature_level()
     }
 
+    /// When the next survey is due. Refreshes the peers if the result depends on them.
     pub(super) fn next_survey(&mut self) -> Instant {
         if self.level() == self.state.allowed_level {
             return NEVER;
@@ -88,6 +93,7 @@ impl<S: Product> Context<'_, S> {
         if members.ranks().rank(members.me()) != Some(0) || !self.gossip.is_started() || self.state.is_held {
             return NEVER;
         }
+
         self.refresh_peers();
         let is_useful = self.common_level() > self.level()
             && self.state.peers.all().iter().any(|peer| self.is_undecided(peer.node, peer.level));
@@ -100,17 +106,18 @@ impl<S: Product> Context<'_, S> {
     }
 
     /// Whether the members can switch to their common level.
-    fn all_support(&mut self) -> bool {
-        self.refresh_peers();
+    fn can_switch(&self) -> bool {
         let peers = self.state.peers.all();
         if peers.is_empty() {
             // An empty node that is alone waits, so that nodes of earlier versions can still join it.
             let map = &self.replica.store.map;
-            return (map.slots() > 0 || map.used().0 > 0) && !self.replica.is_retired();
+            let (entries, _) = map.used();
+            return (map.slots() > 0 || entries > 0) && !self.replica.is_retired();
         }
         self.common_level() > self.level() && !peers.iter().any(|peer| self.is_undecided(peer.node, peer.level))
     }
 
+    /// Notifies a peer that this node has switched.
     fn greet(&mut self, node: NodeIndex) {
         let Some(peer) = self.state.peers.get_mut(node) else { return };
         if peer.greeted_at.is_none_or(|at| self.now.ms_since(at) >= HELLO_INTERVAL_MS) {
@@ -158,13 +165,16 @@ impl<S: Product> Engine<S> {
             self.gossip.record_incarnation(from, incarnation, now.at);
         }
         let is_current = ranked || self.gossip.incarnation_of(from) == Some(incarnation);
-        let (is_incompatible, ours) = (self.is_incompatible(message), self.feature_level());
+
+        let is_incompatible = self.is_incompatible(message);
+        let ours = self.feature_level();
         let theirs = level.map_or(0, |level| level.level);
         let Some(mut cx) = self.context(now.at) else { return Disposition::Gossip };
         cx.refresh_peers();
-        if let Some(peer) = cx.state.peers.get_mut(from).filter(|_| is_current) {
+        if is_current && let Some(peer) = cx.state.peers.get_mut(from) {
             peer.level = peer.level.max(Some(announced_level(message, cx.state.allowed_level)));
         }
+
         // The sender may come from another cluster. Switching with it would cut off the members that cannot switch.
         let would_split = theirs > ours && theirs > cx.common_level() && !cx.gossip.has_caught_up(from);
         if is_incompatible || would_split {
@@ -175,6 +185,7 @@ impl<S: Product> Engine<S> {
             cx.greet(from);
             return Disposition::Done;
         }
+
         let Some(level) = level else { return Disposition::Gossip };
         if cx.is_stale(from, level.wall_ms, now.wall_us) {
             return Disposition::Done;
@@ -182,16 +193,20 @@ impl<S: Product> Engine<S> {
         if theirs > ours {
             self.switch(theirs, now);
         }
+
         // Ignore an impossibly high floor: new timestamps must exceed the floor, so it would block all writes.
         if self.replica.causality.clock.is_possible(floor_us) {
             self.replica.restore_watermark(GcWatermark { stamp_us: floor_us });
         }
-        if let Some(mut cx) = self.context(now.at).filter(|_| is_current) {
+
+        if is_current && let Some(mut cx) = self.context(now.at) {
             cx.note_wall_clock(from, level.wall_ms);
             cx.note_heard(from);
-            if !cx.verify_downtime() {
+            let is_verified = cx.verify_downtime();
+            if !is_verified {
                 return Disposition::Done;
             }
+
             match level.probe {
                 Some(Probe { kind: ProbeKind::Fates, id }) => self.handle_fates(from, id, &message.lists, now.at),
                 Some(Probe { kind: ProbeKind::Holdings, id }) if message.header.full => {
@@ -205,16 +220,21 @@ impl<S: Product> Engine<S> {
     }
 
     pub(super) fn switch_if_all_support(&mut self, now: Now) {
-        if self.feature_level() < self.allowed_level()
-            && let Some(mut cx) = self.context(now.at)
-            && !cx.state.is_held
-            && cx.all_support()
-        {
-            let level = cx.common_level();
-            self.switch(level, now);
-            if let Some(mut cx) = self.context(now.at) {
-                (0..cx.state.peers.all().len()).for_each(|at| cx.greet(cx.state.peers.all()[at].node));
-            }
+        if self.feature_level() >= self.allowed_level() {
+            return;
+        }
+        let Some(mut cx) = self.context(now.at).filter(|cx| !cx.state.is_held) else { return };
+        cx.refresh_peers();
+        if !cx.can_switch() {
+            return;
+        }
+
+        let level = cx.common_level();
+        self.switch(level, now);
+
+        let Some(mut cx) = self.context(now.at) else { return };
+        for at in 0..cx.state.peers.all().len() {
+            cx.greet(cx.state.peers.all()[at].node);
         }
     }
 
@@ -234,14 +254,18 @@ impl<S: Product> Engine<S> {
         if !self.uses_keyspace() {
             self.enable_level_1(now.at.as_micros());
             self.start_migration(now.at);
-            self.context(now.at).iter_mut().for_each(Context::distrust_history);
+            if let Some(mut cx) = self.context(now.at) {
+                cx.distrust_history();
+            }
         }
         self.enable_level(level);
+
         if let Some(journal) = self.journal.as_deref_mut() {
             // The checkpoint starts with the new record version, which earlier programs refuse.
             journal.restart();
         }
         self.begin_input(now);
+
         // A hello can be lost, and messages of lower levels are dropped from now on. So gossip continues until every
         // member has agreed at the new level.
         self.gossip.restart_agreement(now.at);
@@ -249,7 +273,7 @@ impl<S: Product> Engine<S> {
 
     fn enable_level_1(&mut self, uptime_us: u64) {
         if let Some(state) = self.keyspace.as_deref() {
-            let tables = Limits { text_bytes: state.text_bytes[0], ..self.table_limits() };
+            let tables = Limits { text_bytes: state.level_1_text_bytes, ..self.table_limits() };
             self.replica.store.map.enable_level_1(&tables, uptime_us);
         }
     }
@@ -257,7 +281,7 @@ impl<S: Product> Engine<S> {
     /// Enables what a level adds to level 1.
     fn enable_level(&mut self, level: u8) {
         if level >= 2 && self.uses_keyspace() && !self.uses_keyspace_level_2() {
-            let text_bytes = self.keyspace.as_deref().map_or(0, |state| state.text_bytes[1]);
+            let text_bytes = self.keyspace.as_deref().map_or(0, |state| state.level_2_text_bytes);
             let tables = Limits { text_bytes, ..self.table_limits() };
             self.replica.store.map.enable_level_2(&tables);
             self.replica.store.map.recompute_fingerprint(&self.replica.causality);
@@ -276,6 +300,7 @@ impl<S: Product> Engine<S> {
                 map.start_keyspace_lifetime(at);
             }
         }
+
         self.enable_level(level);
         self.replica.store.map.set_time(clock.uptime_us, false);
         self.uses_keyspace()

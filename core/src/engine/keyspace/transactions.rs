@@ -22,6 +22,7 @@ const LONGEST_RANGES: usize = 16;
 /// One bit per change of this node, set if it continues the transaction of the previous change.
 #[derive(Clone)]
 pub(in crate::engine) struct Transactions<S: Storage> {
+    /// A ring of [`WINDOW`] bits, indexed by sequence number.
     bits: S::PerKey<u64>,
     /// The last change whose bit was written.
     last: Dot,
@@ -45,18 +46,25 @@ impl<S: Storage> Transactions<S> {
     fn record(&mut self, after: u64, last: Dot, bytes: usize) {
         if last.row != self.last.row {
             self.bits.clear();
-            (self.last.seq, self.last_large) = (0, 0);
+            self.last.seq = 0;
+            self.last_large = 0;
         }
         if after < self.last.seq {
             // A full disk has rolled changes back.
             self.ranges.retain(|range| range.row != last.row || range.last <= after);
         }
-        for seq in self.last.seq.min(after).max(last.seq.saturating_sub(WINDOW)) + 1..=last.seq {
+
+        // Single changes are not recorded, so the bits since the previous transaction are cleared too.
+        let unchanged_to = self.last.seq.min(after).max(last.seq.saturating_sub(WINDOW));
+        for seq in unchanged_to + 1..=last.seq {
             if let Some(word) = self.bits.grown_to((seq % WINDOW / 64) as usize, 0) {
-                *word = *word & !(1 << (seq % 64)) | u64::from(seq > after + 1) << (seq % 64);
+                let continues = seq > after + 1;
+                *word &= !(1 << (seq % 64));
+                *word |= u64::from(continues) << (seq % 64);
             }
         }
         self.last = last;
+
         if bytes > SMALL_BYTES {
             self.last_large = self.last_large.max(last.seq);
         }
@@ -70,7 +78,8 @@ impl<S: Storage> Transactions<S> {
         self.ranges.retain(|known| *known != range);
         if self.ranges.is_full() {
             let earlier = self.ranges.iter().take(LONGEST_RANGES + 1).enumerate();
-            self.ranges.remove(earlier.min_by_key(|(_, range)| range.last - range.after).map_or(0, |(at, _)| at));
+            let shortest = earlier.min_by_key(|(_, range)| range.last - range.after).map_or(0, |(at, _)| at);
+            self.ranges.remove(shortest);
         }
         let _ = self.ranges.push(range);
     }
@@ -92,8 +101,12 @@ impl<S: Storage> Transactions<S> {
 
     /// The last change of the transaction that includes `dot`.
     pub(in crate::engine) fn end_of(&self, dot: Dot) -> u64 {
-        let own = || dot.seq + (dot.seq + 1..).take_while(|seq| self.continues(dot.row, *seq)).count() as u64;
-        self.range_of(dot).map_or_else(own, |range| range.last)
+        if let Some(range) = self.range_of(dot) {
+            return range.last;
+        }
+
+        let later_changes = (dot.seq + 1..).take_while(|seq| self.continues(dot.row, *seq)).count();
+        dot.seq + later_changes as u64
     }
 }
 
@@ -111,7 +124,8 @@ impl<S: Product> Engine<S> {
 
     /// Records that a range of a peer's row, or of a past epoch, may be one large transaction.
     pub(crate) fn keep_keyspace_range_together(&mut self, range: Range) {
-        if let Some(state) = self.keyspace.as_deref_mut().filter(|_| range.last > range.after + 1) {
+        let has_several_changes = range.last > range.after + 1;
+        if has_several_changes && let Some(state) = self.keyspace.as_deref_mut() {
             state.transactions.keep_together(range);
         }
     }
@@ -121,7 +135,8 @@ impl<S: Product> Engine<S> {
     #[inline]
     pub(crate) fn end_keyspace_transaction(&mut self, after: u64, bytes: impl FnOnce() -> usize) {
         if let Some(state) = self.keyspace.as_deref_mut()
-            && let Some(row) = self.replica.own_row().filter(|_| self.replica.last_seq() > after + 1)
+            && let Some(row) = self.replica.own_row()
+            && self.replica.last_seq() > after + 1
         {
             state.transactions.record(after, Dot { row, seq: self.replica.last_seq() }, bytes());
         }

@@ -2,9 +2,10 @@
 //!
 //! While the process runs, the uptime follows the monotonic clock. Only the downtime before a restart is measured with
 //! wall clocks, first with this node's own. If the peers' clocks then show a shorter downtime, the uptime is set back,
-//! so that a wrong clock lets values expire late rather than early. It is set forward only if this node's clock has gone
-//! back, and two peers agree.
+//! so that a wrong clock lets values expire late rather than early. It is set forward only if this node's clock has
+//! gone back, and two peers agree.
 
+use super::peers::Renewals;
 use super::wall_clocks::{CLOCK_TOLERANCE_US, wall_at};
 use super::{Context, Engine, NEVER};
 use crate::id::{NodeIndex, Value};
@@ -20,11 +21,25 @@ const WATCHDOG_INTERVAL_MS: u64 = 1_000;
 const BACKLOG_MS: u64 = 5_000;
 /// A resumed node waits for the renewals that it has missed for as long as it was suspended, but at most this long.
 const RENEWALS_TIMEOUT_MS: u64 = 2_000;
-/// It repeats its request at this interval, because its connections may have ended. Once it has caught up with all peers
-/// that have answered, it stops waiting instead.
+/// It repeats its request at this interval, because its connections may have ended. Once it has caught up with all
+/// peers that have answered, it stops waiting instead.
 const RENEWALS_RETRY_INTERVAL_MS: u64 = 200;
 /// If the first peer's clock contradicts the downtime, the node waits this long for a second one.
 const SECOND_OPINION_TIMEOUT_MS: u64 = 2_000;
+
+/// A resumed node's wait for the renewals that it has missed.
+#[derive(Clone, Copy, Debug)]
+struct RenewalWait {
+    ask_at: Instant,
+    until: Instant,
+}
+
+/// The last change that was staged at some uptime.
+#[derive(Clone, Copy, Debug, Default)]
+struct StagedAt {
+    index: u64,
+    uptime_us: u64,
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Uptime {
@@ -35,23 +50,24 @@ pub(super) struct Uptime {
     unverified: Option<Clocks>,
     /// The log has deadlines, and no peer has had the chance to contradict the downtime yet.
     has_doubtful_deadlines: bool,
-    /// Present if this node's clock has gone back, and so could not measure the downtime: the hash of the version vector
-    /// when the clocks were saved. The uptime may jump ahead only while that is unchanged, or new values would expire.
+    /// Present if this node's clock has gone back, and so could not measure the downtime: the hash of the version
+    /// vector when the clocks were saved. The uptime may jump ahead only while that is unchanged, or new values would
+    /// expire.
     unmeasured: Option<u64>,
     /// The cluster's clock from the log, if both this node and a peer have confirmed it. It stays in the log until a
     /// second peer is heard, because the median of two clocks can be the wrong one.
     confirmed: Option<Clock>,
     /// When the first peer's clock decides, if no other peer is heard.
     disputed_until: Option<Instant>,
+    /// The end of the last suspension.
     resumed_at: Option<Instant>,
-    /// While a resumed node waits for renewals: when it asks again, and when it gives up.
-    renewals: Option<(Instant, Instant)>,
+    renewals: Option<RenewalWait>,
     /// The time of the last input.
     advanced_at: Instant,
     /// All writes that were accepted before this uptime are committed.
     durable_us: u64,
-    /// The same will hold for the second element when the change with this index is committed.
-    staged: (u64, u64),
+    /// The next value of `durable_us`, once its change is committed.
+    staged: StagedAt,
 }
 
 impl Uptime {
@@ -89,12 +105,14 @@ impl<S: Product> Context<'_, S> {
         let wall_us = wall_us.filter(|wall_us| self.replica.causality.clock.is_possible(*wall_us));
         let by_wall = wall_us.and_then(|wall_us| uptime_by_wall(clocks.own, wall_us));
         let base_us = by_wall.unwrap_or(0).max(clocks.own.uptime_us);
+
         let unverified = self.gossip.has_peers().then_some(clocks);
         let is_unmeasured = by_wall.is_none() && clocks.cluster.anchor_uptime_us == clocks.cluster.uptime_us;
         let unmeasured = is_unmeasured.then(|| self.replica.sum().vector);
         self.state.uptime =
             Uptime { base_at: self.now, base_us, unverified, unmeasured, advanced_at: self.now, ..Uptime::default() };
         self.set_map_time();
+
         let map = &mut self.replica.store.map;
         map.rewind(&self.replica.causality, |_| {});
         self.state.uptime.has_doubtful_deadlines =
@@ -105,114 +123,162 @@ impl<S: Product> Context<'_, S> {
     /// make expired values visible again. Returns false while it is disputed, because no deadline can be set meanwhile.
     pub(super) fn verify_downtime(&mut self) -> bool {
         let needs_second_opinion = self.state.needs_second_opinion();
-        let (uptime, offsets) = (&mut self.state.uptime, self.state.wall_clocks.offsets());
+        let uptime = &mut self.state.uptime;
+        let offsets = self.state.wall_clocks.offsets();
         let Some((Clocks { cluster, .. }, latest)) = uptime.unverified.zip(offsets.last()) else {
             uptime.has_doubtful_deadlines = false;
             return true;
         };
+
+        // The peer with the latest clock shows the longest downtime, and the one with the earliest clock the shortest.
         let running_us = self.now.as_micros().saturating_sub(uptime.base_at.as_micros());
         let estimate = |offset: &i64| {
             let by_peer = uptime_by_wall(cluster, wall_at(*offset, self.now))?;
             Some(by_peer.max(cluster.anchor_uptime_us.saturating_add(running_us)))
         };
-        let (by_peers, now_us) = (estimate(latest), uptime.at(self.now));
-        let is_confirmed = by_peers.is_some_and(|it| now_us <= it.saturating_add(CLOCK_TOLERANCE_US));
+        let now_us = uptime.at(self.now);
+        let longest_us = estimate(latest);
+        let is_confirmed = longest_us.is_some_and(|longest_us| now_us <= longest_us.saturating_add(CLOCK_TOLERANCE_US));
         let may_jump = uptime.unmeasured == Some(self.replica.sum().vector) && self.replica.staged() == 0;
-        let later_us = offsets.first().and_then(estimate).filter(|it| may_jump && *it > now_us);
-        if (!is_confirmed || later_us.is_some())
-            && needs_second_opinion
-            && self.now < *uptime.disputed_until.get_or_insert(self.now.plus_ms(SECOND_OPINION_TIMEOUT_MS))
-        {
-            return false;
+        let later_us = offsets.first().and_then(estimate).filter(|shortest_us| may_jump && *shortest_us > now_us);
+
+        let is_disputed = !is_confirmed || later_us.is_some();
+        if is_disputed && needs_second_opinion {
+            let until = *uptime.disputed_until.get_or_insert(self.now.plus_ms(SECOND_OPINION_TIMEOUT_MS));
+            if self.now < until {
+                return false;
+            }
         }
-        (uptime.unverified, uptime.disputed_until, uptime.has_doubtful_deadlines) = (None, None, false);
-        uptime.confirmed = by_peers.is_some_and(|it| it.abs_diff(now_us) <= CLOCK_TOLERANCE_US).then_some(cluster);
-        if let Some(base_us) = later_us.filter(|_| offsets.len() > 1) {
-            (uptime.base_at, uptime.base_us) = (self.now, base_us);
-            self.set_map_time();
-        } else if let Some(base_us) = by_peers.filter(|_| !is_confirmed) {
-            *uptime = Uptime { base_at: self.now, base_us, durable_us: 0, staged: (0, 0), ..*uptime };
-            self.set_map_time();
-            self.restart_check_in();
-            self.state.check_in.confirmed = None;
-            let events = &mut self.events;
-            self.replica.store.map.rewind(&self.replica.causality, |dot| {
-                events.iter_mut().for_each(|events| events.push_applied(dot));
-            });
-            self.gossip.handle_state_change(self.now);
+
+        let clocks_agree = longest_us.is_some_and(|longest_us| longest_us.abs_diff(now_us) <= CLOCK_TOLERANCE_US);
+        uptime.confirmed = clocks_agree.then_some(cluster);
+        uptime.unverified = None;
+        uptime.disputed_until = None;
+        uptime.has_doubtful_deadlines = false;
+
+        if offsets.len() > 1
+            && let Some(later_us) = later_us
+        {
+            self.set_uptime(later_us);
+        } else if !is_confirmed && let Some(longest_us) = longest_us {
+            self.rewind_uptime(longest_us);
         }
         true
+    }
+
+    fn set_uptime(&mut self, uptime_us: u64) {
+        self.state.uptime.base_at = self.now;
+        self.state.uptime.base_us = uptime_us;
+        self.set_map_time();
+    }
+
+    /// Sets the uptime back, and discards what was concluded from later uptimes.
+    fn rewind_uptime(&mut self, uptime_us: u64) {
+        self.set_uptime(uptime_us);
+        self.state.uptime.durable_us = 0;
+        self.state.uptime.staged = StagedAt::default();
+        self.restart_check_in();
+        self.state.check_in.confirmed = None;
+
+        self.replica.store.map.rewind(&self.replica.causality, |dot| {
+            if let Some(events) = &mut self.events {
+                events.push_applied(dot);
+            }
+        });
+        self.gossip.handle_state_change(self.now);
     }
 
     /// Asks for the renewals that this node has missed during a suspension, and waits for them if a deadline is due.
     fn fetch_renewals(&mut self, suspended_ms: u64) {
         let Some((_, deadline_us)) = self.replica.store.map.first_queued(Stage::Expiring) else { return };
         self.gossip.ask_all();
-        let (uptime, until) = (&mut self.state.uptime, self.now.plus_ms(suspended_ms.min(RENEWALS_TIMEOUT_MS)));
+
+        let uptime = &mut self.state.uptime;
+        let until = self.now.plus_ms(suspended_ms.min(RENEWALS_TIMEOUT_MS));
         if self.gossip.has_peers() && uptime.instant_of(deadline_us) < until {
-            uptime.renewals.get_or_insert((self.now.plus_ms(RENEWALS_RETRY_INTERVAL_MS), until));
-            self.state.peers.all_mut().iter_mut().for_each(|peer| peer.has_sent_renewals = None);
+            uptime.renewals.get_or_insert(RenewalWait { ask_at: self.now.plus_ms(RENEWALS_RETRY_INTERVAL_MS), until });
+            for peer in self.state.peers.all_mut() {
+                peer.renewals = Renewals::Unknown;
+            }
         }
     }
 
     /// Returns true while expiry is postponed, so that no event reports a renewed key as deleted.
     pub(super) fn wait_for_renewals(&mut self) -> bool {
-        let renewals = &mut self.state.uptime.renewals;
-        let is_caught_up =
-            || self.state.peers.all().iter().filter_map(|peer| peer.has_sent_renewals).min() == Some(true);
-        renewals.take_if(|(ask_at, until)| *until <= self.now || *ask_at <= self.now && is_caught_up());
-        if let Some((ask_at, _)) = renewals.as_mut().filter(|(ask_at, _)| *ask_at <= self.now) {
-            *ask_at = self.now.plus_ms(RENEWALS_RETRY_INTERVAL_MS);
+        let Some(wait) = &mut self.state.uptime.renewals else { return false };
+        let is_retry_due = wait.ask_at <= self.now;
+        let is_any = |renewals| self.state.peers.all().iter().any(|peer| peer.renewals == renewals);
+        let is_caught_up = || is_any(Renewals::Received) && !is_any(Renewals::Missing);
+        if wait.until <= self.now || (is_retry_due && is_caught_up()) {
+            self.state.uptime.renewals = None;
+            return false;
+        }
+
+        if is_retry_due {
+            wait.ask_at = self.now.plus_ms(RENEWALS_RETRY_INTERVAL_MS);
             self.gossip.ask_all();
         }
-        renewals.is_some()
+        true
     }
 
     /// Ends the wait for renewals once this node has caught up with every peer, because the first to answer may be
     /// behind too. `vector` is the hash of the sender's version vector.
     pub(super) fn check_renewals(&mut self, from: NodeIndex, vector: u64) {
-        let Some((_, until)) = &mut self.state.uptime.renewals else { return };
-        if let Some(peer) = self.state.peers.get_mut(from).filter(|peer| peer.has_sent_renewals != Some(true)) {
-            peer.has_sent_renewals = Some(self.gossip.covers_peer(from, vector, &self.replica.causality.rows));
+        let Some(wait) = &mut self.state.uptime.renewals else { return };
+        if let Some(peer) = self.state.peers.get_mut(from).filter(|peer| peer.renewals != Renewals::Received) {
+            let has_caught_up = self.gossip.covers_peer(from, vector, &self.replica.causality.rows);
+            peer.renewals = if has_caught_up { Renewals::Received } else { Renewals::Missing };
         }
-        if self.state.peers.all().iter().all(|peer| peer.has_sent_renewals == Some(true)) {
-            (*until, self.state.wake_at) = (self.now, self.now);
+
+        if self.state.peers.all().iter().all(|peer| peer.renewals == Renewals::Received) {
+            wait.until = self.now;
+            self.state.wake_at = self.now;
         }
     }
 
     /// When the expiry timer has to run.
     pub(super) fn next_expiry(&self) -> Instant {
-        if let Some((ask_at, until)) = self.state.uptime.renewals {
-            return ask_at.min(until);
+        if let Some(wait) = self.state.uptime.renewals {
+            return wait.ask_at.min(wait.until);
         }
+
         let map = &self.replica.store.map;
         let deadline =
             map.first_queued(Stage::Expiring).map(|(_, deadline_us)| self.state.uptime.instant_of(deadline_us));
         let is_watched =
             self.gossip.has_peers() && (deadline.is_some() || map.hidden() > 0 || map.keyspace_holes().is_some());
-        deadline.unwrap_or(NEVER).min(if is_watched { self.now.plus_ms(WATCHDOG_INTERVAL_MS) } else { NEVER })
+        let watchdog = if is_watched { self.now.plus_ms(WATCHDOG_INTERVAL_MS) } else { NEVER };
+        deadline.unwrap_or(NEVER).min(watchdog)
     }
 }
 
 impl<S: Product> Engine<S> {
+    /// Brings the clocks to the time of an input, and detects a suspension.
     #[inline(never)]
     pub(in crate::engine) fn advance_keyspace_clock(&mut self, now: Now) {
         let max_ahead_us = self.config.max_clock_ahead_ms.saturating_mul(1_000);
         let Some(mut cx) = self.context(now.at) else { return };
+
         let late_ms = now.at.ms_since(cx.state.wake_at);
         if late_ms > SUSPENSION_MS {
             // Reset the expected wake-up time, so that the next call does not detect the same suspension again.
-            (cx.state.wake_at, cx.state.uptime.resumed_at) = (now.at, Some(now.at));
+            cx.state.wake_at = now.at;
+            cx.state.uptime.resumed_at = Some(now.at);
             cx.fetch_renewals(late_ms);
         }
+
         cx.set_map_time();
-        now.wall_us.into_iter().for_each(|wall_us| cx.correct_wall_clock(wall_us, max_ahead_us));
-        let (uptime, now_us) = (&mut cx.state.uptime, cx.replica.store.map.keyspace_now_us());
+        if let Some(wall_us) = now.wall_us {
+            cx.correct_wall_clock(wall_us, max_ahead_us);
+        }
+        let uptime = &mut cx.state.uptime;
         let before = core::mem::replace(&mut uptime.advanced_at, now.at);
         cx.replica.causality.clock.advance_future(now.at.as_micros().saturating_sub(before.as_micros()));
-        if uptime.staged.0 <= cx.replica.commit_index() {
-            uptime.durable_us = if cx.replica.staged() == 0 { now_us } else { uptime.staged.1 };
-            uptime.staged = (cx.replica.staged_index(), now_us);
+
+        if uptime.staged.index <= cx.replica.commit_index() {
+            let now_us = cx.replica.store.map.keyspace_now_us();
+            uptime.durable_us = if cx.replica.staged() == 0 { now_us } else { uptime.staged.uptime_us };
+            uptime.staged = StagedAt { index: cx.replica.staged_index(), uptime_us: now_us };
         }
     }
 
@@ -227,8 +293,8 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Whether entries have to wait for the check of the downtime. A peer would keep remaining times that are too short,
-    /// and the values that it frees would then count as deleted everywhere.
+    /// Whether entries have to wait for the check of the downtime. A peer would keep remaining times that are too
+    /// short, and the values that it frees would then count as deleted everywhere.
     #[inline]
     pub(in crate::engine) fn has_doubtful_deadlines(&self) -> bool {
         self.keyspace.as_deref().is_some_and(|state| state.uptime.has_doubtful_deadlines)
@@ -241,19 +307,28 @@ impl<S: Product> Engine<S> {
 
     /// The clock records for the next batch; `None` at level 0.
     pub(in crate::engine) fn keyspace_clock_records(&self, now: Now) -> Option<Clocks> {
-        let state = self.keyspace.as_deref().filter(|_| self.uses_keyspace())?;
+        if !self.uses_keyspace() {
+            return None;
+        }
+        let state = self.keyspace.as_deref()?;
         let uptime_us = state.uptime.at(now.at);
+
+        // An unverified downtime keeps the old anchors, so that it can still be corrected after another restart.
         if let Some(Clocks { own, cluster }) = state.uptime.unverified {
             return Some(Clocks { own: Clock { uptime_us, ..own }, cluster: Clock { uptime_us, ..cluster } });
         }
+
         let median_us = state.wall_clocks.median_us(now.wall_us, now.at);
-        let [own, cluster] = [now.wall_us.or(median_us), median_us].map(|wall_us| Clock {
+        let anchored_at = |wall_us: Option<u64>| Clock {
             uptime_us,
             anchor_uptime_us: uptime_us,
             anchor_wall_us: wall_us.unwrap_or(0),
-        });
-        let confirmed = state.uptime.confirmed.filter(|_| state.needs_second_opinion());
-        Some(Clocks { own, cluster: Clock { uptime_us, ..confirmed.unwrap_or(cluster) } })
+        };
+        let cluster = match state.uptime.confirmed {
+            Some(confirmed) if state.needs_second_opinion() => Clock { uptime_us, ..confirmed },
+            _ => anchored_at(median_us),
+        };
+        Some(Clocks { own: anchored_at(now.wall_us.or(median_us)), cluster })
     }
 
     /// The uptime in microseconds. At level 0 it is the monotonic clock, which the uptime continues after the switch.

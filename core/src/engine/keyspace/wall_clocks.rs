@@ -47,9 +47,13 @@ impl<S: Storage> WallClocks<S> {
     pub(super) fn median_us(&self, wall_us: Option<u64>, at: Instant) -> Option<u64> {
         let peer = |index: usize| self.offsets.get(index).map(|offset| wall_at(*offset, at));
         let Some(own_us) = wall_us else { return peer(self.offsets.len() / 2) };
+
+        // The peers' clocks are sorted, so the median is this node's clock, limited to its two neighbours in the
+        // middle.
         let middle = self.offsets.len().div_ceil(2);
-        let median_us =
-            own_us.min(peer(middle).unwrap_or(u64::MAX)).max(middle.checked_sub(1).and_then(peer).unwrap_or(0));
+        let upper_us = peer(middle).unwrap_or(u64::MAX);
+        let lower_us = middle.checked_sub(1).and_then(peer).unwrap_or(0);
+        let median_us = own_us.min(upper_us).max(lower_us);
         Some(if median_us.abs_diff(own_us) > CLOCK_TOLERANCE_US { median_us } else { own_us })
     }
 }
@@ -63,11 +67,13 @@ impl<S: Storage> KeyspaceState<S> {
 
 impl<S: Product> Context<'_, S> {
     /// O(peers · log peers).
-    pub(super) fn sort_walls(&mut self) {
+    pub(super) fn sort_wall_clocks(&mut self) {
         let offsets = &mut self.state.wall_clocks.offsets;
         offsets.clear();
-        // Cannot fail: the table has capacity for every node.
-        self.state.peers.all().iter().filter_map(|peer| peer.wall_offset_us).for_each(|it| _ = offsets.push(it));
+        for offset_us in self.state.peers.all().iter().filter_map(|peer| peer.wall_offset_us) {
+            // Cannot fail: the table has capacity for every node.
+            let _ = offsets.push(offset_us);
+        }
         offsets.sort_unstable();
     }
 
@@ -75,17 +81,22 @@ impl<S: Product> Context<'_, S> {
     /// A peer whose clock is not known yet is expected to have this node's, `own_us`.
     pub(super) fn is_stale(&self, from: NodeIndex, wall_ms: u64, own_us: Option<u64>) -> bool {
         let Some(since_ms) = self.state.uptime.since_suspension_ms(self.now) else { return false };
-        let expected_us = self.state.peers.get(from).and_then(|peer| Some(wall_at(peer.wall_offset_us?, self.now)));
-        wall_ms > 0 && expected_us.or(own_us).is_some_and(|us| (us / 1_000).abs_diff(wall_ms) > since_ms + STALE_MS)
+        let peer_us = self.state.peers.get(from).and_then(|peer| Some(wall_at(peer.wall_offset_us?, self.now)));
+        let Some(expected_us) = peer_us.or(own_us) else { return false };
+        wall_ms > 0 && (expected_us / 1_000).abs_diff(wall_ms) > since_ms + STALE_MS
     }
 
     /// Records a peer's wall clock; `wall_ms` is 0 if it has none.
     pub(super) fn note_wall_clock(&mut self, from: NodeIndex, wall_ms: u64) {
         let new = (wall_ms > 0).then(|| offset_us(wall_ms.saturating_mul(1_000), self.now));
         let Some(old) = self.state.peers.get_mut(from).map(|peer| &mut peer.wall_offset_us) else { return };
-        if old.zip(new).map_or(*old != new, |(old, new)| old.abs_diff(new) > JITTER_US) {
+        let has_changed = match (*old, new) {
+            (Some(old), Some(new)) => old.abs_diff(new) > JITTER_US,
+            (old, new) => old != new,
+        };
+        if has_changed {
             *old = new;
-            self.sort_walls();
+            self.sort_wall_clocks();
         }
     }
 
@@ -101,13 +112,18 @@ impl<S: Product> Context<'_, S> {
         if !is_ahead {
             return;
         }
+
         // A node may rarely hear any member but its relay, so it has to ask for a current second opinion.
-        let (has_too_few, wall_clocks) = (self.state.needs_second_opinion(), &mut self.state.wall_clocks);
+        let has_too_few = self.state.needs_second_opinion();
+        let wall_clocks = &mut self.state.wall_clocks;
         if (!was_ahead || has_too_few) && wall_clocks.ask_at <= self.now {
             wall_clocks.ask_at = self.now.plus_ms(ASK_INTERVAL_MS);
             self.gossip.ask_all();
         }
-        if let Some(median_us) = wall_clocks.median_us(Some(wall_us), self.now).filter(|it| is_far_ahead_of(*it)) {
+
+        if let Some(median_us) = wall_clocks.median_us(Some(wall_us), self.now)
+            && is_far_ahead_of(median_us)
+        {
             self.replica.causality.clock.set_wall(Some(median_us));
         }
     }

@@ -77,9 +77,7 @@ impl<S: Product, W: Sink, F: Form> EntryWriter<'_, '_, '_, S, W, F> {
     /// Writes a skip that no entry follows.
     #[inline(always)]
     pub(super) fn write_keyspace_skip(&mut self, superseded: u64) -> bool {
-        let no_entry = None;
-        let no_deadline = None;
-        self.write_with_keyspace_notes(superseded, no_entry, no_deadline)
+        self.write_with_keyspace_notes(superseded, None, None)
     }
 
     /// Writes a skip and an entry with the notes of feature level 1.

@@ -12,7 +12,8 @@ use crate::time::Now;
 impl<S: Application> Member<S> {
     /// Makes the peers' changes due for the disk now. Returns a ticket for [`Member::is_saved`].
     pub fn save_now(&mut self, now: Now) -> u64 {
-        self.engine.journal.as_deref_mut().map_or(0, |journal| journal.save_now(now.at))
+        let Some(journal) = self.engine.journal.as_deref_mut() else { return 0 };
+        journal.save_now(now.at)
     }
 
     /// Whether everything is durable that was visible when [`Member::save_now`] returned this ticket.

@@ -47,7 +47,9 @@ impl<S: Application> Member<S> {
     /// Replaces the memory limit for holes, so that a small simulation can reach it. Needs feature level 2.
     #[cfg(all(feature = "ablation", feature = "alloc"))]
     pub fn limit_holes(&mut self, max_bytes: usize) {
-        self.engine.replica.store.map.keyspace_holes_mut().into_iter().for_each(|holes| holes.set_max_bytes(max_bytes));
+        if let Some(holes) = self.engine.replica.store.map.keyspace_holes_mut() {
+            holes.set_max_bytes(max_bytes);
+        }
     }
 
     /// Counters of expiry, eviction and resynchronization. All are 0 at feature level 0.

@@ -45,6 +45,7 @@ impl<S: Application> Member<S> {
         self.engine.continue_input(now);
         self.engine.ensure_gossip_started(now);
         self.engine.close_if_full(|| None);
+
         let (result, done) = self.engine.transact(now, body);
         let receipt = match done {
             Ok(done) => Ok(self.issue_receipt(Executed { stamp_us: done.stamp_us, counter: 0 }, done.awaits_disk)),
@@ -63,7 +64,10 @@ impl<S: Application> Member<S> {
     /// versions can then no longer join it. Returns whether the node is at level 1.
     #[inline]
     pub fn require_level_1(&mut self, now: Now) -> bool {
-        self.engine.uses_keyspace() || self.engine.switch_if_alone(1, now)
+        if self.engine.uses_keyspace() {
+            return true;
+        }
+        self.engine.switch_if_alone(1, now)
     }
 
     #[doc(hidden)]
@@ -73,8 +77,8 @@ impl<S: Application> Member<S> {
     }
 
     #[doc(hidden)]
-    /// Removes about `count` free slots by moving other keys into them, and returns whether there were any. Needs feature
-    /// level 2. No reply may be waiting for [`Member::poll_transmit`].
+    /// Removes about `count` free slots by moving other keys into them, and returns whether there were any. Needs
+    /// feature level 2. No reply may be waiting for [`Member::poll_transmit`].
     pub fn compact_slots(&mut self, count: usize) -> bool {
         self.engine.compact_slots(count)
     }
