@@ -26,21 +26,26 @@ impl Budget {
     }
 
     pub(crate) fn spend(&mut self, entries: usize, bytes: usize) {
-        (self.entries, self.bytes) = (self.entries.saturating_sub(entries), self.bytes.saturating_sub(bytes));
+        self.entries = self.entries.saturating_sub(entries);
+        self.bytes = self.bytes.saturating_sub(bytes);
     }
 
     /// The slots from `first` on that one step can visit. Their values count only if `reads_values` is set.
     pub(crate) fn slots(member: &Member<Heap>, first: u32, reads_values: bool) -> Range<u32> {
-        let (map, mut budget, mut end) = (&member.store().map, Self::new(), first);
+        let map = &member.store().map;
+        let mut budget = Self::new();
+        let mut end = first;
         while end < slot_count(member) && !budget.is_spent() {
             let occupant = map.occupant(end);
-            let bytes = occupant.map_or(0, |it| match (it.key, it.charges) {
-                (_, [_, bytes, _]) if reads_values && !it.is_head => bytes,
+            let bytes = occupant.map_or(0, |occupant| match (occupant.key, occupant.charges) {
+                (_, [_, string_bytes, _]) if reads_values && !occupant.is_head => string_bytes,
                 (Value::Text(key), _) => key.len(),
                 (Value::Int(_), _) => 0,
             });
+
             // A store of only strings uses only the even slots.
-            budget.spend((occupant.is_some() || end % 2 == 0).into(), bytes);
+            let counts = occupant.is_some() || end.is_multiple_of(2);
+            budget.spend(counts.into(), bytes);
             end += 1;
         }
         first..end
@@ -60,7 +65,9 @@ pub(crate) fn slot_count(member: &Member<Heap>) -> u32 {
 
 /// Drops a collection of `len` items, on another thread if that would take longer than a step.
 pub(super) fn release(len: usize, collection: impl Send + 'static) {
-    if let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| len > 64 * STEP_ENTRIES) {
+    if len > 64 * STEP_ENTRIES
+        && let Ok(runtime) = tokio::runtime::Handle::try_current()
+    {
         runtime.spawn_blocking(move || drop(collection));
     }
 }

@@ -31,9 +31,33 @@ struct Scan {
     expiring: usize,
 }
 
+impl Scan {
+    fn count(&mut self, subject: &Subject<'_>, member: &Member<Heap>, now: Now) {
+        let map = &member.store().map;
+        match subject {
+            Subject::Counter(name) => {
+                self.counters.insert(map.secret_hash(Value::Text(name)));
+            }
+            Subject::Element { set, .. } => {
+                self.sets.insert(map.secret_hash(Value::Text(set)));
+            }
+            Subject::Key(key) => {
+                // Unlike `key_info`, this does not read the value.
+                let expires = member.keys(now).get(key).is_some_and(|found| found.remaining_ms().is_some());
+                self.expiring += usize::from(expires);
+            }
+            Subject::IntKey(_) => {
+                let expires = subject.key_info(member, now).is_some_and(|info| info.remaining_ms.is_some());
+                self.expiring += usize::from(expires);
+            }
+        }
+    }
+}
+
 /// A scan that all readers share, and the result of the previous one.
 #[derive(Debug, Default)]
 pub struct Census {
+    /// Both with the time of their last step.
     scan: Option<(Scan, Instant)>,
     latest: Option<(Sizes, Instant)>,
 }
@@ -41,27 +65,18 @@ pub struct Census {
 impl Census {
     /// Continues or starts a scan. Returns its result if that completes it.
     pub(crate) fn step(&mut self, member: &Member<Heap>, now: Now) -> Option<Sizes> {
-        let (map, mut scan) = (&member.store().map, self.scan.take().map(|(scan, _)| scan).unwrap_or_default());
+        let mut scan = self.scan.take().map(|(scan, _)| scan).unwrap_or_default();
         let slots = Budget::slots(member, scan.next_slot, false);
         scan.next_slot = slots.end;
         for subject in slots.filter_map(|slot| Subject::in_slot(member, now, slot)) {
-            match &subject {
-                Subject::Counter(name) => _ = scan.counters.insert(map.secret_hash(Value::Text(name))),
-                Subject::Element { set, .. } => _ = scan.sets.insert(map.secret_hash(Value::Text(set))),
-                // This does not read the value.
-                Subject::Key(key) => {
-                    scan.expiring += usize::from(member.keys(now).get(key).and_then(|it| it.remaining_ms()).is_some());
-                }
-                Subject::IntKey(_) => {
-                    scan.expiring +=
-                        usize::from(subject.key_info(member, now).is_some_and(|it| it.remaining_ms.is_some()));
-                }
-            }
+            scan.count(&subject, member, now);
         }
+
         if scan.next_slot < slot_count(member) {
             self.scan = Some((scan, Instant::now()));
             return None;
         }
+
         let sizes = Sizes { counters: scan.counters.len(), sets: scan.sets.len(), expiring: scan.expiring };
         self.latest = Some((sizes, Instant::now()));
         release(sizes.counters + sizes.sets, scan);

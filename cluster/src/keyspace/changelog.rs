@@ -26,16 +26,20 @@ const SWEEP_INTERVAL: usize = 256;
 pub struct Change {
     pub number: u64,
     pub of: (List, Name),
-    /// The new value as [`json::content`] renders it, or null after a deletion. For a set element: whether it is in the set.
+    /// The new value as [`json::content`] renders it, or null after a deletion. For a set element: whether it is in the
+    /// set.
     pub value: Json,
-    /// For a large string, its timestamp instead of `value`. A subscriber reads it from the store, unless it is superseded.
+    /// For a large string, its timestamp instead of `value`. A subscriber reads it from the store, unless it is
+    /// superseded.
     pub stored_us: Option<u64>,
 }
 
 impl Change {
     pub(crate) fn bytes(&self) -> usize {
-        let set = if let List::Elements(set) = &self.of.0 { set.len() } else { 0 };
-        set + self.of.1.bytes.len() + json::size(&self.value).1
+        let (list, name) = &self.of;
+        let set_bytes = if let List::Elements(set) = list { set.len() } else { 0 };
+        let (_, value_bytes) = json::size(&self.value);
+        set_bytes + name.bytes.len() + value_bytes
     }
 }
 
@@ -48,9 +52,10 @@ pub enum Filter {
 
 impl Filter {
     fn matches(&self, of: &(List, Name)) -> bool {
+        let (list, name) = of;
         match self {
             Self::One(one) => one == of,
-            Self::Prefix(list, prefix) => *list == of.0 && of.1.bytes.starts_with(prefix.as_bytes()),
+            Self::Prefix(watched, prefix) => watched == list && name.bytes.starts_with(prefix.as_bytes()),
         }
     }
 }
@@ -129,36 +134,47 @@ impl Changelog {
         }
         self.last += 1;
         let change = Arc::new(Change { number: self.last, of, value, stored_us });
+
+        // A subscriber is kept only if its queue takes the change.
         let deliver = |queue: &Queue| queue.try_send(Arc::downgrade(&change)).is_ok();
         if let Some(queues) = self.by_name.get_mut(&change.of) {
             queues.retain(deliver);
         }
-        self.by_prefix.retain(|(filter, queue)| !filter.matches(&change.of) || deliver(queue));
+        self.by_prefix.retain(|(filter, queue)| if filter.matches(&change.of) { deliver(queue) } else { true });
+
+        // The latest change is retained at any size, because the queues do not own it.
         self.retained_bytes += change.bytes();
         self.retained.push_back(change);
         let max_bytes = self.max_bytes.unwrap_or(RETAINED_BYTES);
-        while self.retained.len() > RETAINED_CHANGES || self.retained_bytes > max_bytes && self.retained.len() > 1 {
+        while self.retained.len() > RETAINED_CHANGES || (self.retained_bytes > max_bytes && self.retained.len() > 1) {
             let Some(oldest) = self.retained.pop_front() else { return };
             self.retained_bytes -= oldest.bytes();
         }
     }
 
-    /// Subscribes from now on, or resumes after the change `resume_after`. Returns `None` if that is no longer possible.
+    /// Subscribes from now on, or resumes after the change `resume_after`. Returns `None` if that is no longer
+    /// possible.
     pub fn subscribe(&mut self, filter: Filter, resume_after: Option<u64>) -> Option<Subscribed> {
         self.active_at = Some(Instant::now());
-        if !matches!(filter, Filter::One((List::Keys(_), _)) | Filter::Prefix(List::Keys(_), _)) {
+        let watches_keys = matches!(filter, Filter::One((List::Keys(_), _)) | Filter::Prefix(List::Keys(_), _));
+        if !watches_keys {
             let since = *self.named_since.get_or_insert(self.last);
             if resume_after.is_some_and(|number| number < since) {
                 return None;
             }
         }
-        let missed = usize::try_from(self.last.checked_sub(resume_after.unwrap_or(self.last))?).ok()?;
-        let missed = self.retained.range(self.retained.len().checked_sub(missed)?..);
-        let missed = missed.filter(|change| filter.matches(&change.of)).map(Arc::downgrade).collect();
+
+        // The client cannot resume after a number from the future, or if a missed change is no longer retained.
+        let missed_count = usize::try_from(self.last.checked_sub(resume_after.unwrap_or(self.last))?).ok()?;
+        let first_missed = self.retained.len().checked_sub(missed_count)?;
+        let missed = self.retained.range(first_missed..).filter(|change| filter.matches(&change.of));
+        let missed = missed.map(Arc::downgrade).collect();
+
         self.subscribed_since_sweep += 1;
         if self.subscribed_since_sweep > SWEEP_INTERVAL.max(self.by_name.len()) {
             self.sweep();
         }
+
         let (queue, changes) = mpsc::channel(QUEUE_CAPACITY);
         match filter {
             Filter::One(name) => self.by_name.entry(name).or_default().push(queue),
@@ -167,6 +183,7 @@ impl Changelog {
         Some(Subscribed { last: self.last, missed, changes })
     }
 
+    /// Removes the subscribers that have disconnected.
     fn sweep(&mut self) {
         self.subscribed_since_sweep = 0;
         self.by_name.retain(|_, queues| {

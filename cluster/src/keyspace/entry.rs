@@ -96,7 +96,7 @@ impl Name {
     }
 
     pub fn as_int(&self) -> Option<i64> {
-        self.is_int.then(|| self.as_text()?.parse().ok())?
+        if self.is_int { self.as_text()?.parse().ok() } else { None }
     }
 }
 

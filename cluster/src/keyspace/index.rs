@@ -34,6 +34,14 @@ fn timed<T>(value: T, remaining_ms: Option<u64>, now: Now) -> Timed<T> {
     (value, remaining_ms.map(|ms| now.at.plus_ms(ms)))
 }
 
+/// The result of [`Index::read_timed`].
+struct Reading<T> {
+    value: T,
+    deadline: Option<Instant>,
+    /// The value has expired, and the replica task is overdue to delete it.
+    is_expired: bool,
+}
+
 #[derive(Clone, Copy)]
 struct Counter {
     total: i128,
@@ -55,6 +63,24 @@ struct Entries {
     map_lens: BTreeMap<Arc<str>, usize>,
     counters: BTreeMap<Arc<str>, Timed<Counter>>,
     sets: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
+}
+
+impl Entries {
+    fn count_added_key(&mut self, prefix: &str) {
+        if let Some(len) = self.map_lens.get_mut(prefix) {
+            *len += 1;
+        } else {
+            self.map_lens.insert(prefix.into(), 1);
+        }
+    }
+
+    fn count_removed_key(&mut self, prefix: &str) {
+        let Some(len) = self.map_lens.get_mut(prefix) else { return };
+        *len -= 1;
+        if *len == 0 {
+            self.map_lens.remove(prefix);
+        }
+    }
 }
 
 /// See the [module](self).
@@ -79,15 +105,14 @@ impl std::fmt::Debug for Index {
 impl Index {
     /// Without `stores_values` the index stays empty. The service reads from the store, and saves the memory.
     pub(crate) fn new(stores_values: bool, clock: Clock) -> Self {
-        let (entries, map_watches, counter_watches, key_watches) = Default::default();
         Self {
-            entries,
+            entries: RwLock::default(),
             stores_values,
             clock,
             overdue_at_us: u64::MAX.into(),
-            map_watches,
-            counter_watches,
-            key_watches,
+            map_watches: Arc::default(),
+            counter_watches: Arc::default(),
+            key_watches: Arc::default(),
         }
     }
 
@@ -96,18 +121,21 @@ impl Index {
         self.overdue_at_us.store(at.map_or(u64::MAX, |at| at.plus_ms(OVERDUE_MS).as_micros()), Ordering::Release);
     }
 
-    /// Reads one entry. Returns it with its deadline, and whether it has expired without having been deleted yet.
-    fn read_timed<T>(&self, read: impl FnOnce(&Entries) -> Option<Timed<T>>) -> Option<(T, Option<Instant>, bool)> {
+    /// Reads one entry under the lock, and checks its deadline.
+    fn read_timed<T>(&self, read: impl FnOnce(&Entries) -> Option<Timed<T>>) -> Option<Reading<T>> {
         let overdue_at_us = self.overdue_at_us.load(Ordering::Acquire);
         let (value, deadline) = read(&self.read())?;
         let is_expired =
             deadline.is_some_and(|at| self.clock.monotonic().as_micros() >= at.as_micros().max(overdue_at_us));
-        Some((value, deadline, is_expired))
+        Some(Reading { value, deadline, is_expired })
     }
 
     fn remaining(&self, deadline: impl FnOnce(&Entries) -> Option<Instant>) -> Option<Duration> {
-        let ((), deadline, false) = self.read_timed(|entries| Some(((), deadline(entries))))? else { return None };
-        Some(Duration::from_micros(deadline?.as_micros().saturating_sub(self.clock.monotonic().as_micros())))
+        let reading = self.read_timed(|entries| Some(((), deadline(entries))))?;
+        if reading.is_expired {
+            return None;
+        }
+        Some(Duration::from_micros(reading.deadline?.as_micros().saturating_sub(self.clock.monotonic().as_micros())))
     }
 
     pub(crate) fn stores_values(&self) -> bool {
@@ -125,20 +153,22 @@ impl Index {
 
     /// The value of a map entry, by its full key.
     pub(crate) fn get(&self, key: &str) -> Option<Cached> {
-        let (value, _, is_expired) = self.read_timed(|entries| entries.keys.get(key).cloned())?;
+        let Reading { value, is_expired, .. } = self.read_timed(|entries| entries.keys.get(key).cloned())?;
         (!is_expired).then_some(value)
     }
 
     /// The time until a map entry expires.
     pub(crate) fn ttl(&self, key: &str) -> Option<Duration> {
-        self.remaining(|entries| entries.keys.get(key)?.1)
+        self.remaining(|entries| entries.keys.get(key).and_then(|(_, deadline)| *deadline))
     }
 
     /// O(keys of the map) while the replica task is overdue.
     pub(crate) fn map_len(&self, prefix: &str) -> usize {
-        if self.clock.monotonic().as_micros() < self.overdue_at_us.load(Ordering::Acquire) {
+        let is_overdue = self.clock.monotonic().as_micros() >= self.overdue_at_us.load(Ordering::Acquire);
+        if !is_overdue {
             return self.read().map_lens.get(prefix).copied().unwrap_or(0);
         }
+
         let first = self.next_entry(prefix, Included(prefix));
         std::iter::successors(first, |(key, _)| self.next_entry(prefix, Excluded(key))).count()
     }
@@ -151,26 +181,29 @@ impl Index {
                 key.starts_with(prefix).then(|| ((Arc::clone(key), value.clone()), *deadline))
             })
         };
-        let (mut entry, _, mut is_expired) = next(from)?;
-        while is_expired {
-            (entry, _, is_expired) = next(Excluded(&entry.0))?;
+
+        let mut reading = next(from)?;
+        while reading.is_expired {
+            let (key, _) = &reading.value;
+            reading = next(Excluded(key))?;
         }
-        Some(entry)
+        Some(reading.value)
     }
 
     pub(crate) fn counter(&self, name: &str) -> Option<i128> {
-        let (counter, _, is_expired) = self.read_timed(|entries| entries.counters.get(name).copied())?;
+        let Reading { value: counter, is_expired, .. } =
+            self.read_timed(|entries| entries.counters.get(name).copied())?;
         Some(counter.value(is_expired))
     }
 
     /// The time until a counter's window expires.
     pub(crate) fn counter_ttl(&self, name: &str) -> Option<Duration> {
-        self.remaining(|entries| entries.counters.get(name)?.1)
+        self.remaining(|entries| entries.counters.get(name).and_then(|(_, deadline)| *deadline))
     }
 
     /// The first counter at or after `from`.
     pub(crate) fn next_counter(&self, from: Bound<&str>) -> Option<(Arc<str>, i128)> {
-        let ((name, counter), _, is_expired) = self.read_timed(|entries| {
+        let Reading { value: (name, counter), is_expired, .. } = self.read_timed(|entries| {
             let (name, (counter, deadline)) = entries.counters.range::<str, _>((from, Unbounded)).next()?;
             Some(((Arc::clone(name), *counter), *deadline))
         })?;
@@ -221,6 +254,7 @@ impl Index {
             Subject::IntKey(_) => {}
             Subject::Key(key) => {
                 self.key_watches.for_each(key.as_str(), Notify::notify_one);
+
                 let Some(name) = plain_name(key).filter(|name| name.contains('/')) else { return };
                 let current = KeyInfo::of(member, now, key).map(|info| match info.content {
                     Content::String(value) => timed(Cached::of_string(value), info.remaining_ms, now),
@@ -245,20 +279,22 @@ impl Index {
     }
 
     fn set_key(&self, key: &str, current: Option<Timed<Cached>>) {
-        let (prefix, key): (_, Arc<str>) = (key.split_inclusive('/').next().unwrap_or(key), key.into());
+        let prefix = key.split_inclusive('/').next().unwrap_or(key);
+        let key: Arc<str> = key.into();
+
         let mut entries = self.write();
         let before = match current.clone() {
             Some(current) => entries.keys.insert(Arc::clone(&key), current),
             None => entries.keys.remove(&key),
         };
-        match (entries.map_lens.get_mut(prefix), &before, &current) {
-            (Some(len), None, Some(_)) => *len += 1,
-            (None, None, Some(_)) => drop(entries.map_lens.insert(prefix.into(), 1)),
-            (Some(1), Some(_), None) => drop(entries.map_lens.remove(prefix)),
-            (Some(len), Some(_), None) => *len -= 1,
+        match (&before, &current) {
+            (None, Some(_)) => entries.count_added_key(prefix),
+            (Some(_), None) => entries.count_removed_key(prefix),
             _ => {}
         }
+        // A watch reads the index while it has its own lock, so this lock is released before the watches are marked.
         drop(entries);
+
         let exists = current.is_some();
         if self.was_due(before.as_ref()) || before.map(|(value, _)| value) != current.map(|(value, _)| value) {
             self.map_watches.for_each(prefix, |watch| watch.mark(&key, exists));
@@ -270,7 +306,9 @@ impl Index {
             Some(current) => self.write().counters.insert(name.into(), current),
             None => self.write().counters.remove(name),
         };
-        if self.was_due(before.as_ref()) || before.map(|(it, _)| it.total) != current.map(|(it, _)| it.total) {
+
+        let has_changed = before.map(|(counter, _)| counter.total) != current.map(|(counter, _)| counter.total);
+        if self.was_due(before.as_ref()) || has_changed {
             self.counter_watches.for_each(name, Notify::notify_one);
         }
     }
@@ -279,13 +317,17 @@ impl Index {
         let sets = &mut self.write().sets;
         if is_present {
             sets.entry(set.into()).or_default().insert(element.into());
-        } else if sets.get_mut(set).is_some_and(|elements| elements.remove(element) && elements.is_empty()) {
-            sets.remove(set);
+        } else if let Some(elements) = sets.get_mut(set) {
+            let existed = elements.remove(element);
+            if existed && elements.is_empty() {
+                sets.remove(set);
+            }
         }
     }
 
     /// Walks through everything in the index: keys, then counters, then elements.
     pub(super) fn subject_after(&self, previous: Option<&Subject<'_>>) -> Option<Subject<'static>> {
+        // Each closure finds the first subject of its kind from a bound on, or else continues with the next kind.
         let owned = |name: &str| name.to_owned().into();
         let element = |set: &str, from| {
             Some(Subject::Element { set: owned(set), element: owned(&self.next_element(set, from)?) })
@@ -297,6 +339,7 @@ impl Index {
             let next = self.read().keys.range::<str, _>((from, Unbounded)).next().map(|(key, _)| Arc::clone(key));
             next.map(|key| Subject::Key(Key::new(0, key.as_bytes()).into_owned())).or_else(|| counter(Unbounded))
         };
+
         match previous {
             None | Some(Subject::IntKey(_)) => key(Unbounded),
             Some(Subject::Key(last)) => key(Excluded(last.as_str())),

@@ -39,21 +39,34 @@ pub(crate) fn content(content: &Content<'_>) -> Json {
         Content::String(Bytes::Base64(text)) => json!({"value_base64": text}),
         Content::Collection(found) => {
             let mut object = summary(found);
-            // Encoding binary values copies them.
-            let bytes = || found.iter_fields().map(|[name, value]| name.len() + value.len()).sum::<usize>();
-            if found.len_at_most() > INLINE_ENTRIES_MAX
-                || bytes() > INLINE_BYTES_MAX + INLINE_ENTRIES_MAX * INTEGER_BYTES_MAX
-            {
-                return object;
-            }
-            let mut fields = found.fields();
-            if fields.iter().map(|(name, value)| len(*name) + len(*value)).sum::<usize>() <= INLINE_BYTES_MAX {
-                fields.sort_by_cached_key(|(name, _)| name.to_bytes());
-                object["entries"] = fields.into_iter().map(|(name, value)| field(found.kind(), name, value)).collect();
+            if let Some(entries) = inline_entries(found) {
+                object["entries"] = entries;
             }
             object
         }
     }
+}
+
+/// The contents of a collection, ordered by name; `None` if they are too large.
+fn inline_entries(found: &Found<'_, '_, Heap>) -> Option<Json> {
+    if found.len_at_most() > INLINE_ENTRIES_MAX {
+        return None;
+    }
+
+    // Encoding binary values copies them, so their raw size is checked first.
+    let raw_bytes: usize = found.iter_fields().map(|[name, value]| name.len() + value.len()).sum();
+    if raw_bytes > INLINE_BYTES_MAX + INLINE_ENTRIES_MAX * INTEGER_BYTES_MAX {
+        return None;
+    }
+
+    let mut fields = found.fields();
+    let encoded_bytes: usize = fields.iter().map(|(name, value)| len(*name) + len(*value)).sum();
+    if encoded_bytes > INLINE_BYTES_MAX {
+        return None;
+    }
+
+    fields.sort_by_cached_key(|(name, _)| name.to_bytes());
+    Some(fields.into_iter().map(|(name, value)| field(found.kind(), name, value)).collect())
 }
 
 /// The type and size of a hash or set.
@@ -77,6 +90,7 @@ pub(crate) fn field(kind: Kind, name: Bytes<'_>, value: Bytes<'_>) -> Json {
         Bytes::Text(text) => (label.to_owned(), text.into()),
         Bytes::Base64(text) => (format!("{label}_base64"), text.into()),
     };
+
     if kind == Kind::Hash {
         Json::from_iter([pair("field", name), pair("value", value)])
     } else if kind == Kind::SortedSet {
@@ -89,7 +103,7 @@ pub(crate) fn field(kind: Kind, name: Bytes<'_>, value: Bytes<'_>) -> Json {
 
 /// The number of objects in a value, and the bytes of its strings.
 pub(crate) fn size(value: &Json) -> (usize, usize) {
-    let add = |sum: (usize, usize), size: (usize, usize)| (sum.0 + size.0, sum.1 + size.1);
+    let add = |(objects, bytes), (more_objects, more_bytes)| (objects + more_objects, bytes + more_bytes);
     match value {
         Json::String(text) => (0, text.len()),
         Json::Array(items) => items.iter().map(size).fold((0, 0), add),
@@ -159,6 +173,7 @@ pub(crate) fn event(event: &Event<'_>) -> String {
         Event::Lagged { missed } => Line::Lagged { missed },
         _ => Line::Other { by: None },
     };
+
     // Serializing strings and numbers cannot fail.
     serde_json::to_string(&line).unwrap_or_default()
 }

@@ -26,13 +26,24 @@ const ZERO: [u8; 2] = [0, 2];
 
 fn push_escaped(path: &mut Vec<u8>, name: &[u8]) {
     for (at, piece) in name.split(|byte| *byte == 0).enumerate() {
-        path.extend_from_slice(if at > 0 { &ZERO } else { &[] });
+        if at > 0 {
+            path.extend_from_slice(&ZERO);
+        }
         path.extend_from_slice(piece);
     }
 }
 
 /// The position of a name in its section. It starts with the position of each prefix of the name.
 fn path(list: &List, name: &[u8], is_int: bool) -> Vec<u8> {
+    let mut path = text_path(list, name);
+    if is_int {
+        path.extend_from_slice(&IS_INT);
+    }
+    path
+}
+
+/// The [`path`] of a string or a prefix: the list's tag, the set or key that owns the list, and the name.
+fn text_path(list: &List, name: &[u8]) -> Vec<u8> {
     let (tag, owner) = match list {
         List::Keys(database) => (*database, None),
         List::Counters => (COUNTER_DATABASE, None),
@@ -40,6 +51,7 @@ fn path(list: &List, name: &[u8], is_int: bool) -> Vec<u8> {
         List::Elements(set) => (COUNTER_DATABASE + 2, Some(&**set)),
         List::Fields(key) => (COUNTER_DATABASE + 3, Some(key.as_str())),
     };
+
     let mut path = Vec::with_capacity(name.len() + owner.map_or(0, str::len) + 5);
     path.push(tag);
     if let Some(owner) = owner {
@@ -47,13 +59,13 @@ fn path(list: &List, name: &[u8], is_int: bool) -> Vec<u8> {
         path.extend(END_OF_LIST);
     }
     push_escaped(&mut path, name);
-    path.extend_from_slice(if is_int { &IS_INT } else { &[] });
     path
 }
 
 /// Decodes what follows the list in a path.
 fn name_of(path: &[u8]) -> Name {
     let escaped = path.strip_suffix(&IS_INT).unwrap_or(path);
+    // The byte after a zero belongs to its escape.
     let unescaped = escaped.iter().enumerate().filter(|(at, _)| *at == 0 || escaped[at - 1] != 0);
     Name { bytes: unescaped.map(|(_, byte)| *byte).collect(), is_int: escaped.len() < path.len() }
 }
@@ -69,14 +81,20 @@ impl Section {
     fn set(&mut self, subject: &Subject<'_>, exists: bool) {
         let (list, name) = subject.list_and_name();
         self.set_path(&path(&list, &name.bytes, name.is_int), exists);
+
+        // A set exists for as long as it has an element.
         if let List::Elements(set) = &list {
-            let exists = exists || self.names.count(&path(&list, &[], false)) > 0;
-            self.set_path(&path(&List::Sets, set.as_bytes(), false), exists);
+            let exists = exists || self.names.count(&text_path(&list, &[])) > 0;
+            self.set_path(&text_path(&List::Sets, set.as_bytes()), exists);
         }
     }
 
     fn set_path(&mut self, path: &[u8], exists: bool) {
-        if exists { self.names.insert(path) } else { _ = self.names.remove(path) }
+        if exists {
+            self.names.insert(path);
+        } else {
+            self.names.remove(path);
+        }
     }
 }
 
@@ -108,12 +126,13 @@ pub(crate) struct Listing<'a>(&'a NameSet);
 impl Listing<'_> {
     /// The number of names that start with `prefix`. O(log names).
     pub(crate) fn count(self, list: &List, prefix: &str) -> usize {
-        self.0.count(&path(list, prefix.as_bytes(), false))
+        self.0.count(&text_path(list, prefix.as_bytes()))
     }
 
     /// Visits the names that start with `prefix`, beginning at `from`, until `visit` returns false.
     pub(crate) fn visit(self, list: &List, prefix: &str, from: &Name, mut visit: impl FnMut(Name) -> bool) {
-        let (skipped, prefix) = (path(list, &[], false).len(), path(list, prefix.as_bytes(), false));
+        let skipped = text_path(list, &[]).len();
+        let prefix = text_path(list, prefix.as_bytes());
         let from = path(list, &from.bytes, from.is_int);
         self.0.visit_from((&from).max(&prefix), |path| path.starts_with(&prefix) && visit(name_of(&path[skipped..])));
     }
@@ -125,12 +144,20 @@ impl Lists {
         let which = if matches!(list, List::Keys(_)) { KEYS } else { NAMED };
         let used_at = Instant::now();
         let section = self.sections[which].get_or_insert(Section { names: NameSet::default(), next: Some(0), used_at });
-        let steps = steps_after(used_at - std::mem::replace(&mut section.used_at, used_at));
+        let steps = steps_after(used_at - section.used_at);
+        section.used_at = used_at;
         let Some(first) = section.next else { return Some(Listing(&section.names)) };
-        let slots = first..(0..steps).fold(first, |next, _| Budget::slots(member, next, false).end);
-        section.next = Some(slots.end).filter(|_| slots.end < slot_count(member));
-        for slot in slots {
-            if let Some(subject) = Subject::in_slot(member, now, slot).filter(|it| section_of(it) == which) {
+
+        let mut end = first;
+        for _ in 0..steps {
+            end = Budget::slots(member, end, false).end;
+        }
+        section.next = (end < slot_count(member)).then_some(end);
+
+        for slot in first..end {
+            if let Some(subject) = Subject::in_slot(member, now, slot)
+                && section_of(&subject) == which
+            {
                 section.set(&subject, which == KEYS || subject.exists(member, now));
             }
         }
@@ -158,6 +185,7 @@ impl Lists {
         self.release_if(|_| true);
     }
 
+    /// Discards the sections that are still being built.
     pub(super) fn restart(&mut self) {
         self.release_if(|section| section.next.is_some());
     }
@@ -168,8 +196,10 @@ impl Lists {
     }
 
     fn release_if(&mut self, condition: impl Fn(&Section) -> bool) {
-        for section in self.sections.iter_mut().filter_map(|section| section.take_if(|section| condition(section))) {
-            release(section.names.len(), section);
+        for place in &mut self.sections {
+            if let Some(section) = place.take_if(|section| condition(section)) {
+                release(section.names.len(), section);
+            }
         }
     }
 }

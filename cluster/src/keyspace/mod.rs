@@ -1,11 +1,11 @@
 //! The client's view of the store: keys, named counters and named sets, in order, and their changes.
 //!
-//! The core spreads a typed key, a counter or a set over several reserved keys. This module is the only one that decodes
-//! them. Expiry is the core's job and arrives here as an ordinary deletion.
+//! The core spreads a typed key, a counter or a set over several reserved keys. This module is the only one that
+//! decodes them. Expiry is the core's job and arrives here as an ordinary deletion.
 //!
 //! [`Keyspace`] belongs to the replica task. For each event of the core it resolves the current value, and passes it to
-//! the library's [`Index`] with its watches, to the [`Lists`], to the [`Changelog`], and to the subscribers of `/changes`.
-//! While none of them is in use, events are discarded without being decoded.
+//! the library's [`Index`] with its watches, to the [`Lists`], to the [`Changelog`], and to the subscribers of
+//! `/changes`. While none of them is in use, events are discarded without being decoded.
 
 mod budget;
 mod census;
@@ -61,6 +61,14 @@ const RESYNC_PAUSE: Duration = Duration::from_millis(1);
 /// Maximum number of keys whose changes wait for renewals. Further ones are reported immediately.
 const POSTPONED_KEYS_MAX: usize = 16_384;
 
+/// What one call of [`Keyspace::apply_events`] has computed so far. Most calls need neither.
+#[derive(Default)]
+struct Batch {
+    now: Option<Now>,
+    /// The subjects that were applied because of a part.
+    applied: Option<HashSet<(List, Name)>>,
+}
+
 /// See the [module](self).
 #[derive(Debug)]
 pub struct Keyspace {
@@ -75,7 +83,8 @@ pub struct Keyspace {
     events: broadcast::Sender<Arc<str>>,
     clock: Clock,
     /// Reusable copies of an event's key and author. The event borrows the core, which resolving its key needs too.
-    buffers: (String, String),
+    key_buffer: String,
+    author_buffer: String,
     /// Keys that appeared to have expired when one of their parts reached a node that [awaits
     /// renewals](Member::awaits_renewals), with the author of that part.
     postponed: BTreeMap<Key<'static>, String>,
@@ -90,9 +99,25 @@ impl Keyspace {
         clock: Clock,
     ) -> Self {
         let mut resync = Resync::START;
-        while index.stores_values() && !resync.step(&index, member, clock.now()) {}
-        let (lists, scan_index, versions, census, changelog, buffers, postponed) = Default::default();
-        Self { index, resync: None, lists, scan_index, versions, census, changelog, events, clock, buffers, postponed }
+        let mut is_complete = !index.stores_values();
+        while !is_complete {
+            is_complete = resync.step(&index, member, clock.now());
+        }
+
+        Self {
+            index,
+            resync: None,
+            lists: Lists::default(),
+            scan_index: ScanIndex::default(),
+            versions: Versions::default(),
+            census: Census::default(),
+            changelog: Changelog::default(),
+            events,
+            clock,
+            key_buffer: String::new(),
+            author_buffer: String::new(),
+            postponed: BTreeMap::new(),
+        }
     }
 
     pub fn changelog(&mut self) -> &mut Changelog {
@@ -156,7 +181,10 @@ impl Keyspace {
         node: &mut Node<Heap>,
         mut on_membership: impl FnMut(&str, bool, &str),
     ) -> bool {
-        let (is_observed, mut now, mut resolved, mut has_lagged) = (self.is_observed(), None, None, false);
+        let is_observed = self.is_observed();
+        let mut batch = Batch::default();
+        let mut has_lagged = false;
+
         while let Some(member) = node.member_mut() {
             if !is_observed {
                 member.skip_data_events();
@@ -167,12 +195,14 @@ impl Keyspace {
                     on_membership(node, is_in, by);
                 } else if let Event::Lagged { .. } = event {
                     has_lagged = true;
-                    self.missed_events();
+                    self.note_missed_events();
                 }
                 self.publish(&event);
                 continue;
             };
-            let (mut text, mut author) = std::mem::take(&mut self.buffers);
+
+            let mut text = std::mem::take(&mut self.key_buffer);
+            let mut author = std::mem::take(&mut self.author_buffer);
             by.clone_into(&mut author);
             let entry = match key {
                 Value::Int(int) => Value::Int(int),
@@ -181,36 +211,68 @@ impl Keyspace {
                     Value::Text(&text)
                 }
             };
-            self.versions.update(entry);
-            if let Some((member, subject)) = node.member().zip(Subject::of(entry)) {
-                self.lists.fields.update(entry);
-                self.scan_index.update(member, entry);
-                // The state does not change during this call, so all parts of a subject resolve to the same value.
-                let is_plain = subject.plain_key() == Some(entry);
-                if let Subject::Key(key) = &subject
-                    && member.awaits_renewals()
-                    && !is_plain
-                    && self.postponed.len() < POSTPONED_KEYS_MAX
-                    && !subject.exists(member, self.clock.now())
-                {
-                    self.postponed.insert(key.clone().into_owned(), author.clone());
-                } else if is_plain || resolved.get_or_insert_with(HashSet::new).insert(subject.list_and_name()) {
-                    self.apply_change(&subject, &author, member, *now.get_or_insert_with(|| self.clock.now()));
-                }
-            }
-            self.buffers = (text, author);
+            self.apply_entry(entry, &author, member, &mut batch);
+            self.key_buffer = text;
+            self.author_buffer = author;
         }
-        if let Some(member) = node.member().filter(|member| !self.postponed.is_empty() && !member.awaits_renewals()) {
+
+        if let Some(member) = node.member()
+            && !self.postponed.is_empty()
+            && !member.awaits_renewals()
+        {
             for (key, author) in std::mem::take(&mut self.postponed) {
                 self.apply_change(&Subject::Key(key), &author, member, self.clock.now());
             }
         }
-        if let Some((resync, due)) = self.resync.as_mut().filter(|(_, due)| *due <= Instant::now()) {
-            let is_complete = node.member().is_none_or(|member| resync.step(&self.index, member, self.clock.now()));
-            *due = Instant::now() + RESYNC_PAUSE;
-            self.resync.take_if(|_| is_complete);
-        }
+        self.advance_resync(node);
         has_lagged
+    }
+
+    /// Handles the write or deletion of the store's entry with this key.
+    fn apply_entry(&mut self, entry: Value<'_>, author: &str, member: &Member<Heap>, batch: &mut Batch) {
+        self.versions.update(entry);
+        let Some(subject) = Subject::of(entry) else { return };
+        self.lists.fields.update(entry);
+        self.scan_index.update(member, entry);
+
+        let is_plain = subject.plain_key() == Some(entry);
+        if !is_plain {
+            // The key may only appear to have expired, because its renewal has not arrived yet.
+            if let Subject::Key(key) = &subject
+                && member.awaits_renewals()
+                && self.postponed.len() < POSTPONED_KEYS_MAX
+                && !subject.exists(member, self.clock.now())
+            {
+                self.postponed.insert(key.clone().into_owned(), author.to_owned());
+                return;
+            }
+
+            // The state does not change during a batch, so all parts of a subject resolve to the same value.
+            let is_first_part = batch.applied.get_or_insert_default().insert(subject.list_and_name());
+            if !is_first_part {
+                return;
+            }
+        }
+
+        let now = *batch.now.get_or_insert_with(|| self.clock.now());
+        self.apply_change(&subject, author, member, now);
+    }
+
+    /// Takes the next step of a resync, if one is due.
+    fn advance_resync(&mut self, node: &Node<Heap>) {
+        let Some((resync, due)) = &mut self.resync else { return };
+        if Instant::now() < *due {
+            return;
+        }
+
+        let is_complete = match node.member() {
+            Some(member) => resync.step(&self.index, member, self.clock.now()),
+            None => true,
+        };
+        *due = Instant::now() + RESYNC_PAUSE;
+        if is_complete {
+            self.resync = None;
+        }
     }
 
     /// Called when keys have moved to slots that a scan may have passed.
@@ -223,7 +285,7 @@ impl Keyspace {
         }
     }
 
-    fn missed_events(&mut self) {
+    fn note_missed_events(&mut self) {
         self.changelog.reset();
         self.lists.note_missed_events();
         self.scan_index.clear();
@@ -240,6 +302,8 @@ impl Keyspace {
             self.index.update(subject, member, now);
         }
         self.lists.update(subject, member, now);
+
+        // Of a large string, the changelog records only the timestamp.
         let found = match subject {
             Subject::Key(key) if self.is_watched() => member.keys(now).get(key),
             _ => None,
@@ -259,13 +323,19 @@ impl Keyspace {
         if let Some(value) = recorded {
             self.changelog.record(subject.list_and_name(), value, large.as_ref().map(Found::stamp_us));
         }
+
         // Binary values are not published, and reading them as text would copy them.
         let is_binary = large.is_some_and(|found| found.is_binary());
-        if let Some(key) = subject.plain_key().filter(|_| self.events.receiver_count() > 0 && !is_binary) {
-            match subject.key_info(member, now).map(|info| info.content.plain()) {
-                None => self.publish(&Event::Changed { by, change: Applied::Deleted { key } }),
-                Some(Some(value)) => self.publish(&Event::Changed { by, change: Applied::Written { key, value } }),
-                Some(None) => {}
+        if let Some(key) = subject.plain_key()
+            && self.events.receiver_count() > 0
+            && !is_binary
+        {
+            let change = match subject.key_info(member, now) {
+                Some(info) => info.content.plain().map(|value| Applied::Written { key, value }),
+                None => Some(Applied::Deleted { key }),
+            };
+            if let Some(change) = change {
+                self.publish(&Event::Changed { by, change });
             }
         }
     }

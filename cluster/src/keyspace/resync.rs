@@ -32,7 +32,9 @@ impl Resync {
                 *self = Self::Removing { last: None };
             }
         }
-        let (Self::Removing { last }, mut budget) = (self, Budget::new()) else { return false };
+
+        let Self::Removing { last } = self else { return false };
+        let mut budget = Budget::new();
         while !budget.is_spent() {
             let Some(subject) = index.subject_after(last.as_ref()) else { return true };
             if !subject.exists(member, now) {

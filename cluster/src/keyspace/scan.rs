@@ -1,7 +1,7 @@
 //! The index behind `SCAN`: the keys of each database, ordered by a fixed hash of their names.
 //!
-//! A cursor is a position in that order. It therefore needs no state and is valid on every node, and a scan returns each
-//! key that exists throughout exactly once. The index is built on first use, and released when it is idle.
+//! A cursor is a position in that order. It therefore needs no state and is valid on every node, and a scan returns
+//! each key that exists throughout exactly once. The index is built on first use, and released when it is idle.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,6 +21,7 @@ pub(crate) fn position_of(key: &Key<'_>) -> u32 {
         let product = u128::from(hash ^ word) * 0x9e37_79b9_7f4a_7c15;
         (product >> 64) as u64 ^ product as u64
     };
+
     let name = key.as_str().as_bytes();
     let (words, rest) = name.as_chunks::<8>();
     let hash = words.iter().fold(!(name.len() as u64), |hash, word| mix(hash, u64::from_le_bytes(*word)));
@@ -56,14 +57,23 @@ impl ScanIndex {
 
     /// Updates the key to which a changed entry of the store belongs.
     pub(super) fn update(&mut self, member: &Member<Heap>, stored_key: Value<'_>) {
-        let Some(key) = self.is_active().then(|| Key::of_entry(stored_key)).flatten() else { return };
-        let (database, position) = (key.database(), position_of(&key));
+        if !self.is_active() {
+            return;
+        }
+        let Some(key) = Key::of_entry(stored_key) else { return };
+        let database = key.database();
+        let position = position_of(&key);
         let Some(entries) = self.databases.get_mut(usize::from(database)) else { return };
+
         // Slots do not depend on the time.
         let view = member.keys(Now { at: CoreInstant::ZERO, wall_us: None });
+
+        // The key's previous slot is unknown, so all outdated entries of its position are removed.
         let same_position = entry(position, 0)..=entry(position, u32::MAX);
         entries.extract_if(same_position, |entry| key_of(view, database, *entry).is_none()).for_each(drop);
-        entries.extend(view.slot_of(&key).map(|slot| entry(position, slot)));
+        if let Some(slot) = view.slot_of(&key) {
+            entries.insert(entry(position, slot));
+        }
     }
 
     /// Releases the index. The next scan builds it again.
@@ -90,6 +100,7 @@ impl ScanIndex {
                 entries.insert(entry(position_of(&key), slot));
             }
         }
+
         self.built_slots = if end == view.slots() { u32::MAX } else { end };
         self.built_slots == u32::MAX
     }
@@ -103,16 +114,20 @@ impl ScanIndex {
         cursor: u64,
         mut visit: impl FnMut(&Key<'_>) -> bool,
     ) -> u64 {
-        let Some((entries, cursor)) = self.databases.get(usize::from(database)).zip(u32::try_from(cursor).ok()) else {
-            return 0;
-        };
+        let Some(entries) = self.databases.get(usize::from(database)) else { return 0 };
+        let Ok(cursor) = u32::try_from(cursor) else { return 0 };
+
         let mut last_position = None;
         for &entry in entries.range(entry(cursor, 0)..) {
-            if last_position.is_some_and(|last| last < entry >> 32) {
-                return entry >> 32;
+            let position = entry >> 32;
+            if last_position.is_some_and(|last| last < position) {
+                return position;
             }
-            if key_of(view, database, entry).is_some_and(|key| !visit(&key)) {
-                last_position = Some(entry >> 32);
+
+            let Some(key) = key_of(view, database, entry) else { continue };
+            let wants_more = visit(&key);
+            if !wants_more {
+                last_position = Some(position);
             }
         }
         0

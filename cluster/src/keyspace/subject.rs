@@ -23,6 +23,7 @@ impl<'a> Subject<'a> {
         if let Value::Int(int) = entry {
             return Some(Self::IntKey(int));
         }
+
         if let Some(key) = Key::of_entry(entry) {
             let is_window = key.database() == COUNTER_DATABASE;
             return Some(if is_window {
@@ -31,6 +32,7 @@ impl<'a> Subject<'a> {
                 Self::Key(key)
             });
         }
+
         match ReservedKey::of(entry)? {
             ReservedKey::Counter { name, .. } | ReservedKey::CounterOffset { name, .. } => {
                 Some(Self::Counter(name.into()))
@@ -44,8 +46,11 @@ impl<'a> Subject<'a> {
 
     /// The subject of a slot, if the slot is visible. Of the slots of a key, only one has a subject.
     pub(super) fn in_slot(member: &'a Member<Heap>, now: Now, slot: u32) -> Option<Self> {
-        let entry = member.store().map.occupant(slot).filter(|it| it.is_visible)?.key;
-        Self::of(entry).filter(|subject| !matches!(subject, Self::Key(_)) || member.keys(now).key_in(slot).is_some())
+        let occupant = member.store().map.occupant(slot).filter(|occupant| occupant.is_visible)?;
+        match Self::of(occupant.key)? {
+            Self::Key(_) if member.keys(now).key_in(slot).is_none() => None,
+            subject => Some(subject),
+        }
     }
 
     pub(super) fn exists(&self, member: &Member<Heap>, now: Now) -> bool {
@@ -98,7 +103,8 @@ pub(crate) fn plain_entry<T>(
     read: impl FnOnce(Value<'_>, Value<'_>, u64) -> T,
 ) -> Option<T> {
     let subject = Subject::in_slot(member, now, slot)?;
-    let (key, info) = (subject.plain_key()?, subject.key_info(member, now)?);
+    let key = subject.plain_key()?;
+    let info = subject.key_info(member, now)?;
     Some(read(key, info.content.plain()?, info.stamp_us))
 }
 
@@ -148,7 +154,9 @@ impl<'a> KeyInfo<'a> {
     /// Without `reads_value`, a string appears as empty.
     pub(crate) fn read(member: &'a Member<Heap>, now: Now, key: &'a Key<'_>, reads_value: bool) -> Option<Self> {
         let found = member.keys(now).get(key)?;
-        let (stamp_us, remaining_ms) = (found.stamp_us(), found.remaining_ms());
+        let stamp_us = found.stamp_us();
+        let remaining_ms = found.remaining_ms();
+
         let empty = || if found.is_binary() { Bytes::Base64("") } else { Bytes::Text("") };
         let string = if reads_value { found.string() } else { (found.kind() == Kind::String).then(empty) };
         let content = string.map_or(Content::Collection(found), Content::String);
@@ -168,8 +176,11 @@ impl<'a> KeyInfo<'a> {
 
     /// Feature level 0 has no deadlines, so the remaining time is estimated from the timestamp.
     fn with_elapsed_time(mut self, member: &Member<Heap>, now: Now) -> Self {
-        if let Some(remaining_ms) = self.remaining_ms.as_mut().filter(|_| member.feature_level() == 0) {
-            *remaining_ms = remaining_ms.saturating_sub(now.wall_us.unwrap_or(0).saturating_sub(self.stamp_us) / 1_000);
+        if let Some(remaining_ms) = &mut self.remaining_ms
+            && member.feature_level() == 0
+        {
+            let elapsed_ms = now.wall_us.unwrap_or(0).saturating_sub(self.stamp_us) / 1_000;
+            *remaining_ms = remaining_ms.saturating_sub(elapsed_ms);
         }
         self
     }
@@ -190,7 +201,8 @@ pub(crate) struct CounterInfo {
 
 impl CounterInfo {
     pub(crate) fn of(member: &Member<Heap>, now: Now, name: &str) -> Option<Self> {
-        let (total, key) = (member.counter(name)?, Key::new(COUNTER_DATABASE, name.as_bytes()));
+        let total = member.counter(name)?;
+        let key = Key::new(COUNTER_DATABASE, name.as_bytes());
         let window = member.keys(now).get(&key).and_then(|found| match found.string()? {
             Bytes::Integer(value) => Some((value, found.remaining_ms()?)),
             Bytes::Text(_) | Bytes::Base64(_) => None,

@@ -189,7 +189,7 @@ async fn an_idle_list_is_released_and_events_are_then_discarded() {
     }
     fixture.write(12, "a");
     fixture.apply_events();
-    assert_eq!(fixture.keyspace.buffers.0.capacity(), 0, "no key should have been copied");
+    assert_eq!(fixture.keyspace.key_buffer.capacity(), 0, "no key should have been copied");
 }
 
 #[tokio::test(start_paused = true)]

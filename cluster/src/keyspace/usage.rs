@@ -1,5 +1,5 @@
-//! What takes the store's memory, by kind and by prefix. The store is scanned in bounded batches, so entries that change
-//! during a scan may be counted in either state.
+//! What takes the store's memory, by kind and by prefix. The store is scanned in bounded batches, so entries that
+//! change during a scan may be counted in either state.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -21,7 +21,8 @@ fn classify(member: &Member<Heap>, now: Now, entry: Value<'_>, is_head: bool) ->
     match Subject::of(entry) {
         Some(Subject::IntKey(_)) => ("keys", Some(String::new())),
         Some(Subject::Key(key)) => {
-            let kind = match is_head.then(|| member.keys(now).get(&key)).flatten().map(|found| found.kind()) {
+            let found = if is_head { member.keys(now).get(&key) } else { None };
+            let kind = match found.map(|found| found.kind()) {
                 Some(Kind::Hash) => "hashes",
                 Some(Kind::Set) => "set keys",
                 Some(Kind::SortedSet) => "sorted sets",
@@ -102,14 +103,23 @@ impl UsageScan {
         if self.moved_keys != moved_keys {
             *self = Self { moved_keys, ..Self::new(&self.below) };
         }
-        let (map, slots) = (&member.store().map, Budget::slots(member, self.next_slot, false));
+
+        let map = &member.store().map;
+        let slots = Budget::slots(member, self.next_slot, false);
         self.next_slot = slots.end;
-        for it in slots.filter_map(|slot| map.occupant(slot)) {
-            let (kind, name) =
-                if it.is_visible { classify(member, now, it.key, it.is_head) } else { ("deleted", None) };
-            self.count(kind, name.as_deref(), Share { entries: it.entries, bytes: it.charges[2] });
+        for occupant in slots.filter_map(|slot| map.occupant(slot)) {
+            let (kind, name) = if occupant.is_visible {
+                classify(member, now, occupant.key, occupant.is_head)
+            } else {
+                ("deleted", None)
+            };
+            let [.., bytes] = occupant.charges;
+            self.count(kind, name.as_deref(), Share { entries: occupant.entries, bytes });
         }
-        let (is_complete, (entries, [.., bytes])) = (self.next_slot >= slot_count(member), map.packed_tombstones());
+
+        // No occupant includes the tombstones of fields and members.
+        let is_complete = self.next_slot >= slot_count(member);
+        let (entries, [.., bytes]) = map.packed_tombstones();
         if is_complete && entries > 0 {
             self.count("deleted", None, Share { entries, bytes });
         }
@@ -121,6 +131,7 @@ impl UsageScan {
             return;
         }
         self.kinds.entry(kind).or_default().add(share);
+
         let Some(name) = name else { return };
         self.prefixes.entry((kind, prefix_of(name, self.below.len()).into())).or_default().add(share);
         if self.prefixes.len() > TRACKED_PREFIXES_MAX {
@@ -132,8 +143,13 @@ impl UsageScan {
     /// Removes all prefixes, and returns the largest ones in order. The rest is added to `other_prefixes`.
     fn take_largest(&mut self, count: usize) -> Vec<((&'static str, String), Share)> {
         let mut all: Vec<_> = self.prefixes.drain().collect();
-        all.sort_unstable_by(|(one, its), (other, others)| others.bytes.cmp(&its.bytes).then_with(|| one.cmp(other)));
-        all.drain(count.min(all.len())..).for_each(|(_, share)| self.usage.other_prefixes.add(share));
+        all.sort_unstable_by(|(group, share), (other_group, other_share)| {
+            other_share.bytes.cmp(&share.bytes).then_with(|| group.cmp(other_group))
+        });
+
+        for (_, share) in all.drain(count.min(all.len())..) {
+            self.usage.other_prefixes.add(share);
+        }
         all
     }
 

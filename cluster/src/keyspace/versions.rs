@@ -17,12 +17,16 @@ pub(crate) struct Versions {
 
 /// The version of a key at some time.
 #[derive(Debug)]
-pub(crate) struct Version(Arc<AtomicU64>, u64);
+pub(crate) struct Version {
+    counter: Arc<AtomicU64>,
+    /// The value of the counter at that time.
+    seen: u64,
+}
 
 impl Version {
     /// Whether no change of the key has been committed since, as of the start of the current job.
     pub(crate) fn is_current(&self) -> bool {
-        self.0.load(Relaxed) == self.1
+        self.counter.load(Relaxed) == self.seen
     }
 }
 
@@ -31,11 +35,12 @@ impl Versions {
         if self.counters.len() >= self.release_at {
             self.release_unwatched();
         }
+
         let place = self.counters.entry(key.as_str().into()).or_default();
         let counter = place.upgrade().unwrap_or_default();
         *place = Arc::downgrade(&counter);
-        let version = counter.load(Relaxed);
-        Version(counter, version)
+        let seen = counter.load(Relaxed);
+        Version { counter, seen }
     }
 
     pub(super) fn is_active(&self) -> bool {

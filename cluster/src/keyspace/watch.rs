@@ -33,11 +33,17 @@ impl<T> Registry<T> {
     }
 
     pub(super) fn for_each(&self, name: &str, notify: impl Fn(&T)) {
-        lock(&self.0).get(name).into_iter().flatten().for_each(|watch| notify(watch));
+        let registry = lock(&self.0);
+        for watch in registry.get(name).into_iter().flatten() {
+            notify(watch);
+        }
     }
 
     pub(super) fn for_all(&self, notify: impl Fn(&T)) {
-        lock(&self.0).values().flatten().for_each(|watch| notify(watch));
+        let registry = lock(&self.0);
+        for watch in registry.values().flatten() {
+            notify(watch);
+        }
     }
 
     #[cfg(test)]
@@ -109,11 +115,14 @@ impl State {
         if !self.round.is_empty() {
             return self.round.pop_first();
         }
-        if self.is_scan_done || self.scan_share == 0 && !self.dirty.is_empty() {
+
+        let is_round_due = self.scan_share == 0 && !self.dirty.is_empty();
+        if self.is_scan_done || is_round_due {
             self.round = std::mem::take(&mut self.dirty);
             self.scan_share = self.round.len();
             return None;
         }
+
         self.scanned = scan(self.scanned.as_deref());
         self.is_scan_done = self.scanned.is_none();
         // The rounds cover the other keys. If those used up the share, the scan might never get past new keys.
@@ -167,17 +176,21 @@ impl MapWatch {
             if state.is_scan_done && state.round.is_empty() && state.dirty.is_empty() {
                 return None;
             }
+
             let Some(key) = state.step(&scan) else { continue };
             if state.unconfirmed.contains(&key) && get(&key).is_none() {
                 continue;
             }
             state.unconfirmed.remove(&key);
+
             let before = state.versions.get(&key).copied();
             // Registered before the lock is released, so that `mark` does not discard a concurrent deletion.
             state.versions.entry(Arc::clone(&key)).or_default();
             drop(state);
+
             let value = get(&key);
             let version = value.as_ref().map(Cached::version);
+
             let mut state = lock(&self.state);
             match version {
                 Some(version) => state.versions.insert(Arc::clone(&key), version),
@@ -187,6 +200,7 @@ impl MapWatch {
                 return Some((key, value, version.unwrap_or_default()));
             }
         }
+
         self.changed.notify_one();
         None
     }

@@ -38,12 +38,52 @@ struct Window {
 }
 
 impl Window {
+    fn new(key: Key<'static>, start: &[u8]) -> Self {
+        Self {
+            key,
+            start: start.into(),
+            end: None,
+            names: BTreeSet::new(),
+            bytes: 0,
+            cursor: Some(0),
+            is_stale: false,
+            used_at: Instant::now(),
+        }
+    }
+
+    /// Continues the pass over the collection by up to this many pages.
+    fn fill(&mut self, found: &Found<'_, '_, Heap>, pages: usize, limit: usize) {
+        for _ in 0..pages {
+            let Some(cursor) = self.cursor else { break };
+            let (page, next) = found.scan_bytes(cursor, usize::MAX);
+            for [name, _] in &page {
+                self.insert(name, limit);
+            }
+            self.cursor = (next > 0).then_some(next);
+        }
+    }
+
+    /// Visits the names from `from` on. Returns false as soon as `visit` does.
+    fn visit_from(&self, from: &[u8], mut visit: impl FnMut(Name) -> bool) -> bool {
+        for name in self.names.range::<[u8], _>((Included(from), Unbounded)) {
+            if !visit(Name::of_bytes(name)) {
+                return false;
+            }
+        }
+        true
+    }
+
     fn covers(&self, name: &[u8]) -> bool {
         *self.start <= *name && self.end.as_deref().is_none_or(|end| name < end)
     }
 
     fn insert(&mut self, name: &[u8], limit: usize) {
-        if self.covers(name) && self.names.insert(name.into()) {
+        if !self.covers(name) {
+            return;
+        }
+
+        let is_new = self.names.insert(name.into());
+        if is_new {
             self.bytes += name.len() + NAME_BYTES;
             self.shrink_to(limit);
         }
@@ -51,7 +91,9 @@ impl Window {
 
     fn shrink_to(&mut self, limit: usize) {
         while self.bytes > limit && self.names.len() > 1 {
-            self.end = self.names.pop_last().inspect(|last| self.bytes -= last.len() + NAME_BYTES);
+            let Some(last) = self.names.pop_last() else { break };
+            self.bytes -= last.len() + NAME_BYTES;
+            self.end = Some(last);
         }
     }
 }
@@ -84,37 +126,30 @@ impl Windows {
         (key, found): (&Key<'static>, &Found<'_, '_, Heap>),
         from: Name,
         bytes_max: usize,
-        mut visit: impl FnMut(Name) -> bool,
+        visit: impl FnMut(Name) -> bool,
     ) -> Option<Name> {
         let place = self.all.iter().position(|window| window.key == *key && window.covers(&from.bytes));
-        let mut window = place.and_then(|place| self.all.remove(place)).unwrap_or_else(|| Window {
-            key: key.clone(),
-            start: (*from.bytes).into(),
-            end: None,
-            names: BTreeSet::new(),
-            bytes: 0,
-            cursor: Some(0),
-            is_stale: false,
-            used_at: Instant::now(),
-        });
+        let existing = if let Some(place) = place { self.all.remove(place) } else { None };
+        let mut window = existing.unwrap_or_else(|| Window::new(key.clone(), &from.bytes));
+
         let pages = steps_after(window.used_at.elapsed()).div_ceil(STEPS_PER_PAGE);
-        (self.limit, window.used_at) = (bytes_max / (self.all.len() + 1), Instant::now());
-        for _ in 0..pages {
-            let Some(cursor) = window.cursor else { break };
-            let (page, next) = found.scan_bytes(cursor, usize::MAX);
-            page.iter().for_each(|[name, _]| window.insert(name, self.limit));
-            window.cursor = (next > 0).then_some(next);
-        }
+        self.limit = bytes_max / (self.all.len() + 1);
+        window.used_at = Instant::now();
+        window.fill(found, pages, self.limit);
+
+        // The pass may have shrunk the window, so that it ends before `from`.
         let is_ready = window.cursor.is_none() && window.covers(&from.bytes);
-        if is_ready
-            && window
-                .names
-                .range::<[u8], _>((Included(&*from.bytes), Unbounded))
-                .all(|name| visit(Name::of_bytes(name)))
-        {
-            return window.end.as_deref().map(Name::of_bytes);
+        if is_ready {
+            let is_exhausted = window.visit_from(&from.bytes, visit);
+            if is_exhausted {
+                return window.end.as_deref().map(Name::of_bytes);
+            }
         }
-        self.all.iter_mut().for_each(|other| other.shrink_to(self.limit));
+
+        // Keep the window for the next step.
+        for other in &mut self.all {
+            other.shrink_to(self.limit);
+        }
         if self.all.len() == WINDOWS_MAX {
             self.all.pop_front();
         }
@@ -124,7 +159,11 @@ impl Windows {
 
     /// Records that the entry with this key has changed.
     pub(super) fn update(&mut self, entry: Value<'_>) {
-        let Some(key) = self.is_active().then(|| Key::of_entry(entry)).flatten() else { return };
+        if !self.is_active() {
+            return;
+        }
+
+        let Some(key) = Key::of_entry(entry) else { return };
         for window in self.all.iter_mut().filter(|window| window.key == key) {
             match Key::field_of_entry(entry) {
                 Some(field) => window.insert(&field.to_bytes(), self.limit),
@@ -135,7 +174,9 @@ impl Windows {
     }
 
     pub(super) fn note_missed_events(&mut self) {
-        self.all.iter_mut().for_each(|window| window.is_stale = true);
+        for window in &mut self.all {
+            window.is_stale = true;
+        }
     }
 
     pub(super) fn is_active(&self) -> bool {
