@@ -1,8 +1,27 @@
 //! The id of an entry of the map. A plain key has one entry, its *root*. Only the keyspace has heads and parts.
 #![cfg_attr(not(feature = "alloc"), allow(dead_code, reason = "entries are looked up by id only on the heap"))]
 
-use super::keyspace::typed_entry::GenerationId;
 use crate::id::Value;
+
+/// Names one lifetime of a key. A later generation compares greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct GenerationId {
+    pub(crate) stamp_us: u64,
+    /// A non-zero hash of the row that wrote the head; 0 for a root.
+    pub(crate) writer: u64,
+}
+
+impl GenerationId {
+    pub(crate) const NONE: Self = Self::root(0);
+
+    pub(crate) const fn root(stamp_us: u64) -> Self {
+        Self { stamp_us, writer: 0 }
+    }
+
+    pub(crate) const fn is_root(self) -> bool {
+        self.writer == 0
+    }
+}
 
 /// Identifies an entry of the map. Only the wire, the log and the text API encode it as one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,6 +20,7 @@
 
 use crate::id::{Value, fast_hash_bytes};
 use crate::replicated::entry_id::EntryId;
+pub(crate) use crate::replicated::entry_id::GenerationId;
 use crate::replicated::reserved::{has_mark, plain};
 
 /// Databases 0 to 15 belong to clients, and the last one to named counters with a TTL.
@@ -74,29 +75,11 @@ impl Kind {
     }
 }
 
-/// Names one lifetime of a key. A later generation compares greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct GenerationId {
-    pub(crate) stamp_us: u64,
-    /// A non-zero hash of the row that wrote the head; 0 for a root.
-    pub(crate) writer: u64,
-}
-
 impl GenerationId {
-    pub(crate) const NONE: Self = Self::root(0);
-
-    pub(crate) const fn root(stamp_us: u64) -> Self {
-        Self { stamp_us, writer: 0 }
-    }
-
     /// The generation of a head that the row with this hash wrote.
     #[cfg(feature = "alloc")]
     pub(crate) fn head(stamp_us: u64, row_hash: u64) -> Self {
         Self { stamp_us, writer: (row_hash % (1 << (5 * WRITER_DIGITS))).max(1) }
-    }
-
-    pub(crate) const fn is_root(self) -> bool {
-        self.writer == 0
     }
 }
 
