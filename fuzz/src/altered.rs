@@ -104,6 +104,7 @@ struct Exchange {
     forged: bool,
     /// The set values added at each node.
     added: [BTreeSet<String>; 2],
+    /// Whether the first node's messages are still being altered.
     is_altered: bool,
     /// Whether a message was delivered with other content than it was sent with.
     has_changed_message: bool,
@@ -114,8 +115,10 @@ impl Exchange {
         let limits = if setup.small { Limits { values: 8, keys: 2, rows: 8, ..LIMITS } } else { LIMITS };
         let config = Config { strategy: setup.strategy, incarnation: INCARNATION, ..Config::default() };
         let mut options = Options::new(config);
-        (options.limits, options.feature_level) = (Some(limits), setup.feature_level);
+        options.limits = Some(limits);
+        options.feature_level = setup.feature_level;
         options.config.max_message_bytes = options.min_message_bytes(&limits) + setup.message_bytes;
+
         let mut exchange = Self {
             nodes: Nodes::new(2),
             network: Network::new(2, Links { delay: Delay::Constant(DELAY_US), ..Links::default() }, 0),
@@ -129,6 +132,7 @@ impl Exchange {
             is_altered: true,
             has_changed_message: false,
         };
+
         for at in [FIRST, SECOND] {
             options.config.seed = at as u64;
             let member = Member::join_with_options(options, IDS[at], IDS, exchange.nodes.clock(0, at));
@@ -148,8 +152,7 @@ impl Exchange {
             }
             Step::Pass(ms) => {
                 let until_us = (self.now_us + ms * 1_000).min(ALTERED_MS_MAX * 1_000);
-                while self.next(until_us) {}
-                self.now_us = self.now_us.max(until_us);
+                self.run_until(until_us);
             }
             Step::Edit(edit) => match self.edits.back_mut() {
                 Some(edits) => edits.push(edit),
@@ -167,12 +170,19 @@ impl Exchange {
         self.drain(at);
     }
 
-    /// Runs the next event, if it is not after `until_us`.
-    fn next(&mut self, until_us: Micros) -> bool {
-        let (arrival, timer) = (self.network.poll_timeout(), self.nodes.poll_timeout());
-        let next = [arrival, timer.map(|timer| timer.0)].into_iter().flatten().min();
+    fn run_until(&mut self, until_us: Micros) {
+        while self.run_next_event(until_us) {}
+        self.now_us = self.now_us.max(until_us);
+    }
+
+    /// Returns false if no event is due by `until_us`.
+    fn run_next_event(&mut self, until_us: Micros) -> bool {
+        let arrival = self.network.poll_timeout();
+        let timer = self.nodes.poll_timeout();
+        let next = [arrival, timer.map(|(due, _)| due)].into_iter().flatten().min();
         let Some(due) = next.filter(|due| *due <= until_us) else { return false };
         self.now_us = self.now_us.max(due);
+
         if let Some(arrived) = self.network.poll(self.now_us) {
             trace(self.now_us, arrived.to, &arrived.payload);
             let fate = self.nodes.handle_line(self.now_us, arrived.to, &arrived.payload);
@@ -196,8 +206,10 @@ impl Exchange {
                 Transmit::Gossip(_) => self.send(at, &line),
             }
         }
+
         let node = self.node(at);
-        let (store, rows) = (node.store(), node.replica().causality.rows.len());
+        let store = node.store();
+        let rows = node.replica().causality.rows.len();
         assert!(store.set.len() <= self.limits.values && store.map.len() <= self.limits.keys);
         // At feature level 1 the row table grows.
         assert!(rows <= self.limits.rows || self.feature_level > 0);
@@ -206,43 +218,49 @@ impl Exchange {
     fn send(&mut self, from: usize, line: &[u8]) {
         let max = self.node(from).config().max_message_bytes;
         assert!(line.len() <= max, "{} bytes, {max} are allowed: {}", line.len(), line.escape_ascii());
+
         let line = line.trim_ascii_end().to_vec();
-        let edits = if self.is_altered && from == FIRST { self.edits.pop_front() } else { None };
-        let sent = edits.into_iter().flatten().try_fold(line.clone(), |line, edit| edit.apply(line, &self.history));
-        if from == FIRST && self.is_altered {
-            self.history.push(line);
-            self.has_changed_message |= sent.as_ref().is_some_and(|sent| !self.history.contains(sent));
-        }
+        let sent = if self.is_altered && from == FIRST { self.alter(line) } else { Some(line) };
         if let Some(line) = sent {
-            if from == FIRST && self.is_altered {
-                let causality = &self.node(FIRST).replica().causality;
-                let reached = |name: &str| causality.find_row(name).map_or(0, |row| causality.rows.get(row).frontier);
-                self.forged |= claims_more_than(&line, reached);
-            }
             self.network.send(self.now_us, from, 1 - from, line.len() + 1, line);
         }
+    }
+
+    /// Applies the next edits to a message of the first node. Returns `None` if they drop it.
+    fn alter(&mut self, line: Vec<u8>) -> Option<Vec<u8>> {
+        let edits = self.edits.pop_front().unwrap_or_default();
+        let altered = edits.iter().try_fold(line.clone(), |line, edit| edit.apply(line, &self.history));
+        self.history.push(line);
+        let altered = altered?;
+        self.has_changed_message |= !self.history.contains(&altered);
+
+        let causality = &self.node(FIRST).replica().causality;
+        let reached = |name: &str| causality.find_row(name).map_or(0, |row| causality.rows.get(row).frontier);
+        self.forged |= claims_more_than(&altered, reached);
+        Some(altered)
     }
 
     /// Runs both nodes without faults, then checks the invariants in the module documentation.
     fn end(mut self) {
         // Messages in flight may have been altered, so deliver them under the old rules.
         self.edits.clear();
-        let last_us = self.now_us + DELAY_US;
-        while self.next(last_us) {}
-        self.now_us = self.now_us.max(last_us);
+        self.run_until(self.now_us + DELAY_US);
         self.is_altered = false;
-        let (until_us, before) = (self.now_us + CONVERGENCE_TIMEOUT_US, self.network.counts().sent);
+
+        let until_us = self.now_us + CONVERGENCE_TIMEOUT_US;
+        let sent_before = self.network.counts().sent;
         // A key expires at slightly different times on the two nodes, and leaves a digest only when a timer fires.
         while self.node(FIRST).digest() != self.node(SECOND).digest() || self.state(FIRST) != self.state(SECOND) {
             if self.is_full() {
                 return;
             }
-            let enough = self.forged && self.network.counts().sent > before + FORGED_MESSAGES_MAX;
-            if enough || !self.next(until_us) {
+            let gives_up = self.forged && self.network.counts().sent > sent_before + FORGED_MESSAGES_MAX;
+            if gives_up || !self.run_next_event(until_us) {
                 assert!(self.forged, "the nodes diverged: {}", self.difference());
                 break;
             }
         }
+
         let [first, second] = [FIRST, SECOND].map(|at| self.state(at));
         let is_equal = self.node(FIRST).digest() == self.node(SECOND).digest();
         assert!(!is_equal || first == second, "equal digests but different states: {}", self.difference());
@@ -260,7 +278,11 @@ impl Exchange {
     fn state(&self, at: usize) -> State {
         let mut state = State::of(self.node(at));
         if self.has_changed_message && self.node(at).feature_level() == 2 {
-            state.map.iter_mut().filter(|(key, _)| key.starts_with("Text(")).for_each(|(_, (value, _))| value.clear());
+            for (key, (value, _)) in &mut state.map {
+                if key.starts_with("Text(") {
+                    value.clear();
+                }
+            }
         }
         state
     }

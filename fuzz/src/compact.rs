@@ -11,8 +11,8 @@ use rumormill_core::wire::{Item, Kind, Message, Scratch};
 use rumormill_core::{Change, Config, Member, Now, Options};
 use rumormill_sim::rewrite;
 
-/// Checks the bytes both as a whole message and as the lists of a message that a node receives from a peer. A
-/// node at feature level 1 receives the whole message.
+/// Checks the bytes both as a whole message and as the lists of a message that a node receives from a peer. Nodes at
+/// feature levels 1 and 2 receive the whole message.
 ///
 /// # Panics
 /// If an invariant is violated.
@@ -20,6 +20,7 @@ pub fn check(bytes: &[u8]) {
     if let Some((kind, received)) = Compact::decode(bytes) {
         check_round_trip(kind, &received);
     }
+
     let mut node = InView::<Tiny>::new(shared_options());
     for flags in [0_u8, 0x38] {
         node.receive(flags, bytes);
@@ -28,7 +29,8 @@ pub fn check(bytes: &[u8]) {
 
     for level in [1, 2] {
         let mut options = shared_options();
-        (options.limits, options.feature_level) = (Some(Limits { changing_members: 1, ..Tiny::LIMITS }), level);
+        options.limits = Some(Limits { changing_members: 1, ..Tiny::LIMITS });
+        options.feature_level = level;
         let mut node = InView::<Heap>::new(options);
         assert_eq!(node.node.feature_level(), level);
         let _ = node.node.handle_compact(node.now, "b", bytes);
@@ -41,7 +43,7 @@ fn shared_options() -> Options {
 }
 
 /// Returns the whole contents of a message as text.
-fn all<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Vec<String> {
+fn contents<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Vec<String> {
     let header = &received.header;
     // The same set has several representations.
     let members = |holders: &Holders<'_>| match holders {
@@ -58,6 +60,7 @@ fn all<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Vec<String> {
     let relay = received.relay.map(|relay| text(&relay));
     let header = Header { holders: Holders::Sender, gc_round, ..*header };
     let mut all = vec![format!("{header:?} {relay:?} {sets:?}")];
+
     all.extend(
         received
             .lists
@@ -65,21 +68,12 @@ fn all<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Vec<String> {
             .map(|(name, incarnation)| format!("{} {incarnation}", name.chars().collect::<String>())),
     );
     all.extend(received.lists.digest().map(|(name, frontier)| format!("{} {frontier}", text(&name))));
+
     let Some(mut data) = received.lists.data() else { return all };
     while let Some((name, from)) = data.chunk() {
         let mut items = Vec::new();
         while let Some(item) = data.item() {
-            items.push(match item {
-                Item::Int(int) => format!("{int}"),
-                Item::Skip(dots) => format!("skip {dots}"),
-                Item::Entry(raw) => match raw.resolve(&mut Scratch::default()) {
-                    Some(entry) if entry == Entry::bare(entry.args()[0]) => match entry.args() {
-                        [rumormill_core::causality::Arg::Int(int)] => format!("{int}"),
-                        _ => format!("{entry:?}"),
-                    },
-                    entry => format!("{entry:?}"),
-                },
-            });
+            items.push(describe_item(&item));
         }
         if !items.is_empty() {
             all.push(format!("{} {from} {items:?}", text(&name)));
@@ -88,11 +82,26 @@ fn all<'a, L: Lists<'a>>(received: &Received<'a, L>) -> Vec<String> {
     all
 }
 
+/// An integer has the same text in both of its representations.
+fn describe_item(item: &Item<'_>) -> String {
+    match item {
+        Item::Int(int) => format!("{int}"),
+        Item::Skip(dots) => format!("skip {dots}"),
+        Item::Entry(raw) => match raw.resolve(&mut Scratch::default()) {
+            Some(entry) if entry == Entry::bare(entry.args()[0]) => match entry.args() {
+                [rumormill_core::causality::Arg::Int(int)] => format!("{int}"),
+                _ => format!("{entry:?}"),
+            },
+            entry => format!("{entry:?}"),
+        },
+    }
+}
+
 /// Whether this version can decode and encode every entry.
 fn can_be_written<'a, L: Lists<'a>>(received: &Received<'a, L>) -> bool {
-    let mut data = received.lists.data();
-    while let Some((_, _)) = data.as_mut().and_then(ReadChunks::chunk) {
-        while let Some(item) = data.as_mut().and_then(ReadChunks::item) {
+    let Some(mut data) = received.lists.data() else { return true };
+    while data.chunk().is_some() {
+        while let Some(item) = data.item() {
             if let Item::Entry(raw) = item {
                 let mut scratch = Scratch::default();
                 let Some(entry) = raw.resolve(&mut scratch) else { return false };
@@ -102,6 +111,17 @@ fn can_be_written<'a, L: Lists<'a>>(received: &Received<'a, L>) -> bool {
                 }
             }
         }
+    }
+    true
+}
+
+fn names_all_chunks_by_string<'a, L: Lists<'a>>(received: &Received<'a, L>) -> bool {
+    let Some(mut data) = received.lists.data() else { return true };
+    while let Some((name, _)) = data.chunk() {
+        if !matches!(name, RowName::Text(_)) {
+            return false;
+        }
+        while data.item().is_some() {}
     }
     true
 }
@@ -122,26 +142,23 @@ fn check_round_trip<'a>(kind: Kind, received: &Received<'a, impl Lists<'a>>) {
     if !can_be_written(received) {
         return;
     }
-    let before = all(received);
+
+    let before = contents(received);
     let message = write::<Compact, _>(kind, received);
-    let (again, compact) = Compact::decode(&message).expect("an encoded message decodes");
-    assert_eq!((again, all(&compact)), (kind, before.clone()));
+    let (decoded_kind, compact) = Compact::decode(&message).expect("an encoded message decodes");
+    assert_eq!(decoded_kind, kind);
+    assert_eq!(contents(&compact), before);
+
     // JSON can only name rows by string.
-    let mut data = received.lists.data();
-    let mut names = std::iter::from_fn(|| {
-        let chunks = data.as_mut()?;
-        let (name, _) = chunks.chunk()?;
-        while chunks.item().is_some() {}
-        Some(name)
-    });
-    if received.header.ranked || names.any(|name| !matches!(name, RowName::Text(_))) {
+    if received.header.ranked || !names_all_chunks_by_string(received) {
         return;
     }
+
     let line = write::<Json, _>(kind, received);
     let mut message = Message::new();
     message.decode(line.trim_ascii_end()).expect("an encoded line decodes");
     let Inbound::Ours(line) = Inbound::decode(kind, &message) else { panic!("the line should have an incarnation") };
-    assert_eq!(all(&line), before);
+    assert_eq!(contents(&line), before);
 }
 
 /// A node that shares the view of its peers, so that it reads names by rank.
@@ -161,7 +178,7 @@ impl<S: Application> InView<S> {
         known
     }
 
-    /// Exchanges messages until both nodes converge, which they must after any input.
+    /// Exchanges messages until both nodes converge, for at most 200 timeouts.
     fn converge(&mut self) {
         for _ in 0..200 {
             let Self { node, peer, now } = self;
@@ -170,6 +187,7 @@ impl<S: Application> InView<S> {
             if node.is_settled() && peer.is_settled() {
                 return;
             }
+
             let due = [node.poll_timeout(), peer.poll_timeout()].into_iter().flatten().map(|wakeup| wakeup.at).min();
             now.at = due.unwrap_or(now.at).max(now.at);
             node.handle_timeout(*now);
@@ -187,6 +205,7 @@ impl<S: Application> InView<S> {
         message.extend([0; 16]);
         message.extend(self.node.gossip().view_name().to_le_bytes());
         message.extend(lists);
+
         let _ = self.node.clone().handle_overheard(self.now, "b", &message);
         let _ = self.node.handle_compact(self.now, "b", &message);
     }

@@ -35,11 +35,13 @@ pub fn check(data: &[u8]) {
             check_predicted(&mut predictor, line);
         }
     }
+
     // Decode the lines again in reverse order, without mutated lines between them.
     let lines: Vec<&[u8]> = lines.collect();
     for line in lines.iter().rev() {
         check_predicted(&mut predictor, line);
     }
+
     // Within one line, newlines count as whitespace.
     check_line(data);
     check_predicted(&mut predictor, data);
@@ -47,7 +49,8 @@ pub fn check(data: &[u8]) {
 
 /// Checks that the predictor agrees with the decoder.
 fn check_predicted(predictor: &mut Parser, line: &[u8]) {
-    let (mut predicted, mut decoded) = (Message::new(), Message::new());
+    let mut predicted = Message::new();
+    let mut decoded = Message::new();
     let outcome = predictor.decode(line, &mut predicted);
     assert_eq!(outcome, decoded.decode(line), "outcome of {}", line.escape_ascii());
     if outcome.is_ok() {
@@ -96,7 +99,7 @@ fn fractions(line: &[u8]) -> Vec<u8> {
     })
 }
 
-/// The line, with the first lower-case letter of each word replaced: other clients, other types, other keys.
+/// The line, with a quote or a backslash in place of each `c` or `n` that starts a word, as in the ids of senders.
 fn other_letters(line: &[u8]) -> Vec<u8> {
     let mut changed = line.to_vec();
     for at in 0..changed.len() {
@@ -122,6 +125,7 @@ fn check_line(line: &[u8]) {
         );
         return;
     };
+
     let expected = match (depth(&value) > DEPTH_MAX, body_of(text)) {
         (true, _) => Err(Malformed::TooDeep),
         (false, None) => Err(Malformed::NotAMessage),
@@ -129,7 +133,8 @@ fn check_line(line: &[u8]) {
     };
     assert_eq!(outcome, expected, "{text}");
     if outcome.is_ok() {
-        check_message(&message, text);
+        check_envelope(&message, text);
+        check_body(&message, text);
         check_entries(&message, text);
     }
 }
@@ -220,35 +225,39 @@ fn body_of(text: &str) -> Option<&str> {
     body.map(|(_, value)| value.get())
 }
 
-/// Checks that a message was decoded as by `serde_json`. For a duplicate key, the first value wins and the duplicate is
-/// reported.
-fn check_message(message: &Message<'_>, text: &str) {
+/// Checks that the envelope was decoded as by `serde_json`, and that a duplicate key is reported.
+fn check_envelope(message: &Message<'_>, text: &str) {
     let envelope = pairs(text);
-    let mut twice = false;
-    for name in ["src", "dest", "body"] {
-        twice |= envelope.iter().filter(|(key, _)| key == name).count() > 1;
-    }
-    assert_eq!(message.duplicate_envelope_field().is_some(), twice, "{text}");
-    for (name, read) in [("src", message.src), ("dest", message.dest)] {
-        let first = envelope.iter().find(|(key, _)| key == name).and_then(|(_, value)| string(value));
-        if !twice {
-            assert_eq!(read.map(text_of), first, "{name} of {text}");
-        }
+    let is_duplicate = |name: &str| envelope.iter().filter(|(key, _)| key == name).count() > 1;
+    let has_duplicate = ["src", "dest", "body"].into_iter().any(is_duplicate);
+    assert_eq!(message.duplicate_envelope_field().is_some(), has_duplicate, "{text}");
+    if has_duplicate {
+        return;
     }
 
+    for (name, decoded) in [("src", message.src), ("dest", message.dest)] {
+        let expected = envelope.iter().find(|(key, _)| key == name).and_then(|(_, value)| string(value));
+        assert_eq!(decoded.map(text_of), expected, "{name} of {text}");
+    }
+}
+
+/// Checks that the body was decoded as by `serde_json`. For a duplicate key, the first value wins and the duplicate is
+/// reported.
+fn check_body(message: &Message<'_>, text: &str) {
     let body = pairs(body_of(text).unwrap_or("{}"));
-    let of = |name: &'static str| body.iter().filter(move |(key, _)| key == name).map(|(_, value)| *value);
-    let type_name = of("type").next().and_then(string);
+    let values_of = |name: &'static str| body.iter().filter(move |(key, _)| key == name).map(|(_, value)| *value);
+    let type_name = values_of("type").next().and_then(string);
     assert_eq!(message.type_name.map(text_of), type_name, "{text}");
     let kind = type_name.and_then(|name| Kind::ALL.iter().copied().find(|kind| kind.name() == name));
     assert_eq!(message.kind, kind, "{text}");
-    assert_eq!(message.msg_id, of("msg_id").next().and_then(integer), "{text}");
-    assert_eq!(message.is_reply, of("in_reply_to").any(|value| value.get() != "null"), "{text}");
+    assert_eq!(message.msg_id, values_of("msg_id").next().and_then(integer), "{text}");
+    assert_eq!(message.is_reply, values_of("in_reply_to").any(|value| value.get() != "null"), "{text}");
 
     let by_name = Body::of(text.as_bytes()).expect("a message has a body");
-    let mut twice = Vec::new();
+    let mut duplicates = Vec::new();
     for key in Key::ALL.iter().copied() {
-        let first = of(key.name()).next().filter(|value| match key {
+        // The fields that were checked above are kept as tokens only if they have the wrong type.
+        let first = values_of(key.name()).next().filter(|value| match key {
             Key::Type => string(value).is_none(),
             Key::MsgId => integer(value).is_none(),
             Key::InReplyTo => false,
@@ -256,28 +265,32 @@ fn check_message(message: &Message<'_>, text: &str) {
         });
         // A field that is `null` is present for `need`, and absent for `get`.
         let is_null = first.is_some_and(|value| value.get() == "null");
-        assert_eq!(message.get(key), message.need(key).ok().filter(|_| !is_null), "{} of {text}", key.name());
+        let expected = if is_null { None } else { message.need(key).ok() };
+        assert_eq!(message.get(key), expected, "{} of {text}", key.name());
         match (message.need(key).ok(), first) {
             (Some(token), Some(value)) => check_token(token, value, text),
             (None, None) => {}
             (token, value) => panic!("{} is {token:?}, not {value:?}: {text}", key.name()),
         }
+
         // Requests of custom data types look up fields by name.
-        match (by_name.get(key.name()), of(key.name()).next()) {
+        match (by_name.get(key.name()), values_of(key.name()).next()) {
             (Ok(Some(token)), Some(value)) => check_token(token, value, text),
             (Ok(None), None) => {}
-            (Err(Duplicate), _) => assert!(of(key.name()).count() > 1, "{} of {text}", key.name()),
+            (Err(Duplicate), _) => assert!(values_of(key.name()).count() > 1, "{} of {text}", key.name()),
             (token, value) => panic!("{} is {token:?} by name, not {value:?}: {text}", key.name()),
         }
-        let means_something =
+
+        let is_known_field =
             matches!(key, Key::Type | Key::MsgId) || kind.is_some_and(|kind| kind.fields().contains(&key));
-        if means_something && of(key.name()).count() > 1 {
-            twice.push(key);
+        if is_known_field && values_of(key.name()).count() > 1 {
+            duplicates.push(key);
         }
     }
+
     match message.duplicate_known_field() {
-        Some(key) => assert!(twice.contains(&key), "{key:?} is not a duplicate: {text}"),
-        None => assert!(twice.is_empty(), "{twice:?} are duplicates: {text}"),
+        Some(key) => assert!(duplicates.contains(&key), "{key:?} is not a duplicate: {text}"),
+        None => assert!(duplicates.is_empty(), "{duplicates:?} are duplicates: {text}"),
     }
 }
 

@@ -14,9 +14,9 @@ use std::ops::Range;
 const TEXT_MAX: usize = 512;
 
 pub(crate) enum Edit {
-    Bytes(usize, usize, Vec<u8>),
-    Number(usize, Vec<u8>),
-    Text(usize, Vec<u8>),
+    Bytes { place: usize, count: usize, text: Vec<u8> },
+    Number { index: usize, text: Vec<u8> },
+    Text { index: usize, text: Vec<u8> },
     Replay(usize),
     Lost,
 }
@@ -25,33 +25,33 @@ impl Edit {
     /// Parses a script line as an edit.
     pub(crate) fn of(line: &[u8]) -> Option<Self> {
         let (letter, rest) = line.split_first()?;
-        let (count, text) = field(rest);
+        let (index, text) = field(rest);
         match letter {
             b'*' => {
-                let (bytes, text) = field(text);
-                Some(Self::Bytes(count, bytes, cut(text)))
+                let (count, text) = field(text);
+                Some(Self::Bytes { place: index, count, text: truncated(text) })
             }
-            b'#' => Some(Self::Number(count, cut(text))),
-            b'"' => Some(Self::Text(count, cut(text))),
-            b'&' => Some(Self::Replay(count)),
+            b'#' => Some(Self::Number { index, text: truncated(text) }),
+            b'"' => Some(Self::Text { index, text: truncated(text) }),
+            b'&' => Some(Self::Replay(index)),
             b'-' => Some(Self::Lost),
             _ => None,
         }
     }
 
     /// Returns the edited message, or `None` if it is dropped. `history` has the earlier messages.
-    pub(crate) fn apply(&self, line: Vec<u8>, history: &[Vec<u8>]) -> Option<Vec<u8>> {
+    pub(crate) fn apply(&self, mut line: Vec<u8>, history: &[Vec<u8>]) -> Option<Vec<u8>> {
         let (range, text) = match self {
-            Self::Bytes(place, count, text) => {
+            Self::Bytes { place, count, text } => {
                 let place = place % (line.len() + 1);
                 (place..(place + count).min(line.len()), text)
             }
-            Self::Number(which, text) => (pick(&tokens(&line).0, *which)?, text),
-            Self::Text(which, text) => (pick(&tokens(&line).1, *which)?, text),
-            Self::Replay(which) => return Some(history.get(which % history.len().max(1)).cloned().unwrap_or(line)),
+            Self::Number { index, text } => (pick(&tokens(&line).numbers, *index)?, text),
+            Self::Text { index, text } => (pick(&tokens(&line).strings, *index)?, text),
+            Self::Replay(index) => return Some(pick(history, *index).unwrap_or(line)),
             Self::Lost => return None,
         };
-        let mut line = line;
+
         line.splice(range, text.iter().copied());
         Some(line)
     }
@@ -63,17 +63,24 @@ fn field(bytes: &[u8]) -> (usize, &[u8]) {
     (number(bytes) as usize, &bytes[comma..])
 }
 
-fn cut(text: &[u8]) -> Vec<u8> {
+fn truncated(text: &[u8]) -> Vec<u8> {
     text[..text.len().min(TEXT_MAX)].to_vec()
 }
 
-fn pick(tokens: &[Range<usize>], which: usize) -> Option<Range<usize>> {
-    tokens.get(which % tokens.len().max(1)).cloned()
+fn pick<T: Clone>(items: &[T], index: usize) -> Option<T> {
+    items.get(index % items.len().max(1)).cloned()
 }
 
-/// Returns the ranges of a line's numbers, and of its strings without their quotes.
-fn tokens(line: &[u8]) -> (Vec<Range<usize>>, Vec<Range<usize>>) {
-    let (mut numbers, mut strings, mut at) = (Vec::new(), Vec::new(), 0);
+/// The ranges of a line's numbers, and of its strings without their quotes.
+struct Tokens {
+    numbers: Vec<Range<usize>>,
+    strings: Vec<Range<usize>>,
+}
+
+fn tokens(line: &[u8]) -> Tokens {
+    let mut numbers = Vec::new();
+    let mut strings = Vec::new();
+    let mut at = 0;
     while at < line.len() {
         let from = at;
         match line[at] {
@@ -94,7 +101,8 @@ fn tokens(line: &[u8]) -> (Vec<Range<usize>>, Vec<Range<usize>>) {
         }
         at += 1;
     }
-    (numbers, strings)
+
+    Tokens { numbers, strings }
 }
 
 /// Parses up to six leading digits.

@@ -29,12 +29,16 @@ mod tests {
         let mut files: Vec<_> = folder.read_dir().unwrap().map(|file| file.unwrap().path()).collect();
         files.sort();
         assert!(!files.is_empty());
-        files.retain(|file| {
+
+        let mut failed = Vec::new();
+        for file in files {
             println!("{}", file.display());
-            let bytes = std::fs::read(file).unwrap();
-            std::panic::catch_unwind(|| check(&bytes)).is_err()
-        });
-        assert!(files.is_empty(), "{files:#?}");
+            let bytes = std::fs::read(&file).unwrap();
+            if std::panic::catch_unwind(|| check(&bytes)).is_err() {
+                failed.push(file);
+            }
+        }
+        assert!(failed.is_empty(), "{failed:#?}");
     }
 
     #[test]

@@ -28,7 +28,8 @@ const LIMITS: Limits = Limits {
 /// # Panics
 /// If an invariant is violated.
 pub fn check(script: &[u8]) {
-    [1, 2].into_iter().for_each(|level| check_at(level, script));
+    check_at(1, script);
+    check_at(2, script);
 }
 
 fn check_at(level: u8, script: &[u8]) {
@@ -44,6 +45,7 @@ fn check_at(level: u8, script: &[u8]) {
         let mut batches = log.iter().map(|(number, bytes)| (*number, bytes.as_slice()));
         Machine::recover(&mut node, seat.now, &mut batches).map(|()| node)
     });
+
     if log == original {
         assert_eq!(recovered, Ok(()));
         assert_eq!(State::of(cluster.node(0).joined()), before);
@@ -57,7 +59,8 @@ fn check_at(level: u8, script: &[u8]) {
 
 fn options(level: u8) -> Options {
     let mut options = Options::new(Config { durable: true, ..Config::default() });
-    (options.limits, options.feature_level) = (Some(LIMITS), level);
+    options.limits = Some(LIMITS);
+    options.feature_level = level;
     options
 }
 
@@ -68,16 +71,19 @@ fn history(level: u8) -> Cluster<Node<Heap>> {
         cluster.set_disk(at, Disk::new(1_000, 1));
         cluster.start(at, |seat| seat.node_with_options(options(level)));
     }
+
     let put = |key, ttl_ms| Operation::Put { key: Value::Text(key), value: Value::Int(1), ttl_ms };
     let add = Operation::CounterAdd { name: "hits", delta: 3 };
     execute(&mut cluster, 1, &[put("of the peer", None), add]);
     execute(&mut cluster, 0, &[put("purged", Some(100)), put("deleted", None), add]);
     assert_eq!(cluster.node(0).joined().feature_level(), level);
+
     cluster.crash(1);
-    let (delete, reset) =
-        (Operation::Delete { key: Value::Text("deleted") }, Operation::CounterDelete { name: "hits" });
+    let delete = Operation::Delete { key: Value::Text("deleted") };
+    let reset = Operation::CounterDelete { name: "hits" };
     let element = Operation::SetAdd { set: "online", element: "ada" };
     execute(&mut cluster, 0, &[put("expires", Some(60_000)), delete, reset, element]);
+
     if level == 2 {
         for names in [["a", "b", "c", "d", "e", "f", "g"], ["h", "i", "j", "k", "l", "m", "n"]] {
             // The peer is reachable in between, so it may store the expired values.
@@ -108,7 +114,8 @@ fn edited(mut log: Vec<(u64, Vec<u8>)>, script: &[u8]) -> Vec<(u64, Vec<u8>)> {
             at = (at + 1) % log.len();
         } else if let Some(edit) = Edit::of(line) {
             let batches: Vec<Vec<u8>> = log.iter().map(|(_, bytes)| bytes.clone()).collect();
-            log[at].1 = edit.apply(batches[at].clone(), &batches).unwrap_or_default();
+            let (_, bytes) = &mut log[at];
+            *bytes = edit.apply(bytes.clone(), &batches).unwrap_or_default();
         }
     }
     log

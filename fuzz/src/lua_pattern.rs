@@ -39,8 +39,15 @@ pub fn check(bytes: &[u8]) {
         }
     }
 
-    let escape = |byte: &u8| (!byte.is_ascii_alphanumeric()).then_some(b'%').into_iter().chain([*byte]);
-    let (escaped, mut always) = (source.iter().flat_map(escape).collect::<Vec<_>>(), || true);
+    let mut escaped = Vec::new();
+    for &byte in source {
+        if !byte.is_ascii_alphanumeric() {
+            escaped.push(b'%');
+        }
+        escaped.push(byte);
+    }
+
+    let mut always = || true;
     let mut matcher = Matcher::new(text, &mut always);
     let plain: Result<_, PatternError> = matcher.find_plain(source, 0);
     assert_eq!(matcher.find(&escaped, 0, false), plain);

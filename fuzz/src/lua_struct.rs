@@ -22,12 +22,15 @@ pub fn check(bytes: &[u8]) {
     if let Ok(packed) = packing::pack(format, PACKED_BYTES_MAX, any_item) {
         assert!(packed.len() <= PACKED_BYTES_MAX);
     }
+
     let Ok((items, end)) = packing::unpack(format, data, 0) else { return };
     assert!(end <= data.len() && items.len() <= packing::RESULTS_MAX);
+
     let Ok(size) = packing::size(format) else { return };
     let mut rest = items.iter().copied();
     let packed = packing::pack(format, usize::MAX, |_| rest.next()).expect("unpacked values fit their format");
     assert_eq!((packed.len(), end), (size, size));
+
     let (again, _) = packing::unpack(format, &packed, 0).expect("packed values fit their format");
     assert_eq!(again.len(), items.len());
     for (again, item) in again.iter().zip(&items) {

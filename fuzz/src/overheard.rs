@@ -67,26 +67,33 @@ pub fn check_with(script: &[u8], boot: Boot) {
     let ids = &IDS[..[3, 3, 4, 10][usize::from(size % 4)]];
     let mut world = World { nodes: (0..ids.len()).map(|at| boot(at, ids, 1, 0)).collect(), ..World::default() };
     world.incarnations = vec![1; ids.len()];
-    world.held = (0..ids.len()).map(|at| (at, 1, world.nodes[at].sum())).collect();
+    world.held = (0..ids.len()).map(|at| HeldState { node: at, incarnation: 1, sum: world.nodes[at].sum() }).collect();
+
     for (number, &[kind, at, argument]) in (0..).zip(steps.as_chunks().0).take(STEPS_MAX) {
         let at = usize::from(at) % ids.len();
         world.ms += 2;
         match kind % 16 {
             0..=3 => world.change(at, argument, number),
             4 if at > 0 && world.nodes[at].agreeing(0).is_some() => world.restart(at, boot),
+            // Nobody overhears, and the node receives nothing.
             4 | 5 => world.run(20 * u64::from(argument), |to, listener| to == listener && to != at),
+            // Everybody overhears, and the node misses the frames that are addressed to it.
             6 => world.run(20 * u64::from(argument), |to, listener| to != at || listener != at),
             7 | 8 => {
                 world.ms = world.ms.max(world.nodes[at].due_ms().unwrap_or(0));
                 world.input(at, Input::Timer);
             }
+            // The frames in flight are lost.
             9 => world.in_flight_from = world.frames.len(),
             kind => {
                 let age = usize::from(if kind == 10 { argument } else { argument % 8 });
-                world.frames.len().checked_sub(age + 1).into_iter().for_each(|frame| world.deliver(frame, at));
+                if let Some(frame) = world.frames.len().checked_sub(age + 1) {
+                    world.deliver(frame, at);
+                }
             }
         }
     }
+
     world.run(3_600_000, |_, _| true);
     for (at, node) in world.nodes.iter().enumerate() {
         assert_eq!(node.contents(), world.expected, "node {at}");
@@ -95,18 +102,38 @@ pub fn check_with(script: &[u8], boot: Boot) {
     }
 }
 
+#[derive(Clone)]
+struct Frame {
+    from: usize,
+    to: usize,
+    bytes: Vec<u8>,
+}
+
+/// A state that a node has had.
+#[derive(PartialEq, Eq, Hash)]
+struct HeldState {
+    node: usize,
+    incarnation: u64,
+    sum: (u64, u64),
+}
+
+/// The nodes that have had a value of the set.
+struct Holders {
+    writer: usize,
+    bitmap: u16,
+}
+
 #[derive(Default)]
 struct World {
     nodes: Vec<Box<dyn Sensor>>,
     incarnations: Vec<u64>,
     ms: u64,
-    /// All frames so far, with sender and recipient.
-    frames: Vec<(usize, usize, Vec<u8>)>,
+    /// All frames so far. Those from `in_flight_from` on are in flight.
+    frames: Vec<Frame>,
     in_flight_from: usize,
-    /// Each state that each node has had, by incarnation.
-    held: HashSet<(usize, u64, (u64, u64))>,
-    /// For each value of the set whose writer has not restarted: the writer, and a bitmap of the nodes that have had it.
-    holders: BTreeMap<i64, (usize, u16)>,
+    held: HashSet<HeldState>,
+    /// Only for the values whose writer has not restarted.
+    holders: BTreeMap<i64, Holders>,
     expected: Contents,
 }
 
@@ -117,7 +144,7 @@ impl World {
         let input = match choice % 4 {
             0 => {
                 self.expected.set.insert(number);
-                self.holders.insert(number, (at, 0));
+                self.holders.insert(number, Holders { writer: at, bitmap: 0 });
                 Input::Broadcast(number)
             }
             // The counter changes what all messages carry, so it is rarer.
@@ -140,8 +167,9 @@ impl World {
     fn restart(&mut self, at: usize, boot: Boot) {
         self.incarnations[at] += 1;
         self.nodes[at] = boot(at, &IDS[..self.nodes.len()], self.incarnations[at], self.ms);
-        self.holders.retain(|_, (writer, _)| *writer != at);
+        self.holders.retain(|_, holders| holders.writer != at);
         self.input(at, Input::Timer);
+
         // From its fourth start on, a sensor continues a row, which is safe only if it reaches its peers.
         if self.incarnations[at] > 3 {
             self.run(15_000, |_, _| true);
@@ -149,27 +177,31 @@ impl World {
     }
 
     fn deliver(&mut self, frame: usize, at: usize) {
-        let (from, to, bytes) = self.frames[frame].clone();
-        if at != from {
-            self.input(
-                at,
-                if at == to { Input::Receive(IDS[from], &bytes) } else { Input::Overhear(IDS[from], &bytes) },
-            );
+        let Frame { from, to, bytes } = self.frames[frame].clone();
+        if at == from {
+            return;
         }
+
+        let input = if at == to { Input::Receive(IDS[from], &bytes) } else { Input::Overhear(IDS[from], &bytes) };
+        self.input(at, input);
     }
 
     /// Runs the timers, and passes each frame in flight to the listeners for which `hears(recipient, listener)` is true.
     fn run(&mut self, ms: u64, hears: impl Fn(usize, usize) -> bool) {
-        let (end, nodes) = (self.ms + ms, 0..self.nodes.len());
+        let end_ms = self.ms + ms;
+        let nodes = 0..self.nodes.len();
         loop {
             assert!(self.frames.len() < 1_000_000, "the nodes should not answer each other forever");
-            if let Some(&(_, to, _)) = self.frames.get(self.in_flight_from) {
-                nodes.clone().filter(|at| hears(to, *at)).for_each(|at| self.deliver(self.in_flight_from, at));
+            if let Some(&Frame { to, .. }) = self.frames.get(self.in_flight_from) {
+                for listener in nodes.clone().filter(|listener| hears(to, *listener)) {
+                    self.deliver(self.in_flight_from, listener);
+                }
                 self.in_flight_from += 1;
                 continue;
             }
+
             let next = nodes.clone().filter_map(|at| Some((self.nodes[at].due_ms()?, at))).min();
-            let Some((due, at)) = next.filter(|next| next.0 <= end) else { return };
+            let Some((due, at)) = next.filter(|(due, _)| *due <= end_ms) else { return };
             self.ms = self.ms.max(due);
             self.input(at, Input::Timer);
         }
@@ -178,20 +210,26 @@ impl World {
     /// Passes an input to a node, and checks what the node then claims.
     fn input(&mut self, at: usize, input: Input<'_>) {
         let node = &mut self.nodes[at];
-        self.frames.extend(node.handle(self.ms, input).into_iter().map(|(to, bytes)| (at, to, bytes)));
+        let sent = node.handle(self.ms, input);
+        self.frames.extend(sent.into_iter().map(|(to, bytes)| Frame { from: at, to, bytes }));
+
         let sum = node.sum();
-        if self.held.insert((at, self.incarnations[at], sum)) {
+        let is_new_state = self.held.insert(HeldState { node: at, incarnation: self.incarnations[at], sum });
+        if is_new_state {
             for value in node.contents().set {
-                self.holders.entry(value).and_modify(|(_, holders)| *holders |= 1 << at);
+                self.holders.entry(value).and_modify(|holders| holders.bitmap |= 1 << at);
             }
         }
+
         for peer in 0..self.incarnations.len() {
-            let is_true = node.agreeing(peer).is_none_or(|incarnation| self.held.contains(&(peer, incarnation, sum)));
-            assert!(is_true, "node {peer} has never had the state of node {at}");
+            let Some(incarnation) = node.agreeing(peer) else { continue };
+            let claim = HeldState { node: peer, incarnation, sum };
+            assert!(self.held.contains(&claim), "node {peer} has never had the state of node {at}");
         }
+
         let copies = node.reported_copies();
-        for (value, (_, holders)) in self.holders.iter().filter(|(_, (writer, _))| *writer == at) {
-            assert!(copies <= holders.count_ones() as usize, "{value} has fewer than {copies} copies");
+        for (value, holders) in self.holders.iter().filter(|(_, holders)| holders.writer == at) {
+            assert!(copies <= holders.bitmap.count_ones() as usize, "{value} has fewer than {copies} copies");
         }
     }
 }

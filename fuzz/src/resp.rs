@@ -11,7 +11,8 @@ use parser::{ProtocolError, Requests};
 type Command = Vec<Vec<u8>>;
 
 fn parse(input: &[u8], read_bytes: usize, is_authenticated: bool) -> (Vec<Command>, Option<ProtocolError>) {
-    let (mut requests, mut commands) = (Requests::default(), Vec::new());
+    let mut requests = Requests::default();
+    let mut commands = Vec::new();
     for read in input.chunks(read_bytes) {
         requests.input().extend_from_slice(read);
         loop {
@@ -36,11 +37,16 @@ fn parse(input: &[u8], read_bytes: usize, is_authenticated: bool) -> (Vec<Comman
 /// If an invariant is violated.
 pub fn check(bytes: &[u8]) {
     let [mode, input @ ..] = bytes else { return };
-    let whole = parse(input, usize::MAX, *mode < 128);
-    assert_eq!(parse(input, usize::from(mode % 128) + 1, *mode < 128), whole);
-    let mut encoded = Vec::new();
+    let is_authenticated = *mode < 128;
+    let read_bytes = usize::from(mode % 128) + 1;
+    let whole = parse(input, usize::MAX, is_authenticated);
+    assert_eq!(parse(input, read_bytes, is_authenticated), whole);
+
     // A request that was skipped has no arguments.
-    let commands: Vec<_> = whole.0.into_iter().filter(|command| !command.is_empty()).collect();
+    let (mut commands, _) = whole;
+    commands.retain(|command| !command.is_empty());
+
+    let mut encoded = Vec::new();
     for command in &commands {
         encoded.extend(format!("*{}\r\n", command.len()).bytes());
         for argument in command {

@@ -130,6 +130,7 @@ impl Setup {
             long_ids: false,
             feature_level: 0,
         };
+
         let [b'!', options @ ..] = script.split(|byte| *byte == b'\n').next().unwrap_or_default() else { return setup };
         for (at, letter) in options.iter().enumerate() {
             let number = number(&options[at + 1..]);
@@ -149,7 +150,7 @@ impl Setup {
                 b'd' => setup.delayed = number == 1,
                 b'r' => setup.seed = number,
                 b'x' => setup.long_ids = number == 1,
-                b'v' => setup.feature_level = u8::from(number == 1) + 2 * u8::from(number == 2),
+                b'v' => setup.feature_level = if number <= 2 { number as u8 } else { 0 },
                 _ => {}
             }
         }

@@ -7,11 +7,13 @@ use serde_json::Value as Json;
 pub(super) fn claims_more_than(line: &[u8], reached: impl Fn(&str) -> u64) -> bool {
     // Invalid JSON claims nothing.
     let Ok(message) = serde_json::from_slice::<Json>(line) else { return false };
+
     let text = String::from_utf8_lossy(line);
     // Escaped or duplicate keys are ambiguous.
     if text.contains('\\') || ["\"digest\"", "\"old\""].iter().any(|key| text.matches(key).count() > 1) {
         return true;
     }
+
     let rows = ["digest", "old"].into_iter().filter_map(|key| message["body"][key].as_object()).flatten();
     rows.into_iter().any(|(row, shown)| shown.as_u64().is_some_and(|shown| shown > reached(row)))
 }

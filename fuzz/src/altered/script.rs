@@ -44,13 +44,14 @@ impl Setup {
         let mut setup = Self { strategy: Strategy::Rumor, small: false, message_bytes: 1_000, feature_level: 0 };
         let first = script.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let Some(options) = first.strip_prefix(b"!") else { return setup };
+
         for (at, letter) in options.iter().enumerate() {
             let number = number(&options[at + 1..]);
             match letter {
                 b'r' => setup.strategy = Strategy::ALL.get(number as usize).copied().unwrap_or_default(),
                 b's' => setup.small = number == 1,
                 b'm' => setup.message_bytes = number.min(10_000) as usize,
-                b'v' => setup.feature_level = u8::from(number == 1) + 2 * u8::from(number == 2),
+                b'v' => setup.feature_level = if number <= 2 { number as u8 } else { 0 },
                 _ => {}
             }
         }

@@ -1,9 +1,9 @@
 //! Checks the recipient and the fields of a reply.
 
-use rumormill_core::data_type::Application;
 use std::collections::HashSet;
 
 use rumormill_core::Now;
+use rumormill_core::data_type::Application;
 use rumormill_core::id::json_len;
 use rumormill_core::wire::{Key, Message, Str};
 use rumormill_sim::Joined as _;
@@ -20,19 +20,22 @@ pub(super) struct PendingRequest {
 
 impl<S: Application> Pair<S> {
     /// Returns the request in a line, if the node must answer it.
-    pub(super) fn asked(&self, line: &[u8]) -> Option<PendingRequest> {
+    pub(super) fn request_in(&self, line: &[u8]) -> Option<PendingRequest> {
         let mut message = Message::new();
         message.decode(line).ok()?;
         let usable = |id: Option<Str<'_>>| {
             let id: String = id?.chars().collect();
-            (!id.is_empty() && json_len(&id) <= self.one.limits().id_bytes).then_some(id)
+            (!id.is_empty() && json_len(&id) <= self.node.limits().id_bytes).then_some(id)
         };
-        let (src, dest) = (usable(message.src)?, message.dest?.chars().collect::<String>());
+        let src = usable(message.src)?;
+        let dest: String = message.dest?.chars().collect();
+
         let unanswered = message.is_reply || message.kind.is_some_and(|kind| kind.is_unanswered());
         let for_me = if self.is_initialised() { dest == self.me() } else { usable(message.dest).is_some() };
         if unanswered || !for_me {
             return None;
         }
+
         let echo = message.need(Key::Echo).ok().and_then(|_| {
             let line: Json = serde_json::from_slice(line).ok()?;
             line["body"].get("echo").cloned()
@@ -41,10 +44,11 @@ impl<S: Application> Pair<S> {
     }
 
     /// Checks that a reply goes to the request's sender and has exactly the keys of its type.
-    pub(super) fn check_answer(&mut self, now: Now, reply: &Json, asked: &PendingRequest) {
-        assert_eq!(reply["dest"], asked.src, "{reply}");
+    pub(super) fn check_answer(&mut self, now: Now, reply: &Json, request: &PendingRequest) {
+        assert_eq!(reply["dest"], request.src, "{reply}");
         let body = &reply["body"];
-        assert_eq!(body["in_reply_to"].as_i64(), Some(asked.msg_id), "{reply}");
+        assert_eq!(body["in_reply_to"].as_i64(), Some(request.msg_id), "{reply}");
+
         let name = body["type"].as_str().unwrap_or_default();
         let keys: HashSet<&str> =
             body.as_object().into_iter().flat_map(|body| body.keys().map(String::as_str)).collect();
@@ -52,24 +56,28 @@ impl<S: Application> Pair<S> {
         let expected =
             |fields: &[&'static str]| fields.iter().copied().chain(["type", "in_reply_to", "msg_id"]).collect();
         assert!(fields.into_iter().any(|(_, fields)| keys == expected(fields)), "{reply}");
+
         match name {
-            "echo_ok" => assert_eq!(Some(&body["echo"]), asked.echo.as_ref(), "{reply}"),
+            "echo_ok" => assert_eq!(Some(&body["echo"]), request.echo.as_ref(), "{reply}"),
             "generate_ok" => {
                 assert!(self.generated.insert(body["id"].as_str().expect("the id is a string").into()), "{reply}");
             }
             "write_ok" => {
                 let micros = (body["ts"].as_f64().unwrap_or_default() * 1e6).round() as u64;
-                let least = now.wall_us.filter(|_| self.is_clock_corrected).unwrap_or(self.stamps + 1);
+                let least = match now.wall_us {
+                    Some(wall_us) if self.is_clock_corrected => wall_us,
+                    _ => self.last_stamp_us + 1,
+                };
                 // Beyond 2^53 a double cannot distinguish microseconds.
                 assert!(micros >= least.min(1 << 53), "{reply} is before {least}");
-                self.stamps = micros;
+                self.last_stamp_us = micros;
             }
             "read_ok" | "digest_sync_ok" => {
                 let list = body.get("messages").or(body.get("local_messages")).or(body.get("value"));
                 if let Some(Json::Array(values)) = list {
                     let distinct: HashSet<String> = values.iter().map(Json::to_string).collect();
                     assert_eq!(distinct.len(), values.len(), "{reply}");
-                    assert_eq!(values.len(), self.one.store().set.len(), "{reply}");
+                    assert_eq!(values.len(), self.node.store().set.len(), "{reply}");
                 }
             }
             "error" => {

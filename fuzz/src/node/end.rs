@@ -25,26 +25,28 @@ impl<S: Application> World<S> {
         if self.setup.uninitialised {
             return;
         }
+
         for _ in 0..WAKEUPS_MAX {
             if self.forged || self.is_refusing() {
                 return self.check_backoff();
             }
-            let equal = self.first.one.digest() == self.second.one.digest();
+
+            let equal = self.first.node.digest() == self.second.node.digest();
             if equal && self.setup.nodes > 2 {
                 return self.compare();
             }
             if !self.wake() {
                 assert!(equal, "quiescent nodes should have converged");
-                assert!(self.first.one.is_settled() && self.second.one.is_settled());
+                assert!(self.first.node.is_settled() && self.second.node.is_settled());
                 return self.compare();
             }
         }
-        panic!("{:?}\n{:?}\nno convergence", self.first.one.stats(), self.second.one.stats());
+        panic!("{:?}\n{:?}\nno convergence", self.first.node.stats(), self.second.node.stats());
     }
 
     /// Whether a peer's entry did not fit or was deferred.
     fn is_refusing(&self) -> bool {
-        [self.first.one.stats(), self.second.one.stats()]
+        [self.first.node.stats(), self.second.node.stats()]
             .iter()
             .any(|stats| stats.refused_full + stats.refused_rows + stats.refused_clock_ahead > 0)
     }
@@ -57,18 +59,22 @@ impl<S: Application> World<S> {
                 return;
             }
         }
-        let (sent, rested_us) = (self.sent, self.now_us);
-        while self.now_us < rested_us + MEASURED_MS * 1_000 {
+
+        let sent_before = self.sent;
+        let backed_off_us = self.now_us;
+        while self.now_us < backed_off_us + MEASURED_MS * 1_000 {
             if !self.wake() {
                 return;
             }
         }
-        let (messages, seconds) = (self.sent - sent, (self.now_us - rested_us) / 1_000_000);
+
+        let messages = self.sent - sent_before;
+        let seconds = (self.now_us - backed_off_us) / 1_000_000;
         assert!(messages <= PER_SECOND_MAX * seconds, "{messages} messages in {seconds} s");
     }
 
     /// Checks that the states are equal, not just their digests.
     fn compare(&self) {
-        assert_eq!(State::of(self.first.one.joined()), State::of(self.second.one.joined()));
+        assert_eq!(State::of(self.first.node.joined()), State::of(self.second.node.joined()));
     }
 }

@@ -1,8 +1,8 @@
 //! Two copies of one node: one on the storage that the script selects, and one on the heap.
 
-use rumormill_core::data_type::Application;
 use std::collections::HashSet;
 
+use rumormill_core::data_type::Application;
 use rumormill_core::output::SinkFull;
 use rumormill_core::storage::Heap;
 use rumormill_core::wire::Message;
@@ -18,16 +18,32 @@ const BURST: usize = 8;
 /// The start of a value with a TTL in a gossip message.
 const EXPIRING_PREFIX: &str = "\u{fdd0}x";
 
+/// What a rejected input must not change.
+#[derive(Debug, Default, PartialEq)]
+struct State {
+    vector_hash: u64,
+    state_hash: u64,
+    values: usize,
+    keys: usize,
+}
+
+/// The messages that follow an input.
+struct Output {
+    /// `None` for a reply that did not fit the sink.
+    replies: Vec<Option<Json>>,
+    gossip: Vec<Vec<u8>>,
+}
+
 /// Two copies of one node.
 pub(super) struct Pair<S: Application> {
-    pub(super) one: Node<S>,
-    other: Node<Heap>,
+    pub(super) node: Node<S>,
+    twin: Node<Heap>,
     pub(super) me: String,
     /// The `msg_id` of the next message.
     next_msg_id: u64,
     /// At feature level 0, storing or expiring a value with a TTL may request a timeout immediately.
     has_level_0_ttl: bool,
-    pub(super) stamps: u64,
+    pub(super) last_stamp_us: u64,
     /// The wall clock has gone back so far that the timestamps follow it.
     pub(super) is_clock_corrected: bool,
     pub(super) generated: HashSet<String>,
@@ -36,84 +52,89 @@ pub(super) struct Pair<S: Application> {
 impl<S: Application> Pair<S> {
     pub(super) fn new(options: Options, me: &str) -> Self {
         Self {
-            one: Node::with_options(options).expect("the options are valid"),
-            other: Node::with_options(options).expect("the options are valid"),
+            node: Node::with_options(options).expect("the options are valid"),
+            twin: Node::with_options(options).expect("the options are valid"),
             me: me.into(),
             next_msg_id: 0,
             has_level_0_ttl: false,
-            stamps: 0,
+            last_stamp_us: 0,
             is_clock_corrected: false,
             generated: HashSet::new(),
         }
     }
 
     pub(super) fn join(&mut self, ids: &[String], now: Now) {
-        self.one.join(&self.me, ids.iter().map(String::as_str), now).expect("the member list is valid");
-        self.other.join(&self.me, ids.iter().map(String::as_str), now).expect("the member list is valid");
+        self.node.join(&self.me, ids.iter().map(String::as_str), now).expect("the member list is valid");
+        self.twin.join(&self.me, ids.iter().map(String::as_str), now).expect("the member list is valid");
     }
 
     pub(super) fn is_initialised(&self) -> bool {
-        self.one.member().is_some()
+        self.node.member().is_some()
     }
 
     /// Records whether the wall clock is further behind the node's timestamps than the maximum clock skew.
     pub(super) fn compare_clocks(&mut self, now: Now) {
-        let Some((member, wall_us)) = self.one.member().zip(now.wall_us) else { return };
+        let Some((member, wall_us)) = self.node.member().zip(now.wall_us) else { return };
         let limit_us = wall_us + member.config().max_clock_ahead_ms * 1_000;
         self.is_clock_corrected |= member.replica().causality.clock.last() > limit_us;
     }
 
     /// Passes a line to the node and checks any reply. Returns the messages to peers.
-    pub(super) fn line(&mut self, now: Now, line: &[u8], sink_bytes: usize) -> Vec<Vec<u8>> {
-        let asked = self.asked(line);
+    pub(super) fn handle_line(&mut self, now: Now, line: &[u8], sink_bytes: usize) -> Vec<Vec<u8>> {
+        let request = self.request_in(line);
         let was_initialised = self.is_initialised();
         let before = self.state();
-        let outcome = self.one.handle_line(now, line);
-        assert_eq!(outcome, self.other.handle_line(now, line), "{}", line.escape_ascii());
+        let outcome = self.node.handle_line(now, line);
+        assert_eq!(outcome, self.twin.handle_line(now, line), "{}", line.escape_ascii());
         assert_ne!(outcome, Err(Rejected::ReplyPending), "the previous reply should have been polled");
         let after = self.state();
-        let is_level_0 = self.one.member().is_some_and(|member| member.feature_level() == 0);
+
+        let is_level_0 = self.node.member().is_some_and(|member| member.feature_level() == 0);
         let text = String::from_utf8_lossy(line);
         self.has_level_0_ttl |= is_level_0 && (text.contains("\"kv_write\"") || text.contains(EXPIRING_PREFIX));
-        let (mut replies, mut gossip) = self.poll(now, sink_bytes);
+
+        let Output { mut replies, mut gossip } = self.poll(now, sink_bytes);
         if let Some(reply) = replies.pop() {
             assert!(replies.is_empty());
             if let Some(reply) = reply {
                 assert!(outcome.is_ok());
-                let asked = asked.expect("only valid requests are answered");
-                self.check_answer(now, &reply, &asked);
+                let request = request.expect("only valid requests are answered");
+                self.check_answer(now, &reply, &request);
                 assert!(reply["body"]["type"] != "error" || before == after, "an error changed the state: {reply}");
             }
-        } else if let Some(asked) = asked {
-            panic!("{} got no answer, initialised: {was_initialised}", asked.msg_id);
+        } else if let Some(request) = request {
+            panic!("{} got no answer, initialised: {was_initialised}", request.msg_id);
         }
         if outcome.is_err() {
             assert_eq!(before, after, "a rejected line changed the state: {}", line.escape_ascii());
         }
+
         // A line never runs the timers of feature level 1, because its reply may refer to a value that they remove.
-        let wakeup = self.one.poll_timeout().filter(|_| self.one.member().is_some_and(|it| it.feature_level() > 0));
-        if wakeup.is_some_and(|wakeup| wakeup.why == Timer::Session && wakeup.at <= now.at) {
-            gossip.extend(self.timeout(now, sink_bytes));
+        let has_keyspace = self.node.member().is_some_and(|member| member.feature_level() > 0);
+        let is_due = self.node.poll_timeout().is_some_and(|wakeup| wakeup.why == Timer::Session && wakeup.at <= now.at);
+        if has_keyspace && is_due {
+            gossip.extend(self.handle_timeout(now, sink_bytes));
         }
         self.check_quiet(now);
         gossip
     }
 
     pub(super) fn me(&self) -> &str {
-        let members = &self.one.replica().causality.members;
+        let members = &self.node.replica().causality.members;
         members.id(members.me())
     }
 
-    fn state(&self) -> (u64, u64, usize, usize) {
-        let Some(member) = self.one.member() else { return (0, 0, 0, 0) };
-        let (sum, store) = (member.digest(), member.store());
-        (sum.vector, sum.state, store.set.len(), store.map.len())
+    fn state(&self) -> State {
+        let Some(member) = self.node.member() else { return State::default() };
+        let sum = member.digest();
+        let store = member.store();
+        State { vector_hash: sum.vector, state_hash: sum.state, values: store.set.len(), keys: store.map.len() }
     }
 
-    pub(super) fn timeout(&mut self, now: Now, sink_bytes: usize) -> Vec<Vec<u8>> {
-        self.one.handle_timeout(now);
-        self.other.handle_timeout(now);
-        let (replies, gossip) = self.poll(now, sink_bytes);
+    pub(super) fn handle_timeout(&mut self, now: Now, sink_bytes: usize) -> Vec<Vec<u8>> {
+        self.node.handle_timeout(now);
+        self.twin.handle_timeout(now);
+        let Output { replies, gossip } = self.poll(now, sink_bytes);
         assert!(replies.iter().all(Option::is_none), "there should be no reply without a request");
         self.check_quiet(now);
         gossip
@@ -128,30 +149,35 @@ impl<S: Application> Pair<S> {
                 rumormill_core::Change::Write { key: Value::Text(key), value: Value::Int(value) }
             }
         };
+
         let before = self.state();
-        let done = self.one.update(now, change);
-        assert_eq!(done, self.other.update(now, change), "{change:?}");
+        let done = self.node.update(now, change);
+        assert_eq!(done, self.twin.update(now, change), "{change:?}");
         assert!(done.is_ok() || before == self.state(), "{change:?} failed but changed the state");
-        let gossip = self.poll(now, sink_bytes).1;
+
+        let gossip = self.poll(now, sink_bytes).gossip;
         self.check_quiet(now);
         gossip
     }
 
-    /// Polls and checks all messages. Returns the replies (`None` for one that did not fit the sink) and the messages
-    /// to peers.
-    fn poll(&mut self, now: Now, sink_bytes: usize) -> (Vec<Option<Json>>, Vec<Vec<u8>>) {
-        let max = 1 + BURST * self.one.limits().nodes;
-        let (mut replies, mut gossip) = (Vec::new(), Vec::new());
+    /// Polls and checks all messages.
+    fn poll(&mut self, now: Now, sink_bytes: usize) -> Output {
+        let max = 1 + BURST * self.node.limits().nodes;
+        let mut replies = Vec::new();
+        let mut gossip = Vec::new();
         for polled in 0.. {
             assert!(polled <= max, "at most {max} messages should be pending");
+
             // The bytes that are written do not depend on the kind of sink.
-            let (mut sink, mut other) = (Bounded { bytes: Vec::new(), sink_bytes }, Lending::new(sink_bytes));
-            let polled = self.one.poll_transmit(now, &mut sink);
-            assert_eq!(polled, self.other.poll_transmit(now, &mut other));
+            let mut sink = Bounded { bytes: Vec::new(), sink_bytes };
+            let mut other = Lending::new(sink_bytes);
+            let polled = self.node.poll_transmit(now, &mut sink);
+            assert_eq!(polled, self.twin.poll_transmit(now, &mut other));
             if polled.is_ok() {
                 let other = other.bytes();
                 assert!(sink.bytes == other, "{}\n{}", sink.bytes.escape_ascii(), other.escape_ascii());
             }
+
             match polled {
                 Ok(None) => break,
                 Err(SinkFull) => {
@@ -171,21 +197,23 @@ impl<S: Application> Pair<S> {
                 }
             }
         }
-        (replies, gossip)
+        Output { replies, gossip }
     }
 
     /// Checks the invariants that hold between two inputs.
     fn check_quiet(&mut self, now: Now) {
-        let wakeup = self.one.poll_timeout();
-        assert_eq!(wakeup, self.other.poll_timeout());
+        let wakeup = self.node.poll_timeout();
+        assert_eq!(wakeup, self.twin.poll_timeout());
         let is_later = wakeup.is_none_or(|wakeup| wakeup.at > now.at);
         assert!(is_later || self.has_level_0_ttl, "{wakeup:?} is due at {now:?} and was not handled");
-        assert_eq!(self.one.member().map(Member::digest), self.other.member().map(Member::digest));
-        assert_eq!(self.one.stats(), self.other.stats());
-        assert_eq!(self.one.is_settled(), self.other.is_settled());
+
+        assert_eq!(self.node.member().map(Member::digest), self.twin.member().map(Member::digest));
+        assert_eq!(self.node.stats(), self.twin.stats());
+        assert_eq!(self.node.is_settled(), self.twin.is_settled());
+
         loop {
-            let event = self.one.poll_event();
-            assert_eq!(event, self.other.poll_event());
+            let event = self.node.poll_event();
+            assert_eq!(event, self.twin.poll_event());
             if event.is_none() {
                 break;
             }
@@ -201,6 +229,7 @@ impl<S: Application> Pair<S> {
         let keys: Vec<&String> = json.as_object().map_or(Vec::new(), |object| object.keys().collect());
         assert_eq!(keys, ["body", "dest", "src"], "{shown}");
         assert!(line.starts_with(b"{\"src\": \""), "{shown}");
+
         let body = &json["body"];
         assert_eq!(body["msg_id"].as_u64(), Some(self.next_msg_id), "{shown}");
         self.next_msg_id += 1;
@@ -212,13 +241,14 @@ impl<S: Application> Pair<S> {
         assert_eq!(message.msg_id.map(i64::cast_unsigned), Some(self.next_msg_id - 1), "{shown}");
         assert!(message.duplicate_envelope_field().is_none() && message.duplicate_known_field().is_none(), "{shown}");
         assert_eq!(message.is_reply, transmit == Transmit::Reply, "{shown}");
+
         if let Transmit::Gossip(peer) = transmit {
-            let members = &self.one.replica().causality.members;
+            let members = &self.node.replica().causality.members;
             assert_eq!(json["src"], members.id(members.me()), "{shown}");
             assert_eq!(json["dest"], members.id(peer), "{shown}");
             assert_ne!(peer, members.me());
             assert!(message.kind.is_some_and(|kind| kind.is_unanswered()), "{shown}");
-            let limit = self.one.config().max_message_bytes;
+            let limit = self.node.config().max_message_bytes;
             assert!(bytes.len() <= limit, "{} bytes, {limit} allowed: {shown}", bytes.len());
         }
         json

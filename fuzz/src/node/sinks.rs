@@ -10,11 +10,12 @@ pub(super) struct Bounded {
 
 impl Sink for Bounded {
     fn put(&mut self, bytes: &[u8]) -> Result<(), SinkFull> {
-        let fits = self.bytes.len() + bytes.len() <= self.sink_bytes;
-        if fits {
-            self.bytes.extend_from_slice(bytes);
+        if self.bytes.len() + bytes.len() > self.sink_bytes {
+            return Err(SinkFull);
         }
-        if fits { Ok(()) } else { Err(SinkFull) }
+
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
     }
 }
 
@@ -53,6 +54,7 @@ impl Sink for Lending {
         if self.len + bytes.len() > self.sink_bytes {
             return Err(SinkFull);
         }
+
         self.memory.truncate(self.len);
         self.memory.extend_from_slice(bytes);
         self.len = self.memory.len();

@@ -1,8 +1,8 @@
 //! Two nodes, the messages in flight between them, and the execution of script steps.
 
-use rumormill_core::data_type::Application;
 use std::collections::VecDeque;
 
+use rumormill_core::data_type::Application;
 use rumormill_core::storage::Limits;
 use rumormill_core::wire::Message;
 use rumormill_core::{Config, Instant, Now, Options, config};
@@ -59,8 +59,10 @@ impl<S: Application> World<S> {
             ..Config::default()
         };
         let mut options = Options::new(config);
-        (options.limits, options.feature_level) = (Some(limits), setup.feature_level);
+        options.limits = Some(limits);
+        options.feature_level = setup.feature_level;
         options.config.max_message_bytes = options.min_message_bytes(&limits) + setup.message_bytes;
+
         let ids = setup.ids(limits.id_bytes);
         let mut world = Self {
             setup,
@@ -75,7 +77,9 @@ impl<S: Application> World<S> {
             forged: false,
             restarts: 0,
         };
-        let (ids, now) = (world.members(), world.now());
+
+        let ids = world.members();
+        let now = world.now();
         world.second.join(&ids, now);
         if !setup.uninitialised {
             world.first.join(&ids, now);
@@ -102,12 +106,13 @@ impl<S: Application> World<S> {
 
     pub(super) fn run(mut self, script: &[u8]) {
         for step in steps(script).take(STEPS_MAX) {
-            let passes = matches!(step, Step::Pass(_) | Step::Wake);
+            let advances_time = matches!(step, Step::Pass(_) | Step::Wake);
             self.step(step);
+
             let now = self.now();
             self.first.compare_clocks(now);
             self.second.compare_clocks(now);
-            if passes || !self.setup.delayed {
+            if advances_time || !self.setup.delayed {
                 self.deliver();
             }
         }
@@ -121,10 +126,11 @@ impl<S: Application> World<S> {
                 let mut message = Message::new();
                 let of_peer = message.decode(line).is_ok() && message.kind.is_some_and(|kind| kind.is_unanswered());
                 self.forged |= of_peer;
-                self.line(side, line);
+                self.handle_line(side, line);
             }
             Step::Made(side, Op::Update(change)) => {
-                let (now, sink_bytes) = (self.now(), self.sink_bytes);
+                let now = self.now();
+                let sink_bytes = self.sink_bytes;
                 if self.pair(side).is_initialised() {
                     let gossip = self.pair(side).update(now, &change, sink_bytes);
                     self.send(gossip);
@@ -133,30 +139,32 @@ impl<S: Application> World<S> {
             Step::Made(side, op) => {
                 self.forged |= matches!(op, Op::Gossip { .. } | Op::Foreign { .. });
                 let line = op.line(&self.facts(side));
-                self.line(side, line.as_bytes());
+                self.handle_line(side, line.as_bytes());
             }
             Step::Pass(ms) => {
                 self.now_us += ms * 1_000;
-                self.timeout();
+                self.handle_timeout();
             }
             Step::Wake => {
                 if let Some(at) = self.next_wakeup() {
                     self.now_us = self.now_us.max(at.as_micros());
-                    self.timeout();
+                    self.handle_timeout();
                 }
             }
             Step::Back(ms) => self.now_us -= (ms * 1_000).min(self.now_us),
             Step::SinkBytes(sink_bytes) => self.sink_bytes = sink_bytes,
             Step::Restart => self.restart(),
         }
+
         if !keeps_sink_bytes {
             self.sink_bytes = usize::MAX;
         }
     }
 
     fn facts(&mut self, side: Side) -> Facts {
-        let (ids, incarnation) = (self.ids.clone(), self.setup.incarnation);
-        let node = &self.pair(side).one;
+        let ids = self.ids.clone();
+        let incarnation = self.setup.incarnation;
+        let node = &self.pair(side).node;
         let sum = rumormill_sim::Machine::digest(node);
         Facts {
             to: side as usize,
@@ -168,17 +176,19 @@ impl<S: Application> World<S> {
         }
     }
 
-    fn line(&mut self, side: Side, line: &[u8]) {
-        let (now, sink_bytes) = (self.now(), self.sink_bytes);
+    fn handle_line(&mut self, side: Side, line: &[u8]) {
+        let now = self.now();
+        let sink_bytes = self.sink_bytes;
         trace(now, side, line);
-        let gossip = self.pair(side).line(now, line, sink_bytes);
+        let gossip = self.pair(side).handle_line(now, line, sink_bytes);
         self.send(gossip);
     }
 
-    fn timeout(&mut self) {
-        let (now, sink_bytes) = (self.now(), self.sink_bytes);
+    fn handle_timeout(&mut self) {
+        let now = self.now();
+        let sink_bytes = self.sink_bytes;
         for side in [Side::First, Side::Second] {
-            let gossip = self.pair(side).timeout(now, sink_bytes);
+            let gossip = self.pair(side).handle_timeout(now, sink_bytes);
             self.send(gossip);
         }
     }
@@ -187,31 +197,34 @@ impl<S: Application> World<S> {
         self.restarts += 1;
         let incarnation = (self.setup.incarnation + self.restarts).min(config::INCARNATION_MAX);
         self.options.config.incarnation = incarnation;
+
         self.second = Pair::new(self.options, &self.ids[1]);
-        let (ids, now) = (self.members(), self.now());
-        self.second.join(&ids, now);
+        self.second.join(&self.members(), self.now());
     }
 
     fn next_wakeup(&self) -> Option<Instant> {
-        let wakeups = [self.first.one.poll_timeout(), self.second.one.poll_timeout()];
+        let wakeups = [self.first.node.poll_timeout(), self.second.node.poll_timeout()];
         wakeups.into_iter().flatten().map(|wakeup| wakeup.at).min()
     }
 
     /// Queues messages, except those for nodes that are not running.
     fn send(&mut self, gossip: Vec<Vec<u8>>) {
         for line in gossip {
+            let without_newline = &line[..line.len() - 1];
             let mut message = Message::new();
-            let (sent, line) = (message.decode(&line[..line.len() - 1]).map(|()| message.dest), &line);
-            let Some(dest) = sent.ok().flatten() else { continue };
-            let side = match (dest.is(&self.first.me), dest.is(&self.second.me)) {
-                (true, _) => Side::First,
-                (_, true) => Side::Second,
-                (false, false) => continue,
+            if message.decode(without_newline).is_err() {
+                continue;
+            }
+            let side = match message.dest {
+                Some(dest) if dest.is(&self.first.me) => Side::First,
+                Some(dest) if dest.is(&self.second.me) => Side::Second,
+                _ => continue,
             };
+
             self.sent += 1;
             let lost = self.setup.lost > 0 && self.sent.is_multiple_of(self.setup.lost);
             if !lost && self.in_flight.len() < IN_FLIGHT_MAX {
-                self.in_flight.push_back((side, line[..line.len() - 1].to_vec()));
+                self.in_flight.push_back((side, without_newline.to_vec()));
             }
         }
     }
@@ -219,7 +232,7 @@ impl<S: Application> World<S> {
     fn deliver(&mut self) {
         for _ in 0..DELIVERIES_MAX {
             let Some((side, line)) = self.in_flight.pop_front() else { break };
-            self.line(side, &line);
+            self.handle_line(side, &line);
         }
     }
 
@@ -238,7 +251,7 @@ impl<S: Application> World<S> {
     pub(super) fn wake(&mut self) -> bool {
         let Some(at) = self.next_wakeup() else { return false };
         self.now_us = self.now_us.max(at.as_micros());
-        self.timeout();
+        self.handle_timeout();
         self.settle();
         true
     }

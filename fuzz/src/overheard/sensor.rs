@@ -31,11 +31,13 @@ impl Sensor for Member<Field> {
             Input::Receive(from, frame) => self.handle_compact(now(ms), from, frame).expect("the frame is valid"),
             Input::Overhear(from, frame) => overhear(self, now(ms), from, frame),
         }
-        let poll = || {
+
+        let mut frames = Vec::new();
+        loop {
             let mut frame = Vec::new();
-            Some((self.poll_compact(now(ms), 222, &mut frame).expect("the frame fits")?.at(), frame))
-        };
-        std::iter::from_fn(poll).collect()
+            let Some(to) = self.poll_compact(now(ms), 222, &mut frame).expect("the frame fits") else { return frames };
+            frames.push((to.at(), frame));
+        }
     }
 
     fn due_ms(&self) -> Option<u64> {

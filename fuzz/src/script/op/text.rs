@@ -24,42 +24,24 @@ pub struct Facts {
 impl Op<'_> {
     /// Returns the JSON line. [`Op::Update`] has none.
     pub fn line(&self, facts: &Facts) -> String {
-        let mut line = String::new();
+        let dest = node(facts.to, facts);
+        let peer_line = |from: u8, body: String| {
+            let src = node(usize::from(from), facts);
+            format!(r#"{{"src":{src},"dest":{dest},"body":{{{body}}}}}"#)
+        };
+
         match self {
             Op::Request { src, msg_id, id, spaced, request } => {
                 let src = if *src < 200 { format!("\"c{}\"", src % 4) } else { node(usize::from(*src), facts) };
                 let id = if *id { format!("\"id\":{msg_id},") } else { String::new() };
                 let body = request.body(facts);
-                let _ = write!(
-                    line,
-                    "{{{id}\"src\":{src},\"dest\":{},\"body\":{{{body},\"msg_id\":{msg_id}}}}}",
-                    node(facts.to, facts)
-                );
-                if *spaced {
-                    line = line.replace("\":", "\": ").replace(",\"", ", \"");
-                }
+                let line = format!(r#"{{{id}"src":{src},"dest":{dest},"body":{{{body},"msg_id":{msg_id}}}}}"#);
+                if *spaced { line.replace("\":", "\": ").replace(",\"", ", \"") } else { line }
             }
-            Op::Gossip { from, gossip } => {
-                let body = gossip.body(facts);
-                let _ = write!(
-                    line,
-                    "{{\"src\":{},\"dest\":{},\"body\":{{{body}}}}}",
-                    node(usize::from(*from), facts),
-                    node(facts.to, facts)
-                );
-            }
-            Op::Foreign { from, foreign } => {
-                let body = foreign.body(facts);
-                let _ = write!(
-                    line,
-                    "{{\"src\":{},\"dest\":{},\"body\":{{{body}}}}}",
-                    node(usize::from(*from), facts),
-                    node(facts.to, facts)
-                );
-            }
-            Op::Update(_) => {}
+            Op::Gossip { from, gossip } => peer_line(*from, gossip.body(facts)),
+            Op::Foreign { from, foreign } => peer_line(*from, foreign.body(facts)),
+            Op::Update(_) => String::new(),
         }
-        line
     }
 }
 
@@ -123,6 +105,7 @@ impl Request<'_> {
             body
         };
         let scalars = |items: &[Scalar<'_>]| format!("[{}]", list(items, Scalar::text));
+
         match self {
             Self::Broadcast(value) => named("broadcast", &[("message", value.text())]),
             Self::Read => named("read", &[]),
@@ -179,7 +162,8 @@ impl Request<'_> {
 /// Returns the value of `agree`. The view is the receiver's, or a different one if the highest bit is set. The
 /// remaining bits select the members: 0 means all, 1 only the sender, and anything else is a bitmap.
 fn agree(agree: u32, facts: &Facts) -> String {
-    let (view, digits) = (facts.view ^ u64::from(agree >> 31), (facts.ids.len() - 1).div_ceil(4));
+    let view = facts.view ^ u64::from(agree >> 31);
+    let digits = (facts.ids.len() - 1).div_ceil(4);
     match agree & !(1 << 31) {
         0 => format!("{view:016x}:all"),
         1 => format!("{view:016x}"),
@@ -236,6 +220,7 @@ impl Gossip<'_> {
         let name = if self.replicate { "replicate" } else { "gossip" };
         let incarnation = if self.incarnation < 192 { facts.incarnation } else { u64::from(self.incarnation - 192) };
         let mut body = format!("\"type\":\"{name}\",\"inc\":{incarnation}");
+
         if let Some(sum) = &self.sum {
             let (vector, state) = match *sum {
                 Sum::Same => facts.sum,
@@ -250,6 +235,7 @@ impl Gossip<'_> {
         if matches!(self.refuses, 1..=3) {
             let _ = write!(body, ",\"refuses\":{}", self.refuses);
         }
+
         if !self.lives.is_empty() {
             let lives =
                 list(&self.lives, |(at, epoch)| format!("{}:{}", node(usize::from(*at), facts), epoch.number(facts)));
