@@ -117,6 +117,7 @@ impl Node {
                 reply.text = Some(unknown);
             }
         }
+
         let reply = Reply { src: &request.dest, dest: &request.src, body: reply };
         serde_json::to_writer(&mut *output, &reply)?;
         output.push(b'\n');

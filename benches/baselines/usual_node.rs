@@ -103,6 +103,7 @@ impl Node {
             | Payload::BroadcastOk
             | Payload::ReadOk { .. } => return None,
         };
+
         let msg_id = self.next_msg_id;
         self.next_msg_id += 1;
         Some(Message {

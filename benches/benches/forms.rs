@@ -37,9 +37,17 @@ criterion_main!(forms);
 struct Plain {
     sum: [u64; 2],
     view: u64,
+    /// Each row with its frontier.
     digest: Vec<(u32, u64)>,
-    data: Vec<(u32, u64, Vec<i64>)>,
+    data: Vec<Chunk>,
     msg_id: u64,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Chunk {
+    row: u32,
+    from: u64,
+    values: Vec<i64>,
 }
 
 impl Plain {
@@ -49,7 +57,7 @@ impl Plain {
             sum: [1 << 60, 3 << 60],
             view: 5 << 60,
             digest,
-            data: vec![(3, 53, (1_000..1_000 + VALUES).collect())],
+            data: vec![Chunk { row: 3, from: 53, values: (1_000..1_000 + VALUES).collect() }],
             msg_id: 7,
         }
     }
@@ -65,9 +73,12 @@ fn write<F: Form>(plain: &Plain, ids: &[String], message: &mut Vec<u8>) {
         "n4",
         Kind::Gossip,
     );
-    let (sum, view) = (Some(Sum { vector: plain.sum[0], state: plain.sum[1] }), Some(plain.view));
+
+    let sum = Some(Sum { vector: plain.sum[0], state: plain.sum[1] });
+    let view = Some(plain.view);
     let header = Header { ranked: !F::IS_LINE, incarnation: 7, sum, view, number: Some(7), ..Header::default() };
     writer.header(&header, None);
+
     let name = |row: u32| Name {
         node: &ids[row as usize],
         epoch: 7,
@@ -76,14 +87,20 @@ fn write<F: Form>(plain: &Plain, ids: &[String], message: &mut Vec<u8>) {
     };
     writer.incarnations().end();
     let mut list = writer.digest();
-    plain.digest.iter().for_each(|(row, frontier)| assert!(list.row(name(*row), *frontier)));
+    for (row, frontier) in &plain.digest {
+        assert!(list.row(name(*row), *frontier));
+    }
     list.end();
+
     let mut data = writer.data();
-    for (row, from, values) in &plain.data {
+    for Chunk { row, from, values } in &plain.data {
         data.begin(name(*row), *from);
-        values.iter().for_each(|value| assert!(data.entry(0, &Entry::bare(Arg::Int(*value)))));
+        for value in values {
+            assert!(data.entry(0, &Entry::bare(Arg::Int(*value))));
+        }
         data.end();
     }
+
     writer.finish(&header);
     out.finish().expect("a Vec is never full");
 }
@@ -118,7 +135,7 @@ fn read_line<'l>(line: &'l [u8], parser: &mut Parser, message: &mut Message<'l>)
 
 fn read_postcard(bytes: &[u8]) -> u64 {
     let plain: Plain = postcard::from_bytes(bytes).expect("the benchmark encoded this message");
-    let data: u64 = plain.data.iter().map(|(_, from, values)| from + values.iter().sum::<i64>() as u64).sum();
+    let data: u64 = plain.data.iter().map(|chunk| chunk.from + chunk.values.iter().sum::<i64>() as u64).sum();
     plain.digest.iter().map(|(_, frontier)| frontier).sum::<u64>() + data
 }
 
@@ -127,7 +144,9 @@ fn ids() -> Vec<String> {
 }
 
 fn encode(c: &mut Criterion) {
-    let (plain, ids) = (Plain::new(), ids());
+    let plain = Plain::new();
+    let ids = ids();
+
     let mut group = c.benchmark_group("forms/encode");
     let mut message = Vec::with_capacity(1 << 12);
     group.bench_function("compact", |b| b.iter(|| write::<Compact>(black_box(&plain), &ids, &mut message)));
@@ -139,16 +158,21 @@ fn encode(c: &mut Criterion) {
 }
 
 fn decode(c: &mut Criterion) {
-    let (plain, ids) = (Plain::new(), ids());
-    let (mut compact, mut line) = (Vec::new(), Vec::new());
+    let plain = Plain::new();
+    let ids = ids();
+    let mut compact = Vec::new();
+    let mut line = Vec::new();
     write::<Compact>(&plain, &ids, &mut compact);
     write::<Json>(&plain, &ids, &mut line);
     let line = line.trim_ascii_end();
     let postcard = postcard::to_stdvec(&plain).expect("plain data always serializes");
+
     let mut parser = Parser::default();
     let expected = read_postcard(&postcard);
-    assert_eq!((read_compact(&compact), read_line(line, &mut parser, &mut Message::new())), (expected, expected));
+    assert_eq!(read_compact(&compact), expected);
+    assert_eq!(read_line(line, &mut parser, &mut Message::new()), expected);
     println!("bytes: compact {}, JSON {}, postcard {}", compact.len(), line.len() + 1, postcard.len());
+
     let mut group = c.benchmark_group("forms/decode");
     group.bench_function("compact", |b| b.iter(|| read_compact(black_box(&compact))));
     group.bench_function("JSON", |b| {

@@ -10,6 +10,7 @@ fn main() -> std::io::Result<ExitCode> {
     if cfg!(feature = "measure") {
         return Ok(ExitCode::SUCCESS);
     }
+
     let profile = if cfg!(debug_assertions) { "dev" } else { "bench" };
     let status = Command::new(env!("CARGO"))
         .args(["bench", "--package", env!("CARGO_PKG_NAME"), "--features", "measure", "--profile", profile, "--"])

@@ -50,10 +50,11 @@ fn decode(c: &mut Criterion) {
     for kind in Kind::ALL {
         let lines = kind.lines(LINES);
         for line in &lines {
-            let expected = ours(&mut |line, message| message.decode(line).is_ok(), line);
+            let expected = with_our_parser(&mut |line, message| message.decode(line).is_ok(), line);
             let mut parser = Parser::default();
+            // The second pass uses the layout that the first one has learned.
             for _ in 0..2 {
-                let predicted = ours(&mut |line, message| parser.decode(line, message).is_ok(), line);
+                let predicted = with_our_parser(&mut |line, message| parser.decode(line, message).is_ok(), line);
                 assert_eq!(predicted, expected);
             }
             assert_eq!(with_serde_json(line), expected);
@@ -64,10 +65,10 @@ fn decode(c: &mut Criterion) {
         group.throughput(Throughput::Bytes(lines[0].len() as u64));
         let mut parser = Parser::default();
         bench_lines(&mut group, "predicted", &lines, |line| {
-            ours(&mut |line, message| parser.decode(line, message).is_ok(), line)
+            with_our_parser(&mut |line, message| parser.decode(line, message).is_ok(), line)
         });
         bench_lines(&mut group, "general", &lines, |line| {
-            ours(&mut |line, message| message.decode(line).is_ok(), line)
+            with_our_parser(&mut |line, message| message.decode(line).is_ok(), line)
         });
         bench_lines(&mut group, "serde_json", &lines, with_serde_json);
         bench_lines(&mut group, "serde-json-core", &lines, with_serde_json_core);
@@ -95,44 +96,46 @@ struct Summary {
 }
 
 impl Summary {
-    fn string(&mut self, length: usize) {
+    fn add_string(&mut self, length: usize) {
         self.strings += length;
     }
 
-    fn number(&mut self, number: i64) {
+    fn add_number(&mut self, number: i64) {
         self.numbers += number;
     }
 }
 
 #[inline]
-fn ours<'a>(decode: &mut impl FnMut(&'a [u8], &mut Message<'a>) -> bool, line: &'a [u8]) -> Option<Summary> {
+fn with_our_parser<'a>(decode: &mut impl FnMut(&'a [u8], &mut Message<'a>) -> bool, line: &'a [u8]) -> Option<Summary> {
     let mut message = Message::new();
     if !decode(line, &mut message) {
         return None;
     }
+
     let mut summary = Summary::default();
     for string in [message.src, message.dest, message.type_name].into_iter().flatten() {
-        summary.string(string.raw().len());
+        summary.add_string(string.raw().len());
     }
-    summary.number(message.msg_id.unwrap_or_default());
+    summary.add_number(message.msg_id.unwrap_or_default());
     for key in [Key::Message, Key::Delta, Key::Key, Key::Value, Key::Incarnation] {
         match message.get(key) {
-            Some(Token::Int(int)) => summary.number(int),
-            Some(Token::Text(text)) => summary.string(text.raw().len()),
+            Some(Token::Int(int)) => summary.add_number(int),
+            Some(Token::Text(text)) => summary.add_string(text.raw().len()),
             _ => {}
         }
     }
+
     if let Some(mut chunks) = message.chunks() {
         let mut scratch = Scratch::default();
         while let Some(chunk) = chunks.chunk() {
-            summary.string(chunk.row.raw().len());
-            summary.number(chunk.from.cast_signed());
+            summary.add_string(chunk.row.raw().len());
+            summary.add_number(chunk.from.cast_signed());
             while let Some(item) = chunks.item() {
                 match item {
-                    Item::Int(int) => summary.number(int),
+                    Item::Int(int) => summary.add_number(int),
                     Item::Entry(raw) => {
                         if let Some([Arg::Int(int)]) = raw.resolve(&mut scratch).as_ref().map(Entry::args) {
-                            summary.number(*int);
+                            summary.add_number(*int);
                         }
                     }
                     Item::Skip(_) => {}
@@ -207,16 +210,19 @@ where
     let Request { src, dest, body } = request;
     let mut summary = Summary::default();
     for string in [Some(*src), Some(*dest), Some(body.kind), body.key].into_iter().flatten() {
-        summary.string(string.len());
+        summary.add_string(string.len());
     }
-    summary.number(body.msg_id);
+    summary.add_number(body.msg_id);
     for number in [body.message, body.delta, body.value, body.inc].into_iter().flatten() {
-        summary.number(number);
+        summary.add_number(number);
     }
+
     if let Some([chunk]) = &body.data {
-        summary.string(chunk.row.len());
-        summary.number(chunk.from);
-        chunk.values.into_iter().for_each(|value| summary.number(*value));
+        summary.add_string(chunk.row.len());
+        summary.add_number(chunk.from);
+        for value in &chunk.values {
+            summary.add_number(*value);
+        }
     }
     summary
 }
@@ -247,35 +253,35 @@ impl Bench {
         let limits = Limits { values: 1 << 17, dense_values: 1 << 20, keys: 1 << 10, ..Heap::LIMITS };
         let node = Node::with_limits(Config { seed: 1, ..Config::default() }, limits);
         let mut bench = Self { node: node.expect("the limits are valid"), output: Vec::with_capacity(64 << 10) };
-        bench.line(&init(NODES));
+        bench.handle_line(&init(NODES));
         bench
     }
 
     /// A node that has handled these lines.
     fn after(lines: &[Vec<u8>]) -> Self {
         let mut bench = Self::new();
-        bench.lines(lines);
+        bench.handle_lines(lines);
         bench
     }
 
     /// Passes a line to the node and polls all its messages. Returns their total size in bytes.
     #[inline]
-    fn line(&mut self, line: &[u8]) -> usize {
+    fn handle_line(&mut self, line: &[u8]) -> usize {
         let accepted = self.node.handle_line(NOW, line);
         assert!(accepted.is_ok());
-        self.take(NOW)
+        self.poll_all(NOW)
     }
 
     #[inline]
-    fn take(&mut self, now: Now) -> usize {
+    fn poll_all(&mut self, now: Now) -> usize {
         self.output.clear();
         while let Ok(Some(_)) = self.node.poll_transmit(now, &mut self.output) {}
         self.output.len()
     }
 
-    fn lines(&mut self, lines: &[Vec<u8>]) {
+    fn handle_lines(&mut self, lines: &[Vec<u8>]) {
         for line in lines {
-            black_box(self.line(black_box(line)));
+            black_box(self.handle_line(black_box(line)));
         }
     }
 }
@@ -289,12 +295,13 @@ fn handle(c: &mut Criterion) {
 
     group.throughput(Throughput::Elements(broadcasts.len() as u64));
     group.bench_function("broadcast, 1,000 new values", |b| {
-        b.iter_batched(Bench::new, |mut bench| bench.lines(&broadcasts), BatchSize::LargeInput);
+        b.iter_batched(Bench::new, |mut bench| bench.handle_lines(&broadcasts), BatchSize::LargeInput);
     });
+
     let gossip = Kind::Gossip.lines(LINES);
     group.throughput(Throughput::Elements(gossip.len() as u64));
     group.bench_function("gossip_100, 512 lines of new values", |b| {
-        b.iter_batched(Bench::new, |mut bench| bench.lines(&gossip), BatchSize::LargeInput);
+        b.iter_batched(Bench::new, |mut bench| bench.handle_lines(&gossip), BatchSize::LargeInput);
     });
 
     group.throughput(Throughput::Elements(1));
@@ -302,7 +309,7 @@ fn handle(c: &mut Criterion) {
         let mut bench = Bench::after(before);
         let mut turn = lines.iter().cycle();
         group.bench_function(name, |b| {
-            b.iter(|| turn.next().map(|line| bench.line(black_box(line))));
+            b.iter(|| turn.next().map(|line| bench.handle_line(black_box(line))));
         });
         let errors = bench.node.stats().errors_sent;
         assert_eq!(errors, 0, "{name}");
@@ -345,16 +352,17 @@ fn encode(c: &mut Criterion) {
     let waiting_gossip = || {
         let mut bench = Bench::new();
         // The first value is pushed immediately. Later ones wait for the round.
-        bench.lines(&broadcasts[..=GOSSIP_VALUES]);
+        bench.handle_lines(&broadcasts[..=GOSSIP_VALUES]);
         bench.node.handle_timeout(LATER);
         bench
     };
 
     let mut bench = waiting_reply();
-    group.throughput(Throughput::Bytes(bench.take(NOW) as u64));
+    group.throughput(Throughput::Bytes(bench.poll_all(NOW) as u64));
     group.bench_function("read_ok, 1,000 values", |b| {
-        b.iter_batched_ref(waiting_reply, |bench| bench.take(NOW), BatchSize::LargeInput);
+        b.iter_batched_ref(waiting_reply, |bench| bench.poll_all(NOW), BatchSize::LargeInput);
     });
+
     let messages: Vec<i64> = (100..).take(LISTED).collect();
     let mut output = Vec::with_capacity(bench.output.len());
     group.bench_function("read_ok, 1,000 values, serde_json", |b| {
@@ -365,14 +373,14 @@ fn encode(c: &mut Criterion) {
         });
     });
 
-    let one = |bench: &mut Bench| {
+    let poll_one = |bench: &mut Bench| {
         bench.output.clear();
         bench.node.poll_transmit(LATER, &mut bench.output)
     };
     let mut bench = waiting_gossip();
-    assert!(matches!(one(&mut bench), Ok(Some(Transmit::Gossip(_)))));
+    assert!(matches!(poll_one(&mut bench), Ok(Some(Transmit::Gossip(_)))));
     group.throughput(Throughput::Bytes(bench.output.len() as u64));
-    group.bench_function("gossip_100", |b| b.iter_batched_ref(waiting_gossip, one, BatchSize::LargeInput));
+    group.bench_function("gossip_100", |b| b.iter_batched_ref(waiting_gossip, poll_one, BatchSize::LargeInput));
     group.finish();
 }
 
@@ -392,6 +400,7 @@ fn seen_set(c: &mut Criterion) {
             assert!(merged.is_ok());
         }
     };
+
     let standard = || (HashSet::with_capacity(limits.values), Vec::with_capacity(limits.values));
     let fill_standard = |(seen, log): &mut (HashSet<i64>, Vec<i64>), values: &[i64]| {
         for value in values {
@@ -418,10 +427,12 @@ fn seen_set(c: &mut Criterion) {
         group.bench_function(format!("lookup, {name}, ours"), |b| {
             b.iter(|| black_box(values).iter().filter(|value| set.contains(Value::Int(**value))).count());
         });
+
         let mut set = standard();
         fill_standard(&mut set, &known);
+        let (seen, _) = set;
         group.bench_function(format!("lookup, {name}, HashSet and Vec"), |b| {
-            b.iter(|| black_box(values).iter().filter(|value| set.0.contains(value)).count());
+            b.iter(|| black_box(values).iter().filter(|value| seen.contains(value)).count());
         });
     }
     group.finish();

@@ -46,7 +46,10 @@ impl Kind {
     /// consecutive from line 0. The first 900 lines of a kind have the same length.
     #[must_use]
     pub fn line(self, n: usize) -> Vec<u8> {
-        let (id, msg_id, client) = (100 + n % 900, 10 + n % 90, 1 + n % 9);
+        let id = 100 + n % 900;
+        let msg_id = 10 + n % 90;
+        let client = 1 + n % 9;
+
         let body = match self {
             Self::Broadcast => format!(r#""type":"broadcast","message":{}"#, 100 + n),
             Self::Read => r#""type":"read""#.to_owned(),
@@ -68,7 +71,8 @@ impl Kind {
 fn gossip(n: usize) -> Vec<u8> {
     let from = n * GOSSIP_VALUES;
     let values: Vec<String> = (from..from + GOSSIP_VALUES).map(|value| (100_000 + value).to_string()).collect();
-    let (values, id) = (values.join(","), 10_000 + n);
+    let values = values.join(",");
+    let id = 10_000 + n;
     let body = format!(r#""type":"gossip","inc":7,"data":[["n2@7",{from},{values}]],"msg_id":{id}"#);
     format!(r#"{{"src":"n2","dest":"n1","body":{{{body}}}}}"#).into_bytes()
 }

@@ -1,4 +1,4 @@
-//! A service in 60 lines: three nodes that gossip over UDP on loopback.
+//! A small service: three nodes that gossip over UDP on loopback.
 
 use std::error::Error;
 use std::net::{SocketAddr, UdpSocket};
@@ -21,26 +21,29 @@ fn main() {
     });
 }
 
-/// Runs a node until all nodes hold the same state and no message has come for a second. A real service would run for
-/// ever.
+/// Runs a node until all nodes have the same state and no message has arrived for a second. A real service would run
+/// forever.
 fn serve(id: &str, socket: &UdpSocket, addresses: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
-    let began = Clock::now();
+    let started = Clock::now();
     let now = || Now {
-        at: Instant::from_micros(began.elapsed().as_micros() as u64),
+        at: Instant::from_micros(started.elapsed().as_micros() as u64),
         wall_us: SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|since| since.as_micros() as u64),
     };
-    // The wall clock at the start. It is larger at each start, and makes a seed that differs from those of other nodes.
+
+    // The incarnation must increase with each start, and the seed should differ between nodes.
     let start_us = now().wall_us.ok_or("the clock is before 1970")?;
     let seed = start_us ^ u64::from(socket.local_addr()?.port()) << 48;
     let config =
         Config { incarnation: start_us, seed, max_message_bytes: MESSAGE_BYTES, events: true, ..Config::default() };
     let mut node = Member::<Tiny>::join(config, id, IDS, now())?;
+
     node.update(now(), Change::Broadcast(Value::Text(id)))?;
     node.update(now(), Change::Add(1))?;
 
-    let (mut out, mut datagram) = (Vec::new(), [0; MESSAGE_BYTES]);
-    let mut heard = Clock::now();
-    while !(node.is_settled() && heard.elapsed() > Duration::from_secs(1)) {
+    let mut out = Vec::new();
+    let mut datagram = [0; MESSAGE_BYTES];
+    let mut last_received = Clock::now();
+    while !node.is_settled() || last_received.elapsed() <= Duration::from_secs(1) {
         while let Some(to) = node.poll_transmit(now(), &mut out)? {
             if let Transmit::Gossip(peer) = to {
                 // Members are numbered in the order of their ids, and so are `addresses`. A change in a lost message is
@@ -49,25 +52,30 @@ fn serve(id: &str, socket: &UdpSocket, addresses: &[SocketAddr]) -> Result<(), B
             }
             out.clear();
         }
+
         while let Some(event) = node.poll_event() {
             if let Event::Changed { change, by } = event {
                 println!("{id}: {change:?} by {by}");
             }
         }
-        // Sleeps until a message comes or a timer is due.
+
+        // Sleep until a message arrives or a timer is due.
         let due_us = node.poll_timeout().map_or(u64::MAX, |wakeup| wakeup.at.as_micros());
         let wait_us = due_us.saturating_sub(now().at.as_micros()).clamp(1, 100_000);
         socket.set_read_timeout(Some(Duration::from_micros(wait_us)))?;
         if let Ok((len, from)) = socket.recv_from(&mut datagram)
             && addresses.contains(&from)
         {
-            heard = Clock::now();
-            // The reason why a message is refused goes to the log.
-            node.handle_gossip(now(), &datagram[..len]).unwrap_or_else(|why| eprintln!("{id}: {why}"));
+            last_received = Clock::now();
+            if let Err(why) = node.handle_gossip(now(), &datagram[..len]) {
+                eprintln!("{id}: {why}");
+            }
         }
         node.handle_timeout(now());
     }
-    assert_eq!((node.store().set.len(), node.store().counter.value()), (3, 3));
+
+    assert_eq!(node.store().set.len(), 3);
+    assert_eq!(node.store().counter.value(), 3);
     let values: Vec<Value<'_>> = node.store().set.values().collect();
     println!("{id}: all hold {values:?}, and the counter is {}", node.store().counter.value());
     Ok(())

@@ -16,9 +16,12 @@ fn main() {
     while !sensor.may_overwrite(now, STAY_ON) {
         step(&mut sensor, &mut gateway, &mut now);
     }
-    let (key, value) = (Value::Text("celsius"), Value::Int(21));
+
+    let key = Value::Text("celsius");
+    let value = Value::Int(21);
     sensor.update(now, Change::Write { key, value }).expect("the store is not full");
     sensor.update(now, Change::Add(42)).expect("no overflow");
+
     while !sensor.may_power_down(now, STAY_ON) {
         step(&mut sensor, &mut gateway, &mut now);
     }
@@ -29,13 +32,16 @@ fn main() {
 
 /// One turn of both event loops.
 fn step(one: &mut Member<Tiny>, other: &mut Member<Tiny>, now: &mut Now) {
-    if !deliver(one, other, *now) && !deliver(other, one, *now) {
-        // A device sleeps here until a datagram arrives or its timer is due.
-        let timers = [one.poll_timeout(), other.poll_timeout()].into_iter().flatten();
-        now.at = timers.map(|wakeup| wakeup.at).min().expect("an unconverged node has a timer");
-        one.handle_timeout(*now);
-        other.handle_timeout(*now);
+    let has_delivered = deliver(one, other, *now) || deliver(other, one, *now);
+    if has_delivered {
+        return;
     }
+
+    // A device sleeps here until a datagram arrives or its timer is due.
+    let timers = [one.poll_timeout(), other.poll_timeout()].into_iter().flatten();
+    now.at = timers.map(|wakeup| wakeup.at).min().expect("an unconverged node has a timer");
+    one.handle_timeout(*now);
+    other.handle_timeout(*now);
 }
 
 /// Stands in for the network. Returns whether there was a message.

@@ -26,7 +26,7 @@ impl MaxRegister {
     /// Returns the largest integer written, if any.
     #[must_use]
     pub(crate) fn value(&self) -> Option<i64> {
-        self.largest.map(|largest| largest.0)
+        self.largest.map(|(value, _)| value)
     }
 
     /// Returns the change that writes an integer.
@@ -56,6 +56,7 @@ impl<S: Storage> Replicated<S> for MaxRegister {
         if self.value().is_some_and(|largest| value <= largest) {
             return Ok(Merged::Superseded);
         }
+
         self.largest = Some((value, dot));
         Ok(Merged::Applied)
     }
@@ -66,7 +67,8 @@ impl<S: Storage> Replicated<S> for MaxRegister {
 
     // Only the change that wrote the largest integer has an entry. All others are superseded.
     fn seek(&self, row: RowId, after: u64) -> Option<At> {
-        self.largest.filter(|(_, dot)| dot.row == row && dot.seq > after).map(|_| At::slot(0))
+        let (_, dot) = self.largest?;
+        (dot.row == row && dot.seq > after).then_some(At::slot(0))
     }
 
     fn next(&self, _: At) -> Option<At> {
@@ -143,6 +145,7 @@ pub(crate) fn simulate(strategy: Strategy, seed: u64) -> Cluster<Node> {
         ask(&mut cluster, at, &format!(r#""type": "max_write", "value": {value}"#));
         cluster.run_for_ms(300);
     }
+
     // Wait until the integer has spread within this side of the partition, then restart its writer without its data.
     while cluster.node(3).store().own.value() != Some(90) {
         assert!(cluster.now_us() < 60_000_000, "n3 did not receive 90 within a minute");
@@ -165,7 +168,8 @@ pub(crate) fn simulate(strategy: Strategy, seed: u64) -> Cluster<Node> {
 fn main() {
     for strategy in Strategy::ALL {
         let cluster = simulate(strategy, 7);
-        let (sent, held) = (cluster.counts().sent, cluster.node(4).store().own.value());
+        let sent = cluster.counts().sent;
+        let held = cluster.node(4).store().own.value();
         println!("{}: every node holds {held:?} after {sent} messages", strategy.name());
     }
 }
