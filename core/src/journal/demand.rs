@@ -16,19 +16,25 @@ pub(super) struct Demand<S: Storage> {
 }
 
 impl<S: Storage> Journal<S> {
-    /// See [`Member::save_now`](crate::Member::save_now).
+    /// See [`Member::save_now`](crate::Member::save_now). A ticket is the first batch that can satisfy it.
     pub(crate) fn save_now(&mut self, now: Instant) -> u64 {
         if self.demand.is_none() {
             self.demand = S::Chosen::new(Demand { written: 0, durable: 0, logged: None });
         }
-        match self.demand.as_deref() {
-            _ if self.is_saved() => 0,
-            Some(demand) if self.progress.save_at.is_none() && demand.written > demand.durable => demand.written,
-            _ => {
-                self.expedite(now);
-                self.next
-            }
+        if self.is_saved() {
+            return 0;
         }
+
+        // A complete batch is in flight, and nothing has changed since it was written.
+        if let Some(demand) = self.demand.as_deref()
+            && self.progress.save_at.is_none()
+            && demand.written > demand.durable
+        {
+            return demand.written;
+        }
+
+        self.expedite(now);
+        self.next
     }
 
     pub(crate) fn has_saved(&self, ticket: u64) -> bool {
@@ -38,7 +44,8 @@ impl<S: Storage> Journal<S> {
     /// Until the next checkpoint, only the last batch of the current one is complete.
     pub(super) fn reset_demand(&mut self) {
         if let Some(demand) = self.demand.as_deref_mut() {
-            (demand.written, demand.logged) = (demand.durable, None);
+            demand.written = demand.durable;
+            demand.logged = None;
         }
     }
 }

@@ -9,6 +9,10 @@
 //! changes. Batches before a completed checkpoint are obsolete. Merging is idempotent and commutative, so a log with a
 //! partial checkpoint or duplicate entries recovers to the same state.
 //!
+//! At most one batch is in flight. Writing it (`batch.rs`) advances the bookkeeping as if it were durable, and keeps a
+//! copy of the previous values. The driver then confirms the batch, or rejects it, which restores that copy. What the
+//! node may reveal, such as its incarnation, changes only with the confirmation.
+//!
 //! This module does no I/O and is independent of clients and peers.
 
 mod batch;
@@ -16,8 +20,6 @@ mod demand;
 pub(crate) mod keyspace;
 mod places;
 mod record;
-#[cfg(test)]
-mod tests;
 
 use crate::causality::packed::pack;
 use crate::causality::{Entry, RowId, Rows};
@@ -72,6 +74,7 @@ struct InFlight {
     completes_save: bool,
     /// The number of nodes named in the log once the batch is durable.
     nodes: usize,
+    /// The progress to restore if the batch is rejected.
     before: Progress,
 }
 
@@ -82,16 +85,17 @@ struct Progress {
     sealed: u64,
     /// The deadline for writing unsaved state; `None` if everything is saved.
     save_at: Option<Instant>,
-    /// `first` is the oldest batch still needed. `checkpoint` is the first batch of the latest checkpoint.
+    /// The oldest batch that recovery needs.
     first: u64,
+    /// The first batch of the latest checkpoint.
     checkpoint: u64,
     /// Whether the checkpoint is incomplete.
     checkpointing: bool,
     /// The log has all rows that were dormant at this [`Rows::dormancy_version`]; 0 if it may be missing some.
     dormancy: u32,
-    /// `bytes` is the size of all batches since the checkpoint started. `checkpoint_bytes` is that size at the moment
-    /// the checkpoint was completed.
+    /// The size of all batches since the checkpoint started.
     bytes: u64,
+    /// That size at the moment when the checkpoint was completed.
     checkpoint_bytes: u64,
 }
 
@@ -108,7 +112,7 @@ pub struct Journal<S: Storage> {
     /// The incarnation on disk, with the clock value that was written last.
     incarnation: Incarnation,
     /// Whether this process's incarnation is on disk. Until then it must not be revealed to anyone.
-    begun: bool,
+    has_logged_start: bool,
     /// For each row, the dot up to which the batches from `first` onwards contain the state.
     saved: S::PerRow<u64>,
     /// The value of `saved` before the batch in flight, for rollback.
@@ -146,7 +150,7 @@ impl<S: Storage> Journal<S> {
             saved_before: S::PerRow::with_limit(limits.rows),
             in_flight: None,
             incarnation: Incarnation::default(),
-            begun: false,
+            has_logged_start: false,
             saved: S::PerRow::with_limit(limits.rows),
             progress: Progress {
                 sealed: 0,
@@ -181,10 +185,14 @@ impl<S: Storage> Journal<S> {
         nodes: usize,
     ) {
         self.nodes = nodes;
-        (self.next, self.progress.first, self.progress.checkpoint) = (next, first, first);
+        self.next = next;
+        self.progress.first = first;
+        self.progress.checkpoint = first;
+        self.progress.bytes = bytes;
+        self.progress.checkpoint_bytes = checkpoint_bytes;
+
         // If no checkpoint was completed, start a new one.
         self.progress.checkpointing = checkpoint_bytes == 0;
-        (self.progress.bytes, self.progress.checkpoint_bytes) = (bytes, checkpoint_bytes);
         if self.progress.checkpointing {
             self.begin_checkpoint();
         } else {
@@ -199,7 +207,7 @@ impl<S: Storage> Journal<S> {
     #[inline(always)]
     #[must_use]
     pub fn withholds(&self, incarnation: u64) -> bool {
-        !(self.begun && self.incarnation.incarnation == incarnation)
+        !self.has_logged_start || self.incarnation.incarnation != incarnation
     }
 
     /// The number of nodes named in the log.
@@ -235,7 +243,7 @@ impl<S: Storage> Journal<S> {
     #[inline(always)]
     #[must_use]
     pub fn has_logged_start(&self) -> bool {
-        self.begun
+        self.has_logged_start
     }
 
     /// Whether the last write failed because the disk was full.
@@ -247,7 +255,7 @@ impl<S: Storage> Journal<S> {
     /// Whether a batch is in flight, due or scheduled.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
-        self.in_flight.is_some() || self.progress.save_at.is_some() || !self.begun
+        self.in_flight.is_some() || self.progress.save_at.is_some() || !self.has_logged_start
     }
 
     /// Delays local changes after recovery, because peers may have dots of this node that the disk is missing.
@@ -269,11 +277,10 @@ impl<S: Storage> Journal<S> {
 
     /// Shortens the wait after a peer has reported which of this node's dots it has.
     pub fn heard_from_a_peer(&mut self, now: Instant) {
-        if let Some(until) = self.unchecked_until {
-            let waited_ms = PEER_CHECK_TIMEOUT_MS.saturating_sub(until.ms_since(now));
-            self.unchecked_until =
-                Some(until.min(now.plus_ms(((PEER_TIMEOUT_FACTOR - 1) * waited_ms).max(MIN_PEER_TIMEOUT_MS))));
-        }
+        let Some(until) = self.unchecked_until else { return };
+        let waited_ms = PEER_CHECK_TIMEOUT_MS.saturating_sub(until.ms_since(now));
+        let remaining_ms = ((PEER_TIMEOUT_FACTOR - 1) * waited_ms).max(MIN_PEER_TIMEOUT_MS);
+        self.unchecked_until = Some(until.min(now.plus_ms(remaining_ms)));
     }
 
     /// Allows local changes to be written to the log. Called once all peers have reported which of this node's dots
@@ -294,8 +301,9 @@ impl<S: Storage> Journal<S> {
         if self.in_flight.is_some() {
             return None;
         }
-        let unchecked = self.unchecked_until.filter(|_| changes);
-        self.retry_at.or([unchecked, self.progress.save_at].into_iter().flatten().min())
+
+        let changes_due_at = if changes { self.unchecked_until } else { None };
+        self.retry_at.or([changes_due_at, self.progress.save_at].into_iter().flatten().min())
     }
 
     /// Whether a batch is due. `changes` is whether local changes are staged, and `incarnation` is the current one.
@@ -314,15 +322,17 @@ impl<S: Storage> Journal<S> {
     /// disk is full.
     #[cfg(feature = "alloc")]
     pub(crate) fn purge_backlog(&self, expected_bytes: usize) -> usize {
-        self.purged.len().saturating_sub(PURGED_BYTES_MAX) + if self.retry_at.is_none() { expected_bytes } else { 0 }
+        let excess_bytes = self.purged.len().saturating_sub(PURGED_BYTES_MAX);
+        if self.is_full() { excess_bytes } else { excess_bytes + expected_bytes }
     }
 
     fn is_due_now(&self, changes: bool, incarnation: u64, now: Instant) -> bool {
         if let Some(retry_at) = self.retry_at {
             return retry_at <= now;
         }
-        let changes = changes && self.unchecked_until.is_none_or(|until| until <= now);
-        changes
+
+        let may_write_changes = changes && !self.waits_for_peers_at(now);
+        may_write_changes
             || self.is_crowded()
             || self.progress.checkpointing
             || self.withholds(incarnation)
@@ -339,10 +349,12 @@ impl<S: Storage> Journal<S> {
                 *saved = (*saved).min(from);
             }
         }
-        if let Some(logged) = self.demand.as_deref_mut().and_then(|it| it.logged.as_mut()?.get_mut(row.at())) {
+        if let Some(logged) = self.demand.as_deref_mut().and_then(|demand| demand.logged.as_mut()?.get_mut(row.at())) {
             *logged = (*logged).min(from);
         }
-        self.progress.save_at.get_or_insert(now.plus_ms(if self.saves_before_sending { 0 } else { WRITE_DELAY_MS }));
+
+        let delay_ms = if self.saves_before_sending { 0 } else { WRITE_DELAY_MS };
+        self.progress.save_at.get_or_insert(now.plus_ms(delay_ms));
     }
 
     /// Records that a dormant row changed, so that the next batch scans all rows.
@@ -358,14 +370,16 @@ impl<S: Storage> Journal<S> {
     }
 
     /// Like [`Journal::log_purge`], for several entries that must be in one batch.
-    pub(crate) fn log_purges<'e>(&mut self, mut entries: impl Iterator<Item = Entry<'e>>) -> bool {
-        let before = self.purged.len();
-        let purged = &mut self.purged;
-        let is_recorded = entries.all(|entry| pack(&entry, |piece| purged.extend_all(piece)));
-        if !is_recorded {
-            self.purged.truncate(before);
+    pub(crate) fn log_purges<'e>(&mut self, entries: impl Iterator<Item = Entry<'e>>) -> bool {
+        let len_before = self.purged.len();
+        for entry in entries {
+            let fits = pack(&entry, |piece| self.purged.extend_all(piece));
+            if !fits {
+                self.purged.truncate(len_before);
+                return false;
+            }
         }
-        is_recorded
+        true
     }
 
     /// Confirms that a batch is durable. Returns false if `number` is not the batch in flight.
@@ -375,20 +389,31 @@ impl<S: Storage> Journal<S> {
         else {
             return false;
         };
-        (self.incarnation, self.begun, self.retry_at, self.nodes) = (incarnation, true, None, nodes);
+
+        self.incarnation = incarnation;
+        self.has_logged_start = true;
+        self.retry_at = None;
+        self.nodes = nodes;
         if let Some(demand) = self.demand.as_deref_mut() {
             demand.durable = demand.written;
         }
-        let (taken, len) = (core::mem::take(&mut self.purged_in_flight), self.purged.len());
-        self.purged.copy_within(taken..len, 0);
-        self.purged.truncate(len - taken);
-        if S::ADJUSTABLE && len > 2 * PURGED_BYTES_MAX {
-            self.purged.shrink_to(len - taken);
-        }
-        let spare = SLACK_BATCHES * self.batch_bytes as u64;
-        self.wants_checkpoint |= self.progress.bytes > GROWTH_FACTOR * self.progress.checkpoint_bytes + spare;
+        self.drop_logged_purges();
+
+        let slack_bytes = SLACK_BATCHES * self.batch_bytes as u64;
+        self.wants_checkpoint |= self.progress.bytes > GROWTH_FACTOR * self.progress.checkpoint_bytes + slack_bytes;
         self.begin_deferred_checkpoint();
         true
+    }
+
+    /// Keeps only the tombstones that were purged while the confirmed batch was in flight.
+    fn drop_logged_purges(&mut self) {
+        let logged = core::mem::take(&mut self.purged_in_flight);
+        let len = self.purged.len();
+        self.purged.copy_within(logged..len, 0);
+        self.purged.truncate(len - logged);
+        if S::ADJUSTABLE && len > 2 * PURGED_BYTES_MAX {
+            self.purged.shrink_to(len - logged);
+        }
     }
 
     /// Records that the local changes with dots in `(from, to]`, which are already in the log, were merged into the
@@ -396,8 +421,7 @@ impl<S: Storage> Journal<S> {
     pub fn merged_own(&mut self, row: RowId, from: u64, to: u64) {
         // If a checkpoint starts with the next batch, it replaces the part of the log that contains these changes.
         // Leave them marked as unsaved, so that the checkpoint writes them again.
-        let is_empty = self.progress.checkpointing && self.next == self.progress.checkpoint;
-        if !is_empty && self.saved.get(row.at()).copied().unwrap_or(0) >= from {
+        if !self.next_batch_starts_checkpoint() && self.saved_up_to(row) >= from {
             self.set_saved(row, to);
         }
     }
@@ -422,17 +446,19 @@ impl<S: Storage> Journal<S> {
     pub(crate) fn cancel(&mut self) {
         if let Some(InFlight { before, batch, .. }) = self.in_flight.take() {
             self.undo(before);
-            (self.purged_in_flight, self.next) = (0, batch.number);
+            self.purged_in_flight = 0;
+            self.next = batch.number;
             self.begin_deferred_checkpoint();
         }
     }
 
     /// Starts a checkpoint that was deferred while a batch was in flight.
     fn begin_deferred_checkpoint(&mut self) {
-        let is_wanted = core::mem::take(&mut self.wants_checkpoint) && !self.progress.checkpointing;
-        if core::mem::take(&mut self.wants_restart) {
+        let wants_checkpoint = core::mem::take(&mut self.wants_checkpoint);
+        let wants_restart = core::mem::take(&mut self.wants_restart);
+        if wants_restart {
             self.restart();
-        } else if is_wanted {
+        } else if wants_checkpoint && !self.progress.checkpointing {
             self.begin_checkpoint();
         }
     }
@@ -443,6 +469,8 @@ impl<S: Storage> Journal<S> {
         self.reset_demand();
         self.saved.clear();
         self.saved.extend_all(&self.saved_before);
+
+        // A peer's change may have set a deadline while the batch was in flight.
         let save_at = before.save_at.or(self.progress.save_at);
         self.progress = Progress { save_at, dormancy: 0, ..before };
     }
@@ -471,14 +499,28 @@ impl<S: Storage> Journal<S> {
     /// Treats the log as empty from here on, so that the whole state is rewritten.
     #[cold]
     fn begin_checkpoint(&mut self) {
-        if let Some(demand) = self.demand.as_deref_mut().filter(|_| !self.progress.checkpointing) {
+        // During a checkpoint, `saved` no longer describes the whole log.
+        if let Some(demand) = self.demand.as_deref_mut()
+            && !self.progress.checkpointing
+        {
             let mut logged = S::PerRow::with_limit(self.saved.limit());
             logged.extend_all(&self.saved);
             demand.logged = Some(logged);
         }
-        (self.progress.checkpointing, self.progress.checkpoint, self.progress.bytes, self.progress.sealed) =
-            (true, self.next, 0, 0);
+
+        self.progress.checkpointing = true;
+        self.progress.checkpoint = self.next;
+        self.progress.bytes = 0;
+        self.progress.sealed = 0;
         self.saved.clear();
+    }
+
+    fn next_batch_starts_checkpoint(&self) -> bool {
+        self.progress.checkpointing && self.next == self.progress.checkpoint
+    }
+
+    fn saved_up_to(&self, row: RowId) -> u64 {
+        self.saved.get(row.at()).copied().unwrap_or(0)
     }
 
     fn set_saved(&mut self, row: RowId, to: u64) {

@@ -40,6 +40,7 @@ impl<S: Product> Places<S> {
         if archive_node(&replica.causality).is_none() {
             return Self::ALL;
         }
+
         let mut places = S::Changing::with_limit(members.known());
         let mut next = 0;
         for node in (0..members.known() as u32).map(NodeIndex) {

@@ -177,11 +177,13 @@ impl<'r> Iterator for Entries<'r> {
         if self.from.peek()? == END {
             return None;
         }
+
         self.deadline_us = None;
         if self.from.peek()? == DEADLINE {
             self.from.byte()?;
             self.deadline_us = self.from.varint();
         }
+
         let Some(entry) = self.from.entry() else {
             // Discard the rest after a malformed entry, so that no end marker is found.
             self.from = Unpacker::new(&[]);
@@ -204,29 +206,29 @@ impl<'r> Records<'r> {
         Self(Unpacker::new(batch))
     }
 
-    fn record(&mut self) -> Option<Record<'r>> {
+    fn read_record(&mut self) -> Option<Record<'r>> {
         let from = &mut self.0;
         Some(match from.byte()? {
-            CLUSTER => {
-                let (version, me) = (from.varint()?, from.text()?);
-                Record::Cluster { version, me, ids: ids(from)? }
-            }
-            NODES => Record::Nodes(ids(from)?),
-            INCARNATION => {
-                let [incarnation, epoch, clock_us, floor_us] =
-                    [number(from)?, number(from)?, from.varint()?, from.varint()?];
-                Record::Incarnation(Incarnation { incarnation, epoch, clock_us, floor_us })
-            }
-            CLOCK => {
-                let [uptime_us, anchor_uptime_us, anchor_wall_us] = [number(from)?, number(from)?, from.varint()?];
-                Record::Clock(Clock { uptime_us, anchor_uptime_us, anchor_wall_us })
-            }
-            MARKED => Record::Marked { row: row(from)?, seq: number(from)? },
-            CHANGES => Record::Changes(entries(from)?),
-            STATE => Record::State(entries(from)?),
-            PURGED => Record::Forgotten(up_to_end(from, RowName { node: 0, epoch: 0 }, 0)?),
-            COVERED => Record::Covered { row: row(from)?, frontier: number(from)? },
-            WHOLE => Record::Whole { first: number(from)?, bytes: number(from)? },
+            CLUSTER => Record::Cluster { version: from.varint()?, me: from.text()?, ids: read_ids(from)? },
+            NODES => Record::Nodes(read_ids(from)?),
+            INCARNATION => Record::Incarnation(Incarnation {
+                incarnation: read_number(from)?,
+                epoch: read_number(from)?,
+                clock_us: from.varint()?,
+                floor_us: from.varint()?,
+            }),
+            CLOCK => Record::Clock(Clock {
+                uptime_us: read_number(from)?,
+                anchor_uptime_us: read_number(from)?,
+                anchor_wall_us: from.varint()?,
+            }),
+            MARKED => Record::Marked { row: read_row(from)?, seq: read_number(from)? },
+            CHANGES => Record::Changes(read_entries(from)?),
+            STATE => Record::State(read_entries(from)?),
+            // Purged entries have no dots.
+            PURGED => Record::Forgotten(scan_entries(from, RowName { node: 0, epoch: 0 }, 0)?),
+            COVERED => Record::Covered { row: read_row(from)?, frontier: read_number(from)? },
+            WHOLE => Record::Whole { first: read_number(from)?, bytes: read_number(from)? },
             _ => return None,
         })
     }
@@ -240,7 +242,8 @@ impl<'r> Iterator for Records<'r> {
         if self.0.left() == 0 {
             return None;
         }
-        let record = self.record();
+
+        let record = self.read_record();
         if record.is_none() {
             self.0 = Unpacker::new(&[]);
         }
@@ -248,7 +251,7 @@ impl<'r> Iterator for Records<'r> {
     }
 }
 
-fn ids<'r>(from: &mut Unpacker<'r>) -> Option<Ids<'r>> {
+fn read_ids<'r>(from: &mut Unpacker<'r>) -> Option<Ids<'r>> {
     let left = from.varint()?;
     let ids = Ids { left, from: *from };
     for _ in 0..left {
@@ -258,29 +261,32 @@ fn ids<'r>(from: &mut Unpacker<'r>) -> Option<Ids<'r>> {
     Some(ids)
 }
 
-fn number(from: &mut Unpacker<'_>) -> Option<u64> {
+fn read_number(from: &mut Unpacker<'_>) -> Option<u64> {
     from.varint().filter(|number| *number <= NUMBER_MAX)
 }
 
-fn row(from: &mut Unpacker<'_>) -> Option<RowName> {
-    Some(RowName { node: u32::try_from(from.varint()?).ok()?, epoch: number(from)? })
+fn read_row(from: &mut Unpacker<'_>) -> Option<RowName> {
+    Some(RowName { node: u32::try_from(from.varint()?).ok()?, epoch: read_number(from)? })
+}
+
+fn read_entries<'r>(from: &mut Unpacker<'r>) -> Option<Entries<'r>> {
+    let row = read_row(from)?;
+    let first_seq = read_number(from).filter(|seq| *seq > 0)?;
+    scan_entries(from, row, first_seq)
 }
 
 /// Scans the entries of a record once, to validate them and find the record's end.
-fn entries<'r>(from: &mut Unpacker<'r>) -> Option<Entries<'r>> {
-    let (row, next) = (row(from)?, number(from).filter(|next| *next > 0)?);
-    up_to_end(from, row, next)
+fn scan_entries<'r>(from: &mut Unpacker<'r>, row: RowName, first_seq: u64) -> Option<Entries<'r>> {
+    let entries = Entries { row, next: first_seq, deadline_us: None, from: *from };
+    let mut scan = entries;
+    while scan.next().is_some() {}
+
+    *from = scan.from;
+    let terminator = from.byte()?;
+    (terminator == END).then_some(entries)
 }
 
-fn up_to_end<'r>(from: &mut Unpacker<'r>, row: RowName, next: u64) -> Option<Entries<'r>> {
-    let mut entries = Entries { row, next, deadline_us: None, from: *from };
-    let found = entries;
-    while entries.next().is_some() {}
-    *from = entries.from;
-    (from.byte()? == END).then_some(found)
-}
-
-/// Encodes a batch and counts its bytes.
+/// Encodes a batch and counts its bytes. A full sink is reported only by [`Writer::finish`].
 pub(super) struct Writer<'s, W: Sink> {
     sink: &'s mut W,
     written: usize,
