@@ -10,6 +10,9 @@
 //! - *Quiescence*: a node that knows that all members have its state announces this once to each peer that it flushes
 //!   to. After that, no node sends anything. A new incarnation keeps polling peers until it has converged.
 //!
+//! Most inputs only record what has happened, and mark the uplink or the flush as `dirty`. [`Relay::poll`] then finds
+//! out whether a peer is really missing something, sets the timers, and queues the messages that are due.
+//!
 //! `tree` implements fault-free operation, `watch` failure handling, and `quiet` quiescence. `sites` adds a relay per
 //! site, `mesh` routes changes around failed links, and `late` forwards uplinks that miss their flush.
 
@@ -90,9 +93,9 @@ pub(super) struct Relay<S: Storage> {
     poll_at: Instant,
     /// A lower bound on all per-peer deadlines. No peer needs to be checked before this time.
     deliveries_at: Instant,
-    /// When a new incarnation next pulls from a random peer. `ask_pause_us` is the retry interval.
-    ask_at: Instant,
-    ask_pause_us: u64,
+    /// When a new incarnation next pulls from a random peer. `pull_pause_us` is the retry interval.
+    pull_at: Instant,
+    pull_pause_us: u64,
     rounds: u64,
     rules: Rules,
     finished: bool,
@@ -121,7 +124,7 @@ struct Uplink {
     /// The scheduled uplink has no entries and only updates the relay's view.
     only_view: bool,
     /// When the relay's last flush arrived, or `NEVER`.
-    down_at: Instant,
+    flush_heard_at: Instant,
     /// The time from that flush to the next one, as announced by the relay.
     next_us: u64,
     /// How much later than announced that flush arrived.
@@ -157,9 +160,9 @@ struct Watch {
     /// The rank of the last peer probed.
     cursor: u32,
     /// When all suspects were last probed together.
-    all_at: Instant,
+    probed_all_at: Instant,
     /// All suspects must be probed together as soon as the rate limit allows.
-    all_wanted: bool,
+    must_probe_all: bool,
     digest_at: Instant,
     digest_pause_us: u64,
     /// Draws the peers that get a digest, in random order. Each peer is drawn once before any is drawn again.
@@ -173,6 +176,7 @@ struct Quiet {
     stable: bool,
     /// Some peer may still need to be notified that the cluster has converged.
     notify: bool,
+    /// When this node polls for agreement, unless `stable` is announced first.
     ask_at: Instant,
     ask_pause_us: u64,
 }
@@ -200,7 +204,7 @@ impl<S: Storage> Relay<S> {
                 urgent: false,
                 last_sent_at: Instant::ZERO,
                 only_view: false,
-                down_at: NEVER,
+                flush_heard_at: NEVER,
                 next_us: 0,
                 flush_delay_us: 0,
                 timed_slot: NEVER,
@@ -213,8 +217,8 @@ impl<S: Storage> Relay<S> {
                 probe_at: NEVER,
                 probe_pause_us: 0,
                 cursor: 0,
-                all_at: Instant::ZERO,
-                all_wanted: false,
+                probed_all_at: Instant::ZERO,
+                must_probe_all: false,
                 digest_at: NEVER,
                 digest_pause_us: 0,
                 digest_round: Draw::default(),
@@ -225,8 +229,8 @@ impl<S: Storage> Relay<S> {
             path: RttEstimator::default(),
             poll_at: NEVER,
             deliveries_at: NEVER,
-            ask_at: NEVER,
-            ask_pause_us: FIRST_PULL_DELAY_US,
+            pull_at: NEVER,
+            pull_pause_us: FIRST_PULL_DELAY_US,
             rounds: 0,
             rules,
             finished: false,
@@ -242,9 +246,12 @@ impl<S: Storage> Relay<S> {
     pub(super) fn set_members(&mut self, ranks: &Ranks<S>, known: usize) {
         self.deliveries.grow(known);
         for node in (0..known as u32).map(NodeIndex).filter(|node| !ranks.contains(*node)) {
-            self.watch.suspects -= usize::from(self.delivery(node).suspected);
+            if self.delivery(node).suspected {
+                self.watch.suspects -= 1;
+            }
             self.deliveries.forget(node);
         }
+
         if !ranks.contains(self.relay) {
             self.relay = self.me;
         }
@@ -303,19 +310,20 @@ impl<S: Storage> Relay<S> {
         self.poll_suspects(shared, now);
         self.poll_quiescence(shared, now);
         self.poll_sites(shared, now);
+
         if self.is_light {
             // Most deadlines are cancelled in time, and a spurious wakeup would cost as much as a message.
-            self.deliveries_at = self.peers().map(|peer| self.delivery(peer).next()).min().unwrap_or(NEVER);
+            self.deliveries_at = self.peers().map(|peer| self.delivery(peer).next_deadline()).min().unwrap_or(NEVER);
         }
     }
 
     /// Queues a message without entries.
-    fn write(shared: &mut Shared<S>, to: NodeIndex, cause: Cause, want: Want) {
+    fn queue_digest(shared: &mut Shared<S>, to: NodeIndex, cause: Cause, want: Want) {
         shared.peers.enqueue(to, Reasons::digest(cause, want));
     }
 
     /// Queues a message with everything the peer is believed to be missing.
-    fn write_full(shared: &mut Shared<S>, to: NodeIndex, cause: Cause, want: Want) {
+    fn queue_delta(shared: &mut Shared<S>, to: NodeIndex, cause: Cause, want: Want) {
         shared.peers.enqueue(to, Reasons { delta: true, burst: MAX_BURST, ..Reasons::digest(cause, want) });
     }
 
@@ -330,11 +338,13 @@ impl<S: Storage> Relay<S> {
         if shared.agreement.contains(peer) || self.snapshots.is_of(self.delivery(peer).snapshot, sum) {
             return false;
         }
+
         let assumed = self.assumed_of(shared, peer);
         let vector = shared.peers.vector(peer).unwrap_or(&[]);
         let shown = |id: RowId| vector.get(id.at()).copied().unwrap_or(0);
-        let all = shared.peers.is_missing_dormant(peer);
-        rows.awake(all).any(|(id, row)| row.frontier > shown(id) && row.frontier > assumed.frontier(peer, id, row))
+        let includes_dormant = shared.peers.is_missing_dormant(peer);
+        rows.awake(includes_dormant)
+            .any(|(id, row)| row.frontier > shown(id) && row.frontier > assumed.frontier(peer, id, row))
     }
 
     fn assumed_of(&self, shared: &Shared<S>, peer: NodeIndex) -> Assumed<'_> {
@@ -352,22 +362,25 @@ impl<S: Storage> Relay<S> {
     /// The pull is skipped while this node is in contact with its relay, which sends the missing data anyway, and while
     /// it sends random digests, which serve the same purpose.
     fn pull_from_random_peer(&mut self, shared: &mut Shared<S>, now: Instant) {
-        self.ask_at = NEVER;
+        self.pull_at = NEVER;
         if shared.is_settled() {
             return;
         }
-        if !self.is_in_contact(now) && self.watch.digest_at == NEVER && shared.source(now).is_none() {
+
+        let needs_pull = !self.is_in_contact(now) && self.watch.digest_at == NEVER && shared.source(now).is_none();
+        if needs_pull {
             let mut draw = Draw::default();
             while let Some(peer) = shared.draw(&mut draw) {
                 if !shared.agreement.contains(peer) {
-                    reached(Rare::AsksAgain, self.ask_pause_us > FIRST_PULL_DELAY_US);
-                    Self::write(shared, peer, Cause::Exchange, Want::Gap);
+                    reached(Rare::AsksAgain, self.pull_pause_us > FIRST_PULL_DELAY_US);
+                    Self::queue_digest(shared, peer, Cause::Exchange, Want::Gap);
                     break;
                 }
             }
-            self.ask_pause_us = (2 * self.ask_pause_us).min(MAX_RETRY_INTERVAL_US);
+            self.pull_pause_us = (2 * self.pull_pause_us).min(MAX_RETRY_INTERVAL_US);
         }
-        self.ask_at = after(now, self.ask_pause_us);
+
+        self.pull_at = after(now, self.pull_pause_us);
     }
 
     /// Whether this node is exchanging messages with its relay, or is about to. For a root, any peer counts.
@@ -401,7 +414,7 @@ impl<S: Storage> Relay<S> {
         [
             self.poll_at,
             self.deliveries_at,
-            self.ask_at,
+            self.pull_at,
             self.uplink.slot,
             self.flush.at,
             self.watch.probe_at,
@@ -417,8 +430,9 @@ impl<S: Storage> Policy<S> for Relay<S> {
         if !shared.has_peers() {
             return;
         }
+
         self.clear_stable(now);
-        self.ask_at = if reason == StartReason::Timeout { now } else { after(now, FIRST_PULL_DELAY_US) };
+        self.pull_at = if reason == StartReason::Timeout { now } else { after(now, FIRST_PULL_DELAY_US) };
         if reason == StartReason::Replaced {
             self.changed(shared, now);
         }
@@ -426,6 +440,8 @@ impl<S: Storage> Policy<S> for Relay<S> {
 
     fn apply_config(&mut self, shared: &mut Shared<S>, now: Instant) {
         self.pace(shared, now);
+
+        // The interval may have become shorter.
         let latest = after(now, self.interval_us);
         for timer in [&mut self.uplink.slot, &mut self.flush.at] {
             if *timer != NEVER {
@@ -439,16 +455,17 @@ impl<S: Storage> Policy<S> for Relay<S> {
         if self.is_adapted {
             self.count_load(shared, now);
         }
+
         // Nothing more needs to be done if a poll is already scheduled for this change.
-        let arranged = !self.quiet.stable && now <= self.quiet.last_change && self.poll_at != NEVER;
-        if !arranged && shared.has_peers() {
+        let is_scheduled = !self.quiet.stable && now <= self.quiet.last_change && self.poll_at != NEVER;
+        if !is_scheduled && shared.has_peers() {
             self.changed(shared, now);
         }
     }
 
     fn handle_received(&mut self, shared: &mut Shared<S>, observed: Observed, rows: &Rows<S>, now: Instant) {
         if !self.keeps(Rule::Asking) {
-            self.ask_at = NEVER;
+            self.pull_at = NEVER;
         }
         if observed.contents.advances_transfer() {
             shared.record_transfer_from(observed.from, now);
@@ -457,8 +474,10 @@ impl<S: Storage> Policy<S> for Relay<S> {
             let refuses = observed.sender.refuses && self.keeps(Rule::FitRelay);
             self.delivery_mut(observed.from).refuses = refuses;
         }
+
         self.clear_suspicion(shared, observed.from, now);
         self.handle_control(shared, &observed, rows, now);
+
         // Choose the relay first, because the `stable` flag is accepted only from the relay.
         self.choose_relay(shared, now);
         self.handle_data(&observed, now);
@@ -467,6 +486,7 @@ impl<S: Storage> Policy<S> for Relay<S> {
         self.handle_stable(shared, &observed);
         self.handle_gaps(shared, &observed, rows, now);
         self.handle_reply_request(shared, &observed, now);
+
         self.poll(shared, rows, now);
     }
 
@@ -493,20 +513,25 @@ impl<S: Storage> Policy<S> for Relay<S> {
 
     fn timeout(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
         if self.deliveries_at <= now {
-            self.deliveries_due(shared, rows, now);
+            self.handle_due_deliveries(shared, rows, now);
         }
-        if self.ask_at <= now {
+        if self.pull_at <= now {
             self.pull_from_random_peer(shared, now);
         }
         if self.watch.probe_at <= now {
             self.probe(shared, now);
         }
         if self.watch.digest_at <= now {
-            if self.has_mesh(shared) { self.poll_mesh(shared, rows, now) } else { self.random_digest(shared, now) }
+            if self.has_mesh(shared) {
+                self.poll_mesh(shared, rows, now);
+            } else {
+                self.send_random_digest(shared, now);
+            }
         }
         if self.quiet.ask_at <= now {
             self.request_agreement(shared, now);
         }
+
         self.poll(shared, rows, now);
     }
 
@@ -517,13 +542,14 @@ impl<S: Storage> Policy<S> for Relay<S> {
     fn round_now(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) -> (u64, u64) {
         let mut chosen = 0_u32;
         let mut sent = 0;
-        for at in 0..self.members() {
+        for at in 0..self.member_count() {
             let Some(peer) = self.peer(at) else { continue };
             if self.is_target(peer) || peer == self.relay {
                 chosen += 1;
                 sent += u32::from(self.is_missing_data(shared, rows, peer));
             }
         }
+
         self.send_now(shared, rows, now);
         (chosen.into(), sent.into())
     }
@@ -546,38 +572,44 @@ impl<S: Storage> Policy<S> for Relay<S> {
 
     fn handle_sent(&mut self, shared: &mut Shared<S>, sent: Sent, rows: &Rows<S>, now: Instant) {
         let Sent { to, data, delta, full, want, sum, .. } = sent;
-        // Refused entries are retransmitted in the same way as lost ones.
-        let full = full || (delta && self.delivery(to).refuses);
-        if full {
+
+        // After a complete delta, the peer is assumed to have this node's current vector. Refused entries are
+        // retransmitted in the same way as lost ones.
+        let is_complete = full || (delta && self.delivery(to).refuses);
+        if is_complete {
             self.retain_snapshots(to, sum);
+            let snapshot = self.snapshots.take(sum, rows, shared.peers.is_missing_dormant(to));
+            self.delivery_mut(to).snapshot = snapshot;
         }
-        let snapshot = if full { self.snapshots.take(sum, rows, shared.peers.is_missing_dormant(to)) } else { 0 };
+
         let hold_us = if want == Want::Nothing { self.hold_us(to) } else { 0 };
         let deadline = after(now, hold_us + self.path(to).rto_us());
-        let watched = self.is_watched(to);
-        let notified = self.quiet.stable && self.is_target(to);
+        let expects_echo = self.is_watched(to) && (data || want != Want::Nothing);
+        let announces_stable = self.quiet.stable && self.is_target(to);
+
+        // Every message carries the acknowledgement.
         let delivery = self.delivery_mut(to);
         delivery.record_send(now);
         delivery.ack_due = NEVER;
         delivery.unanswered = false;
         delivery.flushed = false;
         delivery.random = false;
-        delivery.notified |= notified;
+        delivery.notified |= announces_stable;
         if delta {
-            delivery.was_withheld = !data && !full;
-        }
-        if full {
-            delivery.snapshot = snapshot;
+            delivery.was_withheld = !data && !is_complete;
         }
         if data {
             delivery.data_ord = delivery.sent_ord;
             delivery.data_at = now;
         }
-        if watched && (data || want != Want::Nothing) && delivery.deadline == NEVER {
+
+        // A later message does not postpone a running deadline.
+        if expects_echo && delivery.deadline == NEVER {
             delivery.deadline = deadline;
             delivery.awaited_ord = delivery.sent_ord;
         }
         self.deliveries_at = self.deliveries_at.min(self.delivery(to).deadline);
+
         self.unmark_uplink(to);
         if to == self.relay && delta {
             self.uplink.slot = NEVER;

@@ -86,11 +86,16 @@ impl RttEstimator {
                 self.outliers_since_ms = if since_ms == 0 { now_ms } else { since_ms };
                 return false;
             }
-            (self.rtt_us, self.var_us) = (0, 0);
+
+            // The path has really become slower, so the estimate starts again.
+            self.rtt_us = 0;
+            self.var_us = 0;
         }
+
         let sample = i64::try_from(sample_us.clamp(1, 60_000_000)).unwrap_or(1);
         if self.is_measured() {
-            let (rtt, var) = (i64::from(self.rtt_us), i64::from(self.var_us));
+            let rtt = i64::from(self.rtt_us);
+            let var = i64::from(self.var_us);
             self.var_us = (var + ((sample - rtt).abs() - var) / 4) as u32;
             self.rtt_us = (rtt + (sample - rtt) / 8).max(1) as u32;
         } else {
@@ -158,7 +163,7 @@ pub(super) struct Delivery {
     /// The peer refuses entries, so it cannot be the relay.
     pub(super) refuses: bool,
     /// The peer has rows in which this node has no entry.
-    pub(super) unknown: bool,
+    pub(super) has_unknown_rows: bool,
     /// The peer was notified that the cluster has converged.
     pub(super) notified: bool,
     /// The peer's messages have no ordinals because it uses another strategy.
@@ -196,7 +201,7 @@ impl Unknown for Delivery {
         flushed: false,
         random: false,
         refuses: false,
-        unknown: false,
+        has_unknown_rows: false,
         notified: false,
         unordered: false,
         was_withheld: false,
@@ -205,7 +210,7 @@ impl Unknown for Delivery {
 
 impl Delivery {
     /// The earliest deadline for this peer.
-    pub(super) fn next(&self) -> Instant {
+    pub(super) fn next_deadline(&self) -> Instant {
         self.deadline.min(self.ack_due).min(self.gap_due)
     }
 
@@ -217,10 +222,17 @@ impl Delivery {
 
     /// Processes an echo and stops waiting for the message that it acknowledges. Entries sent after that message get
     /// another `loss_timeout_us`. Returns an RTT sample in microseconds if the message's send time is still known.
-    pub(super) fn echoed(&mut self, echo: Ack, acknowledges: bool, now: Instant, loss_timeout_us: u64) -> Option<u64> {
+    pub(super) fn handle_echo(
+        &mut self,
+        echo: Ack,
+        acknowledges: bool,
+        now: Instant,
+        loss_timeout_us: u64,
+    ) -> Option<u64> {
         if echo.ord > self.sent_ord {
             return None;
         }
+
         if echo.ord >= self.data_ord {
             self.data_ord = 0;
         }
@@ -232,6 +244,7 @@ impl Delivery {
                 self.deadline = after(self.data_at.max(now), loss_timeout_us);
             }
         }
+
         self.rtt_sample_us(echo, now)
     }
 
@@ -252,9 +265,12 @@ impl Delivery {
         let is_known = ord >= self.first_timed_ord
             && self.sent_ord.checked_sub(ord).is_some_and(|age| (age as usize) < SEND_TIMES)
             && since(now, self.sent_at) <= SEND_TIME_EXPIRY_US;
-        is_known.then(|| {
-            u64::from(encode_send_time(now).wrapping_sub(self.send_times[ord as usize % SEND_TIMES])) << SEND_TIME_SHIFT
-        })
+        if !is_known {
+            return None;
+        }
+
+        let elapsed = encode_send_time(now).wrapping_sub(self.send_times[ord as usize % SEND_TIMES]);
+        Some(u64::from(elapsed) << SEND_TIME_SHIFT)
     }
 
     /// The ordinal of the next message to the peer.
@@ -267,6 +283,7 @@ impl Delivery {
         if since(now, self.sent_at) > SEND_TIME_EXPIRY_US {
             self.first_timed_ord = self.next_ord();
         }
+
         self.sent_ord = self.next_ord();
         self.sent_at = now;
         self.send_times[self.sent_ord as usize % SEND_TIMES] = encode_send_time(now);
@@ -278,6 +295,7 @@ impl Delivery {
         if now < self.retransmit_at {
             return false;
         }
+
         self.retransmit_at = after(now, (min_us << self.retransmissions.min(6)).min(30_000_000));
         self.retransmissions = self.retransmissions.saturating_add(1);
         self.snapshot = 0;
@@ -299,7 +317,8 @@ impl Delivery {
 
     /// Stops assuming that the peer has received what it was sent.
     pub(super) fn reset_assumed(&mut self) {
-        (self.data_ord, self.snapshot) = (0, 0);
+        self.data_ord = 0;
+        self.snapshot = 0;
     }
 
     /// Marks the peer as unreachable. Stops assuming that it has received what it was sent, and cancels pending
@@ -396,13 +415,13 @@ mod tests {
 
     #[test]
     fn an_rtt_sample_excludes_the_peers_hold_time() {
-        let sample = |ord| delivery().echoed(Ack { ord, held_ms: 50 }, true, MS(350), 0);
+        let sample = |ord| delivery().handle_echo(Ack { ord, held_ms: 50 }, true, MS(350), 0);
         assert_eq!([sample(1), sample(2)], [Some(300_000), Some(200_000)]);
     }
 
     #[test]
     fn the_last_eight_send_times_expire_after_an_idle_hour() {
-        let sample = |delivery: &mut Delivery, ord, ms| delivery.echoed(Ack { ord, held_ms: 0 }, true, MS(ms), 0);
+        let sample = |delivery: &mut Delivery, ord, ms| delivery.handle_echo(Ack { ord, held_ms: 0 }, true, MS(ms), 0);
         let mut delivery = *Delivery::UNKNOWN;
         (1..=9).for_each(|ord| delivery.record_send(MS(100 * ord)));
         let samples = [1, 2, 9].map(|ord| sample(&mut delivery, ord, 1_000));
@@ -440,18 +459,18 @@ mod tests {
     #[test]
     fn an_echo_of_an_unsent_message_is_ignored() {
         let mut delivery = delivery();
-        assert_eq!(delivery.echoed(Ack { ord: 3, held_ms: 0 }, true, MS(200), 0), None);
+        assert_eq!(delivery.handle_echo(Ack { ord: 3, held_ms: 0 }, true, MS(200), 0), None);
         assert_eq!((delivery.deadline, delivery.data_ord), (MS(900), 2));
     }
 
     #[test]
     fn an_earlier_echo_moves_the_deadline_to_the_later_message() {
         let mut delivery = delivery();
-        delivery.echoed(Ack { ord: 1, held_ms: 0 }, true, MS(200), 700_000);
+        delivery.handle_echo(Ack { ord: 1, held_ms: 0 }, true, MS(200), 700_000);
         assert_eq!((delivery.deadline, delivery.awaited_ord, delivery.data_ord), (MS(900), 2, 2));
-        delivery.echoed(Ack { ord: 1, held_ms: 0 }, true, MS(300), 700_000);
+        delivery.handle_echo(Ack { ord: 1, held_ms: 0 }, true, MS(300), 700_000);
         assert_eq!(delivery.deadline, MS(900), "a duplicate echo should not move the deadline");
-        delivery.echoed(Ack { ord: 2, held_ms: 0 }, true, MS(300), 700_000);
+        delivery.handle_echo(Ack { ord: 2, held_ms: 0 }, true, MS(300), 700_000);
         assert_eq!((delivery.deadline, delivery.data_ord), (NEVER, 0));
     }
 
@@ -469,7 +488,7 @@ mod tests {
         let mut delivery = Delivery { snapshot: 3, unanswered: true, ack_due: MS(1), gap_due: MS(1), ..delivery() };
         delivery.suspect();
         assert_eq!(
-            (delivery.next(), delivery.snapshot, delivery.unanswered, delivery.suspected),
+            (delivery.next_deadline(), delivery.snapshot, delivery.unanswered, delivery.suspected),
             (NEVER, 0, false, true)
         );
     }
@@ -481,7 +500,7 @@ mod tests {
         delivery.on_new_incarnation();
         assert_eq!((delivery.sent_ord, delivery.sent_at, delivery.path.rtt_us()), (2, MS(100), 200_000));
         assert_eq!(
-            (delivery.heard_ord, delivery.snapshot, delivery.notified, delivery.refuses, delivery.next()),
+            (delivery.heard_ord, delivery.snapshot, delivery.notified, delivery.refuses, delivery.next_deadline()),
             (0, 0, false, false, NEVER)
         );
     }

@@ -40,7 +40,7 @@ impl<S: Storage> Relay<S> {
     pub(super) fn measure_flush_delay(&mut self, next_at: Instant) {
         if self.uses_extra_flushes() {
             // The delay is 0 if no flush has arrived before.
-            let delay_us = since(next_at, after(self.uplink.down_at, self.uplink.next_us)) % self.interval_us;
+            let delay_us = since(next_at, after(self.uplink.flush_heard_at, self.uplink.next_us)) % self.interval_us;
             let is_delay = delay_us <= self.interval_us / MAX_FLUSH_DELAY_DIVISOR;
             self.uplink.flush_delay_us = if is_delay { delay_us as u32 } else { 0 };
         }
@@ -84,19 +84,32 @@ impl<S: Storage> Relay<S> {
     /// the last eighth of an interval. The spacing grows with the lateness, which allows six extra flushes per
     /// interval.
     pub(super) fn handle_late_uplink(&mut self, observed: &Observed, now: Instant) {
-        let (me, interval_us, scheduled_at) = (self.me, self.interval_us, self.flush.at);
-        let Some(last) = unless_never(self.flush.last).filter(|_| self.uses_extra_flushes()) else { return };
-        let is_marked =
-            observed.control.is_some_and(|control| control.flush_ms == Some(0) && control.relay == Some(me));
-        if !is_marked || !observed.contents.has_new_entries || since(now, last) >= interval_us * 3 / 4 {
+        if !self.uses_extra_flushes() {
             return;
         }
-        let spaced = |at| after(at, (since(at, last) * 2 / 3).max(interval_us / MIN_SPACING_DIVISOR));
-        let at = unless_never(self.flush.extra_at).map_or(now, spaced).max(after(now, GATHER_US));
-        if at < scheduled_at.min(after(last, interval_us)) {
+        let Some(last_flush) = unless_never(self.flush.last) else { return };
+
+        let is_marked =
+            observed.control.is_some_and(|control| control.flush_ms == Some(0) && control.relay == Some(self.me));
+        let has_missed_flush = is_marked && since(now, last_flush) < self.interval_us * 3 / 4;
+        if !has_missed_flush || !observed.contents.has_new_entries {
+            return;
+        }
+
+        let earliest = match unless_never(self.flush.extra_at) {
+            Some(previous) => {
+                let spacing_us = (since(previous, last_flush) * 2 / 3).max(self.interval_us / MIN_SPACING_DIVISOR);
+                after(previous, spacing_us)
+            }
+            None => now,
+        };
+        let at = earliest.max(after(now, GATHER_US));
+        let next_flush = self.flush.at.min(after(last_flush, self.interval_us));
+        if at < next_flush {
             self.flush.extra_at = at;
             self.flush.at = at;
         }
+
         if !self.is_root() {
             // This node may have handed over the relay role with the missed flush.
             self.uplink.slot = now;

@@ -75,6 +75,7 @@ impl<S: Storage> Relay<S> {
     pub(super) fn handle_mesh(&mut self, observed: &Observed) {
         let Some(mesh) = self.mesh.as_deref_mut() else { return };
         mesh.is_alerted |= observed.control.is_some_and(|control| control.random);
+
         if let Some(ord) = mesh.unanswered.get_mut(observed.from.at())
             && observed.control.is_none_or(|control| control.echoed.is_some_and(|echo| echo.ord >= *ord))
         {
@@ -112,23 +113,38 @@ impl<S: Storage> Relay<S> {
         if shared.is_settled() || !(has_failed_link || mesh.is_alerted) {
             return;
         }
+
         // Idle peers would answer a request with the entries that the transfer is about to deliver.
         let is_receiving = shared.source(now).is_some_and(|source| self.is_behind(shared, rows, source));
         let want = if is_receiving { Want::Nothing } else { Want::Reply };
-        let (members, cursor) = (self.members(), mesh.cursor);
-        let mut left = POLLS_PER_ROUND;
+
+        let members = self.member_count();
+        let cursor = mesh.cursor;
+        let mut polls_left = POLLS_PER_ROUND;
         for at in (1..=members).map(|step| (cursor + step) % members) {
-            let Some(peer) = self.peer(at).filter(|_| left > 0) else { continue };
-            left -= 1;
-            Self::write(shared, peer, Cause::Exchange, want);
+            if polls_left == 0 {
+                break;
+            }
+            let Some(peer) = self.peer(at) else { continue };
+            polls_left -= 1;
+
+            Self::queue_digest(shared, peer, Cause::Exchange, want);
             let delivery = self.deliveries.get_mut(peer);
+            // This flag makes the poll an alert.
             delivery.random = has_failed_link && !is_receiving;
+
             let Some(mesh) = self.mesh.as_deref_mut() else { return };
-            (mesh.cursor, mesh.polled_at, mesh.is_alerted) = (at, Some(now), false);
-            if let Some(ord) = mesh.unanswered.grown_to(peer.at(), 0).filter(|ord| **ord == 0 && !is_receiving) {
+            mesh.cursor = at;
+            mesh.polled_at = Some(now);
+            mesh.is_alerted = false;
+            if let Some(ord) = mesh.unanswered.grown_to(peer.at(), 0)
+                && *ord == 0
+                && !is_receiving
+            {
                 *ord = delivery.next_ord();
             }
         }
+
         let pause_us = self.watch.digest_pause_us.max(self.mesh_interval_us());
         self.watch.digest_pause_us = (pause_us * 3 / 2).min(MAX_RETRY_INTERVAL_US);
         self.watch.digest_at = after(now, pause_us);
@@ -142,10 +158,12 @@ impl<S: Storage> Relay<S> {
             return false;
         }
         let Some(source) = shared.source(now).filter(|source| *source != peer) else { return false };
+
         let is_ahead = |node, id: RowId, frontier| {
             shared.peers.vector(node).and_then(|vector| vector.get(id.at())).is_some_and(|theirs| *theirs > frontier)
         };
-        (!self.delivery(peer).unknown || self.delivery(source).unknown)
+        let covers_unknown_rows = !self.delivery(peer).has_unknown_rows || self.delivery(source).has_unknown_rows;
+        covers_unknown_rows
             && rows
                 .awake(false)
                 .all(|(id, row)| !is_ahead(peer, id, row.frontier) || is_ahead(source, id, row.frontier))

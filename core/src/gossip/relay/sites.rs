@@ -82,31 +82,39 @@ impl<S: Storage> Relay<S> {
         self.sites().is_some()
     }
 
-    /// O(peers).
+    /// Classifies the peers as near or remote, and chooses the relay again if the sites have changed. O(peers).
     fn set_round_trips(&mut self, shared: &Shared<S>, rtt_us: impl Fn(NodeIndex) -> Option<u64>, now: Instant) {
         let had_sites = self.has_sites();
         let Some(sites) = self.sites.as_deref_mut() else { return };
-        let (mut has_changed, mut has_near, mut has_remote) = (false, false, false);
+
+        let mut has_changed = false;
+        let mut has_near = false;
+        let mut has_remote = false;
         for peer in shared.peers_by_rank() {
             if let Some(rtt_us) = rtt_us(peer)
                 && let Some(known) = sites.distances.grown_to(peer.at(), Distance::Unknown)
             {
                 let measured = if rtt_us < REMOTE_RTT_US { Distance::Near } else { Distance::Remote };
-                has_changed |= core::mem::replace(known, measured) != measured;
+                has_changed |= *known != measured;
+                *known = measured;
             }
             has_near |= sites.is_near(peer);
             has_remote |= sites.distance(peer) == Distance::Remote;
         }
         sites.is_split = has_near && has_remote;
+
         if self.has_sites() {
             // The estimate across all peers mixes both distances, so it is a poor timeout for a failover.
             for peer in shared.peers_by_rank() {
-                if let Some(rtt_us) = rtt_us(peer).filter(|_| !self.delivery(peer).path.is_measured()) {
+                if let Some(rtt_us) = rtt_us(peer)
+                    && !self.delivery(peer).path.is_measured()
+                {
                     self.delivery_mut(peer).path.sample(rtt_us, now);
                 }
             }
         }
-        if self.has_sites() != had_sites || had_sites && has_changed {
+
+        if self.has_sites() != had_sites || (had_sites && has_changed) {
             self.clear_delegations();
             self.pace(shared, now);
             self.flush.dirty = true;
@@ -129,7 +137,7 @@ impl<S: Storage> Relay<S> {
     pub(super) fn preference(&self, node: NodeIndex) -> u32 {
         let rank = self.rank(node);
         let is_later = self.sites().is_some_and(|sites| !sites.is_near(node) || rank >= self.rank(self.me));
-        if is_later { rank + self.members() } else { rank }
+        if is_later { rank + self.member_count() } else { rank }
     }
 
     /// Whether this node's relay is in another site.
@@ -142,7 +150,7 @@ impl<S: Storage> Relay<S> {
     /// relay for its site.
     #[inline(always)]
     pub(super) fn is_responsible_for(&self, peer: NodeIndex) -> bool {
-        self.is_root() || self.is_site_relay() && self.sites().is_some_and(|sites| sites.is_near(peer))
+        self.is_root() || (self.is_site_relay() && self.sites().is_some_and(|sites| sites.is_near(peer)))
     }
 
     /// Whether a peer has reported that it is served by a relay in another site than this node's. The report is ignored
@@ -164,8 +172,11 @@ impl<S: Storage> Relay<S> {
     #[inline(always)]
     pub(super) fn clear_delegations(&mut self) {
         if self.has_sites() {
-            let me = self.me;
-            self.deliveries.all_mut().for_each(|delivery| delivery.relay = delivery.relay.filter(|relay| *relay == me));
+            for delivery in self.deliveries.all_mut() {
+                if delivery.relay != Some(self.me) {
+                    delivery.relay = None;
+                }
+            }
         }
     }
 
@@ -174,6 +185,7 @@ impl<S: Storage> Relay<S> {
         if !self.has_sites() {
             return;
         }
+
         if self.is_root() { self.audit(shared, now) } else { self.report_agreement(shared, now) }
     }
 
@@ -190,9 +202,10 @@ impl<S: Storage> Relay<S> {
         if !is_due {
             return;
         }
+
         for peer in self.peers().filter(|peer| self.is_delegated(*peer) && !self.delivery(*peer).suspected) {
             if !shared.agreement.contains(peer) {
-                Self::write(shared, peer, Cause::Poll, Want::Reply);
+                Self::queue_digest(shared, peer, Cause::Poll, Want::Reply);
             }
         }
     }
@@ -200,14 +213,22 @@ impl<S: Storage> Relay<S> {
     /// Notifies the relay once all children have this node's state. The root does not hear from them directly, and
     /// would otherwise detect convergence only in the next audit.
     fn report_agreement(&mut self, shared: &Shared<S>, now: Instant) {
-        let mut children = self.peers().filter(|peer| self.is_target(*peer)).peekable();
-        let all_agree = children.peek().is_some() && children.all(|peer| shared.agreement.contains(peer));
-        drop(children);
-        if let Some(sites) = self.sites.as_deref_mut().filter(|_| all_agree)
-            && core::mem::replace(&mut sites.reported, shared.key()) != shared.key()
+        if !self.has_only_agreeing_children(shared) {
+            return;
+        }
+
+        if let Some(sites) = self.sites.as_deref_mut()
+            && sites.reported != shared.key()
         {
+            sites.reported = shared.key();
             self.acknowledge_by(self.relay, after(now, self.interval_us));
         }
+    }
+
+    /// False if this node has no children.
+    fn has_only_agreeing_children(&self, shared: &Shared<S>) -> bool {
+        let mut children = self.peers().filter(|peer| self.is_target(*peer)).peekable();
+        children.peek().is_some() && children.all(|peer| shared.agreement.contains(peer))
     }
 
     /// Keeps the snapshot for a message to `to` from overwriting one that another peer still uses. Many local flushes
@@ -218,11 +239,14 @@ impl<S: Storage> Relay<S> {
         if !self.has_sites() {
             return;
         }
+
         for _ in 0..SNAPSHOTS {
             let Some(oldest) = self.snapshots.overwritten_by(sum) else { return };
-            if !self.peers().any(|peer| peer != to && self.delivery(peer).snapshot == oldest && self.is_watched(peer)) {
+            let uses_oldest = |peer| peer != to && self.delivery(peer).snapshot == oldest && self.is_watched(peer);
+            if !self.peers().any(uses_oldest) {
                 return;
             }
+
             let Some(renewed) = self.snapshots.renew_oldest() else { return };
             for delivery in self.deliveries.all_mut().filter(|delivery| delivery.snapshot == oldest) {
                 delivery.snapshot = renewed;

@@ -15,7 +15,7 @@ pub(super) struct Snapshots<S: Storage> {
     /// The short digest of each snapshot.
     sums: [u64; SNAPSHOTS],
     /// Whether each snapshot includes the dormant rows.
-    all: [bool; SNAPSHOTS],
+    has_dormant: [bool; SNAPSHOTS],
     /// The number of the latest snapshot, counted from 1.
     latest: u32,
 }
@@ -23,7 +23,7 @@ pub(super) struct Snapshots<S: Storage> {
 impl<S: Storage> Snapshots<S> {
     #[inline(always)]
     pub(super) fn new(rows: usize) -> Self {
-        Self { frontiers: S::PerRow::with_limit(rows), sums: [0; SNAPSHOTS], all: [true; SNAPSHOTS], latest: 0 }
+        Self { frontiers: S::PerRow::with_limit(rows), sums: [0; SNAPSHOTS], has_dormant: [true; SNAPSHOTS], latest: 0 }
     }
 
     pub(super) fn frontiers(&self) -> &[[u64; SNAPSHOTS]] {
@@ -42,17 +42,22 @@ impl<S: Storage> Snapshots<S> {
     }
 
     /// Returns the number of the snapshot of the current vector, creating the snapshot if necessary. Dormant rows are
-    /// included only if `all` is true, because a peer that has them needs no assumption about them. O(rows).
-    pub(super) fn take(&mut self, sum: u64, rows: &Rows<S>, all: bool) -> u32 {
+    /// included only on request, because a peer that has them needs no assumption about them. O(rows).
+    pub(super) fn take(&mut self, sum: u64, rows: &Rows<S>, needs_dormant: bool) -> u32 {
         let oldest = self.latest.saturating_sub(SNAPSHOTS as u32 - 1).max(1);
-        let taken = (oldest..=self.latest).rev().find(|number| self.is_of(*number, sum));
-        let number = taken.unwrap_or_else(|| self.begin(sum));
+        let existing = (oldest..=self.latest).rev().find(|number| self.is_of(*number, sum));
+        let number = match existing {
+            Some(number) => number,
+            None => self.begin(sum),
+        };
+
         let at = number as usize % SNAPSHOTS;
-        if taken.is_none() || S::MEMBERS_CHANGE && all && !self.all[at] {
+        let is_missing_dormant = S::MEMBERS_CHANGE && needs_dormant && !self.has_dormant[at];
+        if existing.is_none() || is_missing_dormant {
             if S::MEMBERS_CHANGE {
-                self.all[at] = all || rows.dormant() == 0;
+                self.has_dormant[at] = needs_dormant || rows.dormant() == 0;
             }
-            rows.awake(all).for_each(|(id, row)| self.put(at, id.at(), row.frontier));
+            rows.awake(needs_dormant).for_each(|(id, row)| self.put(at, id.at(), row.frontier));
         }
         number
     }
@@ -74,8 +79,9 @@ impl<S: Storage> Snapshots<S> {
         let number = self.begin(0);
         let at = number as usize % SNAPSHOTS;
         if S::MEMBERS_CHANGE {
-            self.all[at] = true;
+            self.has_dormant[at] = true;
         }
+
         self.frontiers.iter_mut().for_each(|frontiers| frontiers[at] = 0);
         for (row, frontier) in vector.iter().enumerate() {
             self.put(at, row, *frontier);

@@ -108,6 +108,6 @@ fn pauses(messages: &[Message]) -> Vec<u64> {
 /// Like [`bench`], without the pulls of a new incarnation, which go to random peers.
 fn bench_without_pulls(nodes: usize, me: u32, off: &[Rule]) -> Bench<Relay<Small>> {
     let mut bench = bench(nodes, me, off);
-    bench.policy.ask_at = NEVER;
+    bench.policy.pull_at = NEVER;
     bench
 }

@@ -37,6 +37,7 @@ impl<S: Storage> Relay<S> {
         if !observed.contents.has_entries && !observed.contents.has_incarnations {
             return;
         }
+
         let from = observed.from;
         if self.is_target(from) {
             if self.is_light && observed.want == Want::Nothing {
@@ -48,12 +49,14 @@ impl<S: Storage> Relay<S> {
             self.flush.dirty = true;
             return;
         }
+
         let flushed = observed.control.is_some_and(|control| control.flush_ms.is_some());
         // The flush that rotates the relay role names the next relay, which then gets the acknowledgement. Sites do not
         // rotate: there the sender is a former relay, which keeps flushing until it is acknowledged.
         let rotated =
             flushed && !self.has_sites() && observed.control.is_some_and(|control| control.relay == Some(self.relay));
         let to = if rotated { self.relay } else { from };
+
         // Entries from another site arrive in bursts, which can fill the send window on every level of the tree.
         let flush_hold_us = if self.has_sites() { DELAYED_ACK_US } else { self.ack_timeout_us() };
         let hold_us = if to == self.relay && flushed { flush_hold_us } else { self.interval_us };
@@ -70,51 +73,20 @@ impl<S: Storage> Relay<S> {
     /// Detects entries that this node or the sender is missing, and schedules a request or a response.
     pub(super) fn handle_gaps(&mut self, shared: &mut Shared<S>, observed: &Observed, rows: &Rows<S>, now: Instant) {
         let from = observed.from;
-        let path = self.path(from);
-        let ack_timeout_us = self.ack_timeout_us();
-        // Request a small gap immediately, even during a bulk transfer from another peer.
-        let elsewhere = observed.missing.is_far_behind() && shared.source(now).is_some_and(|source| source != from);
-        // The part that this node has requested may have arrived from another peer first.
-        let may_skip_part = shared.fast_transfers.is_some() && !shared.refuses(now);
-        // Most alerts reach nodes that the relay serves, and show only entries that are in flight.
-        let alert_wait_us = if self.is_alert(shared, observed) { self.mesh_interval_us() / 4 } else { 0 };
         let delivery = self.delivery_mut(from);
-        delivery.unknown = observed.missing.has_unknown_rows;
+        delivery.has_unknown_rows = observed.missing.has_unknown_rows;
         if observed.contents.has_new_entries {
             delivery.gap_tries = 0;
         }
-        if !observed.missing.is_behind() {
+
+        if observed.missing.is_behind() {
+            self.delivery_mut(from).gap_due = self.gap_request_time(shared, observed, now);
+        } else {
             delivery.gap_due = NEVER;
             delivery.gap_tries = 0;
             delivery.gap_asked = false;
-        } else if observed.contents.is_truncated
-            && (observed.contents.has_new_entries || may_skip_part && delivery.gap_tries == 1)
-        {
-            // The rest is sent only on request, and one source is enough.
-            delivery.gap_due = if elsewhere {
-                after(now, SOURCE_TIMEOUT_US)
-            } else if shared.fast_transfers.is_some() {
-                now
-            } else {
-                now.max(after(delivery.sent_at, MIN_REPLY_INTERVAL_US))
-            };
-        } else if !delivery.gap_asked {
-            let is_stable = observed.control.is_some_and(|control| control.stable);
-            let wait_us = if observed.contents.is_full && !elsewhere {
-                // On an ordered transport the deviation comes from pauses, and can be as old as the peer's last turn as relay.
-                if shared.fast_transfers.is_none() && path.var_us() > JITTER_THRESHOLD_US {
-                    4 * path.var_us()
-                } else {
-                    0
-                }
-            } else if is_stable || observed.control.is_some_and(|control| control.random) {
-                alert_wait_us
-            } else {
-                // The missing entries may still arrive from the relay.
-                ack_timeout_us
-            };
-            delivery.gap_due = delivery.gap_due.min(after(now, wait_us));
         }
+
         if self.delivery(from).gap_due <= now {
             self.ask_for_gap(shared, from, now);
         }
@@ -122,34 +94,83 @@ impl<S: Storage> Relay<S> {
         self.fill_gaps(shared, observed, rows, now);
     }
 
+    /// When to request the entries that a message shows this node to be missing.
+    fn gap_request_time(&self, shared: &Shared<S>, observed: &Observed, now: Instant) -> Instant {
+        let from = observed.from;
+        let delivery = self.delivery(from);
+        // Request a small gap immediately, even during a bulk transfer from another peer.
+        let has_other_source =
+            observed.missing.is_far_behind() && shared.source(now).is_some_and(|source| source != from);
+
+        // The part that this node has requested may have arrived from another peer first.
+        let may_skip_part = shared.fast_transfers.is_some() && !shared.refuses(now) && delivery.gap_tries == 1;
+        if observed.contents.is_truncated && (observed.contents.has_new_entries || may_skip_part) {
+            // The rest is sent only on request, and one source is enough.
+            return if has_other_source {
+                after(now, SOURCE_TIMEOUT_US)
+            } else if shared.fast_transfers.is_some() {
+                now
+            } else {
+                now.max(after(delivery.sent_at, MIN_REPLY_INTERVAL_US))
+            };
+        }
+
+        if delivery.gap_asked {
+            return delivery.gap_due;
+        }
+
+        let wait_us = if observed.contents.is_full && !has_other_source {
+            // On an ordered transport the deviation comes from pauses, and can be as old as the peer's last turn as
+            // relay.
+            let var_us = self.path(from).var_us();
+            let may_be_reordered = shared.fast_transfers.is_none() && var_us > JITTER_THRESHOLD_US;
+            if may_be_reordered { 4 * var_us } else { 0 }
+        } else if self.is_alert(shared, observed) {
+            // Most alerts reach nodes that the relay serves, and show only entries that are in flight.
+            self.mesh_interval_us() / 4
+        } else if observed.control.is_some_and(|control| control.stable || control.random) {
+            0
+        } else {
+            // The missing entries may still arrive from the relay.
+            self.ack_timeout_us()
+        };
+        delivery.gap_due.min(after(now, wait_us))
+    }
+
     /// Sends a peer its missing entries if it requested them or its random digest shows a gap.
     fn fill_gaps(&mut self, shared: &mut Shared<S>, observed: &Observed, rows: &Rows<S>, now: Instant) {
         let from = observed.from;
         let path = self.path(from);
         let may_send_entries = shared.peers.may_send_entries(from, now) || !self.keeps(Rule::Window);
-        let random = observed.control.is_some_and(|control| control.random) && !self.is_alert(shared, observed);
         let delivery = self.delivery(from);
+
         // The peer detected the gap from a message that has already arrived, so only an earlier response still in
         // flight can fill it. If that response was truncated, the peer requests the next part.
         let has_arrived =
             observed.control.and_then(|control| control.echoed).is_some_and(|echo| echo.ord >= delivery.filled_ord);
-        let answered = !has_arrived
+        let is_response_in_flight = !has_arrived
             && since(now, delivery.filled_at) <= path.rtt_us() + 2 * path.var_us()
             && delivery.data_ord > 0;
-        let gap = observed.want == Want::Gap && !answered;
-        let is_missing_data =
-            random && !delivery.in_flight(path, now) && self.digest_is_missing_data(shared, from, rows);
+        let requests_gap = observed.want == Want::Gap && !is_response_in_flight;
+
+        let is_random_digest =
+            observed.control.is_some_and(|control| control.random) && !self.is_alert(shared, observed);
+        let shows_gap =
+            is_random_digest && !delivery.in_flight(path, now) && self.digest_is_missing_data(shared, from, rows);
+
         // If either node is full, the two may still differ after a repair, and would answer each one with another.
         let is_request = observed.want != Want::Nothing && !observed.contents.has_entries;
         if !is_request && (observed.sender.refuses || shared.refuses(now)) {
             shared.peers.pause_repair(from);
         }
-        let repair = shared.peers.is_diverged(from);
-        if may_send_entries && (gap || is_missing_data || repair) {
+        let needs_repair = shared.peers.is_diverged(from);
+
+        if may_send_entries && (requests_gap || shows_gap || needs_repair) {
             let delivery = self.delivery_mut(from);
             delivery.snapshot = 0;
-            (delivery.filled_at, delivery.filled_ord) = (now, delivery.next_ord());
-            Self::write_full(shared, from, Cause::Answer, Want::Nothing);
+            delivery.filled_at = now;
+            delivery.filled_ord = delivery.next_ord();
+            Self::queue_delta(shared, from, Cause::Answer, Want::Nothing);
         } else if observed.want == Want::Gap {
             self.answer(shared, from, now);
         }
@@ -162,19 +183,20 @@ impl<S: Storage> Relay<S> {
         if delivery.sent_ord > 0 && at > now {
             self.acknowledge_by(to, at);
         } else {
-            Self::write(shared, to, Cause::Answer, Want::Nothing);
+            Self::queue_digest(shared, to, Cause::Answer, Want::Nothing);
         }
     }
 
     fn ask_for_gap(&mut self, shared: &mut Shared<S>, peer: NodeIndex, now: Instant) {
-        let pause_us =
-            self.path(peer).rto_us() << self.delivery(peer).gap_tries.saturating_sub(GAP_RETRIES_BEFORE_BACKOFF).min(6);
+        let doublings = self.delivery(peer).gap_tries.saturating_sub(GAP_RETRIES_BEFORE_BACKOFF).min(6);
+        let pause_us = self.path(peer).rto_us() << doublings;
+
         let delivery = self.delivery_mut(peer);
         delivery.gap_tries = delivery.gap_tries.saturating_add(1);
         delivery.gap_asked = true;
         delivery.gap_due = after(now, pause_us.min(MAX_RETRY_INTERVAL_US));
         if self.keeps(Rule::Gaps) {
-            Self::write(shared, peer, Cause::Gap, Want::Gap);
+            Self::queue_digest(shared, peer, Cause::Gap, Want::Gap);
         }
     }
 
@@ -212,48 +234,55 @@ impl<S: Storage> Relay<S> {
         if observed.want != Want::Reply {
             return;
         }
+
         // While there is traffic, entries travel in the regular uplinks and flushes.
         // The sender of an alert pulls what it is missing, because it has polled many peers.
-        let quiet = since(now, self.quiet.last_change) > self.ack_timeout_us() && !self.is_alert(shared, observed);
+        let is_quiet = since(now, self.quiet.last_change) > self.ack_timeout_us() && !self.is_alert(shared, observed);
         let in_flight = self.delivery(observed.from).in_flight(self.path(observed.from), now);
-        if quiet && !observed.comparison.same_state() && !in_flight && self.retransmit(observed.from, now) {
-            Self::write_full(shared, observed.from, Cause::Answer, Want::Nothing);
+        let needs_entries = is_quiet && !observed.comparison.same_state() && !in_flight;
+
+        let retransmits = if needs_entries { self.retransmit(observed.from, now) } else { false };
+        if retransmits {
+            Self::queue_delta(shared, observed.from, Cause::Answer, Want::Nothing);
         } else {
             self.answer(shared, observed.from, now);
         }
     }
 
     /// Handles the per-peer deadlines that have expired. O(peers).
-    pub(super) fn deliveries_due(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
+    pub(super) fn handle_due_deliveries(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, now: Instant) {
         self.deliveries_at = NEVER;
-        for at in 0..self.members() {
+        for at in 0..self.member_count() {
             let Some(peer) = self.peer(at) else { continue };
-            if self.delivery(peer).next() <= now {
+            if self.delivery(peer).next_deadline() <= now {
                 self.handle_deadlines(shared, rows, peer, now);
             }
-            self.deliveries_at = self.deliveries_at.min(self.delivery(peer).next());
+            self.deliveries_at = self.deliveries_at.min(self.delivery(peer).next_deadline());
         }
     }
 
     fn handle_deadlines(&mut self, shared: &mut Shared<S>, rows: &Rows<S>, peer: NodeIndex, now: Instant) {
         let rto_us = self.path(peer).rto_us();
-        let watched = self.is_watched(peer);
-        let full = peer == self.relay || !self.keeps(Rule::EmptyAcknowledgements);
-        let asks = self.keeps(Rule::Question);
+        let is_watched = self.is_watched(peer);
+        let ack_has_entries = peer == self.relay || !self.keeps(Rule::EmptyAcknowledgements);
+        let asks_before_suspecting = self.keeps(Rule::Question);
+
         let delivery = self.delivery_mut(peer);
         if delivery.ack_due <= now {
             delivery.ack_due = NEVER;
-            if full {
-                Self::write_full(shared, peer, Cause::Ack, Want::Nothing);
+            if ack_has_entries {
+                Self::queue_delta(shared, peer, Cause::Ack, Want::Nothing);
             } else {
-                Self::write(shared, peer, Cause::Ack, Want::Nothing);
+                Self::queue_digest(shared, peer, Cause::Ack, Want::Nothing);
             }
         }
+
+        // The first missed deadline causes a query, and the second one suspicion.
         if delivery.deadline <= now {
-            if !watched {
+            if !is_watched {
                 delivery.deadline = NEVER;
                 delivery.asked = false;
-            } else if delivery.asked || !asks {
+            } else if delivery.asked || !asks_before_suspecting {
                 self.suspect(shared, peer, now);
             } else {
                 // The entries may have been lost, so retransmit them with the reply request.
@@ -262,13 +291,16 @@ impl<S: Storage> Relay<S> {
                 if shared.fast_transfers.is_none() || !shared.peers.is_transmitting(peer, now) {
                     shared.peers.record_loss(peer);
                 }
-                if self.retransmit(peer, now) {
-                    Self::write_full(shared, peer, Cause::Query, Want::Reply);
+
+                let retransmits = self.retransmit(peer, now);
+                if retransmits {
+                    Self::queue_delta(shared, peer, Cause::Query, Want::Reply);
                 } else {
-                    Self::write(shared, peer, Cause::Query, Want::Reply);
+                    Self::queue_digest(shared, peer, Cause::Query, Want::Reply);
                 }
             }
         }
+
         if self.delivery(peer).gap_due <= now {
             if !self.is_behind(shared, rows, peer) {
                 let delivery = self.delivery_mut(peer);
@@ -287,7 +319,7 @@ impl<S: Storage> Relay<S> {
     pub(super) fn is_behind(&self, shared: &Shared<S>, rows: &Rows<S>, peer: NodeIndex) -> bool {
         let vector = shared.peers.vector(peer).unwrap_or(&[]);
         rows.awake(false).any(|(id, row)| vector.get(id.at()).is_some_and(|theirs| *theirs > row.frontier))
-            || self.delivery(peer).unknown
+            || self.delivery(peer).has_unknown_rows
     }
 
     fn suspect(&mut self, shared: &mut Shared<S>, peer: NodeIndex, now: Instant) {
@@ -295,6 +327,7 @@ impl<S: Storage> Relay<S> {
         self.watch.suspects += 1;
         self.watch.last_suspicion = now;
         self.alert();
+
         self.watch.probe_pause_us = UPSTREAM_PROBE_INTERVAL_US;
         self.flush.dirty = true;
         self.uplink.dirty = true;
@@ -302,7 +335,8 @@ impl<S: Storage> Relay<S> {
     }
 
     pub(super) fn unsuspect(&mut self, peer: NodeIndex) {
-        if core::mem::take(&mut self.delivery_mut(peer).suspected) {
+        let was_suspected = core::mem::take(&mut self.delivery_mut(peer).suspected);
+        if was_suspected {
             self.watch.suspects -= 1;
             self.flush.dirty = true;
             self.uplink.dirty = true;
@@ -317,21 +351,22 @@ impl<S: Storage> Relay<S> {
             return;
         }
         self.unsuspect(from);
+
         if self.is_root() {
-            let next = after(self.watch.all_at, PROBE_ALL_INTERVAL_US);
+            let next = after(self.watch.probed_all_at, PROBE_ALL_INTERVAL_US);
             if next <= now {
                 self.probe_all(shared, now);
             } else if self.watch.suspects > 0 {
-                self.watch.all_wanted = true;
+                self.watch.must_probe_all = true;
                 self.watch.probe_at = self.watch.probe_at.min(next);
             }
         }
     }
 
     fn probe_all(&mut self, shared: &mut Shared<S>, now: Instant) {
-        self.watch.all_at = now;
-        self.watch.all_wanted = false;
-        for at in 0..self.members() {
+        self.watch.probed_all_at = now;
+        self.watch.must_probe_all = false;
+        for at in 0..self.member_count() {
             let Some(peer) = self.peer(at).filter(|peer| self.delivery(*peer).suspected) else { continue };
             Self::ask_suspect(shared, peer);
         }
@@ -343,7 +378,7 @@ impl<S: Storage> Relay<S> {
         if shared.peers.link(peer).heard_at().is_none() {
             shared.peers.link_mut(peer).mark_suspected();
         }
-        Self::write(shared, peer, Cause::Probe, Want::Reply);
+        Self::queue_digest(shared, peer, Cause::Probe, Want::Reply);
     }
 
     /// Whether a peer is suspected and needed by this node. A node needs the peers that it is responsible for, and those
@@ -355,20 +390,22 @@ impl<S: Storage> Relay<S> {
 
     /// Arms or cancels the timers for probes and random digests.
     pub(super) fn poll_suspects(&mut self, shared: &mut Shared<S>, now: Instant) {
-        let relevant = self.watch.suspects > 0 && self.peers().any(|peer| self.is_relevant(peer));
+        let needs_a_suspect = self.watch.suspects > 0 && self.peers().any(|peer| self.is_relevant(peer));
         let has_mesh = self.has_mesh(shared);
         if has_mesh {
-            self.schedule_mesh(shared, relevant, now);
+            self.schedule_mesh(shared, needs_a_suspect, now);
         }
-        if !relevant {
+
+        if !needs_a_suspect {
             self.watch.probe_at = NEVER;
             if !has_mesh {
                 self.watch.digest_at = NEVER;
             }
             return;
         }
+
         if self.watch.probe_at == NEVER && self.keeps(Rule::Probes) {
-            self.watch.probe_at = after(now, self.probe_pause_us(shared, now));
+            self.schedule_probe(shared, now);
         }
         if self.watch.digest_at == NEVER && !has_mesh && self.keeps(Rule::RandomDigests) {
             self.watch.digest_pause_us = DIGEST_INTERVAL_US;
@@ -376,40 +413,50 @@ impl<S: Storage> Relay<S> {
         }
     }
 
-    fn probe_pause_us(&mut self, shared: &mut Shared<S>, now: Instant) -> u64 {
+    /// A node that serves others backs off with the time since the last change or suspicion. Any other node doubles
+    /// its pause.
+    fn schedule_probe(&mut self, shared: &mut Shared<S>, now: Instant) {
         if !self.is_root() && !self.is_site_relay() {
-            let pause = self.watch.probe_pause_us.max(UPSTREAM_PROBE_INTERVAL_US);
-            self.watch.probe_pause_us = (2 * pause).min(MAX_RETRY_INTERVAL_US);
-            return pause;
+            let pause_us = self.watch.probe_pause_us.max(UPSTREAM_PROBE_INTERVAL_US);
+            self.watch.probe_pause_us = (2 * pause_us).min(MAX_RETRY_INTERVAL_US);
+            self.watch.probe_at = after(now, pause_us);
+            return;
         }
-        let base = (ROOT_PROBE_INTERVAL_US / self.watch.suspects.max(1) as u64).max(MIN_ROOT_PROBE_INTERVAL_US);
-        let quiet = since(now, self.quiet.last_change.max(self.watch.last_suspicion));
-        jittered(shared, base.max((quiet / 2).min(MAX_RETRY_INTERVAL_US)))
+
+        let min_pause_us = (ROOT_PROBE_INTERVAL_US / self.watch.suspects.max(1) as u64).max(MIN_ROOT_PROBE_INTERVAL_US);
+        let quiet_us = since(now, self.quiet.last_change.max(self.watch.last_suspicion));
+        let pause_us = min_pause_us.max((quiet_us / 2).min(MAX_RETRY_INTERVAL_US));
+        self.watch.probe_at = after(now, jittered(shared, pause_us));
     }
 
+    /// Probes the next suspect that this node needs.
     pub(super) fn probe(&mut self, shared: &mut Shared<S>, now: Instant) {
         self.watch.probe_at = NEVER;
-        if self.watch.all_wanted && self.is_root() {
+        if self.watch.must_probe_all && self.is_root() {
             self.probe_all(shared, now);
             return;
         }
-        let members = self.members();
+
+        let members = self.member_count();
         let mut turns = (1..=members).map(|step| (self.watch.cursor + step) % members);
-        let is_relevant = |at| self.peer(at).filter(|peer| self.is_relevant(*peer)).map(|peer| (at, peer));
-        let Some((at, peer)) = turns.find_map(is_relevant) else { return };
+        let relevant_peer = |at| self.peer(at).filter(|peer| self.is_relevant(*peer)).map(|peer| (at, peer));
+        let Some((at, peer)) = turns.find_map(relevant_peer) else { return };
+
         self.watch.cursor = at;
         Self::ask_suspect(shared, peer);
-        self.watch.probe_at = after(now, self.probe_pause_us(shared, now));
+        self.schedule_probe(shared, now);
     }
 
     /// Resets the backoff of random digests after a change.
     pub(super) fn reset_digest_backoff(&mut self, shared: &mut Shared<S>, now: Instant) {
         self.watch.digest_pause_us = DIGEST_INTERVAL_US;
+        if self.watch.digest_at == NEVER {
+            return;
+        }
+
         if self.has_mesh(shared) {
-            if self.watch.digest_at != NEVER {
-                self.expedite_mesh(now);
-            }
-        } else if self.watch.digest_at != NEVER && self.watch.digest_at > after(now, DIGEST_INTERVAL_US * 5 / 4) {
+            self.expedite_mesh(now);
+        } else if self.watch.digest_at > after(now, DIGEST_INTERVAL_US * 5 / 4) {
             self.watch.digest_at = after(now, jittered(shared, DIGEST_INTERVAL_US));
         }
     }
@@ -428,11 +475,12 @@ impl<S: Storage> Relay<S> {
         None
     }
 
-    pub(super) fn random_digest(&mut self, shared: &mut Shared<S>, now: Instant) {
+    pub(super) fn send_random_digest(&mut self, shared: &mut Shared<S>, now: Instant) {
         if let Some(peer) = self.next_for_digest(shared) {
             self.delivery_mut(peer).random = true;
-            Self::write(shared, peer, Cause::Exchange, Want::Nothing);
+            Self::queue_digest(shared, peer, Cause::Exchange, Want::Nothing);
         }
+
         let pause = self.watch.digest_pause_us;
         self.watch.digest_pause_us = (pause * 3 / 2).min(MAX_RETRY_INTERVAL_US);
         self.watch.digest_at = after(now, jittered(shared, pause));

@@ -20,7 +20,7 @@ fn a_converged_root_announces_stable_once_per_peer() {
     let notified = settle(&mut bench, &[1, 2]);
     assert_eq!(receivers(&notified), [1, 2]);
     assert!(notified.iter().all(|message| message.control.unwrap().stable));
-    assert_eq!([bench.policy.ask_at, bench.policy.quiet.ask_at], [NEVER; 2]);
+    assert_eq!([bench.policy.pull_at, bench.policy.quiet.ask_at], [NEVER; 2]);
     assert!(bench.run(100_000).is_empty());
     assert_eq!(bench.next_timeout(), None);
 }
@@ -211,7 +211,7 @@ fn an_agreeing_relay_is_polled_only_if_no_other_peer_is() {
             bench.shared.agreement.insert(NodeIndex(0));
         }
         let later = bench.now.plus_ms(1_000);
-        bench.policy.ask_at = if asks_anybody { later } else { NEVER };
+        bench.policy.pull_at = if asks_anybody { later } else { NEVER };
         bench.policy.watch.digest_at = if sends_digests { later } else { NEVER };
         bench.policy.request_agreement(&mut bench.shared, bench.now);
         assert_eq!(to(&bench.drain(), 0).len(), asked, "{agrees} {asks_anybody} {sends_digests}");

@@ -140,7 +140,7 @@ fn a_new_relay_is_assumed_to_have_the_old_relays_data() {
         bench.write();
         bench.run(T + 2 * RTO - 1);
         bench.now = bench.now.plus_ms(1);
-        bench.policy.deliveries_due(&mut bench.shared, &bench.rows, bench.now);
+        bench.policy.handle_due_deliveries(&mut bench.shared, &bench.rows, bench.now);
         bench.policy.choose_relay(&mut bench.shared, bench.now);
         assert!(bench.policy.is_root());
         let held = bench.policy.assumed_of(&bench.shared, NodeIndex(2));
@@ -198,7 +198,7 @@ fn a_recovered_suspect_triggers_probes_at_most_every_500_ms() {
     bench.policy.watch.probe_at = NEVER;
     let second = next(&bench, 2);
     assert!(asking(&bench.receive(second), Want::Reply).is_empty());
-    bench.policy.watch.probe_at = bench.policy.watch.all_at.plus_ms(500);
+    bench.policy.watch.probe_at = bench.policy.watch.probed_all_at.plus_ms(500);
     let later = asking(&bench.run(400), Want::Reply);
     assert_eq!((receivers(&later), later[0].at_ms), (std::vec![3, 4], A + 2 * RTO + 500));
 }
@@ -327,10 +327,10 @@ fn probing_stops_when_the_last_suspect_recovers() {
     bench.write();
     bench.run(A + 2 * RTO);
     assert!(is_suspected(&bench, 1));
-    bench.policy.watch.all_at = bench.now;
+    bench.policy.watch.probed_all_at = bench.now;
     let observed = next(&bench, 1);
     bench.receive(observed);
-    assert!(!bench.policy.watch.all_wanted && bench.policy.watch.probe_at == NEVER);
+    assert!(!bench.policy.watch.must_probe_all && bench.policy.watch.probe_at == NEVER);
 }
 
 #[test]
@@ -372,7 +372,7 @@ fn random_digests_back_off_by_half_up_to_30_s() {
     bench.policy.watch.digest_pause_us = 1_500_000;
     let pauses: Vec<u64> = (0..10)
         .map(|_| {
-            bench.policy.random_digest(&mut bench.shared, bench.now);
+            bench.policy.send_random_digest(&mut bench.shared, bench.now);
             bench.policy.watch.digest_pause_us / 1_000
         })
         .collect();
