@@ -20,6 +20,13 @@ const POLL_INTERVAL_MS: u64 = 10;
 /// The steps per node after which an exchange that takes no time counts as endless.
 const MAX_STEPS_PER_INSTANT: u64 = 100_000;
 
+/// What happens next. At equal times, the variants take precedence in this order.
+enum Event {
+    Arrival,
+    Timer { at: usize },
+    ChannelTurn,
+}
+
 /// A log entry for a message between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sent {
@@ -67,7 +74,9 @@ impl<N: Machine> Cluster<N> {
     #[must_use]
     pub fn new(count: usize, links: Links, seed: u64, mut make: impl FnMut(Seat<'_>) -> N) -> Self {
         let mut cluster = Self::vacant((0..count).map(|at| format!("n{at}")), links, seed);
-        (0..count).for_each(|at| cluster.start(at, &mut make));
+        for at in 0..count {
+            cluster.start(at, &mut make);
+        }
         cluster
     }
 
@@ -103,8 +112,7 @@ impl<N: Machine> Cluster<N> {
 
     /// Starts a node in seat `at`. Any previous node there is dropped, with its memory and queued input.
     pub fn start(&mut self, at: usize, make: impl FnOnce(Seat<'_>) -> N) {
-        let made: Result<(), Infallible> = self.try_start(at, |seat| Ok(make(seat)));
-        made.unwrap_or_else(|never| match never {});
+        let Ok(()) = self.try_start::<Infallible>(at, |seat| Ok(make(seat)));
     }
 
     /// Like [`Cluster::start`], with a fallible constructor.
@@ -120,10 +128,12 @@ impl<N: Machine> Cluster<N> {
             now: self.nodes.clock(self.now_us, at),
             roster: &self.roster,
         })?;
+
         self.incarnations[at] += 1;
         self.nodes.start(at, node);
-        let read = self.nodes.recover(self.now_us, at);
-        read.unwrap_or_else(|why| panic!("{} cannot recover from its disk: {why}", self.roster.ids()[at]));
+        if let Err(why) = self.nodes.recover(self.now_us, at) {
+            panic!("{} cannot recover from its disk: {why}", self.roster.ids()[at]);
+        }
         self.drain(at);
         Ok(())
     }
@@ -249,23 +259,16 @@ impl<N: Machine> Cluster<N> {
 
     /// Partitions `side` from all other nodes until [`Cluster::heal`]. Existing partitions remain.
     pub fn partition(&mut self, side: &[usize]) {
-        self.block(side, false);
+        for (inside, outside) in links_leaving(side, self.len()) {
+            self.cuts_mut().add(inside, outside);
+            self.cuts_mut().add(outside, inside);
+        }
     }
 
     /// Blocks messages from `side` to all other nodes, but not the reverse. Existing partitions remain.
     pub fn mute(&mut self, side: &[usize]) {
-        self.block(side, true);
-    }
-
-    fn block(&mut self, side: &[usize], one_way: bool) {
-        let others = |at: &usize| !side.contains(at);
-        for from in side.iter().copied() {
-            for to in (0..self.nodes.len()).filter(others) {
-                self.network.cuts_mut().add(from, to);
-                if !one_way {
-                    self.network.cuts_mut().add(to, from);
-                }
-            }
+        for (inside, outside) in links_leaving(side, self.len()) {
+            self.cuts_mut().add(inside, outside);
         }
     }
 
@@ -286,40 +289,53 @@ impl<N: Machine> Cluster<N> {
     /// equal times, messages precede timers.
     pub fn step(&mut self, until_us: Micros) -> Option<usize> {
         loop {
-            let arrival = self.network.poll_timeout();
-            let timer = self.nodes.poll_timeout();
-            let turn = self.channel.next_turn_us().filter(|due| *due <= until_us);
-            if let Some(due) = turn
-                && arrival.is_none_or(|arrival| due < arrival)
-                && timer.is_none_or(|(timer, _)| due < timer)
-            {
-                self.now_us = self.now_us.max(due);
-                let at = self.channel.take_turn()?;
-                self.take_turn(at);
-                return Some(at);
+            let (due_us, event) = self.next_event()?;
+            if due_us > until_us {
+                return None;
             }
-            match (arrival, timer) {
-                (Some(due), timer) if due <= until_us && timer.is_none_or(|(timer, _)| due <= timer) => {
-                    self.now_us = self.now_us.max(due);
+            self.now_us = self.now_us.max(due_us);
+
+            match event {
+                Event::Arrival => {
                     // A partition may drop the due message.
                     let Some(arrived) = self.network.poll(self.now_us) else { continue };
-                    let (to, line) = arrived.payload;
-                    if to == arrived.to {
-                        self.deliver_from_peer(to, &line);
+                    let (addressee, line) = arrived.payload;
+                    if addressee == arrived.to {
+                        self.deliver_from_peer(addressee, &line);
                     } else if !self.nodes.is_paused(arrived.to) {
-                        self.nodes.with(self.now_us, arrived.to, |node, now| node.overhear_line(now, to, &line));
+                        self.nodes.with(self.now_us, arrived.to, |node, now| node.overhear_line(now, addressee, &line));
                         self.drain(arrived.to);
                     }
                     return Some(arrived.to);
                 }
-                (_, Some((due, at))) if due <= until_us => {
-                    self.now_us = self.now_us.max(due);
+                Event::Timer { at } => {
                     self.time_out(at);
                     return Some(at);
                 }
-                (None | Some(_), None | Some(_)) => return None,
+                Event::ChannelTurn => {
+                    let at = self.channel.take_turn()?;
+                    self.take_turn(at);
+                    return Some(at);
+                }
             }
         }
+    }
+
+    fn next_event(&mut self) -> Option<(Micros, Event)> {
+        let mut next = self.network.poll_timeout().map(|due_us| (due_us, Event::Arrival));
+        let mut consider = |due_us, event| {
+            if next.as_ref().is_none_or(|(earliest_us, _)| due_us < *earliest_us) {
+                next = Some((due_us, event));
+            }
+        };
+
+        if let Some((due_us, at)) = self.nodes.poll_timeout() {
+            consider(due_us, Event::Timer { at });
+        }
+        if let Some(due_us) = self.channel.next_turn_us() {
+            consider(due_us, Event::ChannelTurn);
+        }
+        next
     }
 
     /// Runs all events up to `until_us`, and advances the clock to that time.
@@ -476,13 +492,14 @@ impl<N: Machine> Cluster<N> {
 
     /// Sends a node's pending messages as soon as the channel allows.
     fn drain(&mut self, at: usize) {
-        if self.may_send(at) {
+        let is_free = self.request_channel(at);
+        if is_free {
             self.take_turn(at);
         }
     }
 
     /// Returns whether the channel is free. Otherwise the node waits for its turn, with its timer running.
-    fn may_send(&mut self, at: usize) -> bool {
+    fn request_channel(&mut self, at: usize) -> bool {
         let is_free = self.channel.request(self.now_us, at);
         if !is_free {
             self.nodes.end_input(self.now_us, at);
@@ -510,7 +527,9 @@ impl<N: Machine> Cluster<N> {
                     }
                 }
             }
-            if !self.may_send(at) {
+
+            let is_free = self.request_channel(at);
+            if !is_free {
                 break;
             }
         }
@@ -519,14 +538,17 @@ impl<N: Machine> Cluster<N> {
     }
 
     fn send(&mut self, from: usize, to: usize, line: &[u8]) {
-        let (bytes, limit) = (line.len(), self.node(from).max_message_bytes());
+        let bytes = line.len();
+        let limit = self.node(from).max_message_bytes();
         assert!(bytes <= limit, "{bytes} bytes, {limit} are allowed: {}", String::from_utf8_lossy(line));
+
         self.longest = self.longest.max(bytes);
         self.last_sent_us = self.now_us;
         self.fingerprint = mix2(self.fingerprint ^ from as u64, hash_bytes(line));
         if let Some(log) = &mut self.log {
             log.push(Sent { at_us: self.now_us, from, to, bytes });
         }
+
         let sent_us = self.channel.transmit(self.now_us, bytes);
         let payload = (to, Arc::from(line.trim_ascii_end()));
         if self.overhears {
@@ -538,6 +560,12 @@ impl<N: Machine> Cluster<N> {
         }
         self.network.send(sent_us, from, to, bytes, payload);
     }
+}
+
+/// Pairs each node of `side` with each of the other nodes.
+fn links_leaving(side: &[usize], nodes: usize) -> impl Iterator<Item = (usize, usize)> {
+    let others = (0..nodes).filter(|at| !side.contains(at));
+    others.flat_map(|outside| side.iter().map(move |inside| (*inside, outside)))
 }
 
 #[cfg(test)]

@@ -183,7 +183,11 @@ impl<T: Copy + 'static> PeerTable<T> for Sparse<T> {
     }
 
     fn item(&self, at: usize) -> Option<T> {
-        let make = self.make.as_ref().filter(|_| at < self.len)?;
+        if at >= self.len {
+            return None;
+        }
+
+        let make = self.make.as_ref()?;
         Some(self.find(at).copied().unwrap_or_else(|| make(at as u32)))
     }
 
@@ -199,12 +203,16 @@ impl<T: Copy + 'static> PeerTable<T> for Sparse<T> {
         {
             self.touched = Touched::All((0..self.len).filter_map(|at| self.item(at)).collect());
         }
+
         match &mut self.touched {
             Touched::Few(few) => {
-                let found = place(few, at).unwrap_or_else(|free| {
-                    few.insert(free, (at as u32, item));
-                    free
-                });
+                let found = match place(few, at) {
+                    Ok(found) => found,
+                    Err(free) => {
+                        few.insert(free, (at as u32, item));
+                        free
+                    }
+                };
                 &mut few[found].1
             }
             Touched::All(all) => &mut all[at],
@@ -219,7 +227,9 @@ impl<T: Copy + 'static> PeerTable<T> for Sparse<T> {
     }
 
     fn swap_items(&mut self, one: usize, other: usize) {
-        if let Some((here, there)) = self.item(one).zip(self.item(other)).filter(|_| one != other) {
+        if one != other
+            && let Some((here, there)) = self.item(one).zip(self.item(other))
+        {
             *self.item_mut(one) = there;
             *self.item_mut(other) = here;
         }

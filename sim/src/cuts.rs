@@ -105,14 +105,17 @@ impl Shape {
         match self {
             Self::Whole => false,
             Self::Sides { apart, one_way } => match (apart.get(from), apart.get(to)) {
-                (Some(&from), Some(&to)) => from != to && (from || !one_way),
+                (Some(&is_sender_apart), Some(&is_receiver_apart)) => {
+                    is_sender_apart != is_receiver_apart && (is_sender_apart || !one_way)
+                }
                 (None, _) | (_, None) => false,
             },
             Self::Ring { place, nodes, reach, one_way } => match (place.get(from), place.get(to)) {
                 (Some(&Some(from)), Some(&Some(to))) => {
-                    let apart = from.abs_diff(to);
-                    let cut = apart.min(nodes - apart) > *reach;
-                    cut && one_way.is_none_or(|choice| (from < to) == goes_up(choice, from.min(to), from.max(to)))
+                    let distance = from.abs_diff(to);
+                    let is_out_of_reach = distance.min(nodes - distance) > *reach;
+                    let blocks_this_direction = |seed| (from < to) == goes_up(seed, from.min(to), from.max(to));
+                    is_out_of_reach && one_way.is_none_or(blocks_this_direction)
                 }
                 (None | Some(None), _) | (_, None | Some(None)) => false,
             },
@@ -123,8 +126,9 @@ impl Shape {
         match self {
             Self::Whole => 0,
             Self::Sides { apart, one_way } => {
-                let small = apart.iter().filter(|&&apart| apart).count();
-                small * (apart.len() - small) * if *one_way { 1 } else { 2 }
+                let isolated = apart.iter().filter(|&&is_apart| is_apart).count();
+                let directions = if *one_way { 1 } else { 2 };
+                isolated * (apart.len() - isolated) * directions
             }
             Self::Ring { place: _, nodes, reach, one_way } => {
                 let directed = nodes * nodes.saturating_sub(1 + 2 * reach);

@@ -98,18 +98,23 @@ impl Disk {
     /// Returns when the batch in flight completes; `None` if there is none or the disk is stalled.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Micros> {
-        self.in_flight.as_ref().filter(|_| self.condition != Condition::Stands).map(|in_flight| in_flight.due_us)
+        let in_flight = self.in_flight.as_ref()?;
+        (self.condition != Condition::Stands).then_some(in_flight.due_us)
     }
 
     /// Returns the number and result of the batch that has completed by `now`, if any.
     pub fn poll(&mut self, now: Micros) -> Option<(u64, Written)> {
-        self.poll_timeout().filter(|due_us| *due_us <= now)?;
+        if self.poll_timeout()? > now {
+            return None;
+        }
+
         let number = self.in_flight.as_ref()?.batch.number;
         if self.condition == Condition::Fails {
             self.condition = Condition::Works;
             self.cut_power();
             return Some((number, Written::Failed));
         }
+
         let in_flight = self.in_flight.take()?;
         if !in_flight.fits {
             return Some((number, Written::NoRoom));
@@ -121,7 +126,8 @@ impl Disk {
     /// Simulates a power cut or crash: the batch in flight is randomly kept or lost.
     pub fn cut_power(&mut self) {
         let survives = self.random.next_u64().is_multiple_of(2);
-        if let Some(in_flight) = self.in_flight.take().filter(|in_flight| in_flight.fits && survives) {
+        let Some(in_flight) = self.in_flight.take() else { return };
+        if in_flight.fits && survives {
             self.keep(in_flight);
         }
     }
@@ -132,8 +138,9 @@ impl Disk {
             "batch numbers must be consecutive"
         );
         self.batches.push_back((batch.number, bytes));
-        let later = self.random.next_u64().is_multiple_of(4);
-        while !later && self.batches.front().is_some_and(|(number, _)| *number < batch.forget_before) {
+
+        let defers_deletion = self.random.next_u64().is_multiple_of(4);
+        while !defers_deletion && self.batches.front().is_some_and(|(number, _)| *number < batch.forget_before) {
             self.batches.pop_front();
         }
     }

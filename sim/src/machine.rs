@@ -110,7 +110,9 @@ impl<S: Application> Machine for Node<S> {
     driven!();
 
     fn poll_timeout(&self) -> Option<Instant> {
-        self.member().inspect(|member| member.assert_invariants());
+        if let Some(member) = self.member() {
+            member.assert_invariants();
+        }
         Self::poll_timeout(self).map(|wakeup| wakeup.at)
     }
 

@@ -117,6 +117,7 @@ pub struct Traffic {
 #[derive(Clone, Debug)]
 struct Flight<P> {
     due: Micros,
+    /// Keeps messages with the same `due` in the order of sending. Set by `launch`.
     order: u64,
     /// The sender; `None` for a client.
     from: Option<usize>,
@@ -176,7 +177,7 @@ pub struct Arrival<P> {
 pub struct Network<P> {
     links: Links,
     receivers: Vec<Receiver<P>>,
-    /// With [`Delivery::Compat`]: the receivers' wake-up times, one per held message.
+    /// With [`Delivery::Compat`]: for each held message, the wake-up time, its `order` and its receiver.
     wakes: BinaryHeap<Reverse<(Micros, u64, usize)>>,
     /// With [`Delivery::Precise`]: all messages in flight.
     flights: BinaryHeap<Reverse<Flight<P>>>,
@@ -269,10 +270,10 @@ impl<P: Clone> Network<P> {
 
     /// Like [`Network::send`], without random loss or duplication.
     pub fn send_reliably(&mut self, now: Micros, from: usize, to: usize, bytes: usize, payload: P) {
-        let usual = (self.links.loss, self.links.duplicates);
-        (self.links.loss, self.links.duplicates) = (0.0, 0.0);
+        let usual = self.links;
+        self.links = Links { loss: 0.0, duplicates: 0.0, ..usual };
         self.send(now, from, to, bytes, payload);
-        (self.links.loss, self.links.duplicates) = usual;
+        self.links = usual;
     }
 
     /// Sends a message of `bytes` bytes between nodes.
@@ -292,24 +293,27 @@ impl<P: Clone> Network<P> {
             self.counts.cut += 1;
             return;
         }
+
         // Loss happens in transit, so a lost message still uses bandwidth.
-        let left_us = self.leaves(now, from, to, bytes) + self.extra_delays.get(&(from, to)).copied().unwrap_or(0);
+        let transmitted_us = self.occupy_link(now, from, to, bytes);
+        let left_us = transmitted_us + self.extra_delays.get(&(from, to)).copied().unwrap_or(0);
         if self.chance(self.links.loss) {
             self.counts.lost += 1;
             return;
         }
+
         let flight = Flight { due: 0, order: 0, from: Some(from), to, bytes: bytes as u64, payload };
         if self.chance(self.links.duplicates) {
             self.counts.duplicated += 1;
-            let due = left_us + self.delay();
+            let due = left_us + self.draw_delay();
             self.launch(now, Flight { due, ..flight.clone() });
         }
-        let due = left_us + self.delay();
+        let due = left_us + self.draw_delay();
         self.launch(now, Flight { due, ..flight });
     }
 
     /// Returns when a message has been fully transmitted. Each direction of a link sends one message at a time.
-    fn leaves(&mut self, now: Micros, from: usize, to: usize, bytes: usize) -> Micros {
+    fn occupy_link(&mut self, now: Micros, from: usize, to: usize, bytes: usize) -> Micros {
         let Some(bandwidth) = self.links.bytes_per_second else { return now };
         let busy = self.busy.entry((from, to)).or_default();
         *busy = now.max(*busy) + (bytes as f64 / bandwidth * SECOND as f64) as Micros;
@@ -318,17 +322,15 @@ impl<P: Clone> Network<P> {
 
     /// Returns the next message that has arrived by `now`. Call it until it returns `None`.
     pub fn poll(&mut self, now: Micros) -> Option<Arrival<P>> {
-        loop {
+        while self.poll_timeout()? <= now {
             let flight = match self.links.delivery {
                 Delivery::Compat => {
-                    self.wakes.peek().filter(|Reverse((due, ..))| *due <= now)?;
                     let Reverse((_, _, to)) = self.wakes.pop()?;
                     let flight = self.receivers[to].held.take()?;
                     self.take_next(now, to);
                     flight
                 }
                 Delivery::Precise => {
-                    self.flights.peek().filter(|Reverse(flight)| flight.due <= now)?;
                     let Reverse(flight) = self.flights.pop()?;
                     if flight.from.is_some_and(|from| self.cuts.is_cut(from, flight.to)) {
                         self.counts.cut += 1;
@@ -337,12 +339,15 @@ impl<P: Clone> Network<P> {
                     flight
                 }
             };
-            let between_nodes = u64::from(flight.from.is_some());
-            self.counts.delivered += between_nodes;
-            self.traffic[flight.to].delivered += between_nodes;
-            self.traffic[flight.to].delivered_bytes += flight.bytes;
+
+            if flight.from.is_some() {
+                self.counts.delivered += 1;
+                self.traffic[flight.to].delivered += 1;
+                self.traffic[flight.to].delivered_bytes += flight.bytes;
+            }
             return Some(Arrival { from: flight.from, to: flight.to, payload: flight.payload });
         }
+        None
     }
 
     /// Returns the arrival time of the next message.
@@ -357,6 +362,7 @@ impl<P: Clone> Network<P> {
     fn launch(&mut self, now: Micros, mut flight: Flight<P>) {
         self.order += 1;
         flight.order = self.order;
+
         match self.links.delivery {
             Delivery::Precise => self.flights.push(Reverse(flight)),
             Delivery::Compat => {
@@ -377,6 +383,7 @@ impl<P: Clone> Network<P> {
                 self.counts.cut += 1;
                 continue;
             }
+
             self.wakes.push(Reverse((flight.due.max(now), flight.order, to)));
             self.receivers[to].held = Some(flight);
             return;
@@ -388,7 +395,7 @@ impl<P: Clone> Network<P> {
         rate > 0.0 && self.unit() < rate
     }
 
-    fn delay(&mut self) -> Micros {
+    fn draw_delay(&mut self) -> Micros {
         match self.links.delay {
             Delay::Constant(us) => us,
             Delay::Uniform { least_us, most_us } => {

@@ -114,7 +114,9 @@ impl<N: Machine> Nodes<N> {
 
     /// Crashes a node and returns it. Its queued input is lost; its disk survives.
     pub fn crash(&mut self, at: usize) -> Option<N> {
-        self.disks[at].iter_mut().for_each(Disk::cut_power);
+        if let Some(disk) = &mut self.disks[at] {
+            disk.cut_power();
+        }
         self.processes[at].take().map(|process| process.node)
     }
 
@@ -213,7 +215,8 @@ impl<N: Machine> Nodes<N> {
     /// nothing until it resumes.
     pub fn with<R>(&mut self, now: Micros, at: usize, change: impl FnOnce(&mut N, Now) -> R) -> Option<R> {
         let clock = self.clock(now, at);
-        self.processes[at].as_mut().map(|process| change(&mut process.node, clock))
+        let process = self.processes[at].as_mut()?;
+        Some(change(&mut process.node, clock))
     }
 
     /// Replaces the contents of `line` with the next pending message, including its newline. If there is none, starts
@@ -242,6 +245,7 @@ impl<N: Machine> Nodes<N> {
         let clock = self.clock(now, at);
         let Some(disk) = self.disks[at].as_mut().filter(|disk| !disk.is_busy()) else { return };
         let Some(process) = &mut self.processes[at] else { return };
+
         self.batch.clear();
         if let Some(batch) = process.node.poll_persist(clock, &mut self.batch) {
             disk.write(now, batch, &self.batch);
@@ -267,11 +271,14 @@ impl<N: Machine> Nodes<N> {
         let written = self.disks[at].as_ref().and_then(Disk::poll_timeout);
         let Some(process) = self.running(at) else { return };
         let due = process.node.poll_timeout().map(Instant::as_micros);
+
         // Schedule strictly in the future, or time would never advance.
         let timer = [due, written].into_iter().flatten().min().map(|due| due.max(now + 1));
         if timer != process.timer {
             process.timer = timer;
-            self.timers.extend(timer.map(|due| Reverse((due, at))));
+            if let Some(due) = timer {
+                self.timers.push(Reverse((due, at)));
+            }
         }
     }
 }

@@ -21,11 +21,13 @@ pub fn rewrite<'a, F: Form, L: Lists<'a>>(
     let size_limit = SizeLimit::<F>::new(usize::MAX / 2, &Tiny::LIMITS, true);
     let mut writer = Writer::new(&mut out, size_limit, head.as_bytes(), to, kind);
     writer.header(&received.header, received.relay);
+
     let mut list = writer.incarnations();
     for (id, incarnation) in received.lists.incarnations() {
         assert!(list.incarnation(&id.chars().collect::<String>(), incarnation));
     }
     list.end();
+
     let mut list = writer.digest();
     for (row, frontier) in received.lists.rows() {
         let (node, rest) = name(row);
@@ -35,23 +37,27 @@ pub fn rewrite<'a, F: Form, L: Lists<'a>>(
     if received.header.control.is_some_and(|control| control.random) {
         writer.random();
     }
+
     if let Some(mut chunks) = received.lists.data() {
         while let Some((row, first)) = chunks.chunk() {
             let (node, rest) = name(row);
             let mut data = writer.data();
             data.begin(Name { node: &node, ..rest }, first);
             while let Some(item) = chunks.item() {
-                assert!(match item {
+                let fits = match item {
                     Item::Int(int) => data.entry(0, &Entry::bare(Arg::Int(int))),
                     Item::Skip(dots) => data.skip(dots),
-                    Item::Entry(raw) => {
-                        raw.resolve(&mut Scratch::default()).is_none_or(|entry| data.entry(0, &entry))
-                    }
-                });
+                    Item::Entry(raw) => match raw.resolve(&mut Scratch::default()) {
+                        Some(entry) => data.entry(0, &entry),
+                        None => continue,
+                    },
+                };
+                assert!(fits);
             }
             data.end();
         }
     }
+
     writer.finish(&received.header);
     out.finish().expect("a Vec is never full");
     message

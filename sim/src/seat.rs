@@ -85,6 +85,7 @@ impl<'a> Seat<'a> {
         let joined = Member::join_with_limits(self.config(config), limits, self.id, self.ids(), self.now);
         joined.unwrap_or_else(|why| panic!("{} cannot join: {why}", self.id))
     }
+
     /// Creates a node that has handled `init`. With [`Config::durable`] it recovers from its disk next; see
     /// [`Cluster::set_disk`](crate::Cluster::set_disk).
     ///
@@ -106,12 +107,14 @@ impl<'a> Seat<'a> {
         options.config = self.config(options.config);
         let made = Node::with_options(options);
         let mut node = made.unwrap_or_else(|why| panic!("{} cannot be created: {why}", self.id));
-        let ids: Vec<String> = self.ids().map(|id| format!("{id:?}")).collect();
-        let (id, ids) = (self.id, ids.join(","));
+
+        let id = self.id;
+        let ids = self.ids().map(|id| format!("{id:?}")).collect::<Vec<_>>().join(",");
         let body = format!(r#"{{"type":"init","msg_id":1,"node_id":{id:?},"node_ids":[{ids}]}}"#);
         let init = format!(r#"{{"src":"c0","dest":{id:?},"body":{body}}}"#);
-        let read = node.handle_line(self.now, init.as_bytes());
-        read.unwrap_or_else(|why| panic!("{id} rejected {init}: {why:?}"));
+        if let Err(why) = node.handle_line(self.now, init.as_bytes()) {
+            panic!("{id} rejected {init}: {why:?}");
+        }
         node
     }
 }

@@ -24,13 +24,15 @@ const FIRST_SEED: &str = "RUMORMILL_FIRST_SEED";
 #[must_use]
 pub fn reseed(seed: u64) -> u64 {
     thread_local!(static HAS_PRINTED: Cell<bool> = const { Cell::new(false) });
-    if !HAS_PRINTED.replace(true) {
+    if !HAS_PRINTED.get() {
+        HAS_PRINTED.set(true);
         let setting = |name| Some(format!("{name}={} ", env::var(name).ok()?));
         let settings: String = [RESEED, FULL, SEEDS, FIRST_SEED].into_iter().filter_map(setting).collect();
         let thread = std::thread::current();
         let test = thread.name().filter(|name| *name != "main").unwrap_or_default();
         eprintln!("To repeat: {settings}cargo test --tests -- --include-ignored {test}");
     }
+
     match number(RESEED) {
         None | Some(0) => seed,
         Some(salt) => mix2(salt, seed),

@@ -65,6 +65,7 @@ impl<S: Application> Machine for Speaker<S> {
         if !is_compact {
             return Machine::poll_transmit(&mut self.member, now, line);
         }
+
         let mut message = Vec::new();
         let to = self.member.poll_compact(now, self.max, &mut message).expect("the message fits within the size limit");
         Frame::put(self.member.id(self.member.me()), &message, line);

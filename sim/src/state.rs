@@ -32,10 +32,13 @@ impl State {
         let Store { set, counter, map, members: _, own: _ } = node.store();
         let causality = &node.replica().causality;
         let show = |value: Value<'_>| format!("{value:?}");
+
         let mut state = Self::default();
         for value in set.values() {
-            assert!(state.set.insert(show(value)), "{value:?} is in the set twice");
+            let is_new = state.set.insert(show(value));
+            assert!(is_new, "{value:?} is in the set twice");
         }
+
         for row in (0..causality.rows.len() as u32).map(RowId) {
             let (id, incarnation) = causality.name(row);
             for sign in Sign::ALL {
@@ -45,6 +48,7 @@ impl State {
                 }
             }
         }
+
         state.members = node.members().map(str::to_owned).collect();
         for (key, value, stamp_us) in map.stored() {
             state.map.insert(show(key), (show(value), stamp_us));
