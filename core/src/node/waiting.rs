@@ -7,35 +7,10 @@ use super::join::NEW_EPOCH;
 use super::request;
 use super::{Node, Rejected};
 use crate::client::{self, Answer, Application, Done, Problem};
-use crate::config::{Config, ConfigError, Options};
 use crate::engine::Engine;
 use crate::output::{Sink, SinkFull, Transmit};
-use crate::storage::Limits;
 use crate::time::Now;
 use crate::wire::{Kind, Message, Out};
-
-/// Validates a configuration and its capacities.
-pub(super) fn check_config<S: Application>(config: &Config, limits: &Limits) -> Result<(), ConfigError> {
-    if !S::ADJUSTABLE && *limits != S::LIMITS {
-        return Err(ConfigError::Capacity { name: "capacities of fixed storage", min: 0, max: 0 });
-    }
-    if !config.strategy.is_available::<S>() {
-        return Err(ConfigError::NoStrategy);
-    }
-    config.check(limits)
-}
-
-/// Like [`check_config`], for all options. Returns the capacities of the tables.
-pub(super) fn check_options<S: Application>(options: &Options) -> Result<Limits, ConfigError> {
-    let limits = options.limits.unwrap_or(S::LIMITS);
-    let min = options.min_message_bytes(&limits);
-    if S::ADJUSTABLE && options.feature_level > 0 && options.config.max_message_bytes < min {
-        return Err(ConfigError::MessageBytes { min });
-    }
-
-    check_config::<S>(&options.config, &limits)?;
-    Ok(options.table_limits::<S>())
-}
 
 impl<S: Application> Node<S> {
     /// Handles a line while the cluster is unknown.
