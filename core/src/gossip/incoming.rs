@@ -151,21 +151,32 @@ impl Incoming {
         self.refused = true;
     }
 
-    /// Whether the caller must record the digest's frontiers now. They are needed because a skip is accepted only up to
-    /// the frontier that the sender has reported. Returns true once per message, and never for a stale incarnation.
-    pub fn must_record_digest(&mut self) -> bool {
+    /// Returns true if the caller must record the digest's frontiers now, and counts them as recorded. They are needed
+    /// because a skip is accepted only up to the frontier that the sender has reported. Never true for a stale
+    /// incarnation.
+    pub(crate) fn claim_digest_recording(&mut self) -> bool {
         let was_recorded = self.is_digest_recorded;
         self.is_digest_recorded = true;
         !was_recorded
     }
 
     /// Counts one search of the digest for a row. Returns false once the limit per message is reached.
-    pub fn may_search_digest(&mut self) -> bool {
+    pub(crate) fn claim_digest_search(&mut self) -> bool {
         if self.scans >= MAX_DIGEST_SCANS {
             return false;
         }
         self.scans += 1;
         true
+    }
+
+    /// The released name of `claim_digest_recording`.
+    pub fn must_record_digest(&mut self) -> bool {
+        self.claim_digest_recording()
+    }
+
+    /// The released name of `claim_digest_search`.
+    pub fn may_search_digest(&mut self) -> bool {
+        self.claim_digest_search()
     }
 
     /// Whether the message had entries but none of them changed anything.
