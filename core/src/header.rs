@@ -198,11 +198,13 @@ pub enum Digits<'a> {
 impl<'a> Digits<'a> {
     /// Iterates over the digit values. An invalid character counts as 0.
     pub fn iter(&self) -> impl Iterator<Item = u8> + use<'a> {
+        // One iterator type serves all variants: the sources of the other two are empty.
         let (mut text, packed, words, count) = match *self {
             Self::Text(text) => (first_bytes(text), &[][..], &[][..], 0),
             Self::Packed(packed) => (first_bytes(""), packed, &[][..], 2 * packed.len()),
             Self::Bits { words, count } => (first_bytes(""), &[][..], words, count),
         };
+
         let mut bits = (0..count).map(move |at| match packed.get(at / 2) {
             Some(byte) => byte >> (4 * (at % 2)) & 15,
             None => words.get(at / 16).map_or(0, |word| (word >> (4 * (at % 16)) & 15) as u8),

@@ -57,10 +57,12 @@ pub(crate) const fn div_rem<const DIVISOR: u16>(int: u64) -> (u64, u64) {
 
 /// Divides 16 bits at a time. The digits of the quotient replace those of the dividend.
 const fn long_division<const DIVISOR: u16>(mut int: u64) -> (u64, u64) {
-    let (mut rest, mut digits) = (0, 4);
+    let mut rest = 0;
+    let mut digits = 4;
     while digits > 0 {
         let part = rest << 16 | (int >> 48) as u32;
-        (int, rest) = (int << 16 | (part / DIVISOR as u32) as u64, part % DIVISOR as u32);
+        int = int << 16 | (part / DIVISOR as u32) as u64;
+        rest = part % DIVISOR as u32;
         digits -= 1;
     }
     (int, rest as u64)

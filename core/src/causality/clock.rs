@@ -64,6 +64,7 @@ impl HybridClock {
             let lead_us = self.last_us.saturating_sub(self.wall_us.unwrap_or(0));
             self.max_ahead_us = max_ahead_us.max(lead_us + RAISED_SLACK_US);
         }
+
         self.reset_if_corrected();
         self.read()
     }
@@ -76,6 +77,7 @@ impl HybridClock {
             // Peers would reject this timestamp, because their clocks could not issue a later one.
             return None;
         }
+
         self.last_us = stamp;
         Some(stamp)
     }
@@ -87,9 +89,14 @@ impl HybridClock {
         if stamp > self.seen_us || stamp > replaced_us() {
             return Some(stamp);
         }
+
         // Staged changes may already have replaced the value, so the timestamp must also be later than theirs.
-        self.seen_us = Some(self.seen_us + 1).filter(|later| *later < Self::STAMP_MAX_US)?;
-        Some(self.seen_us)
+        let later_us = self.seen_us + 1;
+        if later_us >= Self::STAMP_MAX_US {
+            return None;
+        }
+        self.seen_us = later_us;
+        Some(later_us)
     }
 
     /// Lets the timestamps that follow one from the far future advance at half the speed of time. They are then ordered

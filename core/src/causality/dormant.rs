@@ -36,13 +36,14 @@ impl<S: Storage> Dormant<S> {
     #[inline]
     pub(super) fn next_awake(&self, at: usize) -> usize {
         let mut word = at / 64;
-        let mut before = !(u64::MAX << (at % 64));
+        let mut bits_before_start = !(u64::MAX << (at % 64));
         while let Some(dormant) = self.words.get(word) {
-            let awake = !(dormant | before);
+            let awake = !(dormant | bits_before_start);
             if awake != 0 {
                 return 64 * word + awake.trailing_zeros() as usize;
             }
-            (word, before) = (word + 1, 0);
+            word += 1;
+            bits_before_start = 0;
         }
         at.max(64 * word)
     }

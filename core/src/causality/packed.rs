@@ -13,6 +13,7 @@ const TEXT: u8 = 2;
 const ROW: u8 = 3;
 /// Bits for the kind of an argument.
 const KIND_BITS: usize = 2;
+const KIND_MASK: u8 = (1 << KIND_BITS) - 1;
 /// Bit offset of the argument count in the shape byte.
 const COUNT_SHIFT: u32 = 6;
 /// Maximum length of a 64-bit varint, in bytes.
@@ -76,6 +77,7 @@ pub fn pack(entry: &Entry<'_>, mut put: impl FnMut(&[u8]) -> bool) -> bool {
     let mut buffer = Buffer { bytes: [0; BUFFER_BYTES], len: 0 };
     buffer.push(entry.tag.0);
     buffer.push((args.len() as u8) << COUNT_SHIFT | kinds);
+
     for arg in args {
         let taken = match *arg {
             Arg::Int(int) => {
@@ -97,6 +99,7 @@ pub fn pack(entry: &Entry<'_>, mut put: impl FnMut(&[u8]) -> bool) -> bool {
             return false;
         }
     }
+
     buffer.flush(&mut put)
 }
 
@@ -149,6 +152,7 @@ impl<'b> Unpacker<'b> {
         for at in 0..VARINT_MAX as u32 {
             let byte = self.byte()?;
             let bits = u64::from(byte & 0x7f);
+            // Rejects a number that has more than 64 bits.
             number |= bits.checked_shl(7 * at).filter(|shifted| shifted >> (7 * at) == bits)?;
             if byte & 0x80 == 0 {
                 return Some(number);
@@ -169,11 +173,13 @@ impl<'b> Unpacker<'b> {
     /// Reads an entry.
     #[inline]
     pub fn entry(&mut self) -> Option<Entry<'b>> {
-        let (tag, shape) = (Tag(self.byte()?), self.byte()?);
+        let tag = Tag(self.byte()?);
+        let shape = self.byte()?;
+
         let mut args = [Arg::Int(0); Entry::ARGS_MAX];
         let count = usize::from(shape >> COUNT_SHIFT);
         for (at, arg) in args.get_mut(..count)?.iter_mut().enumerate() {
-            *arg = match shape >> (KIND_BITS * at) & ROW {
+            *arg = match (shape >> (KIND_BITS * at)) & KIND_MASK {
                 INT => {
                     let packed = self.varint()?;
                     Arg::Int((packed >> 1).cast_signed() ^ -((packed & 1).cast_signed()))

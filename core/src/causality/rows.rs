@@ -4,6 +4,11 @@
 //! The vector is exact and bounded: a dot is marked only after it was applied, and only archiving clears marks. All
 //! nodes share one pool of rows, in which each node is guaranteed a quota. A row costs 52 bytes here, 48 of them for
 //! the [`Row`].
+//!
+//! ```text
+//! dot      1 2 3 4 5 6 7 8
+//! applied  x x x . x . x .    frontier = 3; window = 0b101, whose bit 0 is dot 5
+//! ```
 
 use super::dormant::Dormant;
 use crate::id::{NodeIndex, hash_bytes, mix2};
@@ -80,6 +85,7 @@ impl Row {
         let Self { frontier, window: mut left, .. } = *self;
         core::iter::from_fn(move || {
             let bit = u64::from(left.trailing_zeros());
+            // Clears the lowest bit, or ends the iteration if there is none.
             left &= left.checked_sub(1)?;
             Some(frontier + 2 + bit)
         })
@@ -108,6 +114,12 @@ pub enum RowRefused {
 
 const NONE: u32 = u32::MAX;
 
+#[derive(Clone, Copy)]
+struct Hashed {
+    row: RowId,
+    frontier: u64,
+}
+
 /// The version vector.
 ///
 /// # The pool
@@ -134,7 +146,7 @@ pub struct Rows<S: Storage> {
     vector_hash: u64,
     /// The row that advanced last, and the frontier with which `vector_hash` includes it. This defers hashing while the
     /// same row advances repeatedly.
-    hashed: (RowId, u64),
+    hashed: Hashed,
     /// Rows of past epochs that all members have.
     dormant: Dormant<S>,
 }
@@ -155,7 +167,7 @@ impl<S: Storage> Rows<S> {
             reserved: 0,
             version: 1,
             vector_hash: 0,
-            hashed: (RowId(0), 0),
+            hashed: Hashed { row: RowId(0), frontier: 0 },
             dormant: Dormant::new(rows),
         }
     }
@@ -169,13 +181,15 @@ impl<S: Storage> Rows<S> {
     /// Recomputes the reservations after the number of known nodes has grown to `nodes`. O(1), or O(rows) if the quota
     /// changes.
     pub fn add_nodes(&mut self, nodes: usize) {
-        let (known, before) = (self.members, self.quota());
+        let known = self.members;
+        let previous_quota = self.quota();
         self.members = nodes;
         let quota = self.quota();
-        if quota == before {
+        if quota == previous_quota {
             self.reserved += nodes.saturating_sub(known) * quota;
             return;
         }
+
         let node_of = |row: &u32| self.get(RowId(*row)).node;
         let by_node = self.sorted.chunk_by(|one, other| node_of(one) == node_of(other));
         let taken: usize = by_node.map(|rows| rows.len().min(quota)).sum();
@@ -238,7 +252,7 @@ impl<S: Storage> Rows<S> {
     /// row. Returns false, and leaves the row awake, if it was the last row to advance or has dots beyond its frontier.
     pub fn make_dormant(&mut self, row: RowId) -> bool {
         let may_sleep = S::MEMBERS_CHANGE
-            && row != self.hashed.0
+            && row != self.hashed.row
             && !self.is_provisional(row)
             && self.rows.get(row.at()).is_some_and(|row| row.window == 0);
         if may_sleep {
@@ -252,6 +266,7 @@ impl<S: Storage> Rows<S> {
         if self.dormant() == 0 {
             return;
         }
+
         for at in 0..self.len() {
             if self.rows.get(at).is_some_and(|row| row.newest && is_member(row.node)) {
                 self.dormant.wake(at);
@@ -288,11 +303,10 @@ impl<S: Storage> Rows<S> {
     /// Hash of all frontiers. It does not depend on the order of rows, so equal vectors have equal hashes.
     #[must_use]
     pub fn vector_hash(&self) -> u64 {
-        let (id, before) = self.hashed;
-        let Some(row) = self.rows.get(id.at()) else {
+        let Some(row) = self.rows.get(self.hashed.row.at()) else {
             return self.vector_hash;
         };
-        self.vector_hash.wrapping_sub(row.term(before)).wrapping_add(row.term(row.frontier))
+        self.vector_hash.wrapping_sub(row.term(self.hashed.frontier)).wrapping_add(row.term(row.frontier))
     }
 
     /// Whether this vector dominates the vector with the given frontiers and hash. Returns false if `frontiers` is
@@ -335,12 +349,14 @@ impl<S: Storage> Rows<S> {
         if node.at() >= self.members {
             return Err(RowRefused::Stranger);
         }
+
         // Only one row can be provisional, so make the current one permanent. That row is in use: this point is reached
         // with a provisional row only while one of its entries is being applied and refers to another row.
         self.keep_provisional();
         if !self.has_free_row(node) {
             return Err(RowRefused::Full);
         }
+
         let hash = mix2(hash_bytes(id.as_bytes()), epoch);
         let added = RowId(self.rows.len() as u32);
         let row = Row { node, immune: false, newest: false, epoch, frontier: 0, window: 0, hash, moved: 0 };
@@ -356,6 +372,7 @@ impl<S: Storage> Rows<S> {
             self.keep(row);
             return Some(row);
         }
+
         self.rows.truncate(row.at());
         self.provisional = false;
         None
@@ -442,7 +459,7 @@ impl<S: Storage> Rows<S> {
         let Some(row) = self.rows.get_mut(dot.row.at()) else {
             return Mark::Known;
         };
-        if dot.seq == row.frontier + 1 && row.window == 0 && self.hashed.0 == dot.row {
+        if dot.seq == row.frontier + 1 && row.window == 0 && self.hashed.row == dot.row {
             // The common case: the next dot of the row that moved last.
             row.frontier = dot.seq;
             row.moved = self.version;
@@ -460,6 +477,7 @@ impl<S: Storage> Rows<S> {
         if row.contains(dot.seq) || dot.seq > row.frontier + 1 + WINDOW {
             return Mark::Known;
         }
+
         if dot.seq == row.frontier + 1 {
             self.advance(dot.row, dot.seq);
         } else {
@@ -481,24 +499,30 @@ impl<S: Storage> Rows<S> {
             self.advance(id, to);
             return Mark::New;
         }
+
         // The first dot is at least `frontier + 2`: bit 0 of the window.
-        let (first, last) = (from - row.frontier - 1, (to - row.frontier - 2).min(WINDOW - 1));
-        if first > last {
+        let first_bit = from - row.frontier - 1;
+        let last_bit = (to - row.frontier - 2).min(WINDOW - 1);
+        if first_bit > last_bit {
             return Mark::Known;
         }
+
         let before = row.window;
-        row.window |= (u64::MAX >> (WINDOW - 1 - last)) & (u64::MAX << first);
+        row.window |= (u64::MAX >> (WINDOW - 1 - last_bit)) & (u64::MAX << first_bit);
         if row.window == before { Mark::Known } else { Mark::New }
     }
 
     /// Clears all marks of a row, so that it no longer contributes to the hash and is not sent to peers. The row keeps
     /// its slot in the table.
     pub(crate) fn clear(&mut self, id: RowId) {
-        let all = self.vector_hash();
+        let current_hash = self.vector_hash();
         let Some(row) = self.rows.get_mut(id.at()) else { return };
-        self.vector_hash = all.wrapping_sub(row.term(row.frontier));
-        (row.frontier, row.window) = (0, 0);
-        self.hashed.1 = self.get(self.hashed.0).frontier;
+        self.vector_hash = current_hash.wrapping_sub(row.term(row.frontier));
+        row.frontier = 0;
+        row.window = 0;
+
+        // The hash now includes the current frontier of every row.
+        self.hashed.frontier = self.get(self.hashed.row).frontier;
     }
 
     /// Advances the frontier to `to`, and then past any adjacent dots marked in the window.
@@ -506,15 +530,18 @@ impl<S: Storage> Rows<S> {
         let Some(row) = self.rows.get_mut(id.at()) else { return };
         let before = row.frontier;
         let shift = to - before;
+
         // Bit 63 of this word is the dot `frontier + 65`; bit 0 becomes the dot after the new frontier.
         let ahead = if shift > WINDOW { 0 } else { u128::from(row.window >> (shift - 1)) };
         let run = ahead.trailing_ones();
         row.frontier = to + u64::from(run);
         row.moved = self.version;
         row.window = (ahead >> (run + 1)) as u64;
-        if self.hashed.0 != id {
+
+        // Only one row's term may be out of date, so the previous one is brought up to date first.
+        if self.hashed.row != id {
             self.vector_hash = self.vector_hash();
-            self.hashed = (id, before);
+            self.hashed = Hashed { row: id, frontier: before };
         }
     }
 
@@ -542,8 +569,9 @@ impl<S: Storage> Rows<S> {
     }
 
     fn find_provisional(&self, node: NodeIndex, epoch: u64) -> Option<RowId> {
-        let last = self.rows.last().filter(|_| self.provisional)?;
-        ((last.node, last.epoch) == (node, epoch)).then(|| RowId(self.rows.len() as u32 - 1))
+        let last = self.rows.last()?;
+        let is_match = self.provisional && last.node == node && last.epoch == epoch;
+        is_match.then(|| RowId(self.rows.len() as u32 - 1))
     }
 
     /// Whether the pool has a row for another epoch of the node. Requires that no row is provisional.
@@ -553,6 +581,8 @@ impl<S: Storage> Rows<S> {
         if self.places_of(node).len() < quota {
             return free > 0;
         }
+
+        // The node has used its quota, and may take only a row that is not reserved.
         let reserved = if self.members > self.limit() { self.reserved.min(self.limit() / 2) } else { self.reserved };
         let has_spare = self.has_private_row && self.places_of(self.get(RowId(0)).node).len() >= quota;
         free > reserved.saturating_sub(has_spare.into())
@@ -570,27 +600,33 @@ impl<S: Storage> Rows<S> {
             return;
         }
         self.provisional = false;
+
         let Row { node, epoch, .. } = *self.get(id);
         let below_quota = self.places_of(node).len() < self.quota();
         self.reserved = self.reserved.saturating_sub(usize::from(below_quota));
+
         let Err(at) = self.search(node, epoch) else { return };
         // Cannot fail: `sorted` has capacity for every row.
         let _ = self.sorted.push(id.0);
         if let Some(moved) = self.sorted.get_mut(at..) {
             shift_in::<S, _>(moved, id.0);
         }
+
+        // Unless the node has a newer epoch, this row replaces its predecessor as the newest.
         let neighbour = |at: Option<usize>| {
             let other = RowId(*self.sorted.get(at?)?);
             (self.get(other).node == node).then_some(other)
         };
-        let (older, newer) = (neighbour(at.checked_sub(1)), neighbour(at.checked_add(1)));
+        let older = neighbour(at.checked_sub(1));
+        let newer = neighbour(at.checked_add(1));
         if newer.is_some() {
             return;
         }
-        for (row, newest) in [(older, false), (Some(id), true)] {
-            if let Some(row) = row.and_then(|row| self.rows.get_mut(row.at())) {
-                row.newest = newest;
-            }
+        if let Some(older) = older.and_then(|older| self.rows.get_mut(older.at())) {
+            older.newest = false;
+        }
+        if let Some(row) = self.rows.get_mut(id.at()) {
+            row.newest = true;
         }
     }
 }

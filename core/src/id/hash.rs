@@ -30,10 +30,16 @@ pub(crate) fn fast_hash_bytes(key: u64, bytes: &[u8]) -> u64 {
         let product = u128::from(hash ^ block as u64) * u128::from(secret ^ (block >> 64) as u64);
         (product >> 64) as u64 ^ product as u64
     };
+
     let (blocks, rest) = bytes.as_chunks();
     let hash = blocks.iter().fold(start, |hash, block| absorb(hash, u128::from_le_bytes(*block)));
-    let short = || rest.iter().fold(0, |block, byte| block << 8 | u128::from(*byte));
-    mix(absorb(hash, bytes.last_chunk().map_or_else(short, |block| u128::from_le_bytes(*block))))
+
+    // The last block overlaps the previous one, unless the whole input is shorter than a block.
+    let last_block = match bytes.last_chunk() {
+        Some(block) => u128::from_le_bytes(*block),
+        None => rest.iter().fold(0, |block, byte| block << 8 | u128::from(*byte)),
+    };
+    mix(absorb(hash, last_block))
 }
 
 pub(super) fn hash_bytes_from(key: u64, bytes: &[u8]) -> u64 {

@@ -101,10 +101,13 @@ impl<S: Storage> Members<S> {
         if !is_valid_id(id, self.id_bytes) {
             return Err(NotACluster::BadId);
         }
+
         let span = Span { start: self.bytes.len() as u32, len: id.len() as u16 };
-        if !self.bytes.extend_all(id.as_bytes()) || self.spans.push(span).is_err() {
+        let fits = self.bytes.extend_all(id.as_bytes());
+        if !fits {
             return Err(NotACluster::TooMany);
         }
+        self.spans.push(span).map_err(|_| NotACluster::TooMany)?;
 
         if let Some(initials) = self.initials.as_deref_mut() {
             *initials |= initial_bit(id.as_bytes());
@@ -122,8 +125,11 @@ impl<S: Storage> Members<S> {
         if spans.iter().zip(spans.iter().skip(1)).any(|(a, b)| bytes_of(bytes, a) == bytes_of(bytes, b)) {
             return Err(NotACluster::Twice);
         }
-        (self.listed, self.ranks) = (spans.len(), Ranks::of(spans.len()));
+
+        self.listed = spans.len();
+        self.ranks = Ranks::of(spans.len());
         self.me = self.find(me).ok_or(NotACluster::Absent)?;
+
         let hash = self.iter().fold(0, |hash, id| mix2(hash, hash_bytes(id.as_bytes())));
         self.fingerprint = hash as u32;
         Ok(())
@@ -134,7 +140,8 @@ impl<S: Storage> Members<S> {
         self.bytes.clear();
         self.spans.clear();
         self.sorted.clear();
-        (self.listed, self.ranks) = (0, Ranks::of(0));
+        self.listed = 0;
+        self.ranks = Ranks::of(0);
     }
 
     /// Looks up this node's own id in a table that was copied from another member.
@@ -230,6 +237,7 @@ impl<S: Storage> Members<S> {
             let found = self.sorted.binary_search_by(|node| self.id_bytes(NodeIndex(*node)).cmp(id.as_bytes())).ok()?;
             return self.sorted.get(found).copied().map(NodeIndex);
         }
+
         let found = self.spans.binary_search_by(|span| self.text(span).cmp(id.as_bytes())).ok()?;
         Some(NodeIndex(found as u32))
     }
@@ -242,11 +250,15 @@ impl<S: Storage> Members<S> {
         if let Some(known) = self.find(id) {
             return Ok(known);
         }
-        let (known, limit) = (self.known(), self.spans.limit());
+
+        let known = self.known();
+        let limit = self.spans.limit();
         if known == limit {
             return Err(NotACluster::TooMany);
         }
         self.add(id)?;
+
+        // The initial members need neither table, because their indices follow the order of their ids.
         if self.sorted.is_empty() {
             self.sorted = S::Changing::with_limit(limit);
             for node in 0..known as u32 {
@@ -257,6 +269,7 @@ impl<S: Storage> Members<S> {
         if self.ranks.numbers().is_empty() {
             self.ranks.begin(known, limit);
         }
+
         self.ranks.add_node();
         let place = self.sorted.partition_point(|node| self.id_bytes(NodeIndex(*node)) < id.as_bytes());
         let _ = self.sorted.push(known as u32);
@@ -271,6 +284,7 @@ impl<S: Storage> Members<S> {
         if self.ranks.contains(node) == is_member {
             return;
         }
+
         if self.ranks.numbers().is_empty() {
             self.ranks.begin(self.known(), self.spans.limit());
         }
@@ -312,10 +326,10 @@ fn split_last(name: &str) -> Option<(&str, &str)> {
 }
 
 fn split_row(name: &str) -> Option<(&str, u64)> {
-    let (id, incarnation) = split_last(name)?;
-    let canonical = incarnation.bytes().all(|byte| byte.is_ascii_digit()) && !incarnation.starts_with('0');
-    let incarnation = incarnation.parse().ok().filter(|incarnation| canonical && *incarnation <= INCARNATION_MAX)?;
-    Some((id, incarnation))
+    let (id, digits) = split_last(name)?;
+    let is_canonical = digits.bytes().all(|byte| byte.is_ascii_digit()) && !digits.starts_with('0');
+    let epoch = digits.parse().ok()?;
+    (is_canonical && epoch <= INCARNATION_MAX).then_some((id, epoch))
 }
 
 /// Extracts the node id from a row name.

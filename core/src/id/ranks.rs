@@ -87,7 +87,8 @@ impl<S: Storage> Ranks<S> {
 
     /// Allocates the tables for `limit` nodes and fills in the first `known`.
     pub(super) fn begin(&mut self, known: usize, limit: usize) {
-        (self.nodes, self.ranks) = (S::Changing::with_limit(limit), S::Changing::with_limit(limit));
+        self.nodes = S::Changing::with_limit(limit);
+        self.ranks = S::Changing::with_limit(limit);
         for node in 0..known as u32 {
             // Cannot fail: the tables have capacity for every node.
             let _ = self.nodes.push(node);
@@ -115,8 +116,10 @@ impl<S: Storage> Ranks<S> {
             self.nodes.truncate(self.nodes.len() - 1);
         }
         self.count = self.nodes.len();
+
+        // The ranks of all later members have shifted.
         self.ranks.fill(NONE);
-        for (rank, node) in self.nodes.iter().zip(0_u32..).map(|(node, rank)| (rank, *node)) {
+        for (&node, rank) in self.nodes.iter().zip(0_u32..) {
             if let Some(place) = self.ranks.get_mut(node as usize) {
                 *place = rank;
             }

@@ -6,7 +6,10 @@ use crate::storage::swap;
 /// library's sort would take a large share of a small device's flash, for a list that is sorted only once.
 pub(crate) fn heap_sort<T: Copy>(items: &mut [T], is_less: impl Fn(&T, &T) -> bool) {
     let len = items.len();
-    (0..len / 2).rev().for_each(|root| sift_down(items, root, &is_less));
+    for root in (0..len / 2).rev() {
+        sift_down(items, root, &is_less);
+    }
+
     for end in (1..len).rev() {
         swap(items, 0, end);
         sift_down(items.get_mut(..end).unwrap_or(&mut []), 0, &is_less);
@@ -19,9 +22,11 @@ fn sift_down<T: Copy>(items: &mut [T], mut at: usize, is_less: &impl Fn(&T, &T) 
     while let Some(left) = items.get(2 * at + 1) {
         let right_is_larger = items.get(2 * at + 2).is_some_and(|right| is_less(left, right));
         let child = 2 * at + 1 + usize::from(right_is_larger);
-        if !items.get(at).zip(items.get(child)).is_some_and(|(item, larger)| is_less(item, larger)) {
+        let is_child_larger = items.get(at).zip(items.get(child)).is_some_and(|(item, child)| is_less(item, child));
+        if !is_child_larger {
             return;
         }
+
         swap(items, at, child);
         at = child;
     }
