@@ -70,9 +70,10 @@ pub(crate) fn may_be_archived<S: Storage>(causality: &Causality<S>, id: RowId, l
     if !S::ADJUSTABLE || members.ranks().contains(row.node) {
         return false;
     }
+
     let Some(node) = archive_node(causality) else { return false };
     let supersedes =
-        |archive: &Row| row.node != node || archive.epoch > row.epoch && generation(archive) == generation(row);
+        |archive: &Row| row.node != node || (archive.epoch > row.epoch && generation(archive) == generation(row));
     rows.places_of(node)
         .map(|place| rows.at_place(place))
         .any(|archive| supersedes(rows.get(archive)) && lacks(archive))
@@ -94,6 +95,8 @@ impl<S: Product> Replica<S> {
         if !batch.is_full() {
             return Ok(None);
         }
+
+        // All markers must fit before anything changes.
         let mut needs = Needs::default();
         for (place, node) in batch.iter().enumerate() {
             self.store.map.count(&mut needs, Value::Text(&marker_key(place)), Value::Text(&self.marker(*node)), true);
@@ -102,16 +105,19 @@ impl<S: Product> Replica<S> {
             return Err(Refused::Unreadable);
         }
         self.store.map.check_capacity(&needs).map_err(Refused::Full)?;
+
         let archive = self.open_archive(&batch, random)?;
         let mut last = Dot { row: archive, seq: 0 };
         for (place, node) in batch.iter().enumerate() {
-            let (key, marker) = (marker_key(place), self.marker(*node));
+            let key = marker_key(place);
+            let marker = self.marker(*node);
             let stamp_us = self.store.map.before_us(Value::Text(&key)).saturating_add(1);
             let entry = LwwMap::<S>::write(Value::Text(&key), Value::Text(&marker), stamp_us);
             last.seq += 1;
             // If the marker is rejected, the node stays known and goes into the next archive.
             let _ = self.store.merge(&mut self.causality, last, &entry);
         }
+
         for at in 0..self.causality.rows.len() as u32 {
             let row = RowId(at);
             if batch.contains(&self.causality.rows.get(row).node) && self.can_move(row, &batch) {
@@ -124,18 +130,20 @@ impl<S: Product> Replica<S> {
 
     /// Up to one batch of departed nodes that have something to drop.
     fn departed(&self) -> Batch {
-        let (Causality { members, rows, .. }, entries) = (&self.causality, &self.store.members);
+        let Causality { members, rows, .. } = &self.causality;
+        let entries = &self.store.members;
+        // An archive supersedes only the rows whose names sort before its own.
         let can_go = |node: &NodeIndex| !members.ranks().contains(*node) && members.id(*node) <= ARCHIVE;
         let nodes = (0..members.known() as u32).map(NodeIndex);
         let mut batch: Batch = nodes.filter(|node| entries.is_long_removed(*node)).filter(can_go).take(BATCH).collect();
+
         // Add rows whose node has no membership entry: empty archives, and rows that have shrunk or were resent.
         for (id, row) in rows.iter().filter(|(_, row)| row.frontier > 0 && entries.number(row.node) == 0) {
-            if can_go(&row.node)
-                && !batch.contains(&row.node)
-                && self.can_move(id, &batch)
-                && batch.push(row.node).is_err()
-            {
+            if batch.is_full() {
                 break;
+            }
+            if can_go(&row.node) && !batch.contains(&row.node) && self.can_move(id, &batch) {
+                let _ = batch.push(row.node);
             }
         }
         batch
@@ -147,6 +155,7 @@ impl<S: Product> Replica<S> {
         if is_archive(&self.causality, row) {
             return cursor.is_at_end();
         }
+
         let mut bytes = 0;
         while let Some((_, entry)) = self.store.next(&mut cursor, &self.causality) {
             let text = |arg: &Arg<'_>| if let Arg::Text(text) = arg { text.len() } else { 0 };
@@ -164,6 +173,7 @@ impl<S: Product> Replica<S> {
             let is_dropped = || self.causality.members.find(id).is_some_and(|node| batch.contains(&node));
             return Status::of(number) != Some(Status::Out) || is_dropped();
         }
+
         // Set elements cannot move, because their writers are identified by row.
         let written = LwwMap::<S>::deletion_of(entry).and_then(|deletion| deletion.args().first()?.as_value());
         LwwMap::<S>::owns(entry.tag) && !matches!(written.and_then(ReservedKey::of), Some(ReservedKey::Element { .. }))
@@ -180,14 +190,16 @@ impl<S: Product> Replica<S> {
     /// archive names a node of the batch.
     fn open_archive(&mut self, batch: &Batch, random: u64) -> Result<RowId, Refused> {
         let last = archive_node(&self.causality).and_then(|node| self.causality.rows.newest_of(node));
-        let is_again = last.is_some_and(|last| {
+        let shares_generation = last.is_some_and(|last| {
             self.named_by(last).iter().any(|node| batch.contains(node) && *node != self.causality.rows.get(last).node)
         });
+
         let Causality { members, rows, .. } = &mut self.causality;
         let node = members.add_node(ARCHIVE).map_err(|_| Refused::Full(Bound::Nodes(members.known())))?;
         rows.add_nodes(members.known());
+
         let above = match last.map(|last| rows.get(last)) {
-            Some(last) if is_again => last.epoch,
+            Some(last) if shares_generation => last.epoch,
             last => (last.map_or(0, generation) + 1) << GENERATION_SHIFT,
         };
         let epoch = above + 1 + (random >> (u64::BITS - RANDOM_BITS));
@@ -212,27 +224,28 @@ impl<S: Product> Replica<S> {
 
     /// Applies the markers of an archive. Returns whether anything was dropped.
     pub(crate) fn apply_markers(&mut self, archive: RowId) -> bool {
-        let mut is_any = false;
+        let mut has_dropped = false;
         // Drop the membership entries first, because they may be in the rows of other archived nodes.
         for place in 0..BATCH {
             if let Some((node, number)) = self.marked(archive, place)
                 && (1..=number).contains(&self.store.members.number(node))
             {
                 self.store.members.drop_entry(&mut self.causality, node);
-                is_any = true;
+                has_dropped = true;
             }
         }
+
         for node in self.named_by(archive) {
             let is_gone = self.store.members.number(node) == 0 && !self.causality.members.ranks().contains(node);
             for place in self.causality.rows.places_of(node) {
                 let row = self.causality.rows.at_place(place);
                 if is_gone && self.causality.rows.get(row).highest() > 0 && self.store.seek(row, 0).is_at_end() {
                     self.causality.rows.clear(row);
-                    is_any = true;
+                    has_dropped = true;
                 }
             }
         }
-        is_any
+        has_dropped
     }
 
     /// The nodes named by an archive's markers, except for markers that a later archive has overwritten.
@@ -250,7 +263,8 @@ impl<S: Product> Replica<S> {
 
     /// The node and membership number in a marker, unless the marker names this node.
     fn marked(&self, archive: RowId, place: usize) -> Option<(NodeIndex, u64)> {
-        let (members, (id, number)) = (&self.causality.members, self.read_marker(archive, place)?);
+        let members = &self.causality.members;
+        let (id, number) = self.read_marker(archive, place)?;
         Some((members.find(id).filter(|node| *node != members.me())?, number))
     }
 
@@ -258,7 +272,11 @@ impl<S: Product> Replica<S> {
     fn read_marker(&self, archive: RowId, place: usize) -> Option<(&str, u64)> {
         let map = &self.store.map;
         let at = map.find(Value::Text(&marker_key(place)))?;
-        let at = Some(at).filter(|at| map.written(*at).is_some_and(|(row, _)| row == archive))?;
+        let (row, _) = map.written(at)?;
+        if row != archive {
+            return None;
+        }
+
         let (_, Some(Value::Text(marker)), _) = map.slot(at)? else { return None };
         let (number, id) = marker.split_once(' ')?;
         Some((id, number.parse().ok()?))

@@ -94,7 +94,9 @@ impl Record {
 
     fn mark_reported(&mut self) -> bool {
         let is_in = Status::of(self.number).is_some_and(Status::is_in);
-        core::mem::replace(&mut self.reported, is_in) != is_in
+        let is_news = self.reported != is_in;
+        self.reported = is_in;
+        is_news
     }
 }
 
@@ -115,6 +117,7 @@ pub struct Membership<S: Storage> {
     ends: S::Changing<Ends>,
     nodes: usize,
     rows: usize,
+    /// The wrapping sum of the entries' hashes.
     sum: u64,
     changed: bool,
     /// Whether some entry has not been written to disk yet.
@@ -177,7 +180,8 @@ impl<S: Storage> Membership<S> {
     #[doc(hidden)]
     /// Marks a node's status as reported to the driver. Returns false if the driver already knew it.
     pub fn mark_reported(&mut self, node: NodeIndex) -> bool {
-        self.records.get_mut(node.at()).is_some_and(Record::mark_reported)
+        let Some(record) = self.records.get_mut(node.at()) else { return false };
+        record.mark_reported()
     }
 
     #[doc(hidden)]
@@ -215,6 +219,7 @@ impl<S: Storage> Membership<S> {
     pub(super) fn move_to(&mut self, node: NodeIndex, dot: Dot) {
         self.grow_tables(node, dot.row);
         self.unlink(node);
+
         let Self { records, ends, .. } = self;
         if let Some(record) = records.get_mut(node.at()) {
             record.link = Link::new(dot.seq, dot.row.0);
@@ -229,6 +234,7 @@ impl<S: Storage> Membership<S> {
     pub(super) fn drop_entry(&mut self, causality: &mut Causality<S>, node: NodeIndex) {
         self.changed |= causality.members.ranks().contains(node);
         causality.members.set_member(node, false);
+
         self.sum = self.sum.wrapping_sub(mix2(hash_bytes(causality.members.id_bytes(node)), self.number(node)));
         self.unlink(node);
         if let Some(record) = self.records.get_mut(node.at()) {
@@ -249,6 +255,7 @@ impl<S: Storage> Membership<S> {
             self.records = S::Changing::with_limit(self.nodes);
             self.ends = S::Changing::with_limit(self.rows);
         }
+
         // The tables have capacity for every node and row.
         self.records.grown_to(node.at(), Record::NOTHING);
         self.ends.grown_to(row.at(), Ends::empty());
@@ -303,6 +310,7 @@ impl<S: Storage> Replicated<S> for Membership<S> {
     fn merge(&mut self, causality: &mut Causality<S>, dot: Dot, entry: &Entry<'_>) -> Result<Merged, Refused> {
         let (id, number) = read(entry).ok_or(Refused::Unreadable)?;
         check_incarnation(causality, number)?;
+
         let known = causality.members.known();
         let node = causality.members.add_node(id).map_err(|why| match why {
             NotACluster::TooMany => Refused::Full(Bound::Nodes(self.nodes)),
@@ -311,6 +319,7 @@ impl<S: Storage> Replicated<S> for Membership<S> {
         if causality.members.known() > known {
             causality.rows.add_nodes(causality.members.known());
         }
+
         let old = self.records.get(node.at()).copied().unwrap_or(Record::NOTHING);
         if number == old.number && is_archive(causality, dot.row) && order(causality, dot.row, old.row()).is_gt() {
             // An archive takes the entry over.
@@ -320,16 +329,21 @@ impl<S: Storage> Replicated<S> for Membership<S> {
         if number <= old.number {
             return Ok(Merged::Superseded);
         }
+
         self.move_to(node, dot);
         // The initial members have no entry at first, but the driver already knows them.
         let reported = if old.number > 0 { old.reported } else { node.at() < causality.members.listed() };
         if let Some(record) = self.records.get_mut(node.at()) {
-            (record.number, record.reported, record.aged) = (number, reported, false);
+            record.number = number;
+            record.reported = reported;
+            record.aged = false;
         }
+
         let hash = hash_bytes(id.as_bytes());
         let before = if old.number > 0 { mix2(hash, old.number) } else { 0 };
         self.sum = self.sum.wrapping_sub(before).wrapping_add(mix2(hash, number));
-        (self.changed, self.unsaved) = (true, true);
+        self.changed = true;
+        self.unsaved = true;
         Ok(Merged::Applied)
     }
 
@@ -350,6 +364,7 @@ impl<S: Storage> Replicated<S> for Membership<S> {
         if self.covers(causality, dot, entry) {
             return Ok(Merged::Superseded);
         }
+
         let members = &causality.members;
         if !is_valid_id(id, members.id_bytes_max()) {
             return Err(Refused::Unreadable);

@@ -50,7 +50,8 @@ impl<'a> From<Value<'a>> for Raw<'a> {
 /// The TTL prefix and the digits of a value in base64.
 #[inline]
 fn split_base64(value: Value<'_>) -> Option<(&str, &str)> {
-    let (Value::Text(text), Value::Text(body)) = (value, plain(value)) else { return None };
+    let Value::Text(text) = value else { return None };
+    let Value::Text(body) = plain(value) else { return None };
     Some((text.get(..text.len() - body.len())?, body.strip_prefix(BASE64_PREFIX)?))
 }
 
@@ -135,7 +136,8 @@ impl<'a> Raw<'a> {
 
     /// The text of a binary value.
     pub(crate) fn encode(self) -> String {
-        let ([prefix, _, bytes], mut text) = (self.pieces(), String::with_capacity(self.encoded_len()));
+        let [prefix, _, bytes] = self.pieces();
+        let mut text = String::with_capacity(self.encoded_len());
         push_utf8(&mut text, prefix);
         text.push_str(BASE64_PREFIX);
         BASE64.encode_string(bytes, &mut text);
@@ -157,6 +159,7 @@ impl<'a> Raw<'a> {
         let int = if let Self::Int(int) = self { Some(int) } else { None };
         buffer.clear();
         buffer.extend_from_slice(TtlPrefix::encode(ttl_ms, int, &mut [0; TtlPrefix::BYTES_MAX]));
+
         match self {
             Self::Binary { bytes, .. } => return Self::Binary { prefix: buffer, bytes },
             Self::Text(bytes) => buffer.extend_from_slice(bytes),
@@ -175,7 +178,10 @@ impl<'a> Raw<'a> {
                 let mut text = Self::Binary { prefix, bytes: pieces.next().unwrap_or(&[]) }.encode();
                 let mut hash = begin_hash(self.encoded_len());
                 for piece in pieces {
-                    hash = continue_hash(hash, text.drain(..text.len() / 8 * 8).as_str().as_bytes());
+                    // The hash takes whole words, so the remaining digits wait for the next piece.
+                    let hashed_bytes = text.len() / 8 * 8;
+                    hash = continue_hash(hash, &text.as_bytes()[..hashed_bytes]);
+                    text.drain(..hashed_bytes);
                     BASE64.encode_string(piece, &mut text);
                 }
                 continue_hash(hash, text.as_bytes())
@@ -203,9 +209,11 @@ impl<'a> Raw<'a> {
     #[inline]
     pub(crate) fn plain(self) -> Self {
         match self {
-            Self::Text(bytes) if has_mark(bytes) => {
-                TtlPrefix::of(bytes).map_or(self, |it| it.int.map_or(Self::Text(&bytes[it.len..]), Self::Int))
-            }
+            Self::Text(bytes) if has_mark(bytes) => match TtlPrefix::of(bytes) {
+                Some(TtlPrefix { int: Some(int), .. }) => Self::Int(int),
+                Some(prefix) => Self::Text(&bytes[prefix.len..]),
+                None => self,
+            },
             Self::Binary { bytes, .. } => Self::Binary { prefix: &[], bytes },
             Self::Int(_) | Self::Text(_) => self,
         }
@@ -246,12 +254,14 @@ pub(crate) fn push_utf8(text: &mut String, bytes: &[u8]) {
 pub(crate) fn encode_full_key_into(text: &mut Vec<u8>, key: &[u8], id: GenerationId, name: &[u8]) {
     text.clear();
     text.reserve(HEADER_BYTES + key.len() + name.len());
+
     text.extend_from_slice(&[0; HEADER_BYTES]);
     let (prefix, numbers) = text[..HEADER_BYTES].split_at_mut(HEAD_PREFIX.len());
     prefix.copy_from_slice(HEAD_PREFIX.as_bytes());
     put_digits(&mut numbers[..STAMP_DIGITS], id.stamp_us);
     put_digits(&mut numbers[STAMP_DIGITS..][..WRITER_DIGITS], id.writer);
     put_digits(&mut numbers[STAMP_DIGITS + WRITER_DIGITS..], key.len() as u64);
+
     text.extend_from_slice(key);
     text.extend_from_slice(name);
 }

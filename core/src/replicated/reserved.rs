@@ -46,7 +46,8 @@ pub(super) fn has_mark(bytes: &[u8]) -> bool {
 #[inline]
 pub(super) fn start_of(text: &[u8]) -> &str {
     const BYTES: usize = 44;
-    let end = text.get(..=BYTES).map_or(Some(text.len()), |start| start.iter().rposition(|byte| byte & 0xc0 != 0x80));
+    let starts_character = |byte: &u8| byte & 0xc0 != 0x80;
+    let end = text.get(..=BYTES).map_or(Some(text.len()), |start| start.iter().rposition(starts_character));
     end.and_then(|end| core::str::from_utf8(&text[..end]).ok()).unwrap_or("")
 }
 
@@ -122,8 +123,11 @@ pub(crate) fn counterpart(key: Value<'_>) -> Option<KeyText> {
         ReservedKey::CounterOffset { name, writer } => ("c", name, writer),
         ReservedKey::Element { .. } | ReservedKey::Unknown => return None,
     };
+
     let mut other = KeyText::new();
-    [MARK, kind, name, MARK, writer].into_iter().try_for_each(|piece| other.push_str(piece)).ok()?;
+    for piece in [MARK, kind, name, MARK, writer] {
+        other.push_str(piece).ok()?;
+    }
     Some(other)
 }
 
@@ -207,8 +211,10 @@ impl<'a> Expiring<'a> {
             Value::Int(int) => (Some(int), ""),
             Value::Text(text) => (None, text),
         };
-        core::str::from_utf8(TtlPrefix::encode(self.ttl_ms, int, &mut [0; TtlPrefix::BYTES_MAX]))
-            .is_ok_and(|prefix| append(text, format_args!("{prefix}{rest}")))
+
+        let mut buffer = [0; TtlPrefix::BYTES_MAX];
+        let Ok(prefix) = core::str::from_utf8(TtlPrefix::encode(self.ttl_ms, int, &mut buffer)) else { return false };
+        append(text, format_args!("{prefix}{rest}"))
     }
 }
 
@@ -234,11 +240,13 @@ impl TtlPrefix {
             }
             prepend(b'0' + number as u8);
         }
-        let (mut start, ttl_ms) = (Self::BYTES_MAX, ttl_ms.min(Expiring::TTL_MS_MAX));
+
+        let mut start = Self::BYTES_MAX;
         let mut prepend = |byte| {
             start = (start - 1) % Self::BYTES_MAX;
             buffer[start] = byte;
         };
+
         if let Some(int) = int {
             prepend_number(int.unsigned_abs(), &mut prepend);
             if int < 0 {
@@ -246,11 +254,14 @@ impl TtlPrefix {
             }
         }
         prepend(if int.is_some() { b'i' } else { b's' });
-        let is_whole = ttl_ms.is_multiple_of(1_000);
-        if !is_whole {
+
+        let ttl_ms = ttl_ms.min(Expiring::TTL_MS_MAX);
+        let is_whole_seconds = ttl_ms.is_multiple_of(1_000);
+        if !is_whole_seconds {
             prepend(b'm');
         }
-        prepend_number(if is_whole { ttl_ms / 1_000 } else { ttl_ms }, &mut prepend);
+        prepend_number(if is_whole_seconds { ttl_ms / 1_000 } else { ttl_ms }, &mut prepend);
+
         prepend(b'x');
         MARK.bytes().rev().for_each(prepend);
         &buffer[start..]
@@ -260,15 +271,22 @@ impl TtlPrefix {
     #[cfg_attr(feature = "fast", inline)]
     pub(super) fn of(stored: &[u8]) -> Option<Self> {
         let digits = stored.strip_prefix(MARK.as_bytes())?.strip_prefix(b"x")?;
-        let (mut ttl, mut rest) = (0_i64, digits);
+
+        let mut ttl = 0_i64;
+        let mut rest = digits;
         while let [digit @ b'0'..=b'9', after @ ..] = rest {
-            (ttl, rest) = (ttl.checked_mul(10)?.checked_add((digit - b'0').into())?, after);
+            ttl = ttl.checked_mul(10)?.checked_add((digit - b'0').into())?;
+            rest = after;
         }
+        if rest.len() == digits.len() {
+            return None;
+        }
+
         let (ttl_ms, rest) = match rest {
-            _ if rest.len() == digits.len() => return None,
             [b'm', rest @ ..] => (ttl.cast_unsigned().min(Expiring::TTL_MS_MAX), rest),
             _ => (u64::from(u32::try_from(ttl).ok()?) * 1_000, rest),
         };
+
         let (int, value) = match rest {
             [b's', text @ ..] => (None, text),
             // Deadline overrides and most heads of counters have a single digit.
