@@ -15,21 +15,25 @@ pub(super) fn overflows_a_double(number: &[u8]) -> bool {
         None => (Some(number), None),
     };
     let mantissa = mantissa.unwrap_or(&[]);
-    let whole = mantissa.iter().position(|byte| *byte == b'.').unwrap_or(mantissa.len());
-    let whole = mantissa.iter().take(whole).filter(|byte| byte.is_ascii_digit()).count() as i64;
+
+    let point = mantissa.iter().position(|byte| *byte == b'.').unwrap_or(mantissa.len());
     let is_digit = |byte: &&u8| byte.is_ascii_digit();
-    let zeros = mantissa.iter().filter(is_digit).take_while(|digit| **digit == b'0').count();
-    let mut digits = mantissa.iter().filter(is_digit).skip(zeros).copied();
+    let whole_digits = mantissa.iter().take(point).filter(is_digit).count() as i64;
+    let leading_zeros = mantissa.iter().filter(is_digit).take_while(|digit| **digit == b'0').count();
+    let mut digits = mantissa.iter().filter(is_digit).skip(leading_zeros).copied();
     if digits.clone().next().is_none() {
         return false;
     }
+
     // The number equals 0.DIGITS × 10^power. Clamping in `exponent_of` is harmless, because a line is far shorter than
     // 2^40 bytes.
-    let power = exponent_of(exponent.unwrap_or(&[])) + whole - zeros as i64;
+    let power = exponent_of(exponent.unwrap_or(&[])) + whole_digits - leading_zeros as i64;
     let bound = INFINITE.len() as i64;
     if power != bound {
         return power > bound;
     }
+
+    // Both numbers have equally many digits before the point, so the first difference decides.
     for bound in INFINITE {
         let digit = digits.next().unwrap_or(b'0');
         if digit != *bound {

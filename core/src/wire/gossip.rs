@@ -61,8 +61,10 @@ impl Header<'_> {
         if self.echoed_incarnation == OF_VIEW {
             self.echoed_incarnation = receiver;
         }
-        if let Some(state) = self.gc_round.as_mut().filter(|state| state.epoch == OF_VIEW) {
-            state.epoch = sender;
+        if let Some(round) = &mut self.gc_round
+            && round.epoch == OF_VIEW
+        {
+            round.epoch = sender;
         }
     }
 
@@ -78,12 +80,14 @@ impl Header<'_> {
         if let Some(control) = &self.control {
             self.encode_control(out, control, relay);
         }
+
         if let Some(sum) = self.sum {
             out.str(SUM);
             out.hex(sum.vector);
             out.hex(sum.state);
             out.raw(b"\"");
         }
+
         if let Some(view) = self.view {
             out.str(AGREE);
             out.hex(view);
@@ -97,6 +101,7 @@ impl Header<'_> {
             }
             out.raw(b"\"");
         }
+
         let refuses = match self.refuses {
             Refuses::Nothing => 0,
             Refuses::Something => 1,
@@ -106,6 +111,7 @@ impl Header<'_> {
             out.str(REFUSES);
             out.unsigned(refuses);
         }
+
         self.encode_gc(out, until);
     }
 
@@ -127,6 +133,7 @@ impl Header<'_> {
             out.str(FLOOR);
             out.unsigned(self.floor_us);
         }
+
         let Some(GcRound { round, epoch, reached }) = &self.gc_round else { return };
         let digits = if let Holders::Listed(digits) = reached { Some(digits) } else { None };
         if out.written() + size::CUT_FIELD + digits.map_or(0, Digits::count) <= until {
@@ -158,6 +165,7 @@ impl Header<'_> {
             out.unsigned(echoed.held_ms.into());
             out.raw(b"]");
         }
+
         if let Some(RowName::Text(relay)) = relay {
             out.str(RELAY);
             out.text(relay);
@@ -181,6 +189,7 @@ impl Header<'_> {
         if self.full {
             out.str(FULL);
         }
+
         let want = match self.want {
             Want::Nothing => 0,
             Want::Reply => 1,
@@ -190,6 +199,7 @@ impl Header<'_> {
             out.str(WANT);
             out.unsigned(want);
         }
+
         if let Some(number) = self.number {
             out.str(MSG_ID);
             out.int(number);

@@ -55,16 +55,24 @@ impl<const N: usize> Short<N> {
         if id.is_escaped() {
             return self.assign_escaped(id, max);
         }
+
         // An id that was read without escapes is also written without escapes.
         let raw = id.raw();
         // The id is usually the same as in the previous line.
-        (!raw.is_empty() && same(raw, self.bytes())) || self.assign_plain(raw, max)
+        let is_unchanged = !raw.is_empty() && same(raw, self.bytes());
+        if is_unchanged {
+            return true;
+        }
+        self.assign_plain(raw, max)
     }
 
     #[inline(never)]
     fn assign_plain(&mut self, raw: &[u8], max: usize) -> bool {
         self.clear();
-        !raw.is_empty() && raw.len() <= max && self.assign(raw)
+        if raw.is_empty() || raw.len() > max {
+            return false;
+        }
+        self.assign(raw)
     }
 
     #[cold]
@@ -74,6 +82,7 @@ impl<const N: usize> Short<N> {
         let Some(text) = id.unescape(&mut scratch).filter(|text| !text.is_empty() && json_len(text) <= max) else {
             return false;
         };
+
         let mut out = Out::new(self);
         out.escaped(text);
         out.finish().is_ok()

@@ -6,9 +6,11 @@ pub(crate) fn same(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {
         return false;
     }
+
     match a.len() {
         16.. => {
-            let (a_blocks, b_blocks) = (a.as_chunks::<16>().0, b.as_chunks::<16>().0);
+            let (a_blocks, _) = a.as_chunks::<16>();
+            let (b_blocks, _) = b.as_chunks::<16>();
             let blocks = a_blocks.iter().zip(b_blocks).all(|(a, b)| u128::from_ne_bytes(*a) == u128::from_ne_bytes(*b));
             blocks && a.last_chunk::<16>() == b.last_chunk::<16>()
         }

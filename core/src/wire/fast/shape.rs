@@ -60,6 +60,7 @@ impl Place {
         if !(1..=DIGITS_MAX).contains(&magnitude.len()) {
             return None;
         }
+
         let mut number = 0;
         for digit in magnitude {
             number = number * 10 + i64::from(digit.wrapping_sub(b'0'));
@@ -124,6 +125,7 @@ impl Shape {
         for at in first..usize::from(place.end) {
             self.open(at, (b'0', b'9'));
         }
+
         // Leading zeros are invalid JSON, and negative zero is not an integer.
         if negative || first + 1 < usize::from(place.end) {
             self.open(first, (b'1', b'9'));
@@ -142,7 +144,8 @@ impl Shape {
 
     fn open(&mut self, at: usize, (lowest, highest): (u8, u8)) {
         if let (Some(low), Some(high)) = (self.lowest.get_mut(at), self.highest.get_mut(at)) {
-            (*low, *high) = (lowest, highest);
+            *low = lowest;
+            *high = highest;
         }
     }
 
@@ -159,6 +162,7 @@ impl Shape {
         if line.len() != len {
             return false;
         }
+
         let (Some(lowest), Some(highest)) = (self.lowest.get(..len), self.highest.get(..len)) else {
             return false;
         };
@@ -167,6 +171,8 @@ impl Shape {
         else {
             return false;
         };
+
+        // The last block covers the bytes beyond the whole blocks, and overlaps them.
         let mut outside = [0; BLOCK];
         collect(&mut outside, last, lowest_last, highest_last);
         let ranges = lowest.as_chunks::<BLOCK>().0.iter().zip(highest.as_chunks::<BLOCK>().0);

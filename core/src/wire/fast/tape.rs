@@ -74,23 +74,32 @@ impl Tape {
 impl Recorder for Recording<'_> {
     #[inline]
     fn begin(&mut self, at: usize) {
-        let (at, from) = (at - self.base, self.list.integers.len() as u16);
+        let at = at - self.base;
+        let from = self.list.integers.len() as u16;
         self.run = Run { start: at, end: at, from, to: from };
     }
 
     #[inline]
     fn push(&mut self, int: i64, end: usize) {
-        if self.list.is_full || self.list.integers.push(int as u32).is_err() {
-            self.list.is_full = true;
-        } else {
-            self.run.end = end - self.base;
+        if self.list.is_full {
+            return;
+        }
+
+        match self.list.integers.push(int as u32) {
+            Ok(()) => self.run.end = end - self.base,
+            Err(_) => self.list.is_full = true,
         }
     }
 
     fn end(&mut self) {
         let list = &mut *self.list;
         self.run.to = list.integers.len() as u16;
-        if self.run.to > self.run.from && list.runs.push(self.run).is_err() {
+        if self.run.to <= self.run.from {
+            return;
+        }
+
+        let pushed = list.runs.push(self.run);
+        if pushed.is_err() {
             list.integers.truncate(self.run.from.into());
             list.is_full = true;
         }

@@ -61,7 +61,8 @@ mod row {
     pub(super) const RANK: u64 = 5;
 }
 
-/// Codes for chunk items other than integers of the set.
+/// Codes for chunk items other than integers of the set. An item starts with a varint whose lowest bit is 0 for such an
+/// integer, and 1 for a code. The higher bits are the integer or the code.
 mod item {
     /// The chunk ends.
     pub(super) const END: u64 = 0;
@@ -132,15 +133,17 @@ impl Form for Compact {
 
     fn header<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowName<'_>>, until: usize) {
         let mut flags = flags(header, relay.is_some());
+
+        // Drop optional fields, in this order, until the header fits.
         let optional_floor = if header.level.is_some() { 0 } else { flag::FLOOR };
         for optional in [flag::CUT | flag::EPOCH | flag::REACHED, optional_floor, flag::LISTED] {
-            if flags & optional != 0
-                && out.written() + length(|out: &mut Out<'_, Count>| fields(out, header, relay, flags)) > until
-            {
+            let header_len = || length(|out: &mut Out<'_, Count>| write_fields(out, header, relay, flags));
+            if flags & optional != 0 && out.written() + header_len() > until {
                 flags &= !optional;
             }
         }
-        fields(out, header, relay, flags);
+
+        write_fields(out, header, relay, flags);
     }
 
     fn begin<W: Sink>(_: &mut Out<'_, W>) {}
@@ -150,12 +153,12 @@ impl Form for Compact {
     }
 
     fn row<W: Sink>(out: &mut Out<'_, W>, name: Name<'_>, frontier: u64, _: bool) {
-        row_name(out, name);
+        write_row_name(out, name);
         varint(out, frontier);
     }
 
     fn incarnation<W: Sink>(out: &mut Out<'_, W>, node: &str, incarnation: u64, _: bool) {
-        text(out, node);
+        write_text(out, node);
         varint(out, incarnation);
     }
 
@@ -174,7 +177,7 @@ impl Form for Compact {
             varint(out, row::OWN);
             varint(out, name.epoch);
         } else {
-            row_name(out, name);
+            write_row_name(out, name);
         }
         varint(out, from);
     }
@@ -190,7 +193,7 @@ impl Form for Compact {
             None => {
                 let len = body_len(entry) as u64;
                 varint(out, (item::ENTRY - 1 + len) << 1 | 1);
-                body(out, entry);
+                write_body(out, entry);
             }
         }
     }
@@ -211,6 +214,7 @@ impl Form for Compact {
 
     fn close<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, _: bool) {
         varint(out, row::END);
+
         let want = match header.want {
             Want::Nothing => 0,
             Want::Reply => 1,
@@ -224,8 +228,10 @@ impl Form for Compact {
 
 fn flags(header: &Header<'_>, has_relay: bool) -> u32 {
     let listed = |holders: &Holders<'_>| matches!(holders, Holders::Listed(_));
-    let (control, gc) = (header.control.unwrap_or_default(), header.gc_round.as_ref());
-    let of = [
+    let control = header.control.unwrap_or_default();
+    let gc = header.gc_round.as_ref();
+
+    let conditions = [
         (flag::FULL, !header.ranked),
         (flag::ALL, matches!(header.holders, Holders::All)),
         (flag::LISTED, listed(&header.holders)),
@@ -243,25 +249,29 @@ fn flags(header: &Header<'_>, has_relay: bool) -> u32 {
         (flag::EPOCH, gc.is_some_and(|gc| gc.epoch != header.incarnation)),
         (flag::REACHED, gc.is_some_and(|gc| listed(&gc.reached))),
     ];
-    of.iter().fold(0, |flags, (flag, is_set)| flags | if *is_set { *flag } else { 0 })
+    conditions.iter().fold(0, |flags, (flag, is_set)| flags | if *is_set { *flag } else { 0 })
 }
 
 /// Writes the header fields that `flags` selects.
-fn fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowName<'_>>, flags: u32) {
+fn write_fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowName<'_>>, flags: u32) {
     let has = |flag| flags & flag != 0;
     let control = header.control.unwrap_or_default();
+
     varint(out, flags.into());
     if has(flag::FULL) {
         varint(out, header.incarnation);
     }
     if let Some(level) = header.level {
         let kind = level.probe.map_or(0, |probe| probe.kind as u64);
+        // From the lowest bit: three bits of the kind, eight of the level, and the rest of the kind.
         varint(out, kind >> 3 << 11 | u64::from(level.level) << 3 | kind & 7);
         varint(out, level.wall_ms);
         if let Some(probe) = level.probe {
             varint(out, probe.id.into());
         }
     }
+
+    // The delivery control fields of strategy `relay`.
     if has(flag::ORD) {
         varint(out, control.ord.into());
     }
@@ -273,7 +283,7 @@ fn fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowN
         varint(out, echoed.held_ms.into());
     }
     match relay {
-        Some(RowName::Text(id)) => text(out, core::str::from_utf8(id.raw()).unwrap_or("")),
+        Some(RowName::Text(id)) => write_text(out, core::str::from_utf8(id.raw()).unwrap_or("")),
         Some(RowName::Rank(rank, _)) => varint(out, rank.into()),
         Some(RowName::Own(_)) | None => {}
     }
@@ -283,6 +293,7 @@ fn fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowN
     if let Some(flush_ms) = control.flush_ms {
         varint(out, flush_ms.into());
     }
+
     let sum = header.sum.unwrap_or_default();
     out.raw(&sum.vector.to_le_bytes());
     out.raw(&sum.state.to_le_bytes());
@@ -290,8 +301,9 @@ fn fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowN
     if has(flag::LISTED)
         && let Holders::Listed(listed) = &header.holders
     {
-        digits(out, listed);
+        write_digits(out, listed);
     }
+
     if has(flag::FLOOR) {
         varint(out, header.floor_us);
     }
@@ -303,18 +315,19 @@ fn fields<W: Sink>(out: &mut Out<'_, W>, header: &Header<'_>, relay: Option<RowN
             varint(out, gc.epoch);
         }
         if let Holders::Listed(reached) = &gc.reached {
-            digits(out, reached);
+            write_digits(out, reached);
         }
     }
 }
 
 /// Writes a member set: its length in bytes, then two hexadecimal digits per byte.
-fn digits<W: Sink>(out: &mut Out<'_, W>, digits: &Digits<'_>) {
+fn write_digits<W: Sink>(out: &mut Out<'_, W>, digits: &Digits<'_>) {
     varint(out, digits.count().div_ceil(2) as u64);
     let mut all = digits.iter();
     // Bounded by the number of digits.
     while let Some(low) = all.next() {
-        out.raw(&[low | all.next().unwrap_or(0) << 4]);
+        let high = all.next().unwrap_or(0);
+        out.raw(&[low | high << 4]);
     }
 }
 
@@ -348,10 +361,10 @@ fn bare(entry: &Entry<'_>) -> Option<u64> {
     }
 }
 
-/// The length of what [`body`] writes.
+/// The length of what [`write_body`] writes.
 #[inline(always)]
 fn body_len(entry: &Entry<'_>) -> usize {
-    let counted = || length(|out: &mut Out<'_, Count>| body(out, entry));
+    let counted = || length(|out: &mut Out<'_, Count>| write_body(out, entry));
     let add = |len: usize, argument: &Arg<'_>| match *argument {
         Arg::Int(int) if zigzag(int) >> 62 == 0 => Some(len + varint_len(zigzag(int) << 2)),
         Arg::Text(text) => Some(len + varint_len((text.len() as u64) << 2) + text.len()),
@@ -361,28 +374,28 @@ fn body_len(entry: &Entry<'_>) -> usize {
 }
 
 /// Writes a length-prefixed string.
-fn text<W: Sink>(out: &mut Out<'_, W>, text: &str) {
+fn write_text<W: Sink>(out: &mut Out<'_, W>, text: &str) {
     varint(out, text.len() as u64);
     out.short(text.as_bytes());
 }
 
-fn row_name<W: Sink>(out: &mut Out<'_, W>, name: Name<'_>) {
+fn write_row_name<W: Sink>(out: &mut Out<'_, W>, name: Name<'_>) {
     match name.rank {
-        Some((rank, is_present)) => {
-            varint(out, row::RANK + (u64::from(rank) << 1 | u64::from(!is_present)));
-            if !is_present {
+        Some((rank, view_implies_epoch)) => {
+            varint(out, row::RANK + (u64::from(rank) << 1 | u64::from(!view_implies_epoch)));
+            if !view_implies_epoch {
                 varint(out, name.epoch);
             }
         }
         None => {
             varint(out, row::TEXT);
-            row_text(out, name.node, name.epoch, 0);
+            write_row_text(out, name.node, name.epoch, 0);
         }
     }
 }
 
-/// Writes a row name as a string, prefixed with its length and argument type.
-fn row_text<W: Sink>(out: &mut Out<'_, W>, node: &str, epoch: u64, kind: u64) {
+/// Writes a row name as a string, prefixed with its length and, unless `kind` is 0, that argument type.
+fn write_row_text<W: Sink>(out: &mut Out<'_, W>, node: &str, epoch: u64, kind: u64) {
     let digits = if epoch == 0 { 0 } else { 1 + decimal_len(epoch) };
     let len = (node.len() + digits) as u64;
     varint(out, if kind == 0 { len } else { len << 2 | kind });
@@ -403,7 +416,7 @@ fn decimal_len(int: u64) -> usize {
 }
 
 /// Writes an entry's tag and arguments.
-fn body<W: Sink>(out: &mut Out<'_, W>, entry: &Entry<'_>) {
+fn write_body<W: Sink>(out: &mut Out<'_, W>, entry: &Entry<'_>) {
     out.raw(&[entry.tag.0]);
     for argument in entry.args() {
         match *argument {
@@ -420,7 +433,7 @@ fn body<W: Sink>(out: &mut Out<'_, W>, entry: &Entry<'_>) {
                 varint(out, (text.len() as u64) << 2 | arg::TEXT);
                 out.short(text.as_bytes());
             }
-            Arg::Row { node, incarnation } => row_text(out, node, incarnation, arg::TEXT),
+            Arg::Row { node, incarnation } => write_row_text(out, node, incarnation, arg::TEXT),
         }
     }
 }

@@ -114,9 +114,11 @@ impl Sizes {
     /// The sizes for a JSON line, with or without the fields of strategy `relay`.
     #[must_use]
     pub const fn json(limits: &Limits, relay: bool) -> Self {
-        let (digest_row, entry) = (digest_row(limits), largest_entry(limits));
-        let (control, full) = if relay { (control(limits), TAIL_RELAY) } else { (0, 0) };
-        Self { must: REST + control + digest_row + entry, tail: TAIL + full, digest_row, entry }
+        let digest_row = digest_row(limits);
+        let entry = largest_entry(limits);
+        let control = if relay { control(limits) } else { 0 };
+        let tail = if relay { TAIL + TAIL_RELAY } else { TAIL };
+        Self { must: REST + control + digest_row + entry, tail, digest_row, entry }
     }
 }
 
@@ -189,8 +191,8 @@ pub fn fits_in_message(of_user: &Entry<'_>, limits: &Limits) -> bool {
         Arg::Text(text) => json_len(text) <= limits.text_bytes,
         Arg::Row { .. } => false,
     };
-    let is_written = tag.is_ascii_graphic() && !matches!(tag, b'"' | b'\\') && tag != Entry::NOTHING.tag.0;
-    is_written
+    let is_valid_tag = tag.is_ascii_graphic() && !matches!(tag, b'"' | b'\\') && tag != Entry::NOTHING.tag.0;
+    is_valid_tag
         && of_user.args().iter().all(fits)
         && length(|out: &mut Out<'_, Count>| out.entry(of_user)) <= entry(limits)
 }

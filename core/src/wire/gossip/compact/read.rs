@@ -10,6 +10,13 @@ use crate::wire::gossip::{
 };
 use crate::wire::json::Token;
 
+/// What one step through a list has read.
+#[derive(PartialEq)]
+enum Step {
+    Item,
+    End,
+}
+
 /// The unread bytes of a message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cursor<'a>(&'a [u8]);
@@ -32,10 +39,13 @@ impl<'a> Cursor<'a> {
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
             let bits = u64::from(byte & 0x7f);
-            // Reject overflow (the tenth byte carries only one bit) and non-minimal encodings.
-            if bits << shift >> shift != bits || byte == 0 && shift > 0 {
+            // The tenth byte carries only one bit.
+            let overflows = bits << shift >> shift != bits;
+            let is_padded = byte == 0 && shift > 0;
+            if overflows || is_padded {
                 return None;
             }
+
             int |= bits << shift;
             if byte < 0x80 {
                 return Some(int);
@@ -67,21 +77,22 @@ impl<'a> Cursor<'a> {
             mark @ (row::END | row::DATA | row::OLD) => Err(mark),
             row::TEXT => Ok(RowName::Text(self.text()?)),
             row::OWN => Ok(RowName::Own(self.incarnation()?)),
-            rank => {
-                let (rank, has_epoch) = ((rank - row::RANK) >> 1, (rank - row::RANK) & 1 == 1);
+            code => {
+                let rank = (code - row::RANK) >> 1;
+                let has_epoch = (code - row::RANK) & 1 == 1;
                 let epoch = if has_epoch { Some(self.incarnation()?) } else { None };
                 Ok(RowName::Rank(u32::try_from(rank).ok()?, epoch))
             }
         })
     }
 
-    /// Calls `next` until it returns true, and returns the bytes consumed before that last call.
-    fn until(&mut self, mut next: impl FnMut(&mut Self) -> Option<bool>) -> Option<Cursor<'a>> {
+    /// Validates a list by calling `step` until it reports the end. Returns the list without its terminator.
+    fn list(&mut self, mut step: impl FnMut(&mut Self) -> Option<Step>) -> Option<Cursor<'a>> {
         let begin = self.0;
         // Bounded by the length of the message: each iteration reads at least one byte.
         loop {
             let len = begin.len() - self.0.len();
-            if next(self)? {
+            if step(self)? == Step::End {
                 return begin.get(..len).map(Cursor);
             }
         }
@@ -91,13 +102,13 @@ impl<'a> Cursor<'a> {
     /// they refer to the message's view.
     fn rows(&mut self, ranked: bool) -> Option<(Cursor<'a>, u64)> {
         let mut mark = row::END;
-        let rows = self.until(|cursor| match cursor.row()? {
+        let rows = self.list(|cursor| match cursor.row()? {
             Ok(RowName::Own(_)) => None,
             Ok(RowName::Rank(..)) if !ranked => None,
-            Ok(_) => cursor.varint().map(|_| false),
+            Ok(_) => cursor.varint().map(|_frontier| Step::Item),
             Err(found) => {
                 mark = found;
-                Some(true)
+                Some(Step::End)
             }
         })?;
         Some((rows, mark))
@@ -110,8 +121,11 @@ impl<'a> Cursor<'a> {
         let ranked = !has(flag::FULL);
         let incarnation = if ranked { OF_VIEW } else { self.incarnation()? };
         let level = if has(flag::LEVEL) { Some(self.level()?) } else { None };
+
+        // The delivery control fields of strategy `relay`. Without an ordinal, they are read but ignored.
         let ord = if has(flag::ORD) { Some(self.small()?).filter(|ord| *ord > 0) } else { None };
-        let (mut echoed, mut echoed_incarnation) = (None, 0);
+        let mut echoed = None;
+        let mut echoed_incarnation = 0;
         if has(flag::ECHOED) {
             let ord = self.small()?;
             echoed_incarnation = if ranked { OF_VIEW } else { self.incarnation()? };
@@ -124,6 +138,7 @@ impl<'a> Cursor<'a> {
         };
         let turn = if has(flag::TURN) { self.small()? } else { 0 };
         let flush_ms = if has(flag::FLUSH) { Some(self.small()?) } else { None };
+
         let sum = Sum { vector: self.word()?, state: self.word()? };
         let view = self.word()?;
         let holders = match (has(flag::ALL), has(flag::LISTED)) {
@@ -131,6 +146,7 @@ impl<'a> Cursor<'a> {
             (false, true) => self.members()?,
             (false, false) => Holders::Sender,
         };
+
         let floor_us = if has(flag::FLOOR) { self.varint()? } else { 0 };
         let gc_round = if has(flag::CUT) {
             let round = self.small()?;
@@ -140,6 +156,7 @@ impl<'a> Cursor<'a> {
         } else {
             None
         };
+
         let refuses = match (has(flag::NO_ROW), has(flag::REFUSES)) {
             (true, _) => Refuses::Row,
             (false, true) => Refuses::Something,
@@ -161,16 +178,20 @@ impl<'a> Cursor<'a> {
             gc_round,
             ..Header::default()
         };
-        Some((header, relay.filter(|_| ord.is_some())))
+        Some((header, if ord.is_some() { relay } else { None }))
     }
 
     fn level(&mut self) -> Option<LevelHeader> {
-        let (bits, wall_ms) = (self.varint()?, self.varint()?);
+        let bits = self.varint()?;
+        let wall_ms = self.varint()?;
+
+        // From the lowest bit: three bits of the probe's kind, eight of the level, and the rest of the kind.
+        let level = (bits >> 3) as u8;
         let probe = match bits >> 11 << 3 | bits & 7 {
             0 => None,
             code => Some(Probe { kind: ProbeKind::of(code)?, id: self.small()? }),
         };
-        Some(LevelHeader { level: Some((bits >> 3) as u8).filter(|level| *level > 0)?, wall_ms, probe })
+        (level > 0).then_some(LevelHeader { level, wall_ms, probe })
     }
 
     fn members(&mut self) -> Option<Holders<'a>> {
@@ -192,16 +213,47 @@ impl<'a> Cursor<'a> {
         Some(())
     }
 
-    /// Skips an item. Returns true at the end of a chunk.
-    fn skip_item(&mut self) -> Option<bool> {
-        let bits = self.varint()?;
-        match bits >> 1 {
-            _ if bits & 1 == 0 => {}
-            item::END => return Some(true),
-            item::SKIP => drop(self.varint().filter(|dots| (1..SEQ_MAX).contains(dots))?),
-            len => drop(self.take(len + 1 - item::ENTRY)?),
+    fn skip_incarnation(&mut self) -> Option<Step> {
+        let id = self.text()?;
+        if id.raw().is_empty() {
+            return Some(Step::End);
         }
-        Some(false)
+
+        self.incarnation()?;
+        Some(Step::Item)
+    }
+
+    fn skip_chunk(&mut self, ranked: bool) -> Option<Step> {
+        match self.row()? {
+            Ok(RowName::Rank(..)) if !ranked => return None,
+            Ok(_) => {}
+            Err(row::END) => return Some(Step::End),
+            Err(_) => return None,
+        }
+
+        let after = self.varint()?;
+        if after >= SEQ_MAX {
+            return None;
+        }
+        self.list(Self::skip_item)?;
+        Some(Step::Item)
+    }
+
+    fn skip_item(&mut self) -> Option<Step> {
+        let bits = self.varint()?;
+        let is_integer = bits & 1 == 0;
+        if is_integer {
+            return Some(Step::Item);
+        }
+
+        match bits >> 1 {
+            item::END => Some(Step::End),
+            item::SKIP => {
+                let dots = self.varint()?;
+                (1..SEQ_MAX).contains(&dots).then_some(Step::Item)
+            }
+            code => self.take(code + 1 - item::ENTRY).map(|_entry| Step::Item),
+        }
     }
 }
 
@@ -225,32 +277,21 @@ impl Compact {
             _ => return None,
         };
         let (mut header, relay) = cursor.header()?;
-        let incarnations = match header.ranked {
-            true => Cursor(&[]),
-            false => cursor.until(|cursor| {
-                let is_end = cursor.text()?.raw().is_empty();
-                if !is_end {
-                    cursor.incarnation()?;
-                }
-                Some(is_end)
-            })?,
-        };
+
+        let incarnations = if header.ranked { Cursor(&[]) } else { cursor.list(Cursor::skip_incarnation)? };
+
         let (digest, mut mark) = cursor.rows(header.ranked)?;
         let random = mark == row::OLD;
         if random {
-            (_, mark) = cursor.rows(header.ranked).filter(|(_, next)| *next != row::OLD)?;
+            let (_old_rows, next_mark) = cursor.rows(header.ranked)?;
+            if next_mark == row::OLD {
+                return None;
+            }
+            mark = next_mark;
         }
-        let mut data = None;
-        if mark == row::DATA {
-            data = Some(cursor.until(|cursor| match cursor.row()? {
-                Ok(name) if header.ranked || !matches!(name, RowName::Rank(..)) => {
-                    cursor.varint().filter(|from| *from < SEQ_MAX)?;
-                    cursor.until(Cursor::skip_item).map(|_| false)
-                }
-                Err(row::END) => Some(true),
-                Ok(_) | Err(_) => None,
-            })?);
-        }
+
+        let data = if mark == row::DATA { Some(cursor.list(|cursor| cursor.skip_chunk(header.ranked))?) } else { None };
+
         cursor.end(&mut header)?;
         if let Some(control) = &mut header.control {
             control.random = random;
