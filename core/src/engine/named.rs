@@ -56,8 +56,7 @@ impl<S: Product> Engine<S> {
         let key = if self.uses_keyspace() {
             #[cfg(feature = "alloc")]
             {
-                let no_ttl = None;
-                let added = self.add_to_keyspace_window(name, delta, no_ttl, now)?;
+                let added = self.add_to_keyspace_window(name, delta, None, now)?;
                 if let Some(added) = added {
                     return Ok(added);
                 }
@@ -276,8 +275,7 @@ impl<S: Product> Engine<S> {
         }
 
         let accepted = self.change(&Change::Entry(LwwMap::<S>::delete(key, seen.stamp_us)), now)?;
-        let no_total = None;
-        self.replica.note_counted(key, no_total);
+        self.replica.note_counted(key, None);
         Ok(accepted)
     }
 

@@ -70,8 +70,7 @@ impl<S: Product> Engine<S> {
         number: u64,
         sink: &mut W,
     ) -> Result<Option<NodeIndex>, SinkFull> {
-        let no_probe = None;
-        let level = self.keyspace_header(no_probe, now);
+        let level = self.keyspace_header(None, now);
         let size_limit = self.size_limit::<F>(max, level.is_some());
         if self.next_keyspace_probe().is_some() {
             return self.write_keyspace_probe(now, size_limit, head, number, sink);
@@ -185,8 +184,7 @@ impl<S: Product, F: Form> Draft<'_, S, F> {
         // Announces the keyspace's levels that are allowed but not in use yet. By default there are none.
         if S::ADJUSTABLE {
             for name in super::keyspace::announcements((engine.feature_level(), engine.allowed_level())) {
-                let frontier = 0;
-                let fits = list.row(name, frontier);
+                let fits = list.row(name, 0);
                 if !fits {
                     break;
                 }
@@ -351,8 +349,7 @@ impl<S: Product, W: Sink, F: Form> Page for EntryWriter<'_, '_, '_, S, W, F> {
     }
 
     fn entry(&mut self, superseded: u64, entry: &Entry<'_>) -> bool {
-        let no_deadline = None;
-        self.entry_until(superseded, entry, no_deadline)
+        self.entry_until(superseded, entry, None)
     }
 
     #[inline]

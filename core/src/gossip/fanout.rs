@@ -86,7 +86,8 @@ impl<S: Storage> Fanout<S> {
 ///
 /// The stride is random, and taken modulo a prime, so that every stride is possible and visits all ranks.
 pub(super) fn cycle(rank: u32, count: u32, seed: u64) -> impl Iterator<Item = u32> {
-    let is_prime = |n: &u32| (2..*n).take_while(|it| it * it <= *n).all(|it| !n.is_multiple_of(it));
+    let is_prime =
+        |n: &u32| (2..*n).take_while(|divisor| divisor * divisor <= *n).all(|divisor| !n.is_multiple_of(divisor));
     let prime = (count.max(2)..u32::MAX).find(is_prime).unwrap_or(count);
     let stride = 1 + (((seed >> 32) * u64::from(prime - 1)) >> 32) as u32;
 

@@ -288,8 +288,8 @@ impl<S: Product> Gossip<S> {
     /// Starts processing a message that refers to a different view. As with a stale incarnation, only its entries are
     /// used.
     pub fn begin_other_view(&mut self, peer: NodeIndex, now: Instant) -> Incoming {
-        let unknown_incarnation = 0;
-        Incoming::new(peer, unknown_incarnation, Incarnation::Old, now)
+        // The sender's incarnation is unknown.
+        Incoming::new(peer, 0, Incarnation::Old, now)
     }
 
     /// Records that an entry or a range of superseded dots changed the state or the version vector.

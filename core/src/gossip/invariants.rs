@@ -28,7 +28,10 @@ impl<S: Storage> Gossip<S> {
                 timers.is_armed(Timer::Exchange)
             }
             Active::Relay(relay) => {
-                assert!(!Timer::RUMOR.iter().any(|it| timers.is_armed(*it)), "only the active strategy has timers");
+                assert!(
+                    !Timer::RUMOR.iter().any(|timer| timers.is_armed(*timer)),
+                    "only the active strategy has timers"
+                );
                 assert_eq!(timers.get(Timer::Relay), relay.own_deadline(), "the table has the deadline of `relay`");
                 timers.is_armed(Timer::Relay)
             }

@@ -175,15 +175,12 @@ impl<S: Application> Member<S> {
     ) -> Result<Receipt, OperationError> {
         self.begin_request(now);
         // A call queues no reply, so the state of the reply queue does not matter.
-        let full_reply_queue = || None;
-        self.engine.close_if_full(full_reply_queue);
+        self.engine.close_if_full(|| None);
 
         let mark = self.engine.replica.staged_mark();
         let receipt = match write(self) {
-            Ok(executed) => {
-                let awaits_disk = true;
-                Ok(self.issue_receipt(executed, awaits_disk))
-            }
+            // Even a write that changes nothing waits for the staged changes.
+            Ok(executed) => Ok(self.issue_receipt(executed, true)),
             Err(error) => {
                 // An operation with several changes may have staged some of them before it failed.
                 self.engine.replica.unstage(mark);

@@ -105,8 +105,7 @@ impl<S: Product> Replica<S> {
         let mut new = Self::uninit(limits);
         new.causality.clock = HybridClock::new(max_clock_ahead_us);
 
-        let hash_key = 0;
-        new.store.fill(limits, hash_key);
+        new.store.fill(limits, 0);
         new
     }
 
@@ -114,9 +113,8 @@ impl<S: Product> Replica<S> {
     #[cfg_attr(not(debug_assertions), inline(always))]
     #[must_use]
     pub fn uninit(limits: &Limits) -> Self {
-        let max_clock_ahead_us = 0;
         Self {
-            causality: Causality::new(limits, max_clock_ahead_us),
+            causality: Causality::new(limits, 0),
             store: Store::unfilled(limits),
             own: None,
             continued_seq: 0,
@@ -258,8 +256,7 @@ impl<S: Product> Replica<S> {
         }
 
         let dot = Dot { row, seq: self.causality.rows.get(row).frontier + 1 };
-        let nothing_staged = Default::default;
-        self.store.map.admit(&self.causality, dot, entry, nothing_staged)?;
+        self.store.map.admit(&self.causality, dot, entry, Default::default)?;
 
         match self.store.merge(&mut self.causality, dot, entry)? {
             Merged::Applied => {
@@ -300,8 +297,7 @@ impl<S: Product> Replica<S> {
 
     #[inline(always)]
     fn reopen_unless_removed(&mut self) {
-        let is_over_bound = false;
-        self.over_bound(is_over_bound);
+        self.over_bound(false);
     }
 
     /// See [`Replica::retire`].

@@ -74,8 +74,7 @@ impl<S: Product> Engine<S> {
     /// Whether the message has any membership entry. O(length of the message).
     #[inline]
     pub(in crate::engine) fn has_membership_entry<'m, L: Lists<'m>>(&mut self, message: &Received<'m, L>) -> bool {
-        let any_node = None;
-        self.names_member(message, any_node)
+        self.names_member(message, None)
     }
 
     /// Whether the message has an entry that makes `node` a member and is not older than a known removal. If `node` is

@@ -296,8 +296,7 @@ impl<'e, S: Product> Selection<'e, S> {
     /// If a message starting at `start` has exactly one entry and that entry is a value of the set, returns the value.
     pub(super) fn only_value(&self, start: Position) -> Option<Value<'e>> {
         let mut first = FirstEntry { entries: 0, row: RowId(0), seq: 0 };
-        let first_unlisted_step = None;
-        self.visit(start, first_unlisted_step, &mut first);
+        self.visit(start, None, &mut first);
         if first.entries != 1 {
             return None;
         }

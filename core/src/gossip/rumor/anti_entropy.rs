@@ -35,8 +35,7 @@ impl<S: Storage> Rumor<S> {
             return;
         }
         if !shared.timers.is_armed(Timer::Probe) {
-            let queued_probe = None;
-            self.arm_probe(shared, queued_probe, now);
+            self.arm_probe(shared, None, now);
         }
 
         let interval = shared.interval(Lane::Push);
