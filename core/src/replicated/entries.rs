@@ -23,6 +23,7 @@ impl<S: Product> Replica<S> {
         let keyspace_walk = self.store.map.walk_keyspace(row, after);
         #[cfg(feature = "alloc")]
         let cursor = if keyspace_walk.is_some() { cursor.without_map() } else { cursor };
+
         Entries {
             replica: self,
             cursor,
@@ -45,7 +46,9 @@ impl<S: Product> Entries<'_, S> {
         {
             return walk.take(at).map(|(entry, deadline_us)| (seq, entry, deadline_us));
         }
+
         let (seq, entry) = store.next(&mut self.cursor, causality).filter(|(seq, _)| *seq <= self.last)?;
-        Some((seq, entry, if cfg!(feature = "alloc") { None } else { store.map.keyspace_deadline_of(&entry) }))
+        let deadline_us = if cfg!(feature = "alloc") { None } else { store.map.keyspace_deadline_of(&entry) };
+        Some((seq, entry, deadline_us))
     }
 }

@@ -33,6 +33,7 @@ impl Layouts {
             self.last = other;
             return true;
         }
+
         for at in [self.last, other] {
             if self.layouts[at].read(line, message) {
                 self.last = at;
@@ -66,9 +67,15 @@ impl<'a> Message<'a> {
         msg_id: Option<i64>,
         field: Option<(Key, Token<'a>)>,
     ) {
-        (self.src, self.dest, self.type_name) = (src, dest, type_name);
-        (self.kind, self.msg_id, self.is_reply) = (kind, msg_id, false);
-        (self.duplicates, self.duplicate_envelope_field) = (0, None);
+        self.src = src;
+        self.dest = dest;
+        self.type_name = type_name;
+        self.kind = kind;
+        self.msg_id = msg_id;
+        self.is_reply = false;
+        self.duplicates = 0;
+        self.duplicate_envelope_field = None;
+
         self.fields.clear();
         if let Some(field) = field {
             // Cannot fail: `fields` has capacity for every key.
@@ -82,7 +89,7 @@ impl<'a> Message<'a> {
         !self.has_duplicate()
             && !self.is_reply
             && self.fields.len() <= 1
-            && self.fields.iter().all(|field| matches!(field.1, Token::Int(_)))
+            && self.fields.iter().all(|(_, token)| matches!(token, Token::Int(_)))
     }
 }
 
@@ -145,42 +152,51 @@ struct Layout {
     shape: Shape,
     parts: Parts,
     /// The length of the last line that matched the layout but not the shape.
-    missed: u8,
+    missed_len: u8,
 }
 
 impl Layout {
     /// Decodes the line if it matches the cached shape: the same literal text, and holes of the same lengths.
     #[inline]
     fn read_by_shape<'a>(&self, line: &'a [u8], message: &mut Message<'a>) -> bool {
-        self.shape.fits(line) && self.set(line, self.parts, message)
+        if !self.shape.fits(line) {
+            return false;
+        }
+        self.fill_message(line, self.parts, message)
     }
 
     /// Decodes the line if it matches the layout. Holes may have any length.
     fn read<'a>(&mut self, line: &'a [u8], message: &mut Message<'a>) -> bool {
         let Some(starts) = self.starts(line) else { return false };
         let parts = self.parts(&starts);
-        if !self.set(line, parts, message) {
+        let is_filled = self.fill_message(line, parts, message);
+        if !is_filled {
             return false;
         }
+
         // Update the shape only after two consecutive misses with the same length. If two lengths alternated,
         // rebuilding the shape each time would cost more than it saves.
         let len = line.len() as u8;
-        if core::mem::replace(&mut self.missed, len) == len {
+        if self.missed_len == len {
             self.remember(line, &starts);
         }
+        self.missed_len = len;
         true
     }
 
     /// Fills `message` from a matching line whose parts are at the given positions.
     #[inline]
-    fn set<'a>(&self, line: &'a [u8], parts: Parts, message: &mut Message<'a>) -> bool {
-        let text = |place: Place| place.of(line).map(|raw| Str { raw, escaped: false });
+    fn fill_message<'a>(&self, line: &'a [u8], parts: Parts, message: &mut Message<'a>) -> bool {
+        // `Some(None)` stands for a part that the layout does not have.
         let integer = |place: Place| if place.is_empty() { Some(None) } else { place.integer(line).map(Some) };
         let (Some(msg_id), Some(field)) = (integer(parts.msg_id), integer(parts.field)) else {
             return false;
         };
+
+        let text = |place: Place| place.of(line).map(|raw| Str { raw, escaped: false });
         let src = if parts.src.is_empty() { None } else { text(parts.src) };
-        let (dest, type_name) = (text(parts.dest), text(parts.type_name));
+        let dest = text(parts.dest);
+        let type_name = text(parts.type_name);
         message.set_all(src, dest, type_name, self.kind, msg_id, self.field.zip(field.map(Token::Int)));
         true
     }
@@ -190,6 +206,7 @@ impl Layout {
         if line.len() > LINE {
             return None;
         }
+
         let mut starts = Starts::default();
         let mut rest = line;
         for (segment, start) in self.segments.iter().zip(&mut starts) {
@@ -199,14 +216,15 @@ impl Layout {
             if !same(text, literal) {
                 return None;
             }
-            let hole = match segment.hole {
+
+            let hole_len = match segment.hole {
                 Hole::End => return after.is_empty().then_some(starts),
                 // An empty `src` would be mistaken for a missing one.
                 Hole::Src => after.iter().position(|byte| !is_plain(*byte)).filter(|len| *len > 0)?,
                 // A fraction or exponent is rejected later, because it does not match the next literal.
                 Hole::Ignored | Hole::MsgId | Hole::Field => integer_len(after)?,
             };
-            rest = after.get(hole..)?;
+            rest = after.get(hole_len..)?;
         }
         None
     }
@@ -217,6 +235,7 @@ impl Layout {
             let start = starts.get(usize::from(fixed.segment)).map_or(0, |start| start + fixed.offset);
             Place::new(usize::from(start), usize::from(start) + usize::from(fixed.len))
         };
+
         let mut parts = Parts { dest: fixed(self.dest), type_name: fixed(self.type_name), ..Parts::default() };
         for (hole, place) in self.holes(starts) {
             match hole {
@@ -242,6 +261,7 @@ impl Layout {
     fn remember(&mut self, line: &[u8], starts: &Starts) {
         self.parts = self.parts(starts);
         let holes: heapless::Vec<(Hole, Place), MAX_SEGMENTS> = self.holes(starts).collect();
+
         self.shape.take(line);
         for (hole, place) in holes {
             match hole {
@@ -250,6 +270,7 @@ impl Layout {
                 Hole::End => {}
             }
         }
+
         for (segment, start) in self.segments.iter_mut().zip(starts) {
             segment.text = segment.text.moved_to(*start);
         }
@@ -261,11 +282,13 @@ impl Layout {
         if line.len() > LINE {
             return None;
         }
+
         let mut layout = Self { kind: message.kind, ..Self::default() };
         let mut lexer = Lexer { scanner: Scanner::new(line), layout: &mut layout, starts: Starts::default(), done: 0 };
-        lexer.object(false)?;
+        lexer.read_object(Object::Envelope)?;
         lexer.scanner.end().ok()?;
-        lexer.hole(line.len(), line.len(), Hole::End)?;
+        lexer.add_hole(line.len(), line.len(), Hole::End)?;
+
         let starts = lexer.starts;
         if layout.dest.len == 0 || layout.type_name.len == 0 {
             return None;
@@ -273,6 +296,13 @@ impl Layout {
         layout.remember(line, &starts);
         Some(layout)
     }
+}
+
+/// The two JSON objects of a predictable line.
+#[derive(Clone, Copy, PartialEq)]
+enum Object {
+    Envelope,
+    Body,
 }
 
 /// Splits a line into segments and holes. The line must be valid JSON of at most [`LINE`] bytes.
@@ -285,18 +315,19 @@ struct Lexer<'a, 'l> {
 }
 
 impl Lexer<'_, '_> {
-    fn object(&mut self, body: bool) -> Option<()> {
+    fn read_object(&mut self, object: Object) -> Option<()> {
         self.scanner.white();
         self.scanner.expect(b'{').ok()?;
         loop {
             let key = self.scanner.key().ok()?;
             let start = self.scanner.position();
-            if !body && key.is("body") {
-                self.object(true)?;
+            if object == Object::Envelope && key.is("body") {
+                self.read_object(Object::Body)?;
             } else {
                 let token = self.scanner.value(0).ok()?;
-                self.value(body, key, token, start)?;
+                self.add_value(object, key, token, start)?;
             }
+
             self.scanner.white();
             if self.scanner.eat(b'}') {
                 return Some(());
@@ -305,28 +336,30 @@ impl Lexer<'_, '_> {
         }
     }
 
-    fn value(&mut self, body: bool, key: Str<'_>, token: Token<'_>, start: usize) -> Option<()> {
+    /// Makes the value that was just read a hole, or leaves it in the literal text. `None` if it cannot be predicted.
+    fn add_value(&mut self, object: Object, key: Str<'_>, token: Token<'_>, start: usize) -> Option<()> {
         let end = self.scanner.position();
         match token {
-            Token::Int(_) if body => match Key::find(key) {
-                None => self.hole(start, end, Hole::Ignored),
-                Some(Key::MsgId) => self.hole(start, end, Hole::MsgId),
+            Token::Int(_) if object == Object::Body => match Key::find(key) {
+                None => self.add_hole(start, end, Hole::Ignored),
+                Some(Key::MsgId) => self.add_hole(start, end, Hole::MsgId),
                 Some(key) => {
                     self.layout.field = Some(key);
-                    self.hole(start, end, Hole::Field)
+                    self.add_hole(start, end, Hole::Field)
                 }
             },
-            Token::Int(_) => self.hole(start, end, Hole::Ignored),
+            Token::Int(_) => self.add_hole(start, end, Hole::Ignored),
             Token::Text(text) if text.raw().iter().copied().all(is_plain) && !text.raw().is_empty() => {
+                // The quotes belong to the literal text.
                 let segment = self.layout.segments.len() as u8;
                 let fixed = Fixed { segment, offset: (start + 1 - self.done) as u8, len: text.raw().len() as u8 };
-                match (body, key.raw()) {
-                    (false, b"src") => self.hole(start + 1, end - 1, Hole::Src),
-                    (false, b"dest") => {
+                match (object, key.raw()) {
+                    (Object::Envelope, b"src") => self.add_hole(start + 1, end - 1, Hole::Src),
+                    (Object::Envelope, b"dest") => {
                         self.layout.dest = fixed;
                         Some(())
                     }
-                    (true, b"type") => {
+                    (Object::Body, b"type") => {
                         self.layout.type_name = fixed;
                         Some(())
                     }
@@ -337,7 +370,8 @@ impl Lexer<'_, '_> {
         }
     }
 
-    fn hole(&mut self, start: usize, end: usize, hole: Hole) -> Option<()> {
+    /// Ends the current segment with a hole.
+    fn add_hole(&mut self, start: usize, end: usize, hole: Hole) -> Option<()> {
         *self.starts.get_mut(self.layout.segments.len())? = self.done as u8;
         self.layout.segments.push(Segment { text: Place::new(self.done, start), hole }).ok()?;
         self.done = end;
