@@ -47,6 +47,7 @@ pub struct Arena {
     excess: usize,
     strings: usize,
     pass: Option<Pass>,
+    /// Whether `limit` is doubled: see [`Texts::widen`].
     wide: bool,
 }
 
@@ -107,13 +108,15 @@ impl Arena {
     /// Advances the pass by one string. Returns the number of bytes scanned.
     fn step(&mut self, owners: &mut (impl Owners<Span> + ?Sized)) -> usize {
         let Some(Pass { from, to }) = self.pass else { return 0 };
-        let Some((owner, end)) = self.header(from) else {
+        let Some((owner, end)) = self.read_header(from) else {
             debug_assert!(from == self.memory.len(), "strings must be contiguous up to the end of the arena");
             self.peak = self.peak.max(from);
             self.memory.truncate(to);
             self.pass = None;
             return 0;
         };
+
+        // A string is live if its owner's handle still points to it.
         let mut next = Pass { from: end, to };
         if let Some(span) = owners.handle_mut(owner).filter(|span| span.start as usize == from) {
             if from > to {
@@ -122,12 +125,13 @@ impl Arena {
             }
             next.to += end - from;
         }
+
         self.pass = Some(next);
         end - from
     }
 
     /// Returns the owner and end offset of the string whose header is at `at`; `None` at the end of the memory.
-    fn header(&self, at: usize) -> Option<(u32, usize)> {
+    fn read_header(&self, at: usize) -> Option<(u32, usize)> {
         let (owner, rest) = self.memory.get(at..)?.split_first_chunk()?;
         let (len, text) = rest.split_first_chunk()?;
         let len = u32::from_le_bytes(*len) as usize;
@@ -140,6 +144,7 @@ impl Arena {
         while self.pass.is_some() {
             self.step(owners);
         }
+
         self.pass = Some(Pass::START);
         while self.pass.is_some() {
             self.step(owners);
@@ -169,9 +174,11 @@ impl Texts for Arena {
     }
 
     fn widen(&mut self, wide: bool) {
-        if wide == core::mem::replace(&mut self.wide, wide) {
+        if wide == self.wide {
             return;
         }
+
+        self.wide = wide;
         if wide {
             self.limit *= 2;
             // The memory limit is never reduced again, because the contents may exceed the smaller limit for a while.
@@ -219,19 +226,23 @@ impl Texts for Arena {
         if bytes > self.room() + freed {
             return false;
         }
+
         // At most two strings are added, a key and a value.
         let added = bytes + 2 * HEADER;
         self.longest = self.longest.max(bytes);
         if self.pass.is_none() && self.is_pass_due() {
             self.pass = Some(Pass::START);
         }
-        let mut pace = SCAN_RATIO * added;
-        while self.pass.is_some() && pace > 0 {
-            pace = pace.saturating_sub(self.step(owners));
+
+        let mut bytes_to_scan = SCAN_RATIO * added;
+        while self.pass.is_some() && bytes_to_scan > 0 {
+            let scanned = self.step(owners);
+            bytes_to_scan = bytes_to_scan.saturating_sub(scanned);
         }
+
         let fits = added <= self.memory.room();
         debug_assert!(fits, "a compaction pass must finish before the arena is full");
-        fits || self.compact_fully(added, owners)
+        if fits { true } else { self.compact_fully(added, owners) }
     }
 
     fn append(&mut self, text: &str, owner: u32) -> Option<Span> {
@@ -239,6 +250,7 @@ impl Texts for Arena {
         if HEADER + text.len() > self.memory.room() {
             return None;
         }
+
         self.memory.extend_all(&owner.to_le_bytes());
         self.memory.extend_all(&span.len.to_le_bytes());
         self.memory.extend_all(text.as_bytes());
@@ -265,8 +277,13 @@ impl Texts for Arena {
 
     #[inline]
     fn overwrite(&mut self, handle: &Span, text: &str) -> bool {
-        let place = self.memory.get_mut(handle.text()).filter(|place| place.len() == text.len());
-        place.map(|place| place.copy_from_slice(text.as_bytes())).is_some()
+        match self.memory.get_mut(handle.text()) {
+            Some(place) if place.len() == text.len() => {
+                place.copy_from_slice(text.as_bytes());
+                true
+            }
+            _ => false,
+        }
     }
 
     #[inline]
@@ -276,10 +293,15 @@ impl Texts for Arena {
         if HEADER + len > self.memory.room() {
             return None;
         }
+
         self.memory.extend_all(&header(owner, len));
-        pieces.iter().for_each(|piece| _ = self.memory.extend_all(piece));
+        for piece in pieces {
+            self.memory.extend_all(piece);
+        }
         self.live += len;
         self.strings += 1;
+
+        // These bytes are live, but the caller decides what to charge for them.
         self.charge(len, 0);
         Some(span)
     }
@@ -299,8 +321,12 @@ impl Texts for Arena {
     }
 
     fn resize(&mut self, handle: &mut Span, len: usize) {
-        let (start, old) = (handle.start as usize, handle.text());
+        let start = handle.start as usize;
+        let old = handle.text();
         let end = old.start + len;
+
+        // Only the last string can grow. Any other one can shrink if the bytes that it leaves fit a header, by which a
+        // pass recognizes them as garbage.
         let is_last = old.end == self.memory.len() && self.pass.is_none_or(|pass| pass.from <= start);
         if is_last && end <= self.memory.limit() {
             self.memory.resize(end, 0);
@@ -309,8 +335,10 @@ impl Texts for Arena {
         } else {
             return;
         }
+
         self.memory[start + HEADER / 2..old.start].copy_from_slice(&(len as u32).to_le_bytes());
-        (handle.len, self.live) = (len as u32, self.live + len - old.len());
+        handle.len = len as u32;
+        self.live = self.live + len - old.len();
         self.charge(len, old.len());
     }
 

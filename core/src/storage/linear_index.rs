@@ -32,7 +32,8 @@ impl LinearIndex {
     fn bucket(&self, hash: u32) -> usize {
         let mask = self.buckets.len().next_power_of_two() - 1;
         let bucket = hash as usize & mask;
-        if bucket < self.buckets.len() { bucket } else { bucket & mask >> 1 }
+        // A bucket that does not exist yet is still part of the one that it will be split from.
+        if bucket < self.buckets.len() { bucket } else { bucket & (mask >> 1) }
     }
 
     fn chain(&self, hash: u32) -> impl Iterator<Item = (u32, Entry)> {
@@ -68,10 +69,14 @@ impl LinearIndex {
     /// Adds a bucket, and redistributes the bucket that it splits.
     fn split(&mut self) {
         let added = self.buckets.len();
-        if self.buckets.push(NONE).is_err() || added == 0 {
+        let pushed = self.buckets.push(NONE);
+        if pushed.is_err() || added == 0 {
             return;
         }
-        let first = core::mem::replace(&mut self.buckets[added - (1 << added.ilog2())], NONE);
+
+        // The two buckets differ only in the highest bit.
+        let split = added - (1 << added.ilog2());
+        let first = core::mem::replace(&mut self.buckets[split], NONE);
         self.relink(first);
     }
 
@@ -99,6 +104,7 @@ impl Index for LinearIndex {
         if self.len < CACHED_SLOTS {
             return;
         }
+
         let first = |hash: &u64| self.buckets.get(self.bucket(*hash as u32)).copied().unwrap_or(NONE);
         // An index that is out of range is clamped, because a mispredicted branch would end the overlap of the loads.
         let last = self.entries.len().saturating_sub(1);
@@ -110,10 +116,14 @@ impl Index for LinearIndex {
     }
 
     fn insert(&mut self, hash: u64, slot: u32, _hash_of: impl Fn(u32) -> u64) -> bool {
-        let unused = Entry { hash: 0, next: NONE };
-        if self.len == self.buckets.limit() || self.entries.grown_to(slot as usize, unused).is_none() {
+        if self.len == self.buckets.limit() {
             return false;
         }
+        let entry = self.entries.grown_to(slot as usize, Entry { hash: 0, next: NONE });
+        if entry.is_none() {
+            return false;
+        }
+
         self.len += 1;
         if self.len > self.buckets.len() {
             self.split();
@@ -140,10 +150,13 @@ impl Index for LinearIndex {
     }
 
     fn shrink_to(&mut self, slots: usize) {
-        while let Some(&first) = self.buckets.last().filter(|_| self.buckets.len() > slots.max(1)) {
+        while self.buckets.len() > slots.max(1)
+            && let Some(&first) = self.buckets.last()
+        {
             self.buckets.truncate(self.buckets.len() - 1);
             self.relink(first);
         }
+
         self.buckets.shrink_to(slots.max(1));
         self.entries.shrink_to(slots.max(1));
     }

@@ -8,7 +8,9 @@ pub(crate) fn shift_in<S: Storage, T: Copy>(items: &mut [T], mut item: T) {
         items.rotate_right(1);
         items[0] = item;
     } else {
-        items.iter_mut().for_each(|place| core::mem::swap(place, &mut item));
+        for place in items {
+            core::mem::swap(place, &mut item);
+        }
     }
 }
 

@@ -17,11 +17,19 @@ pub trait Text: Clone + Default + Debug {
 /// Appends formatted text. Returns `false` if it does not fit, in which case a prefix may have been appended.
 pub(crate) fn append(text: &mut impl Text, formatted: core::fmt::Arguments<'_>) -> bool {
     struct Pushed<'t, T>(&'t mut T);
+
     impl<T: Text> core::fmt::Write for Pushed<'_, T> {
         fn write_str(&mut self, text: &str) -> core::fmt::Result {
-            if text.chars().all(|char| self.0.push(char)) { Ok(()) } else { Err(core::fmt::Error) }
+            for char in text.chars() {
+                let fits = self.0.push(char);
+                if !fits {
+                    return Err(core::fmt::Error);
+                }
+            }
+            Ok(())
         }
     }
+
     core::fmt::write(&mut Pushed(text), formatted).is_ok()
 }
 
