@@ -220,9 +220,13 @@ impl<S: Application> Process<S> {
     }
 
     /// Records a wait for the disk.
-    pub(crate) fn record_wait(&mut self, timed_out: bool) {
-        self.backpressure.has_timed_out |= timed_out;
+    pub(crate) fn record_wait(&mut self) {
         self.stdio.record_wait();
+    }
+
+    /// Records that the disk did not catch up during a wait.
+    pub(crate) fn record_backlog_timeout(&mut self) {
+        self.backpressure.has_timed_out = true;
     }
 
     /// Returns the next batch if one is due.

@@ -205,7 +205,10 @@ impl<S: Application> Threads<S> {
         let is_full = |shared: &mut Shared<S>| shared.process.is_backlogged() && !shared.is_exiting;
         let (mut shared, result) =
             self.change.wait_timeout_while(shared, BACKLOG_TIMEOUT, is_full).unwrap_or_else(PoisonError::into_inner);
-        shared.process.record_wait(result.timed_out());
+        shared.process.record_wait();
+        if result.timed_out() {
+            shared.process.record_backlog_timeout();
+        }
         shared
     }
 
@@ -234,8 +237,7 @@ impl<S: Application> Threads<S> {
 
         let (mut shared, _) =
             self.change.wait_timeout(shared, SHUTDOWN_POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner);
-        let backlog_timed_out = false;
-        shared.process.record_wait(backlog_timed_out);
+        shared.process.record_wait();
         Ok(shared)
     }
 

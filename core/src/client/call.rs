@@ -1,7 +1,7 @@
 //! Typed forms of the requests that are not an [`Operation`](super::Operation). They run the handlers of the lines.
 
-use super::cluster::MemberChange;
 use super::{Application, ClientProtocol, Context, OperationError, OperationErrorKind, Problem, cluster, tuning};
+use crate::engine::MemberChange;
 use crate::id::Value;
 use crate::wire::{BadField, Token, Why};
 

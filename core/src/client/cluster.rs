@@ -1,6 +1,7 @@
 //! The membership requests: `init`, `join`, `leave` and `remove`.
 
 use super::{Answered, Application, ClientProtocol, Context, Done, Problem};
+use crate::engine::MemberChange;
 use crate::id::{Id, Members, NotACluster, hash_bytes, heap_sort, is_valid_id};
 use crate::replicated::{Bound, Refused, WriteError};
 use crate::storage::{Buf, Limits};
@@ -13,13 +14,6 @@ const LAST_MEMBER: Problem = Problem::Own { code: 11, text: "no other member rem
 
 /// The incarnation for a change of the membership that names only the node's id.
 pub(crate) const UNKNOWN_INCARNATION: u64 = 0;
-
-/// Whether a node is added to the cluster or removed from it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MemberChange {
-    Join,
-    Remove,
-}
 
 /// Sets the members of the cluster from the first `init`.
 ///
@@ -180,13 +174,12 @@ pub(super) fn change_member<S: Application>(
     let max = engine.limits.id_bytes;
     let id = id.filter(|id| is_valid_id(id, max)).ok_or(invalid(Why::NotAnId { max }))?;
 
-    let joins = change == MemberChange::Join;
-    if !joins && id == engine.replica.causality.members.id(engine.me()) {
+    if change == MemberChange::Remove && id == engine.replica.causality.members.id(engine.me()) {
         return Err(invalid(Why::Not("the id of another node")));
     }
 
-    engine.change_member(id, joins, UNKNOWN_INCARNATION, now.at).map_err(translate_error)?;
-    Ok(if joins { Done::Join } else { Done::Remove }.into())
+    engine.change_member(id, change, UNKNOWN_INCARNATION, now.at).map_err(translate_error)?;
+    Ok(if change == MemberChange::Join { Done::Join } else { Done::Remove }.into())
 }
 
 fn translate_error(error: WriteError) -> Problem {

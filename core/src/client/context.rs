@@ -73,8 +73,7 @@ impl<S: Application> Context<'_, S> {
     ) -> Result<bool, Problem> {
         match accepted {
             Ok(Some(accepted)) => {
-                let from_peer = None;
-                self.engine.on_accepted(accepted, from_peer, self.now.at);
+                self.engine.on_accepted(accepted, None, self.now.at);
                 Ok(true)
             }
             Ok(None) => Ok(false),

@@ -219,9 +219,8 @@ fn check_merge<S: Application>(
 
         let map = &cx.engine.replica.store.map;
         if is_later(map.stamp_us(key), stamp_us) {
-            // A key may appear twice, and its old value is freed only once.
-            let credits_old_value = false;
-            map.count(needs, key, value, credits_old_value);
+            // The old value is not credited: a key may appear twice, and that value is freed only once.
+            map.count(needs, key, value, false);
         }
     }
     Ok(())

@@ -303,8 +303,7 @@ fn put_with_ttl<S: Product>(
 fn delete<S: Product>(engine: &mut Engine<S>, key: Value<'_>, now: Instant) -> Result<Executed, OperationError> {
     check_plain(key, Key::Key, &engine.limits)?;
 
-    let tombstone = None;
-    match engine.write_key_now(key, tombstone, now) {
+    match engine.write_key_now(key, None, now) {
         Ok(stamp_us) => Ok(Executed { stamp_us, counter: 0 }),
         Err(error) => Err(OperationError::refused(error, "key", engine)),
     }

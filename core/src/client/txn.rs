@@ -206,9 +206,8 @@ fn count_write<S: Application>(
     let key = decode_value(key, Key::Txn, &cx.engine.limits, for_key)?;
     let new = decode_value(new, Key::Txn, &cx.engine.limits, for_value)?;
 
-    // Only the last write of each key is counted, so no value is credited twice.
-    let credits_old_value = true;
-    cx.engine.replica.store.map.count(needs, key, new, credits_old_value);
+    // Only the last write of each key is counted, so its old value can be credited.
+    cx.engine.replica.store.map.count(needs, key, new, true);
     Ok(())
 }
 

@@ -17,6 +17,13 @@ use departure::Step;
 /// The incarnation in the entry of a node whose real one is not known. It is the lowest possible.
 const UNKNOWN_INCARNATION: u64 = 0;
 
+/// Whether a node is added to the cluster or removed from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemberChange {
+    Join,
+    Remove,
+}
+
 impl<S: Product> Engine<S> {
     /// Adds or removes a member.
     ///
@@ -25,11 +32,11 @@ impl<S: Product> Engine<S> {
     pub(crate) fn change_member(
         &mut self,
         id: &str,
-        joins: bool,
+        change: MemberChange,
         incarnation: u64,
         now: Instant,
     ) -> Result<(), WriteError> {
-        self.set_member(id, joins, incarnation, now)?;
+        self.set_member(id, change == MemberChange::Join, incarnation, now)?;
         self.sync_membership(now);
         self.advance_departure(now);
         Ok(())

@@ -65,6 +65,7 @@ use keyspace::KeyspaceState;
 pub(crate) use keyspace::Untyped;
 pub use keyspace::{DeletionStats, FEATURE_LEVEL_MAX, Unconfirmed};
 use members::Departure;
+pub(crate) use members::MemberChange;
 #[cfg(feature = "alloc")]
 pub use owned::OwnedEvent;
 pub use reads::StaleReads;
@@ -130,13 +131,10 @@ impl<S: Product> Engine<S> {
     /// Creates an engine with no cluster and empty tables, so that no table is copied over the stack.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub(crate) fn uninit(limits: &Limits) -> Self {
-        // Placeholders: gossip is created again when the cluster is known.
-        let nodes = 0;
-        let incarnation = 0;
-
         Self {
             replica: Replica::uninit(limits),
-            gossip: Gossip::uninit(nodes, NodeIndex(0), limits, XorShiftRng::from_seed([1; 16]), incarnation),
+            // A placeholder: gossip is created again when the cluster is known.
+            gossip: Gossip::uninit(0, NodeIndex(0), limits, XorShiftRng::from_seed([1; 16]), 0),
             reads: S::Clients::new(StaleReads::uninit(limits)),
             arrivals: S::Clients::new(Arrivals::new(limits)),
             scratch: S::Scratch::with_limits(limits),
@@ -357,8 +355,7 @@ impl<S: Product> Engine<S> {
         let new_row = self.replica.take_epoch(epoch);
         if new_row.is_err() {
             // The row table is full. Reject changes, because their dots could collide with existing dots.
-            let is_without_row = true;
-            self.replica.over_bound(is_without_row);
+            self.replica.over_bound(true);
 
             // The log must not record an epoch that has no row.
             if let Some(own) = self.replica.own_row() {

@@ -67,29 +67,32 @@ impl<S: Product> Engine<S> {
         };
 
         // Adding 0 only creates a counter that does not exist yet.
-        let writes = delta != 0 || self.counter(name).is_none();
-        self.add_to_part(&key, delta, writes, now)
+        if delta == 0 && self.counter(name).is_some() {
+            let key = Value::Text(&key);
+            return Ok((None, self.staged_share(key, self.replica.counted(key))));
+        }
+        self.add_to_part(&key, delta, now)
     }
 
-    /// Adds to the counter part with this key. Changes nothing unless `writes` is set.
+    /// Adds to the counter part with this key.
     pub(super) fn add_to_part(
         &mut self,
         key: &str,
         delta: i64,
-        writes: bool,
         now: Instant,
     ) -> Result<(Option<Accepted>, i128), WriteError> {
         let key = Value::Text(key);
         let total = self.replica.counted(key).checked_add(delta).ok_or(WriteError::Overflow)?;
 
-        let mut accepted = None;
-        if writes {
-            accepted = self.change(&Change::Write { key, value: Value::Int(total) }, now)?;
-            self.replica.note_counted(key, Some(total));
-        }
+        let accepted = self.change(&Change::Write { key, value: Value::Int(total) }, now)?;
+        self.replica.note_counted(key, Some(total));
+        Ok((accepted, self.staged_share(key, total)))
+    }
 
+    /// How much of a counter part's `total` is not in the store yet.
+    fn staged_share(&self, key: Value<'_>, total: i64) -> i128 {
         let stored = self.replica.store.map.get(key).map_or(0, |(part, _)| integer(part));
-        Ok((accepted, i128::from(total) - i128::from(stored)))
+        i128::from(total) - i128::from(stored)
     }
 
     /// The key of the part that this node adds to from feature level 1 on.

@@ -100,8 +100,7 @@ impl<S: Product> Engine<S> {
             && let Some(own_row) = replica.own_row()
         {
             journal.merged_own(own_row, seq_before, replica.own_seq());
-            let no_reason = None;
-            replica.close_to_changes(no_reason);
+            replica.close_to_changes(None);
             replica.set_saved(journal.is_saved());
         }
     }

@@ -8,6 +8,7 @@ use crate::client::operation::{self, Executed};
 use crate::client::{
     Answer, Application, Call, Context, Operation, OperationError, OperationErrorKind, Problem, UNKNOWN_INCARNATION,
 };
+use crate::engine::MemberChange;
 #[cfg(feature = "alloc")]
 use crate::engine::Untyped;
 use crate::id::{Value, is_valid_id};
@@ -57,8 +58,7 @@ impl<S: Application> Member<S> {
     pub fn execute_removal(&mut self, now: Now, id: &str) -> Result<Receipt, OperationError> {
         self.run_client_write(now, |member| {
             if S::MEMBERS_CHANGE && member.is_valid_peer_id(id) {
-                let joins = false;
-                let removed = member.engine.change_member(id, joins, UNKNOWN_INCARNATION, now.at);
+                let removed = member.engine.change_member(id, MemberChange::Remove, UNKNOWN_INCARNATION, now.at);
                 removed.map_err(|refused| OperationError::refused(refused, "node_id", &member.engine))?;
             }
             Ok(Executed::default())

@@ -1,7 +1,8 @@
 //! The API for changing the membership.
 
 use super::{Member, UpdateError};
-use crate::client::{Application, MemberChange, UNKNOWN_INCARNATION};
+use crate::client::{Application, UNKNOWN_INCARNATION};
+use crate::engine::MemberChange;
 use crate::id::is_valid_id;
 use crate::time::Now;
 
@@ -104,9 +105,8 @@ impl<S: Application> Member<S> {
             return Err(UpdateError::BadId { max_bytes });
         }
 
-        let joins = change == MemberChange::Join;
         self.engine
-            .change_member(id, joins, incarnation, now.at)
+            .change_member(id, change, incarnation, now.at)
             .map_err(|refused| UpdateError::new(refused, &self.engine.limits))
     }
 }

@@ -140,8 +140,7 @@ impl<S: Product> Engine<S> {
         let is_rewritten = match ReservedKey::of(Value::Text(&key)) {
             Some(ReservedKey::Counter { name, .. }) => {
                 let Ok(part) = self.own_key(&Named::Counter(name), NO_GENERATION) else { return false };
-                let writes = true;
-                self.add_to_part(&part, delta, writes, now).is_ok()
+                self.add_to_part(&part, delta, now).is_ok()
             }
             Some(ReservedKey::Element { set, element, .. }) => self.insert(set, element, now).is_ok(),
             Some(ReservedKey::CounterOffset { .. } | ReservedKey::Unknown) | None => false,

@@ -88,8 +88,7 @@ impl<S: Storage> Peers<S> {
         };
 
         let dormant_before = rows.dormant();
-        let includes_dormant = false;
-        let mut at = rows.next_awake(includes_dormant, 0);
+        let mut at = rows.next_awake(false, 0);
         while at < rows.len() {
             let id = RowId(at as u32);
             let row = *rows.get(id);
@@ -101,7 +100,7 @@ impl<S: Storage> Peers<S> {
                     known.iter_mut().filter(|known| is_live(known)).for_each(|known| known.learn(id, row.frontier));
                 }
             }
-            at = rows.next_awake(includes_dormant, at + 1);
+            at = rows.next_awake(false, at + 1);
         }
 
         // The peers that were ignored above may be missing the new dormant rows.

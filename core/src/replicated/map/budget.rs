@@ -18,6 +18,8 @@ const SHORT_KEY_BYTES: usize = 96;
 const TRIM_BATCH_SIZE: usize = 64;
 /// The tables return their memory in steps of this many slots.
 const SHRINK_STEP: usize = 1 << 14;
+/// The argument `is_local` for a write of this node, which may not use the headroom.
+pub(super) const LOCAL_WRITE: bool = true;
 
 /// The memory that the map may use, and what its entries cost.
 #[doc(hidden)]
@@ -228,8 +230,7 @@ impl<S: Storage> LwwMap<S> {
     pub(crate) fn admit_group_in_keyspace(&self, needs: &Needs) -> Result<(), Bound> {
         self.check_local_capacity(needs, Usage::NONE)?;
 
-        let is_local = true;
-        if needs.keys + needs.added == 0 { Ok(()) } else { self.check_budget(needs, is_local) }
+        if needs.keys + needs.added == 0 { Ok(()) } else { self.check_budget(needs, LOCAL_WRITE) }
     }
 
     /// Checks that an entry of any data type fits into the budget, in addition to the staged changes.

@@ -104,8 +104,7 @@ impl<S: Storage> LwwMap<S> {
         }
 
         let needed = text_len(Some(key)) + self.size_of(value);
-        let freed = 0;
-        self.reserve_text_space(needed, freed)?;
+        self.reserve_text_space(needed, 0)?;
 
         // Reuse the oldest free slot, or else append one.
         let free = self.free.first;
@@ -236,8 +235,7 @@ impl<S: Storage> LwwMap<S> {
             slot.key.release(&mut self.texts);
         }
 
-        let no_era = 0;
-        self.free.add(&mut self.slots, at, no_era);
+        self.free.add(&mut self.slots, at, 0);
         self.invalidate_keyspace_cursors();
     }
 

@@ -4,6 +4,7 @@ extern crate alloc;
 
 use alloc::vec::Vec;
 
+use super::budget::LOCAL_WRITE;
 use super::cursor::EntryCursor;
 use super::needs::CREDIT_OLD_VALUE;
 use super::slot::text_len;
@@ -77,7 +78,7 @@ impl<S: Storage> LwwMap<S> {
         buffer: &'a mut Vec<u8>,
     ) -> Edit<'a> {
         let id = self.entry_id(key);
-        let value = value.map(|it| if self.uses_keyspace() { Raw::decode(it, buffer) } else { it.into() });
+        let value = value.map(|value| if self.uses_keyspace() { Raw::decode(value, buffer) } else { value.into() });
         Edit { id, cursor: self.locate(&id), value, stamp_us }
     }
 
@@ -111,8 +112,7 @@ impl<S: Storage> LwwMap<S> {
     fn admit_root(&self, causality: &Causality<S>, dot: Dot, edit: &Edit<'_>) -> Result<(), Refused> {
         let mut needs = Needs::default();
         self.count_edit(&mut needs, edit);
-        let is_local = true;
-        let Err(full) = self.admit_needs(&needs, Usage::NONE, is_local) else { return Ok(()) };
+        let Err(full) = self.admit_needs(&needs, Usage::NONE, LOCAL_WRITE) else { return Ok(()) };
 
         // An edit that is too long or superseded is reported as such, even if the store is full.
         let would_be_stored = self.fits_edit(&edit.id, edit.value) && !self.includes_edit(causality, dot, edit);
@@ -156,8 +156,7 @@ impl<S: Storage> LwwMap<S> {
             return Ok(Merged::Superseded);
         }
 
-        let is_local = true;
-        self.admit_needs(&needs, staged, is_local).map_err(Refused::Full)?;
+        self.admit_needs(&needs, staged, LOCAL_WRITE).map_err(Refused::Full)?;
         self.check_staged(needs, edit.value.is_some(), waiting)
     }
 }
