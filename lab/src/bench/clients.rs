@@ -56,6 +56,16 @@ pub(super) struct Sent {
     pub sent_us: Micros,
 }
 
+/// An operation that a client is about to invoke.
+#[derive(Debug)]
+pub(super) struct Invocation {
+    pub client: usize,
+    pub node: usize,
+    pub phase: Phase,
+    pub call: Call,
+}
+
+/// A client of the workload. It continues under a new id whenever it abandons a request.
 #[derive(Clone, Copy, Debug)]
 struct Worker {
     /// The number of its current client id.
@@ -74,12 +84,15 @@ pub(super) struct Clients {
     workers: Vec<Worker>,
     /// The nodes that clients use, assigned round-robin.
     used: Vec<usize>,
+    /// The number of workers that are not busy.
     free: usize,
+    /// The worker that is tried first for the next operation.
     turn: usize,
     next_id: usize,
     requests: Vec<Sent>,
     /// The indices of each client's requests. As in Maelstrom, each client numbers its own from 1, in `msg_id`.
     by_client: Vec<Vec<usize>>,
+    /// Each deadline with the index of its request. A finished request stays until it reaches the front.
     deadlines: BinaryHeap<Reverse<(Micros, usize)>>,
     waiting: usize,
     timeout_us: Micros,
@@ -87,10 +100,10 @@ pub(super) struct Clients {
     recorded: Option<VecDeque<Request>>,
     rng: XorShiftRng,
     calls: Box<dyn Calls>,
-    /// Follow-up calls triggered by completed operations: time, client, node, phase and call.
-    next: VecDeque<(Micros, usize, usize, Phase, Call)>,
+    /// The calls that completed operations have triggered, each with its due time.
+    follow_ups: VecDeque<(Micros, Invocation)>,
     /// The clients that are still making final reads, each with the time of its next request.
-    last: Vec<(Micros, usize)>,
+    final_reads: Vec<(Micros, usize)>,
     /// Whether clients repeat their final reads until they have read everything.
     keeps_reading: bool,
     /// The ids of all initial nodes as `init` lists them. Built on first use, because the list can be long.
@@ -129,8 +142,8 @@ impl Clients {
             recorded: None,
             rng: XorShiftRng::seed_from_u64(settings.seed ^ 0x0063_6c69_656e_7473),
             calls: settings.workload.data_type().calls(settings),
-            next: VecDeque::new(),
-            last: Vec::new(),
+            follow_ups: VecDeque::new(),
+            final_reads: Vec::new(),
             keeps_reading: false,
             all_ids: String::new(),
         }
@@ -172,19 +185,24 @@ impl Clients {
 
     /// A client's request with this `msg_id`.
     pub(super) fn request(&self, client: usize, msg_id: i64) -> Option<(usize, &Sent)> {
-        let at = *self.by_client.get(client)?.get(usize::try_from(msg_id.checked_sub(1)?).ok()?)?;
+        let position = usize::try_from(msg_id.checked_sub(1)?).ok()?;
+        let at = *self.by_client.get(client)?.get(position)?;
         Some((at, self.requests.get(at)?))
     }
 
     /// The client and the body of the line that was built last.
     pub(super) fn latest_request<'a>(&self, line: &'a [u8]) -> (usize, &'a [u8]) {
-        let inner = &line[1..line.len() - 1];
-        (self.requests.last().map_or(0, |sent| sent.client), &inner[memchr::memchr(b'{', inner).unwrap_or(0)..])
+        let client = self.requests.last().map_or(0, |sent| sent.client);
+
+        // The body is the envelope's last field, and its only object.
+        let fields = &line[1..line.len() - 1];
+        let body_start = memchr::memchr(b'{', fields).unwrap_or(0);
+        (client, &fields[body_start..])
     }
 
     /// The nodes that have not answered `init`, in order of asking.
     pub(super) fn awaiting_init(&self) -> Vec<usize> {
-        let waiting = self.requests.iter().filter(|sent| (sent.what, sent.state) == (Purpose::Init, State::Waiting));
+        let waiting = self.requests.iter().filter(|sent| sent.what == Purpose::Init && sent.state == State::Waiting);
         waiting.map(|sent| sent.node).collect()
     }
 
@@ -197,14 +215,14 @@ impl Clients {
     }
 
     pub(super) fn in_flight(&self) -> usize {
-        self.waiting + self.next.len()
+        self.waiting + self.follow_ups.len()
     }
 
     /// The number of operations in flight. Requests of the lab itself do not count.
     pub(super) fn ops_in_flight(&self) -> usize {
         let is_op =
             |at: usize| self.requests[at].state == State::Waiting && matches!(self.requests[at].what, Purpose::Op(_));
-        self.deadlines.iter().filter(|Reverse((_, at))| is_op(*at)).count() + self.next.len()
+        self.deadlines.iter().filter(|Reverse((_, at))| is_op(*at)).count() + self.follow_ups.len()
     }
 
     /// When the next operation can be invoked, in the load stage.
@@ -230,6 +248,7 @@ impl Clients {
     pub(super) fn init(&mut self, now: Micros, node: usize, members: Option<&[usize]>, settings: &Settings) -> Vec<u8> {
         let client = self.open();
         let msg_id = self.register(now, client, node, Purpose::Init, INIT_TIMEOUT_US);
+
         let id = settings.id(node);
         if self.all_ids.is_empty() {
             self.all_ids = ids(0..settings.nodes);
@@ -257,8 +276,11 @@ impl Clients {
 
     /// Builds the requests that preload the first node with values.
     pub(super) fn preload(&mut self, now: Micros, settings: &Settings) -> Vec<Vec<u8>> {
-        let requests = settings.workload.data_type().preload(settings).into_iter();
-        requests.map(|(kind, fields)| self.lab_request(now, 0, kind, &fields, settings)).collect()
+        let mut lines = Vec::new();
+        for (kind, fields) in settings.workload.data_type().preload(settings) {
+            lines.push(self.lab_request(now, 0, kind, &fields, settings));
+        }
+        lines
     }
 
     /// Builds a request from the lab itself. Each of `fields` is preceded by a comma.
@@ -270,7 +292,7 @@ impl Clients {
         fields: &str,
         settings: &Settings,
     ) -> Vec<u8> {
-        self.request_of_lab(now, node, (kind, fields), Purpose::Lab(kind), settings)
+        self.request_of_lab(now, node, kind, fields, Purpose::Lab(kind), settings)
     }
 
     /// Builds a membership request.
@@ -281,14 +303,15 @@ impl Clients {
         command: Command,
         settings: &Settings,
     ) -> Vec<u8> {
-        self.request_of_lab(now, node, (command.kind(), &command.fields()), Purpose::Operator(command), settings)
+        self.request_of_lab(now, node, command.kind(), &command.fields(), Purpose::Operator(command), settings)
     }
 
     pub(super) fn request_of_lab(
         &mut self,
         now: Micros,
         node: usize,
-        (kind, fields): (&str, &str),
+        kind: &str,
+        fields: &str,
         what: Purpose,
         settings: &Settings,
     ) -> Vec<u8> {
@@ -297,51 +320,54 @@ impl Clients {
     }
 
     /// The next operation, if one is due and a client is free.
-    pub(super) fn generate(&mut self, now: Micros, settings: &Settings) -> Option<(usize, usize, Call)> {
+    pub(super) fn generate(&mut self, now: Micros, settings: &Settings) -> Option<Invocation> {
         if self.recorded.is_some() {
             return self.repeat_next(now);
         }
         if self.free == 0 || now < self.next_op_us || self.ends_us.is_some_and(|ends| now >= ends) {
             return None;
         }
+
         let is_write = self.rng.random::<f64>() < settings.write_share;
         let writers = if settings.writers == 0 { settings.seats() } else { settings.writers };
         let count = self.workers.len();
-        let may = |at: usize| !self.workers[at].is_busy && (!is_write || self.node_of(at) < writers);
-        let client = (0..count).map(|step| (self.turn + step) % count).find(|at| may(*at))?;
+        let is_eligible = |at: usize| !self.workers[at].is_busy && (!is_write || self.node_of(at) < writers);
+        let client = (0..count).map(|step| (self.turn + step) % count).find(|at| is_eligible(*at))?;
         self.turn = (client + 1) % count;
-        // Uniform in [0, 2 / rate) after this one.
+
+        // The gap to the next operation is uniform in [0, 2 / rate).
         let gap = 2.0 * SECOND as f64 / settings.rate * self.rng.random::<f64>();
         self.next_op_us = now.max(self.next_op_us) + gap as Micros;
+
         let call = self.calls.draw(client, &mut self.rng, is_write);
-        Some((client, self.node_of(client), call))
+        Some(Invocation { client, node: self.node_of(client), phase: Phase::Main, call })
     }
 
     /// The next replayed operation, if it is due. If its client is still busy because a reply is slower than in the
     /// recorded run, the client continues under a new id.
-    fn repeat_next(&mut self, now: Micros) -> Option<(usize, usize, Call)> {
-        self.next_replayed_op().filter(|due| *due <= now)?;
+    fn repeat_next(&mut self, now: Micros) -> Option<Invocation> {
+        if self.next_replayed_op()? > now {
+            return None;
+        }
+
         let Request { client, node, call, .. } = self.recorded.as_mut()?.pop_front()?;
         self.calls.note(&call);
         if let Some(worker) = self.workers.get_mut(client).filter(|worker| worker.is_busy) {
             worker.id = self.next_id;
             self.next_id += 1;
         }
-        Some((client, node, call))
+        Some(Invocation { client, node, phase: Phase::Main, call })
     }
 
     /// Invokes an operation. If the node is known to be down, the operation fails and `None` is returned.
-    #[allow(clippy::too_many_arguments, reason = "each argument is a field of the operation")]
     pub(super) fn invoke(
         &mut self,
         now: Micros,
-        client: usize,
-        node: usize,
-        phase: Phase,
-        call: Call,
+        invocation: Invocation,
         is_up: bool,
         settings: &Settings,
     ) -> Option<Vec<u8>> {
+        let Invocation { client, node, phase, call } = invocation;
         let index = self.history.ops.len();
         let outcome = if is_up {
             Outcome::Info { why: Op::IN_FLIGHT.to_owned() }
@@ -349,17 +375,18 @@ impl Clients {
             Outcome::Fail { code: -1, text: format!("{} is down", settings.id(node)) }
         };
         let data_type = settings.workload.data_type();
-        let (kind, fields) = (data_type.request(&call), data_type.fields(&call, settings.values));
+        let kind = data_type.request(&call);
+        let fields = data_type.fields(&call, settings.values);
         self.history.ops.push(Op { index, client, node, phase, call, invoked_us: now, completed_us: now, outcome });
+
         if !is_up {
             return None;
         }
+
         let id = self.workers.get(client).map_or(0, |worker| worker.id);
         let msg_id = self.register(now, id, node, Purpose::Op(index), self.timeout_us);
-        if let Some(worker) = self.workers.get_mut(client) {
-            self.free -= usize::from(!worker.is_busy);
-            worker.is_busy = true;
-        }
+        self.reserve(client);
+
         let body = format!(r#"{{"type":"{kind}"{fields},"msg_id":{msg_id}}}"#);
         Some(line(self.requests.len(), id, &settings.id(node), &body))
     }
@@ -370,89 +397,111 @@ impl Clients {
         self.requests.push(Sent { client, node, what, state: State::Waiting, sent_us: now });
         self.deadlines.push(Reverse((now + timeout_us, at)));
         self.waiting += 1;
+
         self.by_client.resize_with(self.next_id, Vec::new);
         self.by_client[client].push(at);
         self.by_client[client].len()
     }
 
     /// Records that a request was answered.
-    pub(super) fn answered(&mut self, at: usize) {
-        self.end(at, State::Answered);
+    pub(super) fn note_answered(&mut self, at: usize) {
+        if let Some(worker) = self.worker_with_id(self.requests[at].client) {
+            self.release(worker);
+        }
+        self.end_request(at, State::Answered);
     }
 
     /// Records the outcome of an operation.
     pub(super) fn complete(&mut self, now: Micros, op: usize, outcome: Outcome) {
-        self.acknowledged += usize::from(matches!(outcome, Outcome::Ok { .. }));
+        if matches!(outcome, Outcome::Ok { .. }) {
+            self.acknowledged += 1;
+        }
+
         // Delay an operation that was waiting for this client by a microsecond. It then follows everything that nodes
         // do at this instant, as it will in a replay.
         if self.recorded.is_none() && self.free <= 1 {
             self.next_op_us = self.next_op_us.max(now + 1);
         }
+
         let op = &mut self.history.ops[op];
         op.outcome = outcome;
         op.completed_us = now;
+
+        let Op { client, node, phase, .. } = *op;
+        let follow_up = self.calls.ended(op);
         // A recording already contains the follow-up requests.
-        let (client, node, phase) = (op.client, op.node, op.phase);
-        let next = self.calls.ended(op).filter(|_| self.recorded.is_none() || phase == Phase::Final);
-        if let Some(call) = next {
+        let is_recorded = self.recorded.is_some() && phase != Phase::Final;
+        if !is_recorded && let Some(call) = follow_up {
             // Run it after everything that nodes do at this instant, as a replay will.
-            self.next.push_back((now + 1, client, node, phase, call));
-            self.reserve(client, true);
+            self.follow_ups.push_back((now + 1, Invocation { client, node, phase, call }));
+            self.reserve(client);
         } else if phase == Phase::Final && self.keeps_reading {
-            self.last.push((now + FINAL_READ_INTERVAL_US, client));
+            self.final_reads.push((now + FINAL_READ_INTERVAL_US, client));
         }
     }
 
-    /// Reserves a client for its follow-up call, or releases it.
-    fn reserve(&mut self, client: usize, is_busy: bool) {
-        let Some(worker) = self.workers.get_mut(client) else { return };
-        match (std::mem::replace(&mut worker.is_busy, is_busy), is_busy) {
-            (false, true) => self.free -= 1,
-            (true, false) => self.free += 1,
-            (false, false) | (true, true) => {}
+    fn worker_with_id(&self, id: usize) -> Option<usize> {
+        self.workers.iter().position(|worker| worker.id == id)
+    }
+
+    /// Marks a client as busy. [`LAB`] has no worker, and is never busy.
+    fn reserve(&mut self, client: usize) {
+        if let Some(worker) = self.workers.get_mut(client)
+            && !worker.is_busy
+        {
+            worker.is_busy = true;
+            self.free -= 1;
+        }
+    }
+
+    fn release(&mut self, client: usize) {
+        if let Some(worker) = self.workers.get_mut(client)
+            && worker.is_busy
+        {
+            worker.is_busy = false;
+            self.free += 1;
         }
     }
 
     /// Returns the next follow-up call, if one is due.
-    pub(super) fn next(&mut self, now: Micros) -> Option<(usize, usize, Phase, Call)> {
-        self.next.front().filter(|(at, ..)| *at <= now)?;
-        let (_, client, node, phase, call) = self.next.pop_front()?;
-        self.reserve(client, false);
-        Some((client, node, phase, call))
+    pub(super) fn poll_follow_up(&mut self, now: Micros) -> Option<Invocation> {
+        let (_, invocation) = self.follow_ups.pop_front_if(|(due_us, _)| *due_us <= now)?;
+        self.release(invocation.client);
+        Some(invocation)
     }
 
     /// When the next follow-up call is due.
-    pub(super) fn next_us(&self) -> Option<Micros> {
-        self.next.front().map(|(at, ..)| *at)
+    pub(super) fn next_follow_up_us(&self) -> Option<Micros> {
+        self.follow_ups.front().map(|(due_us, _)| *due_us)
     }
 
     /// Schedules a final read for every client.
     pub(super) fn begin_final_reads(&mut self, now: Micros) {
-        self.last = (0..self.workers.len()).map(|client| (now, client)).collect();
+        self.final_reads = (0..self.workers.len()).map(|client| (now, client)).collect();
     }
 
     pub(super) fn next_final_read_us(&self) -> Option<Micros> {
-        self.last.iter().map(|(at, _)| *at).min()
+        self.final_reads.iter().map(|(due_us, _)| *due_us).min()
     }
 
     /// Returns the next final read, if one is due. Clients that have read everything are skipped.
-    pub(super) fn last(&mut self, now: Micros) -> Option<(usize, Call)> {
-        while let Some(place) = self.last.iter().position(|(at, _)| *at <= now) {
-            let (_, client) = self.last.remove(place);
+    pub(super) fn poll_final_read(&mut self, now: Micros) -> Option<Invocation> {
+        while let Some(place) = self.final_reads.iter().position(|(due_us, _)| *due_us <= now) {
+            let (_, client) = self.final_reads.remove(place);
             if let Some(call) = self.calls.last(client) {
                 self.keeps_reading = true;
-                return Some((client, call));
+                return Some(Invocation { client, node: self.node_of(client), phase: Phase::Final, call });
             }
         }
         None
     }
 
     pub(super) fn end_final_reads(&mut self) {
-        self.last.clear();
+        self.final_reads.clear();
     }
 
-    /// Expires the next request that timed out, if any. Returns its node, purpose and send time.
-    pub(super) fn poll_timed_out(&mut self, now: Micros) -> Option<(usize, Purpose, Micros)> {
+    /// Expires and returns the next request that timed out, if any.
+    pub(super) fn poll_timed_out(&mut self, now: Micros) -> Option<Sent> {
         loop {
             let Reverse((deadline, at)) = *self.deadlines.peek()?;
             let request = self.requests[at];
@@ -463,9 +512,10 @@ impl Clients {
             if deadline > now {
                 return None;
             }
+
             self.deadlines.pop();
-            self.lose(now, at, "no reply in time");
-            return Some((request.node, request.what, request.sent_us));
+            self.abandon(now, at, "no reply in time");
+            return Some(request);
         }
     }
 
@@ -478,36 +528,30 @@ impl Clients {
             .map(|Reverse((_, at))| *at)
             .filter(|at| self.requests[*at].node == node && self.requests[*at].state == State::Waiting)
             .collect();
-        lost.into_iter().for_each(|at| self.lose(now, at, why));
+        for at in lost {
+            self.abandon(now, at, why);
+        }
     }
 
-    fn lose(&mut self, now: Micros, at: usize, why: &str) {
+    fn abandon(&mut self, now: Micros, at: usize, why: &str) {
         let request = self.requests[at];
         if let Purpose::Op(op) = request.what {
             self.complete(now, op, Outcome::Info { why: why.to_owned() });
         }
+
         // The client continues under a new id, so that a late reply can be recognized.
-        if let Some(worker) = self.workers.iter_mut().find(|worker| worker.id == request.client) {
-            worker.id = self.next_id;
-            self.next_id += 1;
-            self.free += usize::from(worker.is_busy);
-            worker.is_busy = false;
+        if let Some(worker) = self.worker_with_id(request.client) {
+            self.workers[worker].id = self.open();
+            self.release(worker);
         }
-        self.end_state(at, State::TimedOut);
+
+        self.end_request(at, State::TimedOut);
     }
 
-    fn end(&mut self, at: usize, state: State) {
-        let client = self.requests[at].client;
-        if let Some(worker) = self.workers.iter_mut().find(|worker| worker.id == client) {
-            self.free += usize::from(worker.is_busy);
-            worker.is_busy = false;
-        }
-        self.end_state(at, state);
-    }
-
-    fn end_state(&mut self, at: usize, state: State) {
+    fn end_request(&mut self, at: usize, state: State) {
         self.requests[at].state = state;
         self.waiting -= 1;
+
         // Remove the deadlines of finished requests from the front, to avoid needless wake-ups.
         while self.deadlines.peek().is_some_and(|Reverse((_, at))| self.requests[*at].state != State::Waiting) {
             self.deadlines.pop();
@@ -523,8 +567,10 @@ impl Clients {
 
     /// Sets the completion time of all operations that are still in flight when the run ends.
     pub(super) fn close(&mut self, now: Micros) {
-        for at in 0..self.requests.len() {
-            if let (State::Waiting, Purpose::Op(op)) = (self.requests[at].state, self.requests[at].what) {
+        for request in &self.requests {
+            if request.state == State::Waiting
+                && let Purpose::Op(op) = request.what
+            {
                 self.history.ops[op].completed_us = now;
             }
         }

@@ -107,6 +107,7 @@ impl Cluster {
     /// Records the start of a new process.
     pub(super) fn start(&mut self, node: usize) {
         self.holdings.start(node);
+
         let member = &mut self.members[node];
         // An earlier process may have written to the disk once it received its first line, `init`.
         member.has_used_disk |= self.has_disks && member.lines > 0;
@@ -132,13 +133,16 @@ impl Cluster {
     }
 
     /// Records that the process replied to a request.
-    pub(super) fn answers(&mut self, node: usize) {
+    pub(super) fn note_reply(&mut self, node: usize) {
         self.members[node].unanswered_us = None;
     }
 
     /// Since when the process has left all requests unanswered. `None` if it is down.
     pub(super) fn silent_since(&self, node: usize) -> Option<Micros> {
-        self.members[node].unanswered_us.filter(|_| !self.is_down(node) && !self.is_muted(node))
+        if self.is_down(node) || self.is_muted(node) {
+            return None;
+        }
+        self.members[node].unanswered_us
     }
 
     /// Ignores all further output of the current process.
@@ -162,13 +166,16 @@ impl Cluster {
         let since = member.paused_us.take().unwrap_or(now);
         let waiting = std::mem::take(&mut member.waiting);
         self.holdings.note_pause(node, since, now);
+
         if now - since < MAY_DROP_US {
-            waiting.iter().for_each(|carried| self.holdings.receives(node, carried, now));
+            for carried in &waiting {
+                self.holdings.note_received(node, carried, now);
+            }
         }
     }
 
     /// Whether the node was suspended at any time since `since`, which excuses late replies.
-    pub(super) fn was_stopped_since(&self, node: usize, since: Micros) -> bool {
+    pub(super) fn was_suspended_since(&self, node: usize, since: Micros) -> bool {
         self.members[node].stopped_us.is_some_and(|at| at >= since)
     }
 
@@ -191,11 +198,13 @@ impl Cluster {
         if member.lines == 1 {
             member.first_us = now;
         }
-        let waits = member.paused_us.is_some();
-        if waits && let Some(carried) = carried {
-            member.waiting.push(Arc::clone(carried));
+
+        if member.paused_us.is_some() {
+            member.waiting.extend(carried.cloned());
+            self.arriving.push_back(None);
+        } else {
+            self.arriving.push_back(carried.cloned());
         }
-        self.arriving.push_back(carried.filter(|_| !waits).map(Arc::clone));
     }
 
     /// Records that the next queued message is being delivered.
@@ -205,25 +214,28 @@ impl Cluster {
 
     /// Credits the receiver with whatever it did not reject of the last delivered message.
     pub(super) fn settle(&mut self, now: Micros) {
-        if let Some((to, carried)) = self.latest.take().filter(|(to, _)| !self.is_down(*to)) {
-            self.holdings.receives(to, &carried, now);
+        let Some((to, carried)) = self.latest.take() else { return };
+        if !self.is_down(to) {
+            self.holdings.note_received(to, &carried, now);
         }
     }
 
     /// Restricts the last delivered message to the values and frontiers that the node accepted.
-    pub(super) fn receives_only(&mut self, values: impl Fn(i64) -> bool, frontier: impl Fn(usize, u64) -> u64) {
-        let kept = |(to, carried): (usize, Arc<Carried>)| (to, Arc::new(carried.only(values, frontier)));
-        self.latest = self.latest.take().map(kept);
+    pub(super) fn restrict_delivery(&mut self, values: impl Fn(i64) -> bool, frontier: impl Fn(usize, u64) -> u64) {
+        if let Some((_, carried)) = &mut self.latest {
+            *carried = Arc::new(carried.only(values, frontier));
+        }
     }
 
     /// Records the values that a node returned. Returns the list, sharing memory with this process's earlier lists, and
     /// the length of the shared prefix.
-    pub(super) fn listed(&mut self, node: usize, values: Elements) -> (Elements, usize) {
+    pub(super) fn note_listed(&mut self, node: usize, values: Elements) -> (Elements, usize) {
         let member = &mut self.members[node];
         let Some(before) = &member.listed else {
             member.listed = Some(values.clone());
             return (values, 0);
         };
+
         let values = values.after(before);
         let known = if values.shares_with(before) { before.len().min(values.len()) } else { 0 };
         if known == 0 || values.len() > before.len() {
@@ -255,7 +267,10 @@ impl Cluster {
     }
 
     fn end(&mut self, node: usize) {
-        self.up -= usize::from(self.is_up(node));
+        if self.is_up(node) {
+            self.up -= 1;
+        }
+
         let member = &mut self.members[node];
         member.state = State::Down;
         member.paused_us = None;
@@ -272,7 +287,8 @@ impl Cluster {
     /// Records the loss of a dead node's disk. See [`Holdings::lose`].
     pub(super) fn lose_disk(&mut self, node: usize, now: Micros) -> Death {
         let member = &mut self.members[node];
-        (member.lines, member.has_used_disk) = (0, false);
+        member.lines = 0;
+        member.has_used_disk = false;
         self.holdings.lose(node, now)
     }
 }

@@ -47,13 +47,18 @@ impl Bench {
     pub(super) fn deliver(&mut self) {
         while let Some(arrival) = self.network.poll(self.now) {
             let Arrival { from, to, ref payload } = arrival;
-            if to >= self.settings.seats() {
+            let is_for_service = to >= self.settings.seats();
+            if is_for_service {
                 self.note_end(payload.message, End::Arrived);
                 self.log_arrival(payload.logged);
-                from.into_iter().for_each(|from| self.serve(to, from, &payload.line));
+                if let Some(from) = from {
+                    self.serve(to, from, &payload.line);
+                }
                 continue;
             }
+
             let is_accepted = match from {
+                // A client is connected to one process.
                 None => !self.cluster.is_down(to) && payload.incarnation == Some(self.cluster.incarnation(to)),
                 Some(from) if from < self.settings.seats() && self.backlogs.is_none() => self.cluster.is_up(to),
                 Some(_) => self.cluster.has_received_init(to),
@@ -61,8 +66,14 @@ impl Bench {
             let backlog = self.backlogs.as_mut().map(|backlogs| &mut backlogs[to]);
             if is_accepted {
                 let backlog = backlog.map(std::mem::take).unwrap_or_default();
-                std::iter::once(arrival).chain(backlog).for_each(|arrival| self.pass_to_node(arrival));
-            } else if let Some(backlog) = backlog.filter(|backlog| from.is_some() && backlog.len() < MAX_BACKLOG) {
+                self.pass_to_node(arrival);
+                for waiting in backlog {
+                    self.pass_to_node(waiting);
+                }
+            } else if from.is_some()
+                && let Some(backlog) = backlog
+                && backlog.len() < MAX_BACKLOG
+            {
                 backlog.push(arrival);
             } else {
                 self.drop_at_dead_node(payload);
@@ -76,11 +87,13 @@ impl Bench {
         let is_stored = self.cluster.is_up(to)
             && !self.operator.is_leaving(to)
             && from.is_none_or(|from| !self.operator.is_gone(from));
-        self.cluster.deliver(to, payload.carried.as_ref().filter(|_| is_stored), self.now);
+        let carried = if is_stored { payload.carried.as_ref() } else { None };
+        self.cluster.deliver(to, carried, self.now);
+
         self.note_end(payload.message, End::Arrived);
         self.log_arrival(payload.logged);
         let sent_us = payload.message.map(|message| self.trace.messages[message].sent_us);
-        self.operator.arrives(from.zip(sent_us));
+        self.operator.queue_delivery(from.zip(sent_us));
         self.actions.push_back(Action::Deliver(to, payload.line));
     }
 
@@ -98,7 +111,10 @@ impl Bench {
 
     /// Drops the backlogs of the nodes that are down at the end of the run.
     pub(super) fn drop_backlogs(&mut self) {
-        self.backlogs.take().iter().flatten().flatten().for_each(|arrival| self.drop_at_dead_node(&arrival.payload));
+        let Some(backlogs) = self.backlogs.take() else { return };
+        for arrival in backlogs.iter().flatten() {
+            self.drop_at_dead_node(&arrival.payload);
+        }
     }
 
     /// Drains the messages that are still in flight at the end of the run.

@@ -43,13 +43,18 @@ impl Bench {
 
     /// The driver calls this a few times per second.
     pub(crate) fn check_stop_rule(&mut self) {
-        let mut due = self.stop_rules.iter_mut().filter(|rule| rule.due_us <= self.now);
-        let holds = |rule: &mut StopRule| {
+        if !matches!(self.stage, Stage::Starting | Stage::Load) {
+            return;
+        }
+
+        for rule in &mut self.stop_rules {
+            if rule.due_us > self.now {
+                continue;
+            }
             rule.due_us = self.now + rule.interval_us;
-            (rule.condition)(&self.settings, &self.clients.history, &self.trace, self.now)
-        };
-        if matches!(self.stage, Stage::Starting | Stage::Load) && due.any(holds) {
-            self.interrupt(self.now);
+            if (rule.condition)(&self.settings, &self.clients.history, &self.trace, self.now) {
+                return self.interrupt(self.now);
+            }
         }
     }
 
@@ -67,7 +72,7 @@ impl Bench {
                 self.early_end = EarlyEnd::Unconfirmed(self.settings.nodes);
                 for node in 0..self.settings.nodes {
                     let line =
-                        self.clients.request_of_lab(self.now, node, ("read", ""), Purpose::Convergence, &self.settings);
+                        self.clients.request_of_lab(self.now, node, "read", "", Purpose::Convergence, &self.settings);
                     self.send_request(node, line);
                 }
             }
@@ -75,9 +80,10 @@ impl Bench {
         }
     }
 
-    pub(super) fn convergence_answered(&mut self, fields: &Fields<'_>) {
+    pub(super) fn handle_convergence_reply(&mut self, fields: &Fields<'_>) {
         let Ok(Answer::Elements(values)) = reply::answer(&Call::Read, &self.settings, fields) else { return };
         let values: HashSet<i64> = values.with(|values| values.iter().copied().collect());
+
         let is_missing = |call: &Call| matches!(call, Call::Add(value) if !values.contains(value));
         if let EarlyEnd::Unconfirmed(nodes) = &mut self.early_end
             && !self.clients.history.ops.iter().any(|op| is_missing(&op.call))

@@ -79,23 +79,26 @@ impl Bench {
                 }
                 FaultChange::Configure { interval_ms: tuning.interval_ms }
             }
-            Fault::Join(node, through) => self.joins(node, through),
-            Fault::Leave(node) => self.leaves(node),
+            Fault::Join(node, through) => self.request_join(node, through),
+            Fault::Leave(node) => self.request_leave(node),
             Fault::Remove(node) => {
                 self.destroy(node);
                 self.mark_dead(node)
             }
             Fault::Replace(node) => self.replace(node),
         };
+
         // Links that are cut at the same instant are one partition.
         let is_simultaneous =
-            |last: &mut FaultEvent| last.at_us == self.now && matches!(last.what, FaultChange::Partition { .. });
+            |last: &FaultEvent| last.at_us == self.now && matches!(last.what, FaultChange::Partition { .. });
         if let FaultChange::Partition { cuts } = what
-            && self.trace.faults.pop_if(is_simultaneous).is_some()
+            && self.trace.faults.last().is_some_and(is_simultaneous)
         {
+            self.trace.faults.pop();
             label = format!("{cuts} one-way links blocked");
         }
         self.trace.faults.push(FaultEvent { at_us: self.now, what, label });
+
         if matches!(what, FaultChange::Clock { .. }) && !self.numbers.stamps_may_decrease {
             self.numbers.stamps_may_decrease = self.trace.has_far_clocks(&self.settings);
         }
@@ -106,7 +109,7 @@ impl Bench {
             self.note_state_lost(node);
         }
         self.actions.push_back(Action::Kill(node));
-        self.node_is_gone(node, "the process was killed");
+        self.note_process_gone(node, "the process was killed");
     }
 
     fn lose_disk(&mut self, node: usize) {
@@ -151,7 +154,7 @@ impl Bench {
     }
 
     /// Records that a process died and lost its memory.
-    pub(super) fn node_is_gone(&mut self, node: usize, why: &str) {
+    pub(super) fn note_process_gone(&mut self, node: usize, why: &str) {
         let death = self.cluster.kill(node, self.now);
         self.note_death(death);
         self.clients.lose_node(self.now, node, why);
@@ -170,7 +173,7 @@ impl Bench {
 
     /// Records the expected exit of a process whose disk failed. It is restarted like a killed process.
     pub(super) fn exited_on_disk_failure(&mut self, node: usize) {
-        self.node_is_gone(node, "the process exited because its disk failed");
+        self.note_process_gone(node, "the process exited because its disk failed");
         let label = format!("n{node} exited: its disk failed");
         self.trace.faults.push(FaultEvent { at_us: self.now, what: FaultChange::Kill { node }, label });
     }

@@ -81,6 +81,7 @@ impl ProgressLog {
             self.0.clear();
             return self.0.push((since, known));
         };
+
         self.0.push((since, known));
         let durable = self.0.partition_point(|(at, _)| at.saturating_add(durability_lag_us) <= since);
         self.0.drain(..durable.saturating_sub(1));
@@ -181,9 +182,9 @@ pub(super) struct Holdings {
 impl Holdings {
     pub(super) fn new(settings: &Settings) -> Self {
         let faults = &settings.faults;
-        let troubled = faults.kinds.iter().any(|kind| kind.is_of_disk())
+        let has_disk_faults = faults.kinds.iter().any(|kind| kind.is_of_disk())
             || faults.schedule.iter().any(|event| matches!(event.what, Planned::Disk(..)));
-        let durability_lag_us = if troubled { NEVER } else { DURABILITY_LAG_US + 2 * settings.disk_us };
+        let durability_lag_us = if has_disk_faults { NEVER } else { DURABILITY_LAG_US + 2 * settings.disk_us };
         Self {
             workload: settings.workload,
             tracks_values: settings.workload.data_type().follows_values(),
@@ -232,26 +233,28 @@ impl Holdings {
 
     /// Starts tracking a value when the operation that adds it is invoked.
     pub(super) fn watch(&mut self, value: i64, op: usize, by: usize) {
-        if self.tracks_values {
-            let nodes = self.epoch.len();
-            let unseen = || TrackedValue {
-                value,
-                op,
-                by: Some(by),
-                at: vec![NEVER; nodes],
-                since: vec![NEVER; nodes],
-                sent: false,
-                is_repeated: false,
-            };
-            match self.position(value) {
-                Err(index) => self.tracked.insert(index, unseen()),
-                // The value was requested before, perhaps from a node that was down. The node that accepts it now is
-                // its author.
-                Ok(index) if self.tracked[index].at.iter().all(|at| *at == NEVER) => {
-                    self.tracked[index] = TrackedValue { is_repeated: true, ..unseen() };
-                }
-                Ok(_) => {}
+        if !self.tracks_values {
+            return;
+        }
+
+        let nodes = self.epoch.len();
+        let unseen = || TrackedValue {
+            value,
+            op,
+            by: Some(by),
+            at: vec![NEVER; nodes],
+            since: vec![NEVER; nodes],
+            sent: false,
+            is_repeated: false,
+        };
+        match self.position(value) {
+            Err(index) => self.tracked.insert(index, unseen()),
+            // The value was requested before, perhaps from a node that was down. The node that accepts it now is
+            // its author.
+            Ok(index) if self.tracked[index].at.iter().all(|at| *at == NEVER) => {
+                self.tracked[index] = TrackedValue { is_repeated: true, ..unseen() };
             }
+            Ok(_) => {}
         }
     }
 
@@ -266,66 +269,75 @@ impl Holdings {
     }
 
     /// Records that a node received a message's contents.
-    pub(super) fn receives(&mut self, to: usize, carried: &Carried, now: Micros) {
+    pub(super) fn note_received(&mut self, to: usize, carried: &Carried, now: Micros) {
         // A node at level 1 drops messages of level 0, and a message of level 1 makes its receiver switch.
         if self.is_level_1[to] && !carried.is_level_1 {
             return;
         }
         self.is_level_1[to] = carried.is_level_1;
+
         let knows = &mut self.knows[to];
         for (epoch, range) in &carried.ranges {
-            let steps = knows.entry(*epoch).or_default();
-            let known = steps.latest();
+            let progress = knows.entry(*epoch).or_default();
+            let known = progress.latest();
             if known.seq >= range.from {
                 // A message without any entry of the range proves nothing about earlier changes.
                 let shown = if range.shown > range.from { range.shown } else { 0 };
-                let (seq, shown) = (known.seq.max(range.to), known.shown.max(shown));
-                steps.set(Prefix { seq, shown, ..known }, now, self.durability_lag_us);
+                let seq = known.seq.max(range.to);
+                let shown = known.shown.max(shown);
+                progress.set(Prefix { seq, shown, ..known }, now, self.durability_lag_us);
             }
         }
         for (epoch, count) in &carried.counts {
-            let steps = knows.entry(*epoch).or_default();
-            let known = steps.latest();
-            steps.set(Prefix { count: known.count.max(*count), ..known }, now, self.durability_lag_us);
+            let progress = knows.entry(*epoch).or_default();
+            let known = progress.latest();
+            progress.set(Prefix { count: known.count.max(*count), ..known }, now, self.durability_lag_us);
         }
-        carried.values.iter().for_each(|value| self.receives_value(to, *value, now));
+
+        for value in &carried.values {
+            self.note_received_value(to, *value, now);
+        }
     }
 
-    fn receives_value(&mut self, to: usize, value: i64, now: Micros) {
+    fn note_received_value(&mut self, to: usize, value: i64, now: Micros) {
         // A client may have sent the value to this node in vain. A peer's copy is not durable immediately.
-        if let Ok(index) = self.position(value) {
-            self.tracked[index].by.take_if(|by| *by == to);
+        if let Ok(index) = self.position(value)
+            && self.tracked[index].by == Some(to)
+        {
+            self.tracked[index].by = None;
         }
 
-        self.holds(to, value, now, now);
+        self.note_stored(to, value, now, now);
     }
 
     /// Records that a node sent a message, and returns its contents.
-    pub(super) fn sends(&mut self, from: usize, mut seen: Observed) -> Carried {
+    pub(super) fn note_sent(&mut self, from: usize, mut seen: Observed) -> Carried {
         self.is_level_1[from] = seen.is_level_1;
         if self.continues_epoch[from] && (seen.is_level_1 || seen.announces_level) {
             self.begin_epoch(from);
         }
 
-        seen.values.retain(|value| {
-            let Ok(index) = self.position(*value) else { return false };
+        seen.values.retain(|value| self.position(*value).is_ok());
+        for value in &seen.values {
+            let Ok(index) = self.position(*value) else { continue };
             let tracked = &mut self.tracked[index];
             // A node with a disk sends its own changes only once they are durable, acknowledged or not.
             if self.durability_lag_us.is_some() && tracked.is_made_by(from) {
                 tracked.since[from] = 0;
             }
             tracked.sent = true;
-            true
-        });
+        }
+
         let mut carried = Carried { values: seen.values, is_level_1: seen.is_level_1, ..Carried::default() };
         let Some(epoch) = self.epoch[from] else { return carried };
-        self.name(from, epoch, seen.incarnation, &seen.own_rows);
+        self.note_epoch_name(from, epoch, seen.incarnation, &seen.own_rows);
         if self.tracks_values {
             return carried;
         }
+
         match seen.rows {
             Rows::Unknown => {
-                let counts = self.knows[from].iter().map(|(epoch, steps)| (*epoch, steps.latest().count));
+                let counts = self.knows[from].iter().map(|(epoch, progress)| (*epoch, progress.latest().count));
                 carried.counts = counts.collect();
             }
             Rows::Named(rows) => {
@@ -333,6 +345,7 @@ impl Holdings {
                 carried.ranges = known.collect();
             }
         }
+
         for (epoch, count) in &carried.counts {
             self.epochs[*epoch].sent = self.epochs[*epoch].sent.max(*count);
         }
@@ -345,13 +358,15 @@ impl Holdings {
 
     /// Records what a message reveals about its sender's epoch: its name and latest sequence number. With a disk, the
     /// name is older than the incarnation; it is the newest name that no earlier epoch has.
-    fn name(&mut self, from: usize, epoch: EpochId, incarnation: Option<u64>, own_rows: &[(u64, u64)]) {
+    fn note_epoch_name(&mut self, from: usize, epoch: EpochId, incarnation: Option<u64>, own_rows: &[(u64, u64)]) {
         if let Some(incarnation) = incarnation {
             self.named.insert((from, incarnation), epoch);
         }
+
         let is_own = |(name, _): &&(u64, u64)| self.named.get(&(from, *name)).is_none_or(|other| *other == epoch);
         let Some((name, seq)) = own_rows.iter().filter(is_own).max() else { return };
         self.named.insert((from, *name), epoch);
+
         let own = &mut self.epochs[epoch];
         if own.marks.last().is_none_or(|(last, _)| last < seq) {
             own.marks.push((*seq, own.changes.len()));
@@ -359,25 +374,29 @@ impl Holdings {
     }
 
     /// Records what an acknowledgement reveals about the values and changes that a node stores.
-    pub(super) fn acknowledged(&mut self, op: &Op, answer: &Answer, known: usize, now: Micros) {
+    pub(super) fn note_acknowledged(&mut self, op: &Op, answer: &Answer, known: usize, now: Micros) {
         if let Call::Add(value) = op.call {
-            self.holds(op.node, value, now, 0);
+            self.note_stored(op.node, value, now, 0);
         }
+
         if self.workload.data_type().effect(&op.call) == Effect::Changes
             && let Some(own) = self.epoch[op.node]
         {
             let epoch = &mut self.epochs[own];
             epoch.changes.push(op.index);
-            let steps = self.knows[op.node].entry(own).or_default();
-            steps.0 = vec![(0, Prefix { count: epoch.changes.len(), ..steps.latest() })];
+            let progress = self.knows[op.node].entry(own).or_default();
+            progress.0 = vec![(0, Prefix { count: epoch.changes.len(), ..progress.latest() })];
         }
+
         if let Answer::Elements(values) = answer {
             let news = values.with(|values| values[known.min(values.len())..].to_vec());
-            news.into_iter().for_each(|value| self.holds(op.node, value, now, now));
+            for value in news {
+                self.note_stored(op.node, value, now, now);
+            }
         }
     }
 
-    fn holds(&mut self, node: usize, value: i64, now: Micros, since: Micros) {
+    fn note_stored(&mut self, node: usize, value: i64, now: Micros, since: Micros) {
         if let Ok(index) = self.position(value) {
             let tracked = &mut self.tracked[index];
             let since = if self.durability_lag_us.is_some() && tracked.is_made_by(node) { 0 } else { since };
@@ -395,7 +414,8 @@ impl Holdings {
     ) {
         for tracked in &mut self.tracked {
             if tracked.at[node] != NEVER && !values(tracked.value) {
-                (tracked.at[node], tracked.since[node]) = (NEVER, NEVER);
+                tracked.at[node] = NEVER;
+                tracked.since[node] = NEVER;
             }
         }
 
@@ -418,12 +438,17 @@ impl Holdings {
                 *at += now - since;
             }
         };
-        self.tracked.iter_mut().for_each(|tracked| delay(&mut tracked.since[node]));
-        self.knows[node].values_mut().flat_map(|steps| &mut steps.0).for_each(|(at, _)| delay(at));
+
+        for tracked in &mut self.tracked {
+            delay(&mut tracked.since[node]);
+        }
+        for (at, _) in self.knows[node].values_mut().flat_map(|progress| &mut progress.0) {
+            delay(at);
+        }
     }
 
     /// The node's current epoch, which lasts as long as its process, or as its disk if it has one.
-    pub(super) fn memory(&self, node: usize) -> Option<usize> {
+    pub(super) fn current_epoch(&self, node: usize) -> Option<usize> {
         self.epoch[node]
     }
 
@@ -458,6 +483,7 @@ impl Holdings {
     /// excused only if the recipient may have died since then.
     pub(super) fn leave(&mut self, node: usize, since: Micros, now: Micros) -> Death {
         let mut death = self.forget_all(node, now);
+
         let has_died = |other: usize| other != node && self.died_us[other] >= since && self.died_us[other] > 0;
         let has_any_died = (0..self.died_us.len()).any(has_died);
         let taken: BTreeSet<usize> = self
@@ -468,6 +494,7 @@ impl Holdings {
             .collect();
         let tracks_values = self.tracks_values;
         let is_excused = |op: &usize| if tracks_values { taken.contains(op) } else { has_any_died };
+
         let lost = death.unsent.iter().chain(&death.undelivered).copied();
         let handed_over: Vec<usize> = lost.filter(|op| !tracks_values && !is_excused(op)).collect();
         death.unsent.retain(is_excused);
@@ -480,15 +507,19 @@ impl Holdings {
         self.epoch[node] = None;
         self.continues_epoch[node] = false;
         self.is_level_1[node] = false;
-        let mut death = self.forget(node, now, |_| false, |steps| *steps = ProgressLog::default());
+
+        let death = self.forget(node, now, |_| false, |progress| *progress = ProgressLog::default());
         self.knows[node].clear();
-        self.tracked.iter_mut().for_each(|tracked| tracked.by = tracked.by.filter(|by| *by != node));
-        death.node = node;
+        for tracked in &mut self.tracked {
+            if tracked.by == Some(node) {
+                tracked.by = None;
+            }
+        }
         death
     }
 
     fn forget_after(&mut self, node: usize, until: Micros, now: Micros) -> Death {
-        self.forget(node, now, |since| since <= until, |steps| steps.forget_after(until))
+        self.forget(node, now, |since| since <= until, |progress| progress.forget_after(until))
     }
 
     /// Drops a node's values, except those whose arrival time satisfies `keeps`, and applies `cut` to its progress in
@@ -509,15 +540,17 @@ impl Holdings {
                 list.push(tracked.op);
             }
         }
+
         let epochs: Vec<EpochId> = self.knows[node].keys().copied().collect();
         for at in epochs {
-            let Some(steps) = self.knows[node].get_mut(&at) else { continue };
-            let before = steps.latest();
-            cut(steps);
-            if !self.tracks_values && before != steps.latest() {
+            let Some(progress) = self.knows[node].get_mut(&at) else { continue };
+            let before = progress.latest();
+            cut(progress);
+            if !self.tracks_values && before != progress.latest() {
                 self.lose_changes(at, before, &mut death);
             }
         }
+
         death.unsent.sort_unstable();
         death.undelivered.sort_unstable();
         death
@@ -526,13 +559,15 @@ impl Holdings {
     /// Adds to `death` the changes that no node stores any more, now that one node has lost the prefix `known`.
     fn lose_changes(&self, at: EpochId, known: Prefix, death: &mut Death) {
         let epoch = &self.epochs[at];
-        let (before, mut left) = (epoch.acknowledged_to(known), 0);
-        for steps in self.knows.iter().filter_map(|knows| knows.get(&at)) {
-            left = left.max(epoch.acknowledged_to(steps.latest()));
+        let before = epoch.acknowledged_to(known);
+        let mut left = 0;
+        for progress in self.knows.iter().filter_map(|knows| knows.get(&at)) {
+            left = left.max(epoch.acknowledged_to(progress.latest()));
             if left >= before {
                 return;
             }
         }
+
         for (place, op) in epoch.changes.iter().enumerate().take(before).skip(left) {
             let list = if place < epoch.sent { &mut death.undelivered } else { &mut death.unsent };
             list.push(*op);
@@ -562,7 +597,7 @@ mod tests {
             holdings.knows[0].insert(0, ProgressLog(vec![(0, Prefix { count: 2, ..Prefix::default() })]));
 
             let range = DotRange { node: 0, incarnation: 7, from: 0, to: 2, shown: 2 };
-            holdings.receives(1, &Carried { ranges: vec![(0, range)], ..Carried::default() }, SECOND);
+            holdings.note_received(1, &Carried { ranges: vec![(0, range)], ..Carried::default() }, SECOND);
             holdings.stores_only(1, |_| false, |_, _| stored);
 
             assert_eq!(holdings.kill(0, 2 * SECOND).undelivered, expected, "{stored} stored");

@@ -39,14 +39,14 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use rumormill_sim::{Arrival, Network, Traffic};
 
 use crate::fault::{self, Nemesis};
-use crate::history::{Call, History, Outcome, Phase};
+use crate::history::{Call, History, Outcome};
 use crate::net;
 use crate::recording::Request;
 use crate::settings::{ClockChange, DiskState, Micros, SECOND, Scheduled, Settings};
 use crate::trace::log::Party;
 use crate::trace::{Complaint, Misdeed, Trace};
 
-use clients::{Clients, Purpose};
+use clients::{Clients, Invocation, Purpose, Sent};
 use cluster::Cluster;
 use early_end::{EarlyEnd, StopRule};
 use holdings::Carried;
@@ -248,13 +248,14 @@ impl Bench {
     /// Returns live statistics.
     #[must_use]
     pub fn progress(&self) -> Progress {
-        let whole = self.trace.main_from_us + self.settings.time_limit_us + self.settings.recovery_us;
+        let planned_end_us = self.trace.main_from_us + self.settings.time_limit_us + self.settings.recovery_us;
+        let elapsed = self.now as f64 / planned_end_us as f64;
         let (share, stage) = match self.stage {
             Stage::Starting => (0.0, "starting"),
-            Stage::Load => (self.now as f64 / whole as f64, "load"),
-            Stage::Draining => (self.now as f64 / whole as f64, "waiting for replies"),
-            Stage::Healing => (self.now as f64 / whole as f64, "healing"),
-            Stage::Quiet => (self.now as f64 / whole as f64, "quiet time"),
+            Stage::Load => (elapsed, "load"),
+            Stage::Draining => (elapsed, "waiting for replies"),
+            Stage::Healing => (elapsed, "healing"),
+            Stage::Quiet => (elapsed, "quiet time"),
             Stage::Views | Stage::FinalReads => (1.0, "final reads"),
             Stage::Inspection => (1.0, "inspection"),
             Stage::Done => (1.0, "done"),
@@ -292,38 +293,44 @@ impl Bench {
         if self.is_done() {
             return None;
         }
+
         let by_stage = match self.stage {
             Stage::Starting => (self.next_init == 0).then_some(0),
             Stage::Load => {
                 let nemesis = self.nemesis.as_ref().and_then(Nemesis::poll_timeout);
                 let next_op = self.clients.next_op();
-                let operator = self.operator.poll_timeout(true);
+                let operator = self.operator.poll_timeout(self.stage);
                 [Some(self.stage_until), nemesis, next_op, operator].into_iter().flatten().min()
             }
             Stage::Quiet => Some(self.stage_until),
-            Stage::Draining | Stage::Healing => self.operator.poll_timeout(false),
+            Stage::Draining | Stage::Healing => self.operator.poll_timeout(self.stage),
             Stage::FinalReads => self.clients.next_final_read_us(),
             Stage::Views | Stage::Inspection | Stage::Done => None,
         };
-        let (deadline, next) = (self.clients.next_deadline(), self.clients.next_us());
-        [by_stage, self.network.poll_timeout(), deadline, next, self.next_probe_us()].into_iter().flatten().min()
+
+        let deadline = self.clients.next_deadline();
+        let follow_up = self.clients.next_follow_up_us();
+        [by_stage, self.network.poll_timeout(), deadline, follow_up, self.next_probe_us()].into_iter().flatten().min()
     }
 
     /// Runs everything that is due. An early call has no effect.
     pub fn handle_timeout(&mut self, now: Micros) {
         self.cluster.settle(self.now);
         self.now = self.now.max(now);
+
         self.start_nodes();
         self.expire_requests();
         self.run_nemesis();
         self.run_operator();
-        while let Some((client, node, phase, call)) = self.clients.next(self.now) {
-            self.invoke(client, node, phase, call);
+
+        while let Some(follow_up) = self.clients.poll_follow_up(self.now) {
+            self.invoke(follow_up);
         }
         self.run_clients();
         self.run_probes();
         self.check_convergence();
         self.run_final_reads();
+
         self.advance();
         self.deliver();
     }
@@ -347,6 +354,7 @@ impl Bench {
         self.stop_clients(now);
         self.now = self.now.max(now);
         self.abort.get_or_insert_with(|| "interrupted".to_owned());
+
         let trace = &mut self.trace;
         for time in [&mut trace.main_until_us, &mut trace.healed_us, &mut trace.final_us] {
             if *time == 0 {
@@ -364,13 +372,14 @@ impl Bench {
         if self.is_done() || self.cluster.is_down(node) {
             return;
         }
+
         if self.is_measured() {
             self.clients.lose_node(self.now, node, "the process exited");
         } else if self.cluster.is_disk_failing(node) {
             self.exited_on_disk_failure(node);
         } else {
             self.complain(node, Misdeed::Exit, how.to_owned());
-            self.node_is_gone(node, "the process exited");
+            self.note_process_gone(node, "the process exited");
             self.abort.get_or_insert_with(|| format!("{} ended: {how}", self.settings.id(node)));
         }
         self.advance();
@@ -389,9 +398,12 @@ impl Bench {
             why.clone_into(&mut complaint.detail);
             return;
         }
+
         let Some(at_us) = self.cluster.silent_since(node) else { return };
         self.complain(node, Misdeed::Silent, why.to_owned());
-        self.trace.complaints.last_mut().into_iter().for_each(|complaint| complaint.at_us = at_us);
+        if let Some(complaint) = self.trace.complaints.last_mut() {
+            complaint.at_us = at_us;
+        }
         self.trace.complaints.sort_by_key(|complaint| complaint.at_us);
     }
 
@@ -401,12 +413,14 @@ impl Bench {
         self.cluster.settle(self.now);
         self.trace.end_us = self.now;
         self.drop_backlogs();
+
         self.trace.net = net::counts(self.network.counts());
         let by_node =
             |of: fn(&Traffic) -> u64| self.network.traffic()[..self.settings.seats()].iter().map(of).collect();
         self.trace.sent_bytes = by_node(|node| node.sent_bytes);
         self.trace.delivered = by_node(|node| node.delivered);
         self.trace.delivered_bytes = by_node(|node| node.delivered_bytes);
+
         self.note_in_flight();
         self.trace.arrivals = self.cluster.holdings.take_arrivals();
         self.clients.close(self.now);
@@ -415,9 +429,9 @@ impl Bench {
 
     fn start_node(&mut self, node: usize) {
         self.cluster.start(node);
-        self.operator.starts(node, self.now);
+        self.operator.note_start(node, self.now);
         self.actions.push_back(Action::Start(node));
-        let line = self.clients.init(self.now, node, self.operator.list(node), &self.settings);
+        let line = self.clients.init(self.now, node, self.operator.choose_list(node), &self.settings);
         self.send_request(node, line);
     }
 
@@ -434,19 +448,21 @@ impl Bench {
     }
 
     fn expire_requests(&mut self) {
-        while let Some((node, what, since)) = self.clients.poll_timed_out(self.now) {
-            if !self.cluster.was_stopped_since(node, since) && !self.is_measured() {
-                self.cluster.note_timeout(node, since);
+        while let Some(Sent { node, what, sent_us, .. }) = self.clients.poll_timed_out(self.now) {
+            let was_suspended = self.cluster.was_suspended_since(node, sent_us);
+            if !was_suspended && !self.is_measured() {
+                self.cluster.note_timeout(node, sent_us);
             }
+
             match what {
                 // The lab itself suspended the node, so it retries.
-                Purpose::Init if self.cluster.was_stopped_since(node, since) => {
-                    let line = self.clients.init(self.now, node, self.operator.list(node), &self.settings);
+                Purpose::Init if was_suspended => {
+                    let line = self.clients.init(self.now, node, self.operator.choose_list(node), &self.settings);
                     self.send_request(node, line);
                 }
-                Purpose::Init => self.init_timed_out(node),
+                Purpose::Init => self.handle_init_timeout(node),
                 // A process drops its queued input after a long suspension.
-                Purpose::Topology if self.cluster.was_stopped_since(node, since) => {
+                Purpose::Topology if was_suspended => {
                     let line = self.clients.topology(self.now, node, &self.settings);
                     self.send_request(node, line);
                 }
@@ -455,11 +471,11 @@ impl Bench {
                     self.cluster.set_up(node);
                 }
                 // A node that the lab suspended cannot answer in time.
-                Purpose::Lab(_) if self.cluster.was_stopped_since(node, since) => {}
+                Purpose::Lab(_) if was_suspended => {}
                 Purpose::Lab(kind) => {
                     self.complain(node, Misdeed::Silent, format!("no {kind}_ok within 10 s"));
                 }
-                Purpose::Probe(index) => self.probe_timed_out(index),
+                Purpose::Probe(index) => self.handle_probe_timeout(index),
                 Purpose::Convergence => {}
                 // The operator retries.
                 Purpose::Operator(_) | Purpose::Op(_) => {}
@@ -469,7 +485,8 @@ impl Bench {
 
     fn run_nemesis(&mut self) {
         while self.stage == Stage::Load
-            && let Some(fault) = self.nemesis.as_mut().and_then(|nemesis| nemesis.poll(self.now))
+            && let Some(nemesis) = &mut self.nemesis
+            && let Some(fault) = nemesis.poll(self.now)
         {
             let at_us = self.now - self.trace.main_from_us;
             self.trace.schedule.push(Scheduled { at_us, what: fault.exact() });
@@ -483,18 +500,21 @@ impl Bench {
         if is_late && self.clients.next_replayed_op().is_some_and(|due| due < self.stage_until) {
             self.end_load_at(self.now + 1);
         }
+
         while self.stage == Stage::Load && self.now < self.stage_until {
-            let Some((client, node, call)) = self.clients.generate(self.now, &self.settings) else { return };
-            self.invoke(client, node, Phase::Main, call);
+            let Some(invocation) = self.clients.generate(self.now, &self.settings) else { return };
+            self.invoke(invocation);
         }
     }
 
-    fn invoke(&mut self, client: usize, node: usize, phase: Phase, call: Call) {
+    fn invoke(&mut self, invocation: Invocation) {
+        let node = invocation.node;
         let is_up = self.cluster.is_up(node);
-        if let Call::Add(value) = call {
+        if let Call::Add(value) = invocation.call {
             self.cluster.holdings.watch(value, self.clients.history.ops.len(), node);
         }
-        if let Some(line) = self.clients.invoke(self.now, client, node, phase, call, is_up, &self.settings) {
+
+        if let Some(line) = self.clients.invoke(self.now, invocation, is_up, &self.settings) {
             let logged = self.send_request(node, line);
             self.log_op(logged, self.clients.history.ops.len() - 1);
         }
@@ -504,6 +524,7 @@ impl Bench {
         if self.is_measured() {
             return;
         }
+
         self.trace.complaints_total += 1;
         let kept = self.complaints.entry((node, what)).or_default();
         *kept += 1;
@@ -517,7 +538,7 @@ impl Bench {
     fn learn(&mut self, op: usize, known: usize) {
         let record = &self.clients.history.ops[op];
         let Outcome::Ok { answer } = &record.outcome else { return };
-        self.cluster.holdings.acknowledged(record, answer, known, self.now);
+        self.cluster.holdings.note_acknowledged(record, answer, known, self.now);
         if let crate::history::Answer::Total(total) = answer {
             self.trace.totals.push((self.now, record.node, *total));
         }

@@ -12,7 +12,7 @@ impl Bench {
     /// node may reject values because it does not know the members yet. Drivers with access to node state call this
     /// before the next input.
     pub fn note_taken(&mut self, values: impl Fn(i64) -> bool, frontier: impl Fn(usize, u64) -> u64) {
-        self.cluster.receives_only(values, frontier);
+        self.cluster.restrict_delivery(values, frontier);
     }
 
     /// Like [`Bench::note_taken`], but for the node's entire state, after the node has resumed and processed its queued
@@ -25,8 +25,9 @@ impl Bench {
     pub fn note_refused(&mut self) {
         self.trace.journeys.rejected.extend(self.operator.last_delivery());
 
-        let unaware = self.operator.refuse();
-        self.trace.journeys.unknown_members.extend(unaware.map(|node| (self.now, node)));
+        if let Some(unaware) = self.operator.refuse() {
+            self.trace.journeys.unknown_members.push((self.now, unaware));
+        }
     }
 
     /// Records that a node's internal state violated an invariant.
@@ -40,7 +41,8 @@ impl Bench {
         for late in during_load.into_iter().chain([&mut self.trace.lateness]) {
             late.sum_us += late_us;
             if late_us > late.worst_us {
-                (late.worst_us, late.at_us) = (late_us, now);
+                late.worst_us = late_us;
+                late.at_us = now;
             }
         }
     }

@@ -17,11 +17,17 @@ const CHANGES_MAX: usize = 1 << 20;
 const RECENT_CHANGES: usize = 512;
 
 #[derive(Debug)]
+struct KnownChange {
+    content: u64,
+    stamp_us: Option<u64>,
+}
+
+#[derive(Debug)]
 pub(super) struct Numbers {
     /// The process that first used each incarnation of a node.
     incarnations: HashMap<(usize, u64), usize>,
     /// Changes by node, epoch and sequence number.
-    changes: BTreeMap<(usize, u64, u64), (u64, Option<u64>)>,
+    changes: BTreeMap<(usize, u64, u64), KnownChange>,
     /// Some of these changes, indexed by their content. Each is sent many times, and the lookup above is slow.
     recent: Vec<Option<Change>>,
     /// The timestamps of all changes.
@@ -41,7 +47,7 @@ impl Numbers {
     }
 
     /// Checks a message sent by process `process` of a node, and describes any violation.
-    pub(super) fn sends(&mut self, node: usize, process: usize, seen: &Observed) -> Option<String> {
+    pub(super) fn check_message(&mut self, node: usize, process: usize, seen: &Observed) -> Option<String> {
         let mut wrong = None;
         if let Some(incarnation) = seen.incarnation {
             let first = *self.incarnations.entry((node, incarnation)).or_insert(process);
@@ -49,7 +55,14 @@ impl Numbers {
                 wrong = Some(format!("incarnation {incarnation} was already used by an earlier process"));
             }
         }
-        seen.changes.iter().filter_map(|change| self.check_change(change)).last().or(wrong)
+
+        // Every change is recorded, and the last violation is reported.
+        for change in &seen.changes {
+            if let Some(violation) = self.check_change(change) {
+                wrong = Some(violation);
+            }
+        }
+        wrong
     }
 
     /// Clears the records of a node that lost its disk and whose clock may be wrong. It may reuse an incarnation until
@@ -67,24 +80,37 @@ impl Numbers {
         if matches!(recent, Some(recent) if recent == change) {
             return None;
         }
+
         let at = (node, epoch, seq);
-        if let Some((before, _)) = self.changes.get(&at) {
-            let is_other = *before != content;
+        if let Some(known) = self.changes.get(&at) {
+            let is_other = known.content != content;
             return is_other.then(|| format!("change {seq} of n{node}@{epoch} previously had different content"));
         }
         if self.changes.len() >= CHANGES_MAX {
             return None;
         }
+
         *recent = Some(*change);
-        self.changes.insert(at, (content, stamp_us));
-        let stamp_us = stamp_us.filter(|_| !self.stamps_may_decrease)?;
-        if !self.stamps.insert(stamp_us) {
-            // Another change has the same timestamp.
+        self.changes.insert(at, KnownChange { content, stamp_us });
+        if self.stamps_may_decrease {
             return None;
         }
-        let stamp = |(at, (_, stamp_us)): (&(usize, u64, u64), &(u64, Option<u64>))| Some((at.2, (*stamp_us)?));
-        let earlier = self.changes.range((node, epoch, 0)..at).next_back().and_then(stamp);
+        self.check_timestamp(change)
+    }
+
+    /// Compares a new change's timestamp with those of the nearest known changes in its row.
+    fn check_timestamp(&mut self, change: &Change) -> Option<String> {
+        let Change { node, epoch, seq, .. } = *change;
+        let stamp_us = change.stamp_us?;
+        let is_new_stamp = self.stamps.insert(stamp_us);
+        if !is_new_stamp {
+            return None;
+        }
+
+        let stamp = |(&(_, _, seq), known): (&(usize, u64, u64), &KnownChange)| Some((seq, known.stamp_us?));
+        let earlier = self.changes.range((node, epoch, 0)..(node, epoch, seq)).next_back().and_then(stamp);
         let later = self.changes.range((node, epoch, seq + 1)..=(node, epoch, u64::MAX)).next().and_then(stamp);
+
         // The writes of a transaction share one timestamp.
         let is_behind =
             |(other, other_us): &(u64, u64)| *other_us != stamp_us && (*other < seq) != (*other_us < stamp_us);
@@ -105,9 +131,9 @@ mod tests {
     #[test]
     fn reused_number_is_detected_from_any_sender() {
         let mut numbers = Numbers::new(false);
-        assert_eq!(numbers.sends(1, 0, &change(1, 42, None)), None);
-        assert_eq!(numbers.sends(2, 0, &change(1, 42, None)), None);
-        let error = numbers.sends(2, 0, &change(1, 43, None)).unwrap();
+        assert_eq!(numbers.check_message(1, 0, &change(1, 42, None)), None);
+        assert_eq!(numbers.check_message(2, 0, &change(1, 42, None)), None);
+        let error = numbers.check_message(2, 0, &change(1, 43, None)).unwrap();
         assert!(error.contains("change 1 of n1@7 previously had different content"), "{error}");
     }
 
@@ -115,10 +141,10 @@ mod tests {
     fn decreasing_stamps_are_detected_in_any_order() {
         let mut numbers = Numbers::new(false);
         for (seq, stamp_us) in [(5, 50), (1, 10), (3, 30)] {
-            assert_eq!(numbers.sends(1, 0, &change(seq, seq, Some(stamp_us))), None);
+            assert_eq!(numbers.check_message(1, 0, &change(seq, seq, Some(stamp_us))), None);
         }
-        assert!(numbers.sends(1, 0, &change(4, 4, Some(29))).is_some());
-        assert!(numbers.sends(1, 0, &change(2, 2, Some(31))).is_some());
+        assert!(numbers.check_message(1, 0, &change(4, 4, Some(29))).is_some());
+        assert!(numbers.check_message(1, 0, &change(2, 2, Some(31))).is_some());
     }
 
     #[test]
@@ -126,16 +152,16 @@ mod tests {
         let mut numbers = Numbers::new(false);
         for (node, seq, stamp_us) in [(2, 1, 20), (1, 1, 30), (1, 2, 20)] {
             let change = Change { node, epoch: 7, seq, content: seq, stamp_us: Some(stamp_us) };
-            assert_eq!(numbers.sends(1, 0, &Observed { changes: vec![change], ..Observed::default() }), None);
+            assert_eq!(numbers.check_message(1, 0, &Observed { changes: vec![change], ..Observed::default() }), None);
         }
-        assert!(numbers.sends(1, 0, &change(3, 3, Some(19))).is_some());
+        assert!(numbers.check_message(1, 0, &change(3, 3, Some(19))).is_some());
     }
 
     #[test]
     fn an_incarnation_belongs_to_one_process() {
         let mut numbers = Numbers::new(false);
-        assert_eq!(numbers.sends(1, 0, &change(1, 1, None)), None);
-        assert_eq!(numbers.sends(2, 1, &change(1, 1, None)), None);
-        assert!(numbers.sends(1, 1, &change(1, 1, None)).is_some());
+        assert_eq!(numbers.check_message(1, 0, &change(1, 1, None)), None);
+        assert_eq!(numbers.check_message(2, 1, &change(1, 1, None)), None);
+        assert!(numbers.check_message(1, 1, &change(1, 1, None)).is_some());
     }
 }

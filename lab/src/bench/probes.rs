@@ -50,7 +50,11 @@ impl Bench {
 
     pub(super) fn next_probe_us(&self) -> Option<Micros> {
         // The other stages wait until no request is in flight.
-        let probes = self.probes.as_ref().filter(|_| matches!(self.stage, Stage::Load | Stage::Quiet))?;
+        if !matches!(self.stage, Stage::Load | Stage::Quiet) {
+            return None;
+        }
+
+        let probes = self.probes.as_ref()?;
         Some(probes.all.get(probes.sent)?.at_us.saturating_add(self.trace.main_from_us))
     }
 
@@ -67,28 +71,30 @@ impl Bench {
     }
 
     pub(super) fn run_final_probes(&mut self) {
-        while self.abort.is_none() && self.send_probe().is_some() {}
+        while self.abort.is_none() && self.probes.as_ref().is_some_and(|probes| probes.sent < probes.all.len()) {
+            self.send_probe();
+        }
     }
 
     /// Sends the next probe, if one remains.
-    fn send_probe(&mut self) -> Option<()> {
-        let probes = self.probes.as_mut()?;
-        let Probe { node, kind, ref fields, .. } = *probes.all.get(probes.sent)?;
+    fn send_probe(&mut self) {
+        let Some(probes) = &mut self.probes else { return };
+        let Some(&Probe { node, kind, ref fields, .. }) = probes.all.get(probes.sent) else { return };
         let fields = fields.as_object().into_iter().flatten();
         let fields: String = fields.map(|(key, value)| format!(",\"{key}\":{value}")).collect();
         let purpose = Purpose::Probe(probes.sent);
         probes.sent += 1;
-        let line = self.clients.request_of_lab(self.now, node, (kind, &fields), purpose, &self.settings);
+
+        let line = self.clients.request_of_lab(self.now, node, kind, &fields, purpose, &self.settings);
         self.send_request(node, line);
-        Some(())
     }
 
-    pub(super) fn probe_timed_out(&mut self, index: usize) {
+    pub(super) fn handle_probe_timeout(&mut self, index: usize) {
         let Some(&Probe { node, kind, .. }) = self.probes.as_ref().map(|probes| &probes.all[index]) else { return };
         self.complain(node, Misdeed::Silent, format!("`{kind}` got no answer within 10 s"));
     }
 
-    pub(super) fn probe_answered(&self, index: usize, sent_us: Micros, body: &str) {
+    pub(super) fn handle_probe_reply(&self, index: usize, sent_us: Micros, body: &str) {
         let Some(Probes { all, samples, .. }) = &self.probes else { return };
         let reply = serde_json::from_str(body).unwrap_or_default();
         // The run continues if the receiver has been dropped.

@@ -30,6 +30,7 @@ pub(super) fn envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
     if line.iter().all(u8::is_ascii_whitespace) {
         return Err((Misdeed::MalformedLine, "a blank line".to_owned()));
     }
+
     // In a debug build, only the parser for `str` is optimized. The other one reports invalid UTF-8.
     let parsed = str::from_utf8(line).map_or_else(|_| serde_json::from_slice(line), serde_json::from_str);
     let envelope: Envelope<'_> = parsed.or_else(|_| irregular_envelope(line))?;
@@ -49,15 +50,16 @@ fn irregular_envelope(line: &[u8]) -> Result<Envelope<'_>, (Misdeed, String)> {
     if let Some((key, _)) = fields.0.iter().find(|(key, _)| !["id", "src", "dest", "body"].contains(&key.as_ref())) {
         return Err((Misdeed::EnvelopeKey, format!("the envelope has the key \"{key}\"")));
     }
+
     let wrong = |key: &str, wanted: &str| malformed(format!("not an envelope: \"{key}\" must be {wanted}"));
     Ok(Envelope {
         src: fields.text("src").ok_or_else(|| wrong("src", "a string"))?,
         dest: fields.text("dest").ok_or_else(|| wrong("dest", "a string"))?,
         body: fields.get("body").ok_or_else(|| wrong("body", "an object"))?,
-        id: fields
-            .get("id")
-            .map_or(Some(0), |_| fields.int("id"))
-            .ok_or_else(|| wrong("id", "an integer or absent"))?,
+        id: match fields.get("id") {
+            Some(_) => fields.int("id").ok_or_else(|| wrong("id", "an integer or absent"))?,
+            None => 0,
+        },
     })
 }
 
@@ -71,6 +73,7 @@ fn bad<T>(detail: impl Into<String>) -> Read<T> {
 pub(super) fn error(fields: &Fields<'_>) -> Read<Outcome> {
     let Some(code) = fields.int("code") else { return bad("an error without an integer \"code\"") };
     let text = fields.text("text").unwrap_or_default().into_owned();
+
     // After a timeout (0), a crash (13) or a code that Maelstrom does not define, the operation may have taken effect.
     let is_definite = matches!(code, 1 | 10..=12 | 14 | 20..=22 | 30);
     let outcome =
@@ -95,6 +98,7 @@ pub(super) fn check_keys(request: &str, keys: &[&str], fields: &Fields<'_>) -> R
     if kind.strip_suffix("_ok") != Some(request) {
         return bad(format!("a reply of type \"{kind}\" instead of \"{request}_ok\""));
     }
+
     for (key, _) in &fields.0 {
         let is_known = ["type", "in_reply_to", "msg_id"].contains(&key.as_ref()) || keys.contains(&key.as_ref());
         if !is_known {
@@ -103,6 +107,7 @@ pub(super) fn check_keys(request: &str, keys: &[&str], fields: &Fields<'_>) -> R
             return Err((Misdeed::ExtraKey, format!("{kind} has the key \"{key}\"{expected}")));
         }
     }
+
     if let Some(missing) = keys.iter().find(|key| fields.get(key).is_none()) {
         return bad(format!("{kind} lacks the key \"{missing}\""));
     }

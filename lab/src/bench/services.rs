@@ -76,13 +76,9 @@ impl Services {
         if body.get("type").and_then(Value::as_str).is_some_and(|kind| kind == "error" || kind.ends_with("_ok")) {
             return None;
         }
+
         let msg_id = body.get("msg_id").cloned();
-        let answer = match service {
-            Service::LinTso => self.time(&body),
-            Service::SeqKv | Service::LinKv | Service::LwwKv => {
-                kv_request(&body).and_then(|(key, kv_request)| self.kv_request(service, node, &key, kv_request))
-            }
-        };
+        let answer = self.execute(service, node, &body);
         Some(match answer {
             Ok(mut reply) => {
                 reply["in_reply_to"] = msg_id.unwrap_or_default();
@@ -92,7 +88,16 @@ impl Services {
         })
     }
 
-    fn time(&mut self, body: &Map<String, Value>) -> Answer {
+    fn execute(&mut self, service: Service, node: usize, body: &Map<String, Value>) -> Answer {
+        match service {
+            Service::LinTso => self.serve_lin_tso(body),
+            Service::SeqKv => self.serve_seq_kv(node, body),
+            Service::LwwKv => self.serve_lww_kv(body),
+            Service::LinKv => self.serve_lin_kv(body),
+        }
+    }
+
+    fn serve_lin_tso(&mut self, body: &Map<String, Value>) -> Answer {
         if body.get("type").and_then(Value::as_str) != Some("ts") {
             return Err(not_supported(body));
         }
@@ -100,61 +105,67 @@ impl Services {
         Ok(json!({"type": "ts_ok", "ts": self.next_ts - 1}))
     }
 
-    fn kv_request(&mut self, service: Service, node: usize, key: &str, kv_request: KvRequest) -> Answer {
-        let Self { sequential, linear, replicas, writes, rng, .. } = self;
-        match service {
-            Service::SeqKv => {
-                // A request takes effect in an old state, unless it would change that state.
-                let old = sequential.read(node, key, rng.next_u64());
-                if matches!(kv_request, KvRequest::Read) {
-                    return read(old.cloned());
-                }
-                let (value, reply) = changed(old, kv_request.clone())?;
-                if old == Some(&value) {
-                    return Ok(reply);
-                }
-                sequential.seen.insert(node, sequential.state);
-                let (value, reply) = changed(sequential.newest(key), kv_request)?;
-                check_capacity(sequential.keys.len(), sequential.keys.contains_key(key))?;
-                sequential.write(node, key, value);
-                Ok(reply)
-            }
-            Service::LwwKv => {
-                // One replica answers without consulting the others, but may first sync with one of them.
-                let [at, other] = [rng.next_u64(), rng.next_u64()].map(|random| (random % REPLICAS as u64) as usize);
-                let heard = replicas[other].get(key).cloned();
-                let replica = &mut replicas[at];
-                if let Some((stamp, value)) = heard
-                    && replica.get(key).is_none_or(|(own, _)| *own < stamp)
-                {
-                    replica.insert(key.to_owned(), (stamp, value));
-                }
-                let current = replica.get(key).map(|(_, value)| value);
-                match kv_request {
-                    KvRequest::Read => read(current.cloned()),
-                    KvRequest::Write(_) | KvRequest::Cas { .. } => {
-                        let kv_request = match kv_request {
-                            KvRequest::Cas { from, to, .. } => KvRequest::Cas { from, to, creates: false },
-                            other => other,
-                        };
-                        let (value, reply) = changed(current, kv_request)?;
-                        check_capacity(replica.len(), replica.contains_key(key))?;
-                        *writes += 1;
-                        replica.insert(key.to_owned(), (*writes, value));
-                        Ok(reply)
-                    }
-                }
-            }
-            Service::LinKv | Service::LinTso => match kv_request {
-                KvRequest::Read => read(linear.get(key).cloned()),
-                change => {
-                    let (value, reply) = changed(linear.get(key), change)?;
-                    check_capacity(linear.len(), linear.contains_key(key))?;
-                    linear.insert(key.to_owned(), value);
-                    Ok(reply)
-                }
-            },
+    fn serve_seq_kv(&mut self, node: usize, body: &Map<String, Value>) -> Answer {
+        let (key, request) = parse_kv_request(body)?;
+        let store = &mut self.sequential;
+
+        // A request takes effect in an old state, unless it would change that state.
+        let old = store.read(node, &key, self.rng.next_u64());
+        if matches!(request, KvRequest::Read) {
+            return read(old.cloned());
         }
+        let (value, reply) = apply_change(old, request.clone())?;
+        if old == Some(&value) {
+            return Ok(reply);
+        }
+
+        // The node has seen the newest state, even if its change fails there.
+        store.seen.insert(node, store.state);
+        let (value, reply) = apply_change(store.newest(&key), request)?;
+        check_capacity(store.keys.len(), store.keys.contains_key(&key))?;
+        store.write(node, &key, value);
+        Ok(reply)
+    }
+
+    fn serve_lww_kv(&mut self, body: &Map<String, Value>) -> Answer {
+        let (key, mut request) = parse_kv_request(body)?;
+
+        // One replica answers without consulting the others, but may first sync with one of them.
+        let answering = (self.rng.next_u64() % REPLICAS as u64) as usize;
+        let other = (self.rng.next_u64() % REPLICAS as u64) as usize;
+        let heard = self.replicas[other].get(&key).cloned();
+        let replica = &mut self.replicas[answering];
+        if let Some((stamp, value)) = heard
+            && replica.get(&key).is_none_or(|(own, _)| *own < stamp)
+        {
+            replica.insert(key.clone(), (stamp, value));
+        }
+
+        let current = replica.get(&key).map(|(_, value)| value);
+        match &mut request {
+            KvRequest::Read => return read(current.cloned()),
+            KvRequest::Cas { creates, .. } => *creates = false,
+            KvRequest::Write(_) => {}
+        }
+
+        let (value, reply) = apply_change(current, request)?;
+        check_capacity(replica.len(), replica.contains_key(&key))?;
+        self.writes += 1;
+        replica.insert(key, (self.writes, value));
+        Ok(reply)
+    }
+
+    fn serve_lin_kv(&mut self, body: &Map<String, Value>) -> Answer {
+        let (key, request) = parse_kv_request(body)?;
+        let current = self.linear.get(&key);
+        if matches!(request, KvRequest::Read) {
+            return read(current.cloned());
+        }
+
+        let (value, reply) = apply_change(current, request)?;
+        check_capacity(self.linear.len(), current.is_some())?;
+        self.linear.insert(key, value);
+        Ok(reply)
     }
 }
 
@@ -180,6 +191,7 @@ impl Sequential {
     fn write(&mut self, node: usize, key: &str, value: Value) {
         self.state += 1;
         self.seen.insert(node, self.state);
+
         let oldest = self.oldest();
         let values = self.keys.entry(key.to_owned()).or_default();
         values.push_back((self.state, value));
@@ -198,6 +210,7 @@ impl Sequential {
             }
             Some(0) | None => from + random % (self.state - from + 1),
         };
+
         self.seen.insert(node, state);
         self.keys.get(key)?.iter().rev().find(|(since, _)| *since <= state).map(|(_, value)| value)
     }
@@ -208,7 +221,7 @@ impl Sequential {
 }
 
 /// Parses a request and its key, which can be any JSON value.
-fn kv_request(body: &Map<String, Value>) -> Result<(String, KvRequest), (u64, String)> {
+fn parse_kv_request(body: &Map<String, Value>) -> Result<(String, KvRequest), (u64, String)> {
     // Maelstrom reads a missing field as `null`.
     let field = |name: &str| body.get(name).cloned().unwrap_or_default();
     let kv_request = match body.get("type").and_then(Value::as_str) {
@@ -229,7 +242,7 @@ fn read(value: Option<Value>) -> Answer {
 
 /// Applies a change to the `current` value. Returns the new value and the reply. Nodes match the texts of
 /// errors 20 and 22, so they are Maelstrom's.
-fn changed(current: Option<&Value>, kv_request: KvRequest) -> Result<(Value, Value), (u64, String)> {
+fn apply_change(current: Option<&Value>, kv_request: KvRequest) -> Result<(Value, Value), (u64, String)> {
     match (kv_request, current) {
         (KvRequest::Write(value), _) => Ok((value, json!({"type": "write_ok"}))),
         (KvRequest::Cas { to, creates: true, .. }, None) => Ok((to, json!({"type": "cas_ok"}))),

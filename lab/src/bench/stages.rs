@@ -1,6 +1,7 @@
 //! Moves a run through its stages, from startup to the final inspection.
 
-use super::{Bench, Stage, clients};
+use super::clients::{self, Invocation};
+use super::{Bench, Stage};
 use crate::fault::Nemesis;
 use crate::history::Phase;
 use crate::settings::{Micros, SECOND};
@@ -11,7 +12,7 @@ const FINAL_READS_TIMEOUT_US: Micros = 10 * SECOND;
 impl Bench {
     /// Moves to the next stage if the current one is complete.
     pub(super) fn advance(&mut self) {
-        // Each iteration enters a later stage or ends the loop.
+        // Several stages can be complete at the same instant.
         loop {
             let before = self.stage;
             match self.stage {
@@ -45,7 +46,7 @@ impl Bench {
                         self.write_off_dead_disks();
                         self.trace.final_us = self.now;
                         self.stage = Stage::FinalReads;
-                        self.final_reads();
+                        self.begin_final_reads();
                     }
                 }
                 Stage::FinalReads if self.clients.in_flight() == 0 && self.clients.next_final_read_us().is_none() => {
@@ -64,6 +65,7 @@ impl Bench {
                 | Stage::Inspection
                 | Stage::Done => {}
             }
+
             if self.stage == before {
                 return;
             }
@@ -89,6 +91,7 @@ impl Bench {
         self.stage_until = self.now + self.settings.time_limit_us;
         self.clients.next_op_us = self.now;
         self.clients.ends_us = self.settings.ops_until_us.map(|until| self.now + until);
+
         let faults = &self.settings.faults;
         self.nemesis = Some(Nemesis::new(faults, self.settings.nodes, self.settings.seed, self.now));
         self.run_nemesis();
@@ -96,18 +99,20 @@ impl Bench {
     }
 
     fn heal_faults(&mut self) {
-        let faults = self.nemesis.as_mut().map(Nemesis::take_back).unwrap_or_default();
-        faults.into_iter().for_each(|fault| self.apply(fault));
+        let Some(nemesis) = &mut self.nemesis else { return };
+        for fault in nemesis.take_back() {
+            self.apply(fault);
+        }
     }
 
     /// The disk of a member that stays down is out of reach, so the others cannot have what only that disk stores.
     fn write_off_dead_disks(&mut self) {
+        if !self.settings.has_disks || !self.settings.faults.keep_dead {
+            return;
+        }
+
         for node in 0..self.settings.seats() {
-            if self.settings.has_disks
-                && self.settings.faults.keep_dead
-                && self.is_member(node)
-                && self.cluster.is_down(node)
-            {
+            if self.is_member(node) && self.cluster.is_down(node) {
                 let death = self.cluster.lose_disk(node, self.now);
                 self.note_death(death);
             }
@@ -115,14 +120,15 @@ impl Bench {
     }
 
     /// Each client reads once, as in Maelstrom. These reads count in the statistics.
-    fn final_reads(&mut self) {
+    fn begin_final_reads(&mut self) {
         self.services.begin_final_reads(self.settings.seats());
         let Some(read) = self.settings.workload.data_type().final_read() else {
             self.clients.begin_final_reads(self.now);
             return self.run_final_reads();
         };
         for client in 0..self.settings.concurrency {
-            self.invoke(client, self.clients.node_of(client), Phase::Final, read.clone());
+            let node = self.clients.node_of(client);
+            self.invoke(Invocation { client, node, phase: Phase::Final, call: read.clone() });
         }
     }
 
@@ -134,8 +140,8 @@ impl Bench {
         if self.now >= self.trace.final_us + FINAL_READS_TIMEOUT_US {
             self.clients.end_final_reads();
         }
-        while let Some((client, call)) = self.clients.last(self.now) {
-            self.invoke(client, self.clients.node_of(client), Phase::Final, call);
+        while let Some(read) = self.clients.poll_final_read(self.now) {
+            self.invoke(read);
         }
     }
 
@@ -144,7 +150,7 @@ impl Bench {
         for node in self.clients.used().to_vec() {
             for call in self.clients.inspection(node, &self.settings) {
                 if self.cluster.is_up(node) {
-                    self.invoke(clients::LAB, node, Phase::Inspection, call);
+                    self.invoke(Invocation { client: clients::LAB, node, phase: Phase::Inspection, call });
                 }
             }
         }

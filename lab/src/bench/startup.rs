@@ -14,6 +14,7 @@ impl Bench {
         if self.stage != Stage::Starting || self.abort.is_some() {
             return;
         }
+
         if self.now >= LATE_INIT_US {
             self.start_in_turn();
         }
@@ -39,7 +40,9 @@ impl Bench {
 
     /// Resumes a node if it is waiting for its turn.
     pub(super) fn resume_start(&mut self, node: usize) {
-        if self.suspended.as_mut().is_some_and(|suspended| suspended.remove(&node)) {
+        let Some(suspended) = &mut self.suspended else { return };
+        let was_waiting = suspended.remove(&node);
+        if was_waiting {
             self.actions.push_back(Action::Resume(node));
             self.cluster.resume(node, self.now);
             self.clients.set_deadlines(node, self.now + INIT_TIMEOUT_US);
@@ -47,11 +50,18 @@ impl Bench {
     }
 
     /// Aborts the run. If no node has started, the suspended ones count as failed too.
-    pub(super) fn init_timed_out(&mut self, node: usize) {
+    pub(super) fn handle_init_timeout(&mut self, node: usize) {
         let why =
             "no `init_ok` arrived within 10 s. The reply must be one line on stdout, and each line must be flushed";
-        let others = self.suspended.take().filter(|_| self.cluster.up_count() == 0).unwrap_or_default();
-        std::iter::once(node).chain(others).for_each(|node| self.complain(node, Misdeed::NoInit, why.to_owned()));
+        self.complain(node, Misdeed::NoInit, why.to_owned());
+
+        let suspended = self.suspended.take().unwrap_or_default();
+        if self.cluster.up_count() == 0 {
+            for other in suspended {
+                self.complain(other, Misdeed::NoInit, why.to_owned());
+            }
+        }
+
         self.abort.get_or_insert_with(|| format!("n{node} did not answer init within 10 s"));
     }
 }

@@ -15,6 +15,8 @@ pub(super) fn neighbours(topology: Topology, nodes: usize, node: usize) -> Vec<u
         Topology::Tree3 => tree(3, node),
         Topology::Tree4 => tree(4, node),
     };
+
+    // A missing neighbour has an index beyond the last node, also where a subtraction has wrapped.
     found.retain(|other| *other < nodes);
     found.sort_unstable();
     found
