@@ -34,7 +34,7 @@ use crate::trace::Trace;
 
 use cause::Cause;
 use clocks::Clocks;
-use examine::{Late, Silent, watch};
+use examine::{Silent, watch};
 use stderr::Stderr;
 use stdin::Stdin;
 
@@ -127,6 +127,7 @@ impl std::fmt::Debug for Output<'_> {
 
 struct Line {
     node: usize,
+    /// The [`Process::number`] of the process that printed the line.
     incarnation: u64,
     event: StdoutEvent,
 }
@@ -141,6 +142,7 @@ enum StdoutEvent {
 
 struct Process {
     child: Child,
+    /// Unique within a run, so that the queued output of a killed process is not taken for its successor's.
     number: u64,
     stdin: Stdin,
     stderr: Stderr,
@@ -181,24 +183,31 @@ fn run_with<'a, 'b>(
     rumormill::platform::raise_open_files_limit();
     bench.start_as_in_maelstrom();
     bench.keep_messages();
+
     let (to_lab, from_nodes) = mpsc::sync_channel(MAX_QUEUED_LINES);
     let nodes = bench.settings().seats();
-    let running = (0..nodes).map(|_| None).collect();
-    let clocks = output.faketime.filter(|_| bench.settings().has_wrong_clocks());
-    let clocks =
-        clocks.map(|library| Clocks::new(bench.settings(), library, output.logs.join("clocks"))).transpose()?;
+    let clocks = match output.faketime {
+        Some(library) if bench.settings().has_wrong_clocks() => {
+            Some(Clocks::new(bench.settings(), library, output.logs.join("clocks"))?)
+        }
+        Some(_) | None => None,
+    };
     let mut processes = Processes {
         program,
         output,
-        children: running,
+        children: (0..nodes).map(|_| None).collect(),
         to_lab,
         next_number: 0,
         clocks,
         early: Vec::new(),
         began_us: None,
     };
+
     event_loop(&mut processes, &mut bench, &from_nodes)?;
-    (0..nodes).for_each(|node| processes.read_stderr(&mut bench, 0, node, true));
+
+    for node in 0..nodes {
+        processes.read_last_stderr(&mut bench, 0, node);
+    }
     processes.write_early(0)?;
     processes.examine(&mut bench, &from_nodes);
     drop(processes);
@@ -209,40 +218,53 @@ impl Processes<'_, '_> {
     fn run(&mut self, bench: &mut Bench, from_nodes: &Receiver<Line>) -> io::Result<()> {
         let started = Instant::now();
         let now = || started.elapsed().as_micros() as Micros;
-        let mut shown = Instant::now();
+        let mut last_tick = Instant::now();
         let mut awaited_us = 0;
         let stderr_interval = STDERR_INTERVAL.max(Duration::from_millis(self.children.len() as u64));
         let mut stderr_read = Instant::now();
+
         while let Some(due) = bench.poll_timeout() {
             let late_us = now().saturating_sub(awaited_us);
             if late_us >= LATE_US && awaited_us > 0 {
                 bench.note_late(now(), late_us);
             }
+
             if stderr_read.elapsed() >= stderr_interval {
                 stderr_read = Instant::now();
-                (0..self.children.len()).for_each(|node| self.read_stderr(bench, now(), node, false));
+                for node in 0..self.children.len() {
+                    self.read_stderr(bench, now(), node);
+                }
             }
+
             bench.handle_timeout(now());
-            self.act(bench, now())?;
-            if shown.elapsed() >= TICK {
-                shown = Instant::now();
-                self.children.iter_mut().flatten().for_each(|process| process.stdin.poll());
-                self.clocks.as_ref().map_or(Ok(()), |clocks| clocks.update_drift(now()))?;
+            self.execute_actions(bench, now())?;
+
+            if last_tick.elapsed() >= TICK {
+                last_tick = Instant::now();
+                for process in self.children.iter_mut().flatten() {
+                    process.stdin.poll();
+                }
+                if let Some(clocks) = &self.clocks {
+                    clocks.update_drift(now())?;
+                }
                 if self.poll_stop(bench, now).is_break() {
                     return Ok(());
                 }
             }
+
             let due = bench.poll_timeout().unwrap_or(due);
             let wait = Duration::from_micros(due.saturating_sub(now())).min(TICK).min(stderr_interval);
             awaited_us = now() + wait.as_micros() as Micros;
+
             // The lab itself holds a sender, so the only possible error is a timeout.
             let first = from_nodes.recv_timeout(wait).ok();
             for line in first.into_iter().chain(from_nodes.try_iter().take(MAX_QUEUED_LINES)) {
                 let now = now();
-                self.take(bench, now, &line)?;
-                self.act(bench, now)?;
+                self.handle_output(bench, now, &line)?;
+                self.execute_actions(bench, now)?;
             }
         }
+
         (self.output.progress)(&bench.progress());
         Ok(())
     }
@@ -261,7 +283,7 @@ impl Processes<'_, '_> {
         ControlFlow::Continue(())
     }
 
-    fn act(&mut self, bench: &mut Bench, now: Micros) -> io::Result<()> {
+    fn execute_actions(&mut self, bench: &mut Bench, now: Micros) -> io::Result<()> {
         while let Some(action) = bench.poll_action() {
             self.execute(bench, now, action)?;
         }
@@ -272,16 +294,18 @@ impl Processes<'_, '_> {
         match action {
             Action::Start(node) => self.start(node, bench.settings())?,
             Action::Kill(node) => {
-                self.read_stderr(bench, now, node, true);
+                self.read_last_stderr(bench, now, node);
                 self.kill(node);
             }
             Action::Pause(node) => self.signal(node, Signal::STOP),
             Action::Resume(node) => self.signal(node, Signal::CONT),
-            Action::LoseDisk(node) => self.lose_disk(node)?,
-            Action::Backup(node) => self.data(node).map_or(Ok(()), |data| backup::save(&data))?,
-            Action::Restore(node) => self.data(node).map_or(Ok(()), |data| backup::restore(&data))?,
+            Action::LoseDisk(node) => self.change_disk(node, backup::remove)?,
+            Action::Backup(node) => self.change_disk(node, backup::save)?,
+            Action::Restore(node) => self.change_disk(node, backup::restore)?,
             Action::Clock(node, change) => {
-                self.clocks.as_mut().map_or(Ok(()), |clocks| clocks.change(node, now, change))?;
+                if let Some(clocks) = &mut self.clocks {
+                    clocks.change(node, now, change)?;
+                }
             }
             // `test` rejects plans with this fault.
             Action::Disk(..) => {}
@@ -296,32 +320,46 @@ impl Processes<'_, '_> {
         Ok(())
     }
 
-    fn take(&mut self, bench: &mut Bench, now: Micros, line: &Line) -> io::Result<()> {
-        let Some(process) = self.children[line.node].as_mut().filter(|process| process.number == line.incarnation)
-        else {
+    fn handle_output(&mut self, bench: &mut Bench, now: Micros, line: &Line) -> io::Result<()> {
+        let Some(process) = &mut self.children[line.node] else { return Ok(()) };
+        if process.number != line.incarnation {
             return Ok(());
-        };
+        }
+
         match &line.event {
             StdoutEvent::Line(text) => {
                 process.has_printed = true;
-                self.read_stderr(bench, now, line.node, false);
+                self.read_stderr(bench, now, line.node);
                 self.note_message(bench, now, "<-", line.node, text)?;
                 bench.handle_line(now, line.node, text);
             }
             // As in Maelstrom, a line without a newline is ignored.
             StdoutEvent::Unterminated => {}
             StdoutEvent::End => {
-                self.read_stderr(bench, now, line.node, true);
-                let how = self.end_of(line.node);
+                self.read_last_stderr(bench, now, line.node);
+                let how = self.reap(line.node);
                 bench.handle_exit(now, line.node, &how);
             }
         }
         Ok(())
     }
 
-    fn read_stderr(&mut self, bench: &mut Bench, now: Micros, node: usize, has_ended: bool) {
-        if let Some(process) = self.children[node].as_mut().filter(|_| bench.keeps_stderr()) {
-            process.stderr.lines(has_ended).into_iter().for_each(|line| bench.note_stderr(now, node, line));
+    fn read_stderr(&mut self, bench: &mut Bench, now: Micros, node: usize) {
+        self.forward_stderr(bench, now, node, Stderr::read_lines);
+    }
+
+    /// Also reads a last line that has no newline.
+    fn read_last_stderr(&mut self, bench: &mut Bench, now: Micros, node: usize) {
+        self.forward_stderr(bench, now, node, Stderr::read_last_lines);
+    }
+
+    fn forward_stderr(&mut self, bench: &mut Bench, now: Micros, node: usize, read: fn(&mut Stderr) -> Vec<String>) {
+        if bench.keeps_stderr()
+            && let Some(process) = &mut self.children[node]
+        {
+            for line in read(&mut process.stderr) {
+                bench.note_stderr(now, node, line);
+            }
         }
     }
 
@@ -332,25 +370,35 @@ impl Processes<'_, '_> {
             messages.write_all(line)?;
             return messages.write_all(b"\n");
         }
+
         self.early.push((now, format!("{way} n{node} {}", String::from_utf8_lossy(line))));
-        bench.began_us().map_or(Ok(()), |began_us| self.write_early(began_us))
+        if let Some(began_us) = bench.began_us() {
+            self.write_early(began_us)?;
+        }
+        Ok(())
     }
 
     /// Writes the messages that were sent before the clients started.
     fn write_early(&mut self, began_us: Micros) -> io::Result<()> {
         let Some(messages) = &mut self.output.messages else { return Ok(()) };
         self.began_us.get_or_insert(began_us);
-        let seconds = |at: Micros| (at as f64 - began_us as f64) / 1e6;
-        self.early.drain(..).try_for_each(|(at, text)| writeln!(messages, "{:>12.6} {text}", seconds(at)))
+
+        for (at_us, text) in self.early.drain(..) {
+            let seconds = (at_us as f64 - began_us as f64) / 1e6;
+            writeln!(messages, "{seconds:>12.6} {text}")?;
+        }
+        Ok(())
     }
 
     fn start(&mut self, node: usize, settings: &Settings) -> io::Result<()> {
         self.kill(node);
+
         let (stderr, writer) = Stderr::open(&self.log(node), self.output.show_stderr.then(|| settings.id(node)))?;
         let log_from = fs::metadata(self.log(node))?.len();
+
         let program = self.program.of(node);
         let mut command = Command::new(&program.path);
-        let data = self.data(node);
+        let data = self.data_dir(node);
         match &data {
             Some(data) => {
                 fs::create_dir_all(data)?;
@@ -363,6 +411,7 @@ impl Processes<'_, '_> {
         if let Some(clocks) = &self.clocks {
             clocks.configure(node, &mut command);
         }
+
         let folder = data.unwrap_or_default();
         let (stdin, reader) = Stdin::open()?;
         let mut child = command
@@ -373,21 +422,25 @@ impl Processes<'_, '_> {
             .stdout(Stdio::piped())
             .stderr(writer)
             .spawn()?;
+
         let stdout = child.stdout.take().ok_or_else(|| io::Error::other("the process has no stdout pipe"))?;
         self.next_number += 1;
-        let (number, to_lab) = (self.next_number, self.to_lab.clone());
+        let number = self.next_number;
+        let to_lab = self.to_lab.clone();
         thread::spawn(move || read_lines(stdout, node, number, &to_lab));
         self.children[node] = Some(Process { child, number, stdin, stderr, has_printed: false, log_from });
         Ok(())
     }
 
     /// A node's data directory.
-    fn data(&self, node: usize) -> Option<PathBuf> {
+    fn data_dir(&self, node: usize) -> Option<PathBuf> {
         Some(self.output.data?.join(format!("n{node}")))
     }
 
-    fn lose_disk(&self, node: usize) -> io::Result<()> {
-        self.data(node).map_or(Ok(()), |data| backup::remove(&data))
+    /// Applies `change` to a node's data directory, if nodes have disks.
+    fn change_disk(&self, node: usize, change: fn(&Path) -> io::Result<()>) -> io::Result<()> {
+        let Some(data) = self.data_dir(node) else { return Ok(()) };
+        change(&data)
     }
 
     fn log(&self, node: usize) -> PathBuf {
@@ -403,11 +456,13 @@ impl Processes<'_, '_> {
     }
 
     fn signal(&mut self, node: usize, signal: Signal) {
-        self.children[node].iter().for_each(|process| signal_group(&process.child, signal));
+        if let Some(process) = &self.children[node] {
+            signal_group(&process.child, signal);
+        }
     }
 
-    /// Describes how and why a process exited, after it closed its stdout.
-    fn end_of(&mut self, node: usize) -> String {
+    /// Removes a process that has closed its stdout, and describes how and why it exited.
+    fn reap(&mut self, node: usize) -> String {
         let ended = self.children[node].as_mut().and_then(|process| wait_briefly(&mut process.child));
         let cause = self.cause(node);
         let how = match ended {
@@ -418,6 +473,7 @@ impl Processes<'_, '_> {
                 (None, None) => "unknown exit status".to_owned(),
             },
         };
+
         self.kill(node);
         match cause {
             Some(cause) if cause.is_error && how != "status 0" => cause.describe(),
@@ -430,9 +486,10 @@ impl Processes<'_, '_> {
     fn cause(&self, node: usize) -> Option<Cause> {
         let process = self.children[node].as_ref()?;
         process.stderr.flush();
-        let (log, from) = (self.log(node), process.log_from);
+
+        let log = self.log(node);
         let length = fs::metadata(&log).ok()?.len();
-        cause_at(&log, from.max(length.saturating_sub(LOG_SEARCH_BYTES)))
+        cause_at(&log, process.log_from.max(length.saturating_sub(LOG_SEARCH_BYTES)))
     }
 
     /// At the end of the run, diagnoses the running nodes that left their last requests unanswered.
@@ -443,37 +500,47 @@ impl Processes<'_, '_> {
         if nodes.is_empty() {
             return;
         }
-        let (mut found, mut logs) = (Vec::new(), Vec::new());
+
+        // First observe the nodes without disturbing them.
+        let mut found = Vec::new();
+        let mut log_lengths = Vec::new();
         for (node, cpu) in nodes.into_iter().zip(watch(&pids)) {
-            found.push((
-                node,
-                Silent { cpu, cause: self.cause(node), service: bench.service_load(node), ..Silent::default() },
-            ));
-            logs.push((node, fs::metadata(self.log(node)).map_or(0, |log| log.len())));
+            let silent =
+                Silent { cpu, cause: self.cause(node), service: bench.service_load(node), ..Silent::default() };
+            found.push((node, silent));
+            log_lengths.push((node, fs::metadata(self.log(node)).map_or(0, |log| log.len())));
         }
         self.collect_output(&mut found, from_nodes, Duration::ZERO);
+
         let timeout = Duration::from_micros(bench.settings().timeout_us);
         for (node, silent) in &mut found {
             let Some(process) = &mut self.children[*node] else { continue };
             silent.has_printed = process.has_printed;
-            silent.has_replied_late = std::mem::take(&mut silent.late).replies > 0;
+            let late = std::mem::take(&mut silent.late);
+            silent.has_replied_late = late.replies > 0;
             silent.idle = process.stdin.idle();
             silent.is_reading = silent.idle.is_some_and(|idle| idle < timeout / 2);
+
             // A node that is reading consumes a blank line immediately. Its reaction is later removed from its log.
             process.stdin.send(b"\n".to_vec());
         }
         watch(&pids);
+
         for (node, silent) in &mut found {
             // A node that is reading exits now, and may flush buffered output.
-            self.children[*node].iter_mut().for_each(|process| silent.unread = process.stdin.close());
+            if let Some(process) = &mut self.children[*node] {
+                silent.unread = process.stdin.close();
+            }
         }
         self.collect_output(&mut found, from_nodes, EXIT_TIMEOUT);
-        for (node, length) in logs {
+
+        for (node, length) in log_lengths {
             self.kill(node);
             let log = OpenOptions::new().write(true).open(self.log(node));
             // If truncation fails, the log merely has an extra line.
             let _ = log.and_then(|log| log.set_len(length));
         }
+
         for (node, silent) in found {
             let (observed, cause) = silent.describe();
             bench.note_examined(node, &observed, cause);
@@ -484,22 +551,26 @@ impl Processes<'_, '_> {
     fn collect_output(&self, found: &mut [(usize, Silent)], from_nodes: &Receiver<Line>, timeout: Duration) {
         let until = Instant::now() + timeout;
         let mut alive = found.iter().filter(|(_, silent)| silent.unread.is_empty()).count();
-        let mut lines = 0..MAX_QUEUED_LINES;
-        while alive > 0
-            && lines.next().is_some()
-            && let Ok(line) = from_nodes.recv_timeout(until.saturating_duration_since(Instant::now()))
-        {
-            let is_present =
+        for _ in 0..MAX_QUEUED_LINES {
+            if alive == 0 {
+                return;
+            }
+            let Ok(line) = from_nodes.recv_timeout(until.saturating_duration_since(Instant::now())) else { return };
+
+            let is_current =
                 self.children[line.node].as_ref().is_some_and(|process| process.number == line.incarnation);
-            let Some((_, silent)) = found.iter_mut().find(|(node, _)| *node == line.node && is_present) else {
+            if !is_current {
                 continue;
-            };
-            let Late { replies, open } = &mut silent.late;
+            }
+
+            let Some((_, silent)) = found.iter_mut().find(|(node, _)| *node == line.node) else { continue };
             match line.event {
                 StdoutEvent::Line(text) => {
-                    *replies += usize::from(memchr::memmem::find(&text, b"in_reply_to").is_some());
+                    if memchr::memmem::find(&text, b"in_reply_to").is_some() {
+                        silent.late.replies += 1;
+                    }
                 }
-                StdoutEvent::Unterminated => *open = true,
+                StdoutEvent::Unterminated => silent.late.open = true,
                 StdoutEvent::End => alive = alive.saturating_sub(1),
             }
         }
@@ -529,14 +600,16 @@ fn cause_at(log: &Path, from: u64) -> Option<Cause> {
 
 /// Signals a process and its descendants, which may have exited already.
 fn signal_group(child: &Child, signal: Signal) {
-    let _ = Pid::from_raw(child.id().cast_signed()).map(|pid| kill_process_group(pid, signal));
+    if let Some(pid) = Pid::from_raw(child.id().cast_signed()) {
+        let _ = kill_process_group(pid, signal);
+    }
 }
 
 impl Drop for Processes<'_, '_> {
     fn drop(&mut self) {
-        (0..self.children.len()).for_each(|node| {
+        for node in 0..self.children.len() {
             self.kill(node);
-        });
+        }
     }
 }
 
@@ -574,8 +647,10 @@ fn read_lines(stdout: ChildStdout, node: usize, incarnation: u64, to_lab: &SyncS
         } else {
             StdoutEvent::Line(text)
         };
+
         let is_end = matches!(event, StdoutEvent::End);
-        if to_lab.send(Line { node, incarnation, event }).is_err() || is_end {
+        let sent = to_lab.send(Line { node, incarnation, event });
+        if sent.is_err() || is_end {
             return;
         }
     }

@@ -45,8 +45,12 @@ pub(super) struct Options {
 pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> {
     let program = match bin {
         Some(bin) => candidate::program(bin, args.clone())?,
-        None => node_options(args).and_then(|_| candidate::this_program([&["node".into()], &args[..]].concat()))?,
+        None => {
+            node_options(args)?;
+            candidate::this_program([&["node".into()], &args[..]].concat())?
+        }
     };
+
     let file = file.as_ref().filter(|file| file.as_os_str() != "-");
     let name = file.map_or("stdin".to_owned(), |file| file.display().to_string());
     let page = read(file).map_err(|error| format!("{name}: {error}"))?;
@@ -63,17 +67,26 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
             "{name} has no cases. A case looks like this; only its messages are required:\n\n{EXAMPLE}"
         ));
     }
+
     let stop = interrupt::listen()?;
     let is_interrupted = || stop.load(Ordering::Relaxed) > 0;
-    let play = |case, close| match play(case, &program, close, is_interrupted) {
-        _ if is_interrupted() => Err("interrupted before every case had a verdict".to_owned()),
-        played => played.map_err(|error| format!("{} could not be run: {error}", program.path.display())),
+    let play = |case, close| {
+        let played = play(case, &program, close, is_interrupted);
+        if is_interrupted() {
+            return Err("interrupted before every case had a verdict".to_owned());
+        }
+        played.map_err(|error| format!("{} could not be run: {error}", program.path.display()))
     };
-    let (mut passed, mut unanswered, mut unjudged) = (Vec::new(), 0, 0);
+
+    let mut passed = Vec::new();
+    let mut unanswered = 0;
+    let mut unjudged = 0;
     for (number, case) in (1..).zip(&cases) {
         let played = play(case, Close::IfNeeded)?;
         let has_passed = played.matched == case.expected.len() && played.failure.is_none();
-        let gap = case.skipped.first().filter(|_| has_passed);
+        // A pass proves nothing if part of the expected output was skipped.
+        let gap = if has_passed { case.skipped.first() } else { None };
+
         let word = match gap {
             Some(_) => "not judged",
             None if has_passed => "passed",
@@ -85,6 +98,7 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
         for line in std::iter::once(head).chain(why).chain(details(case, &played, has_passed)) {
             print(&(printable(&cut(line.trim_end(), MAX_LINE_CHARS)) + "\n"))?;
         }
+
         if gap.is_some() {
             unjudged += 1;
         } else if has_passed {
@@ -92,6 +106,7 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
             passed.push((number, case, played.unanswered.len()));
         }
     }
+
     // These runs come last, so that the files they may leave cannot affect a verdict.
     for (number, case, unanswered) in &passed {
         let piped = play(case, Close::Immediately)?;
@@ -103,39 +118,52 @@ pub(super) fn run(Options { file, bin, args }: &Options) -> Result<End, String> 
             break;
         }
     }
+
     let built_in = if bin.is_none() { format!("{BUILT_IN}\n") } else { String::new() };
     let mut verdict = format!("\n{built_in}{} of {} passed", passed.len(), plural(cases.len(), "case"));
-    verdict.extend((unjudged > 0).then(|| format!("; {unjudged} not judged")));
-    verdict.extend((unanswered > 0).then(|| format!("; {} got no reply", plural(unanswered, "request"))));
-    verdict.extend((!skipped.is_empty()).then(|| format!("; {} skipped", plural(skipped.len(), "message"))));
+    if unjudged > 0 {
+        verdict += &format!("; {unjudged} not judged");
+    }
+    if unanswered > 0 {
+        verdict += &format!("; {} got no reply", plural(unanswered, "request"));
+    }
+    if !skipped.is_empty() {
+        verdict += &format!("; {} skipped", plural(skipped.len(), "message"));
+    }
     print(&(verdict + "\n"))?;
-    Ok(match unjudged {
-        _ if passed.len() + unjudged < cases.len() => End::Invalid,
-        0 => End::Valid,
-        _ => End::Unknown,
-    })
+
+    if passed.len() + unjudged < cases.len() {
+        return Ok(End::Invalid);
+    }
+    Ok(if unjudged > 0 { End::Unknown } else { End::Valid })
 }
 
 /// The lines below the verdict on a case.
 fn details(case: &Case, played: &Played, has_passed: bool) -> Vec<String> {
     let mut lines = case.expected.get(played.matched).map(|expected| explain(expected, played)).unwrap_or_default();
     lines.extend(played.failure.iter().map(|failure| format!("  {failure}")));
-    let joined = played.others.iter().find_map(|(line, _)| joined_messages(line.as_bytes()));
+    let joined = played.others.iter().find_map(|line| joined_messages(line.text.as_bytes()));
     lines.extend(joined.map(|cause| format!("  {cause}")));
+
     let more = |count: usize| (count > MAX_LINES).then(|| format!("  and {} more", count - MAX_LINES));
     let mut others: Vec<_> = played.others.iter().collect();
     // Gossip must not displace the replies.
-    others.sort_by_key(|(_, is_reply)| !is_reply);
-    for (line, is_reply) in others.into_iter().take(MAX_LINES) {
-        lines.push(format!("  {}: {line}", if *is_reply { "not compared" } else { "other line" }));
+    others.sort_by_key(|line| !line.is_unlisted_reply);
+    for line in others.into_iter().take(MAX_LINES) {
+        let label = if line.is_unlisted_reply { "not compared" } else { "other line" };
+        lines.push(format!("  {label}: {}", line.text));
     }
     lines.extend(more(played.other_count));
+
     if played.matched == case.expected.len() {
         lines.extend(played.unanswered.iter().take(MAX_LINES).map(|request| format!("  no reply to: {request}")));
         lines.extend(more(played.unanswered.len()));
     }
-    let stderr: Vec<&str> = played.stderr.lines().rev().take(if has_passed { 0 } else { MAX_LINES }).collect();
-    lines.extend(stderr.iter().rev().map(|line| format!("  stderr: {line}")));
+
+    if !has_passed {
+        let stderr: Vec<&str> = played.stderr.lines().rev().take(MAX_LINES).collect();
+        lines.extend(stderr.iter().rev().map(|line| format!("  stderr: {line}")));
+    }
     lines
 }
 
@@ -143,19 +171,21 @@ fn read(file: Option<&PathBuf>) -> io::Result<Vec<u8>> {
     if file.is_none() && io::stdin().is_terminal() {
         eprintln!("Paste the page, then press Ctrl-D on an empty line.");
     }
+
     let mut page = Vec::new();
     let length = match file {
         Some(file) => File::open(file)?.take(MAX_PAGE_BYTES + 1).read_to_end(&mut page)?,
         None => io::stdin().take(MAX_PAGE_BYTES + 1).read_to_end(&mut page)?,
     };
-    (length as u64 <= MAX_PAGE_BYTES)
-        .then_some(page)
-        .ok_or_else(|| io::Error::other("the page exceeds 16 MiB; keep only its cases"))
+    if length as u64 > MAX_PAGE_BYTES {
+        return Err(io::Error::other("the page exceeds 16 MiB; keep only its cases"));
+    }
+    Ok(page)
 }
 
 /// Compares a missing line with the most similar one that the node printed.
 fn explain(expected: &Value, played: &Played) -> Vec<String> {
-    let lines = played.others.iter().filter_map(|(line, _)| line.parse::<Value>().ok().filter(Value::is_object));
+    let lines = played.others.iter().filter_map(|line| line.text.parse::<Value>().ok().filter(Value::is_object));
     let similar =
         lines.filter(|line| is_same_reply(expected, line) || line["body"]["type"] == expected["body"]["type"]);
     let compared = similar.map(|line| (!is_same_reply(expected, &line), differences("", Some(expected), Some(&line))));
@@ -164,6 +194,7 @@ fn explain(expected: &Value, played: &Played) -> Vec<String> {
         Some((_, fields)) => fields,
         None => vec![format!("it did not arrive {}", played.ended)],
     };
+
     let head = format!("  expected line {}: {expected}", played.matched + 1);
     std::iter::once(head).chain(reasons.iter().take(MAX_LINES).map(|reason| format!("    {reason}"))).collect()
 }

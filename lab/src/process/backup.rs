@@ -15,8 +15,10 @@ pub(super) fn restore(data: &Path) -> io::Result<()> {
 
 /// Removes a directory if it exists.
 pub(super) fn remove(directory: &Path) -> io::Result<()> {
-    fs::remove_dir_all(directory)
-        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    match fs::remove_dir_all(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }
 
 fn backup_of(data: &Path) -> PathBuf {
@@ -27,13 +29,16 @@ fn backup_of(data: &Path) -> PathBuf {
 fn replace(from: &Path, to: &Path) -> io::Result<()> {
     remove(to)?;
     fs::create_dir_all(to)?;
+
     // The directory is missing after `lose-disk`.
     if !from.exists() {
         return Ok(());
     }
+
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (kind, copy) = (entry.file_type()?, to.join(entry.file_name()));
+        let kind = entry.file_type()?;
+        let copy = to.join(entry.file_name());
         if kind.is_dir() {
             replace(&entry.path(), &copy)?;
         } else if kind.is_file() {

@@ -45,7 +45,7 @@ impl Cause {
         let known = [go, rust, java, python, node, env].into_iter().find_map(|find| find(&lines));
         known.or_else(|| {
             let last = lines.iter().rev().find(|line| !line.trim().is_empty())?;
-            Some(Self { line: shown(last), place: None, is_error: false })
+            Some(Self { line: quote(last), place: None, is_error: false })
         })
     }
 
@@ -59,7 +59,7 @@ impl Cause {
 }
 
 /// Formats a line for quoting: truncated, and without control characters.
-fn shown(line: &str) -> String {
+fn quote(line: &str) -> String {
     let mut all = line.trim().chars().flat_map(|c| match c {
         '\r' => vec!['\\', 'r'],
         c if c.is_control() => vec!['\u{fffd}'],
@@ -70,7 +70,7 @@ fn shown(line: &str) -> String {
 }
 
 fn error(line: &str, place: Option<String>) -> Option<Cause> {
-    Some(Cause { line: shown(line), place, is_error: true })
+    Some(Cause { line: quote(line), place, is_error: true })
 }
 
 /// Extracts a location such as `main.go:26` from the first line that names one of the program's own files.
@@ -93,11 +93,13 @@ fn go(lines: &[&str]) -> Option<Cause> {
 fn rust(lines: &[&str]) -> Option<Cause> {
     let at = lines.iter().position(|line| line.starts_with("thread '") && line.contains(" panicked at "))?;
     let (_, after) = lines[at].split_once(" panicked at ")?;
+
     // Before Rust 1.73 the message preceded the location.
     let (message, file) = match after.strip_prefix('\'').and_then(|after| after.rsplit_once("', ")) {
         Some((message, file)) => (message, file),
         None => (*lines.get(at + 1)?, after),
     };
+
     let file = file.trim_end_matches(':');
     let place = file.rsplit_once(':').map_or(file, |(place, _)| place);
     error(&format!("panic: {message}"), Some(place.to_owned()))
@@ -107,6 +109,7 @@ fn java(lines: &[&str]) -> Option<Cause> {
     if let Some(line) = lines.iter().find(|line| line.starts_with("Error: Could not find or load main class")) {
         return error(line, None);
     }
+
     let at = lines.iter().position(|line| line.starts_with("Exception in thread "))?;
     let thrown = lines[at].splitn(3, '"').nth(2)?.trim();
     let inner = lines[at..].iter().rposition(|line| line.starts_with("Caused by: "));
@@ -114,20 +117,23 @@ fn java(lines: &[&str]) -> Option<Cause> {
         Some(inner) => (at + inner, lines[at + inner].trim_start_matches("Caused by: ")),
         None => (at, thrown),
     };
+
     let frames = lines[from..].iter().filter(|line| line.starts_with("\tat "));
     error(line, place(frames, ".java", &["at java.", "at java.base/", "at jdk.", "at sun."]))
 }
 
 fn python(lines: &[&str]) -> Option<Cause> {
     let is_frame = |line: &str| line.trim_start().starts_with("File \"") && line.contains("\", line ");
-    // Tracebacks of several threads interleave, and the last one may be truncated by a kill.
     let is_exception = |line: &&str| {
-        !line.is_empty() && ![" ", "Traceback ", "Exception in thread "].iter().any(|s| line.starts_with(s))
+        !line.is_empty() && ![" ", "Traceback ", "Exception in thread "].iter().any(|start| line.starts_with(start))
     };
+
+    // Tracebacks of several threads interleave, and the last one may be truncated by a kill.
     let last_exception = lines.iter().rposition(is_exception)?;
     let last = lines[..last_exception].iter().rposition(|line| is_frame(line))?;
     let end = last + lines[last..].iter().position(is_exception)?;
     let start = lines[..last].iter().rposition(|line| line.starts_with("Traceback ")).unwrap_or(last);
+
     let frame = |line: &&str| {
         let (file, rest) = line.trim_start().strip_prefix("File \"")?.split_once("\", line ")?;
         let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
@@ -142,6 +148,7 @@ fn node(lines: &[&str]) -> Option<Cause> {
     let first = lines.iter().position(|line| is_frame(line))?;
     let is_thrown = |line: &&str| line.split([':', ' ']).next().is_some_and(|name| name.ends_with("Error"));
     let at = lines[..first].iter().rposition(is_thrown)?;
+
     let frames = lines[first..].iter().take_while(|line| is_frame(line));
     let own = [".js", ".mjs", ".cjs", ".ts"]
         .into_iter()

@@ -39,10 +39,15 @@ impl Clocks {
     /// Writes each node's initial offset to a file in `folder`.
     pub(super) fn new(settings: &Settings, library: &Path, folder: PathBuf) -> io::Result<Self> {
         let mut clocks = vec![WallClock::new(0); settings.seats()];
-        settings.clocks_us.iter().for_each(|&(node, us)| clocks[node] = WallClock::new(us));
+        for &(node, offset_us) in &settings.clocks_us {
+            clocks[node] = WallClock::new(offset_us);
+        }
+
         fs::create_dir_all(&folder)?;
         let clocks = Self { library: library.to_owned(), folder, clocks };
-        (0..settings.seats()).try_for_each(|node| clocks.write(node, 0))?;
+        for node in 0..settings.seats() {
+            clocks.write(node, 0)?;
+        }
         Ok(clocks)
     }
 
@@ -62,8 +67,12 @@ impl Clocks {
 
     /// Updates the offsets of drifting clocks. Between calls, such a clock runs at the normal rate.
     pub(super) fn update_drift(&self, now: Micros) -> io::Result<()> {
-        let drifting = self.clocks.iter().enumerate().filter(|(_, clock)| clock.drifts());
-        drifting.map(|(node, _)| node).try_for_each(|node| self.write(node, now))
+        for (node, clock) in self.clocks.iter().enumerate() {
+            if clock.drifts() {
+                self.write(node, now)?;
+            }
+        }
+        Ok(())
     }
 
     fn file(&self, node: usize) -> PathBuf {
@@ -72,9 +81,10 @@ impl Clocks {
 
     fn write(&self, node: usize, now: Micros) -> io::Result<()> {
         let seconds = self.clocks[node].ahead_us(now) as f64 / SECOND as f64;
-        let (file, new) = (self.file(node), self.folder.join("new.clock"));
+
         // Write and rename, so that a process never sees a partial file.
-        fs::write(&new, format!("{seconds:+.6}\n"))?;
-        fs::rename(new, file)
+        let temporary = self.folder.join("new.clock");
+        fs::write(&temporary, format!("{seconds:+.6}\n"))?;
+        fs::rename(temporary, self.file(node))
     }
 }

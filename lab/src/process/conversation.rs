@@ -1,6 +1,6 @@
 //! Plays a sample conversation with one process.
 
-use std::io::{self, Read as _};
+use std::io::{self, PipeReader, Read as _};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
@@ -23,12 +23,20 @@ const NOT_SUPPORTED: i64 = 10;
 const MAX_OTHER_LINES: usize = 1_000;
 const MAX_OTHER_BYTES: usize = 64 << 10;
 
+/// A line of the node that is not the next expected one.
+#[derive(Debug)]
+pub(crate) struct OtherLine {
+    pub text: String,
+    /// Whether the line answers a request for which the case lists no reply.
+    pub is_unlisted_reply: bool,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Played {
     /// How many of the expected lines appeared.
     pub matched: usize,
-    /// The first of the other lines, each with whether it answers a request that has no expected reply.
-    pub others: Vec<(String, bool)>,
+    /// The first of the other lines.
+    pub others: Vec<OtherLine>,
     pub other_count: usize,
     /// Why no further line was awaited, if one is missing.
     pub ended: String,
@@ -42,29 +50,35 @@ pub(crate) struct Played {
 
 impl Played {
     /// Records a line of the node. Returns whether it is a wrong version of the next expected line.
-    fn take(&mut self, case: &Case, text: &[u8]) -> bool {
+    fn record_line(&mut self, case: &Case, text: &[u8]) -> bool {
         let line: Value = serde_json::from_slice(text).unwrap_or_default();
-        let request =
-            self.unanswered.iter().position(|request| answers(&line, request)).map(|at| self.unanswered.remove(at));
+        let mut request = None;
+        if let Some(at) = self.unanswered.iter().position(|request| answers(&line, request)) {
+            request = Some(self.unanswered.remove(at));
+        }
+
         let expected = &case.expected[self.matched..];
         if expected.first().is_some_and(|expected| differences("", Some(expected), Some(&line)).is_empty()) {
             self.matched += 1;
             return false;
         }
+
         let listed = expected.iter().position(|expected| is_same_reply(expected, &line));
         if listed.is_none() && line["body"]["type"] == "error" && line["body"]["code"] == NOT_SUPPORTED {
             let kind = request.as_ref().map_or("a message".to_owned(), |request| request["body"]["type"].to_string());
             self.failure.get_or_insert(format!("the node answered {kind} with error 10, not supported"));
         }
-        if listed == Some(0) {
+
+        let is_wrong_version = listed == Some(0);
+        if is_wrong_version {
             // The report needs this line more than the last of the others.
             self.others.truncate(MAX_OTHER_LINES - 1);
         }
         let text = String::from_utf8_lossy(&text[..text.len().min(MAX_OTHER_BYTES)]).into_owned();
-        self.others.push((text, request.is_some() && listed.is_none()));
+        self.others.push(OtherLine { text, is_unlisted_reply: request.is_some() && listed.is_none() });
         self.others.truncate(MAX_OTHER_LINES);
         self.other_count += 1;
-        listed == Some(0)
+        is_wrong_version
     }
 }
 
@@ -84,7 +98,8 @@ pub(crate) fn play(
     close: Close,
     is_interrupted: impl Fn() -> bool,
 ) -> io::Result<Played> {
-    let ((mut stdin, input), (mut errors, stderr)) = (Stdin::open()?, io::pipe()?);
+    let (mut stdin, input) = Stdin::open()?;
+    let (errors, stderr) = io::pipe()?;
     let mut child = Command::new(&program.path)
         .args(&program.args)
         .env_remove(DATA_DIR)
@@ -93,18 +108,17 @@ pub(crate) fn play(
         .stdout(Stdio::piped())
         .stderr(stderr)
         .spawn()?;
-    let ((to_lab, lines), (to_log, log), stdout) = (mpsc::sync_channel(1), mpsc::channel(), child.stdout.take());
-    thread::spawn(move || stdout.map(|stdout| read_lines(stdout, 0, 0, &to_lab)));
-    thread::spawn(move || {
-        let mut tail = Vec::new();
-        while (&mut errors).take(LOG_SEARCH_BYTES).read_to_end(&mut tail).is_ok_and(|read| read > 0) {
-            tail.drain(..tail.len().saturating_sub(LOG_SEARCH_BYTES as usize));
-        }
-        to_log.send(tail)
-    });
+
+    let (to_lab, lines) = mpsc::sync_channel(1);
+    if let Some(stdout) = child.stdout.take() {
+        thread::spawn(move || read_lines(stdout, 0, 0, &to_lab));
+    }
+    let (to_log, log) = mpsc::channel();
+    thread::spawn(move || to_log.send(read_tail(errors)));
     stdin.send((case.input.join("\n") + "\n").into_bytes());
 
-    let (started, timeout) = (Instant::now(), case.timeout.unwrap_or(DEFAULT_TIMEOUT));
+    let started = Instant::now();
+    let timeout = case.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let mut played = Played {
         ended: format!("within {} ms", timeout.as_millis()),
         unanswered: case.requests(),
@@ -112,7 +126,10 @@ pub(crate) fn play(
     };
     let ends_with_request = case.input.last().and_then(|line| line.parse().ok()).as_ref() == played.unanswered.last();
     let linger = if ends_with_request { TICK } else { GRACE_PERIOD };
-    let (mut limit, mut unterminated, mut is_closed) = (timeout, "", false);
+
+    let mut limit = timeout;
+    let mut unterminated = "";
+    let mut is_closed = false;
     while let Some(left) = limit.checked_sub(started.elapsed())
         && !is_interrupted()
     {
@@ -124,18 +141,21 @@ pub(crate) fn play(
             stdin.finish();
             is_closed = true;
         }
+
         match lines.recv_timeout(left.min(TICK)).map(|line| line.event) {
             Ok(StdoutEvent::Line(text)) => {
                 let before = played.matched;
-                let is_wrong = played.take(case, &text);
+                let is_wrong = played.record_line(case, &text);
                 if played.matched > before {
                     limit = timeout;
                 }
-                let wait = match played.matched == case.expected.len() {
-                    true if played.unanswered.is_empty() => linger,
-                    true => DEFAULT_TIMEOUT,
-                    false if is_wrong => GRACE_PERIOD,
-                    false => timeout,
+
+                let wait = if played.matched != case.expected.len() {
+                    if is_wrong { GRACE_PERIOD } else { timeout }
+                } else if played.unanswered.is_empty() {
+                    linger
+                } else {
+                    DEFAULT_TIMEOUT
                 };
                 limit = limit.min(started.elapsed() + wait);
             }
@@ -143,11 +163,14 @@ pub(crate) fn play(
             Ok(StdoutEvent::End) => {
                 let status = wait_briefly(&mut child);
                 let how = status.map_or("closed its stdout".to_owned(), |how| format!("exited ({how})"));
-                (played.ended, played.has_exited) = (format!("before the node {how}{unterminated}"), true);
+                played.ended = format!("before the node {how}{unterminated}");
+                played.has_exited = true;
+
                 // A node may fail at the end of its input, which Maelstrom never lets it see, if its work is done.
-                let (has_failed, has_work) =
-                    (status.is_none_or(|status| !status.success()), !played.unanswered.is_empty());
-                if is_matched && if is_closed { has_failed && has_work } else { has_failed || has_work } {
+                let has_failed = status.is_none_or(|status| !status.success());
+                let has_work = !played.unanswered.is_empty();
+                let is_crash = if is_closed { has_failed && has_work } else { has_failed || has_work };
+                if is_matched && is_crash {
                     played.failure = Some(format!("the node {how}{unterminated}"));
                 }
                 break;
@@ -155,8 +178,10 @@ pub(crate) fn play(
             Err(_) => {}
         }
     }
+
     signal_group(&child, Signal::KILL);
     child.wait()?;
+
     played.stderr = String::from_utf8_lossy(&log.recv_timeout(DEFAULT_TIMEOUT).unwrap_or_default()).into_owned();
     if !played.unanswered.is_empty()
         && !played.has_exited
@@ -165,4 +190,13 @@ pub(crate) fn play(
         played.failure.get_or_insert(format!("a handler crashed: {}", cause.describe()));
     }
     Ok(played)
+}
+
+/// Reads a pipe to its end, and returns the last [`LOG_SEARCH_BYTES`] bytes.
+fn read_tail(mut pipe: PipeReader) -> Vec<u8> {
+    let mut tail = Vec::new();
+    while let Ok(1..) = (&mut pipe).take(LOG_SEARCH_BYTES).read_to_end(&mut tail) {
+        tail.drain(..tail.len().saturating_sub(LOG_SEARCH_BYTES as usize));
+    }
+    tail
 }

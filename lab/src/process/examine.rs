@@ -65,34 +65,38 @@ impl Silent {
         if let Some(cause) = self.cause.as_ref().filter(|cause| cause.is_error) {
             return (format!("one of its threads failed: {}", cause.describe()), None);
         }
-        if let Some(load) = self.service.as_ref().filter(|load| self.unread.is_empty() || load.error.is_some()) {
+        if let Some(load) = &self.service
+            && (self.unread.is_empty() || load.error.is_some())
+        {
             return (
                 format!("it keeps sending requests to {}, but no reply to its client", load.service),
                 load.cause(),
             );
         }
-        let (observed, cause) = match (self.unread.is_empty(), self.idle) {
-            _ if self.cpu == Cpu::Starved => ("it is runnable, but gets almost no CPU time", None),
-            _ if self.has_replied_late => ("it was still sending replies after the run", None),
-            (false, None) => ("it has not read any input", None),
-            (false, Some(_)) if self.is_reading => ("it is still reading, but its input piles up", None),
-            (false, Some(idle)) => return self.describe_blocked(idle),
-            _ if self.late.open => (
-                "its output ends in the middle of a line",
-                Some("it prints no newline after a message; use print(…), or append \"\\n\"."),
-            ),
-            _ if self.late.replies > 0 && self.has_printed => {
-                ("its last replies arrived only after its stdin was closed", None)
+
+        let (observed, cause) = if self.cpu == Cpu::Starved {
+            ("it is runnable, but gets almost no CPU time", None)
+        } else if self.has_replied_late {
+            ("it was still sending replies after the run", None)
+        } else if !self.unread.is_empty() {
+            match self.idle {
+                None => ("it has not read any input", None),
+                Some(_) if self.is_reading => ("it is still reading, but its input piles up", None),
+                Some(idle) => return self.describe_blocked(idle),
             }
-            _ if self.late.replies > 0 => (
-                "it printed nothing until its stdin was closed",
-                Some("its replies stay in a buffer until it exits; flush stdout after each line."),
-            ),
-            _ if self.cpu == Cpu::Busy => ("it reads its input and keeps a CPU busy", None),
-            _ => (
-                "it reads its input, is idle, and sends no reply",
-                Some("the node has read the request and is idle, so its handler is missing, waits, or has failed."),
-            ),
+        } else if self.late.open {
+            let cause = "it prints no newline after a message; use print(…), or append \"\\n\".";
+            ("its output ends in the middle of a line", Some(cause))
+        } else if self.late.replies > 0 && self.has_printed {
+            ("its last replies arrived only after its stdin was closed", None)
+        } else if self.late.replies > 0 {
+            let cause = "its replies stay in a buffer until it exits; flush stdout after each line.";
+            ("it printed nothing until its stdin was closed", Some(cause))
+        } else if self.cpu == Cpu::Busy {
+            ("it reads its input and keeps a CPU busy", None)
+        } else {
+            let cause = "the node has read the request and is idle, so its handler is missing, waits, or has failed.";
+            ("it reads its input, is idle, and sends no reply", Some(cause))
         };
         (observed.to_owned(), cause.map(str::to_owned))
     }
@@ -105,8 +109,8 @@ impl Silent {
             message["src"].as_str().map(str::to_owned)
         });
         let repliers: Vec<String> = repliers.collect();
-        let (state, waits) =
-            if self.cpu == Cpu::Busy { ("keeps a CPU busy", "busy-waits") } else { ("is idle", "waits") };
+
+        let waits = if self.cpu == Cpu::Busy { "busy-waits" } else { "waits" };
         let cause = match repliers.first() {
             Some(_) if repliers.len() > MAX_AWAITED_REPLIES => {
                 format!(
@@ -126,7 +130,11 @@ impl Silent {
                     .to_owned()
             }
         };
-        let (seconds, unread, replies) = (idle.as_secs_f64(), lines().count(), repliers.len());
+
+        let state = if self.cpu == Cpu::Busy { "keeps a CPU busy" } else { "is idle" };
+        let seconds = idle.as_secs_f64();
+        let unread = lines().count();
+        let replies = repliers.len();
         let observed = format!(
             "it {state} and has read nothing for {seconds:.1} s (unread messages: {unread}, of which replies: \
              {replies})"
@@ -150,6 +158,7 @@ fn sample(pid: u32) -> Option<Sample> {
         let ps = Command::new("ps").args(["-o", "state=", "-o", "time=", "-p", &pid.to_string()]).output().ok()?;
         return parse_ps(&String::from_utf8_lossy(&ps.stdout));
     }
+
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The program name is in parentheses and may contain spaces. After it, the state is the first field, and the times
     // are the 12th and 13th.
@@ -182,10 +191,12 @@ pub(super) fn watch(pids: &[u32]) -> Vec<Cpu> {
 }
 
 fn classify(first: Sample, last: Sample) -> Cpu {
-    match last.is_running {
-        _ if last.used - first.used >= BUSY_SECONDS * TICKS => Cpu::Busy,
-        true => Cpu::Starved,
-        false => Cpu::Idle,
+    if last.used - first.used >= BUSY_SECONDS * TICKS {
+        Cpu::Busy
+    } else if last.is_running {
+        Cpu::Starved
+    } else {
+        Cpu::Idle
     }
 }
 

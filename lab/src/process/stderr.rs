@@ -34,6 +34,7 @@ impl Stderr {
         let (reader, writer) = io::pipe()?;
         ioctl_fionbio(&reader, true)?;
         let pipe = Arc::new(Pipe { reader, log: Mutex::new((file, vec![0; PIPE_BYTES])) });
+
         let shown = shown_as.map(|id| Tail::open(log).map(|tail| (id, tail))).transpose()?;
         let stderr = Self { pipe: Arc::clone(&pipe), tail: Tail::open(log)? };
         thread::spawn(move || pipe.copy_all(shown));
@@ -45,10 +46,16 @@ impl Stderr {
         self.pipe.copy();
     }
 
-    /// See [`Tail::lines`].
-    pub(super) fn lines(&mut self, has_ended: bool) -> Vec<String> {
+    /// Returns the new complete lines, except blank ones.
+    pub(super) fn read_lines(&mut self) -> Vec<String> {
         self.flush();
-        self.tail.lines(has_ended)
+        self.tail.lines(false)
+    }
+
+    /// Like [`Stderr::read_lines`] at the end of a process, whose last line needs no newline.
+    pub(super) fn read_last_lines(&mut self) -> Vec<String> {
+        self.flush();
+        self.tail.lines(true)
     }
 }
 
@@ -76,10 +83,14 @@ impl Pipe {
     fn copy_all(&self, mut shown: Option<(String, Tail)>) {
         let mut is_open = true;
         while is_open {
+            let timeout = shown.is_some().then_some(&SHOW_INTERVAL);
             // An interrupted wait only leads to an early read.
-            let _ = poll(&mut [PollFd::new(&self.reader, PollFlags::IN)], shown.as_ref().map(|_| &SHOW_INTERVAL));
+            let _ = poll(&mut [PollFd::new(&self.reader, PollFlags::IN)], timeout);
+
             is_open = self.copy();
-            shown.iter_mut().for_each(|(id, tail)| tail.show(id, !is_open));
+            if let Some((id, tail)) = &mut shown {
+                tail.show(id, !is_open);
+            }
         }
     }
 }
@@ -103,9 +114,11 @@ impl Tail {
         loop {
             let free = super::LINE_MAX - self.line.len() as u64;
             let read = (&mut self.file).take(free).read_until(b'\n', &mut self.line).unwrap_or(0) as u64;
-            if self.line.is_empty() || !(self.line.ends_with(b"\n") || read == free || has_ended) {
+            let is_complete = self.line.ends_with(b"\n") || read == free || has_ended;
+            if self.line.is_empty() || !is_complete {
                 return;
             }
+
             let _ = writeln!(io::stderr(), "{id}: {}", String::from_utf8_lossy(self.line.trim_ascii_end()));
             self.line.clear();
         }
@@ -119,16 +132,23 @@ impl<R: Read> Tail<R> {
         let bytes = self.file.fill_buf().unwrap_or_default();
         let mut from = 0;
         for end in memchr::memchr_iter(b'\n', bytes).chain([bytes.len()]) {
+            // One byte beyond the limit shows that the line was truncated.
             let free = MAX_LINE_BYTES + 1 - self.line.len();
             self.line.extend_from_slice(&bytes[from..end.min(from + free)]);
             from = end + 1;
+
             if end < bytes.len() || has_ended {
                 let text = String::from_utf8_lossy(&self.line[..self.line.len().min(MAX_LINE_BYTES)]);
                 let more = if self.line.len() > MAX_LINE_BYTES { "…" } else { "" };
-                lines.extend(Some(text.trim_end()).filter(|text| !text.is_empty()).map(|text| [text, more].concat()));
+                let text = text.trim_end();
+                if !text.is_empty() {
+                    lines.push([text, more].concat());
+                }
                 self.line.clear();
             }
         }
+
+        // The last iteration has skipped a newline that does not exist.
         self.file.consume(from - 1);
         lines
     }

@@ -27,11 +27,14 @@ impl Stdin {
         let (reader, mut writer) = io::pipe()?;
         let (lines, queue) = mpsc::channel::<Vec<u8>>();
         let written_bytes = Arc::new(AtomicU64::new(0));
-        let (written, theirs) = (Arc::clone(&written_bytes), reader.try_clone()?);
+        let theirs = reader.try_clone()?;
+
+        let written = Arc::clone(&written_bytes);
         thread::spawn(move || {
-            while let Ok(line) = queue.recv()
-                && writer.write_all(&line).is_ok()
-            {
+            for line in queue {
+                if writer.write_all(&line).is_err() {
+                    return;
+                }
                 written.fetch_add(line.len() as u64, Ordering::SeqCst);
             }
         });
@@ -39,8 +42,10 @@ impl Stdin {
     }
 
     pub(super) fn send(&self, line: Vec<u8>) {
-        // The writer fails only if the process exited, which is detected at the end of its stdout.
-        let _ = self.lines.as_ref().map(|lines| lines.send(line));
+        if let Some(lines) = &self.lines {
+            // The writer fails only if the process exited, which is detected at the end of its stdout.
+            let _ = lines.send(line);
+        }
     }
 
     /// Records whether the process has read anything since the last call.
@@ -49,7 +54,8 @@ impl Stdin {
         let written = self.written_bytes.load(Ordering::SeqCst);
         let read = written.saturating_sub(ioctl_fionread(&self.reader).unwrap_or(written));
         if read > self.read_bytes {
-            (self.read_bytes, self.last_read) = (read, Some(Instant::now()));
+            self.read_bytes = read;
+            self.last_read = Some(Instant::now());
         }
     }
 
@@ -76,10 +82,12 @@ impl Stdin {
     pub(super) fn close(&mut self) -> Vec<u8> {
         let mut unread = Vec::new();
         // The process shares the non-blocking mode, so the stdin of one that is reading must stay unchanged.
-        if ioctl_fionread(&self.reader).is_ok_and(|bytes| bytes > 0) && ioctl_fionbio(&self.reader, true).is_ok() {
+        let has_unread = ioctl_fionread(&self.reader).is_ok_and(|bytes| bytes > 0);
+        if has_unread && let Ok(()) = ioctl_fionbio(&self.reader, true) {
             // The read ends with `WouldBlock` once the pipe is empty.
             let _ = (&self.reader).take(MAX_UNREAD_BYTES).read_to_end(&mut unread);
         }
+
         self.lines = None;
         unread
     }

@@ -40,12 +40,12 @@ impl Lockstep {
             self.now = self.now.max(due.min(output_us).min(tick_us));
 
             if let Some((_, line)) = self.pending.pop_front_if(|(at, _)| *at <= self.now) {
-                processes.take(bench, self.now, &line)?;
-                self.act(processes, bench, lines)?;
+                processes.handle_output(bench, self.now, &line)?;
+                self.execute_actions(processes, bench, lines)?;
             }
 
             bench.handle_timeout(self.now);
-            self.act(processes, bench, lines)?;
+            self.execute_actions(processes, bench, lines)?;
 
             if self.now >= tick_us {
                 tick_us += TICK.as_micros() as Micros;
@@ -63,7 +63,12 @@ impl Lockstep {
         Ok(())
     }
 
-    fn act(&mut self, processes: &mut Processes<'_, '_>, bench: &mut Bench, lines: &Receiver<Line>) -> io::Result<()> {
+    fn execute_actions(
+        &mut self,
+        processes: &mut Processes<'_, '_>,
+        bench: &mut Bench,
+        lines: &Receiver<Line>,
+    ) -> io::Result<()> {
         while let Some(action) = bench.poll_action() {
             let mut receiver = None;
             if let Action::Deliver(node, line) = &action
