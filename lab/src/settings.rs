@@ -444,19 +444,22 @@ impl Settings {
         self.nodes + self.faults.newcomers
     }
 
+    /// Whether the nemesis draws faults of this kind. A schedule replaces all random faults.
+    fn has_random(&self, kind: FaultKind) -> bool {
+        self.faults.schedule.is_empty() && self.faults.kinds.contains(&kind)
+    }
+
     /// Whether nodes join, leave, or are removed or replaced.
     #[must_use]
     pub fn members_change(&self) -> bool {
-        let is_random = self.faults.schedule.is_empty() && self.faults.kinds.contains(&FaultKind::Membership);
-        is_random || self.faults.schedule.iter().any(|event| event.what.is_of_members())
+        self.has_random(FaultKind::Membership) || self.faults.schedule.iter().any(|event| event.what.is_of_members())
     }
 
     /// Whether the wall clock of a node can be wrong.
     #[must_use]
     pub fn has_wrong_clocks(&self) -> bool {
         let planned = self.faults.schedule.iter().any(|event| matches!(event.what, Planned::Clock(..)));
-        let is_random = self.faults.schedule.is_empty() && self.faults.kinds.contains(&FaultKind::Clock);
-        planned || is_random || !self.clocks_us.is_empty() || self.has_far_clocks()
+        planned || self.has_random(FaultKind::Clock) || !self.clocks_us.is_empty() || self.has_far_clocks()
     }
 
     /// Whether a wall clock can be so far off that other nodes reject its timestamps.
@@ -467,8 +470,7 @@ impl Settings {
             Planned::Clock(_, ClockChange::Jump(us)) => us.unsigned_abs() > FAR_US,
             _ => false,
         };
-        let is_random = self.faults.schedule.is_empty() && self.faults.kinds.contains(&FaultKind::ClockYears);
-        is_random
+        self.has_random(FaultKind::ClockYears)
             || self.faults.schedule.iter().any(is_far)
             || self.clocks_us.iter().any(|(_, us)| us.unsigned_abs() > FAR_US)
     }

@@ -37,7 +37,7 @@ pub(super) struct Selection<'a> {
 }
 
 /// Returns the `--bin` program or the built-in node, with the settings adjusted for it.
-pub(super) fn first(options: &Selection<'_>, mut settings: Settings) -> Result<(Candidate, Settings), String> {
+pub(super) fn select(options: &Selection<'_>, mut settings: Settings) -> Result<(Candidate, Settings), String> {
     let mut tuning = None;
     let (mut name, mut program) = match options.bin {
         None if settings.workload == Workload::Kafka => built_in(&settings, options.args)?,
@@ -52,14 +52,23 @@ pub(super) fn first(options: &Selection<'_>, mut settings: Settings) -> Result<(
             (path.display().to_string(), program(path, options.args.to_vec())?)
         }
     };
+
+    // Some nodes may run other options or another program.
     for (node, args) in node_for(&options.run.node_for, options.args, settings.nodes)? {
         settings = options.run.with_node(settings, &node_options(&args)?.config())?;
-        program.others.push((node, built_in(&settings, &args)?.1));
+        let (_, other) = built_in(&settings, &args)?;
+        program.others.push((node, other));
     }
     for text in options.bin_for {
-        program.others.extend(others(text, settings.nodes)?);
+        program.others.extend(parse_bin_for(text, settings.nodes)?);
     }
-    options.run.node_for.iter().chain(options.bin_for).for_each(|text| name.push_str(&format!(", {text}")));
+    for text in options.run.node_for.iter().chain(options.bin_for) {
+        name.push_str(&format!(", {text}"));
+    }
+    if !program.others.is_empty() {
+        tuning = None;
+    }
+
     let recorded = recording::Program {
         // The absolute path, so that the recording works from any directory.
         bin: options.bin.map(|_| program.path.display().to_string()),
@@ -70,39 +79,50 @@ pub(super) fn first(options: &Selection<'_>, mut settings: Settings) -> Result<(
         compact: false,
         args: options.args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect(),
     };
-    let tuning = tuning.filter(|_| program.others.is_empty());
+
     let falls_silent = options.bin.is_none() || options.interval.is_some();
     Ok((Candidate { name, program, tuning, falls_silent, recorded }, settings))
 }
 
 /// Returns a `--compare` program, with the settings adjusted for it.
-pub(super) fn compared(text: &str, run: &RunOptions, settings: Settings) -> Result<(Candidate, Settings), String> {
+pub(super) fn select_compared(
+    text: &str,
+    run: &RunOptions,
+    settings: Settings,
+) -> Result<(Candidate, Settings), String> {
     // A path may contain spaces.
-    let is_path = Path::new(text).exists();
-    let mut words = text.split_whitespace().filter(|_| !is_path);
-    let bin = words.next().unwrap_or(text);
-    let args: Vec<OsString> = words.map(OsString::from).collect();
+    let (bin, args): (&str, Vec<OsString>) = if Path::new(text).exists() {
+        (text, Vec::new())
+    } else {
+        let mut words = text.split_whitespace();
+        let bin = words.next().unwrap_or(text);
+        (bin, words.map(OsString::from).collect())
+    };
     let recorded = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
     let mut recorded = recording::Program { args: recorded, ..recording::Program::default() };
+
     if bin == BUILT_IN {
         let config = node_options(&args)?.config();
         let settings = run.with_node(settings, &config)?;
         let (name, program) = built_in(&settings, &args)?;
         return Ok((Candidate { name, program, tuning: Tuning::of(&config), falls_silent: true, recorded }, settings));
     }
+
     let program = program(Path::new(bin), args)?;
     recorded.bin = Some(program.path.display().to_string());
     Ok((Candidate { name: text.to_owned(), program, tuning: None, falls_silent: false, recorded }, settings))
 }
 
-/// The node that is built into this executable.
+/// Returns the name and the program of the node that is built into this executable.
 fn built_in(settings: &Settings, args: &[OsString]) -> Result<(String, Program), String> {
     if settings.workload == Workload::Kafka {
         let args = [&["log-node".into()], args].concat();
         return Ok(("the lab's log node".to_owned(), this_program(args)?));
     }
+
     // Validate the arguments here, so that an error is reported once and not by every process.
     node_options(args)?;
+
     let given = |name: &str| args.iter().any(|arg| arg.to_string_lossy().starts_with(name));
     let mut all = vec![OsString::from("node")];
     if !given("--workload") && !given("-w") {
@@ -112,6 +132,7 @@ fn built_in(settings: &Settings, args: &[OsString]) -> Result<(String, Program),
         all.extend(["--max-nodes".into(), settings.nodes.to_string().into()]);
     }
     all.extend(args.iter().cloned());
+
     let shown: Vec<_> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
     let name = std::iter::once(BUILT_IN.to_owned()).chain(shown).collect::<Vec<_>>().join(" ");
     Ok((name, this_program(all)?))
@@ -133,7 +154,7 @@ pub(super) fn program(path: &Path, args: Vec<OsString>) -> Result<Program, Strin
 }
 
 /// Parses `--bin-for` for a cluster of `nodes` nodes.
-fn others(text: &str, nodes: usize) -> Result<Vec<(usize, Program)>, String> {
+fn parse_bin_for(text: &str, nodes: usize) -> Result<Vec<(usize, Program)>, String> {
     let wrong = || {
         let last = nodes - 1;
         format!("--bin-for must be nodes from n0 to n{last}, \"=\" and a command, such as n0,n{last}=PATH, not {text}")
@@ -142,6 +163,7 @@ fn others(text: &str, nodes: usize) -> Result<Vec<(usize, Program)>, String> {
     let mut words = command.split_whitespace();
     let path = words.next().ok_or_else(wrong)?;
     let program = program(Path::new(path), words.map(OsString::from).collect())?;
+
     names
         .split(',')
         .map(|name| Some((node_number(name, nodes)?, program.clone())))

@@ -1,4 +1,6 @@
-//! `rumormill-lab challenge`.
+//! `rumormill-lab challenge`: runs a challenge's official commands, each under several fault schedules.
+//!
+//! This module chooses the runs and prints their results. [`Challenge::failure`] decides whether a run passes.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -7,12 +9,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use clap::Args;
 
-use super::candidate::{Selection, first};
+use super::candidate::{Candidate, Selection, select};
 use super::output::{print, rows, width};
 use super::test::{self, Tested};
 use super::{End, fresh_seed, interrupt, parse, this_command_with};
 use crate::bench::Bench;
 use crate::check::{cannot_pass, is_overwhelmed};
+use crate::diagnostic::Diagnostic;
 use crate::fault::parse_schedule;
 use crate::judge::has_failed;
 use crate::judgement::Validity;
@@ -22,12 +25,21 @@ use crate::report::{BUILT_IN, CHALLENGES, Challenge, brief};
 use crate::settings::{MAELSTROM_RECOVERY_US, Micros, SECOND, Settings, Topology};
 use crate::trace::Misdeed;
 
+/// The faults of one run.
+struct Schedule {
+    name: &'static str,
+    /// In the format of `--schedule`.
+    faults: &'static str,
+}
+
+const NO_FAULTS: Schedule = Schedule { name: "no faults", faults: "" };
+
 /// Maelstrom can produce each of these schedules. The last two end with the load, so that no later request prompts a
 /// node to retry.
-const SCHEDULES: [(&str, &str); 3] = [
-    ("a long partition", "0 partition majority\n19 heal"),
-    ("a ring", "0 partition majorities-ring\n9 heal\n11 partition majorities-ring"),
-    ("n0 isolated", "0 partition one n0\n7 heal\n10 partition one n0"),
+const PARTITIONS: [Schedule; 3] = [
+    Schedule { name: "a long partition", faults: "0 partition majority\n19 heal" },
+    Schedule { name: "a ring", faults: "0 partition majorities-ring\n9 heal\n11 partition majorities-ring" },
+    Schedule { name: "n0 isolated", faults: "0 partition one n0\n7 heal\n10 partition one n0" },
 ];
 
 /// The output of a failed challenge fits on a screen of this height.
@@ -70,21 +82,26 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     if CHALLENGES.iter().all(|part| part.id() != id) {
         return Err(format!("unknown challenge \"{id}\"; choose 1, 2, 3a to 3e, 4, 5a to 5c, or 6a to 6c"));
     }
-    let (seed, stop) = (options.seed.unwrap_or_else(fresh_seed), interrupt::listen()?);
+
+    let seed = options.seed.unwrap_or_else(fresh_seed);
+    let stop = interrupt::listen()?;
     let command = this_command_with(options.seed.is_none().then_some(seed));
     let mut screen = Screen { command, ..Screen::default() };
     if options.bin.is_none() {
         screen.built_in = format!("{BUILT_IN}\n");
     }
+
     for part in CHALLENGES.iter().filter(|part| part.id() == id) {
         let end = run_part(options, part, seed, &stop, &mut screen)?;
         if end != End::Valid {
             return Ok(end);
         }
     }
-    let notes = screen.notes.iter().flat_map(|(_, note)| wrap(note, width().into()));
+
+    let notes = screen.notes.iter().flat_map(|note| wrap(&note.text, width().into()));
     let notes: String = notes.map(|line| line + "\n").collect();
-    print(&format!("\n{notes}{}\n{}Gossip Glomers {id}: passed\n", screen.files, screen.built_in)).map(|()| End::Valid)
+    print(&format!("\n{notes}{}\n{}Gossip Glomers {id}: passed\n", screen.files, screen.built_in))?;
+    Ok(End::Valid)
 }
 
 /// Runs one official command under each schedule, up to the first failure.
@@ -95,78 +112,37 @@ fn run_part(
     stop: &AtomicUsize,
     screen: &mut Screen,
 ) -> Result<End, String> {
-    let mut test: test::Options = parse(&part.options().split(' ').map(OsString::from).collect::<Vec<_>>())?;
-    (test.run.results, test.run.topology, test.run.seed) = (options.results.clone(), options.topology, options.seed);
+    let official: Vec<OsString> = part.options().split(' ').map(OsString::from).collect();
+    let mut test: test::Options = parse(&official)?;
+    test.run.results = options.results.clone();
+    test.run.topology = options.topology;
+    test.run.seed = options.seed;
     test.log_stderr = options.log_stderr;
-    let (run, bin) = (&test.run, options.bin.as_deref());
-    let (candidate, settings) =
-        first(&Selection { run, bin, bin_for: &[], interval: None, args: &options.args }, run.settings()?)?;
+
+    let bin = options.bin.as_deref();
+    let selection = Selection { run: &test.run, bin, bin_for: &[], interval: None, args: &options.args };
+    let (candidate, mut settings) = select(&selection, test.run.settings()?)?;
+    settings.seed = seed;
     screen.print(&format!("Challenge {}, seed {seed}: {}\n", part.id(), part.options()))?;
+
     // Under a partition, a missing handler looks like a node that waits for its peers. A large challenge has already
     // had a run without faults.
-    if part.is_partitioned
-        && part.is_small()
-        && bin.is_some()
-        && let Some(tested) = test::trial(&test, &Settings { seed, ..settings.clone() }, &candidate, stop)?
-    {
-        test::save(&tested, run, Some(part))?;
-        return screen.report(part, "no faults", &tested);
+    let needs_trial = part.is_partitioned && part.is_small() && bin.is_some();
+    if needs_trial && let Some(failed) = test::trial(&test, &settings, &candidate, stop)? {
+        test::save(&failed, &test.run, Some(part))?;
+        return screen.report(part, NO_FAULTS.name, &failed);
     }
-    // The schedule of a run that has failed early, so that the others need not finish.
-    let decided = OnceLock::new();
-    let run_one = |schedule: &'static str| {
-        let mut settings =
-            Settings { seed, falls_silent: false, recovery_us: MAELSTROM_RECOVERY_US, ..settings.clone() };
-        if part.is_partitioned {
-            settings.faults.schedule = parse_schedule(schedule, settings.nodes).map_err(|error| error.to_string())?;
-        }
-        let mut bench = Bench::new(settings);
-        bench.stop_when(cannot_pass, 0);
-        bench.stop_when(has_failed, CHECK_INTERVAL_US);
-        bench.stop_when(is_overwhelmed, CHECK_INTERVAL_US);
-        if part.only_needs_convergence() {
-            bench.end_when_converged();
-        }
-        let go = || if decided.get().is_some() { Go::ToTheEnd } else { Go::after(stop.load(Ordering::Relaxed)) };
-        let tested = test::test_while(&test, bench, candidate.clone(), &go)?;
-        let report = tested.report("", Some(part));
-        let has_ended_early =
-            report.trace.is_cut_short || report.trace.complaints.iter().any(|seen| seen.what == Misdeed::Exit);
-        if has_ended_early && !part.is_only_slow(&report) {
-            decided.get_or_init(|| schedule);
-        }
-        Ok::<_, String>(tested)
-    };
-    let schedules = if part.is_partitioned { &SCHEDULES[..] } else { &[("no faults", "")] };
+
+    // As in Maelstrom, nodes need not go quiet, and have a fixed time to converge.
+    settings.falls_silent = false;
+    settings.recovery_us = MAELSTROM_RECOVERY_US;
+    let runner = Runner { part, test, settings, candidate, stop, failed_early: OnceLock::new() };
+
+    let schedules = if part.is_partitioned { &PARTITIONS[..] } else { &[NO_FAULTS] };
     // Heavier runs would slow each other down.
-    for batch in schedules.chunks(if part.is_small() && !options.log_stderr { schedules.len() } else { 1 }) {
-        let runs: Vec<_> = std::thread::scope(|scope| {
-            let threads: Vec<_> = batch.iter().map(|(_, schedule)| scope.spawn(|| run_one(schedule))).collect();
-            threads.into_iter().map(std::thread::ScopedJoinHandle::join).collect()
-        });
-        let (mut end, decided) = (End::Valid, decided.get().copied());
-        for (tested, (name, schedule)) in runs.into_iter().zip(batch) {
-            let mut tested = tested.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-            if end != End::Valid || decided.is_some_and(|decided| decided != *schedule) {
-                // Nothing refers to this run, and a folder that remains is harmless.
-                let _ = std::fs::remove_dir_all(&tested.folder);
-                continue;
-            }
-            // The other runs may have caused a timeout, so the run that decides is repeated alone.
-            let report = tested.report("", Some(part));
-            if batch.len() > 1
-                && !part.only_needs_convergence()
-                && part.failure(&report).is_some()
-                && part.is_only_slow(&report)
-            {
-                tested = run_one(schedule)?;
-            }
-            if stop.load(Ordering::Relaxed) > 0 {
-                return Err("interrupted before the challenge had a verdict".to_owned());
-            }
-            test::save(&tested, run, Some(part))?;
-            end = screen.report(part, name, &tested)?;
-        }
+    let batch_size = if part.is_small() && !options.log_stderr { schedules.len() } else { 1 };
+    for batch in schedules.chunks(batch_size) {
+        let end = runner.run_batch(batch, screen)?;
         if end != End::Valid {
             return Ok(end);
         }
@@ -174,12 +150,100 @@ fn run_part(
     Ok(End::Valid)
 }
 
+/// What the runs of one official command share.
+struct Runner<'a> {
+    part: &'a Challenge,
+    test: test::Options,
+    settings: Settings,
+    candidate: Candidate,
+    stop: &'a AtomicUsize,
+    /// The name of the first schedule whose run has failed early, so that the others need not finish.
+    failed_early: OnceLock<&'static str>,
+}
+
+impl Runner<'_> {
+    /// Runs schedules in parallel, and reports them in order, up to the first failure.
+    fn run_batch(&self, batch: &[Schedule], screen: &mut Screen) -> Result<End, String> {
+        let runs: Vec<_> = std::thread::scope(|scope| {
+            let threads: Vec<_> = batch.iter().map(|schedule| scope.spawn(move || self.run(schedule))).collect();
+            threads.into_iter().map(std::thread::ScopedJoinHandle::join).collect()
+        });
+        let failed_early = self.failed_early.get().copied();
+
+        let mut end = End::Valid;
+        for (tested, schedule) in runs.into_iter().zip(batch) {
+            let mut tested = tested.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            let has_other_failed = end != End::Valid || failed_early.is_some_and(|name| name != schedule.name);
+            if has_other_failed {
+                // Nothing refers to this run, and a folder that remains is harmless.
+                let _ = std::fs::remove_dir_all(&tested.folder);
+                continue;
+            }
+
+            // The other runs may have caused a timeout, so the run that decides is repeated alone.
+            if batch.len() > 1 && self.fails_only_by_slowness(&tested) {
+                tested = self.run(schedule)?;
+            }
+            if self.stop.load(Ordering::Relaxed) > 0 {
+                return Err("interrupted before the challenge had a verdict".to_owned());
+            }
+
+            test::save(&tested, &self.test.run, Some(self.part))?;
+            end = screen.report(self.part, schedule.name, &tested)?;
+        }
+        Ok(end)
+    }
+
+    /// Runs the nodes under one schedule, and judges the run. The run ends early once its verdict is certain.
+    fn run(&self, schedule: &Schedule) -> Result<Tested, String> {
+        let mut settings = self.settings.clone();
+        if self.part.is_partitioned {
+            settings.faults.schedule =
+                parse_schedule(schedule.faults, settings.nodes).map_err(|error| error.to_string())?;
+        }
+
+        let mut bench = Bench::new(settings);
+        bench.stop_when(cannot_pass, 0);
+        bench.stop_when(has_failed, CHECK_INTERVAL_US);
+        bench.stop_when(is_overwhelmed, CHECK_INTERVAL_US);
+        if self.part.only_needs_convergence() {
+            bench.end_when_converged();
+        }
+
+        let go = || match self.failed_early.get() {
+            Some(_) => Go::ToTheEnd,
+            None => Go::after(self.stop.load(Ordering::Relaxed)),
+        };
+        let tested = test::test_while(&self.test, bench, self.candidate.clone(), &go)?;
+
+        let report = tested.report("", Some(self.part));
+        let has_exit = report.trace.complaints.iter().any(|complaint| complaint.what == Misdeed::Exit);
+        let has_ended_early = report.trace.is_cut_short || has_exit;
+        if has_ended_early && !self.part.is_only_slow(&report) {
+            self.failed_early.get_or_init(|| schedule.name);
+        }
+        Ok(tested)
+    }
+
+    fn fails_only_by_slowness(&self, tested: &Tested) -> bool {
+        let report = tested.report("", Some(self.part));
+        !self.part.only_needs_convergence() && self.part.failure(&report).is_some() && self.part.is_only_slow(&report)
+    }
+}
+
+/// A warning, or a finding that does not fail the challenge.
+struct Note {
+    checker: &'static str,
+    rule: &'static str,
+    text: String,
+}
+
 /// The output of a challenge.
 #[derive(Default)]
 struct Screen {
     printed_rows: usize,
     /// The first warning of each checker and rule in the runs so far. They are printed only if all runs pass.
-    notes: Vec<((&'static str, &'static str), String)>,
+    notes: Vec<Note>,
     /// The paths for the one report that is then named: that of the first run with a warning, or of the last run.
     files: String,
     /// The command that repeats the challenge.
@@ -196,25 +260,21 @@ impl Screen {
 
     /// Prints one line for a run that passes, and the diagnostic and the verdict for one that does not.
     fn report(&mut self, part: &Challenge, schedule: &str, tested: &Tested) -> Result<End, String> {
-        let (report, width) = (tested.report("", Some(part)), usize::from(width()));
-        let (lead, files) = (report.lead(), test::report_line(tested, Some(part)));
-        if End::from(lead.validity) == End::Valid {
+        let report = tested.report("", Some(part));
+        let lead = report.lead();
+        let files = test::report_line(tested, Some(part));
+
+        if lead.validity == Validity::Valid {
             self.print(&format!("With {schedule}: ok, {}\n", part.figures(&report)))?;
             if self.notes.is_empty() {
                 self.files = files;
             }
             for found in report.diagnostics.iter().filter(|found| !found.follows) {
-                let note = match found.validity {
-                    Validity::Valid if found.is_warning => format!("Warning: {}", printable(&found.scoped())),
-                    Validity::Valid => continue,
-                    Validity::Unknown | Validity::Invalid => Challenge::lab_only_line(&found.finding()),
-                };
-                if self.notes.iter().all(|(kind, _)| *kind != (found.checker, found.rule)) {
-                    self.notes.push(((found.checker, found.rule), note));
-                }
+                self.add_note(found);
             }
             return Ok(End::Valid);
         }
+
         self.print(&format!("With {schedule}:\n\n"))?;
         let more = match lead.others.len() {
             0 => String::new(),
@@ -222,8 +282,23 @@ impl Screen {
         };
         let repeat = format!("To reproduce: {}\n", self.command);
         let end = format!("{}{more}\n\n{}{}\n{repeat}", files.trim_end(), self.built_in, lead.verdict);
+
+        let width = usize::from(width());
         let height = MAX_ROWS.saturating_sub(self.printed_rows + rows(&end, width));
         self.print(&format!("{}\n{end}", brief(&report, &lead, width, height).join("\n")))?;
         Ok(lead.validity.into())
+    }
+
+    fn add_note(&mut self, found: &Diagnostic) {
+        let text = match found.validity {
+            Validity::Valid if found.is_warning => format!("Warning: {}", printable(&found.scoped())),
+            Validity::Valid => return,
+            Validity::Unknown | Validity::Invalid => Challenge::lab_only_line(&found.finding()),
+        };
+
+        let is_known = self.notes.iter().any(|note| note.checker == found.checker && note.rule == found.rule);
+        if !is_known {
+            self.notes.push(Note { checker: found.checker, rule: found.rule, text });
+        }
     }
 }

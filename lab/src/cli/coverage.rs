@@ -73,18 +73,21 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     if let Some(wrong) = options.node_counts.iter().find(|nodes| !(2..=NODES_MAX).contains(*nodes)) {
         return Err(format!("--node-counts must each be from 2 to {NODES_MAX}, not {wrong}"));
     }
+
     let settings = Settings { workload: Workload::Broadcast, ..Settings::default() };
     let mut program = self::program(&settings, &options.args)?;
     if program.limits == self::program(&settings, &[])?.limits {
         // No capacity was set, so size each cluster as needed.
         program.limits = None;
     }
+
     let relays = program.config.strategy == Strategy::Relay;
     if relays && (options.push_only || options.node_counts.iter().any(|nodes| *nodes > FULL_RUN_NODES_MAX)) {
         return Err(format!(
             "strategy relay does not push: omit --push-only, and use at most {FULL_RUN_NODES_MAX} nodes"
         ));
     }
+
     let cases = cases(options, relays);
     let started = Instant::now();
     let bar =
@@ -96,18 +99,21 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
         bar.inc(1);
         interrupts.load(Ordering::Relaxed) == 0
     };
+
     let mut runs = measure(&small, jobs, &program, &on_progress)?;
     runs.extend(measure(&large, 1, &program, &on_progress)?);
     bar.finish_and_clear();
     if runs.len() < cases.len() {
         print(&format!("Interrupted after {} of {} measurements.\n", runs.len(), cases.len()))?;
     }
+
     let took = started.elapsed().as_secs_f64();
     let events: u64 = runs.iter().map(|run| run.events).sum();
     let groups = coverage::groups(runs);
     let folder = new_folder(&options.results, &settings)?;
     coverage::write_folder(&folder, &groups, &this_command())
         .map_err(|error| format!("{}: {error}", folder.display()))?;
+
     print(&coverage::screen(&groups, width()))?;
     let largest = options.node_counts.iter().copied().max().unwrap_or(1);
     print(&format!(
@@ -123,7 +129,8 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
 /// first.
 fn cases(options: &Options, relays: bool) -> Vec<Case> {
     let mut cases: Vec<Case> = Vec::new();
-    let (latency_us, interval_ms) = (options.latency * 1_000, options.interval_ms);
+    let latency_us = options.latency * 1_000;
+    let interval_ms = options.interval_ms;
     for nodes in &options.node_counts {
         let push_only = options.push_only || *nodes > FULL_RUN_NODES_MAX;
         for fanout in options.fanouts.iter().take(if relays { 1 } else { usize::MAX }) {
@@ -150,9 +157,10 @@ fn measure(
     let next = AtomicUsize::new(0);
     let done: Mutex<Vec<(usize, Result<Spreading, String>)>> = Mutex::new(Vec::new());
     let work = || {
-        while let Some((at, case)) =
-            Some(next.fetch_add(1, Ordering::Relaxed)).and_then(|at| Some((at, cases.get(at)?)))
-        {
+        loop {
+            let at = next.fetch_add(1, Ordering::Relaxed);
+            let Some(case) = cases.get(at) else { return };
+
             let run = coverage::spread(*case, program);
             done.lock().unwrap_or_else(PoisonError::into_inner).push((at, run));
             if !on_progress() {
@@ -160,7 +168,12 @@ fn measure(
             }
         }
     };
-    std::thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
+    std::thread::scope(|scope| {
+        for _ in 0..jobs {
+            scope.spawn(work);
+        }
+    });
+
     let mut done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
     done.sort_by_key(|(at, _)| *at);
     done.into_iter().map(|(_, run)| run).collect()

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Read as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// The maximum length of a shebang line.
@@ -10,33 +11,39 @@ const SHEBANG_MAX: u64 = 256;
 /// Locates an executable program. A bare name is looked up in the current directory first, then on the `PATH`. Symbolic
 /// links are not resolved, because Python uses them to find its virtual environment.
 pub(super) fn find(path: &Path) -> Result<PathBuf, String> {
-    use std::os::unix::fs::PermissionsExt as _;
-    let found = if path.exists() {
-        std::path::absolute(path).map_err(|error| format!("{}: {error}", path.display()))?
-    } else {
-        let is_bare = path.components().count() == 1;
-        is_bare.then(|| in_path(path)).flatten().ok_or_else(|| {
-            let text = path.to_string_lossy();
-            match text.split_once(' ') {
-                Some((program, args)) => format!(
-                    "cannot find the program \"{text}\"; arguments of a program follow \"--\": --bin {program} -- \
-                     {args}"
-                ),
-                None => format!("cannot find the program {text}; build it first, or give its path"),
-            }
-        })?
-    };
+    let found = locate(path)?;
     let shown = path.display();
-    if let Some(advice) = source(path) {
+    if let Some(advice) = build_advice(path) {
         return Err(format!("{shown} is not an executable program: {advice}"));
     }
+
     let is_executable = fs::metadata(&found).is_ok_and(|data| data.is_file() && data.permissions().mode() & 0o111 != 0);
     if !is_executable {
-        let advice =
-            script(path).map_or_else(String::new, |interpreter| format!(", or --bin {interpreter} -- {shown}"));
+        let advice = usual_interpreter(path)
+            .map_or_else(String::new, |interpreter| format!(", or --bin {interpreter} -- {shown}"));
         return Err(format!("{shown} cannot be executed; chmod +x may help{advice}"));
     }
-    interpreter(&found).map_err(|why| format!("{shown} cannot be started: {why}")).map(|()| found)
+
+    check_shebang(&found).map_err(|why| format!("{shown} cannot be started: {why}"))?;
+    Ok(found)
+}
+
+fn locate(path: &Path) -> Result<PathBuf, String> {
+    if path.exists() {
+        return std::path::absolute(path).map_err(|error| format!("{}: {error}", path.display()));
+    }
+    let is_bare = path.components().count() == 1;
+    if is_bare && let Some(found) = in_path(path) {
+        return Ok(found);
+    }
+
+    let text = path.to_string_lossy();
+    Err(match text.split_once(' ') {
+        Some((program, args)) => format!(
+            "cannot find the program \"{text}\"; arguments of a program follow \"--\": --bin {program} -- {args}"
+        ),
+        None => format!("cannot find the program {text}; build it first, or give its path"),
+    })
 }
 
 fn in_path(name: &Path) -> Option<PathBuf> {
@@ -49,7 +56,7 @@ fn ending(path: &Path) -> &str {
 }
 
 /// Advice for a source file that must be compiled first.
-fn source(path: &Path) -> Option<&'static str> {
+fn build_advice(path: &Path) -> Option<&'static str> {
     match ending(path) {
         "go" => Some("build it with go build -o node . and use --bin ./node"),
         "rs" => Some("build it with cargo build and use --bin target/debug/NAME"),
@@ -60,7 +67,7 @@ fn source(path: &Path) -> Option<&'static str> {
 }
 
 /// The usual interpreter of a script.
-fn script(path: &Path) -> Option<&'static str> {
+fn usual_interpreter(path: &Path) -> Option<&'static str> {
     match ending(path) {
         "py" => Some("python3"),
         "js" | "mjs" | "cjs" => Some("node"),
@@ -71,16 +78,20 @@ fn script(path: &Path) -> Option<&'static str> {
 }
 
 /// Checks the interpreter that the first line of a script names.
-fn interpreter(path: &Path) -> Result<(), String> {
+fn check_shebang(path: &Path) -> Result<(), String> {
     let mut first = Vec::new();
-    // A program that is executable but not readable is not a script.
     let read = fs::File::open(path).and_then(|file| file.take(SHEBANG_MAX).read_to_end(&mut first));
     let text = first.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let Some(line) = text.strip_prefix(b"#!") else {
-        let missing = script(path).filter(|_| read.is_ok());
-        let advice = |name| format!("its first line must be \"#!/usr/bin/env {name}\", without anything before it");
-        return missing.map_or(Ok(()), |name| Err(advice(name)));
+        // A program that is executable but not readable is not a script.
+        if read.is_ok()
+            && let Some(name) = usual_interpreter(path)
+        {
+            return Err(format!("its first line must be \"#!/usr/bin/env {name}\", without anything before it"));
+        }
+        return Ok(());
     };
+
     let line = String::from_utf8_lossy(line);
     if line.ends_with('\r') {
         return Err(format!(
@@ -90,11 +101,14 @@ fn interpreter(path: &Path) -> Result<(), String> {
             path.display()
         ));
     }
+
     let mut words = line.split_whitespace();
     let Some(program) = words.next() else { return Err("its first line names no interpreter".to_owned()) };
     if !Path::new(program).exists() {
         return Err(format!("its first line names the interpreter \"{program}\", which does not exist"));
     }
+
+    // `env` searches the PATH for its first argument, unless that is an option or a variable.
     match words.next().filter(|name| program.ends_with("/env") && !name.starts_with('-') && !name.contains('=')) {
         Some(name) if in_path(Path::new(name)).is_none() => {
             Err(format!("its first line names the interpreter \"{name}\", which is not installed, or not on the PATH"))
@@ -138,6 +152,6 @@ mod tests {
     #[test]
     fn scripts_and_programs_on_the_path_are_found() {
         assert_eq!(find(Path::new("sh")).map(|found| found.is_absolute()), Ok(true));
-        assert_eq!(interpreter(Path::new("/bin/sh")), Ok(()));
+        assert_eq!(check_shebang(Path::new("/bin/sh")), Ok(()));
     }
 }

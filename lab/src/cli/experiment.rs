@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering;
 
 use clap::{Args, ValueEnum};
 
-use super::candidate::{Selection, first};
+use super::candidate::{Selection, select};
 use super::output::{link_latest, new_folder, print, width};
+use super::test::Tested;
 use super::{End, interrupt, parse, sweep, test, this_command, units};
 use crate::process::{Go, exception};
 use crate::report::text::{printable, wrap};
@@ -39,6 +40,22 @@ impl Experiment {
             Self::Kv => "`bench_write` and `kv_read`",
         }
     }
+
+    fn defaults(self, has_own_node: bool) -> Defaults {
+        match self {
+            Self::Fanout if has_own_node => Defaults { nodes: 25, latency_ms: 100.0, seconds: 5 },
+            Self::Fanout => Defaults { nodes: 25, latency_ms: 100.0, seconds: 12 },
+            Self::Broadcast => Defaults { nodes: 25, latency_ms: 100.0, seconds: 20 },
+            Self::Counter | Self::Kv => Defaults { nodes: 5, latency_ms: 0.0, seconds: 10 },
+        }
+    }
+}
+
+struct Defaults {
+    nodes: u8,
+    latency_ms: f64,
+    /// The duration of the load.
+    seconds: u32,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -81,14 +98,14 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     if !(1.0..=MAX_RATE).contains(&rate) {
         return Err(format!("--rate must be from 1 to {MAX_RATE}, not {rate}"));
     }
-    let (nodes, latency, seconds) = match experiment {
-        Experiment::Fanout if options.bin.is_some() => (25, 100.0, 5),
-        Experiment::Fanout => (25, 100.0, 12),
-        Experiment::Broadcast => (25, 100.0, 20),
-        Experiment::Counter | Experiment::Kv => (5, 0.0, 10),
-    };
-    let (nodes, latency) = (options.node_count.unwrap_or(nodes), options.latency.unwrap_or(latency));
-    let (fanouts, intervals) = (fanout::FANOUTS.map(|n| n.to_string()), fanout::INTERVALS_MS.map(|ms| ms.to_string()));
+
+    let Defaults { nodes, latency_ms, seconds } = experiment.defaults(options.bin.is_some());
+    let nodes = options.node_count.unwrap_or(nodes);
+    let latency = options.latency.unwrap_or(latency_ms);
+
+    // An experiment is configured as a command line of `test` or `sweep`, to share their defaults and checks.
+    let fanouts = fanout::FANOUTS.map(|peers| peers.to_string());
+    let intervals = fanout::INTERVALS_MS.map(|ms| ms.to_string());
     let grid = format!("--fanouts {} --intervals-ms {} --seeds 1", fanouts.join(","), intervals.join(","));
     // In Maelstrom's network, delayed gossip would also delay the lab's polls.
     let (kind, preset) = match experiment {
@@ -109,18 +126,21 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     let question = help.unwrap_or_default();
     let setup = format!("{nodes} {kind}; {latency} ms delay; {rate} operations per second for {seconds} s.");
     print(&format!("{question}\n{}\n", wrap(&setup, usize::from(width())).join("\n")))?;
+
     let (answer, folder) = match experiment {
-        Experiment::Broadcast => with_processes(broadcast::run, &parse(&words)?, options),
-        Experiment::Fanout if options.bin.is_some() => with_processes(fanout::run, &parse(&words)?, options),
-        Experiment::Fanout => with_sweep(&parse(&[&words[..], &["--".into()], &options.args].concat())?),
-        Experiment::Counter => with_processes(counter::run, &parse(&words)?, options),
-        Experiment::Kv => with_processes(kv::run, &parse(&words)?, options),
+        Experiment::Broadcast => run_with_processes(broadcast::run, &parse(&words)?, options),
+        Experiment::Fanout if options.bin.is_some() => run_with_processes(fanout::run, &parse(&words)?, options),
+        Experiment::Fanout => run_with_sweep(&parse(&[&words[..], &["--".into()], &options.args].concat())?),
+        Experiment::Counter => run_with_processes(counter::run, &parse(&words)?, options),
+        Experiment::Kv => run_with_processes(kv::run, &parse(&words)?, options),
     }?;
+
     answer
         .write(&folder, &question, &setup, &this_command())
         .map_err(|error| format!("{}: {error}", folder.display()))?;
     link_latest(&options.results, &folder);
     print(&format!("Report: {}\n\n{}", folder.join("report.html").display(), answer.screen(width())))?;
+
     Ok(if answer.passed {
         End::Valid
     } else if answer.is_unknown() {
@@ -130,17 +150,18 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
     })
 }
 
-fn with_processes(
+fn run_with_processes(
     experiment: fn(&Settings, Driver<'_>) -> Result<Answer, String>,
     options: &test::Options,
     Options { bin, args, experiment: kind, .. }: &Options,
 ) -> Result<(Answer, PathBuf), String> {
     let run = &options.run;
     let selection = Selection { run, bin: bin.as_deref(), bin_for: &[], interval: None, args };
-    let (candidate, mut settings) = first(&selection, run.settings()?)?;
+    let (candidate, mut settings) = select(&selection, run.settings()?)?;
     settings.falls_silent = candidate.falls_silent;
     // As in a sweep, a setting that keeps sending for long is measured, not rejected.
     settings.ignore.push("silence".to_owned());
+
     let stop = interrupt::listen()?;
     if bin.is_some() {
         print(&format!("The node must answer {}.\n", kind.requests()))?;
@@ -149,34 +170,47 @@ fn with_processes(
             && let Some(tested) = test::trial(options, &settings, &candidate, &stop)?
         {
             test::save(&tested, run, None)?;
-            let trial = tested.report("", None);
-            if trial.history.ops.is_empty() || trial.judgement.operations.iter().any(|kind| kind.ok == 0) {
-                print(&test::report_line(&tested, None))?;
-                let lead = trial.lead();
-                let mut lines = vec![format!("this experiment needs {}.", kind.requests())];
-                lines.push(format!("A trial run was {}. {}", lead.verdict, lead.reason));
-                lines.extend(lead.subject.and_then(|subject| subject.likely_cause()));
-                lines.extend(lead.context.iter().map(|warning| warning.symptom.clone()));
-                return Err(lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n"));
-            }
+            require_handlers(&tested, *kind)?;
         }
     }
+
     let folder = new_folder(&run.results, &settings)?;
     let mut answer = experiment(&settings, &|bench| {
         let go = || if stop.load(Ordering::Relaxed) == 0 { Go::On } else { Go::ToTheEnd };
         let (settings, history, trace) = test::run_with_progress(&folder, bench, &candidate, false, None, &go)?;
         if trace.is_cut_short { Err(INTERRUPTED.to_owned()) } else { Ok((settings, history, trace)) }
     })?;
+
     let exception = |node| Some(format!("n{node} logged an exception: {}.", exception(&test::log(&folder, node))?));
     answer.warnings.extend((0..settings.nodes).find_map(exception));
     Ok((answer, folder))
 }
 
-fn with_sweep(options: &sweep::Options) -> Result<(Answer, PathBuf), String> {
+/// Rejects a node whose trial has a kind of request that never succeeded.
+fn require_handlers(tested: &Tested, experiment: Experiment) -> Result<(), String> {
+    let trial = tested.report("", None);
+    let has_all = !trial.history.ops.is_empty() && trial.judgement.operations.iter().all(|kind| kind.ok != 0);
+    if has_all {
+        return Ok(());
+    }
+
+    print(&test::report_line(tested, None))?;
+    let lead = trial.lead();
+    let mut lines = vec![format!("this experiment needs {}.", experiment.requests())];
+    lines.push(format!("A trial run was {}. {}", lead.verdict, lead.reason));
+    lines.extend(lead.subject.and_then(|subject| subject.likely_cause()));
+    lines.extend(lead.context.iter().map(|warning| warning.symptom.clone()));
+    Err(lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n"))
+}
+
+fn run_with_sweep(options: &sweep::Options) -> Result<(Answer, PathBuf), String> {
     let mut warnings = Vec::new();
     let (sweep, folder) = sweep::measure(options, &mut warnings)?;
+
     // The counter is the last run of a complete sweep.
-    sweep.counter.as_ref().ok_or(INTERRUPTED)?;
+    if sweep.counter.is_none() {
+        return Err(INTERRUPTED.to_owned());
+    }
     for point in &sweep.points {
         if let Some((seed, reason)) = &point.first_invalid {
             return Err(format!("setting {} is not valid with seed {seed}: {reason}", point.cell.label()));

@@ -194,28 +194,31 @@ fn read(file: &Path) -> Result<Trail, String> {
 fn run_trail(file: &Path) -> Result<End, String> {
     let trail = read(file)?;
     let run = |on_heap| replay(&trail, on_heap).map_err(|error| format!("the node: {error}"));
-    let (few, heap) = (run(false)?, run(true)?);
-    print(&few.told)?;
-    for step in &few.skipped {
+    let fixed = run(false)?;
+    let heap = run(true)?;
+
+    print(&fixed.told)?;
+    for step in &fixed.skipped {
         print(&format!("\"{step}\" is not possible at its position and was skipped.\n"))?;
     }
     let verdict = |done: &Replayed| match &done.violation {
         Some(violation) => format!("{violation}."),
         None => "No violation found.".to_owned(),
     };
-    print(&format!("{}\n", verdict(&few)))?;
-    match few.lines == heap.lines {
-        true => print("On the heap the nodes produce the same output.\n")?,
-        false => {
-            let lines = few.told.lines().zip(heap.told.lines()).find(|(few, heap)| few != heap);
-            let (here, there) = lines.unwrap_or_default();
-            print(&format!(
-                "On the heap the nodes produce different output: {}\nExpected\n{here}\nbut got\n{there}\n",
-                verdict(&heap)
-            ))?;
-        }
+    print(&format!("{}\n", verdict(&fixed)))?;
+
+    if fixed.lines == heap.lines {
+        print("On the heap the nodes produce the same output.\n")?;
+    } else {
+        let lines = fixed.told.lines().zip(heap.told.lines()).find(|(fixed, heap)| fixed != heap);
+        let (here, there) = lines.unwrap_or_default();
+        print(&format!(
+            "On the heap the nodes produce different output: {}\nExpected\n{here}\nbut got\n{there}\n",
+            verdict(&heap)
+        ))?;
     }
-    let is_valid = few.violation.is_none() && heap.violation.is_none() && few.lines == heap.lines;
+
+    let is_valid = fixed.violation.is_none() && heap.violation.is_none() && fixed.lines == heap.lines;
     Ok(if is_valid { End::Valid } else { End::Invalid })
 }
 
@@ -255,6 +258,7 @@ fn search_options(options: &Options) -> Result<explore::Options, String> {
         max_time: options.max_seconds.map_or(Duration::MAX, Duration::from_secs),
         max_bytes: options.max_memory_mb.saturating_mul(1 << 20),
     };
+
     let Some(file) = &options.from else { return Ok(search_options) };
     let Trail { options: of_file, steps } = read(file)?;
     Ok(explore::Options {
@@ -282,17 +286,19 @@ fn search(options: &Options) -> Result<End, String> {
         .with_style(indicatif::ProgressStyle::default_spinner());
     let mut last_printed = Instant::now();
     let interrupts = interrupt::listen()?;
+
     let report = explore::run_with(&search_options, &mut |progress| {
         if !bar.is_hidden() {
-            bar.set_message(line(progress, search_options.reach));
+            bar.set_message(format_progress(progress, search_options.reach));
             bar.tick();
         } else if last_printed.elapsed() >= PROGRESS_INTERVAL {
             last_printed = Instant::now();
-            eprintln!("{}", line(progress, search_options.reach));
+            eprintln!("{}", format_progress(progress, search_options.reach));
         }
         interrupts.load(Ordering::Relaxed) == 0
     })?;
     bar.finish_and_clear();
+
     print(&format_report(&report, search_options.reach))?;
     if let (Some(found), Some(file)) = (&report.found, &options.trail_out) {
         std::fs::write(file, found.trail.to_string()).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -310,7 +316,7 @@ fn within(reach: Reach, number: u8) -> String {
     }
 }
 
-fn line(progress: &Progress, reach: Reach) -> String {
+fn format_progress(progress: &Progress, reach: Reach) -> String {
     let Progress { states, distinct, leaves, leaf_steps, share, elapsed, bytes, .. } = progress;
     let seconds = elapsed.as_secs_f64();
     format!(
@@ -337,6 +343,7 @@ fn format_report(report: &Report, reach: Reach) -> String {
     if let Some(trail) = other_on_heap {
         let _ = writeln!(text, "This trail produces different output on the heap:\n\n{trail}");
     }
+
     let so_far = format!("{:.1} % of {}", 100.0 * progress.share, within(reach, progress.reach));
     let so_far = match progress.complete {
         0 => so_far,
@@ -354,6 +361,7 @@ fn format_report(report: &Report, reach: Reach) -> String {
         Ended::Interrupted => writeln!(text, "Interrupted. No violation so far: {so_far}."),
         Ended::Memory => writeln!(text, "No violation so far. The memory limit was reached: {so_far}."),
     };
+
     let Progress { states, distinct, leaves, leaf_steps, handled, sampled, elapsed, bytes, .. } = progress;
     let seconds = elapsed.as_secs_f64();
     let steps = (states + leaf_steps) as f64;

@@ -19,9 +19,11 @@ pub(super) fn listen() -> Result<Arc<AtomicUsize>, String> {
     }
 
     let failed = |error: std::io::Error| format!("cannot install the Ctrl-C handler: {error}");
-    let (pressed, ends) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let pressed = Arc::new(AtomicBool::new(false));
+    let ends = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register_conditional_shutdown(SIGINT, 130, Arc::clone(&ends)).map_err(failed)?;
     signal_hook::flag::register(SIGINT, Arc::clone(&pressed)).map_err(failed)?;
+
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);
     // The thread runs until the program exits.

@@ -23,10 +23,15 @@ pub(super) struct Options {
 pub(super) fn run(options: &Options) -> Result<End, String> {
     let (to_node, lines) = sync_channel::<Vec<u8>>(1_024);
     thread::spawn(move || {
-        let mut all = io::stdin().lock().split(b'\n').map_while(Result::ok);
-        all.all(|line| to_node.send(line).is_ok());
+        for line in io::stdin().lock().split(b'\n').map_while(Result::ok) {
+            if to_node.send(line).is_err() {
+                return;
+            }
+        }
     });
-    let (mut node, mut tick) = (LogNode::new(options.defect), Instant::now() + TICK);
+
+    let mut node = LogNode::new(options.defect);
+    let mut tick = Instant::now() + TICK;
     loop {
         let mut out = Vec::new();
         match lines.recv_timeout(tick.saturating_duration_since(Instant::now())) {
@@ -38,6 +43,7 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
             tick = Instant::now() + TICK;
             node.handle_timeout(&mut out);
         }
+
         let mut all = out.join(&b'\n');
         if !all.is_empty() {
             all.push(b'\n');

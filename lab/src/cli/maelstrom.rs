@@ -24,7 +24,9 @@ pub(super) fn translate(words: Vec<OsString>) -> Result<(Vec<OsString>, Vec<Stri
         Some("doc") => return Err("instead of Maelstrom's `doc`, read doc/workloads.md in Maelstrom".to_owned()),
         Some(_) | None => return Ok((words, Vec::new())),
     }
-    let (mut translated, mut notes) = (Vec::<OsString>::new(), Vec::new());
+
+    let mut translated = Vec::<OsString>::new();
+    let mut notes = Vec::new();
     let mut words = words.into_iter().peekable();
     while let Some(mut word) = words.next_if(|word| word != "--") {
         if let Some(rest) = word.to_str().and_then(|word| word.strip_prefix(DASHES)) {
@@ -36,7 +38,9 @@ pub(super) fn translate(words: Vec<OsString>) -> Result<(Vec<OsString>, Vec<Stri
             ));
             word = option.into();
         }
-        let (text, next) = (word.to_string_lossy(), words.peek().cloned().unwrap_or_default());
+
+        let text = word.to_string_lossy();
+        let next = words.peek().cloned().unwrap_or_default();
         let (name, value) = text.split_once('=').unwrap_or((&text, next.to_str().unwrap_or_default()));
         match (name, value) {
             // These are the values that the lab uses.
@@ -48,13 +52,20 @@ pub(super) fn translate(words: Vec<OsString>) -> Result<(Vec<OsString>, Vec<Stri
                 translated.insert(translated.len().min(2), option.into());
             }
             _ => {
-                refusal(name, value).map_or(Ok(()), Err)?;
+                if let Some(refusal) = refusal(name, value) {
+                    return Err(refusal);
+                }
                 translated.push(word);
                 continue;
             }
         }
-        words.next_if(|_| !text.contains('='));
+
+        // The option was dropped or replaced, so its value must go too.
+        if !text.contains('=') {
+            words.next();
+        }
     }
+
     translated.extend(words);
     Ok((translated, notes))
 }

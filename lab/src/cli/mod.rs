@@ -137,19 +137,30 @@ impl From<crate::judgement::Validity> for End {
 /// The entry point of `rumormill-lab`.
 #[must_use]
 pub fn main() -> ExitCode {
-    run().unwrap_or_else(|error| {
-        eprintln!("error: {error}");
-        ExitCode::from(2)
-    })
+    match run() {
+        Ok(status) => status,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::from(2)
+        }
+    }
 }
 
 fn run() -> Result<ExitCode, String> {
     let (words, notes) = maelstrom::translate(host::args_os().collect())?;
-    notes.iter().for_each(|note| eprintln!("note: {note}"));
-    let done = match Lab::try_parse_from(&words)
-        .map_err(|error| bare_argument(&error, &words).unwrap_or_else(|| error.exit()))?
-        .command
-    {
+    for note in notes {
+        eprintln!("note: {note}");
+    }
+
+    let lab = match Lab::try_parse_from(&words) {
+        Ok(lab) => lab,
+        Err(error) => match bare_argument(&error, &words) {
+            Some(explanation) => return Err(explanation),
+            None => error.exit(),
+        },
+    };
+
+    let done = match lab.command {
         Subcommands::Check(options) => check::run(&options),
         Subcommands::Challenge(options) => challenge::run(&options),
         Subcommands::Experiment(options) => experiment::run(&options),
@@ -177,10 +188,12 @@ fn bare_argument(error: &clap::Error, words: &[OsString]) -> Option<String> {
     if error.kind() != ErrorKind::UnknownArgument || !takes_arguments || word.starts_with('-') {
         return None;
     }
+
     let has_bin = words.iter().any(|word| word == "--bin" || word.to_string_lossy().starts_with("--bin="));
     let takes_bin =
         words.get(1).is_some_and(|name| ["challenge", "check", "experiment", "test"].iter().any(|known| name == known));
     let word = quoted(&word);
+
     let mut advice = String::new();
     if words.get(1).is_some_and(|name| name == "check") {
         advice += " `check` takes one page, so run it once for each.";
@@ -217,8 +230,10 @@ fn this_command() -> String {
 /// Like [`this_command`], with the seed that the lab has drawn if the user gave none.
 fn this_command_with(drawn_seed: Option<u64>) -> String {
     let mut words: Vec<String> = host::args_os().skip(1).map(|word| quoted(&word.to_string_lossy())).collect();
-    let end_of_options = words.iter().position(|word| word == "--").unwrap_or(words.len());
-    words.splice(end_of_options..end_of_options, drawn_seed.map(|seed| format!("--seed {seed}")));
+    if let Some(seed) = drawn_seed {
+        let end_of_options = words.iter().position(|word| word == "--").unwrap_or(words.len());
+        words.insert(end_of_options, format!("--seed {seed}"));
+    }
     format!("rumormill-lab {}", words.join(" "))
 }
 

@@ -36,8 +36,8 @@ struct Template {
     files: &'static [(&'static str, &'static str)],
     /// The build command, if it needs one.
     build: Option<&'static str>,
-    /// The value for `--bin`, and the arguments after `--`.
-    run: (&'static str, &'static str),
+    /// The value for `--bin`, followed by any arguments.
+    bin: &'static str,
 }
 
 const CARGO: &str = "[package]\nname = \"node\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n[dependencies]\nserde_json = \
@@ -46,37 +46,33 @@ const CARGO: &str = "[package]\nname = \"node\"\nversion = \"0.1.0\"\nedition = 
 impl Language {
     fn template(self) -> Template {
         match self {
-            Self::Python => Template {
-                files: &[("node.py", include_str!("../../templates/node.py"))],
-                build: None,
-                run: ("node.py", ""),
-            },
+            Self::Python => {
+                Template { files: &[("node.py", include_str!("../../templates/node.py"))], build: None, bin: "node.py" }
+            }
             Self::Go => Template {
                 files: &[("main.go", include_str!("../../templates/main.go"))],
                 build: Some("go build -o node main.go"),
-                run: ("node", ""),
+                bin: "node",
             },
             Self::Rust => Template {
                 files: &[("Cargo.toml", CARGO), ("src/main.rs", include_str!("../../templates/main.rs"))],
                 build: Some("cargo build"),
-                run: ("target/debug/node", ""),
+                bin: "target/debug/node",
             },
-            Self::Javascript => Template {
-                files: &[("node.js", include_str!("../../templates/node.js"))],
-                build: None,
-                run: ("node.js", ""),
-            },
+            Self::Javascript => {
+                Template { files: &[("node.js", include_str!("../../templates/node.js"))], build: None, bin: "node.js" }
+            }
             Self::Java => Template {
                 files: &[("Node.java", include_str!("../../templates/Node.java"))],
                 build: Some("javac Node.java"),
-                run: ("java", " -- Node"),
+                bin: "java -- Node",
             },
         }
     }
 }
 
 pub(super) fn run(options: &Options) -> Result<End, String> {
-    let Template { files, build, run: (bin, args) } = options.language.template();
+    let Template { files, build, bin } = options.language.template();
     let path = |name: &str| options.folder.join(name);
     if let Some((name, _)) = files.iter().find(|(name, _)| path(name).exists()) {
         return Err(format!(
@@ -84,17 +80,21 @@ pub(super) fn run(options: &Options) -> Result<End, String> {
             path(name).display()
         ));
     }
+
     for (name, text) in files {
         let path = path(name);
         write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
         print(&format!("Wrote {}\n", path.display()))?;
     }
+
     print("\nIt passes the first challenge. Test it:\n\n")?;
     if options.folder != Path::new(".") {
         print(&format!("  cd {}\n", quoted(&options.folder.display().to_string())))?;
     }
-    build.map_or(Ok(()), |build| print(&format!("  {build}\n")))?;
-    print(&format!("  rumormill-lab challenge 1 --bin {bin}{args}\n"))?;
+    if let Some(build) = build {
+        print(&format!("  {build}\n"))?;
+    }
+    print(&format!("  rumormill-lab challenge 1 --bin {bin}\n"))?;
     Ok(End::Valid)
 }
 

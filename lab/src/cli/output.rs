@@ -30,7 +30,8 @@ pub(super) fn is_coloured() -> bool {
 }
 
 pub(super) fn width() -> u16 {
-    comfy_table::Table::new().width().filter(|_| host::is_terminal()).unwrap_or(100).clamp(60, 120)
+    let columns = if host::is_terminal() { comfy_table::Table::new().width() } else { None };
+    columns.unwrap_or(100).clamp(60, 120)
 }
 
 /// The number of rows that a text takes in a terminal, which wraps long lines.
@@ -42,6 +43,7 @@ pub(super) fn rows(text: &str, width: usize) -> usize {
 pub(super) fn new_folder(results: &Path, settings: &Settings) -> Result<PathBuf, String> {
     let failed = |error: io::Error| format!("results cannot be written to {}: {error}", results.display());
     fs::create_dir_all(results).map_err(failed)?;
+
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let name = format!("{}-{}", settings.workload.name(), date(since_1970));
     // Bounded by the number of runs that can start in one second.
@@ -59,15 +61,19 @@ pub(super) fn new_folder(results: &Path, settings: &Settings) -> Result<PathBuf,
 /// Seconds since 1970 as `20251121-031500`, UTC (days to civil date as in Hinnant, "chrono-Compatible Low-Level Date
 /// Algorithms").
 pub(super) fn date(seconds: u64) -> String {
-    let (days, rest) = (seconds / 86_400 + 719_468, seconds % 86_400);
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
+    let days = seconds / 86_400 + 719_468;
+    let era = days / 146_097;
+    let day_of_era = days % 146_097;
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let shifted = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * shifted + 2) / 5 + 1;
     let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
     let year = year_of_era + era * 400 + u64::from(month <= 2);
-    let (hour, minute, second) = (rest / 3_600, rest / 60 % 60, rest % 60);
+
+    let hour = seconds / 3_600 % 24;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     format!("{year:04}{month:02}{day:02}-{hour:02}{minute:02}{second:02}")
 }
 

@@ -48,17 +48,30 @@ pub(super) fn with_recorded<T: Args>(recording: &Recording, program: &Program) -
 fn merged<T: Args>(recording: &Recording, program: &Program, given: &[OsString]) -> Result<T, String> {
     let split = given.iter().position(|word| word == "--");
     let (given, args) = given.split_at(split.unwrap_or(given.len()));
+
     let mut words: Vec<OsString> = vec!["rumormill-lab".into()];
     words.extend(recording.options.split_whitespace().map(OsString::from));
     let mut add = |name: &str, value: &str| words.extend([name.into(), value.into()]);
-    program.bin.iter().for_each(|bin| add("--bin", bin));
-    program.interval.iter().for_each(|ms| add("--interval", &ms.to_string()));
-    program.bin_for.iter().for_each(|text| add("--bin-for", text));
-    program.node_for.iter().for_each(|text| add("--node-for", text));
-    program.without.iter().for_each(|rule| add("--without", rule));
+    if let Some(bin) = &program.bin {
+        add("--bin", bin);
+    }
+    if let Some(ms) = program.interval {
+        add("--interval", &ms.to_string());
+    }
+    for text in &program.bin_for {
+        add("--bin-for", text);
+    }
+    for text in &program.node_for {
+        add("--node-for", text);
+    }
+    for rule in &program.without {
+        add("--without", rule);
+    }
     if program.compact {
         add("--form", "compact");
     }
+
+    // The given options come last, so they win. Given arguments of the node replace the recorded ones.
     words.extend(given.iter().cloned());
     if args.len() > 1 {
         words.extend(args.iter().cloned());
@@ -66,6 +79,7 @@ fn merged<T: Args>(recording: &Recording, program: &Program, given: &[OsString])
         words.push("--".into());
         words.extend(program.args.iter().map(OsString::from));
     }
+
     let command = T::augment_args(clap::Command::new("rumormill-lab")).args_override_self(true);
     let matches = command.try_get_matches_from(words).map_err(|error| format!("a recorded run: {error}"))?;
     T::from_arg_matches(&matches).map_err(|error| format!("a recorded run: {error}"))

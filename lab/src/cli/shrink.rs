@@ -25,6 +25,13 @@ pub(super) enum Time {
     Real,
 }
 
+/// One executed run.
+struct Trial {
+    /// The index of its case.
+    case: usize,
+    has_failed: bool,
+}
+
 /// Executes runs, several in parallel, until the time limit.
 pub(super) struct Trials<F> {
     /// Returns whether a run fails in the same way as the original. The number identifies the run.
@@ -57,22 +64,28 @@ impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Trials<F> {
 
     /// Searches for the smallest case, and returns it with a short summary.
     pub(super) fn smallest(&mut self, first: Case) -> Result<(Smallest, String), String> {
-        let size = |case: &Case| (case.events.len(), case.nodes.len());
-        let describe = |(events, nodes)| format!("{} and {}", count(events, "event"), count(nodes, "node"));
+        let size =
+            |case: &Case| format!("{} and {}", count(case.events.len(), "event"), count(case.nodes.len(), "node"));
         let before = size(&first);
         let found = smallest(first, self)?;
         let after = size(&found.case);
-        let what = match after == before {
-            true => format!("Nothing could be removed from {}", describe(before)),
-            false => format!("Shrunk from {} to {}", describe(before), describe(after)),
+
+        let what = if after == before {
+            format!("Nothing could be removed from {before}")
+        } else {
+            format!("Shrunk from {before} to {after}")
         };
         let took = self.started.elapsed().as_secs_f64();
         let mut text = format!("\n{what}, by {} in {took:.1} s\n", count(self.runs, "run"));
-        found.case.events.iter().take(MAX_EVENTS_SHOWN).for_each(|event| text.push_str(&format!("  {event}\n")));
+
+        for event in found.case.events.iter().take(MAX_EVENTS_SHOWN) {
+            text.push_str(&format!("  {event}\n"));
+        }
         let more = found.case.events.len().saturating_sub(MAX_EVENTS_SHOWN);
         if more > 0 {
             text.push_str(&format!("  … and {more} more\n"));
         }
+
         if !found.is_complete {
             let limit = self.limit.as_secs();
             text.push_str(&format!(
@@ -84,40 +97,47 @@ impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Trials<F> {
         Ok((found, text))
     }
 
-    /// Runs each case `copies` times, as far as time allows. Returns the case index of each executed run, and whether
-    /// it failed.
-    fn execute(&mut self, cases: &[Case], copies: usize) -> Result<Vec<(usize, bool)>, String> {
+    /// Runs each case `copies` times, as far as time allows.
+    fn execute(&mut self, cases: &[Case], copies: usize) -> Result<Vec<Trial>, String> {
         if cases.is_empty() {
             return Ok(Vec::new());
         }
+
         let next = AtomicUsize::new(0);
         let done = Mutex::new(Vec::new());
-        let (this, all) = (&*self, cases.len() * copies);
+        let all = cases.len() * copies;
         let work = || {
             loop {
                 // Run every case once before any second copy.
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 let at = number % cases.len();
-                if number >= all || !this.has_time_for(&cases[at]) {
+                if number >= all || !self.has_time_for(&cases[at]) {
                     return;
                 }
+
                 let began = Instant::now();
-                let fails = (this.fails)(&cases[at], this.runs + number);
+                let fails = (self.fails)(&cases[at], self.runs + number);
                 done.lock().unwrap_or_else(PoisonError::into_inner).push((at, fails, began.elapsed()));
             }
         };
-        std::thread::scope(|scope| (0..self.parallelism.min(all)).for_each(|_| drop(scope.spawn(work))));
+        std::thread::scope(|scope| {
+            for _ in 0..self.parallelism.min(all) {
+                scope.spawn(work);
+            }
+        });
+
         let done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
         self.runs += done.len();
         self.longest = done.iter().map(|(_, _, took)| *took).fold(self.longest, Duration::max);
-        done.into_iter().map(|(at, fails, _)| Ok((at, fails?))).collect()
+        done.into_iter().map(|(case, fails, _)| Ok(Trial { case, has_failed: fails? })).collect()
     }
 
     /// Repeats a run of real processes, and reports how often it failed.
     pub(super) fn repeat(&mut self, case: &Case) -> Result<String, String> {
         // These few runs are short, so they ignore the time limit.
         self.limit = Duration::MAX;
-        let failed = self.execute(std::slice::from_ref(case), REPEATS)?.iter().filter(|(_, fails)| *fails).count();
+        let trials = self.execute(std::slice::from_ref(case), REPEATS)?;
+        let failed = trials.iter().filter(|trial| trial.has_failed).count();
         Ok(format!("Of {REPEATS} further runs with these events, {failed} failed in the same way\n"))
     }
 }
@@ -129,7 +149,8 @@ impl<F: Fn(&Case, usize) -> Result<bool, String> + Sync> Runner for Trials<F> {
             Time::Real | Time::Virtual => 1,
         };
         let done = self.execute(cases, copies).map_err(Stop::Error)?;
-        let failed = |at: usize| done.iter().filter(|(other, fails)| *other == at && *fails).count();
+
+        let failed = |at: usize| done.iter().filter(|trial| trial.case == at && trial.has_failed).count();
         let fail: Vec<bool> = (0..cases.len()).map(|at| failed(at) == copies).collect();
         // Failures found before the time limit still count.
         if done.len() == cases.len() * copies || fail.contains(&true) { Ok(fail) } else { Err(Stop::Time) }

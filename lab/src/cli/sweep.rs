@@ -66,10 +66,13 @@ pub(super) struct Options {
 pub(super) fn run(options: &Options) -> Result<End, String> {
     let started = Instant::now();
     let (sweep, folder) = measure(options, &mut Vec::new())?;
-    let (runs, took) = (sweep.points.iter().map(|point| point.runs).sum::<usize>(), started.elapsed().as_secs_f64());
+    let runs: usize = sweep.points.iter().map(|point| point.runs).sum();
+    let took = started.elapsed().as_secs_f64();
+
     print(&sweep::screen(&sweep, width()))?;
     let page = folder.join("sweep.html");
     print(&format!("{runs} runs in {took:.1} s, {:.1} runs/s\nReport: {}\n", runs as f64 / took, page.display()))?;
+
     let valid = sweep.points.iter().all(|point| point.valid == point.runs);
     Ok(if valid { End::Valid } else { End::Invalid })
 }
@@ -88,6 +91,7 @@ pub(super) fn measure(options: &Options, warnings: &mut Vec<String>) -> Result<(
     if !settings.workload.is_replicated() {
         return Err(format!("--workload {} replicates nothing that could be tuned", settings.workload.name()));
     }
+
     let mut cells = cells(options, &settings)?;
     for (_, program) in &cells {
         settings = options.run.with_node(settings, &program.config)?;
@@ -96,10 +100,13 @@ pub(super) fn measure(options: &Options, warnings: &mut Vec<String>) -> Result<(
     if runs > RUNS_MAX {
         return Err(format!("this sweep needs {runs} runs; the limit is {RUNS_MAX}"));
     }
+
     let jobs = options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    let bar = progress(runs);
+    let bar = progress_bar(runs);
     let interrupts = interrupt::listen()?;
-    cells.iter_mut().for_each(|(_, program)| program.interrupts = Arc::clone(&interrupts));
+    for (_, program) in &mut cells {
+        program.interrupts = Arc::clone(&interrupts);
+    }
     let keep_running = || {
         bar.inc(1);
         interrupts.load(Ordering::Relaxed) == 0
@@ -107,12 +114,14 @@ pub(super) fn measure(options: &Options, warnings: &mut Vec<String>) -> Result<(
     let points = sweep::run_with_warnings(&settings, &cells, (options.seeds, jobs), &keep_running, warnings);
     bar.finish_and_clear();
     let points = points?;
+
     let counter = if interrupts.load(Ordering::Relaxed) == 0 {
-        Some(counter(options, &settings)?)
+        Some(simulate_counter(options, &settings)?)
     } else {
         print("Interrupted: settings that were not measured are missing.\n")?;
         None
     };
+
     let sweep = Sweep { counter, settings, seeds: options.seeds, command: this_command(), points };
     let folder = new_folder(&options.run.results, &sweep.settings)?;
     sweep::write_folder(&folder, &sweep).map_err(|error| format!("{}: {error}", folder.display()))?;
@@ -122,19 +131,24 @@ pub(super) fn measure(options: &Options, warnings: &mut Vec<String>) -> Result<(
 /// Returns each combination of fanout, interval, strategy and condition once. A strategy that ignores the fanout uses
 /// only the first.
 fn cells(options: &Options, settings: &Settings) -> Result<Vec<(Cell, Program)>, String> {
-    let asked_partition = settings.faults.kinds.contains(&FaultKind::Partition);
-    let conditions: &[Condition] = match (options.calm_only, options.partition_only || asked_partition) {
-        (true, true) => return Err("--calm-only conflicts with --nemesis partition".into()),
-        (true, false) => &[Condition::Calm],
-        (false, true) => &[Condition::Partition],
-        (false, false) => &[Condition::Calm, Condition::Partition],
+    let partition_only = options.partition_only || settings.faults.kinds.contains(&FaultKind::Partition);
+    if options.calm_only && partition_only {
+        return Err("--calm-only conflicts with --nemesis partition".into());
+    }
+    let conditions: &[Condition] = if options.calm_only {
+        &[Condition::Calm]
+    } else if partition_only {
+        &[Condition::Partition]
+    } else {
+        &[Condition::Calm, Condition::Partition]
     };
+
     let mut cells: Vec<(Cell, Program)> = Vec::new();
     for strategy in &options.strategies {
-        let several = sweep::has_fanout(strategy);
-        for fanout in options.fanouts.iter().take(if several { usize::MAX } else { 1 }) {
+        let max_fanouts = if sweep::has_fanout(strategy) { usize::MAX } else { 1 };
+        for fanout in options.fanouts.iter().take(max_fanouts) {
             for interval_ms in &options.intervals_ms {
-                let program = node(options, settings, (strategy, *fanout, *interval_ms))?;
+                let program = build_program(options, settings, strategy, *fanout, *interval_ms)?;
                 for condition in conditions {
                     let cell = Cell {
                         strategy: strategy.clone(),
@@ -153,10 +167,12 @@ fn cells(options: &Options, settings: &Settings) -> Result<Vec<(Cell, Program)>,
 }
 
 /// Builds the program through the node's own options, so that the node reports invalid values itself.
-fn node(
+fn build_program(
     options: &Options,
     settings: &Settings,
-    (strategy, fanout, interval_ms): (&str, u8, u32),
+    strategy: &str,
+    fanout: u8,
+    interval_ms: u32,
 ) -> Result<Program, String> {
     let given = |name: &str| options.args.iter().any(|arg| arg.to_string_lossy().starts_with(name));
     for (name, ours) in
@@ -166,6 +182,7 @@ fn node(
             return Err(format!("{name} after `--` would be the same for all runs; {ours} takes a list"));
         }
     }
+
     let mut args = options.args.clone();
     for (name, value) in [
         ("--strategy", strategy.to_owned()),
@@ -178,7 +195,7 @@ fn node(
 }
 
 /// Simulates a counter whose cluster is partitioned for a third of the time, for the plot of its replicas.
-fn counter(options: &Options, common: &Settings) -> Result<(String, Simulated), String> {
+fn simulate_counter(options: &Options, common: &Settings) -> Result<(String, Simulated), String> {
     let nodes = common.nodes.min(COUNTER_NODES_MAX);
     let time_limit_us = common.time_limit_us.min(20 * SECOND);
     let cut: Vec<usize> = (0..nodes / 2).collect();
@@ -193,11 +210,13 @@ fn counter(options: &Options, common: &Settings) -> Result<(String, Simulated), 
         ..common.clone()
     };
     settings.faults.schedule = vec![at(1, Planned::Isolate(cut)), at(2, Planned::Heal)];
+
     let strategy = options.strategies.first().map_or("rumor", String::as_str);
     let mut args = options.args.clone();
     args.extend(["--strategy".into(), strategy.into()]);
     let mut program = program(&settings, &args)?;
     program.config.workload = Some(settings.workload.of_node());
+
     let shown = format!(
         "strategy {strategy}, fanout {}, every {} ms; {} of {nodes} nodes are isolated for a third of the time",
         program.config.fanout,
@@ -208,7 +227,7 @@ fn counter(options: &Options, common: &Settings) -> Result<(String, Simulated), 
     Ok((shown, done))
 }
 
-fn progress(runs: u64) -> indicatif::ProgressBar {
+fn progress_bar(runs: u64) -> indicatif::ProgressBar {
     // Nothing is drawn when stderr is not a terminal.
     let bar = indicatif::ProgressBar::with_draw_target(Some(runs), indicatif::ProgressDrawTarget::stderr());
     if let Ok(style) = indicatif::ProgressStyle::with_template("{bar:30} {pos} of {len} runs, {eta} left") {

@@ -11,7 +11,7 @@ use clap::Args;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use super::about::about;
-use super::candidate::{Candidate, Selection, compared, first};
+use super::candidate::{Candidate, Selection, select, select_compared};
 use super::interrupt;
 use super::options::RunOptions;
 use super::output::{is_coloured, link_latest, new_folder, print, width};
@@ -106,6 +106,7 @@ pub(super) fn run(given: &Options) -> Result<End, String> {
         given.run.check_effects()?;
         return run_with(given, None);
     };
+
     // A different program takes its own options.
     let program = if given.bin.is_none() { recording.program.clone() } else { recording::Program::default() };
     let program = recording::Program { without: Vec::new(), compact: false, ..program };
@@ -115,11 +116,15 @@ pub(super) fn run(given: &Options) -> Result<End, String> {
 fn run_with(options: &Options, events: Option<Vec<Event>>) -> Result<End, String> {
     let mut settings = options.run.settings()?;
     settings.seed = options.run.seed.unwrap_or_else(fresh_seed);
-    let requests = events.map(|events| replay::apply(events, &mut settings)).transpose()?;
+    let requests = match events {
+        Some(events) => Some(replay::apply(events, &mut settings)?),
+        None => None,
+    };
+
     require_faketime(&settings, process::faketime)?;
-    if settings.faults.kinds.iter().any(|kind| kind.is_of_disk())
-        || settings.faults.schedule.iter().any(|event| matches!(event.what, Planned::Disk(..)))
-    {
+    let has_disk_faults = settings.faults.kinds.iter().any(|kind| kind.is_of_disk())
+        || settings.faults.schedule.iter().any(|event| matches!(event.what, Planned::Disk(..)));
+    if has_disk_faults {
         return Err(
             "slow, full and failing disks are only available in `sim`; `test` supports kill and kill-disk".to_owned()
         );
@@ -130,23 +135,26 @@ fn run_with(options: &Options, events: Option<Vec<Event>>) -> Result<End, String
     if options.bin.is_some() && !options.run.node_for.is_empty() {
         return Err("--node-for is for the built-in node; --bin-for names other programs".to_owned());
     }
+
     let Options { run, bin, bin_for, interval, args, .. } = options;
     let selection = Selection { run, bin: bin.as_deref(), bin_for, interval: *interval, args };
-    let (first, mut settings) = first(&selection, settings)?;
+    let (first, mut settings) = select(&selection, settings)?;
     let mut candidates = vec![first];
     for text in &options.compare {
-        let (candidate, for_both) = compared(text, run, settings)?;
+        let (candidate, for_both) = select_compared(text, run, settings)?;
         settings = for_both;
         candidates.push(candidate);
     }
-    test_each(options, &settings, requests.as_deref(), &candidates, interrupt::listen()?.as_ref())
+
+    let stop = interrupt::listen()?;
+    test_each(options, &settings, requests.as_deref(), &candidates, &stop)
 }
 
 fn require_faketime(settings: &Settings, find: fn() -> Option<PathBuf>) -> Result<(), &'static str> {
-    match settings.has_wrong_clocks() && find().is_none() {
-        true => Err("wrong clocks in real processes need libfaketime: apt-get install faketime, or use `sim`"),
-        false => Ok(()),
+    if settings.has_wrong_clocks() && find().is_none() {
+        return Err("wrong clocks in real processes need libfaketime: apt-get install faketime, or use `sim`");
     }
+    Ok(())
 }
 
 /// Runs each program with the same seeds and prints the results. Without `requests`, the requests are random.
@@ -158,10 +166,13 @@ fn test_each(
     stop: &AtomicUsize,
 ) -> Result<End, String> {
     let mut all: Vec<Vec<Tested>> = candidates.iter().map(|_| Vec::new()).collect();
+
     // In a challenge, a program that need not go quiet gets Maelstrom's recovery time, unless it converges sooner.
     let has_own_recovery = options.run.recovery.is_some() || !matches!(candidates, [only] if !only.falls_silent);
-    let challenge = CHALLENGES.iter().find(|challenge| !has_own_recovery && challenge.matches(settings));
-    let recovery_us = challenge.map_or(settings.recovery_us, |_| MAELSTROM_RECOVERY_US);
+    let challenge =
+        if has_own_recovery { None } else { CHALLENGES.iter().find(|challenge| challenge.matches(settings)) };
+    let recovery_us = if challenge.is_some() { MAELSTROM_RECOVERY_US } else { settings.recovery_us };
+
     // Alternate between the programs, so that load on the machine affects them equally.
     for at in 0..options.seeds {
         let settings = Settings { seed: settings.seed.wrapping_add(at), recovery_us, ..settings.clone() };
@@ -176,6 +187,7 @@ fn test_each(
             }
             let mut tested = test(options, bench, candidate.clone(), stop)?;
             save(&tested, &options.run, None)?;
+
             let seed = settings.seed;
             let shown = match options.seeds {
                 1 => tested.report("", None).screen(width(), is_coloured()),
@@ -190,17 +202,20 @@ fn test_each(
                 print(&format!("Interrupted: {what}, and nothing else is run.\n"))?;
                 return Ok(tested.diagnosis.judgement.validity.into());
             }
+
             shrink_failure(options, &tested, stop)?;
-            print(&if options.seeds == 1 {
-                tested.report("", None).challenges()
-            } else {
-                report::challenges(&tested.run(""))
-            })?;
+            let challenges = match options.seeds {
+                1 => tested.report("", None).challenges(),
+                _ => report::challenges(&tested.run("")),
+            };
+            print(&challenges)?;
+
             // The report has the messages, and many runs may follow.
             tested.trace.journeys.log = Default::default();
             side.push(tested);
         }
     }
+
     if candidates.len() > 1 || options.seeds > 1 {
         compare(options, &all)?;
     }
@@ -213,6 +228,7 @@ fn compare(options: &Options, all: &[Vec<Tested>]) -> Result<(), String> {
     let sides: Vec<report::Side<'_>> =
         all.iter().map(|side| side.iter().map(|tested| tested.run(&command)).collect()).collect();
     print(&format!("\n{}", report::compare(&sides, width(), is_coloured())))?;
+
     let Some(last) = all.last().and_then(|side| side.last()) else { return Ok(()) };
     let link = |tested: &Tested| {
         let name = tested.folder.file_name().unwrap_or_default();
@@ -242,11 +258,13 @@ impl Tested {
     pub(super) fn report<'a>(&'a self, command: &'a str, challenge: Option<&'a Challenge>) -> Report<'a> {
         let mut report = Report::new(self.run(command), &self.diagnosis.diagnostics);
         let program = &self.candidate.recorded;
-        (report.challenge, report.is_built_in) = (challenge, program.bin.is_none() && program.bin_for.is_empty());
+        report.challenge = challenge;
+        report.is_built_in = program.bin.is_none() && program.bin_for.is_empty();
         report
     }
 }
 
+/// Runs a program in a new results folder, and judges the run. `stop` counts the user's interrupts.
 pub(super) fn test(
     options: &Options,
     bench: Bench,
@@ -265,15 +283,18 @@ pub(super) fn test_while(
 ) -> Result<Tested, String> {
     let folder = new_folder(&options.run.results, bench.settings())?;
     let failed = |error: io::Error| format!("{}: {error}", folder.display());
-    let mut messages = match options.log_net_send {
-        true => Some(BufWriter::new(File::create(folder.join("messages.log")).map_err(failed)?)),
-        false => None,
-    };
+    let mut messages = None;
+    if options.log_net_send {
+        let file = File::create(folder.join("messages.log")).map_err(failed)?;
+        messages = Some(BufWriter::new(file));
+    }
+
     let (settings, history, trace) =
         run_with_progress(&folder, bench, &candidate, options.log_stderr, messages.as_mut(), go)?;
     if let Some(messages) = &mut messages {
         messages.flush().map_err(failed)?;
     }
+
     let mut diagnosis = judge::diagnose(&View::new(&settings, &history, &trace));
     let exceptions = (0..settings.seats()).filter_map(|node| Some((node, process::exception(&log(&folder, node))?)));
     let exceptions: Vec<(usize, String)> = exceptions.collect();
@@ -289,18 +310,26 @@ pub(super) fn trial(
     candidate: &Candidate,
     stop: &AtomicUsize,
 ) -> Result<Option<Tested>, String> {
-    let (faults, time_limit_us, rate) = (FaultPlan::default(), TRIAL_TIMEOUT_US, settings.rate.max(MIN_TRIAL_RATE));
-    let mut bench = Bench::new(Settings { faults, time_limit_us, rate, falls_silent: false, ..settings.clone() });
+    let mut bench = Bench::new(Settings {
+        faults: FaultPlan::default(),
+        time_limit_us: TRIAL_TIMEOUT_US,
+        rate: settings.rate.max(MIN_TRIAL_RATE),
+        falls_silent: false,
+        ..settings.clone()
+    });
     bench.stop_when(trial_is_over, 0);
     let tested = test(options, bench, candidate.clone(), stop)?;
     if stop.load(Ordering::Relaxed) > 0 {
         return Err("interrupted before there was a verdict".to_owned());
     }
+
     let fails = |finding: &Finding| finding.validity == Validity::Invalid && finding.is_checked_by_maelstrom();
     if tested.history.ops.is_empty() || tested.diagnosis.judgement.findings.iter().any(fails) {
         return Ok(Some(tested));
     }
-    fs::remove_dir_all(&tested.folder).map(|()| None).map_err(|error| format!("{}: {error}", tested.folder.display()))
+
+    fs::remove_dir_all(&tested.folder).map_err(|error| format!("{}: {error}", tested.folder.display()))?;
+    Ok(None)
 }
 
 /// Adds a warning that quotes the first node's exception, unless the reason for the verdict already quotes it. The
@@ -313,6 +342,7 @@ fn warn_of(exceptions: &[(usize, String)], trace: &Trace, diagnosis: &mut Diagno
     if diagnosis.diagnostics.first().is_some_and(quotes) {
         return;
     }
+
     let others = match others.len() {
         0 => String::new(),
         count => format!(" {} also logged one.", report::text::plural(count, "other node")),
@@ -341,6 +371,7 @@ pub(super) fn run_with_progress(
     });
     bar.finish_and_clear();
     let (settings, history, trace) = done.map_err(|error| format!("{name} could not be run: {error}"))?;
+
     // The runs of an experiment share a folder.
     let names = (1..).map(|run| if run == 1 { "messages.tsv".to_owned() } else { format!("messages-{run}.tsv") });
     let path = names.map(|name| folder.join(name)).find(|path| !path.exists()).unwrap_or_default();
@@ -364,6 +395,7 @@ fn run_in(
     // An absolute path, because a process may use a different working directory.
     let data = fs::canonicalize(folder)?.join("data");
     let data = bench.settings().has_disks.then_some(&*data);
+
     let messages = messages.map(|messages| messages as &mut dyn io::Write);
     let faketime = process::faketime();
     let faketime = faketime.as_deref();
@@ -374,6 +406,7 @@ fn run_in(
 fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Result<(), String> {
     let Some(limit_s) = options.again.shrink else { return Ok(()) };
     let Some(failure) = Failure::of(&tested.settings, &tested.diagnosis) else { return Ok(()) };
+
     let program = &tested.candidate.program;
     let make = |case: &Case| {
         let (settings, requests) = case.parts();
@@ -381,11 +414,13 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
         let others = program.others.iter().filter_map(|(node, program)| Some((place(*node)?, program.clone())));
         (Bench::repeating(settings, requests), Program { others: others.collect(), ..program.clone() })
     };
+
     let tries = tested.folder.join("tries");
     let fails = |case: &Case, number: usize| {
         if stop.load(Ordering::Relaxed) > 0 {
             return Err("interrupted while shrinking".to_owned());
         }
+
         let folder = tries.join(number.to_string());
         let failed = |error: io::Error| format!("{}: {error}", folder.display());
         fs::create_dir_all(&folder).map_err(failed)?;
@@ -395,6 +430,7 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
         fs::remove_dir_all(&folder).map_err(failed)?;
         Ok(failure.is_in(&judge::diagnose(&View::new(&settings, &history, &trace))))
     };
+
     let first = Case::new(&tested.settings, recording::events(&tested.history, &tested.trace));
     let parallelism = (MAX_PROCESSES / first.nodes.len()).clamp(1, MAX_CONCURRENT_RUNS);
     let mut runs = Trials::new(limit_s, parallelism, Time::Real, fails);
@@ -402,6 +438,7 @@ fn shrink_failure(options: &Options, tested: &Tested, stop: &AtomicUsize) -> Res
     let again = runs.repeat(&found.case)?;
     // The folder is empty by now, and leaving it behind is harmless.
     let _ = fs::remove_dir_all(&tries);
+
     let (bench, program) = make(&found.case);
     let recorded = shrink::for_nodes(&tested.candidate.recorded, &found.case.nodes);
     let smallest = test(options, bench, Candidate { program, recorded, ..tested.candidate.clone() }, stop)?;
@@ -417,6 +454,7 @@ pub(super) fn save(tested: &Tested, options: &RunOptions, challenge: Option<&Cha
         .report(&command, challenge)
         .write_folder(&tested.folder, &about)
         .map_err(|error| format!("{}: {error}", tested.folder.display()))?;
+
     let Tested { candidate, settings, history, trace, folder, .. } = tested;
     replay::write(folder, &replay::record(settings, history, trace, candidate.recorded.clone()))?;
     link_latest(&options.results, folder);
@@ -428,11 +466,14 @@ pub(super) fn save(tested: &Tested, options: &RunOptions, challenge: Option<&Cha
 pub(super) fn report_line(tested: &Tested, challenge: Option<&Challenge>) -> String {
     let log = |node| log(&tested.folder, node);
     let has_text = |node: &usize| fs::metadata(log(*node)).is_ok_and(|data| data.len() > 0);
-    let failed = tested.trace.complaints.iter().filter(|complaint| complaint.what.is_failure()).map(|c| c.node);
+    let failures = tested.trace.complaints.iter().filter(|complaint| complaint.what.is_failure());
+    let failed = failures.map(|complaint| complaint.node);
+
     let subject = tested.report("", challenge).lead().subject;
     let places = subject.map_or_else(Vec::new, |subject| subject.evidence.places(&tested.history, &tested.trace));
     let is_unrelated = |node: &usize| places.iter().all(|(place, _)| place != node);
     let node = failed.filter(has_text).chain(tested.raised.iter().copied()).min_by_key(is_unrelated);
+
     let stderr = node.map(|node| format!("Stderr of n{node}: {}\n", log(node).display()));
     format!("{}Report: {}\n", stderr.unwrap_or_default(), tested.folder.join("report.html").display())
 }
@@ -453,6 +494,7 @@ fn show_progress(bar: &ProgressBar, progress: &Progress) {
     if progress.invoked == 0 {
         return bar.set_message(progress.stage);
     }
+
     let per_op = progress.messages as f64 / progress.invoked as f64;
     let complaints = match progress.complaints {
         0 => String::new(),

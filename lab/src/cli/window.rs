@@ -26,8 +26,10 @@ fn read(text: &str, nodes: usize) -> Option<Window> {
     let mut parts = text.split(',');
     let (from, until) = parts.next()?.split_once("..")?;
     let seconds = |text: &str| text.trim().parse::<f64>().ok().filter(|seconds| (0.0..=LAST_S).contains(seconds));
-    let (from, until) = (seconds(from)?, seconds(until)?);
+    let from = seconds(from)?;
+    let until = seconds(until)?;
     let nodes = parts.map(|name| node_number(name, nodes)).collect::<Option<Vec<usize>>>()?;
+
     let us = |seconds: f64| (seconds * SECOND as f64).round() as Micros;
     (us(until) > us(from)).then(|| Window { from_us: us(from), until_us: us(until), nodes })
 }
