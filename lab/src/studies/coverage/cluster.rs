@@ -36,6 +36,7 @@ impl Cluster {
             writers: 1,
             ..Settings::default()
         };
+
         // There is one value from one node, so tables are small.
         let small = Limits {
             rows: 4,
@@ -54,8 +55,8 @@ impl Cluster {
             incarnation: EPOCH_US / 1_000,
             ..program.config
         };
+
         let ids = (0..case.nodes).map(|node| settings.id(node));
-        let mut rng = XorShiftRng::seed_from_u64(case.seed ^ 0x6f72_6967_696e);
         let mut nodes = rumormill_sim::Cluster::vacant(ids, net::links(&settings), case.seed);
         let mut first = None;
         for at in 0..case.nodes {
@@ -69,6 +70,8 @@ impl Cluster {
                 Ok::<_, String>(member)
             })?;
         }
+
+        let mut rng = XorShiftRng::seed_from_u64(case.seed ^ 0x6f72_6967_696e);
         Ok(Self {
             nodes,
             holds: vec![false; case.nodes],
@@ -79,7 +82,9 @@ impl Cluster {
     }
 
     pub(super) fn switch_off(&mut self, rule: Rule) {
-        (0..self.nodes.len()).for_each(|at| self.nodes.with(at, |node, _| node.switch_off(rule)));
+        for at in 0..self.nodes.len() {
+            self.nodes.with(at, |node, _| node.switch_off(rule));
+        }
     }
 
     /// Broadcasts the value at the origin node, and returns the time.
@@ -90,7 +95,7 @@ impl Cluster {
         );
         // This request is valid, so the node never rejects it.
         let _ = self.nodes.deliver(at, line.as_bytes());
-        self.note(at);
+        self.note_event(at);
         self.nodes.now_us()
     }
 
@@ -102,19 +107,19 @@ impl Cluster {
 
     /// Runs events before `until` while `keep_running` returns true.
     pub(super) fn run_while(&mut self, until: Micros, keep_running: impl Fn(&Self) -> bool) {
-        while keep_running(self) && self.step(until - 1) {
+        while keep_running(self) {
+            let Some(at) = self.nodes.step(until - 1) else { return };
+            self.note_event(at);
+
             // Treat all messages that arrive at the same time as one step.
-            while self.nodes.next_arrival_us() == Some(self.nodes.now_us()) && self.step(self.nodes.now_us()) {}
+            while self.nodes.next_arrival_us() == Some(self.nodes.now_us()) {
+                let Some(at) = self.nodes.step(self.nodes.now_us()) else { break };
+                self.note_event(at);
+            }
         }
     }
 
-    fn step(&mut self, until: Micros) -> bool {
-        let stepped = self.nodes.step(until);
-        stepped.into_iter().for_each(|at| self.note(at));
-        stepped.is_some()
-    }
-
-    fn note(&mut self, at: usize) {
+    fn note_event(&mut self, at: usize) {
         self.events += 1;
         if !self.holds[at] && !self.nodes.node(at).store().set.is_empty() {
             self.holds[at] = true;

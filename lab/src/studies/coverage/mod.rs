@@ -120,7 +120,7 @@ impl Spreading {
     #[must_use]
     pub fn all_us(&self) -> Option<Micros> {
         let arrivals = &self.whole.as_ref()?.arrivals_us;
-        arrivals.last().copied().filter(|_| arrivals.len() == self.case.nodes)
+        if arrivals.len() == self.case.nodes { arrivals.last().copied() } else { None }
     }
 
     /// Whether some node never got the value, although the run did not end with the pushes.
@@ -147,12 +147,15 @@ pub fn spread(case: Case, program: &Program) -> Result<Spreading, String> {
 fn until_silent(case: Case, program: &Program, events: &mut u64) -> Result<Whole, String> {
     let mut cluster = Cluster::new(case, case.interval_ms, program)?;
     cluster.run_until(QUIET_US);
+
     let from = cluster.broadcast();
     let before = cluster.messages();
     cluster.run_while(from + TIMEOUT_US, |cluster| cluster.reached() < case.nodes);
     let messages_until_all = cluster.messages() - before;
+
     cluster.run_while(from + TIMEOUT_US, |_| true);
     let silent_us = cluster.is_silent().then(|| cluster.last_message_us().saturating_sub(from));
+
     *events += cluster.events();
     Ok(Whole {
         arrivals_us: cluster.arrivals().iter().map(|at| at - from).collect(),
@@ -166,12 +169,15 @@ fn push_alone(case: Case, program: &Program, events: &mut u64) -> Result<Pushed,
     let mut cluster = Cluster::new(case, Some(PUSH_INTERVAL_MS), program)?;
     cluster.switch_off(Rule::Cycle);
     cluster.run_until(QUIET_US);
+
     let from = cluster.broadcast();
     let before = cluster.messages();
     // Anti-entropy waits for more than three intervals.
-    let least = from + 3 * Micros::from(PUSH_INTERVAL_MS) * 1_000;
-    cluster.run_while(least, |_| true);
+    let before_anti_entropy = from + 3 * Micros::from(PUSH_INTERVAL_MS) * 1_000;
+    cluster.run_while(before_anti_entropy, |_| true);
     let cut_short = cluster.is_under_way();
+
+    // Count the arrivals of each round, and then accumulate them.
     let mut reached = Vec::new();
     for at in cluster.arrivals() {
         let round = usize::try_from((at - from).div_ceil(case.latency_us.max(1))).unwrap_or(0);
@@ -185,6 +191,7 @@ fn push_alone(case: Case, program: &Program, events: &mut u64) -> Result<Pushed,
         sum += *count;
         *count = sum;
     }
+
     *events += cluster.events();
     Ok(Pushed { reached, messages: cluster.messages() - before, cut_short })
 }
@@ -205,8 +212,8 @@ pub struct Group {
 pub fn groups(runs: Vec<Spreading>) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for run in runs {
-        let (nodes, fanout) = (run.case.nodes, run.case.fanout);
-        match groups.iter_mut().find(|group| (group.nodes, group.fanout) == (nodes, fanout)) {
+        let Case { nodes, fanout, .. } = run.case;
+        match groups.iter_mut().find(|group| group.nodes == nodes && group.fanout == fanout) {
             Some(group) => group.runs.push(run),
             None => groups.push(Group { nodes, fanout, runs: vec![run] }),
         }

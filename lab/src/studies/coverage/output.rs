@@ -38,27 +38,30 @@ const LEGEND: &str = "push alone: fraction of nodes reached by pushes to \
 /// Formats a row of the table.
 fn row(group: &Group) -> Vec<String> {
     let nodes = group.nodes as f64;
-    let show = |spread: Option<Spread>, digits: usize| {
-        spread.map_or_else(|| NONE.to_owned(), |spread| format!("{:.digits$}", spread.mean))
-    };
     let is_cut = |run: &Spreading| run.push.as_ref().is_some_and(|push| push.cut_short);
     let cut = if group.runs.iter().any(is_cut) { "> " } else { "" };
     let share = group.spread(|run| Some(100.0 * run.share()?));
-    let share = share.map_or_else(|| NONE.to_owned(), |s| format!("{cut}{:.1} ({:.1}–{:.1})", s.mean, s.min, s.max));
-    let rounds = PARTS.map(|part| {
-        let rounds = group.of_push(|push| push.rounds_until(part) as f64);
-        show(rounds, usize::from(rounds.is_some_and(|rounds| rounds.mean < 100.0)))
+    let share = share
+        .map_or_else(|| NONE.to_owned(), |Spread { mean, min, max }| format!("{cut}{mean:.1} ({min:.1}–{max:.1})"));
+
+    let rounds = PARTS.map(|part| match group.of_push(|push| push.rounds_until(part) as f64) {
+        Some(rounds) if rounds.mean < 100.0 => format!("{:.1}", rounds.mean),
+        Some(rounds) => format!("{:.0}", rounds.mean),
+        None => NONE.to_owned(),
     });
+
     let messages = [
         group.of_push(|push| push.messages as f64),
         group.of_whole(|whole| Some(whole.messages_until_all as f64)),
         group.of_whole(|whole| Some(whole.messages_until_silent as f64)),
     ];
     let messages = messages.map(|sent| sent.map_or_else(|| NONE.to_owned(), |sent| ratio(sent.mean / nodes)));
+
     let seconds = |us: Option<u64>| us.map(|us| us as f64 / 1e6);
     let all = group.spread(|run| seconds(run.all_us()));
     let silent = group.of_whole(|whole| seconds(whole.silent_us));
-    let silent = silent.map_or_else(|| NONE.to_owned(), |s| format!("{:.0}", s.max));
+    let silent = silent.map_or_else(|| NONE.to_owned(), |spread| format!("{:.0}", spread.max));
+
     vec![
         count(group.nodes),
         if group.pushes() { group.fanout.to_string() } else { NONE.to_owned() },
@@ -108,7 +111,8 @@ pub fn screen(groups: &[Group], width: u16) -> String {
 #[must_use]
 pub fn is_as_expected(groups: &[Group]) -> bool {
     let is_near = |group: &Group| {
-        let (fanout, share) = (f64::from(group.fanout), group.spread(Spreading::share));
+        let fanout = f64::from(group.fanout);
+        let share = group.spread(Spreading::share);
         let off = share.map_or(0.0, |share| (share.mean - theory::final_share(fanout)).abs());
         group.fanout <= 1 || off <= theory::tolerance(fanout, group.nodes, group.runs.len())
     };
@@ -120,20 +124,23 @@ fn verdict(groups: &[Group]) -> String {
     if groups.iter().flat_map(|group| &group.runs).any(Spreading::is_incomplete) {
         return "Some values never reached all nodes, even with anti-entropy: see the table.".to_owned();
     }
+
     let mut outside = Vec::new();
-    let (mut held, mut largest) = (0, 0.0f64);
+    let mut compared = 0;
+    let mut largest = 0.0f64;
     for group in groups.iter().filter(|group| group.fanout > 1) {
         let fanout = f64::from(group.fanout);
         let Some(share) = group.spread(Spreading::share) else { continue };
         let off = (share.mean - theory::final_share(fanout)).abs();
         let tolerance = theory::tolerance(fanout, group.nodes, group.runs.len());
         largest = largest.max(off);
-        held += 1;
+        compared += 1;
         if off > tolerance {
             outside.push(format!("n = {}, K = {} by {:.2} %", group.nodes, group.fanout, 100.0 * off));
         }
     }
-    if held == 0 {
+
+    if compared == 0 {
         return "No pushes with a fanout above 1, so there is no theoretical value to compare with.".to_owned();
     }
     if outside.is_empty() {
@@ -160,6 +167,7 @@ pub fn csv(groups: &[Group]) -> String {
         let nodes = group.nodes as f64;
         let mean = |spread: Option<Spread>| spread.map_or_else(String::new, |spread| spread.mean.to_string());
         let share = group.spread(Spreading::share);
+
         // Writing to a string cannot fail. Statistics that were not measured are empty.
         let _ = write!(out, "{},{},{}", group.nodes, group.fanout, group.runs.len());
         let _ = match share {
@@ -171,6 +179,7 @@ pub fn csv(groups: &[Group]) -> String {
         for part in PARTS {
             let _ = write!(out, ",{}", mean(group.of_push(|push| push.rounds_until(part) as f64)));
         }
+
         let all = group.spread(|run| run.all_us().map(|us| us as f64 / 1e6));
         let silent = group.of_whole(|whole| whole.silent_us.map(|us| us as f64 / 1e6));
         let worst = |spread: Option<Spread>| spread.map_or_else(String::new, |spread| spread.max.to_string());
@@ -215,6 +224,7 @@ pub fn write_folder(folder: &Path, groups: &[Group], command: &str) -> io::Resul
     for sheet in &sheets {
         std::fs::write(folder.join(format!("{}.svg", sheet.name)), sheet.standalone()?)?;
     }
+
     let runs: usize = groups.iter().map(|group| group.runs.len()).sum();
     let mut page = Page::new("How a value spreads through a large cluster");
     page.html(&format!(
@@ -225,6 +235,7 @@ pub fn write_folder(folder: &Path, groups: &[Group], command: &str) -> io::Resul
         plural(runs, "value"),
     ));
     page.figures(&sheets)?;
+
     let rows: Vec<Vec<String>> = groups.iter().map(row).collect();
     let columns = COLUMNS.map(|name| format!("#{name}"));
     page.html("<h2>Figures</h2>\n<div class=\"card\">\n");

@@ -10,7 +10,7 @@ const LINE_POINTS: usize = 300;
 /// All plots that have something to show.
 #[must_use]
 pub fn sheets(groups: &[Group]) -> Vec<Sheet> {
-    [rounds(groups), time(groups)].into_iter().flatten().collect()
+    [rounds_sheet(groups), time_sheet(groups)].into_iter().flatten().collect()
 }
 
 fn sizes(groups: &[Group], is_shown: impl Fn(&Group) -> bool) -> Vec<usize> {
@@ -29,7 +29,7 @@ fn colour(groups: &[Group], fanout: u8) -> Colour {
 }
 
 /// Plots the coverage by pushes alone after each round, with the theoretical limit as a dashed line.
-fn rounds(groups: &[Group]) -> Option<Sheet> {
+fn rounds_sheet(groups: &[Group]) -> Option<Sheet> {
     let longest = |least: u8| {
         let all = groups.iter().filter(move |group| group.fanout >= least).flat_map(|group| &group.runs);
         all.filter_map(|run| run.push.as_ref()).map(|push| push.reached.len()).max()
@@ -42,18 +42,21 @@ fn rounds(groups: &[Group]) -> Option<Sheet> {
          of the runs. Dashed: the theoretical limit of pushes, p = 1 − e^(−Kp). Anti-entropy reaches the remaining \
          nodes.",
     );
+
     for nodes in sizes(groups, Group::pushes) {
         let y = Axis::linear(&format!("{} nodes: fraction that stores the value, %", count(nodes)), 0.0, 102.0);
         let mut panel = Panel::new(y).height(260);
         for group in groups.iter().filter(|group| group.nodes == nodes && group.pushes()) {
             let colour = colour(groups, group.fanout);
-            let (mut line, mut band) = (Vec::new(), Vec::new());
+            let mut line = Vec::new();
+            let mut band = Vec::new();
             for round in 0..=last {
                 let at = |reached: &[usize]| reached.get(round).or(reached.last()).copied().unwrap_or(0);
                 let share = group.of_push(|push| 100.0 * at(&push.reached) as f64 / nodes as f64)?;
                 line.push((round as f64, share.mean));
                 band.push((round as f64, share.min, share.max));
             }
+
             let share = 100.0 * theory::final_share(f64::from(group.fanout));
             let name = match group.fanout {
                 1 => "K = 1".to_owned(),
@@ -71,7 +74,7 @@ fn rounds(groups: &[Group]) -> Option<Sheet> {
 }
 
 /// Plots the coverage over time with anti-entropy.
-fn time(groups: &[Group]) -> Option<Sheet> {
+fn time_sheet(groups: &[Group]) -> Option<Sheet> {
     let wholes = groups.iter().flat_map(|group| &group.runs).filter_map(|run| run.whole.as_ref());
     let last_us = wholes.filter_map(|whole| whole.arrivals_us.last()).max()?;
     let last_s = *last_us as f64 / 1e6;
@@ -80,6 +83,7 @@ fn time(groups: &[Group]) -> Option<Sheet> {
         "The same values with anti-entropy: the mean of all runs. The mark is where the last node of the slowest run has \
          the value.",
     );
+
     let is_shown = |group: &Group| group.runs.iter().any(|run| run.whole.is_some());
     for nodes in sizes(groups, is_shown) {
         let y = Axis::linear(&format!("{} nodes: fraction that stores the value, %", count(nodes)), 0.0, 102.0);
@@ -93,6 +97,7 @@ fn time(groups: &[Group]) -> Option<Sheet> {
                 let share = group.of_whole(|whole| Some(100.0 * held(&whole.arrivals_us) as f64 / nodes as f64));
                 Some((at_s, share?.mean))
             });
+
             let slowest = group.spread(|run| run.all_us().map(|us| us as f64 / 1e6));
             let end = slowest.map(|slowest| (slowest.max, 100.0)).into_iter().collect();
             panel =

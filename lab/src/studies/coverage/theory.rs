@@ -44,7 +44,8 @@ pub fn chain(nodes: usize) -> f64 {
 /// `dp/dK = p·q / (1 − K·q)`.
 #[must_use]
 pub fn tolerance(fanout: f64, nodes: usize, clusters: usize) -> f64 {
-    let (share, n) = (final_share(fanout), nodes as f64);
+    let share = final_share(fanout);
+    let n = nodes as f64;
     let missed = 1.0 - share;
     let neglected = fanout * fanout * n.log2() / n * share * missed / (1.0 - fanout * missed);
     5.0 * deviation(fanout, nodes) / (clusters.max(1) as f64).sqrt() + neglected

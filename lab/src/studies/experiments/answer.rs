@@ -55,30 +55,35 @@ impl Answer {
     pub(crate) fn screen(&self, width: u16) -> String {
         let mut table = Table::new();
         table.load_style(presets::NOTHING).add_rows(&self.table);
-        table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
-        let warnings = self.warnings.iter().map(|warning| format!("Warning: {warning}"));
-        let paragraphs =
-            [self.audits.join(" "), self.reason.clone()].into_iter().chain(warnings).chain([self.verdict.clone()]);
-        let wrapped = |text: String| format!("\n{}\n", wrap(&printable(&text), usize::from(width)).join("\n"));
-        let messages = self
-            .failed()
-            .into_iter()
-            .flat_map(|(_, run)| sequence::behind_failure(&run.run(), run.failure(), width.into()));
-        let messages: String = messages.map(|line| line + "\n").collect();
-        format!(
-            "{}\n{messages}{}",
-            table.trim_fmt(),
-            paragraphs.filter(|text| !text.is_empty()).map(wrapped).collect::<String>()
-        )
+        for column in table.column_iter_mut().skip(1) {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+        let mut screen = table.trim_fmt() + "\n";
+
+        if let Some((_, run)) = self.failed() {
+            for line in sequence::behind_failure(&run.run(), run.failure(), width.into()) {
+                screen += &(line + "\n");
+            }
+        }
+
+        let mut paragraphs = vec![self.audits.join(" "), self.reason.clone()];
+        paragraphs.extend(self.warnings.iter().map(|warning| format!("Warning: {warning}")));
+        paragraphs.push(self.verdict.clone());
+        for text in paragraphs.iter().filter(|text| !text.is_empty()) {
+            screen += &format!("\n{}\n", wrap(&printable(text), usize::from(width)).join("\n"));
+        }
+        screen
     }
 
     /// Adds the messages of the failed run, or of the last one. Each other run gets a page of its own.
-    fn messages(&self, folder: &Path, page: &mut Page) -> io::Result<()> {
+    fn add_messages(&self, folder: &Path, page: &mut Page) -> io::Result<()> {
         let Some((shown, run)) = self.failed().or(self.runs.last()) else { return Ok(()) };
         page.html(&sequence::section(&run.run(), run.failure()));
         page.html(&format!("<p class=\"small\">These are the messages of the run: {}.</p>\n", escape(shown)));
+
         for (number, (name, run)) in (1..).zip(&self.runs).filter(|(_, (name, _))| name != shown) {
-            let (mut other, name) = (Page::new(name), escape(name));
+            let mut other = Page::new(name);
+            let name = escape(name);
             other.html(&format!("<h1>Run: {name}</h1>\n{}", sequence::section(&run.run(), run.failure())));
             fs::write(folder.join(format!("run-{number}.html")), other.end())?;
             page.html(&format!("<p class=\"small\">Another run: <a href=\"run-{number}.html\">{name}</a></p>\n"));
@@ -91,20 +96,25 @@ impl Answer {
         let mut page = Page::new(question);
         let mark = if self.passed { "good" } else { "bad" };
         let [question, verdict, setup, command] = [question, &self.verdict, setup, command].map(escape);
+
         let header = self.table[0].iter().enumerate();
         let header: Vec<_> = header.map(|(at, name)| if at == 0 { name.clone() } else { format!("#{name}") }).collect();
         let figures = table(&header.iter().map(String::as_str).collect::<Vec<_>>(), &self.table[1..]);
-        let [reason, audits] = [&self.reason, &self.audits.join(" ")].map(|text| escape(text));
+
+        let reason = escape(&self.reason);
+        let audits = escape(&self.audits.join(" "));
         let warning = |text: &String| format!("<p><b class=\"unsure\">Warning:</b> {}</p>\n", escape(text));
         let warnings: String = self.warnings.iter().map(warning).collect();
+
         page.html(&format!(
             "<header class=\"verdict {mark}\">\n<h1>{question}</h1>\n<p><b>{verdict}</b></p>\n<p>{reason}</p>\n\
              {warnings}<p class=\"small\">{setup}</p>\n</header>\n<h2>Figures</h2>\n<div class=\"card\">\n\
              {figures}<p class=\"small\">{audits}</p>\n</div>\n<h2>Plots</h2>\n"
         ));
         page.figures(&self.sheets)?;
-        self.messages(folder, &mut page)?;
+        self.add_messages(folder, &mut page)?;
         page.html(&format!("<h2>Reproduce</h2>\n<div class=\"card\">\n<pre><code>{command}</code></pre>\n</div>\n"));
+
         for sheet in &self.sheets {
             fs::write(folder.join(format!("{}.svg", sheet.name)), sheet.standalone()?)?;
         }

@@ -3,12 +3,24 @@
 use std::collections::BTreeSet;
 
 use super::answer::{Answer, row};
-use super::observation::{Driver, Observation, audit, final_probes};
+use super::observation::{CostFields, Driver, Measurement, Observation, audit, final_probes};
 use crate::bench::Bench;
 use crate::history::{self, Call};
 use crate::report::text::{NONE, count, grouped, percent, plural, ratio};
 use crate::report::{MESSAGES_PER_OP_LIMIT, plot};
 use crate::settings::{PartitionKind, Planned, Scheduled, Settings};
+
+/// The totals of a run, according to the lab or to the nodes.
+struct Totals {
+    messages: f64,
+    broadcasts: f64,
+}
+
+impl Totals {
+    fn per_broadcast(&self) -> String {
+        ratio(self.messages / self.broadcasts)
+    }
+}
 
 /// Three kinds of partition in turn, which together cover 90 % of the load.
 fn partitioned(settings: &Settings) -> Settings {
@@ -23,37 +35,32 @@ fn partitioned(settings: &Settings) -> Settings {
 pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, String> {
     let probes = final_probes(settings, "gossip_stats");
     let run = Observation::new(Bench::new(partitioned(settings)), probes, driver)?;
+
     let total = |field| run.reported("gossip_stats", field).sum::<f64>();
-    let messages = [run.trace.net.peer_sent as f64, total("gossip_messages_sent")];
-    let broadcasts =
-        [run.judgement.set.as_ref().map_or(0, |set| set.acknowledged) as f64, total("broadcasts_received")];
-    let per_broadcast = [0, 1].map(|side| ratio(messages[side] / broadcasts[side]));
+    let acknowledged = run.judgement.set.as_ref().map_or(0, |set| set.acknowledged);
+    let lab = Totals { messages: run.trace.net.peer_sent as f64, broadcasts: acknowledged as f64 };
+    let nodes = Totals { messages: total("gossip_messages_sent"), broadcasts: total("broadcasts_received") };
     let per_op = ratio(run.judgement.messages_per_op);
     let passed = run.judgement.messages_per_op < MESSAGES_PER_OP_LIMIT;
+
     let mut sheets = plot::sheets(&run.run());
     sheets.retain(|sheet| matches!(sheet.name.as_str(), "messages" | "convergence"));
+
     let peers = settings.nodes - 1;
-    let batching = if messages[0] < broadcasts[0] * peers as f64 {
+    let batching = if lab.messages < lab.broadcasts * peers as f64 {
         "so values share messages"
     } else {
         "so batching saves less than duplicates, acknowledgements and repairs cost"
     };
     let remedy = " To send fewer, batch values over a longer interval or through one node; the built-in node does \
                   both with its option --profile low-traffic.";
-    let ops = |node| run.history.ops.iter().filter(move |op| op.node == node);
-    let fields = ["broadcasts_received", "gossip_messages_sent", "messages_per_op"];
-    let mut figures =
-        run.compare_cost("gossip_stats", fields, |node| ops(node).filter(|op| op.call != Call::Read).count());
-    figures.extend(run.compare("gossip_stats", "unique_messages", |node| {
-        let history::Answer::Elements(values) = ops(node).next_back()?.answer()? else { return None };
-        Some((BTreeSet::from_iter(values.to_vec()).len() as f64, 0.0))
-    }));
+
     Ok(Answer {
         table: vec![
             row(&["", "lab", "nodes (gossip_stats)"]),
-            row(&["messages between nodes", &grouped(messages[0]), &grouped(messages[1])]),
-            row(&["broadcasts", &grouped(broadcasts[0]), &grouped(broadcasts[1])]),
-            row(&["messages per broadcast", &per_broadcast[0], &per_broadcast[1]]),
+            row(&["messages between nodes", &grouped(lab.messages), &grouped(nodes.messages)]),
+            row(&["broadcasts", &grouped(lab.broadcasts), &grouped(nodes.broadcasts)]),
+            row(&["messages per broadcast", &lab.per_broadcast(), &nodes.per_broadcast()]),
             row(&["operations, including reads", &count(run.judgement.invocations), NONE]),
             row(&["messages per operation", &per_op, NONE]),
         ],
@@ -67,14 +74,29 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             "Sending a value alone to every other node takes at least {}. These nodes sent {} per broadcast, \
              {batching}. Partitions dropped {} of the messages, and later ones filled the gaps.",
             plural(peers, "message"),
-            per_broadcast[0],
-            percent(run.trace.net.cut as f64 / messages[0])
+            lab.per_broadcast(),
+            percent(run.trace.net.cut as f64 / lab.messages)
         ),
-        audits: vec![audit("gossip_stats", &figures)],
+        audits: vec![audit_gossip_stats(&run)],
         warnings: run.warnings(),
         passed,
         sheets,
         runs: vec![("partitioned".to_owned(), run)],
     }
     .checked())
+}
+
+fn audit_gossip_stats(run: &Observation) -> String {
+    let ops = |node| run.history.ops.iter().filter(move |op| op.node == node);
+    let fields =
+        CostFields { writes: "broadcasts_received", messages: "gossip_messages_sent", ratio: "messages_per_op" };
+    let mut figures =
+        run.compare_cost("gossip_stats", &fields, |node| ops(node).filter(|op| op.call != Call::Read).count());
+
+    // A node's last operation is its final read.
+    figures.extend(run.compare("gossip_stats", "unique_messages", |node| {
+        let history::Answer::Elements(values) = ops(node).next_back()?.answer()? else { return None };
+        Some(Measurement::exact(BTreeSet::from_iter(values.to_vec()).len() as f64))
+    }));
+    audit("gossip_stats", &figures)
 }

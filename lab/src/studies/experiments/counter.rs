@@ -5,7 +5,9 @@ use rand_xorshift::XorShiftRng;
 use serde_json::Value;
 
 use super::answer::{Answer, row};
-use super::observation::{Driver, Observation, audit, elapsed_ms, final_probes, operation_times, poll_round_ms, polls};
+use super::observation::{
+    Deviation, Driver, Measurement, Observation, audit, elapsed_ms, final_probes, operation_times, poll_round_ms, polls,
+};
 use crate::bench::{Bench, Sample};
 use crate::history::{Call, Op};
 use crate::recording::Request;
@@ -35,23 +37,17 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
     let run = observe(settings, driver)?;
     let figures = Figures::of(&run);
     let passed = figures.observed_ms < LIMIT_MS;
+
     let error = |value: f64| (value - figures.total as f64).abs();
     let furthest = run.reported("gossip_status", "local_value").max_by(|a, b| error(*a).total_cmp(&error(*b)));
-    let (furthest, delay_ms) = (furthest.unwrap_or(f64::NAN), settings.latency_us as f64 / 1e3);
-    // No node can know of convergence before it happens, which the lab sees up to one round of polls late.
-    let late_ms = figures.reported_ms - figures.observed_ms;
-    let tolerance_ms = if late_ms < 0.0 { 2.0 * poll_round_ms(settings) } else { TOLERANCE_MS + 4.0 * delay_ms };
-    let reads = reads_by_node(&run);
-    let mut audited =
-        run.compare("gossip_status", "local_value", |node| Some((reads[node].last()?.reply["value"].as_f64()?, 0.0)));
-    audited.extend(figures.observed_ms.is_finite().then_some(("convergence_ms", late_ms, tolerance_ms)));
-    let mut audits =
-        vec![audit("gossip_status", &audited), "The lab cannot observe gossip_rounds and peers_synced.".to_owned()];
-    audits.extend((late_ms > 0.0).then(|| "A node's time also includes the wait for acknowledgements.".to_owned()));
+    let furthest = furthest.unwrap_or(f64::NAN);
+
+    let delay_ms = settings.latency_us as f64 / 1e3;
     let sent = run.trace.messages.partition_point(|message| message.sent_us <= figures.last_increment_us);
     let per_second = sent as f64 / settings.nodes as f64 / in_seconds(settings.time_limit_us);
     let remedy = " To agree sooner, gossip more often or to more peers; the built-in node has --gossip-interval-ms \
                   and --fanout. No setting beats the network's delay.";
+
     Ok(Answer {
         table: vec![
             row(&["", "lab", "nodes (gossip_status)"]),
@@ -73,7 +69,7 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             ms(delay_ms),
             ratio(per_second)
         ),
-        audits,
+        audits: audit_gossip_status(&run, &figures),
         warnings: run.warnings(),
         passed,
         sheets: vec![sheet(&run, &figures)],
@@ -82,47 +78,82 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
     .checked())
 }
 
+fn audit_gossip_status(run: &Observation, figures: &Figures) -> Vec<String> {
+    let reads = reads_by_node(run);
+    let last_read = |node: usize| reads[node].last()?.reply["value"].as_f64().map(Measurement::exact);
+    let mut audited = run.compare("gossip_status", "local_value", last_read);
+
+    // No node can know of convergence before it happens, which the lab sees up to one round of polls late.
+    let late_ms = figures.reported_ms - figures.observed_ms;
+    let delay_ms = run.settings.latency_us as f64 / 1e3;
+    let tolerance = if late_ms < 0.0 { 2.0 * poll_round_ms(&run.settings) } else { TOLERANCE_MS + 4.0 * delay_ms };
+    if figures.observed_ms.is_finite() {
+        audited.push(Deviation { field: "convergence_ms", error: late_ms, tolerance });
+    }
+
+    let mut audits =
+        vec![audit("gossip_status", &audited), "The lab cannot observe gossip_rounds and peers_synced.".to_owned()];
+    if late_ms > 0.0 {
+        audits.push("A node's time also includes the wait for acknowledgements.".to_owned());
+    }
+    audits
+}
+
 pub(super) fn observe(settings: &Settings, driver: Driver<'_>) -> Result<Observation, String> {
     let mut rng = XorShiftRng::seed_from_u64(settings.seed);
-    let increment = |at_us| {
+    let mut increments = Vec::new();
+    for at_us in operation_times(settings) {
         let node = rng.random_range(0..settings.nodes);
-        Request { at_us, client: node, node, call: Call::Increment(rng.random_range(1..=MAX_DELTA)) }
-    };
-    let bench = Bench::repeating(settings.clone(), operation_times(settings).map(increment).collect());
+        let delta = rng.random_range(1..=MAX_DELTA);
+        increments.push(Request { at_us, client: node, node, call: Call::Increment(delta) });
+    }
+
+    let bench = Bench::repeating(settings.clone(), increments);
     let probes = polls(settings, "read", Value::Null).chain(final_probes(settings, "gossip_status"));
     Observation::new(bench, probes, driver)
 }
 
 impl Figures {
     pub(super) fn of(run: &Observation) -> Self {
-        let (mut increments, mut total, mut last_by_node) = (0, 0, vec![0; run.settings.nodes]);
+        let mut increments = 0;
+        let mut total = 0;
+        let mut last_by_node = vec![0; run.settings.nodes];
         for Op { call, node, completed_us, .. } in run.history.ops.iter().filter(|op| op.answer().is_some()) {
             if let Call::Increment(delta) = call {
-                (increments, total, last_by_node[*node]) = (increments + 1, total + delta, *completed_us);
+                increments += 1;
+                total += delta;
+                last_by_node[*node] = *completed_us;
             }
         }
         let last_increment_us = last_by_node.iter().copied().max().unwrap_or(0);
+
         let observed = reads_by_node(run).into_iter().map(|polls| {
             let complete = polls.iter().find(|poll| poll.reply["value"] == total);
             elapsed_ms(last_increment_us, complete.map(|poll| poll.answered_us))
         });
+
         // Each node measures from its own last increment.
         let reported = run.reported("gossip_status", "convergence_ms").zip(last_by_node);
         let reported = reported.map(|(ms, last_us)| ms - elapsed_ms(last_us, Some(last_increment_us)));
-        let (observed_ms, reported_ms) = (observed.fold(0.0, f64::max), reported.fold(f64::NAN, f64::max));
+
+        let observed_ms = observed.fold(0.0, f64::max);
+        let reported_ms = reported.fold(f64::NAN, f64::max);
         Self { increments, total, last_increment_us, observed_ms, reported_ms }
     }
 }
 
 fn reads_by_node(run: &Observation) -> Vec<Vec<&Sample>> {
     let mut nodes = vec![Vec::new(); run.settings.nodes];
-    run.samples("read").for_each(|sample| nodes[sample.probe.node].push(sample));
+    for sample in run.samples("read") {
+        nodes[sample.probe.node].push(sample);
+    }
     nodes
 }
 
 fn sheet(run: &Observation, figures: &Figures) -> Sheet {
     let latest_ms = figures.reported_ms.max(figures.observed_ms).min(run.settings.recovery_us as f64 / 1e3);
     let until_ms = 1.1 * latest_ms.max(LIMIT_MS);
+
     let point = |poll: &&Sample| {
         let at_ms = (poll.answered_us as f64 - figures.last_increment_us as f64) / 1e3;
         let missing = figures.total.saturating_sub(poll.reply["value"].as_i64()?);
@@ -131,6 +162,7 @@ fn sheet(run: &Observation, figures: &Figures) -> Sheet {
     let lines: Vec<Vec<_>> = reads_by_node(run).iter().map(|polls| polls.iter().filter_map(point).collect()).collect();
     let highest = lines.iter().flatten().map(|(_, missing)| *missing).fold(1.0, f64::max);
     let layers = lines.iter().zip(Colour::SERIES.into_iter().cycle()).map(|(line, colour)| Layer::steps(line, colour));
+
     let moments =
         [(0.0, "last increment"), (figures.observed_ms, "equal"), (figures.reported_ms, "known"), (LIMIT_MS, "limit")];
     let moments = moments.into_iter().filter(|(at, _)| *at <= until_ms);

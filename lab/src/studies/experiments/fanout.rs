@@ -23,7 +23,10 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
                     `gossip_interval_ms`, with `configure_ok`"
             .to_owned());
     }
-    let (mut points, mut warnings, mut runs) = (Vec::new(), Vec::new(), Vec::new());
+
+    let mut points = Vec::new();
+    let mut warnings = Vec::new();
+    let mut runs = Vec::new();
     let mut bytes = 0;
     for (fanout, interval_ms) in FANOUTS.into_iter().flat_map(|fanout| INTERVALS_MS.map(|ms| (fanout, ms))) {
         for (condition, mut settings) in
@@ -34,10 +37,12 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             let mut bench = Bench::new(settings);
             bench.end_when_converged();
             let run = Observation::new(bench, std::iter::empty(), driver)?;
+
             let cell = Cell { strategy: "rumor".to_owned(), fanout, interval_ms, condition };
             warnings.extend(run.warnings().into_iter().map(|warning| cell.labelled(&warning)));
             let name = format!("{}, {condition:?}", cell.label()).to_lowercase();
             points.push(Point::of_run(cell, &run.run()));
+
             bytes += run.trace.net.peer_bytes as usize;
             if bytes <= MAX_LOGGED_BYTES {
                 runs.push((name, run));
@@ -46,18 +51,24 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
             }
         }
     }
+
     let sweep = Sweep { settings: settings.clone(), seeds: 1, command: String::new(), points, counter: None };
     Ok(Answer { runs, ..answer(&sweep, warnings) })
 }
 
 /// Summarizes a sweep of one strategy, with and without partitions.
 pub(crate) fn answer(sweep: &Sweep, mut warnings: Vec<String>) -> Answer {
-    warnings.extend(sweep.points.iter().find_map(|point| Some(point.cell.labelled(&point.first_invalid.as_ref()?.1))));
+    warnings.extend(sweep.points.iter().find_map(|point| {
+        let (_, reason) = point.first_invalid.as_ref()?;
+        Some(point.cell.labelled(reason))
+    }));
+
     let cost = |point: &Point| ratio(point.messages_per_op.mean);
     let limit = format!("under {MESSAGES_PER_OP_LIMIT}");
     let mut table = vec![row(&["fanout/ms", "calm: msgs/op", "latency", "partitioned: msgs/op", "catch-up", &limit])];
     for (calm, split) in points(sweep, Condition::Calm).zip(points(sweep, Condition::Partition)) {
-        let [median, catch_up] = [calm, split].map(|point| ms_or_none(latency_ms(point)));
+        let median = ms_or_none(latency_ms(calm));
+        let catch_up = ms_or_none(latency_ms(split));
         let kept = if sweep.keeps_limit(calm) {
             "yes"
         } else if calm.valid < calm.runs || split.valid < split.runs {
@@ -67,15 +78,18 @@ pub(crate) fn answer(sweep: &Sweep, mut warnings: Vec<String>) -> Answer {
         };
         table.push(row(&[&calm.cell.label(), &cost(calm), &median, &cost(split), &catch_up, kept]));
     }
+
     let best = |figure: fn(&Point) -> f64| {
         let kept = points(sweep, Condition::Calm).filter(|point| sweep.keeps_limit(point));
         let point = kept.min_by(|a, b| figure(a).total_cmp(&figure(b)))?;
-        let (cell, latency) = (&point.cell, ms_or_none(latency_ms(point)));
+        let cell = &point.cell;
+        let latency = ms_or_none(latency_ms(point));
         Some(format!("fanout {} every {} ms ({latency}, {} msgs/op)", cell.fanout, cell.interval_ms, cost(point)))
     };
     let fastest = best(|point| latency_ms(point).unwrap_or(f64::INFINITY));
+    let cheapest = best(|point| point.messages_per_op.mean);
     let passed = fastest.is_some();
-    let verdict = match fastest.zip(best(|point| point.messages_per_op.mean)) {
+    let verdict = match fastest.zip(cheapest) {
         Some((fastest, cheapest)) => {
             format!("Of the settings that stay {limit}, the fastest is {fastest}, and the cheapest is {cheapest}.")
         }
@@ -84,6 +98,7 @@ pub(crate) fn answer(sweep: &Sweep, mut warnings: Vec<String>) -> Answer {
              of an interval into one message, and resend those that a peer has missed."
         ),
     };
+
     let reason = format!(
         "A node that batches sends fanout messages per interval, so its cost grows with fanout / interval. More peers \
          mean fewer hops, and a shorter interval means less waiting at each. Every hop still takes {} on the network, \
@@ -115,11 +130,13 @@ fn sheet(sweep: &Sweep, condition: Condition) -> Sheet {
     let position = |point: &Point| Some((latency_ms(point).filter(|ms| ms.is_finite())?, point.messages_per_op.mean));
     let (latencies, mut costs): (Vec<f64>, Vec<f64>) = points.iter().copied().filter_map(position).unzip();
     costs.push(MESSAGES_PER_OP_LIMIT);
+
     // The settings differ by factors, so linear axes would crowd most of them into one corner.
     let axis = |label, values: &[f64]| {
         let bound = |pick: fn(f64, f64) -> f64| values.iter().copied().reduce(pick).unwrap_or(1.0).max(0.1);
         Axis::log(label, bound(f64::min) / 1.4, bound(f64::max) * 1.4)
     };
+
     let mut panel =
         Panel::new(axis("messages per operation", &costs)).height(340).threshold(MESSAGES_PER_OP_LIMIT, "limit");
     for (series, colour) in points.chunk_by(|a, b| a.cell.fanout == b.cell.fanout).zip(Colour::SERIES) {
@@ -130,6 +147,7 @@ fn sheet(sweep: &Sweep, condition: Condition) -> Sheet {
         }
         panel = panel.layer(Layer::marks(marks, colour).large().named(&format!("fanout {}", series[0].cell.fanout)));
     }
+
     Sheet::new(name, title, axis(label, &latencies))
         .caption("One mark per setting, labelled fanout/interval in ms. Lower and further left is better.")
         .panel(panel)

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 use super::answer::{Answer, row};
 use super::observation::{
-    Driver, NO_SUCH_KEY, Observation, audit, elapsed_ms, final_probes, operation_times, polls, require, supports,
+    CostFields, Deviation, Driver, Measurement, NO_SUCH_KEY, Observation, audit, elapsed_ms, final_probes,
+    operation_times, polls, require, supports,
 };
 use crate::bench::{Bench, Probe, Sample};
 use crate::check::figures::quantiles;
@@ -37,6 +38,19 @@ pub(super) struct Figures {
     pub stale_share: f64,
 }
 
+/// Both views of one run.
+struct Compared {
+    lab: Figures,
+    nodes: Figures,
+}
+
+/// A read that is not a poll.
+struct Read {
+    at_s: f64,
+    /// Whether the read missed a write that had been acknowledged before it was sent.
+    is_stale: bool,
+}
+
 pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, String> {
     let has_txn = supports(settings, driver, "txn", json!({"txn": [["r", 0, null]]}))?;
     let zero = encode(0, has_txn);
@@ -54,32 +68,14 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
     )?;
 
     let runs = [observe(settings, has_txn, driver)?, observe(&partitioned(settings), has_txn, driver)?];
-    let columns = runs.each_ref().map(|run| [Figures::observed(run), Figures::reported(run)]);
-    let line = |name: &str, cell: fn(&Figures) -> String| {
-        std::iter::once(name.to_owned()).chain(columns.as_flattened().iter().map(cell)).collect()
-    };
-    let [[calm, _], [split, _]] = &columns;
+    let columns = runs.each_ref().map(|run| Compared { lab: Figures::observed(run), nodes: Figures::reported(run) });
+    let [Compared { lab: calm, .. }, Compared { lab: split, .. }] = &columns;
     let passed = calm.max_ms.is_finite() && split.max_ms.is_finite();
-    let (mut stats, mut report) = (Vec::new(), Vec::new());
-    for (run, [lab, nodes]) in runs.iter().zip(&columns) {
-        stats.push(("convergence_ms_median", nodes.median_ms - lab.median_ms, MEDIAN_TOLERANCE_MS));
-        stats.push(("convergence_ms_max", nodes.max_ms - lab.max_ms, MAX_TOLERANCE_MS));
-        stats.extend(has_txn.then_some(("stale_reads", nodes.stale_share - lab.stale_share, STALE_TOLERANCE)));
-        let count = |kind, node| run.samples(kind).filter(|sample| sample.probe.node == node).count();
-        stats.extend(run.compare("bench_stats", "reads", |node| Some((count("kv_read", node) as f64, 0.0))));
-        let keys = run.samples("bench_write").map(key).collect::<BTreeSet<_>>().len() as f64;
-        for (kind, figures) in [("bench_stats", &mut stats), ("bench_report", &mut report)] {
-            let fields = ["total_writes", "total_gossip_msgs", "msgs_per_write"];
-            figures.extend(run.compare_cost(kind, fields, |node| count("bench_write", node)));
-            figures.extend(run.compare(kind, "keys_stored", |_| lab.max_ms.is_finite().then_some((keys, 0.0))));
-        }
-    }
-    let mut audits = vec![audit("bench_stats", &stats), audit("bench_report", &report)];
-    if !has_txn {
-        audits.push(
-            "Without txn, the lab polls with kv_read: its times are coarser, and it cannot check stale_reads.".into(),
-        );
-    }
+
+    let line = |name: &str, cell: fn(&Figures) -> String| {
+        let cells = columns.iter().flat_map(|run| [cell(&run.lab), cell(&run.nodes)]);
+        std::iter::once(name.to_owned()).chain(cells).collect()
+    };
     Ok(Answer {
         table: vec![
             row(&["", "calm: lab", "calm: nodes", "split: lab", "split: nodes"]),
@@ -107,13 +103,50 @@ pub(crate) fn run(settings: &Settings, driver: Driver<'_>) -> Result<Answer, Str
                  Until then, a read is stale whenever the newest write to its key went to the other side. On a calm \
                  network, a read is stale only until that write is gossiped."
             .to_owned(),
-        audits,
+        audits: audit_reports(&runs, &columns, has_txn),
         warnings: runs.iter().flat_map(Observation::warnings).collect(),
         passed,
         sheets: vec![sheet(&runs)],
         runs: ["calm", "partitioned"].map(str::to_owned).into_iter().zip(runs).collect(),
     }
     .checked())
+}
+
+/// Checks the nodes' replies to `bench_stats` and `bench_report` in all runs.
+fn audit_reports(runs: &[Observation], columns: &[Compared], has_txn: bool) -> Vec<String> {
+    let mut stats = Vec::new();
+    let mut report = Vec::new();
+    for (run, Compared { lab, nodes }) in runs.iter().zip(columns) {
+        let mut add = |field, error, tolerance| stats.push(Deviation { field, error, tolerance });
+        add("convergence_ms_median", nodes.median_ms - lab.median_ms, MEDIAN_TOLERANCE_MS);
+        add("convergence_ms_max", nodes.max_ms - lab.max_ms, MAX_TOLERANCE_MS);
+        if has_txn {
+            add("stale_reads", nodes.stale_share - lab.stale_share, STALE_TOLERANCE);
+        }
+
+        let count = |kind, node| run.samples(kind).filter(|sample| sample.probe.node == node).count();
+        stats.extend(
+            run.compare("bench_stats", "reads", |node| Some(Measurement::exact(count("kv_read", node) as f64))),
+        );
+
+        let keys = run.samples("bench_write").map(key).collect::<BTreeSet<_>>().len() as f64;
+        let fields = CostFields { writes: "total_writes", messages: "total_gossip_msgs", ratio: "msgs_per_write" };
+        for (kind, figures) in [("bench_stats", &mut stats), ("bench_report", &mut report)] {
+            figures.extend(run.compare_cost(kind, &fields, |node| count("bench_write", node)));
+            // Only nodes that have converged must store every key.
+            if lab.max_ms.is_finite() {
+                figures.extend(run.compare(kind, "keys_stored", |_| Some(Measurement::exact(keys))));
+            }
+        }
+    }
+
+    let mut audits = vec![audit("bench_stats", &stats), audit("bench_report", &report)];
+    if !has_txn {
+        audits.push(
+            "Without txn, the lab polls with kv_read: its times are coarser, and it cannot check stale_reads.".into(),
+        );
+    }
+    audits
 }
 
 /// Splits the cluster in halves, except for the first and the last tenth of the load.
@@ -127,26 +160,28 @@ pub(super) fn partitioned(settings: &Settings) -> Settings {
 pub(super) fn observe(settings: &Settings, has_txn: bool, driver: Driver<'_>) -> Result<Observation, String> {
     let mut rng = XorShiftRng::seed_from_u64(settings.seed);
     let encode = |number| encode(number, has_txn);
-    let operations = operation_times(settings).enumerate().map(|(index, at_us)| {
-        let (node, key) = (rng.random_range(0..settings.nodes), encode(rng.random_range(0..KEYS)));
-        match index % 2 {
-            0 => Probe {
-                at_us,
-                node,
-                is_poll: false,
-                kind: "bench_write",
-                fields: json!({"key": key, "value": encode(index)}),
-            },
-            _ => Probe { at_us, node, is_poll: false, kind: "kv_read", fields: json!({"key": key}) },
-        }
-    });
+    let mut operations = Vec::new();
+    for (index, at_us) in operation_times(settings).enumerate() {
+        let node = rng.random_range(0..settings.nodes);
+        let key = encode(rng.random_range(0..KEYS));
+        let (kind, fields) = match index % 2 {
+            0 => ("bench_write", json!({"key": key, "value": encode(index)})),
+            _ => ("kv_read", json!({"key": key})),
+        };
+        operations.push(Probe { at_us, node, is_poll: false, kind, fields });
+    }
+
     let read_all = json!({"txn": (0..KEYS).map(|key| json!(["r", key, null])).collect::<Vec<_>>()});
     let reports = ["bench_report", "bench_stats"].into_iter().flat_map(|kind| final_probes(settings, kind));
-    let polls = polls(settings, "txn", read_all).enumerate().map(|(turn, poll)| match has_txn {
-        true => poll,
-        false => Probe { kind: "kv_read", fields: json!({"key": encode(turn / settings.nodes % KEYS)}), ..poll },
+    let polls = polls(settings, "txn", read_all).enumerate().map(|(turn, poll)| {
+        if has_txn {
+            return poll;
+        }
+        let round = turn / settings.nodes;
+        Probe { kind: "kv_read", fields: json!({"key": encode(round % KEYS)}), ..poll }
     });
-    let probes = operations.chain(polls).chain(reports);
+    let probes = operations.into_iter().chain(polls).chain(reports);
+
     // The workload gets no keys, because the nodes would count its final reads.
     Observation::new(Bench::repeating(Settings { keys: 0, ..settings.clone() }, Vec::new()), probes, driver)
 }
@@ -167,7 +202,8 @@ impl Figures {
         // A node without writes reports 0.
         let times = |field| {
             let times = quantiles(run.reported("bench_stats", field).filter(|ms| *ms > 0.0).collect());
-            Some(times).filter(|_| !total("bench_stats", field).is_nan())
+            let is_reported_by_all = !total("bench_stats", field).is_nan();
+            is_reported_by_all.then_some(times)
         };
         Self {
             median_ms: times("convergence_ms_median").map_or(f64::NAN, |times| times.median),
@@ -203,6 +239,7 @@ fn convergence(run: &Observation) -> Vec<(f64, f64)> {
     let mut polls: Vec<&Sample> =
         run.samples("txn").chain(run.samples("kv_read")).filter(|sample| sample.probe.is_poll).collect();
     polls.sort_by_key(|poll| poll.probe.at_us);
+
     // For each key, the rounds of one poll per node that found it equal everywhere.
     let equal: [Vec<&[&Sample]>; KEYS] = std::array::from_fn(|key| {
         let is_equal = |round: &&[&Sample]| {
@@ -210,6 +247,7 @@ fn convergence(run: &Observation) -> Vec<(f64, f64)> {
         };
         polls.chunks_exact(run.settings.nodes).filter(is_equal).collect()
     });
+
     let converged = |write: &Sample| {
         let rounds = &equal[key(write)];
         let round = rounds.get(rounds.partition_point(|round| round[0].sent_us <= write.answered_us));
@@ -219,39 +257,46 @@ fn convergence(run: &Observation) -> Vec<(f64, f64)> {
     run.samples("bench_write").map(converged).collect()
 }
 
-/// Each read's time in seconds, and whether it missed a write that had been acknowledged by then.
-fn reads(run: &Observation) -> Vec<(f64, bool)> {
+/// The reads in the order in which they were sent.
+fn reads(run: &Observation) -> Vec<Read> {
     let mut reads: Vec<&Sample> = run.samples("kv_read").filter(|read| !read.probe.is_poll).collect();
     reads.sort_by_key(|read| read.sent_us);
-    let (mut writes, mut newest) = (run.samples("bench_write").peekable(), [None; KEYS]);
-    let judge = |read: &Sample| {
+
+    let mut writes = run.samples("bench_write").peekable();
+    let mut newest = [None; KEYS];
+    let mut judged = Vec::new();
+    for read in reads {
         while let Some(write) = writes.next_if(|write| write.answered_us < read.sent_us) {
             newest[key(write)] = number(&write.probe.fields["value"]);
         }
-        (run.trace.seconds(read.sent_us), number(&read.reply["value"]) < newest[key(read)])
-    };
-    reads.into_iter().map(judge).collect()
+        let is_stale = number(&read.reply["value"]) < newest[key(read)];
+        judged.push(Read { at_s: run.trace.seconds(read.sent_us), is_stale });
+    }
+    judged
 }
 
-fn stale_share(reads: &[(f64, bool)]) -> f64 {
-    share(reads.iter().filter(|(_, is_stale)| *is_stale).count(), reads.len())
+fn stale_share(reads: &[Read]) -> f64 {
+    share(reads.iter().filter(|read| read.is_stale).count(), reads.len())
 }
 
 fn sheet([calm, split]: &[Observation; 2]) -> Sheet {
     let end = in_seconds(split.settings.time_limit_us);
-    let (mut slowest, mut marks) = (1.0, Vec::new());
+    let mut slowest = 1.0;
+    let mut marks = Vec::new();
     let mut stale = Panel::new(Axis::linear("stale reads, %", 0.0, 100.0)).height(160);
     for (run, name, colour) in [(calm, "calm", Colour::Blue), (split, "partitioned", Colour::Orange)] {
         let mut writes = convergence(run);
         writes.retain(|(_, ms)| ms.is_finite());
         slowest = writes.iter().map(|(_, ms)| *ms).fold(slowest, f64::max);
         marks.push(Layer::marks(writes, colour).opacity(0.6).named(name));
+
         let reads = reads(run);
-        let seconds = reads.chunk_by(|a, b| a.0 as u64 == b.0 as u64);
-        let mut shares: Vec<_> = seconds.map(|reads| (reads[0].0.floor(), 100.0 * stale_share(reads))).collect();
+        let seconds = reads.chunk_by(|a, b| a.at_s as u64 == b.at_s as u64);
+        let mut shares: Vec<_> = seconds.map(|reads| (reads[0].at_s.floor(), 100.0 * stale_share(reads))).collect();
         shares.extend(shares.last().map(|(_, share)| (end, *share)));
         stale = stale.layer(Layer::steps(&shares, colour));
     }
+
     Sheet::new(
         "kv",
         "The same operations, calm and partitioned",

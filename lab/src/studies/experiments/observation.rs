@@ -42,6 +42,53 @@ pub(super) struct Observation {
     samples: Vec<Sample>,
 }
 
+/// The lab's value of a figure, and how far a node's value may be from it.
+pub(super) struct Measurement {
+    value: f64,
+    tolerance: f64,
+}
+
+impl Measurement {
+    pub(super) fn exact(value: f64) -> Self {
+        Self { value, tolerance: 0.0 }
+    }
+}
+
+/// How far a reported field is from the lab's measurement.
+pub(super) struct Deviation {
+    pub field: &'static str,
+    /// The reported value minus the lab's; NaN if none is reported.
+    pub error: f64,
+    pub tolerance: f64,
+}
+
+/// Ordered from worst to best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Grade {
+    Wrong,
+    Missing,
+    Right,
+}
+
+impl Deviation {
+    fn grade(&self) -> Grade {
+        if self.error.is_nan() {
+            Grade::Missing
+        } else if self.error.abs() > self.tolerance {
+            Grade::Wrong
+        } else {
+            Grade::Right
+        }
+    }
+}
+
+/// The names of the fields in which a node reports its cost.
+pub(super) struct CostFields {
+    pub writes: &'static str,
+    pub messages: &'static str,
+    pub ratio: &'static str,
+}
+
 /// One request to each node at the end of the run.
 pub(super) fn final_probes(settings: &Settings, kind: &'static str) -> impl Iterator<Item = Probe> {
     (0..settings.nodes).map(move |node| Probe { at_us: Micros::MAX, node, is_poll: false, kind, fields: Value::Null })
@@ -83,7 +130,7 @@ pub(super) fn supports(
     kind: &'static str,
     fields: Value,
 ) -> Result<bool, String> {
-    let run = briefly(settings, driver, Micros::MAX, kind, fields)?;
+    let run = run_one_request(settings, driver, Micros::MAX, kind, fields)?;
     Ok(run.samples(kind).any(|sample| sample.reply["type"] == format!("{kind}_ok")))
 }
 
@@ -95,8 +142,11 @@ pub(super) fn require(
     fields: &Value,
     reply: &str,
 ) -> Result<(), String> {
-    let run = briefly(settings, driver, 0, kind, fields.clone())?;
-    let Some(mistake) = run.mistake().filter(|_| run.samples(kind).all(is_rejected)) else { return Ok(()) };
+    let run = run_one_request(settings, driver, 0, kind, fields.clone())?;
+    if !run.samples(kind).all(is_rejected) {
+        return Ok(());
+    }
+    let Some(mistake) = run.mistake() else { return Ok(()) };
 
     let mut request = json!({"type": kind, "msg_id": 1});
     for (key, value) in fields.as_object().into_iter().flatten() {
@@ -106,7 +156,7 @@ pub(super) fn require(
 }
 
 /// A run that consists of one request.
-fn briefly(
+fn run_one_request(
     settings: &Settings,
     driver: Driver<'_>,
     at_us: Micros,
@@ -128,21 +178,27 @@ fn is_rejected(Sample { reply, .. }: &Sample) -> bool {
     reply["type"] == "error" && reply["code"] != NO_SUCH_KEY
 }
 
-/// States whether the figures in the nodes' replies to `kind` are right. Each figure is its field, the difference
-/// between the nodes' value and the lab's, which is NaN if they report none, and the tolerance.
-pub(super) fn audit(kind: &str, figures: &[(&str, f64, f64)]) -> String {
-    // A field that occurs several times gets its worst result.
-    let mut ranks = BTreeMap::new();
-    for (field, error, tolerance) in figures {
-        let rank = if error.abs() > *tolerance { 0 } else { 2 - usize::from(error.is_nan()) };
-        ranks.entry(*field).and_modify(|worst| *worst = rank.min(*worst)).or_insert(rank);
+/// States whether the figures in the nodes' replies to `kind` are right.
+pub(super) fn audit(kind: &str, figures: &[Deviation]) -> String {
+    // A field that occurs several times gets its worst grade.
+    let mut grades = BTreeMap::new();
+    for figure in figures {
+        let worst = grades.entry(figure.field).or_insert(Grade::Right);
+        *worst = figure.grade().min(*worst);
     }
-    let results = ["differs from the lab's measurement in", "does not report", "is right in"].into_iter().enumerate();
-    let results = results.filter_map(|(rank, result)| {
-        let fields: Vec<&str> = ranks.keys().copied().filter(|field| ranks[field] == rank).collect();
-        (!fields.is_empty()).then(|| format!("{result} {}", fields.join(", ")))
-    });
-    format!("The nodes' {kind} {}.", results.collect::<Vec<_>>().join("; it "))
+
+    let mut results = Vec::new();
+    for (grade, result) in [
+        (Grade::Wrong, "differs from the lab's measurement in"),
+        (Grade::Missing, "does not report"),
+        (Grade::Right, "is right in"),
+    ] {
+        let fields: Vec<&str> = grades.keys().copied().filter(|field| grades[field] == grade).collect();
+        if !fields.is_empty() {
+            results.push(format!("{result} {}", fields.join(", ")));
+        }
+    }
+    format!("The nodes' {kind} {}.", results.join("; it "))
 }
 
 impl Observation {
@@ -154,11 +210,17 @@ impl Observation {
     ) -> Result<Self, String> {
         let samples = bench.probe(probes.collect());
         let (settings, history, trace) = driver(bench)?;
+
         let mut view = View::new(&settings, &history, &trace);
         view.has_recovery_option = false;
         let Diagnosis { judgement, diagnostics } = diagnose(&view);
-        let this = Self { settings, history, trace, judgement, diagnostics, samples: samples.try_iter().collect() };
-        this.mistake().filter(|_| this.trace.main_until_us == 0).map_or(Ok(this), Err)
+        let run = Self { settings, history, trace, judgement, diagnostics, samples: samples.try_iter().collect() };
+
+        let has_started = run.trace.main_until_us != 0;
+        if !has_started && let Some(mistake) = run.mistake() {
+            return Err(mistake);
+        }
+        Ok(run)
     }
 
     /// The worst failure that a checker has found.
@@ -170,6 +232,7 @@ impl Observation {
 
     /// The worst thing that the nodes did wrong, if any.
     pub(super) fn mistake(&self) -> Option<String> {
+        // A node may reject the final probes.
         let rejected = self.samples.iter().find(|sample| sample.probe.at_us != Micros::MAX && is_rejected(sample));
         let rejected = rejected
             .map(|Sample { probe, reply, .. }| format!("n{} rejected {}: {}.", probe.node, probe.kind, reply["text"]));
@@ -181,10 +244,12 @@ impl Observation {
         &self,
         kind: &'static str,
         field: &'static str,
-        measured: impl Fn(usize) -> Option<(f64, f64)>,
-    ) -> Vec<(&'static str, f64, f64)> {
-        let compare =
-            |(node, reported): (usize, f64)| measured(node).map(|(lab, tolerance)| (field, reported - lab, tolerance));
+        measured: impl Fn(usize) -> Option<Measurement>,
+    ) -> Vec<Deviation> {
+        let compare = |(node, reported): (usize, f64)| {
+            let Measurement { value, tolerance } = measured(node)?;
+            Some(Deviation { field, error: reported - value, tolerance })
+        };
         self.reported(kind, field).enumerate().filter_map(compare).collect()
     }
 
@@ -192,20 +257,22 @@ impl Observation {
     pub(super) fn compare_cost(
         &self,
         kind: &'static str,
-        fields: [&'static str; 3],
+        fields: &CostFields,
         writes: impl Fn(usize) -> usize,
-    ) -> Vec<(&'static str, f64, f64)> {
+    ) -> Vec<Deviation> {
         let mut sent = vec![0.0; self.settings.seats() + Service::ALL.len()];
-        self.trace.messages.iter().for_each(|message| sent[message.from as usize] += 1.0);
-        let per = |node: usize, count: f64| {
-            (count > 0.0).then(|| (sent[node] / count, MESSAGE_TOLERANCE * sent[node] / count + ROUNDING_TOLERANCE))
+        for message in &self.trace.messages {
+            sent[message.from as usize] += 1.0;
+        }
+        let sent_per = |node: usize, count: f64| {
+            let tolerance = MESSAGE_TOLERANCE * sent[node] / count + ROUNDING_TOLERANCE;
+            (count > 0.0).then(|| Measurement { value: sent[node] / count, tolerance })
         };
-        [
-            self.compare(kind, fields[0], |node| Some((writes(node) as f64, 0.0))),
-            self.compare(kind, fields[1], |node| per(node, 1.0)),
-            self.compare(kind, fields[2], |node| per(node, writes(node) as f64)),
-        ]
-        .concat()
+
+        let mut figures = self.compare(kind, fields.writes, |node| Some(Measurement::exact(writes(node) as f64)));
+        figures.extend(self.compare(kind, fields.messages, |node| sent_per(node, 1.0)));
+        figures.extend(self.compare(kind, fields.ratio, |node| sent_per(node, writes(node) as f64)));
+        figures
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {

@@ -104,7 +104,8 @@ fn broadcast_is_mostly_partitioned_and_shows_its_warnings() {
 
 #[test]
 fn an_audit_names_wrong_and_missing_figures() {
-    let audited = |error| audit("stats", &[("a", 1.0, 1.0), ("b", error, 1.0)]);
+    let deviation = |field, error| super::observation::Deviation { field, error, tolerance: 1.0 };
+    let audited = |error| audit("stats", &[deviation("a", 1.0), deviation("b", error)]);
     assert_eq!(audited(-2.0), "The nodes' stats differs from the lab's measurement in b; it is right in a.");
     assert_eq!(audited(f64::NAN), "The nodes' stats does not report b; it is right in a.");
 }

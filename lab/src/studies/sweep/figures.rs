@@ -40,12 +40,15 @@ impl Figures {
         // The latency of a value that never reached all nodes is unbounded.
         let tracked = set.filter(|set| set.true_latency_ms.count > 0 && set.incomplete == 0);
         let stable = set.map(|set| set.stable_latency_ms).filter(|quantiles: &Quantiles| quantiles.count > 0);
-        let worst = judgement.findings.iter().find(|finding| finding.validity == judgement.validity);
+
         let valid = judgement.validity == Validity::Valid;
+        let worst =
+            if valid { None } else { judgement.findings.iter().find(|finding| finding.validity == judgement.validity) };
+
         Self {
             seed: done.settings.seed,
             valid,
-            reason: worst.filter(|_| !valid).map(|finding| format!("{}: {}", finding.checker, finding.message)),
+            reason: worst.map(|finding| format!("{}: {}", finding.checker, finding.message)),
             warnings: judgement
                 .findings
                 .iter()
@@ -90,6 +93,7 @@ fn coverage(done: &Run<'_>) -> Vec<Option<f64>> {
     if delays.is_empty() {
         return Vec::new();
     }
+
     let median = |place: usize| {
         let mut column: Vec<f64> = delays.iter().filter_map(|sorted| sorted.get(place - 1).copied()).collect();
         column.sort_by(f64::total_cmp);
@@ -108,7 +112,9 @@ fn lacking(history: &History) -> Option<f64> {
         }
     }
     acknowledged.sort_unstable();
-    let (mut reads, mut missed) = (0_usize, 0_usize);
+
+    let mut reads = 0_usize;
+    let mut missed = 0_usize;
     for op in history.ops.iter().filter(|op| op.phase == Phase::Main) {
         let Some(Answer::Elements(shown)) = op.answer() else { continue };
         let before = acknowledged.partition_point(|(at, _)| *at < op.invoked_us);
@@ -203,6 +209,7 @@ impl Point {
         let where_any = |get: fn(&Figures) -> Option<f64>| Spread::of(&runs.iter().filter_map(get).collect::<Vec<_>>());
         let none = Spread { mean: 0.0, min: 0.0, max: 0.0 };
         let invalid = runs.iter().find(|run| !run.valid);
+
         Self {
             cell,
             runs: runs.len(),
@@ -233,7 +240,7 @@ impl Point {
     /// The median latency: the true latency or, for workloads without sets, the convergence time.
     #[must_use]
     pub fn median_ms(&self) -> Option<f64> {
-        self.true_median_ms.or(self.converged_ms.filter(|_| self.stable_max_ms.is_none())).map(|spread| spread.mean)
+        self.true_median_ms.or(self.converged_without_sets()).map(|spread| spread.mean)
     }
 
     /// The maximum latency in the worst run. Under partition this is the catch-up time after a heal, because the
@@ -244,7 +251,12 @@ impl Point {
             Condition::Calm => self.true_max_ms,
             Condition::Partition => self.catch_up_ms,
         };
-        set.or(self.converged_ms.filter(|_| self.stable_max_ms.is_none())).map(|spread| spread.max)
+        set.or(self.converged_without_sets()).map(|spread| spread.max)
+    }
+
+    /// The convergence time stands in for the latency only in a workload without sets, which has no stable latency.
+    fn converged_without_sets(&self) -> Option<Spread> {
+        if self.stable_max_ms.is_none() { self.converged_ms } else { None }
     }
 }
 

@@ -13,17 +13,17 @@ use crate::settings::Settings;
 /// A statistic in the CSV, which gets columns for the mean, minimum and maximum of the runs.
 type Column = (&'static str, fn(&Point) -> Option<Spread>);
 const COLUMNS: [Column; 11] = [
-    ("messages_per_op", |p| Some(p.messages_per_op)),
-    ("bytes_per_op", |p| Some(p.bytes_per_op)),
-    ("true_median_ms", |p| p.true_median_ms),
-    ("true_max_ms", |p| p.true_max_ms),
-    ("stable_median_ms", |p| p.stable_median_ms),
-    ("stable_max_ms", |p| p.stable_max_ms),
-    ("stale_share", |p| p.stale_share),
-    ("lacking", |p| p.lacking),
-    ("catch_up_ms", |p| p.catch_up_ms),
-    ("converged_ms", |p| p.converged_ms),
-    ("last_message_ms", |p| p.last_message_ms),
+    ("messages_per_op", |point| Some(point.messages_per_op)),
+    ("bytes_per_op", |point| Some(point.bytes_per_op)),
+    ("true_median_ms", |point| point.true_median_ms),
+    ("true_max_ms", |point| point.true_max_ms),
+    ("stable_median_ms", |point| point.stable_median_ms),
+    ("stable_max_ms", |point| point.stable_max_ms),
+    ("stale_share", |point| point.stale_share),
+    ("lacking", |point| point.lacking),
+    ("catch_up_ms", |point| point.catch_up_ms),
+    ("converged_ms", |point| point.converged_ms),
+    ("last_message_ms", |point| point.last_message_ms),
 ];
 
 /// One line for each point. A figure that does not exist is an empty cell.
@@ -34,9 +34,11 @@ pub fn csv(sweep: &Sweep) -> String {
         let _ = write!(out, ",{name}_mean,{name}_min,{name}_max");
     }
     out.push_str(",front_median,front_max\n");
+
     for point in &sweep.points {
         let cell = &point.cell;
-        let (strategy, condition) = (&cell.strategy, cell.condition.name());
+        let strategy = &cell.strategy;
+        let condition = cell.condition.name();
         // Writing to a string cannot fail.
         let _ =
             write!(out, "{strategy},{},{},{condition},{},{}", cell.fanout, cell.interval_ms, point.runs, point.valid);

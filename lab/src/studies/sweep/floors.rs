@@ -44,7 +44,8 @@ impl Floors {
     pub fn new(settings: &Settings) -> Option<Self> {
         let writers = if settings.writers == 0 { settings.nodes } else { settings.writers };
         let writes = settings.rate * settings.write_share;
-        (settings.workload.follows_values() && settings.nodes > 1 && writes > 0.0).then_some(Self {
+        let has_gossip = settings.workload.follows_values() && settings.nodes > 1 && writes > 0.0;
+        has_gossip.then_some(Self {
             nodes: settings.nodes as f64,
             latency_s: settings.latency_us as f64 / SECOND as f64,
             rate: settings.rate,

@@ -92,33 +92,43 @@ pub(crate) fn run_with_warnings(
     let next = AtomicUsize::new(0);
     let kept: Mutex<Vec<Option<Figures>>> = Mutex::new((0..total).map(|_| None).collect());
     let failure: Mutex<Option<String>> = Mutex::new(None);
+
     let work = || {
-        // The loop ends when all runs are taken, or when a run fails to execute.
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);
             if at >= total {
                 return;
             }
+
             let (cell, program) = &cells[at / seeds_each];
             let seed = common.seed.wrapping_add((at % seeds_each) as u64);
-            match one(cell.settings(common, seed), program) {
-                Ok(figures) if done() => kept.lock().unwrap_or_else(PoisonError::into_inner)[at] = Some(figures),
-                Ok(_) => {
-                    next.store(total, Ordering::Relaxed);
-                    return;
-                }
+            let figures = match measure_run(cell.settings(common, seed), program) {
+                Ok(figures) => figures,
                 Err(error) => {
                     *failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
-                    next.store(total, Ordering::Relaxed);
-                    return;
+                    break;
                 }
+            };
+
+            let keeps_running = done();
+            if !keeps_running {
+                break;
             }
+            kept.lock().unwrap_or_else(PoisonError::into_inner)[at] = Some(figures);
         }
+
+        // The other threads start no further run either.
+        next.store(total, Ordering::Relaxed);
     };
-    std::thread::scope(|scope| (0..jobs.max(1)).for_each(|_| drop(scope.spawn(work))));
+    std::thread::scope(|scope| {
+        for _ in 0..jobs.max(1) {
+            scope.spawn(work);
+        }
+    });
     if let Some(error) = failure.into_inner().unwrap_or_else(PoisonError::into_inner) {
         return Err(error);
     }
+
     let mut figures = kept.into_inner().unwrap_or_else(PoisonError::into_inner).into_iter();
     let mut points = Vec::new();
     for (cell, _) in cells {
@@ -132,9 +142,9 @@ pub(crate) fn run_with_warnings(
     Ok(points)
 }
 
-fn one(settings: Settings, program: &Program) -> Result<Figures, String> {
+fn measure_run(settings: Settings, program: &Program) -> Result<Figures, String> {
     let done = sim::run(settings, program).map_err(|error| format!("the built-in node: {error}"))?;
-    let (settings, history, trace) = (&done.settings, &done.history, &done.trace);
+    let sim::Simulated { settings, history, trace, .. } = &done;
     let judgement = &judge::judge(settings, history, trace);
     Ok(Figures::of(&Run { settings, tuning: None, program: "", command: "", history, trace, judgement }))
 }

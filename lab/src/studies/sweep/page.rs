@@ -5,20 +5,21 @@ use std::io;
 use super::{Condition, Sweep, spots, table};
 use crate::report::page::{Page, table as html_table};
 use crate::report::plot::Sheet;
-use crate::report::text::{escape, plural};
+use crate::report::text::{count, escape, plural};
 
 /// Renders the page with these plots.
 pub(super) fn page(sweep: &Sweep, sheets: &[Sheet]) -> io::Result<String> {
-    let s = &sweep.settings;
+    let settings = &sweep.settings;
     let setting = format!(
         "{} on {}, {} operations per second for {} s, {} ms between nodes; {} of each setting",
-        s.workload.name(),
-        plural(s.nodes, "node"),
-        s.rate,
-        s.time_limit_us as f64 / 1e6,
-        s.latency_us as f64 / 1e3,
+        settings.workload.name(),
+        plural(settings.nodes, "node"),
+        settings.rate,
+        settings.time_limit_us as f64 / 1e6,
+        settings.latency_us as f64 / 1e3,
         plural(usize::try_from(sweep.seeds).unwrap_or(usize::MAX), "run"),
     );
+
     let mut page = Page::new("The cost of each setting");
     let mark = if sweep.points.iter().all(|point| point.valid == point.runs) { "good" } else { "bad" };
     let runs: usize = sweep.points.iter().map(|point| point.runs).sum();
@@ -27,8 +28,9 @@ pub(super) fn page(sweep: &Sweep, sheets: &[Sheet]) -> io::Result<String> {
         "<header class=\"verdict {mark}\">\n<h1>The cost of each setting</h1>\n<p>{}</p>\n<p \
          class=\"small\">{valid} of {} simulated runs are valid.</p>\n</header>\n",
         escape(&setting),
-        plural(runs, "run").trim_end_matches(" runs").trim_end_matches(" run"),
+        count(runs),
     ));
+
     page.html("<h2>Sweet spots</h2>\n<div class=\"card\">\n");
     let row = |spot: &super::Spot| {
         let name = spot.point.map_or_else(|| "–".to_owned(), |at| table::name(sweep, &sweep.points[at]));
@@ -36,8 +38,10 @@ pub(super) fn page(sweep: &Sweep, sheets: &[Sheet]) -> io::Result<String> {
     };
     let rows: Vec<_> = spots(sweep).iter().map(row).collect();
     page.html(&html_table(&["question", "setting", "figures"], &rows));
+
     page.html("</div>\n<h2>Plots</h2>\n");
     page.figures(sheets)?;
+
     for condition in [Condition::Calm, Condition::Partition] {
         let columns = table::columns(sweep, condition);
         let rows: Vec<Vec<String>> = sweep
@@ -47,6 +51,7 @@ pub(super) fn page(sweep: &Sweep, sheets: &[Sheet]) -> io::Result<String> {
         if rows.is_empty() {
             continue;
         }
+
         let names: Vec<String> = columns
             .iter()
             .map(|(name, _)| format!("#{}", name.replace("-\n", "")))
@@ -57,6 +62,7 @@ pub(super) fn page(sweep: &Sweep, sheets: &[Sheet]) -> io::Result<String> {
         page.html(&html_table(&names, &rows));
         page.html(&format!("<p class=\"small\">{}</p>\n</div>\n", table::LEGEND));
     }
+
     page.html(&format!(
         "<h2>Reproduce</h2>\n<div class=\"card\">\n<pre><code>{}</code></pre>\n</div>\n<p class=\"small\">The \
          figures of this page are in sweep.csv and sweep.json in the same folder.</p>\n",

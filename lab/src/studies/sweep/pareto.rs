@@ -18,11 +18,13 @@ pub(super) fn mark(points: &mut [Point]) {
         let figures = |get: fn(&Point) -> Option<f64>| -> Vec<Option<(f64, f64)>> {
             let of = |point: &Point| {
                 let is_selected = point.cell.condition == condition && point.valid == point.runs;
-                is_selected.then(|| Some((point.messages_per_op.mean, get(point)?))).flatten()
+                if is_selected { Some((point.messages_per_op.mean, get(point)?)) } else { None }
             };
             points.iter().map(of).collect()
         };
-        let (median, max) = (front(&figures(Point::median_ms)), front(&figures(Point::max_ms)));
+        let median = front(&figures(Point::median_ms));
+        let max = front(&figures(Point::max_ms));
+
         for ((point, median), max) in points.iter_mut().zip(median).zip(max) {
             point.front_median |= median;
             point.front_max |= max;

@@ -18,7 +18,13 @@ type Figure = fn(&Point) -> Option<f64>;
 /// All plots that have something to show.
 #[must_use]
 pub fn sheets(sweep: &Sweep) -> Vec<Sheet> {
-    let all = [cost(sweep, Latency::Max), cost(sweep, Latency::Median), coverage(sweep), counter(sweep), stale(sweep)];
+    let all = [
+        cost_sheet(sweep, Latency::Max),
+        cost_sheet(sweep, Latency::Median),
+        coverage_sheet(sweep),
+        counter_sheet(sweep),
+        stale_sheet(sweep),
+    ];
     all.into_iter().flatten().collect()
 }
 
@@ -42,23 +48,29 @@ fn series(sweep: &Sweep) -> Vec<Series> {
             fanouts.push(point.cell.fanout);
         }
     }
+
     let mut all = Vec::new();
-    for (s, strategy) in strategies.iter().enumerate() {
-        for (f, fanout) in fanouts.iter().enumerate() {
+    for (strategy_index, strategy) in strategies.iter().enumerate() {
+        for (fanout_index, fanout) in fanouts.iter().enumerate() {
             let is_run = |point: &Point| point.cell.strategy == *strategy && point.cell.fanout == *fanout;
             if !sweep.points.iter().any(is_run) {
                 continue;
             }
+
+            let name = if !has_fanout(strategy) {
+                (*strategy).to_owned()
+            } else if strategies.len() > 1 {
+                format!("{strategy}, fanout {fanout}")
+            } else {
+                format!("fanout {fanout}")
+            };
             all.push(Series {
-                name: match (strategies.len() > 1, has_fanout(strategy)) {
-                    (true, true) => format!("{strategy}, fanout {fanout}"),
-                    (false, true) => format!("fanout {fanout}"),
-                    (_, false) => (*strategy).to_owned(),
-                },
+                name,
                 strategy: (*strategy).to_owned(),
                 fanout: *fanout,
-                colour: Colour::SERIES[f % Colour::SERIES.len()],
-                mark: Mark::SERIES[(s + f / Colour::SERIES.len()) % Mark::SERIES.len()],
+                colour: Colour::SERIES[fanout_index % Colour::SERIES.len()],
+                // Once the colours repeat, the mark changes.
+                mark: Mark::SERIES[(strategy_index + fanout_index / Colour::SERIES.len()) % Mark::SERIES.len()],
             });
         }
     }
@@ -106,13 +118,14 @@ impl Latency {
 }
 
 /// Messages per operation against latency.
-fn cost(sweep: &Sweep, latency: Latency) -> Option<Sheet> {
+fn cost_sheet(sweep: &Sweep, latency: Latency) -> Option<Sheet> {
     let figures = |point: &Point| latency.of(point).map(|ms| (ms, point.messages_per_op.mean));
     let all: Vec<(f64, f64)> = sweep.points.iter().filter_map(figures).filter(|(x, y)| *x > 0.0 && *y > 0.0).collect();
     let fastest = all.iter().map(|(x, _)| *x).reduce(f64::min)?;
     let slowest = all.iter().map(|(x, _)| *x).reduce(f64::max)?;
     let cheapest = all.iter().map(|(_, y)| *y).reduce(f64::min)?;
     let costliest = all.iter().map(|(_, y)| *y).reduce(f64::max)?;
+
     let standard = is_standard(&sweep.settings);
     let latency_ms = sweep.settings.latency_us as f64 / 1e3;
     let (name, title) = match latency {
@@ -124,6 +137,7 @@ fn cost(sweep: &Sweep, latency: Latency) -> Option<Sheet> {
     let floor = Floors::new(&sweep.settings).and_then(|floors| floors.any_design(slowest / 1e3, 1.0));
     let min = floor.map_or(cheapest * 0.5, |floor| (floor * 0.7).clamp(cheapest * 0.1, cheapest * 0.7));
     let y = Axis::log("messages per operation", min, (costliest * 1.8).max(if standard { 45.0 } else { 0.0 }));
+
     let mut caption = format!(
         "One mark per setting, labelled fanout/interval in ms (a relay: interval): lower and further left is \
          better. {} Dashed lines are theoretical bounds.",
@@ -141,26 +155,31 @@ fn cost(sweep: &Sweep, latency: Latency) -> Option<Sheet> {
              latency, which is lower than the true latency. Small open marks show each setting by that measure.",
         );
     }
+
     let mut sheet = Sheet::new(name, title, x.clone()).caption(&caption);
     for condition in [Condition::Calm, Condition::Partition] {
         if sweep.of(condition).next().is_some() {
-            sheet = sheet.panel(cost_panel(sweep, (latency, condition), &x, &y));
+            sheet = sheet.panel(cost_panel(sweep, latency, condition, &x, &y));
         }
     }
     Some(sheet)
 }
 
-fn cost_panel(sweep: &Sweep, (latency, condition): (Latency, Condition), x: &Axis, y: &Axis) -> Panel {
+fn cost_panel(sweep: &Sweep, latency: Latency, condition: Condition, x: &Axis, y: &Axis) -> Panel {
     let label = format!("{}: msgs/op against {}", condition.name(), latency.meaning(condition));
     let height = if condition == Condition::Calm { 420 } else { 300 };
     let mut panel = Panel::new(Axis::log(&label, y.from(), y.to())).height(height);
-    if let Some(floors) = Floors::new(&sweep.settings).filter(|_| condition == Condition::Calm) {
+    if condition == Condition::Calm
+        && let Some(floors) = Floors::new(&sweep.settings)
+    {
         panel = with_floors(panel, &floors, latency, x, y);
     }
     if is_standard(&sweep.settings) && condition == Condition::Calm {
         panel = with_known(panel, latency, x, y);
     }
-    let mut notes = Vec::new();
+
+    let mut front_notes = Vec::new();
+    let mut other_notes = Vec::new();
     for series in series(sweep) {
         let points = of_series(sweep, &series, condition);
         let place = |point: &&Point| latency.of(point).map(|ms| (ms, point.messages_per_op.mean));
@@ -170,22 +189,28 @@ fn cost_panel(sweep: &Sweep, (latency, condition): (Latency, Condition), x: &Axi
         panel = panel
             .layer(Layer::line(at.clone(), series.colour).small().opacity(0.5))
             .layer(Layer::marks(at, series.colour).shaped(mark).large().named(&series.name));
+
         if is_standard(&sweep.settings) && condition == Condition::Calm {
             let stable = |point: &&Point| latency.stable_of(point).map(|ms| (ms, point.messages_per_op.mean));
             let at = points.iter().filter_map(stable).filter(|(ms, _)| *ms >= x.from()).collect();
             let marks = Layer::marks(at, series.colour).shaped(series.mark.open()).opacity(0.7);
             panel = panel.layer(marks.named("the same, as Maelstrom measures"));
         }
+
         for point in points {
             let on_front = match latency {
                 Latency::Median => point.front_median,
                 Latency::Max => point.front_max,
             };
-            notes.extend(place(&point).map(|at| (!on_front, at, point.cell.label())));
+            let notes = if on_front { &mut front_notes } else { &mut other_notes };
+            notes.extend(place(&point).map(|at| (at, point.cell.label())));
         }
     }
-    notes.sort_by_key(|(is_beaten, ..)| *is_beaten);
-    notes.into_iter().fold(panel, |panel, (_, (x, y), text)| panel.note(x, y, &text))
+
+    for ((ms, messages), text) in front_notes.into_iter().chain(other_notes) {
+        panel = panel.note(ms, messages, &text);
+    }
+    panel
 }
 
 fn with_floors(panel: Panel, floors: &Floors, latency: Latency, x: &Axis, y: &Axis) -> Panel {
@@ -196,6 +221,7 @@ fn with_floors(panel: Panel, floors: &Floors, latency: Latency, x: &Axis, y: &Ax
         Latency::Max => 1.0,
     };
     let any = (0..=FLOOR_STEPS).map(at).filter_map(|ms| Some((ms, floors.any_design(ms / 1e3, share)?)));
+
     let relay = |skipping: bool| -> Vec<(f64, f64)> {
         // Round intervals from 5 ms to 100 s.
         let waits = (0..=FLOOR_STEPS).map(|step| 0.005 * 20_000f64.powf(step as f64 / FLOOR_STEPS as f64));
@@ -208,6 +234,7 @@ fn with_floors(panel: Panel, floors: &Floors, latency: Latency, x: &Axis, y: &Ax
         };
         waits.map(point).filter(is_shown).filter(|(ms, _)| (x.from()..=x.to()).contains(ms)).collect()
     };
+
     panel
         .layer(Layer::line(any.filter(is_shown).collect(), Colour::Ink).dashed().named("floor of any design"))
         .layer(Layer::line(relay(false), Colour::Muted).dashed().named("one relay, every node each round"))
@@ -226,24 +253,26 @@ fn with_known(mut panel: Panel, latency: Latency, x: &Axis, y: &Axis) -> Panel {
         panel = panel.layer(Layer::line(edge, Colour::Muted).opacity(0.8).named("limits of 3d and 3e"));
         panel = panel.note(ms, messages, limits.name);
     }
-    let published: Vec<(f64, f64, &str)> = PUBLISHED
-        .iter()
-        .map(|(name, messages, median_ms, max_ms)| match latency {
-            Latency::Median => (*median_ms, *messages, *name),
-            Latency::Max => (*max_ms, *messages, *name),
-        })
-        .collect();
-    let marks = published.iter().map(|(ms, messages, _)| (*ms, *messages)).collect();
-    panel = panel.layer(Layer::marks(marks, Colour::Ink).shaped(Mark::Cross).named("published by others"));
-    published.into_iter().fold(panel, |panel, (ms, messages, name)| panel.note(ms, messages, name))
+
+    let mut marks = Vec::new();
+    for (name, messages, median_ms, max_ms) in PUBLISHED {
+        let ms = match latency {
+            Latency::Median => median_ms,
+            Latency::Max => max_ms,
+        };
+        marks.push((ms, messages));
+        panel = panel.note(ms, messages, name);
+    }
+    panel.layer(Layer::marks(marks, Colour::Ink).shaped(Mark::Cross).named("published by others"))
 }
 
 /// Plots the fraction of nodes that store the median value over time, for each fanout at one interval in calm runs.
-fn coverage(sweep: &Sweep) -> Option<Sheet> {
+fn coverage_sheet(sweep: &Sweep) -> Option<Sheet> {
     let mut intervals: Vec<u32> = sweep.of(Condition::Calm).map(|(_, point)| point.cell.interval_ms).collect();
     intervals.sort_unstable();
     let middle = *intervals.get(intervals.len() / 2)?;
     let interval = if intervals.contains(&USUAL_INTERVAL_MS) { USUAL_INTERVAL_MS } else { middle };
+
     let nodes = sweep.settings.nodes;
     let mut layers = Vec::new();
     let mut latest = 0.0f64;
@@ -260,14 +289,16 @@ fn coverage(sweep: &Sweep) -> Option<Sheet> {
     if layers.is_empty() {
         return None;
     }
+
     let mut panel = Panel::new(Axis::linear("nodes that store a value, %", 0.0, 102.0));
     for (mut line, series) in layers {
-        let (mark, end) = (series.mark, *line.last()?);
-        line.push((latest * 1.06, end.1));
+        let (end_ms, end_share) = *line.last()?;
+        line.push((latest * 1.06, end_share));
         panel = panel
             .layer(Layer::steps(&line, series.colour).named(&series.name))
-            .layer(Layer::marks(vec![end], series.colour).shaped(mark).large());
+            .layer(Layer::marks(vec![(end_ms, end_share)], series.colour).shaped(series.mark).large());
     }
+
     let caption = format!(
         "How the median value spreads at an interval of {interval} ms, without partitions: the fraction of nodes \
          that store it, by time since its acknowledgement. The mark is where the last node gets it."
@@ -277,7 +308,7 @@ fn coverage(sweep: &Sweep) -> Option<Sheet> {
 }
 
 /// Plots the total at every replica of a counter during a partition, reusing the plot of a single run.
-fn counter(sweep: &Sweep) -> Option<Sheet> {
+fn counter_sheet(sweep: &Sweep) -> Option<Sheet> {
     let (options, done) = sweep.counter.as_ref()?;
     let judgement = judge::judge(&done.settings, &done.history, &done.trace);
     let run = Run {
@@ -289,6 +320,7 @@ fn counter(sweep: &Sweep) -> Option<Sheet> {
         trace: &done.trace,
         judgement: &judgement,
     };
+
     let mut sheet = report::plot::sheets(&run).into_iter().find(|sheet| sheet.name == "convergence")?;
     sheet.name = "counter".to_owned();
     sheet.title = "Every replica of a counter through a partition".to_owned();
@@ -297,7 +329,7 @@ fn counter(sweep: &Sweep) -> Option<Sheet> {
 }
 
 /// Plots the fraction of stale reads and the values that they miss against the interval, for each fanout.
-fn stale(sweep: &Sweep) -> Option<Sheet> {
+fn stale_sheet(sweep: &Sweep) -> Option<Sheet> {
     let intervals: Vec<f64> = sweep.points.iter().map(|point| f64::from(point.cell.interval_ms)).collect();
     let min = intervals.iter().copied().reduce(f64::min)?;
     let max = intervals.iter().copied().reduce(f64::max)?;
@@ -306,19 +338,22 @@ fn stale(sweep: &Sweep) -> Option<Sheet> {
         "The fraction of reads that missed a previously acknowledged change, and the mean number of values missed. \
          With many writers, nearly every read misses the latest few.",
     );
+
     let mut is_empty = true;
     for condition in [Condition::Calm, Condition::Partition] {
         let share: Figure = |point| point.stale_share.map(|spread| 100.0 * spread.mean);
         let lacking: Figure = |point| point.lacking.map(|spread| spread.mean);
-        let panels: [(&str, Figure, bool); 2] =
-            [("stale reads, %", share, true), ("values missed per read, mean", lacking, false)];
-        for (what, get, is_share) in panels {
-            let largest = sweep.of(condition).filter_map(|(_, point)| get(point)).reduce(f64::max);
-            let Some(largest) = largest else { continue };
+        let largest = |get: Figure| sweep.of(condition).filter_map(|(_, point)| get(point)).reduce(f64::max);
+
+        if largest(share).is_some() {
+            let y = Axis::linear(&format!("{}: stale reads, %", condition.name()), 0.0, 102.0);
+            sheet = sheet.panel(stale_panel(sweep, condition, y, share).height(130));
             is_empty = false;
-            let label = format!("{}: {what}", condition.name());
-            let y = if is_share { Axis::linear(&label, 0.0, 102.0) } else { Axis::up_to(&label, largest) };
-            sheet = sheet.panel(stale_panel(sweep, condition, y, get).height(if is_share { 130 } else { 200 }));
+        }
+        if let Some(largest) = largest(lacking) {
+            let y = Axis::up_to(&format!("{}: values missed per read, mean", condition.name()), largest);
+            sheet = sheet.panel(stale_panel(sweep, condition, y, lacking).height(200));
+            is_empty = false;
         }
     }
     (!is_empty).then_some(sheet)

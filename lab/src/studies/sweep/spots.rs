@@ -23,50 +23,70 @@ pub struct Spot {
 pub fn spots(sweep: &Sweep) -> Vec<Spot> {
     let mut spots = Vec::new();
     if is_standard(&sweep.settings) && sweep.of(Condition::Calm).next().is_some() {
-        spots.extend(GLOMERS.iter().map(|limits| inside(sweep, limits)));
+        spots.extend(GLOMERS.iter().map(|limits| cheapest_inside(sweep, limits)));
     }
+    spots.extend(cheapest(sweep, Condition::Calm, "fewest messages"));
+
     let calm = |get: fn(&Point) -> Option<f64>| least(sweep, Condition::Calm, get);
-    let cut = |get: fn(&Point) -> Option<f64>| least(sweep, Condition::Partition, get);
-    let cost = |point: &Point| format!("{} msgs/op", ratio(point.messages_per_op.mean));
+    let partitioned = |get: fn(&Point) -> Option<f64>| least(sweep, Condition::Partition, get);
     let mut add = |question: &str, found: Option<(usize, f64)>, figure: fn(f64) -> String| {
         if let Some((at, value)) = found {
-            let answer = format!("{} for {}", figure(value), cost(&sweep.points[at]));
+            let answer = format!("{} for {}", figure(value), format_cost(&sweep.points[at]));
             spots.push(Spot { question: question.to_owned(), point: Some(at), answer });
         }
     };
-    add("fewest messages", calm(|point| Some(point.messages_per_op.mean)), |value| format!("{} msgs/op", ratio(value)));
+
     if sweep.points.iter().any(|point| point.true_max_ms.is_some()) {
         add("lowest median latency", calm(Point::median_ms), ms);
         add("lowest maximum latency", calm(Point::max_ms), ms);
     } else {
         add("fastest convergence after the load, worst case", calm(Point::max_ms), ms);
-        add("fastest convergence after load and heal, worst case", cut(Point::max_ms), ms);
+        add("fastest convergence after load and heal, worst case", partitioned(Point::max_ms), ms);
     }
     if sweep.points.iter().any(|point| point.lacking.is_some()) {
-        add("freshest reads", calm(|point| point.lacking.map(|s| s.mean)), format_missed);
-        add("freshest reads under partition", cut(|point| point.lacking.map(|s| s.mean)), format_missed);
+        add("freshest reads", calm(|point| point.lacking.map(|spread| spread.mean)), format_missed);
+        add(
+            "freshest reads under partition",
+            partitioned(|point| point.lacking.map(|spread| spread.mean)),
+            format_missed,
+        );
     } else {
-        add("fewest stale reads", calm(|point| point.stale_share.map(|s| s.mean)), percent);
-        add("fewest stale reads under partition", cut(|point| point.stale_share.map(|s| s.mean)), percent);
+        add("fewest stale reads", calm(|point| point.stale_share.map(|spread| spread.mean)), percent);
+        add(
+            "fewest stale reads under partition",
+            partitioned(|point| point.stale_share.map(|spread| spread.mean)),
+            percent,
+        );
     }
-    add("fastest catch-up after a heal, worst case", cut(|point| point.catch_up_ms.map(|s| s.max)), ms);
-    add("fewest messages under partition", cut(|point| Some(point.messages_per_op.mean)), |value| {
-        format!("{} msgs/op", ratio(value))
-    });
-    for spot in &mut spots {
-        if let Some(at) = spot.point.filter(|_| spot.question.starts_with("fewest messages")) {
-            let point = &sweep.points[at];
-            let is_catch_up = point.cell.condition == Condition::Partition && point.stable_max_ms.is_some();
-            let worst = if is_catch_up { "catch-up after a heal" } else { "max" };
-            let (median, max) = (ms_or_none(point.median_ms()), ms_or_none(point.max_ms()));
-            spot.answer = format!("{}, median {median}, {worst} {max}", cost(point));
-        }
-    }
+    add(
+        "fastest catch-up after a heal, worst case",
+        partitioned(|point| point.catch_up_ms.map(|spread| spread.max)),
+        ms,
+    );
+
+    spots.extend(cheapest(sweep, Condition::Partition, "fewest messages under partition"));
     if !sweep.points.iter().any(|point| sweep.keeps_limit(point)) {
         let question = format!("valid and under {MESSAGES_PER_OP_LIMIT} msgs/op in every run");
         spots.push(Spot { question, point: None, answer: "none of these settings".to_owned() });
     }
     spots
+}
+
+/// The point of a condition with the fewest messages, with its latencies.
+fn cheapest(sweep: &Sweep, condition: Condition, question: &str) -> Option<Spot> {
+    let (at, _) = least(sweep, condition, |point| Some(point.messages_per_op.mean))?;
+    let point = &sweep.points[at];
+
+    let is_catch_up = condition == Condition::Partition && point.stable_max_ms.is_some();
+    let worst = if is_catch_up { "catch-up after a heal" } else { "max" };
+    let median = ms_or_none(point.median_ms());
+    let max = ms_or_none(point.max_ms());
+    let answer = format!("{}, median {median}, {worst} {max}", format_cost(point));
+    Some(Spot { question: question.to_owned(), point: Some(at), answer })
+}
+
+fn format_cost(point: &Point) -> String {
+    format!("{} msgs/op", ratio(point.messages_per_op.mean))
 }
 
 /// Formats the mean number of values that a read missed.
@@ -96,12 +116,13 @@ pub(super) fn meets(point: &Point, limits: &Limits) -> bool {
         && below(point.stable_max_ms, limits.max_ms)
 }
 
-fn inside(sweep: &Sweep, limits: &Limits) -> Spot {
+fn cheapest_inside(sweep: &Sweep, limits: &Limits) -> Spot {
     let question = format!("cheapest inside {}'s limits", limits.name);
     let cost = |point: &Point| point.messages_per_op.mean;
     let kept = sweep.of(Condition::Calm).filter(|(_, point)| meets(point, limits));
     if let Some((at, point)) = kept.min_by(|(_, a), (_, b)| cost(a).total_cmp(&cost(b))) {
-        let (median, max) = (point.stable_median_ms.map(|s| s.max), point.stable_max_ms.map(|s| s.max));
+        let median = point.stable_median_ms.map(|spread| spread.max);
+        let max = point.stable_max_ms.map(|spread| spread.max);
         let answer = format!(
             "{} msgs/op, stable median {}, max {} in the worst of {} runs",
             ratio(cost(point)),
@@ -111,6 +132,7 @@ fn inside(sweep: &Sweep, limits: &Limits) -> Spot {
         );
         return Spot { question, point: Some(at), answer };
     }
+
     // Report the point whose worst statistic is closest to its limit.
     let miss = |point: &Point| -> Option<f64> {
         let parts = [
@@ -127,8 +149,8 @@ fn inside(sweep: &Sweep, limits: &Limits) -> Spot {
             "none of these points in every run; nearest is {} with {} msgs/op, stable median {}, max {}",
             point.cell.label(),
             ratio(point.messages_per_op.max),
-            ms(point.stable_median_ms.map_or(f64::NAN, |s| s.max)),
-            ms(point.stable_max_ms.map_or(f64::NAN, |s| s.max)),
+            ms(point.stable_median_ms.map_or(f64::NAN, |spread| spread.max)),
+            ms(point.stable_max_ms.map_or(f64::NAN, |spread| spread.max)),
         ),
     };
     Spot { question, point: None, answer }

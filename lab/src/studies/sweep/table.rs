@@ -18,26 +18,26 @@ pub fn screen(sweep: &Sweep, width: u16) -> String {
         }
         out.push_str(&format!("{}\n{}\n", title(sweep, condition), table(sweep, &points, condition, width)));
     }
+
     let per_cell = plural(usize::try_from(sweep.seeds).unwrap_or(usize::MAX), "run");
     let legend = format!("Each line: {per_cell}. {LEGEND}");
     out.push_str(&(wrap(&legend, usize::from(width)).join("\n") + "\n\n"));
-    out.push_str(&sweet(sweep, width));
-    out.push_str(&broken(sweep));
+    out.push_str(&format_sweet_spots(sweep, width));
+    out.push_str(&format_invalid_runs(sweep));
     out
 }
 
 /// The heading of a condition.
 pub(super) fn title(sweep: &Sweep, condition: Condition) -> String {
-    let s = &sweep.settings;
-    let standing: Vec<&str> = s
-        .faults
+    let faults = &sweep.settings.faults;
+    let standing: Vec<&str> = faults
         .kinds
         .iter()
         .map(|kind| crate::report::timeline::kind_name(*kind))
         .filter(|name| *name != "partition")
         .collect();
     let with = if standing.is_empty() { String::new() } else { format!(" with {}", standing.join(", ")) };
-    let every = format!("partitions start and heal every {} s on average", s.faults.interval_us as f64 / 1e6);
+    let every = format!("partitions start and heal every {} s on average", faults.interval_us as f64 / 1e6);
     match condition {
         Condition::Calm if with.is_empty() => "CALM".to_owned(),
         Condition::Calm => format!("NO PARTITION{with}"),
@@ -49,33 +49,39 @@ pub(super) fn title(sweep: &Sweep, condition: Condition) -> String {
 type Column = (&'static str, fn(&Point) -> String);
 
 pub(super) fn columns(sweep: &Sweep, condition: Condition) -> Vec<Column> {
-    let strategies = sweep.points.iter().any(|point| point.cell.strategy != sweep.points[0].cell.strategy);
-    let sets = sweep.points.iter().any(|point| point.stable_max_ms.is_some());
+    let has_several_strategies = sweep.points.iter().any(|point| point.cell.strategy != sweep.points[0].cell.strategy);
+    let has_sets = sweep.points.iter().any(|point| point.stable_max_ms.is_some());
+
     let mut columns: Vec<Column> = Vec::new();
-    if strategies {
-        columns.push(("strategy", |p| p.cell.strategy.clone()));
+    if has_several_strategies {
+        columns.push(("strategy", |point| point.cell.strategy.clone()));
     }
-    columns.push(("fan-\nout", |p| p.cell.fanout.to_string()));
-    columns.push(("every\nms", |p| grouped(f64::from(p.cell.interval_ms))));
-    columns.push(("msgs\n/op", |p| ratio(p.messages_per_op.mean)));
-    if sets {
-        columns.push(("true ms\nmedian", |p| mean(p.true_median_ms)));
-        columns.push(("\nmax", |p| worst(p.true_max_ms)));
+    columns.push(("fan-\nout", |point| point.cell.fanout.to_string()));
+    columns.push(("every\nms", |point| grouped(f64::from(point.cell.interval_ms))));
+    columns.push(("msgs\n/op", |point| ratio(point.messages_per_op.mean)));
+
+    if has_sets {
+        columns.push(("true ms\nmedian", |point| mean(point.true_median_ms)));
+        columns.push(("\nmax", |point| worst(point.true_max_ms)));
     }
     match condition {
-        Condition::Calm if sets => {
-            columns.push(("stable ms\nmedian", |p| mean(p.stable_median_ms)));
-            columns.push(("\nmax", |p| worst(p.stable_max_ms)));
+        Condition::Calm if has_sets => {
+            columns.push(("stable ms\nmedian", |point| mean(point.stable_median_ms)));
+            columns.push(("\nmax", |point| worst(point.stable_max_ms)));
         }
-        Condition::Partition if sets => columns.push(("caught\nup ms", |p| worst(p.catch_up_ms))),
-        Condition::Calm | Condition::Partition => columns.push(("all equal\nms", |p| worst(p.converged_ms))),
+        Condition::Partition if has_sets => columns.push(("caught\nup ms", |point| worst(point.catch_up_ms))),
+        Condition::Calm | Condition::Partition => columns.push(("all equal\nms", |point| worst(point.converged_ms))),
     }
-    columns.push(("stale\nreads", |p| p.stale_share.map_or_else(|| NONE.to_owned(), |s| percent(s.mean))));
-    if sets {
-        columns.push(("lack", |p| p.lacking.map_or_else(|| NONE.to_owned(), |s| ratio(s.mean))));
+
+    columns.push(("stale\nreads", |point| {
+        point.stale_share.map_or_else(|| NONE.to_owned(), |spread| percent(spread.mean))
+    }));
+    if has_sets {
+        columns.push(("lack", |point| point.lacking.map_or_else(|| NONE.to_owned(), |spread| ratio(spread.mean))));
     }
-    columns
-        .push(("silent\ns", |p| p.last_message_ms.map_or_else(|| "0".to_owned(), |s| format!("{:.1}", s.max / 1e3))));
+    columns.push(("silent\ns", |point| {
+        point.last_message_ms.map_or_else(|| "0".to_owned(), |spread| format!("{:.1}", spread.max / 1e3))
+    }));
     columns
 }
 
@@ -132,7 +138,7 @@ fn table(sweep: &Sweep, points: &[&Point], condition: Condition, width: u16) -> 
     table
 }
 
-fn sweet(sweep: &Sweep, width: u16) -> String {
+fn format_sweet_spots(sweep: &Sweep, width: u16) -> String {
     let mut out = "SWEET SPOTS (fanout/interval in ms)\n".to_owned();
     for spot in spots(sweep) {
         let name = spot.point.map(|at| name(sweep, &sweep.points[at]));
@@ -142,8 +148,11 @@ fn sweet(sweep: &Sweep, width: u16) -> String {
         };
         let mut lines = wrap(&text, usize::from(width).saturating_sub(4)).into_iter();
         out.push_str(&format!("  {}\n", lines.next().unwrap_or_default()));
-        lines.for_each(|line| out.push_str(&format!("    {line}\n")));
+        for line in lines {
+            out.push_str(&format!("    {line}\n"));
+        }
     }
+
     if let Some(floors) = Floors::new(&sweep.settings) {
         for (share, what, get) in
             [(1.0, "maximum", Point::max_ms as fn(&Point) -> Option<f64>), (0.5, "median", Point::median_ms)]
@@ -154,7 +163,7 @@ fn sweet(sweep: &Sweep, width: u16) -> String {
             };
             let kept = sweep.of(Condition::Calm).filter(|(_, point)| sweep.keeps_limit(point));
             let of_front = kept.filter_map(|(_, point)| Some((point, ratio_to_floor(point)?)));
-            if let Some((point, times)) = of_front.min_by(|a, b| a.1.total_cmp(&b.1)) {
+            if let Some((point, times)) = of_front.min_by(|(_, a), (_, b)| a.total_cmp(b)) {
                 let name = name(sweep, point);
                 out.push_str(&format!(
                     "  nearest to the floor of any design for its {what}: {name}, {times:.1} times the floor\n"
@@ -173,12 +182,13 @@ pub(super) fn name(sweep: &Sweep, point: &Point) -> String {
 }
 
 /// Lists the first invalid run of each point that has one, with the options that reproduce it.
-fn broken(sweep: &Sweep) -> String {
+fn format_invalid_runs(sweep: &Sweep) -> String {
     let mut out = String::new();
     for point in &sweep.points {
         let Some((seed, why)) = &point.first_invalid else { continue };
         let cell = &point.cell;
-        let (strategy, condition) = (&cell.strategy, cell.condition.name());
+        let strategy = &cell.strategy;
+        let condition = cell.condition.name();
         out.push_str(&format!("NOT VALID: {strategy} {}, {condition}, seed {seed}: {why}\n", cell.label()));
     }
     out
