@@ -147,12 +147,14 @@ impl ActiveFaults {
                 self.paused.insert(node);
             }
             Planned::Restart(node) => {
-                if !self.killed.remove(&node) {
+                let was_killed = self.killed.remove(&node);
+                if !was_killed {
                     return Err(format!("n{node} was not killed, so it cannot be restarted"));
                 }
             }
             Planned::Resume(node) => {
-                if !self.paused.remove(&node) {
+                let was_paused = self.paused.remove(&node);
+                if !was_paused {
                     return Err(format!("n{node} is not paused, so it cannot be resumed"));
                 }
             }
@@ -169,32 +171,27 @@ impl ActiveFaults {
                 self.joined.insert(node);
                 self.joining.insert(node);
             }
-            Planned::Leave(node) => self.leaves(node)?,
+            Planned::Leave(node) => {
+                self.check_up(node)?;
+                self.check_stays(node)?;
+                self.leaving.insert(node);
+            }
             Planned::Remove(node) => {
                 self.check_others(node)?;
                 self.mark_gone(node);
             }
-            Planned::Replace(node) => self.replaces(node)?,
+            Planned::Replace(node) => {
+                self.check_stays(node)?;
+                self.killed.remove(&node);
+                self.paused.remove(&node);
+            }
         }
-        Ok(())
-    }
-
-    fn leaves(&mut self, node: usize) -> Result<(), String> {
-        self.check_up(node)?;
-        self.check_stays(node)?;
-        self.leaving.insert(node);
-        Ok(())
-    }
-
-    fn replaces(&mut self, node: usize) -> Result<(), String> {
-        self.check_stays(node)?;
-        self.killed.remove(&node);
-        self.paused.remove(&node);
         Ok(())
     }
 
     /// Returns the events that heal every active fault, each once.
     pub(super) fn take_back(&mut self) -> Vec<Fault> {
+        // Membership changes are permanent.
         let Self { joined, joining, leaving, gone, .. } = self.clone();
         let calm = Self { joined, joining, leaving, gone, ..Self::new(self.nodes) };
         let Self {
@@ -212,11 +209,22 @@ impl ActiveFaults {
             loss,
             duplicate,
         } = std::mem::replace(self, calm);
-        let link_faults = [cut.then_some(Fault::Heal), ends(loss, Fault::Loss), ends(duplicate, Fault::Duplicate)];
-        let disks = disks.into_iter().map(|node| Fault::Disk(node, DiskState::Works));
-        let clocks = clocks.into_iter().map(|node| Fault::Clock(node, ClockChange::Right));
-        let processes = paused.into_iter().map(Fault::Resume).chain(killed.into_iter().map(Fault::Restart));
-        link_faults.into_iter().flatten().chain(disks).chain(clocks).chain(processes).collect()
+
+        let mut heals = Vec::new();
+        if cut {
+            heals.push(Fault::Heal);
+        }
+        if loss > 0.0 {
+            heals.push(Fault::Loss(0.0));
+        }
+        if duplicate > 0.0 {
+            heals.push(Fault::Duplicate(0.0));
+        }
+        heals.extend(disks.into_iter().map(|node| Fault::Disk(node, DiskState::Works)));
+        heals.extend(clocks.into_iter().map(|node| Fault::Clock(node, ClockChange::Right)));
+        heals.extend(paused.into_iter().map(Fault::Resume));
+        heals.extend(killed.into_iter().map(Fault::Restart));
+        heals
     }
 
     fn check_up(&self, node: usize) -> Result<(), String> {
@@ -240,10 +248,12 @@ impl ActiveFaults {
     }
 
     fn check_new(&self, node: usize) -> Result<(), String> {
-        let (first, last) = (self.nodes, self.nodes + NEW_MAX - 1);
         if self.is_node(node) || self.gone.contains(&node) {
             return Err(format!("n{node} is not new; a joining node needs a name that was never used"));
         }
+
+        let first = self.nodes;
+        let last = first + NEW_MAX - 1;
         let fits = node <= last;
         if fits { Ok(()) } else { Err(format!("n{node} is out of range; new nodes are n{first} to n{last}")) }
     }
@@ -255,7 +265,9 @@ impl ActiveFaults {
                 Err("majorities-ring isolates no side, so it takes no node".to_owned())
             }
             Planned::Partition(_, victim) => {
-                victim.map_or(Ok(()), |node| self.check_node(node))?;
+                if let Some(node) = victim {
+                    self.check_node(*node)?;
+                }
                 self.check_links()
             }
             Planned::Isolate(nodes) | Planned::OneWay(nodes) => self.check_side(nodes),
@@ -329,9 +341,13 @@ impl ActiveFaults {
     }
 
     fn check_node(&self, node: usize) -> Result<(), String> {
+        if self.is_node(node) {
+            return Ok(());
+        }
+        if self.gone.contains(&node) {
+            return Err(format!("n{node} has departed permanently"));
+        }
         match self.nodes {
-            _ if self.is_node(node) => Ok(()),
-            _ if self.gone.contains(&node) => Err(format!("n{node} has departed permanently")),
             0 | 1 => Err(format!("n{node} does not exist; the only node is n0")),
             nodes => Err(format!("n{node} does not exist; the nodes are n0 to n{}", nodes - 1)),
         }
@@ -344,19 +360,23 @@ impl ActiveFaults {
 /// The first invalid event and the reason.
 pub fn check(events: &[Scheduled], nodes: usize) -> Result<(), (Scheduled, String)> {
     let mut active = ActiveFaults::new(nodes);
-    events.iter().try_for_each(|event| active.apply(&event.what).map_err(|why| (event.clone(), why)))
+    for event in events {
+        active.apply(&event.what).map_err(|why| (event.clone(), why))?;
+    }
+    Ok(())
 }
 
 /// Returns the events of a schedule that are valid when they fall due.
 #[must_use]
-pub fn sensible(mut events: Vec<Scheduled>, nodes: usize) -> Vec<Scheduled> {
+pub fn sensible(events: Vec<Scheduled>, nodes: usize) -> Vec<Scheduled> {
     let mut active = ActiveFaults::new(nodes);
-    events.retain(|event| active.apply(&event.what).is_ok());
-    events
-}
-
-fn ends(rate: f64, fault: fn(f64) -> Fault) -> Option<Fault> {
-    (rate > 0.0).then(|| fault(0.0))
+    let mut valid = Vec::new();
+    for event in events {
+        if let Ok(()) = active.apply(&event.what) {
+            valid.push(event);
+        }
+    }
+    valid
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ pub(super) struct Clock {
     at_once: usize,
     /// The events that end the active fault.
     stop: Vec<Planned>,
-    /// The remaining events that are due at `rest_us`.
+    /// The remaining events that are due at `rest_us`, in reverse order.
     rest: Vec<Planned>,
     rest_us: Micros,
 }
@@ -61,7 +61,7 @@ impl Clock {
         };
         // As in Maelstrom, partitions start immediately. Kills and pauses start after a gap.
         if kind != Intermittent::Partition {
-            clock.wait();
+            clock.schedule_next();
         }
         clock
     }
@@ -76,20 +76,24 @@ impl Clock {
         if let Some(next) = self.rest.pop() {
             return Some(next);
         }
+
         self.rest_us = self.due_us;
-        self.wait();
+        self.schedule_next();
+
+        // This turn ends the active fault if there is one, and otherwise starts the next.
         self.rest = std::mem::take(&mut self.stop);
         if let Some(stop) = self.rest.pop() {
             return Some(stop);
         }
+
         if self.kind == Intermittent::Partition {
-            let partition = self.partition(active.count());
-            self.stop = partition.iter().map(|_| Planned::Heal).collect();
-            return partition;
+            let partition = self.draw_partition(active.count())?;
+            self.stop = vec![Planned::Heal];
+            return Some(partition);
         }
+
         let nodes = self.pick_nodes(active);
         self.stop = nodes.iter().map(|&node| self.end(node)).collect();
-        self.rest = Vec::new();
         for node in nodes {
             let start = self.start(node);
             self.rest.extend(start);
@@ -109,8 +113,8 @@ impl Clock {
             Intermittent::DiskStall => disk(DiskState::Stalls),
             Intermittent::DiskFull => disk(DiskState::Full),
             Intermittent::DiskFail => disk(DiskState::Fails),
-            Intermittent::Clock => vec![Planned::Clock(node, self.wrong_clock())],
-            Intermittent::ClockYears => vec![Planned::Clock(node, self.far_clock())],
+            Intermittent::Clock => vec![Planned::Clock(node, self.draw_clock_change())],
+            Intermittent::ClockYears => vec![Planned::Clock(node, self.draw_far_jump())],
         }
     }
 
@@ -129,7 +133,7 @@ impl Clock {
     }
 
     /// Picks a random clock fault.
-    fn wrong_clock(&mut self) -> ClockChange {
+    fn draw_clock_change(&mut self) -> ClockChange {
         match self.rng.random_range(0..6) {
             0 => ClockChange::Rate(0.0),
             1 => ClockChange::Rate(0.5),
@@ -143,34 +147,41 @@ impl Clock {
     }
 
     /// A jump of minutes, days or years.
-    fn far_clock(&mut self) -> ClockChange {
+    fn draw_far_jump(&mut self) -> ClockChange {
         let max_us = FAR_JUMP_US / [1, 1_000, 1_000_000][self.rng.random_range(0..3)];
         ClockChange::Jump(self.rng.random_range(-max_us..=max_us))
     }
 
-    fn partition(&mut self, nodes: usize) -> Option<Planned> {
+    fn draw_partition(&mut self, nodes: usize) -> Option<Planned> {
         if nodes < 2 {
             return None;
         }
+
         let random_kind = PartitionKind::ALL[self.rng.random_range(0..PartitionKind::ALL.len())];
         let kind = self.partition_kind.unwrap_or(random_kind);
-        let victim = self.victim.filter(|_| kind != PartitionKind::MajoritiesRing);
+        let victim = if kind == PartitionKind::MajoritiesRing { None } else { self.victim };
         Some(Planned::Partition(kind, victim))
     }
 
     /// Picks the nodes for a fault among those that are up: the victim, or `at_once` random ones.
     fn pick_nodes(&mut self, active: &ActiveFaults) -> Vec<usize> {
         if let Some(victim) = self.victim {
-            return Some(victim).filter(|&node| active.is_up(node)).into_iter().collect();
+            return if active.is_up(victim) { vec![victim] } else { Vec::new() };
         }
+
         let mut up: Vec<_> = active.up().collect();
         let count = self.at_once.max(1).min(up.len());
-        (0..count).map(|_| up.remove(self.rng.random_range(0..up.len()))).collect()
+        let mut picked = Vec::new();
+        for _ in 0..count {
+            let at = self.rng.random_range(0..up.len());
+            picked.push(up.remove(at));
+        }
+        picked
     }
 
     /// Adds a random gap, uniform in [0, 2 · interval) but never 0, so that only finitely many faults are due at any
     /// time.
-    fn wait(&mut self) {
+    fn schedule_next(&mut self) {
         let gap = self.rng.random_range(0..self.interval_us.saturating_mul(2).max(1));
         self.due_us = self.due_us.saturating_add(gap.max(1));
     }

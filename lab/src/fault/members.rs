@@ -20,6 +20,7 @@ const DIES_AFTER_US: Micros = 100_000;
 pub fn newcomers(plan: &FaultPlan, nodes: usize) -> usize {
     let joined = |what: &Planned| if let Planned::Join(node, _) = what { Some(node + 1) } else { None };
     let planned = plan.schedule.iter().filter_map(|event| joined(&event.what)).max().unwrap_or(0);
+
     let is_random = plan.schedule.is_empty() && plan.kinds.contains(&FaultKind::Membership);
     let names = if is_random { (2 * nodes).max(NAMES_MIN).min(Heap::LIMITS.nodes.saturating_sub(nodes)) } else { 0 };
     planned.saturating_sub(nodes).max(names)
@@ -47,7 +48,7 @@ pub(super) struct Turnover {
     rng: XorShiftRng,
     interval_us: Micros,
     due_us: Micros,
-    least: usize,
+    min_members: usize,
     seats: usize,
     /// The remaining events of the current change, in time order.
     rest: VecDeque<(Micros, Planned)>,
@@ -59,11 +60,11 @@ impl Turnover {
             rng: XorShiftRng::seed_from_u64(seed ^ u64::from_be_bytes(*b" members")),
             interval_us: plan.interval_us,
             due_us: start_us,
-            least: (nodes / 2 + 1).max(2),
+            min_members: (nodes / 2 + 1).max(2),
             seats: nodes + plan.newcomers,
             rest: VecDeque::new(),
         };
-        turnover.wait();
+        turnover.schedule_next();
         turnover
     }
 
@@ -76,22 +77,30 @@ impl Turnover {
         if self.rest.front().is_some_and(|(at_us, _)| *at_us <= self.due_us) {
             return self.rest.pop_front().map(|(_, what)| what);
         }
+
         let now = self.due_us;
-        self.wait();
+        self.schedule_next();
+
         let mut staying: Vec<usize> = active.staying().collect();
-        let can_go = staying.len().saturating_sub(self.least);
+        let can_go = staying.len().saturating_sub(self.min_members);
         let new = active.next_new().filter(|new| *new < self.seats);
+
+        // Half of the draws are joins. A change that is not possible now becomes a replacement.
         let twice = self.rng.random_range(0..3) == 0;
         match self.rng.random_range(0..6) {
             0..3 if new.is_some() => self.join(now, new?, twice, &mut staying, can_go),
             3 if can_go > 0 => {
-                let first = self.one_of(&mut staying)?;
-                let second = if twice && can_go > 1 { self.one_of(&mut staying) } else { None };
-                self.rest.extend(second.map(|node| (now, Planned::Leave(node))));
+                let first = self.take_random(&mut staying)?;
+                if twice
+                    && can_go > 1
+                    && let Some(second) = self.take_random(&mut staying)
+                {
+                    self.rest.push_back((now, Planned::Leave(second)));
+                }
                 Some(Planned::Leave(first))
             }
-            4 if can_go > 0 => self.one_of(&mut staying).map(Planned::Remove),
-            _ if staying.len() > 1 => self.one_of(&mut staying).map(Planned::Replace),
+            4 if can_go > 0 => self.take_random(&mut staying).map(Planned::Remove),
+            _ if staying.len() > 1 => self.take_random(&mut staying).map(Planned::Replace),
             _ => None,
         }
     }
@@ -111,19 +120,24 @@ impl Turnover {
         if twice || staying.len() < 2 || self.rng.random_range(0..2) == 0 {
             return Some(Planned::Join(new, None));
         }
-        let through = self.one_of(staying)?;
+
+        let through = self.take_random(staying)?;
         let dies = if can_go > 0 { Planned::Remove(through) } else { Planned::Replace(through) };
-        self.rest.push_back((now + self.rng.random_range(1..DIES_AFTER_US), dies));
+        let delay_us = self.rng.random_range(1..DIES_AFTER_US);
+        self.rest.push_back((now + delay_us, dies));
         Some(Planned::Join(new, Some(through)))
     }
 
-    fn one_of(&mut self, nodes: &mut Vec<usize>) -> Option<usize> {
-        let count = nodes.len();
-        (count > 0).then(|| nodes.swap_remove(self.rng.random_range(0..count)))
+    fn take_random(&mut self, nodes: &mut Vec<usize>) -> Option<usize> {
+        if nodes.is_empty() {
+            return None;
+        }
+        let at = self.rng.random_range(0..nodes.len());
+        Some(nodes.swap_remove(at))
     }
 
     /// Adds a random gap, uniform in [0, 2 · interval) but never 0.
-    fn wait(&mut self) {
+    fn schedule_next(&mut self) {
         let gap = self.rng.random_range(0..self.interval_us.saturating_mul(2).max(1));
         self.due_us = self.due_us.saturating_add(gap.max(1));
     }

@@ -56,16 +56,19 @@ impl Nemesis {
             (FaultKind::ClockYears, Intermittent::ClockYears),
         ];
         let clocks = intermittent.into_iter().filter(|(kind, _)| nodes > 0 && is_random(*kind));
-        let constant = [
-            (FaultKind::Loss, Planned::Loss(plan.loss_rate), plan.loss_rate),
-            (FaultKind::Duplicate, Planned::Duplicate(plan.duplicate_rate), plan.duplicate_rate),
-        ];
-        let link_faults = constant.into_iter().filter(|(kind, _, rate)| is_random(*kind) && *rate > 0.0);
-        let link_faults = link_faults.map(|(_, what, _)| Scheduled { at_us: start_us, what });
-        let planned = plan.schedule.iter().cloned();
-        let planned = planned.map(|event| Scheduled { at_us: event.at_us.saturating_add(start_us), ..event });
-        let mut timed: Vec<_> = link_faults.chain(planned).collect();
+
+        let mut timed = Vec::new();
+        if is_random(FaultKind::Loss) && plan.loss_rate > 0.0 {
+            timed.push(Scheduled { at_us: start_us, what: Planned::Loss(plan.loss_rate) });
+        }
+        if is_random(FaultKind::Duplicate) && plan.duplicate_rate > 0.0 {
+            timed.push(Scheduled { at_us: start_us, what: Planned::Duplicate(plan.duplicate_rate) });
+        }
+        for event in &plan.schedule {
+            timed.push(Scheduled { at_us: event.at_us.saturating_add(start_us), what: event.what.clone() });
+        }
         timed.sort_by_key(|event| event.at_us);
+
         Self {
             active: ActiveFaults::new(nodes),
             rng: XorShiftRng::seed_from_u64(seed),
@@ -92,10 +95,9 @@ impl Nemesis {
     /// Returns the next fault that is due. Call this until it returns `None`.
     pub fn poll(&mut self, now_us: Micros) -> Option<Fault> {
         while self.poll_timeout().is_some_and(|due_us| due_us <= now_us) {
-            if let Some(what) = self.next_planned()
-                && self.active.apply(&what).is_ok()
-            {
-                return Some(self.ready(what));
+            let Some(what) = self.pop_planned() else { continue };
+            if let Ok(()) = self.active.apply(&what) {
+                return Some(self.resolve(what));
             }
         }
         None
@@ -114,20 +116,24 @@ impl Nemesis {
         self.timed.clear();
         self.clocks.clear();
         self.turnover = None;
-        let mut back = self.active.take_back();
-        back.retain(|fault| !(self.keep_dead && matches!(fault, Fault::Restart(_))));
-        back
+
+        let mut heals = self.active.take_back();
+        if self.keep_dead {
+            heals.retain(|fault| !matches!(fault, Fault::Restart(_)));
+        }
+        heals
     }
 
     /// The next event, regardless of the current time. At equal times, scheduled faults precede random ones, which are
     /// ordered by kind.
-    fn next_planned(&mut self) -> Option<Planned> {
+    fn pop_planned(&mut self) -> Option<Planned> {
         if let Some(turnover) = &mut self.turnover
             && self.timed.front().is_none_or(|event| turnover.due_us() < event.at_us)
             && self.clocks.iter().all(|clock| turnover.due_us() < clock.due_us())
         {
             return turnover.fire(&self.active);
         }
+
         let clock = self.clocks.iter_mut().min_by_key(|clock| clock.due_us());
         match (self.timed.front(), clock) {
             (Some(event), Some(clock)) if clock.due_us() < event.at_us => clock.fire(&self.active),
@@ -136,12 +142,13 @@ impl Nemesis {
         }
     }
 
-    fn ready(&mut self, what: Planned) -> Fault {
+    /// Makes an event's remaining random choices, and computes the links that it blocks.
+    fn resolve(&mut self, what: Planned) -> Fault {
         match what {
             Planned::Partition(kind, victim) => {
                 let nodes = self.active.nodes().collect();
                 let victim = victim.or(self.victim);
-                partition::partition(kind, (nodes, self.seats), victim, self.one_way, &mut self.rng)
+                partition::partition(kind, nodes, self.seats, victim, self.one_way, &mut self.rng)
             }
             Planned::Isolate(apart) => partition::cut_off(self.seats, &apart, self.one_way),
             Planned::OneWay(apart) => partition::cut_off(self.seats, &apart, true),

@@ -13,7 +13,8 @@ use crate::settings::{PartitionKind, Planned};
 /// placed on the smaller side; a ring has no sides and ignores it.
 pub(super) fn partition(
     kind: PartitionKind,
-    (order, seats): (Vec<usize>, usize),
+    order: Vec<usize>,
+    seats: usize,
     victim: Option<usize>,
     one_way: bool,
     rng: &mut XorShiftRng,
@@ -25,7 +26,8 @@ pub(super) fn partition(
         PartitionKind::Majority => cut_off(seats, &order[..nodes / 2], one_way),
         PartitionKind::MinorityThird => cut_off(seats, &order[..(nodes / 3).max(1)], one_way),
         PartitionKind::MajoritiesRing if one_way && nodes == 3 => ring(&order, Some(rng.random::<bool>().into())),
-        PartitionKind::MajoritiesRing => ring(&order, (one_way && nodes > 2).then(|| rng.random())),
+        PartitionKind::MajoritiesRing if one_way && nodes > 3 => ring(&order, Some(rng.random())),
+        PartitionKind::MajoritiesRing => ring(&order, None),
     }
 }
 
@@ -69,6 +71,7 @@ pub(super) fn ring(order: &[usize], one_way: Option<u64>) -> Fault {
             if one_way.is_some() {
                 return Fault::Partition { cuts, exact, label: one_link(from, to) };
             }
+
             cuts.add(to, from);
             let label = format!("partition: n{from} and n{to} see n{middle}, but not each other");
             Fault::Partition { cuts, exact, label }
@@ -227,7 +230,7 @@ mod tests {
 
     fn made(kind: PartitionKind, nodes: usize, victim: Option<usize>, one_way: bool, seed: u64) -> (Cuts, String) {
         let mut rng = XorShiftRng::seed_from_u64(seed);
-        match partition(kind, ((0..nodes).collect(), nodes), victim, one_way, &mut rng) {
+        match partition(kind, (0..nodes).collect(), nodes, victim, one_way, &mut rng) {
             Fault::Partition { cuts, label, .. } => (cuts, label),
             other => panic!("a partition of {nodes} nodes is {other:?}"),
         }

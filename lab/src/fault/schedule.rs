@@ -62,12 +62,14 @@ pub fn parse_schedule(text: &str, nodes: usize) -> Result<Vec<Scheduled>, String
     for (number, line) in (1..).zip(text.lines()) {
         let line = line.split('#').next().unwrap_or_default();
         let parsed = match line.split_whitespace().collect::<Vec<_>>()[..] {
-            [seconds, "layout", ref shape @ ..] => layout(seconds, shape, nodes),
+            [seconds, "layout", ref shape @ ..] => expand_layout(seconds, shape, nodes),
             _ => parse_event(line).map(Vec::from_iter),
         };
-        events.extend(parsed.map_err(|why| format!("line {number}: {why}"))?.into_iter().map(|event| (number, event)));
+        let parsed = parsed.map_err(|why| format!("line {number}: {why}"))?;
+        events.extend(parsed.into_iter().map(|event| (number, event)));
     }
     events.sort_by_key(|(_, event)| event.at_us);
+
     let mut active = ActiveFaults::new(nodes);
     for (number, event) in &events {
         active.apply(&event.what).map_err(|why| format!("line {number}: {why}"))?;
@@ -76,10 +78,11 @@ pub fn parse_schedule(text: &str, nodes: usize) -> Result<Vec<Scheduled>, String
 }
 
 /// Expands a layout into the events that block every link between nodes that are not neighbours.
-fn layout(seconds: &str, shape: &[&str], nodes: usize) -> Result<Vec<Scheduled>, String> {
+fn expand_layout(seconds: &str, shape: &[&str], nodes: usize) -> Result<Vec<Scheduled>, String> {
     if nodes > LAYOUT_NODES_MAX {
         return Err(format!("a layout has at most {LAYOUT_NODES_MAX} nodes, not {nodes}"));
     }
+
     let width = nodes.saturating_sub(1).isqrt() + 1;
     let is_linked: &dyn Fn(usize, usize) -> bool = match shape {
         ["star"] => &|a, b| a == 0 || b == 0,
@@ -87,7 +90,8 @@ fn layout(seconds: &str, shape: &[&str], nodes: usize) -> Result<Vec<Scheduled>,
         ["grid"] => &|a, b| (a / width).abs_diff(b / width) + (a % width).abs_diff(b % width) == 1,
         _ => return Err("a layout must be star, line or grid, such as 0 layout grid".to_owned()),
     };
-    let at_us = micros(seconds)?;
+
+    let at_us = parse_time(seconds)?;
     let links = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
     let cuts = links.filter(|&(from, to)| from != to && !is_linked(from, to)).map(|(from, to)| Planned::Cut(from, to));
     Ok(std::iter::once(Planned::Heal).chain(cuts).map(|what| Scheduled { at_us, what }).collect())
@@ -102,7 +106,7 @@ pub fn parse_event(line: &str) -> Result<Option<Scheduled>, String> {
     let Some(seconds) = words.next() else {
         return Ok(None);
     };
-    let at_us = micros(seconds)?;
+    let at_us = parse_time(seconds)?;
     let what = words.next().ok_or_else(|| format!("no event at {seconds}; the events are {EVENTS}"))?;
     let what = event(what, &mut words)?;
     match words.next() {
@@ -121,6 +125,7 @@ pub fn event_line(event: &Scheduled) -> String {
             .collect::<Vec<_>>()
             .join(" ")
     };
+
     let what = match &event.what {
         Planned::Partition(kind, victim) => {
             several(&format!("partition {}", name(kind)), victim.as_ref().map_or(&[], std::slice::from_ref))
@@ -173,24 +178,24 @@ fn name(value: &impl clap::ValueEnum) -> String {
 
 fn event(what: &str, words: &mut SplitWhitespace<'_>) -> Result<Planned, String> {
     Ok(match what {
-        "partition" => Planned::Partition(kind(words.next())?, words.next().map(node).transpose()?),
+        "partition" => Planned::Partition(parse_partition_kind(words.next())?, words.next().map(node).transpose()?),
         "isolate" => Planned::Isolate(words.map(node).collect::<Result<_, _>>()?),
         "one-way" => Planned::OneWay(words.map(node).collect::<Result<_, _>>()?),
-        "ring" => ring(words)?,
+        "ring" => parse_ring(words)?,
         "cut" => Planned::Cut(required_node(words, "cut")?, required_node(words, "cut")?),
         "heal" => Planned::Heal,
         "kill" => Planned::Kill(required_node(words, "kill")?),
         "lose-disk" => Planned::LoseDisk(required_node(words, "lose-disk")?),
         "backup" => Planned::Backup(required_node(words, "backup")?),
         "restore" => Planned::Restore(required_node(words, "restore")?),
-        "disk" => Planned::Disk(required_node(words, "disk")?, disk(words.next())?),
+        "disk" => Planned::Disk(required_node(words, "disk")?, parse_disk_state(words.next())?),
         "restart" => Planned::Restart(required_node(words, "restart")?),
         "pause" => Planned::Pause(required_node(words, "pause")?),
         "resume" => Planned::Resume(required_node(words, "resume")?),
-        "loss" => Planned::Loss(share(words.next())?),
-        "duplicate" => Planned::Duplicate(share(words.next())?),
-        "clock" => Planned::Clock(required_node(words, "clock")?, clock(words)?),
-        "configure" => configure(words)?,
+        "loss" => Planned::Loss(parse_share(words.next())?),
+        "duplicate" => Planned::Duplicate(parse_share(words.next())?),
+        "clock" => Planned::Clock(required_node(words, "clock")?, parse_clock(words)?),
+        "configure" => parse_configure(words)?,
         "join" => Planned::Join(required_node(words, "join")?, words.next().map(node).transpose()?),
         "leave" => Planned::Leave(required_node(words, "leave")?),
         "remove" => Planned::Remove(required_node(words, "remove")?),
@@ -200,14 +205,17 @@ fn event(what: &str, words: &mut SplitWhitespace<'_>) -> Result<Planned, String>
 }
 
 /// Parses the order of a ring, preceded by a seed if links are blocked in one direction only.
-fn ring(words: &mut SplitWhitespace<'_>) -> Result<Planned, String> {
+fn parse_ring(words: &mut SplitWhitespace<'_>) -> Result<Planned, String> {
     let mut words = words.peekable();
     let directions = words.peek().and_then(|word| word.parse::<u64>().ok());
-    let order = words.skip(usize::from(directions.is_some())).map(node).collect::<Result<_, _>>()?;
+    if directions.is_some() {
+        words.next();
+    }
+    let order = words.map(node).collect::<Result<_, _>>()?;
     Ok(Planned::Ring(order, directions))
 }
 
-fn clock(words: &mut SplitWhitespace<'_>) -> Result<ClockChange, String> {
+fn parse_clock(words: &mut SplitWhitespace<'_>) -> Result<ClockChange, String> {
     match words.next() {
         Some("right") => Ok(ClockChange::Right),
         Some("rate") => {
@@ -215,25 +223,26 @@ fn clock(words: &mut SplitWhitespace<'_>) -> Result<ClockChange, String> {
             let wrong = "a clock rate must be from 0 to 1000, such as clock n1 rate 0.5".to_owned();
             rate.map(ClockChange::Rate).ok_or(wrong)
         }
-        word => jump(word).map(ClockChange::Jump),
+        word => parse_jump(word).map(ClockChange::Jump),
     }
 }
 
-fn jump(word: Option<&str>) -> Result<i64, String> {
+fn parse_jump(word: Option<&str>) -> Result<i64, String> {
     let word = word.ok_or_else(|| "missing the clock jump in seconds, such as -61".to_owned())?;
     let seconds = word.parse::<f64>().ok().filter(|seconds| seconds.abs() <= SECONDS_MAX);
     let us = seconds.map(|seconds| (seconds * SECOND as f64).round() as i64);
     us.ok_or_else(|| format!("'{word}' is not a clock jump in seconds, such as -61"))
 }
 
-fn disk(word: Option<&str>) -> Result<DiskState, String> {
+fn parse_disk_state(word: Option<&str>) -> Result<DiskState, String> {
     let state = word.and_then(|word| DiskState::from_str(word, false).ok());
     state.ok_or_else(|| "a disk state must be works, slow, stalls, full or fails, such as disk n1 full".to_owned())
 }
 
-fn configure(words: &mut SplitWhitespace<'_>) -> Result<Planned, String> {
+fn parse_configure(words: &mut SplitWhitespace<'_>) -> Result<Planned, String> {
     let who = words.next().ok_or_else(|| TUNING.to_owned())?;
     let who = if who == "all" { None } else { Some(node(who)?) };
+
     let mut tuning = Tuning::default();
     while let Some(what) = words.next() {
         let value = words.next().ok_or_else(|| TUNING.to_owned())?;
@@ -241,20 +250,23 @@ fn configure(words: &mut SplitWhitespace<'_>) -> Result<Planned, String> {
         match what {
             "fanout" => tuning.fanout = Some(number()?),
             "interval" => tuning.interval_ms = Some(number()?),
-            "strategy" => tuning.strategy = Some(strategy(value)?),
+            "strategy" => tuning.strategy = Some(parse_strategy(value)?),
             _ => return Err(TUNING.to_owned()),
         }
     }
+
     if tuning == Tuning::default() { Err(TUNING.to_owned()) } else { Ok(Planned::Configure(who, tuning)) }
 }
 
-fn strategy(word: &str) -> Result<String, String> {
+fn parse_strategy(word: &str) -> Result<String, String> {
     let names = Strategy::ALL.map(Strategy::name);
-    let found = names.contains(&word).then(|| word.to_owned());
-    found.ok_or_else(|| format!("unknown strategy '{word}'; the strategies are {}", names.join(" and ")))
+    if !names.contains(&word) {
+        return Err(format!("unknown strategy '{word}'; the strategies are {}", names.join(" and ")));
+    }
+    Ok(word.to_owned())
 }
 
-fn micros(word: &str) -> Result<Micros, String> {
+fn parse_time(word: &str) -> Result<Micros, String> {
     match word.parse::<f64>() {
         Ok(seconds) if (0.0..=SECONDS_MAX).contains(&seconds) => Ok((seconds * SECOND as f64).round() as Micros),
         Ok(_) | Err(_) => {
@@ -263,7 +275,7 @@ fn micros(word: &str) -> Result<Micros, String> {
     }
 }
 
-fn kind(word: Option<&str>) -> Result<PartitionKind, String> {
+fn parse_partition_kind(word: Option<&str>) -> Result<PartitionKind, String> {
     let word = word.ok_or_else(|| format!("a partition needs a kind: {KINDS}"))?;
     PartitionKind::from_str(word, false)
         .map_err(|_| format!("unknown kind of partition '{word}'; the kinds are {KINDS}"))
@@ -283,7 +295,7 @@ fn node(word: &str) -> Result<usize, String> {
     number.map(|number| number as usize).ok_or_else(|| format!("'{word}' is not a node; nodes are named n0, n1, …"))
 }
 
-fn share(word: Option<&str>) -> Result<f64, String> {
+fn parse_share(word: Option<&str>) -> Result<f64, String> {
     let word = word.ok_or_else(|| "missing a fraction from 0 to 1".to_owned())?;
     let share = word.parse::<f64>().ok().filter(|share| (0.0..=1.0).contains(share));
     share.ok_or_else(|| format!("'{word}' is not a fraction from 0 to 1"))
