@@ -41,9 +41,10 @@ pub(super) fn read(text: &str) -> Result<Call, String> {
     if let Some(echo) = text.strip_prefix("echo ") {
         return read_echo(echo);
     }
+
     let mut words = text.split('#').next().unwrap_or_default().split_whitespace();
     let wrong = || format!("unknown request '{text}'; the requests are {CALLS}");
-    let mut call = match words.next() {
+    let call = match words.next() {
         Some("txn") => {
             return words.map(read_micro).collect::<Option<Vec<_>>>().map(Call::Txn).ok_or_else(wrong);
         }
@@ -69,8 +70,9 @@ pub(super) fn read(text: &str) -> Result<Call, String> {
         Some("delete") => key(words.next()).map(Call::Delete),
         Some(_) | None => None,
     };
+
     if words.next().is_some() {
-        call = None;
+        return Err(wrong());
     }
     call.ok_or_else(wrong)
 }

@@ -151,12 +151,13 @@ pub fn requests(events: &[Event]) -> Vec<Request> {
 /// The first invalid event and the reason.
 pub fn check(events: &[Event], settings: &Settings) -> Result<(), String> {
     fault::check(&faults(events), settings.nodes).map_err(|(event, why)| format!("'{}': {why}", event_line(&event)))?;
+
     let plan = FaultPlan { schedule: faults(events), ..FaultPlan::default() };
     let seats = settings.nodes + fault::newcomers(&plan, settings.nodes);
     let keys = KEYS_MAX.max(events.len() as u64);
     let mut written = HashSet::new();
     for request in requests(events) {
-        check_request(&request, settings, (seats, keys), &mut written)
+        check_request(&request, settings, seats, keys, &mut written)
             .map_err(|why| format!("'{}': {why}", Event::Request(request.clone())))?;
     }
     Ok(())
@@ -165,7 +166,8 @@ pub fn check(events: &[Event], settings: &Settings) -> Result<(), String> {
 fn check_request(
     request: &Request,
     settings: &Settings,
-    (seats, keys): (usize, u64),
+    seats: usize,
+    keys: u64,
     written: &mut HashSet<(Option<u64>, i64)>,
 ) -> Result<(), String> {
     let Request { client, node, call, .. } = request;
@@ -181,6 +183,7 @@ fn check_request(
     if !settings.workload.asks(call) {
         return Err(format!("--workload {} has no such request", settings.workload.name()));
     }
+
     let mut write = |key: Option<u64>, value: i64| {
         let is_new = written.insert((key, value));
         if is_new { Ok(()) } else { Err(format!("{value} was written before; each value is written once")) }
@@ -190,15 +193,28 @@ fn check_request(
         // A client whose reply was lost adds the same value again.
         Call::Add(value) if settings.is_preloaded(*value) => Err(format!("{value} is a preloaded value")),
         Call::Add(_) => Ok(()),
-        Call::Send { key, value } => known(*key).and_then(|()| write(Some(*key), *value)),
+        Call::Send { key, value } => {
+            known(*key)?;
+            write(Some(*key), *value)
+        }
         Call::Poll(offsets) | Call::Commit(offsets) => offsets.iter().try_for_each(|(key, _)| known(*key)),
         Call::Committed(keys) => keys.iter().try_for_each(|key| known(*key)),
-        Call::Write { key, value } => known(*key).and_then(|()| write(None, *value)),
+        Call::Write { key, value } => {
+            known(*key)?;
+            // These values are unique across all keys.
+            write(None, *value)
+        }
         Call::KvRead(key) | Call::Delete(key) => known(*key),
-        Call::Txn(micros) => micros.iter().try_for_each(|micro| match micro {
-            Micro::Read(key, _) => known(*key),
-            Micro::Write(key, value) => known(*key).and_then(|()| write(Some(*key), *value)),
-        }),
+        Call::Txn(micros) => {
+            for micro in micros {
+                let (Micro::Read(key, _) | Micro::Write(key, _)) = micro;
+                known(*key)?;
+                if let Micro::Write(key, value) = micro {
+                    write(Some(*key), *value)?;
+                }
+            }
+            Ok(())
+        }
         Call::Echo(_) | Call::Generate | Call::Remove(_) | Call::Increment(_) | Call::Read => Ok(()),
     }
 }

@@ -31,6 +31,7 @@ impl Recording {
         if self.program != Program::default() {
             let _ = writeln!(text, "program {}", serde_json::to_string(&self.program).unwrap_or_default());
         }
+
         text.push_str("# seconds since the first operation, then a client, a node and a request, or a fault\n");
         for event in &self.events {
             let _ = writeln!(text, "{event}");
@@ -50,6 +51,7 @@ impl Recording {
             Some(other) => return Err(format!("unsupported version {other}; this program reads version {VERSION}")),
             None => return Err(format!("this is not a recorded run: its first line is not '{FIRST}{VERSION}'")),
         }
+
         let mut recording = Self::default();
         for (number, line) in lines {
             recording.read_line(line.trim()).map_err(|why| format!("line {number}: {why}"))?;
@@ -71,9 +73,12 @@ impl Recording {
 }
 
 fn read_event(line: &str) -> Result<Option<Event>, String> {
-    let rest = line.split_once(char::is_whitespace).map(|(_, rest)| rest.trim_start());
-    let asker = rest.and_then(|rest| rest.split_once(char::is_whitespace));
-    if let Some((client, request)) = asker.and_then(|(who, rest)| Some((number(who, 'c')?, rest.trim_start()))) {
+    // Only a request has a client as its second word.
+    if let Some((_, rest)) = line.split_once(char::is_whitespace)
+        && let Some((second, request)) = rest.trim_start().split_once(char::is_whitespace)
+        && let Some(client) = number(second, 'c')
+    {
+        let request = request.trim_start();
         let (node, call) = request.split_once(char::is_whitespace).unwrap_or((request, ""));
         let node = number(node, 'n').ok_or_else(|| format!("'{node}' is not a node; expected one such as n1"))?;
         let call = calls::read(call)?;
@@ -81,6 +86,7 @@ fn read_event(line: &str) -> Result<Option<Event>, String> {
         let at = parse_event(&format!("{} heal", line.split_whitespace().next().unwrap_or_default()))?;
         return Ok(at.map(|at| Event::Request(Request { at_us: at.at_us, client, node, call })));
     }
+
     Ok(parse_event(line.split('#').next().unwrap_or_default())?.map(Event::Fault))
 }
 
@@ -88,5 +94,6 @@ fn read_event(line: &str) -> Result<Option<Event>, String> {
 fn number(word: &str, letter: char) -> Option<usize> {
     let digits = word.strip_prefix(letter)?;
     // Reject a sign. Node and client numbers have at most six digits.
-    (digits.len() <= 6 && digits.bytes().all(|byte| byte.is_ascii_digit())).then(|| digits.parse().ok())?
+    let is_valid = digits.len() <= 6 && digits.bytes().all(|byte| byte.is_ascii_digit());
+    if is_valid { digits.parse().ok() } else { None }
 }

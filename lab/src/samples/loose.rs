@@ -30,7 +30,10 @@ pub(super) fn add(page: &mut Page, mut loose: &[Loose], outline: &Outline) {
         let (mut case, length) = conversation(loose);
         let (own, rest) = loose.split_at(length);
         case.skipped = outline.skipped_output(&case, own[length - 1].line);
-        if case.expected.is_empty() && case.skipped.is_empty() || needs_init && !first.is_init() {
+
+        let has_output = !case.expected.is_empty() || !case.skipped.is_empty();
+        let is_illustration = needs_init && !first.is_init();
+        if !has_output || is_illustration {
             page.skipped.extend(own.iter().map(|message| message.line));
         } else {
             page.cases.push(case);
@@ -41,19 +44,24 @@ pub(super) fn add(page: &mut Page, mut loose: &[Loose], outline: &Outline) {
 
 /// The first case, and the number of its messages. A message is output if its sender has received input.
 fn conversation(loose: &[Loose]) -> (Case, usize) {
-    let (mut case, mut nodes) = (loose[0].after_text.clone().unwrap_or_default(), HashSet::new());
+    let mut case = loose[0].after_text.clone().unwrap_or_default();
     if !loose[0].message["body"]["in_reply_to"].is_null() {
         return (case, 1);
     }
+
+    let mut nodes = HashSet::new();
     for (at, next) in loose.iter().enumerate() {
         let is_output = nodes.contains(&next.message["src"]);
-        let is_new = match case.expected.is_empty() {
-            true => next.after_text.is_some() && !is_output,
-            false => next.after_text.is_some() || next.is_init(),
+        // Text may stand between a case's input and its first output.
+        let is_new = if case.expected.is_empty() {
+            next.after_text.is_some() && !is_output
+        } else {
+            next.after_text.is_some() || next.is_init()
         };
         if at > 0 && is_new {
             return (case, at);
         }
+
         if is_output {
             case.expected.push(next.message.clone());
         } else {

@@ -61,18 +61,17 @@ pub(crate) fn differences(path: &str, expected: Option<&Value>, actual: Option<&
             let dot = if path.is_empty() { "" } else { "." };
             keys.flat_map(|key| differences(&format!("{path}{dot}{key}"), expected.get(key), actual.get(key))).collect()
         }
-        (Some(Value::Array(expected)), Some(Value::Array(actual))) if expected.len() == actual.len() => (0..expected
-            .len())
-            .flat_map(|at| differences(&format!("{path}[{at}]"), expected.get(at), actual.get(at)))
-            .collect(),
+        (Some(Value::Array(expected)), Some(Value::Array(actual))) if expected.len() == actual.len() => {
+            let compare = |at: usize| differences(&format!("{path}[{at}]"), expected.get(at), actual.get(at));
+            (0..expected.len()).flat_map(compare).collect()
+        }
         (Some(Value::Number(a)), Some(Value::Number(b))) if (a.is_f64() || b.is_f64()) && a.as_f64() == b.as_f64() => {
             Vec::new()
         }
         _ if expected == actual => Vec::new(),
         _ => {
-            let [expected, actual] =
-                [expected, actual].map(|value| value.map_or("no such field".to_owned(), Value::to_string));
-            vec![format!("{path}: expected {expected}, got {actual}")]
+            let show = |value: Option<&Value>| value.map_or("no such field".to_owned(), Value::to_string);
+            vec![format!("{path}: expected {}, got {}", show(expected), show(actual))]
         }
     }
 }

@@ -6,7 +6,9 @@ use super::{Case, answers};
 
 /// The lines of a page that are not under a heading of a case, in order, each with its number.
 #[derive(Default)]
-pub(super) struct Outline(pub Vec<(usize, Mark)>);
+pub(super) struct Outline {
+    marks: Vec<(usize, Mark)>,
+}
 
 pub(super) enum Mark {
     Text,
@@ -18,6 +20,10 @@ pub(super) enum Mark {
 }
 
 impl Outline {
+    pub(super) fn push(&mut self, line: usize, mark: Mark) {
+        self.marks.push((line, mark));
+    }
+
     /// The messages from a case's node that follow line `after`, directly or beyond one line of text such as "and".
     /// Later ones are the examples of the page's text.
     pub(super) fn skipped_output(&self, case: &Case, after: usize) -> Vec<usize> {
@@ -25,8 +31,11 @@ impl Outline {
         let is_node = |src: &str| input.iter().any(|message| message["dest"] == src);
         let mut open = case.requests();
         open.retain(|request| !case.expected.iter().any(|line| answers(line, request)));
-        let (mut skipped, mut is_after_text) = (Vec::new(), false);
-        for (line, mark) in &self.0[self.0.partition_point(|(line, _)| *line <= after)..] {
+
+        let mut skipped = Vec::new();
+        let mut is_after_text = false;
+        let first = self.marks.partition_point(|(line, _)| *line <= after);
+        for (line, mark) in &self.marks[first..] {
             let is_output = match mark {
                 Mark::Text if !is_after_text => {
                     is_after_text = true;

@@ -20,18 +20,10 @@ enum Section {
 
 /// Fails on a damaged case, because skipping it could pass a wrong node.
 pub(crate) fn parse(page: &[u8]) -> Result<Page, String> {
-    let page = decode(page);
-    let (mut parser, mut rest) = (Parser { line: 1, ..Parser::default() }, page.as_str());
-    let mut length = 0;
-    loop {
-        let next = rest[length..].trim_start_matches(|c: char| c.is_whitespace() || "\u{feff}\u{200b}`>,".contains(c));
-        parser.line += rest[..rest.len() - next.len()].matches('\n').count();
-        rest = next;
-        let read = if rest.is_empty() { parser.end_case().map(|()| 0) } else { parser.read(rest) };
-        length = read.map_err(|why| format!("line {}: {why}", parser.line))?;
-        if rest.is_empty() {
-            return Ok(parser.finish());
-        }
+    let mut parser = Parser { line: 1, ..Parser::default() };
+    match parser.read_page(&decode(page)) {
+        Ok(()) => Ok(parser.finish()),
+        Err(why) => Err(format!("line {}: {why}", parser.line)),
     }
 }
 
@@ -53,67 +45,109 @@ struct Parser {
 }
 
 impl Parser {
+    fn read_page(&mut self, mut rest: &str) -> Result<(), &'static str> {
+        let is_filler = |c: char| c.is_whitespace() || "\u{feff}\u{200b}`>,".contains(c);
+        let mut length = 0;
+        loop {
+            // Pass over the previous item and the filler after it.
+            let next = rest[length..].trim_start_matches(is_filler);
+            self.line += rest[..rest.len() - next.len()].matches('\n').count();
+            rest = next;
+
+            if rest.is_empty() {
+                return self.end_case();
+            }
+            length = self.read(rest)?;
+        }
+    }
+
     /// Reads a message or a line of text, and returns its length.
     fn read(&mut self, rest: &str) -> Result<usize, &'static str> {
-        if !std::mem::replace(&mut self.has_started, true)
-            && let Some(line) = rest.lines().next().filter(|line| is_end_of_message(line))
-        {
+        let is_first = !self.has_started;
+        self.has_started = true;
+        if is_first && let Some(line) = rest.lines().next().filter(|line| is_end_of_message(line)) {
             self.page.skipped.push(self.line);
             return Ok(line.len());
         }
+
         if self.section != Section::Prose && rest.starts_with('{') {
-            let (text, message) = json(rest)
-                .ok_or("this message is not valid JSON; check that it is complete, with plain quotes and spaces")?;
-            match self.section == Section::Input {
-                true => self.case.input.push(text.replace('\n', " ")),
-                false => {
-                    self.outputs.extend(self.case.expected.is_empty().then_some(self.line));
-                    self.case.expected.push(message);
-                }
-            }
-            return Ok(text.len());
+            return self.read_case_message(rest);
         }
+
         // Copying from a browser can join a heading or a title with the next message.
         let (before, after) = rest.split_at(rest.find(['{', '\n']).unwrap_or(rest.len()));
         if let Some(next) = heading(before) {
-            return self.enter(next).map(|()| before.len());
+            self.enter(next)?;
+            return Ok(before.len());
         }
+
         let envelope = json(after).filter(|(_, message)| message["body"].is_object() && message["src"].is_string());
         let line = if envelope.is_some() { before } else { rest.lines().next().unwrap_or(rest) };
-        if !self.case.input.is_empty() && self.case.expected.is_empty() {
+        let awaits_output = !self.case.input.is_empty() && self.case.expected.is_empty();
+        if awaits_output {
             let has_message = envelope.is_some() || line.contains("\"body\"");
             return if has_message { Err("a message must start its line") } else { Ok(line.len()) };
         }
+
         let is_label = envelope.is_some() && line.trim_end().ends_with(':');
-        let follows_message = self.section == Section::Expected || self.block > 0 && !self.is_after_text;
+        let follows_message = self.section == Section::Expected || self.follows_loose_message();
         let is_clipped = follows_message && is_end_of_message(line) && line.contains('"');
         let sender = sender(line);
         if envelope.is_none() && (sender.is_some() || is_clipped) {
             self.page.skipped.push(self.line);
-            self.outline.0.push((self.line, Mark::Damaged(sender)));
+            self.outline.push(self.line, Mark::Damaged(sender));
         } else if !is_label && !is_markup(line) {
-            self.outline.0.push((self.line, Mark::Text));
+            self.outline.push(self.line, Mark::Text);
         }
         if !is_label {
-            self.text(line)?;
+            self.read_text(line)?;
         }
+
         let Some((text, message)) = envelope else { return Ok(line.len()) };
-        self.outline.0.push((self.line, Mark::Message(message.clone())));
-        if self.section == Section::Prose {
-            let after_text = std::mem::take(&mut self.is_after_text).then(|| self.case.clone());
-            self.block = if after_text.is_some() { 1 } else { self.block + 1 };
-            self.loose.push(Loose { line: self.line, text: text.replace('\n', " "), message, after_text });
-        } else {
-            self.page.skipped.push(self.line);
-        }
+        self.add_loose_message(text, message);
         Ok(line.len() + text.len())
+    }
+
+    /// Reads a message under the heading "Input" or "Expected Output", and returns its length.
+    fn read_case_message(&mut self, rest: &str) -> Result<usize, &'static str> {
+        let (text, message) = json(rest)
+            .ok_or("this message is not valid JSON; check that it is complete, with plain quotes and spaces")?;
+        if self.section == Section::Input {
+            self.case.input.push(text.replace('\n', " "));
+        } else {
+            if self.case.expected.is_empty() {
+                self.outputs.push(self.line);
+            }
+            self.case.expected.push(message);
+        }
+        Ok(text.len())
+    }
+
+    fn add_loose_message(&mut self, text: &str, message: Value) {
+        self.outline.push(self.line, Mark::Message(message.clone()));
+        if self.section != Section::Prose {
+            return self.page.skipped.push(self.line);
+        }
+
+        // Text starts a new block.
+        let after_text = self.is_after_text.then(|| self.case.clone());
+        self.block = if self.is_after_text { 1 } else { self.block + 1 };
+        self.is_after_text = false;
+        self.loose.push(Loose { line: self.line, text: text.replace('\n', " "), message, after_text });
+    }
+
+    fn follows_loose_message(&self) -> bool {
+        self.block > 0 && !self.is_after_text
     }
 
     fn enter(&mut self, next: Section) -> Result<(), &'static str> {
         if next == Section::Input || !self.case.expected.is_empty() {
             self.end_case()?;
         }
-        self.outline.0.extend((next == Section::Input).then_some((self.line, Mark::NextCase)));
+        if next == Section::Input {
+            self.outline.push(self.line, Mark::NextCase);
+        }
+
         let block = std::mem::take(&mut self.block);
         if next == Section::Expected && self.case.input.is_empty() && !self.is_after_text {
             self.case.input.extend(self.loose.drain(self.loose.len() - block..).map(|message| message.text));
@@ -123,21 +157,26 @@ impl Parser {
     }
 
     /// Text ends a case, and may be the title or the timeout of the next.
-    fn text(&mut self, line: &str) -> Result<(), &'static str> {
+    fn read_text(&mut self, line: &str) -> Result<(), &'static str> {
         if is_markup(line) {
             return Ok(());
         }
+
         self.end_case()?;
-        if self.block > 0 && !self.is_after_text {
+        if self.follows_loose_message() {
             self.case = Case::default();
         }
+
         let (title, timeout) = timeout(line).map_or((line, self.case.timeout), |(title, time)| (title, Some(time)));
         let title = title.trim_matches(|c: char| c.is_whitespace() || "#*(-".contains(c));
         // A heading in another language is not a title.
         if !title.is_empty() && (self.case.title.is_empty() || !title.ends_with([':', '：'])) {
             title.clone_into(&mut self.case.title);
         }
-        (self.case.timeout, self.section, self.is_after_text) = (timeout, Section::Prose, true);
+
+        self.case.timeout = timeout;
+        self.section = Section::Prose;
+        self.is_after_text = true;
         Ok(())
     }
 
@@ -145,11 +184,10 @@ impl Parser {
         if !self.case.expected.is_empty() {
             self.page.cases.push(std::mem::take(&mut self.case));
         }
-        self.case
-            .input
-            .is_empty()
-            .then_some(())
-            .ok_or("the case before this line has no message under the heading \"Expected Output\"")
+        if !self.case.input.is_empty() {
+            return Err("the case before this line has no message under the heading \"Expected Output\"");
+        }
+        Ok(())
     }
 
     /// On a page with headings, the other messages are the examples of its text.
@@ -157,9 +195,11 @@ impl Parser {
         for (case, line) in self.page.cases.iter_mut().zip(&self.outputs) {
             case.skipped = self.outline.skipped_output(case, *line);
         }
-        match self.page.cases.is_empty() {
-            true => loose::add(&mut self.page, &self.loose, &self.outline),
-            false => self.page.skipped.extend(self.loose.iter().map(|message| message.line)),
+
+        if self.page.cases.is_empty() {
+            loose::add(&mut self.page, &self.loose, &self.outline);
+        } else {
+            self.page.skipped.extend(self.loose.iter().map(|message| message.line));
         }
         self.page.skipped.sort_unstable();
         self.page
@@ -168,15 +208,20 @@ impl Parser {
 
 /// The JSON object at the start of a text, with its source.
 fn json(text: &str) -> Option<(&str, Value)> {
+    if !text.starts_with('{') {
+        return None;
+    }
+
     let mut values = Deserializer::from_str(text).into_iter::<Value>();
-    let value = text.starts_with('{').then(|| values.next())??.ok()?;
+    let value = values.next()?.ok()?;
     Some((&text[..values.byte_offset()], value))
 }
 
 /// The sender that a line names, even if it is not valid JSON. In source code, the sender is a variable instead.
 fn sender(line: &str) -> Option<String> {
     let plain = line.replace(['“', '”'], "\"").replace([' ', '\u{a0}', '\\'], "");
-    plain.split_once("\"src\":\"")?.1.split('"').next().map(str::to_owned)
+    let (_, from_sender) = plain.split_once("\"src\":\"")?;
+    from_sender.split('"').next().map(str::to_owned)
 }
 
 /// Whether a line is only the fence or the button of a code block.
@@ -224,9 +269,13 @@ fn decode(page: &[u8]) -> String {
         _ => String::from_utf8_lossy(page).into_owned(),
     };
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    if !text.trim_end().to_ascii_lowercase().ends_with("</html>") {
-        return text;
-    }
+
+    let is_html = text.trim_end().to_ascii_lowercase().ends_with("</html>");
+    if is_html { strip_html(&text) } else { text }
+}
+
+/// Replaces entities, and turns each tag into a line break unless it is inline.
+fn strip_html(text: &str) -> String {
     let parts = text.split('<').filter_map(|part| part.split_once('>')).flat_map(|(tag, text)| {
         let is_inline = ["span", "/span", "!--"].iter().any(|name| tag.starts_with(name));
         [if is_inline { "" } else { "\n" }, text]

@@ -26,6 +26,7 @@ impl Case {
         let mut faults = FaultPlan { keep_dead, schedule: recording::faults(&events), ..FaultPlan::default() };
         faults.newcomers = fault::newcomers(&faults, settings.nodes);
         faults.schedule.clear();
+
         let settings = Settings { faults, ..settings.clone() };
         Self { nodes: (0..settings.nodes).collect(), settings, events }
     }
@@ -64,12 +65,14 @@ impl Case {
         let all = self.nodes.len();
         let stay: Vec<usize> = (0..all).filter(|node| !is_out(*node)).collect();
         let last = stay.len().checked_sub(1)?;
+
         // Nodes that join later are renumbered too.
         let moved =
             |node: usize| if node < all { stay.binary_search(&node).ok() } else { Some(node - all + stay.len()) };
         // Client i belongs to node i modulo the number of nodes.
         let client = |client: usize| moved(client % all).map(|node| client / all * stay.len() + node);
         let concurrency = (0..self.settings.concurrency).filter_map(client).count().max(1);
+
         let event = |event: &Event| match event {
             Event::Request(request) => {
                 let node = moved(request.node).unwrap_or(request.node.min(last));
@@ -81,6 +84,7 @@ impl Case {
             }
         };
         let events = sensible(self.events.iter().filter_map(event).collect(), stay.len());
+
         let clocks = self.settings.clocks_us.iter().filter_map(|(node, us)| Some((moved(*node)?, *us)));
         let settings = Settings {
             nodes: stay.len(),
@@ -115,9 +119,15 @@ impl Case {
     /// The gap before each event, the gap from the last event to the end of the load, and the recovery time.
     pub(super) fn gaps(&self) -> Vec<Micros> {
         let ends = self.events.iter().map(Event::at_us).chain([self.settings.time_limit_us]);
-        let mut before = 0;
-        let gap = |end: Micros| end.saturating_sub(std::mem::replace(&mut before, end));
-        ends.map(gap).chain([self.settings.recovery_us]).collect()
+        let mut gaps = Vec::new();
+        let mut previous = 0;
+        for end in ends {
+            gaps.push(end.saturating_sub(previous));
+            previous = end;
+        }
+
+        gaps.push(self.settings.recovery_us);
+        gaps
     }
 
     pub(super) fn with_gap(&self, at: usize, us: Micros) -> Self {
@@ -126,17 +136,19 @@ impl Case {
         self.with_gaps(&gaps)
     }
 
+    /// The inverse of [`Case::gaps`].
     fn with_gaps(&self, gaps: &[Micros]) -> Self {
         let mut now = 0;
-        let mut times = gaps.iter().map(|gap| {
+        let mut events = Vec::new();
+        for (event, gap) in self.events.iter().zip(gaps) {
             now += gap;
-            now
-        });
-        let events: Vec<Event> =
-            self.events.iter().zip(times.by_ref()).map(|(event, at_us)| event.clone().moved(at_us)).collect();
+            events.push(event.clone().moved(now));
+        }
+        let end_of_load = now + gaps[events.len()];
+
         // An event at the very end of the load would not be executed.
         let last = events.last().map_or(0, |event| event.at_us() + 1);
-        let time_limit_us = times.next().unwrap_or_default().max(last).max(MIN_LOAD_US);
+        let time_limit_us = end_of_load.max(last).max(MIN_LOAD_US);
         let recovery_us = gaps.last().copied().unwrap_or_default();
         Self {
             settings: Settings { time_limit_us, recovery_us, ..self.settings.clone() },
@@ -160,13 +172,20 @@ fn round(us: Micros, digits: u32) -> Micros {
     if us < 1_000 { 0 } else { us / unit * unit }
 }
 
+/// Drops the faults that are invalid when they fall due.
 fn sensible(events: Vec<Event>, nodes: usize) -> Vec<Event> {
-    let mut faults = fault::sensible(recording::faults(&events), nodes).into_iter().peekable();
-    let is_kept = |event: &Event| match event {
-        Event::Request(_) => true,
-        Event::Fault(fault) => faults.next_if_eq(fault).is_some(),
-    };
-    events.into_iter().filter(is_kept).collect()
+    let mut valid = fault::sensible(recording::faults(&events), nodes).into_iter().peekable();
+    let mut kept = Vec::new();
+    for event in events {
+        if let Event::Fault(fault) = &event {
+            if valid.peek() != Some(fault) {
+                continue;
+            }
+            valid.next();
+        }
+        kept.push(event);
+    }
+    kept
 }
 
 /// Renumbers the nodes of a fault. `None` if it affects only removed nodes.

@@ -52,7 +52,8 @@ impl Complaint {
 
     fn found<'a>(&self, judgement: &'a Judgement) -> Option<&'a Finding> {
         judgement.findings.iter().find(|finding| {
-            (finding.checker, finding.validity) == (self.checker, self.validity)
+            finding.checker == self.checker
+                && finding.validity == self.validity
                 && are_alike(&self.words, &words(&finding.message))
         })
     }

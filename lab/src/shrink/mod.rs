@@ -75,20 +75,27 @@ struct Search<'a> {
     runner: &'a mut dyn Runner,
 }
 
-/// A dimension to shrink: a function that counts a case's items, and one that removes some of them, returning `None` if
-/// that is impossible.
-type Parts = (fn(&Case) -> usize, fn(&Case, &dyn Fn(usize) -> bool) -> Option<Case>);
-const EVENTS: Parts = (Case::events_count, Case::without_events);
-const NODES: Parts = (Case::nodes_count, Case::without_nodes);
+/// Whether the item with this index is to be removed.
+type IsOut<'a> = &'a dyn Fn(usize) -> bool;
+
+/// The items of a case that are minimized together.
+struct Dimension {
+    count: fn(&Case) -> usize,
+    /// Removes some items. `None` if that is impossible.
+    without: fn(&Case, IsOut<'_>) -> Option<Case>,
+}
+
+const EVENTS: Dimension = Dimension { count: Case::events_count, without: Case::without_events };
+const NODES: Dimension = Dimension { count: Case::nodes_count, without: Case::without_nodes };
 
 impl Search<'_> {
     fn run(&mut self) -> Result<(), Stop> {
         self.shorten_load()?;
         for _ in 0..MAX_ROUNDS {
             let before = (self.best.events.len(), self.best.nodes.len());
-            self.minimize(EVENTS)?;
-            self.minimize(NODES)?;
-            self.shortest_gaps()?;
+            self.minimize(&EVENTS)?;
+            self.minimize(&NODES)?;
+            self.shorten_gaps()?;
             if before == (self.best.events.len(), self.best.nodes.len()) {
                 return Ok(());
             }
@@ -103,21 +110,32 @@ impl Search<'_> {
         let shorter = SHORT_RECOVERY_US.into_iter().filter(|quiet| *quiet < whole_us);
         for recovery_us in shorter.chain([whole_us]) {
             let mut parts = self.best.parts_of_load(SHORTER);
-            parts.iter_mut().for_each(|part| part.settings.recovery_us = recovery_us);
-            if self.first(&parts)? {
+            for part in &mut parts {
+                part.settings.recovery_us = recovery_us;
+            }
+            let is_adopted = self.adopt_first_failing(&parts)?;
+            if is_adopted {
                 break;
             }
         }
+
         // Each iteration halves the duration of the load.
-        while self.best.settings.time_limit_us > SHORT_US && self.first(&self.best.parts_of_load(2))? {}
+        while self.best.settings.time_limit_us > SHORT_US {
+            let is_adopted = self.adopt_first_failing(&self.best.parts_of_load(2))?;
+            if !is_adopted {
+                break;
+            }
+        }
         Ok(())
     }
 
-    /// Adopts the first of these cases that fails.
-    fn first(&mut self, cases: &[Case]) -> Result<bool, Stop> {
+    /// Adopts the first of these cases that fails reliably. Returns whether there is one.
+    fn adopt_first_failing(&mut self, cases: &[Case]) -> Result<bool, Stop> {
+        // One run of each case selects those that are worth confirming.
         let fail = if cases.len() == 1 { vec![true] } else { self.runner.fail(cases, false)? };
         for (case, _) in cases.iter().zip(fail).filter(|(_, fails)| *fails) {
-            if self.runner.fail(std::slice::from_ref(case), true)? == [true] {
+            let confirmed = self.runner.fail(std::slice::from_ref(case), true)?;
+            if confirmed == [true] {
                 self.best = case.clone();
                 return Ok(true);
             }
@@ -126,7 +144,7 @@ impl Search<'_> {
     }
 
     /// Removes items until no single one can be removed.
-    fn minimize(&mut self, (count, without): Parts) -> Result<(), Stop> {
+    fn minimize(&mut self, Dimension { count, without }: &Dimension) -> Result<(), Stop> {
         let mut groups = PARTS;
         // Each iteration removes something, splits the groups, or ends the loop.
         loop {
@@ -136,23 +154,27 @@ impl Search<'_> {
                 return Ok(());
             }
             let group_of = |part: usize| part * groups / all;
+
             // Find the groups whose removal leaves a valid run that still fails.
-            let cases: Vec<(usize, Case)> = (0..groups)
+            let (tried, cases): (Vec<usize>, Vec<Case>) = (0..groups)
                 .filter_map(|group| Some((group, without(&self.best, &|part| group_of(part) == group)?)))
-                .collect();
-            let (mut removable, cases): (Vec<usize>, Vec<Case>) = cases.into_iter().unzip();
-            let mut fail = self.runner.fail(&cases, false)?.into_iter();
-            removable.retain(|_| fail.next() == Some(true));
+                .unzip();
+            let fail = self.runner.fail(&cases, false)?;
+            let mut removable: Vec<usize> =
+                tried.into_iter().zip(fail).filter(|(_, fails)| *fails).map(|(group, _)| group).collect();
+
             // Each can be removed on its own. Often all can be removed together; otherwise try fewer.
             while !removable.is_empty() {
                 let case = without(&self.best, &|part| removable.contains(&group_of(part)));
-                if let Some(case) = case
-                    && self.first(&[case])?
-                {
-                    break;
+                if let Some(case) = case {
+                    let is_adopted = self.adopt_first_failing(&[case])?;
+                    if is_adopted {
+                        break;
+                    }
                 }
                 removable.truncate(removable.len() / 2);
             }
+
             if removable.is_empty() && groups == all {
                 return Ok(());
             }
@@ -161,14 +183,19 @@ impl Search<'_> {
     }
 
     /// Shortens the gaps between events and rounds their times.
-    fn shortest_gaps(&mut self) -> Result<(), Stop> {
+    fn shorten_gaps(&mut self) -> Result<(), Stop> {
         for gap in 0..self.best.gaps().len() {
             // Each iteration at least halves the gap or rounds it down.
             loop {
                 let shorter = case::shorter(self.best.gaps()[gap]).into_iter().map(|us| self.best.with_gap(gap, us));
                 // The load has a minimum duration, at which a gap no longer shrinks.
                 let shorter: Vec<Case> = shorter.filter(|case| case.length_us() < self.best.length_us()).collect();
-                if shorter.is_empty() || !self.first(&shorter)? {
+                if shorter.is_empty() {
+                    break;
+                }
+
+                let is_adopted = self.adopt_first_failing(&shorter)?;
+                if !is_adopted {
                     break;
                 }
             }
