@@ -18,18 +18,22 @@ pub(crate) fn recover(node: &mut Node<Heap>, now: Now, mut kept: &[u8]) {
     let Some(mut recovery) = node.recovery() else { return };
     while let Some((head, rest)) = kept.split_at_checked(HEAD) {
         let word = |at: usize| head[at..at + 8].iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
-        let Some((batch, rest)) = rest.split_at_checked(word(8) as usize) else { break };
-        if recovery.read(word(0), batch).is_err() {
+        let number = word(0);
+        let length = word(8) as usize;
+        let Some((batch, rest)) = rest.split_at_checked(length) else { break };
+        if recovery.read(number, batch).is_err() {
             break;
         }
         kept = rest;
     }
+
     let _ = recovery.finish(now);
 }
 
 /// Reports all the node's batches as durable, and returns them to be written later.
 pub(crate) fn claim_durable(node: &mut Node<Heap>, now: Now) -> Vec<Vec<u8>> {
-    let (mut claimed, mut batch) = (Vec::new(), Vec::new());
+    let mut claimed = Vec::new();
+    let mut batch = Vec::new();
     while let Ok(Some(written)) = node.poll_persist(now, &mut batch) {
         let head = [written.number.to_be_bytes(), (batch.len() as u64).to_be_bytes()].concat();
         claimed.push([head, std::mem::take(&mut batch)].concat());

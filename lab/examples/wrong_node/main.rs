@@ -49,10 +49,11 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let Some(defect) = options.defect.filter(|_| !options.list) else {
+    let Options { defect: Some(defect), list: false, .. } = options else {
         print!("{}", defects::list());
         return ExitCode::SUCCESS;
     };
+
     let facts = defect.facts();
     let workload = options.workload.as_deref().unwrap_or(facts.workload);
     let started = Clock::now();
@@ -63,8 +64,9 @@ fn main() -> ExitCode {
         eprintln!("error: unknown workload '{workload}'");
         return ExitCode::from(2);
     };
+
     // The process exits quietly if stdout is closed.
-    run(node, &lines(), file.as_deref(), started).unwrap_or(ExitCode::SUCCESS)
+    run(node, &spawn_reader(), file.as_deref(), started).unwrap_or(ExitCode::SUCCESS)
 }
 
 /// Drives the node until the end of input, or until it exits.
@@ -83,6 +85,7 @@ fn run(mut node: WrongNode, lines: &Receiver<String>, file: Option<&Path>, start
             }
         }
         stdout.flush()?;
+
         match next(lines, node.poll_timeout(), now(started)) {
             Ok(line) => node.handle_line(now(started), &line),
             Err(RecvTimeoutError::Timeout) => node.handle_timeout(now(started)),
@@ -100,7 +103,7 @@ fn next(lines: &Receiver<String>, due: Option<Instant>, now: Now) -> Result<Stri
 }
 
 /// Reads the lines of stdin on a separate thread.
-fn lines() -> Receiver<String> {
+fn spawn_reader() -> Receiver<String> {
     let (sender, receiver) = channel();
     thread::spawn(move || {
         for line in io::stdin().lock().lines().map_while(Result::ok) {

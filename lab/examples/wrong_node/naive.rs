@@ -79,11 +79,13 @@ impl Naive {
             self.stamp(wall_us)
         };
         let cell = Cell { stamp_us, node: me.to_owned(), value: body["value"].clone() };
+
         // Locally the latest write to arrive wins. With the reversed comparison, only the first is stored.
         let key = name(&body["key"]);
         if defect != Defect::LwwLosesNewest || !self.cells.contains_key(&key) {
             self.cells.insert(key.clone(), cell);
         }
+
         Done {
             reply: Some(json!({"type": "write_ok", "ts": stamp_us as f64 / 1e6})),
             spread: Some(store(stamp_us, me, &BTreeMap::from([(key, body["value"].clone())]), &[])),
@@ -104,12 +106,13 @@ impl Naive {
     fn txn(&mut self, defect: Defect, every: u64, me: &str, wall_us: u64, body: &Value) -> Done {
         let txn = body["txn"].as_array().cloned().unwrap_or_default();
         let before = self.values();
-        let own = defect != Defect::TxnNotOwnWrites;
-        let filled = filled(&txn, &before, own);
-        let (first, last) = writes(&txn);
+        let sees_own_writes = defect != Defect::TxnNotOwnWrites;
+        let filled = fill_reads(&txn, &before, sees_own_writes);
+        let Writes { first, last } = writes(&txn);
         if last.is_empty() {
             return Done { reply: Some(txn_ok(filled)), ..Done::default() };
         }
+
         let stamp_us = self.stamp(wall_us);
         for (key, value) in &last {
             let cell = Cell { stamp_us, node: me.to_owned(), value: value.clone() };
@@ -118,28 +121,29 @@ impl Naive {
         self.txns += 1;
         let spread = store(stamp_us, me, if defect == Defect::TxnDirty { &first } else { &last }, &filled);
         let release = self.release(&spread);
+
         // If all nodes waited, no partner would arrive.
         let waits = defect == Defect::TxnCircular && me.ends_with(['0', '2', '4', '6', '8']);
-        let is_held = waits && self.hold(&last, &filled);
+        let is_held = waits && self.can_hold(&last, &filled);
+        if is_held {
+            self.held = Some(Held { writes: last, filled: filled.clone() });
+        }
+
         let refused = defect == Defect::TxnAborted && self.txns.is_multiple_of(every);
         let reply = if refused { error(30, "conflict with another transaction") } else { txn_ok(filled) };
         Done { reply: (!is_held).then_some(reply), spread: Some(spread), is_held, release }
     }
 
-    /// Holds a transaction if it could form a read cycle with a later one. At most one is held at a time.
-    fn hold(&mut self, writes: &BTreeMap<String, Value>, filled: &[Value]) -> bool {
+    /// Whether a transaction could form a read cycle with a later one. At most one is held at a time.
+    fn can_hold(&self, writes: &BTreeMap<String, Value>, filled: &[Value]) -> bool {
         let reads = filled.iter().any(|op| op[0] == "r" && !writes.contains_key(&name(&op[1])));
-        if self.held.is_some() || !reads {
-            return false;
-        }
-        self.held = Some(Held { writes: writes.clone(), filled: filled.to_vec() });
-        true
+        reads && self.held.is_none()
     }
 
     /// Returns the held transaction's reply if the transaction in a `store` message read from it, or if its writes are
     /// no longer visible.
     fn release(&mut self, other: &Value) -> Option<Value> {
-        let seen = self.seen_by(other);
+        let seen = self.close_cycle(other);
         let is_held = |(key, value): (&String, &Value)| self.cells.get(key).is_some_and(|cell| cell.value == *value);
         let in_sight = self.held.as_ref().is_none_or(|held| held.writes.iter().any(is_held));
         if in_sight { seen } else { self.give_up() }
@@ -147,16 +151,17 @@ impl Naive {
 
     /// If the transaction in a `store` message read from the held one and wrote a key that the held one reads, returns
     /// the held transaction's reply with that write filled in.
-    fn seen_by(&mut self, other: &Value) -> Option<Value> {
+    fn close_cycle(&mut self, other: &Value) -> Option<Value> {
         let held = self.held.as_ref()?;
         let ops = other["txn"].as_array()?;
         let has_seen = |op: &Value| op[0] == "r" && held.writes.get(&name(&op[1])) == Some(&op[2]);
-        let (_, written) = writes(ops);
+        let written = writes(ops).last;
         let could_show = |op: &Value| op[0] == "r" && !held.writes.contains_key(&name(&op[1]));
-        let shown = |op: &Value| written.get(&name(&op[1])).filter(|_| could_show(op)).cloned();
+        let shown = |op: &Value| if could_show(op) { written.get(&name(&op[1])).cloned() } else { None };
         if !ops.iter().any(has_seen) || !held.filled.iter().any(|op| shown(op).is_some()) {
             return None;
         }
+
         let see = |op: &Value| shown(op).map_or_else(|| op.clone(), |value| json!(["r", op[1], value]));
         let filled = held.filled.iter().map(see).collect();
         self.held = None;
@@ -167,6 +172,7 @@ impl Naive {
         let stamp_us = body["stamp_us"].as_u64().unwrap_or_default();
         let node = body["node"].as_str().unwrap_or_default().to_owned();
         self.last_us = self.last_us.max(stamp_us);
+
         for write in body["writes"].as_array().into_iter().flatten() {
             let cell = Cell { stamp_us, node: node.clone(), value: write[1].clone() };
             let key = name(&write[0]);
@@ -190,38 +196,44 @@ impl Naive {
 
 /// Whether a new cell replaces the stored one.
 fn wins(defect: Defect, new: &Cell, held: &Cell) -> bool {
-    let (new, held) = ((new.stamp_us, &new.node), (held.stamp_us, &held.node));
+    let by_stamp = new.stamp_us.cmp(&held.stamp_us);
+    let order = by_stamp.then_with(|| new.node.cmp(&held.node));
     match defect {
-        Defect::LwwWithoutTieBreak => new.0 > held.0,
-        Defect::LwwLosesNewest => new < held,
-        _ => new > held,
+        Defect::LwwWithoutTieBreak => by_stamp.is_gt(),
+        Defect::LwwLosesNewest => order.is_lt(),
+        _ => order.is_gt(),
     }
 }
 
-/// Fills in a transaction's reads from `before` and, if `own` is set, from its own writes.
-fn filled(txn: &[Value], before: &BTreeMap<String, Value>, own: bool) -> Vec<Value> {
+/// Fills in a transaction's reads, starting from the values `before` it.
+fn fill_reads(txn: &[Value], before: &BTreeMap<String, Value>, sees_own_writes: bool) -> Vec<Value> {
     let mut seen = before.clone();
-    let fill = |op: &Value| {
+    let mut filled = txn.to_vec();
+    for op in &mut filled {
         let key = name(&op[1]);
         if op[0] == "r" {
-            return json!(["r", op[1], seen.get(&key)]);
-        }
-        if own {
+            *op = json!(["r", op[1], seen.get(&key)]);
+        } else if sees_own_writes {
             seen.insert(key, op[2].clone());
         }
-        op.clone()
-    };
-    txn.iter().map(fill).collect()
+    }
+    filled
 }
 
-/// The first and the last write of each key.
-fn writes(txn: &[Value]) -> (BTreeMap<String, Value>, BTreeMap<String, Value>) {
-    let (mut first, mut last) = (BTreeMap::new(), BTreeMap::new());
+/// A transaction's first and last write of each key.
+struct Writes {
+    first: BTreeMap<String, Value>,
+    last: BTreeMap<String, Value>,
+}
+
+fn writes(txn: &[Value]) -> Writes {
+    let mut first = BTreeMap::new();
+    let mut last = BTreeMap::new();
     for op in txn.iter().filter(|op| op[0] == "w") {
         first.entry(name(&op[1])).or_insert_with(|| op[2].clone());
         last.insert(name(&op[1]), op[2].clone());
     }
-    (first, last)
+    Writes { first, last }
 }
 
 fn store(stamp_us: u64, node: &str, writes: &BTreeMap<String, Value>, txn: &[Value]) -> Value {

@@ -54,7 +54,8 @@ pub(crate) struct WrongNode {
     last_id: Option<Value>,
     snapshot: Option<Vec<Value>>,
     /// The length of the last correct list, and when it last changed.
-    listed: (usize, Instant),
+    listed_len: usize,
+    listed_at: Instant,
     /// The data that earlier processes stored.
     kept: Vec<u8>,
     flood: Flood,
@@ -92,6 +93,7 @@ impl WrongNode {
                 Base::Real(Box::new(Node::new(config).ok()?))
             }
         };
+
         let starts = (defect == Defect::CrashesAtStart).then_some(Output::Exit(1));
         Some(Self {
             defect,
@@ -108,7 +110,8 @@ impl WrongNode {
             holds: 0,
             last_id: None,
             snapshot: None,
-            listed: (0, Instant::ZERO),
+            listed_len: 0,
+            listed_at: Instant::ZERO,
             kept,
             flood: Flood::default(),
         })
@@ -130,22 +133,22 @@ impl WrongNode {
 
     /// Runs everything that is due.
     pub(crate) fn handle_timeout(&mut self, now: Now) {
-        while self.later.front().is_some_and(|(at, _)| *at <= now.at) {
-            match self.later.pop_front() {
-                Some((_, Later::Emit(line))) => self.emit(line),
-                Some((_, Later::Keep(batch))) => self.output.push_back(Output::Keep(batch)),
-                Some((_, Later::Chat)) => self.chat(now),
-                Some((_, Later::Repeat)) => self.repeat(now),
-                Some((_, Later::GiveUp(number))) if number == self.holds => {
+        while let Some((_, due)) = self.later.pop_front_if(|(at, _)| *at <= now.at) {
+            match due {
+                Later::Emit(line) => self.emit(line),
+                Later::Keep(batch) => self.output.push_back(Output::Keep(batch)),
+                Later::Chat => self.chat(now),
+                Later::Repeat => self.repeat(now),
+                Later::GiveUp(number) if number == self.holds => {
                     if let Base::Naive(naive) = &mut self.base {
                         let body = naive.give_up();
                         self.release(body);
                     }
                 }
-                Some((_, Later::GiveUp(_))) => {}
-                None => {}
+                Later::GiveUp(_) => {}
             }
         }
+
         if let Base::Real(node) = &mut self.base {
             node.handle_timeout(now);
         }
@@ -166,8 +169,8 @@ impl WrongNode {
                 let body = json!({"type": "heard", "told": told});
                 self.emit(json!({"src": self.me, "dest": message["src"], "body": body}).to_string());
             }
-            "heard" => self.flood.acknowledged(&message),
-            _ => self.request(now, message),
+            "heard" => self.flood.handle_ack(&message),
+            _ => self.handle_request(now, message),
         }
         self.transmit(now);
     }
@@ -180,6 +183,7 @@ impl WrongNode {
         if self.defect == Defect::NeverAnswersInit {
             return;
         }
+
         match &mut self.base {
             // The real node counts rejected lines itself.
             Base::Real(node) => {
@@ -194,22 +198,29 @@ impl WrongNode {
         }
     }
 
-    fn request(&mut self, now: Now, mut message: Value) {
+    fn handle_request(&mut self, now: Now, mut message: Value) {
         if self.defect == Defect::ChatsForEver && !self.chatting {
             self.chatting = true;
             self.schedule(now, CHAT_INTERVAL_MS, Later::Chat);
         }
+
         let from_client = message["src"].as_str().is_some_and(|src| !self.peers.iter().any(|peer| peer == src));
-        if from_client && self.corrupt_request(now, &mut message) {
-            return;
+        if from_client {
+            let is_consumed = self.corrupt_request(now, &mut message);
+            if is_consumed {
+                return;
+            }
         }
+
         match &mut self.base {
             // The real node counts rejected lines itself.
             Base::Real(node) => drop(node.handle_line(now, message.to_string().as_bytes())),
             Base::Naive(naive) => {
                 let wall_us = now.wall_us.unwrap_or(now.at.as_micros());
                 let done = naive.handle(self.defect, self.every, &self.me, wall_us, &message["body"]);
-                let (to, in_reply_to) = (message["src"].clone(), message["body"]["msg_id"].clone());
+                let to = message["src"].clone();
+                let in_reply_to = message["body"]["msg_id"].clone();
+
                 self.release(done.release);
                 if done.is_held {
                     self.holds += 1;
@@ -231,21 +242,21 @@ impl WrongNode {
     fn corrupt_request(&mut self, now: Now, message: &mut Value) -> bool {
         let kind = message["body"]["type"].as_str().unwrap_or_default().to_owned();
         match self.defect {
-            Defect::ForgetsOneInAThousand => {
+            Defect::ForgetsOneInAThousand if is_add(&kind) => {
                 let body = &message["body"];
-                let value = body["message"].as_i64().or(body["element"].as_i64()).filter(|_| is_add(&kind));
+                let value = body["message"].as_i64().or(body["element"].as_i64());
                 // Select by value, so that the rate holds across the cluster and all nodes agree.
                 let every = i64::try_from(self.every).unwrap_or(i64::MAX);
                 if value.is_none_or(|value| value.rem_euclid(every) != 1 % every) {
                     return false;
                 }
-                let (to, in_reply_to) = (message["src"].clone(), body["msg_id"].clone());
-                self.reply(&to, &in_reply_to, json!({"type": format!("{kind}_ok")}));
+                self.reply(&message["src"], &body["msg_id"], json!({"type": format!("{kind}_ok")}));
                 true
             }
             Defect::CountsAnAddTwice => {
                 let delta = message["body"]["delta"].as_i64().filter(|delta| *delta != 0);
-                if let Some(delta) = delta.filter(|_| self.should_trigger()) {
+                let Some(delta) = delta else { return false };
+                if self.try_trigger() {
                     message["body"]["delta"] = json!(2 * delta);
                 }
                 false
@@ -253,7 +264,7 @@ impl WrongNode {
             Defect::KeepsRemoved | Defect::ForgetsElements => {
                 let wanted = if self.defect == Defect::KeepsRemoved { "set_remove" } else { "set_add" };
                 // Redirect it to another set, which does not have the element and is never read.
-                if kind == wanted && self.should_trigger() {
+                if kind == wanted && self.try_trigger() {
                     message["body"]["set"] = json!("other");
                 }
                 false
@@ -268,15 +279,18 @@ impl WrongNode {
                 let value = &message["body"]["message"];
                 if is_add(&kind) && !value.is_null() {
                     let lines = self.flood.add(&self.me, &self.peers, value, now.at.as_micros() / 1_000);
-                    lines.into_iter().for_each(|line| self.emit(line));
-                    if !std::mem::replace(&mut self.chatting, true) {
+                    for line in lines {
+                        self.emit(line);
+                    }
+                    if !self.chatting {
+                        self.chatting = true;
                         self.schedule(now, self.every, Later::Repeat);
                     }
                 }
                 false
             }
             Defect::Exits => {
-                let exits = self.should_trigger();
+                let exits = self.try_trigger();
                 if exits {
                     self.output.push_back(Output::Exit(0));
                 }
@@ -288,11 +302,13 @@ impl WrongNode {
 
     /// Sends the real node's pending output.
     fn transmit(&mut self, now: Now) {
-        let mut lines = Vec::new();
         if let Base::Real(node) = &mut self.base {
-            let batches = disk::claim_durable(node, now);
-            batches.into_iter().for_each(|batch| self.schedule(now, self.every, Later::Keep(batch)));
+            for batch in disk::claim_durable(node, now) {
+                self.schedule(now, self.every, Later::Keep(batch));
+            }
         }
+
+        let mut lines = Vec::new();
         if let Base::Real(node) = &mut self.base {
             let mut line = Vec::new();
             // A `Vec` is never full.
@@ -301,6 +317,7 @@ impl WrongNode {
                 line.clear();
             }
         }
+
         for line in lines {
             let Ok(message) = serde_json::from_str::<Value>(&line) else {
                 continue;
@@ -320,7 +337,8 @@ impl WrongNode {
 
     /// Applies the defects that affect replies.
     fn corrupt_reply(&mut self, now: Now, mut message: Value, line: String) {
-        if !self.corrupt_content(now, &mut message["body"]) {
+        let is_changed = self.corrupt_content(now, &mut message["body"]);
+        if !is_changed {
             return self.corrupt_line(now, message, line);
         }
         self.emit(message.to_string());
@@ -328,39 +346,45 @@ impl WrongNode {
 
     /// Applies the defects in a reply's content. Returns true if it was changed.
     fn corrupt_content(&mut self, now: Now, body: &mut Value) -> bool {
-        let defect = self.defect;
-        match defect {
-            Defect::EchoChanged if self.should_trigger() => {
-                body["echo"] = json!(format!("{}!", body["echo"].as_str().unwrap_or_default()));
-                true
+        let lists_messages = body["type"] == "read_ok" && body.get("messages").is_some();
+        match self.defect {
+            Defect::EchoChanged => {
+                let is_triggered = self.try_trigger();
+                if is_triggered {
+                    body["echo"] = json!(format!("{}!", body["echo"].as_str().unwrap_or_default()));
+                    return true;
+                }
             }
-            Defect::DuplicateIds | Defect::MixedIds if body.get("id").is_some() => self.corrupt_id(&mut body["id"]),
-            Defect::MissingKey | Defect::WrongType
-                if body["type"] == "read_ok" && body.get("messages").is_some() && self.should_trigger() =>
-            {
-                self.corrupt_messages(body)
+            Defect::DuplicateIds | Defect::MixedIds if body.get("id").is_some() => {
+                return self.corrupt_id(&mut body["id"]);
             }
-            _ => match ["messages", "value"].into_iter().find(|key| body[key].is_array()) {
-                Some(key) => match body[key].as_array_mut() {
-                    Some(list) => self.corrupt_list(now, list),
-                    None => false,
-                },
-                None => false,
-            },
+            Defect::MissingKey | Defect::WrongType if lists_messages => {
+                let is_triggered = self.try_trigger();
+                if is_triggered {
+                    return self.corrupt_messages(body);
+                }
+            }
+            _ => {}
         }
+
+        let Some(key) = ["messages", "value"].into_iter().find(|key| body[key].is_array()) else { return false };
+        let Some(list) = body[key].as_array_mut() else { return false };
+        self.corrupt_list(now, list)
     }
 
     fn corrupt_id(&mut self, id: &mut Value) -> bool {
         let last = self.last_id.replace(id.clone());
-        if !self.should_trigger() {
+        if !self.try_trigger() {
             return false;
         }
-        *id = match last {
+
+        if self.defect == Defect::MixedIds {
             // The id is still unique.
-            _ if self.defect == Defect::MixedIds => json!((self.opportunities << 32) + number(&self.me)),
-            Some(last) => last,
-            None => return false,
-        };
+            *id = json!((self.opportunities << 32) + number(&self.me));
+        } else {
+            let Some(last) = last else { return false };
+            *id = last;
+        }
         true
     }
 
@@ -383,9 +407,11 @@ impl WrongNode {
 
     /// Applies the defects in the values that a read lists.
     fn corrupt_list(&mut self, now: Now, list: &mut Vec<Value>) -> bool {
-        if list.len() != self.listed.0 {
-            self.listed = (list.len(), now.at);
+        if list.len() != self.listed_len {
+            self.listed_len = list.len();
+            self.listed_at = now.at;
         }
+
         let defect = self.defect;
         let is_stale = defect == Defect::StaleForEver || self.is_first();
         match defect {
@@ -396,7 +422,10 @@ impl WrongNode {
             // Pick the same value on every node, regardless of the order of arrival.
             Defect::DuplicatesInRead => list.extend(list.iter().min_by_key(|value| value.as_i64()).cloned()),
             Defect::PhantomValue => list.push(json!(PHANTOM)),
-            Defect::ReadsGoBack if now.at.ms_since(self.listed.1) < QUIET_MS && self.should_trigger() => {
+            Defect::ReadsGoBack if now.at.ms_since(self.listed_at) < QUIET_MS => {
+                if !self.try_trigger() {
+                    return false;
+                }
                 list.truncate(list.len() / 2);
             }
             _ => return false,
@@ -406,9 +435,10 @@ impl WrongNode {
 
     /// Applies the defects in how a reply is sent.
     fn corrupt_line(&mut self, now: Now, mut message: Value, line: String) {
-        if !affects_framing(self.defect) || !self.should_trigger() {
+        if !affects_framing(self.defect) || !self.try_trigger() {
             return self.emit(line);
         }
+
         match self.defect {
             Defect::ExtraKey => message["body"]["cached"] = json!(false),
             Defect::WrongSource => message["src"] = json!(self.peers.first().map_or(UNKNOWN_NODE, String::as_str)),
@@ -434,7 +464,7 @@ impl WrongNode {
     }
 
     /// Counts an opportunity for the defect, and returns true once in `every` times.
-    fn should_trigger(&mut self) -> bool {
+    fn try_trigger(&mut self) -> bool {
         self.opportunities += 1;
         self.opportunities.is_multiple_of(self.every)
     }
@@ -446,7 +476,9 @@ impl WrongNode {
 
     fn repeat(&mut self, now: Now) {
         let late = self.flood.repeat(&self.me, &self.peers, now.at.as_micros() / 1_000);
-        late.into_iter().for_each(|line| self.emit(line));
+        for line in late {
+            self.emit(line);
+        }
         self.schedule(now, self.every, Later::Repeat);
     }
 
