@@ -79,6 +79,12 @@ pub(super) struct Write {
     pub(super) stamp_us: u64,
 }
 
+impl Write {
+    pub(super) fn is_in_row(&self, node: usize, epoch: u64) -> bool {
+        self.node == node && self.epoch == epoch
+    }
+}
+
 /// The data that a node stores.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Contents {
@@ -98,8 +104,15 @@ pub(super) struct Contents {
 struct Ignored {
     /// The timestamp of the key's tombstone.
     deleted_us: Option<u64>,
-    /// The node, epoch and frontier of each row.
-    frontiers: Vec<(usize, u64, u64)>,
+    frontiers: Vec<Frontier>,
+}
+
+/// The sequence number up to which a node has applied a row.
+#[derive(Debug)]
+struct Frontier {
+    node: usize,
+    epoch: u64,
+    seq: u64,
 }
 
 impl PartialEq for Ignored {
@@ -116,6 +129,7 @@ impl Contents {
         let Store { set, counter, map, members: _, own: _ } = observe::member(node).store();
         let Causality { members, rows, .. } = &observe::member(node).replica().causality;
         let mut contents = Self::default();
+
         for value in set.values() {
             match value {
                 Value::Int(value) if value > 0 => contents.values.push(value.unsigned_abs()),
@@ -123,10 +137,12 @@ impl Contents {
             }
         }
         contents.values.sort_unstable();
+
         let mut total = 0;
-        for (id, row) in (0..rows.len() as u32).map(RowId).map(|id| (id, rows.get(id))) {
+        for id in (0..rows.len() as u32).map(RowId) {
+            let row = rows.get(id);
             let maker = observe::number(members, row.node);
-            contents.ignored.frontiers.push((maker, row.epoch, row.frontier));
+            contents.ignored.frontiers.push(Frontier { node: maker, epoch: row.epoch, seq: row.frontier });
             let number = counter.cell(id, Sign::P);
             if number > 0 {
                 contents.cells.push((maker, row.epoch, number));
@@ -137,6 +153,7 @@ impl Contents {
         if counter.value() != total {
             contents.unexpected = Some(format!("a counter of {}", counter.value()));
         }
+
         if map.get(Value::Text(KEY)).is_none() {
             contents.ignored.deleted_us = map.stamp_us(Value::Text(KEY));
         }
@@ -154,7 +171,7 @@ impl Contents {
     /// The total in the cell of this node and epoch before a counter write, including writes that are waiting for the
     /// disk; 0 for other kinds.
     pub(super) fn counted_before(&self, kind: Kind, node: usize, epoch: u64, writes: &[Write]) -> u64 {
-        let of_cell = |write: &&Write| (write.kind, write.node, write.epoch) == (Kind::Counter, node, epoch);
+        let of_cell = |write: &&Write| write.kind == Kind::Counter && write.is_in_row(node, epoch);
         match kind {
             Kind::Counter => {
                 let waiting = writes.iter().filter(of_cell).map(|write| write.number).max();
@@ -179,11 +196,15 @@ impl Contents {
         match write.kind {
             Kind::Delete => {
                 let Write { node, epoch, seq, stamp_us, .. } = *write;
-                let is_before = |other: &&Write| (other.node, other.epoch, other.seq) != (node, epoch, seq);
-                let older = writes.iter().take_while(is_before).filter(|older| older.stamp_us <= stamp_us);
-                let is_known = |row: &(usize, u64, u64)| (row.0, row.1) == (node, epoch) && row.2 >= seq;
-                self.ignored.frontiers.iter().any(is_known)
-                    && !older.into_iter().any(|older| older.kind == Kind::Store && self.holds(older, writes))
+                let is_applied = |row: &Frontier| write.is_in_row(row.node, row.epoch) && row.seq >= seq;
+                if !self.ignored.frontiers.iter().any(is_applied) {
+                    return false;
+                }
+
+                let is_this = |other: &Write| other.is_in_row(node, epoch) && other.seq == seq;
+                let mut older =
+                    writes.iter().take_while(|other| !is_this(other)).filter(|older| older.stamp_us <= stamp_us);
+                !older.any(|older| older.kind == Kind::Store && self.holds(older, writes))
             }
             Kind::Set => self.values.contains(&write.number),
             Kind::Counter => self.cell(write.node, write.epoch).is_some_and(|number| number >= write.number),
@@ -199,31 +220,36 @@ impl Contents {
 
     /// Whether the key has lost its value without being deleted.
     pub(super) fn has_lost_the_key(&self, before: &Self, writes: &[Write]) -> bool {
-        let lost = before.stored.filter(|_| self.stored.is_none());
-        lost.is_some_and(|(_, stamp_us)| !is_deleted(stamp_us, writes))
+        self.stored.is_none() && before.stored.is_some_and(|(_, stamp_us)| !is_deleted(stamp_us, writes))
     }
 
     /// Describes any stored data that no client wrote.
     pub(super) fn invented(&self, writes: &[Write]) -> Option<String> {
         let Self { values, cells, stored, unexpected, ignored: _ } = self;
         let is_written =
-            |kind: Kind, number: u64| writes.iter().any(|write| (write.kind, write.number) == (kind, number));
-        let is_counted = |cell: &(usize, u64, u64)| {
-            writes.iter().any(|write| write.kind == Kind::Counter && (write.node, write.epoch, write.number) == *cell)
+            |kind: Kind, number: u64| writes.iter().any(|write| write.kind == kind && write.number == number);
+        let is_counted = |&(node, epoch, total): &(usize, u64, u64)| {
+            writes
+                .iter()
+                .any(|write| write.kind == Kind::Counter && write.is_in_row(node, epoch) && write.number == total)
         };
-        match () {
-            () if unexpected.is_some() => unexpected.clone(),
-            () if values.iter().any(|value| !is_written(Kind::Set, *value)) => Some(format!("{values:?} in the set")),
-            () if !cells.iter().all(is_counted) => Some(format!("{cells:?} in the cells of the counter")),
-            () if stored.is_some_and(|(value, _)| !is_written(Kind::Store, value)) => {
-                Some(format!("{stored:?} in the store"))
-            }
-            () => None,
+
+        if unexpected.is_some() {
+            unexpected.clone()
+        } else if values.iter().any(|value| !is_written(Kind::Set, *value)) {
+            Some(format!("{values:?} in the set"))
+        } else if !cells.iter().all(is_counted) {
+            Some(format!("{cells:?} in the cells of the counter"))
+        } else if stored.is_some_and(|(value, _)| !is_written(Kind::Store, value)) {
+            Some(format!("{stored:?} in the store"))
+        } else {
+            None
         }
     }
 
     fn cell(&self, node: usize, epoch: u64) -> Option<u64> {
-        self.cells.iter().find(|cell| (cell.0, cell.1) == (node, epoch)).map(|cell| cell.2)
+        let (.., total) = self.cells.iter().find(|(maker, made_in, _)| *maker == node && *made_in == epoch)?;
+        Some(*total)
     }
 }
 

@@ -49,7 +49,9 @@ impl Disk {
     /// Recovers a node from this disk, if it is waiting for recovery.
     pub(super) fn recover<S: Application>(&self, node: &mut Node<S>, now: Now) -> Result<(), RecoveryError> {
         let Some(mut recovery) = node.recovery() else { return Ok(()) };
-        self.log.iter().try_for_each(|(number, batch)| recovery.read(*number, batch))?;
+        for (number, batch) in self.log.iter() {
+            recovery.read(*number, batch)?;
+        }
         recovery.finish(now).map(drop)
     }
 

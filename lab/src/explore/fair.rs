@@ -13,8 +13,8 @@ const STEPS_MAX: usize = 10_000;
 /// Only this many initial steps of a run are cached. Later steps rarely recur in another run.
 const CACHED_STEPS: usize = 4;
 
-/// Runs the fair schedule and checks the final state. `is_known` is called with each intermediate state. If it returns
-/// true and nothing was lost since the start of this run, the run ends early.
+/// Runs the fair schedule and checks the final state. `visit` is called with each intermediate state, and returns
+/// whether it was visited before. If so, and nothing was lost since the start of this run, the run ends early.
 ///
 /// # Errors
 /// The invariant that was violated during or at the end of the run.
@@ -22,9 +22,9 @@ pub(super) fn run<S: Application>(
     world: &mut World<S>,
     recipe: &Recipe,
     cache: &mut StepCache<S>,
-    is_known: impl FnMut(&World<S>) -> bool,
+    visit: impl FnMut(&World<S>) -> bool,
 ) -> Result<(), Violation> {
-    let ended = run_steps(world, recipe, cache, is_known);
+    let ended = run_steps(world, recipe, cache, visit);
     cache.in_place = false;
     ended
 }
@@ -33,21 +33,26 @@ fn run_steps<S: Application>(
     world: &mut World<S>,
     recipe: &Recipe,
     cache: &mut StepCache<S>,
-    mut is_known: impl FnMut(&World<S>) -> bool,
+    mut visit: impl FnMut(&World<S>) -> bool,
 ) -> Result<(), Violation> {
     world.heal();
     let surviving = world.surviving();
     let start_us = world.latest_clock();
+
     for steps in 0..STEPS_MAX {
         cache.in_place = steps >= CACHED_STEPS;
-        let Some(step) = world.fair_step().filter(|_| !world.is_done(recipe, surviving)) else { break };
-        if step == Step::Wait && world.latest_clock() - start_us > recipe.recovery_us {
+        let Some(step) = world.fair_step() else { break };
+        let is_out_of_time = step == Step::Wait && world.latest_clock() - start_us > recipe.recovery_us;
+        if world.is_done(recipe, surviving) || is_out_of_time {
             break;
         }
+
         world.take(step, recipe, cache)?;
-        if is_known(world) && surviving & !world.surviving() == 0 {
+        let was_visited = visit(world);
+        if was_visited && surviving & !world.surviving() == 0 {
             return Ok(());
         }
     }
+
     world.judge(recipe, surviving)
 }

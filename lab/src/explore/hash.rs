@@ -9,7 +9,9 @@ const KEYS: [u64; 4] = [0x9e37_79b9_7f4a_7c15, 0xbf58_476d_1ce4_e5b9, 0x94d0_49b
 /// Adds a word to a hash. The result depends on the order of the words.
 #[must_use]
 pub(super) fn word(hash: u128, word: u64) -> u128 {
-    let (high, low) = ((hash >> 64) as u64, hash as u64);
+    let high = (hash >> 64) as u64;
+    let low = hash as u64;
+
     let high = fold(high ^ word ^ KEYS[0], KEYS[1]).wrapping_add(low.rotate_left(23));
     let low = fold(low ^ word.rotate_left(32) ^ KEYS[2], KEYS[3]).wrapping_add(word);
     u128::from(high) << 64 | u128::from(low)
@@ -23,6 +25,7 @@ pub(super) fn bytes(hash: u128, bytes: &[u8]) -> u128 {
     for chunk in words {
         hash = word(hash, u64::from_le_bytes(*chunk));
     }
+
     let mut last = [0; 8];
     last[..rest.len()].copy_from_slice(rest);
     word(hash, u64::from_le_bytes(last))

@@ -275,6 +275,7 @@ impl Options {
         if self.crashes_disk > 0 && !self.disks {
             return Err("only nodes with disks can lose them".to_owned());
         }
+
         let node = |error: ConfigError| format!("the node: {error}");
         recipe::Recipe::new(self, Few::LIMITS).map_err(node)?;
         recipe::Recipe::new(self, HEAP_LIMITS).map(drop).map_err(node)
@@ -345,6 +346,11 @@ pub struct Report {
     pub found: Option<Found>,
     /// A trail whose output on the heap differs from its output on fixed storage.
     pub other_on_heap: Option<Trail>,
+}
+
+/// Whether a bitmap of nodes contains a node.
+fn has_node(bitmap: u8, node: impl Into<usize>) -> bool {
+    (bitmap >> node.into()) & 1 == 1
 }
 
 /// Returns the variant name of a core rule that can be disabled.

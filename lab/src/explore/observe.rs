@@ -22,8 +22,9 @@ pub(super) fn incarnation<S: Application>(node: &Node<S>) -> u64 {
 /// The newest incarnation of member `of` in the node's view, if any.
 pub(super) fn view_incarnation<S: Application>(node: &Node<S>, of: usize) -> Option<u64> {
     let members = &member(node).replica().causality.members;
+    let id = IDS[of];
     // If all nodes were initial members, the node's indices match those of the search.
-    let (id, same) = (IDS[of], NodeIndex(of as u32));
+    let same = NodeIndex(of as u32);
     let found = if members.id(same) == id { Some(same) } else { members.find(id) };
     member(node).gossip().incarnation_of(found?)
 }
@@ -49,11 +50,17 @@ fn bitmap<S: Application>(member: &Member<S>, is_included: impl Fn(&NodeIndex) -
     members.ranks().iter().filter(is_included).fold(0, |all, node| all | bit(node))
 }
 
-/// The node's current epoch and the number of changes that it has made in it, including those waiting for the disk.
-pub(super) fn own_changes<S: Application>(node: &Node<S>) -> (u64, u64) {
+/// A node's current epoch and the number of changes that it has made in it, including those waiting for the disk.
+#[derive(Clone, Copy)]
+pub(super) struct OwnChanges {
+    pub(super) epoch: u64,
+    pub(super) last_seq: u64,
+}
+
+pub(super) fn own_changes<S: Application>(node: &Node<S>) -> OwnChanges {
     let replica = member(node).replica();
     let epoch = replica.own_row().map_or(0, |own| replica.causality.rows.get(own).epoch);
-    (epoch, replica.last_seq())
+    OwnChanges { epoch, last_seq: replica.last_seq() }
 }
 
 /// The latest timestamp that the node issued or saw.

@@ -35,10 +35,12 @@ impl Packet {
             number: 0,
             sum: Sum::default(),
         };
+
         // Treat any text between two quotes as a key. Other strings never equal the keys of interest.
         let mut rest = line;
         while let Some(at) = memchr::memchr(b'"', rest) {
-            let (part, after) = (&rest[..at], &rest[at + 1..]);
+            let part = &rest[..at];
+            let after = &rest[at + 1..];
             rest = after;
             match part {
                 b"inc" => packet.incarnation = digits(after, 10) as u64,
@@ -80,19 +82,24 @@ fn digits(text: &[u8], radix: u32) -> u128 {
 
 /// The numbers above [`NUMBER`] in the first list of a text.
 fn numbers(text: &[u8]) -> Vec<u64> {
-    // Entries are nested lists, and no string in them contains a bracket.
-    let mut depth = 0_usize;
-    let end = text.iter().position(|byte| {
-        depth = match byte {
-            b'[' => depth + 1,
-            b']' => depth.saturating_sub(1),
-            _ => return false,
-        };
-        depth == 0
-    });
-    let words = text[..end.unwrap_or(text.len())].split(|byte| !byte.is_ascii_digit());
+    let words = text[..end_of_list(text)].split(|byte| !byte.is_ascii_digit());
     let numbers = words.filter(|word| !word.is_empty()).map(|word| digits(word, 10) as u64);
     numbers.filter(|number| *number > NUMBER).collect()
+}
+
+/// The position of the bracket that closes the first list, or the length of the text.
+fn end_of_list(text: &[u8]) -> usize {
+    // Entries are nested lists, and no string in them contains a bracket.
+    let mut depth = 0_usize;
+    for (at, byte) in text.iter().enumerate() {
+        match byte {
+            b'[' => depth += 1,
+            b']' if depth <= 1 => return at,
+            b']' => depth -= 1,
+            _ => {}
+        }
+    }
+    text.len()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use rumormill_core::gossip::Rule;
 use rumormill_core::storage::{Limits, Storage as _};
 use rumormill_core::{Config, ConfigError, Strategy};
 
-use super::{Clocks, Fewer, NODES_MAX, Options, Reach, Strategies};
+use super::{Clocks, Fewer, NODES_MAX, Options, Reach, Strategies, has_node};
 
 /// The allowed wall clock skew, in milliseconds. It exceeds any trail, because temporarily rejected timestamps are
 /// outside the scope of the search.
@@ -49,10 +49,12 @@ impl Recipe {
             durable: options.disks,
             ..Config::default()
         };
-        let configs = std::array::from_fn(config);
-        configs
-            .iter()
-            .try_for_each(|config: &Config| config.check(&limits).and_then(|()| config.check(&Fewer::LIMITS)))?;
+        let configs: [Config; NODES_MAX] = std::array::from_fn(config);
+        for config in &configs {
+            config.check(&limits)?;
+            config.check(&Fewer::LIMITS)?;
+        }
+
         Ok(Self {
             configs,
             limits,
@@ -70,6 +72,6 @@ impl Recipe {
 
     /// Whether a node has the small capacities.
     pub(super) fn is_small(&self, at: usize) -> bool {
-        self.small >> at & 1 == 1
+        has_node(self.small, at)
     }
 }

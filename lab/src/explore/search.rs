@@ -15,7 +15,7 @@ use rumormill_core::storage::Storage as _;
 use super::recipe::Recipe;
 use super::snapshot::StepCache;
 use super::step::Step;
-use super::trail::{Trail, replay_quietly};
+use super::trail::{Memory, Trail, replay_quietly};
 use super::violation::Violation;
 use super::visited::Visited;
 use super::world::{Left, World};
@@ -114,11 +114,13 @@ pub fn run_with(options: &Options, tell: &mut dyn FnMut(&Progress) -> bool) -> R
     options.check()?;
     let recipe = |limits| Recipe::new(options, limits).map_err(|error| format!("the node: {error}"));
     recipe(HEAP_LIMITS)?;
+
     let from = Trail { options: Options { from: Vec::new(), ..options.clone() }, steps: options.from.clone() };
-    let skipped = replay_quietly(&from, false).map_err(|error| format!("the node: {error}"))?.skipped;
+    let skipped = replay_quietly(&from, Memory::Fixed).map_err(|error| format!("the node: {error}"))?.skipped;
     if let Some(step) = skipped.first() {
         return Err(format!("the search cannot start there: \"{step}\" is not possible at its position"));
     }
+
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let shared = Shared {
         options,
@@ -134,10 +136,12 @@ pub fn run_with(options: &Options, tell: &mut dyn FnMut(&Progress) -> bool) -> R
         broken: Mutex::default(),
         other_on_heap: Mutex::default(),
     };
+
     let started = Instant::now();
-    let ended = shared.passes(started, tell);
-    let found =
-        lock(&shared.broken).take().map(|(steps, violation)| shared.found(steps, &violation, started.elapsed()));
+    let ended = shared.run_passes(started, tell);
+
+    let broken = lock(&shared.broken).take();
+    let found = broken.map(|(steps, violation)| shared.shorten(steps, &violation, started.elapsed()));
     let other_on_heap = lock(&shared.other_on_heap).take().map(|steps| shared.trail(steps));
     let mut progress = *lock(&shared.progress);
     progress.elapsed = started.elapsed();
@@ -145,17 +149,18 @@ pub fn run_with(options: &Options, tell: &mut dyn FnMut(&Progress) -> bool) -> R
 }
 
 impl Shared<'_> {
-    fn passes(&self, started: Instant, tell: &mut dyn FnMut(&Progress) -> bool) -> Ended {
-        let (first, last) = match self.options.reach {
-            Reach::Depth(last) => (1, last.max(1)),
-            Reach::Detours(last) => (0, last),
+    fn run_passes(&self, started: Instant, tell: &mut dyn FnMut(&Progress) -> bool) -> Ended {
+        let reaches = match self.options.reach {
+            Reach::Depth(last) => 1..=last.max(1),
+            Reach::Detours(last) => 0..=last,
         };
-        for reach in first..=last {
+        for reach in reaches {
             {
                 let mut progress = lock(&self.progress);
-                (progress.reach, progress.share) = (reach, 0.0);
+                progress.reach = reach;
+                progress.share = 0.0;
             }
-            if let Some(ended) = self.pass(reach, started, tell) {
+            if let Some(ended) = self.run_pass(reach, started, tell) {
                 return ended;
             }
             lock(&self.progress).complete += 1;
@@ -164,11 +169,12 @@ impl Shared<'_> {
     }
 
     /// Runs one pass. `None` if it was completed without a violation.
-    fn pass(&self, reach: u8, started: Instant, tell: &mut dyn FnMut(&Progress) -> bool) -> Option<Ended> {
+    fn run_pass(&self, reach: u8, started: Instant, tell: &mut dyn FnMut(&Progress) -> bool) -> Option<Ended> {
         lock(&self.queue).push(SharedJob { steps: Vec::new(), budget: reach, weight: 1.0 });
         self.idle.store(0, Ordering::SeqCst);
         let running = AtomicUsize::new(self.jobs);
         let mut bound = None;
+
         std::thread::scope(|scope| {
             for _ in 0..self.jobs {
                 scope.spawn(|| {
@@ -176,26 +182,34 @@ impl Shared<'_> {
                     running.fetch_sub(1, Ordering::SeqCst);
                 });
             }
+
             let mut pause = Duration::from_micros(200);
             while running.load(Ordering::SeqCst) > 0 {
                 std::thread::sleep(pause);
                 pause = (pause * 2).min(Duration::from_millis(50));
-                let progress = self.now(started);
+
+                let progress = self.refresh_progress(started);
                 let keep_running = tell(&progress);
-                bound = bound.or_else(|| self.bound(&progress)).or((!keep_running).then_some(Ended::Interrupted));
+                if bound.is_none() {
+                    bound = self.exceeded_bound(&progress);
+                }
+                if bound.is_none() && !keep_running {
+                    bound = Some(Ended::Interrupted);
+                }
                 if bound.is_some() {
                     self.stop();
                 }
             }
         });
-        self.now(started);
+
+        self.refresh_progress(started);
         if lock(&self.broken).is_some() || lock(&self.other_on_heap).is_some() {
             return Some(Ended::Violated);
         }
         bound
     }
 
-    fn now(&self, started: Instant) -> Progress {
+    fn refresh_progress(&self, started: Instant) -> Progress {
         let mut progress = lock(&self.progress);
         progress.elapsed = started.elapsed();
         progress.bytes = self.visited.bytes() + self.fair.bytes();
@@ -203,12 +217,15 @@ impl Shared<'_> {
         *progress
     }
 
-    fn bound(&self, progress: &Progress) -> Option<Ended> {
-        match () {
-            () if progress.states + progress.leaf_steps > self.options.max_states => Some(Ended::States),
-            () if progress.elapsed > self.options.max_time => Some(Ended::Time),
-            () if progress.bytes > self.options.max_bytes => Some(Ended::Memory),
-            () => None,
+    fn exceeded_bound(&self, progress: &Progress) -> Option<Ended> {
+        if progress.states + progress.leaf_steps > self.options.max_states {
+            Some(Ended::States)
+        } else if progress.elapsed > self.options.max_time {
+            Some(Ended::Time)
+        } else if progress.bytes > self.options.max_bytes {
+            Some(Ended::Memory)
+        } else {
+            None
         }
     }
 
@@ -230,10 +247,10 @@ impl Shared<'_> {
         Trail { options: Options { from: Vec::new(), ..self.options.clone() }, steps }
     }
 
-    fn found(&self, steps: Vec<Step>, violation: &Violation, found_after: Duration) -> Found {
+    fn shorten(&self, steps: Vec<Step>, violation: &Violation, found_after: Duration) -> Found {
         let found_steps = steps.len();
         let (trail, violation) = self.trail(steps).shortened(violation);
-        let on_heap = replay_quietly(&trail, true)
+        let on_heap = replay_quietly(&trail, Memory::Heap)
             .is_ok_and(|done| done.violation.is_some_and(|other| other.is_like(&violation)));
         Found { violation, trail, found_steps, found_reach: lock(&self.progress).reach, found_after, on_heap }
     }
@@ -241,11 +258,13 @@ impl Shared<'_> {
     /// Waits for a job from another worker. `None` when the search is over.
     fn wait(&self) -> Option<SharedJob> {
         let mut queue = lock(&self.queue);
-        if self.idle.fetch_add(1, Ordering::SeqCst) + 1 == self.jobs && queue.is_empty() {
+        let other_idle = self.idle.fetch_add(1, Ordering::SeqCst);
+        if other_idle + 1 == self.jobs && queue.is_empty() {
             // All workers are idle, so no more jobs can arrive.
             self.more.notify_all();
             return None;
         }
+
         loop {
             if self.stop.load(Ordering::SeqCst) {
                 return None;
@@ -299,8 +318,9 @@ impl<'s, 'o> Worker<'s, 'o> {
     fn work(&mut self) {
         let mut unreported = 0;
         while !self.shared.stop.load(Ordering::Relaxed) {
-            let Some(job) = self.next() else { break };
+            let Some(job) = self.next_job() else { break };
             self.expand(&job);
+
             unreported += 1;
             if unreported >= REPORT_EVERY || self.stack.is_empty() {
                 unreported = 0;
@@ -314,30 +334,23 @@ impl<'s, 'o> Worker<'s, 'o> {
     }
 
     /// The next job, from this worker's stack or from another worker. `None` when the search is over.
-    fn next(&mut self) -> Option<Job> {
-        self.stack.pop().or_else(|| {
-            let shared_job = self.shared.wait()?;
-            self.unpack(shared_job)
-        })
+    fn next_job(&mut self) -> Option<Job> {
+        if let Some(job) = self.stack.pop() {
+            return Some(job);
+        }
+        let shared_job = self.shared.wait()?;
+        self.unpack(shared_job)
     }
 
     /// Replays the steps that lead to a job. `None` if a step violates an invariant, which can happen only for the
     /// initial state, because all others were reached before.
     fn unpack(&mut self, SharedJob { steps, budget, weight }: SharedJob) -> Option<Job> {
-        let Shared { recipe, options, .. } = self.shared;
         let mut path = None;
-        let mut world = World::<Few>::start(recipe, Left::UNLIMITED, &mut self.cache);
-        for step in &options.from {
-            world = world.and_then(|mut world| world.take(*step, recipe, &mut self.cache).map(|_| world));
-        }
-        if let Ok(world) = &mut world {
-            world.left = options.left();
-        }
         for step in &steps {
-            path = Some(Rc::new(Path { step: *step, before: path.take() }));
-            world = world.and_then(|mut world| world.take(*step, recipe, &mut self.cache).map(|_| world));
+            path = Some(Rc::new(Path { step: *step, before: path }));
         }
-        match world {
+
+        match self.replay(&steps) {
             Ok(world) => Some(Job { world, budget, weight, path, steps: steps.len() }),
             Err(violation) => {
                 self.shared.report(steps, violation);
@@ -346,14 +359,38 @@ impl<'s, 'o> Worker<'s, 'o> {
         }
     }
 
+    /// The state after these steps of the search.
+    fn replay(&mut self, steps: &[Step]) -> Result<World<Few>, Violation> {
+        let Shared { recipe, options, .. } = self.shared;
+
+        // The steps before the search do not count against its writes and faults.
+        let mut world = World::start(recipe, Left::UNLIMITED, &mut self.cache)?;
+        for step in &options.from {
+            world.take(*step, recipe, &mut self.cache)?;
+        }
+
+        world.left = options.left();
+        for step in steps {
+            world.take(*step, recipe, &mut self.cache)?;
+        }
+        Ok(world)
+    }
+
     fn report_progress(&mut self) {
         let mut progress = lock(&self.shared.progress);
-        progress.states += std::mem::take(&mut self.states);
-        progress.leaf_steps += std::mem::take(&mut self.leaf_steps);
-        progress.leaves += self.leaves - std::mem::replace(&mut self.leaves_reported, self.leaves);
-        progress.handled += std::mem::take(&mut self.cache.handled);
-        progress.sampled += std::mem::take(&mut self.sampled);
-        progress.share += std::mem::take(&mut self.share);
+        progress.states += self.states;
+        progress.leaf_steps += self.leaf_steps;
+        progress.leaves += self.leaves - self.leaves_reported;
+        progress.handled += self.cache.handled;
+        progress.sampled += self.sampled;
+        progress.share += self.share;
+
+        self.states = 0;
+        self.leaf_steps = 0;
+        self.leaves_reported = self.leaves;
+        self.cache.handled = 0;
+        self.sampled = 0;
+        self.share = 0.0;
     }
 
     fn share_work(&mut self) {
@@ -361,7 +398,7 @@ impl<'s, 'o> Worker<'s, 'o> {
         if queue.is_empty() {
             let older = self.stack.drain(..self.stack.len() / 2);
             queue.extend(older.map(|Job { budget, weight, path, .. }| SharedJob {
-                steps: list(path.as_ref()),
+                steps: steps_of(path.as_ref()),
                 budget,
                 weight,
             }));
@@ -381,15 +418,18 @@ impl<'s, 'o> Worker<'s, 'o> {
             steps.retain(|step| Some(*step) != fair);
             steps.extend(fair);
         }
+
         let is_over = by_detours && job.world.latest_clock() > u64::from(self.shared.options.time_limit_s) * 1_000_000;
         if steps.is_empty() || is_over || job.steps >= STEPS_MAX {
             self.steps = steps;
             self.share += job.weight;
-            return self.leaf(&job.world, job.path.as_ref());
+            return self.check_leaf(&job.world, job.path.as_ref());
         }
+
         let weight = job.weight / steps.len() as f64;
         for step in steps.drain(..) {
-            let cost = u8::from(!(by_detours && Some(step) == fair));
+            let is_free = by_detours && Some(step) == fair;
+            let cost = if is_free { 0 } else { 1 };
             // In a search by detours, a job whose budget is exhausted can take only the fair step.
             match job.budget.checked_sub(cost) {
                 Some(budget) => self.take(job, step, budget, weight),
@@ -405,16 +445,21 @@ impl<'s, 'o> Worker<'s, 'o> {
         let taken = world.take(step, &self.shared.recipe, &mut self.cache);
         let path = || Some(Rc::new(Path { step, before: job.path.clone() }));
         match taken {
-            Err(violation) => return self.shared.report(list(path().as_ref()), violation),
+            Err(violation) => return self.shared.report(steps_of(path().as_ref()), violation),
             Ok(taken) => assert!(taken, "an offered step must be possible"),
         }
+
         let key = world.key();
         if budget == 0 {
             self.share += weight;
             if !self.shared.visited.contains(key) {
-                self.leaf(&world, path().as_ref());
+                self.check_leaf(&world, path().as_ref());
             }
-        } else if self.shared.visited.offer(key, budget) {
+            return;
+        }
+
+        let is_unexplored = self.shared.visited.offer(key, budget);
+        if is_unexplored {
             self.stack.push(Job { world, budget, weight, path: path(), steps: job.steps + 1 });
         } else {
             self.share += weight;
@@ -422,26 +467,33 @@ impl<'s, 'o> Worker<'s, 'o> {
     }
 
     /// Heals a state and runs the fair schedule to the end.
-    fn leaf(&mut self, world: &World<Few>, path: Option<&Rc<Path>>) {
-        if !self.shared.fair.offer(world.fair_key(), 0) {
+    fn check_leaf(&mut self, world: &World<Few>, path: Option<&Rc<Path>>) {
+        let is_new = self.shared.fair.offer(world.fair_key(), 0);
+        if !is_new {
             return;
         }
+
         let mut world = world.clone();
         let before = self.cache.inputs;
         let mut steps = 0;
         let ended = fair::run(&mut world, &self.shared.recipe, &mut self.cache, |world| {
             steps += 1;
-            steps <= KNOWN_STEPS && !self.shared.fair.offer(world.fair_key(), 0)
+            if steps > KNOWN_STEPS {
+                return false;
+            }
+            let is_new = self.shared.fair.offer(world.fair_key(), 0);
+            !is_new
         });
         self.leaf_steps += self.cache.inputs - before;
         self.leaves += 1;
+
         if let Err(violation) = ended {
-            self.shared.report(list(path), violation);
+            self.shared.report(steps_of(path), violation);
         } else if self.leaves % SAMPLE == 1 {
             self.sampled += 1;
-            let trail = self.shared.trail(list(path));
-            let lines = |on_heap| replay_quietly(&trail, on_heap).map(|done| (done.lines, done.violation));
-            if lines(false) != lines(true) {
+            let trail = self.shared.trail(steps_of(path));
+            let lines = |memory| replay_quietly(&trail, memory).map(|done| (done.lines, done.violation));
+            if lines(Memory::Fixed) != lines(Memory::Heap) {
                 lock(&self.shared.other_on_heap).get_or_insert(trail.steps);
                 self.shared.stop();
             }
@@ -450,7 +502,7 @@ impl<'s, 'o> Worker<'s, 'o> {
 }
 
 /// The steps of a path, in order.
-fn list(path: Option<&Rc<Path>>) -> Vec<Step> {
+fn steps_of(path: Option<&Rc<Path>>) -> Vec<Step> {
     let mut steps: Vec<Step> = std::iter::successors(path, |path| path.before.as_ref()).map(|path| path.step).collect();
     steps.reverse();
     steps

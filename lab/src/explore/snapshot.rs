@@ -15,10 +15,11 @@ use rumormill_core::{Config, Instant, Node, Now, Rejected, Transmit};
 
 use super::contents::Contents;
 use super::disk::Disk;
+use super::observe::OwnChanges;
 use super::packet::Packet;
 use super::recipe::Recipe;
 use super::violation::Violation;
-use super::{Fewer, NODES_MAX, hash, observe};
+use super::{Fewer, NODES_MAX, has_node, hash, observe};
 
 /// The wall time when all clocks are at 0, in microseconds since 1970.
 const EPOCH_US: u64 = 1_700_000_000_000_000;
@@ -38,8 +39,7 @@ pub(super) struct Snapshot<S: Application> {
     pub(super) view: [Option<u64>; NODES_MAX],
     /// A bitmap of the members that the node knows.
     pub(super) members: u8,
-    /// The node's current epoch, and the number of changes that it has made in it.
-    pub(super) own: (u64, u64),
+    pub(super) own: OwnChanges,
     /// The latest timestamp that it issued or saw.
     pub(super) clock_us: u64,
     pub(super) sum: Sum,
@@ -172,13 +172,17 @@ impl<S: Application> StepCache<S> {
         handle: impl FnOnce(Collector<'_>) -> StepResult<S>,
     ) -> Rc<StepResult<S>> {
         self.inputs += 1;
-        let found = self.young.get(&history).map(Rc::clone);
-        let done =
-            found.or_else(|| self.old.remove(&history).inspect(|done| self.keep(history, done))).unwrap_or_else(|| {
-                let done = Rc::new(handle(self.collector()));
-                self.keep(history, &done);
-                done
-            });
+        let done = if let Some(done) = self.young.get(&history) {
+            Rc::clone(done)
+        } else {
+            let done = match self.old.remove(&history) {
+                Some(done) => done,
+                None => Rc::new(handle(self.collector())),
+            };
+            self.keep(history, &done);
+            done
+        };
+
         self.note(&done.output);
         done
     }
@@ -218,23 +222,27 @@ pub(super) fn boot<S: Application>(
 ) -> Rc<StepResult<S>> {
     let history = hash::word(hash::word(hash::word(disk.hash(), at as u64), incarnation), clock_us);
     let history = hash::word(history, u64::from(list));
+
     cache.get_or_compute(history, |mut collector| {
         let config = Config { incarnation, ..recipe.configs[at] };
         let mut node = AnyNode::<S>::new(config, recipe, at);
-        let ids = (0..recipe.nodes).filter(|node| list >> node & 1 == 1);
+
+        let ids = (0..recipe.nodes).filter(|node| has_node(list, *node));
         let ids = ids.map(|node| format!("\"n{node}\"")).collect::<Vec<_>>().join(",");
         let line = |body: &str| format!("{{\"src\":\"c0\",\"dest\":\"n{at}\",\"body\":{{{body}}}}}").into_bytes();
         let init = format!("\"type\":\"init\",\"msg_id\":1,\"node_id\":\"n{at}\",\"node_ids\":[{ids}]");
         collector.apply(&mut node, &mut disk, at, &Input::Line(&line(&init)), clock_us);
-        with_node!(&mut node, node => recipe.without.iter().for_each(|rule| {
-            if let Some(member) = node.member_mut() {
+
+        with_node!(&mut node, node => if let Some(member) = node.member_mut() {
+            for rule in &recipe.without {
                 member.switch_off(*rule);
             }
-        }));
+        });
         if recipe.greeted {
             let greeting = line("\"type\":\"topology\",\"msg_id\":2,\"topology\":{}");
             collector.apply(&mut node, &mut disk, at, &Input::Line(&greeting), clock_us);
         }
+
         StepResult { snapshot: Rc::new(Snapshot::of(node, disk, history)), output: collector.output }
     })
 }
@@ -259,7 +267,7 @@ impl<S: Application> Snapshot<S> {
             incarnation: 0,
             view: [None; NODES_MAX],
             members: 0,
-            own: (0, 0),
+            own: OwnChanges { epoch: 0, last_seq: 0 },
             clock_us: 0,
             sum: Sum::default(),
             is_settled: false,
@@ -286,7 +294,7 @@ impl<S: Application> Snapshot<S> {
         let history = self.after(input, clock_us);
         cache.get_or_compute(history, |collector| {
             let mut snapshot = self.clone();
-            let output = snapshot.take(history, at, input, clock_us, collector);
+            let output = snapshot.handle_input(history, at, input, clock_us, collector);
             StepResult { snapshot: Rc::new(snapshot), output }
         })
     }
@@ -301,7 +309,7 @@ impl<S: Application> Snapshot<S> {
     ) -> Output {
         cache.inputs += 1;
         let history = snapshot.after(input, clock_us);
-        let output = Rc::make_mut(snapshot).take(history, at, input, clock_us, cache.collector());
+        let output = Rc::make_mut(snapshot).handle_input(history, at, input, clock_us, cache.collector());
         cache.note(&output);
         output
     }
@@ -318,7 +326,7 @@ impl<S: Application> Snapshot<S> {
         }
     }
 
-    fn take(
+    fn handle_input(
         &mut self,
         history: u128,
         at: usize,
@@ -329,6 +337,7 @@ impl<S: Application> Snapshot<S> {
         collector.apply(&mut self.node, &mut self.disk, at, input, clock_us);
         self.history = history;
         self.refresh();
+
         self.other_shown = None;
         if let Input::Packet(packet) | Input::Overheard(packet) = input {
             self.note_packet(packet);
@@ -338,7 +347,8 @@ impl<S: Application> Snapshot<S> {
 
     /// Refreshes the fields that are derived from the node.
     fn refresh(&mut self) {
-        let (before, incarnation) = (self.sum, self.incarnation);
+        let previous_sum = self.sum;
+        let previous_incarnation = self.incarnation;
         with_node!(&self.node, node => {
             self.sum = observe::member(node).digest();
             self.incarnation = observe::incarnation(node);
@@ -350,12 +360,16 @@ impl<S: Application> Snapshot<S> {
             self.agreeing = observe::agreeing(node);
             self.tombstones = observe::member(node).store().map.tombstones();
             self.due_us = node.poll_timeout().map(|wakeup| wakeup.at.as_micros());
-            if self.sum != before {
+            if self.sum != previous_sum {
                 self.contents = Rc::new(Contents::of(node));
             }
         });
-        let earlier = self.held.take().filter(|_| self.incarnation == incarnation);
-        self.held = Some(match earlier {
+
+        // Each incarnation has its own list of states.
+        if self.incarnation != previous_incarnation {
+            self.held = None;
+        }
+        self.held = Some(match self.held.take() {
             Some(held) if held.sum == self.sum => held,
             before => Rc::new(Held { sum: self.sum, before }),
         });
@@ -405,29 +419,38 @@ impl Collector<'_> {
             Input::Packet(packet) | Input::Overheard(packet) => Some(&*packet.line),
             Input::Timer | Input::Durable => None,
         };
-        let mut handle = |line| match (input, node.member_mut()) {
-            (Input::Overheard(packet), Some(member)) => {
-                member.handle_overheard(now, &format!("n{}", packet.from), &packet.compact().unwrap_or_default())
-            }
-            _ => node.handle_line(now, line),
-        };
-        match line.map(|line| (line, handle(line))) {
-            // Messages from a node that is not a member, or not yet, are ignored.
-            Some((_, Err(Rejected::Stranger))) if matches!(input, Input::Packet(_) | Input::Overheard(_)) => {}
-            Some((line, Err(why))) => {
-                let line = String::from_utf8_lossy(line).into_owned();
-                self.output.rejected = Some(Violation::Rejected { node: at, why: format!("{why:?}"), line });
-            }
-            Some((_, Ok(()))) => {
-                if let Err(why) = disk.recover(node, now) {
-                    self.output.rejected = Some(Violation::Disk { node: at, why: why.to_string() });
+
+        if let Some(line) = line {
+            let handled = match (input, node.member_mut()) {
+                (Input::Overheard(packet), Some(member)) => {
+                    member.handle_overheard(now, &format!("n{}", packet.from), &packet.compact().unwrap_or_default())
+                }
+                _ => node.handle_line(now, line),
+            };
+            match handled {
+                // Messages from a node that is not a member, or not yet, are ignored.
+                Err(Rejected::Stranger) if matches!(input, Input::Packet(_) | Input::Overheard(_)) => {}
+                Err(why) => {
+                    let line = String::from_utf8_lossy(line).into_owned();
+                    self.output.rejected = Some(Violation::Rejected { node: at, why: format!("{why:?}"), line });
+                }
+                Ok(()) => {
+                    if let Err(why) = disk.recover(node, now) {
+                        self.output.rejected = Some(Violation::Disk { node: at, why: why.to_string() });
+                    }
                 }
             }
-            None if matches!(input, Input::Durable) => {
-                disk.finish().into_iter().for_each(|number| node.handle_persisted(now, number));
-            }
-            None => node.handle_timeout(now),
+        } else if matches!(input, Input::Timer) {
+            node.handle_timeout(now);
+        } else if let Some(number) = disk.finish() {
+            node.handle_persisted(now, number);
         }
+
+        self.collect_lines(node, at, now);
+        disk.take(node, now, self.text);
+    }
+
+    fn collect_lines<S: Application>(&mut self, node: &mut Node<S>, at: usize, now: Now) {
         self.text.clear();
         // Writing to a `Vec` cannot fail.
         while let Ok(Some(sent)) = node.poll_transmit(now, self.text) {
@@ -437,6 +460,7 @@ impl Collector<'_> {
             if self.wants_lines {
                 self.output.lines.push(String::from_utf8_lossy(line).into_owned());
             }
+
             match sent {
                 Transmit::Reply => self.output.refused |= is_error(line),
                 Transmit::Gossip(to) => {
@@ -446,7 +470,6 @@ impl Collector<'_> {
             }
             self.text.clear();
         }
-        disk.take(node, now, self.text);
     }
 }
 

@@ -112,7 +112,8 @@ impl FromStr for Step {
         let words: Vec<&str> = text.split_whitespace().collect();
         let step = match words.as_slice() {
             ["write", kind, at] => {
-                Kind::ALL.into_iter().find(|known| known.name() == *kind).zip(node(at)).map(|(k, n)| Self::Write(k, n))
+                let kind = Kind::ALL.into_iter().find(|known| known.name() == *kind);
+                kind.zip(node(at)).map(|(kind, at)| Self::Write(kind, at))
             }
             ["join", at, who] => node(at).zip(node(who)).map(|(at, who)| Self::Join(at, who)),
             ["leave", at] => node(at).map(Self::Leave),

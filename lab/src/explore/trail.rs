@@ -45,23 +45,44 @@ pub struct Replayed {
     pub lines: u128,
 }
 
+/// The storage on which a trail is replayed.
+#[derive(Clone, Copy)]
+pub(super) enum Memory {
+    Fixed,
+    Heap,
+}
+
+#[derive(Clone, Copy)]
+enum Transcript {
+    On,
+    Off,
+}
+
 /// Replays a trail on the search's fixed storage or on the heap.
 ///
 /// # Errors
 /// The node options are invalid.
 pub fn replay(trail: &Trail, on_heap: bool) -> Result<Replayed, ConfigError> {
-    if on_heap { run::<Heap>(trail, HEAP_LIMITS, true) } else { run::<Few>(trail, Few::LIMITS, true) }
+    if on_heap {
+        run::<Heap>(trail, HEAP_LIMITS, Transcript::On)
+    } else {
+        run::<Few>(trail, Few::LIMITS, Transcript::On)
+    }
 }
 
 /// Like [`replay`], without the transcript.
-pub(super) fn replay_quietly(trail: &Trail, on_heap: bool) -> Result<Replayed, ConfigError> {
-    if on_heap { run::<Heap>(trail, HEAP_LIMITS, false) } else { run::<Few>(trail, Few::LIMITS, false) }
+pub(super) fn replay_quietly(trail: &Trail, memory: Memory) -> Result<Replayed, ConfigError> {
+    match memory {
+        Memory::Fixed => run::<Few>(trail, Few::LIMITS, Transcript::Off),
+        Memory::Heap => run::<Heap>(trail, HEAP_LIMITS, Transcript::Off),
+    }
 }
 
-fn run<S: Application>(trail: &Trail, limits: Limits, with_transcript: bool) -> Result<Replayed, ConfigError> {
+fn run<S: Application>(trail: &Trail, limits: Limits, transcript: Transcript) -> Result<Replayed, ConfigError> {
     let recipe = Recipe::new(&trail.options, limits)?;
     let mut cache = StepCache::<S>::default();
-    cache.lines = with_transcript.then(Vec::new);
+    cache.lines = matches!(transcript, Transcript::On).then(Vec::new);
+
     let mut done = Replayed {
         violation: None,
         broken_at: None,
@@ -70,9 +91,8 @@ fn run<S: Application>(trail: &Trail, limits: Limits, with_transcript: bool) -> 
         told: String::new(),
         lines: 0,
     };
-    match walk::<S>(trail, &recipe, &mut cache, &mut done) {
-        Ok(()) => {}
-        Err(violation) => done.violation = Some(violation),
+    if let Err(violation) = walk::<S>(trail, &recipe, &mut cache, &mut done) {
+        done.violation = Some(violation);
     }
     done.lines = cache.hash;
     Ok(done)
@@ -86,6 +106,7 @@ fn walk<S: Application>(
 ) -> Result<(), Violation> {
     let mut world = World::<S>::start(recipe, Left::UNLIMITED, cache)?;
     transcribe(&mut done.told, "start", &world, cache);
+
     for step in &trail.steps {
         done.broken_at = Some(done.taken.len());
         let taken = world.take(*step, recipe, cache);
@@ -93,10 +114,13 @@ fn walk<S: Application>(
             done.skipped.push(*step);
             continue;
         }
+
+        // A step that violates an invariant is still transcribed.
         done.taken.push(*step);
         transcribe(&mut done.told, &step.to_string(), &world, cache);
         taken?;
     }
+
     done.broken_at = None;
     let ended = fair::run(&mut world, recipe, cache, |_| false);
     transcribe(&mut done.told, "heal, and run fairly", &world, cache);
@@ -124,26 +148,30 @@ impl Trail {
     /// none can be removed. This is delta debugging (Zeller and Hildebrandt, 2002).
     #[must_use]
     pub fn shortened(&self, violation: &Violation) -> (Self, Violation) {
-        let mut best = (self.clone(), violation.clone());
-        if let Some(better) = best.0.without(&(0..0), violation) {
-            best = better;
-        }
-        let mut span = (best.0.steps.len() / 2).max(1);
+        // A replay alone drops the steps that are impossible or follow the violation.
+        let replayed = self.without(&(0..0), violation);
+        let (mut best, mut best_violation) = replayed.unwrap_or_else(|| (self.clone(), violation.clone()));
+
+        let mut span = (best.steps.len() / 2).max(1);
         loop {
             let mut at = 0;
-            let mut any = false;
-            while at < best.0.steps.len() {
-                let end = (at + span).min(best.0.steps.len());
-                match best.0.without(&(at..end), violation) {
-                    Some(better) => (best, any) = (better, true),
+            let mut has_shrunk = false;
+            while at < best.steps.len() {
+                let end = (at + span).min(best.steps.len());
+                match best.without(&(at..end), violation) {
+                    Some((shorter, found)) => {
+                        best = shorter;
+                        best_violation = found;
+                        has_shrunk = true;
+                    }
                     None => at = end,
                 }
             }
-            match (span, any) {
-                (1, false) => return best,
-                (1, true) => {}
-                (_, _) => span = span.div_ceil(2).min(span - 1),
+
+            if span == 1 && !has_shrunk {
+                return (best, best_violation);
             }
+            span = span.div_ceil(2);
         }
     }
 
@@ -152,7 +180,7 @@ impl Trail {
     fn without(&self, span: &std::ops::Range<usize>, violation: &Violation) -> Option<(Self, Violation)> {
         let kept = self.steps.iter().enumerate().filter(|(at, _)| !span.contains(at)).map(|(_, step)| *step);
         let candidate = Self { options: self.options.clone(), steps: kept.collect() };
-        let done = replay_quietly(&candidate, false).ok()?;
+        let done = replay_quietly(&candidate, Memory::Fixed).ok()?;
         let broken = done.violation.filter(|broken| broken.is_like(violation))?;
         let shorter = done.taken.len() < self.steps.len() || span.is_empty();
         shorter.then_some((Self { options: candidate.options, steps: done.taken }, broken))
@@ -177,8 +205,9 @@ impl Trail {
             without,
             ..
         } = &self.options;
-        let name =
-            |value: Option<clap::builder::PossibleValue>| value.map_or(String::new(), |v| v.get_name().to_owned());
+        let name = |value: Option<clap::builder::PossibleValue>| {
+            value.map_or(String::new(), |value| value.get_name().to_owned())
+        };
         let mut option_lines = vec![
             ("nodes", nodes.to_string()),
             ("strategy", name(strategies.to_possible_value())),
@@ -189,8 +218,11 @@ impl Trail {
             ("seed", seed.to_string()),
             ("recovery", recovery_s.to_string()),
         ];
+
         option_lines.extend(members.map(|members| ("members", members.to_string())));
-        option_lines.extend(disks.then(|| ("disks", disks.to_string())));
+        if *disks {
+            option_lines.push(("disks", disks.to_string()));
+        }
         option_lines.extend(small.map(|at| ("small", format!("n{at}"))));
         option_lines.extend(interval_ms.map(|ms| ("interval-ms", ms.to_string())));
         option_lines.extend(max_message_bytes.map(|bytes| ("max-message-bytes", bytes.to_string())));
@@ -201,9 +233,15 @@ impl Trail {
 
 impl fmt::Display for Trail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.option_lines().into_iter().try_for_each(|(name, value)| writeln!(f, "{name} {value}"))?;
+        for (name, value) in self.option_lines() {
+            writeln!(f, "{name} {value}")?;
+        }
+
         writeln!(f, "steps")?;
-        self.steps.iter().try_for_each(|step| writeln!(f, "{step}"))
+        for step in &self.steps {
+            writeln!(f, "{step}")?;
+        }
+        Ok(())
     }
 }
 
@@ -215,14 +253,18 @@ impl FromStr for Trail {
         let mut steps = None;
         for (at, line) in text.lines().enumerate() {
             let line = line.split('#').next().unwrap_or("").trim();
+            if line.is_empty() {
+                continue;
+            }
+
             let in_line = |error: String| format!("line {}: {error}", at + 1);
             match &mut steps {
-                _ if line.is_empty() => {}
                 None if line == "steps" => steps = Some(Vec::new()),
                 None => set_option(&mut options, line).map_err(in_line)?,
                 Some(steps) => steps.push(line.parse().map_err(in_line)?),
             }
         }
+
         let steps = steps.ok_or_else(|| {
             "the line \"steps\" is missing; it must precede the steps, which follow one per line".to_owned()
         })?;

@@ -44,15 +44,17 @@ impl Visited {
         let at = shard.find(hash);
         let entry = &mut shard.slots[at];
         if *entry != 0 {
-            let more = *entry as u8 != u8::MAX && budget > *entry as u8;
-            if more {
+            let has_larger_budget = budget > *entry as u8;
+            if has_larger_budget {
                 *entry = keyed(hash, budget);
             }
-            return more;
+            return has_larger_budget;
         }
+
         *entry = keyed(hash, budget);
         shard.used += 1;
         self.len.fetch_add(1, Ordering::Relaxed);
+
         if shard.used * 4 > shard.slots.len() * 3 {
             self.bytes.fetch_add(shard.slots.len() * size_of::<u128>(), Ordering::Relaxed);
             shard.grow();
@@ -91,7 +93,8 @@ impl Shard {
 
     fn grow(&mut self) {
         let slots = vec![0; 2 * self.slots.len()];
-        for entry in std::mem::replace(&mut self.slots, slots).into_iter().filter(|entry| *entry != 0) {
+        let old = std::mem::replace(&mut self.slots, slots);
+        for entry in old.into_iter().filter(|entry| *entry != 0) {
             let at = self.find(entry);
             self.slots[at] = entry;
         }

@@ -10,12 +10,13 @@ use rumormill_core::data_type::Application;
 
 use super::contents::{Contents, Kind, Write};
 use super::disk::Disk;
+use super::observe::OwnChanges;
 use super::packet::{NUMBER, Packet};
 use super::recipe::Recipe;
 use super::snapshot::{self, Held, Input, Snapshot, StepCache};
 use super::step::{Parcel, Step};
 use super::violation::Violation;
-use super::{NODES_MAX, hash};
+use super::{NODES_MAX, has_node, hash};
 
 mod choices;
 mod judge;
@@ -163,10 +164,11 @@ impl<S: Application> World<S> {
         for at in 0..recipe.nodes {
             world.start_node(at, INCARNATION_STEP, Disk::default(), recipe, cache)?;
         }
+
         // Persist the first incarnations now, so that the search does not spend steps on them.
         loop {
             let Some(at) = world.writing().next() else { break };
-            world.input(usize::from(at), &Input::Durable, recipe, cache)?;
+            world.apply_and_check(usize::from(at), &Input::Durable, recipe, cache)?;
         }
         Ok(world)
     }
@@ -185,12 +187,12 @@ impl<S: Application> World<S> {
         let nodes = self.snapshots.iter().zip(self.clocks).enumerate();
         let kind = |at: usize| at as u64 + if self.is_dead(at) { 50 } else { 0 };
         let nodes = nodes.map(|(at, (snapshot, clock))| hash::part(hash::word(snapshot.history, clock), kind(at)));
+
         let place = |at: usize| if self.in_order { at as u64 } else { 0 };
         let packets = self.net.iter().enumerate().map(|(at, flight)| hash::part(flight.packet.hash, 200 + place(at)));
-        nodes.chain(packets).fold(
-            hash::part(u128::from(self.removed) << 16 | u128::from(self.leaving) << 8 | u128::from(self.orphaned), 99),
-            u128::wrapping_add,
-        )
+
+        let departures = u128::from(self.removed) << 16 | u128::from(self.leaving) << 8 | u128::from(self.orphaned);
+        nodes.chain(packets).fold(hash::part(departures, 99), u128::wrapping_add)
     }
 
     /// Sends a membership request to a node.
@@ -209,17 +211,19 @@ impl<S: Application> World<S> {
             _ => return Ok(false),
         };
         let Some(fewer) = left.checked_sub(1) else { return Ok(false) };
-        if usize::from(at) >= self.snapshots.len() || self.dead >> at & 1 == 1 {
+        if usize::from(at) >= self.snapshots.len() || has_node(self.dead, at) {
             return Ok(false);
         }
+
         *left = fewer;
         match step {
             Step::Remove(_, who) => self.removed |= 1 << who,
             Step::Leave(at) => self.leaving |= 1 << at,
             _ => {}
         }
+
         let line = format!("{{\"src\":\"c1\",\"dest\":\"n{at}\",\"body\":{{{body},\"msg_id\":1}}}}");
-        self.input(usize::from(at), &Input::Line(line.as_bytes()), recipe, cache)?;
+        self.apply_and_check(usize::from(at), &Input::Line(line.as_bytes()), recipe, cache)?;
         Ok(true)
     }
 
@@ -232,19 +236,24 @@ impl<S: Application> World<S> {
             Step::Deliver(parcel) => {
                 let Some(at) = self.find(parcel) else { return Ok(false) };
                 let packet = self.net.remove(at).packet;
-                self.input(usize::from(parcel.to), &Input::Packet(&packet), recipe, cache)?;
+                self.apply_and_check(usize::from(parcel.to), &Input::Packet(&packet), recipe, cache)?;
             }
             Step::Repeat(parcel) => {
                 let (parcel, listener) = parcel.split();
                 let is_possible = self.left.duplicates > 0 && listener.is_none_or(|at| self.may_overhear(at, parcel));
-                let Some(at) = self.find(parcel).filter(|_| is_possible) else { return Ok(false) };
+                if !is_possible {
+                    return Ok(false);
+                }
+
+                let Some(at) = self.find(parcel) else { return Ok(false) };
                 self.left.duplicates -= 1;
                 let packet = Rc::clone(&self.net[at].packet);
                 let input = if listener.is_some() { Input::Overheard(&packet) } else { Input::Packet(&packet) };
-                self.input(usize::from(listener.unwrap_or(parcel.to)), &input, recipe, cache)?;
+                self.apply_and_check(usize::from(listener.unwrap_or(parcel.to)), &input, recipe, cache)?;
             }
+            Step::Lose(_) if self.left.losses == 0 => return Ok(false),
             Step::Lose(parcel) => {
-                let Some(at) = self.find(parcel).filter(|_| self.left.losses > 0) else { return Ok(false) };
+                let Some(at) = self.find(parcel) else { return Ok(false) };
                 self.left.losses -= 1;
                 self.net.remove(at);
             }
@@ -252,12 +261,14 @@ impl<S: Application> World<S> {
                 let at = usize::from(at);
                 let Some(due) = self.due(at) else { return Ok(false) };
                 self.clocks[at] = self.clocks[at].max(due);
-                self.input(at, &Input::Timer, recipe, cache)?;
+                self.apply_and_check(at, &Input::Timer, recipe, cache)?;
             }
             Step::Wait => {
                 let Some((at, wait_us)) = self.next_due() else { return Ok(false) };
-                self.clocks.iter_mut().for_each(|clock| *clock += wait_us);
-                self.input(at, &Input::Timer, recipe, cache)?;
+                for clock in &mut self.clocks {
+                    *clock += wait_us;
+                }
+                self.apply_and_check(at, &Input::Timer, recipe, cache)?;
             }
             Step::Write(kind, at) => {
                 if !self.is_alive(at) || self.left.writes[kind as usize] == 0 {
@@ -270,7 +281,7 @@ impl<S: Application> World<S> {
                 if !self.writing().any(|other| other == at) {
                     return Ok(false);
                 }
-                self.input(usize::from(at), &Input::Durable, recipe, cache)?;
+                self.apply_and_check(usize::from(at), &Input::Durable, recipe, cache)?;
             }
             Step::Crash(at) | Step::CrashWritten(at) | Step::CrashDisk(at) | Step::CrashBehind(at) => {
                 return self.crash(step, usize::from(at), recipe, cache);
@@ -285,14 +296,22 @@ impl<S: Application> World<S> {
 
     /// Crashes a node and restarts it with a higher or lower incarnation number.
     fn crash(&mut self, step: Step, at: usize, recipe: &Recipe, cache: &mut StepCache<S>) -> Result<bool, Violation> {
-        let (is_behind, loses_disk) = (matches!(step, Step::CrashBehind(_)), matches!(step, Step::CrashDisk(_)));
-        let left = match () {
-            () if is_behind => &mut self.left.crashes_behind,
-            () if loses_disk => &mut self.left.crashes_disk,
-            () => &mut self.left.crashes,
+        let Some(snapshot) = self.snapshots.get(at) else { return Ok(false) };
+        if self.is_dead(at) {
+            return Ok(false);
+        }
+
+        let is_behind = matches!(step, Step::CrashBehind(_));
+        let loses_disk = matches!(step, Step::CrashDisk(_));
+        let left = if is_behind {
+            &mut self.left.crashes_behind
+        } else if loses_disk {
+            &mut self.left.crashes_disk
+        } else {
+            &mut self.left.crashes
         };
         let Some(fewer) = left.checked_sub(1) else { return Ok(false) };
-        let Some(snapshot) = self.snapshots.get(at).filter(|_| self.dead >> at & 1 == 0) else { return Ok(false) };
+
         let incarnation = if is_behind {
             // An earlier crash of this kind may have used the number already.
             let taken = |incarnation| self.past.iter().any(|past| past.node == at && past.incarnation == incarnation);
@@ -304,10 +323,16 @@ impl<S: Application> World<S> {
             let newest = self.incarnations[at].max(snapshot.incarnation);
             newest - newest % INCARNATION_STEP + INCARNATION_STEP
         };
+
         let mut disk = if loses_disk { Disk::default() } else { snapshot.disk.clone() };
-        if matches!(step, Step::CrashWritten(_)) && disk.finish().is_none() {
-            return Ok(false);
+        if matches!(step, Step::CrashWritten(_)) {
+            if !disk.is_writing() {
+                return Ok(false);
+            }
+            disk.finish();
         }
+
+        // The step is possible, so the state may change from here on.
         *left = fewer;
         self.orphaned |= self.leaving;
         let before = self.before(at);
@@ -321,8 +346,8 @@ impl<S: Application> World<S> {
 
     /// Drops the changes that never reached the node's disk. Their sequence numbers are reused.
     fn drop_undurable(&mut self, at: usize) {
-        let (epoch, last) = self.snapshots[at].own;
-        let is_made = |write: &Write| (write.node, write.epoch) != (at, epoch) || write.seq <= last;
+        let OwnChanges { epoch, last_seq } = self.snapshots[at].own;
+        let is_made = |write: &Write| !write.is_in_row(at, epoch) || write.seq <= last_seq;
         if !self.writes.iter().all(is_made) {
             Rc::make_mut(&mut self.writes).retain(is_made);
         }
@@ -337,12 +362,12 @@ impl<S: Application> World<S> {
                 self.orphaned |= self.leaving;
                 self.net.retain(|flight| flight.packet.to != at);
             }
-            Step::Cut(at) if self.is_alive(at) && self.cut >> at & 1 == 0 && self.left.cuts > 0 => {
+            Step::Cut(at) if self.is_alive(at) && !has_node(self.cut, at) && self.left.cuts > 0 => {
                 self.left.cuts -= 1;
                 self.cut |= 1 << at;
                 self.net.retain(|flight| flight.packet.to != at && flight.packet.from != at);
             }
-            Step::Heal(at) if self.is_alive(at) && self.cut >> at & 1 == 1 => self.cut &= !(1 << at),
+            Step::Heal(at) if self.is_alive(at) && has_node(self.cut, at) => self.cut &= !(1 << at),
             _ => return false,
         }
         true
@@ -359,11 +384,11 @@ impl<S: Application> World<S> {
     }
 
     fn may_overhear(&self, at: u8, parcel: Parcel) -> bool {
-        self.is_alive(at) && self.cut >> at & 1 == 0 && at != parcel.from && at != parcel.to
+        self.is_alive(at) && !has_node(self.cut, at) && at != parcel.from && at != parcel.to
     }
 
     fn is_dead(&self, at: usize) -> bool {
-        self.dead >> at & 1 == 1
+        has_node(self.dead, at)
     }
 
     /// The time on the most advanced clock, in microseconds.
@@ -378,7 +403,8 @@ impl<S: Application> World<S> {
 
     /// A node's next timer deadline, on its own clock.
     fn due(&self, at: usize) -> Option<u64> {
-        self.snapshots.get(at).filter(|_| !self.is_dead(at))?.due_us
+        let snapshot = self.snapshots.get(at)?;
+        if self.is_dead(at) { None } else { snapshot.due_us }
     }
 
     /// The node whose timer is due first, and the microseconds until then. The result is at least 1, or time would
@@ -398,15 +424,19 @@ impl<S: Application> World<S> {
         cache: &mut StepCache<S>,
     ) -> Result<(), Violation> {
         self.incarnations[at] = self.incarnations[at].max(incarnation);
-        let begun = if at < recipe.members { (1 << recipe.members) - 1 } else { 1 << at };
-        // A node without a disk restarts with the list of its previous members.
-        let known =
-            self.snapshots.get(at).filter(|_| !recipe.configs[at].durable).map(|snapshot| snapshot.members | 1 << at);
-        let done = snapshot::boot(recipe, at, incarnation, self.clocks[at], disk, known.unwrap_or(begun), cache);
+        let initial = if at < recipe.members { (1 << recipe.members) - 1 } else { 1 << at };
+        let members = match self.snapshots.get(at) {
+            // A node without a disk restarts with the list of its previous members.
+            Some(previous) if !recipe.configs[at].durable => previous.members | 1 << at,
+            Some(_) | None => initial,
+        };
+
+        let done = snapshot::boot(recipe, at, incarnation, self.clocks[at], disk, members, cache);
         match self.snapshots.get_mut(at) {
             Some(snapshot) => *snapshot = Rc::clone(&done.snapshot),
             None => self.snapshots.push(Rc::clone(&done.snapshot)),
         }
+
         self.drop_undurable(at);
         self.send(at, &done.output.packets);
         done.output.rejected.clone().map_or(Ok(()), Err)
@@ -431,27 +461,31 @@ impl<S: Application> World<S> {
     }
 
     fn write(&mut self, kind: Kind, at: usize, recipe: &Recipe, cache: &mut StepCache<S>) -> Result<(), Violation> {
+        let earlier = self.written[at];
         self.written[at] += 1;
-        let earlier = self.written[at] - 1;
         let number = NUMBER + NUMBERS * at as u64 + 1 + earlier;
         let body = kind.request(number);
         let line = format!("{{\"src\":\"c1\",\"dest\":\"n{at}\",\"body\":{{{body},\"msg_id\":{}}}}}", 10 + earlier);
-        let before = &self.snapshots[at];
-        let (epoch, seq) = (before.own.0, before.own.1 + 1);
-        let number = number + before.contents.counted_before(kind, at, epoch, &self.writes);
+
+        let snapshot = &self.snapshots[at];
+        let epoch = snapshot.own.epoch;
+        let seq = snapshot.own.last_seq + 1;
+        let number = number + snapshot.contents.counted_before(kind, at, epoch, &self.writes);
+
         let before = self.before(at);
         let refused = self.apply(at, &before, &Input::Line(&line.into_bytes()), cache)?;
         if !refused {
-            if self.writes.iter().any(|other| (other.node, other.epoch, other.seq) == (at, epoch, seq)) {
+            if self.writes.iter().any(|other| other.is_in_row(at, epoch) && other.seq == seq) {
                 return Err(Violation::DotTwice { node: at, life: epoch, seq });
             }
             let stamp_us = kind.stamp_us(self.snapshots[at].clock_us);
             Rc::make_mut(&mut self.writes).push(Write { kind, node: at, epoch, seq, number, stamp_us });
         }
+
         self.check_step(at, &before, recipe)
     }
 
-    fn input(
+    fn apply_and_check(
         &mut self,
         at: usize,
         input: &Input<'_>,
@@ -471,7 +505,8 @@ impl<S: Application> World<S> {
         input: &Input<'_>,
         cache: &mut StepCache<S>,
     ) -> Result<bool, Violation> {
-        let (output, done);
+        let output;
+        let done;
         let output = if cache.in_place {
             output = Snapshot::apply_in_place(&mut self.snapshots[at], at, input, self.clocks[at], cache);
             &output
@@ -480,6 +515,7 @@ impl<S: Application> World<S> {
             self.snapshots[at] = Rc::clone(&done.snapshot);
             &done.output
         };
+
         if self.snapshots[at].incarnation != before.past.incarnation {
             self.close_incarnation(before.past.clone());
         }
@@ -495,8 +531,8 @@ impl<S: Application> World<S> {
         for packet in packets {
             let number = &mut self.sent[at][usize::from(packet.to)];
             *number += 1;
-            let gone = self.dead >> packet.to & 1 | (self.cut >> packet.to | self.cut >> at) & 1;
-            if gone == 0 {
+            let is_lost = has_node(self.dead | self.cut, packet.to) || has_node(self.cut, at);
+            if !is_lost {
                 self.net.push(Flight { packet: Rc::clone(packet), number: *number });
             }
         }

@@ -4,10 +4,10 @@ use rumormill_core::Strategy;
 use rumormill_core::data_type::Application;
 
 use super::{Left, World};
-use crate::explore::Clocks;
 use crate::explore::contents::Kind;
 use crate::explore::recipe::Recipe;
 use crate::explore::step::Step;
+use crate::explore::{Clocks, has_node};
 
 impl<S: Application> World<S> {
     /// Lists the possible steps. Identical messages yield one step.
@@ -18,13 +18,15 @@ impl<S: Application> World<S> {
             self.net
                 .iter()
                 .enumerate()
-                .filter(|(at, flight)| self.net[..*at].iter().all(|f| f.packet.hash != flight.packet.hash))
+                .filter(|(at, flight)| self.net[..*at].iter().all(|older| older.packet.hash != flight.packet.hash))
         };
         let parcels = || distinct().map(|(_, flight)| flight.parcel());
+
         match recipe.clocks {
             Clocks::Own => all.extend(nodes.clone().filter(|at| self.due(usize::from(*at)).is_some()).map(Step::Fire)),
             Clocks::Shared => all.extend(self.next_due().map(|_| Step::Wait)),
         }
+
         if self.left.losses > 0 {
             all.extend(parcels().map(Step::Lose));
         }
@@ -35,10 +37,12 @@ impl<S: Application> World<S> {
                 all.extend(audible.map(|parcel| Step::Repeat(parcel.overheard_by(at))));
             }
         }
+
         for kind in Kind::ALL.into_iter().filter(|kind| self.left.writes[*kind as usize] > 0) {
             all.extend(nodes.clone().filter(|at| self.may_write(*at, recipe)).map(|at| Step::Write(kind, at)));
         }
         self.member_steps(recipe, all);
+
         if self.left.crashes > 0 {
             all.extend(nodes.clone().map(Step::Crash));
             all.extend(self.writing().map(Step::CrashWritten));
@@ -53,10 +57,12 @@ impl<S: Application> World<S> {
         if self.left.deaths > 0 && nodes.clone().count() > 1 {
             all.extend(nodes.clone().map(Step::Kill));
         }
+
         if self.left.cuts > 0 {
-            all.extend(nodes.clone().filter(|at| self.cut >> at & 1 == 0).map(Step::Cut));
+            all.extend(nodes.clone().filter(|at| !has_node(self.cut, *at)).map(Step::Cut));
         }
-        all.extend(nodes.filter(|at| self.cut >> at & 1 == 1).map(Step::Heal));
+        all.extend(nodes.filter(|at| has_node(self.cut, *at)).map(Step::Heal));
+
         all.extend(parcels().map(Step::Deliver));
     }
 
@@ -72,17 +78,19 @@ impl<S: Application> World<S> {
         if joins == 0 && leaves == 0 && removals == 0 {
             return;
         }
+
         let nodes = 0..self.snapshots.len() as u8;
         for at in nodes.clone().filter(|at| self.is_alive(*at) && self.may_write(*at, recipe)) {
             let known = self.snapshots[usize::from(at)].members;
             // An operator asks only a node that the other members know.
-            let knows = |other: &u8| self.snapshots[usize::from(*other)].members >> at & 1 == 1;
+            let knows = |other: &u8| has_node(self.snapshots[usize::from(*other)].members, at);
             let gone = self.dead | self.removed;
             if !nodes.clone().filter(|other| known & !gone >> other & 1 == 1).all(|other| knows(&other)) {
                 continue;
             }
+
             let others = nodes.clone().filter(|who| *who != at);
-            let (members, strangers): (Vec<u8>, Vec<u8>) = others.partition(|who| known >> who & 1 == 1);
+            let (members, strangers): (Vec<u8>, Vec<u8>) = others.partition(|who| has_node(known, *who));
             if joins > 0 {
                 all.extend(strangers.into_iter().map(|who| Step::Join(at, who)));
             }

@@ -4,6 +4,7 @@ use rumormill_core::data_type::Application;
 use std::rc::Rc;
 
 use super::super::contents::Contents;
+use super::super::has_node;
 use super::super::recipe::Recipe;
 use super::super::snapshot::{self, Snapshot};
 use super::super::violation::Violation;
@@ -19,7 +20,7 @@ impl<S: Application> World<S> {
     /// removed node stores may be lost.
     pub(in crate::explore) fn surviving(&self) -> u32 {
         let carries = |flight: &Flight| self.bits(|write| flight.packet.numbers.contains(&write.number));
-        let is_member = |at: usize| (self.removed | self.orphaned) >> at & 1 == 0;
+        let is_member = |at: usize| !has_node(self.removed | self.orphaned, at);
         let held =
             self.live_nodes().filter(|(at, _)| is_member(*at)).map(|(_, snapshot)| self.held_by(&snapshot.contents));
         let ends = |flight: &&Flight| [flight.packet.from, flight.packet.to].map(usize::from);
@@ -34,30 +35,31 @@ impl<S: Application> World<S> {
     /// The members of a node's cluster that must converge. Removed nodes are excluded even if they do not know of their
     /// removal yet.
     fn cluster_of(&self, at: usize, recipe: &Recipe) -> impl Iterator<Item = (usize, &Rc<Snapshot<S>>)> + Clone {
-        let members = self.snapshots[at].members & !self.removed | 1 << at;
-        self.live_nodes().filter(move |(other, _)| !recipe.is_small(*other) && members >> other & 1 == 1)
+        let members = (self.snapshots[at].members & !self.removed) | (1 << at);
+        self.live_nodes().filter(move |(other, _)| !recipe.is_small(*other) && has_node(members, *other))
     }
 
     /// The largest cluster. Any others consist of nodes that left, were removed or never joined.
-    fn compared(&self, recipe: &Recipe) -> impl Iterator<Item = (usize, &Rc<Snapshot<S>>)> + Clone {
+    fn largest_cluster(&self, recipe: &Recipe) -> impl Iterator<Item = (usize, &Rc<Snapshot<S>>)> + Clone {
         let size = |at: &usize| self.cluster_of(*at, recipe).count();
-        let nodes = (0..self.snapshots.len()).rev().filter(|at| !self.is_dead(*at) && self.removed >> at & 1 == 0);
-        let of = nodes.max_by_key(size);
-        of.into_iter().flat_map(|at| self.cluster_of(at, recipe))
+        let nodes = (0..self.snapshots.len()).rev().filter(|at| !has_node(self.dead | self.removed, *at));
+        nodes.max_by_key(size).into_iter().flat_map(|at| self.cluster_of(at, recipe))
     }
 
     /// Whether a member is dead or has the small capacities. If so, no node is ever settled or silent.
     fn is_open_ended(&self, recipe: &Recipe) -> bool {
-        recipe.small != 0 || self.dead != 0 && self.live_nodes().any(|(_, snapshot)| snapshot.members & self.dead != 0)
+        let has_dead_member =
+            || self.dead != 0 && self.live_nodes().any(|(_, snapshot)| snapshot.members & self.dead != 0);
+        recipe.small != 0 || has_dead_member()
     }
 
     /// Whether the members of each cluster have the same state and member list.
     fn are_same(&self, recipe: &Recipe) -> bool {
         let is_same = |one: &Snapshot<S>, other: &Snapshot<S>| {
-            (one.sum, one.members) == (other.sum, other.members) && one.contents == other.contents
+            one.sum == other.sum && one.members == other.members && one.contents == other.contents
         };
-        let counted = self.live_nodes().filter(|(at, _)| self.removed >> at & 1 == 0 && !recipe.is_small(*at));
-        counted.into_iter().all(|(at, snapshot)| self.cluster_of(at, recipe).all(|(_, other)| is_same(snapshot, other)))
+        let mut counted = self.live_nodes().filter(|(at, _)| !has_node(self.removed, *at) && !recipe.is_small(*at));
+        counted.all(|(at, snapshot)| self.cluster_of(at, recipe).all(|(_, other)| is_same(snapshot, other)))
     }
 
     /// The surviving writes that a node is missing. A superseded write does not count.
@@ -72,7 +74,7 @@ impl<S: Application> World<S> {
         self.is_open_ended(recipe)
             && self.net.is_empty()
             && self.are_same(recipe)
-            && self.compared(recipe).all(|(_, snapshot)| self.lost(snapshot, surviving) == 0)
+            && self.largest_cluster(recipe).all(|(_, snapshot)| self.lost(snapshot, surviving) == 0)
     }
 
     /// Checks a final state, in which all nodes must be equal, settled and silent. `surviving` are the writes that must
@@ -85,16 +87,19 @@ impl<S: Application> World<S> {
         if !self.are_same(recipe) {
             return Err(Violation::Differ { who: all(&holds), silent: self.is_silent() });
         }
+
         // A node that has left exits, so the remaining nodes must store its data.
-        let stays = |at: usize| self.leaving >> at & 1 == 0 || self.snapshots[at].members.count_ones() > 1;
+        let stays = |at: usize| !has_node(self.leaving, at) || self.snapshots[at].members.count_ones() > 1;
         let holders = self.live_nodes().filter(|(at, _)| stays(*at) && !recipe.is_small(*at));
         let lost = holders.fold(surviving, |lost, (_, snapshot)| lost & self.lost(snapshot, surviving));
         if lost != 0 {
             return Err(Violation::Lost { what: self.names(lost) });
         }
+
         if self.is_open_ended(recipe) {
             return Ok(());
         }
+
         if !recipe.lenient && self.live_nodes().any(|(_, snapshot)| !snapshot.is_settled) {
             let settled = |snapshot: &Snapshot<S>| if snapshot.is_settled { "is settled" } else { "is not" }.to_owned();
             return Err(Violation::Unsettled { who: all(&settled), silent: self.is_silent() });
@@ -112,13 +117,9 @@ impl<S: Application> World<S> {
     /// A one-line summary of all nodes and their data.
     pub(in crate::explore) fn summary(&self) -> String {
         let snapshot = |(at, snapshot): (usize, &Rc<Snapshot<S>>)| {
-            let state = match () {
-                () if self.is_dead(at) => ", dead",
-                () if self.cut >> at & 1 == 1 && snapshot.is_settled => ", isolated, settled",
-                () if self.cut >> at & 1 == 1 => ", isolated",
-                () if snapshot.is_settled => ", settled",
-                () => "",
-            };
+            let isolated = if has_node(self.cut, at) { ", isolated" } else { "" };
+            let settled = if snapshot.is_settled { ", settled" } else { "" };
+            let state = if self.is_dead(at) { ", dead".to_owned() } else { format!("{isolated}{settled}") };
             format!("n{at}@{} {}{state}", snapshot.incarnation, self.names(self.held_by(&snapshot.contents)))
         };
         self.snapshots.iter().enumerate().map(snapshot).collect::<Vec<_>>().join(" | ")
@@ -135,11 +136,13 @@ impl<S: Application> World<S> {
         let snapshot = &self.snapshots[at];
         if snapshot.sum != before.sum {
             self.check_written(at)?;
+
             let permanent = self.bits(|write| write.kind.is_permanent());
             let forgotten = self.held_by(&before.contents) & !self.held_by(&snapshot.contents) & permanent;
             if forgotten != 0 || snapshot.contents.has_lost_the_key(&before.contents, &self.writes) {
                 return Err(Violation::Forgot { node: at, what: self.names(self.held_by(&before.contents)) });
             }
+
             let twin = self
                 .snapshots
                 .iter()
@@ -148,14 +151,15 @@ impl<S: Application> World<S> {
                 return Err(Violation::SameSum { node: at, other });
             }
         }
+
         if recipe.lenient { Ok(()) } else { self.check_agreement(at) }
     }
 
     /// Checks that a node that restarted from its disk still stores its own visible writes of this epoch, or newer
     /// ones.
     pub(super) fn check_kept(&self, at: usize, before: &Before) -> Result<(), Violation> {
-        let epoch = self.snapshots[at].own.0;
-        let own = self.bits(|write| (write.node, write.epoch) == (at, epoch));
+        let epoch = self.snapshots[at].own.epoch;
+        let own = self.bits(|write| write.is_in_row(at, epoch));
         let lost = self.lost(&self.snapshots[at], self.held_by(&before.contents) & own);
         if lost == 0 { Ok(()) } else { Err(Violation::NotKept { node: at, what: self.names(lost) }) }
     }
@@ -179,11 +183,14 @@ impl<S: Application> World<S> {
     /// Checks that each member that a node counts as agreeing has had its state, in the incarnation that its view names.
     fn check_agreement(&self, at: usize) -> Result<(), Violation> {
         let snapshot = &self.snapshots[at];
-        if let Some(member) = snapshot.other_shown.filter(|_| snapshot.is_settled) {
+        if snapshot.is_settled
+            && let Some(member) = snapshot.other_shown
+        {
             return Err(Violation::Overruled { node: at, member });
         }
+
         let claimed = if snapshot.is_settled { snapshot.members } else { snapshot.agreeing };
-        let is_other = |member: &usize| *member != at && claimed >> member & 1 == 1;
+        let is_other = |member: &usize| *member != at && has_node(claimed, *member);
         for (member, other) in self.snapshots.iter().enumerate().filter(|(member, _)| is_other(member)) {
             let incarnation = snapshot.view[member];
             let is_meant = |of: u64| incarnation.is_none_or(|incarnation| incarnation == of);
