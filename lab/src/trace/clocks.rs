@@ -3,31 +3,52 @@
 use std::collections::BTreeMap;
 
 use super::{FaultChange, Trace};
-use crate::settings::{ClockChange, Settings};
+use crate::settings::{ClockChange, Micros, Settings};
 
 /// A node does not follow a timestamp that is further ahead of its clock, and returns to its clock from such a lead.
 const MAX_AHEAD_US: f64 = 60e6;
 
+/// A node's wall clock at its last change.
+struct Clock {
+    changed_us: Micros,
+    error_us: f64,
+    rate: f64,
+}
+
+impl Clock {
+    fn initial(error_us: i64) -> Self {
+        Self { changed_us: 0, error_us: error_us as f64, rate: 1.0 }
+    }
+}
+
 impl Trace {
     /// Whether one clock has been ahead and one behind, by more than nodes tolerate in sum. It can be the same clock.
     pub(crate) fn has_far_clocks(&self, settings: &Settings) -> bool {
-        // For each node: its error at its last change, the time of that change, and its rate since.
-        let mut clocks: BTreeMap<usize, (f64, u64, f64)> =
-            settings.clocks_us.iter().map(|&(node, us)| (node, (us as f64, 0, 1.0))).collect();
-        let mut errors: Vec<f64> = clocks.values().map(|(error_us, ..)| *error_us).collect();
+        let mut clocks: BTreeMap<usize, Clock> =
+            settings.clocks_us.iter().map(|&(node, us)| (node, Clock::initial(us))).collect();
+
+        // An error is linear between two changes, so its extremes are directly before and after them.
+        let mut errors: Vec<f64> = clocks.values().map(|clock| clock.error_us).collect();
         for event in &self.faults {
             let FaultChange::Clock { node, change } = event.what else { continue };
-            let (error_us, since_us, rate) = clocks.entry(node).or_insert((0.0, 0, 1.0));
-            *error_us += (*rate - 1.0) * (event.at_us - std::mem::replace(since_us, event.at_us)) as f64;
-            errors.push(*error_us);
+            let clock = clocks.entry(node).or_insert(Clock::initial(0));
+            clock.error_us += (clock.rate - 1.0) * (event.at_us - clock.changed_us) as f64;
+            clock.changed_us = event.at_us;
+            errors.push(clock.error_us);
+
             match change {
-                ClockChange::Jump(us) => *error_us += us as f64,
-                ClockChange::Rate(new) => *rate = new,
-                ClockChange::Right => (*error_us, *rate) = (0.0, 1.0),
+                ClockChange::Jump(us) => clock.error_us += us as f64,
+                ClockChange::Rate(rate) => clock.rate = rate,
+                ClockChange::Right => {
+                    clock.error_us = 0.0;
+                    clock.rate = 1.0;
+                }
             }
-            errors.push(*error_us);
+            errors.push(clock.error_us);
         }
-        let [ahead_us, behind_us] = [f64::max, f64::min].map(|extreme| errors.iter().copied().fold(0.0, extreme));
+
+        let ahead_us = errors.iter().copied().fold(0.0, f64::max);
+        let behind_us = errors.iter().copied().fold(0.0, f64::min);
         settings.has_far_clocks() || ahead_us - behind_us > MAX_AHEAD_US
     }
 }

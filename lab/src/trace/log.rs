@@ -59,7 +59,8 @@ impl Logged {
 /// The cause of a malformed line, if it has one JSON object directly after another.
 pub(crate) fn joined_messages(line: &[u8]) -> Option<&'static str> {
     let objects = serde_json::Deserializer::from_slice(line).into_iter::<serde_json::Value>();
-    (objects.take(2).flatten().filter(serde_json::Value::is_object).count() == 2).then_some(
+    let has_two = objects.take(2).flatten().filter(serde_json::Value::is_object).count() == 2;
+    has_two.then_some(
         "two messages are on one line. If several threads send, print each message and its newline under one lock.",
     )
 }
@@ -115,6 +116,7 @@ impl Log {
             self.omitted += 1;
             return None;
         }
+
         self.events.push((index, entry.sent_us));
         self.entries.push(entry);
         Some(index)

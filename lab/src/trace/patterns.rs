@@ -24,6 +24,34 @@ const SERVICE_MESSAGES: usize = 6;
 /// The log entries of a read from a store, its reply, and the write that followed.
 pub(crate) type Update = [usize; 3];
 
+/// An answered read from a store that no write has followed yet.
+struct OpenRead {
+    /// The entries of the log.
+    request: usize,
+    reply: usize,
+    value: Value,
+}
+
+/// A write to a store, with the same node's preceding read of its key.
+struct ReadThenWrite {
+    read: OpenRead,
+    /// The entry of the log.
+    write: usize,
+    is_update: bool,
+}
+
+impl ReadThenWrite {
+    fn entries(&self) -> Update {
+        [self.read.request, self.read.reply, self.write]
+    }
+}
+
+/// How often one value has crossed one link.
+struct Crossings {
+    count: usize,
+    last_us: Micros,
+}
+
 /// A request to a service, and its reply.
 pub(crate) struct ServiceCall {
     /// The entries of the log.
@@ -78,24 +106,29 @@ impl Trace {
         node: usize,
         period: RangeInclusive<Micros>,
     ) -> Option<ServiceLoad> {
-        let (node, from_us, until_us) = (Party::Server(node), *period.start(), *period.end());
+        let node = Party::Server(node);
+        let (from_us, until_us) = period.clone().into_inner();
         let inputs: Vec<_> = self.journeys.log.during(period.clone()).filter(|(_, entry)| entry.to == node).collect();
         let replies = |service| inputs.iter().map(|(_, entry)| *entry).filter(move |entry| entry.from == service);
         let services = (0..Service::ALL.len()).map(|service| Party::Server(settings.seats() + service));
         let service = services.max_by_key(|service| replies(*service).count())?;
+
         let requests = replies(service).count();
         let asked = inputs.iter().filter(|(_, entry)| entry.message.is_none()).count();
         if requests < BUSY_REQUESTS * asked.max(1) || replies(service).next_back()?.sent_us + SECOND < until_us {
             return None;
         }
+
         let latest = replies(service).rev().take(BUSY_REQUESTS);
         let errors: Vec<i64> = latest.filter_map(|reply| reply.json()["code"].as_i64()).collect();
+        let have_many_failed = 4 * errors.len() >= BUSY_REQUESTS;
+
         let is_between = |entry: &Logged| [(node, service), (service, node)].contains(&(entry.from, entry.to));
         let exchanged = self.journeys.log.during(period).rev().filter(|(_, entry)| is_between(entry));
         Some(ServiceLoad {
             service: service.name(settings),
             requests,
-            error: errors.first().copied().filter(|_| 4 * errors.len() >= BUSY_REQUESTS),
+            error: if have_many_failed { errors.first().copied() } else { None },
             is_continuous: requests as u64 * (2 * settings.latency_us + BUSY_PAUSE_US) >= until_us - from_us,
             entries: exchanged.take(SERVICE_MESSAGES).map(|(at, _)| at).collect(),
         })
@@ -109,7 +142,10 @@ impl Trace {
         period: RangeInclusive<Micros>,
     ) -> Vec<ServiceCall> {
         let is_service = |party| matches!(party, Party::Server(server) if server >= settings.seats());
-        let (node, mut requests, mut calls) = (Party::Server(node), HashMap::new(), Vec::new());
+        let node = Party::Server(node);
+
+        let mut requests = HashMap::new();
+        let mut calls = Vec::new();
         for (at, entry) in self.journeys.log.during(period) {
             if entry.from == node && is_service(entry.to) {
                 let body = entry.json();
@@ -135,7 +171,10 @@ impl Trace {
     pub(crate) fn stale_read(&self, settings: &Settings, node: usize, until_us: Micros) -> Option<[usize; 3]> {
         let store =
             Party::Server(settings.seats() + Service::ALL.iter().position(|service| *service == Service::SeqKv)?);
-        let (mut requests, mut written, mut newest) = (HashMap::new(), HashSet::new(), HashMap::new());
+
+        let mut requests = HashMap::new();
+        let mut written = HashSet::new();
+        let mut newest = HashMap::new();
         let mut stale = BTreeMap::new();
         for (at, entry) in
             self.journeys.log.during(0..=until_us).filter(|(_, entry)| [entry.from, entry.to].contains(&store))
@@ -145,15 +184,22 @@ impl Trace {
                 requests.insert((entry.from, body["msg_id"].clone()), (at, body));
                 continue;
             }
+
             let Some((request, asked)) = requests.remove(&(entry.to, body["in_reply_to"].clone())) else { continue };
             let key = asked["key"].to_string();
             if asked["type"] != "read" {
-                let value = &asked[if asked["type"] == "cas" { "to" } else { "value" }];
+                if body["type"] == "error" {
+                    continue;
+                }
+
                 // A write of an earlier value may have taken effect in an old state.
-                if body["type"] != "error" && written.insert((key.clone(), value.clone())) {
+                let value = &asked[if asked["type"] == "cas" { "to" } else { "value" }];
+                let is_new_value = written.insert((key.clone(), value.clone()));
+                if is_new_value {
                     newest.insert(key, (request, value.clone()));
                 }
             } else if entry.to == Party::Server(node) && entry.sent_us >= self.healed_us {
+                // A later read that is fresh replaces a stale one.
                 let newer = newest.get(&key).filter(|(_, value)| *value != body["value"]);
                 stale.insert(key, newer.map(|(write, _)| [at, *write, request]));
             }
@@ -169,31 +215,38 @@ impl Trace {
         is_relevant: impl Fn(&Logged, &Logged) -> bool,
     ) -> Option<[Update; 2]> {
         let is_service = |party| matches!(party, Party::Server(server) if server >= settings.seats());
-        let (mut requests, mut latest) = (HashMap::new(), HashMap::new());
-        let mut reads: HashMap<_, Vec<(usize, usize, Value)>> = HashMap::new();
         let log = &self.journeys.log;
+
+        // The unanswered reads by node and `msg_id`, the answered ones by node and key, and each key's latest write.
+        let mut requests = HashMap::new();
+        let mut reads: HashMap<_, Vec<OpenRead>> = HashMap::new();
+        let mut latest: HashMap<_, ReadThenWrite> = HashMap::new();
         for (at, entry) in log.during(period).filter(|(_, entry)| is_service(entry.from) || is_service(entry.to)) {
             let body = entry.json();
             let key = (entry.to, body["key"].clone());
             if is_service(entry.from) {
                 if let Some((request, key)) = requests.remove(&(entry.to, body["in_reply_to"].clone())) {
-                    reads.entry((entry.to, key)).or_default().push((request, at, body["value"].clone()));
+                    let read = OpenRead { request, reply: at, value: body["value"].clone() };
+                    reads.entry((entry.to, key)).or_default().push(read);
                 }
             } else if body["type"] == "read" {
                 requests.insert((entry.from, body["msg_id"].clone()), (at, key));
-            } else if body["type"] == "write"
-                && let Some((request, reply, read)) = reads.get_mut(&(entry.from, key.clone())).and_then(Vec::pop)
-            {
+            } else if body["type"] == "write" {
+                let Some(open) = reads.get_mut(&(entry.from, key.clone())) else { continue };
+                let Some(read) = open.pop() else { continue };
+
                 // Creating a key with 0, or adding 0, is not an update.
-                let is_update = read != body["value"] && body["value"] != 0;
-                match latest.insert(key, ([request, reply, at], read.clone(), is_update)) {
-                    Some((first, first_read, true))
-                        if is_update && first_read == read && is_relevant(&log.entries[first[2]], entry) =>
-                    {
-                        return Some([first, [request, reply, at]]);
-                    }
-                    Some(_) | None => {}
+                let is_update = read.value != body["value"] && body["value"] != 0;
+                let second = ReadThenWrite { read, write: at, is_update };
+                if let Some(first) = latest.get(&key)
+                    && first.is_update
+                    && second.is_update
+                    && first.read.value == second.read.value
+                    && is_relevant(&log.entries[first.write], entry)
+                {
+                    return Some([first.entries(), second.entries()]);
                 }
+                latest.insert(key, second);
             }
         }
         None
@@ -201,28 +254,30 @@ impl Trace {
 
     /// Considers only messages with a single value, because periodic gossip of the whole set is not a loop.
     pub(crate) fn forwarding_loop(&self) -> Option<Loop> {
-        let (mut crossings, mut until_us) = (BTreeMap::new(), self.final_us);
+        let mut crossings = BTreeMap::new();
+        let mut until_us = self.final_us;
         for (at, message) in self.messages.iter().enumerate() {
             let Some(mut values) = self.journeys.values(at) else {
                 until_us = until_us.min(message.sent_us);
                 break;
             };
-            if let (Some((value, last)), None, Some((End::Arrived, _))) =
-                (values.next(), values.next(), self.journeys.end(at))
-                && value == last
-            {
-                let (count, last_us) = crossings.entry((message.from, message.to, value)).or_insert((0, 0));
-                (*count, *last_us) = (*count + 1, message.sent_us);
+
+            let Some((value, last)) = values.next() else { continue };
+            let is_single = value == last && values.next().is_none();
+            let has_arrived = matches!(self.journeys.end(at), Some((End::Arrived, _)));
+            if is_single && has_arrived {
+                let seen =
+                    crossings.entry((message.from, message.to, value)).or_insert(Crossings { count: 0, last_us: 0 });
+                seen.count += 1;
+                seen.last_us = message.sent_us;
             }
         }
-        crossings.retain(|_, (count, last_us)| *count >= LOOP_CROSSINGS && *last_us + SECOND >= until_us);
-        let (&(from, to, value), &(count, _)) = crossings.iter().max_by_key(|(_, (count, _))| *count)?;
-        let values = crossings.range((from, to, i64::MIN)..=(from, to, i64::MAX)).count();
-        (values > 1 || count >= SINGLE_LOOP_CROSSINGS).then_some(Loop {
-            value,
-            from: from as usize,
-            to: to as usize,
-            crossings: count,
-        })
+
+        // Of the values that still circle at the end, take the most frequent.
+        crossings.retain(|_, seen| seen.count >= LOOP_CROSSINGS && seen.last_us + SECOND >= until_us);
+        let (&(from, to, value), seen) = crossings.iter().max_by_key(|(_, seen)| seen.count)?;
+        let values_on_link = crossings.range((from, to, i64::MIN)..=(from, to, i64::MAX)).count();
+        let is_loop = values_on_link > 1 || seen.count >= SINGLE_LOOP_CROSSINGS;
+        is_loop.then_some(Loop { value, from: from as usize, to: to as usize, crossings: seen.count })
     }
 }
