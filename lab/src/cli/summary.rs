@@ -8,7 +8,7 @@ use rumormill_core::rare::Rare;
 use super::this_command;
 use crate::check::members::{DELETED_DURING_TURNOVER, SPLIT_BY_TURNOVER};
 use crate::diagnostic::{Diagnosis, Diagnostic};
-use crate::judgement::Validity;
+use crate::judgement::{Judgement, Validity};
 use crate::sim::{Simulated, full_stores};
 use crate::trace::FaultChange;
 
@@ -16,9 +16,11 @@ use crate::trace::FaultChange;
 pub(super) struct RunSummary {
     pub(super) seed: u64,
     pub(super) validity: Validity,
+    /// The checker and the message of the worst finding.
     reason: Option<(String, String)>,
     /// The checkers that found a violation.
     wrong: Vec<&'static str>,
+    /// The value of each of [`FIGURES`]; NaN if the run has none.
     figures: [f64; FIGURES.len()],
     ops: usize,
     /// The number of processes that were killed or exited after a disk failure.
@@ -28,20 +30,39 @@ pub(super) struct RunSummary {
     is_limit: bool,
 }
 
-const FIGURES: [&str; 13] = [
-    "messages per operation",
-    "stable latency, median, ms",
-    "stable latency, max, ms",
-    "true latency, median, ms",
-    "true latency, max, ms",
-    "converged after load and faults, ms",
-    "last message after load and faults, ms",
-    "slowest catch-up after a heal, ms",
-    "peak messages per second of a node",
-    "peak messages per second to one peer",
-    "most kB delivered to one node",
-    "the same, per byte of state",
-    "share of the busiest node",
+/// A row of the table.
+struct Figure {
+    name: &'static str,
+    decimals: usize,
+    of: fn(&Judgement) -> Option<f64>,
+}
+
+impl Figure {
+    const fn whole(name: &'static str, of: fn(&Judgement) -> Option<f64>) -> Self {
+        Self { name, decimals: 0, of }
+    }
+
+    const fn ratio(name: &'static str, of: fn(&Judgement) -> Option<f64>) -> Self {
+        Self { name, decimals: 3, of }
+    }
+}
+
+const FIGURES: [Figure; 13] = [
+    Figure::ratio("messages per operation", |run| Some(run.messages_per_op)),
+    Figure::whole("stable latency, median, ms", |run| Some(run.set.as_ref()?.stable_latency_ms.median)),
+    Figure::whole("stable latency, max, ms", |run| Some(run.set.as_ref()?.stable_latency_ms.max)),
+    Figure::whole("true latency, median, ms", |run| Some(run.set.as_ref()?.true_latency_ms.median)),
+    Figure::whole("true latency, max, ms", |run| Some(run.set.as_ref()?.true_latency_ms.max)),
+    Figure::whole("converged after load and faults, ms", |run| run.converged_ms),
+    Figure::whole("last message after load and faults, ms", |run| run.last_message_ms),
+    Figure::whole("slowest catch-up after a heal, ms", |run| run.catch_up_ms.iter().copied().reduce(f64::max)),
+    Figure::whole("peak messages per second of a node", |run| Some(run.worst_second as f64)),
+    Figure::whole("peak messages per second to one peer", |run| Some(run.worst_link_second as f64)),
+    Figure::whole("most kB delivered to one node", |run| Some(run.delivered_bytes_max as f64 / 1e3)),
+    Figure::ratio("the same, per byte of state", |run| {
+        (run.state_bytes > 0).then(|| run.delivered_bytes_max as f64 / run.state_bytes as f64)
+    }),
+    Figure::ratio("share of the busiest node", |run| Some(run.busiest_node_share)),
 ];
 
 impl RunSummary {
@@ -62,7 +83,6 @@ impl RunSummary {
 
     pub(super) fn of(done: &Simulated, diagnosis: &Diagnosis) -> Self {
         let Diagnosis { judgement, diagnostics } = diagnosis;
-        let set = judgement.set.as_ref();
         let worst = judgement.findings.iter().find(|finding| finding.validity == judgement.validity);
         let is_split = diagnostics.iter().any(|found| found.rule == SPLIT_BY_TURNOVER);
         let is_limit = |found: &Diagnostic| {
@@ -71,6 +91,7 @@ impl RunSummary {
                 || done.trace.journeys.has_repeated_incarnation && may_follow_from_a_repeated_incarnation(found)
                 || full_stores::explain(done, found.rule)
         };
+
         Self {
             seed: done.settings.seed,
             validity: judgement.validity,
@@ -85,24 +106,7 @@ impl RunSummary {
                 })
                 .map(|finding| finding.checker)
                 .collect(),
-            figures: [
-                judgement.messages_per_op,
-                set.map_or(f64::NAN, |set| set.stable_latency_ms.median),
-                set.map_or(f64::NAN, |set| set.stable_latency_ms.max),
-                set.map_or(f64::NAN, |set| set.true_latency_ms.median),
-                set.map_or(f64::NAN, |set| set.true_latency_ms.max),
-                judgement.converged_ms.unwrap_or(f64::NAN),
-                judgement.last_message_ms.unwrap_or(f64::NAN),
-                judgement.catch_up_ms.iter().copied().reduce(f64::max).unwrap_or(f64::NAN),
-                judgement.worst_second as f64,
-                judgement.worst_link_second as f64,
-                judgement.delivered_bytes_max as f64 / 1e3,
-                match judgement.state_bytes {
-                    0 => f64::NAN,
-                    bytes => judgement.delivered_bytes_max as f64 / bytes as f64,
-                },
-                judgement.busiest_node_share,
-            ],
+            figures: FIGURES.map(|figure| (figure.of)(judgement).unwrap_or(f64::NAN)),
             ops: judgement.invocations,
             kills: done.trace.faults.iter().filter(|event| matches!(event.what, FaultChange::Kill { .. })).count(),
             steps: done.steps,
@@ -135,6 +139,7 @@ pub(super) fn write_counts(path: &Path, summaries: &[RunSummary], took: f64) -> 
         ("storm", RunSummary::storms),
         ("other", |run| !run.wrong.is_empty() && !run.differs() && !run.kept_sending() && !run.storms()),
     ];
+
     let kills: usize = summaries.iter().map(|run| run.kills).sum();
     let mut text = format!("runs {}\nkills {kills}\nseconds {took:.2}\n", summaries.len());
     for (name, predicate) in rows {
@@ -159,10 +164,10 @@ const MIN_RUNS_FOR_COVERAGE: usize = 100;
 /// Lists the rare code paths that no run reached. Empty if there were few runs.
 fn never_reached(runs: usize) -> String {
     let never: Vec<String> = Rare::ALL.iter().filter(|place| place.count() == 0).map(|place| name_of(*place)).collect();
-    match runs < MIN_RUNS_FOR_COVERAGE || never.is_empty() {
-        true => String::new(),
-        false => format!("Not covered, because no node reached these code paths: {}\n", never.join(", ")),
+    if runs < MIN_RUNS_FOR_COVERAGE || never.is_empty() {
+        return String::new();
     }
+    format!("Not covered, because no node reached these code paths: {}\n", never.join(", "))
 }
 
 /// `WindowFull` as `window-full`.
@@ -183,6 +188,7 @@ pub(super) fn summary(summaries: &[RunSummary], took: f64) -> String {
     let ops: usize = summaries.iter().map(|run| run.ops).sum();
     let kills: usize = summaries.iter().map(|run| run.kills).sum();
     let steps: u64 = summaries.iter().map(|run| run.steps).sum();
+
     let mut text = format!(
         "{} runs: {} valid, {} invalid, {} could not be judged\n{ops} operations, {kills} kills, {steps} steps in {took:.1} s: {:.0} runs/s, {:.0} steps/s\n",
         summaries.len(),
@@ -200,30 +206,10 @@ pub(super) fn summary(summaries: &[RunSummary], took: f64) -> String {
             "{limits} of the invalid runs met a documented limit of membership changes, stopped clocks or full stores"
         );
     }
-    let mut table = comfy_table::Table::new();
-    table.load_style(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
-    table.set_header(["", "median", "mean", "95 %", "worst", "seed of the worst"]);
-    for (at, name) in FIGURES.iter().enumerate() {
-        let mut found: Vec<(f64, u64)> =
-            summaries.iter().map(|run| (run.figures[at], run.seed)).filter(|(figure, _)| !figure.is_nan()).collect();
-        found.sort_by(|a, b| a.0.total_cmp(&b.0));
-        let Some(worst) = found.last() else { continue };
-        let digits = if at == 0 || at + 3 > FIGURES.len() { 3 } else { 0 };
-        let show = |value: f64| format!("{value:.digits$}");
-        let at_share = |share: f64| found[((found.len() as f64 * share) as usize).min(found.len() - 1)].0;
-        let mean = found.iter().map(|(figure, _)| figure).sum::<f64>() / found.len() as f64;
-        table.add_row([
-            (*name).to_owned(),
-            show(at_share(0.5)),
-            show(mean),
-            show(at_share(0.95)),
-            show(worst.0),
-            worst.1.to_string(),
-        ]);
-    }
-    // Writing to a string cannot fail.
-    let _ = writeln!(text, "{table}");
+
+    let _ = writeln!(text, "{}", figures_table(summaries));
     text.push_str(&never_reached(summaries.len()));
+
     for failing in invalid.iter().chain(&unknown).take(MAX_SEEDS_LISTED) {
         let (checker, message) = failing.reason.clone().unwrap_or_default();
         let _ = writeln!(text, "seed {}: {checker}: {message}\n  {}", failing.seed, command_of(failing.seed));
@@ -233,6 +219,32 @@ pub(super) fn summary(summaries: &[RunSummary], took: f64) -> String {
         let _ = writeln!(text, "… and {more} more");
     }
     text
+}
+
+/// The distribution of each figure over the runs that have it.
+fn figures_table(summaries: &[RunSummary]) -> comfy_table::Table {
+    let mut table = comfy_table::Table::new();
+    table.load_style(comfy_table::presets::UTF8_HORIZONTAL_ONLY);
+    table.set_header(["", "median", "mean", "95 %", "worst", "seed of the worst"]);
+
+    for (at, Figure { name, decimals, .. }) in FIGURES.into_iter().enumerate() {
+        let mut runs: Vec<&RunSummary> = summaries.iter().filter(|run| !run.figures[at].is_nan()).collect();
+        runs.sort_by(|a, b| a.figures[at].total_cmp(&b.figures[at]));
+        let Some(worst) = runs.last() else { continue };
+
+        let show = |value: f64| format!("{value:.decimals$}");
+        let quantile = |share: f64| runs[((runs.len() as f64 * share) as usize).min(runs.len() - 1)].figures[at];
+        let mean = runs.iter().map(|run| run.figures[at]).sum::<f64>() / runs.len() as f64;
+        table.add_row([
+            name.to_owned(),
+            show(quantile(0.5)),
+            show(mean),
+            show(quantile(0.95)),
+            show(worst.figures[at]),
+            worst.seed.to_string(),
+        ]);
+    }
+    table
 }
 
 /// The command that repeats this one for a single seed.

@@ -24,6 +24,7 @@ fn as_line(from: &Member<Heap>, to: NodeIndex, message: &[u8]) -> Option<Vec<u8>
     if received.header.ranked {
         received.header.name_incarnations(from.incarnation(), from.gossip().incarnation_of(to).unwrap_or(0));
     }
+
     let ends = [from.id(from.me()), from.id(to)];
     let mut line = rewrite::<Json, _>(kind, &received, ends, |row| {
         let (id, epoch) = full_name(from, row);

@@ -46,6 +46,14 @@ const DEFECT_PERIOD: usize = 5;
 
 type Entries = Vec<(i64, Value)>;
 
+/// A client's `send` that waits for the reply of the key's owner.
+#[derive(Debug)]
+struct Forwarded {
+    client: Value,
+    msg_id: Value,
+    tick: u64,
+}
+
 /// The log node: a state machine without I/O.
 #[derive(Debug, Default)]
 pub struct LogNode {
@@ -55,8 +63,8 @@ pub struct LogNode {
     logs: BTreeMap<String, Entries>,
     /// How many entries of each log the other nodes have.
     copied: BTreeMap<(String, String), usize>,
-    /// Forwarded requests by number: the client, its `msg_id`, and the tick of forwarding.
-    waiting: BTreeMap<u64, (Value, Value, u64)>,
+    /// By the `msg_id` of the message to the owner.
+    waiting: BTreeMap<u64, Forwarded>,
     /// The offsets assigned to forwarded messages, to deduplicate retransmissions.
     appended: BTreeMap<String, i64>,
     /// How often [`LogNode::handle_timeout`] was called.
@@ -82,9 +90,11 @@ impl LogNode {
     /// Handles a line and appends the resulting lines to `out`. Malformed lines are ignored.
     pub fn handle_line(&mut self, line: &[u8], out: &mut Vec<Vec<u8>>) {
         let Ok(message) = serde_json::from_slice::<Value>(line) else { return };
-        let (src, body) = (&message["src"], &message["body"]);
+        let src = &message["src"];
+        let body = &message["body"];
         let text = |key: &str| body[key].as_str().unwrap_or_default().to_owned();
-        let answer = match text("type").as_str() {
+
+        let mut answer = match text("type").as_str() {
             "init" => {
                 self.id = text("node_id");
                 self.nodes = serde_json::from_value(body["node_ids"].clone()).unwrap_or_default();
@@ -93,27 +103,30 @@ impl LogNode {
             "send" => match self.owner(&text("key")) {
                 owner if owner == self.id => {
                     let offset = self.append_to(&text("key"), &body["msg"]);
-                    self.sent(offset)
+                    self.answer_for_offset(offset)
                 }
                 owner => {
                     self.next += 1;
-                    self.waiting.insert(self.next, (src.clone(), body["msg_id"].clone(), self.ticks));
+                    let forwarded = Forwarded { client: src.clone(), msg_id: body["msg_id"].clone(), tick: self.ticks };
+                    self.waiting.insert(self.next, forwarded);
                     let body = json!({"type": "append", "key": body["key"], "msg": body["msg"], "msg_id": self.next});
                     return out.push(self.line(&owner.into(), &body));
                 }
             },
             "append" => {
                 let name = message.to_string();
-                let known = self.appended.get(&name).copied();
-                let offset = known.unwrap_or_else(|| self.append_to(&text("key"), &body["msg"]));
+                let offset = match self.appended.get(&name) {
+                    Some(known) => *known,
+                    None => self.append_to(&text("key"), &body["msg"]),
+                };
                 self.appended.insert(name, offset);
                 json!({"type": "append_ok", "offset": offset})
             }
             "append_ok" => {
-                let asked = body["in_reply_to"].as_u64().and_then(|number| self.waiting.remove(&number));
-                let Some((client, number, _)) = asked else { return };
-                let mut answer = self.sent(body["offset"].as_i64().unwrap_or_default());
-                answer["in_reply_to"] = number;
+                let Some(number) = body["in_reply_to"].as_u64() else { return };
+                let Some(Forwarded { client, msg_id, .. }) = self.waiting.remove(&number) else { return };
+                let mut answer = self.answer_for_offset(body["offset"].as_i64().unwrap_or_default());
+                answer["in_reply_to"] = msg_id;
                 return out.push(self.line(&client, &answer));
             }
             "poll" => {
@@ -150,7 +163,7 @@ impl LogNode {
             }
             _ => json!({"type": "error", "code": 10, "text": "not supported"}),
         };
-        let mut answer = answer;
+
         answer["in_reply_to"] = body["msg_id"].clone();
         out.push(self.line(src, &answer));
     }
@@ -158,8 +171,8 @@ impl LogNode {
     /// Sends each peer the messages that it is missing. Called ten times a second.
     pub fn handle_timeout(&mut self, out: &mut Vec<Vec<u8>>) {
         self.ticks += 1;
-        let ticks = self.ticks;
-        self.waiting.retain(|_, (_, _, since)| *since + FORWARD_TIMEOUT_TICKS > ticks);
+        self.waiting.retain(|_, forwarded| forwarded.tick + FORWARD_TIMEOUT_TICKS > self.ticks);
+
         for (key, log) in self.logs.iter().filter(|(key, _)| self.owner(key) == self.id) {
             for peer in self.nodes.iter().filter(|peer| **peer != self.id) {
                 let from = self.copied.get(&(peer.clone(), key.clone())).copied().unwrap_or(0);
@@ -189,8 +202,10 @@ impl LogNode {
     fn append_to(&mut self, key: &str, message: &Value) -> i64 {
         self.sends += 1;
         let is_wrong = self.sends.is_multiple_of(DEFECT_PERIOD);
+
         let log = self.logs.entry(key.to_owned()).or_default();
         let last = log.last().map(|(offset, _)| *offset);
+        // Correct offsets are even, which leaves the odd ones to the defects.
         let offset = last.map_or(0, |last| last + 2);
         match self.defect {
             Defect::StoresTwice if is_wrong => log.extend([(offset, message.clone()), (offset + 1, message.clone())]),
@@ -206,7 +221,7 @@ impl LogNode {
         offset
     }
 
-    fn sent(&self, offset: i64) -> Value {
+    fn answer_for_offset(&self, offset: i64) -> Value {
         if self.defect == Defect::RefusesAndStores && offset % DEFECT_PERIOD as i64 == 4 {
             return json!({"type": "error", "code": 11, "text": "busy"});
         }
@@ -222,12 +237,14 @@ impl LogNode {
         let log = self.logs.get(key).into_iter().flatten();
         let mut list: Entries =
             log.filter(|(offset, message)| *offset >= from && !message.is_null()).cloned().collect();
+
         match self.defect {
             Defect::LeavesOutAMessage if list.len() > 2 => drop(list.remove(1)),
             Defect::ListsBackwards => list.reverse(),
             Defect::InventsAMessage if self.polls.is_multiple_of(DEFECT_PERIOD) => {
-                let message = json!(1_000_000 + self.polls);
-                list.extend(list.last().map(|(offset, _)| (offset + 1, message)));
+                if let Some(&(last, _)) = list.last() {
+                    list.push((last + 1, json!(1_000_000 + self.polls)));
+                }
             }
             _ => {}
         }

@@ -41,13 +41,15 @@ impl Logs {
     fn run(&mut self, interrupts: &AtomicUsize) {
         let mut tick = TICK;
         self.bench.handle_timeout(0);
-        self.act();
+        self.execute_actions();
+
         while let Some(due) = self.bench.poll_timeout() {
             match interrupts.load(Ordering::Relaxed) {
                 0 => {}
                 1 => self.bench.stop_clients(self.now),
                 _ => return self.bench.interrupt(self.now),
             }
+
             self.now = self.now.max(due.min(tick));
             if due <= tick {
                 self.bench.handle_timeout(self.now);
@@ -55,7 +57,7 @@ impl Logs {
                 tick += TICK;
                 self.tick();
             }
-            self.act();
+            self.execute_actions();
         }
     }
 
@@ -63,24 +65,31 @@ impl Logs {
         for at in 0..self.nodes.len() {
             let mut out = Vec::new();
             let seat = &mut self.nodes[at];
-            let is_paused = seat.is_paused;
-            seat.node.iter_mut().filter(|_| !is_paused).for_each(|node| node.handle_timeout(&mut out));
+            if !seat.is_paused
+                && let Some(node) = &mut seat.node
+            {
+                node.handle_timeout(&mut out);
+            }
             self.emit(at, &out);
         }
     }
 
     fn emit(&mut self, at: usize, lines: &[Vec<u8>]) {
         self.steps += 1;
-        lines.iter().for_each(|line| self.bench.handle_line(self.now, at, line));
+        for line in lines {
+            self.bench.handle_line(self.now, at, line);
+        }
     }
 
     fn deliver(&mut self, at: usize, line: &[u8]) {
         let mut out = Vec::new();
-        self.nodes[at].node.iter_mut().for_each(|node| node.handle_line(line, &mut out));
+        if let Some(node) = &mut self.nodes[at].node {
+            node.handle_line(line, &mut out);
+        }
         self.emit(at, &out);
     }
 
-    fn act(&mut self) {
+    fn execute_actions(&mut self) {
         let has_disks = self.bench.settings().has_disks;
         while let Some(action) = self.bench.poll_action() {
             match action {
@@ -90,7 +99,9 @@ impl Logs {
                 }
                 Action::Kill(at) => {
                     let seat = std::mem::take(&mut self.nodes[at]);
-                    self.nodes[at].kept = seat.node.or(seat.kept).filter(|_| has_disks);
+                    if has_disks {
+                        self.nodes[at].kept = seat.node.or(seat.kept);
+                    }
                 }
                 Action::LoseDisk(at) => self.nodes[at].kept = None,
                 // The command line rejects these events for this workload.
@@ -99,7 +110,9 @@ impl Logs {
                 Action::Resume(at) => {
                     self.nodes[at].is_paused = false;
                     let waiting = std::mem::take(&mut self.nodes[at].waiting);
-                    waiting.iter().for_each(|line| self.deliver(at, line));
+                    for line in &waiting {
+                        self.deliver(at, line);
+                    }
                 }
                 Action::Deliver(at, line) if self.nodes[at].is_paused => self.nodes[at].waiting.push(line),
                 Action::Deliver(at, line) => self.deliver(at, &line),
