@@ -1,4 +1,4 @@
-//! Decides whether a voter may leave the cluster.
+//! Decides whether a voter may leave the cluster (rule *Leaving*).
 //!
 //! The answers of a former member do not count, and a change of the voters needs a quorum of the old ones. The other
 //! voters therefore have to be a quorum on their own. This module only approves a leave; the core carries it out.
@@ -38,7 +38,8 @@ impl Departure {
             verdict.send_replace(Some(Ok(())));
             return Some(Leave::Approved);
         }
-        if verdict.is_closed() {
+        let has_requester = !verdict.is_closed();
+        if !has_requester {
             return None;
         }
 
@@ -64,7 +65,9 @@ async fn probe(handle: &Handle, since: Instant) -> BTreeSet<Arc<str>> {
             node == Some(member.me()) || heard_ms.is_some_and(|ms| Duration::from_millis(ms) < since.elapsed())
         };
         let (responsive, silent): (BTreeSet<_>, _) = names.iter().cloned().partition(has_responded);
-        silent.iter().for_each(|name| push(member, name));
+        for name in &silent {
+            push(member, name);
+        }
         responsive
     });
     responsive.await.unwrap_or_default()
@@ -80,11 +83,12 @@ fn check(status: &Status, voters: &Voters, ballots: &Ballots, responsive: &BTree
         .collect();
 
     let remains = |name: &str| name != &*status.name && !obstacles.contains_key(name);
-    let has_quorum = voters.reached(|name| remains(name).then_some((None, 1))) > 0;
+    let has_quorum = voters.has_quorum(remains, |_| None);
     // The last of two voters bootstraps again, which needs all members.
-    if has_quorum || voters.names().count() == 2 && obstacles.is_empty() {
+    if has_quorum || (voters.names().count() == 2 && obstacles.is_empty()) {
         return Ok(());
     }
+
     let causes: Vec<_> = obstacles.iter().map(|(name, why)| format!("{name} {why}")).collect();
     Err(if causes.is_empty() { "the voters are changing (retry shortly)".into() } else { causes.join("; ") })
 }
@@ -101,8 +105,9 @@ fn obstacle(name: &str, status: &Status, voters: &Voters, ballots: &Ballots, has
     let peer = status.peers().peers.get(name).cloned();
     // A library member votes even if its application is not ready. So does a node that drains together with this one.
     let must_be_ready = ballot.endpoint.is_some() && status.process().phase == Phase::Serving;
+    let leaves_first = ballot.leave == Some(Leave::Approved) || (ballot.leave.is_some() && name < &*status.name);
 
-    if ballot.leave == Some(Leave::Approved) || ballot.leave.is_some() && name < &*status.name {
+    if leaves_first {
         Some("is leaving too (retry once it has left)".into())
     } else if standing.is_disk_full {
         broken("has a full disk", "free some space there")

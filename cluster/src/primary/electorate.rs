@@ -10,7 +10,7 @@ use rumormill_core::storage::Heap;
 use tokio::time::Instant;
 
 use crate::protocol::ballot::{Ballot, Claim, Standing, Voters};
-use crate::quorum::{FullDisks, Mandate, Quorum};
+use crate::quorum::{FullDisks, Mandate, Quorum, Removal};
 use crate::status::{Peer, Status};
 
 /// How long an operator's removal may take to change the membership.
@@ -38,66 +38,96 @@ impl Electorate {
     pub(super) fn new(status: &Status) -> Self {
         // The members in a data directory may run any version.
         let has_peers = status.replica().members.len() > 1;
-        let (standing, awaits_admission) = (Standing::default(), Some(Instant::now()));
-        Self { standing, is_unconfirmed: has_peers, predates_voters: has_peers, awaits_admission }
+        Self {
+            standing: Standing::default(),
+            is_unconfirmed: has_peers,
+            predates_voters: has_peers,
+            awaits_admission: Some(Instant::now()),
+        }
     }
 
+    /// Adopts the newest voters from the ballots, dissolves them if necessary, and updates this node's standing.
     pub(super) fn update(&mut self, ballots: &Ballots, status: &Status, quorum: &mut Quorum, member: &Member<Heap>) {
-        ballots.values().filter_map(|it| it.standing.as_ref()).for_each(|it| quorum.adopt(Arc::clone(&it.voters)));
-        let (Standing { storage, term, voters, .. }, me) = (quorum.standing(), &status.name);
+        for standing in ballots.values().filter_map(|ballot| ballot.standing.as_ref()) {
+            quorum.adopt(Arc::clone(&standing.voters));
+        }
+        let Standing { storage, term, voters, .. } = quorum.standing();
+        let me = &status.name;
+        let is_voter = voters.includes(me, storage);
         let members = Arc::clone(&status.replica().members);
-        let is_old = |peer: &Peer| peer.is_connected && !peer.metadata.as_ref().is_some_and(|it| it.confirms_writes);
-        let has_old = status.peers().peers.iter().any(|(name, peer)| members.contains(name) && is_old(peer));
+
         // Founding needs every member, so the earlier rules last until all are connected.
+        let has_old_member =
+            status.peers().peers.iter().any(|(name, peer)| members.contains(name) && predates_terms(peer));
         let was_unconfirmed = self.is_unconfirmed || ballots.values().any(|ballot| ballot.is_unconfirmed);
-        self.is_unconfirmed = has_old || voters.new.is_empty() && was_unconfirmed && ballots.len() + 1 < members.len();
+        let awaits_founders = !voters.are_founded() && ballots.len() + 1 < members.len();
+        self.is_unconfirmed = has_old_member || (was_unconfirmed && awaits_founders);
         self.predates_voters |= self.is_unconfirmed;
 
+        // Rule *Dissolution*.
         let storage_of = |name: &str| if name == &**me { Some(storage) } else { ballots.get(name)?.storage() };
-        let is_removal = quorum.removal.as_ref().is_some_and(|(name, at)| {
+        let has_removed_voter = quorum.latest_removal.as_ref().is_some_and(|Removal { name, at }| {
             at.elapsed() < REMOVAL_TIMEOUT && !members.contains(name) && voters.names().any(|voter| voter == name)
         });
-        let is_lost = is_removal && voters.reached(|name| members.contains(name).then(|| (storage_of(name), 1))) == 0;
+        let is_quorum_lost = has_removed_voter && !voters.has_quorum(|name| members.contains(name), storage_of);
         // Each of two voters stores every acknowledged write, and the one that has left has no quorum without this one.
-        let is_last = voters.includes(me, storage)
+        let is_last_voter = is_voter
             && voters.old.len().max(voters.new.len()) == 2
             && voters.names().all(|name| name == me || has_left(member, name));
-        if is_lost && !is_last {
+        if is_quorum_lost && !is_last_voter {
             tracing::warn!("most voters were removed, so the members found new ones; Redis writes may be missing");
         }
-        if !voters.new.is_empty() && (has_old || is_lost || is_last) {
-            quorum.adopt(Arc::new(Voters { rank: (term, u64::MAX), ..Voters::default() }));
+        if voters.are_founded() && (has_old_member || is_quorum_lost || is_last_voter) {
+            quorum.adopt(Arc::new(Voters::dissolved(term)));
         }
-        if is_last {
+        if is_last_voter {
             // The next round would end the term too, but clients would be disconnected until the step after that.
             quorum.give_up_term();
         }
-        self.standing = quorum.standing();
-        // Otherwise each round would change the ballot.
-        let is_served = ballots.iter().any(|(name, it)| it.claim_of(name).is_some_and(Claim::is_elected));
-        self.standing.confirmed.take_if(|_| is_served || matches!(quorum.mandate(), Mandate::Serving { .. }));
 
-        let has_primary = ballots.values().any(|ballot| ballot.follows.is_some());
-        let since = self.awaits_admission.filter(|_| !has_old && !voters.includes(me, storage));
-        let admits_nobody = ballots.iter().any(|(name, it)| it.is_unconfirmed && it.claim_of(name).is_some());
-        let since = since.filter(|_| !(admits_nobody || self.is_unconfirmed && has_primary));
-        let since = since.map(|since| if has_primary || status.joined().is_err() { Instant::now() } else { since });
-        self.awaits_admission = since.filter(|since| since.elapsed() < ADMISSION_TIMEOUT);
+        self.standing = quorum.standing();
+        let peer_serves = ballots.iter().any(|(name, ballot)| ballot.claim_of(name).is_some_and(Claim::is_elected));
+        if peer_serves || matches!(quorum.mandate(), Mandate::Serving { .. }) {
+            // Otherwise each round would change the ballot.
+            self.standing.confirmed = None;
+        }
+
+        self.awaits_admission = if has_old_member || is_voter { None } else { self.admission_wait(ballots, status) };
     }
 
-    /// Whether this node may have lost its data, and the cluster that has it may be behind its silent seeds.
+    /// The next value of `awaits_admission` for a node that is no voter.
+    fn admission_wait(&self, ballots: &Ballots, status: &Status) -> Option<Instant> {
+        let since = self.awaits_admission?;
+
+        // A primary that confirms nothing admits no voters.
+        let has_primary = ballots.values().any(|ballot| ballot.follows.is_some());
+        let has_unconfirmed_claim =
+            ballots.iter().any(|(name, ballot)| ballot.is_unconfirmed && ballot.claim_of(name).is_some());
+        if has_unconfirmed_claim || (self.is_unconfirmed && has_primary) {
+            return None;
+        }
+
+        let since = if has_primary || status.joined().is_err() { Instant::now() } else { since };
+        (since.elapsed() < ADMISSION_TIMEOUT).then_some(since)
+    }
+
+    /// Rule *Bootstrap*: whether this node may have lost its data, and the cluster that has it may be behind its silent
+    /// seeds.
     pub(super) fn awaits_seeds(&self, ballots: &Ballots, status: &Status) -> bool {
-        self.standing.voters.rank == (0, 0) && !self.predates_voters && status.peers().silent_seeds > ballots.len() + 1
+        let has_had_voters = self.standing.voters.rank != (0, 0);
+        !has_had_voters && !self.predates_voters && status.peers().silent_seeds > ballots.len() + 1
     }
 
     pub(super) fn full_disks(&self, ballots: &Ballots, me: &str) -> FullDisks {
-        let standing =
+        let standing_of =
             |name: &str| if name == me { Some(&self.standing) } else { ballots.get(name)?.standing.as_ref() };
+        let is_full = |name: &str| standing_of(name).is_some_and(|standing| standing.is_disk_full);
+        let has_space = |name: &str| standing_of(name).is_some_and(|standing| !standing.is_disk_full);
+        let storage_of = |name: &str| standing_of(name).map(|standing| standing.storage);
+
         let voters = &self.standing.voters;
-        let names: BTreeSet<_> =
-            voters.names().filter(|name| standing(name).is_some_and(|it| it.is_disk_full)).cloned().collect();
-        let has_space = |name: &str| standing(name).map(|it| (Some(it.storage), u64::from(!it.is_disk_full)));
-        FullDisks { block_writes: !names.is_empty() && voters.reached(has_space) == 0, names }
+        let names: BTreeSet<_> = voters.names().filter(|name| is_full(name)).cloned().collect();
+        FullDisks { block_writes: !names.is_empty() && !voters.has_quorum(has_space, storage_of), names }
     }
 
     /// What an operator can do if no primary is elected.
@@ -105,6 +135,7 @@ impl Electorate {
         if self.awaits_seeds(ballots, status) {
             return Some("most addresses of --join do not answer; start those nodes, or correct the list".into());
         }
+
         let voters = self.standing.voters.or_founders(&status.replica().members);
         let missing = voters.names().filter(|name| **name != status.name && !ballots.contains_key(*name));
         let missing = missing.cloned().collect::<Vec<_>>().join(", ");
@@ -116,9 +147,14 @@ impl Electorate {
     }
 }
 
+/// Whether a peer is connected, and runs a version that confirms no writes.
+fn predates_terms(peer: &Peer) -> bool {
+    peer.is_connected && !peer.metadata.as_ref().is_some_and(|metadata| metadata.confirms_writes)
+}
+
 /// Whether a node has left or was removed. Eviction does not count, because both sides of a partition can evict.
 fn has_left(member: &Member<Heap>, name: &str) -> bool {
-    let number = member.replica().causality.members.find(name).map(|at| member.replica().store.members.number(at));
-    number
-        .is_some_and(|number| Membership::of(number) == Some(Membership::Out) && evicted_incarnation(number).is_none())
+    let Some(node) = member.replica().causality.members.find(name) else { return false };
+    let number = member.replica().store.members.number(node);
+    Membership::of(number) == Some(Membership::Out) && evicted_incarnation(number).is_none()
 }

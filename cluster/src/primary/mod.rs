@@ -2,11 +2,29 @@
 //!
 //! Every node runs it, because every member's vote counts. It sets no timer until the node has the option or sees a
 //! claim. It knows nothing of Redis connections. `quorum` stores terms and voters, and confirms writes.
+//!
+//! # Safety rules
+//!
+//! A confirmed write survives even a wrong election, by the rules of [`crate::quorum`]. The first four rules here limit
+//! how long two nodes serve, and what a primary without confirmations loses. The others protect the voters. The code
+//! that enforces a rule names it.
+//!
+//! - *Lease*: a primary executes writes only within [`LEASE`] of this task's latest step. After a longer gap, it first
+//!   waits to learn whether it was replaced.
+//! - *Settled votes*: a restarted member counts for a candidate only once no primary can count on its previous process.
+//! - *Majority*: in mode `majority`, a primary withdraws as soon as no majority follows it.
+//! - *Complete offer*: a primary stops executing a step before it offers its changes, so the offer has all its writes.
+//! - *Bootstrap*: the first voters need the votes of all members. A node that may have lost its data makes no claim
+//!   while more of its seeds are silent than it reaches members.
+//! - *Dissolution*: the voters are dissolved only when an operator has removed their quorum, one of two has left, or a
+//!   member runs a version without terms. A partition never dissolves them.
+//! - *Leaving*: a voter leaves only if writes can be confirmed without it.
 
 mod departure;
 mod electorate;
 mod rules;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -21,7 +39,7 @@ use crate::config::Config;
 use crate::counts::Count;
 use crate::handle::Handle;
 use crate::protocol::ballot::{Ballot, Frontiers, PrimaryMode};
-use crate::quorum::{FullDisks, Mandate, Roster, frontiers, push, stores};
+use crate::quorum::{FullDisks, Mandate, Roster, Rows, frontiers, push, stores};
 use crate::status::{NotReady, Phase, Primary, ProcessStatus};
 use departure::Departure;
 use electorate::{Ballots, Electorate};
@@ -46,10 +64,26 @@ const DISK_STALLED: &str = "a write to the data directory has not completed with
 
 /// The version vector, including this node's changes that are not durable yet. All members store the dormant rows.
 fn stored(member: &Member<Heap>) -> Frontiers {
-    let own = member.replica().own_row().map(|row| member.replica().causality.rows.get(row).hash);
-    let others = frontiers(member, false).into_iter().filter(|(row, _)| Some(*row) != own);
-    let own = own.zip(Some(member.latest_change()).filter(|latest| *latest > 0));
+    let own_row = member.replica().own_row().map(|row| member.replica().causality.rows.get(row).hash);
+    let others = frontiers(member, Rows::Awake).into_iter().filter(|(row, _)| Some(*row) != own_row);
+    let own = own_row.map(|row| (row, member.latest_change())).filter(|(_, latest)| *latest > 0);
     own.into_iter().chain(others).take(OFFERED_ROWS_MAX).collect()
+}
+
+/// What a step learns from the replica task.
+struct ReplicaReport {
+    links: Vec<Link>,
+    stored: Frontiers,
+    electorate: Electorate,
+    mandate: Mandate,
+    health: Health,
+}
+
+/// What can keep this node from confirming writes.
+#[derive(Clone, Copy)]
+struct Health {
+    is_disk_stalled: bool,
+    is_behind: bool,
 }
 
 /// See the [module](self).
@@ -73,10 +107,10 @@ pub(crate) struct Elector {
 impl Elector {
     pub(crate) fn new(config: &Config, handle: Handle, process: watch::Sender<ProcessStatus>) -> Self {
         let election = Election::new(Arc::clone(&config.name), config.primary_mode, config.redis_endpoint.clone());
-        let (ballots, next_push) = (Ballots::new(), Instant::now());
         if config.primary_mode == PrimaryMode::Majority {
             process.send_modify(|process| process.election.impediment = Some(NO_VOTER));
         }
+
         Self {
             electorate: Electorate::new(handle.status()),
             departure: Departure::default(),
@@ -85,9 +119,9 @@ impl Elector {
             process,
             clock: config.clock,
             election,
-            ballots,
+            ballots: Ballots::new(),
             term: None,
-            next_push,
+            next_push: Instant::now(),
             resumed_us: None,
         }
     }
@@ -103,6 +137,7 @@ impl Elector {
             if is_active {
                 self.step().await;
             }
+
             let tick = if self.is_waiting() { FAST_TICK } else { TICK };
             tokio::select! {
                 changed = status.changed() => if changed.is_err() { return self.end_term() },
@@ -130,63 +165,50 @@ impl Elector {
         let Some(claim) = &ballot.follows else { return false };
         let is_handing_over = self.ballots.get(&claim.name).is_some_and(|primary| primary.offered.is_some());
         let is_recent = self.handle.status().started.elapsed() < *waits_since + WAIT_TIMEOUT;
-        is_handing_over || is_recent && (!claim.is_elected() || ballot.offered.is_some())
+        is_handing_over || (is_recent && (!claim.is_elected() || ballot.offered.is_some()))
     }
 
     /// The members that are missing the changes that this node offers, if it is time to send them.
-    fn push_targets(&mut self) -> Vec<Arc<str>> {
+    fn poll_push_targets(&mut self) -> Vec<Arc<str>> {
         let ballot = &self.election.ballot;
-        let Some(claim) = ballot.follows.as_ref().filter(|_| ballot.offered.is_some()) else { return Vec::new() };
-        if Instant::now() < self.next_push {
+        let Some(claim) = &ballot.follows else { return Vec::new() };
+        if ballot.offered.is_none() || Instant::now() < self.next_push {
             return Vec::new();
         }
         self.next_push = Instant::now() + PUSH_INTERVAL;
+
+        // A follower offers its changes to its claimant, and a primary to all members.
         if *claim.name != *self.handle.name() {
             return vec![Arc::clone(&claim.name)];
         }
         self.ballots.iter().filter(|(_, ballot)| !ballot.has_received).map(|(name, _)| Arc::clone(name)).collect()
     }
 
+    /// Applies the rules once, and passes the result to the peers, the front ends and the quorum.
     async fn step(&mut self) {
         let voters = &self.electorate.standing.voters;
         self.election.ballot.leave = self.departure.step(&self.handle, voters, &self.ballots).await;
 
-        let link = |(name, ballot): (&Arc<str>, &Arc<Ballot>)| Link {
-            name: Arc::clone(name),
-            ballot: Arc::clone(ballot),
-            is_received: false,
-        };
-        let (mut links, targets): (Vec<_>, _) = (self.ballots.iter().map(link).collect(), self.push_targets());
-        let (mut electorate, ballots, status) =
-            (self.electorate.clone(), self.ballots.clone(), self.handle.status().clone());
-        let read = self.handle.with_quorum(move |quorum, member| {
-            targets.iter().for_each(|name| push(member, name));
-            for link in &mut links {
-                link.is_received = link.ballot.offered.as_ref().is_some_and(|offered| stores(member, offered));
-            }
-            electorate.update(&ballots, &status, quorum, member);
-            (links, stored(member), electorate, quorum.mandate(), quorum.is_disk_stalled(), quorum.is_behind())
-        });
-        let Some((links, stored, electorate, mandate, is_disk_stalled, is_behind)) = read.await else { return };
+        let Some(report) = self.consult_replica().await else { return };
+        let ReplicaReport { links, stored, electorate, mandate, health } = report;
         self.electorate = electorate;
-        let (status, now_us) = (self.handle.status().clone(), self.clock.monotonic().as_micros());
-        let claims = self.election.ballot.claim_of(&status.name).is_some();
-        if claims && now_us > status.role.lease_us.load(Relaxed) && self.await_resume().await {
-            return;
+
+        // Rule *Lease*.
+        let status = self.handle.status().clone();
+        let now_us = self.clock.monotonic().as_micros();
+        let is_claimant = self.election.ballot.claim_of(&status.name).is_some();
+        if is_claimant && now_us > status.role.lease_us.load(Relaxed) {
+            let has_waited = self.await_resume().await;
+            if has_waited {
+                // The ballots and the report are out of date.
+                return;
+            }
         }
+
         let members = Arc::clone(&status.replica().members);
-        let is_majority = status.role.mode == PrimaryMode::Majority;
-        let confirms = is_majority && !self.electorate.is_unconfirmed;
-        // A node that has given up on its seeds is not a majority of their cluster.
-        let is_seeking_cluster = status.peers().is_seeking_cluster;
-        let is_unfit = is_seeking_cluster || is_disk_stalled || self.electorate.awaits_seeds(&self.ballots, &status);
+        let confirms = self.confirms_writes();
         let full_disks = self.electorate.full_disks(&self.ballots, &status.name);
-        // No successor could write either, and a node with a full disk can serve reads.
-        let readiness = match status.readiness() {
-            Err(NotReady::DiskFull) if confirms && full_disks.block_writes => status.readiness_if_healthy(),
-            readiness => readiness,
-        };
-        let is_ready = matches!(readiness, Ok(()) | Err(NotReady::NotVoting(_))) && !(is_majority && is_unfit);
+        let is_ready = self.is_ready(health, &full_disks);
         let view = View {
             is_linked_to_all: links.len() + 1 >= members.len() && (members.len() > 1 || is_ready),
             voters: confirms.then(|| self.electorate.standing.voters.or_founders(&members)),
@@ -202,46 +224,142 @@ impl Elector {
         self.election.ballot.standing = Some(self.electorate.standing.clone());
         self.election.ballot.is_unconfirmed = self.electorate.is_unconfirmed || status.role.mode == PrimaryMode::Any;
         let withdrawal = self.election.step(&view);
+
         self.publish(withdrawal, &view);
         status.role.lease_us.store(now_us + LEASE.as_micros() as u64, Relaxed);
-        let own = is_disk_stalled.then_some(DISK_STALLED).or(self.electorate.awaits_admission.and(Some(NO_VOTER)));
-        let impediment = own.filter(|_| is_majority).or((is_behind && self.primary().is_some()).then_some(BEHIND));
-        self.process.send_if_modified(|it| std::mem::replace(&mut it.election.impediment, impediment) != impediment);
-        if is_majority {
-            self.publish_problems(confirms, &full_disks);
-            let (term, claim) = (self.election.chosen_term().filter(|_| confirms), &self.election.ballot.follows);
-            let followers = view.links.into_iter().filter(|link| claim.iter().any(|claim| link.ballot.supports(claim)));
-            let followers = followers.map(|link| link.name).chain([Arc::clone(&status.name)]).collect();
+        self.publish_impediment(health);
+
+        if self.needs_majority() {
+            self.publish_problems(&full_disks);
+            let term = if confirms { self.election.chosen_term() } else { None };
+            let followers = self.followers(view.links);
             let roster = Roster { members, departed: Arc::clone(&status.peers().departed), followers, full_disks };
-            self.handle.with_quorum(move |quorum, member| quorum.direct(confirms, term, roster, member)).await;
+            self.handle.with_quorum(move |quorum, member| quorum.apply_election(confirms, term, roster, member)).await;
         }
     }
 
+    /// Pushes offered changes and updates the voters, inside the replica task. Returns `None` if that does not answer.
+    async fn consult_replica(&mut self) -> Option<ReplicaReport> {
+        let link = |(name, ballot): (&Arc<str>, &Arc<Ballot>)| Link {
+            name: Arc::clone(name),
+            ballot: Arc::clone(ballot),
+            is_received: false,
+        };
+        let mut links: Vec<_> = self.ballots.iter().map(link).collect();
+        let targets = self.poll_push_targets();
+        let mut electorate = self.electorate.clone();
+        let ballots = self.ballots.clone();
+        let status = self.handle.status().clone();
+
+        let report = self.handle.with_quorum(move |quorum, member| {
+            for name in &targets {
+                push(member, name);
+            }
+            for link in &mut links {
+                link.is_received = link.ballot.offered.as_ref().is_some_and(|offered| stores(member, offered));
+            }
+            electorate.update(&ballots, &status, quorum, member);
+
+            ReplicaReport {
+                links,
+                stored: stored(member),
+                electorate,
+                mandate: quorum.mandate(),
+                health: Health { is_disk_stalled: quorum.is_disk_stalled(), is_behind: quorum.is_behind() },
+            }
+        });
+        report.await
+    }
+
+    fn needs_majority(&self) -> bool {
+        self.handle.status().role.mode == PrimaryMode::Majority
+    }
+
+    fn confirms_writes(&self) -> bool {
+        self.needs_majority() && !self.electorate.is_unconfirmed
+    }
+
+    /// Whether this node could serve as the primary.
+    fn is_ready(&self, health: Health, full_disks: &FullDisks) -> bool {
+        let status = self.handle.status();
+
+        // Rule *Bootstrap*: a node that has given up on its seeds is not a majority of their cluster.
+        let is_seeking_cluster = status.peers().is_seeking_cluster;
+        let is_unfit =
+            is_seeking_cluster || health.is_disk_stalled || self.electorate.awaits_seeds(&self.ballots, status);
+
+        let readiness = match status.readiness() {
+            // No successor could write either, and a node with a full disk can serve reads.
+            Err(NotReady::DiskFull) if self.confirms_writes() && full_disks.block_writes => {
+                status.readiness_if_healthy()
+            }
+            readiness => readiness,
+        };
+        matches!(readiness, Ok(()) | Err(NotReady::NotVoting(_))) && !(self.needs_majority() && is_unfit)
+    }
+
+    /// This node, and the linked members that follow the same claim.
+    fn followers(&self, links: Vec<Link>) -> BTreeSet<Arc<str>> {
+        let claim = self.election.ballot.follows.as_ref();
+        let followers = links.into_iter().filter(|link| claim.is_some_and(|claim| link.ballot.supports(claim)));
+        followers.map(|link| link.name).chain([Arc::clone(&self.handle.status().name)]).collect()
+    }
+
+    /// Publishes what keeps this node from confirming writes.
+    fn publish_impediment(&self, health: Health) {
+        let impediment = if self.needs_majority() && health.is_disk_stalled {
+            Some(DISK_STALLED)
+        } else if self.needs_majority() && self.electorate.awaits_admission.is_some() {
+            Some(NO_VOTER)
+        } else if health.is_behind && self.primary().is_some() {
+            Some(BEHIND)
+        } else {
+            None
+        };
+
+        self.process.send_if_modified(|process| {
+            let has_changed = process.election.impediment != impediment;
+            process.election.impediment = impediment;
+            has_changed
+        });
+    }
+
     /// Publishes and logs what keeps this node from having a primary that confirms writes.
-    fn publish_problems(&mut self, confirms: bool, full_disks: &FullDisks) {
-        let advice = self.electorate.advice(&self.ballots, self.handle.status()).filter(|_| confirms);
+    fn publish_problems(&mut self, full_disks: &FullDisks) {
+        let confirms = self.confirms_writes();
+        let advice = if confirms { self.electorate.advice(&self.ballots, self.handle.status()) } else { None };
         let mut warning = full_disks.block_writes.then(|| {
             let names = full_disks.names.iter().cloned().collect::<Vec<_>>().join(", ");
             format!("no majority can store Redis writes, because the disk is full on {names}; free some space there")
         });
+
         self.process.send_if_modified(|ProcessStatus { election, .. }| {
-            (election.advice, election.full_disks) = (advice, warning.clone());
+            election.advice = advice;
+            election.full_disks.clone_from(&warning);
             if election.primary.is_ok() && !confirms {
                 warning = Some("Redis writes are not confirmed until all members are connected and run 0.1.4".into());
             } else if election.is_vacant() && election.advice.is_some() {
                 warning = Some(election.describe_vacancy());
             }
+            // These texts wake no subscriber.
             false
         });
-        warning.iter().filter(|_| warning != self.warning).for_each(|warning| tracing::warn!("{warning}"));
+
+        if warning != self.warning
+            && let Some(warning) = &warning
+        {
+            tracing::warn!("{warning}");
+        }
         self.warning = warning;
     }
 
     /// Waits after a suspension. Returns false if that is already done, so that the step can continue.
     async fn await_resume(&mut self) -> bool {
-        if self.resumed_us.take().is_some_and(|at| self.clock.monotonic().as_micros() < at + LEASE.as_micros() as u64) {
+        let resumed_us = self.resumed_us.take();
+        if resumed_us.is_some_and(|at| self.clock.monotonic().as_micros() < at + LEASE.as_micros() as u64) {
             return false;
         }
+
         tracing::warn!("this process was suspended or overloaded; checking whether it is still the Redis primary");
         sleep(RESUME_DELAY).await;
         self.resumed_us = Some(self.clock.monotonic().as_micros());
@@ -254,6 +372,7 @@ impl Elector {
         }
     }
 
+    /// The member that executes commands. A primary that is handing over does not.
     fn primary(&self) -> Option<Primary> {
         let own = &self.election.ballot;
         let claim = own.follows.as_ref().filter(|claim| claim.is_elected())?;
@@ -273,12 +392,14 @@ impl Elector {
             self.term = Some(watch::Sender::new(false));
             counts.one(Count::PrimaryElected);
         }
+
         match withdrawal {
             Some(Withdrawal::HandedOver) => counts.one(Count::PrimaryHandedOver),
             Some(Withdrawal::Unconfirmed) => counts.one(Count::PrimaryUnconfirmed),
             Some(Withdrawal::Deposed) => counts.one(Count::PrimaryDeposed),
             None => {}
         }
+
         let has_peers = self.handle.status().replica().members.len() > 1;
         let has_written = view.voters.is_none() && counts.get(Count::RedisWrite) > 0;
         if withdrawal.is_some_and(|how| how != Withdrawal::HandedOver) && has_peers && has_written {
@@ -287,7 +408,9 @@ impl Elector {
                  missing acknowledged writes until they merge"
             );
         }
-        let (ballot, primary) = (&self.election.ballot, self.primary());
+
+        let ballot = &self.election.ballot;
+        let primary = self.primary();
         self.process.send_if_modified(|process| {
             let status = &mut process.election;
             let has_changed = status.primary.as_ref().ok() != primary.as_ref();
@@ -299,10 +422,13 @@ impl Elector {
                 }
                 counts.add(Count::PrimaryLost, status.primary.is_ok().into());
                 counts.add(Count::PrimaryFound, primary.is_some().into());
-                status.last_primary = primary.clone().or(status.last_primary.take());
+                if primary.is_some() {
+                    status.last_primary.clone_from(&primary);
+                }
                 status.primary = primary.ok_or_else(Instant::now);
                 status.term_ended = self.term.as_ref().map(watch::Sender::subscribe);
             }
+
             let is_new = *status.ballot != *ballot;
             if is_new {
                 status.ballot = Arc::new(ballot.clone());
@@ -318,11 +444,15 @@ pub(crate) async fn resign(handle: &Handle, process: &watch::Sender<ProcessStatu
     if !role.is_on() {
         return;
     }
+
     process.send_modify(|process| {
-        (process.phase, process.election.is_resigning) = (process.phase.max(Phase::Draining), true);
+        process.phase = process.phase.max(Phase::Draining);
+        process.election.is_resigning = true;
     });
+
+    // Shutdown continues even if these waits time out.
     let mut process = process.subscribe();
     let withdrawn = process.wait_for(|process| process.election.ballot.claim_of(handle.name()).is_none());
-    let _ = timeout(WAIT_TIMEOUT + RESUME_DELAY, withdrawn).await.is_ok();
+    drop(timeout(WAIT_TIMEOUT + RESUME_DELAY, withdrawn).await);
     let _ = timeout(DRAIN_TIMEOUT, role.forwarded.closed()).await;
 }

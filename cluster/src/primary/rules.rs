@@ -1,4 +1,5 @@
 //! The rules of the election, without I/O. `docs/internals/primary.md` lists them under the same numbers.
+//! The [parent module](super) states the safety rules, which have names.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,6 +24,13 @@ pub(super) struct Link {
     pub(super) is_received: bool,
 }
 
+/// The part of a [`Link`] that is counted. This node has one too.
+struct Participant<'a> {
+    name: &'a str,
+    ballot: &'a Ballot,
+    is_received: bool,
+}
+
 /// What a node knows in one step.
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
@@ -37,6 +45,12 @@ pub(super) struct View {
     pub(super) is_linked_to_all: bool,
     pub(super) uptime: Duration,
     pub(super) wall_us: u64,
+}
+
+impl View {
+    fn ballots(&self) -> impl Iterator<Item = &Ballot> {
+        self.links.iter().map(|link| &*link.ballot)
+    }
 }
 
 /// Why a primary has withdrawn.
@@ -76,54 +90,62 @@ impl Election {
 
     /// The term for which this node may collect votes and confirmations.
     pub(super) fn chosen_term(&self) -> Option<u64> {
-        self.ballot.claim_of(&self.name).filter(|_| self.is_chosen).map(|claim| claim.since)
+        let claim = self.ballot.claim_of(&self.name)?;
+        self.is_chosen.then_some(claim.since)
     }
 
-    /// Whether the ballots that satisfy `counts` are enough. This node's own is passed as received.
-    fn is_majority(&self, view: &View, counts: impl Fn(&Ballot, bool) -> bool) -> bool {
-        let links = view.links.iter().map(|link| (&*link.name, &*link.ballot, link.is_received));
-        let all =
-            links.chain([(&*self.name, &self.ballot, true)]).filter(|(_, it, is_received)| counts(it, *is_received));
-        let storages: HashMap<_, _> = all.map(|(name, ballot, _)| (name, ballot.storage())).collect();
-        let is_quorum = |voters: &Voters| voters.reached(|name| Some((*storages.get(name)?, 1))) > 0;
-        view.voters.as_deref().map_or(storages.len() >= view.majority, is_quorum)
+    /// Whether enough members satisfy `counts`, among the linked ones and this node.
+    fn is_majority(&self, view: &View, counts: impl Fn(&Participant<'_>) -> bool) -> bool {
+        let own = Participant { name: &self.name, ballot: &self.ballot, is_received: true };
+        let linked = view.links.iter().map(|link| Participant {
+            name: &link.name,
+            ballot: &link.ballot,
+            is_received: link.is_received,
+        });
+        let counted: HashMap<_, _> =
+            linked.chain([own]).filter(counts).map(|member| (member.name, member.ballot)).collect();
+
+        match &view.voters {
+            Some(voters) => voters.has_quorum(|name| counted.contains_key(name), |name| counted.get(name)?.storage()),
+            None => counted.len() >= view.majority,
+        }
     }
 
     /// If a member is torn or full, only the one with the latest confirmation is sure to have all acknowledged writes.
     fn has_better_successor(&self, view: &View) -> bool {
-        let rank = |ballot: &Ballot| ballot.standing.as_ref().map(|it| (it.confirmed, !it.is_incomplete));
-        let ballots = || view.links.iter().map(|link| &*link.ballot);
-        ballots().chain([&self.ballot]).filter_map(rank).any(|(_, is_complete)| !is_complete)
-            && ballots().any(|ballot| ballot.is_eligible && rank(ballot) > rank(&self.ballot))
+        let is_incomplete = |ballot: &Ballot| ballot.standing.as_ref().is_some_and(|standing| standing.is_incomplete);
+        let rank =
+            |ballot: &Ballot| ballot.standing.as_ref().map(|standing| (standing.confirmed, !standing.is_incomplete));
+        let is_better = |ballot: &Ballot| ballot.is_eligible && rank(ballot) > rank(&self.ballot);
+
+        view.ballots().chain([&self.ballot]).any(is_incomplete) && view.ballots().any(is_better)
     }
 
     /// Applies the rules once. A step that ends a term neither follows nor offers, so whatever the node offers later
-    /// includes all writes of the term.
+    /// includes all writes of the term (rule *Complete offer*).
     pub(super) fn step(&mut self, view: &View) -> Option<Withdrawal> {
         self.retract_rolled_back(view);
-        for ballot in view.links.iter().map(|link| &*link.ballot).chain([&self.ballot]) {
-            let (claimed, voted) =
-                (ballot.follows.as_ref().map(|it| it.since), ballot.standing.as_ref().map(|it| it.term));
-            self.highest_term = self.highest_term.max(claimed.max(voted).unwrap_or(0));
+        for ballot in view.ballots().chain([&self.ballot]) {
+            let claimed = ballot.follows.as_ref().map_or(0, |claim| claim.since);
+            let voted = ballot.standing.as_ref().map_or(0, |standing| standing.term);
+            self.highest_term = self.highest_term.max(claimed).max(voted);
         }
-        // Rule 1.
-        let has_majority = self.is_majority(view, |_, _| true);
-        self.ballot.is_eligible = view.is_ready
-            && (view.voters.is_none() || self.is_chosen || !self.has_better_successor(view))
-            && match self.mode {
-                PrimaryMode::Off => false,
-                PrimaryMode::Majority => has_majority,
-                PrimaryMode::Any => has_majority || view.uptime >= ALONE_TIME,
-            };
+        self.ballot.is_eligible = self.is_eligible(view);
         self.ballot.is_settled |= view.is_linked_to_all || view.uptime >= SETTLE_TIME;
+
         let Some(claim) = self.ballot.claim_of(&self.name).cloned() else {
             self.follow(view);
             self.claim(view);
             return None;
         };
+
         let was_elected = claim.is_elected();
         let withdrawal = self.lead(claim, view)?;
-        (self.ballot.follows, self.ballot.offered, self.is_frozen, self.is_chosen) = (None, None, false, false);
+
+        self.ballot.follows = None;
+        self.ballot.offered = None;
+        self.is_frozen = false;
+        self.is_chosen = false;
         was_elected.then_some(withdrawal)
     }
 
@@ -135,75 +157,130 @@ impl Election {
         *offered = offered.iter().filter_map(|(row, offer)| Some((*row, *offer.min(stored.get(row)?)))).collect();
     }
 
-    /// Rule 2.
-    fn claim(&mut self, view: &View) {
-        let defers = |link: &Link| link.ballot.follows.is_some() || link.ballot.is_eligible && link.name < self.name;
-        if self.ballot.is_eligible && !view.links.iter().any(defers) {
-            let earliest = if view.voters.is_some() { 0 } else { view.wall_us };
-            let (since, name) = (earliest.max(self.highest_term.saturating_add(1)), Arc::clone(&self.name));
-            (self.ballot.follows, self.waits_since) =
-                (Some(Claim { level: Level::Candidate, since, name }), view.uptime);
+    /// Rule 1, eligibility.
+    fn is_eligible(&self, view: &View) -> bool {
+        if !view.is_ready {
+            return false;
+        }
+        if view.voters.is_some() && !self.is_chosen && self.has_better_successor(view) {
+            return false;
+        }
+
+        let reaches_majority = self.is_majority(view, |_| true);
+        match self.mode {
+            PrimaryMode::Off => false,
+            PrimaryMode::Majority => reaches_majority,
+            PrimaryMode::Any => reaches_majority || view.uptime >= ALONE_TIME,
         }
     }
 
-    /// Rule 3.
+    /// Rule 2: claims a new term, unless a linked member follows a claim, or is eligible and has a lower name.
+    fn claim(&mut self, view: &View) {
+        let has_priority =
+            |link: &Link| link.ballot.follows.is_some() || (link.ballot.is_eligible && link.name < self.name);
+        if !self.ballot.is_eligible || view.links.iter().any(has_priority) {
+            return;
+        }
+
+        let earliest = if view.voters.is_some() { 0 } else { view.wall_us };
+        let since = earliest.max(self.highest_term.saturating_add(1));
+        self.ballot.follows = Some(Claim { level: Level::Candidate, since, name: Arc::clone(&self.name) });
+        self.waits_since = view.uptime;
+    }
+
+    /// Rule 3: follows the best claim, but leaves the current one only for a claimant that already serves.
     fn follow(&mut self, view: &View) {
         let claims = || view.links.iter().filter_map(|link| Some((link.ballot.claim_of(&link.name)?, link)));
-        let (standing, best) =
-            (claims().find(|(claim, _)| self.ballot.supports(claim)), claims().max_by_key(|(claim, _)| *claim));
-        let chosen = best.filter(|(best, _)| best.is_elected()).or(standing).or(best);
+        let current = claims().find(|(claim, _)| self.ballot.supports(claim));
+        let best = claims().max_by_key(|(claim, _)| *claim);
+        let chosen = if best.is_some_and(|(claim, _)| claim.is_elected()) { best } else { current.or(best) };
+
+        // A new claimant is offered this node's changes until it is elected.
         if chosen.is_some_and(|(claim, _)| !self.ballot.supports(claim)) {
-            (self.ballot.offered, self.waits_since) = (Some(view.stored.clone()), view.uptime);
+            self.ballot.offered = Some(view.stored.clone());
+            self.waits_since = view.uptime;
         }
         if chosen.is_none_or(|(claim, _)| claim.is_elected()) {
             self.ballot.offered = None;
         }
+
         self.ballot.has_received = chosen.is_some_and(|(_, claimant)| claimant.is_received);
         self.ballot.follows = chosen.map(|(claim, _)| claim.clone());
     }
 
-    /// Rules 4 and 5.
+    /// Advances this node's own claim. Returns the reason if the node has to withdraw it.
     fn lead(&mut self, mut claim: Claim, view: &View) -> Option<Withdrawal> {
-        let is_late = view.uptime >= self.waits_since + WAIT_TIMEOUT;
-        // With voters, the term collects the changes of a quorum. Another member may have the rest of a transaction.
-        let is_synced =
-            |ballot: &Ballot, is_received| ballot.supports(&claim) && (is_received || view.voters.is_some());
-        self.is_chosen |= self.ballot.is_eligible
-            && (is_late || view.links.iter().all(|link| link.ballot.supports(&claim) && link.is_received))
-            && (self.mode == PrimaryMode::Any
-                || self.is_majority(view, |ballot, is_received| ballot.is_settled && is_synced(ballot, is_received)));
-        if claim.is_elected() || self.is_chosen && matches!(view.mandate, Mandate::Serving { .. }) {
-            let has_majority = self.is_majority(view, |ballot, _| ballot.supports(&claim));
+        self.is_chosen |= self.has_enough_followers(&claim, view);
+
+        let has_taken_over = self.is_chosen && matches!(view.mandate, Mandate::Serving { .. });
+        if claim.is_elected() || has_taken_over {
+            let has_majority = self.is_majority(view, |member| member.ballot.supports(&claim));
             claim.level = if has_majority { Level::Majority } else { Level::Minority };
         }
-        let mut followed = view.links.iter().filter_map(|link| link.ballot.follows.as_ref());
-        let is_deposed = followed.any(|other| *other > claim && other.name != self.name)
-            || view.mandate == Mandate::Lost
-            || claim.level == Level::Minority && self.mode == PrimaryMode::Majority
-            || claim.level == Level::Candidate && !self.ballot.is_eligible;
+
+        let is_deposed = self.is_deposed(&claim, view);
         let is_elected = claim.is_elected();
         self.ballot.follows = Some(claim);
-        if is_deposed { Some(Withdrawal::Deposed) } else { is_elected.then(|| self.hand_over(view, is_late)).flatten() }
+        if is_deposed {
+            return Some(Withdrawal::Deposed);
+        }
+        if is_elected { self.hand_over(view) } else { None }
     }
 
-    /// Rule 6.
-    fn hand_over(&mut self, view: &View, is_late: bool) -> Option<Withdrawal> {
+    /// Whether the wait for all linked members is over.
+    fn has_timed_out(&self, view: &View) -> bool {
+        view.uptime >= self.waits_since + WAIT_TIMEOUT
+    }
+
+    /// Rule 4: whether a candidate may proceed.
+    fn has_enough_followers(&self, claim: &Claim, view: &View) -> bool {
+        let has_all = view.links.iter().all(|link| link.ballot.supports(claim) && link.is_received);
+        // Any member may have the rest of a transaction.
+        let awaits_members = !has_all && !self.has_timed_out(view);
+        if !self.ballot.is_eligible || awaits_members {
+            return false;
+        }
+
+        let counts = |member: &Participant<'_>| {
+            // With voters, the take-over collects the changes of a quorum.
+            let is_synced = member.is_received || view.voters.is_some();
+            // Rule *Settled votes*.
+            member.ballot.is_settled && member.ballot.supports(claim) && is_synced
+        };
+        self.mode == PrimaryMode::Any || self.is_majority(view, counts)
+    }
+
+    /// Rule 5: whether a claimant has to withdraw.
+    fn is_deposed(&self, claim: &Claim, view: &View) -> bool {
+        let mut followed = view.ballots().filter_map(|ballot| ballot.follows.as_ref());
+        let is_outranked = followed.any(|other| other > claim && other.name != self.name);
+        // Rule *Majority*.
+        let has_lost_majority = claim.level == Level::Minority && self.mode == PrimaryMode::Majority;
+        let is_ineligible_candidate = claim.level == Level::Candidate && !self.ballot.is_eligible;
+
+        is_outranked || view.mandate == Mandate::Lost || has_lost_majority || is_ineligible_candidate
+    }
+
+    /// Rule 6: a primary that resigns or is not ready stops executing, and withdraws once the others store its writes.
+    fn hand_over(&mut self, view: &View) -> Option<Withdrawal> {
         if !self.is_frozen {
-            let has_successor = view.links.iter().any(|link| link.ballot.is_eligible);
-            self.is_frozen = view.is_resigning || !view.is_ready && has_successor;
+            let has_successor = view.ballots().any(|ballot| ballot.is_eligible);
+            self.is_frozen = view.is_resigning || (!view.is_ready && has_successor);
             if self.is_frozen {
                 self.waits_since = view.uptime;
             }
+            // Rule *Complete offer*: `view.stored` was read while commands were still running.
             return None;
         }
+
         self.ballot.offered.get_or_insert_with(|| view.stored.clone());
         let claim = self.ballot.follows.as_ref()?;
-        if view.mandate != (Mandate::Serving { holds_replies: true })
-            && view.links.iter().all(|link| link.ballot.supports(claim) && link.ballot.has_received)
-        {
+        let holds_replies = view.mandate == Mandate::Serving { holds_replies: true };
+        let is_delivered = view.ballots().all(|ballot| ballot.supports(claim) && ballot.has_received);
+        if is_delivered && !holds_replies {
             return Some(if view.links.is_empty() { Withdrawal::Unconfirmed } else { Withdrawal::HandedOver });
         }
-        is_late.then_some(Withdrawal::Unconfirmed)
+        self.has_timed_out(view).then_some(Withdrawal::Unconfirmed)
     }
 }
 

@@ -75,7 +75,32 @@ pub struct Voters {
     pub new: VoterSet,
 }
 
+/// How far one member has come, as an input of [`Voters::reached`].
+pub(crate) struct Progress {
+    /// The id of the member's storage, or `None` if it is presumed unchanged.
+    pub(crate) storage: Option<u64>,
+    pub(crate) value: u64,
+}
+
 impl Voters {
+    /// No voters, which outrank all that were issued up to `term`.
+    pub(crate) fn dissolved(term: u64) -> Self {
+        Self { rank: (term, u64::MAX), ..Self::default() }
+    }
+
+    /// The term in which the voters were issued.
+    pub(crate) fn term(&self) -> u64 {
+        self.rank.0
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        self.rank.1
+    }
+
+    pub(crate) fn are_founded(&self) -> bool {
+        !self.new.is_empty()
+    }
+
     pub(crate) fn names(&self) -> impl Iterator<Item = &Arc<str>> {
         self.new.keys().chain(self.old.keys().filter(|name| !self.new.contains_key(*name)))
     }
@@ -86,22 +111,42 @@ impl Voters {
 
     /// These voters, or before founding, voters whose only quorum is all members.
     pub(crate) fn or_founders(self: &Arc<Self>, members: &BTreeSet<Arc<str>>) -> Arc<Self> {
+        if self.are_founded() {
+            return Arc::clone(self);
+        }
+
+        // No storage has the id 0, so no majority has kept its storage.
         let all = || members.iter().map(|name| (Arc::clone(name), 0)).collect();
-        if self.new.is_empty() { Arc::new(Self { rank: self.rank, old: all(), new: all() }) } else { Arc::clone(self) }
+        Arc::new(Self { rank: self.rank, old: all(), new: all() })
     }
 
     /// The highest value that a quorum of each set has reached, or 0. A quorum is a majority that has kept its storage,
-    /// or all names. `answer` returns a member's storage, unless that is presumed unchanged, and its value.
-    pub(crate) fn reached(&self, answer: impl Fn(&str) -> Option<(Option<u64>, u64)>) -> u64 {
-        let reached = |set: &VoterSet| {
-            let by_all = set.keys().map(|name| answer(name).map_or(0, |(_, value)| value)).min();
-            let kept = |name: &str, id: u64| answer(name).filter(|(storage, _)| id > 0 && storage.unwrap_or(id) == id);
-            let mut values: Vec<_> = set.iter().filter_map(|(name, id)| Some(kept(name, *id)?.1)).collect();
-            values.sort_unstable();
-            values.into_iter().nth_back(set.len() / 2).max(by_all).unwrap_or(0)
-        };
-        reached(&self.old).min(reached(&self.new))
+    /// or all names. This is the rule *Quorum* of the module `quorum`.
+    pub(crate) fn reached(&self, progress_of: impl Fn(&str) -> Option<Progress>) -> u64 {
+        reached_in(&self.old, &progress_of).min(reached_in(&self.new, &progress_of))
     }
+
+    /// Whether the members that satisfy `counts` are a quorum. `storage_of` returns their [`Progress::storage`].
+    pub(crate) fn has_quorum(&self, counts: impl Fn(&str) -> bool, storage_of: impl Fn(&str) -> Option<u64>) -> bool {
+        self.reached(|name| counts(name).then(|| Progress { storage: storage_of(name), value: 1 })) > 0
+    }
+}
+
+/// The highest value that a quorum of one set has reached, or 0.
+fn reached_in(set: &VoterSet, progress_of: impl Fn(&str) -> Option<Progress>) -> u64 {
+    let by_all = set.keys().map(|name| progress_of(name).map_or(0, |progress| progress.value)).min();
+
+    // A voter with another storage may have lost what it has confirmed.
+    let values = set.iter().filter_map(|(name, &id)| {
+        let progress = progress_of(name)?;
+        let has_kept_storage = id > 0 && progress.storage.is_none_or(|storage| storage == id);
+        has_kept_storage.then_some(progress.value)
+    });
+    let mut values: Vec<_> = values.collect();
+    values.sort_unstable();
+    let by_majority = values.into_iter().nth_back(set.len() / 2);
+
+    by_majority.max(by_all).unwrap_or(0)
 }
 
 /// What a member knows of terms and voters.
@@ -196,7 +241,8 @@ mod tests {
         for (kept, wiped, reached) in [("bcd", "", 1), ("abc", "", 0), ("cde", "", 0), ("cd", "b", 0), ("cd", "ab", 1)]
         {
             let storage = |name: &str| kept.contains(name).then_some(1).or(wiped.contains(name).then_some(2));
-            assert_eq!(voters.reached(|name| Some((Some(storage(name)?), 1))), reached, "{kept}, {wiped}");
+            let progress = |name: &str| Some(Progress { storage: Some(storage(name)?), value: 1 });
+            assert_eq!(voters.reached(progress), reached, "{kept}, {wiped}");
         }
     }
 }

@@ -7,7 +7,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now, Unconfirmed};
 
 use super::record::{Record, random_id};
-use super::wire::{Answer, Request, Round, Vote, frontiers, push, stores};
+use super::wire::{Answer, Request, Round, Rows, StoredRound, Vote, frontiers, push, stores};
 use crate::protocol::ballot::Frontiers;
 
 /// With this many rounds in a queue, a new one replaces the last.
@@ -28,6 +28,21 @@ struct Source {
     confirmed: Option<u64>,
 }
 
+/// A round that has arrived, and waits for the disk.
+#[derive(Debug)]
+struct SavingRound {
+    /// The result of [`Member::save_now`].
+    ticket: u64,
+    round: StoredRound,
+}
+
+/// The round whose arrival is being timed.
+#[derive(Debug, Default)]
+struct Sample {
+    id: u64,
+    frontiers: Frontiers,
+}
+
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct Follower {
@@ -40,11 +55,9 @@ pub(super) struct Follower {
     voted: Option<Frontiers>,
     /// The rounds whose changes are still arriving, with their ids.
     arriving: VecDeque<(u64, Round)>,
-    /// The rounds that wait for the disk: a ticket, and the next value of [`Answer::stored`].
-    saving: VecDeque<(u64, (u64, u64))>,
+    saving: VecDeque<SavingRound>,
     source: Option<Source>,
-    /// The id and the frontiers of the round whose arrival is being timed.
-    sample: (u64, Frontiers),
+    sample: Sample,
     /// See [`BEHIND_US`].
     pub(super) is_behind: bool,
     /// The latest value of [`Member::received_holes`].
@@ -76,76 +89,127 @@ impl Follower {
         member: &mut Member<Heap>,
     ) -> Option<Answer> {
         let Request { claim, id, record: Record { term, .. }, .. } = request;
-        let is_new = claim != self.answer.claim;
-        if term < record.term || term == record.term && is_new && request.round.is_none() {
+        let is_new_claim = claim != self.answer.claim;
+
+        // Rules *Fencing* and *One vote*. A round is no request for a vote: its sender has already won the term.
+        let is_earlier_term = term < record.term;
+        let is_second_vote = term == record.term && is_new_claim && request.round.is_none();
+        if is_earlier_term || is_second_vote {
             return Some(Answer { claim, refusal: Some(record.term), ..Answer::default() });
         }
+
         record.merge(&request.record);
-        if is_new {
-            let (leader, answer) = (Arc::clone(from), Answer { claim, ..Answer::default() });
-            *self =
-                Self { leader, term, answer, source: self.source.take(), confirmed: self.confirmed, ..Self::default() };
+        if is_new_claim {
+            *self = Self {
+                leader: Arc::clone(from),
+                term,
+                answer: Answer { claim, ..Answer::default() },
+                source: self.source.take(),
+                confirmed: self.confirmed,
+                ..Self::default()
+            };
         }
+
         // An idle member answers once, with its confirmation. One that is behind shows that it is alive.
         self.is_due |= request.round.is_none() || !self.arriving.is_empty() || !self.saving.is_empty();
         self.answer.heard = id;
-        let Some(round) = request.round else {
-            self.voted.get_or_insert_with(|| frontiers(member, true));
-            push(member, from);
-            return None;
-        };
-        if self.source.as_ref().is_none_or(|source| (&source.name, source.epoch) != (from, round.epoch)) {
-            self.source =
-                Some(Source { name: Arc::clone(from), epoch: round.epoch, frontier: 0, reported: 0, confirmed: None });
+
+        match request.round {
+            Some(round) => self.receive_round(from, id, round, member),
+            None => {
+                // Rule *Take-over*: the vote counts once the claimant stores all of this.
+                self.voted.get_or_insert_with(|| frontiers(member, Rows::All));
+                push(member, from);
+            }
         }
-        self.source.iter_mut().for_each(|source| source.confirmed = round.confirmed);
+        None
+    }
+
+    fn receive_round(&mut self, from: &Arc<str>, id: u64, round: Round, member: &Member<Heap>) {
+        let Round { epoch, confirmed, .. } = round;
+        match &mut self.source {
+            Some(source) if source.name == *from && source.epoch == epoch => source.confirmed = confirmed,
+            _ => self.source = Some(Source { name: Arc::clone(from), epoch, frontier: 0, reported: 0, confirmed }),
+        }
         self.voted = None;
-        let age_us = id.saturating_sub(self.sample.0);
-        if age_us >= SAMPLE_INTERVAL_US && stores(member, &self.sample.1) {
-            self.sample = (id, round.frontiers.clone());
-            self.is_behind &= age_us >= BEHIND_US / 2;
-        } else {
-            self.is_behind |= age_us >= BEHIND_US;
-        }
-        self.answer.challenge.take_if(|challenge| round.challenges.contains(challenge));
-        if self.answer.challenge.is_some() {
+        self.measure_lag(id, &round, member);
+
+        // Rule *No gaps*: a round that does not repeat the challenge may have started before it.
+        if self.answer.challenge.is_some_and(|challenge| !round.challenges.contains(&challenge)) {
             self.is_due = true;
-            return None;
+            return;
         }
+        self.answer.challenge = None;
+
         self.arriving.truncate(QUEUED_ROUNDS_MAX - 1);
         self.arriving.push_back((id, round));
-        None
+    }
+
+    /// Updates `is_behind`. The ids of rounds are times on the leader's clock.
+    fn measure_lag(&mut self, id: u64, round: &Round, member: &Member<Heap>) {
+        let age_us = id.saturating_sub(self.sample.id);
+        if age_us >= SAMPLE_INTERVAL_US && stores(member, &self.sample.frontiers) {
+            self.sample = Sample { id, frontiers: round.frontiers.clone() };
+            if age_us < BEHIND_US / 2 {
+                self.is_behind = false;
+            }
+        } else if age_us >= BEHIND_US {
+            self.is_behind = true;
+        }
     }
 
     /// Asks the disk to save the rounds that have arrived. Call it after each message of gossip.
     pub(super) fn observe(&mut self, member: &mut Member<Heap>, now: Now, has_caught_up: impl Fn() -> bool) {
-        // A torn member has relayed its gaps. Only a round that starts later is sure to include what has superseded them.
-        if std::mem::replace(&mut self.received_holes, member.received_holes()) != self.received_holes {
-            (self.answer.challenge, self.is_due) = (Some(random_id()), true);
+        // Rule *No gaps*: a torn member has relayed its gaps. Only a round that starts later is sure to include what has
+        // superseded them.
+        let received_holes = member.received_holes();
+        if received_holes != self.received_holes {
+            self.received_holes = received_holes;
+            self.answer.challenge = Some(random_id());
+            self.is_due = true;
             self.arriving.clear();
         }
-        let (Some(source), causality) = (&mut self.source, &member.replica().causality) else { return };
+
+        let Some(source) = &mut self.source else { return };
+        let causality = &member.replica().causality;
         if let Some(row) = causality.members.find(&source.name).and_then(|at| causality.rows.find(at, source.epoch)) {
             source.frontier = causality.rows.get(row).frontier;
             source.reported = source.reported.max(member.highest_reported(row));
         }
-        let (frontier, is_torn) = (source.frontier, self.is_torn());
-        while let Some((id, round)) = self.arriving.pop_front_if(|(_, round)| {
-            !is_torn && round.seq <= frontier && stores(member, &round.frontiers) && has_caught_up()
-        }) {
+        let frontier = source.frontier;
+
+        // Rule *No gaps*.
+        if self.is_torn() {
+            return;
+        }
+
+        let has_arrived = |round: &Round, member: &Member<Heap>| {
+            round.seq <= frontier && stores(member, &round.frontiers) && has_caught_up()
+        };
+        while let Some((id, round)) = self.arriving.pop_front_if(|(_, round)| has_arrived(round, member)) {
+            let ticket = member.save_now(now);
             self.saving.truncate(QUEUED_ROUNDS_MAX - 1);
-            self.saving.push_back((member.save_now(now), (id, round.seq)));
+            self.saving.push_back(SavingRound { ticket, round: StoredRound { id, seq: round.seq } });
         }
     }
 
-    /// The answer to send, if any. `saved` is the durable part of `record`.
-    pub(super) fn answer(&mut self, record: &Record, saved: &Record, member: &Member<Heap>) -> Option<Answer> {
-        while let Some((_, stored)) = self.saving.pop_front_if(|(ticket, _)| member.is_saved(*ticket)) {
-            (self.answer.stored, self.confirmed, self.is_due) = (stored, Some((self.term, stored.0)), true);
+    /// Takes the answer to send, if any. `saved` is the durable part of `record`.
+    pub(super) fn poll_answer(&mut self, record: &Record, saved: &Record, member: &Member<Heap>) -> Option<Answer> {
+        // Rule *Confirmation*: only durable rounds count.
+        while let Some(SavingRound { round, .. }) = self.saving.pop_front_if(|saving| member.is_saved(saving.ticket)) {
+            self.answer.stored = round;
+            self.confirmed = Some((self.term, round.id));
+            self.is_due = true;
         }
-        if self.term == 0 || record.term != self.term || saved.term != self.term || !std::mem::take(&mut self.is_due) {
+
+        // Rules *Fencing* and *One vote*.
+        let follows_latest_term = self.term != 0 && record.term == self.term;
+        let is_term_saved = saved.term == self.term;
+        if !follows_latest_term || !is_term_saved || !self.is_due {
             return None;
         }
+        self.is_due = false;
+
         let vote = self.voted.clone().map(|frontiers| Vote {
             record: record.clone(),
             frontiers,
@@ -174,8 +238,8 @@ mod tests {
             follower.receive(&"n2".into(), request, &mut record, &mut member);
             follower.received_holes += u64::from(has_gap);
             follower.observe(&mut member, now, || true);
-            answer = follower.answer(&record, &record, &member).unwrap();
-            assert_eq!(answer.stored.0, confirmed);
+            answer = follower.poll_answer(&record, &record, &member).unwrap();
+            assert_eq!(answer.stored.id, confirmed);
         }
     }
 
@@ -197,8 +261,8 @@ mod tests {
             let refused = follower.receive(&"n2".into(), request, &mut record, &mut member);
             follower.observe(&mut member, now, || true);
             assert_eq!(refused.and_then(|answer| answer.refusal), refusal);
-            assert_eq!(follower.answer(&record, &Record::default(), &member), None);
-            assert_eq!(follower.answer(&record, &record, &member).is_some(), refusal.is_none());
+            assert_eq!(follower.poll_answer(&record, &Record::default(), &member), None);
+            assert_eq!(follower.poll_answer(&record, &record, &member).is_some(), refusal.is_none());
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The claimant's side of a term: it collects votes, has its writes confirmed in rounds, and changes the voters.
 //!
 //! All times are microseconds on the core's monotonic clock, except for timestamps and their ceiling.
+//! The [parent module](super) states the rules that the comments name.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,8 +12,8 @@ use tokio::sync::{oneshot, watch};
 
 use super::record::{Record, random_id};
 use super::window::{Mark, Window};
-use super::wire::{Answer, Request, Round, frontiers, push, stores};
-use crate::protocol::ballot::{VoterSet, Voters};
+use super::wire::{Answer, Request, Round, Rows, frontiers, push, stores};
+use crate::protocol::ballot::{Progress, VoterSet, Voters};
 use crate::status::Names;
 
 /// A term ends after this long without progress.
@@ -46,6 +47,13 @@ pub(super) struct Waiter {
     pub(super) reply: oneshot::Sender<()>,
 }
 
+impl Waiter {
+    /// Whether the batch is neither durable on this node nor rolled back.
+    fn awaits_disk(&self, member: &Member<Heap>) -> bool {
+        member.is_durable(self.change) == Ok(false)
+    }
+}
+
 /// The connected voters whose disks are full.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FullDisks {
@@ -64,45 +72,70 @@ pub(crate) struct Roster {
     pub(crate) full_disks: FullDisks,
 }
 
+/// How much this node has of a voter's state, once it has reached the frontiers of the vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Merge {
+    /// Entries behind those frontiers may be missing.
+    Repairing,
+    Complete,
+}
+
 /// See the [module](self).
 #[derive(Debug, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct Leader {
     pub(super) term: u64,
+    /// See [`Request::claim`].
     claim: u64,
     pub(super) roster: Roster,
+    /// The latest answer of each member, including this node.
     answers: BTreeMap<Arc<str>, Answer>,
-    /// The voters whose frontiers this node has reached, by storage, and whether it also has the entries behind them.
-    merged: BTreeMap<u64, bool>,
-    window: Window,
-    /// The latest change that a round has included.
-    sent_seq: u64,
+
+    /// The progress of the take-over, by the id of each voter's storage.
+    merges: BTreeMap<u64, Merge>,
     has_taken_over: bool,
     /// Full stores prevent the take-over, or full stores or disks any confirmation.
     pub(super) is_blocked: bool,
-    /// The voters in force, and the lowest id of a request that was sent under them.
+
+    /// The voters in force.
     voters: Arc<Voters>,
+    /// The lowest id of a request that was sent under these voters.
     voters_since: u64,
-    /// The ceiling of the earlier terms, and the confirmed one of this term.
+
+    /// The ceiling of the earlier terms.
     floor_us: u64,
+    /// The confirmed ceiling of this term.
     ceiling_us: u64,
+    /// A command is waiting for a higher ceiling.
     awaits_ceiling: bool,
-    /// The ids of the latest request, of the latest round that something waits for, and of the latest confirmed one.
-    last: u64,
-    awaited: u64,
-    confirmed: u64,
+
+    window: Window,
+    /// The latest change that a round has included.
+    sent_seq: u64,
+    /// The id of the latest request. Ids are also times; see [`Request::id`].
+    latest_id: u64,
+    /// The latest round that something waits for.
+    awaited_id: u64,
+    /// The latest round that a quorum stores.
+    confirmed_id: u64,
     /// The record has changed since the latest request.
     is_urgent: bool,
+
     started_at: u64,
     sent_at: u64,
+    /// When a command last asked to write.
     written_at: u64,
+    /// When a round was last confirmed, or no write was waiting.
     progress_at: u64,
+    /// When a long transfer was last in flight.
     transmitted_at: u64,
     round_trip_us: u64,
     /// See [`EXTENSION_PER_CHANGE_US`].
     extension_us: u64,
-    /// The batches that no round includes yet, and the others with the id of their round.
+
+    /// The batches that no round includes yet.
     pub(super) unsent: VecDeque<Waiter>,
+    /// The other batches, each with the id of its round.
     sent: VecDeque<(u64, Waiter)>,
     /// For `WAIT`: the sequence number that each other member has confirmed.
     pub(super) copies: watch::Sender<Vec<u64>>,
@@ -150,12 +183,16 @@ impl Leader {
             && self.window.percent_used(latest(member)) >= ROUND_PERCENT
     }
 
-    /// Accounts for the latest changes, and returns those that have to travel together.
-    pub(super) fn unconfirmed(&mut self, member: &Member<Heap>) -> Option<Unconfirmed> {
+    /// Accounts for the latest changes.
+    pub(super) fn update_window(&mut self, member: &Member<Heap>) {
         if !self.is_confirming() {
             self.window.confirm(member.latest_change());
         }
         self.window.record(latest(member));
+    }
+
+    /// The changes that have to travel together.
+    pub(super) fn unconfirmed(&self, member: &Member<Heap>) -> Option<Unconfirmed> {
         self.is_confirming().then(|| Unconfirmed {
             node: member.me(),
             epoch: own_epoch(member),
@@ -165,89 +202,140 @@ impl Leader {
         })
     }
 
-    /// Whether a command may take its timestamps now.
+    /// Prepares for a command, and returns whether it may take its timestamps now.
     pub(super) fn admit(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> bool {
         self.written_at = now.at.as_micros();
-        self.awaits_ceiling = !self.renew_ceiling(record, member, now) && !self.is_blocked;
+        let is_below_ceiling = self.renew_ceiling(record, member, now);
+        self.awaits_ceiling = !is_below_ceiling && !self.is_blocked;
         !self.awaits_ceiling
     }
 
-    /// Returns whether the clock is below the confirmed ceiling. A sole voter needs none, because it has no successor.
+    /// Rule *Ceiling*: lifts the clock above the earlier terms, and asks for a higher ceiling in time. Returns whether a
+    /// command's timestamps fit below the confirmed ceiling.
     fn renew_ceiling(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> bool {
         let clock_us = member.raise_clock(now, Some(self.floor_us));
+
+        // A sole voter needs no ceiling, because it has no successor.
         if self.voters.names().all(|name| **name == *member.id(member.me())) {
             return true;
         }
+
         if record.ceiling_us < clock_us.saturating_add(CEILING_MARGIN_US / 2) {
-            (record.ceiling_us, self.is_urgent) = (clock_us.saturating_add(CEILING_MARGIN_US), true);
+            record.ceiling_us = clock_us.saturating_add(CEILING_MARGIN_US);
+            self.is_urgent = true;
         }
         clock_us.saturating_add(COMMAND_STAMPS) <= self.ceiling_us
     }
 
     /// When the next request is due.
     pub(super) fn due_at(&self, member: &Member<Heap>) -> u64 {
-        let has_writes = self.unsent.front().is_some_and(|waiter| member.is_durable(waiter.change) != Ok(false))
-            || self.is_window_filling(member);
-        let is_waiting = !self.is_blocked && (self.confirmed < self.awaited || self.awaits_ceiling);
-        self.sent_at
-            + match (has_writes, is_waiting) {
-                _ if self.is_urgent => 0,
-                (true, false) => 0,
-                (true, true) => (self.round_trip_us / 2).clamp(BATCH_INTERVAL_US, RETRY_INTERVAL_US),
-                (false, true) => RETRY_INTERVAL_US,
-                (false, false) => HEARTBEAT_INTERVAL_US,
-            }
+        let has_writes =
+            self.unsent.front().is_some_and(|waiter| !waiter.awaits_disk(member)) || self.is_window_filling(member);
+        let awaits_answers = !self.is_blocked && (self.confirmed_id < self.awaited_id || self.awaits_ceiling);
+
+        let interval_us = if self.is_urgent || (has_writes && !awaits_answers) {
+            0
+        } else if has_writes {
+            (self.round_trip_us / 2).clamp(BATCH_INTERVAL_US, RETRY_INTERVAL_US)
+        } else if awaits_answers {
+            RETRY_INTERVAL_US
+        } else {
+            HEARTBEAT_INTERVAL_US
+        };
+        self.sent_at + interval_us
     }
 
     /// Builds the next request, and pushes the changes that it asks about.
-    pub(super) fn request(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> Request {
-        (self.sent_at, self.last) = (now.at.as_micros(), now.at.as_micros().max(self.last + 1));
+    pub(super) fn build_request(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> Request {
+        self.sent_at = now.at.as_micros();
+        let id = self.sent_at.max(self.latest_id + 1);
+        self.latest_id = id;
+
         if self.has_taken_over && self.sent_at < self.written_at + IDLE_TIMEOUT_US {
-            self.awaits_ceiling &= !self.renew_ceiling(record, member, now);
+            let is_below_ceiling = self.renew_ceiling(record, member, now);
+            if is_below_ceiling {
+                self.awaits_ceiling = false;
+            }
         }
-        if std::mem::take(&mut self.is_urgent) || self.is_window_filling(member) {
-            self.awaited = self.last;
+
+        if self.is_urgent || self.is_window_filling(member) {
+            self.awaited_id = id;
         }
-        while let Some(waiter) = self.unsent.pop_front_if(|waiter| member.is_durable(waiter.change) != Ok(false)) {
-            self.sent.push_back((self.last, waiter));
-            self.awaited = self.last;
+        self.is_urgent = false;
+
+        // Rule *Confirmation*: the round covers only durable changes, so the other batches wait for a later one.
+        while let Some(waiter) = self.unsent.pop_front_if(|waiter| !waiter.awaits_disk(member)) {
+            self.sent.push_back((id, waiter));
+            self.awaited_id = id;
         }
+
+        // Changes and voters are sent only while a follower may be missing them.
         let mut voters = Arc::default();
         for name in &self.roster.followers {
             let answer = self.answers.get(name);
-            if answer.is_none_or(|answer| answer.stored.0 < self.awaited) {
+            if answer.is_none_or(|answer| answer.stored.id < self.awaited_id) {
                 push(member, name);
             }
             if answer.is_none_or(|answer| answer.rank != record.voters.rank) {
                 voters = Arc::clone(&record.voters);
             }
         }
+
         self.sent_seq = member.replica().own_seq();
         let round = self.has_taken_over.then(|| Round {
             epoch: own_epoch(member),
             seq: self.sent_seq,
             confirmed: self.is_confirming().then(|| self.window.confirmed()),
             challenges: self.answers.values().filter_map(|answer| answer.challenge).collect(),
-            frontiers: frontiers(member, false),
+            frontiers: frontiers(member, Rows::Awake),
         });
-        Request { claim: self.claim, id: self.last, record: Record { term: self.term, voters, ..*record }, round }
+        Request { claim: self.claim, id, record: Record { term: self.term, voters, ..*record }, round }
     }
 
     pub(super) fn receive(&mut self, from: Arc<str>, answer: Answer, record: &mut Record) {
         if answer.claim != self.claim {
             return;
         }
-        // A member that has voted for another claim to this term still confirms the rounds of the winner.
-        if let Some(term) = answer.refusal.filter(|term| *term > self.term || !self.has_taken_over) {
+
+        // A refusal raises the term, which makes `advance` end this one. But a member that has voted for another claim to
+        // this term still confirms the rounds of the winner.
+        if let Some(term) = answer.refusal
+            && (term > self.term || !self.has_taken_over)
+        {
             record.term = record.term.max(term).max(self.term.saturating_add(1));
         }
-        answer.vote.iter().filter(|_| !self.has_taken_over).for_each(|vote| record.merge(&vote.record));
+
+        // Rules *Take-over* and *Ceiling*: the votes report the newest voters and the highest ceiling.
+        if let Some(vote) = &answer.vote
+            && !self.has_taken_over
+        {
+            record.merge(&vote.record);
+        }
         self.answers.insert(from, answer);
     }
 
     /// The highest value that a quorum of `voters` has reached in its answers.
     fn reached(&self, voters: &Voters, value: impl Fn(&str, &Answer) -> u64) -> u64 {
-        voters.reached(|name| self.answers.get(name).map(|answer| (Some(answer.storage), value(name, answer))))
+        voters.reached(|name| {
+            let answer = self.answers.get(name)?;
+            Some(Progress { storage: Some(answer.storage), value: value(name, answer) })
+        })
+    }
+
+    /// Whether a member has saved the voters in force, and stores a round that was sent under them.
+    fn is_current(&self, answer: &Answer) -> bool {
+        answer.rank == self.voters.rank && answer.stored.id >= self.voters_since
+    }
+
+    /// The highest value that a quorum has confirmed under the voters in force, or 0.
+    fn confirmed_by_quorum(&self, value: impl Fn(&Answer) -> u64) -> u64 {
+        self.reached(&self.voters, |_, answer| if self.is_current(answer) { value(answer) } else { 0 })
+    }
+
+    /// Whether the answers that satisfy `counts` are a quorum, and respond to requests under the voters in force.
+    fn has_quorum(&self, voters: &Voters, counts: impl Fn(&Answer) -> bool) -> bool {
+        let heard_id = self.reached(voters, |_, answer| if counts(answer) { answer.heard } else { 0 });
+        heard_id >= self.voters_since.max(1)
     }
 
     /// Acts on the answers. `is_transmitting` means that requests may be queued behind a long transfer.
@@ -261,125 +349,204 @@ impl Leader {
         now: Now,
         is_transmitting: bool,
     ) -> Result<(), &'static str> {
+        // Rule *Fencing*. Voters of this term that this leader has not issued end it too.
         let has_other_voters = record.voters != self.voters;
-        if record.term > self.term || has_other_voters && record.voters.rank.0 >= self.term {
+        if record.term > self.term || (has_other_voters && record.voters.term() >= self.term) {
             return Err("a member has seen a later term");
         }
         if has_other_voters {
-            self.adopt(record);
+            self.adopt_voters(record);
         }
-        let (voters, confirmed) = (self.voters.or_founders(&self.roster.members), self.confirmed);
+
+        let voters = self.voters.or_founders(&self.roster.members);
+        let previously_confirmed_id = self.confirmed_id;
         if self.has_taken_over {
-            self.confirm(record, member);
+            self.count_confirmations(record, member);
         } else {
-            self.take_over(&voters, record, member, now);
+            self.try_take_over(&voters, record, member, now);
         }
+
         let now = now.at.as_micros();
-        while let Some((id, waiter)) = self.sent.pop_front_if(|(id, _)| *id <= self.confirmed || self.is_blocked) {
+        self.release_replies(now);
+
+        if is_transmitting {
+            self.transmitted_at = now;
+        }
+        if !self.awaits_ceiling && (self.sent.is_empty() || self.confirmed_id > previously_confirmed_id) {
+            self.progress_at = now;
+        }
+        self.check_progress(&voters, member, now)
+    }
+
+    /// Rule *Confirmation*: releases the replies of the confirmed rounds. A blocked leader also drops the other waiters,
+    /// which makes their batches fail, except for deletions from a full store.
+    fn release_replies(&mut self, now: u64) {
+        while let Some((id, waiter)) = self.sent.pop_front_if(|(id, _)| *id <= self.confirmed_id || self.is_blocked) {
             self.round_trip_us = now.saturating_sub(id);
-            if id <= self.confirmed || waiter.only_deletes && !self.roster.full_disks.block_writes {
+
+            let is_confirmed = id <= self.confirmed_id;
+            let frees_space = waiter.only_deletes && !self.roster.full_disks.block_writes;
+            if is_confirmed || frees_space {
                 // The connection may have closed.
                 let _ = waiter.reply.send(());
             }
         }
-        if is_transmitting {
-            self.transmitted_at = now;
-        }
-        if !self.awaits_ceiling && (self.sent.is_empty() || self.confirmed > confirmed) {
-            self.progress_at = now;
-        }
-        let heard_at = self.reached(&voters, |_, answer| answer.heard).max(self.transmitted_at);
+    }
+
+    /// Fails if no quorum has answered, or a waiting write has made no progress, for too long.
+    fn check_progress(&mut self, voters: &Voters, member: &Member<Heap>, now: u64) -> Result<(), &'static str> {
+        let heard_at = self.reached(voters, |_, answer| answer.heard).max(self.transmitted_at);
         // If a voter fails while another one's disk is full, the failure detector has to report that first.
-        let progress_at = self.progress_at + if self.roster.full_disks.names.is_empty() { 0 } else { STALL_TIMEOUT_US };
-        let deadline = heard_at.min(progress_at).max(self.started_at).max(self.transmitted_at) + STALL_TIMEOUT_US;
+        let grace_us = if self.roster.full_disks.names.is_empty() { 0 } else { STALL_TIMEOUT_US };
+        let stalled_since = heard_at.min(self.progress_at + grace_us).max(self.started_at).max(self.transmitted_at);
+        let deadline = stalled_since + STALL_TIMEOUT_US;
+
         let unconfirmed = member.latest_change().saturating_sub(self.window.confirmed());
-        let extension_us = if self.confirmed > 0 { unconfirmed.saturating_mul(EXTENSION_PER_CHANGE_US) } else { 0 };
-        // The changes can be confirmed before the ceiling is.
+        let extension_us = if self.confirmed_id > 0 { unconfirmed.saturating_mul(EXTENSION_PER_CHANGE_US) } else { 0 };
+        // An extension in use does not shrink, because the changes can be confirmed before the ceiling is.
         self.extension_us = if now < deadline { extension_us } else { extension_us.max(self.extension_us) };
+
         let is_stalled = now >= deadline + self.extension_us.min(EXTENSION_MAX_US);
         if is_stalled { Err("no quorum has confirmed anything for 4 s") } else { Ok(()) }
     }
 
     /// An answer to an earlier request does not count from now on. It may come from storage that was replaced since.
-    fn adopt(&mut self, record: &Record) {
-        (self.voters, self.voters_since, self.is_urgent) = (Arc::clone(&record.voters), self.last + 1, true);
+    fn adopt_voters(&mut self, record: &Record) {
+        self.voters = Arc::clone(&record.voters);
+        self.voters_since = self.latest_id + 1;
+        self.is_urgent = true;
     }
 
-    fn issue(&mut self, record: &mut Record, version: u64, old: VoterSet, new: VoterSet) {
+    fn issue_voters(&mut self, record: &mut Record, version: u64, old: VoterSet, new: VoterSet) {
         record.voters = Arc::new(Voters { rank: (self.term, version), old, new });
-        self.adopt(record);
+        self.adopt_voters(record);
     }
 
-    fn take_over(&mut self, voters: &Voters, record: &mut Record, member: &mut Member<Heap>, now: Now) {
+    /// Rule *Take-over*: starts to serve once this node has merged the states of a quorum of votes.
+    fn try_take_over(&mut self, voters: &Voters, record: &mut Record, member: &mut Member<Heap>, now: Now) {
         let Some(own) = self.answers.get(member.id(member.me())) else { return };
-        let confirmed = own.vote.as_ref().and_then(|vote| vote.confirmed);
-        for (name, answer) in &self.answers {
-            let vote = answer.vote.as_ref().filter(|vote| stores(member, &vote.frontiers));
-            let Some((vote, voter)) = vote.zip(member.replica().causality.members.find(name)) else { continue };
-            // Frontiers alone prove nothing after a torn transfer.
-            let was_merged = self.merged.get(&answer.storage).copied();
-            let is_merged = was_merged == Some(true)
-                || voter == member.me()
-                || vote.digest == member.digest().short()
-                || vote.confirmed.is_some() && vote.confirmed <= confirmed
-                || member.repair_from(now, voter, was_merged.is_none());
-            self.merged.insert(answer.storage, is_merged);
-        }
-        let has_votes = |counts: &dyn Fn(&Answer) -> bool| {
-            self.reached(voters, |_, it| if counts(it) { it.heard } else { 0 }) >= self.voters_since.max(1)
-        };
-        let is_full = own.is_full
-            && now.at.as_micros() >= self.started_at + FULL_TIMEOUT_US
-            && has_votes(&|it| it.vote.is_some());
-        self.has_taken_over = has_votes(&|it| self.merged.get(&it.storage) == Some(&true));
-        (self.is_blocked, self.floor_us) = ((self.is_blocked || is_full) && !self.has_taken_over, record.ceiling_us);
+        let is_full = own.is_full;
+        let own_confirmed = own.vote.as_ref().and_then(|vote| vote.confirmed);
+        self.merge_votes(own_confirmed, member, now);
+
+        // Rule *Ceiling*: the record includes the ceilings of all votes.
+        self.floor_us = record.ceiling_us;
+        self.has_taken_over =
+            self.has_quorum(voters, |answer| self.merges.get(&answer.storage) == Some(&Merge::Complete));
         if !self.has_taken_over {
+            let cannot_merge = is_full && now.at.as_micros() >= self.started_at + FULL_TIMEOUT_US;
+            if cannot_merge && self.has_quorum(voters, |answer| answer.vote.is_some()) {
+                self.is_blocked = true;
+            }
             return;
         }
+        self.is_blocked = false;
+
+        // The voters are issued again under this term. Founders get the storage with which they have voted.
         let Voters { mut old, mut new, .. } = voters.clone();
-        if self.voters.new.is_empty() {
-            new.iter_mut().for_each(|(name, id)| *id = self.answers.get(name).map_or(0, |answer| answer.storage));
+        if !self.voters.are_founded() {
+            for (name, storage) in &mut new {
+                *storage = self.answers.get(name).map_or(0, |answer| answer.storage);
+            }
             old.clone_from(&new);
         }
-        // A cluster thus outranks an empty node that has founded alone in the same term.
-        self.issue(record, new.len() as u64, old, new);
+        // With this version, a cluster outranks an empty node that has founded alone in the same term.
+        let version = new.len() as u64;
+        self.issue_voters(record, version, old, new);
     }
 
-    fn confirm(&mut self, record: &mut Record, member: &Member<Heap>) {
-        let (voters, since) = (Arc::clone(&self.voters), self.voters_since);
-        let is_current = |answer: &Answer| answer.rank == voters.rank && answer.stored.0 >= since;
-        let stored = self.reached(&voters, |_, it| if is_current(it) { it.stored.0 } else { 0 });
-        let ceiling_us = self.reached(&voters, |_, it| if is_current(it) { it.ceiling_us } else { 0 });
-        (self.confirmed, self.ceiling_us) = (self.confirmed.max(stored), self.ceiling_us.max(ceiling_us));
-        self.window.confirm(self.reached(&voters, |_, it| if is_current(it) { it.stored.1 } else { 0 }));
-        let is_recent = |id: u64| self.last.saturating_sub(id) < FULL_TIMEOUT_US;
-        let disks = &self.roster.full_disks;
-        let is_stuck =
-            |name: &str, it: &Answer| (it.is_full || disks.names.contains(name)) && !is_recent(it.stored.0.max(since));
-        self.is_blocked = disks.block_writes
-            || self.answers.values().any(|answer| answer.is_full)
-                && is_recent(self.reached(&voters, |_, it| it.heard))
-                && !is_recent(self.reached(&voters, |name, it| if is_stuck(name, it) { 0 } else { it.heard }));
-        self.awaits_ceiling &= !self.is_blocked;
-        let others = self.answers.iter().filter(|(name, it)| ***name != *member.id(member.me()) && it.stored.0 > 0);
-        self.copies.send_replace(others.map(|(_, answer)| answer.stored.1).collect());
-        if stored == 0 {
-            return;
+    /// Updates `merges`, and fetches missing entries. `own_confirmed` is the latest round in this node's own vote.
+    fn merge_votes(&mut self, own_confirmed: Option<(u64, u64)>, member: &mut Member<Heap>, now: Now) {
+        for (name, answer) in &self.answers {
+            let Some(vote) = &answer.vote else { continue };
+            if !stores(member, &vote.frontiers) {
+                continue;
+            }
+            let Some(voter) = member.replica().causality.members.find(name) else { continue };
+
+            // Frontiers alone prove nothing after a torn transfer. An equal digest does, and so does a confirmed round
+            // that is at least as late as the voter's.
+            let previous = self.merges.get(&answer.storage).copied();
+            let mut is_complete = previous == Some(Merge::Complete)
+                || voter == member.me()
+                || vote.digest == member.digest().short()
+                || (vote.confirmed.is_some() && vote.confirmed <= own_confirmed);
+            if !is_complete {
+                is_complete = member.repair_from(now, voter, previous.is_none());
+            }
+            self.merges.insert(answer.storage, if is_complete { Merge::Complete } else { Merge::Repairing });
         }
+    }
+
+    /// Advances the confirmed round, the ceiling and the window to what a quorum has saved.
+    fn count_confirmations(&mut self, record: &mut Record, member: &Member<Heap>) {
+        let stored_id = self.confirmed_by_quorum(|answer| answer.stored.id);
+        self.confirmed_id = self.confirmed_id.max(stored_id);
+        self.ceiling_us = self.ceiling_us.max(self.confirmed_by_quorum(|answer| answer.ceiling_us));
+        self.window.confirm(self.confirmed_by_quorum(|answer| answer.stored.seq));
+
+        self.is_blocked = self.roster.full_disks.block_writes || self.is_blocked_by_full_stores();
+        if self.is_blocked {
+            self.awaits_ceiling = false;
+        }
+
+        let me = member.id(member.me());
+        let others = self.answers.iter().filter(|(name, answer)| ***name != *me && answer.stored.id > 0);
+        self.copies.send_replace(others.map(|(_, answer)| answer.stored.seq).collect());
+
+        // Rule *Joint change*: each step waits until a quorum has confirmed the previous one.
+        if stored_id > 0 {
+            self.change_voters(record);
+        }
+    }
+
+    /// Whether a quorum answers, but only with members that are full and have stopped confirming.
+    fn is_blocked_by_full_stores(&self) -> bool {
+        if !self.answers.values().any(|answer| answer.is_full) {
+            return false;
+        }
+
+        let is_recent = |id: u64| self.latest_id.saturating_sub(id) < FULL_TIMEOUT_US;
+        let heard_unless_stuck = |name: &str, answer: &Answer| {
+            let is_full = answer.is_full || self.roster.full_disks.names.contains(name);
+            let is_stuck = is_full && !is_recent(answer.stored.id.max(self.voters_since));
+            if is_stuck { 0 } else { answer.heard }
+        };
+        let quorum_answers = is_recent(self.reached(&self.voters, |_, answer| answer.heard));
+        quorum_answers && !is_recent(self.reached(&self.voters, heard_unless_stuck))
+    }
+
+    /// Completes a change of the voters, or starts one if the membership differs from them.
+    fn change_voters(&mut self, record: &mut Record) {
+        let voters = Arc::clone(&self.voters);
         if voters.old != voters.new {
             tracing::info!("the voters are {}", voters.new.keys().cloned().collect::<Vec<_>>().join(", "));
-            return self.issue(record, voters.rank.1 + 1, voters.new.clone(), voters.new.clone());
+            self.issue_voters(record, voters.version() + 1, voters.new.clone(), voters.new.clone());
+            return;
         }
+
         let Roster { members, departed, followers, .. } = &self.roster;
         self.answers.retain(|name, _| members.contains(name));
-        let active = |name: &str| self.answers.get(name).filter(|it| followers.contains(name) && is_current(it));
-        let id = |name: &str| active(name).map(|answer| answer.storage).or_else(|| voters.new.get(name).copied());
-        let mut new: VoterSet = members.iter().filter_map(|name| Some((Arc::clone(name), id(name)?))).collect();
+
+        // An active member votes with its current storage. Any other one stays a voter if it is one.
+        let active_storage = |name: &str| {
+            let answer = self.answers.get(name)?;
+            let is_active = followers.contains(name) && self.is_current(answer);
+            is_active.then_some(answer.storage)
+        };
+        let storage_of = |name: &str| active_storage(name).or_else(|| voters.new.get(name).copied());
+        let mut new: VoterSet = members.iter().filter_map(|name| Some((Arc::clone(name), storage_of(name)?))).collect();
         if new.keys().filter(|name| !departed.contains(*name)).count() >= REMAINING_VOTERS_MIN {
             new.retain(|name, _| !departed.contains(name));
         }
-        if new != voters.new && 2 * new.keys().filter(|name| active(name).is_some()).count() > new.len() {
-            self.issue(record, voters.rank.1 + 1, voters.new.clone(), new);
+        if new == voters.new {
+            return;
+        }
+
+        // Without an active majority of the new voters, no further round would be confirmed.
+        let active = new.keys().filter(|name| active_storage(name).is_some()).count();
+        if 2 * active > new.len() {
+            self.issue_voters(record, voters.version() + 1, voters.new.clone(), new);
         }
     }
 }

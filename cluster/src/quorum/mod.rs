@@ -1,7 +1,36 @@
-//! Confirmed writes for `--redis-primary majority`. `docs/internals/primary.md` has the rules.
+//! Confirmed writes for `--redis-primary majority`. `docs/internals/primary.md` has the details.
 //!
 //! The election (`primary`) only picks who leads a term; no acknowledged write depends on its being right. This module
 //! runs in the replica task, which orders votes and confirmations with the data. It knows nothing of Redis commands.
+//!
+//! # The path of a write
+//!
+//! 1. A Redis session calls [`Quorum::permit`] before the command, and [`Quorum::end_batch`] after its batch. It holds
+//!    the replies back.
+//! 2. Once the write is durable here, [`Leader::build_request`] starts a *round*: it pushes the changes by gossip, and
+//!    sends the version vector in a request.
+//! 3. Each member, including this one, queues the round in [`Follower::receive`], waits for its changes in
+//!    [`Follower::observe`], and confirms it in [`Follower::poll_answer`] once they are durable.
+//! 4. [`Leader::advance`] counts the answers, and releases the replies once a quorum has confirmed the round.
+//!
+//! # Safety rules
+//!
+//! These rules ensure that each primary stores all writes that its predecessors have acknowledged. The code that
+//! enforces a rule names it.
+//!
+//! - *Quorum*: a quorum is a majority of the voters that still have their storage, or all of them with any storage.
+//! - *One vote*: a member votes for one claim per term, and saves the term before it answers.
+//! - *Fencing*: a member that has seen a term confirms nothing for an earlier one, and stops leading an earlier one.
+//! - *Take-over*: a claimant serves once a quorum has voted for it, and it stores what they stored when they voted.
+//! - *Confirmation*: the reply to a write waits until a quorum durably stores a round that started after the write.
+//! - *No gaps*: a member confirms no round while it may be missing an entry that its version vector covers.
+//! - *Ceiling*: a primary takes timestamps only up to a ceiling that a quorum has saved. Its successor starts above
+//!   that ceiling, so a late write of a deposed primary loses.
+//! - *Joint change*: new voters replace the old ones only after a quorum of both sets has confirmed the change.
+//! - *Window*: the unconfirmed changes stay few and travel together, so a successor has a state that its primary has had.
+//!
+//! There is one exception. While full stores prevent the take-over or all confirmations, the leader is *blocked*. It
+//! then serves reads and acknowledges deletions without a quorum, so that clients can free space.
 
 mod follower;
 mod leader;
@@ -16,7 +45,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use rumormill_core::storage::Heap;
-use rumormill_core::{Member, Now};
+use rumormill_core::{Member, Now, Unconfirmed};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -33,7 +62,7 @@ use leader::{Leader, STALL_TIMEOUT_US, Waiter};
 use record::Record;
 use window::Window;
 use wire::{Answer, Message};
-pub(crate) use wire::{frontiers, push, stores};
+pub(crate) use wire::{Rows, frontiers, push, stores};
 
 /// Further messages are dropped, and later ones replace them.
 const INBOX_CAPACITY: usize = 256;
@@ -57,12 +86,28 @@ pub(crate) enum Permit {
 /// The progress of this node in the term that it leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Mandate {
+    /// The node leads no term, or has not taken over yet.
     #[default]
     Pending,
     Serving {
+        /// Some replies are waiting for their confirmation.
         holds_replies: bool,
     },
+    /// The term has ended, and the election has yet to withdraw the claim.
     Lost,
+}
+
+/// An operator's removal of a voter at this node.
+pub(crate) struct Removal {
+    pub(crate) name: Arc<str>,
+    pub(crate) at: Instant,
+}
+
+#[derive(Clone)]
+struct DataDirectory {
+    path: PathBuf,
+    /// Keeps shutdown waiting for a write.
+    lease: mpsc::Sender<()>,
 }
 
 /// See the [module](self).
@@ -72,27 +117,29 @@ pub(crate) struct Quorum {
     messenger: Arc<Messenger>,
     inbox: mpsc::Receiver<(Arc<str>, Message)>,
     received: Vec<(Arc<str>, Message)>,
-    /// The data directory, and a lease that keeps shutdown waiting for a write.
-    disk: Option<(PathBuf, mpsc::Sender<()>)>,
+    disk: Option<DataDirectory>,
+    /// The random id of this node's storage. A node that may have lost writes gets a new one.
     storage: u64,
     record: Record,
+    /// The durable part of `record`.
     saved: Record,
     saving: Option<JoinHandle<io::Result<Record>>>,
-    /// Since when the record has been waiting for the disk, and since when a batch of the log has.
+    /// Since when the record has been waiting for the disk.
     unsaved_since: Option<Instant>,
+    /// Since when a batch of the log has been waiting for the disk.
     pub(crate) logging_since: Option<Instant>,
     /// After the disk has rejected a batch: the space that it has yet to show. Smaller batches may still fit, so without
     /// this, members with equally full disks would keep passing the role to each other.
     missing_disk_bytes: usize,
     follower: Follower,
     leader: Option<Leader>,
-    /// The latest arguments of [`Quorum::direct`].
+    /// Writes need confirmations.
     is_required: bool,
+    /// The term that the election has assigned to this node. It stays set when `leader` gives up.
     term: Option<u64>,
     /// If the current batch has run a write command: whether all of them were deletions.
     only_deletes: Option<bool>,
-    /// The latest voter that an operator has removed at this node, and when.
-    pub(crate) removal: Option<(Arc<str>, Instant)>,
+    pub(crate) latest_removal: Option<Removal>,
 }
 
 impl Quorum {
@@ -105,8 +152,11 @@ impl Quorum {
     ) -> Self {
         let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
         messenger.listen(Topic::Quorum, move |peer, body| {
-            let _ = serde_json::from_slice(body).map(|message| sender.try_send((Arc::clone(peer), message)).is_ok());
+            if let Ok(message) = serde_json::from_slice(body) {
+                let _ = sender.try_send((Arc::clone(peer), message));
+            }
         });
+
         let (record, storage) = disk.and_then(|(folder, _)| record::load(folder)).unwrap_or_default();
         Self {
             status: status.clone(),
@@ -114,8 +164,9 @@ impl Quorum {
             messenger: Arc::clone(messenger),
             inbox,
             received: Vec::new(),
-            disk: disk.map(|(folder, lease)| (folder.into(), lease.clone())),
-            saved: storage.map(|_| record.clone()).unwrap_or_default(),
+            disk: disk.map(|(path, lease)| DataDirectory { path: path.into(), lease: lease.clone() }),
+            // A new storage id has yet to be saved, together with the record.
+            saved: if storage.is_some() { record.clone() } else { Record::default() },
             storage: storage.unwrap_or_else(record::random_id),
             record,
             saving: None,
@@ -127,7 +178,7 @@ impl Quorum {
             is_required: false,
             term: None,
             only_deletes: None,
-            removal: None,
+            latest_removal: None,
         }
     }
 
@@ -137,23 +188,26 @@ impl Quorum {
 
     /// Records the result of writing a batch of the log.
     pub(crate) fn note_logged(&mut self, bytes: usize, is_disk_full: bool) {
-        let missing = if is_disk_full { DISK_MARGIN_BYTES } else { self.missing_disk_bytes.saturating_sub(bytes) };
-        (self.logging_since, self.missing_disk_bytes) = (None, missing);
+        self.logging_since = None;
+        self.missing_disk_bytes =
+            if is_disk_full { DISK_MARGIN_BYTES } else { self.missing_disk_bytes.saturating_sub(bytes) };
     }
 
     fn is_disk_full(&self) -> bool {
-        let is_short = |(folder, _): &(PathBuf, _)| {
-            rustix::fs::statvfs(folder)
-                .is_ok_and(|it| it.f_bavail.saturating_mul(it.f_frsize) < self.missing_disk_bytes as u64)
+        let is_short = |disk: &DataDirectory| {
+            rustix::fs::statvfs(&disk.path)
+                .is_ok_and(|space| space.f_bavail.saturating_mul(space.f_frsize) < self.missing_disk_bytes as u64)
         };
-        self.status.replica().is_disk_full || self.missing_disk_bytes > 0 && self.disk.as_ref().is_some_and(is_short)
+        self.status.replica().is_disk_full || (self.missing_disk_bytes > 0 && self.disk.as_ref().is_some_and(is_short))
     }
 
     pub(crate) fn is_disk_stalled(&self) -> bool {
+        let is_overdue = |since: Instant| since.elapsed() >= Duration::from_micros(STALL_TIMEOUT_US);
+
         // A full copy-on-write file system cannot even overwrite the record.
-        let mut waits =
-            self.unsaved_since.iter().filter(|_| !self.status.replica().is_disk_full).chain(&self.logging_since);
-        waits.any(|since| since.elapsed() >= Duration::from_micros(STALL_TIMEOUT_US))
+        let is_record_stalled =
+            self.unsaved_since.is_some_and(|since| !self.status.replica().is_disk_full && is_overdue(since));
+        is_record_stalled || self.logging_since.is_some_and(is_overdue)
     }
 
     /// Whether this node cannot keep up with the primary. A full node has its own rules for readiness.
@@ -162,10 +216,15 @@ impl Quorum {
     }
 
     pub(crate) fn standing(&self) -> Standing {
-        let (Record { term, voters, .. }, storage) = (self.record.clone(), self.storage);
         let is_disk_full = self.is_disk_full();
-        let is_incomplete = self.follower.is_torn() || self.is_full() || is_disk_full;
-        Standing { storage, term, voters, is_incomplete, is_disk_full, confirmed: self.follower.confirmed }
+        Standing {
+            storage: self.storage,
+            term: self.record.term,
+            voters: Arc::clone(&self.record.voters),
+            is_incomplete: self.follower.is_torn() || self.is_full() || is_disk_full,
+            is_disk_full,
+            confirmed: self.follower.confirmed,
+        }
     }
 
     pub(crate) fn mandate(&self) -> Mandate {
@@ -188,19 +247,29 @@ impl Quorum {
 
     pub(crate) fn note_removal(&mut self, name: &str) {
         if self.record.voters.names().any(|voter| **voter == *name) {
-            self.removal = Some((name.into(), Instant::now()));
+            self.latest_removal = Some(Removal { name: name.into(), at: Instant::now() });
         }
     }
 
     /// Sets whether writes need confirmations, and the term that this node leads.
-    pub(crate) fn direct(&mut self, is_required: bool, term: Option<u64>, roster: Roster, member: &mut Member<Heap>) {
+    pub(crate) fn apply_election(
+        &mut self,
+        is_required: bool,
+        term: Option<u64>,
+        roster: Roster,
+        member: &mut Member<Heap>,
+    ) {
         self.is_required = is_required;
-        if std::mem::replace(&mut self.term, term) != term {
+
+        if self.term != term {
+            self.term = term;
             let now = self.clock.now();
+            // Removes the floor that the previous term has set.
             member.raise_clock(now, None);
             self.leader =
                 term.map(|term| Leader::new(term, Window::new(self.status.value_bytes_max()), now.at.as_micros()));
         }
+
         if let Some(leader) = &mut self.leader {
             leader.set_roster(roster);
         }
@@ -219,9 +288,11 @@ impl Quorum {
     /// Called in primary mode before each command that may write.
     pub(crate) fn permit(&mut self, is_deletion: bool, member: &mut Member<Heap>, now: Now) -> Permit {
         // `now` is the start of the batch, and the process may have been suspended since.
+        // See the rule *Lease* of the module `primary`.
         if self.clock.monotonic().as_micros() > self.status.role.lease_us.load(Relaxed) {
             return Permit::Later;
         }
+
         let Some(leader) = &mut self.leader else { return Permit::Now };
         if leader.is_blocked && leader.roster.full_disks.block_writes {
             return Permit::DisksFull;
@@ -229,16 +300,24 @@ impl Quorum {
         if leader.is_blocked && !is_deletion {
             return Permit::Full;
         }
-        if !leader.admit(&mut self.record, member, now) {
+        let is_admitted = leader.admit(&mut self.record, member, now);
+        if !is_admitted {
             return Permit::Later;
         }
+
         *self.only_deletes.get_or_insert(true) &= is_deletion;
         Permit::Now
     }
 
     /// Ends a batch. If its replies have to wait, the result resolves when they may be sent, and fails if they may not.
     pub(crate) fn end_batch(&mut self, has_replies: bool, member: &Member<Heap>) -> Option<oneshot::Receiver<()>> {
-        let (only_deletes, leader) = self.only_deletes.take().zip(self.leader.as_mut()).filter(|_| has_replies)?;
+        let only_deletes = self.only_deletes.take()?;
+        let leader = self.leader.as_mut()?;
+        if !has_replies {
+            return None;
+        }
+
+        // Rule *Confirmation*.
         let (reply, confirmation) = oneshot::channel();
         leader.unsent.push_back(Waiter { change: member.ticket(), only_deletes, reply });
         Some(confirmation)
@@ -250,7 +329,8 @@ impl Quorum {
     }
 
     pub(crate) fn next_deadline(&self, member: &Member<Heap>) -> Option<Instant> {
-        Some(self.clock.instant_of(rumormill_core::Instant::from_micros(self.leader.as_ref()?.due_at(member))))
+        let due_us = self.leader.as_ref()?.due_at(member);
+        Some(self.clock.instant_of(rumormill_core::Instant::from_micros(due_us)))
     }
 
     /// Waits for messages or for the disk. Cancelling the call loses nothing.
@@ -258,61 +338,102 @@ impl Quorum {
         tokio::select! {
             biased;
             Some(result) = async { Some(self.saving.as_mut()?.await) } => {
-                self.saving = None;
-                match result.map_err(io::Error::other).flatten() {
-                    Ok(saved) => (self.saved, self.unsaved_since, self.follower.is_due) = (saved, None, true),
-                    Err(error) if self.is_disk_stalled() => tracing::debug!("cannot save the vote: {error}"),
-                    Err(error) => tracing::error!("cannot save the vote in the data directory: {error}"),
-                }
+                self.handle_saved(result.map_err(io::Error::other).flatten());
             }
             _ = self.inbox.recv_many(&mut self.received, INBOX_CAPACITY) => {}
+        }
+    }
+
+    fn handle_saved(&mut self, result: io::Result<Record>) {
+        self.saving = None;
+        match result {
+            Ok(saved) => {
+                self.saved = saved;
+                self.unsaved_since = None;
+                self.follower.is_due = true;
+            }
+            Err(error) if self.is_disk_stalled() => tracing::debug!("cannot save the vote: {error}"),
+            Err(error) => tracing::error!("cannot save the vote in the data directory: {error}"),
         }
     }
 
     /// Does everything that follows from an input of the replica task. Gossip and a disk write may be due afterwards.
     pub(crate) fn poll(&mut self, member: &mut Member<Heap>, now: Now, is_transmitting: impl Fn() -> bool) {
         self.exchange(member, now, is_transmitting);
-        let unconfirmed = self.leader.as_mut().and_then(|leader| leader.unconfirmed(member)).or_else(|| {
-            // A full member has gaps, and needs the deletions behind them.
-            self.follower
-                .unconfirmed(member, || 3 * self.status.value_bytes_max() / 2 + HUGE_BYTES)
-                .filter(|_| !self.is_full())
-        });
-        member.set_unconfirmed(unconfirmed);
+
+        // Rule *Window*: gossip keeps the unconfirmed changes together.
+        if let Some(leader) = &mut self.leader {
+            leader.update_window(member);
+        }
+        member.set_unconfirmed(self.unconfirmed(member));
     }
 
+    /// The changes of this node or of the latest primary that have to travel together.
+    fn unconfirmed(&self, member: &Member<Heap>) -> Option<Unconfirmed> {
+        if let Some(own) = self.leader.as_ref().and_then(|leader| leader.unconfirmed(member)) {
+            return Some(own);
+        }
+
+        let bytes_max = || 3 * self.status.value_bytes_max() / 2 + HUGE_BYTES;
+        let received = self.follower.unconfirmed(member, bytes_max)?;
+        // A full member has gaps, and needs the deletions behind them.
+        if self.is_full() { None } else { Some(received) }
+    }
+
+    /// Handles the received messages, and sends those that are due.
     fn exchange(&mut self, member: &mut Member<Heap>, now: Now, is_transmitting: impl Fn() -> bool) {
-        let is_due = |it: &Leader, member: &_| it.due_at(member) <= now.at.as_micros();
         let mut has_news = !self.received.is_empty();
         for (peer, message) in std::mem::take(&mut self.received) {
             if self.status.replica().members.contains(&peer) {
                 self.receive(peer, message, member);
             }
         }
+
         // Answers can make the next request due.
         for _ in 0..2 {
-            if let Some(leader) = self.leader.as_mut().filter(|leader| is_due(leader, member)) {
-                let request = Message::Request(leader.request(&mut self.record, member, now));
-                let body = serde_json::to_vec(&request).unwrap_or_default();
-                leader.roster.followers.iter().for_each(|peer| _ = self.messenger.send(peer, Topic::Quorum, &body));
-                self.receive(Arc::clone(&self.status.name), request, member);
-                has_news = true;
+            has_news |= self.send_due_request(member, now);
+            self.start_saving();
+            has_news |= self.send_due_answer(member, now);
+            if !has_news {
+                return;
             }
-            self.save();
-            self.follower.observe(member, now, || self.status.replica().catch_up != CatchUp::Behind);
-            if let Some(answer) = self.follower.answer(&self.record, &self.saved, member) {
-                let answer = Answer { storage: self.storage, is_full: self.is_full(), ..answer };
-                self.reply(Arc::clone(&self.follower.leader), answer, member);
-                has_news = true;
-            }
-            let is_disk_stalled = has_news && self.is_disk_stalled();
-            let Some(leader) = self.leader.as_mut().filter(|_| std::mem::take(&mut has_news)) else { return };
+            has_news = false;
+
+            let is_disk_stalled = self.is_disk_stalled();
+            let Some(leader) = &mut self.leader else { return };
             let result = leader.advance(&mut self.record, member, now, is_transmitting());
-            if let Some(why) = is_disk_stalled.then_some("its disk has not answered for 4 s").or(result.err()) {
+            let result = if is_disk_stalled { Err("its disk has not answered for 4 s") } else { result };
+            if let Err(why) = result {
                 tracing::warn!("this node gives up term {} as the Redis primary: {why}", leader.term);
                 self.leader = None;
             }
         }
+    }
+
+    /// Sends the leader's next request to all followers, including this node. Returns whether one was due.
+    fn send_due_request(&mut self, member: &mut Member<Heap>, now: Now) -> bool {
+        let Some(leader) = &mut self.leader else { return false };
+        if now.at.as_micros() < leader.due_at(member) {
+            return false;
+        }
+
+        let request = Message::Request(leader.build_request(&mut self.record, member, now));
+        let body = serde_json::to_vec(&request).unwrap_or_default();
+        for peer in &leader.roster.followers {
+            self.messenger.send(peer, Topic::Quorum, &body);
+        }
+        self.receive(Arc::clone(&self.status.name), request, member);
+        true
+    }
+
+    /// Sends this node's vote or confirmation to its leader. Returns whether one was due.
+    fn send_due_answer(&mut self, member: &mut Member<Heap>, now: Now) -> bool {
+        self.follower.observe(member, now, || self.status.replica().catch_up != CatchUp::Behind);
+        let Some(answer) = self.follower.poll_answer(&self.record, &self.saved, member) else { return false };
+
+        let answer = Answer { storage: self.storage, is_full: self.is_full(), ..answer };
+        self.reply(Arc::clone(&self.follower.leader), answer, member);
+        true
     }
 
     fn receive(&mut self, from: Arc<str>, message: Message, member: &mut Member<Heap>) {
@@ -331,22 +452,34 @@ impl Quorum {
         if to == self.status.name {
             return self.receive(to, Message::Answer(answer), member);
         }
-        self.messenger.send(&to, Topic::Quorum, &serde_json::to_vec(&Message::Answer(answer)).unwrap_or_default());
+
+        let body = serde_json::to_vec(&Message::Answer(answer)).unwrap_or_default();
+        self.messenger.send(&to, Topic::Quorum, &body);
     }
 
-    fn save(&mut self) {
+    /// Starts to write the record if it has changed. [`Quorum::input`] receives the result.
+    fn start_saving(&mut self) {
         if self.saving.is_some() || self.record == self.saved {
             return;
         }
-        let Some((folder, lease)) = self.disk.clone() else { return self.saved.clone_from(&self.record) };
-        let (record, storage, is_retry) = (self.record.clone(), self.storage, self.unsaved_since.is_some());
+        let Some(DataDirectory { path, lease }) = self.disk.clone() else {
+            self.saved.clone_from(&self.record);
+            return;
+        };
+
+        let is_retry = self.unsaved_since.is_some();
         self.unsaved_since.get_or_insert_with(Instant::now);
+
+        let record = self.record.clone();
+        let storage = self.storage;
         self.saving = Some(task::spawn(async move {
             if is_retry {
                 tokio::time::sleep(SAVE_RETRY_INTERVAL).await;
             }
-            let write = move || (record::save(&folder, &record, storage).map(|()| record), lease);
-            task::spawn_blocking(write).await?.0
+            // The write owns the lease, because it continues even if this task is dropped.
+            let write = move || (record::save(&path, &record, storage).map(|()| record), lease);
+            let (result, _lease) = task::spawn_blocking(write).await?;
+            result
         }));
     }
 }

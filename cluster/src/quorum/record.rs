@@ -30,7 +30,7 @@ pub(super) struct Record {
 
 impl Record {
     pub(super) fn merge(&mut self, other: &Self) {
-        self.term = self.term.max(other.term).max(other.voters.rank.0);
+        self.term = self.term.max(other.term).max(other.voters.term());
         self.ceiling_us = self.ceiling_us.max(other.ceiling_us);
         self.voters = Arc::clone((&self.voters).max(&other.voters));
     }
@@ -44,7 +44,8 @@ pub(super) fn random_id() -> u64 {
 /// The inode and the creation time of the log. Both change when a directory is restored from a copy.
 fn origin(folder: &Path) -> Option<(u64, Option<u128>)> {
     let log = fs::metadata(folder.join("records")).ok()?;
-    Some((log.ino(), log.created().ok().and_then(|at| Some(at.duration_since(UNIX_EPOCH).ok()?.as_nanos()))))
+    let created = log.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    Some((log.ino(), created.map(|since_epoch| since_epoch.as_nanos())))
 }
 
 fn checksum(json: &str) -> String {
@@ -55,23 +56,31 @@ fn checksum(json: &str) -> String {
 pub(super) fn load(folder: &Path) -> Option<(Record, Option<u64>)> {
     FILES.iter().find_map(|name| {
         let text = fs::read_to_string(folder.join(name)).ok()?;
-        let (_, json) = text.lines().next()?.split_once(' ').filter(|(sum, json)| *sum == checksum(json))?;
+        // The end of a longer, earlier record may follow the first line.
+        let (saved_checksum, json) = text.lines().next()?.split_once(' ')?;
+        if saved_checksum != checksum(json) {
+            return None;
+        }
+
         let (record, storage, saved_in): (_, _, Option<_>) = serde_json::from_str(json).ok()?;
-        Some((record, (saved_in == origin(folder)).then_some(storage)))
+        let is_original = saved_in == origin(folder);
+        Some((record, is_original.then_some(storage)))
     })
 }
 
 /// Blocks until the record is durable.
 pub(super) fn save(folder: &Path, record: &Record, storage: u64) -> io::Result<()> {
     let json = serde_json::to_string(&(record, storage, origin(folder)))?;
-    FILES.iter().try_for_each(|name| {
+    for name in FILES {
         let mut file = OpenOptions::new().create(true).write(true).truncate(false).open(folder.join(name))?;
         if file.metadata()?.len() == 0 {
+            // The name of a new file has to be durable too.
             sync::folder(folder)?;
         }
         file.write_all(format!("{} {json}\n", checksum(&json)).as_bytes())?;
-        sync::file(&file)
-    })
+        sync::file(&file)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
-//! Keeps the primary's unconfirmed changes few enough for one message.
+//! Keeps the primary's unconfirmed changes few enough for one message (rule *Window*).
 
 use std::collections::VecDeque;
 
 /// A member merges a message in one step, and its queue of events has twice this capacity.
 const CHANGES_MAX: u64 = 8_192;
 /// The bytes of a window are a quarter of the largest value, within these limits.
-const BYTES: (usize, usize) = (1 << 20, 4 << 20);
+const BYTES_MIN: usize = 1 << 20;
+const BYTES_MAX: usize = 4 << 20;
 
 /// A sequence number of this node, and [`Member::written_bytes`](rumormill_core::Member::written_bytes) at that change.
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,7 +27,7 @@ pub(super) struct Window {
 
 impl Window {
     pub(super) fn new(value_bytes_max: usize) -> Self {
-        Self { bytes_max: (value_bytes_max / 4).clamp(BYTES.0, BYTES.1), ..Self::default() }
+        Self { bytes_max: (value_bytes_max / 4).clamp(BYTES_MIN, BYTES_MAX), ..Self::default() }
     }
 
     pub(super) fn confirmed(&self) -> u64 {
@@ -35,7 +36,10 @@ impl Window {
 
     pub(super) fn record(&mut self, latest: Mark) {
         // Sequence numbers go back when a full disk rolls changes back, and in a new epoch.
-        while self.marks.pop_back_if(|mark| mark.seq >= latest.seq).is_some() {}
+        while self.marks.back().is_some_and(|mark| mark.seq >= latest.seq) {
+            self.marks.pop_back();
+        }
+
         if latest.seq <= self.confirmed.seq {
             self.confirmed = latest;
         } else {
@@ -57,6 +61,8 @@ impl Window {
 
     pub(super) fn percent_used(&self, latest: Mark) -> u64 {
         let changes = latest.seq.saturating_sub(self.confirmed.seq);
-        (100 * changes / CHANGES_MAX).max(100 * self.bytes(latest) as u64 / self.bytes_max.max(1) as u64)
+        let percent_of_changes = 100 * changes / CHANGES_MAX;
+        let percent_of_bytes = 100 * self.bytes(latest) as u64 / self.bytes_max.max(1) as u64;
+        percent_of_changes.max(percent_of_bytes)
     }
 }

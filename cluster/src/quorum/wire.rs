@@ -53,16 +53,39 @@ pub(super) struct Answer {
     pub(super) storage: u64,
     /// The id of the latest request.
     pub(super) heard: u64,
-    /// The id of the latest round that is durable, and its `seq`.
-    pub(super) stored: (u64, u64),
-    /// The ceiling that is durable. So are the voters of `rank`.
+    /// The latest round that is durable.
+    pub(super) stored: StoredRound,
+    /// The ceiling that is durable.
     pub(super) ceiling_us: u64,
+    /// The rank of the voters that are durable.
     pub(super) rank: (u64, u64),
     /// The member has rejected entries for lack of memory.
     pub(super) is_full: bool,
     /// A random number. The member confirms no further round until one repeats it.
     pub(super) challenge: Option<u64>,
     pub(super) vote: Option<Vote>,
+}
+
+/// A round that a member stores. On the wire, it is the pair `[id, seq]`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "(u64, u64)", into = "(u64, u64)")]
+pub(super) struct StoredRound {
+    /// See [`Request::id`].
+    pub(super) id: u64,
+    /// See [`Round::seq`].
+    pub(super) seq: u64,
+}
+
+impl From<(u64, u64)> for StoredRound {
+    fn from((id, seq): (u64, u64)) -> Self {
+        Self { id, seq }
+    }
+}
+
+impl From<StoredRound> for (u64, u64) {
+    fn from(round: StoredRound) -> Self {
+        (round.id, round.seq)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,12 +95,21 @@ pub(super) struct Vote {
     pub(super) frontiers: Frontiers,
     /// The short digest of its current state.
     pub(super) digest: u64,
+    /// The term and the id of the latest round that it has confirmed.
     pub(super) confirmed: Option<(u64, u64)>,
 }
 
-/// The version vector, starting with the rows that have changed last. All members store the dormant rows.
-pub(crate) fn frontiers(member: &Member<Heap>, has_dormant: bool) -> Frontiers {
-    let rows = member.replica().causality.rows.awake(has_dormant);
+/// The rows of the version vector to consider.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rows {
+    /// Without the dormant rows, which all members store.
+    Awake,
+    All,
+}
+
+/// The version vector, starting with the rows that have changed last.
+pub(crate) fn frontiers(member: &Member<Heap>, rows: Rows) -> Frontiers {
+    let rows = member.replica().causality.rows.awake(rows == Rows::All);
     let mut rows: Vec<_> = rows.map(|(_, row)| row).filter(|row| row.frontier > 0).collect();
     rows.sort_unstable_by_key(|row| std::cmp::Reverse((row.moved, row.epoch)));
     rows.iter().take(ROWS_MAX).map(|row| (row.hash, row.frontier)).collect()
@@ -86,11 +118,12 @@ pub(crate) fn frontiers(member: &Member<Heap>, has_dormant: bool) -> Frontiers {
 /// Whether a node has reached these frontiers. O(rows).
 pub(crate) fn stores(member: &Member<Heap>, frontiers: &Frontiers) -> bool {
     let frontiers: HashMap<_, _> = frontiers.iter().copied().collect();
-    [false, true].into_iter().any(|has_dormant| {
-        let rows = member.replica().causality.rows.awake(has_dormant);
-        rows.filter(|(_, row)| frontiers.get(&row.hash).is_some_and(|at| row.frontier >= *at)).count()
-            >= frontiers.len()
-    })
+    let is_covered_by = |rows: Rows| {
+        let rows = member.replica().causality.rows.awake(rows == Rows::All);
+        let reached = rows.filter(|(_, row)| frontiers.get(&row.hash).is_some_and(|at| row.frontier >= *at));
+        reached.count() >= frontiers.len()
+    };
+    is_covered_by(Rows::Awake) || is_covered_by(Rows::All)
 }
 
 /// Sends a member its missing changes now. The relay would take up to a second.
