@@ -37,6 +37,7 @@ impl Replica {
         let is_member = self.is_member(peer);
         let member = self.node.member_mut().filter(|member| !member.replica().is_retired());
         let member = member.ok_or("this node is leaving, or is no longer a member")?;
+
         let known = member.replica().causality.members.find(peer);
         let known_incarnation = known.and_then(|node| member.standing(node, now.at).session);
         if is_member && known_incarnation.is_some_and(|known| known < incarnation) {
@@ -46,6 +47,7 @@ impl Replica {
             self.readmissions.insert(Arc::clone(peer), Readmission::Removing { staged_index });
             return Ok(());
         }
+
         match member.admit_session(now, peer, incarnation) {
             Ok(()) if !is_member => tracing::info!("admitting {peer} to the cluster"),
             Ok(()) => {}
@@ -63,6 +65,7 @@ impl Replica {
         if self.readmissions.is_empty() {
             return;
         }
+
         for (peer, mut step) in std::mem::take(&mut self.readmissions) {
             // The peer asks again if it is still running. Waiting on would undo its next real removal.
             if let Readmission::Removing { staged_index } = step
@@ -72,12 +75,15 @@ impl Replica {
             }
 
             if matches!(step, Readmission::Removing { .. }) && !self.is_member(&peer) {
-                if let Some(Err(why)) = self.node.member_mut().map(|member| member.admit(now, &peer)) {
+                if let Some(member) = self.node.member_mut()
+                    && let Err(why) = member.admit(now, &peer)
+                {
                     tracing::warn!("{peer} cannot rejoin: {why}");
                     continue;
                 }
                 step = Readmission::Admitting;
             }
+
             if step == Readmission::Admitting && self.is_member(&peer) {
                 // The relay may still be connected to the peer's previous process, so notify the peer directly.
                 self.contact(&peer, now);
@@ -99,11 +105,12 @@ impl Replica {
         let membership = |node| member.replica().store.members.status(node);
         let is_leaving =
             member.replica().causality.members.find(peer).and_then(membership) == Some(Membership::Leaving);
+
+        if !is_member || is_leaving {
+            return;
+        }
         // For an existing member, `admit` only queues a message.
-        if is_member
-            && !is_leaving
-            && let Err(why) = member.admit(now, peer)
-        {
+        if let Err(why) = member.admit(now, peer) {
             tracing::debug!("cannot contact {peer}: {why}");
         }
     }

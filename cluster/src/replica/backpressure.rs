@@ -28,45 +28,54 @@ const DELIVERY_INTERVALS: u32 = 3;
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Replica {
-    pub(super) fn accepts_writes(&mut self) -> bool {
+    /// Updates the throttle and the timer of the disk backlog, and returns whether the next write may run.
+    pub(super) fn poll_writable(&mut self) -> bool {
         let latest = self.node.member().map_or(0, rumormill_core::Member::latest_change);
-        // Both checks keep state, so neither may be skipped.
-        let (is_paced, has_space) = (self.throttle.admits(latest), self.disk_admits());
+        self.throttle.update_pause(latest);
+        let disk_admits = self.poll_disk_backlog();
+
+        let is_paused = self.throttle.paused_until().is_some();
         let is_window_full = self.node.member().is_some_and(|member| self.quorum.is_window_full(member));
-        is_paced && has_space && self.deferred.is_none() && !is_window_full
+        !is_paused && disk_admits && self.deferred.is_none() && !is_window_full
     }
 
-    fn disk_admits(&mut self) -> bool {
+    /// Times the backlog of the disk, and returns whether it allows another write.
+    fn poll_disk_backlog(&mut self) -> bool {
         let is_batch_full = self.node.member().is_some_and(|member| {
             member.replica().staged() >= BACKLOG_CHANGES || member.replica().staged_bytes().len() >= BACKLOG_BYTES
         });
-        if is_batch_full || self.disk_write.is_some() && self.node.is_backlogged() {
-            let staged_bytes = self.node.member().map_or(0, |member| member.replica().staged_bytes().len());
-            return self.backlogged_since.get_or_insert_with(Instant::now).elapsed() >= DISK_BACKLOG_TIMEOUT
-                && staged_bytes < self.balance.workspace.bytes / 12;
+        let is_backlogged = is_batch_full || (self.disk_write.is_some() && self.node.is_backlogged());
+        if !is_backlogged {
+            self.backlogged_since = None;
+            return true;
         }
-        self.backlogged_since = None;
-        true
+
+        let staged_bytes = self.node.member().map_or(0, |member| member.replica().staged_bytes().len());
+        let since = self.backlogged_since.get_or_insert_with(Instant::now);
+        since.elapsed() >= DISK_BACKLOG_TIMEOUT && staged_bytes < self.balance.workspace.bytes / 12
     }
 
     /// Passes each member's progress to the throttle. Called once per tick. O(members).
     pub(super) fn measure_lag(&mut self) {
-        let (now, sent_bytes) = (self.clock.now().at, std::mem::take(&mut self.outbox.sent_bytes));
+        let now = self.clock.now().at;
+        let sent_bytes = std::mem::take(&mut self.outbox.sent_bytes);
         let Some(member) = self.node.member_mut() else { return };
         let latest = member.latest_change();
-        let is_busy = self.throttle.is_active() || sent_bytes >= BUSY_BYTES && self.throttle.written(latest) > 0;
+        let is_busy = self.throttle.is_active() || (sent_bytes >= BUSY_BYTES && self.throttle.written(latest) > 0);
         let is_stopping = self.status.process().phase == Phase::Stopping;
         let peers = std::sync::Arc::clone(&self.status.peers().peers);
-        let mut progress = Vec::new();
+
         // A member that is joining, full or stopping reports that it is not ready. So does a follower that lags, although
         // the majority may need it.
         let is_majority = self.status.role.mode == PrimaryMode::Majority;
-        let follows =
-            |peer: &Peer| peer.is_connected && peer.metadata.as_ref().is_some_and(|it| !it.is_behind && !it.is_full);
+        let follows = |peer: &Peer| {
+            peer.is_connected && peer.metadata.as_ref().is_some_and(|metadata| !metadata.is_behind && !metadata.is_full)
+        };
+        let sets_pace = |peer: &Peer| !is_stopping && (peer.is_ready() || (is_majority && follows(peer)));
         let needed = if is_majority { self.status.replica().members.len() / 2 } else { usize::MAX };
-        for (name, _) in
-            peers.iter().filter(|(_, peer)| (peer.is_ready() || is_majority && follows(peer)) && !is_stopping)
-        {
+
+        let mut progress = Vec::new();
+        for (name, _) in peers.iter().filter(|(_, peer)| sets_pace(peer)) {
             let Some(peer) = member.replica().causality.members.find(name) else { continue };
             let silent_ms = member.standing(peer, now).heard_ms.unwrap_or(u64::MAX);
             let acknowledged = member.acknowledged_by(peer);
@@ -75,8 +84,10 @@ impl Replica {
             }
             progress.push((name, Progress { acknowledged, is_responding: silent_ms <= SILENCE_MAX_MS }));
         }
+
         let interval_ms = member.config().gossip_interval_ms.unwrap_or(ADAPTIVE_INTERVAL_MS);
         self.throttle.tick(latest, Duration::from_millis(interval_ms.into()) * DELIVERY_INTERVALS, progress, needed);
+
         if let Some(slowest) = self.throttle.slowest()
             && self.throttle_logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
         {

@@ -48,8 +48,9 @@ struct Usage {
     data: usize,
     /// What the process has allocated beyond the other figures, such as freed memory that the allocator keeps.
     unexplained: usize,
-    /// The parts of `data` that consist of small objects: the history of watches, and the names for lists.
+    /// The history of watches. It is a part of `data` that consists of small objects.
     changelog: usize,
+    /// The names for lists, which are another such part.
     lists: usize,
     indexes: usize,
     largest_entry: usize,
@@ -70,14 +71,21 @@ pub(crate) struct Workspace {
     pub(crate) is_reduced: bool,
 }
 
+/// The limits of one pool, in bytes.
+#[derive(Clone, Copy, Debug)]
+struct PoolShare {
+    capacity: usize,
+    /// What the pool guarantees to each direction.
+    guaranteed: usize,
+    /// See [`Pool::withhold`](crate::memory::pool::Pool::withhold).
+    withheld: usize,
+}
+
 /// The limits that follow from a [`Usage`], in bytes.
 #[derive(Clone, Copy, Debug)]
 struct Shares {
-    /// The size of each pool, and what it guarantees to each direction.
-    clients: (usize, usize),
-    peers: (usize, usize),
-    /// What is [withheld](crate::memory::pool::Pool::withhold) from the clients and from the peers.
-    withheld: (usize, usize),
+    clients: PoolShare,
+    peers: PoolShare,
     workspace: Workspace,
     indexes: usize,
     /// For the history from which watches resume.
@@ -86,48 +94,77 @@ struct Shares {
 
 impl Shares {
     fn of(memory: &Memory, usage: Usage) -> Self {
-        let (value, entry) = (memory.value_bytes_max(), usage.largest_entry.max(MIB));
-        let pool_max = (memory.bytes / 4).max(16 * MIB);
-        let kept = (CODE_BYTES + usage.unexplained).saturating_sub(FIXED_BYTES);
-        let overhead = FIXED_BYTES + kept + memory.bytes / 64;
+        let value = memory.value_bytes_max();
+        let entry = usage.largest_entry.max(MIB);
+        let message = base64_len(entry) + 2 * MIB;
+
+        // Data and the overhead of the process come first, and then the minimums of the running command and the peers.
+        let kept_by_allocator = (CODE_BYTES + usage.unexplained).saturating_sub(FIXED_BYTES);
+        let overhead = FIXED_BYTES + kept_by_allocator + memory.bytes / 64;
         let spare = memory.ceiling().saturating_sub(overhead + usage.data);
-        let (workspace_min, message) = (WRITE_COPIES * value + 4 * MIB, base64_len(entry) + 2 * MIB);
+        let workspace_min = WRITE_COPIES * value + 4 * MIB;
         let peers_min = if usage.has_peers { 2 * message } else { 0 };
         let rest = spare.saturating_sub(workspace_min + peers_min);
-        // A request and a reply still fit if the allocator keeps a lot.
-        let clients_min = 3 * value + 2 * MIB - kept.saturating_sub(memory.bytes / 12).min(value);
-        let clients = rest.min(pool_max).max(clients_min);
-        let peers = 2 * message + (rest.saturating_sub(clients) / 2).min(pool_max);
-        let (transient, in_flight) = (TRANSIENT_COPIES * base64_len(usage.largest_entry), usage.staged + usage.peers);
-        let idle = spare.saturating_sub(transient + usage.clients + usage.staged + usage.peers.max(peers_min));
+
+        // The pools grow into the rest. A request and a reply still fit if the allocator keeps a lot.
+        let pool_max = (memory.bytes / 4).max(16 * MIB);
+        let clients_min = 3 * value + 2 * MIB - kept_by_allocator.saturating_sub(memory.bytes / 12).min(value);
+        let clients_capacity = rest.min(pool_max).max(clients_min);
+        let peers_capacity = 2 * message + (rest.saturating_sub(clients_capacity) / 2).min(pool_max);
+
+        // While messages and staged changes occupy memory, a pool withholds the capacity that is not actually free.
+        let transient = TRANSIENT_COPIES * base64_len(usage.largest_entry);
+        let in_flight = usage.staged + usage.peers;
         let free = spare.saturating_sub(transient + usage.clients + in_flight);
-        // Ordinary traffic is part of the fixed memory.
-        let excess = |bytes: usize| bytes.saturating_sub(2 * MIB);
-        let floor = workspace_min.saturating_sub(excess(in_flight)).max(2 * MIB);
-        let (workspace, allowance) = (idle.max(floor), (memory.bytes / 4).min(OBJECT_BYTES).max(memory.bytes / 8));
-        let objects_beside = |others: usize| allowance - (usage.changelog + usage.lists + others).min(allowance / 2);
-        // The clients' pool includes subscriptions.
-        let object_bytes = objects_beside(excess(usage.clients));
-        let history = memory.buffer_bytes();
-        Self {
+        let clients = PoolShare {
+            capacity: clients_capacity,
             // An import has its value in base64.
-            clients: (clients, (clients / 5).clamp(value, base64_len(value)) + MIB / 4),
-            peers: (peers, message),
-            withheld: (
-                clients.saturating_sub(usage.clients + free.max(MIB)).min(excess(in_flight)),
-                peers.saturating_sub(usage.peers + free.max(2 * MIB)).min(excess(usage.staged)),
-            ),
-            workspace: Workspace { bytes: workspace, object_bytes, is_reduced: workspace < workspace_min },
-            // A write that is not a Redis command cannot wait for indexes to be dropped.
-            indexes: idle
-                .saturating_sub(WRITE_COPIES * entry)
-                .max((floor / 4 * 3).saturating_sub(transient))
-                .min(objects_beside(0)),
-            changelog: (rest / 4)
-                .min((allowance / 2).saturating_sub(usage.indexes + usage.lists))
-                .clamp(history / 4, history),
-        }
+            guaranteed: (clients_capacity / 5).clamp(value, base64_len(value)) + MIB / 4,
+            withheld: clients_capacity.saturating_sub(usage.clients + free.max(MIB)).min(above_ordinary(in_flight)),
+        };
+        let peers = PoolShare {
+            capacity: peers_capacity,
+            guaranteed: message,
+            withheld: peers_capacity.saturating_sub(usage.peers + free.max(2 * MIB)).min(above_ordinary(usage.staged)),
+        };
+
+        // Other small objects take at most half of the allowance from each use.
+        let allowance = (memory.bytes / 4).min(OBJECT_BYTES).max(memory.bytes / 8);
+        let objects_beside = |others: usize| allowance - (usage.changelog + usage.lists + others).min(allowance / 2);
+        let history = memory.buffer_bytes();
+        let changelog =
+            (rest / 4).min((allowance / 2).saturating_sub(usage.indexes + usage.lists)).clamp(history / 4, history);
+
+        // The running command and the indexes share what is idle.
+        let idle = spare.saturating_sub(transient + usage.clients + usage.staged + usage.peers.max(peers_min));
+        let floor = workspace_min.saturating_sub(above_ordinary(in_flight)).max(2 * MIB);
+        let workspace_bytes = idle.max(floor);
+        let workspace = Workspace {
+            bytes: workspace_bytes,
+            // The clients' pool includes subscriptions.
+            object_bytes: objects_beside(above_ordinary(usage.clients)),
+            is_reduced: workspace_bytes < workspace_min,
+        };
+        // A write that is not a Redis command cannot wait for indexes to be dropped.
+        let indexes = idle
+            .saturating_sub(WRITE_COPIES * entry)
+            .max((floor / 4 * 3).saturating_sub(transient))
+            .min(objects_beside(0));
+
+        Self { clients, peers, workspace, indexes, changelog }
     }
+}
+
+/// The bytes beyond ordinary traffic, which is part of the fixed memory.
+fn above_ordinary(bytes: usize) -> usize {
+    bytes.saturating_sub(2 * MIB)
+}
+
+/// What the process had allocated at one time, in bytes.
+struct Measurement {
+    at: Instant,
+    known: usize,
+    unexplained: usize,
 }
 
 /// See the [module](self).
@@ -143,8 +180,7 @@ pub(super) struct Balance {
     /// Whether the clients exceeded their pool at the last tick.
     had_excess: bool,
     allocated_bytes: fn() -> Option<usize>,
-    /// When the process was measured, the known uses at that time, and the rest.
-    measurement: (Instant, usize, usize),
+    measurement: Measurement,
 }
 
 impl Balance {
@@ -158,25 +194,30 @@ impl Balance {
             list_bytes: 0,
             had_excess: false,
             allocated_bytes,
-            measurement: (Instant::now(), 0, 0),
+            measurement: Measurement { at: Instant::now(), known: 0, unexplained: 0 },
         }
     }
 
     /// See [`Usage::unexplained`].
-    fn unexplained(&mut self, known: usize) -> usize {
-        let (now, (measured_at, known_then, _)) = (Instant::now(), self.measurement);
-        if known.abs_diff(known_then) >= MEASURE_STEP_BYTES || now >= measured_at + MEASURE_INTERVAL {
-            self.measurement = (now, known, (self.allocated_bytes)().unwrap_or(0).saturating_sub(known));
+    fn measure_unexplained(&mut self, known: usize) -> usize {
+        let now = Instant::now();
+        if known.abs_diff(self.measurement.known) >= MEASURE_STEP_BYTES || now >= self.measurement.at + MEASURE_INTERVAL
+        {
+            let allocated = (self.allocated_bytes)().unwrap_or(0);
+            self.measurement = Measurement { at: now, known, unexplained: allocated.saturating_sub(known) };
         }
-        self.measurement.2
+        self.measurement.unexplained
     }
 }
 
 impl Replica {
     /// Adapts all limits to the current use. O(1), unless it drops indexes.
     pub(super) fn rebalance(&mut self) {
-        let Some((member, memory)) = self.node.member_mut().zip(self.status.memory.as_ref()) else { return };
-        let (pools, (store, largest_entry)) = (&self.status.pools, member.store().map.footprint());
+        let Some(member) = self.node.member_mut() else { return };
+        let Some(memory) = &self.status.memory else { return };
+        let pools = &self.status.pools;
+
+        let (store, largest_entry) = member.store().map.footprint();
         let mut usage = Usage {
             data: store
                 + self.balance.measured_bytes
@@ -196,21 +237,25 @@ impl Replica {
             has_peers: self.outbox.peers().len() > 0,
         };
         let known = usage.data + usage.staged + usage.clients + usage.peers + usage.indexes;
-        usage.unexplained = self.balance.unexplained(known);
+        usage.unexplained = self.balance.measure_unexplained(known);
         // Most of this is not allocated yet. It makes the next large write wait until dead entries have been evicted.
         usage.staged += STAGED_COPIES * member.purge_backlog();
-        let Shares { clients, peers, withheld, workspace, indexes, changelog } = Shares::of(memory, usage);
-        pools.clients.resize(clients.0, clients.1);
-        pools.peers.resize(peers.0, peers.1);
-        pools.clients.withhold(withheld.0);
-        pools.peers.withhold(withheld.1);
+
+        let Shares { clients, peers, workspace, indexes, changelog } = Shares::of(memory, usage);
+        pools.clients.resize(clients.capacity, clients.guaranteed);
+        pools.peers.resize(peers.capacity, peers.guaranteed);
+        pools.clients.withhold(clients.withheld);
+        pools.peers.withhold(peers.withheld);
         pools.entry_bytes.store(base64_len(largest_entry), Relaxed);
         self.keyspace.changelog().set_max_bytes(changelog);
         member.limit_indexes(indexes);
+        self.balance.workspace = workspace;
+
+        // The indexes may occupy memory that the clients' pool counts as free.
         let indexed = member.store().map.order_bytes();
         let lent = pools.clients.free().saturating_sub(indexes.saturating_sub(indexed)).min(indexed);
         pools.clients.lend(lent);
-        (self.balance.workspace, self.balance.has_lent) = (workspace, lent > 0);
+        self.balance.has_lent = lent > 0;
     }
 
     /// Drops the published messages that keep memory from clients, and disconnects the clients that keep memory which
@@ -218,15 +263,20 @@ impl Replica {
     pub(super) fn reclaim_memory(&mut self) {
         self.balance.list_bytes = self.keyspace.lists().memory();
         self.balance.measured_bytes = self.balance.list_bytes + self.evictor.memory() + self.messenger.queued_bytes();
+
         let pool = &self.status.pools.clients;
         if pool.is_tight() {
             self.messenger.drop_stale();
         }
+
         let has_excess = pool.has_excess();
-        if std::mem::replace(&mut self.balance.had_excess, has_excess)
-            && has_excess
-            && let clients @ 1.. = pool.revoke_excess()
-        {
+        let had_excess = std::mem::replace(&mut self.balance.had_excess, has_excess);
+        if !had_excess || !has_excess {
+            return;
+        }
+
+        let clients = pool.revoke_excess();
+        if clients > 0 {
             let advice = self.status.reword("raise --max-memory");
             tracing::warn!(
                 "disconnected {clients} clients with unread replies or unfinished requests, because data needs their \
@@ -260,17 +310,21 @@ mod tests {
         let memory = Memory::derive(MemoryOptions::default(), &mut { Heap::LIMITS });
         let full = Usage { data: 900 * MIB, largest_entry: 32 * MIB, has_peers: true, ..Usage::default() };
         let shares = |usage| Shares::of(&memory, usage);
-        assert!(!shares(full).workspace.is_reduced && shares(full).withheld == (0, 0));
+        assert!(
+            !shares(full).workspace.is_reduced
+                && shares(full).clients.withheld == 0
+                && shares(full).peers.withheld == 0
+        );
 
         let busy = shares(Usage { staged: 129 * MIB, peers: 86 * MIB, ..full });
         assert!(busy.workspace.is_reduced && busy.indexes == 0);
-        for granted in [busy.workspace.bytes, busy.clients.0 - busy.withheld.0] {
+        for granted in [busy.workspace.bytes, busy.clients.capacity - busy.clients.withheld] {
             assert!(FIXED_BYTES + (900 + 129 + 86 + 85) * MIB + granted <= memory.ceiling());
         }
 
         let mut balance = Balance::new(|| Some(900 * MIB));
         let half = Usage { data: 500 * MIB, ..full };
-        let fragmented = shares(Usage { unexplained: balance.unexplained(half.data), ..half });
+        let fragmented = shares(Usage { unexplained: balance.measure_unexplained(half.data), ..half });
         assert!(fragmented.workspace.bytes + 390 * MIB < shares(half).workspace.bytes);
     }
 }

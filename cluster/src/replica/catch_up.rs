@@ -82,7 +82,8 @@ impl Tracker {
         if self.has_caught_up || self.origin != Origin::Returned {
             self.origin = origin;
         }
-        (self.started, self.has_caught_up) = (Instant::now(), false);
+        self.started = Instant::now();
+        self.has_caught_up = false;
     }
 
     pub(super) fn has_caught_up(&self) -> bool {
@@ -117,13 +118,14 @@ impl Tracker {
             // In a quiescent cluster, agreement is mostly learned from third parties.
             let Standing { agrees, heard_ms, .. } = member.standing(node, now);
             let peer = peers.peers.get(member.id(node));
+            let metadata = peer.and_then(|peer| peer.metadata.as_ref());
             Other {
                 is_connected: is_connected(member.id(node)),
                 has_caught_up: agrees || member.has_caught_up_with(node),
                 agrees,
                 is_ready: peer.is_some_and(Peer::is_ready),
-                is_behind: peer.and_then(|peer| peer.metadata.as_ref()).is_some_and(|metadata| metadata.is_behind),
-                is_full: peer.and_then(|peer| peer.metadata.as_ref()).is_some_and(|metadata| metadata.is_full),
+                is_behind: metadata.is_some_and(|metadata| metadata.is_behind),
+                is_full: metadata.is_some_and(|metadata| metadata.is_full),
                 was_heard: heard_ms.is_some_and(|ms| u128::from(ms) <= uptime.as_millis()),
             }
         });
@@ -131,6 +133,7 @@ impl Tracker {
         if (peers.joining.is_some() || peers.awaits_candidates) && others.is_empty() {
             return CatchUp::Behind;
         }
+
         let connected = member.members().filter(|name| is_connected(name));
         let reported = connected.filter_map(|name| Some(peers.peers.get(name)?.metadata.as_ref()?.outside_seeds));
         self.outside_seeds = reported.fold(peers.outside_seeds, Ord::max);
@@ -138,59 +141,85 @@ impl Tracker {
     }
 
     fn judge(&mut self, others: &[Other], rejected: u64, uptime: Duration) -> CatchUp {
-        let connected = || others.iter().filter(|other| other.is_connected);
-        self.has_seen_expected |= 1 + connected().count() >= self.expected_members;
+        self.has_seen_expected |= 1 + connected(others).count() >= self.expected_members;
         if !self.has_seen_expected {
             return CatchUp::TooFewMembers { expected: self.expected_members };
         }
+
         if !self.has_caught_up || self.may_be_stale {
-            // A newcomer gets its list of members from the cluster.
-            let outside_seeds = if self.origin == Origin::Joined { OutsideSeeds::None } else { self.outside_seeds };
-            let has_all_connections = connected().count() == others.len() && outside_seeds < OutsideSeeds::Pending;
-            let can_vouch = |other: &Other| {
-                self.origin == Origin::Started && outside_seeds == OutsideSeeds::None || !other.is_behind
-            };
-            let has_enough_connections = has_all_connections
-                || connected().any(|other| other.is_ready)
-                || uptime >= CONNECT_TIMEOUT && connected().any(can_vouch);
-            let is_receiving = connected().any(|other| !other.has_caught_up);
-            let is_confirmed = !self.is_returning()
-                || others.is_empty()
-                || connected()
-                    .any(|other| other.agrees && other.was_heard && (has_all_connections || can_vouch(other)));
-            let is_current =
-                has_enough_connections && !is_receiving && is_confirmed && outside_seeds < OutsideSeeds::Ready;
-            // A newcomer has no earlier copy of the cluster's data that it could serve.
-            let gives_up = !is_current && !is_receiving && uptime >= ISOLATION_TIMEOUT && self.origin != Origin::Joined;
-            if gives_up && !self.has_caught_up {
-                let seconds = ISOLATION_TIMEOUT.as_secs();
-                tracing::warn!(
-                    "not caught up with any member after {seconds} s; serving local data, which may be stale"
-                );
-            }
-            self.has_caught_up |= is_current || gives_up;
-            self.may_be_stale = self.has_caught_up && !is_current;
+            self.judge_progress(others, uptime);
         }
-        // A member that agrees has the same state, so nothing is missing.
-        self.is_missing_entries =
-            (self.is_missing_entries || rejected > self.rejected) && !others.iter().any(|other| other.agrees);
-        self.is_full = self.is_missing_entries
-            || (self.is_full || rejected > self.rejected) && connected().any(|other| !other.agrees);
-        self.rejected = rejected;
+        self.judge_capacity(others, rejected);
+
         // If clients have no better member to go to, they must be able to delete keys here.
-        if self.is_full
-            && connected().any(|other| other.is_full)
-            && connected().all(|other| other.is_full || !other.is_ready)
-        {
+        let is_cluster_full = self.is_full
+            && connected(others).any(|other| other.is_full)
+            && connected(others).all(|other| other.is_full || !other.is_ready);
+        if is_cluster_full {
             self.has_caught_up = true;
             return CatchUp::Done;
         }
-        match (self.has_caught_up, self.is_missing_entries) {
-            (_, true) => CatchUp::MissingEntries,
-            (false, _) => CatchUp::Behind,
-            (true, false) => CatchUp::Done,
+
+        if self.is_missing_entries {
+            CatchUp::MissingEntries
+        } else if self.has_caught_up {
+            CatchUp::Done
+        } else {
+            CatchUp::Behind
         }
     }
+
+    /// Updates `has_caught_up` and `may_be_stale`.
+    fn judge_progress(&mut self, others: &[Other], uptime: Duration) {
+        let is_receiving = connected(others).any(|other| !other.has_caught_up);
+        let is_current = !is_receiving && self.has_enough_witnesses(others, uptime);
+
+        // A newcomer has no earlier copy of the cluster's data that it could serve.
+        let gives_up = !is_current && !is_receiving && uptime >= ISOLATION_TIMEOUT && self.origin != Origin::Joined;
+        if gives_up && !self.has_caught_up {
+            let seconds = ISOLATION_TIMEOUT.as_secs();
+            tracing::warn!("not caught up with any member after {seconds} s; serving local data, which may be stale");
+        }
+
+        self.has_caught_up |= is_current || gives_up;
+        self.may_be_stale = self.has_caught_up && !is_current;
+    }
+
+    /// Whether having the data of the connected members shows that this node has that of the cluster.
+    fn has_enough_witnesses(&self, others: &[Other], uptime: Duration) -> bool {
+        // A newcomer gets its list of members from the cluster.
+        let outside_seeds = if self.origin == Origin::Joined { OutsideSeeds::None } else { self.outside_seeds };
+        let is_plain_restart = self.origin == Origin::Started && outside_seeds == OutsideSeeds::None;
+        let can_vouch = |other: &Other| is_plain_restart || !other.is_behind;
+
+        let has_all_connections = connected(others).count() == others.len() && outside_seeds < OutsideSeeds::Pending;
+        let has_enough_connections = has_all_connections
+            || connected(others).any(|other| other.is_ready)
+            || (uptime >= CONNECT_TIMEOUT && connected(others).any(can_vouch));
+
+        let confirms_return =
+            |other: &Other| other.agrees && other.was_heard && (has_all_connections || can_vouch(other));
+        let is_confirmed = !self.is_returning() || others.is_empty() || connected(others).any(confirms_return);
+
+        has_enough_connections && is_confirmed && outside_seeds < OutsideSeeds::Ready
+    }
+
+    /// Updates `is_missing_entries` and `is_full`. Both start when an entry is rejected.
+    fn judge_capacity(&mut self, others: &[Other], rejected: u64) {
+        let has_rejected = rejected > self.rejected;
+        self.rejected = rejected;
+
+        // A member that agrees has the same state, so nothing is missing.
+        let any_agrees = others.iter().any(|other| other.agrees);
+        self.is_missing_entries = (self.is_missing_entries || has_rejected) && !any_agrees;
+
+        let any_differs = connected(others).any(|other| !other.agrees);
+        self.is_full = self.is_missing_entries || ((self.is_full || has_rejected) && any_differs);
+    }
+}
+
+fn connected(others: &[Other]) -> impl Iterator<Item = &Other> {
+    others.iter().filter(|other| other.is_connected)
 }
 
 #[cfg(test)]

@@ -20,6 +20,12 @@ use crate::quorum::Quorum;
 use crate::status::Status;
 use crate::transport::Bytes;
 
+// The error codes of the line protocol, with Maelstrom's names.
+pub(crate) const NOT_SUPPORTED: u64 = 10;
+pub(crate) const TEMPORARILY_UNAVAILABLE: u64 = 11;
+pub(crate) const MALFORMED_REQUEST: u64 = 12;
+const PRECONDITION_FAILED: u64 = 22;
+
 /// A write, from any front end.
 ///
 /// `Set` writes any bytes within the clients' size limit, and `Restore` up to that of the store. `Expire` replaces the TTL
@@ -70,7 +76,7 @@ impl Op {
             }
             Self::MakeSpace { bytes } => Some(*bytes),
             Self::Edit { edit: Edit::Remove { .. }, .. } => None,
-            Self::Edit { edit, .. } => Some(edit.lengths()).map(|(name, value)| name + value),
+            Self::Edit { edit, .. } => Some(edit.name_len() + edit.value_len()),
             Self::SetInteger { .. }
             | Self::Expire { .. }
             | Self::CounterAdd { .. }
@@ -173,9 +179,11 @@ impl OpError {
     /// The error code of the line protocol, which has none for a missing reply.
     pub fn code(&self) -> Option<u64> {
         match self {
-            Self::Stopping | Self::Replaced | Self::Joining(_) | Self::QueueFull | Self::FeatureLevel(_) => Some(11),
-            Self::TooLong { .. } => Some(12),
-            Self::Type(..) => Some(22),
+            Self::Stopping | Self::Replaced | Self::Joining(_) | Self::QueueFull | Self::FeatureLevel(_) => {
+                Some(TEMPORARILY_UNAVAILABLE)
+            }
+            Self::TooLong { .. } => Some(MALFORMED_REQUEST),
+            Self::Type(..) => Some(PRECONDITION_FAILED),
             Self::DiskBacklog(error) | Self::Full(error, _) | Self::Rejected(error) => Some(error.code()),
             Self::Unanswered => None,
         }

@@ -19,15 +19,20 @@ impl Replica {
         let Some(member) = self.node.member_mut() else { return };
         let map = &member.store().map;
         let Some((budget, used)) = map.budget() else { return };
-        let excess = map.free_slots().saturating_sub(budget.bytes.saturating_sub(used) / budget.entry_bytes);
-        let overdue = excess.saturating_sub(budget.bytes / EXCESS_PARTS / budget.entry_bytes);
+
+        let affordable_slots = budget.bytes.saturating_sub(used) / budget.entry_bytes;
+        let tolerated_slots = budget.bytes / EXCESS_PARTS / budget.entry_bytes;
+        let overdue = map.free_slots().saturating_sub(affordable_slots).saturating_sub(tolerated_slots);
         if overdue == 0 && self.compact_at.is_none_or(|at| Instant::now() < at) {
             return;
         }
+
         let moved_keys = map.moved_keys();
+        let has_compacted = member.compact_slots(BATCH_SIZE + overdue);
         // Under steady deletions, a few slots are always free.
-        let continues = member.compact_slots(BATCH_SIZE + overdue) && member.store().map.free_slots() >= BATCH_SIZE;
+        let continues = has_compacted && member.store().map.free_slots() >= BATCH_SIZE;
         self.compact_at = continues.then(|| Instant::now() + STEP_INTERVAL);
+
         if member.store().map.moved_keys() != moved_keys {
             self.keyspace.restart_scans();
         }

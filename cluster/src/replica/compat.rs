@@ -10,13 +10,14 @@ use super::Replica;
 
 impl Replica {
     pub(super) fn apply_older_limits(&mut self) {
-        let Some((member, memory)) = self.node.member_mut().zip(self.status.memory) else { return };
-        let applies = match self.status.older_member() {
-            Some((_, true)) => true,
-            // A store that has outgrown the limits shows that the unreachable member was upgraded.
-            Some((_, false)) => is_within(member, memory.older_limits),
-            None => false,
-        };
+        let Some(member) = self.node.member_mut() else { return };
+        let Some(memory) = self.status.memory else { return };
+
+        // A store that has outgrown the limits shows that an unreachable member was upgraded.
+        let applies = self
+            .status
+            .older_member()
+            .is_some_and(|(_, is_certain)| is_certain || is_within(member, memory.older_limits));
         member.limit_store(applies.then_some(memory.older_limits));
     }
 }

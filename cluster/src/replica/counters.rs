@@ -24,7 +24,14 @@ pub(crate) struct Batch<T> {
     pub(super) result: watch::Sender<Option<T>>,
 }
 
-type Open<T> = HashMap<Arc<str>, (Arc<AtomicI64>, BatchResult<T>)>;
+/// The writers' side of a [`Batch`].
+#[derive(Debug)]
+struct OpenBatch<T> {
+    sum: Arc<AtomicI64>,
+    result: BatchResult<T>,
+}
+
+type Open<T> = HashMap<Arc<str>, OpenBatch<T>>;
 
 /// The batches that still accept additions, by counter name.
 #[derive(Debug)]
@@ -51,18 +58,24 @@ impl<T> OpenBatches<T> {
         enqueue: impl FnOnce(Batch<T>) -> bool,
     ) -> Option<BatchResult<T>> {
         let mut open = self.lock();
-        if let Some((sum, result)) = open.get(name)
+        if let Some(OpenBatch { sum, result }) = open.get(name)
             && let Some(total) = sum.load(Relaxed).checked_add(delta)
         {
             sum.store(total, Relaxed);
             return Some(result.clone());
         }
-        let (delta, (sender, result)) = (Arc::new(AtomicI64::new(delta)), watch::channel(None));
-        let batch = Batch { name: Arc::clone(name), delta: Arc::clone(&delta), result: sender };
-        if open.len() >= OPEN_BATCHES_MAX || !enqueue(batch) {
+        if open.len() >= OPEN_BATCHES_MAX {
             return None;
         }
-        open.insert(Arc::clone(name), (delta, result.clone()));
+
+        // The lock keeps the replica task from closing the batch before it is listed as open.
+        let sum = Arc::new(AtomicI64::new(delta));
+        let (sender, result) = watch::channel(None);
+        let is_queued = enqueue(Batch { name: Arc::clone(name), delta: Arc::clone(&sum), result: sender });
+        if !is_queued {
+            return None;
+        }
+        open.insert(Arc::clone(name), OpenBatch { sum, result: result.clone() });
         Some(result)
     }
 
@@ -74,7 +87,7 @@ impl<T> OpenBatches<T> {
     /// Closes a batch if it is still open, and returns its sum.
     pub(super) fn take(&self, batch: &Batch<T>) -> i64 {
         let mut open = self.lock();
-        if open.get(&batch.name).is_some_and(|(sum, _)| Arc::ptr_eq(sum, &batch.delta)) {
+        if open.get(&batch.name).is_some_and(|current| Arc::ptr_eq(&current.sum, &batch.delta)) {
             open.remove(&batch.name);
         }
         batch.delta.load(Relaxed)

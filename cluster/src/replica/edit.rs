@@ -53,17 +53,21 @@ impl Outcome {
 }
 
 impl Edit {
-    /// The lengths of the field or member, and of the value.
-    pub(super) fn lengths(&self) -> (usize, usize) {
+    /// The length of the field or member.
+    pub(super) fn name_len(&self) -> usize {
         match self {
-            Self::Increment { .. } => (0, 0),
-            Self::SetField { name, value } => (name.len(), value.len()),
-            Self::IncrementField { name, .. }
+            Self::Increment { .. } => 0,
+            Self::SetField { name, .. }
+            | Self::IncrementField { name, .. }
             | Self::AddMember { name }
             | Self::SetScore { name, .. }
             | Self::IncrementScore { name, .. }
-            | Self::Remove { name, .. } => (name.len(), 0),
+            | Self::Remove { name, .. } => name.len(),
         }
+    }
+
+    pub(super) fn value_len(&self) -> usize {
+        if let Self::SetField { value, .. } = self { value.len() } else { 0 }
     }
 
     /// The feature level that the edit needs.

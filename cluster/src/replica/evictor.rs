@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use rumormill_core::id::{hash_bytes, mix};
 use rumormill_core::storage::Heap;
-use rumormill_core::typed::{COUNTER_DATABASE, Found, Key, Transaction, View};
-use rumormill_core::{LwwMap, Member, Now, Receipt};
+use rumormill_core::typed::{COUNTER_DATABASE, Found, Key, View};
+use rumormill_core::{LwwMap, Member, Now, Receipt, StoreBudget};
 use tokio::time::Instant;
 
 use crate::config::Config;
@@ -37,9 +37,11 @@ const STEP_INTERVAL: Duration = Duration::from_millis(25);
 /// The keys from which each step estimates how long keys stay idle.
 const IDLE_SAMPLE_SIZE: usize = 16;
 /// The bounds on the time between two touches of one key.
-const RESOLUTION_MS: (u64, u64) = (10, 10_000);
-/// What one step sends of the table to a new peer: at most so many cells, and so many bytes.
-const EXPORT_BATCH_SIZE: (usize, usize) = (64 << 10, 32 << 10);
+const RESOLUTION_MIN_MS: u64 = 10;
+const RESOLUTION_MAX_MS: u64 = 10_000;
+/// The limits on what one step sends of the table to a new peer.
+const EXPORT_CELLS_MAX: usize = 64 << 10;
+const EXPORT_BYTES_MAX: usize = 32 << 10;
 const SWEEP_BATCH_SIZE: usize = 256;
 
 /// Whether a write that adds data may run.
@@ -65,21 +67,51 @@ impl Size {
 
     fn add_key(&mut self, found: &Found<'_, '_, Heap>) {
         let [entries, bytes, _] = found.charges();
-        (self.entries, self.bytes) = (self.entries + entries, self.bytes + bytes);
+        self.entries += entries;
+        self.bytes += bytes;
     }
 }
 
-/// The share of the capacity that live data would use after adding and removing some.
-fn usage_with(map: &LwwMap<Heap>) -> impl Fn(Size, Size) -> f64 + use<> {
-    let (tables, budget) = (map.live_use(), map.budget());
-    move |added, removed| {
-        let amounts = |Size { entries, bytes }| {
-            [entries, bytes, budget.map_or(0, |(budget, _)| budget.cost(entries, 0, bytes))].map(|amount| amount as f64)
-        };
-        let changes = amounts(added).into_iter().zip(amounts(removed)).map(|(added, removed)| added - removed);
-        let share = |((used, limit), change): ((usize, usize), f64)| (used as f64 + change) / limit.max(1) as f64;
-        tables.into_iter().zip(changes).filter_map(|(table, change)| Some(share((table?, change)))).fold(0.0, f64::max)
+/// How full the store was at one time.
+struct Usage {
+    /// See [`LwwMap::live_use`].
+    tables: [Option<(usize, usize)>; 3],
+    budget: Option<StoreBudget>,
+}
+
+impl Usage {
+    fn of(map: &LwwMap<Heap>) -> Self {
+        Self { tables: map.live_use(), budget: map.budget().map(|(budget, _)| budget) }
     }
+
+    /// What an amount of data counts in each table.
+    fn charges(&self, Size { entries, bytes }: Size) -> [usize; 3] {
+        [entries, bytes, self.budget.map_or(0, |budget| budget.cost(entries, 0, bytes))]
+    }
+
+    /// The share of the fullest table that live data would use after adding and removing some.
+    fn after(&self, added: Size, removed: Size) -> f64 {
+        let added = self.charges(added);
+        let removed = self.charges(removed);
+
+        let mut highest_share = 0.0_f64;
+        for (at, table) in self.tables.iter().enumerate() {
+            let Some((used, limit)) = *table else { continue };
+            let change = added[at] as f64 - removed[at] as f64;
+            highest_share = highest_share.max((used as f64 + change) / limit.max(1) as f64);
+        }
+        highest_share
+    }
+
+    fn after_adding(&self, added: Size) -> f64 {
+        self.after(added, Size::default())
+    }
+}
+
+/// A transfer of the table of access times to a peer.
+struct Export {
+    peer: Arc<str>,
+    next_cell: usize,
 }
 
 /// A key that the policy allows to evict.
@@ -103,8 +135,7 @@ pub(crate) struct Evictor {
     next_step: Instant,
     /// The last step has evicted keys.
     is_draining: bool,
-    /// The peers that are being sent the table of access times, each with its next cell.
-    exports: VecDeque<(Arc<str>, usize)>,
+    exports: VecDeque<Export>,
     next_swept: usize,
 }
 
@@ -113,6 +144,7 @@ impl Evictor {
         if let Some(access_times) = access_times.clone() {
             messenger.listen(Topic::Touch, move |_, touches| access_times.receive(touches));
         }
+
         Self {
             policy: config.eviction,
             access_times,
@@ -133,13 +165,15 @@ impl Evictor {
 
     /// Notes that a write has used a key without replacing it.
     pub(super) fn touch(&self, key: &Key<'_>) {
-        self.access_times.iter().for_each(|access_times| access_times.touch(key.as_str()));
+        if let Some(access_times) = &self.access_times {
+            access_times.touch(key.as_str());
+        }
     }
 
     /// Whether a write of this many bytes would evict keys.
     pub(super) fn is_due(&self, member: &Member<Heap>, bytes: usize) -> bool {
-        let usage = || usage_with(&member.store().map)(staged(member, bytes), Size::default());
-        self.policy != Policy::NoEviction && usage() >= EVICTING
+        self.policy != Policy::NoEviction
+            && Usage::of(&member.store().map).after_adding(staged(member, bytes)) >= EVICTING
     }
 
     /// Evicts keys if a write of about `bytes` bytes needs their space. `uncommitted` is the writer's latest change that
@@ -152,30 +186,40 @@ impl Evictor {
         uncommitted: Option<&Receipt>,
         now: Now,
     ) -> Capacity {
-        let (map, nothing) = (&member.store().map, Size::default());
-        let usage = map.live_fraction();
+        let map = &member.store().map;
+        let live_share = map.live_fraction();
+
         // Staged changes are not counted as live yet, and may as well be overwrites or deletions.
-        if let Some(receipt) = uncommitted.filter(|_| usage_with(map)(staged(member, 0), nothing) >= FULL) {
+        if let Some(receipt) = uncommitted
+            && Usage::of(map).after_adding(staged(member, 0)) >= FULL
+        {
             return Capacity::After(*receipt);
         }
-        let mut eviction = None;
+
         if self.policy != Policy::NoEviction {
-            let usage_with = usage_with(map);
             // A write that cannot fit must not empty the store.
-            let is_possible = |write: &Size| usage_with(*write, Size::live(map)) < EVICTING;
-            let write = Some(Size { entries: 0, bytes }).filter(is_possible).unwrap_or_default();
-            let needed = usage_with(write, nothing);
-            eviction = (needed >= EVICTING).then(|| self.evict(member, write, EVICTING, now)).flatten();
-            eviction = eviction.filter(|_| needed >= FULL);
+            let usage = Usage::of(map);
+            let write = Size { entries: 0, bytes };
+            let fits_empty_store = usage.after(write, Size::live(map)) < EVICTING;
+            let write = if fits_empty_store { write } else { Size::default() };
+
+            // The write waits for the eviction only if it does not fit without it.
+            let needed_share = usage.after_adding(write);
+            if needed_share >= EVICTING {
+                let eviction = self.evict(member, write, EVICTING, now);
+                if needed_share >= FULL
+                    && let Some(receipt) = eviction
+                {
+                    return Capacity::After(receipt);
+                }
+            }
         }
-        match eviction {
-            Some(receipt) => Capacity::After(receipt),
-            None if usage < FULL => Capacity::Available,
-            None => Capacity::Full,
-        }
+
+        if live_share < FULL { Capacity::Available } else { Capacity::Full }
     }
 
-    /// The bytes, as [`Transaction::needed_space`] counts them, that can be written without [`Evictor::make_space`].
+    /// The bytes that can be written without [`Evictor::make_space`], as
+    /// [`needed_space`](rumormill_core::typed::Transaction::needed_space) counts them.
     #[cfg(feature = "redis")]
     pub(crate) fn allowance(&self, member: &Member<Heap>) -> usize {
         const BYTES: usize = 64 << 10;
@@ -183,39 +227,50 @@ impl Evictor {
         let mut size = staged(member, 3 * BYTES);
         size.entries += BYTES / 128;
         let limit = if self.policy == Policy::NoEviction { FULL } else { EVICTING };
-        if usage_with(&member.store().map)(size, Size::default()) < limit { BYTES } else { 0 }
+        if Usage::of(&member.store().map).after_adding(size) < limit { BYTES } else { 0 }
     }
 
     /// Evicts one batch of keys, or fewer if the usage with `write` falls below `target`. Returns the receipt of an
     /// eviction that frees space, if there is one.
     #[cold]
     fn evict(&mut self, member: &mut Member<Heap>, write: Size, target: f64, now: Now) -> Option<Receipt> {
-        if self.last_eviction.is_some_and(|receipt| member.is_committed(&receipt) == Ok(false)) {
+        if self.last_eviction.is_some_and(|receipt| awaits_disk(member, &receipt)) {
             return self.last_eviction;
         }
-        let (usage_with, mut freed, mut evicted) = (usage_with(&member.store().map), Size::default(), 0);
+
+        let usage = Usage::of(&member.store().map);
+        let mut freed = Size::default();
+        let mut evicted = 0;
         let ((), receipt) = member.transact(now, |tx| {
             for _ in 0..ROUNDS_MAX {
                 let victims = self.choose(tx.view());
                 for key in &victims {
-                    if usage_with(write, freed) < target - HYSTERESIS {
+                    if usage.after(write, freed) < target - HYSTERESIS {
                         return;
                     }
-                    evicted += u64::from(discard(tx, key, &mut freed));
+
+                    // A sample can have a key twice.
+                    let Some(found) = tx.get(key) else { continue };
+                    freed.add_key(&found);
+                    tx.discard(key);
+                    evicted += 1;
                 }
-                if victims.is_empty() || usage_with(write, freed) < target {
+                if victims.is_empty() || usage.after(write, freed) < target {
                     return;
                 }
             }
         });
+
         // Without progress, waiting for the receipt would repeat forever.
-        self.last_eviction = receipt.ok().filter(|receipt| evicted > 0 || member.is_committed(receipt) == Ok(false));
+        self.last_eviction = receipt.ok().filter(|receipt| evicted > 0 || awaits_disk(member, receipt));
         let count = match self.policy {
             Policy::AllKeysLru => Count::EvictedAllKeysLru,
             Policy::VolatileLru => Count::EvictedVolatileLru,
             Policy::VolatileTtl | Policy::NoEviction => Count::RedisEvicted,
         };
-        self.counts.add(count, self.last_eviction.map_or(0, |_| evicted));
+        if self.last_eviction.is_some() {
+            self.counts.add(count, evicted);
+        }
         self.last_eviction
     }
 
@@ -224,6 +279,7 @@ impl Evictor {
         let mut candidates = self.sample(view, SAMPLE_SIZE);
         let victims = candidates.len().div_ceil(SAMPLED_PER_VICTIM).max(1);
         candidates.sort_by_key(|candidate| candidate.last_used_us);
+
         if self.policy == Policy::VolatileTtl {
             // A new short-lived key, such as the window of a rate limit, has the nearest deadline. So the younger half
             // of the keys goes last.
@@ -239,11 +295,14 @@ impl Evictor {
         if self.policy != Policy::AllKeysLru && view.expiring_keys().next().is_none() {
             return Vec::new();
         }
-        let (first, attempts) = (self.random, (size * ATTEMPTS_PER_KEY) as u64);
+
+        let first = self.random;
+        let attempts = (size * ATTEMPTS_PER_KEY) as u64;
         self.random = first.wrapping_add(attempts);
         let slots = (0..attempts).filter_map(|at| mix(first.wrapping_add(at)).checked_rem(view.slots().into()));
         let keys = slots.filter_map(|slot| view.key_in(slot as u32));
         let mut sample: Vec<_> = keys.filter_map(|key| self.candidate(view, key)).take(size).collect();
+
         // Candidates can be too rare to be found at random.
         sample.extend(self.nearest_deadlines(view, size - sample.len()));
         sample
@@ -256,7 +315,10 @@ impl Evictor {
     }
 
     fn candidate<'a>(&self, view: View<'a, Heap>, key: Key<'a>) -> Option<Candidate<'a>> {
-        let (stamp_us, deadline_ms) = view.get(&key).map(|found| (found.stamp_us(), found.deadline_ms()))?;
+        let found = view.get(&key)?;
+        let stamp_us = found.stamp_us();
+        let deadline_ms = found.deadline_ms();
+
         let last_used_us = match &self.access_times {
             // The use of a named counter is not tracked.
             Some(_) if key.database() == COUNTER_DATABASE => return None,
@@ -270,8 +332,8 @@ impl Evictor {
     /// Starts to send the access times to a peer, which may have restarted or missed some.
     pub(super) fn on_connected(&mut self, peer: &Arc<str>) {
         if self.access_times.is_some() {
-            self.exports.retain(|(name, _)| name != peer);
-            self.exports.push_back((Arc::clone(peer), 0));
+            self.exports.retain(|export| export.peer != *peer);
+            self.exports.push_back(Export { peer: Arc::clone(peer), next_cell: 0 });
         }
     }
 
@@ -286,21 +348,30 @@ impl Evictor {
         if self.policy == Policy::NoEviction {
             return;
         }
-        let (uptime_ms, wall_ms) = (now.at.as_micros() / 1_000, now.wall_us.unwrap_or(0) / 1_000);
-        let now_ms = self.access_times.as_ref().map(|access_times| access_times.advance(uptime_ms, wall_ms));
+
+        // The clock of the access times advances with each call, not only with each step.
+        let uptime_ms = now.at.as_micros() / 1_000;
+        let wall_ms = now.wall_us.unwrap_or(0) / 1_000;
+        let now_ms = match &self.access_times {
+            Some(access_times) => access_times.advance(uptime_ms, wall_ms),
+            None => 0,
+        };
         if Instant::now() < self.next_step {
             return;
         }
         self.next_step = Instant::now() + STEP_INTERVAL;
-        if let Some((access_times, now_ms)) = self.access_times.clone().zip(now_ms) {
+
+        if let Some(access_times) = self.access_times.clone() {
             self.exchange(&access_times);
             self.adapt_resolution(&access_times, member.keys(now), now_ms);
             self.next_swept = access_times.sweep(self.next_swept, SWEEP_BATCH_SIZE);
         }
+
         // After a partition, the data of both sides may not fit. The cluster has to converge even without writes.
         let map = &member.store().map;
         let is_overfull = map.live_fraction() >= FULL && may_evict();
-        self.is_draining = is_overfull && self.evict(member, Size::default(), FULL, now).is_some();
+        let eviction = if is_overfull { self.evict(member, Size::default(), FULL, now) } else { None };
+        self.is_draining = eviction.is_some();
     }
 
     fn exchange(&mut self, access_times: &AccessTimes) {
@@ -308,20 +379,29 @@ impl Evictor {
         if !touches.is_empty() {
             self.messenger.broadcast(Topic::Touch, &[&touches]);
         }
-        if let Some((peer, first)) = self.exports.pop_front() {
-            let (touches, next) = access_times.export(first, EXPORT_BATCH_SIZE.0, EXPORT_BATCH_SIZE.1);
-            let is_sent = touches.is_empty() || self.messenger.send(&peer, Topic::Touch, &touches);
-            self.exports.extend(next.filter(|_| is_sent).map(|next| (peer, next)));
+
+        // The exports take turns. One that cannot be sent is abandoned.
+        let Some(Export { peer, next_cell }) = self.exports.pop_front() else { return };
+        let (touches, next_cell) = access_times.export(next_cell, EXPORT_CELLS_MAX, EXPORT_BYTES_MAX);
+        if !touches.is_empty() {
+            let is_sent = self.messenger.send(&peer, Topic::Touch, &touches);
+            if !is_sent {
+                return;
+            }
+        }
+        if let Some(next_cell) = next_cell {
+            self.exports.push_back(Export { peer, next_cell });
         }
     }
 
     /// Keeps a key that is in constant use among the youngest quarter, far from those that are evicted.
     fn adapt_resolution(&mut self, access_times: &AccessTimes, view: View<'_, Heap>, now_ms: u64) {
         let sample = self.sample(view, IDLE_SAMPLE_SIZE);
-        let mut idle_ms: Vec<_> = sample.iter().map(|it| now_ms.saturating_sub(it.last_used_us / 1_000)).collect();
+        let mut idle_ms: Vec<_> = sample.iter().map(|key| now_ms.saturating_sub(key.last_used_us / 1_000)).collect();
         idle_ms.sort_unstable();
         let quartile_ms = idle_ms.get(idle_ms.len() / 4).copied().unwrap_or(0);
-        access_times.set_resolution((quartile_ms / 2).clamp(RESOLUTION_MS.0, RESOLUTION_MS.1) as u32);
+
+        access_times.set_resolution((quartile_ms / 2).clamp(RESOLUTION_MIN_MS, RESOLUTION_MAX_MS) as u32);
     }
 }
 
@@ -330,11 +410,7 @@ fn staged(member: &Member<Heap>, bytes: usize) -> Size {
     Size { entries: member.replica().staged() as usize, bytes: member.replica().staged_bytes().len() + bytes }
 }
 
-/// Evicts a key, and returns whether it existed.
-fn discard(tx: &mut Transaction<'_, Heap>, key: &Key<'_>, freed: &mut Size) -> bool {
-    let existed = tx.get(key).map(|found| freed.add_key(&found)).is_some();
-    if existed {
-        tx.discard(key);
-    }
-    existed
+/// Whether a write is neither committed nor rolled back.
+pub(super) fn awaits_disk(member: &Member<Heap>, receipt: &Receipt) -> bool {
+    member.is_committed(receipt) == Ok(false)
 }

@@ -78,6 +78,7 @@ impl Replica {
         if !self.status.replica().members.contains(peer) {
             return;
         }
+
         let deadline = Instant::now() + HOLD_TIMEOUT;
         for message in parse_frame(frame).into_iter().flatten() {
             let Some(after) = message.after else { continue };
@@ -89,32 +90,42 @@ impl Replica {
 
     /// Delivers the messages that no longer have to wait. Events must have been applied first.
     pub(super) fn release_messages(&mut self) {
-        let (Held { queues, bytes, .. }, Some(member)) = (&mut self.held, self.node.member()) else { return };
+        let Some(member) = self.node.member() else { return };
+        let Held { queues, bytes, .. } = &mut self.held;
         let max_bytes = HELD_BYTES_MAX.min(2 * self.status.value_bytes_max());
-        queues.retain(|peer, queue| {
+
+        for (peer, queue) in queues.iter_mut() {
             let now = Instant::now();
-            while let Some(message) = queue.pop_front_if(|message| {
-                *bytes > max_bytes || message.deadline <= now || has_applied(member, peer, message.after)
-            }) {
+            let is_due = |message: &HeldMessage| message.deadline <= now || has_applied(member, peer, message.after);
+            while let Some(message) = queue.pop_front_if(|message| *bytes > max_bytes || is_due(message)) {
                 *bytes -= message.body.len() + OVERHEAD_BYTES;
                 self.messenger.deliver(peer, message.topic, &message.body);
             }
-            !queue.is_empty()
-        });
+        }
+        queues.retain(|_, queue| !queue.is_empty());
     }
 
     /// Sends the changes for which peers hold this node's messages, without waiting for the next gossip round.
     pub(super) fn push_awaited_changes(&mut self) {
-        let (is_requested, held) = (self.messenger.take_push_request(), &mut self.held);
-        let Some(member) = self.node.member_mut().filter(|_| is_requested || held.push.is_some()) else { return };
-        let (now, latest) = (Instant::now(), own_position(member));
-        if is_requested && held.pushed.replace(latest) != Some(latest) {
+        let is_requested = self.messenger.take_push_request();
+        let held = &mut self.held;
+        if !is_requested && held.push.is_none() {
+            return;
+        }
+        let Some(member) = self.node.member_mut() else { return };
+
+        let now = Instant::now();
+        let latest = own_position(member);
+        if is_requested && held.pushed != Some(latest) {
+            held.pushed = Some(latest);
             held.push = Some(Push { seq: latest.seq, due: now, until: now + HOLD_TIMEOUT });
         }
+
+        // The push is scheduled again only if a peer is still missing the changes.
         let Some(push) = held.push.take_if(|push| push.due <= now) else { return };
         for name in self.outbox.peers() {
-            let peer = member.replica().causality.members.find(name);
-            if let Some(peer) = peer.filter(|peer| member.acknowledged_by(*peer) < push.seq) {
+            let Some(peer) = member.replica().causality.members.find(name) else { continue };
+            if member.acknowledged_by(peer) < push.seq {
                 member.copy_now_to(peer);
                 held.push = (now < push.until).then_some(Push { due: now + PUSH_RETRY_INTERVAL, ..push });
             }

@@ -50,15 +50,15 @@ impl Replica {
     pub(super) fn run_job(&mut self, mut job: Box<dyn Job>, may_write: bool, stopwatch: Stopwatch) {
         self.rebalance();
         let Some(member) = self.node.member_mut() else { return };
+
         let first_change = member.latest_change();
         let changes_max = if self.keyspace.is_watched() { WATCHED_JOB_CHANGES_MAX } else { JOB_CHANGES_MAX };
         let (scan_index, versions) = self.keyspace.for_job();
-        let evictor = &mut self.evictor;
         job.run(&mut JobContext {
             member,
             scan_index,
             versions,
-            evictor,
+            evictor: &mut self.evictor,
             quorum: &mut self.quorum,
             status: &self.status,
             now: stopwatch.start,
@@ -67,6 +67,7 @@ impl Replica {
             changes_max,
             workspace: self.balance.workspace,
         });
+
         self.jobs.changes_since_flush += member.latest_change().saturating_sub(first_change);
         let is_committed = job.poll_committed(member);
         self.apply_events();

@@ -43,8 +43,8 @@ impl Lines {
         if let Some((body, id)) = parse_reply(line, &self.reply_prefix)
             && let Some(reply) = self.waiting.remove(&id)
         {
-            let _ =
-                reply.send(Some(advice.and_then(|advice| with_advice(body, advice)).unwrap_or_else(|| body.to_vec())));
+            let advised = advice.and_then(|advice| with_advice(body, advice));
+            let _ = reply.send(Some(advised.unwrap_or_else(|| body.to_vec())));
         } else if let Some(reply) = self.malformed.take() {
             let _ = reply.send(Some(line.to_vec()));
         }
@@ -57,13 +57,15 @@ impl Lines {
     /// Logs a line that the core could not handle, subject to a rate limit.
     pub(super) fn log_rejected(&mut self, why: &dyn std::fmt::Debug, line: &[u8]) {
         if self.log_refilled.elapsed().as_secs() >= 1 {
-            (self.log_refilled, self.log_budget) = (Instant::now(), self.log_budget.max(1));
+            self.log_refilled = Instant::now();
+            self.log_budget = self.log_budget.max(1);
         }
         if self.log_budget == 0 {
             self.suppressed += 1;
             return;
         }
         self.log_budget -= 1;
+
         let suppressed = std::mem::take(&mut self.suppressed);
         // Escaping keeps untrusted input on one log line and free of terminal control codes.
         let shown = line[..line.len().min(160)].escape_ascii();
@@ -78,12 +80,17 @@ impl Replica {
             let _ = reply.send(None);
             return;
         }
+
         match id {
-            Some(id) => drop(self.lines.waiting.insert(id, reply)),
+            Some(id) => {
+                self.lines.waiting.insert(id, reply);
+            }
             None => self.lines.malformed = Some(reply),
         }
         self.apply_events();
         self.transmit(now);
+
+        // A malformed request that has no reply by now will get none.
         if let Some(reply) = self.lines.malformed.take() {
             let _ = reply.send(None);
         }

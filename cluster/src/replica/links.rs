@@ -53,13 +53,16 @@ impl Link {
     }
 
     /// How long the previous huge message took, or zero unless it ended within `age_max`.
-    fn took(&self, age_max: Duration) -> Duration {
+    fn previous_duration(&self, age_max: Duration) -> Duration {
         let previous = self.previous.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        previous.filter(|it| it.end.elapsed() < age_max).map_or(Duration::ZERO, |it| it.end - it.start)
+        match previous {
+            Some(transfer) if transfer.end.elapsed() < age_max => transfer.end - transfer.start,
+            _ => Duration::ZERO,
+        }
     }
 
     fn is_slow(&self) -> bool {
-        self.took(Duration::MAX) >= SLOW_TIME
+        self.previous_duration(Duration::MAX) >= SLOW_TIME
             || self.huge.upgrade().is_some_and(|queued_at| queued_at.elapsed() >= SLOW_TIME)
     }
 
@@ -68,6 +71,7 @@ impl Link {
         if message.len() < BULK_BYTES && self.is_transmitting() && self.queue.capacity() <= BULK_RESERVE {
             return Err(TrySendError::Full(()));
         }
+
         let bulk = |bytes, queued_at| {
             let message = BulkMessage { bytes, queued_at, previous: Arc::clone(&self.previous) };
             Reservation::new(pool, Direction::Output).attach(message)
@@ -109,40 +113,49 @@ impl AsRef<[u8]> for BulkMessage {
     }
 }
 
-/// The connections, by peer.
 #[derive(Default)]
-pub(super) struct Links(pub(super) HashMap<Arc<str>, Link>);
+pub(super) struct Links {
+    pub(super) by_peer: HashMap<Arc<str>, Link>,
+}
 
 impl Links {
     pub(super) fn is_transmitting(&self) -> bool {
-        self.0.values().any(Link::is_transmitting)
+        self.by_peer.values().any(Link::is_transmitting)
     }
 
     /// The bytes of entries that the next message to a peer may have. `is_needed` returns whether the peer belongs to
     /// the most advanced majority. O(peers) while a huge message is in flight.
     pub(super) fn allowance(&self, peer: &str, pool: &Pool, is_needed: impl FnOnce() -> bool) -> usize {
-        let Some(link) = self.0.get(peer) else { return HUGE_BYTES / 2 };
-        let (used, free) = (pool.used_for(Direction::Output), pool.free_for(Direction::Output));
+        let Some(link) = self.by_peer.get(peer) else { return HUGE_BYTES / 2 };
+        let used = pool.used_for(Direction::Output);
+        let free = pool.free_for(Direction::Output);
         if link.is_transmitting() {
             return free.clamp(BULK_BYTES, if link.has_huge() { HUGE_BYTES / 2 } else { usize::MAX });
         }
-        let holders = || self.0.values().filter(|link| link.has_huge());
-        let has_turn = used < HUGE_BYTES
-            || holders().count() == 0
-            || holders().all(Link::is_slow)
-                && (holders().count() == 1 || used <= pool.capacity())
-                && (!link.is_slow() || is_needed());
+
+        let holders = || self.by_peer.values().filter(|link| link.has_huge());
+        if used < HUGE_BYTES || holders().count() == 0 {
+            return usize::MAX;
+        }
+
+        // Slow links lose their turn, but at most two messages exceed the pool. Another slow link has to be needed.
+        let can_overtake = holders().all(Link::is_slow) && (holders().count() == 1 || used <= pool.capacity());
+        let has_turn = can_overtake && (!link.is_slow() || is_needed());
         if has_turn { usize::MAX } else { free.max(HUGE_BYTES - BULK_BYTES) }
     }
 
     /// The peer whose huge message should be abandoned if the majority needs `waiting`. It has already taken twice as
     /// long as any recent one to `waiting`. The oldest message in flight is exempt, so one always gets through.
     pub(super) fn obstacle(&self, waiting: &str) -> Option<&str> {
-        let patience =
-            SLOW_TIME.max(2 * self.0.get(waiting).filter(|link| !link.is_transmitting())?.took(RECOVERY_TIME));
-        let holders = || self.0.iter().filter_map(|(peer, link)| Some((*link.huge.upgrade()?, &**peer)));
+        let link = self.by_peer.get(waiting)?;
+        if link.is_transmitting() {
+            return None;
+        }
+        let timeout = SLOW_TIME.max(2 * link.previous_duration(RECOVERY_TIME));
+
+        let holders = || self.by_peer.iter().filter_map(|(peer, link)| Some((*link.huge.upgrade()?, &**peer)));
         let (queued_at, peer) = holders().max()?;
-        (holders().count() > 1 && queued_at.elapsed() >= patience).then_some(peer)
+        (holders().count() > 1 && queued_at.elapsed() >= timeout).then_some(peer)
     }
 }
 
@@ -155,12 +168,12 @@ mod tests {
         let (pool, mut links) = (Pool::new(HUGE_BYTES), Links::default());
         let mut queues = ["a", "b", "c"].map(|peer| {
             let (queue, sent) = mpsc::channel(16);
-            links.0.insert(peer.into(), Link::new(1, queue));
+            links.by_peer.insert(peer.into(), Link::new(1, queue));
             sent
         });
         let mut sends = |peer: &str, is_needed| {
             links.allowance(peer, &pool, || is_needed) >= HUGE_BYTES
-                && links.0.get_mut(peer).unwrap().send(&mut vec![0; HUGE_BYTES], &pool).is_ok()
+                && links.by_peer.get_mut(peer).unwrap().send(&mut vec![0; HUGE_BYTES], &pool).is_ok()
         };
         assert_eq!(["a", "a", "b"].map(|peer| sends(peer, false)), [true, false, false]);
         tokio::time::sleep(SLOW_TIME).await;

@@ -49,7 +49,9 @@ use crate::quorum::Quorum;
 use crate::status::{CatchUp, Phase, ReplicaStatus, Status};
 use crate::task;
 
-pub(crate) use command::{Command, NetworkEvent, Queue, WriteResult};
+pub(crate) use command::{
+    Command, MALFORMED_REQUEST, NOT_SUPPORTED, NetworkEvent, Queue, TEMPORARILY_UNAVAILABLE, WriteResult,
+};
 pub use command::{DraftStep, Entries, Op, OpError, Restored};
 #[cfg(feature = "redis")]
 pub(crate) use command::{Job, JobContext};
@@ -74,6 +76,9 @@ const COMMAND_BATCH_SIZE: usize = 64;
 /// The period of housekeeping.
 const TICK: Duration = Duration::from_millis(500);
 
+/// A write in flight. It returns its clone of [`Wiring::disk_lease`].
+type DiskWrite = JoinHandle<(Written, mpsc::Sender<()>)>;
+
 /// What connects the task to the rest of the node.
 pub(crate) struct Wiring {
     pub(crate) status: Status,
@@ -88,53 +93,70 @@ pub(crate) struct Wiring {
     pub(crate) disk_lease: mpsc::Sender<()>,
 }
 
+/// Why the status is refreshed. The costlier work is left to the ticks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Refresh {
+    AfterInput,
+    Tick,
+}
+
 /// See the [module](self).
 pub(crate) struct Replica {
     node: Node<Heap>,
     disk: Disk,
     /// The disk write in flight, which owns the data directory meanwhile.
-    disk_write: Option<JoinHandle<(Written, mpsc::Sender<()>)>>,
+    disk_write: Option<DiskWrite>,
     disk_lease: mpsc::Sender<()>,
+
     /// Since when commands have been waiting because of the disk.
     backlogged_since: Option<Instant>,
     throttle: throttle::Throttle,
     throttle_logged_at: Option<Instant>,
+
     clock: Clock,
     counts: Arc<Counts>,
     form: Form,
     hand_over_timeout: Duration,
     negotiates_text_limit: bool,
     tracks_in_sync: bool,
+
     status: Status,
     publisher: watch::Sender<ReplicaStatus>,
     keyspace: Keyspace,
     catch_up: catch_up::Tracker,
     /// The indices of the members whose digests were requested since the last tick.
     asked_for_digest: HashSet<u32>,
+
     /// Writes that are not durable yet, oldest first.
     uncommitted: VecDeque<(Receipt, writes::Waiter)>,
     /// Events of local writes were missed, so the writes are not acknowledged until the library's index shows them.
     awaits_resync: bool,
+
     evictor: Evictor,
     deferred: Option<writes::Deferred>,
     balance: balance::Balance,
     /// When the running compaction continues.
     compact_at: Option<Instant>,
+
     level_wait: upgrade::LevelWait,
     jobs: jobs::Jobs,
     quorum: Quorum,
     pending_copies: pending::PendingCopies,
     counter_batches: VecDeque<counters::Batch<WriteResult>>,
     open_batches: Arc<OpenBatches<WriteResult>>,
+
     lines: lines::Lines,
     outbox: outbox::Outbox,
     messenger: Arc<Messenger>,
     held: held::Held,
+
     /// Members that came back without their data, and are being removed and admitted again.
     readmissions: HashMap<Arc<str>, admission::Readmission>,
+    /// The core was told not to initiate a switch of the feature level.
     holds_level: bool,
     /// See [`Config::is_standalone`].
     is_standalone: bool,
+
     needs_gossip_round: bool,
     next_tick: Instant,
     /// The sequence number whose replication is being timed.
@@ -190,9 +212,10 @@ impl Replica {
             timed_seq: 0,
             is_handed_over: false,
         };
+
         replica.hold_level_while_alone(replica.clock.now());
         replica.rebalance();
-        replica.publish_status(false);
+        replica.publish_status(Refresh::AfterInput);
         replica
     }
 
@@ -211,49 +234,38 @@ impl Replica {
         let mut is_yield_due = false;
         loop {
             self.flush()?;
-            if std::mem::take(&mut is_yield_due) {
+            if is_yield_due {
+                is_yield_due = false;
                 tokio::task::yield_now().await;
             }
-            if stopping_since.is_some_and(|since| self.can_stop(since)) {
+            if let Some(since) = stopping_since
+                && self.poll_hand_over(since)
+            {
                 return self.shut_down().await;
             }
+
             // This comes first, so that the deadline includes the end of a pause that makes it false.
-            let accepts_writes = self.accepts_writes();
+            let accepts_writes = self.poll_writable();
             let deadline = self.next_deadline();
             if deadline != timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(deadline);
             }
+
             tokio::select! {
                 Some(event) = network.recv() => {
-                    is_yield_due = matches!(&event, NetworkEvent::Gossip { message, .. } if message.len() >= YIELD_AFTER_BYTES)
-                        // Subscribers' connections have to empty their mailboxes.
-                        || matches!(event, NetworkEvent::Messages { .. });
+                    is_yield_due = needs_yield(&event);
                     self.handle_network(event);
                 }
                 command = writes.recv(), if accepts_writes => {
                     let Some(first) = command else { return self.shut_down().await };
                     self.prepare_for_commands(&mut network).await?;
-                    for command in batch(first, &mut writes) {
-                        if let Command::Stop { spent } = command {
-                            stopping_since.get_or_insert_with(|| Instant::now() - spent);
-                        }
-                        self.handle_command(command, true);
-                        if !self.accepts_writes() || self.jobs.needs_flush() {
-                            break;
-                        }
-                    }
+                    self.handle_writes(first, &mut writes, &mut stopping_since);
                 }
                 Some(first) = reads.recv() => {
                     self.prepare_for_commands(&mut network).await?;
-                    for command in batch(first, &mut reads) {
-                        // A job that finds no writer waiting saves the trip through the other queue.
-                        let may_write = self.accepts_writes() && writes.is_empty();
-                        self.handle_command(command, may_write);
-                        if self.jobs.needs_flush() {
-                            break;
-                        }
-                    }
+                    self.handle_reads(first, &mut reads, &writes);
                 }
+                // The next flush handles the input.
                 () = self.quorum.input() => {}
                 written = finished(&mut self.disk_write) => {
                     let started = Instant::now();
@@ -262,12 +274,45 @@ impl Replica {
                         sleep(PAUSE).await;
                     }
                 }
+                // The next flush drops the indexes whose memory the clients need.
                 () = self.status.pools.clients.recalled.notified(), if self.balance.has_lent => {}
                 () = &mut timer => {
                     let started = Instant::now();
                     self.node.handle_timeout(self.clock.now());
                     is_yield_due = started.elapsed() >= YIELD_AFTER;
                 }
+            }
+        }
+    }
+
+    /// Handles a batch from [`Queue::Writes`]. A [`Command::Stop`] sets `stopping_since`.
+    fn handle_writes(
+        &mut self,
+        first: Command,
+        writes: &mut mpsc::Receiver<Command>,
+        stopping_since: &mut Option<Instant>,
+    ) {
+        for command in batch(first, writes) {
+            if let Command::Stop { spent } = command {
+                stopping_since.get_or_insert_with(|| Instant::now() - spent);
+            }
+            self.handle_command(command, true);
+
+            let accepts_writes = self.poll_writable();
+            if !accepts_writes || self.jobs.needs_flush() {
+                break;
+            }
+        }
+    }
+
+    /// Handles a batch from [`Queue::Reads`].
+    fn handle_reads(&mut self, first: Command, reads: &mut mpsc::Receiver<Command>, writes: &mpsc::Receiver<Command>) {
+        for command in batch(first, reads) {
+            // A job that finds no writer waiting saves the trip through the other queue.
+            let accepts_writes = self.poll_writable();
+            self.handle_command(command, accepts_writes && writes.is_empty());
+            if self.jobs.needs_flush() {
+                break;
             }
         }
     }
@@ -279,6 +324,7 @@ impl Replica {
             self.node.handle_timeout(self.clock.now());
             self.apply_events();
         }
+
         // Nor may it miss a key that a peer has renewed in the meantime. The core bounds this wait.
         while self.node.member().is_some_and(rumormill_core::Member::awaits_renewals) {
             self.flush()?;
@@ -290,6 +336,7 @@ impl Replica {
             }
             self.apply_events();
         }
+
         self.apply_text_limit();
         self.apply_older_limits();
         Ok(())
@@ -299,14 +346,19 @@ impl Replica {
     fn handle_command(&mut self, command: Command, may_write: bool) {
         let stopwatch = self.clock.stopwatch();
         let now = stopwatch.start;
+
+        // No other command may overtake the additions that were queued before it.
         if !matches!(command, Command::AddToCounter(_)) {
             self.flush_counters(now);
         }
+
         match command {
             Command::Write { op, reply } => self.write(op, reply, now),
             Command::AddToCounter(batch) => self.queue_batch(batch),
             Command::AwaitCopies { receipt, members, reply } => match self.node.member_mut() {
-                Some(member) if member.members().count() < members => drop(reply.send(member.copies_of(&receipt))),
+                Some(member) if member.members().count() < members => {
+                    let _ = reply.send(member.copies_of(&receipt));
+                }
                 _ => self.pending_copies.add(receipt, members, reply),
             },
             Command::Query(query) => {
@@ -333,11 +385,13 @@ impl Replica {
             }
             Command::Contact { peer } => self.contact(&peer, now),
             Command::Evict { peer } => {
-                if let Some(Err(why)) = self.node.member_mut().map(|member| member.forget(now, &peer)) {
+                if let Some(member) = self.node.member_mut()
+                    && let Err(why) = member.forget(now, &peer)
+                {
                     tracing::warn!("cannot evict {peer} yet: {why}");
                 }
             }
-            // Handled by `run`.
+            // Handled by `handle_writes`.
             Command::Stop { .. } => {}
         }
     }
@@ -345,17 +399,19 @@ impl Replica {
     /// Does everything that follows from an input.
     fn flush(&mut self) -> io::Result<()> {
         let now = self.clock.now();
-        let is_tick = Instant::now() >= self.next_tick;
-        if is_tick {
+        let refresh = if Instant::now() >= self.next_tick { Refresh::Tick } else { Refresh::AfterInput };
+        if refresh == Refresh::Tick {
             self.tick();
         }
-        self.request_missing_digests(is_tick);
+        self.request_missing_digests(refresh);
         self.hold_level_while_alone(now);
+
         self.resume_deferred(now);
         // During a disk write, additions could only wait in the core, so their batches stay open and grow instead.
         if self.disk_write.is_none() {
             self.flush_counters(now);
         }
+
         if let Some(member) = self.node.member_mut() {
             self.pending_copies.poll(member);
             // A node that is behind may store keys that the others have already deleted.
@@ -365,26 +421,28 @@ impl Replica {
             });
         }
         self.rebalance();
+
+        // The quorum comes first, because its rounds push changes and ask for a disk write.
         self.poll_quorum(now);
         self.transmit(now);
         self.start_disk_write(now);
+
+        // Readers have to see a write before it is acknowledged.
         self.apply_events();
         self.compact();
         self.keyspace.note_next_timer(&self.node);
-        self.publish_status(is_tick);
+        self.publish_status(refresh);
+
         self.continue_readmissions(now);
         self.acknowledge_writes();
         self.push_awaited_changes();
         self.release_messages();
-        if std::mem::take(&mut self.needs_gossip_round) {
+        if self.needs_gossip_round {
+            self.needs_gossip_round = false;
             self.gossip_now(now);
         }
-        while let Some(bound) = self.node.poll_refusal() {
-            let bound =
-                self.status.memory.map_or(bound, |memory| memory.effective(bound, self.status.replica().feature_level));
-            let advice = self.status.advice(bound);
-            tracing::warn!("an entry was rejected because a table is full (reported once per table): {bound}{advice}");
-        }
+
+        self.log_refusals();
         if self.node.is_name_used_up() {
             return Err(io::Error::other(
                 "a peer knows this node with the largest possible session number, so peers would ignore this process; \
@@ -392,6 +450,15 @@ impl Replica {
             ));
         }
         Ok(())
+    }
+
+    fn log_refusals(&mut self) {
+        while let Some(bound) = self.node.poll_refusal() {
+            let bound =
+                self.status.memory.map_or(bound, |memory| memory.effective(bound, self.status.replica().feature_level));
+            let advice = self.status.advice(bound);
+            tracing::warn!("an entry was rejected because a table is full (reported once per table): {bound}{advice}");
+        }
     }
 
     fn tick(&mut self) {
@@ -408,24 +475,28 @@ impl Replica {
 
     /// Limits clients to strings that every member accepts.
     fn apply_text_limit(&mut self) {
-        if let Some(member) = self.node.member_mut().filter(|_| self.negotiates_text_limit) {
+        if self.negotiates_text_limit
+            && let Some(member) = self.node.member_mut()
+        {
             member.limit_texts(self.status.peers().text_limit.as_ref().map_or(TEXT_BYTES_MAX, |(bytes, _)| *bytes));
         }
     }
 
     fn start_disk_write(&mut self, now: rumormill_core::Now) {
-        if self.disk_write.is_none()
-            && let Some(write) = self.disk.next_write(&mut self.node, now)
-        {
-            let (counts, lease) = (Arc::clone(&self.counts), self.disk_lease.clone());
-            self.quorum.logging_since = Some(Instant::now());
-            self.disk_write = Some(task::spawn_blocking(move || {
-                let started = Instant::now();
-                let written = write.run();
-                counts.add(Count::DiskMicros, started.elapsed().as_micros() as u64);
-                (written, lease)
-            }));
+        if self.disk_write.is_some() {
+            return;
         }
+        let Some(write) = self.disk.next_write(&mut self.node, now) else { return };
+
+        let counts = Arc::clone(&self.counts);
+        let lease = self.disk_lease.clone();
+        self.quorum.logging_since = Some(Instant::now());
+        self.disk_write = Some(task::spawn_blocking(move || {
+            let started = Instant::now();
+            let written = write.run();
+            counts.add(Count::DiskMicros, started.elapsed().as_micros() as u64);
+            (written, lease)
+        }));
     }
 
     fn handle_written(&mut self, written: Written) -> io::Result<()> {
@@ -437,13 +508,28 @@ impl Replica {
     }
 
     fn next_deadline(&self) -> Instant {
-        let core = self.node.poll_timeout().map(|wakeup| self.clock.instant_of(wakeup.at));
-        [core, self.keyspace.resync_due(), self.pending_copies.next_retry(), self.throttle.paused_until()]
-            .into_iter()
-            .chain([self.held.next_deadline(), self.evictor.next_deadline(), self.outbox.next_deadline()])
-            .chain([self.compact_at, self.node.member().and_then(|member| self.quorum.next_deadline(member))])
-            .flatten()
-            .fold(self.next_tick, Instant::min)
+        let deadlines = [
+            self.node.poll_timeout().map(|wakeup| self.clock.instant_of(wakeup.at)),
+            self.keyspace.resync_due(),
+            self.pending_copies.next_retry(),
+            self.throttle.paused_until(),
+            self.held.next_deadline(),
+            self.evictor.next_deadline(),
+            self.outbox.next_deadline(),
+            self.compact_at,
+            self.node.member().and_then(|member| self.quorum.next_deadline(member)),
+        ];
+        deadlines.into_iter().flatten().fold(self.next_tick, Instant::min)
+    }
+}
+
+/// Whether the other tasks of this thread should run after an event.
+fn needs_yield(event: &NetworkEvent) -> bool {
+    match event {
+        NetworkEvent::Gossip { message, .. } => message.len() >= YIELD_AFTER_BYTES,
+        // Subscribers' connections have to empty their mailboxes.
+        NetworkEvent::Messages { .. } => true,
+        NetworkEvent::Connected { .. } | NetworkEvent::Disconnected { .. } => false,
     }
 }
 
@@ -453,7 +539,7 @@ fn batch(first: Command, queue: &mut mpsc::Receiver<Command>) -> impl Iterator<I
 }
 
 /// Waits for the disk write in flight. Never resolves if there is none.
-async fn finished<T>(disk_write: &mut Option<JoinHandle<(Written, T)>>) -> io::Result<Written> {
+async fn finished(disk_write: &mut Option<DiskWrite>) -> io::Result<Written> {
     let Some(handle) = disk_write else { return std::future::pending().await };
     let result = handle.await;
     *disk_write = None;

@@ -9,7 +9,7 @@ use rumormill_core::typed::{Key, Kind, Transaction};
 use rumormill_core::{Call, Member, Now, Operation, Value};
 
 use super::command::{DraftStep, Entries, Op, OpError, Restored, WriteResult};
-use super::edit::{Edit, NAME_BYTES_MAX};
+use super::edit::{Edit, NAME_BYTES_MAX, Outcome};
 use super::upgrade::{require_level_1, require_level_2};
 use crate::keyspace::{RESERVED, plain_name};
 use crate::memory::name_bytes_max;
@@ -25,6 +25,13 @@ pub(super) struct Executor<'a> {
     pub(super) now: Now,
 }
 
+/// Whose limit applies to the length of a string.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Limit {
+    Clients,
+    Store,
+}
+
 fn deadline_ms(keys: &Transaction<'_, Heap>, ttl_ms: Option<u64>) -> Option<u64> {
     ttl_ms.map(|ttl_ms| keys.now_ms().saturating_add(ttl_ms))
 }
@@ -36,7 +43,7 @@ impl Executor<'_> {
                 Operation::Put { key: Value::Text(key), value: value.as_value(), ttl_ms: *ttl_ms }
             }
             Op::Delete { key } => Operation::Delete { key: Value::Text(key) },
-            Op::Set { key, value, ttl_ms } => return self.set(key, value, *ttl_ms, true),
+            Op::Set { key, value, ttl_ms } => return self.set(key, value, *ttl_ms, Limit::Clients),
             Op::SetInteger { key, value, ttl_ms } => match plain_name(key) {
                 Some(name) => Operation::Put { key: Value::Text(name), value: Value::Int(*value), ttl_ms: *ttl_ms },
                 None => return self.transact(|keys| keys.set_integer(key, *value, deadline_ms(keys, *ttl_ms))),
@@ -53,7 +60,8 @@ impl Executor<'_> {
             Op::CheckRestore { key, value } => {
                 // An empty node that is alone would switch after the first write, and then have more space.
                 let _ = require_level_2(self.member, self.status, self.now);
-                return self.check_restore(key, value).and_then(|()| self.transact(|_| ()));
+                self.check_restore(key, value)?;
+                return self.transact(|_| ());
             }
             Op::MakeSpace { .. } => return self.transact(|_| ()),
             Op::Draft { key, step } => return self.draft(key, step),
@@ -80,7 +88,7 @@ impl Executor<'_> {
             Op::Expel { name } => return self.call(Call::Remove(name)),
             Op::Leave => return self.call(Call::Leave),
         };
-        self.plain(operation)
+        self.execute_plain(operation)
     }
 
     /// Whether a key exists although its name exceeds the clients' limit, which does not apply to Redis clients.
@@ -88,7 +96,7 @@ impl Executor<'_> {
         json_len(name) > self.member.limits().text_bytes && self.member.keys(self.now).get(key).is_some()
     }
 
-    fn plain(&mut self, operation: Operation<'_>) -> WriteResult {
+    fn execute_plain(&mut self, operation: Operation<'_>) -> WriteResult {
         self.member.execute(self.now, operation).map_err(OpError::Rejected)
     }
 
@@ -98,46 +106,55 @@ impl Executor<'_> {
 
     fn transact(&mut self, body: impl FnOnce(&mut Transaction<'_, Heap>)) -> WriteResult {
         require_level_1(self.member, self.status, self.now)?;
-        self.member.transact(self.now, body).1.map_err(OpError::Rejected)
+        let ((), receipt) = self.member.transact(self.now, body);
+        receipt.map_err(OpError::Rejected)
     }
 
-    /// Writes a string. Without `is_limited`, it may be as long as the store allows.
-    fn set(&mut self, key: &Key<'_>, value: &[u8], ttl_ms: Option<u64>, is_limited: bool) -> WriteResult {
+    /// Writes a string, as a plain key if possible.
+    fn set(&mut self, key: &Key<'_>, value: &[u8], ttl_ms: Option<u64>, limit: Limit) -> WriteResult {
         let max_bytes = self.member.limits().text_bytes;
         let texts = plain_name(key).zip(str::from_utf8(value).ok());
         let put = |(name, text)| Operation::Put { key: Value::Text(name), value: Value::Text(text), ttl_ms };
+
         if let Some((name, text)) = texts {
-            let fits = |text: &str| json_len(text) + ttl_ms.map_or(0, |_| TTL_BYTES_MAX) <= max_bytes;
+            let ttl_bytes = if ttl_ms.is_some() { TTL_BYTES_MAX } else { 0 };
+            let fits = |text: &str| json_len(text) + ttl_bytes <= max_bytes;
             // Binary data can happen to be UTF-8. Its limit must not depend on JSON escaping.
             let is_binary = || text.bytes().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
-            if !text.starts_with(RESERVED) && (fits(name) && fits(text) || is_limited && !is_binary()) {
-                return self.plain(put((name, text)));
+            // For a client's text that may be too long, the core decides.
+            let is_clients_text = || limit == Limit::Clients && !is_binary();
+            if !text.starts_with(RESERVED) && ((fits(name) && fits(text)) || is_clients_text()) {
+                return self.execute_plain(put((name, text)));
             }
         }
+
         // Before the length, because at level 0 the limit may be an older member's, and the level is the obstacle.
         if let Err(error) = require_level_1(self.member, self.status, self.now) {
-            return self.plain(put(texts.ok_or(error)?));
+            let Some(texts) = texts else { return Err(error) };
+            return self.execute_plain(put(texts));
         }
-        if is_limited && value.len().max(key.name().to_bytes().len()) > max_bytes {
+        if limit == Limit::Clients && value.len().max(key.name().to_bytes().len()) > max_bytes {
             return Err(OpError::TooLong { max_bytes });
         }
+
         let ((), receipt) = self.member.transact(self.now, |keys| keys.set(key, value, deadline_ms(keys, ttl_ms)));
         receipt.map_err(OpError::Rejected)
     }
 
     fn edit(&mut self, key: &Key<'_>, edit: &Edit, ttl_ms: Option<u64>) -> WriteResult {
         require_level_1(self.member, self.status, self.now)?;
-        let (text_bytes, (name_bytes, value_bytes)) = (self.member.limits().text_bytes, edit.lengths());
+        let text_bytes = self.member.limits().text_bytes;
         let removes = matches!(edit, Edit::Remove { .. });
-        if !removes && name_bytes.max(key.name().to_bytes().len()) > NAME_BYTES_MAX {
+        if !removes && edit.name_len().max(key.name().to_bytes().len()) > NAME_BYTES_MAX {
             return Err(OpError::TooLong { max_bytes: NAME_BYTES_MAX });
         }
-        if value_bytes > text_bytes {
+        if edit.value_len() > text_bytes {
             return Err(OpError::TooLong { max_bytes: text_bytes });
         }
         if edit.feature_level() > 1 {
             require_level_2(self.member, self.status, self.now)?;
         }
+
         let (outcome, receipt) = self.member.transact(self.now, |keys| {
             let outcome = edit.apply(keys, key)?;
             if !removes && ttl_ms.is_some() && keys.get(key).is_some_and(|found| found.deadline_ms().is_none()) {
@@ -145,8 +162,10 @@ impl Executor<'_> {
             }
             Ok(outcome)
         });
+
         let mut receipt = receipt.map_err(OpError::Rejected)?;
-        receipt.counter = outcome.map_err(|error| OpError::Type(error, receipt))?.0;
+        let Outcome(outcome) = outcome.map_err(|error| OpError::Type(error, receipt))?;
+        receipt.counter = outcome;
         Ok(receipt)
     }
 
@@ -160,7 +179,9 @@ impl Executor<'_> {
             DraftStep::Publish { id, ttl_ms } => keys.publish_draft(key, *id, deadline_ms(keys, *ttl_ms)),
             DraftStep::Discard { id } => keys.discard_draft(key, *id),
         })?;
-        receipt.counter = written.map_err(|error| OpError::Type(error, receipt))?.unwrap_or(0).into();
+
+        let draft_id = written.map_err(|error| OpError::Type(error, receipt))?;
+        receipt.counter = draft_id.unwrap_or(0).into();
         Ok(receipt)
     }
 
@@ -168,21 +189,29 @@ impl Executor<'_> {
     fn restore_counter(&mut self, name: &str, lasting: i64, expiring: i64, ttl_ms: u64) -> WriteResult {
         require_level_1(self.member, self.status, self.now)?;
         let existed = self.member.counter(name).is_some();
-        let is_new = self.plain(Operation::CounterAdd { name, delta: lasting })?.counter == lasting.into() && !existed;
-        self.plain(Operation::CounterAddWithTtl { name, delta: expiring, ttl_ms }).inspect_err(|_| {
-            // This overwrites the entry that was just accepted, so it needs no space.
-            let _ = self.plain(Operation::CounterAdd { name, delta: lasting.saturating_neg() });
-            let _ = is_new.then(|| self.plain(Operation::CounterDelete { name }));
-        })
+        let added = self.execute_plain(Operation::CounterAdd { name, delta: lasting })?;
+        let is_new = !existed && added.counter == i128::from(lasting);
+
+        let result = self.execute_plain(Operation::CounterAddWithTtl { name, delta: expiring, ttl_ms });
+        if result.is_err() {
+            // Undoing the first addition overwrites the entry that was just accepted, so it needs no space.
+            let _ = self.execute_plain(Operation::CounterAdd { name, delta: lasting.saturating_neg() });
+            if is_new {
+                let _ = self.execute_plain(Operation::CounterDelete { name });
+            }
+        }
+        result
     }
 
     fn check_restore(&mut self, key: &Key<'_>, value: &Restored) -> Result<(), OpError> {
+        // The longest name and the longest value.
         let (name_bytes, value_bytes) = match value {
             Restored::String(value) => (0, value.len()),
             Restored::Collection { entries, .. } => {
                 entries.lengths().fold((0, 0), |(names, values), (name, value)| (name.max(names), value.max(values)))
             }
         };
+
         let max_bytes = name_bytes_max(self.status.value_bytes_max());
         if name_bytes.max(key.name().to_bytes().len()) > max_bytes {
             return Err(OpError::TooLong { max_bytes });
@@ -190,6 +219,7 @@ impl Executor<'_> {
         if value_bytes > self.status.value_bytes_max() {
             return Err(OpError::TooLong { max_bytes: self.status.value_bytes_max() });
         }
+
         if matches!(value, Restored::Collection { entries, .. } if entries.kind() == Kind::SortedSet) {
             require_level_2(self.member, self.status, self.now)?;
         } else if value_bytes > LEVEL_1_VALUE_BYTES_MAX {
@@ -201,17 +231,19 @@ impl Executor<'_> {
 
     fn restore(&mut self, key: &Key<'_>, value: &Restored, ttl_ms: Option<u64>) -> WriteResult {
         self.check_restore(key, value)?;
-        let (kind, entries, appends) = match value {
-            Restored::String(value) => return self.set(key, value, ttl_ms, false),
-            Restored::Collection { entries, appends } => (entries.kind(), entries, *appends),
+        let (entries, appends) = match value {
+            Restored::String(value) => return self.set(key, value, ttl_ms, Limit::Store),
+            Restored::Collection { entries, appends } => (entries, *appends),
         };
+
         self.transact(|keys| {
             if !appends {
                 keys.delete(key);
-            } else if keys.get(key).is_none_or(|found| found.kind() != kind) {
+            } else if keys.get(key).is_none_or(|found| found.kind() != entries.kind()) {
                 // The rest of a key that has expired or was replaced must not become a key of its own.
                 return;
             }
+
             let added = match entries {
                 Entries::Fields(all) => keys.set_fields(key, all.iter().map(|(name, value)| (&name[..], &value[..]))),
                 Entries::Members(all) => keys.add_members(key, all.iter().map(Vec::as_slice)),

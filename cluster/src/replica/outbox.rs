@@ -21,12 +21,17 @@ use crate::transport::{Bytes, HUGE_BYTES};
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
+struct BufferedMessage {
+    message: Bytes,
+    /// This node's digest when the message was written.
+    digest: Sum,
+}
+
 #[derive(Default)]
 pub(super) struct Outbox {
     pub(super) links: Links,
-    /// The last message for each disconnected peer, with this node's digest at the time. It is sent on connect, so that
-    /// neither side has to wait for a timer.
-    buffered: HashMap<Arc<str>, (Bytes, Sum)>,
+    /// The last message for each disconnected peer. It is sent on connect, so that neither side has to wait for a timer.
+    buffered: HashMap<Arc<str>, BufferedMessage>,
     scratch: Vec<u8>,
     /// The message in `scratch` is a probe, which no other member can send instead.
     is_probe: bool,
@@ -44,24 +49,30 @@ impl Outbox {
     }
 
     pub(super) fn peers(&self) -> impl ExactSizeIterator<Item = &Arc<str>> {
-        self.links.0.keys()
+        self.links.by_peer.keys()
     }
 
     pub(super) fn is_connected(&self, peer: &str) -> bool {
-        self.links.0.contains_key(peer)
+        self.links.by_peer.contains_key(peer)
     }
 
     /// Called once per tick, because the entries that did not fit may have been superseded or sent by another member.
     pub(super) fn retry_starved(&mut self) {
-        self.starved.values_mut().for_each(|needed| *needed = 0);
+        for needed in self.starved.values_mut() {
+            *needed = 0;
+        }
     }
 
     /// The peers to which a long message was in flight at any time since the last call.
     pub(super) fn take_supplied(&mut self) -> BTreeSet<Arc<str>> {
-        let receives = |(name, link): (&Arc<str>, &mut Link)| {
-            (std::mem::take(&mut link.has_supplied) || link.is_transmitting()).then(|| Arc::clone(name))
-        };
-        self.links.0.iter_mut().filter_map(receives).collect()
+        let mut supplied = BTreeSet::new();
+        for (name, link) in &mut self.links.by_peer {
+            if link.has_supplied || link.is_transmitting() {
+                supplied.insert(Arc::clone(name));
+            }
+            link.has_supplied = false;
+        }
+        supplied
     }
 
     pub(super) fn retain_members(&mut self, members: &Names) {
@@ -71,7 +82,7 @@ impl Outbox {
 
 /// Whether a peer belongs to the most advanced majority.
 fn is_needed(links: &Links, member: &Member<Heap>, peer: NodeIndex) -> bool {
-    let peers = links.0.keys().filter_map(|name| member.replica().causality.members.find(name));
+    let peers = links.by_peer.keys().filter_map(|name| member.replica().causality.members.find(name));
     let ahead = peers.filter(|other| member.acknowledged_by(*other) > member.acknowledged_by(peer));
     ahead.count() < member.members().count() / 2
 }
@@ -86,35 +97,39 @@ impl Replica {
             NetworkEvent::Connected { peer, id, queue } => {
                 self.resume(&peer, &queue);
                 self.evictor.on_connected(&peer);
-                self.outbox.links.0.insert(peer, Link::new(id, queue));
+                self.outbox.links.by_peer.insert(peer, Link::new(id, queue));
             }
             NetworkEvent::Disconnected { peer, id } => {
-                if self.outbox.links.0.get(&peer).is_some_and(|link| link.id == id) {
-                    self.outbox.links.0.remove(&peer);
+                if self.outbox.links.by_peer.get(&peer).is_some_and(|link| link.id == id) {
+                    self.outbox.links.by_peer.remove(&peer);
                 }
             }
             NetworkEvent::Messages { peer, frame } => self.hold_messages(&peer, &frame),
-            NetworkEvent::Gossip { peer, message } => {
-                let now = self.clock.now();
-                let handled = match is_compact(&message) {
-                    true => self.node.handle_compact(now, &peer, &message),
-                    false => self.node.handle_gossip(now, message.trim_ascii_end()),
-                };
-                match handled {
-                    Ok(()) => {}
-                    // Normal while a join or departure is propagating.
-                    Err(Rejected::Stranger) => tracing::debug!("ignored a message from {peer}, which is not a member"),
-                    Err(why) => self.lines.log_rejected(&why, &message),
-                }
-            }
+            NetworkEvent::Gossip { peer, message } => self.handle_gossip(&peer, &message),
+        }
+    }
+
+    fn handle_gossip(&mut self, peer: &str, message: &[u8]) {
+        let now = self.clock.now();
+        let handled = if is_compact(message) {
+            self.node.handle_compact(now, peer, message)
+        } else {
+            self.node.handle_gossip(now, message.trim_ascii_end())
+        };
+
+        match handled {
+            Ok(()) => {}
+            // Normal while a join or departure is propagating.
+            Err(Rejected::Stranger) => tracing::debug!("ignored a message from {peer}, which is not a member"),
+            Err(why) => self.lines.log_rejected(&why, message),
         }
     }
 
     /// Makes up for the message that a peer missed while it was disconnected.
     fn resume(&mut self, peer: &str, queue: &mpsc::Sender<Bytes>) {
-        let Some(((message, digest), member)) = self.outbox.buffered.remove(peer).zip(self.node.member_mut()) else {
-            return;
-        };
+        let Some(BufferedMessage { message, digest }) = self.outbox.buffered.remove(peer) else { return };
+        let Some(member) = self.node.member_mut() else { return };
+
         if digest == member.digest() {
             // The core retransmits what is lost.
             let _ = queue.try_send(message);
@@ -136,7 +151,7 @@ impl Replica {
     /// Keeps the core from retransmitting the entries that a slow connection is still delivering. Called once per tick.
     pub(super) fn report_transmissions(&mut self, now: Now) {
         let Some(member) = self.node.member_mut() else { return };
-        for (name, _) in self.outbox.links.0.iter().filter(|(_, link)| link.is_transmitting()) {
+        for (name, _) in self.outbox.links.by_peer.iter().filter(|(_, link)| link.is_transmitting()) {
             if let Some(peer) = member.replica().causality.members.find(name) {
                 member.note_transmitting(now, peer);
             }
@@ -157,7 +172,7 @@ impl Replica {
             match message {
                 Transmit::Reply => {
                     let full = self.node.member().and_then(Member::full_table_of_reply);
-                    let advice = full.and_then(|full| self.note_full_table(full));
+                    let advice = if let Some(full) = full { self.note_full_table(full) } else { None };
                     self.lines.deliver(&self.outbox.scratch, advice.as_deref());
                 }
                 Transmit::Gossip(to) => self.send(to, now),
@@ -165,13 +180,18 @@ impl Replica {
         }
     }
 
+    /// Pushes to the peers whose entries fit now. For another peer that the majority needs, a slow transfer gives way.
     fn resume_starved(&mut self) {
-        let (Outbox { links, starved, .. }, Some(member)) = (&mut self.outbox, self.node.member_mut()) else { return };
-        starved.retain(|peer, needed| {
-            let is_starved = allowance(links, &self.status, member, *peer) < *needed;
+        let Some(member) = self.node.member_mut() else { return };
+        let Outbox { links, starved, .. } = &mut self.outbox;
+
+        starved.retain(|&peer, needed| {
+            let is_starved = allowance(links, &self.status, member, peer) < *needed;
             if !is_starved {
-                member.copy_now_to(*peer);
-            } else if let Some(slow) = links.obstacle(member.id(*peer)).filter(|_| is_needed(links, member, *peer)) {
+                member.copy_now_to(peer);
+            } else if let Some(slow) = links.obstacle(member.id(peer))
+                && is_needed(links, member, peer)
+            {
                 self.messenger.abandon_huge(slow);
             }
             is_starved
@@ -180,14 +200,19 @@ impl Replica {
 
     /// Writes the next message to the scratch buffer. Writing to a `Vec` cannot fail.
     fn poll_message(&mut self, now: Now) -> Option<Transmit> {
-        let (node, out) = (&mut self.node, &mut self.outbox.scratch);
+        let node = &mut self.node;
+        let out = &mut self.outbox.scratch;
         out.clear();
         out.shrink_to(HUGE_BYTES);
-        if let Some((peer, member)) = node.next_peer().zip(node.member_mut()) {
+
+        if let Some(peer) = node.next_peer()
+            && let Some(member) = node.member_mut()
+        {
             self.outbox.allowance = allowance(&self.outbox.links, &self.status, member, peer);
             member.limit_entries(if self.outbox.starved.contains_key(&peer) { 0 } else { self.outbox.allowance });
         }
         self.outbox.is_probe = node.member().is_some_and(Member::has_probe);
+
         if self.form == Form::Compact && node.next_peer().is_some() {
             let max_bytes = node.config().max_message_bytes;
             return node.poll_compact(now, max_bytes, out).ok()?.map(Transmit::Gossip);
@@ -195,13 +220,16 @@ impl Replica {
         node.poll_transmit(now, out).ok()?
     }
 
+    /// Sends the message in the scratch buffer.
     fn send(&mut self, to: NodeIndex, now: Now) {
         let Some(member) = self.node.member_mut() else { return };
-        let (peer, message) = (member.id(to), &mut self.outbox.scratch);
+        let peer = member.id(to);
+        let message = &mut self.outbox.scratch;
         self.outbox.sent_bytes = self.outbox.sent_bytes.saturating_add(message.len());
-        if member.needed_bytes() > 0 && self.outbox.links.0.contains_key(peer) {
+        if member.needed_bytes() > 0 && self.outbox.links.by_peer.contains_key(peer) {
             self.outbox.starved.entry(to).or_insert(member.needed_bytes());
         }
+
         // The core does not limit probes.
         if message.len() > self.outbox.allowance.saturating_add(HUGE_BYTES / 4) {
             return self.counts.one(Count::QueueFull);
@@ -214,15 +242,22 @@ impl Replica {
         if message.len() >= SUPPLY_BYTES && !self.outbox.is_probe && self.status.is_supplied_by_another(peer) {
             return;
         }
-        let mut link = self.outbox.links.0.get_mut(peer);
-        match link.as_mut().map(|link| link.send(message, &self.status.pools.peers)) {
-            Some(Ok(())) => {}
+
+        let mut link = self.outbox.links.by_peer.get_mut(peer);
+        let sent = match &mut link {
+            Some(link) => link.send(message, &self.status.pools.peers),
+            None => Err(TrySendError::Closed(())),
+        };
+        match sent {
+            Ok(()) => {}
             // To the core this is packet loss, and it retransmits.
-            Some(Err(TrySendError::Full(()))) => self.counts.one(Count::QueueFull),
-            Some(Err(TrySendError::Closed(()))) | None => {
+            Err(TrySendError::Full(())) => self.counts.one(Count::QueueFull),
+            Err(TrySendError::Closed(())) => {
                 self.counts.one(Count::NoLink);
                 if message.len() <= BUFFERED_BYTES_MAX {
-                    self.outbox.buffered.insert(peer.into(), (Bytes::copy_from_slice(message), member.digest()));
+                    let buffered =
+                        BufferedMessage { message: Bytes::copy_from_slice(message), digest: member.digest() };
+                    self.outbox.buffered.insert(peer.into(), buffered);
                 }
             }
         }

@@ -21,17 +21,29 @@ struct Waiter {
 }
 
 /// Sequence numbers restart with each epoch, so writes are ordered by both.
-fn position(receipt: &Receipt) -> (u64, u64) {
-    (receipt.epoch, receipt.seq)
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    epoch: u64,
+    seq: u64,
 }
 
-/// See the module.
+fn position(receipt: &Receipt) -> Position {
+    Position { epoch: receipt.epoch, seq: receipt.seq }
+}
+
+/// The latest time that peers were sent their missing entries.
+#[derive(Clone, Copy, Debug)]
+struct Push {
+    at: Instant,
+    up_to: Position,
+}
+
+/// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct PendingCopies {
     /// Sorted by position.
     waiters: Vec<Waiter>,
-    /// When peers were last sent their missing entries, and up to which position.
-    pushed: Option<(Instant, (u64, u64))>,
+    pushed: Option<Push>,
 }
 
 impl PendingCopies {
@@ -47,6 +59,7 @@ impl PendingCopies {
     pub(super) fn poll(&mut self, member: &mut Member<Heap>) {
         self.waiters.retain(|waiter| !waiter.reply.is_closed());
         let Some(last) = self.waiters.last().map(|waiter| position(&waiter.receipt)) else { return };
+
         // A later write cannot have more copies than an earlier one, which saves most of the counting.
         let mut unreached = usize::MAX;
         for waiter in std::mem::take(&mut self.waiters) {
@@ -58,16 +71,21 @@ impl PendingCopies {
                 self.waiters.push(waiter);
             }
         }
+
         let Some(max) = self.waiters.iter().map(|waiter| waiter.members).max() else { return };
-        if self.pushed.is_none_or(|(at, position)| position < last || at.elapsed() >= RETRY_INTERVAL) {
+        if self.pushed.is_none_or(|push| push.up_to < last || push.at.elapsed() >= RETRY_INTERVAL) {
             // The most recently heard peers are tried first, but may be down, so each retry adds as many again.
             let waited = self.waiters.iter().map(|waiter| waiter.since.elapsed()).max().unwrap_or_default();
-            member.copy_now(max.saturating_mul(1 + (waited.as_millis() / RETRY_INTERVAL.as_millis()) as usize));
-            self.pushed = Some((Instant::now(), last));
+            let retries = (waited.as_millis() / RETRY_INTERVAL.as_millis()) as usize;
+            member.copy_now(max.saturating_mul(1 + retries));
+            self.pushed = Some(Push { at: Instant::now(), up_to: last });
         }
     }
 
     pub(super) fn next_retry(&self) -> Option<Instant> {
-        self.pushed.filter(|_| !self.waiters.is_empty()).map(|(at, _)| at + RETRY_INTERVAL)
+        if self.waiters.is_empty() {
+            return None;
+        }
+        self.pushed.map(|push| push.at + RETRY_INTERVAL)
     }
 }

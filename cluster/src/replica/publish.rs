@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::Replica;
 use super::catch_up::Origin;
+use super::{Refresh, Replica};
 use crate::protocol::SUPPLIED_MAX;
-use crate::status::CatchUp;
+use crate::status::{CatchUp, ReplicaStatus};
 
 impl Replica {
     /// Returns whether events were missed.
     pub(super) fn apply_events(&mut self) -> bool {
-        let (me, mut was_removed, mut was_admitted) = (&*self.status.name, false, false);
+        let me = &*self.status.name;
+        let mut was_removed = false;
+        let mut was_admitted = false;
         let has_lagged = self.keyspace.apply_events(&mut self.node, |node, is_in, author| {
             tracing::debug!("{node} is {} a member", if is_in { "now" } else { "no longer" });
             // Otherwise a node that was alone would not contact the new member for a second.
@@ -21,6 +23,7 @@ impl Replica {
             was_removed |= !is_in && node == me && author != me;
             was_admitted |= is_in && author != me;
         });
+
         if was_admitted && self.status.replica().members.len() <= 1 {
             self.catch_up.restart(Origin::Joined);
         }
@@ -33,72 +36,107 @@ impl Replica {
 
     /// Catching up needs a digest from every connected member, but most members only talk to their relay. So once one
     /// member's data has arrived, the others are asked directly, and again on each tick.
-    pub(super) fn request_missing_digests(&mut self, is_tick: bool) {
-        if is_tick {
+    pub(super) fn request_missing_digests(&mut self, refresh: Refresh) {
+        if refresh == Refresh::Tick {
             self.asked_for_digest.clear();
         }
-        let is_behind = self.status.replica().catch_up == CatchUp::Behind;
-        let Some(member) = self.node.member_mut().filter(|_| is_behind) else { return };
+        if self.status.replica().catch_up != CatchUp::Behind {
+            return;
+        }
+        let Some(member) = self.node.member_mut() else { return };
+
         let connected = self.outbox.peers().filter_map(|name| member.replica().causality.members.find(name));
         let (done, rest): (Vec<_>, Vec<_>) = connected.partition(|peer| member.has_caught_up_with(*peer));
         if self.catch_up.is_returning() {
-            done.into_iter().chain(rest).filter(|_| is_tick).for_each(|peer| member.copy_now_to(peer));
+            // A member has to agree again, even if this node had caught up with it before.
+            if refresh == Refresh::Tick {
+                for peer in done.into_iter().chain(rest) {
+                    member.copy_now_to(peer);
+                }
+            }
         } else if !done.is_empty() {
-            let unasked = rest.into_iter().filter(|peer| self.asked_for_digest.insert(peer.0));
-            unasked.for_each(|peer| member.copy_now_to(peer));
+            for peer in rest {
+                let is_first_request = self.asked_for_digest.insert(peer.0);
+                if is_first_request {
+                    member.copy_now_to(peer);
+                }
+            }
         }
     }
 
     /// Updates the status. The costlier fields are only refreshed on a tick.
-    pub(super) fn publish_status(&mut self, is_tick: bool) {
+    pub(super) fn publish_status(&mut self, refresh: Refresh) {
         let Some(member) = self.node.member() else { return };
+        let is_tick = refresh == Refresh::Tick;
         let before = self.status.replica().clone();
+
         let mut status = before.clone();
-        (status.incarnation, status.is_retired) = (member.incarnation(), member.replica().is_retired());
-        (status.is_disk_full, status.feature_level) = (self.disk.is_full(), member.feature_level());
+        status.incarnation = member.incarnation();
+        status.is_retired = member.replica().is_retired();
+        status.is_disk_full = self.disk.is_full();
+        status.feature_level = member.feature_level();
         if !status.members.iter().map(|name| &**name).eq(member.members()) {
             status.members = Arc::new(member.members().map(Arc::from).collect());
         }
-        if self.status.peers().is_replaced || before.is_retired && !status.is_retired {
+
+        let was_readmitted = before.is_retired && !status.is_retired;
+        if self.status.peers().is_replaced || was_readmitted {
             self.catch_up.restart(Origin::Returned);
         }
+
         // The node has not caught up until the library's index has.
         let is_indexed = self.keyspace.resync_due().is_none();
         if is_indexed && (is_tick || status.catch_up != CatchUp::Done || !self.catch_up.has_caught_up()) {
             let peers = self.status.peers().clone();
             let is_connected = |name: &str| self.outbox.is_connected(name);
             status.catch_up = self.catch_up.update(member, &peers, is_connected, self.clock.now().at);
-            (status.may_be_stale, status.is_full) = (self.catch_up.may_be_stale(), self.catch_up.is_full());
+            status.may_be_stale = self.catch_up.may_be_stale();
+            status.is_full = self.catch_up.is_full();
         }
-        if is_tick && self.tracks_in_sync {
-            let (now, members) = (self.clock.now().at, &member.replica().causality.members);
+        if is_tick {
+            self.refresh_replication(&mut status);
+        }
+
+        if status != before {
+            log_changes(&before, &status);
+            self.publisher.send_replace(status);
+        }
+    }
+
+    /// Updates the fields that describe how far the other members have come.
+    fn refresh_replication(&mut self, status: &mut ReplicaStatus) {
+        let Some(member) = self.node.member() else { return };
+        if self.tracks_in_sync {
+            let now = self.clock.now().at;
+            let members = &member.replica().causality.members;
             let agrees = |name: &&Arc<str>| members.find(name).is_some_and(|node| member.standing(node, now).agrees);
             status.in_sync = Arc::new(status.members.iter().filter(agrees).cloned().collect::<BTreeSet<_>>());
         }
-        if is_tick {
-            let supplied = self.outbox.take_supplied().into_iter().filter(|peer| self.status.is_behind(peer));
-            status.supplies = Arc::new(supplied.take(SUPPLIED_MAX).collect());
-            status.throttled_by = self.throttle.slowest().cloned();
-            let unreplicated = if status.members.len() > 1 { member.changes_only_here() } else { 0 };
-            let latest = member.latest_change();
-            // The second case is a new epoch, which restarts the sequence numbers.
-            if latest.saturating_sub(unreplicated) >= self.timed_seq || latest < self.timed_seq {
-                self.timed_seq = latest;
-                status.unreplicated_since = (unreplicated > 0).then(Instant::now);
-            }
+
+        let supplied = self.outbox.take_supplied().into_iter().filter(|peer| self.status.is_behind(peer));
+        status.supplies = Arc::new(supplied.take(SUPPLIED_MAX).collect());
+        status.throttled_by = self.throttle.slowest().cloned();
+
+        // One change at a time is timed until another member stores it. A new epoch restarts the sequence numbers.
+        let unreplicated = if status.members.len() > 1 { member.changes_only_here() } else { 0 };
+        let latest = member.latest_change();
+        let is_replicated = latest.saturating_sub(unreplicated) >= self.timed_seq;
+        let is_new_epoch = latest < self.timed_seq;
+        if is_replicated || is_new_epoch {
+            self.timed_seq = latest;
+            status.unreplicated_since = (unreplicated > 0).then(Instant::now);
         }
-        if status == before {
-            return;
-        }
-        if status.catch_up != before.catch_up && status.catch_up.check().is_ok() {
-            tracing::info!("the node has caught up");
-        }
-        if status.feature_level != before.feature_level {
-            tracing::info!("the cluster is at feature level {}", status.feature_level);
-        }
-        if before.members.len() <= 1 && status.members.len() > 1 {
-            tracing::info!("this node is one of {} members", status.members.len());
-        }
-        self.publisher.send_replace(status);
+    }
+}
+
+fn log_changes(before: &ReplicaStatus, status: &ReplicaStatus) {
+    if status.catch_up != before.catch_up && status.catch_up.check().is_ok() {
+        tracing::info!("the node has caught up");
+    }
+    if status.feature_level != before.feature_level {
+        tracing::info!("the cluster is at feature level {}", status.feature_level);
+    }
+    if before.members.len() <= 1 && status.members.len() > 1 {
+        tracing::info!("this node is one of {} members", status.members.len());
     }
 }

@@ -12,30 +12,35 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Replica {
-    /// Whether a shutdown that began at `since` can complete: the data is handed over, no peer is reachable, or the time
-    /// is up.
-    pub(super) fn can_stop(&mut self, since: Instant) -> bool {
+    /// Continues a shutdown that began at `since`. Returns whether it can complete: the data is handed over, no peer is
+    /// reachable, or the time is up.
+    pub(super) fn poll_hand_over(&mut self, since: Instant) -> bool {
         let now = self.clock.now();
         let since_us = now.at.as_micros().saturating_sub(since.elapsed().as_micros() as u64);
         let Some(member) = self.node.member_mut() else { return true };
+
         let is_saved = self.counter_batches.is_empty() && !member.is_waiting_for_disk();
         if is_saved {
             // With a single connection, the core would wait for unreachable members that cannot take the data anyway.
-            let only_peer = self.outbox.peers().next().filter(|_| self.outbox.peers().len() == 1);
+            let only_peer = if self.outbox.peers().len() == 1 { self.outbox.peers().next() } else { None };
             let only_peer = only_peer.and_then(|peer| member.replica().causality.members.find(peer));
             let only_peer_agrees = only_peer
                 .is_some_and(|peer| member.standing(peer, now.at).agrees && member.has_handed_deletions_to(peer));
-            if member.is_handed_over(now, rumormill_core::Instant::from_micros(since_us)) || only_peer_agrees {
+            let is_handed_over = member.is_handed_over(now, rumormill_core::Instant::from_micros(since_us));
+            if is_handed_over || only_peer_agrees {
                 // A sole member has nobody to hand over to.
                 self.is_handed_over = member.members().count() > 1;
                 return true;
             }
         }
+
         let unconfirmed = member.changes_only_here();
         // `is_handed_over` queues requests for the peers' digests.
         self.transmit(now);
+
         let is_isolated = self.outbox.peers().len() == 0;
-        if is_isolated && unconfirmed > 0 && !self.disk.is_on() && since.elapsed() < RECONNECT_TIMEOUT {
+        let would_lose_writes = is_isolated && unconfirmed > 0 && !self.disk.is_on();
+        if would_lose_writes && since.elapsed() < RECONNECT_TIMEOUT {
             return false;
         }
         let is_late = since.elapsed() >= self.hand_over_timeout;
@@ -43,6 +48,7 @@ impl Replica {
         if !is_saved && !is_late && self.disk.is_on() && !self.disk.is_full() {
             return false;
         }
+
         if is_late {
             let limit =
                 self.status.reword(format_args!("{} s (--hand-over-seconds)", self.hand_over_timeout.as_secs()));
@@ -64,13 +70,17 @@ impl Replica {
         self.node.finish(now);
         self.transmit(now);
         if self.disk_write.is_some() {
-            let written = timeout(LAST_WRITE_TIMEOUT, finished(&mut self.disk_write)).await;
-            self.handle_written(written.map_err(|_| io::Error::other("the last disk write timed out"))??)?;
+            let Ok(written) = timeout(LAST_WRITE_TIMEOUT, finished(&mut self.disk_write)).await else {
+                return Err(io::Error::other("the last disk write timed out"));
+            };
+            self.handle_written(written?)?;
         }
+
         self.apply_events();
         self.acknowledge_writes();
         tracing::info!("the node has stopped");
         tracing::debug!(stats = ?self.node.stats());
+
         let lost = self.node.member().map_or(0, |member| {
             // A node that has left has handed everything over, and no longer tracks any peer.
             let has_left = member.replica().is_retired() && member.members().count() <= 1;

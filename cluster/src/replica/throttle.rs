@@ -62,15 +62,18 @@ impl Follower {
     /// `due` is the sequence number that the member should have reached, and `written` counts the last tick's changes.
     fn update(&mut self, progress: Progress, due: u64, written: u64) {
         let earlier = record(&mut self.acknowledged, progress.acknowledged, RATE_TICKS);
-        let (gained, lags) = (progress.acknowledged.saturating_sub(earlier), progress.acknowledged < due);
+        let gained = progress.acknowledged.saturating_sub(earlier);
+        let lags = progress.acknowledged < due;
         self.has_kept_up |= !lags;
         self.keeps_up = progress.is_responding && !lags;
+
         self.limit = if !progress.is_responding || !self.has_kept_up {
             None
         } else if lags && gained > 0 {
             // The rate falls by at most half per tick, so that one low measurement does little harm.
             Some((gained / RATE_TICKS as u64 * 3 / 4).max(written / 2).max(1))
         } else {
+            // A limit rises while the writers use at least half of it, and is lifted otherwise.
             self.limit.filter(|limit| written >= limit / 2 && written > 0).map(|limit| limit + limit / 4 + 1)
         };
     }
@@ -78,8 +81,13 @@ impl Follower {
 
 impl Throttle {
     pub(super) fn new() -> Self {
-        let (latest, followers) = (VecDeque::new(), HashMap::new());
-        Self { latest, followers, ticked_at: Instant::now(), limit: None, paused_until: None }
+        Self {
+            latest: VecDeque::new(),
+            followers: HashMap::new(),
+            ticked_at: Instant::now(),
+            limit: None,
+            paused_until: None,
+        }
     }
 
     pub(super) fn is_active(&self) -> bool {
@@ -104,30 +112,37 @@ impl Throttle {
             // A new epoch restarts the sequence numbers, and a rollback reuses some.
             *self = Self::new();
         }
+
         let written = self.written(latest);
         let lag_ticks = LAG_TICKS + delivery.as_millis().div_ceil(TICK.as_millis()) as usize;
         let due = record(&mut self.latest, latest, lag_ticks);
+
         let mut before = std::mem::take(&mut self.followers);
         for (name, progress) in members {
             let mut follower = before.remove(name).unwrap_or_default();
             follower.update(progress, due, written);
             self.followers.insert(Arc::clone(name), follower);
         }
-        let limits = self.followers.values().filter_map(|it| it.limit.or(it.keeps_up.then_some(u64::MAX)));
+
+        // The slowest of the `needed` fastest members sets the limit. A member that keeps up without one allows any rate.
+        let limits =
+            self.followers.values().filter_map(|follower| follower.limit.or(follower.keeps_up.then_some(u64::MAX)));
         let mut limits: Vec<_> = limits.collect();
         limits.sort_unstable();
         self.limit = limits.get(limits.len().saturating_sub(needed)).copied().filter(|limit| *limit < u64::MAX);
         self.ticked_at = Instant::now();
     }
 
-    /// Whether another write may run now. The limit is spread evenly over the tick, and a pause ends with the tick.
-    pub(super) fn admits(&mut self, latest: u64) -> bool {
-        let share = self.limit.map(|limit| (self.written(latest) as f64 / limit as f64).min(1.0));
-        self.paused_until = share.map(|share| self.ticked_at + TICK.mul_f64(share)).filter(|at| *at > Instant::now());
-        self.paused_until.is_none()
+    /// Decides whether writes have to pause now. The limit is spread evenly over the tick, and a pause ends with the tick.
+    pub(super) fn update_pause(&mut self, latest: u64) {
+        self.paused_until = self.limit.and_then(|limit| {
+            let used_share = (self.written(latest) as f64 / limit as f64).min(1.0);
+            let next_write_at = self.ticked_at + TICK.mul_f64(used_share);
+            (next_write_at > Instant::now()).then_some(next_write_at)
+        });
     }
 
-    /// When the pause ends that [`Throttle::admits`] has last reported.
+    /// When the pause ends that [`Throttle::update_pause`] has found.
     pub(super) fn paused_until(&self) -> Option<Instant> {
         self.paused_until
     }

@@ -19,20 +19,37 @@ const REDIAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long writes wait for each switch.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
+pub(super) fn is_alone(member: &Member<Heap>) -> bool {
+    member.members().nth(1).is_none()
+}
+
 /// Prepares for a write that needs feature level 1. A node that is alone switches once it serves, even if its seeds
 /// are still down. Otherwise it would be ready, but refuse every typed write.
 pub(crate) fn require_level_1(member: &mut Member<Heap>, status: &Status, now: Now) -> Result<(), OpError> {
-    if member.feature_level() > 0 || status.joining().is_none() && member.require_level_1(now) {
+    if member.feature_level() > 0 {
         return Ok(());
+    }
+
+    if status.joining().is_none() {
+        let has_switched = member.require_level_1(now);
+        if has_switched {
+            return Ok(());
+        }
     }
     Err(OpError::FeatureLevel(status.level_1_error()))
 }
 
 /// Like [`require_level_1`], for feature level 2. That waits for the seeds, because they may run version 0.1.2.
 pub(crate) fn require_level_2(member: &mut Member<Heap>, status: &Status, now: Now) -> Result<(), OpError> {
-    let may_switch = || status.joining().is_none() && !status.peers().is_seeking_cluster;
-    if member.feature_level() >= 2 || may_switch() && member.require_level_2(now) {
+    if member.feature_level() >= 2 {
         return Ok(());
+    }
+
+    if status.joining().is_none() && !status.peers().is_seeking_cluster {
+        let has_switched = member.require_level_2(now);
+        if has_switched {
+            return Ok(());
+        }
     }
     Err(OpError::FeatureLevel(TypeError::FeatureLevel.to_string()))
 }
@@ -40,8 +57,10 @@ pub(crate) fn require_level_2(member: &mut Member<Heap>, status: &Status, now: N
 /// Limits how long a queue of writes waits for a switch. A new cluster is ready slightly before it has switched.
 #[derive(Debug, Default)]
 pub(crate) struct LevelWait {
-    /// The level at which a write has last waited, and when the first write did so at that level.
-    since: Option<(u8, Instant)>,
+    /// The level at which a write has last waited.
+    level: u8,
+    /// When the first write waited at that level.
+    since: Option<Instant>,
 }
 
 impl LevelWait {
@@ -51,26 +70,30 @@ impl LevelWait {
     pub(crate) fn should_wait(&self, level: u8, member: &Member<Heap>, status: &Status) -> bool {
         let current = member.feature_level();
         current < level
-            && self.since.is_none_or(|(at, since)| at < current || since.elapsed() < LEVEL_TIMEOUT)
+            && self.since.is_none_or(|since| self.level < current || since.elapsed() < LEVEL_TIMEOUT)
             && member.members().all(|name| status.level_allowed_by(name).is_none_or(|allowed| allowed >= level))
     }
 
     /// Starts the timer, unless a write has already waited at the current level.
     pub(crate) fn start(&mut self, member: &Member<Heap>) {
-        if self.since.is_none_or(|(at, _)| at < member.feature_level()) {
-            self.since = Some((member.feature_level(), Instant::now()));
+        if self.since.is_none() || self.level < member.feature_level() {
+            self.level = member.feature_level();
+            self.since = Some(Instant::now());
         }
     }
 }
 
 impl Replica {
     pub(super) fn hold_level_while_alone(&mut self, now: Now) {
-        let Some(member) = self.node.member_mut().filter(|member| member.feature_level() < FEATURE_LEVEL_MAX) else {
+        let Some(member) = self.node.member_mut() else { return };
+        if member.feature_level() >= FEATURE_LEVEL_MAX {
             return;
-        };
+        }
+
         let may_be_dialed = !self.is_standalone && !self.disk.is_on() && self.status.started.elapsed() < REDIAL_TIMEOUT;
-        let is_held = member.members().nth(1).is_none() && (may_be_dialed || self.status.peers().is_seeking_cluster);
-        if std::mem::replace(&mut self.holds_level, is_held) != is_held {
+        let is_held = is_alone(member) && (may_be_dialed || self.status.peers().is_seeking_cluster);
+        if self.holds_level != is_held {
+            self.holds_level = is_held;
             member.hold_feature_level(now, is_held);
         }
     }

@@ -1,5 +1,6 @@
 //! Executes writes in order, and acknowledges them once they are durable.
 
+use std::task::Poll;
 use std::time::Duration;
 
 use rumormill_core::typed::TypeError;
@@ -11,9 +12,9 @@ use super::Replica;
 use super::balance::{WRITE_COPIES, Workspace};
 use super::command::{Op, OpError, WriteResult};
 use super::counters::{Batch, OPEN_BATCHES_MAX};
-use super::evictor::Capacity;
+use super::evictor::{Capacity, awaits_disk};
 use super::operations::Executor;
-use super::upgrade::require_level_1;
+use super::upgrade::{is_alone, require_level_1};
 use crate::counts::Count;
 use crate::error::Error;
 use crate::status::Status;
@@ -59,11 +60,15 @@ impl OpError {
             }
             Self::Rejected(error) => error.kind(),
         };
+
         let table = match kind {
             Kind::TooLong { max_bytes } | Kind::BadName { max_bytes } => {
-                let peer = status.peers().text_limit.clone().filter(|(bytes, _)| *bytes == max_bytes);
-                let peer = peer.filter(|_| max_bytes < status.text_bytes).map(|(_, peer)| peer);
-                return Error::TooLong { max_bytes, member: peer.as_ref().unwrap_or(&status.name).to_string() };
+                // The error names a peer only if that peer has lowered the limit.
+                let member = match status.peers().text_limit.clone() {
+                    Some((bytes, peer)) if bytes == max_bytes && max_bytes < status.text_bytes => peer.to_string(),
+                    _ => status.name.to_string(),
+                };
+                return Error::TooLong { max_bytes, member };
             }
             Kind::Removed => return Error::Stopped,
             Kind::RolledBack => return Error::Busy,
@@ -82,16 +87,19 @@ impl OpError {
 }
 
 impl Replica {
+    /// Executes a write, or defers it until there is a feature level, memory and space for it.
     pub(super) fn write(&mut self, op: Op, reply: oneshot::Sender<WriteResult>, now: Now) {
-        if matches!(&op, Op::Edit { edit, .. } if self.awaits_level(edit.feature_level())) || self.awaits_workspace(&op)
-        {
+        if self.poll_level(&op).is_pending() || self.poll_workspace(&op).is_pending() {
             self.deferred = Some(Deferred { op, reply, awaited: None });
             return;
         }
-        if let awaited @ Some(_) = op.added_bytes().and_then(|bytes| self.make_space(bytes, now)) {
-            self.deferred = Some(Deferred { op, reply, awaited });
+        if let Some(bytes) = op.added_bytes()
+            && let Some(eviction) = self.make_space(bytes, now)
+        {
+            self.deferred = Some(Deferred { op, reply, awaited: Some(eviction) });
             return;
         }
+
         if let Op::Expire { key, .. } | Op::Edit { key, .. } = &op {
             self.evictor.touch(key);
         }
@@ -101,57 +109,69 @@ impl Replica {
         self.write_now(&op, reply, now);
     }
 
-    /// Whether a large write should wait for messages and the disk to return their memory.
-    fn awaits_workspace(&mut self, op: &Op) -> bool {
+    /// Makes a large write wait, for a limited time, until messages and the disk have returned their memory.
+    fn poll_workspace(&mut self, op: &Op) -> Poll<()> {
         let Workspace { bytes, is_reduced, .. } = self.balance.workspace;
-        let awaits = is_reduced
-            && op.added_bytes().is_some_and(|added| WRITE_COPIES * added > bytes)
-            && self.balance.awaited_since.get_or_insert_with(Instant::now).elapsed() < WORKSPACE_TIMEOUT;
-        self.balance.awaited_since.take_if(|_| !awaits);
-        awaits
+        if is_reduced && op.added_bytes().is_some_and(|added| WRITE_COPIES * added > bytes) {
+            let since = self.balance.awaited_since.get_or_insert_with(Instant::now);
+            if since.elapsed() < WORKSPACE_TIMEOUT {
+                return Poll::Pending;
+            }
+        }
+
+        self.balance.awaited_since = None;
+        Poll::Ready(())
     }
 
-    /// Whether an edit that needs this feature level should wait for the switch.
-    fn awaits_level(&mut self, level: u8) -> bool {
-        let Some(member) = self.node.member() else { return false };
-        let awaits = self.level_wait.should_wait(level, member, &self.status) && member.members().nth(1).is_some();
-        if awaits {
+    /// Makes an edit wait, for a limited time, until the cluster has switched to the feature level that it needs.
+    fn poll_level(&mut self, op: &Op) -> Poll<()> {
+        if let Op::Edit { edit, .. } = op
+            && let Some(member) = self.node.member()
+            && self.level_wait.should_wait(edit.feature_level(), member, &self.status)
+            && !is_alone(member)
+        {
             self.level_wait.start(member);
+            return Poll::Pending;
         }
-        awaits
+        Poll::Ready(())
     }
 
     /// Evicts keys for a write of this size. Returns the receipt of a change that the disk has to commit first.
     pub(super) fn make_space(&mut self, bytes: usize, now: Now) -> Option<Receipt> {
         loop {
-            let member = self.node.member_mut().filter(|member| self.evictor.is_due(member, bytes))?;
+            let member = self.node.member_mut()?;
+            if !self.evictor.is_due(member, bytes) {
+                return None;
+            }
             require_level_1(member, &self.status, now).ok()?;
-            let uncommitted = self.uncommitted.back().map(|(receipt, _)| receipt);
-            let uncommitted = uncommitted.filter(|receipt| member.is_committed(receipt) == Ok(false));
-            let awaited = match self.evictor.make_space(member, bytes, uncommitted, now) {
-                Capacity::After(receipt) => Some((receipt, member.is_committed(&receipt))),
-                // The core decides whether the write fits.
-                Capacity::Available | Capacity::Full => None,
-            };
+
+            let latest_write = self.uncommitted.back().map(|(receipt, _)| receipt);
+            let uncommitted = latest_write.filter(|receipt| awaits_disk(member, receipt));
+            let capacity = self.evictor.make_space(member, bytes, uncommitted, now);
+            let must_wait = matches!(&capacity, Capacity::After(receipt) if awaits_disk(member, receipt));
             self.awaits_resync |= self.apply_events();
-            // Each further round follows an eviction that has freed space.
-            if let (receipt, Ok(false)) = awaited? {
-                return Some(receipt);
+
+            match capacity {
+                Capacity::After(receipt) if must_wait => return Some(receipt),
+                // Each further round follows an eviction that has freed space.
+                Capacity::After(_) => {}
+                // The core decides whether the write fits.
+                Capacity::Available | Capacity::Full => return None,
             }
         }
     }
 
     /// Continues a write that has waited for the disk to commit an eviction, or for a feature level.
     pub(super) fn resume_deferred(&mut self, now: Now) {
-        let state = self
-            .deferred
-            .as_ref()
-            .zip(self.node.member())
-            .map(|(it, member)| it.awaited.map_or(Ok(true), |eviction| member.is_committed(&eviction)));
-        match self.deferred.take_if(|_| state != Some(Ok(false))) {
-            Some(Deferred { op, reply, .. }) if state == Some(Ok(true)) => self.write(op, reply, now),
-            Some(Deferred { op, reply, .. }) => self.write_now(&op, reply, now),
-            None => {}
+        let Some(Deferred { op, reply, awaited }) = self.deferred.take() else { return };
+        let Some(member) = self.node.member() else { return self.write_now(&op, reply, now) };
+
+        let is_committed = awaited.map_or(Ok(true), |eviction| member.is_committed(&eviction));
+        match is_committed {
+            Ok(false) => self.deferred = Some(Deferred { op, reply, awaited }),
+            Ok(true) => self.write(op, reply, now),
+            // The eviction was rolled back. The write does not try another one.
+            Err(_) => self.write_now(&op, reply, now),
         }
     }
 
@@ -165,6 +185,7 @@ impl Replica {
         if self.counter_batches.len() < OPEN_BATCHES_MAX {
             return self.counter_batches.push_back(batch);
         }
+
         self.open_batches.take(&batch);
         self.answer(Waiter::Batch(batch.result), Err(OpError::QueueFull));
     }
@@ -174,6 +195,7 @@ impl Replica {
         if self.counter_batches.is_empty() || self.status.joining().is_some() {
             return;
         }
+
         while let Some(batch) = self.counter_batches.pop_front() {
             // An addition is small, so it need not wait for an eviction to commit.
             self.make_space(0, now);
@@ -189,13 +211,19 @@ impl Replica {
         let member = self.node.member_mut().ok_or(OpError::Stopping)?;
         let result = Executor { member, status: &self.status, now }.execute(op);
         self.awaits_resync |= self.apply_events();
-        result.map_err(|error| if let OpError::Rejected(error) = error { self.rejection(error) } else { error })
+        match result {
+            Err(OpError::Rejected(error)) => Err(self.explain_rejection(error)),
+            result => result,
+        }
     }
 
-    fn rejection(&self, error: OperationError) -> OpError {
+    fn explain_rejection(&self, error: OperationError) -> OpError {
         match error.kind() {
             Kind::Full(Bound::Disk(_)) if !self.disk.is_full() => OpError::DiskBacklog(error),
-            Kind::Full(bound) if let Some(advice) = self.note_full_table(bound) => OpError::Full(error, advice),
+            Kind::Full(bound) => match self.note_full_table(bound) {
+                Some(advice) => OpError::Full(error, advice),
+                None => OpError::Rejected(error),
+            },
             _ => OpError::Rejected(error),
         }
     }
@@ -210,6 +238,7 @@ impl Replica {
         Some(self.status.advice(full))
     }
 
+    /// Queues a result that has to wait for the disk, and delivers any other one.
     fn track(&mut self, result: WriteResult, waiter: Waiter) {
         match (result, waiter) {
             (Ok(receipt), waiter) => self.uncommitted.push_back((receipt, waiter)),
@@ -223,12 +252,17 @@ impl Replica {
     /// Answers the writes that were committed or rolled back. Events must have been applied first, so that a caller
     /// reads its own write.
     pub(super) fn acknowledge_writes(&mut self) {
-        self.node.member().inspect(|member| self.jobs.acknowledge(member));
+        if let Some(member) = self.node.member() {
+            self.jobs.acknowledge(member);
+        }
+
         self.awaits_resync &= self.keyspace.resync_due().is_some();
         if self.awaits_resync {
             return;
         }
-        while let Some(((receipt, _), member)) = self.uncommitted.front().zip(self.node.member()) {
+
+        let Some(member) = self.node.member() else { return };
+        while let Some((receipt, _)) = self.uncommitted.front() {
             let result = match member.is_committed(receipt) {
                 Ok(false) => return,
                 Ok(true) => Ok(*receipt),
@@ -240,6 +274,7 @@ impl Replica {
         }
     }
 
+    /// Delivers a result. An error that nobody waits for is logged.
     fn answer(&self, waiter: Waiter, result: WriteResult) {
         let unobserved = match waiter {
             Waiter::One(reply) => reply.send(result).err(),
