@@ -43,21 +43,27 @@ impl Handle {
             Required::Members(members) => return (self.await_copies(receipt, members, deadline).await, members),
             Required::Majority(members) => members,
         };
-        // A node that has left lists only itself, which says nothing about the cluster's size.
-        let smaller_majority = |than: usize| {
-            Some(self.majority().max(2)).filter(|majority| *majority < than && !self.status().replica().is_retired)
-        };
+
+        // The wait starts again whenever the majority shrinks.
         loop {
             let mut copied = pin!(self.await_copies(receipt, members, deadline));
             members = loop {
                 let copies = self.until(Instant::now() + MAJORITY_POLL_INTERVAL, copied.as_mut()).await;
-                match (copies, smaller_majority(members)) {
-                    (Some(copies), _) if copies >= members => return (copies, members),
-                    (_, Some(smaller)) => break smaller,
-                    (Some(copies), None) => return (copies, members),
-                    (None, None) => {}
+                let has_enough = copies.is_some_and(|copies| copies >= members);
+                if !has_enough && let Some(smaller) = self.majority_below(members) {
+                    break smaller;
+                }
+                if let Some(copies) = copies {
+                    return (copies, members);
                 }
             };
         }
+    }
+
+    /// The current majority, if it is smaller than `members`.
+    fn majority_below(&self, members: usize) -> Option<usize> {
+        let majority = self.majority().max(2);
+        // A node that has left lists only itself, which says nothing about the cluster's size.
+        (majority < members && !self.status().replica().is_retired).then_some(majority)
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Access, Handle, REQUEST_TIMEOUT};
-use crate::replica::{Command, Queue};
+use crate::replica::{Command, MALFORMED_REQUEST, NOT_SUPPORTED, Queue, TEMPORARILY_UNAVAILABLE};
 
 /// What a request does. This decides its queue, and when and from whom it is accepted.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,6 +39,12 @@ fn effect(kind: &str) -> Option<Effect> {
         | "gossip_round" | "bench_write" => Effect::Other,
         _ => return None,
     })
+}
+
+/// Why a request does not reach the core.
+struct Refusal {
+    code: u64,
+    text: String,
 }
 
 /// The fields of a request that the admission check needs.
@@ -72,17 +78,18 @@ impl Body<'_> {
     }
 
     /// The core ignores unknown fields, as Maelstrom requires. A client of the service would rely on these two.
-    fn reject_ignored_fields(&self) -> Result<(), (u64, String)> {
+    fn reject_ignored_fields(&self) -> Result<(), Refusal> {
         let is_key_write = |kind| effect(kind) == Some(Effect::WritesKeys);
-        match self.kind.as_deref() {
+        let text = match self.kind.as_deref() {
             Some(kind) if self.ttl.is_some() && kind != "kv_write" && is_key_write(kind) => {
-                Err((12, format!("{kind} does not take a ttl; use kv_write for a key that expires")))
+                format!("{kind} does not take a ttl; use kv_write for a key that expires")
             }
             Some(kind) if self.members.is_some() && is_key_write(kind) => {
-                Err((12, format!("{kind} does not take members; use the HTTP API to wait for replicas")))
+                format!("{kind} does not take members; use the HTTP API to wait for replicas")
             }
-            _ => Ok(()),
-        }
+            _ => return Ok(()),
+        };
+        Err(Refusal { code: MALFORMED_REQUEST, text })
     }
 }
 
@@ -127,9 +134,11 @@ impl Handle {
                 (self.submit_request(queue, dest.get(), body.get()).await, Some(head))
             }
         };
+
         async move {
             let reply = match reply {
                 Reply::Known(reply) => reply?,
+                // There is no reply after the deadline, if the node stops, or if the core sends none.
                 Reply::Queued { reply, deadline } => self.until(deadline, reply).await?.ok()??,
             };
             Some(if let Some(head) = head { [head.as_bytes(), &reply, b"}\n"].concat() } else { reply })
@@ -138,19 +147,24 @@ impl Handle {
 
     async fn submit_request(&self, queue: Queue, dest: &str, body: &str) -> Reply {
         if let Ok(request) = serde_json::from_str::<Body<'_>>(body) {
-            if request.in_reply_to.is_some_and(|id| id.get() != "null") {
+            let is_reply = request.in_reply_to.is_some_and(|id| id.get() != "null");
+            if is_reply {
                 return Reply::Known(None);
             }
+
             let mut admitted = self.admit_line(request.kind.as_deref().unwrap_or_default());
             if admitted.is_ok() && request.kind.as_deref() == Some("leave") {
                 // Boxed, so that the futures of all other requests stay small.
-                admitted = Box::pin(self.status().approve_leave(REQUEST_TIMEOUT)).await.map_err(|why| (11, why));
+                let approval = Box::pin(self.status().approve_leave(REQUEST_TIMEOUT)).await;
+                admitted = approval.map_err(|text| Refusal { code: TEMPORARILY_UNAVAILABLE, text });
             }
-            if let Err((code, text)) = request.reject_ignored_fields().and(admitted) {
+            if let Err(Refusal { code, text }) = request.reject_ignored_fields().and(admitted) {
                 let reply = request.msg_id.map(|in_reply_to| ErrorReply { code, text, in_reply_to });
                 return Reply::Known(reply.and_then(|reply| serde_json::to_vec(&reply).ok()));
             }
         }
+
+        // The replica task routes the reply by this `src`; see `replica/lines.rs`.
         let id = self.0.next_line_id.fetch_add(1, Relaxed);
         let mut line = format!("{{\"src\":\"{}{id:x}\",\"dest\":{dest},\"body\":", self.0.line_tag).into_bytes();
         // In valid JSON, a newline can only be whitespace.
@@ -159,22 +173,24 @@ impl Handle {
         self.send_line(queue, line, Some(id)).await
     }
 
-    /// Applies the admission check to a request type. The error is a protocol code and a text.
-    fn admit_line(&self, kind: &str) -> Result<(), (u64, String)> {
-        let access = match kind {
-            "init" | "topology" => {
-                let why = "is not supported here: the node is already initialized; use `join` to add members";
-                return Err((10, format!("{kind} {why}")));
-            }
-            _ if effect(kind) == Some(Effect::Probe) => return Ok(()),
-            _ if matches!(effect(kind), Some(Effect::ReadsStatus | Effect::ReadsData)) => Access::Read,
-            _ => Access::Write,
+    /// Applies the admission check to a request type.
+    fn admit_line(&self, kind: &str) -> Result<(), Refusal> {
+        if matches!(kind, "init" | "topology") {
+            let why = "is not supported here: the node is already initialized; use `join` to add members";
+            return Err(Refusal { code: NOT_SUPPORTED, text: format!("{kind} {why}") });
+        }
+
+        let access = match effect(kind) {
+            Some(Effect::Probe) => return Ok(()),
+            Some(Effect::ReadsStatus | Effect::ReadsData) => Access::Read,
+            Some(Effect::WritesData | Effect::WritesKeys | Effect::Other) | None => Access::Write,
         };
-        self.admit(access).map_err(|error| (error.code().unwrap_or_default(), error.to_string()))
+        self.admit(access).map_err(|error| Refusal { code: error.code().unwrap_or_default(), text: error.to_string() })
     }
 
     async fn send_line(&self, queue: Queue, bytes: Vec<u8>, id: Option<u64>) -> Reply {
-        let ((sender, reply), deadline) = (oneshot::channel(), Instant::now() + REQUEST_TIMEOUT);
+        let (sender, reply) = oneshot::channel();
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         match self.until(deadline, self.sender(queue).send(Command::Line { bytes, id, reply: sender })).await {
             Some(Ok(())) => Reply::Queued { reply, deadline },
             Some(Err(_)) | None => Reply::Known(None),
@@ -188,9 +204,12 @@ pub(super) fn queue_of(line: &[u8]) -> Queue {
 }
 
 fn body_of(line: &[u8]) -> Option<Body<'_>> {
+    let body = serde_json::from_slice::<Envelope<'_>>(line).ok()?.body.get();
     // Serde would also accept an array for a struct.
-    let envelope = serde_json::from_slice::<Envelope<'_>>(line).ok().filter(|_| line.trim_ascii().starts_with(b"{"));
-    serde_json::from_str(envelope.map(|envelope| envelope.body.get()).filter(|body| body.starts_with('{'))?).ok()
+    if !line.trim_ascii().starts_with(b"{") || !body.starts_with('{') {
+        return None;
+    }
+    serde_json::from_str(body).ok()
 }
 
 /// Whether a line is a well-formed request that only reads or changes data, as opposed to members or settings.

@@ -141,7 +141,9 @@ impl Handle {
     /// Notes for LRU eviction that a client has read the key with this stored form.
     #[inline]
     pub(crate) fn touch(&self, key: &str) {
-        self.0.access_times.iter().for_each(|access_times| access_times.touch(key));
+        if let Some(access_times) = &self.0.access_times {
+            access_times.touch(key);
+        }
     }
 
     /// The index for direct reads. Only an embedded node fills it.
@@ -162,11 +164,15 @@ impl Handle {
         if access == Access::Write && self.is_stopping() {
             return Err(OpError::Stopping);
         }
+
         let peers = self.status().peers();
         if access == Access::Write && peers.is_replaced {
             return Err(OpError::Replaced);
         }
-        peers.joining.clone().map_or(Ok(()), |progress| Err(OpError::Joining(progress)))
+        match &peers.joining {
+            Some(progress) => Err(OpError::Joining(Arc::clone(progress))),
+            None => Ok(()),
+        }
     }
 
     /// Whether the node has the data of its cluster, as far as it fits. Unlike readiness, this also holds while the
@@ -209,10 +215,13 @@ impl Handle {
     /// The node does not accept writes now, or its queue is full.
     pub fn try_submit(&self, op: Op) -> Result<Pending, OpError> {
         self.admit(Access::Write)?;
+
+        // The first comparison usually saves taking the lock of the batches.
         let queued = COMMAND_QUEUE_CAPACITY - self.0.commands.capacity();
         if queued >= QUEUED_WRITES_MAX && queued >= QUEUED_WRITES_MAX + self.0.open_batches.len() {
             return Err(OpError::QueueFull);
         }
+
         match self.0.commands.try_reserve() {
             Ok(permit) => Ok(self.enqueue(permit, op)),
             Err(TrySendError::Full(())) => Err(OpError::QueueFull),
@@ -230,6 +239,7 @@ impl Handle {
         if ops.len() > QUEUED_WRITES_MAX {
             return Err(OpError::QueueFull);
         }
+
         let permits = self.0.commands.reserve_many(ops.len()).await.map_err(|_| OpError::Stopping)?;
         Ok(permits.zip(ops).map(|(permit, op)| self.enqueue(permit, op)).collect())
     }
@@ -240,6 +250,7 @@ impl Handle {
             Op::CounterDelete { name } | Op::CounterAddWithTtl { name, .. } => Some(Arc::clone(name)),
             _ => None,
         };
+
         let (reply, result) = oneshot::channel();
         permit.send(Command::Write { op, reply });
         if let Some(name) = counter {
@@ -260,6 +271,7 @@ impl Handle {
         if self.is_stopping() {
             return Err(OpError::Stopping);
         }
+
         let enqueue = |batch| self.0.commands.try_send(Command::AddToCounter(batch)).is_ok();
         match self.0.open_batches.add(name, delta, enqueue) {
             Some(batch) => Ok(Pending(Reply::Batch(batch))),
@@ -327,10 +339,15 @@ impl Handle {
         &self,
         step: impl FnOnce(&mut Quorum, &mut Member<Heap>) -> T + Send + 'static,
     ) -> Option<T> {
-        self.call(Queue::Reads, |reply| Command::Election(Box::new(|it, member| drop(reply.send(step(it, member))))))
-            .await
+        let answer = self.call(Queue::Reads, |reply| {
+            Command::Election(Box::new(|quorum, member| {
+                let _ = reply.send(step(quorum, member));
+            }))
+        });
+        answer.await
     }
 
+    /// Runs a short function inside the replica task, and applies the request timeout.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         queue: Queue,
@@ -352,13 +369,15 @@ impl Handle {
     /// # Errors
     /// The replica task did not answer.
     pub async fn sizes(&self) -> Result<Sizes, OpError> {
-        let (started, mut steps) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut steps = 0;
         loop {
             steps += 1;
             let is_last = steps >= CENSUS_STEPS || started.elapsed() >= CENSUS_TIMEOUT;
             let step = self.read_step(move |member, keyspace, now| {
                 let census = keyspace.census();
-                census.step(member, now).or_else(|| census.latest().filter(|_| is_last))
+                let sizes = census.step(member, now);
+                if sizes.is_none() && is_last { census.latest() } else { sizes }
             });
             if let Some(sizes) = step.await? {
                 return Ok(sizes);
@@ -381,7 +400,10 @@ impl Handle {
     /// # Errors
     /// Why requests should not be sent to this node.
     pub async fn readiness(&self) -> Result<(), NotReady> {
-        self.health().await.problem.map_or_else(|| self.status().readiness(), Err)
+        match self.health().await.problem {
+            Some(problem) => Err(problem),
+            None => self.status().readiness(),
+        }
     }
 
     /// The open connections, sorted by peer name.

@@ -32,11 +32,17 @@ impl InFlight {
     /// Waits until a line may be queued. Returns its queue, and a guard to keep until it is answered.
     async fn admit(&mut self, needed: Queue) -> (Queue, impl Send + use<>) {
         let write = (needed == Queue::Writes).then(|| Arc::clone(&self.writes));
-        let queue = if Arc::strong_count(&self.writes) > 1 { Queue::Writes } else { Queue::Reads };
-        if std::mem::replace(&mut self.queue, queue) != queue {
+        let has_writes = Arc::strong_count(&self.writes) > 1;
+        let queue = if has_writes { Queue::Writes } else { Queue::Reads };
+
+        if self.queue != queue {
+            self.queue = queue;
+            // The exclusive lock is granted once all lines in the other queue have been answered.
             drop(self.lines.write().await);
         }
-        (queue, (write, Arc::clone(&self.lines).read_owned().await))
+
+        let line = Arc::clone(&self.lines).read_owned().await;
+        (queue, (write, line))
     }
 }
 
@@ -58,6 +64,7 @@ impl Handle {
             };
             Some((reply, (lines, in_flight)))
         });
+
         // Each reply in flight can have the largest entry.
         let pools = &self.status().pools;
         let depth = pools.clients.free() / REPLY_PARTS / pools.entry_bytes.load(Relaxed).max(1);
