@@ -89,6 +89,7 @@ pub(crate) fn parse_frame(frame: &[u8]) -> Option<impl Iterator<Item = Message<'
         if topic != Topic::Publish as u8 {
             return Some(Message { topic, after: None, body });
         }
+
         let (epoch, body) = body.split_first_chunk()?;
         let (seq, body) = body.split_first_chunk()?;
         let after = Position { epoch: u64::from_le_bytes(*epoch), seq: u64::from_le_bytes(*seq) };
@@ -137,8 +138,12 @@ fn write<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
 
 impl Messenger {
     pub(crate) fn new(counts: &Arc<Counts>) -> Arc<Self> {
-        let (links, listeners, needs_push) = Default::default();
-        Arc::new(Self { links, listeners, needs_push, counts: Arc::clone(counts) })
+        Arc::new(Self {
+            links: RwLock::default(),
+            listeners: RwLock::default(),
+            needs_push: AtomicBool::new(false),
+            counts: Arc::clone(counts),
+        })
     }
 
     /// Sets the only listener of a topic. It runs in the node's own tasks, so it must not block. The sender is an
@@ -150,15 +155,19 @@ impl Messenger {
     /// Queues a message for one peer. Returns false if it is dropped: the peer is not connected or does not accept
     /// messages, its queue is full, or the body exceeds [`BODY_BYTES_MAX`].
     pub(crate) fn send(&self, peer: &str, topic: Topic, body: &[u8]) -> bool {
+        if body.len() > BODY_BYTES_MAX {
+            return false;
+        }
+
         let links = read(&self.links);
-        let link = links.get(peer).filter(|_| body.len() <= BODY_BYTES_MAX);
-        link.is_some_and(|link| self.enqueue(link, encode(topic, 0, &[body]).into(), QUEUED_BYTES_MAX))
+        let Some(link) = links.get(peer) else { return false };
+        self.enqueue(link, encode(topic, 0, &[body]).into(), QUEUED_BYTES_MAX)
     }
 
     /// Queues the concatenation of `parts` for all connected peers.
     pub(crate) fn broadcast(&self, topic: Topic, parts: &[&[u8]]) {
         let frame = Bytes::from(encode(topic, 0, parts));
-        read(&self.links).values().for_each(|link| _ = self.enqueue(link, frame.clone(), QUEUED_BYTES_MAX));
+        self.enqueue_for_all(&frame, QUEUED_BYTES_MAX);
     }
 
     /// Broadcasts a message that each receiver holds back until it has applied this node's changes up to `after`. Call it
@@ -170,17 +179,22 @@ impl Messenger {
         memory: Reservation,
         queued_bytes_max: usize,
     ) -> Bytes {
-        frame[HEADER_BYTES..][..POSITION_BYTES]
-            .copy_from_slice([after.epoch, after.seq].map(u64::to_le_bytes).as_flattened());
+        let position = [after.epoch.to_le_bytes(), after.seq.to_le_bytes()];
+        frame[HEADER_BYTES..][..POSITION_BYTES].copy_from_slice(position.as_flattened());
+
         let frame = memory.attach(frame);
-        read(&self.links).values().for_each(|link| _ = self.enqueue(link, frame.clone(), queued_bytes_max));
+        self.enqueue_for_all(&frame, queued_bytes_max);
         self.needs_push.store(true, Relaxed);
         frame.slice(HEADER_BYTES + POSITION_BYTES..)
     }
 
     /// Whether [`Messenger::broadcast_after`] was called since the last call.
     pub(crate) fn take_push_request(&self) -> bool {
-        self.needs_push.load(Relaxed) && self.needs_push.swap(false, Relaxed)
+        // A load is cheaper than a swap, and each flush of the replica task calls this.
+        if !self.needs_push.load(Relaxed) {
+            return false;
+        }
+        self.needs_push.swap(false, Relaxed)
     }
 
     /// The size of the longest queue, without publications. Peers share the buffers of broadcasts. O(peers).
@@ -202,8 +216,16 @@ impl Messenger {
 
     /// See [`Queue::drop_stale`].
     pub(crate) fn drop_stale(&self) {
-        let dropped: usize = read(&self.links).values().map(|link| link.queue.drop_stale()).sum();
-        self.counts.add(Count::PeerMessageDropped, dropped as u64);
+        for link in read(&self.links).values() {
+            let dropped = link.queue.drop_stale();
+            self.counts.add(Count::PeerMessageDropped, dropped as u64);
+        }
+    }
+
+    fn enqueue_for_all(&self, message: &Bytes, limit: usize) {
+        for link in read(&self.links).values() {
+            self.enqueue(link, message.clone(), limit);
+        }
     }
 
     fn enqueue(&self, link: &Link, message: Bytes, limit: usize) -> bool {
@@ -231,9 +253,10 @@ impl Messenger {
         abandon: Arc<Notify>,
     ) -> (Registration, Arc<Queue>) {
         let queue = Queue::new(metadata.is_some_and(|metadata| metadata.accepts_parts));
-        let link = Link { id, queue: Arc::clone(&queue), abandon };
         if metadata.is_some_and(|metadata| metadata.accepts_messages) {
-            write(&self.links).insert(Arc::clone(peer), link);
+            write(&self.links).insert(Arc::clone(peer), Link { id, queue: Arc::clone(&queue), abandon });
+        } else {
+            queue.close();
         }
         (Registration { messenger: Arc::clone(self), peer: Arc::clone(peer), id }, queue)
     }
@@ -248,9 +271,13 @@ impl Messenger {
 fn encode(topic: Topic, gap: usize, parts: &[&[u8]]) -> Vec<u8> {
     let length = gap + parts.iter().map(|part| part.len()).sum::<usize>();
     let mut frame = Vec::with_capacity(HEADER_BYTES + length);
-    frame.extend([FRAME_MARKER, topic as u8].into_iter().chain((length as u32).to_le_bytes()));
+    frame.extend([FRAME_MARKER, topic as u8]);
+    frame.extend((length as u32).to_le_bytes());
+
     frame.resize(HEADER_BYTES + gap, 0);
-    parts.iter().for_each(|part| frame.extend_from_slice(part));
+    for part in parts {
+        frame.extend_from_slice(part);
+    }
     frame
 }
 

@@ -172,9 +172,10 @@ pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), String> {
 /// # Errors
 /// Describes the expected form.
 pub fn cluster_name(text: &str) -> Result<Arc<str>, String> {
-    crate::identity::check_name(text)
-        .map(|()| text.into())
-        .map_err(|_| format!("{text:?}: a cluster name has 1 to 64 letters, digits, `.`, `-` and `_`"))
+    match crate::identity::check_name(text) {
+        Ok(()) => Ok(text.into()),
+        Err(_) => Err(format!("{text:?}: a cluster name has 1 to 64 letters, digits, `.`, `-` and `_`")),
+    }
 }
 
 /// The first message in each direction. Version 0.1.0 omits the fields that have a default.

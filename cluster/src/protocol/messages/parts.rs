@@ -24,22 +24,28 @@ impl<'a> Part<'a> {
         let message = parse_frame(frame)?.next().filter(|message| message.topic == Topic::Part as u8)?;
         let (total, rest) = message.body.split_first_chunk()?;
         let (offset, bytes) = rest.split_first_chunk()?;
-        let [total, offset] = [total, offset].map(|number| u32::from_le_bytes(*number) as usize);
-        Some(Self { total, offset, bytes })
+        Some(Self { total: u32::from_le_bytes(*total) as usize, offset: u32::from_le_bytes(*offset) as usize, bytes })
     }
 
     pub(super) fn to_frame(&self) -> Bytes {
-        let header = [self.total, self.offset].map(|number| (number as u32).to_le_bytes());
-        encode(Topic::Part, 0, &[header.as_flattened(), self.bytes]).into()
+        let total = (self.total as u32).to_le_bytes();
+        let offset = (self.offset as u32).to_le_bytes();
+        encode(Topic::Part, 0, &[&total, &offset, self.bytes]).into()
     }
+}
+
+/// The start of a frame.
+struct Unfinished {
+    frame: Vec<u8>,
+    /// The memory for the whole frame.
+    memory: Reservation,
 }
 
 /// Joins the parts that arrive on one connection.
 pub(crate) struct Assembler {
     /// The clients' pool, so that a published message does not take the memory for gossip.
     pool: Arc<Pool>,
-    /// The start of a frame, and the memory for all of it.
-    unfinished: Option<(Vec<u8>, Reservation)>,
+    unfinished: Option<Unfinished>,
 }
 
 impl Assembler {
@@ -50,25 +56,32 @@ impl Assembler {
     /// Returns the frame that this part completes. A huge frame is dropped unless it gets its memory soon.
     pub(crate) async fn add(&mut self, part: Part<'_>, counts: &Counts) -> Option<Bytes> {
         if part.offset == 0 {
+            // The previous frame returns its memory before this one waits.
             self.unfinished = None;
             let mut memory = Reservation::new(&self.pool, Direction::Input);
-            if part.total >= HUGE_BYTES && timeout(SLOW_TIME, memory.wait_for(part.total, SLOW_TIME)).await != Ok(true)
-            {
-                counts.one(Count::PeerMessageDropped);
-                return None;
+            if part.total >= HUGE_BYTES {
+                let is_granted = timeout(SLOW_TIME, memory.wait_for(part.total, SLOW_TIME)).await == Ok(true);
+                if !is_granted {
+                    counts.one(Count::PeerMessageDropped);
+                    return None;
+                }
             }
             memory.set(part.total);
-            self.unfinished = Some((Vec::with_capacity(part.total), memory));
+            self.unfinished = Some(Unfinished { frame: Vec::with_capacity(part.total), memory });
         }
-        let (mut frame, memory) = self.unfinished.take()?;
-        if part.offset != frame.len() || !(1..=memory.bytes() - frame.len()).contains(&part.bytes.len()) {
+
+        // A part that does not continue the frame discards it.
+        let Unfinished { mut frame, memory } = self.unfinished.take()?;
+        let missing_bytes = memory.bytes() - frame.len();
+        if part.offset != frame.len() || part.bytes.is_empty() || part.bytes.len() > missing_bytes {
             return None;
         }
+
         frame.extend_from_slice(part.bytes);
         if frame.len() == memory.bytes() {
             return Some(memory.attach(frame));
         }
-        self.unfinished = Some((frame, memory));
+        self.unfinished = Some(Unfinished { frame, memory });
         None
     }
 }

@@ -30,13 +30,17 @@ struct Split {
     advanced_at: Instant,
 }
 
+struct Queued {
+    at: Instant,
+    message: Bytes,
+}
+
 #[derive(Default)]
 struct State {
     votes: VecDeque<Bytes>,
     /// It precedes `others`.
     split: Option<Split>,
-    /// Each with the time at which it was queued.
-    others: VecDeque<(Instant, Bytes)>,
+    others: VecDeque<Queued>,
     /// The cost of `others`. Publications count separately, because they take the clients' memory.
     published_bytes: usize,
     unpublished_bytes: usize,
@@ -48,34 +52,56 @@ fn is_about(topic: Topic, frame: &[u8]) -> bool {
 }
 
 impl State {
-    fn bytes_like(&mut self, message: &[u8]) -> &mut usize {
+    /// The total to which the cost of this message belongs.
+    fn total_for(&mut self, message: &[u8]) -> &mut usize {
         if is_about(Topic::Publish, message) { &mut self.published_bytes } else { &mut self.unpublished_bytes }
     }
 
-    fn pop_if(&mut self, condition: impl FnOnce(Instant, usize) -> bool) -> Option<Bytes> {
-        let (_, message) = self.others.pop_front_if(|(queued_at, message)| condition(*queued_at, message.len()))?;
-        *self.bytes_like(&message) -= message.len() + OVERHEAD_BYTES;
+    fn pop_if(&mut self, condition: impl FnOnce(&Queued) -> bool) -> Option<Bytes> {
+        let Queued { message, .. } = self.others.pop_front_if(|queued| condition(queued))?;
+        *self.total_for(&message) -= message.len() + OVERHEAD_BYTES;
         if self.others.is_empty() {
             self.others.shrink_to(64);
         }
         Some(message)
     }
 
+    /// Takes the next message other than a vote, or its next part if it is longer than `whole_bytes_max`.
+    fn next_other(&mut self, whole_bytes_max: usize) -> Option<Bytes> {
+        if self.split.is_none() {
+            let message = self.pop_if(|_| true)?;
+            if message.len() <= whole_bytes_max {
+                return Some(message);
+            }
+            self.split = Some(Split { message, offset: 0, advanced_at: Instant::now() });
+        }
+        self.next_part()
+    }
+
     fn next_part(&mut self) -> Option<Bytes> {
         let Split { message, offset, .. } = self.split.take()?;
         let end = if message.len() - offset <= FRAME_BYTES_MAX { message.len() } else { offset + FRAME_BYTES };
         let part = Part { total: message.len(), offset, bytes: &message[offset..end] }.to_frame();
-        self.split = (end < message.len()).then(|| Split { message, offset: end, advanced_at: Instant::now() });
+        if end < message.len() {
+            self.split = Some(Split { message, offset: end, advanced_at: Instant::now() });
+        }
         Some(part)
     }
 }
 
 /// Removes a frame's size from [`Queue::in_flight`] when the transport drops the frame.
-struct InFlight(watch::Sender<Vec<usize>>, usize);
+struct InFlight {
+    sizes: watch::Sender<Vec<usize>>,
+    frame_bytes: usize,
+}
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        self.0.send_modify(|sizes| _ = sizes.iter().position(|size| *size == self.1).map(|at| sizes.swap_remove(at)));
+        self.sizes.send_modify(|sizes| {
+            if let Some(at) = sizes.iter().position(|size| *size == self.frame_bytes) {
+                sizes.swap_remove(at);
+            }
+        });
     }
 }
 
@@ -92,9 +118,13 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(super) fn new(accepts_parts: bool) -> Arc<Self> {
-        let (state, has_vote, has_other, in_flight) = Default::default();
-        let whole_bytes_max = if accepts_parts { FRAME_BYTES_MAX } else { usize::MAX };
-        Arc::new(Self { state, has_vote, has_other, in_flight, whole_bytes_max })
+        Arc::new(Self {
+            state: Mutex::default(),
+            has_vote: Notify::new(),
+            has_other: Notify::new(),
+            in_flight: watch::Sender::default(),
+            whole_bytes_max: if accepts_parts { FRAME_BYTES_MAX } else { usize::MAX },
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -103,7 +133,7 @@ impl Queue {
 
     /// Returns false if messages of this kind would exceed `bytes_max`.
     pub(super) fn push(&self, message: Bytes, bytes_max: usize) -> bool {
-        let (mut state, cost) = (self.state(), message.len() + OVERHEAD_BYTES);
+        let mut state = self.state();
         if is_about(Topic::Quorum, &message) {
             if state.votes.len() == VOTES_MAX {
                 state.votes.pop_front();
@@ -112,13 +142,18 @@ impl Queue {
             self.has_vote.notify_one();
             return true;
         }
-        let fits = *state.bytes_like(&message) + cost <= bytes_max.max(cost);
-        if fits {
-            *state.bytes_like(&message) += cost;
-            state.others.push_back((Instant::now(), message));
-            self.has_other.notify_one();
+
+        // A single message always fits.
+        let cost = message.len() + OVERHEAD_BYTES;
+        let total = state.total_for(&message);
+        if *total + cost > bytes_max.max(cost) {
+            return false;
         }
-        fits
+
+        *total += cost;
+        state.others.push_back(Queued { at: Instant::now(), message });
+        self.has_other.notify_one();
+        true
     }
 
     pub(super) fn close(&self) {
@@ -132,24 +167,33 @@ impl Queue {
     }
 
     pub(super) fn is_transmitting(&self) -> bool {
-        self.whole_bytes_max == usize::MAX && self.in_flight.borrow().iter().any(|size| *size > FRAME_BYTES_MAX)
+        let sends_whole = self.whole_bytes_max == usize::MAX;
+        sends_whole && self.in_flight.borrow().iter().any(|size| *size > FRAME_BYTES_MAX)
     }
 
     /// Drops the messages that a slow or broken link has kept waiting, and returns their number.
     pub(super) fn drop_stale(&self) -> usize {
-        let (mut state, now) = (self.state(), Instant::now());
-        let stalled = state.split.take_if(|split| !split.message.is_empty() && now >= split.advanced_at + STALE_TIME);
-        if stalled.is_some() {
+        let mut state = self.state();
+        let now = Instant::now();
+        let mut dropped = 0;
+
+        let is_stalled = |split: &Split| !split.message.is_empty() && now >= split.advanced_at + STALE_TIME;
+        if state.split.as_ref().is_some_and(is_stalled) {
             // An empty part makes the peer release the earlier ones.
             state.split = Some(Split { message: Bytes::new(), offset: 0, advanced_at: now });
+            dropped += 1;
         }
-        let waiting = std::iter::from_fn(|| state.pop_if(|queued_at, _| now >= queued_at + STALE_TIME));
-        usize::from(stalled.is_some()) + waiting.count()
+
+        while let Some(_stale) = state.pop_if(|queued| now >= queued.at + STALE_TIME) {
+            dropped += 1;
+        }
+        dropped
     }
 
     /// Waits until `take` returns something. Returns `None` if the queue is closed instead.
     async fn next<T>(&self, changed: &Notify, take: impl Fn(&mut State) -> Option<T>) -> Option<T> {
         loop {
+            // This is read first, so that a message that was queued before the closing is not missed.
             let is_closed = self.state().is_closed;
             let taken = take(&mut self.state());
             if taken.is_some() || is_closed {
@@ -167,19 +211,15 @@ impl Queue {
 
     /// The same for the other messages. It also waits until the transport has dropped enough earlier frames.
     pub(crate) async fn next_frame(&self) -> Option<Bytes> {
+        // Nothing is taken before there is space for it, because the call may be cancelled.
         self.next(&self.has_other, |state| (state.split.is_some() || !state.others.is_empty()).then_some(())).await?;
         let has_space = |sizes: &Vec<usize>| sizes.len() < WINDOW_FRAMES && sizes.iter().sum::<usize>() < WINDOW_BYTES;
         self.in_flight.subscribe().wait_for(has_space).await.ok()?;
-        let take = |state: &mut State| {
-            if state.split.is_none() {
-                let long = state.pop_if(|_, len| len > self.whole_bytes_max);
-                state.split = long.map(|message| Split { message, offset: 0, advanced_at: Instant::now() });
-            }
-            state.next_part().or_else(|| state.pop_if(|_, _| true))
-        };
-        let first = self.next(&self.has_other, take).await?;
-        let frame = join(first, |space| self.state().pop_if(|_, len| len <= space));
-        let guard = InFlight(self.in_flight.clone(), frame.len());
+
+        let first = self.next(&self.has_other, |state| state.next_other(self.whole_bytes_max)).await?;
+        let frame = join(first, |space| self.state().pop_if(|queued| queued.message.len() <= space));
+
+        let guard = InFlight { sizes: self.in_flight.clone(), frame_bytes: frame.len() };
         self.in_flight.send_modify(|sizes| sizes.push(frame.len()));
         Some(guarded(frame, guard))
     }
@@ -190,10 +230,12 @@ fn join(first: Bytes, mut next: impl FnMut(usize) -> Option<Bytes>) -> Bytes {
     if first.len() > FRAME_BYTES_MAX || is_about(Topic::Part, &first) {
         return first;
     }
+
     let mut frame = first.to_vec();
     while frame.len() < FRAME_BYTES
         && let Some(message) = next(FRAME_BYTES_MAX - frame.len())
     {
+        // Only the first message keeps the marker of its frame.
         frame.extend_from_slice(&message[1..]);
     }
     frame.into()
