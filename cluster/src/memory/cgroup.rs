@@ -3,37 +3,51 @@
 use std::fs::read_to_string;
 use std::path::Path;
 
-/// The files that have a limit, each with the start of its line. A container cannot read the files of its ancestors,
-/// whose limits only appear in `memory.stat`.
-const VERSION_1: [(&str, &str); 2] = [("memory.limit_in_bytes", ""), ("memory.stat", "hierarchical_memory_limit ")];
+/// A file that has a limit.
+struct Source {
+    file: &'static str,
+    /// What precedes the limit in its line.
+    prefix: &'static str,
+}
+
+/// A container cannot read the files of its ancestors, whose limits only appear in `memory.stat`.
+const VERSION_1: [Source; 2] = [
+    Source { file: "memory.limit_in_bytes", prefix: "" },
+    Source { file: "memory.stat", prefix: "hierarchical_memory_limit " },
+];
 /// Above `memory.high`, the kernel throttles the process.
-const VERSION_2: [(&str, &str); 2] = [("memory.max", ""), ("memory.high", "")];
+const VERSION_2: [Source; 2] = [Source { file: "memory.max", prefix: "" }, Source { file: "memory.high", prefix: "" }];
 
 /// The lowest limit of the group and its ancestors. `None` if there is none, or on a system without cgroups.
 pub(crate) fn memory_limit() -> Option<u64> {
-    limit_of(&read_to_string("/proc/self/cgroup").ok()?, |path| {
-        read_to_string(Path::new("/sys/fs/cgroup").join(path)).ok()
-    })
+    let groups = read_to_string("/proc/self/cgroup").ok()?;
+    limit_of(&groups, |path| read_to_string(Path::new("/sys/fs/cgroup").join(path)).ok())
 }
 
 /// `groups` has the format of `/proc/self/cgroup`, and `read` takes a path relative to `/sys/fs/cgroup`.
 fn limit_of(groups: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let limit = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (mount, sources) = match controllers {
-            "" => ("", VERSION_2),
-            _ if controllers.split(',').any(|name| name == "memory") => ("memory", VERSION_1),
-            _ => return None,
-        };
-        // A container may see its own group as the root, which is the last ancestor.
-        let groups = Path::new(group.trim_start_matches('/')).ancestors();
-        let files =
-            groups.flat_map(|group| sources.map(|(file, prefix)| (Path::new(mount).join(group).join(file), prefix)));
-        files
-            .filter_map(|(path, prefix)| read(&path)?.lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok()))
-            .min()
+    groups.lines().filter_map(|line| limit_of_hierarchy(line, &read)).min()
+}
+
+/// `line` has the form `ID:CONTROLLERS:GROUP`.
+fn limit_of_hierarchy(line: &str, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let (_id, rest) = line.split_once(':')?;
+    let (controllers, group) = rest.split_once(':')?;
+    let (mount, sources) = match controllers {
+        "" => ("", VERSION_2),
+        _ if controllers.split(',').any(|name| name == "memory") => ("memory", VERSION_1),
+        _ => return None,
     };
-    groups.lines().filter_map(limit).min()
+
+    // A container may see its own group as the root, which is the last ancestor.
+    let mut limits = Vec::new();
+    for group in Path::new(group.trim_start_matches('/')).ancestors() {
+        for Source { file, prefix } in &sources {
+            let Some(text) = read(&Path::new(mount).join(group).join(file)) else { continue };
+            limits.extend(text.lines().find_map(|line| line.strip_prefix(prefix)?.parse::<u64>().ok()));
+        }
+    }
+    limits.into_iter().min()
 }
 
 #[cfg(test)]

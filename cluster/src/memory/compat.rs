@@ -9,7 +9,8 @@ pub(super) fn older_option(full: Bound, older_limits: (usize, usize)) -> Option<
         Bound::StoreText(max) => (max, "max-store-text-bytes"),
         _ => return None,
     };
-    (max == older_limits.0 || max == older_limits.1).then_some(option)
+    let (older_keys, older_bytes) = older_limits;
+    (max == older_keys || max == older_bytes).then_some(option)
 }
 
 pub(super) fn older_member_advice(member: &str, option: &str) -> String {

@@ -82,6 +82,11 @@ fn hash_of(key: &str) -> u32 {
     (hash_bytes(key.as_bytes()) as u32).max(1)
 }
 
+fn hash_in(cell: u64) -> u32 {
+    (cell >> 32) as u32
+}
+
+/// The age of a cell's access, or `None` if the cell is empty or outdated.
 fn age_of(cell: u64, now_ms: u64) -> Option<u32> {
     let age_ms = (now_ms as u32).wrapping_sub(cell as u32).cast_signed();
     (cell != 0 && (-RACE_MS..AGE_MS_MAX).contains(&age_ms)).then(|| age_ms.max(0).cast_unsigned())
@@ -128,25 +133,28 @@ impl AccessTimes {
     }
 
     fn bucket(&self, hash: u32) -> &[AtomicU64] {
-        let first = ((u64::from(hash) * (self.cells.len() / WAYS) as u64) >> 32) as usize * WAYS;
+        // This scales the hash to the number of buckets without a division.
+        let buckets = (self.cells.len() / WAYS) as u64;
+        let first = ((u64::from(hash) * buckets) >> 32) as usize * WAYS;
         self.cells.get(first..first + WAYS).unwrap_or_default()
     }
 
     fn age(&self, hash: u32, now_ms: u64) -> Option<u32> {
         let cells = self.bucket(hash).iter().map(|cell| cell.load(Relaxed));
-        cells.filter(|cell| (cell >> 32) as u32 == hash).find_map(|cell| age_of(cell, now_ms))
+        cells.filter(|cell| hash_in(*cell) == hash).find_map(|cell| age_of(cell, now_ms))
     }
 
     /// Writes an access into the key's cell, or else into the oldest one, unless that cell is more recent.
     fn record(&self, hash: u32, age_ms: u32, now_ms: u64) {
-        let cells = self.bucket(hash).iter().map(|place| {
-            let cell = place.load(Relaxed);
-            (place, (cell >> 32) as u32 == hash, age_of(cell, now_ms).unwrap_or(u32::MAX))
-        });
-        if let Some((place, _, replaced_age_ms)) = cells.max_by_key(|(_, is_own, age_ms)| (*is_own, *age_ms))
-            && replaced_age_ms >= age_ms
-        {
-            place.store(u64::from(hash) << 32 | u64::from((now_ms as u32).wrapping_sub(age_ms)), Relaxed);
+        let age_in = |cell: u64| age_of(cell, now_ms).unwrap_or(u32::MAX);
+        let cells = self.bucket(hash).iter().map(|place| (place, place.load(Relaxed)));
+        let Some((place, replaced)) = cells.max_by_key(|&(_, cell)| (hash_in(cell) == hash, age_in(cell))) else {
+            return;
+        };
+
+        if age_in(replaced) >= age_ms {
+            let used_ms = (now_ms as u32).wrapping_sub(age_ms);
+            place.store(u64::from(hash) << 32 | u64::from(used_ms), Relaxed);
         }
     }
 
@@ -156,28 +164,38 @@ impl AccessTimes {
 
     /// Notes that a client has used the key with this stored form.
     pub(crate) fn touch(&self, key: &str) {
-        let (hash, now_ms) = (hash_of(key), self.now_ms.load(Relaxed));
-        if self.age(hash, now_ms).is_none_or(|age_ms| age_ms >= self.resolution_ms.load(Relaxed)) {
-            self.record(hash, 0, now_ms);
-            let mut unsent = self.unsent();
-            if unsent.len() < UNSENT_BYTES_MAX {
-                encode_touch(&mut unsent, hash, 0);
-            }
+        let hash = hash_of(key);
+        let now_ms = self.now_ms.load(Relaxed);
+        if self.age(hash, now_ms).is_some_and(|age_ms| age_ms < self.resolution_ms.load(Relaxed)) {
+            return;
+        }
+
+        self.record(hash, 0, now_ms);
+        let mut unsent = self.unsent();
+        if unsent.len() < UNSENT_BYTES_MAX {
+            encode_touch(&mut unsent, hash, 0);
         }
     }
 
     /// When a key with this timestamp was last used, in microseconds of the table's time.
     pub(crate) fn last_used_us(&self, key: &str, stamp_us: u64) -> u64 {
-        let (hash, now_ms) = (hash_of(key), self.now_ms.load(Relaxed));
-        let (now_us, wall_us) = (now_ms.saturating_mul(1_000), self.wall_ms.load(Relaxed).saturating_mul(1_000));
+        let hash = hash_of(key);
+        let now_ms = self.now_ms.load(Relaxed);
+        let now_us = now_ms.saturating_mul(1_000);
+        let wall_us = self.wall_ms.load(Relaxed).saturating_mul(1_000);
+
         let is_future = stamp_us > wall_us.saturating_add(SKEW_US_MAX);
         // Such a key ages from the first time that it is seen. Otherwise it would outlast every key that is in use.
         if is_future && self.age(hash, now_ms).is_none() {
             self.record(hash, 0, now_ms);
         }
+
         let written_us = if is_future { 0 } else { stamp_us.saturating_add(now_us).saturating_sub(wall_us) };
-        let used_ms = self.age(hash, now_ms).map(|age_ms| now_ms.saturating_sub(age_ms.into()));
-        written_us.max(used_ms.unwrap_or_else(|| self.known_since_ms.load(Relaxed)).saturating_mul(1_000))
+        let used_ms = match self.age(hash, now_ms) {
+            Some(age_ms) => now_ms.saturating_sub(age_ms.into()),
+            None => self.known_since_ms.load(Relaxed),
+        };
+        written_us.max(used_ms.saturating_mul(1_000))
     }
 
     pub(crate) fn has_unsent(&self) -> bool {
@@ -192,7 +210,8 @@ impl AccessTimes {
     pub(crate) fn receive(&self, touches: &[u8]) {
         let now_ms = self.now_ms.load(Relaxed);
         for touch in touches.as_chunks().0.iter().copied().map(u64::from_le_bytes) {
-            let (hash, age_ms) = (touch as u32, ((touch >> 32) as u32).min(AGE_MS_MAX.cast_unsigned()));
+            let hash = touch as u32;
+            let age_ms = ((touch >> 32) as u32).min(AGE_MS_MAX.cast_unsigned());
             self.record(hash, age_ms, now_ms);
             self.known_since_ms.fetch_min(now_ms.saturating_sub(u64::from(age_ms) + 1), Relaxed);
         }
@@ -201,15 +220,20 @@ impl AccessTimes {
     /// Encodes the accesses in up to `cells` cells from `first` on, and stops early at `bytes_max`. Returns them with
     /// the next cell, if there is one.
     pub(crate) fn export(&self, first: usize, cells: usize, bytes_max: usize) -> (Vec<u8>, Option<usize>) {
-        let (now_ms, mut touches, mut next) = (self.now_ms.load(Relaxed), Vec::new(), first);
+        let now_ms = self.now_ms.load(Relaxed);
+        let mut touches = Vec::new();
+        let mut next = first;
         for cell in self.cells.iter().skip(first).take(cells).map(|cell| cell.load(Relaxed)) {
             next += 1;
-            age_of(cell, now_ms).inspect(|age_ms| encode_touch(&mut touches, (cell >> 32) as u32, *age_ms));
+            if let Some(age_ms) = age_of(cell, now_ms) {
+                encode_touch(&mut touches, hash_in(cell), age_ms);
+            }
             if touches.len() >= bytes_max {
                 break;
             }
         }
-        (touches, Some(next).filter(|next| *next < self.cells.len()))
+
+        (touches, (next < self.cells.len()).then_some(next))
     }
 
     /// Empties the outdated ones of `cells` cells from `first` on. Returns where to continue.
@@ -218,7 +242,9 @@ impl AccessTimes {
         for place in self.cells.iter().skip(first).take(cells) {
             let _ = place.fetch_update(Relaxed, Relaxed, |cell| age_of(cell, now_ms).is_none().then_some(0));
         }
-        Some(first + cells).filter(|next| *next < self.cells.len()).unwrap_or(0)
+
+        let next = first + cells;
+        if next < self.cells.len() { next } else { 0 }
     }
 }
 

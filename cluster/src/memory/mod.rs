@@ -55,7 +55,9 @@ pub fn parse_budget(text: &str) -> Result<usize, String> {
 #[must_use]
 pub fn allocated_bytes() -> Option<usize> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    Some(status.split_once("RssAnon:")?.1.split_whitespace().next()?.parse::<usize>().ok()? << 10)
+    let (_, rest) = status.split_once("RssAnon:")?;
+    let kib: usize = rest.split_whitespace().next()?.parse().ok()?;
+    Some(kib << 10)
 }
 
 /// What the user has set.
@@ -94,22 +96,26 @@ impl Memory {
         let mut bytes = options.max_memory.unwrap_or(DEFAULT_BYTES);
         let older_limits = (limits.keys, limits.store_text_bytes);
         let mut store = store_budget(bytes, options.is_embedded);
-        let exceeds_budget = options.has_keys && limits.keys > store.bytes / ENTRY_BYTES
-            || options.has_store_text_bytes && limits.store_text_bytes > store.bytes / store.value_copies;
+
         // Explicit capacities stay usable in full, as they were before there was a budget.
-        if exceeds_budget || options.max_memory.is_none() {
+        let keys_exceed_budget = options.has_keys && limits.keys > store.bytes / ENTRY_BYTES;
+        let text_exceeds_budget =
+            options.has_store_text_bytes && limits.store_text_bytes > store.bytes / store.value_copies;
+        if keys_exceed_budget || text_exceeds_budget || options.max_memory.is_none() {
             let needed = store.cost(limits.keys, limits.store_text_bytes, limits.store_text_bytes);
+            // The inverse of `store_budget`.
             bytes = bytes.max(needed.div_ceil(3).saturating_mul(4).saturating_add(PROCESS_BYTES));
             store = store_budget(bytes, options.is_embedded);
         }
+
         // The tables only reserve address space, so each can be large enough for the whole budget.
         let level_2_store = if options.is_embedded { store } else { level_2_store_budget(bytes) };
         let max = level_2_store.bytes.saturating_add(level_2_store.headroom);
-        for (is_set, limit, derived) in [
-            (options.has_keys, &mut limits.keys, (max / level_2_store.entry_bytes).min(Limits::MOST.keys)),
-            (options.has_store_text_bytes, &mut limits.store_text_bytes, max.min(Limits::MOST.store_text_bytes)),
-        ] {
-            *limit = if is_set { *limit } else { derived };
+        if !options.has_keys {
+            limits.keys = (max / level_2_store.entry_bytes).min(Limits::MOST.keys);
+        }
+        if !options.has_store_text_bytes {
+            limits.store_text_bytes = max.min(Limits::MOST.store_text_bytes);
         }
         if !options.has_values {
             limits.values = limits.values.min(bytes / 1_024);
@@ -117,6 +123,7 @@ impl Memory {
         if !options.has_set_text_bytes {
             limits.set_text_bytes = limits.set_text_bytes.min(bytes / 64);
         }
+
         let charges_packed_sizes = !(options.is_embedded || options.has_keys || options.has_store_text_bytes);
         Self { options, bytes, store, level_2_store, charges_packed_sizes, older_limits }
     }
@@ -148,15 +155,21 @@ impl Memory {
 
     /// Logs why the node may use more memory than it should.
     pub(crate) fn log_warnings(&self) {
-        self.warnings(cgroup::memory_limit()).for_each(|warning| tracing::warn!("{warning}"));
+        for warning in self.warnings(cgroup::memory_limit()) {
+            tracing::warn!("{warning}");
+        }
     }
 
     fn warnings(&self, cgroup_limit: Option<u64>) -> impl Iterator<Item = String> {
-        let (option, budget) = (self.option("max-memory"), format_size(self.bytes));
+        let option = self.option("max-memory");
+        let budget = format_size(self.bytes);
+
         let overridden = self.options.max_memory.filter(|bytes| *bytes < self.bytes).map(|bytes| {
-            let (keys, text) = (self.option("max-keys"), self.option("max-store-text-bytes"));
+            let keys = self.option("max-keys");
+            let text = self.option("max-store-text-bytes");
             format!("{keys} or {text} overrides {option} {}: the node may use {budget}", format_size(bytes))
         });
+
         let needed = self.ceiling() + DEFAULT_BYTES.saturating_sub(self.bytes).min(SMALL_BUDGET_MARGIN_BYTES);
         let confined = cgroup_limit.filter(|limit| *limit < needed as u64).map(|limit| {
             format!(
@@ -166,6 +179,7 @@ impl Memory {
                 needed.div_ceil(1 << 20)
             )
         });
+
         overridden.into_iter().chain(confined)
     }
 
@@ -222,7 +236,7 @@ impl Memory {
 
 fn store_budget(bytes: usize, is_embedded: bool) -> StoreBudget {
     let bytes = bytes.saturating_sub(PROCESS_BYTES) / 4 * 3;
-    let value_copies = 1 + usize::from(is_embedded);
+    let value_copies = if is_embedded { 2 } else { 1 };
     StoreBudget { bytes, headroom: bytes / 32, entry_bytes: ENTRY_BYTES, key_copies: KEY_COPIES, value_copies }
 }
 

@@ -73,6 +73,13 @@ pub(crate) enum Direction {
 /// Makes the owner of a reservation drop it, and returns false if it declines.
 type Revoke = Arc<dyn Fn() -> bool + Send + Sync>;
 
+/// A reservation that can be revoked.
+#[derive(Clone)]
+struct Revocable {
+    bytes: usize,
+    revoke: Revoke,
+}
+
 /// The tasks that wait for memory in one direction.
 #[derive(Default)]
 struct Queue {
@@ -89,7 +96,7 @@ struct Queue {
 pub(crate) struct Pool {
     size: AtomicUsize,
     guaranteed: AtomicUsize,
-    /// By [`Direction`].
+    /// This and the next two are indexed by [`Direction`].
     used: [AtomicUsize; 2],
     queues: [Queue; 2],
     used_by_class: [[AtomicUsize; SIZE_CLASSES]; 2],
@@ -100,8 +107,8 @@ pub(crate) struct Pool {
     lent: AtomicUsize,
     /// Notified when reservations need some of those.
     pub(crate) recalled: Notify,
-    /// The large revocable reservations with their sizes, by the address of their callback.
-    revocable: Mutex<HashMap<usize, (usize, Revoke)>>,
+    /// The large revocable reservations, by the address of their callback.
+    revocable: Mutex<HashMap<usize, Revocable>>,
 }
 
 impl Debug for Pool {
@@ -156,15 +163,25 @@ impl Pool {
     }
 
     pub(crate) fn free_for(&self, direction: Direction) -> usize {
-        self.free().saturating_sub(self.withheld()).min(self.capacity().saturating_sub(self.used_for(direction)))
+        let in_pool = self.free().saturating_sub(self.withheld());
+        let in_direction = self.capacity().saturating_sub(self.used_for(direction));
+        in_pool.min(in_direction)
+    }
+
+    /// What the first task that waits in one direction needs.
+    fn claim_of(&self, direction: Direction) -> usize {
+        self.queues[direction as usize].claimed.load(Relaxed)
     }
 
     /// The free bytes that are kept for the first waiting task. Beyond its guaranteed share, a direction also leaves
     /// what the other one waits for.
     fn claimed(&self, direction: Direction) -> usize {
-        let claims = self.queues.each_ref().map(|queue| queue.claimed.load(Relaxed));
         let is_borrowing = self.used_for(direction) > self.guaranteed.load(Relaxed);
-        if is_borrowing { claims[0].max(claims[1]) } else { claims[direction as usize] }
+        if is_borrowing {
+            self.claim_of(Direction::Input).max(self.claim_of(Direction::Output))
+        } else {
+            self.claim_of(direction)
+        }
     }
 
     /// The bytes that a request of any size may take without [`Reservation::try_set`].
@@ -175,7 +192,7 @@ impl Pool {
 
     /// Whether connections should stop using memory that only makes them faster.
     pub(crate) fn is_tight(&self) -> bool {
-        self.used() + self.queues.iter().map(|queue| queue.claimed.load(Relaxed)).sum::<usize>() > self.capacity() / 2
+        self.used() + self.claim_of(Direction::Input) + self.claim_of(Direction::Output) > self.capacity() / 2
     }
 
     /// By how much the reservations exceed a pool that has shrunk.
@@ -190,17 +207,26 @@ impl Pool {
         self.excess() > self.size() / 16
     }
 
-    fn revocable(&self) -> MutexGuard<'_, HashMap<usize, (usize, Revoke)>> {
+    fn revocable(&self) -> MutexGuard<'_, HashMap<usize, Revocable>> {
         self.revocable.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Revokes the largest reservations until they cover the [excess](Pool::excess). Returns their number.
     pub(crate) fn revoke_excess(&self) -> usize {
+        // The callbacks run without the lock, which an owner takes when it drops its reservation.
         let mut candidates: Vec<_> = self.revocable().values().cloned().collect();
-        candidates.sort_unstable_by_key(|(bytes, _)| *bytes);
-        let (mut excess, mut revoked) = (self.excess(), 0);
-        while let Some((bytes, revoke)) = candidates.pop_if(|_| excess > 0) {
-            (excess, revoked) = (excess.saturating_sub(bytes), revoked + usize::from(revoke()));
+        candidates.sort_unstable_by_key(|candidate| candidate.bytes);
+
+        let mut excess = self.excess();
+        let mut revoked = 0;
+        while excess > 0
+            && let Some(Revocable { bytes, revoke }) = candidates.pop()
+        {
+            excess = excess.saturating_sub(bytes);
+            let is_revoked = revoke();
+            if is_revoked {
+                revoked += 1;
+            }
         }
         revoked
     }
@@ -251,20 +277,25 @@ impl Reservation {
     }
 
     fn change(&mut self, bytes: usize) {
-        let (pool, before) = (&self.pool, std::mem::replace(&mut self.bytes, bytes));
+        let pool = &self.pool;
+        let before = std::mem::replace(&mut self.bytes, bytes);
+
+        // The wrapped difference subtracts if the reservation shrinks.
         pool.used[self.direction as usize].fetch_add(bytes.wrapping_sub(before), Relaxed);
         let classes = &pool.used_by_class[self.direction as usize];
         classes[size_class(before)].fetch_sub(before, Relaxed);
         classes[size_class(bytes)].fetch_add(bytes, Relaxed);
+
         if bytes > before && pool.free() < pool.lent.load(Relaxed) {
             pool.recalled.notify_one();
         }
-        if let Some(revoke) = self.revoke.as_ref().filter(|_| bytes.max(before) >= REVOCABLE_BYTES_MIN) {
-            let id = Arc::as_ptr(revoke).addr();
-            match bytes {
-                ..REVOCABLE_BYTES_MIN => pool.revocable().remove(&id),
-                _ => pool.revocable().insert(id, (bytes, Arc::clone(revoke))),
-            };
+
+        let Some(revoke) = &self.revoke else { return };
+        let id = Arc::as_ptr(revoke).addr();
+        if bytes >= REVOCABLE_BYTES_MIN {
+            pool.revocable().insert(id, Revocable { bytes, revoke: Arc::clone(revoke) });
+        } else if before >= REVOCABLE_BYTES_MIN {
+            pool.revocable().remove(&id);
         }
     }
 
@@ -283,11 +314,19 @@ impl Reservation {
         if bytes == 0 {
             return false;
         }
-        let (capacity, larger) = (self.pool.capacity(), self.others_from(size_class(bytes) + 1));
+
+        let capacity = self.pool.capacity();
+        let larger = self.others_from(size_class(bytes) + 1);
         let since = *since.get_or_insert_with(Instant::now);
-        let kept = || capacity / 16 * if since.elapsed() < SLOW_TIME { 7 } else { 9 };
-        self.others_from(0).saturating_sub(larger) + bytes > capacity.saturating_sub(larger) / 8
-            && self.pool.free_for(self.direction) + self.bytes < bytes + kept()
+
+        let up_to_this_size = self.others_from(0).saturating_sub(larger) + bytes;
+        if up_to_this_size <= capacity.saturating_sub(larger) / 8 {
+            return false;
+        }
+
+        let available = self.pool.free_for(self.direction) + self.bytes;
+        let kept_sixteenths = if since.elapsed() < SLOW_TIME { 7 } else { 9 };
+        available < bytes + capacity / 16 * kept_sixteenths
     }
 
     /// Changes the size, unless it grows by more than is free, or could starve the first waiting task. That task can
@@ -295,9 +334,11 @@ impl Reservation {
     pub(crate) fn try_set(&mut self, bytes: usize) -> bool {
         // The owner of a reservation may have to grow it before it can return it.
         let claimed = if self.bytes == 0 { self.pool.claimed(self.direction) } else { 0 };
-        self.try_set_leaving(bytes, claimed.saturating_sub(self.others_from(size_class(bytes) + 1)))
+        let larger = self.others_from(size_class(bytes) + 1);
+        self.try_set_leaving(bytes, claimed.saturating_sub(larger))
     }
 
+    /// Changes the size if `left` bytes stay free.
     fn try_set_leaving(&mut self, bytes: usize, left: usize) -> bool {
         // Requests of one size never fill the pool so far that a much smaller one has to wait for them.
         let margin = self.others_from(size_class(bytes)).min(bytes / 2).min(self.pool.capacity() / 16);
@@ -315,17 +356,31 @@ impl Reservation {
         if self.try_set(bytes) {
             return true;
         }
+
         let pool = Arc::clone(&self.pool);
         let queue = &pool.queues[self.direction as usize];
-        let (mut turn, mut claim) = (pin!(queue.turn.lock()), None);
-        let (mut served, mut moved_at) = (queue.served.load(Relaxed), Instant::now());
-        while !(self.try_set(bytes) || claim.is_some() && self.try_set_leaving(bytes, 0)) {
-            if std::mem::replace(&mut served, queue.served.load(Relaxed)) != served {
+        let mut turn = pin!(queue.turn.lock());
+        let mut claim = None;
+        let mut served = queue.served.load(Relaxed);
+        let mut moved_at = Instant::now();
+        loop {
+            if self.try_set(bytes) {
+                break;
+            }
+            // The first task of the queue may use the bytes that are kept for it.
+            if claim.is_some() && self.try_set_leaving(bytes, 0) {
+                break;
+            }
+
+            let served_now = queue.served.load(Relaxed);
+            if served_now != served {
+                served = served_now;
                 moved_at = Instant::now();
             }
             if moved_at.elapsed() >= timeout || bytes > pool.capacity() {
                 return false;
             }
+
             tokio::select! {
                 turn = &mut turn, if claim.is_none() => {
                     // A reply that needs the whole pool must not hold up all others while it waits for a slow client.
@@ -336,7 +391,10 @@ impl Reservation {
                 () = sleep(if claim.is_some() { RETRY_INTERVAL } else { QUEUED_RETRY_INTERVAL }) => {}
             }
         }
-        queue.served.fetch_add(claim.is_some().into(), Relaxed);
+
+        if claim.is_some() {
+            queue.served.fetch_add(1, Relaxed);
+        }
         true
     }
 

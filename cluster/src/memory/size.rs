@@ -11,6 +11,7 @@ pub fn parse_size(text: &str) -> Result<usize, String> {
     let invalid = || format!("{text:?} is not a size: use bytes, or a number with a unit, such as 512MiB or 1.5GB");
     let lower = text.trim().to_ascii_lowercase();
     let number = lower.trim_end_matches(|char: char| char.is_ascii_alphabetic());
+
     let unit = &lower[number.len()..];
     let unit = unit.strip_suffix('b').unwrap_or(unit);
     let (prefix, base) = match unit.strip_suffix('i') {
@@ -18,12 +19,16 @@ pub fn parse_size(text: &str) -> Result<usize, String> {
         _ => (unit, 1_000),
     };
     let power = ["", "k", "m", "g", "t"].into_iter().position(|known| known == prefix).ok_or_else(invalid)?;
+
     let (whole, decimals) = number.trim_end().split_once('.').unwrap_or((number.trim_end(), "0"));
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     if !is_digits(whole) || !is_digits(decimals) || decimals.len() > DECIMALS_MAX {
         return Err(invalid());
     }
-    let scaled = format!("{whole}{decimals}").parse::<u128>().ok().and_then(|n| n.checked_mul(base.pow(power as u32)));
+
+    // The decimal point is applied last, so that the arithmetic is exact.
+    let digits = format!("{whole}{decimals}").parse::<u128>().ok();
+    let scaled = digits.and_then(|digits| digits.checked_mul(base.pow(power as u32)));
     let bytes = scaled.and_then(|scaled| (scaled / 10_u128.pow(decimals.len() as u32)).try_into().ok());
     bytes.ok_or_else(|| format!("{text:?} is too large a size"))
 }

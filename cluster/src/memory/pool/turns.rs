@@ -25,8 +25,8 @@ impl Turns {
         let mut running = self.running.lock().await;
         loop {
             running.retain(|turn| turn.strong_count() > 0);
-            let patience = SLOW_TIME * 4_u32.saturating_pow(running.len() as u32) / 4;
-            if running.iter().filter_map(Weak::upgrade).all(|start| start.elapsed() >= patience) {
+            let timeout = SLOW_TIME * 4_u32.saturating_pow(running.len() as u32) / 4;
+            if running.iter().filter_map(Weak::upgrade).all(|start| start.elapsed() >= timeout) {
                 let turn = Arc::new(Instant::now());
                 running.push(Arc::downgrade(&turn));
                 return turn;
