@@ -23,7 +23,7 @@ struct Record {
     seen: Vec<SocketAddr>,
 }
 
-/// See the module.
+/// See the [module](self).
 #[derive(Debug)]
 pub(super) struct AddressBook {
     own: AddressEntry,
@@ -45,6 +45,7 @@ impl AddressBook {
     pub(super) fn new(name: Arc<str>, born: u64, addresses: Vec<SocketAddr>, saved: Vec<AddressEntry>) -> Self {
         let mut own = AddressEntry { name, born, revision: 0, addresses };
         own.addresses.truncate(ADDRESSES_MAX);
+
         let mut book = Self { own, others: BTreeMap::new(), is_saved: true };
         for entry in saved {
             book.merge(entry);
@@ -70,17 +71,25 @@ impl AddressBook {
         }
     }
 
+    fn has_capacity_for(&self, name: &str) -> bool {
+        self.others.len() < NODES_MAX || self.others.contains_key(name)
+    }
+
     /// Stores an entry if it is newer than the known one, and returns whether it was.
     pub(super) fn merge(&mut self, mut entry: AddressEntry) -> bool {
-        let fits = self.others.len() < NODES_MAX || self.others.contains_key(&entry.name);
-        if entry.name == self.own.name || !fits || crate::identity::check_name(&entry.name).is_err() {
+        if entry.name == self.own.name
+            || !self.has_capacity_for(&entry.name)
+            || crate::identity::check_name(&entry.name).is_err()
+        {
             return false;
         }
+
         entry.addresses.truncate(ADDRESSES_MAX);
         let known = self.others.entry(Arc::clone(&entry.name)).or_default();
         if known.entry.as_ref().is_some_and(|known| (known.born, known.revision) >= (entry.born, entry.revision)) {
             return false;
         }
+
         known.entry = Some(entry);
         self.is_saved = false;
         true
@@ -88,8 +97,14 @@ impl AddressBook {
 
     /// Records the address of a connection to a node.
     pub(super) fn observe(&mut self, name: &Arc<str>, address: SocketAddr) {
-        if self.others.len() < NODES_MAX || self.others.contains_key(name) {
-            self.is_saved &= !put_first(&mut self.others.entry(Arc::clone(name)).or_default().seen, address);
+        if !self.has_capacity_for(name) {
+            return;
+        }
+
+        let known = self.others.entry(Arc::clone(name)).or_default();
+        let is_new = put_first(&mut known.seen, address);
+        if is_new {
+            self.is_saved = false;
         }
     }
 
@@ -106,6 +121,7 @@ impl AddressBook {
     pub(super) fn addresses(&self, name: &str) -> Vec<SocketAddr> {
         let Some(known) = self.others.get(name) else { return Vec::new() };
         let announced = known.entry.iter().flat_map(|entry| &entry.addresses);
+
         let mut all = Vec::new();
         for address in known.seen.iter().chain(announced) {
             if !all.contains(address) {
@@ -118,18 +134,21 @@ impl AddressBook {
     pub(super) fn retain(&mut self, is_needed: impl Fn(&str) -> bool) {
         let before = self.others.len();
         self.others.retain(|name, _| is_needed(name));
-        self.is_saved &= self.others.len() == before;
+        if self.others.len() != before {
+            self.is_saved = false;
+        }
     }
 
     /// The entries of these nodes for a peer, including addresses that only this node has observed.
     pub(super) fn entries(&self, members: &BTreeSet<Arc<str>>) -> Vec<AddressEntry> {
         let entry = |(name, known): (&Arc<str>, &Record)| {
-            let mut entry = known.entry.clone().filter(|_| members.contains(name))?;
+            let mut entry = known.entry.clone()?;
             entry.addresses = self.addresses(name);
             entry.addresses.truncate(ADDRESSES_MAX);
             Some(entry)
         };
-        self.others.iter().filter_map(entry).chain([self.own.clone()]).collect()
+        let others = self.others.iter().filter(|(name, _)| members.contains(*name));
+        others.filter_map(entry).chain([self.own.clone()]).collect()
     }
 
     /// A hash of the members' entries, for comparison with a peer.
@@ -137,6 +156,7 @@ impl AddressBook {
         let others = self.others.values().filter_map(|known| known.entry.as_ref());
         let mut all: Vec<_> = others.filter(|entry| members.contains(&entry.name)).chain([&self.own]).collect();
         all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+
         let mut hash = Sha256::new();
         for entry in all {
             hash.update(format!("{} {} {}\n", entry.name, entry.born, entry.revision));
@@ -146,8 +166,12 @@ impl AddressBook {
 
     /// All entries, if the book has changed since the previous call.
     pub(super) fn take_unsaved(&mut self) -> Option<Vec<AddressEntry>> {
-        let was_saved = std::mem::replace(&mut self.is_saved, true);
-        (!was_saved).then(|| self.entries(&self.others.keys().cloned().collect()))
+        if self.is_saved {
+            return None;
+        }
+
+        self.is_saved = true;
+        Some(self.entries(&self.others.keys().cloned().collect()))
     }
 }
 

@@ -34,9 +34,13 @@ impl<T: Transport> PeerManager<T> {
     pub(super) fn announce_clock_jump(&mut self) {
         let us = self.clock.wall_us();
         for peer in self.connections.values_mut().filter(|peer| peer.hello.cluster.is_some()) {
-            if peer.sent_clock.behind_s(us).unsigned_abs() > 1
-                && peer.control.try_send(encode(&ControlMessage::Clock { us })).is_ok()
-            {
+            let has_jumped = peer.sent_clock.behind_s(us).unsigned_abs() > 1;
+            if !has_jumped {
+                continue;
+            }
+
+            let sent = peer.control.try_send(encode(&ControlMessage::Clock { us }));
+            if sent.is_ok() {
                 peer.sent_clock = ClockSample::new(us);
             }
         }
@@ -46,15 +50,16 @@ impl<T: Transport> PeerManager<T> {
         let wall_us = self.clock.wall_us();
         let samples = self.connections.values().filter_map(|peer| peer.peer_clock);
         let ahead_s = majority_offset(samples.map(|sample| sample.behind_s(wall_us)).collect());
+
         let before_s = self.wiring.status.peers().clock_ahead_s;
         if before_s.abs_diff(ahead_s) > 1 {
             self.wiring.publisher.send_modify(|status| status.clock_ahead_s = ahead_s);
         }
-        match (before_s, ahead_s) {
-            (0, 0) => {}
-            (0, _) => tracing::warn!("the clock of this machine is {}", describe_clock_skew(ahead_s)),
-            (_, 0) => tracing::info!("the clock of this machine agrees with most members again"),
-            _ => {}
+
+        if before_s == 0 && ahead_s != 0 {
+            tracing::warn!("the clock of this machine is {}", describe_clock_skew(ahead_s));
+        } else if before_s != 0 && ahead_s == 0 {
+            tracing::info!("the clock of this machine agrees with most members again");
         }
     }
 }
@@ -67,11 +72,15 @@ fn ahead_s(wall_us: u64, sample_us: u64, age: Duration) -> i64 {
 /// The offset that the local clock has from most peers; 0 within the tolerance.
 fn majority_offset(mut ahead: Vec<i64>) -> i64 {
     ahead.sort_unstable();
-    let middle = |at: usize| ahead.get(at).copied().unwrap_or(0);
-    match (middle(ahead.len().saturating_sub(1) / 2), middle(ahead.len() / 2)) {
-        (low, _) if low > TOLERANCE_S => low,
-        (_, high) if high < -TOLERANCE_S => high,
-        _ => 0,
+    let lower_median = ahead.get(ahead.len().saturating_sub(1) / 2).copied().unwrap_or(0);
+    let upper_median = ahead.get(ahead.len() / 2).copied().unwrap_or(0);
+
+    if lower_median > TOLERANCE_S {
+        lower_median
+    } else if upper_median < -TOLERANCE_S {
+        upper_median
+    } else {
+        0
     }
 }
 

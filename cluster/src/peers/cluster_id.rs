@@ -33,7 +33,7 @@ const INVITATION_TIMEOUT: Duration = Duration::from_mins(10);
 const INVITATIONS_MAX: usize = 256;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// See the [module](self).
 #[derive(Debug)]
 pub(super) struct ClusterId {
     name: Option<Arc<str>>,
@@ -66,13 +66,22 @@ impl ClusterId {
 
     /// Adds the ids of a connected peer.
     pub(super) fn adopt(&mut self, ids: &BTreeSet<u64>) {
-        if !ids.is_subset(&self.ids) {
-            let before = self.ids.first().copied();
-            self.ids = self.ids.union(ids).copied().take(CLUSTER_IDS_MAX).collect();
-            if let Some(id) = self.ids.first().filter(|id| Some(**id) != before) {
-                tracing::info!("the cluster's id is {id:016x}");
-            }
+        if ids.is_subset(&self.ids) {
+            return;
         }
+
+        let before = self.ids.first().copied();
+        self.ids = self.ids.union(ids).copied().take(CLUSTER_IDS_MAX).collect();
+        if let Some(&id) = self.ids.first()
+            && before != Some(id)
+        {
+            tracing::info!("the cluster's id is {id:016x}");
+        }
+    }
+
+    /// Whether both this node and a peer have an identity, and the two have no id in common.
+    fn differs_from(&self, ids: &BTreeSet<u64>) -> bool {
+        !ids.is_empty() && !self.ids.is_empty() && self.ids.is_disjoint(ids)
     }
 
     /// Allows the next connection with this node to merge two clusters.
@@ -90,8 +99,9 @@ impl ClusterId {
     /// Returns whether the connection merges two clusters.
     pub(super) fn on_connected(&mut self, hello: &Hello) -> bool {
         self.invitations.remove(&hello.entry.name);
-        let Some(claim) = hello.cluster.as_ref().filter(|claim| !claim.ids.is_empty()) else { return false };
-        let is_merge = !self.ids.is_empty() && self.ids.is_disjoint(&claim.ids);
+        let Some(claim) = &hello.cluster else { return false };
+
+        let is_merge = self.differs_from(&claim.ids);
         self.adopt(&claim.ids);
         is_merge
     }
@@ -113,19 +123,27 @@ impl<T: Transport> PeerManager<T> {
 
     /// Decides whether a peer may connect.
     pub(super) fn check_cluster(&self, hello: &Hello) -> Result<(), CloseReason> {
-        let (peer, own) = (&hello.entry.name, &self.cluster);
+        let peer = &hello.entry.name;
+        let own = &self.cluster;
         let Some(claim) = &hello.cluster else { return Ok(()) };
         if own.name.as_ref().zip(claim.name.as_ref()).is_some_and(|(own, theirs)| own != theirs) {
             return Err(CloseReason::OtherClusterName);
         }
-        if claim.ids.is_empty() || claim.merge || own.is_invited(peer) || !own.ids.is_disjoint(&claim.ids) {
+
+        let is_merge_requested = claim.merge || own.is_invited(peer);
+        let is_same_cluster = !own.ids.is_disjoint(&claim.ids);
+        if claim.ids.is_empty() || is_merge_requested || is_same_cluster {
             return Ok(());
         }
+
+        // Two clusters merge by themselves only if one of them has just formed.
         if !own.ids.is_empty() {
             let is_mutual = claim.has_found_you && self.discovery.has_found(peer);
-            let is_one_start = is_mutual && (claim.is_new || self.is_new_cluster());
-            return if is_one_start || self.is_reclaimed_by(claim) { Ok(()) } else { Err(CloseReason::OtherCluster) };
+            let have_started_together = is_mutual && (claim.is_new || self.is_new_cluster());
+            let may_merge = have_started_together || self.is_reclaimed_by(claim);
+            return if may_merge { Ok(()) } else { Err(CloseReason::OtherCluster) };
         }
+
         // The seeds decide which cluster this node joins. Another cluster may know its name and address by chance.
         let is_expected = self.members.contains(peer) || self.joiner.names().any(|seed| seed == peer);
         if is_expected || !self.joiner.is_trying_seeds() { Ok(()) } else { Err(CloseReason::TryingSeeds) }
@@ -137,11 +155,11 @@ impl<T: Transport> PeerManager<T> {
         let Some(peer) = self.connections.get(name) else { return false };
         let is_discovered =
             self.discovery.has_found(name) || peer.hello.cluster.as_ref().is_some_and(|claim| claim.has_found_you);
-        let differs = !ids.is_empty() && !self.cluster.ids.is_empty() && self.cluster.ids.is_disjoint(ids);
-        if differs && is_discovered && !self.members.contains(name) {
+        if self.cluster.differs_from(ids) && is_discovered && !self.members.contains(name) {
             peer.connection.close(CloseReason::OtherCluster);
             return false;
         }
+
         self.cluster.adopt(ids);
         true
     }
@@ -173,13 +191,14 @@ impl<T: Transport> PeerManager<T> {
     /// to all others, so that the two sides of a partition cannot create different ids.
     pub(super) fn create_cluster_id(&mut self) {
         let has_support = |name| self.connections.get(name).is_some_and(|peer| peer.hello.cluster.is_some());
-        if self.cluster.ids.is_empty()
-            && self.members.len() > 1
-            && self.members.first() == Some(&self.name)
-            && self.members.iter().skip(1).all(has_support)
-        {
-            let random = (random_fraction() * f64::from(u32::MAX)) as u64;
-            self.cluster.adopt(&[(self.clock.wall_us() / 1_000_000) << 32 | random].into());
+        let is_creator =
+            self.cluster.ids.is_empty() && self.members.len() > 1 && self.members.first() == Some(&self.name);
+        if !is_creator || !self.members.iter().skip(1).all(has_support) {
+            return;
         }
+
+        let random = (random_fraction() * f64::from(u32::MAX)) as u64;
+        let now_s = self.clock.wall_us() / 1_000_000;
+        self.cluster.adopt(&BTreeSet::from([now_s << 32 | random]));
     }
 }

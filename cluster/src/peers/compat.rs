@@ -21,8 +21,10 @@ impl<C> Established<C> {
         if matches!(message, Suspect { .. }) {
             return self.reports_silence();
         }
-        self.hello.metadata.is_some()
-            || !matches!(message, Metadata(_) | NotAMember | UnreachableFor { .. } | ProposeEviction { .. })
+
+        let needs_metadata =
+            matches!(message, Metadata(_) | NotAMember | UnreachableFor { .. } | ProposeEviction { .. });
+        self.hello.metadata.is_some() || !needs_metadata
     }
 
     pub(super) fn accepts_messages(&self) -> bool {
@@ -36,8 +38,10 @@ impl<C> Established<C> {
 
 /// A second dial of a peer that has refused this node's key.
 pub(super) struct FallbackDial {
-    /// This node's private key and the peer's public key, from the unsplit secrets.
-    keys: (Key, Key),
+    /// This node's private key from the unsplit secrets.
+    own_key: Key,
+    /// The peer's public key from the same secrets.
+    peer_key: Key,
     addresses: Vec<SocketAddr>,
     host: Option<Arc<str>>,
 }
@@ -50,10 +54,12 @@ impl FallbackDial {
         {
             self.addresses.extend(resolved);
         }
-        let (own_key, peer_key) = self.keys;
-        let Ok(connection) = transport.dial(&[peer_key], &self.addresses).await else { return };
+
+        let Ok(connection) = transport.dial(&[self.peer_key], &self.addresses).await else { return };
         connection.close(CloseReason::NewKey);
-        if transport.set_key(&own_key).is_ok() {
+
+        let switched = transport.set_key(&self.own_key);
+        if switched.is_ok() {
             tracing::warn!(
                 "{peer} reads the whole secrets file, including comments, as one secret, so this node does too. Once all \
                  nodes are upgraded, restart this one before you edit the file"
@@ -71,9 +77,11 @@ pub(super) struct KeyFallback {
 impl KeyFallback {
     /// Returns whether to use the key of the unsplit secrets, if a handshake has failed since the last call.
     fn next(&mut self, failed_handshakes: u64) -> Option<bool> {
-        if std::mem::replace(&mut self.failed_handshakes, failed_handshakes) == failed_handshakes {
+        if self.failed_handshakes == failed_handshakes {
             return None;
         }
+
+        self.failed_handshakes = failed_handshakes;
         self.uses_unsplit_key = !self.uses_unsplit_key;
         Some(self.uses_unsplit_key)
     }
@@ -87,19 +95,23 @@ impl<T: Transport> PeerManager<T> {
         addresses: &[SocketAddr],
         host: Option<&Arc<str>>,
     ) -> Option<FallbackDial> {
-        let keys = self.wiring.identity.borrow().unsplit_keys(&self.name, peer)?;
-        Some(FallbackDial { keys, addresses: addresses.to_vec(), host: host.cloned() })
+        let (own_key, peer_key) = self.wiring.identity.borrow().unsplit_keys(&self.name, peer)?;
+        Some(FallbackDial { own_key, peer_key, addresses: addresses.to_vec(), host: host.cloned() })
     }
 
     pub(super) fn alternate_key_while_unreached(&mut self) {
-        if self.last_id > 0 || !self.dials.is_empty() {
+        let was_connected = self.last_id > 0;
+        if was_connected || !self.dials.is_empty() {
             return;
         }
+
         let identity = self.wiring.identity.borrow();
         let Some(uses_unsplit_key) = self.key_fallback.next(self.counts.get(Count::Handshake)) else { return };
         let Some((unsplit_key, _)) = identity.unsplit_keys(&self.name, &self.name) else { return };
+
         let key = if uses_unsplit_key { &unsplit_key } else { identity.own() };
-        if self.transport.set_key(key).is_ok() && uses_unsplit_key {
+        let switched = self.transport.set_key(key);
+        if switched.is_ok() && uses_unsplit_key {
             tracing::warn!(
                 "a handshake failed; trying the whole secrets file, including comments, as one secret, as version 0.1.1 \
                  reads it. Once all nodes are upgraded, restart this one before you edit the file"

@@ -1,5 +1,6 @@
-//! The life of an authenticated connection: adoption, its reader and writer tasks, and its end.
+//! The lifecycle of an authenticated connection: adoption, its reader and writer tasks, and its end.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::sync::{Mutex, mpsc};
@@ -7,13 +8,14 @@ use tokio::time::{Instant, sleep};
 
 use super::clock_skew::ClockSample;
 use super::detector::Liveness;
+use super::handshake::Refusal;
 use super::join::Origin;
 use super::{Established, Event, PeerManager};
 use crate::config::address::Target;
 use crate::counts::{Count, Counts};
 use crate::memory::pool::{Direction, Pool, Reservation, SLOW_TIME, guarded};
 use crate::protocol::messages::{Assembler, Messenger, Part, Queue, parse_frame};
-use crate::protocol::{ControlMessage, Hello, decode, encode, is_compact};
+use crate::protocol::{AddressEntry, ControlMessage, Hello, decode, encode, is_compact};
 use crate::replica::NetworkEvent;
 use crate::task;
 use crate::transport::{BULK_BYTES, Bytes, CloseReason, Connection, Disconnect, HUGE_BYTES, Inbox, Transport};
@@ -25,7 +27,8 @@ const CONTROL_QUEUE_CAPACITY: usize = 8;
 impl<T: Transport> PeerManager<T> {
     /// Adopts a connection, unless there is a better one to the same peer.
     pub(super) async fn on_authenticated(&mut self, connection: T::Connection, hello: Hello, is_outgoing: bool) {
-        let (name, born) = (Arc::clone(&hello.entry.name), hello.entry.born);
+        let name = Arc::clone(&hello.entry.name);
+
         // This comes first, so that a node of another cluster cannot affect the member whose name it has.
         if let Err(reason) = self.check_cluster(&hello) {
             if is_outgoing {
@@ -35,47 +38,23 @@ impl<T: Transport> PeerManager<T> {
             }
             return connection.close(reason);
         }
+
         self.on_reached(&name, is_outgoing);
         if !connection.is_current() {
             return connection.close(CloseReason::NewKey);
         }
-        // Both sides rank alike: first the peer's newer process, then the connection that the newer side has dialed.
-        let rank = |born, is_outgoing| (born, is_outgoing == self.is_newer_than(&name, born));
-        let refusal = match self.connections.get(&name).map(|peer| rank(peer.hello.entry.born, peer.is_outgoing)) {
-            Some((current_born, _)) if born < current_born => Some((CloseReason::Replaced, Count::Replaced)),
-            Some(current) if rank(born, is_outgoing) < current => Some((CloseReason::Duplicate, Count::Duplicate)),
-            None if self.connections.len() >= self.connections_max => Some((CloseReason::TooMany, Count::TooManyLinks)),
-            _ => None,
-        };
-        if let Some((reason, count)) = refusal {
+        if let Err(Refusal { reason, count }) = self.check_precedence(&hello, is_outgoing) {
             self.counts.one(count);
             // The peer may have dialed because it has lost the current connection.
             self.suspect(&name);
             return connection.close(reason);
         }
-        // The same process no longer considers this node a member, so it has evicted this node during a partition.
-        if !hello.knows_you && self.members.contains(&name) && self.address_book.born(&name) == Some(born) {
-            self.request_gossip(&name);
-        }
-        if let Some(address) = connection.address() {
-            self.address_book.observe(&name, address);
-        }
-        if let Some(address) = hello.seen {
-            self.address_book.add_own(address);
-        }
-        self.address_book.merge(hello.entry.clone());
-        if self.cluster.on_connected(&hello) && hello.knows_you {
-            self.joiner.add(Target { name: Arc::clone(&name), host: None }, Origin::Peer);
-        }
-        self.eviction.on_connected(&name);
-        // A cluster also dials a seed that has left it. That seed has to join instead of starting another cluster.
-        let is_dialed_by_cluster = !is_outgoing && hello.cluster.as_ref().is_some_and(|claim| !claim.ids.is_empty());
-        if hello.knows_you || is_dialed_by_cluster && self.joiner.is_about_to_bootstrap() {
-            self.joiner.on_recognized(&name);
-        }
-        self.directory.on_connected(&hello, connection.address());
+
+        self.learn_from_hello(&hello, connection.address(), is_outgoing);
         let needs_addresses = !hello.knows_others;
         self.establish(connection, hello, is_outgoing).await;
+
+        // The peer may have just started, and know neither who is down nor where the others are.
         let members = self.eviction.unreachable_seconds();
         if !members.is_empty() {
             let departed = self.eviction.departed().take(members.len()).cloned().collect();
@@ -86,16 +65,75 @@ impl<T: Transport> PeerManager<T> {
         }
     }
 
+    /// Decides between a new connection and the current one to the same peer. Both sides decide alike: first for the
+    /// peer's newer process, then for the connection that the newer side has dialed.
+    fn check_precedence(&self, hello: &Hello, is_outgoing: bool) -> Result<(), Refusal> {
+        let AddressEntry { name, born, .. } = &hello.entry;
+        let Some(current) = self.connections.get(name) else {
+            if self.connections.len() >= self.connections_max {
+                return Err(Refusal { reason: CloseReason::TooMany, count: Count::TooManyLinks });
+            }
+            return Ok(());
+        };
+
+        if *born < current.hello.entry.born {
+            return Err(Refusal { reason: CloseReason::Replaced, count: Count::Replaced });
+        }
+
+        let is_same_process = *born == current.hello.entry.born;
+        let prefers_outgoing = self.is_newer_than(name, *born);
+        if is_same_process && current.is_outgoing == prefers_outgoing && is_outgoing != prefers_outgoing {
+            return Err(Refusal { reason: CloseReason::Duplicate, count: Count::Duplicate });
+        }
+        Ok(())
+    }
+
+    /// Records what an accepted peer at `address` has reported about itself, this node and its cluster.
+    fn learn_from_hello(&mut self, hello: &Hello, address: Option<SocketAddr>, is_outgoing: bool) {
+        let AddressEntry { name, born, .. } = &hello.entry;
+
+        // The same process no longer considers this node a member, so it has evicted this node during a partition.
+        if !hello.knows_you && self.members.contains(name) && self.address_book.born(name) == Some(*born) {
+            self.request_gossip(name);
+        }
+
+        if let Some(address) = address {
+            self.address_book.observe(name, address);
+        }
+        if let Some(own_address) = hello.seen {
+            self.address_book.add_own(own_address);
+        }
+        self.address_book.merge(hello.entry.clone());
+
+        let is_merge = self.cluster.on_connected(hello);
+        if is_merge && hello.knows_you {
+            self.joiner.add(Target { name: Arc::clone(name), host: None }, Origin::Peer);
+        }
+        self.eviction.on_connected(name);
+
+        // A cluster also dials a seed that has left it. That seed has to join instead of starting another cluster.
+        let is_dialed_by_cluster = !is_outgoing && hello.cluster.as_ref().is_some_and(|claim| !claim.ids.is_empty());
+        if hello.knows_you || (is_dialed_by_cluster && self.joiner.is_about_to_bootstrap()) {
+            self.joiner.on_recognized(name);
+        }
+        self.directory.on_connected(hello, address);
+    }
+
     /// Starts the reader and the writer, and replaces any earlier connection to the peer.
     async fn establish(&mut self, connection: T::Connection, hello: Hello, is_outgoing: bool) {
         self.last_id += 1;
-        let (id, name, connection) = (self.last_id, Arc::clone(&hello.entry.name), Arc::new(connection));
+        let id = self.last_id;
+        let name = Arc::clone(&hello.entry.name);
+        let connection = Arc::new(connection);
+
         let (queue, gossip_queue) = mpsc::channel(GOSSIP_QUEUE_CAPACITY);
         let (control, control_queue) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
+        // A peer that has dialed is still waiting for this node's `Hello`.
         let reply = (!is_outgoing).then(|| encode(&self.hello(&name, connection.address())));
         let (registration, messages) =
             self.wiring.messenger.register(&name, id, hello.metadata.as_deref(), connection.abandon_signal());
         let writer = task::spawn(write(Arc::clone(&connection), reply, control_queue, gossip_queue, messages));
+
         let reader = Reader {
             id,
             messenger: Arc::clone(&self.wiring.messenger),
@@ -110,10 +148,16 @@ impl<T: Transport> PeerManager<T> {
             counts: Arc::clone(&self.counts),
         };
         task::spawn(Arc::new(reader).run(Arc::clone(&connection)));
+
         // This only fails during shutdown.
         let _ = self.wiring.network.send(NetworkEvent::Connected { peer: Arc::clone(&name), id, queue }).await;
         tracing::debug!("connected to {name}");
-        self.wiring.publisher.send_if_modified(|status| std::mem::take(&mut status.is_replaced));
+        self.wiring.publisher.send_if_modified(|status| {
+            let was_replaced = status.is_replaced;
+            status.is_replaced = false;
+            was_replaced
+        });
+
         let established = Established {
             id,
             connection,
@@ -136,10 +180,13 @@ impl<T: Transport> PeerManager<T> {
     pub(super) async fn on_closed(&mut self, name: &Arc<str>, id: u64, why: &Disconnect) {
         // This only fails during shutdown.
         let _ = self.wiring.network.send(NetworkEvent::Disconnected { peer: Arc::clone(name), id }).await;
+
+        // Another connection may have replaced this one.
         if self.connections.get(name).is_none_or(|peer| peer.id != id) {
             return;
         }
         let Some(peer) = self.connections.remove(name) else { return };
+
         self.detector.on_closed(name, &peer.liveness);
         if *why == Disconnect::Closed(CloseReason::NewKey) {
             self.note_key_rotation();
@@ -151,6 +198,7 @@ impl<T: Transport> PeerManager<T> {
         if *why == Disconnect::Closed(CloseReason::Stopping) {
             self.eviction.on_clean_shutdown(name);
         }
+
         peer.connection.close(CloseReason::Stopping);
         self.schedule_redial(name, peer.hello.entry.born);
         match why {
@@ -177,15 +225,24 @@ async fn write(
         sent = tokio::select! {
             biased;
             Some(message) = control.recv() => connection.send_reliable(message.into()).await,
-            Some(votes) = messages.next_votes() => match (connection.send_reliable(votes).await, gossip.try_recv()) {
-                // Rounds alone can fill a slow link, and are useless without their data.
-                (Ok(()), Ok(message)) => connection.send_unreliable(message).await,
-                (sent, _) => sent,
-            },
+            Some(votes) = messages.next_votes() => send_votes(&*connection, votes, &mut gossip).await,
             Some(message) = gossip.recv() => connection.send_unreliable(message).await,
             Some(frame) = messages.next_frame() => connection.send_reliable(frame).await,
             else => return,
         };
+    }
+}
+
+/// Also sends one message of gossip. Rounds alone can fill a slow link, and are useless without their data.
+async fn send_votes(
+    connection: &impl Connection,
+    votes: Bytes,
+    gossip: &mut mpsc::Receiver<Bytes>,
+) -> Result<(), Disconnect> {
+    connection.send_reliable(votes).await?;
+    match gossip.try_recv() {
+        Ok(message) => connection.send_unreliable(message).await,
+        Err(_) => Ok(()),
     }
 }
 
@@ -227,19 +284,45 @@ impl<C: Connection> Reader<C> {
         (reservation, exemption)
     }
 
-    /// Delivers the messages of a frame that need not wait for writes, and returns whether others are left. Returns
-    /// `None` if the bytes are not a frame.
-    fn deliver_frame(&self, frame: &[u8]) -> Option<bool> {
-        let (messages, mut has_others) = (parse_frame(frame)?, false);
-        if self.messenger.is_current(&self.peer, self.id) {
-            for message in messages {
-                match message.after {
-                    Some(_) => has_others = true,
-                    None => self.messenger.deliver(&self.peer, message.topic, message.body),
-                }
+    /// Keeps memory reserved for a bulk message until it is dropped.
+    async fn account_for(&self, message: Bytes) -> Bytes {
+        match message.len() {
+            ..BULK_BYTES => message,
+            bytes @ BULK_BYTES..HUGE_BYTES => {
+                let memory = self.reserve_or(bytes, Arc::clone(&self.exempt).lock_owned()).await;
+                guarded(message, memory)
+            }
+            // A huge message waits for its memory while it arrives; see `Inbox::reserve`.
+            _ => Reservation::new(&self.pool, Direction::Input).attach(message),
+        }
+    }
+
+    /// A peer may only send gossip under its own name, and never client requests.
+    fn is_gossip(&self, message: &[u8]) -> bool {
+        let kind = message.strip_prefix(self.json_prefix.as_bytes());
+        let is_json = kind.is_some_and(|kind| kind.starts_with(b"gossip\"") || kind.starts_with(b"replicate\""));
+        is_json || is_compact(message)
+    }
+
+    /// Delivers the messages of a frame that need not wait for writes, and passes the others to the replica task.
+    /// Returns false if that task is gone.
+    async fn deliver_frame(&self, frame: Bytes) -> bool {
+        if !self.messenger.is_current(&self.peer, self.id) {
+            return true;
+        }
+
+        let mut follows_writes = false;
+        for message in parse_frame(&frame).into_iter().flatten() {
+            match message.after {
+                Some(_) => follows_writes = true,
+                None => self.messenger.deliver(&self.peer, message.topic, message.body),
             }
         }
-        Some(has_others)
+        if !follows_writes {
+            return true;
+        }
+
+        self.network.send(NetworkEvent::Messages { peer: Arc::clone(&self.peer), frame }).await.is_ok()
     }
 }
 
@@ -253,26 +336,18 @@ impl<C: Connection> Inbox for Reader<C> {
         self.reserve_or(self.huge_bytes, turn).await
     }
 
-    /// A peer may only send gossip under its own name, and never client requests.
     async fn deliver(&self, message: Bytes) -> bool {
-        let message = match message.len() {
-            _ if let Some(part) = Part::parse(&message) => {
-                let Some(frame) = self.assembler.lock().await.add(part, &self.counts).await else { return true };
-                frame
-            }
-            ..BULK_BYTES => message,
-            bytes @ BULK_BYTES..HUGE_BYTES => {
-                guarded(message, self.reserve_or(bytes, Arc::clone(&self.exempt).lock_owned()).await)
-            }
-            _ => Reservation::new(&self.pool, Direction::Input).attach(message),
+        let message = if let Some(part) = Part::parse(&message) {
+            let Some(frame) = self.assembler.lock().await.add(part, &self.counts).await else { return true };
+            frame
+        } else {
+            self.account_for(message).await
         };
-        let kind = message.strip_prefix(self.json_prefix.as_bytes());
-        let is_json = kind.is_some_and(|kind| kind.starts_with(b"gossip\"") || kind.starts_with(b"replicate\""));
-        if is_json || is_compact(&message) {
+
+        if self.is_gossip(&message) {
             self.network.send(NetworkEvent::Gossip { peer: Arc::clone(&self.peer), message }).await.is_ok()
-        } else if let Some(follows_writes) = self.deliver_frame(&message) {
-            let event = NetworkEvent::Messages { peer: Arc::clone(&self.peer), frame: message };
-            !follows_writes || self.network.send(event).await.is_ok()
+        } else if parse_frame(&message).is_some() {
+            self.deliver_frame(message).await
         } else if let Some(message) = decode(&message) {
             self.events.send(Event::Received { name: Arc::clone(&self.peer), message }).await.is_ok()
         } else {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::clock_skew::ClockSample;
 use super::dialer::random_fraction;
 use super::{DIAL_GRACE, PeerManager};
-use crate::protocol::{ControlMessage, encode};
+use crate::protocol::{AddressEntry, ControlMessage, encode};
 use crate::replica::Command;
 use crate::task;
 use crate::transport::Transport;
@@ -31,31 +31,15 @@ impl AddressSync {
         Self { started: Instant::now(), last_sent: Instant::now(), incomplete_since: None }
     }
 
-    /// Returns whether `interval` has passed since the last message, and if so, restarts it.
-    fn is_due(&mut self, interval: Duration) -> bool {
-        let is_due = self.last_sent.elapsed() >= interval;
-        if is_due {
-            self.last_sent = Instant::now();
-        }
-        is_due
+    fn is_due(&self, interval: Duration) -> bool {
+        self.last_sent.elapsed() >= interval
     }
 }
 
 impl<T: Transport> PeerManager<T> {
     pub(super) fn on_control_message(&mut self, name: &Arc<str>, message: ControlMessage) {
         match message {
-            ControlMessage::Addresses { hash, entries } => {
-                for entry in entries {
-                    self.address_book.merge(entry);
-                }
-                // The rate limit keeps two books that cannot become equal from causing a message storm.
-                if self.address_book.hash(&self.members) != hash
-                    && self.members.contains(name)
-                    && self.address_sync.is_due(URGENT_SYNC_INTERVAL)
-                {
-                    self.send_addresses(name);
-                }
-            }
+            ControlMessage::Addresses { hash, entries } => self.on_addresses(name, hash, entries),
             ControlMessage::CompareAddresses { hash } => {
                 if self.address_book.hash(&self.members) != hash {
                     self.send_addresses(name);
@@ -70,7 +54,8 @@ impl<T: Transport> PeerManager<T> {
             }
             ControlMessage::NotAMember => self.request_gossip(name),
             ControlMessage::Metadata(metadata) => {
-                if self.on_peer_ids(name, &metadata.cluster_ids) {
+                let is_connected = self.on_peer_ids(name, &metadata.cluster_ids);
+                if is_connected {
                     self.directory.on_metadata(name, metadata);
                 }
             }
@@ -79,10 +64,28 @@ impl<T: Transport> PeerManager<T> {
                     peer.peer_clock = Some(ClockSample::new(us));
                 }
             }
-            ControlMessage::Suspect { names } => names.iter().for_each(|name| self.suspect(name)),
+            ControlMessage::Suspect { names } => {
+                for suspect in &names {
+                    self.suspect(suspect);
+                }
+            }
             ControlMessage::UnreachableFor { members, departed } => self.eviction.on_reported(members, &departed),
             ControlMessage::ProposeEviction { names, seconds } => self.vote_on_eviction(name, names, seconds),
             ControlMessage::AgreeToEviction { names } => self.eviction.on_vote(name, &names),
+        }
+    }
+
+    /// Merges a peer's address book, and replies with this node's if the two still differ.
+    fn on_addresses(&mut self, name: &str, hash: u64, entries: Vec<AddressEntry>) {
+        for entry in entries {
+            self.address_book.merge(entry);
+        }
+
+        // The rate limit keeps two books that cannot become equal from causing a message storm.
+        let differs = self.address_book.hash(&self.members) != hash;
+        if differs && self.members.contains(name) && self.address_sync.is_due(URGENT_SYNC_INTERVAL) {
+            self.address_sync.last_sent = Instant::now();
+            self.send_addresses(name);
         }
     }
 
@@ -93,7 +96,10 @@ impl<T: Transport> PeerManager<T> {
         task::spawn(async move {
             let (refusal, refused) = oneshot::channel();
             let _ = commands.send(Command::Admit { peer, incarnation, refusal }).await;
-            if let (Ok(why), Some(control)) = (refused.await, control) {
+
+            // The replica task drops the sender if it admits the peer.
+            let Ok(why) = refused.await else { return };
+            if let Some(control) = control {
                 // If the connection has closed, the peer asks again.
                 let _ = control.send(encode(&ControlMessage::JoinRefused { why })).await;
             }
@@ -113,28 +119,45 @@ impl<T: Transport> PeerManager<T> {
         }
     }
 
+    pub(super) fn send_to_all(&self, message: &ControlMessage) {
+        for name in self.connections.keys() {
+            self.send(name, message);
+        }
+    }
+
     pub(super) fn send_addresses(&self, name: &str) {
         // Connected nodes that are not members yet are about to join.
         let names = self.members.iter().chain(self.connections.keys()).cloned().collect();
-        let (hash, entries) = (self.address_book.hash(&self.members), self.address_book.entries(&names));
+        let hash = self.address_book.hash(&self.members);
+        let entries = self.address_book.entries(&names);
         self.send(name, &ControlMessage::Addresses { hash, entries });
     }
 
     /// Compares the address book with a random peer's, and prunes it.
     pub(super) fn sync_addresses(&mut self) {
-        let Self { name: me, members, connections, address_book, address_sync: sync, .. } = self;
-        let is_incomplete = members.iter().any(|name| name != me && address_book.born(name).is_none());
-        sync.incomplete_since = is_incomplete.then(|| sync.incomplete_since.unwrap_or_else(Instant::now));
+        let sync = &mut self.address_sync;
+        let is_incomplete =
+            self.members.iter().any(|name| *name != self.name && self.address_book.born(name).is_none());
+        if is_incomplete {
+            sync.incomplete_since.get_or_insert_with(Instant::now);
+        } else {
+            sync.incomplete_since = None;
+        }
+
         // A new member is about to dial the existing ones, and announces its address then.
         let is_urgent = sync
             .incomplete_since
             .is_some_and(|since| sync.started.elapsed() < DIAL_GRACE || since.elapsed() >= DIAL_GRACE);
-        if !connections.is_empty() && sync.is_due(if is_urgent { URGENT_SYNC_INTERVAL } else { SYNC_INTERVAL }) {
-            let at = (random_fraction() * connections.len() as f64) as usize;
+        let interval = if is_urgent { URGENT_SYNC_INTERVAL } else { SYNC_INTERVAL };
+        if !self.connections.is_empty() && sync.is_due(interval) {
+            sync.last_sent = Instant::now();
+            let at = (random_fraction() * self.connections.len() as f64) as usize;
             if let Some(name) = self.connections.keys().nth(at) {
                 self.send(name, &ControlMessage::CompareAddresses { hash: self.address_book.hash(&self.members) });
             }
         }
+
+        // A node that is alone keeps all addresses, because they may lead to its cluster.
         let Self { members, connections, joiner, dials, address_book, .. } = self;
         if members.len() > 1 {
             let is_needed = |name: &str| {

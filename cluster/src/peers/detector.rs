@@ -59,11 +59,18 @@ struct Silence {
     is_reported: bool,
 }
 
+/// Changes whenever a connection is added or removed.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct RingVersion {
+    last_id: u64,
+    connections: usize,
+}
+
 /// The detector's state for the node.
 #[derive(Debug, Default)]
 pub(super) struct Detector {
-    /// The id of the latest connection and the number of connections when the ring peers were chosen.
-    ring_version: (u64, usize),
+    /// The version for which the ring peers were chosen.
+    ring_version: RingVersion,
     /// The ring peers to report on the next tick.
     unreported: BTreeSet<Arc<str>>,
 }
@@ -98,24 +105,32 @@ impl<T: Transport> PeerManager<T> {
         let own = self.directory.own();
         let primary = own.ballot.as_ref().and_then(|ballot| ballot.follows.as_ref()).map(|claim| &claim.name);
         let suspects_partition = self.measure_silence(primary);
+
         let watches_all = self.connections.len() <= SMALL_CLUSTER_PEERS || primary == Some(&self.name);
         let older_ticks =
             ((self.connections.len() / OLDER_PROBES_PER_TICK) as u32).clamp(WATCH_TICKS, OLDER_WATCH_TICKS_MAX);
-        let (now, mut older_probe) = (tokio::time::Instant::now(), None);
+        let now = tokio::time::Instant::now();
+        // It is built at most once, because it hashes the address book.
+        let mut older_probe = None;
+
         for (name, peer) in self.connections.iter_mut().filter(|(_, peer)| peer.liveness.silence.ticks >= WATCH_TICKS) {
             // A node that has only just connected may not have reached its ring peers yet.
             let is_new = now < peer.since + DIAL_GRACE;
             let is_watched = watches_all || peer.liveness.is_ring_peer || is_new || primary == Some(name);
             let limit = if peer.reports_silence() { KEEP_ALIVE_TICKS } else { older_ticks };
             let is_overdue = peer.liveness.is_ring_peer && peer.liveness.silence.probes >= peer.report_after_probes();
+
             let silence = &mut peer.liveness.silence;
             if silence.is_suspected || suspects_partition {
+                // The probes of the reporting node count too, as far as the peer has been silent here.
                 silence.probes = silence.probes.max((silence.ticks - WATCH_TICKS).min(REPORT_PROBES));
             } else if !is_watched && silence.probes == 0 && silence.ticks < limit {
                 continue;
             }
+
             if is_overdue && !silence.is_reported {
-                (silence.is_suspected, silence.is_reported) = (true, true);
+                silence.is_suspected = true;
+                silence.is_reported = true;
                 self.detector.unreported.insert(Arc::clone(name));
             }
             if silence.probes >= PROBES_MAX {
@@ -123,6 +138,7 @@ impl<T: Transport> PeerManager<T> {
                 peer.connection.close(CloseReason::Silent);
                 continue;
             }
+
             silence.probes += 1;
             let probe = if peer.accepts_messages() {
                 Bytes::from_static(EMPTY_FRAME)
@@ -133,25 +149,31 @@ impl<T: Transport> PeerManager<T> {
             let connection = Arc::clone(&peer.connection);
             task::spawn(async move { connection.send_unreliable(probe).await });
         }
+
         if !self.detector.unreported.is_empty() {
             let report = ControlMessage::Suspect { names: std::mem::take(&mut self.detector.unreported) };
-            self.connections.keys().for_each(|name| self.send(name, &report));
+            self.send_to_all(&report);
         }
     }
 
     /// Counts this tick for each silent peer, and returns whether the silent ones suggest a partition. A silent Redis
     /// primary suffices, because its successor is elected only once its followers are disconnected too.
     fn measure_silence(&mut self, primary: Option<&Arc<str>>) -> bool {
-        let (mut suspects, mut is_primary_silent) = (self.detector.unreported.len(), false);
+        let mut suspects = self.detector.unreported.len();
+        let mut is_primary_silent = false;
         for (name, Established { connection, liveness, .. }) in &mut self.connections {
             let Some(packets) = connection.packets_received() else { continue };
             let silence = &mut liveness.silence;
-            if std::mem::replace(&mut liveness.packets_received, packets) == packets {
+            if liveness.packets_received == packets {
                 silence.ticks = silence.ticks.saturating_add(1);
             } else {
+                liveness.packets_received = packets;
                 *silence = Silence::default();
             }
-            suspects += usize::from(silence.is_suspected && silence.probes > REPORT_PROBES);
+
+            if silence.is_suspected && silence.probes > REPORT_PROBES {
+                suspects += 1;
+            }
             is_primary_silent |= silence.probes >= REPORT_PROBES && primary == Some(name);
         }
         suspects >= 2 || is_primary_silent
@@ -159,10 +181,13 @@ impl<T: Transport> PeerManager<T> {
 
     /// The ring consists of this node and the connected peers that send reports.
     fn choose_ring_peers(&mut self) {
-        let version = (self.last_id, self.connections.len());
-        if std::mem::replace(&mut self.detector.ring_version, version) == version {
+        let version = RingVersion { last_id: self.last_id, connections: self.connections.len() };
+        if self.detector.ring_version == version {
             return;
         }
+        self.detector.ring_version = version;
+
+        // The order starts after this node's name and wraps around, so its neighbours are at both ends.
         let mut ring: Vec<_> = self.connections.iter_mut().filter(|(_, peer)| peer.reports_silence()).collect();
         ring.sort_unstable_by_key(|(name, _)| (**name < self.name, *name));
         let count = ring.len();

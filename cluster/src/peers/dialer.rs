@@ -47,14 +47,18 @@ impl<T: Transport> PeerManager<T> {
             let next = now + self.grace(&name);
             self.dials.insert(Arc::clone(&name), Dial::new(next));
         }
+
         // This runs for every disconnected node after every event, so the cheap checks come first.
         let is_first_seed = self.missing_first_seed() == Some(&name);
-        if !self.dials.get(&name).is_some_and(|dial| (is_first_seed || !dial.is_in_flight) && dial.next <= now) {
+        let is_due = |dial: &Dial| (is_first_seed || !dial.is_in_flight) && dial.next <= now;
+        if !self.dials.get(&name).is_some_and(is_due) {
             return;
         }
         self.directory.on_disconnected(&name);
+
         let Ok(permit) = Arc::clone(&self.dial_permits).try_acquire_owned() else { return };
-        let (addresses, host) = (self.address_book.addresses(&name), self.joiner.host(&name));
+        let addresses = self.address_book.addresses(&name);
+        let host = self.joiner.host(&name);
         if addresses.is_empty() && host.is_none() {
             return;
         }
@@ -62,14 +66,20 @@ impl<T: Transport> PeerManager<T> {
         if keys.is_empty() {
             return self.joiner.on_unreachable(&name, &Disconnect::Failed("its key is not listed".into()));
         }
+
         let fallback = self.fallback_dial(&name, &addresses, host.as_ref());
-        let (hello, transport, events) = (self.hello(&name, None), Arc::clone(&self.transport), self.events.clone());
+        let hello = self.hello(&name, None);
+        let transport = Arc::clone(&self.transport);
+        let events = self.events.clone();
+
         let Some(dial) = self.dials.get_mut(&name) else { return };
         dial.is_in_flight = true;
         if is_first_seed {
             dial.next = now + FIRST_SEED_RETRY_INTERVAL;
         }
+        // The set keeps each finished attempt until it is joined.
         while dial.attempts.try_join_next().is_some() {}
+
         let attempt = async move {
             let mut dialing = pin!(handshake::connect(&*transport, &keys, addresses, host, hello));
             let early = timeout(PERMIT_TIMEOUT, dialing.as_mut()).await;
@@ -78,11 +88,12 @@ impl<T: Transport> PeerManager<T> {
                 Ok(result) => result,
                 Err(_) => dialing.await,
             };
-            if let Some(fallback) =
-                fallback.filter(|_| matches!(result, Err(Disconnect::Closed(CloseReason::Stranger))))
-            {
+
+            let is_key_refused = matches!(result, Err(Disconnect::Closed(CloseReason::Stranger)));
+            if is_key_refused && let Some(fallback) = fallback {
                 fallback.run(&*transport, &name).await;
             }
+
             let event = match result {
                 Ok((connection, hello)) if hello.entry.name == name => {
                     Event::Authenticated { connection, hello, is_outgoing: true }
@@ -104,10 +115,14 @@ impl<T: Transport> PeerManager<T> {
             dial.attempts.abort_all();
             dial.is_in_flight = false;
         }
-        if std::mem::take(&mut dial.failures) == 0 {
+        if dial.failures == 0 {
             return;
         }
-        let (now, mut dials) = (Instant::now(), std::mem::take(&mut self.dials));
+        dial.failures = 0;
+
+        // The table is moved out, because `grace` borrows the whole manager.
+        let now = Instant::now();
+        let mut dials = std::mem::take(&mut self.dials);
         for (name, dial) in dials.iter_mut().filter(|(_, dial)| dial.failures > 0) {
             dial.next = dial.next.min(now + self.grace(name));
         }
@@ -124,7 +139,8 @@ impl<T: Transport> PeerManager<T> {
     /// Dials a node that has been found at another address, without waiting for an attempt at the previous ones.
     pub(super) fn dial_new_address(&mut self, name: &Arc<str>) {
         let dial = self.dials.entry(Arc::clone(name)).or_insert_with(|| Dial::new(Instant::now()));
-        (dial.next, dial.is_in_flight) = (Instant::now(), false);
+        dial.next = Instant::now();
+        dial.is_in_flight = false;
     }
 
     /// This node's first named seed, or else its only discovered one, if it is unreachable.
@@ -145,7 +161,8 @@ impl<T: Transport> PeerManager<T> {
         let goes_first = self.is_newer_than(name, born) || self.missing_first_seed() == Some(name);
         let next = Instant::now() + if goes_first { TICK } else { DIAL_GRACE };
         let dial = self.dials.entry(Arc::clone(name)).or_insert_with(|| Dial::new(next));
-        (dial.next, dial.failures) = (next, 0);
+        dial.next = next;
+        dial.failures = 0;
     }
 
     /// How long to let the other node dial first.
@@ -157,10 +174,13 @@ impl<T: Transport> PeerManager<T> {
     pub(super) fn on_dial_failed(&mut self, name: &Arc<str>, why: &Disconnect) {
         let is_silent = matches!(why, Disconnect::Failed(_));
         let is_deferred = *why == Disconnect::Closed(CloseReason::TryingSeeds);
+        // See `FIRST_SEED_RETRY_INTERVAL`.
         let keeps_pace = (is_silent || is_deferred) && self.missing_first_seed() == Some(name);
+
         let Some(dial) = self.dials.get_mut(name) else { return };
         dial.is_in_flight = false;
         if is_silent && self.connections.contains_key(name) {
+            // Another attempt, or the peer's own, has succeeded meanwhile.
             return;
         }
         if *why == Disconnect::Closed(CloseReason::Duplicate) {
@@ -168,6 +188,7 @@ impl<T: Transport> PeerManager<T> {
             dial.next = Instant::now() + DIAL_GRACE;
             return;
         }
+
         dial.failures = dial.failures.saturating_add(1);
         if *why == Disconnect::Closed(CloseReason::Replaced) {
             if self.last_id == 0 {
@@ -179,10 +200,12 @@ impl<T: Transport> PeerManager<T> {
             }
             self.wiring.publisher.send_modify(|status| status.is_replaced = true);
         }
+
         let backoff = Duration::from_millis(250 << dial.failures.min(7)).min(BACKOFF_MAX);
         // Jitter keeps the nodes that lost the same peer from all dialing it at once.
         let next = Instant::now() + backoff.mul_f64(0.75 + 0.5 * random_fraction());
         dial.next = if keeps_pace { dial.next.min(next) } else { next };
+
         match why {
             Disconnect::Closed(CloseReason::TryingSeeds) => tracing::debug!("{name} defers the connection: {why}"),
             Disconnect::Closed(CloseReason::OtherCluster | CloseReason::OtherClusterName) => {

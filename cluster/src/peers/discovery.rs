@@ -98,7 +98,7 @@ pub(super) struct Survey {
     pub(super) listed_since: Option<Instant>,
 }
 
-/// See the module.
+/// See the [module](self).
 #[derive(Debug)]
 pub(super) struct Discovery {
     hosts: BTreeMap<Arc<str>, Host>,
@@ -118,6 +118,7 @@ impl Discovery {
         for host in hosts.iter().skip(HOSTS_MAX) {
             tracing::warn!("ignoring the seed {host}: a node resolves at most {HOSTS_MAX} hosts, and a few are enough");
         }
+
         let hosts = hosts.into_iter().take(HOSTS_MAX).map(|host| (host, Host::default())).collect();
         Self {
             hosts,
@@ -139,7 +140,8 @@ impl Discovery {
     }
 
     pub(super) fn note_members(&mut self, members: &BTreeSet<Arc<str>>) {
-        self.sole_member = self.sole_node.clone().filter(|it| members.contains(it) || self.sole_member() == Some(it));
+        let is_or_was_member = |name: &Arc<str>| members.contains(name) || self.sole_member() == Some(name);
+        self.sole_member = self.sole_node.clone().filter(is_or_was_member);
     }
 
     /// The nodes that have answered, and whether each is related to this node.
@@ -172,14 +174,16 @@ impl Discovery {
     /// Why the hosts have not led to a cluster.
     pub(super) fn errors(&self) -> Vec<String> {
         let lookups = self.hosts.values().filter_map(|host| Some(host.outcome.as_ref()?.as_ref().err()?.to_string()));
-        let probes = |is_refusal: bool| {
-            self.addresses.iter().filter_map(move |(at, address)| match &address.answer {
-                Answer::Failed(ProbeError::Refused(why)) if is_refusal => Some(format!("{at}: {why}")),
-                Answer::Failed(ProbeError::Silent(why)) if !is_refusal => Some(format!("{at}: {why}")),
-                _ => None,
-            })
-        };
-        let mut errors: Vec<_> = probes(true).chain(lookups).chain(probes(false)).take(ERRORS_SHOWN_MAX).collect();
+        let refusals = self.addresses.iter().filter_map(|(at, address)| {
+            let Answer::Failed(ProbeError::Refused(why)) = &address.answer else { return None };
+            Some(format!("{at}: {why}"))
+        });
+        let silences = self.addresses.iter().filter_map(|(at, address)| {
+            let Answer::Failed(ProbeError::Silent(why)) = &address.answer else { return None };
+            Some(format!("{at}: {why}"))
+        });
+
+        let mut errors: Vec<_> = refusals.chain(lookups).chain(silences).take(ERRORS_SHOWN_MAX).collect();
         if !errors.is_empty() && self.listed_since.is_none() && !self.survey().is_pending {
             errors.push("none of the addresses is this node's own, so it does not start a cluster".into());
         }
@@ -189,13 +193,25 @@ impl Discovery {
     fn on_resolved(&mut self, name: &str, result: Result<Vec<SocketAddr>, Disconnect>) {
         let Some(host) = self.hosts.get_mut(name) else { return };
         host.attempt = Attempt::Ended(Instant::now());
-        // During a DNS outage, the previous addresses are the best guess.
-        host.outcome = Some(result.map(|addresses| host.addresses = addresses));
+        match result {
+            Ok(addresses) => {
+                host.addresses = addresses;
+                host.outcome = Some(Ok(()));
+            }
+            // During a DNS outage, the previous addresses are the best guess.
+            Err(why) => host.outcome = Some(Err(why)),
+        }
+
+        // An address that is still listed keeps its state.
         let mut previous = std::mem::take(&mut self.addresses);
         for at in self.hosts.values().flat_map(|host| &host.addresses).take(ADDRESSES_MAX) {
+            // Several hosts can have the same address.
+            if self.addresses.contains_key(at) {
+                continue;
+            }
             let answer = if self.own.contains(at) { Answer::Own } else { Answer::Pending };
-            let new = Address { answer, ..Address::default() };
-            self.addresses.entry(*at).or_insert_with(|| previous.remove(at).unwrap_or(new));
+            let address = previous.remove(at).unwrap_or(Address { answer, ..Address::default() });
+            self.addresses.insert(*at, address);
         }
         self.summarize();
     }
@@ -209,11 +225,21 @@ impl Discovery {
         is_new
     }
 
+    /// Updates `listed_since` and `sole_node`.
     fn summarize(&mut self) {
         let is_listed = self.addresses.values().any(|address| address.answer == Answer::Own);
-        self.listed_since = is_listed.then(|| self.listed_since.unwrap_or_else(Instant::now));
+        if is_listed {
+            self.listed_since.get_or_insert_with(Instant::now);
+        } else {
+            self.listed_since = None;
+        }
+
         let found = self.nodes().next().map(|(name, _)| Arc::clone(name));
-        self.sole_node = found.or(self.sole_node.take()).filter(|_| self.addresses.len() <= 1);
+        if self.addresses.len() > 1 {
+            self.sole_node = None;
+        } else if found.is_some() {
+            self.sole_node = found;
+        }
     }
 }
 
@@ -223,31 +249,46 @@ impl<T: Transport> PeerManager<T> {
         if self.discovery.hosts.is_empty() || self.wiring.status.replica().is_retired {
             return;
         }
+
         let is_isolated = self.members.len() > 1 && self.connections.is_empty();
         let is_urgent = is_isolated || self.wiring.status.joining().is_some() || self.missing_first_seed().is_some();
         let interval = if is_urgent { URGENT_REFRESH_INTERVAL } else { REFRESH_INTERVAL };
-        let Discovery { hosts, tasks, addresses, .. } = &mut self.discovery;
+
+        self.start_lookups(interval);
+        self.start_probes(interval);
+    }
+
+    fn start_lookups(&mut self, interval: Duration) {
+        let Discovery { hosts, tasks, .. } = &mut self.discovery;
         for (name, host) in hosts.iter_mut().filter(|(_, host)| host.attempt.is_due(interval)) {
             host.attempt = Attempt::Started(Instant::now());
-            let (name, transport) = (Arc::clone(name), Arc::clone(&self.transport));
+
+            let name = Arc::clone(name);
+            let transport = Arc::clone(&self.transport);
             let lookup = async move {
                 let result = resolve(&*transport, &name, ADDRESSES_MAX).await;
                 Report::Resolved(name, result)
             };
             tasks.spawn(lookup.in_current_span());
         }
+    }
+
+    fn start_probes(&mut self, interval: Duration) {
+        let addresses = &self.discovery.addresses;
         let is_recent = |address: &&Address| matches!(address.attempt, Attempt::Started(at) if at.elapsed() < TICK);
         let batch_size = PROBE_BATCH_SIZE.saturating_sub(addresses.values().filter(is_recent).count());
-        let due =
-            addresses.iter().filter(|(_, address)| address.answer != Answer::Own && address.attempt.is_due(interval));
-        let mut due: Vec<_> = due.map(|(at, address)| (address.answer != Answer::Pending, *at)).collect();
+
         // Repeated probes of dead addresses must not starve new ones.
-        due.sort_unstable();
-        for (_, at) in due.into_iter().take(batch_size) {
+        let is_due = |address: &Address| address.answer != Answer::Own && address.attempt.is_due(interval);
+        let due = addresses.iter().filter(|(_, address)| is_due(address));
+        let (new, repeated): (Vec<_>, Vec<_>) = due.partition(|(_, address)| address.answer == Answer::Pending);
+        let batch: Vec<_> = new.into_iter().chain(repeated).take(batch_size).map(|(at, _)| *at).collect();
+        for at in batch {
             self.identify(at);
         }
     }
 
+    /// Probes an address, unless a connection shows which node is there.
     fn identify(&mut self, at: SocketAddr) {
         if let Some((name, _)) = self.connections.iter().find(|(_, peer)| peer.connection.address() == Some(at)) {
             self.discovery.on_answer(at, Answer::Node { name: Arc::clone(name), is_related: true });
@@ -279,6 +320,7 @@ impl<T: Transport> PeerManager<T> {
             ))),
             Err(error) => Answer::Failed(error),
         };
+
         let is_new = self.discovery.on_answer(at, answer.clone());
         let is_known = |name: &Arc<str>| self.members.contains(name) || self.discovery.sole_member() == Some(name);
         match answer {
@@ -301,6 +343,7 @@ impl<T: Transport> PeerManager<T> {
     pub(super) fn discovered_seeds(&self) -> BTreeSet<Arc<str>> {
         let is_new = !self.joiner.has_joined() && !self.discovery.hosts.is_empty();
         let found = self.discovery.nodes().filter(|(_, is_related)| *is_related || is_new).map(|(name, _)| name);
+
         // This node's DNS answer may be older than the peer's.
         let has_found_me = |hello: &Hello| is_new && hello.cluster.as_ref().is_some_and(|claim| claim.has_found_you);
         let finders = self.connections.iter().filter(|(_, peer)| has_found_me(&peer.hello)).map(|(name, _)| name);

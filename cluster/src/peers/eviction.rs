@@ -48,7 +48,14 @@ struct Unreachable {
     has_departed: bool,
 }
 
-/// See the module.
+/// What peers have reported about a member.
+#[derive(Clone, Copy, Debug, Default)]
+struct Report {
+    time: Duration,
+    has_departed: bool,
+}
+
+/// See the [module](self).
 #[derive(Debug)]
 pub(super) struct Eviction {
     evict_after: Option<Duration>,
@@ -56,11 +63,11 @@ pub(super) struct Eviction {
     initial_members: Option<Names>,
     connected: BTreeSet<Arc<str>>,
     unreachable: BTreeMap<Arc<str>, Unreachable>,
-    /// What peers have reported about members that this process may not know yet, and when they did: the downtime, and
-    /// whether the member has shut down cleanly.
-    reported: (Instant, BTreeMap<Arc<str>, (Duration, bool)>),
-    /// The monotonic and the wall time of the last tick.
-    last_tick: (Instant, u64),
+    /// The reports about members that this process may not know yet.
+    reports: BTreeMap<Arc<str>, Report>,
+    reported_at: Instant,
+    ticked_at: Instant,
+    ticked_wall_us: u64,
     proposed_at: Option<Instant>,
     /// The candidates of the current proposal, each with the members that agree.
     votes: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
@@ -68,14 +75,25 @@ pub(super) struct Eviction {
 
 impl Eviction {
     pub(super) fn new(evict_after: Option<Duration>, wall_us: u64) -> Self {
-        let (reported, last_tick) = ((Instant::now(), BTreeMap::new()), (Instant::now(), wall_us));
-        let (initial_members, connected, unreachable, proposed_at, votes) = Default::default();
-        Self { evict_after, initial_members, connected, unreachable, reported, last_tick, proposed_at, votes }
+        Self {
+            evict_after,
+            initial_members: None,
+            connected: BTreeSet::new(),
+            unreachable: BTreeMap::new(),
+            reports: BTreeMap::new(),
+            reported_at: Instant::now(),
+            ticked_at: Instant::now(),
+            ticked_wall_us: wall_us,
+            proposed_at: None,
+            votes: BTreeMap::new(),
+        }
     }
 
     /// Takes a new membership. A newly admitted member may crash before the next tick, so its connection is recorded now.
     pub(super) fn note_members(&mut self, members: &Names, is_connected: impl Fn(&str) -> bool) {
-        members.iter().filter(|name| is_connected(name)).for_each(|name| self.on_connected(name));
+        for name in members.iter().filter(|name| is_connected(name)) {
+            self.on_connected(name);
+        }
         if self.initial_members.is_none() && !members.is_empty() {
             self.initial_members = Some(Arc::clone(members));
         }
@@ -107,25 +125,29 @@ impl Eviction {
     /// A node's downtime, as observed here or reported by a peer.
     pub(super) fn unreachable_for(&self, name: &str) -> Duration {
         let observed = self.unreachable.get(name).map(|member| member.time);
-        observed.or_else(|| Some(self.reported.1.get(name)?.0)).unwrap_or_default()
+        observed.or_else(|| self.reports.get(name).map(|report| report.time)).unwrap_or_default()
     }
 
     /// Takes a peer's downtimes in seconds, and its departed members. Both only count for members that this process has
     /// never reached.
     pub(super) fn on_reported(&mut self, downtimes: BTreeMap<Arc<str>, u64>, departed: &BTreeSet<Arc<str>>) {
-        self.reported.0 = Instant::now();
+        self.reported_at = Instant::now();
         for (name, seconds) in downtimes.into_iter().take(REPORTED_MAX) {
-            let (time, has_departed) = (Duration::from_secs(seconds), departed.contains(&name));
+            let time = Duration::from_secs(seconds);
+            let has_departed = departed.contains(&name);
             match self.unreachable.get_mut(&name) {
                 Some(member) if member.was_connected => {}
                 Some(member) => {
                     member.time = member.time.max(time);
-                    member.has_departed |= has_departed;
-                    member.is_suspected &= !has_departed;
+                    if has_departed {
+                        member.has_departed = true;
+                        member.is_suspected = false;
+                    }
                 }
-                None if self.reported.1.len() < REPORTED_MAX => {
-                    let known = self.reported.1.entry(name).or_default();
-                    *known = (known.0.max(time), known.1 || has_departed);
+                None if self.reports.len() < REPORTED_MAX => {
+                    let report = self.reports.entry(name).or_default();
+                    report.time = report.time.max(time);
+                    report.has_departed |= has_departed;
                 }
                 None => {}
             }
@@ -135,64 +157,84 @@ impl Eviction {
     /// Updates the downtimes from the other members and whether each is connected. The wall clock is needed because the
     /// monotonic clock may stop while the machine is suspended.
     fn tick<'a>(&mut self, others: impl Iterator<Item = (&'a Arc<str>, bool)>, wall_us: u64) {
-        let (before, wall_before_us) = std::mem::replace(&mut self.last_tick, (Instant::now(), wall_us));
-        let passed = before.elapsed();
-        let was_suspended =
-            passed.max(Duration::from_micros(wall_us.saturating_sub(wall_before_us))) >= SUSPEND_THRESHOLD;
-        let (connected, unreachable) = (std::mem::take(&mut self.connected), std::mem::take(&mut self.unreachable));
+        let now = Instant::now();
+        let passed = now.duration_since(self.ticked_at);
+        let wall_passed = Duration::from_micros(wall_us.saturating_sub(self.ticked_wall_us));
+        let was_suspended = passed.max(wall_passed) >= SUSPEND_THRESHOLD;
+        self.ticked_at = now;
+        self.ticked_wall_us = wall_us;
+
+        // Both tables are built again, which drops the former members.
+        let connected = std::mem::take(&mut self.connected);
+        let unreachable = std::mem::take(&mut self.unreachable);
         for (name, is_connected) in others {
             if is_connected {
                 self.connected.insert(Arc::clone(name));
                 continue;
             }
-            let was_connected = connected.contains(name);
-            let is_suspected =
-                was_connected || self.initial_members.as_ref().is_some_and(|initial| initial.contains(name));
-            let (time, has_departed) = self.reported.1.remove(name).filter(|_| !was_connected).unwrap_or_default();
+
+            let Report { time, has_departed } = self.reports.remove(name).unwrap_or_default();
             let mut member = match unreachable.get(name) {
                 Some(member) => Unreachable { time: member.time.saturating_add(passed), ..*member },
-                None => Unreachable { time, was_connected, is_suspected: is_suspected && !has_departed, has_departed },
+                None if connected.contains(name) => {
+                    Unreachable { time: Duration::ZERO, was_connected: true, is_suspected: true, has_departed: false }
+                }
+                None => {
+                    let is_initial = self.initial_members.as_ref().is_some_and(|initial| initial.contains(name));
+                    Unreachable { time, was_connected: false, is_suspected: is_initial && !has_departed, has_departed }
+                }
             };
             if was_suspended {
                 member.time = Duration::ZERO;
             }
             self.unreachable.insert(Arc::clone(name), member);
         }
-        if self.reported.0.elapsed() >= PARTITION_TIMEOUT {
-            self.reported.1.clear();
+
+        if self.reported_at.elapsed() >= PARTITION_TIMEOUT {
+            self.reports.clear();
         }
-        if self.has_majority(|_| true) {
-            let cleared = self.unreachable.values_mut().filter(|member| member.time >= PARTITION_TIMEOUT);
-            cleared.for_each(|member| member.is_suspected = false);
+        if self.has_majority() {
+            for member in self.unreachable.values_mut().filter(|member| member.time >= PARTITION_TIMEOUT) {
+                member.is_suspected = false;
+            }
         }
     }
 
-    /// Whether the reachable members, including this node, outnumber the suspected ones that match `counts`.
-    fn has_majority(&self, counts: impl Fn(&Unreachable) -> bool) -> bool {
-        1 + self.connected.len()
-            > self.unreachable.values().filter(|member| member.is_suspected && counts(member)).count()
+    fn suspects(&self) -> impl Iterator<Item = &Unreachable> {
+        self.unreachable.values().filter(|member| member.is_suspected)
+    }
+
+    /// Whether the reachable members, including this node, are more than `count`.
+    fn outnumbers(&self, count: usize) -> bool {
+        1 + self.connected.len() > count
+    }
+
+    fn has_majority(&self) -> bool {
+        self.outnumbers(self.suspects().count())
     }
 
     /// The members to propose for eviction, if a proposal is due.
     fn propose(&mut self, me: &str) -> Option<(Vec<Arc<str>>, Duration)> {
-        let after = self.evict_after.filter(|_| self.has_majority(|_| true))?;
-        if self.proposed_at.is_some_and(|at| at.elapsed() < PROPOSAL_INTERVAL) {
+        let after = self.evict_after?;
+        if !self.has_majority() || self.proposed_at.is_some_and(|at| at.elapsed() < PROPOSAL_INTERVAL) {
             return None;
         }
+
         let turn = self.connected.iter().take_while(|name| ***name < *me).count() as u32;
         let threshold = after.saturating_add(turn * TURN_DELAY);
         let due = self.unreachable.iter().filter(|(_, member)| member.time >= threshold);
         let due: Vec<_> = due.map(|(name, _)| Arc::clone(name)).take(PROPOSAL_NAMES_MAX).collect();
+
         self.votes = due.iter().map(|name| (Arc::clone(name), BTreeSet::new())).collect();
         self.proposed_at = Some(Instant::now());
-        Some((due, after)).filter(|(due, _)| !due.is_empty())
+        if due.is_empty() { None } else { Some((due, after)) }
     }
 
     /// Whether this node has not reached a member for `after`, and can rule out that it is the minority of a partition.
     fn agrees(&self, name: &str, after: Duration) -> bool {
-        !self.connected.contains(name)
-            && self.unreachable.get(name).is_none_or(|member| !member.was_connected || member.time >= after)
-            && self.has_majority(|member| member.was_connected)
+        let was_reached_recently = self.connected.contains(name)
+            || self.unreachable.get(name).is_some_and(|member| member.was_connected && member.time < after);
+        !was_reached_recently && self.outnumbers(self.suspects().filter(|member| member.was_connected).count())
     }
 
     pub(super) fn on_vote(&mut self, voter: &Arc<str>, names: &[Arc<str>]) {
@@ -206,35 +248,46 @@ impl Eviction {
     /// Removes and returns the candidates that all connected members agree to evict.
     fn take_decided(&mut self) -> Vec<Arc<str>> {
         // A node that has lost its majority since the proposal would otherwise need fewer votes.
-        let has_majority = self.has_majority(|_| true);
+        if !self.has_majority() {
+            self.votes.clear();
+        }
+
         let Self { connected, unreachable, votes, .. } = self;
-        votes.retain(|name, _| has_majority && unreachable.contains_key(name));
+        votes.retain(|name, _| unreachable.contains_key(name));
         votes.extract_if(.., |_, votes| connected.is_subset(votes)).map(|(name, _)| name).collect()
     }
 }
 
 impl<T: Transport> PeerManager<T> {
     pub(super) fn evict_unreachable(&mut self) {
-        let (me, wiring, connections) = (&self.name, &self.wiring, &self.connections);
-        let others = self.members.iter().filter(|name| *name != me).map(|name| (name, connections.contains_key(name)));
-        self.eviction.tick(others, self.clock.wall_us());
-        let departed = self.eviction.departed().filter(|_| self.eviction.evict_after.is_some());
-        let departed: Names = Arc::new(departed.cloned().collect());
-        wiring
-            .publisher
-            .send_if_modified(|status| std::mem::replace(&mut status.departed, departed) != status.departed);
-        if wiring.status.replica().is_retired || wiring.status.joining().is_some() {
+        let others = self.members.iter().filter(|name| **name != self.name);
+        self.eviction.tick(others.map(|name| (name, self.connections.contains_key(name))), self.clock.wall_us());
+        self.publish_departed();
+        if self.wiring.status.replica().is_retired || self.wiring.status.joining().is_some() {
             return;
         }
-        if let Some((names, after)) = self.eviction.propose(me) {
-            let proposal = ControlMessage::ProposeEviction { names, seconds: after.as_secs() };
-            connections.keys().for_each(|name| self.send(name, &proposal));
+
+        if let Some((names, after)) = self.eviction.propose(&self.name) {
+            self.send_to_all(&ControlMessage::ProposeEviction { names, seconds: after.as_secs() });
         }
+
         for peer in self.eviction.take_decided() {
             let seconds = self.eviction.evict_after.unwrap_or_default().as_secs();
             tracing::warn!("evicting {peer}, which no member has reached for {seconds} s; it rejoins if it comes back");
-            let _ = wiring.commands.try_send(Command::Evict { peer });
+            let _ = self.wiring.commands.try_send(Command::Evict { peer });
         }
+    }
+
+    /// Publishes the members that have shut down cleanly and await eviction.
+    fn publish_departed(&self) {
+        let is_enabled = self.eviction.evict_after.is_some();
+        let departed: Names =
+            if is_enabled { Arc::new(self.eviction.departed().cloned().collect()) } else { Names::default() };
+        self.wiring.publisher.send_if_modified(|status| {
+            let has_changed = status.departed != departed;
+            status.departed = departed;
+            has_changed
+        });
     }
 
     pub(super) fn vote_on_eviction(&self, proposer: &str, names: Vec<Arc<str>>, seconds: u64) {
@@ -382,7 +435,7 @@ mod tests {
             advance(Duration::from_millis(paused_ms)).await;
             let Node { eviction, members, .. } = &mut nodes[0];
             eviction.tick(members.iter().skip(1).map(|name| (name, **name == *"n1")), suspended_ms * 1_000);
-            eviction.last_tick.1 = 0;
+            eviction.ticked_wall_us = 0;
             run(&mut nodes, AFTER - 10 * SECOND).await;
             assert_eq!(nodes[0].members.len(), 3);
             run(&mut nodes, AFTER).await;

@@ -24,6 +24,12 @@ const LOOKUP_HEAD_START: Duration = Duration::from_millis(250);
 /// Maximum number of incoming connections whose `Hello` is outstanding.
 const UNAUTHENTICATED_MAX: usize = 256;
 
+/// Why a connection is not adopted: what the peer is told, and what this node counts.
+pub(super) struct Refusal {
+    pub(super) reason: CloseReason,
+    pub(super) count: Count,
+}
+
 fn failed(why: &str) -> Disconnect {
     Disconnect::Failed(why.into())
 }
@@ -47,10 +53,13 @@ async fn dial<T: Transport>(
     if known.is_empty() {
         return transport.dial(keys, &lookup.await?).await;
     }
+
     let mut lookup = pin!(lookup);
     if let Ok(resolved) = timeout(LOOKUP_HEAD_START, lookup.as_mut()).await {
         return transport.dial(keys, &[resolved.unwrap_or_default(), known].concat()).await;
     }
+
+    // The two dials race, and the first success wins.
     let resolved = pin!(async { transport.dial(keys, &lookup.await?).await });
     match select(pin!(transport.dial(keys, &known)), resolved).await {
         Either::Left((Ok(connection), _)) | Either::Right((Ok(connection), _)) => Ok(connection),
@@ -71,6 +80,7 @@ pub(super) async fn connect<T: Transport>(
         Some(host) => dial(transport, keys, addresses, resolve(transport, &host, ADDRESSES_MAX)).await?,
         None => transport.dial(keys, &addresses).await?,
     };
+
     hello.seen = connection.address();
     let reply = exchange(&connection, &hello).await?;
     Ok((connection, reply))
@@ -88,7 +98,8 @@ pub(super) async fn exchange(connection: &impl Connection, hello: &Hello) -> Res
 
 /// Whether a key belongs to a name. The list of other nodes' keys need not contain that of this node, `me`.
 pub(super) fn is_authentic(identity: &Identity, me: &str, name: &str, key: &Key) -> bool {
-    check_name(name).is_ok() && (identity.keys_of(name).contains(key) || name == me && *key == identity.public())
+    let is_own_key = || name == me && *key == identity.public();
+    check_name(name).is_ok() && (identity.keys_of(name).contains(key) || is_own_key())
 }
 
 impl<T: Transport> PeerManager<T> {
@@ -111,9 +122,12 @@ impl<T: Transport> PeerManager<T> {
 
     /// A task that accepts connections, and passes the authenticated ones to the manager.
     pub(super) fn accept_connections(&self) -> impl Future<Output = ()> + Send + use<T> {
-        let (transport, me, identity) =
-            (Arc::clone(&self.transport), Arc::clone(&self.name), self.wiring.identity.clone());
-        let (events, counts) = (self.events.clone(), Arc::clone(&self.counts));
+        let transport = Arc::clone(&self.transport);
+        let me = Arc::clone(&self.name);
+        let identity = self.wiring.identity.clone();
+        let events = self.events.clone();
+        let counts = Arc::clone(&self.counts);
+
         async move {
             let permits = Arc::new(Semaphore::new(UNAUTHENTICATED_MAX));
             while let Some(connection) = transport.accept().await {
@@ -122,14 +136,17 @@ impl<T: Transport> PeerManager<T> {
                     connection.close(CloseReason::TooMany);
                     continue;
                 };
-                let (me, identity, events, counts) =
-                    (Arc::clone(&me), identity.clone(), events.clone(), Arc::clone(&counts));
+
+                let me = Arc::clone(&me);
+                let identity = identity.clone();
+                let events = events.clone();
+                let counts = Arc::clone(&counts);
                 task::spawn(async move {
                     match authenticate(&connection, &me, &identity).await {
                         Ok(hello) => {
-                            drop(events.send(Event::Authenticated { connection, hello, is_outgoing: false }).await);
+                            let _ = events.send(Event::Authenticated { connection, hello, is_outgoing: false }).await;
                         }
-                        Err((reason, count)) => {
+                        Err(Refusal { reason, count }) => {
                             counts.one(count);
                             tracing::debug!("refused a connection from {:?}: {}", connection.address(), reason.text());
                             connection.close(reason);
@@ -142,17 +159,22 @@ impl<T: Transport> PeerManager<T> {
     }
 }
 
+/// Receives a dialer's `Hello`, and checks that the connection's key belongs to the name in it.
 async fn authenticate(
     connection: &impl Connection,
     me: &str,
     identity: &watch::Receiver<Identity>,
-) -> Result<Hello, (CloseReason, Count)> {
+) -> Result<Hello, Refusal> {
     let first = timeout(HANDSHAKE_TIMEOUT, connection.receive_first(HELLO_BYTES_MAX)).await.ok().and_then(Result::ok);
-    let hello: Hello = first.and_then(|first| decode(&first)).ok_or((CloseReason::NoHello, Count::NoHello))?;
+    let Some(hello) = first.and_then(|first| decode::<Hello>(&first)) else {
+        return Err(Refusal { reason: CloseReason::NoHello, count: Count::NoHello });
+    };
+
+    // Only a probe may have this node's name, because a node recognizes its own address by probing it.
     let name = &*hello.entry.name;
-    // A node recognizes its own address by probing it.
-    if name == me && !hello.is_probe || !is_authentic(&identity.borrow(), me, name, &connection.key()) {
-        return Err((CloseReason::Stranger, Count::Stranger));
+    let takes_own_name = name == me && !hello.is_probe;
+    if takes_own_name || !is_authentic(&identity.borrow(), me, name, &connection.key()) {
+        return Err(Refusal { reason: CloseReason::Stranger, count: Count::Stranger });
     }
     Ok(hello)
 }

@@ -75,7 +75,19 @@ struct Seed {
     has_left: bool,
 }
 
-/// See the module.
+fn is_recent(at: Option<Instant>, within: Duration) -> bool {
+    at.is_some_and(|at| at.elapsed() < within)
+}
+
+impl Seed {
+    /// Whether this node may ask the seed for membership now.
+    fn may_be_asked(&self, is_alone: bool) -> bool {
+        let is_due = self.connected_since.is_some_and(|since| is_alone || since.elapsed() >= MERGE_DELAY);
+        is_due && !self.state.is_waiting() && !is_recent(self.refused_at, REFUSAL_BACKOFF)
+    }
+}
+
+/// See the [module](self).
 #[derive(Debug)]
 pub(super) struct Joiner {
     seeds: BTreeMap<Arc<str>, Seed>,
@@ -114,23 +126,32 @@ impl Joiner {
             has_joined: false,
             is_resuming: true,
         };
-        nodes.into_iter().for_each(|seed| joiner.add(seed, Origin::Configured));
+
+        for seed in nodes {
+            joiner.add(seed, Origin::Configured);
+        }
         joiner
     }
 
     pub(super) fn add(&mut self, Target { name, host }: Target, origin: Origin) {
+        // A seed that has left the cluster gives way to a new one.
         if self.seeds.len() >= SEEDS_MAX
             && let Some(left) = self.seeds.iter().find(|(_, seed)| seed.has_left).map(|(name, _)| Arc::clone(name))
         {
             self.seeds.remove(&left);
         }
-        if self.seeds.len() < SEEDS_MAX || self.seeds.contains_key(&name) {
-            let seed = self.seeds.entry(name).or_default();
-            (seed.host, seed.origin) = (host.or(seed.host.take()), seed.origin.max(origin));
-            (seed.was_member, seed.has_left) = (false, false);
-        } else {
+        if self.seeds.len() >= SEEDS_MAX && !self.seeds.contains_key(&name) {
             tracing::warn!("ignoring the seed {name}: a node keeps at most {SEEDS_MAX} seeds, and a few are enough");
+            return;
         }
+
+        let seed = self.seeds.entry(name).or_default();
+        if host.is_some() {
+            seed.host = host;
+        }
+        seed.origin = seed.origin.max(origin);
+        seed.was_member = false;
+        seed.has_left = false;
     }
 
     /// Replaces the seeds that come from discovery.
@@ -179,13 +200,15 @@ impl Joiner {
 
     pub(super) fn on_unreachable(&mut self, name: &str, why: &Disconnect) {
         if let Some(seed) = self.seeds.get_mut(name) {
-            (seed.was_tried, seed.last_error) = (true, Some(format!("{name}: {why}")));
+            seed.was_tried = true;
+            seed.last_error = Some(format!("{name}: {why}"));
         }
     }
 
     pub(super) fn on_refused(&mut self, name: &str, why: &str) {
         if let Some(seed) = self.seeds.get_mut(name) {
-            (seed.refused_at, seed.last_error) = (Some(Instant::now()), Some(format!("{name}: {why}")));
+            seed.refused_at = Some(Instant::now());
+            seed.last_error = Some(format!("{name}: {why}"));
         }
     }
 
@@ -194,6 +217,7 @@ impl Joiner {
         self.has_joined |= replica.members.len() > 1;
         self.is_resuming &= replica.members.len() > 1 && replica.catch_up != CatchUp::Done;
         self.survey = survey;
+
         for (name, seed) in &mut self.seeds {
             seed.state = state_of(name);
             seed.was_tried |= seed.state != SeedState::Down;
@@ -206,6 +230,7 @@ impl Joiner {
             Origin::Command => seed.state != SeedState::Down || !seed.has_left,
             Origin::Discovered | Origin::Configured => true,
         });
+
         if !self.has_bootstrapped && self.is_joining(replica) && self.may_bootstrap() {
             tracing::info!("no seed belongs to a cluster, so this node starts one");
             self.has_bootstrapped = true;
@@ -218,6 +243,8 @@ impl Joiner {
         if self.is_trying_seeds() || self.survey.is_refused || self.seeds.values().any(is_in_doubt) {
             return false;
         }
+
+        // The three ways in which a node with seeds starts a cluster; see the module's header.
         let is_first = self.bootstrap_after.is_some_and(|after| self.started.elapsed() >= after);
         let breaks_cycle = self.hops() == HOPS_MAX && self.names().all(|name| *name > self.me);
         let is_elected = self.survey.listed_since.is_some_and(|since| since.elapsed() >= DISCOVERY_TIMEOUT)
@@ -250,6 +277,7 @@ impl Joiner {
         if self.survey.gaps > 0 || self.is_candidate() {
             return 0;
         }
+
         let hops = |seed: &Seed| if let SeedState::Joining(hops) = seed.state { hops.saturating_add(1) } else { 0 };
         self.seeds.values().map(hops).min().unwrap_or(0).min(HOPS_MAX)
     }
@@ -258,8 +286,9 @@ impl Joiner {
     pub(super) fn is_trying_seeds(&self) -> bool {
         self.survey.is_pending
             || self.seeds.values().any(|seed| {
-                (seed.host.is_some() || seed.origin == Origin::Discovered) && !seed.was_tried
-                    || seed.state == SeedState::Serving && seed.refused_at.is_none()
+                let has_address = seed.host.is_some() || seed.origin == Origin::Discovered;
+                let can_admit = seed.state == SeedState::Serving && seed.refused_at.is_none();
+                (has_address && !seed.was_tried) || can_admit
             })
     }
 
@@ -268,14 +297,20 @@ impl Joiner {
         if !self.is_resuming {
             return OutsideSeeds::None;
         }
-        let state = |(name, seed): (&Arc<str>, &Seed)| match replica.members.contains(name) {
-            _ if seed.refused_at.is_some() || seed.state.is_waiting() => OutsideSeeds::None,
-            // The seed has admitted this node.
-            true if seed.asked_at.is_some() => OutsideSeeds::Pending,
-            true => OutsideSeeds::None,
-            false if is_ready(name) => OutsideSeeds::Ready,
-            false if seed.was_tried => OutsideSeeds::Unavailable,
-            false => OutsideSeeds::Pending,
+
+        let state = |(name, seed): (&Arc<str>, &Seed)| {
+            if seed.refused_at.is_some() || seed.state.is_waiting() {
+                OutsideSeeds::None
+            } else if replica.members.contains(name) {
+                // A member that was asked has admitted this node.
+                if seed.asked_at.is_some() { OutsideSeeds::Pending } else { OutsideSeeds::None }
+            } else if is_ready(name) {
+                OutsideSeeds::Ready
+            } else if seed.was_tried {
+                OutsideSeeds::Unavailable
+            } else {
+                OutsideSeeds::Pending
+            }
         };
         let discovery = if self.survey.is_pending { OutsideSeeds::Pending } else { OutsideSeeds::None };
         self.seeds.iter().map(state).fold(discovery, Ord::max)
@@ -287,28 +322,25 @@ impl Joiner {
         replica: &ReplicaStatus,
         is_connected: impl Fn(&str) -> bool,
     ) -> Option<(Arc<str>, ControlMessage)> {
-        let is_alone = replica.members.len() <= 1;
-        let is_recent = |at: Option<Instant>, within| at.is_some_and(|at| at.elapsed() < within);
-        let mut best: Option<(&Arc<str>, &mut Seed)> = None;
-        let mut is_request_in_flight = false;
         for (name, seed) in &mut self.seeds {
-            let is_member = replica.members.contains(name);
-            if !is_connected(name) {
+            if is_connected(name) && !replica.members.contains(name) {
+                seed.connected_since.get_or_insert_with(Instant::now);
+            } else {
                 seed.connected_since = None;
-                continue;
-            }
-            seed.connected_since = (!is_member).then(|| seed.connected_since.unwrap_or_else(Instant::now));
-            is_request_in_flight |= is_recent(seed.asked_at, REQUEST_TIMEOUT);
-            if seed.connected_since.is_some_and(|since| is_alone || since.elapsed() >= MERGE_DELAY)
-                && !seed.state.is_waiting()
-                && !is_recent(seed.refused_at, REFUSAL_BACKOFF)
-                && best.as_ref().is_none_or(|(_, best)| seed.asked_at < best.asked_at)
-            {
-                best = Some((name, seed));
             }
         }
+
+        let is_request_in_flight =
+            self.seeds.iter().any(|(name, seed)| is_recent(seed.asked_at, REQUEST_TIMEOUT) && is_connected(name));
         // A node that has left does not rejoin until it is restarted.
-        let (name, seed) = best.filter(|_| !is_request_in_flight && !replica.is_retired)?;
+        if is_request_in_flight || replica.is_retired {
+            return None;
+        }
+
+        // The seeds take turns, starting with those that were never asked.
+        let is_alone = replica.members.len() <= 1;
+        let eligible = self.seeds.iter_mut().filter(|(_, seed)| seed.may_be_asked(is_alone));
+        let (name, seed) = eligible.min_by_key(|(_, seed)| seed.asked_at)?;
         seed.asked_at = Some(Instant::now());
         Some((Arc::clone(name), ControlMessage::Join { incarnation: replica.incarnation }))
     }
@@ -327,15 +359,18 @@ impl Joiner {
         if !self.is_joining(replica) || self.has_bootstrapped {
             return None;
         }
+
         let names: Vec<_> = self.seeds.keys().chain(discovery.hosts()).map(|name| &**name).collect();
         if names.is_empty() {
             return Some("this node has not joined its cluster yet: it waits for a member to connect".into());
         }
+
         let mut errors: Vec<_> = self.seeds.values().filter_map(|seed| seed.last_error.clone()).collect();
         errors.extend(discovery.errors());
         if self.is_candidate() && !self.has_expected_members() {
             errors.push(format!("--expect-members wants {} nodes to start a cluster", self.expected_members));
         }
+
         let errors = if errors.is_empty() { String::new() } else { format!(" ({})", errors.join("; ")) };
         Some(format!("this node has not joined its cluster yet: it asks {}{errors}", names.join(", ")).into())
     }

@@ -1,7 +1,7 @@
 //! The exchange of [`NodeMetadata`], and the published list of peers.
 //!
-//! [`PeerManager::exchange_metadata`] is the only place that builds this node's metadata. Peers receive it in the `Hello`
-//! and after every change. Theirs ends up in [`Peer::metadata`].
+//! [`PeerManager::update_own_metadata`] is the only place that builds this node's metadata. Peers receive it in the
+//! `Hello` and after every change. Theirs ends up in [`Peer::metadata`].
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,8 +24,16 @@ fn text_limit(peer: &Peer) -> usize {
 }
 
 /// The properties whose changes appear in `/changes`.
-fn visible(peer: &Peer) -> (bool, bool, Option<&BTreeMap<String, String>>) {
-    (peer.is_connected, peer.is_ready(), peer.metadata.as_ref().map(|metadata| &metadata.labels))
+#[derive(PartialEq, Eq)]
+struct Visible<'a> {
+    reachable: bool,
+    ready: bool,
+    labels: Option<&'a BTreeMap<String, String>>,
+}
+
+fn visible(peer: &Peer) -> Visible<'_> {
+    let labels = peer.metadata.as_ref().map(|metadata| &metadata.labels);
+    Visible { reachable: peer.is_connected, ready: peer.is_ready(), labels }
 }
 
 /// The metadata of this node and its peers.
@@ -82,9 +90,12 @@ impl Directory {
     pub(super) fn on_connected(&mut self, hello: &Hello, address: Option<SocketAddr>) {
         self.update(&hello.entry.name, |peer| {
             if !peer.is_connected {
-                (peer.is_connected, peer.since) = (true, Instant::now());
+                peer.is_connected = true;
+                peer.since = Instant::now();
             }
-            (peer.address, peer.metadata, peer.reported_text_bytes) = (address, hello.metadata.clone(), 0);
+            peer.address = address;
+            peer.metadata.clone_from(&hello.metadata);
+            peer.reported_text_bytes = 0;
             peer.generation = hello.entry.born;
         });
     }
@@ -92,7 +103,9 @@ impl Directory {
     pub(super) fn on_disconnected(&mut self, name: &Arc<str>) {
         if self.peers.get(name).is_some_and(|peer| peer.is_connected) {
             self.update(name, |peer| {
-                (peer.is_connected, peer.since, peer.round_trip_us) = (false, Instant::now(), None);
+                peer.is_connected = false;
+                peer.since = Instant::now();
+                peer.round_trip_us = None;
             });
         }
     }
@@ -104,13 +117,15 @@ impl Directory {
         }
     }
 
+    /// Changes a peer, which is added if it is unknown, and records an event if the change is visible.
     fn update(&mut self, name: &Arc<str>, change: impl FnOnce(&mut Peer)) {
         let peer =
             Arc::make_mut(&mut self.peers).entry(Arc::clone(name)).or_insert_with(|| Peer::unknown(Instant::now()));
         let before = peer.clone();
         change(peer);
-        let now @ (reachable, ready, labels) = visible(peer);
-        if now != visible(&before) {
+
+        if visible(peer) != visible(&before) {
+            let Visible { reachable, ready, labels } = visible(peer);
             let event =
                 json!({"change": "reached", "name": name, "reachable": reachable, "ready": ready, "labels": labels});
             self.events.push(event.to_string().into());
@@ -125,16 +140,21 @@ impl Directory {
                 self.update(name, |_| {});
             }
         }
+
         // Connected peers may know the string limit of a member that this process has never reached.
         let connected = self.peers.values().filter(|peer| peer.is_connected);
         let reported = connected.filter_map(|peer| Some(peer.metadata.as_ref()?.peers_text_bytes)).max().unwrap_or(0);
         let is_lower =
             |peer: &Peer| !peer.is_connected && peer.metadata.is_none() && peer.reported_text_bytes < reported;
         let is_needed = |name: &Arc<str>, peer: &Peer| peer.is_connected || members.contains(name);
+
+        // The status shares the table, so a change copies it.
         if self.peers.iter().any(|(name, peer)| is_lower(peer) || !is_needed(name, peer)) {
             let peers = Arc::make_mut(&mut self.peers);
             peers.retain(|name, peer| is_needed(name, peer));
-            peers.values_mut().filter(|peer| is_lower(peer)).for_each(|peer| peer.reported_text_bytes = reported);
+            for peer in peers.values_mut().filter(|peer| is_lower(peer)) {
+                peer.reported_text_bytes = reported;
+            }
             self.is_dirty = true;
         }
     }
@@ -149,9 +169,31 @@ impl Directory {
 impl<T: Transport> PeerManager<T> {
     /// Publishes the peers' metadata locally, and sends this node's to every peer that has an older revision.
     pub(super) fn exchange_metadata(&mut self) {
-        let (directory, status) = (&mut self.directory, &self.wiring.status);
-        directory.track_members(&self.members, &self.name);
-        let text_limit = directory.text_limit();
+        self.directory.track_members(&self.members, &self.name);
+        let text_limit = self.directory.text_limit();
+        self.update_own_metadata(text_limit.as_ref().map_or(TEXT_BYTES_MAX, |(bytes, _)| *bytes));
+        self.send_own_metadata();
+
+        let directory = &mut self.directory;
+        if directory.is_dirty {
+            directory.is_dirty = false;
+            self.wiring.publisher.send_modify(|status| {
+                status.peers = Arc::clone(&directory.peers);
+                status.text_limit = if directory.negotiates_text_limit { text_limit } else { None };
+            });
+        }
+        for event in directory.events.drain(..) {
+            // There may be no subscriber.
+            let _ = self.wiring.events.send(event);
+        }
+    }
+
+    /// Builds this node's metadata, and gives it a new revision if it has changed.
+    fn update_own_metadata(&mut self, peers_text_bytes: usize) {
+        let directory = &mut self.directory;
+        let status = &self.wiring.status;
+
+        // Each of these reads takes a lock. Inside the struct expression, all guards would live at once.
         let ready = status.readiness().is_ok();
         let is_behind = status.replica().catch_up == CatchUp::Behind;
         let is_full = status.replica().is_full;
@@ -159,11 +201,12 @@ impl<T: Transport> PeerManager<T> {
         let outside_seeds = status.peers().outside_seeds;
         let supplies = (*status.replica().supplies).clone();
         let ballot = Some(Arc::clone(&status.process().election.ballot));
+
         let own = NodeMetadata {
             ready,
             labels: status.process().labels.clone(),
             text_bytes: status.text_bytes,
-            peers_text_bytes: text_limit.as_ref().map_or(TEXT_BYTES_MAX, |(bytes, _)| *bytes),
+            peers_text_bytes,
             allowed_level: status.allowed_level,
             revision: directory.own.revision,
             cluster_ids: self.cluster.ids().clone(),
@@ -182,22 +225,21 @@ impl<T: Transport> PeerManager<T> {
         if *directory.own != own {
             directory.own = Arc::new(NodeMetadata { revision: own.revision.saturating_add(1), ..own });
         }
-        let message = ControlMessage::Metadata(directory.own());
-        for peer in self.connections.values_mut().filter(|peer| peer.understands(&message)) {
-            // If the queue is full, the next call tries again.
-            if peer.metadata_revision != directory.own.revision && peer.control.try_send(encode(&message)).is_ok() {
-                peer.metadata_revision = directory.own.revision;
+    }
+
+    fn send_own_metadata(&mut self) {
+        let revision = self.directory.own.revision;
+        let message = ControlMessage::Metadata(self.directory.own());
+        for peer in self.connections.values_mut() {
+            if !peer.understands(&message) || peer.metadata_revision == revision {
+                continue;
             }
-        }
-        if std::mem::take(&mut directory.is_dirty) {
-            self.wiring.publisher.send_modify(|status| {
-                status.peers = Arc::clone(&directory.peers);
-                status.text_limit = text_limit.filter(|_| directory.negotiates_text_limit);
-            });
-        }
-        for event in directory.events.drain(..) {
-            // There may be no subscriber.
-            let _ = self.wiring.events.send(event);
+
+            // If the queue is full, the next call tries again.
+            let sent = peer.control.try_send(encode(&message));
+            if sent.is_ok() {
+                peer.metadata_revision = revision;
+            }
         }
     }
 
@@ -207,10 +249,12 @@ impl<T: Transport> PeerManager<T> {
         for (name, Established { connection, .. }) in &self.connections {
             if let Some(peer) = peers.get_mut(name) {
                 self.directory.is_dirty |= peer.address != connection.address();
-                (peer.address, peer.round_trip_us) = (connection.address(), connection.round_trip_us());
+                peer.address = connection.address();
+                peer.round_trip_us = connection.round_trip_us();
                 peer.min_round_trip_us = connection.min_round_trip_us();
             }
         }
+
         self.wiring.publisher.send_if_modified(|status| {
             status.peers = Arc::clone(&self.directory.peers);
             false

@@ -2,6 +2,16 @@
 //!
 //! Members form a full mesh. The newer of two processes dials the older one, so that both rarely dial at once. The peer
 //! manager knows nothing of the replicated state except the membership.
+//!
+//! # The path of a join
+//!
+//! 1. [`seed_list`] interprets the configured seeds, and [`discovery`] finds the nodes behind those without a name.
+//! 2. [`dialer`] dials them, [`handshake`] authenticates both sides, and [`connection`] adopts the connection if
+//!    [`cluster_id`] allows it.
+//! 3. [`join`] picks a connected seed, and [`PeerManager::request_join`] sends it [`ControlMessage::Join`].
+//! 4. On that seed, [`control`] forwards the request to the replica task, which adds the member (`replica/admission.rs`).
+//! 5. Only a refusal is answered. Otherwise gossip brings the new node the membership and the data, and
+//!    `replica/catch_up.rs` decides when it has caught up.
 
 mod address_book;
 mod clock_skew;
@@ -40,7 +50,7 @@ use crate::identity::Identity;
 use crate::protocol::messages::{Messenger, Registration};
 use crate::protocol::{ControlMessage, Hello};
 use crate::replica::{Command, NetworkEvent};
-use crate::status::{Names, PeerStatus, Status};
+use crate::status::{Names, PeerStatus, ReplicaStatus, Status};
 use crate::transport::{CloseReason, Connection, Disconnect, Stream, Transport};
 
 /// The period of probes and housekeeping.
@@ -150,21 +160,24 @@ pub(crate) struct PeerManager<T: Transport> {
     clock: Clock,
     counts: Arc<Counts>,
     members: Names,
+
     connections: HashMap<Arc<str>, Established<T::Connection>>,
     connections_max: usize,
-    /// By peer, and by whether this node has dialed.
-    tunnels: HashMap<(Arc<str>, bool), tunnel::Tunnel>,
+    tunnels: HashMap<tunnel::TunnelId, tunnel::Tunnel>,
     /// See [`PeerCommand::AcceptStreams`].
     streams: Option<mpsc::Sender<Stream>>,
     /// The id of the latest connection; 0 before the first.
     last_id: u64,
     detector: detector::Detector,
+
     dials: HashMap<Arc<str>, dialer::Dial>,
     dial_permits: Arc<Semaphore>,
     key_fallback: compat::KeyFallback,
     reply_permits: Arc<Semaphore>,
+
     events: mpsc::Sender<Event<T::Connection>>,
     event_queue: mpsc::Receiver<Event<T::Connection>>,
+
     address_book: address_book::AddressBook,
     address_sync: control::AddressSync,
     cluster: cluster_id::ClusterId,
@@ -187,11 +200,13 @@ impl<T: Transport> PeerManager<T> {
         let addresses: Vec<_> = config.advertise.iter().copied().chain(transport.addresses()).collect();
         let live_nodes = if config.evict_after.is_some() { max_nodes.min(LIVE_NODES_WITH_EVICTION) } else { max_nodes };
         let (events, event_queue) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+
         let (state_files, saved_addresses) = folder.as_deref().map(state_file::StateFiles::open).unzip();
         let saved = state_files.as_ref().map(|files| files.saved_cluster.clone()).unwrap_or_default();
         let members = Arc::clone(&wiring.status.replica().members);
         let seeds = seed_list::SeedList::new(&config.seeds, &config.name, &members, has_data);
         let discovery = discovery::Discovery::new(seeds.hosts.clone(), addresses.clone());
+
         let mut manager = Self {
             name: Arc::clone(&config.name),
             wiring,
@@ -225,6 +240,7 @@ impl<T: Transport> PeerManager<T> {
             directory: metadata::Directory::new(config.negotiate_text_limit, born, &saved.text_bytes),
             eviction: eviction::Eviction::new(config.evict_after, config.clock.wall_us()),
         };
+
         manager.reconcile();
         manager
     }
@@ -233,11 +249,14 @@ impl<T: Transport> PeerManager<T> {
     pub(crate) async fn run(mut self, mut commands: mpsc::Receiver<PeerCommand>) {
         let mut acceptor = JoinSet::new();
         acceptor.spawn(self.accept_connections().in_current_span());
-        let (mut status, mut identity) = (self.wiring.status.clone(), self.wiring.identity.clone());
+        let mut status = self.wiring.status.clone();
+        let mut identity = self.wiring.identity.clone();
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let mut idle_ticks = 0;
         loop {
+            // Any other input than a tick ends the skipping.
             let ticks_to_skip = std::mem::take(&mut idle_ticks);
             tokio::select! {
                 Some(event) = self.event_queue.recv() => {
@@ -256,35 +275,44 @@ impl<T: Transport> PeerManager<T> {
                         continue;
                     }
                     idle_ticks = if self.is_fully_connected() { IDLE_TICKS } else { 0 };
-                    self.alternate_key_while_unreached();
-                    self.discover();
-                    self.sync_addresses();
-                    self.announce_clock_jump();
-                    self.check_clock_skew();
-                    self.measure_connections();
-                    self.evict_unreachable();
+                    self.do_housekeeping();
                 }
                 // The supervisor treats the end of this task as a failure of the node.
                 Some(Err(error)) = acceptor.join_next() => return tracing::error!("accepting connections failed: {error}"),
                 command = commands.recv() => match command {
-                    Some(PeerCommand::Connect(target)) => {
-                        if !self.connections.contains_key(&target.name) {
-                            self.cluster.invite(&target.name);
-                            self.dial_soon(&target.name);
-                        }
-                        self.joiner.add(target, join::Origin::Command);
-                    }
+                    Some(PeerCommand::Connect(target)) => self.connect_for_operator(target),
                     Some(PeerCommand::HasOtherClusterName { name, host, reply }) => {
                         self.check_cluster_name(name, host, reply);
                     }
                     Some(PeerCommand::OpenStream(peer, reply)) => self.open_stream(peer, reply),
                     Some(PeerCommand::AcceptStreams(streams)) => self.streams = Some(streams),
-                    Some(PeerCommand::List(reply)) => drop(reply.send(self.list())),
+                    Some(PeerCommand::List(reply)) => {
+                        let _ = reply.send(self.list());
+                    }
                     Some(PeerCommand::Stop) | None => return self.stop().await,
                 },
             }
             self.reconcile();
         }
+    }
+
+    fn do_housekeeping(&mut self) {
+        self.alternate_key_while_unreached();
+        self.discover();
+        self.sync_addresses();
+        self.announce_clock_jump();
+        self.check_clock_skew();
+        self.measure_connections();
+        self.evict_unreachable();
+    }
+
+    /// See [`PeerCommand::Connect`].
+    fn connect_for_operator(&mut self, target: Target) {
+        if !self.connections.contains_key(&target.name) {
+            self.cluster.invite(&target.name);
+            self.dial_soon(&target.name);
+        }
+        self.joiner.add(target, join::Origin::Command);
     }
 
     /// Whether this node is connected to all other members, and to no other node.
@@ -306,39 +334,65 @@ impl<T: Transport> PeerManager<T> {
             }
         }
         self.create_cluster_id();
+
         self.discovery.note_members(&self.members);
         self.joiner.set_discovered(&self.discovered_seeds());
         self.joiner.observe(&replica, self.discovery.survey(), |name| self.directory.seed_state(name));
-        let (joining, is_seeking) = (self.joiner.progress(&replica, &self.discovery), self.joiner.is_joining(&replica));
-        let joining = joining.map(|progress| self.wiring.status.reword(progress).into());
-        let outside_seeds = self.joiner.outside_seeds(&replica, |name| self.directory.is_ready(name));
-        self.wiring.publisher.send_if_modified(|status| {
-            status.outside_seeds = outside_seeds;
-            status.silent_seeds = self.joiner.silent_seeds();
-            status.is_seeking_cluster = is_seeking;
-            status.awaits_candidates = is_seeking && self.joiner.has_candidates();
-            std::mem::replace(&mut status.joining, joining) != status.joining
-        });
+        self.publish_join_status(&replica);
+
         self.exchange_metadata();
         self.prune_tunnels();
         let cluster_state = self.cluster_state();
         if let Some(files) = &mut self.state_files {
             files.save(&mut self.address_book, cluster_state);
         }
-        if let Some((peer, request)) = self.joiner.next_request(&replica, |name| self.connections.contains_key(name)) {
-            match self.wiring.status.check_level_of(&peer) {
-                Ok(()) => self.send(&peer, &request),
-                Err(why) => {
-                    tracing::warn!("cannot join {peer}: {}", self.wiring.status.reword(&why));
-                    self.joiner.on_refused(&peer, &why);
-                }
+
+        self.request_join(&replica);
+        self.dial_missing(&replica);
+    }
+
+    /// Only a change of the progress wakes the watchers of the status.
+    fn publish_join_status(&self, replica: &ReplicaStatus) {
+        let progress = self.joiner.progress(replica, &self.discovery);
+        let joining = progress.map(|progress| Arc::<str>::from(self.wiring.status.reword(progress)));
+        let is_seeking = self.joiner.is_joining(replica);
+        let outside_seeds = self.joiner.outside_seeds(replica, |name| self.directory.is_ready(name));
+
+        self.wiring.publisher.send_if_modified(|status| {
+            status.outside_seeds = outside_seeds;
+            status.silent_seeds = self.joiner.silent_seeds();
+            status.is_seeking_cluster = is_seeking;
+            status.awaits_candidates = is_seeking && self.joiner.has_candidates();
+
+            let has_changed = status.joining != joining;
+            status.joining = joining;
+            has_changed
+        });
+    }
+
+    /// Asks a seed for membership, if a request is due.
+    fn request_join(&mut self, replica: &ReplicaStatus) {
+        let is_connected = |name: &str| self.connections.contains_key(name);
+        let Some((peer, request)) = self.joiner.next_request(replica, is_connected) else { return };
+
+        match self.wiring.status.check_level_of(&peer) {
+            Ok(()) => self.send(&peer, &request),
+            Err(why) => {
+                tracing::warn!("cannot join {peer}: {}", self.wiring.status.reword(&why));
+                self.joiner.on_refused(&peer, &why);
             }
         }
-        // A joining node dials the members as soon as it learns their addresses.
-        let learned = self.address_book.names().filter(|_| self.joiner.is_joining(&replica));
+    }
+
+    /// Dials the members and the seeds that are not connected.
+    fn dial_missing(&mut self, replica: &ReplicaStatus) {
         let is_missing = |name: &&Arc<str>| **name != self.name && !self.connections.contains_key(*name);
-        let mut missing: Vec<_> =
-            self.members.iter().chain(self.joiner.names()).chain(learned).filter(is_missing).cloned().collect();
+        let mut missing: Vec<_> = self.members.iter().chain(self.joiner.names()).filter(is_missing).cloned().collect();
+        // A joining node dials the members as soon as it learns their addresses.
+        if self.joiner.is_joining(replica) {
+            missing.extend(self.address_book.names().filter(is_missing).cloned());
+        }
+
         // A dead node holds a dial permit for a second, so long-unreachable nodes go last.
         missing.sort_by_cached_key(|name| self.eviction.unreachable_for(name));
         for name in missing {
@@ -366,16 +420,15 @@ impl<T: Transport> PeerManager<T> {
     /// Reconnects to all peers after the secrets have changed, so that both sides prove their current keys.
     fn rotate_key(&mut self) {
         let identity = self.wiring.identity.borrow();
-        match self.transport.set_key(identity.own()) {
-            Ok(()) => {
-                tracing::info!(
-                    "using the first secret in the file; number of accepted secrets: {}",
-                    identity.secrets()
-                );
-            }
-            Err(error) => return tracing::error!("the new secret cannot be used: {error}"),
+        if let Err(error) = self.transport.set_key(identity.own()) {
+            tracing::error!("the new secret cannot be used: {error}");
+            return;
         }
-        self.connections.values().for_each(|peer| peer.connection.close(CloseReason::NewKey));
+        tracing::info!("using the first secret in the file; number of accepted secrets: {}", identity.secrets());
+
+        for peer in self.connections.values() {
+            peer.connection.close(CloseReason::NewKey);
+        }
         self.note_key_rotation();
     }
 
@@ -407,6 +460,7 @@ impl<T: Transport> PeerManager<T> {
             version: peer.hello.version.clone(),
             secret: identity.keys_of(name).iter().position(|key| *key == peer.connection.key()).map_or(0, |at| at + 1),
         };
+
         let mut all: Vec<_> = self.connections.iter().map(info).collect();
         all.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         all
@@ -418,13 +472,17 @@ impl<T: Transport> PeerManager<T> {
         if let Some(files) = self.state_files.take() {
             files.close(&mut self.address_book, cluster_state).await;
         }
+
         // Dropping the control queues lets each writer end once it has sent everything.
         let (connections, writers): (Vec<_>, Vec<_>) =
             self.connections.drain().map(|(_, peer)| (peer.connection, peer.writer)).unzip();
         let _ = timeout(Duration::from_secs(1), futures_util::future::join_all(writers)).await;
+
         // Closing discards unsent data, so give the transport a moment.
         sleep(Duration::from_millis(50)).await;
-        connections.iter().for_each(|connection| connection.close(CloseReason::Stopping));
+        for connection in &connections {
+            connection.close(CloseReason::Stopping);
+        }
         let _ = timeout(Duration::from_secs(2), self.transport.close()).await;
     }
 }

@@ -44,6 +44,7 @@ async fn probe(
     let reply = exchange(&connection, &request).await;
     // A released version then expects another connection, and does not report this node as down.
     connection.close(CloseReason::Duplicate);
+
     let reply = reply.map_err(|why| match why {
         Disconnect::Closed(CloseReason::Replaced) => ProbeError::Refused(Disconnect::Failed(
             "it runs version 0.1.1 or older, and is still connected to a process with this node's name".into(),
@@ -82,6 +83,7 @@ impl<T: Transport> PeerManager<T> {
         let Ok(permit) = Arc::clone(&self.reply_permits).try_acquire_owned() else {
             return connection.close(CloseReason::TooMany);
         };
+
         let reply = encode(&self.hello(from, None));
         task::spawn(async move {
             // Closing discards unsent data, so wait until the other side closes.
@@ -101,16 +103,21 @@ impl<T: Transport> PeerManager<T> {
             let _ = reply.send(false);
             return;
         };
+
         let prober = self.prober();
         let theirs = async move {
             let addresses = resolve(&*prober.transport, &host, ADDRESSES_MAX).await.ok()?;
             let mut probes: FuturesUnordered<_> = addresses.into_iter().map(|address| prober.probe(address)).collect();
-            loop {
-                if let Some(hello) = probes.next().await?.ok().filter(|hello| hello.entry.name == name) {
+            while let Some(result) = probes.next().await {
+                if let Ok(hello) = result
+                    && hello.entry.name == name
+                {
                     return hello.cluster?.name;
                 }
             }
+            None
         };
+
         task::spawn(async move {
             let theirs = timeout(CLUSTER_NAME_TIMEOUT, theirs).await.ok().flatten();
             let _ = reply.send(theirs.is_some_and(|theirs| theirs != own));

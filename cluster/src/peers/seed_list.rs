@@ -37,6 +37,7 @@ impl SeedList {
     pub(super) fn new(seeds: &[Seed], me: &str, members: &Names, has_data: bool) -> Self {
         let is_me = |seed: &Seed| matches!(seed, Seed::Node(Target { name, .. }) | Seed::Word(name) if **name == *me);
         let mut list = Self::default();
+
         if seeds.iter().all(is_me) {
             // An empty node may be a member that has lost its data. It has nobody to ask, so the members must dial it.
             if !seeds.is_empty() && !has_data {
@@ -47,6 +48,7 @@ impl SeedList {
             }
             return list;
         }
+
         list.bootstrap_after = seeds.first().is_some_and(is_me).then_some(BOOTSTRAP_TIMEOUT);
         list.has_several = seeds.array_windows().any(|[seed, next]| name_or_host(seed) != name_or_host(next));
         for seed in seeds {

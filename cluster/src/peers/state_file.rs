@@ -36,20 +36,20 @@ struct StateFile {
 }
 
 impl StateFile {
-    /// Starts a write if `unsaved` returns new contents. It is not called while a write is in flight.
-    fn save<T: Serialize + Send + 'static>(&mut self, unsaved: impl FnOnce() -> Option<T>) {
-        if self.writing.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.writing = unsaved().map(|contents| {
-                let path = self.path.clone();
-                task::spawn_blocking(move || write(&path, &contents))
-            });
-        }
+    fn is_idle(&self) -> bool {
+        self.writing.as_ref().is_none_or(JoinHandle::is_finished)
+    }
+
+    /// The file must be idle.
+    fn start_write(&mut self, contents: impl Serialize + Send + 'static) {
+        let path = self.path.clone();
+        self.writing = Some(task::spawn_blocking(move || write(&path, &contents)));
     }
 
     async fn flush(&mut self) {
-        if let Some(writing) = &mut self.writing
-            && timeout(FLUSH_TIMEOUT, writing).await.is_ok()
-        {
+        let Some(writing) = &mut self.writing else { return };
+        let has_ended = timeout(FLUSH_TIMEOUT, writing).await.is_ok();
+        if has_ended {
             self.writing = None;
         }
     }
@@ -67,24 +67,32 @@ pub(super) struct StateFiles {
 impl StateFiles {
     /// Also returns the saved addresses. A node that restarts without seeds finds its peers only there.
     pub(super) fn open(folder: &Path) -> (Self, Vec<AddressEntry>) {
-        let [addresses, cluster] =
-            ["addresses.json", "cluster.json"].map(|name| StateFile { path: folder.join(name), writing: None });
+        let addresses = StateFile { path: folder.join("addresses.json"), writing: None };
+        let cluster = StateFile { path: folder.join("cluster.json"), writing: None };
         let entries = read(&addresses.path);
         (Self { saved_cluster: read(&cluster.path), addresses, cluster }, entries)
     }
 
     /// Starts writes for what has changed. A change during a write is saved by a later call.
     pub(super) fn save(&mut self, address_book: &mut AddressBook, cluster: Option<ClusterState>) {
-        self.addresses.save(|| address_book.take_unsaved());
-        let saved = &mut self.saved_cluster;
-        self.cluster.save(|| {
-            *saved = cluster.filter(|state| state != saved)?;
-            Some(saved.clone())
-        });
+        if self.addresses.is_idle()
+            && let Some(entries) = address_book.take_unsaved()
+        {
+            self.addresses.start_write(entries);
+        }
+
+        if self.cluster.is_idle()
+            && let Some(state) = cluster
+            && state != self.saved_cluster
+        {
+            self.saved_cluster.clone_from(&state);
+            self.cluster.start_write(state);
+        }
     }
 
     /// Saves everything, and waits for the writes.
     pub(super) async fn close(mut self, address_book: &mut AddressBook, cluster: Option<ClusterState>) {
+        // A file with a write in flight would skip its latest changes.
         tokio::join!(self.addresses.flush(), self.cluster.flush());
         self.save(address_book, cluster);
         tokio::join!(self.addresses.flush(), self.cluster.flush());
@@ -93,12 +101,13 @@ impl StateFiles {
 
 /// Returns the default if the file is missing or damaged.
 fn read<T: DeserializeOwned + Default>(path: &Path) -> T {
-    fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
-        if error.kind() != io::ErrorKind::NotFound {
-            tracing::warn!("{}: {error}: ignoring the file", path.display());
-        }
-        T::default()
-    })
+    let contents = fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    if let Err(error) = &contents
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!("{}: {error}: ignoring the file", path.display());
+    }
+    contents.unwrap_or_default()
 }
 
 /// Replaces the file atomically. Blocks. A failure is logged, and the next change tries again.
@@ -108,6 +117,7 @@ fn write(path: &Path, contents: &impl Serialize) {
         let mut file = File::create(&new)?;
         file.write_all(&serde_json::to_vec_pretty(contents)?)?;
         sync::file(&file)?;
+
         fs::rename(new, path)?;
         // Otherwise a power cut could restore the previous file.
         path.parent().map_or(Ok(()), sync::folder)
