@@ -21,12 +21,34 @@ const STREAM_BYTES: usize = 64 << 10;
 /// Why a connection was closed, if it was. Both sides share it.
 type End = Arc<watch::Sender<Option<Disconnect>>>;
 
+/// A process that is attached to the network.
+#[derive(Clone, Debug)]
+struct Process {
+    id: u64,
+    address: SocketAddr,
+    incoming: mpsc::Sender<MemoryConnection>,
+}
+
+/// The network's record of a connection.
+#[derive(Debug)]
+struct Link {
+    from: Key,
+    to: Key,
+    /// The ids of the two processes.
+    processes: [u64; 2],
+    end: End,
+}
+
+fn failed(why: &str) -> Disconnect {
+    Disconnect::Failed(why.to_owned())
+}
+
 #[derive(Debug, Default)]
 struct Shared {
-    /// For the latest process with each key: its number, its address, and its queue of incoming connections.
-    nodes: HashMap<Key, (u64, SocketAddr, mpsc::Sender<MemoryConnection>)>,
-    /// The two processes of each connection.
-    links: Vec<([(Key, u64); 2], End)>,
+    /// The latest process with each key.
+    nodes: HashMap<Key, Process>,
+    links: Vec<Link>,
+    /// The id of the latest process.
     processes: u64,
     isolated: HashSet<Key>,
     /// The partition group of each node. Nodes that are not listed are in group 0.
@@ -59,16 +81,19 @@ impl Shared {
     }
 
     /// Counts a message, and returns whether it arrives.
-    fn delivers_from(&mut self, sender: &Key) -> bool {
-        self.messages_left.get_mut(sender).is_none_or(|left| std::mem::replace(left, left.saturating_sub(1)) > 0)
+    fn count_message(&mut self, sender: &Key) -> bool {
+        let Some(left) = self.messages_left.get_mut(sender) else { return true };
+        let arrives = *left > 0;
+        *left = left.saturating_sub(1);
+        arrives
     }
 
     fn close_partitioned(&mut self) {
-        for (ends @ [(from, _), (to, _)], end) in std::mem::take(&mut self.links) {
-            if self.can_reach(from, to) {
-                self.links.push((ends, end));
+        for link in std::mem::take(&mut self.links) {
+            if self.can_reach(link.from, link.to) {
+                self.links.push(link);
             } else {
-                end.send_replace(Some(Disconnect::Failed("the network is partitioned".into())));
+                link.end.send_replace(Some(failed("the network is partitioned")));
             }
         }
     }
@@ -85,11 +110,11 @@ impl Network {
 
     /// Attaches a node at a loopback address with this port.
     pub fn node(&self, key: Key, port: u16) -> Memory {
-        let (sender, accepted) = mpsc::channel(IN_FLIGHT_MAX);
+        let (incoming, accepted) = mpsc::channel(IN_FLIGHT_MAX);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let id = self.with(|shared| {
             shared.processes += 1;
-            shared.nodes.insert(key, (shared.processes, address, sender));
+            shared.nodes.insert(key, Process { id: shared.processes, address, incoming });
             shared.processes
         });
         Memory { id, key, address, network: self.clone(), accepted: AsyncMutex::new(accepted) }
@@ -108,7 +133,8 @@ impl Network {
     /// Like [`Network::set_bandwidth`], for the connections between two nodes.
     pub fn set_link_bandwidth(&self, one: Key, other: Key, bytes_per_second: u64) {
         self.with(|shared| {
-            shared.link_bandwidths.extend([[one, other], [other, one]].map(|it| (it, bytes_per_second)));
+            shared.link_bandwidths.insert([one, other], bytes_per_second);
+            shared.link_bandwidths.insert([other, one], bytes_per_second);
         });
     }
 
@@ -187,11 +213,8 @@ impl Transport for Memory {
     type Connection = MemoryConnection;
 
     async fn dial(&self, keys: &[Key], addresses: &[SocketAddr]) -> Result<MemoryConnection, Disconnect> {
-        let failed = |why: &str| Disconnect::Failed(why.to_owned());
-        let (there, back) = (mpsc::channel(IN_FLIGHT_MAX), mpsc::channel(IN_FLIGHT_MAX));
-        let (opened, returned) = (mpsc::channel(IN_FLIGHT_MAX), mpsc::channel(IN_FLIGHT_MAX));
         let end = Arc::new(watch::Sender::new(None));
-        let (key, address, peer) = self.network.with(|shared| {
+        let (key, peer) = self.network.with(|shared| {
             let key = *keys
                 .iter()
                 .find(|key| shared.nodes.contains_key(*key))
@@ -199,34 +222,37 @@ impl Transport for Memory {
             if !shared.can_reach(self.key, key) {
                 return Err(failed("the network is partitioned"));
             }
-            let found = shared.nodes.get(&key).filter(|(_, address, _)| addresses.contains(address));
-            let (id, address, peer) = found.cloned().ok_or_else(|| failed("no node is at that address"))?;
-            shared.links.retain(|(_, end)| end.borrow().is_none());
-            shared.links.push(([(self.key, self.id), (key, id)], Arc::clone(&end)));
-            Ok((key, address, peer))
+            let found = shared.nodes.get(&key).filter(|process| addresses.contains(&process.address));
+            let peer = found.cloned().ok_or_else(|| failed("no node is at that address"))?;
+
+            shared.links.retain(|link| link.end.borrow().is_none());
+            shared.links.push(Link { from: self.key, to: key, processes: [self.id, peer.id], end: Arc::clone(&end) });
+            Ok((key, peer))
         })?;
+
         let keys = [self.key, key];
-        let link = |key, address, (out, inbox), (opens, accepts), end| MemoryConnection {
+        let connection_to = |key, address, messages, streams| MemoryConnection {
             key,
             keys,
             address,
             network: self.network.clone(),
-            out,
-            inbox: AsyncMutex::new(inbox),
-            opens,
-            accepts: AsyncMutex::new(accepts),
-            end,
+            messages,
+            streams,
+            end: Arc::clone(&end),
             abandon: Arc::default(),
         };
-        let theirs = link(self.key, self.address, (back.0, there.1), (returned.0, opened.1), Arc::clone(&end));
-        peer.send(theirs).await.map_err(|_| failed("the node has stopped"))?;
-        Ok(link(key, address, (there.0, back.1), (opened.0, returned.1), end))
+        let (our_messages, their_messages) = Channel::pair();
+        let (our_streams, their_streams) = Channel::pair();
+
+        let theirs = connection_to(self.key, self.address, their_messages, their_streams);
+        peer.incoming.send(theirs).await.map_err(|_| failed("the node has stopped"))?;
+        Ok(connection_to(key, peer.address, our_messages, our_streams))
     }
 
     async fn dial_unknown(&self, address: SocketAddr) -> Result<MemoryConnection, Disconnect> {
         let key = self.network.with(|shared| {
-            let there = shared.nodes.iter().filter(|(_, (_, at, _))| *at == address);
-            there.max_by_key(|(_, (id, ..))| *id).map(|(key, _)| *key)
+            let there = shared.nodes.iter().filter(|(_, process)| process.address == address);
+            there.max_by_key(|(_, process)| process.id).map(|(key, _)| *key)
         });
         self.dial(key.as_slice(), &[address]).await
     }
@@ -245,29 +271,55 @@ impl Transport for Memory {
 
     async fn close(&self) {
         self.network.with(|shared| {
-            if shared.nodes.get(&self.key).is_some_and(|(id, ..)| *id == self.id) {
+            // A newer process may have taken the key.
+            if shared.nodes.get(&self.key).is_some_and(|process| process.id == self.id) {
                 shared.nodes.remove(&self.key);
             }
-            for (_, end) in shared.links.iter().filter(|(ends, _)| ends.iter().any(|(_, id)| *id == self.id)) {
-                end.send_if_modified(|end| end.replace(Disconnect::Closed(CloseReason::Stopping)).is_none());
+
+            for link in shared.links.iter().filter(|link| link.processes.contains(&self.id)) {
+                link.end.send_if_modified(|end| {
+                    let was_open = end.is_none();
+                    *end = Some(Disconnect::Closed(CloseReason::Stopping));
+                    was_open
+                });
             }
         });
+    }
+}
+
+/// One end of a channel in both directions.
+#[derive(Debug)]
+struct Channel<T> {
+    sender: mpsc::Sender<T>,
+    receiver: AsyncMutex<mpsc::Receiver<T>>,
+}
+
+impl<T> Channel<T> {
+    fn pair() -> (Self, Self) {
+        let (to_second, from_first) = mpsc::channel(IN_FLIGHT_MAX);
+        let (to_first, from_second) = mpsc::channel(IN_FLIGHT_MAX);
+        let first = Self { sender: to_second, receiver: AsyncMutex::new(from_second) };
+        let second = Self { sender: to_first, receiver: AsyncMutex::new(from_first) };
+        (first, second)
+    }
+
+    async fn receive(&self) -> Option<T> {
+        self.receiver.lock().await.recv().await
     }
 }
 
 /// One end of a connection.
 #[derive(Debug)]
 pub struct MemoryConnection {
+    /// The peer's key.
     key: Key,
     /// The keys of both ends.
     keys: [Key; 2],
     address: SocketAddr,
     network: Network,
     /// Each message carries its arrival time.
-    out: mpsc::Sender<(Instant, Bytes)>,
-    inbox: AsyncMutex<mpsc::Receiver<(Instant, Bytes)>>,
-    opens: mpsc::Sender<Stream>,
-    accepts: AsyncMutex<mpsc::Receiver<Stream>>,
+    messages: Channel<(Instant, Bytes)>,
+    streams: Channel<Stream>,
     end: End,
     abandon: Arc<Notify>,
 }
@@ -279,15 +331,20 @@ async fn carry(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>
 }
 
 impl MemoryConnection {
+    fn own_key(&self) -> Key {
+        let [dialer, listener] = self.keys;
+        if dialer == self.key { listener } else { dialer }
+    }
+
     async fn ended(&self) -> Disconnect {
         let mut end = self.end.subscribe();
         let ended = end.wait_for(Option::is_some).await.ok().and_then(|end| end.clone());
-        ended.unwrap_or(Disconnect::Failed("the peer has disconnected".into()))
+        ended.unwrap_or_else(|| failed("the peer has disconnected"))
     }
 
     async fn next(&self) -> Result<Bytes, Disconnect> {
         let arrived = async {
-            let (arrival, message) = self.inbox.lock().await.recv().await?;
+            let (arrival, message) = self.messages.receive().await?;
             if arrival > Instant::now() {
                 sleep_until(arrival).await;
             }
@@ -296,7 +353,7 @@ impl MemoryConnection {
         tokio::select! {
             biased;
             why = self.ended() => Err(why),
-            message = arrived => message.ok_or_else(|| Disconnect::Failed("the peer has disconnected".into())),
+            message = arrived => message.ok_or_else(|| failed("the peer has disconnected")),
         }
     }
 }
@@ -317,6 +374,7 @@ impl Connection for MemoryConnection {
     async fn send_reliable(&self, message: Bytes) -> Result<(), Disconnect> {
         self.network.with(|shared| shared.sent_bytes += message.len() as u64);
         let is_huge = message.len() >= HUGE_BYTES;
+
         let send = async {
             while self.network.with(|shared| self.keys.iter().any(|own| shared.blocked.contains(&(*own, self.key)))) {
                 sleep(Duration::from_millis(50)).await;
@@ -326,16 +384,20 @@ impl Connection for MemoryConnection {
                 Some(bandwidth) => sleep(Duration::from_micros(message.len() as u64 * 1_000_000 / bandwidth)).await,
                 None => {}
             }
-            if !self.network.with(|shared| shared.delivers_from(&self.keys[usize::from(self.keys[0] == self.key)])) {
+
+            let arrives = self.network.with(|shared| shared.count_message(&self.own_key()));
+            if !arrives {
                 return Ok(());
             }
-            self.out.send((deadline_after(self.network.with(|shared| shared.latency)), message)).await
+            let arrival = deadline_after(self.network.with(|shared| shared.latency));
+            self.messages.sender.send((arrival, message)).await
         };
+
         tokio::select! {
             biased;
             why = self.ended() => Err(why),
             () = self.abandon.notified(), if is_huge => Ok(()),
-            sent = send => sent.map_err(|_| Disconnect::Failed("the peer has disconnected".into())),
+            sent = send => sent.map_err(|_| failed("the peer has disconnected")),
         }
     }
 
@@ -348,31 +410,34 @@ impl Connection for MemoryConnection {
     }
 
     async fn receive_first(&self, max: usize) -> Result<Bytes, Disconnect> {
-        self.next().await.and_then(|message| {
-            if message.len() <= max {
-                Ok(message)
-            } else {
-                Err(Disconnect::Failed("the first message is too long".into()))
-            }
-        })
+        let message = self.next().await?;
+        if message.len() > max {
+            return Err(failed("the first message is too long"));
+        }
+        Ok(message)
     }
 
     async fn receive(&self, inbox: Arc<impl Inbox>) -> Disconnect {
         loop {
-            match self.next().await {
-                Ok(message) => {
-                    if !inbox.deliver(message).await {
-                        return Disconnect::Failed("the node is no longer listening".into());
-                    }
-                }
+            let message = match self.next().await {
+                Ok(message) => message,
                 Err(why) => return why,
+            };
+
+            let is_listening = inbox.deliver(message).await;
+            if !is_listening {
+                return failed("the node is no longer listening");
             }
         }
     }
 
     async fn open_stream(&self) -> Result<Stream, Disconnect> {
-        let ((ours, near), (theirs, far)) = (duplex(STREAM_BYTES), duplex(STREAM_BYTES));
-        let ((from_near, to_near), (from_far, to_far), mut end) = (split(near), split(far), self.end.subscribe());
+        // A task copies between the two ends, so that the stream breaks when the connection does.
+        let (ours, near) = duplex(STREAM_BYTES);
+        let (theirs, far) = duplex(STREAM_BYTES);
+        let (from_near, to_near) = split(near);
+        let (from_far, to_far) = split(far);
+        let mut end = self.end.subscribe();
         tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -380,7 +445,8 @@ impl Connection for MemoryConnection {
                 _ = async { tokio::join!(carry(from_near, to_far), carry(from_far, to_near)) } => {}
             }
         });
-        self.opens.send(Box::new(theirs)).await.map_err(|_| Disconnect::Failed("the other end is gone".into()))?;
+
+        self.streams.sender.send(Box::new(theirs)).await.map_err(|_| failed("the other end is gone"))?;
         Ok(Box::new(ours))
     }
 
@@ -388,7 +454,7 @@ impl Connection for MemoryConnection {
         tokio::select! {
             biased;
             why = self.ended() => Err(why),
-            Some(stream) = async { self.accepts.lock().await.recv().await } => Ok(stream),
+            Some(stream) = self.streams.receive() => Ok(stream),
         }
     }
 

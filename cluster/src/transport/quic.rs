@@ -96,7 +96,7 @@ struct Common {
     /// The size limit of a message without a large entry.
     message_bytes: usize,
     /// The number of key rotations.
-    keys: Arc<AtomicU64>,
+    key_generation: Arc<AtomicU64>,
     /// For incoming tunnels, with the current key.
     tunnel_server: Arc<RwLock<Arc<ServerConfig>>>,
 }
@@ -111,28 +111,42 @@ impl Quic {
     ) -> io::Result<Self> {
         let tls = Tls::new(secret, PROTOCOL).map_err(io::Error::other)?;
         let (server, tunnel_server) = servers(&tls, message_bytes)?;
-        // A list of both wildcard addresses also suits a system without IPv6.
-        let is_optional =
-            |at: &SocketAddr| at.is_ipv6() && at.ip().is_unspecified() && listen.iter().any(SocketAddr::is_ipv4);
-        let has_ipv6 = || Socket::new(Domain::IPV6, Type::DGRAM, None).is_ok();
-        let usable = listen.iter().filter(|at| !is_optional(at) || has_ipv6());
+
         // All are bound first, so that a failure leaves no task with a port behind.
-        let sockets = usable.map(|at| TokioRuntime.wrap_udp_socket(socket(*at)?)).collect::<io::Result<Vec<_>>>()?;
-        let endpoint = |socket: &Arc<dyn AsyncUdpSocket>| {
-            let (config, server, runtime) = (EndpointConfig::default(), Some(server.clone()), Arc::new(TokioRuntime));
-            Ok((socket.local_addr()?, Endpoint::new_with_abstract_socket(config, server, Arc::clone(socket), runtime)?))
+        let sockets = bind_sockets(listen)?;
+        let mut endpoints = Vec::new();
+        for socket in &sockets {
+            let address = socket.local_addr()?;
+            let endpoint = Endpoint::new_with_abstract_socket(
+                EndpointConfig::default(),
+                Some(server.clone()),
+                Arc::clone(socket),
+                Arc::new(TokioRuntime),
+            )?;
+            endpoints.push((address, endpoint));
+        }
+
+        let common = Common {
+            counts,
+            message_bytes,
+            key_generation: Arc::default(),
+            tunnel_server: Arc::new(tunnel_server.into()),
         };
-        let endpoints = sockets.iter().map(endpoint).collect::<io::Result<Vec<_>>>()?;
-        let common =
-            Common { counts, message_bytes, keys: Arc::default(), tunnel_server: Arc::new(tunnel_server.into()) };
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
         let permits = Arc::new(Semaphore::new(HANDSHAKES_MAX));
         for (_, endpoint) in &endpoints {
             task::spawn(accept_all(endpoint.clone(), sender.clone(), Arc::clone(&permits), common.clone()));
         }
-        let settings = Arc::new(settings(message_bytes));
-        let (accepted, tls) = (Mutex::new(accepted), RwLock::new(Arc::new(tls)));
-        Ok(Self { endpoints, sockets, accepted, tls, settings, resolver: Resolver::default(), common })
+
+        Ok(Self {
+            endpoints,
+            sockets,
+            accepted: Mutex::new(accepted),
+            tls: RwLock::new(Arc::new(tls)),
+            settings: Arc::new(settings(message_bytes)),
+            resolver: Resolver::default(),
+            common,
+        })
     }
 
     /// The bound addresses, with the ports that the system has assigned.
@@ -151,13 +165,14 @@ impl Quic {
     }
 
     /// Connects to one address.
-    async fn reach(&self, client: ClientConfig, to: SocketAddr) -> Result<quinn::Connection, Disconnect> {
+    async fn connect(&self, client: ClientConfig, to: SocketAddr) -> Result<quinn::Connection, Disconnect> {
         let Some((_, endpoint)) = self.endpoints.iter().find(|(at, _)| at.is_ipv4() == to.is_ipv4()) else {
             let (family, any) = if to.is_ipv4() { ("IPv4", "0.0.0.0") } else { ("IPv6", "[::]") };
             return Err(Disconnect::Failed(format!(
                 "this node does not listen on {family}; add an address such as {any}:7117 to RUMORMILL_LISTEN"
             )));
         };
+
         // The server name is never sent, because SNI is disabled.
         let connecting = endpoint.connect_with(client, to, "node");
         handshake(connecting.map_err(|error| Disconnect::Failed(format!("{to}: {error}")))?).await
@@ -182,6 +197,7 @@ fn servers(tls: &Tls, message_bytes: usize) -> io::Result<(ServerConfig, Arc<Ser
     let crypto = QuicServerConfig::try_from(tls.server().map_err(io::Error::other)?).map_err(io::Error::other)?;
     let mut server = ServerConfig::with_crypto(Arc::new(crypto));
     server.transport_config(Arc::new(settings(message_bytes)));
+
     let mut tunnel = server.clone();
     tunnel.transport_config(Arc::new(tunnel_settings(message_bytes, None)));
     Ok((server, Arc::new(tunnel)))
@@ -193,14 +209,32 @@ fn key_of(connection: &quinn::Connection) -> Option<Key> {
     shown_key(shown.first()?)
 }
 
+fn bind_sockets(listen: &[SocketAddr]) -> io::Result<Vec<Arc<dyn AsyncUdpSocket>>> {
+    let has_ipv6 = || Socket::new(Domain::IPV6, Type::DGRAM, None).is_ok();
+    let mut sockets = Vec::new();
+    for address in listen {
+        // A list of both wildcard addresses also suits a system without IPv6.
+        let is_optional = address.is_ipv6() && address.ip().is_unspecified() && listen.iter().any(SocketAddr::is_ipv4);
+        if is_optional && !has_ipv6() {
+            continue;
+        }
+        sockets.push(TokioRuntime.wrap_udp_socket(bind_socket(*address)?)?);
+    }
+    Ok(sockets)
+}
+
 /// A single-family socket, so that the other family can use the same port.
-fn socket(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
+fn bind_socket(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
         socket.set_only_v6(true)?;
     }
+
     // A smaller buffer works too, but drops packets in a burst.
-    let _ = socket.set_recv_buffer_size(SOCKET_BYTES).and_then(|()| socket.set_send_buffer_size(SOCKET_BYTES));
+    if socket.set_recv_buffer_size(SOCKET_BYTES).is_ok() {
+        let _ = socket.set_send_buffer_size(SOCKET_BYTES);
+    }
+
     socket.bind(&address.into())?;
     Ok(socket.into())
 }
@@ -251,11 +285,15 @@ async fn accept_all(
             incoming.refuse();
             continue;
         };
-        let (accepted, common) = (accepted.clone(), common.clone());
+
+        let accepted = accepted.clone();
+        let common = common.clone();
         task::spawn(async move {
             match accept_one(incoming, &common).await {
-                // This only fails during shutdown.
-                Ok(link) => drop(accepted.send(link).await),
+                Ok(connection) => {
+                    // This only fails during shutdown.
+                    let _ = accepted.send(connection).await;
+                }
                 Err(why) => {
                     tracing::debug!("a handshake failed: {why}");
                     common.counts.one(Count::Handshake);
@@ -267,10 +305,12 @@ async fn accept_all(
 }
 
 async fn accept_one(incoming: Incoming, common: &Common) -> Result<QuicConnection, Disconnect> {
-    let key_generation = common.keys.load(Relaxed);
+    let key_generation = common.key_generation.load(Relaxed);
     let tunnel = Arc::clone(&common.tunnel_server.read().unwrap_or_else(PoisonError::into_inner));
     let is_tunnel = incoming.orig_dst_cid().starts_with(&TUNNEL_MARK);
-    let connection = handshake(if is_tunnel { incoming.accept_with(tunnel) } else { incoming.accept() }?).await?;
+    let connecting = if is_tunnel { incoming.accept_with(tunnel)? } else { incoming.accept()? };
+
+    let connection = handshake(connecting).await?;
     QuicConnection::new(connection, key_generation, common)
 }
 
@@ -291,24 +331,33 @@ impl Transport for Quic {
 
     /// Dials the addresses in order with a short stagger. The first connection wins.
     async fn dial(&self, keys: &[Key], addresses: &[SocketAddr]) -> Result<QuicConnection, Disconnect> {
-        let (key_generation, client) = (self.common.keys.load(Relaxed), self.client(Some(keys))?);
-        let mut lost = Disconnect::Failed("the node's address is unknown".into());
-        let (mut rest, mut in_flight) = (addresses.iter(), FuturesUnordered::new());
+        let key_generation = self.common.key_generation.load(Relaxed);
+        let client = self.client(Some(keys))?;
+
+        let mut error = Disconnect::Failed("the node's address is unknown".into());
+        let mut untried = addresses.iter();
+        let mut in_flight = FuturesUnordered::new();
         loop {
-            in_flight.extend(rest.next().map(|address| self.reach(client.clone(), *address)));
-            match timeout(NEXT_ADDRESS_DELAY, in_flight.next()).await {
-                Ok(Some(Ok(connection))) => return QuicConnection::new(connection, key_generation, &self.common),
+            if let Some(address) = untried.next() {
+                in_flight.push(self.connect(client.clone(), *address));
+            }
+
+            let Ok(ended) = timeout(NEXT_ADDRESS_DELAY, in_flight.next()).await else { continue };
+            match ended {
+                Some(Ok(connection)) => return QuicConnection::new(connection, key_generation, &self.common),
                 // A wrong key is a more useful error than a timeout at another address.
-                Ok(Some(Err(why))) if lost != Disconnect::Closed(CloseReason::Stranger) => lost = why,
-                Ok(None) => return Err(lost),
-                Ok(Some(Err(_))) | Err(_) => {}
+                Some(Err(_)) if error == Disconnect::Closed(CloseReason::Stranger) => {}
+                Some(Err(why)) => error = why,
+                None => return Err(error),
             }
         }
     }
 
     async fn dial_unknown(&self, address: SocketAddr) -> Result<QuicConnection, Disconnect> {
-        let (key_generation, client) = (self.common.keys.load(Relaxed), self.client(None)?);
-        QuicConnection::new(self.reach(client, address).await?, key_generation, &self.common)
+        let key_generation = self.common.key_generation.load(Relaxed);
+        let client = self.client(None)?;
+        let connection = self.connect(client, address).await?;
+        QuicConnection::new(connection, key_generation, &self.common)
     }
 
     async fn resolve(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
@@ -317,22 +366,33 @@ impl Transport for Quic {
     }
 
     async fn dial_tunnel(&self, key: Key, address: SocketAddr) -> Result<QuicConnection, Disconnect> {
-        let (key_generation, mut client) = (self.common.keys.load(Relaxed), self.client(Some(&[key]))?);
-        let (mut settings, mut random) = (tunnel_settings(self.common.message_bytes, Some(TUNNEL_KEEP_ALIVE)), [0; 16]);
+        let key_generation = self.common.key_generation.load(Relaxed);
+        let mut client = self.client(Some(&[key]))?;
+
+        let mut settings = tunnel_settings(self.common.message_bytes, Some(TUNNEL_KEEP_ALIVE));
         settings.receive_window(TUNNEL_WINDOW_BYTES.into());
+        client.transport_config(Arc::new(settings));
+
+        let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| Disconnect::Failed(error.to_string()))?;
         client.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&[&TUNNEL_MARK[..], &random].concat())));
-        client.transport_config(Arc::new(settings));
-        QuicConnection::new(self.reach(client, address).await?, key_generation, &self.common)
+
+        let connection = self.connect(client, address).await?;
+        QuicConnection::new(connection, key_generation, &self.common)
     }
 
     fn set_key(&self, secret: &Key) -> io::Result<()> {
         let tls = Tls::new(secret, PROTOCOL).map_err(io::Error::other)?;
         let (server, tunnel_server) = servers(&tls, self.common.message_bytes)?;
+
         *self.common.tunnel_server.write().unwrap_or_else(PoisonError::into_inner) = tunnel_server;
-        self.endpoints.iter().for_each(|(_, endpoint)| endpoint.set_server_config(Some(server.clone())));
+        for (_, endpoint) in &self.endpoints {
+            endpoint.set_server_config(Some(server.clone()));
+        }
         *self.tls.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(tls);
-        self.common.keys.fetch_add(1, Relaxed);
+
+        // This comes last, and a handshake reads it first, so a connection with the old key does not count as current.
+        self.common.key_generation.fetch_add(1, Relaxed);
         Ok(())
     }
 
@@ -412,25 +472,32 @@ impl QuicConnection {
     }
 
     /// The connection's close reason, or else the error of a single message.
-    fn lost(&self, error: &dyn std::error::Error) -> Disconnect {
+    fn cause_of(&self, error: &dyn std::error::Error) -> Disconnect {
         self.connection.close_reason().map_or_else(|| Disconnect::Failed(error.to_string()), Disconnect::from)
     }
 
     /// Reads a stream to its end. A huge message awaits `reserve`, and keeps the result while it arrives.
     async fn read(&self, mut stream: RecvStream, max: usize, reserve: impl Future) -> Result<Bytes, Disconnect> {
-        let (mut bytes, mut reserve, mut _reservation) = (Vec::new(), Some(reserve), None);
+        let mut bytes = Vec::new();
+        let mut reserve = Some(reserve);
+        let mut _reservation = None;
         loop {
-            if let Some(reserve) = reserve.take_if(|_| bytes.len() >= HUGE_BYTES) {
+            if bytes.len() >= HUGE_BYTES
+                && let Some(reserve) = reserve.take()
+            {
                 _reservation = Some(reserve.await);
             }
-            match timeout(STREAM_TIMEOUT, stream.read_chunk(usize::MAX, true)).await {
-                Ok(Ok(Some(chunk))) if bytes.len() + chunk.bytes.len() <= max => bytes.extend_from_slice(&chunk.bytes),
-                Ok(Ok(Some(_))) => return Err(Disconnect::Failed(format!("a message exceeds {max} bytes"))),
-                Ok(Ok(None)) => break,
-                Ok(Err(error)) => return Err(self.lost(&error)),
-                Err(_) => return Err(Disconnect::Failed("timed out receiving a message".into())),
+
+            let Ok(read) = timeout(STREAM_TIMEOUT, stream.read_chunk(usize::MAX, true)).await else {
+                return Err(Disconnect::Failed("timed out receiving a message".into()));
+            };
+            let Some(chunk) = read.map_err(|error| self.cause_of(&error))? else { break };
+            if bytes.len() + chunk.bytes.len() > max {
+                return Err(Disconnect::Failed(format!("a message exceeds {max} bytes")));
             }
+            bytes.extend_from_slice(&chunk.bytes);
         }
+
         self.common.counts.one(Count::ReceivedStream);
         self.common.counts.add(Count::ReceivedBytes, bytes.len() as u64);
         Ok(bytes.into())
@@ -440,9 +507,11 @@ impl QuicConnection {
         loop {
             let stream = self.connection.accept_uni().await?;
             let max = self.common.message_bytes.saturating_add(HUGE_ENTRY_BYTES);
-            if let Ok(message) = self.read(stream, max, inbox.reserve()).await
-                && !inbox.deliver(message).await
-            {
+            // A failed stream loses only its message. If the connection has failed, `accept_uni` reports that.
+            let Ok(message) = self.read(stream, max, inbox.reserve()).await else { continue };
+
+            let is_listening = inbox.deliver(message).await;
+            if !is_listening {
                 return Ok(());
             }
         }
@@ -453,13 +522,16 @@ impl QuicConnection {
             let message = self.connection.read_datagram().await?;
             self.common.counts.one(Count::ReceivedDatagram);
             self.common.counts.add(Count::ReceivedBytes, message.len() as u64);
-            if !inbox.deliver(message).await {
+
+            let is_listening = inbox.deliver(message).await;
+            if !is_listening {
                 return Ok(());
             }
         }
     }
 }
 
+/// Never resolves without a signal.
 async fn abandoned(signal: Option<&Notify>) {
     match signal {
         Some(signal) => signal.notified().await,
@@ -473,7 +545,7 @@ impl Connection for QuicConnection {
     }
 
     fn is_current(&self) -> bool {
-        self.key_generation == self.common.keys.load(Relaxed)
+        self.key_generation == self.common.key_generation.load(Relaxed)
     }
 
     fn address(&self) -> Option<SocketAddr> {
@@ -496,14 +568,19 @@ impl Connection for QuicConnection {
         let mut stream = self.connection.open_uni().await?;
         self.common.counts.one(Count::SentStream);
         self.common.counts.add(Count::SentBytes, message.len() as u64);
+
         let bulk = (message.len() >= BULK_BYTES).then(|| message.clone());
         let signal = (message.len() >= HUGE_BYTES).then(|| Arc::clone(&self.abandon));
         tokio::select! {
             biased;
-            written = stream.write_chunk(message) => written.map_err(|error| self.lost(&error))?,
-            () = abandoned(signal.as_deref()) => return stream.reset(0_u8.into()).map_err(|error| self.lost(&error)),
+            written = stream.write_chunk(message) => written.map_err(|error| self.cause_of(&error))?,
+            () = abandoned(signal.as_deref()) => {
+                return stream.reset(0_u8.into()).map_err(|error| self.cause_of(&error));
+            }
         }
-        stream.finish().map_err(|error| self.lost(&error))?;
+        stream.finish().map_err(|error| self.cause_of(&error))?;
+
+        // The clone of a bulk message lives until the peer has received it; see `BULK_BYTES`.
         if let Some(message) = bulk {
             let in_flight = Arc::clone(&self.bulk_in_flight);
             in_flight.fetch_add(1, Relaxed);
@@ -525,6 +602,7 @@ impl Connection for QuicConnection {
         if would_overtake || self.connection.max_datagram_size().is_none_or(|max| message.len() > max) {
             return self.send_reliable(message).await;
         }
+
         let bytes = message.len() as u64;
         match self.connection.send_datagram_wait(message).await {
             Ok(()) => {
@@ -537,7 +615,7 @@ impl Connection for QuicConnection {
                 tracing::debug!("a datagram was not sent: {error}");
                 Ok(())
             }
-            Err(error) => Err(self.lost(&error)),
+            Err(error) => Err(self.cause_of(&error)),
         }
     }
 

@@ -17,12 +17,18 @@ use crate::task;
 /// How long a result waits for a caller. This is longer than any pause between two attempts.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The result of a lookup, and when it arrived.
-type Outcome = Option<(Result<Vec<SocketAddr>, String>, Instant)>;
+#[derive(Clone, Debug)]
+struct Outcome {
+    result: Result<Vec<SocketAddr>, String>,
+    arrived_at: Instant,
+}
+
+/// `None` while the lookup is in flight.
+type Lookup = watch::Receiver<Option<Outcome>>;
 
 /// The lookups whose results no caller has received, by host. A received result is not cached.
 #[derive(Debug, Default)]
-pub(super) struct Resolver(Mutex<HashMap<String, watch::Receiver<Outcome>>>);
+pub(super) struct Resolver(Mutex<HashMap<String, Lookup>>);
 
 impl Resolver {
     /// Runs `lookup`, unless an earlier one for this host is in flight or has an unused result.
@@ -35,20 +41,23 @@ impl Resolver {
             let (sender, receiver) = watch::channel(None);
             task::spawn(async move {
                 let result = lookup.await.map_err(|error| error.to_string());
-                sender.send_replace(Some((result, Instant::now())));
+                sender.send_replace(Some(Outcome { result, arrived_at: Instant::now() }));
             });
             receiver
         };
         let mut receiver = self.lookups().entry(host.to_owned()).or_insert_with(start).clone();
+
+        // A caller that is cancelled here leaves the lookup in the table.
         let outcome = receiver.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
         self.lookups().retain(|_, other| !other.same_channel(&receiver));
-        outcome.ok_or(io::ErrorKind::Interrupted)?.0.map_err(io::Error::other)
+        outcome.ok_or(io::ErrorKind::Interrupted)?.result.map_err(io::Error::other)
     }
 
     /// Locks the table, and removes outdated results.
-    fn lookups(&self) -> MutexGuard<'_, HashMap<String, watch::Receiver<Outcome>>> {
+    fn lookups(&self) -> MutexGuard<'_, HashMap<String, Lookup>> {
         let mut lookups = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        lookups.retain(|_, lookup| lookup.borrow().as_ref().is_none_or(|(_, at)| at.elapsed() < RESULT_TIMEOUT));
+        let is_recent = |outcome: &Outcome| outcome.arrived_at.elapsed() < RESULT_TIMEOUT;
+        lookups.retain(|_, lookup| lookup.borrow().as_ref().is_none_or(is_recent));
         lookups
     }
 }

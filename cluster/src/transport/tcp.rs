@@ -27,6 +27,7 @@ pub fn listen(address: SocketAddr, is_v6_only: bool) -> io::Result<TcpListener> 
             return Err(rustix::io::Errno::ADDRINUSE.into());
         }
     }
+
     let socket = bind(address, is_v6_only)?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.into())
@@ -38,8 +39,10 @@ fn has_listener(address: SocketAddr, is_v6_only: bool) -> bool {
     if !address.ip().is_unspecified() {
         return accepts(address);
     }
+
+    let covers_ipv4 = address.is_ipv4() || !is_v6_only;
     (address.is_ipv6() && accepts((Ipv6Addr::LOCALHOST, address.port()).into()))
-        || ((address.is_ipv4() || !is_v6_only) && accepts((Ipv4Addr::LOCALHOST, address.port()).into()))
+        || (covers_ipv4 && accepts((Ipv4Addr::LOCALHOST, address.port()).into()))
 }
 
 fn bind(address: SocketAddr, is_v6_only: bool) -> io::Result<Socket> {
@@ -49,6 +52,7 @@ fn bind(address: SocketAddr, is_v6_only: bool) -> io::Result<Socket> {
         }
         socket => socket?,
     };
+
     if address.is_ipv6() {
         socket.set_only_v6(is_v6_only)?;
     }
