@@ -1,7 +1,7 @@
 //! The one way into a running node, shared by HTTP, the Unix socket and the library.
 //!
-//! Every write is an [`Op`]. It passes one admission check here, is queued for the replica task, and is validated by the
-//! core. Reads have their own queue, so that back-pressure does not delay them. A [`Handle`] does not keep the node
+//! Every write is an [`Op`]. It passes one admission check here, is queued for the replica task, and is validated by
+//! the core. Reads have their own queue, so that back-pressure does not delay them. A [`Handle`] does not keep the node
 //! running.
 
 mod copies;
@@ -229,8 +229,8 @@ impl Handle {
         }
     }
 
-    /// Queues all of the writes or none, waiting for space if necessary. They apply in order, and each succeeds or fails
-    /// on its own.
+    /// Queues all of the writes or none, waiting for space if necessary. They apply in order, and each succeeds or
+    /// fails on its own.
     ///
     /// # Errors
     /// The node does not accept writes now, or the batch is larger than the queue.
@@ -363,8 +363,8 @@ impl Handle {
         self.until(Instant::now() + REQUEST_TIMEOUT, answer).await.flatten().ok_or(OpError::Unanswered)
     }
 
-    /// Counts the named counters, the named sets and the keys with a TTL. A scan of a large store is spread over several
-    /// calls, which return the previous result meanwhile.
+    /// Counts the named counters, the named sets and the keys with a TTL. A scan of a large store is spread over
+    /// several calls, which return the previous result meanwhile.
     ///
     /// # Errors
     /// The replica task did not answer.

@@ -58,7 +58,8 @@ impl Policy {
 pub(crate) struct AccessTimes {
     /// The hash of a key in the upper half, and the low bits of the time in the lower half. 0 is empty.
     cells: Box<[AtomicU64]>,
-    /// The wall clock at the start plus the uptime. The replica task advances it, so that a read need not ask the clock.
+    /// The wall clock at the start plus the uptime. The replica task advances it, so that a read need not ask the
+    /// clock.
     now_ms: AtomicU64,
     start_ms: u64,
     /// What the wall clock showed at `now_ms`.

@@ -1,7 +1,7 @@
 //! Memory that tasks reserve before they allocate a large buffer.
 //!
-//! A node has one [`Pool`] for its clients and one for its peers. The replica task sizes both from what the data leaves of
-//! the memory budget (`replica/balance.rs`).
+//! A node has one [`Pool`] for its clients and one for its peers. The replica task sizes both from what the data leaves
+//! of the memory budget (`replica/balance.rs`).
 //!
 //! Memory that is not in use can always be taken back, and a request that will fit waits its turn. Owners return idle
 //! memory by themselves, at the latest when the pool [is tight](Pool::is_tight).

@@ -1,7 +1,8 @@
 //! The last known addresses of other nodes.
 //!
-//! Addresses are not replicated state, because a node has to be found before it can be sent anything. Each node announces
-//! its own, and peers pass them on. The book also keeps the addresses from which this node has seen each peer.
+//! Addresses are not replicated state, because a node has to be found before it can be sent anything. Each node
+//! announces its own, and peers pass them on. The book also keeps the addresses from which this node has seen each
+//! peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

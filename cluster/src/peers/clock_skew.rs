@@ -1,5 +1,5 @@
-//! Detects a local wall clock that disagrees with most members. Replication works regardless, but of two concurrent writes
-//! to a key, the one from the faster clock wins.
+//! Detects a local wall clock that disagrees with most members. Replication works regardless, but of two concurrent
+//! writes to a key, the one from the faster clock wins.
 
 use std::time::Duration;
 

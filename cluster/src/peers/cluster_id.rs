@@ -1,14 +1,14 @@
 //! The identity of the cluster, which keeps clusters that share a secret from merging by accident.
 //!
 //! An identity is a set of ids, and two nodes are in the same cluster if their sets overlap. Connected nodes take the
-//! union of their sets, so the handshake is the only place that decides. A merged cluster keeps the ids of both parts, and
-//! therefore still recognizes members that were down during the merge.
+//! union of their sets, so the handshake is the only place that decides. A merged cluster keeps the ids of both parts,
+//! and therefore still recognizes members that were down during the merge.
 //!
 //! A node that has always been alone has no identity, because it may be a member that has lost its data. Released
 //! versions have none either, and are never refused.
 //!
-//! Nodes that start together can form two clusters if they miss each other at first. A new cluster therefore merges with
-//! another if two of their nodes have discovered each other.
+//! Nodes that start together can form two clusters if they miss each other at first. A new cluster therefore merges
+//! with another if two of their nodes have discovered each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use crate::counts::Count;
 use crate::protocol::{CLUSTER_IDS_MAX, ClusterClaim, Hello, MISSING_MAX};
 use crate::transport::{CloseReason, Connection as _, Disconnect, Transport};
 
-/// Diskless members that restart together form a new cluster before the surviving members dial them. For this long, which
-/// covers two dials and their backoffs, the survivors can reclaim them.
+/// Diskless members that restart together form a new cluster before the surviving members dial them. For this long,
+/// which covers two dials and their backoffs, the survivors can reclaim them.
 const RECLAIM_WINDOW: Duration = Duration::from_mins(1);
 /// How long a cluster counts as new. This covers a DNS cache of 30 s and several failed probes and dials.
 const FORMATION_WINDOW: Duration = Duration::from_mins(2);

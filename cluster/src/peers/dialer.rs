@@ -15,8 +15,8 @@ use crate::transport::{CloseReason, Disconnect, Transport};
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// A slower dial continues without its permit, so that it does not delay others.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// If the first seed has lost its data and knows no other seed, it soon starts a new cluster. The members therefore dial
-/// it this often, even if earlier attempts are still in flight.
+/// If the first seed has lost its data and knows no other seed, it soon starts a new cluster. The members therefore
+/// dial it this often, even if earlier attempts are still in flight.
 const FIRST_SEED_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The dial state of one node.

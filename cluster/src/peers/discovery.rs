@@ -1,8 +1,8 @@
 //! Finds the nodes behind the seeds that have an address but no name.
 //!
 //! Each host is resolved periodically, and each of its addresses is [probed](super::probe), unless a connection already
-//! identifies it. Lookups and probes run independently, so a slow one delays no other. The nodes that answer become seeds
-//! of the [joiner](super::join), and are dialed by name like any other.
+//! identifies it. Lookups and probes run independently, so a slow one delays no other. The nodes that answer become
+//! seeds of the [joiner](super::join), and are dialed by name like any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

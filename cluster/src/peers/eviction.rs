@@ -6,8 +6,8 @@
 //! - A node evicts only while it reaches more members, including itself, than it suspects of being partitioned away. A
 //!   member that shut down cleanly is not suspected, nor is one that stayed unreachable for [`PARTITION_TIMEOUT`] while
 //!   this node had that majority.
-//! - Every connected member has to agree. A member withholds its vote if it has reached the candidate recently, if it has
-//!   no majority itself, or if it does not understand the proposal.
+//! - Every connected member has to agree. A member withholds its vote if it has reached the candidate recently, if it
+//!   has no majority itself, or if it does not understand the proposal.
 //! - Only time during which this process was running counts. Peers tell a new process how long members have been down.
 //!
 //! The core readmits an evicted member that is still running.
@@ -89,7 +89,8 @@ impl Eviction {
         }
     }
 
-    /// Takes a new membership. A newly admitted member may crash before the next tick, so its connection is recorded now.
+    /// Takes a new membership. A newly admitted member may crash before the next tick, so its connection is recorded
+    /// now.
     pub(super) fn note_members(&mut self, members: &Names, is_connected: impl Fn(&str) -> bool) {
         for name in members.iter().filter(|name| is_connected(name)) {
             self.on_connected(name);

@@ -1,5 +1,5 @@
-//! The exchange of [`Hello`]s on a new connection. The dialer goes first, and is answered only if its key belongs to the
-//! name that it claims.
+//! The exchange of [`Hello`]s on a new connection. The dialer goes first, and is answered only if its key belongs to
+//! the name that it claims.
 
 use std::net::SocketAddr;
 use std::pin::pin;

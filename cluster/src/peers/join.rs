@@ -1,11 +1,11 @@
 //! Decides which node to ask for membership, and whether clients have to wait for it.
 //!
-//! A node that is alone asks its seeds, and any node that still considers it a member. A member also asks a connected seed
-//! that is not a member; the handshake has decided whether the two may merge.
+//! A node that is alone asks its seeds, and any node that still considers it a member. A member also asks a connected
+//! seed that is not a member; the handshake has decided whether the two may merge.
 //!
 //! A node that waits to join admits nobody. A cluster is started by a node without seeds, by the first node of its own
-//! seed list, by one of several nodes that only wait for each other, or by the candidate with the lowest name. A candidate
-//! is a node that has [discovered](super::discovery) itself at an address of its seeds.
+//! seed list, by one of several nodes that only wait for each other, or by the candidate with the lowest name. A
+//! candidate is a node that has [discovered](super::discovery) itself at an address of its seeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -272,7 +272,8 @@ impl Joiner {
         self.bootstrap_after.is_some() || 1 + waiting >= self.expected_members
     }
 
-    /// The number of waiting nodes between this node and the nearest seed that is down or serving, and so may have data.
+    /// The number of waiting nodes between this node and the nearest seed that is down or serving, and so may have
+    /// data.
     pub(super) fn hops(&self) -> u8 {
         if self.survey.gaps > 0 || self.is_candidate() {
             return 0;

@@ -49,7 +49,8 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// `born` is the start time of this process, and `text_limits` are the peers' limits that the previous one has saved.
+    /// `born` is the start time of this process, and `text_limits` are the peers' limits that the previous one has
+    /// saved.
     pub(super) fn new(negotiates_text_limit: bool, born: u64, text_limits: &BTreeMap<Arc<str>, usize>) -> Self {
         let peer = |(name, bytes): (&Arc<str>, &usize)| {
             (Arc::clone(name), Peer { reported_text_bytes: *bytes, ..Peer::unknown(Instant::now()) })

@@ -9,7 +9,8 @@
 //! 2. [`dialer`] dials them, [`handshake`] authenticates both sides, and [`connection`] adopts the connection if
 //!    [`cluster_id`] allows it.
 //! 3. [`join`] picks a connected seed, and [`PeerManager::request_join`] sends it [`ControlMessage::Join`].
-//! 4. On that seed, [`control`] forwards the request to the replica task, which adds the member (`replica/admission.rs`).
+//! 4. On that seed, [`control`] forwards the request to the replica task, which adds the member
+//!    (`replica/admission.rs`).
 //! 5. Only a refusal is answered. Otherwise gossip brings the new node the membership and the data, and
 //!    `replica/catch_up.rs` decides when it has caught up.
 
@@ -57,8 +58,8 @@ use crate::transport::{CloseReason, Connection, Disconnect, Stream, Transport};
 const TICK: Duration = Duration::from_millis(250);
 /// Housekeeping visits every peer, so it skips this many ticks while all members are connected and nothing happens.
 const IDLE_TICKS: u32 = 3;
-/// How long the older of two processes waits for the newer one to dial. That can be slow on a busy machine, and a second
-/// connection per pair would double the work.
+/// How long the older of two processes waits for the newer one to dial. That can be slow on a busy machine, and a
+/// second connection per pair would double the work.
 const DIAL_GRACE: Duration = Duration::from_secs(3);
 /// Further dials wait, so that a slow machine finishes the handshakes that it has started.
 const CONCURRENT_DIALS: usize = 8;

@@ -1,7 +1,7 @@
 //! Asks the node at an address for its name.
 //!
-//! A dial needs the peer's name in order to check its key. A probe accepts any key, and checks it afterwards against the
-//! name in the reply. The request therefore contains only what the peer needs to authenticate this node, and the
+//! A dial needs the peer's name in order to check its key. A probe accepts any key, and checks it afterwards against
+//! the name in the reply. The request therefore contains only what the peer needs to authenticate this node, and the
 //! connection carries nothing else. Versions 0.1.0 and 0.1.1 take the request for an ordinary [`Hello`], and reply too.
 
 use std::net::SocketAddr;

@@ -11,7 +11,8 @@ pub(super) const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node waits before it starts a cluster, once others can find it. Within this time, the members notice that
 /// its previous process has crashed and dial it, and nodes that start with it have exchanged their candidacies.
 pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a node that is its only seed waits for its host to resolve to itself. DNS caches often keep a miss this long.
+/// How long a node that is its only seed waits for its host to resolve to itself. DNS caches often keep a miss this
+/// long.
 const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The seeds of one node.

@@ -170,8 +170,9 @@ impl Messenger {
         self.enqueue_for_all(&frame, QUEUED_BYTES_MAX);
     }
 
-    /// Broadcasts a message that each receiver holds back until it has applied this node's changes up to `after`. Call it
-    /// in the replica task, which then pushes those changes. Returns the body, which shares its memory with the queues.
+    /// Broadcasts a message that each receiver holds back until it has applied this node's changes up to `after`. Call
+    /// it in the replica task, which then pushes those changes. Returns the body, which shares its memory with the
+    /// queues.
     pub(crate) fn broadcast_after(
         &self,
         after: Position,

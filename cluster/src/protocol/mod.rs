@@ -1,9 +1,9 @@
 //! The control protocol between nodes: identity, addresses, joining, metadata and eviction.
 //!
-//! A control message is `#` followed by JSON. Gossip starts with `{`, or with a byte below 32 in the compact form, so the
-//! first byte tells them apart, also from peer messages, which start with `!`. A connection starts with the dialer's
-//! [`Hello`], followed by the other node's. A node sends nothing before its peer has proved its name, except that a
-//! [probe](Hello::is_probe) states the sender's name and string limit.
+//! A control message is `#` followed by JSON. Gossip starts with `{`, or with a byte below 32 in the compact form, so
+//! the first byte tells them apart, also from peer messages, which start with `!`. A connection starts with the
+//! dialer's [`Hello`], followed by the other node's. A node sends nothing before its peer has proved its name, except
+//! that a [probe](Hello::is_probe) states the sender's name and string limit.
 //!
 //! The serialized names are part of the wire format, and [`AddressEntry`] also of the data directory.
 
@@ -70,8 +70,8 @@ pub struct NodeMetadata {
     /// The identity of the node's cluster.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cluster_ids: BTreeSet<u64>,
-    /// Present while the node waits to join, and therefore admits nobody: the number of waiting nodes between it and the
-    /// nearest seed that may have data.
+    /// Present while the node waits to join, and therefore admits nobody: the number of waiting nodes between it and
+    /// the nearest seed that may have data.
     #[serde(default, skip_serializing_if = "is_default")]
     pub joining_hops: Option<u8>,
     /// The node is still catching up.

@@ -160,8 +160,8 @@ impl Follower {
 
     /// Asks the disk to save the rounds that have arrived. Call it after each message of gossip.
     pub(super) fn observe(&mut self, member: &mut Member<Heap>, now: Now, has_caught_up: impl Fn() -> bool) {
-        // Rule *No gaps*: a torn member has relayed its gaps. Only a round that starts later is sure to include what has
-        // superseded them.
+        // Rule *No gaps*: a torn member has relayed its gaps. Only a round that starts later is sure to include what
+        // has superseded them.
         let received_holes = member.received_holes();
         if received_holes != self.received_holes {
             self.received_holes = received_holes;

@@ -210,8 +210,8 @@ impl Leader {
         !self.awaits_ceiling
     }
 
-    /// Rule *Ceiling*: lifts the clock above the earlier terms, and asks for a higher ceiling in time. Returns whether a
-    /// command's timestamps fit below the confirmed ceiling.
+    /// Rule *Ceiling*: lifts the clock above the earlier terms, and asks for a higher ceiling in time. Returns whether
+    /// a command's timestamps fit below the confirmed ceiling.
     fn renew_ceiling(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> bool {
         let clock_us = member.raise_clock(now, Some(self.floor_us));
 
@@ -297,8 +297,8 @@ impl Leader {
             return;
         }
 
-        // A refusal raises the term, which makes `advance` end this one. But a member that has voted for another claim to
-        // this term still confirms the rounds of the winner.
+        // A refusal raises the term, which makes `advance` end this one. But a member that has voted for another claim
+        // to this term still confirms the rounds of the winner.
         if let Some(term) = answer.refusal
             && (term > self.term || !self.has_taken_over)
         {
@@ -378,8 +378,8 @@ impl Leader {
         self.check_progress(&voters, member, now)
     }
 
-    /// Rule *Confirmation*: releases the replies of the confirmed rounds. A blocked leader also drops the other waiters,
-    /// which makes their batches fail, except for deletions from a full store.
+    /// Rule *Confirmation*: releases the replies of the confirmed rounds. A blocked leader also drops the other
+    /// waiters, which makes their batches fail, except for deletions from a full store.
     fn release_replies(&mut self, now: u64) {
         while let Some((id, waiter)) = self.sent.pop_front_if(|(id, _)| *id <= self.confirmed_id || self.is_blocked) {
             self.round_trip_us = now.saturating_sub(id);

@@ -27,7 +27,8 @@
 //! - *Ceiling*: a primary takes timestamps only up to a ceiling that a quorum has saved. Its successor starts above
 //!   that ceiling, so a late write of a deposed primary loses.
 //! - *Joint change*: new voters replace the old ones only after a quorum of both sets has confirmed the change.
-//! - *Window*: the unconfirmed changes stay few and travel together, so a successor has a state that its primary has had.
+//! - *Window*: the unconfirmed changes stay few and travel together, so a successor has a state that its primary has
+//!   had.
 //!
 //! There is one exception. While full stores prevent the take-over or all confirmations, the leader is *blocked*. It
 //! then serves reads and acknowledges deletions without a quorum, so that clients can free space.
@@ -128,8 +129,8 @@ pub(crate) struct Quorum {
     unsaved_since: Option<Instant>,
     /// Since when a batch of the log has been waiting for the disk.
     pub(crate) logging_since: Option<Instant>,
-    /// After the disk has rejected a batch: the space that it has yet to show. Smaller batches may still fit, so without
-    /// this, members with equally full disks would keep passing the role to each other.
+    /// After the disk has rejected a batch: the space that it has yet to show. Smaller batches may still fit, so
+    /// without this, members with equally full disks would keep passing the role to each other.
     missing_disk_bytes: usize,
     follower: Follower,
     leader: Option<Leader>,

@@ -30,8 +30,8 @@ fn describe_member_limit(max: usize, feature_level: u8) -> String {
 }
 
 impl Replica {
-    /// Admits a node that knows no other member. If it is already a member, it has lost its data. Its old incarnation is
-    /// then removed first, because the other members assume that it still stores what it acknowledged.
+    /// Admits a node that knows no other member. If it is already a member, it has lost its data. Its old incarnation
+    /// is then removed first, because the other members assume that it still stores what it acknowledged.
     pub(super) fn admit(&mut self, peer: &Arc<str>, incarnation: u64, now: Now) -> Result<(), String> {
         self.status.check_level_of(peer)?;
         let is_member = self.is_member(peer);

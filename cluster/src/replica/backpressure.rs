@@ -65,8 +65,8 @@ impl Replica {
         let is_stopping = self.status.process().phase == Phase::Stopping;
         let peers = std::sync::Arc::clone(&self.status.peers().peers);
 
-        // A member that is joining, full or stopping reports that it is not ready. So does a follower that lags, although
-        // the majority may need it.
+        // A member that is joining, full or stopping reports that it is not ready. So does a follower that lags,
+        // although the majority may need it.
         let is_majority = self.status.role.mode == PrimaryMode::Majority;
         let follows = |peer: &Peer| {
             peer.is_connected && peer.metadata.as_ref().is_some_and(|metadata| !metadata.is_behind && !metadata.is_full)

@@ -1,8 +1,8 @@
 //! Divides the memory that the data leaves below the [ceiling](Memory::ceiling).
 //!
 //! Data comes first. Messages between nodes, the running command and the buffers of clients each have a minimum with
-//! which a value of the largest size gets through, and grow into what is left. The indexes of collections use whatever is
-//! idle, and are dropped when it is needed.
+//! which a value of the largest size gets through, and grow into what is left. The indexes of collections use whatever
+//! is idle, and are dropped when it is needed.
 //!
 //! A full store leaves less than the sum of these minimums. Messages and changes on their way to the disk return their
 //! memory soon, so the other uses then take turns with them.
@@ -28,7 +28,8 @@ const CODE_BYTES: usize = 14 * MIB;
 /// The process is measured again after this time, or sooner if the known uses have changed by [`MEASURE_STEP_BYTES`].
 const MEASURE_INTERVAL: Duration = Duration::from_millis(50);
 const MEASURE_STEP_BYTES: usize = 2 * MIB;
-/// The copies of a staged change besides that in the batch: in the staging buffer, and in the index of uncommitted changes.
+/// The copies of a staged change besides that in the batch: in the staging buffer, and in the index of uncommitted
+/// changes.
 const STAGED_COPIES: usize = 2;
 /// What that index takes for each change, besides its key and value.
 const STAGED_ITEM_BYTES: usize = 128;

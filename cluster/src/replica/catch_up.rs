@@ -1,8 +1,8 @@
 //! Decides whether the local replica has caught up with the other members.
 //!
 //! Once caught up, a node stays so during a partition: both sides keep serving. It has to catch up again when
-//! it joins a cluster, and when it returns after a removal or after another process had its name. A table that is full here
-//! and not elsewhere also revokes it.
+//! it joins a cluster, and when it returns after a removal or after another process had its name. A table that is full
+//! here and not elsewhere also revokes it.
 //!
 //! Members that restart together vouch for each other, unless they may all have been removed: see [`OutsideSeeds`].
 
@@ -27,7 +27,8 @@ pub(super) enum Origin {
     Started,
     /// It was alone, so agreeing with another newcomer proves nothing.
     Joined,
-    /// It was excluded for a while. The core only reports whether it has ever caught up, so a member has to agree again.
+    /// It was excluded for a while. The core only reports whether it has ever caught up, so a member has to agree
+    /// again.
     Returned,
 }
 

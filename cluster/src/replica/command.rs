@@ -28,9 +28,9 @@ const PRECONDITION_FAILED: u64 = 22;
 
 /// A write, from any front end.
 ///
-/// `Set` writes any bytes within the clients' size limit, and `Restore` up to that of the store. `Expire` replaces the TTL
-/// of a key. If `Expire` or an appending `Restore` finds no key, the timestamp in its receipt is 0. `Edit` applies its
-/// TTL only to a key that has none. `CheckRestore` only validates, and `MakeSpace` only evicts.
+/// `Set` writes any bytes within the clients' size limit, and `Restore` up to that of the store. `Expire` replaces the
+/// TTL of a key. If `Expire` or an appending `Restore` finds no key, the timestamp in its receipt is 0. `Edit` applies
+/// its TTL only to a key that has none. `CheckRestore` only validates, and `MakeSpace` only evicts.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Op {
     Put { key: String, value: Stored, ttl_ms: Option<u64> },

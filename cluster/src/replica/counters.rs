@@ -1,7 +1,7 @@
 //! Batching of the library's counter additions.
 //!
-//! The first addition to a counter queues a [`Batch`]. Later additions join that batch until the replica task closes it,
-//! so a hot counter costs one write per batch. Each batch has its own result.
+//! The first addition to a counter queues a [`Batch`]. Later additions join that batch until the replica task closes
+//! it, so a hot counter costs one write per batch. Each batch has its own result.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};

@@ -176,8 +176,8 @@ impl Evictor {
             && Usage::of(&member.store().map).after_adding(staged(member, bytes)) >= EVICTING
     }
 
-    /// Evicts keys if a write of about `bytes` bytes needs their space. `uncommitted` is the writer's latest change that
-    /// waits for the disk.
+    /// Evicts keys if a write of about `bytes` bytes needs their space. `uncommitted` is the writer's latest change
+    /// that waits for the disk.
     #[inline]
     pub(crate) fn make_space(
         &mut self,

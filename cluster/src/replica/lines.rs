@@ -1,7 +1,7 @@
 //! Requests of the line protocol inside the replica task: `/lines` and the Unix socket.
 //!
-//! The core addresses a reply to the request's `src`. Clients may share an id, so `src` is replaced by a secret tag and a
-//! request number before the core sees it.
+//! The core addresses a reply to the request's `src`. Clients may share an id, so `src` is replaced by a secret tag and
+//! a request number before the core sees it.
 
 use std::collections::HashMap;
 

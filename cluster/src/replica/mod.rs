@@ -1,7 +1,7 @@
 //! The replica task: the only owner of the core and the disk.
 //!
-//! It takes [`Command`]s from clients and [`NetworkEvent`]s from connections. After each input, [`Replica::flush`] sends
-//! gossip, starts a disk write, updates the keyspace and the status, and acknowledges writes, in that order.
+//! It takes [`Command`]s from clients and [`NetworkEvent`]s from connections. After each input, [`Replica::flush`]
+//! sends gossip, starts a disk write, updates the keyspace and the status, and acknowledges writes, in that order.
 
 mod admission;
 mod backpressure;

@@ -30,7 +30,8 @@ struct BufferedMessage {
 #[derive(Default)]
 pub(super) struct Outbox {
     pub(super) links: Links,
-    /// The last message for each disconnected peer. It is sent on connect, so that neither side has to wait for a timer.
+    /// The last message for each disconnected peer. It is sent on connect, so that neither side has to wait for a
+    /// timer.
     buffered: HashMap<Arc<str>, BufferedMessage>,
     scratch: Vec<u8>,
     /// The message in `scratch` is a probe, which no other member can send instead.

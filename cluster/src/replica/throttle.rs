@@ -124,7 +124,8 @@ impl Throttle {
             self.followers.insert(Arc::clone(name), follower);
         }
 
-        // The slowest of the `needed` fastest members sets the limit. A member that keeps up without one allows any rate.
+        // The slowest of the `needed` fastest members sets the limit. A member that keeps up without one allows any
+        // rate.
         let limits =
             self.followers.values().filter_map(|follower| follower.limit.or(follower.keeps_up.then_some(u64::MAX)));
         let mut limits: Vec<_> = limits.collect();
@@ -133,7 +134,8 @@ impl Throttle {
         self.ticked_at = Instant::now();
     }
 
-    /// Decides whether writes have to pause now. The limit is spread evenly over the tick, and a pause ends with the tick.
+    /// Decides whether writes have to pause now. The limit is spread evenly over the tick, and a pause ends with the
+    /// tick.
     pub(super) fn update_pause(&mut self, latest: u64) {
         self.paused_until = self.limit.and_then(|limit| {
             let used_share = (self.written(latest) as f64 / limit as f64).min(1.0);

@@ -19,8 +19,8 @@ pub(crate) struct Turns {
 }
 
 impl Turns {
-    /// Waits until the earlier turns have ended, or the latest one is slow. Each further one must be four times as slow,
-    /// so few overlap even if they slow each other down.
+    /// Waits until the earlier turns have ended, or the latest one is slow. Each further one must be four times as
+    /// slow, so few overlap even if they slow each other down.
     pub(crate) async fn wait(&self) -> Turn {
         let mut running = self.running.lock().await;
         loop {
