@@ -19,14 +19,14 @@ use crate::http::{App, HttpConfig, RequestBody, router, serve_request};
 #[derive(Clone)]
 pub struct AdminService {
     app: App,
-    rest: TowerToHyperService<Router>,
+    router: TowerToHyperService<Router>,
 }
 
 impl AdminService {
     /// All services of a node share one `App`, which samples the traffic from its creation on.
     pub(super) fn new(handle: &Handle, app: &OnceLock<App>) -> Self {
         let app = app.get_or_init(|| App::new(handle.clone(), HttpConfig::default()));
-        Self { app: app.clone(), rest: TowerToHyperService::new(router(app.clone())) }
+        Self { app: app.clone(), router: TowerToHyperService::new(router(app.clone())) }
     }
 }
 
@@ -43,17 +43,17 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let Self { app, rest } = self.clone();
-        Box::pin(async move { Ok(respond(&app, &rest, request).await) })
+        let Self { app, router } = self.clone();
+        Box::pin(async move { Ok(respond(&app, &router, request).await) })
     }
 }
 
 async fn respond(
     app: &App,
-    rest: &TowerToHyperService<Router>,
+    router: &TowerToHyperService<Router>,
     request: Request<impl RequestBody>,
 ) -> Response<AdminBody> {
-    serve_request(app, rest, request).await.map(AdminBody)
+    serve_request(app, router, request).await.map(AdminBody)
 }
 
 impl Debug for AdminService {

@@ -48,7 +48,8 @@ pub struct Builder {
 /// Omits the secret.
 impl Debug for Builder {
     fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
-        let (name, join) = (self.settings.values.get("NAME"), self.settings.lists.get("JOIN"));
+        let name = self.settings.values.get("NAME");
+        let join = self.settings.lists.get("JOIN");
         to.debug_struct("Builder").field("name", &name).field("join", &join).finish_non_exhaustive()
     }
 }
@@ -293,9 +294,11 @@ impl Builder {
     #[inline(never)]
     fn boxed_start(self) -> Starting<Node> {
         Box::pin(async move {
-            tokio::runtime::Handle::try_current()
-                .map_err(|_| invalid("a node must be started inside a tokio runtime"))?;
+            if tokio::runtime::Handle::try_current().is_err() {
+                return Err(invalid("a node must be started inside a tokio runtime"));
+            }
             let config = self.settings.config()?;
+
             // Any filter that passes a line of the node passes this level. The node outlives its caller's span.
             let span = tracing::error_span!(target: "rumormill_cluster", parent: None, "node", name = %config.name);
             let supervisor = match self.launcher {
@@ -314,15 +317,19 @@ async fn launch_on_quic(_: &Settings, _: Config) -> Result<Supervisor, Error> {
 
 #[cfg(any(feature = "ring", feature = "aws-lc-rs"))]
 async fn launch_on_quic(settings: &Settings, config: Config) -> Result<Supervisor, Error> {
-    let (identity, listen) = (settings.identity(&config.name)?, settings.listen()?);
-    let (counts, message_bytes) = (Arc::clone(&config.counts), config.core.config.max_message_bytes);
+    let identity = settings.identity(&config.name)?;
+    let listen = settings.listen()?;
+    let counts = Arc::clone(&config.counts);
+    let message_bytes = config.core.config.max_message_bytes;
     let recovered = recover(config).await?;
+
     // Nothing is awaited from here on, so cancellation cannot leave a task behind.
     let quic = Quic::bind(identity.own(), &listen, message_bytes, counts).map_err(|why| {
         let addresses: Vec<_> = listen.iter().map(ToString::to_string).collect();
         invalid(format!("cannot listen on {}: {why}", addresses.join(", ")))
     })?;
-    Supervisor::start_on_quic(recovered, watch::channel(identity).1, quic)
+    let (_sender, identity) = watch::channel(identity);
+    Supervisor::start_on_quic(recovered, identity, quic)
 }
 
 /// Loads the node's data without blocking the runtime.

@@ -132,9 +132,11 @@ impl Source<i64> for Totals {
     async fn next(&mut self) -> Result<i64, Error> {
         loop {
             let total = total(&self.handle, self.changed.name());
-            if self.reported.replace(total) != Some(total) {
+            if self.reported != Some(total) {
+                self.reported = Some(total);
                 return Ok(total);
             }
+
             tokio::select! {
                 biased;
                 () = self.changed.notified() => {}

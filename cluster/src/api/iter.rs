@@ -25,7 +25,8 @@ impl<T> Iter<T> {
     pub(super) fn new(
         handle: &Handle,
         collection: &Arc<str>,
-        (from, to): (Bound<Arc<str>>, Bound<Arc<str>>),
+        from: Bound<Arc<str>>,
+        to: Bound<Arc<str>>,
         next: Next<T>,
     ) -> Self {
         Self { handle: handle.clone(), collection: Arc::clone(collection), from: Some(from), to, next }
@@ -38,9 +39,11 @@ impl<T> Iterator for Iter<T> {
     fn next(&mut self) -> Option<Self::Item> {
         let from = self.from.take()?;
         let (position, item) = (self.next)(self.handle.index(), &self.collection, from.as_ref().map(|key| &**key))?;
-        if !(Bound::Unbounded, self.to.as_ref()).contains(&position) {
+        let is_in_range = (Bound::Unbounded, self.to.as_ref()).contains(&position);
+        if !is_in_range {
             return None;
         }
+
         self.from = Some(Bound::Excluded(position));
         Some(item)
     }

@@ -168,14 +168,19 @@ impl Key {
     }
 
     /// Reads a part of a key that must have this type.
-    async fn part<T: Send + 'static>(
+    async fn read_part<T: Send + 'static>(
         &self,
         kind: Kind,
         part: impl FnOnce(&Found<'_, '_, Heap>) -> Option<T> + Send + 'static,
     ) -> Result<Option<T>, Error> {
         self.node.handle().touch(self.key.as_str());
-        let found = read(self.node.handle(), &self.key, move |found| (found.kind() == kind).then(|| part(found)));
-        found.await?.unwrap_or(Some(None)).ok_or_else(|| Error::of_type(TypeError::WrongType))
+        let outcome = read(self.node.handle(), &self.key, move |found| {
+            if found.kind() == kind { Ok(part(found)) } else { Err(TypeError::WrongType) }
+        });
+        match outcome.await? {
+            Some(part) => part.map_err(Error::of_type),
+            None => Ok(None),
+        }
     }
 }
 
@@ -186,7 +191,7 @@ impl Key {
     /// # Errors
     /// [`Error::WrongType`] if the key is not a string.
     pub async fn get(&self) -> Result<Option<Vec<u8>>, Error> {
-        self.part(Kind::String, |found| found.string_bytes().map(Cow::into_owned)).await
+        self.read_part(Kind::String, |found| found.string_bytes().map(Cow::into_owned)).await
     }
 
     /// The counter, or 0 if the key does not exist.
@@ -194,8 +199,8 @@ impl Key {
     /// # Errors
     /// [`Error::WrongType`] if the key is not a 64-bit integer.
     pub async fn count(&self) -> Result<i64, Error> {
-        let count = self.get().await?.map_or(Some(0), |digits| parse_integer(&digits));
-        count.ok_or_else(|| Error::of_type(TypeError::NotAnInteger))
+        let Some(digits) = self.get().await? else { return Ok(0) };
+        parse_integer(&digits).ok_or_else(|| Error::of_type(TypeError::NotAnInteger))
     }
 
     /// Replaces a key of any type, and its TTL, with a string (`SET`).
@@ -221,7 +226,7 @@ impl Key {
     /// [`Error::WrongType`] if the key is not a hash.
     pub async fn field(&self, field: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
         let name = bytes(field);
-        self.part(Kind::Hash, move |found| found.field_bytes(&name).map(Cow::into_owned)).await
+        self.read_part(Kind::Hash, move |found| found.field_bytes(&name).map(Cow::into_owned)).await
     }
 
     /// Writes a field, and returns whether it is new (`HSET`).
@@ -251,7 +256,8 @@ impl Key {
     /// [`Error::WrongType`] if the key is not a set.
     pub async fn contains(&self, member: impl AsRef<[u8]>) -> Result<bool, Error> {
         let name = bytes(member);
-        Ok(self.part(Kind::Set, move |found| Some(found.contains(&name))).await? == Some(true))
+        let is_member = self.read_part(Kind::Set, move |found| Some(found.contains(&name))).await?;
+        Ok(is_member.unwrap_or(false))
     }
 
     /// Adds a member, and returns whether it is new (`SADD`).
@@ -275,7 +281,7 @@ impl Key {
     /// [`Error::WrongType`] if the key is not a sorted set.
     pub async fn score(&self, member: impl AsRef<[u8]>) -> Result<Option<f64>, Error> {
         let name = bytes(member);
-        self.part(Kind::SortedSet, move |found| found.score(&name)).await
+        self.read_part(Kind::SortedSet, move |found| found.score(&name)).await
     }
 
     /// Writes the score of a member, and returns whether the member is new (`ZADD`).
@@ -308,6 +314,7 @@ struct Values {
     handle: Handle,
     key: typed::Key<'static>,
     changed: Subscription<Notify>,
+    /// `None` before the first report, and `Some(None)` after a report that the key does not exist.
     reported: Option<Option<Value>>,
 }
 
@@ -323,9 +330,13 @@ impl Source<Option<Value>> for Values {
                     _ = self.handle.status().stopped() => return Err(self.handle.status().stop_error()),
                 }
             }
+
             match Value::read(&self.handle, &self.key).await.map_err(|_| unanswered(&self.handle)) {
                 Ok(value) if self.reported.as_ref() == Some(&value) => {}
-                Ok(value) => return Ok(self.reported.insert(value).clone()),
+                Ok(value) => {
+                    self.reported = Some(value.clone());
+                    return Ok(value);
+                }
                 Err(Error::Busy) => {
                     // The node is overloaded or about to stop. Read again unless it stops.
                     self.handle.until(deadline_after(RETRY_INTERVAL), self.handle.status().stopped()).await;

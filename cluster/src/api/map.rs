@@ -68,8 +68,11 @@ impl<V> Map<V> {
 
     /// Reads a value, which counts as a use of its key.
     fn lookup(&self, key: &str) -> Option<Cached> {
-        let (handle, key) = (self.node.handle(), self.full_key(key));
-        handle.index().get(&key).inspect(|_| handle.touch(&key))
+        let handle = self.node.handle();
+        let key = self.full_key(key);
+        let value = handle.index().get(&key)?;
+        handle.touch(&key);
+        Some(value)
     }
 
     /// An entry as a [`Key`], which reads and changes values of any type.
@@ -81,8 +84,8 @@ impl<V> Map<V> {
     /// The keys in order, of any type.
     #[must_use]
     pub fn keys(&self) -> Iter<String> {
-        let all = (Bound::Included(Arc::clone(&self.prefix)), Bound::Unbounded);
-        Iter::new(self.node.handle(), &self.prefix, all, |index, prefix, from| {
+        let from = Bound::Included(Arc::clone(&self.prefix));
+        Iter::new(self.node.handle(), &self.prefix, from, Bound::Unbounded, |index, prefix, from| {
             let (full_key, _) = index.next_entry(prefix, from)?;
             Some((Arc::clone(&full_key), Ok(full_key[prefix.len()..].to_owned())))
         })
@@ -206,13 +209,14 @@ impl<V> Map<V> {
     /// # Errors
     /// [`Error::Serde`] if the key is a hash or a set, which [`key`](Self::key) reads.
     pub fn get_bytes(&self, key: &str) -> Result<Option<Vec<u8>>, Error> {
-        let bytes = |value| match value {
-            Cached::Plain(Stored::Int(int)) => Ok(int.to_string().into_bytes()),
-            Cached::Plain(Stored::Text(text)) => Ok(text.as_bytes().to_vec()),
-            Cached::Binary(bytes) => Ok(bytes.to_vec()),
-            Cached::Collection(_) => Err(wrong_type(key, &value)),
+        let Some(value) = self.lookup(key) else { return Ok(None) };
+        let bytes = match value {
+            Cached::Plain(Stored::Int(int)) => int.to_string().into_bytes(),
+            Cached::Plain(Stored::Text(text)) => text.as_bytes().to_vec(),
+            Cached::Binary(bytes) => bytes.to_vec(),
+            Cached::Collection(_) => return Err(wrong_type(key, &value)),
         };
-        self.lookup(key).map(bytes).transpose()
+        Ok(Some(bytes))
     }
 
     fn put<Q: Serialize + ?Sized>(&self, key: &str, value: &Q, ttl_ms: Option<u64>) -> PendingWrite {
@@ -243,16 +247,19 @@ impl<V: DeserializeOwned> Map<V> {
     /// The entries whose keys are in a range, such as `"a".."b"`.
     #[must_use]
     pub fn range<'a>(&self, keys: impl RangeBounds<&'a str>) -> Iter<(String, V)> {
-        let full = |bound: Bound<&&str>| bound.map(|key| self.full_key(key).into());
+        let with_prefix = |bound: Bound<&&str>| bound.map(|key| self.full_key(key).into());
         let from = match keys.start_bound() {
             Bound::Unbounded => Bound::Included(Arc::clone(&self.prefix)),
-            bound => full(bound),
+            bound => with_prefix(bound),
         };
-        Iter::new(self.node.handle(), &self.prefix, (from, full(keys.end_bound())), |index, prefix, from| {
+        let to = with_prefix(keys.end_bound());
+
+        Iter::new(self.node.handle(), &self.prefix, from, to, |index, prefix, from| {
             let (mut full_key, mut value) = index.next_entry(prefix, from)?;
             while !matches!(value, Cached::Plain(_)) {
                 (full_key, value) = index.next_entry(prefix, Bound::Excluded(&full_key))?;
             }
+
             let key = &full_key[prefix.len()..];
             let entry = read(key, &value).map(|value| (key.to_owned(), value));
             Some((full_key, entry))
@@ -284,7 +291,7 @@ impl<V: DeserializeOwned> Map<V> {
     where
         V: 'static,
     {
-        self.reconcile([("", 0); 0])
+        self.reconcile(std::iter::empty::<(&str, u64)>())
     }
 
     /// Like [`watch`](Self::watch), but resumes after a restart, for example to update a search index or a cache. Pass
@@ -316,7 +323,8 @@ impl<V: DeserializeOwned> Map<V> {
     {
         let handle = self.node.handle().clone();
         let known = known.into_iter().map(|(key, version)| (self.full_key(&key.into()).into(), version)).collect();
-        let (watch, status) = (handle.index().watch_map(&self.prefix, known), handle.status().clone());
+        let watch = handle.index().watch_map(&self.prefix, known);
+        let status = handle.status().clone();
         Watch::new(Changes { handle, status, watch, has_joined: false, has_all_keys: false, of: PhantomData })
     }
 }
@@ -351,6 +359,7 @@ struct Changes<V> {
     status: Status,
     watch: Subscription<MapWatch>,
     has_joined: bool,
+    /// Whether an absent key counts as removed, rather than as not yet received. See [`Map::reconcile`].
     has_all_keys: bool,
     of: PhantomData<fn() -> V>,
 }
@@ -369,6 +378,7 @@ impl<V: DeserializeOwned + 'static> Source<Change<V>> for Changes<V> {
             self.status.wait_until_joined().await?;
             self.has_joined = true;
         }
+
         loop {
             self.has_all_keys = self.has_all_keys || self.handle.0.has_disk || self.has_caught_up_with_members();
             if let Some((key, value, version)) = self.watch.next(self.handle.index(), self.has_all_keys) {
@@ -377,6 +387,7 @@ impl<V: DeserializeOwned + 'static> Source<Change<V>> for Changes<V> {
                 let version = if value.is_ok() { version } else { 0 };
                 return Ok(Change { key: key.to_owned(), value, version });
             }
+
             tokio::select! {
                 biased;
                 () = self.watch.changed() => {}

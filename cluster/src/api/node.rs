@@ -114,7 +114,7 @@ impl Node {
     /// ```
     #[must_use]
     pub fn counters(&self) -> Iter<(String, i64)> {
-        Iter::new(self.handle(), &"counters".into(), (Unbounded, Unbounded), |index, _, from| {
+        Iter::new(self.handle(), &"counters".into(), Unbounded, Unbounded, |index, _, from| {
             let (name, total) = index.next_counter(from)?;
             Some((Arc::clone(&name), Ok((name.to_string(), saturate(total)))))
         })
@@ -123,7 +123,7 @@ impl Node {
     /// The names of all sets that have elements, sorted. Pass a name to [`set_of`](Self::set_of).
     #[must_use]
     pub fn sets(&self) -> Iter<String> {
-        Iter::new(self.handle(), &"sets".into(), (Unbounded, Unbounded), |index, _, from| {
+        Iter::new(self.handle(), &"sets".into(), Unbounded, Unbounded, |index, _, from| {
             index.next_set(from).map(|name| (Arc::clone(&name), Ok(name.to_string())))
         })
     }
@@ -169,14 +169,19 @@ impl Node {
     /// # Errors
     /// [`Error::Options`] if all labels together would have more than 1 KiB of JSON. They are then unchanged.
     pub fn set_label(&self, name: impl Into<String>, value: impl Into<String>) -> Result<(), Error> {
-        let (name, value) = (name.into(), value.into());
-        self.supervisor.edit_labels(|labels| drop(labels.insert(name, value)))
+        let name = name.into();
+        let value = value.into();
+        self.supervisor.edit_labels(|labels| {
+            labels.insert(name, value);
+        })
     }
 
     /// Removes a label of this node, if it exists. See [`set_label`](Self::set_label).
     pub fn remove_label(&self, name: &str) {
         // Fewer labels always fit.
-        let _ = self.supervisor.edit_labels(|labels| drop(labels.remove(name)));
+        let _ = self.supervisor.edit_labels(|labels| {
+            labels.remove(name);
+        });
     }
 
     /// Removes a member that will not come back. Data that only this member stores is lost. If it is still running, it
@@ -203,19 +208,23 @@ impl Node {
     /// [`Error::NotJoined`] after `limit`, with the members that were contacted and the outcome of each attempt. The
     /// node keeps trying, so this can be called again.
     pub fn joined(&self, limit: Duration) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let (handle, deadline) = (self.handle().clone(), deadline_after(limit));
+        let handle = self.handle().clone();
+        let deadline = deadline_after(limit);
         async move {
             // The result may be ready immediately, and callers retry in a loop.
             tokio::task::coop::consume_budget().await;
+
             let mut status = handle.status().clone();
-            let joined = handle.until(deadline, status.wait_until_joined()).await;
-            joined.unwrap_or_else(|| {
-                status.joined().map_err(|why| match why {
-                    NotReady::TooFewMembers { expected } => Error::NotJoined(format!(
-                        "`expect_members` wants {expected} members, but fewer have been connected since the start"
-                    )),
-                    why => Error::NotJoined(why.to_string()),
-                })
+            if let Some(joined) = handle.until(deadline, status.wait_until_joined()).await {
+                return joined;
+            }
+
+            // The deadline has passed. Report what the node still waits for.
+            status.joined().map_err(|why| match why {
+                NotReady::TooFewMembers { expected } => Error::NotJoined(format!(
+                    "`expect_members` wants {expected} members, but fewer have been connected since the start"
+                )),
+                why => Error::NotJoined(why.to_string()),
             })
         }
     }
@@ -290,7 +299,9 @@ impl Node {
     /// Waits until the node has stopped for any reason. [`stop`](Self::stop) then returns the reason.
     pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
         let handle = self.handle().clone();
-        async move { drop(handle.status().stopped().await) }
+        async move {
+            let _ = handle.status().stopped().await;
+        }
     }
 }
 
@@ -305,6 +316,7 @@ impl Source<Vec<Member>> for MemberChanges {
             if self.status.has_stopped() {
                 return Err(self.status.stop_error());
             }
+
             let members = self.status.members();
             if self.reported.as_ref() != Some(&members) {
                 self.reported = Some(members.clone());

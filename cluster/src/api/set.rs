@@ -104,7 +104,7 @@ impl<T: DeserializeOwned> Set<T> {
     /// All elements, sorted as strings.
     #[must_use]
     pub fn iter(&self) -> Iter<T> {
-        Iter::new(self.node.handle(), &self.name, (Bound::Unbounded, Bound::Unbounded), |index, set, from| {
+        Iter::new(self.node.handle(), &self.name, Bound::Unbounded, Bound::Unbounded, |index, set, from| {
             let element = index.next_element(set, from)?;
             let decoded = decode(&element);
             Some((element, decoded))

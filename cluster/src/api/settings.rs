@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::config::duration::{parse_duration, parse_millis};
 use crate::config::home::expand_home;
 use crate::config::{Config, PROFILES, warn_of_other_names};
 use crate::error::Error;
-use crate::identity::{Identity, check_name, host_name, read_key, read_secret};
+use crate::identity::{BadIdentity, Identity, check_name, host_name, read_key, read_secret};
 use crate::memory::eviction::Policy;
 use crate::memory::{Memory, MemoryOptions, parse_budget};
 use crate::protocol::{check_labels, cluster_name, labels};
@@ -47,7 +47,10 @@ fn parse<T: FromStr>(option: &str, text: &str) -> Result<T, Error> {
 
 impl Settings {
     fn env(&self, option: &str) -> Option<String> {
-        std::env::var(format!("RUMORMILL_{option}")).ok().filter(|value| self.reads_env && !value.trim().is_empty())
+        if !self.reads_env {
+            return None;
+        }
+        std::env::var(format!("RUMORMILL_{option}")).ok().filter(|value| !value.trim().is_empty())
     }
 
     fn text(&self, option: &str) -> Option<String> {
@@ -60,16 +63,17 @@ impl Settings {
     }
 
     fn parsed<T>(&self, option: &str, parse: fn(&str) -> Result<T, String>) -> Result<Option<T>, Error> {
-        self.text(option)
-            .map(|text| parse(&text).map_err(|why| invalid(format!("RUMORMILL_{option}: {why}"))))
-            .transpose()
+        let Some(text) = self.text(option) else { return Ok(None) };
+        let value = parse(&text).map_err(|why| invalid(format!("RUMORMILL_{option}: {why}")))?;
+        Ok(Some(value))
     }
 
     fn list(&self, option: &str) -> Vec<String> {
-        self.lists.get(option).cloned().unwrap_or_else(|| {
-            let value = self.env(option).unwrap_or_default();
-            value.split(',').map(|part| part.trim().to_owned()).filter(|part| !part.is_empty()).collect()
-        })
+        if let Some(list) = self.lists.get(option) {
+            return list.clone();
+        }
+        let value = self.env(option).unwrap_or_default();
+        value.split(',').map(|part| part.trim().to_owned()).filter(|part| !part.is_empty()).collect()
     }
 
     fn number<T: FromStr>(&self, option: &str) -> Result<Option<T>, Error> {
@@ -88,18 +92,29 @@ impl Settings {
         Ok(if addresses.is_empty() { vec![(Ipv4Addr::UNSPECIFIED, PORT).into()] } else { addresses })
     }
 
+    /// Reads the file that an option names. Any credential set in code hides all files in the environment.
+    fn read_credential(
+        &self,
+        option: &str,
+        read: fn(&Path) -> Result<String, BadIdentity>,
+    ) -> Result<Option<String>, Error> {
+        let has_credential_in_code =
+            self.values.contains_key("SECRET") || self.paths.keys().any(|option| option.ends_with("_FILE"));
+        if has_credential_in_code && !self.paths.contains_key(option) {
+            return Ok(None);
+        }
+
+        let Some(path) = self.path(option)? else { return Ok(None) };
+        read(&path).map(Some).map_err(invalid)
+    }
+
     pub(super) fn identity(&self, name: &str) -> Result<Identity, Error> {
-        // Any credential set in code hides all of those in the environment.
-        let in_code = self.values.contains_key("SECRET") || self.paths.keys().any(|option| option.ends_with("_FILE"));
-        let file = |option| {
-            let path = if in_code && !self.paths.contains_key(option) { None } else { self.path(option)? };
-            let read = if option == "KEY_FILE" { read_key } else { read_secret };
-            path.map(|path| read(&path).map_err(invalid)).transpose()
-        };
-        if let Some(key) = file("KEY_FILE")? {
+        if let Some(key) = self.read_credential("KEY_FILE", read_key)? {
             return Identity::listed(&key, &self.list("PEER")).map_err(invalid);
         }
-        let secret = file("SECRET_FILE")?.or_else(|| self.text("SECRET")).ok_or_else(|| {
+
+        let from_file = self.read_credential("SECRET_FILE", read_secret)?;
+        let secret = from_file.or_else(|| self.text("SECRET")).ok_or_else(|| {
             invalid(
                 "the cluster needs a shared secret: set `Builder::secret`, RUMORMILL_SECRET or RUMORMILL_SECRET_FILE",
             )
@@ -108,25 +123,35 @@ impl Settings {
     }
 
     pub(super) fn config(&self) -> Result<Config, Error> {
-        let name = self.text("NAME").or_else(|| host_name().filter(|_| self.reads_env));
+        let mut name = self.text("NAME");
+        let uses_host_name = name.is_none() && self.reads_env;
+        if uses_host_name {
+            name = host_name();
+        }
         let name = name.ok_or_else(|| invalid("the node needs a name: RUMORMILL_NAME is not set"))?;
         check_name(&name).map_err(invalid)?;
+
         let mut labels = labels(&self.list("LABEL")).map_err(|why| invalid(format!("RUMORMILL_LABEL: {why}")))?;
         labels.extend(self.labels.clone());
         check_labels(&labels).map_err(invalid)?;
+
         let evict_after = self.parsed("FORGET_AFTER", parse_duration)?;
         if evict_after.is_some_and(|after| after < EVICT_AFTER_MIN) {
             return Err(invalid("forget_after: members can be evicted after 60 s at the earliest"));
         }
-        let parse_seed = |text: String| seed(&text).map_err(|why| invalid(format!("join {text:?}: {why}")));
+
         let data_dir = self.path("DATA_DIR")?;
-        if let Some(data_dir) = data_dir.as_ref().filter(|_| self.text("NAME").is_none()) {
+        if uses_host_name && let Some(data_dir) = &data_dir {
             warn_of_other_names(data_dir, &name);
         }
+
         let mut core = self.core()?;
         let memory_options = self.memory_options()?;
+        let memory = core.limits.as_mut().map(|limits| Memory::derive(memory_options, limits));
+
+        let parse_seed = |text: String| seed(&text).map_err(|why| invalid(format!("join {text:?}: {why}")));
         Ok(Config {
-            memory: core.limits.as_mut().map(|limits| Memory::derive(memory_options, limits)),
+            memory,
             disk: Disk::new(data_dir),
             eviction: self.choice("EVICTION", &Policy::ALL.map(|policy| (policy.name(), policy)))?.unwrap_or_default(),
             cluster_name: self.text("CLUSTER_NAME").map(|name| cluster_name(&name)).transpose().map_err(invalid)?,
@@ -169,8 +194,11 @@ impl Settings {
         ] {
             *limit = self.number(option)?.unwrap_or(*limit);
             // The core adds limits together while it validates them.
-            u32::try_from(*limit).map_err(|_| invalid(format!("RUMORMILL_{option}: {limit} is too large")))?;
+            if u32::try_from(*limit).is_err() {
+                return Err(invalid(format!("RUMORMILL_{option}: {limit} is too large")));
+            }
         }
+
         // By default, every key and value can have the core's default length.
         let default = limits.keys.saturating_mul(2 * Heap::LIMITS.text_bytes).max(Heap::LIMITS.store_text_bytes);
         limits.store_text_bytes = self.number("MAX_STORE_TEXT_BYTES")?.unwrap_or(default);
@@ -180,11 +208,13 @@ impl Settings {
     /// Looks up an option that names one of several choices.
     fn choice<T: Copy>(&self, option: &str, choices: &[(&str, T)]) -> Result<Option<T>, Error> {
         let Some(name) = self.text(option) else { return Ok(None) };
-        let found = choices.iter().find(|(known, _)| known.eq_ignore_ascii_case(name.trim()));
-        found.map(|(_, choice)| Some(*choice)).ok_or_else(|| {
-            let (kind, names) = (option.to_lowercase(), choices.iter().map(|(name, _)| *name).collect::<Vec<_>>());
-            invalid(format!("RUMORMILL_{option}: there is no {kind} {name}. Allowed: {}", names.join(", ")))
-        })
+        if let Some((_, choice)) = choices.iter().find(|(known, _)| known.eq_ignore_ascii_case(name.trim())) {
+            return Ok(Some(*choice));
+        }
+
+        let kind = option.to_lowercase();
+        let names: Vec<_> = choices.iter().map(|(name, _)| *name).collect();
+        Err(invalid(format!("RUMORMILL_{option}: there is no {kind} {name}. Allowed: {}", names.join(", "))))
     }
 
     fn core(&self) -> Result<Options, Error> {
@@ -192,10 +222,13 @@ impl Settings {
         let profile_interval_ms = self.choice("PROFILE", &PROFILES)?.flatten();
         // The core rejects an interval that is too long.
         let interval_ms = self.parsed("GOSSIP_INTERVAL_MS", parse_millis)?.map(|ms| ms.try_into().unwrap_or(u32::MAX));
+
         let mut seed = [0; 8];
         // If the system has no randomness, the clock alone seeds the node.
         let _ = getrandom::fill(&mut seed);
-        let (default, now_us) = (rumormill_core::Config::default(), Clock::system().wall_us());
+        let now_us = Clock::system().wall_us();
+
+        let default = rumormill_core::Config::default();
         let mut options = Options::new(rumormill_core::Config {
             strategy: strategy.unwrap_or(Strategy::Relay),
             fanout: self.number("FANOUT")?.unwrap_or(default.fanout),

@@ -30,8 +30,14 @@ pub enum Value {
 /// A copy in progress.
 struct Snapshot {
     value: Value,
-    /// The cursor of the next page, and the version of the key that the earlier pages show. `None` once it is complete.
-    rest: Option<(u64, Version)>,
+    /// `None` once the copy is complete.
+    rest: Option<NextPage>,
+}
+
+struct NextPage {
+    cursor: u64,
+    /// The version of the key that the earlier pages show.
+    version: Version,
 }
 
 impl Value {
@@ -41,14 +47,16 @@ impl Value {
         loop {
             let key = key.clone();
             let step = handle.read_keyspace(move |member, keyspace, now| {
-                let (found, (_, versions)) = (member.keys(now).get(&key)?, keyspace.for_job());
+                let found = member.keys(now).get(&key)?;
+                let (_, versions) = keyspace.for_job();
                 Some(Snapshot::step(snapshot, &key, &found, versions))
             });
             snapshot = step.await?;
-            if snapshot.as_ref().is_none_or(|snapshot| snapshot.rest.is_none()) {
-                return Ok(snapshot.map(|snapshot| snapshot.value.sorted()));
+            match snapshot {
+                None => return Ok(None),
+                Some(Snapshot { value, rest: None }) => return Ok(Some(value.sorted())),
+                Some(_) => tokio::task::yield_now().await,
             }
-            tokio::task::yield_now().await;
         }
     }
 
@@ -79,23 +87,36 @@ impl Value {
 
     fn sorted(mut self) -> Self {
         if let Self::SortedSet(scores) = &mut self {
-            scores.sort_unstable_by(|one, other| one.1.total_cmp(&other.1).then_with(|| one.0.cmp(&other.0)));
+            scores.sort_unstable_by(|(name, score), (other_name, other_score)| {
+                score.total_cmp(other_score).then_with(|| name.cmp(other_name))
+            });
         }
         self
     }
 }
 
 impl Snapshot {
+    /// Copies the next page, or the whole value if the key has changed since the previous page.
     fn step(previous: Option<Self>, key: &Key<'_>, found: &Found<'_, '_, Heap>, versions: &mut Versions) -> Self {
-        let (mut value, cursor, has_changed) = match previous {
-            Some(Self { value, rest: Some((cursor, version)) }) if version.is_current() => (value, cursor, false),
-            stale => (Value::empty(found.kind()), 0, stale.is_some()),
-        };
+        let mut value = Value::empty(found.kind());
+        let mut cursor = 0;
+        let mut has_changed = false;
+        match previous {
+            Some(Self { value: copied, rest: Some(page) }) if page.version.is_current() => {
+                value = copied;
+                cursor = page.cursor;
+            }
+            Some(_) => has_changed = true,
+            None => {}
+        }
+
         let mut next = value.add_page(found, cursor);
         // Starting over page by page might never end for a key that keeps changing.
         while has_changed && next != 0 {
             next = value.add_page(found, next);
         }
-        Self { value, rest: (next != 0).then(|| (next, versions.watch(key))) }
+
+        let rest = if next == 0 { None } else { Some(NextPage { cursor: next, version: versions.watch(key) }) };
+        Self { value, rest }
     }
 }

@@ -15,12 +15,20 @@ pub(super) fn encode<Q: Serialize + ?Sized>(value: &Q) -> Result<Stored, serde_j
     if let Ok(int) = json.parse() {
         return Ok(Stored::Int(int));
     }
+
+    // `serde_json` writes a non-finite float as `null`.
     if json.contains("null") {
         value.serialize(CheckFinite)?;
     }
-    let text = json.starts_with('"').then(|| serde_json::from_str::<String>(&json)).transpose()?;
-    let is_plain = |text: &String| !text.starts_with(RESERVED) && serde_json::from_str::<IgnoredAny>(text).is_err();
-    Ok(Stored::Text(text.filter(is_plain).unwrap_or(json).into()))
+
+    if json.starts_with('"') {
+        let text: String = serde_json::from_str(&json)?;
+        let needs_quotes = text.starts_with(RESERVED) || serde_json::from_str::<IgnoredAny>(&text).is_ok();
+        if !needs_quotes {
+            return Ok(Stored::Text(text.into()));
+        }
+    }
+    Ok(Stored::Text(json.into()))
 }
 
 pub(super) fn decode<V: DeserializeOwned>(value: &Stored) -> Result<V, serde_json::Error> {

@@ -54,8 +54,11 @@ impl<T> Watch<T> {
             budget.made_progress();
             return Poll::Ready(Err(why.clone()));
         }
-        let next = ready!(self.source.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll_next(context));
+
+        let source = self.source.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let next = ready!(source.as_mut().poll_next(context));
         budget.made_progress();
+
         // The underlying stream is infinite.
         let next = next.unwrap_or(Err(Error::Stopped));
         if let Err(why) = &next {

@@ -62,7 +62,10 @@ impl PendingWrite {
 
 impl State {
     fn of(handle: &Handle, submitted: Result<Pending, OpError>) -> Self {
-        submitted.map_or_else(|error| Self::Rejected(error.into_error(handle.status())), Self::Queued)
+        match submitted {
+            Ok(pending) => Self::Queued(pending),
+            Err(error) => Self::Rejected(error.into_error(handle.status())),
+        }
     }
 }
 
@@ -115,12 +118,14 @@ impl<T> PendingWrite<T> {
     pub fn detach(self) {}
 }
 
+/// Waits for the local commit, and then for the copies on other members.
 async fn confirm(handle: Handle, pending: Pending, copies: Required, deadline: Instant) -> Result<Receipt, Error> {
     let committed = handle.until(deadline, pending.committed()).await.unwrap_or(Err(OpError::Unanswered));
     let receipt = committed.map_err(|error| error.into_error(handle.status()))?;
     if copies.members() <= 1 {
         return Ok(receipt);
     }
+
     let (confirmed, required) = handle.await_required(receipt, copies, deadline).await;
     if confirmed >= required { Ok(receipt) } else { Err(Error::Unconfirmed { copies: confirmed }) }
 }
@@ -134,12 +139,14 @@ impl<T> Future for PendingWrite<T> {
         if matches!(this.state, State::Rejected(_)) {
             ready!(coop::poll_proceed(context)).made_progress();
         }
+
         let mut confirmation: Confirmation = match std::mem::replace(&mut this.state, State::Done) {
             State::Rejected(error) => return Poll::Ready(Err(error)),
             State::Queued(pending) => Box::pin(confirm(this.handle.clone(), pending, this.copies, this.deadline)),
             State::Polling(confirmation) => confirmation.into_inner().unwrap_or_else(PoisonError::into_inner),
             State::Done => return Poll::Pending,
         };
+
         let poll = confirmation.as_mut().poll(context);
         if poll.is_pending() {
             this.state = State::Polling(Mutex::new(confirmation));
