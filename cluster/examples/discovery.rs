@@ -33,6 +33,7 @@ async fn follow(node: &Node) -> Result<(), Error> {
 }
 
 fn describe(member: &Member) -> Option<String> {
-    let (address, shards) = (member.label("http")?, member.label("shards").unwrap_or("none"));
+    let address = member.label("http")?;
+    let shards = member.label("shards").unwrap_or("none");
     Some(format!("{} at {address} has shards {shards}", member.name()))
 }
