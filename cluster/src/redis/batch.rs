@@ -28,6 +28,14 @@ const RETAINED_BYTES_MAX: usize = 512 << 10;
 /// The output that needs nothing from the pool.
 const OWN_OUTPUT_BYTES: usize = CONNECTION_BYTES / 2;
 
+/// Whether an input buffer that still has free space should grow, so that later reads are larger.
+#[derive(Clone, Copy)]
+pub(super) enum ReadSize {
+    Keep,
+    /// Up to [`READ_AHEAD_BYTES`], unless the pool is tight.
+    Grow,
+}
+
 /// See the [module](self).
 #[derive(Debug)]
 pub(super) struct Batch {
@@ -37,13 +45,15 @@ pub(super) struct Batch {
     pub(super) confirmation: Option<oneshot::Receiver<()>>,
     /// What a `WAIT` counts in that case.
     pub(super) copies: Option<watch::Receiver<Vec<u64>>>,
-    /// For the replies, and for everything else.
+    /// The pool's memory for the replies.
     output: Reservation,
-    reservation: Reservation,
+    /// The pool's memory for everything else: requests, an open transaction, watched keys and subscriptions.
+    input: Reservation,
     /// What the next command has waited for.
     pub(super) grant: Option<Reservation>,
     /// Lets the current request or transaction grow in a crowded pool.
     pub(super) turn: Option<Turn>,
+    /// When the current request or transaction first took memory from the pool.
     growing_since: Option<Instant>,
     /// In primary mode, becomes true when the term in which the client has connected ends.
     stops: watch::Receiver<bool>,
@@ -52,31 +62,27 @@ pub(super) struct Batch {
 }
 
 impl Batch {
+    /// Also returns the channel on which the batch comes back from the replica task.
     pub(super) fn new(
         shared: &Arc<Shared>,
         profile: &Arc<Profile>,
         stops: watch::Receiver<bool>,
     ) -> (Box<Self>, mpsc::Receiver<Box<Self>>) {
         let (connection, returns) = mpsc::channel(1);
-        let (session, reservation) = (Session::new(shared), profile.reservation(&shared.pool, Direction::Input));
-        let output = Reservation::new(&shared.pool, Direction::Output);
-        let (requests, confirmation, copies) = (Requests::default(), None, None);
-        (
-            Box::new(Self {
-                requests,
-                session,
-                confirmation,
-                copies,
-                output,
-                reservation,
-                grant: None,
-                turn: None,
-                growing_since: None,
-                stops,
-                connection,
-            }),
-            returns,
-        )
+        let batch = Self {
+            requests: Requests::default(),
+            session: Session::new(shared),
+            confirmation: None,
+            copies: None,
+            input: profile.reservation(&shared.pool, Direction::Input),
+            output: Reservation::new(&shared.pool, Direction::Output),
+            grant: None,
+            turn: None,
+            growing_since: None,
+            stops,
+            connection,
+        };
+        (Box::new(batch), returns)
     }
 
     fn memory(&self) -> usize {
@@ -86,11 +92,12 @@ impl Batch {
     /// Records the current size of the buffers in the pool.
     pub(super) fn account(&mut self) {
         // Large replies count in full, as they will in the outbox.
-        self.output.set(Some(self.session.replies.bytes.capacity()).filter(|it| *it > CONNECTION_BYTES).unwrap_or(0));
-        self.reservation.set(self.reserved_with(0));
+        let reply_bytes = self.session.replies.bytes.capacity();
+        self.output.set(if reply_bytes > CONNECTION_BYTES { reply_bytes } else { 0 });
+        self.input.set(self.reserved_with(0));
     }
 
-    /// The size of `reservation` after the input buffer has grown.
+    /// The size of the reservation `input` after the input buffer has grown.
     fn reserved_with(&self, growth: usize) -> usize {
         (self.memory() + growth).saturating_sub(CONNECTION_BYTES + self.output.bytes())
     }
@@ -103,16 +110,20 @@ impl Batch {
         capacity.clamp(INPUT_BYTES_MIN, INPUT_GROWTH_BYTES_MAX).max(missing)
     }
 
-    /// Whether an unfinished request or transaction has to wait for its turn before more of it is read.
-    pub(super) fn needs_turn(&mut self) -> bool {
+    /// Returns whether an unfinished request or transaction has to wait for its turn before more of it is read, and
+    /// records when it has started to grow.
+    pub(super) fn check_needs_turn(&mut self) -> bool {
         let is_full = self.requests.input().len() == self.requests.input().capacity();
         let grows = is_full && self.requests.is_incomplete() && !self.requests.is_skipping();
         let growth = if grows { self.input_growth() } else { 0 };
+
         // Such a request holds next to nothing while it waits for all of its memory.
         let is_reserved_at_once = || self.reserved() <= 2 * READ_AHEAD_BYTES && self.requests.is_size_known();
-        (grows && !is_reserved_at_once() || self.session.queued().is_some())
-            && self.turn.is_none()
-            && self.reservation.is_crowded(self.reserved_with(growth), &mut self.growing_since)
+        let grows_in_steps = (grows && !is_reserved_at_once()) || self.session.queued().is_some();
+        if !grows_in_steps || self.turn.is_some() {
+            return false;
+        }
+        self.input.is_crowded(self.reserved_with(growth), &mut self.growing_since)
     }
 
     /// Like [`Batch::reserve_input`] after it has failed, but waits for other clients to return memory.
@@ -120,17 +131,26 @@ impl Batch {
         self.session.shrink();
         self.account();
         let growth = self.input_growth();
-        self.reserve_input(false)
-            || self.reservation.wait_for(self.reserved_with(growth), timeout).await && self.reserve_input(false)
+        if self.reserve_input(ReadSize::Keep) {
+            return true;
+        }
+
+        let is_granted = self.input.wait_for(self.reserved_with(growth), timeout).await;
+        if !is_granted {
+            return false;
+        }
+        self.reserve_input(ReadSize::Keep)
     }
 
     /// Releases large buffers between two requests.
     pub(super) fn trim(&mut self) {
         let memory = self.memory();
-        if memory > RETAINED_BYTES_MAX || memory > CONNECTION_BYTES && self.reservation.pool().is_tight() {
-            return self.release();
+        let is_too_large = memory > RETAINED_BYTES_MAX || (memory > CONNECTION_BYTES && self.input.pool().is_tight());
+        if is_too_large {
+            self.release();
+        } else {
+            self.account();
         }
-        self.account();
     }
 
     /// Releases all memory that is not in use.
@@ -147,68 +167,101 @@ impl Batch {
 
     /// The bytes that the buffers take from the pool.
     pub(super) fn reserved(&self) -> usize {
-        self.output.bytes() + self.reservation.bytes()
+        self.output.bytes() + self.input.bytes()
     }
 
-    /// Makes sure that the input buffer has free space. Returns false if the pool is exhausted. `is_busy` means that
-    /// the previous read has filled the buffer.
-    pub(super) fn reserve_input(&mut self, is_busy: bool) -> bool {
-        let is_tight = || self.session.shared.pool.is_tight();
+    /// Makes sure that the input buffer has free space. Returns false if the pool is exhausted.
+    pub(super) fn reserve_input(&mut self, read_size: ReadSize) -> bool {
         let input = self.requests.input();
         let capacity = input.capacity();
-        if input.len() < capacity && !(is_busy && capacity < READ_AHEAD_BYTES && !is_tight()) {
+        let reads_ahead = || {
+            matches!(read_size, ReadSize::Grow) && capacity < READ_AHEAD_BYTES && !self.session.shared.pool.is_tight()
+        };
+        if input.len() < capacity && !reads_ahead() {
             return true;
         }
+
         let growth = self.input_growth();
-        let fits = self.reservation.try_set(self.reserved_with(growth));
+        let fits = self.input.try_set(self.reserved_with(growth));
         if fits {
             let input = self.requests.input();
             input.reserve_exact(capacity + growth - input.len());
         }
         fits
     }
-}
 
-impl Job for Batch {
-    fn run(&mut self, node: &mut JobContext<'_>) {
-        // Checked here, because a batch can wait in a queue until after the hand-over has begun.
-        if node.status.role.is_on() {
-            self.session.client.is_closing |= *self.stops.borrow() || node.quorum.is_deposed();
-            if self.session.client.is_closing || node.now.at.as_micros() > node.status.role.lease_us.load(Relaxed) {
-                self.session.pause = Some(Pause::FeatureLevel);
-                return;
-            }
-        }
-        // Batches run one at a time, so two of them never count on the same free memory.
-        let reserved = self.session.unfinished_memory().min(self.reservation.bytes());
-        let (pool, granted) = (self.reservation.pool(), self.grant.as_ref().map_or(0, Reservation::bytes));
-        let free = pool.uncontended(Direction::Output);
+    /// Sets the memory that the session's replies and its transaction may take. Batches run one at a time, so two of
+    /// them never count on the same free memory.
+    fn set_memory_limits(&mut self) {
+        let pool = self.input.pool();
+        let reserved = self.session.unfinished_memory().min(self.input.bytes());
+        let granted = self.grant.as_ref().map_or(0, Reservation::bytes);
         let own = OWN_OUTPUT_BYTES + reserved + granted;
-        self.session.replies.limit = own + free + self.output.bytes();
+
+        self.session.replies.limit = own + pool.uncontended(Direction::Output) + self.output.bytes();
         self.session.queue_limit = own + pool.free_for(Direction::Input) + pool.withheld();
-        self.session.input_bytes = self.reservation.bytes();
+        self.session.input_bytes = self.input.bytes();
+    }
+
+    /// Releases what the executed commands have taken from the pool and no longer need. `queued_before` is the length
+    /// of the open transaction before they ran.
+    fn release_borrowed_memory(&mut self, queued_before: Option<usize>) {
+        // A queued command was copied, so the input buffer no longer needs it.
         let queued = self.session.queued();
-        self.session.run_batch(&mut self.requests, node);
-        if self.session.queued() > queued && self.session.unfinished_memory() > self.session.queue_limit {
+        if queued > queued_before && self.session.unfinished_memory() > self.session.queue_limit {
             self.requests.release_executed();
         }
-        if self.growing_since.is_some() && self.session.queued() < queued.or(Some(0)) {
-            (self.turn, self.growing_since) = (None, None);
+
+        let continues_transaction = queued.is_some() && queued >= queued_before;
+        if self.growing_since.is_some() && !continues_transaction {
+            self.turn = None;
+            self.growing_since = None;
         }
-        self.grant.take_if(|_| self.session.attempts.awaited_bytes == 0);
-        self.confirmation = node.quorum.end_batch(!self.session.replies.bytes.is_empty(), node.member);
-        self.copies = self.session.pause.and_then(|_| node.quorum.copies());
+
+        if self.session.attempts.awaited_bytes == 0 {
+            self.grant = None;
+        }
+    }
+
+    fn shrink_large_buffers(&mut self) {
         let replies = &mut self.session.replies.bytes;
         if replies.capacity() > RETAINED_BYTES_MAX {
             replies.shrink_to_fit();
         }
+
         // A large request must not wait for the disk beside the copies of its value.
-        if self.requests.memory() > RETAINED_BYTES_MAX
-            && self.requests.peek().is_none()
-            && !self.requests.is_incomplete()
-        {
+        let is_consumed = || self.requests.peek().is_none() && !self.requests.is_incomplete();
+        if self.requests.memory() > RETAINED_BYTES_MAX && is_consumed() {
             self.requests = Requests::default();
         }
+    }
+}
+
+impl Job for Batch {
+    fn run(&mut self, node: &mut JobContext<'_>) {
+        // A primary executes commands only within its term and its lease. That is checked here, because a batch can
+        // wait in a queue until after the hand-over has begun.
+        if node.status.role.is_on() {
+            let has_term_ended = *self.stops.borrow() || node.quorum.is_deposed();
+            self.session.client.is_closing |= has_term_ended;
+            let has_lease = node.now.at.as_micros() <= node.status.role.lease_us.load(Relaxed);
+            if self.session.client.is_closing || !has_lease {
+                self.session.pause = Some(Pause::Retry);
+                return;
+            }
+        }
+
+        self.set_memory_limits();
+        let queued_before = self.session.queued();
+        self.session.run_batch(&mut self.requests, node);
+        self.release_borrowed_memory(queued_before);
+
+        // If the writes need a majority, the connection's outbox holds the replies until this confirmation arrives.
+        let has_replies = !self.session.replies.bytes.is_empty();
+        self.confirmation = node.quorum.end_batch(has_replies, node.member);
+        self.copies = if self.session.pause.is_some() { node.quorum.copies() } else { None };
+
+        self.shrink_large_buffers();
         self.account();
     }
 

@@ -21,13 +21,24 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a command checks whether messages and the disk have returned its memory, which takes 5 s.
 const WORKSPACE_POLLS_MAX: u32 = 500;
 
-/// The memory that the next command may use while it runs, and the part of it for intermediate results.
-#[inline]
-pub(super) fn workspace(node: &JobContext<'_>) -> (usize, usize) {
-    let (indexes, objects) = (node.member.store().map.order_bytes(), node.workspace.object_bytes);
-    let bytes = node.workspace.bytes.saturating_sub(indexes);
-    // Until the commit, the writes take at most the other half.
-    (bytes, (bytes / 2).min(objects.saturating_sub(indexes).max(objects / 8)))
+/// The memory that the next command may use while it runs.
+pub(super) struct CommandMemory {
+    pub(super) total_bytes: usize,
+    /// The part for intermediate results.
+    pub(super) scratch_bytes: usize,
+}
+
+impl CommandMemory {
+    #[inline]
+    pub(super) fn of(node: &JobContext<'_>) -> Self {
+        let index_bytes = node.member.store().map.order_bytes();
+        let total_bytes = node.workspace.bytes.saturating_sub(index_bytes);
+
+        let object_bytes = node.workspace.object_bytes;
+        let free_object_bytes = object_bytes.saturating_sub(index_bytes).max(object_bytes / 8);
+        // Until the commit, the writes take at most the other half.
+        Self { total_bytes, scratch_bytes: free_object_bytes.min(total_bytes / 2) }
+    }
 }
 
 /// The failed attempts of the current command.
@@ -54,11 +65,19 @@ impl Attempts {
         if self.count == 0 {
             return None;
         }
+
         if self.awaits_workspace && node.workspace.is_reduced && self.polls < WORKSPACE_POLLS_MAX {
             self.polls += 1;
             return Some(RETRY_INTERVAL);
         }
-        (self.needs_scan_index && !node.scan_index.build(node.member.keys(node.now))).then_some(Duration::ZERO)
+
+        if self.needs_scan_index {
+            let is_complete = node.scan_index.build(node.member.keys(node.now));
+            if !is_complete {
+                return Some(Duration::ZERO);
+            }
+        }
+        None
     }
 
     /// The buffer memory to wait for, after a command has found that it needs at least `needed` bytes. `None` if it
@@ -66,10 +85,13 @@ impl Attempts {
     pub(super) fn next_wait(&mut self, needed: usize, attainable: usize) -> Option<usize> {
         // Most commands stop at the limit, so their size is a guess. Other clients always use a little.
         let guess_max = attainable - attainable / 16;
-        (needed <= attainable && self.awaited_bytes < guess_max).then(|| {
-            self.awaited_bytes = needed.max((2 * self.awaited_bytes).min(guess_max));
-            self.awaited_bytes
-        })
+        if needed > attainable || self.awaited_bytes >= guess_max {
+            return None;
+        }
+
+        let guess = (2 * self.awaited_bytes).min(guess_max);
+        self.awaited_bytes = needed.max(guess);
+        Some(self.awaited_bytes)
     }
 
     /// Makes memory for a command that was rolled back with `error`. If its commit has failed, the writes need
@@ -79,17 +101,25 @@ impl Attempts {
     pub(super) fn retry(
         &mut self,
         error: &Error,
-        (policy, needed_space): (Policy, Option<usize>),
+        policy: Policy,
+        needed_space: Option<usize>,
         pool: &Pool,
         node: &mut JobContext<'_>,
     ) -> Option<Duration> {
         self.count += 1;
+        if *error == Error::NO_INDEX && !self.may_scan {
+            self.may_scan = true;
+            return Some(Duration::ZERO);
+        }
+        if *error == Error::NO_SCAN_INDEX && !self.needs_scan_index {
+            self.needs_scan_index = true;
+            return Some(Duration::ZERO);
+        }
+        if self.count > ATTEMPTS_MAX {
+            return None;
+        }
+
         match error.cause {
-            _ if *error == Error::NO_INDEX && !std::mem::replace(&mut self.may_scan, true) => Some(Duration::ZERO),
-            _ if *error == Error::NO_SCAN_INDEX && !std::mem::replace(&mut self.needs_scan_index, true) => {
-                Some(Duration::ZERO)
-            }
-            _ if self.count > ATTEMPTS_MAX => None,
             // Only the commit fails for the size of the writes. An earlier error means that nothing is left to evict.
             Cause::StoreFull if policy != Policy::NoEviction && self.count <= ATTEMPTS_MAX / 2 => {
                 self.needed_space = needed_space?;
@@ -104,7 +134,9 @@ impl Attempts {
                 node.member.limit_indexes(0);
                 Some(Duration::ZERO)
             }
-            Cause::WorkspaceFull if pool.used() > 0 && !std::mem::replace(&mut self.has_awaited_idle, true) => {
+            // Idle connections are about to return their spare buffers.
+            Cause::WorkspaceFull if pool.used() > 0 && !self.has_awaited_idle => {
+                self.has_awaited_idle = true;
                 Some(2 * IDLE_TIME)
             }
             _ => None,

@@ -11,9 +11,15 @@ use tokio::time::Instant;
 use crate::memory::pool::{Direction, Pool, Reservation};
 
 const SLOW_REQUEST: Duration = Duration::from_secs(5);
+/// The address of a connection that does not use TCP. Clients expect a port even if there is none.
+const NO_ADDRESS: &str = "?:0";
 
-/// The remote and the local address of a TCP connection.
-pub(super) type Addresses = Option<(SocketAddr, SocketAddr)>;
+/// The two ends of a TCP connection.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Addresses {
+    pub(super) remote: SocketAddr,
+    pub(super) local: SocketAddr,
+}
 
 /// What a connection has done, as of the end of its latest batch.
 #[derive(Clone, Debug, Default)]
@@ -23,8 +29,8 @@ pub(super) struct Activity {
     pub(super) command: Option<&'static str>,
     /// The number of commands since `MULTI`.
     pub(super) queued: Option<usize>,
-    /// The numbers of subscribed channels and patterns.
-    pub(super) subscriptions: (usize, usize),
+    pub(super) subscribed_channels: usize,
+    pub(super) subscribed_patterns: usize,
     pub(super) is_resp3: bool,
     pub(super) is_blocked: bool,
     pub(super) memory: usize,
@@ -33,10 +39,24 @@ pub(super) struct Activity {
     pub(super) receiving_since: Option<Instant>,
 }
 
+impl Activity {
+    pub(super) fn is_subscribed(&self) -> bool {
+        self.subscribed_channels > 0 || self.subscribed_patterns > 0
+    }
+
+    /// A request outside a transaction keeps its memory, unless it arrives slowly, because it ends soon and its client
+    /// needs the result.
+    fn is_input_revocable(&self) -> bool {
+        self.queued.is_some()
+            || self.is_subscribed()
+            || self.receiving_since.is_some_and(|since| since.elapsed() > SLOW_REQUEST)
+    }
+}
+
 /// What other connections know of a connection.
 #[derive(Debug)]
 pub(super) struct Profile {
-    pub(super) addresses: Addresses,
+    pub(super) addresses: Option<Addresses>,
     pub(super) connected: Instant,
     activity: Mutex<Activity>,
     pub(super) killed: Notify,
@@ -49,21 +69,19 @@ impl Default for Profile {
 }
 
 impl Profile {
-    pub(super) fn new(addresses: Addresses) -> Self {
+    pub(super) fn new(addresses: Option<Addresses>) -> Self {
         Self { addresses, connected: Instant::now(), activity: Mutex::default(), killed: Notify::new() }
     }
 
-    /// A reservation that disconnects the client if it is revoked. A request outside a transaction keeps its memory,
-    /// unless it arrives slowly, because it ends soon and its client needs the result.
+    /// A reservation that disconnects the client if it is revoked.
     pub(super) fn reservation(self: &Arc<Self>, pool: &Arc<Pool>, direction: Direction) -> Reservation {
         let profile = Arc::clone(self);
         Reservation::revocable(pool, direction, move || {
-            let Activity { queued, subscriptions, receiving_since, .. } = *profile.activity();
-            let is_revoked = matches!(direction, Direction::Output)
-                || queued.is_some()
-                || subscriptions != (0, 0)
-                || receiving_since.is_some_and(|since| since.elapsed() > SLOW_REQUEST);
-            is_revoked.then(|| profile.killed.notify_one()).is_some()
+            let is_revoked = matches!(direction, Direction::Output) || profile.activity().is_input_revocable();
+            if is_revoked {
+                profile.killed.notify_one();
+            }
+            is_revoked
         })
     }
 
@@ -71,10 +89,12 @@ impl Profile {
         self.activity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The remote and the local address as text. Clients expect a port even if there is none.
-    pub(super) fn address_texts(&self) -> [String; 2] {
-        self.addresses
-            .map_or_else(|| ["?:0", "?:0"].map(String::from), |both| <[_; 2]>::from(both).map(|it| it.to_string()))
+    pub(super) fn remote_address(&self) -> String {
+        self.addresses.map_or_else(|| NO_ADDRESS.into(), |addresses| addresses.remote.to_string())
+    }
+
+    pub(super) fn local_address(&self) -> String {
+        self.addresses.map_or_else(|| NO_ADDRESS.into(), |addresses| addresses.local.to_string())
     }
 }
 
@@ -83,7 +103,10 @@ impl Profile {
 pub(super) struct Clients(Mutex<BTreeMap<u64, Arc<Profile>>>);
 
 /// Removes its connection from [`Clients`] on drop.
-pub(super) struct Registration<'a>(&'a Clients, u64);
+pub(super) struct Registration<'a> {
+    clients: &'a Clients,
+    id: u64,
+}
 
 impl Clients {
     pub(super) fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Profile>>> {
@@ -92,12 +115,12 @@ impl Clients {
 
     pub(super) fn register(&self, id: u64, profile: &Arc<Profile>) -> Registration<'_> {
         self.all().insert(id, Arc::clone(profile));
-        Registration(self, id)
+        Registration { clients: self, id }
     }
 }
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.0.all().remove(&self.1);
+        self.clients.all().remove(&self.id);
     }
 }

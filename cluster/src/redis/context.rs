@@ -104,9 +104,16 @@ impl Deref for Client {
 }
 
 impl Client {
+    #[inline]
+    pub(super) fn is_authenticated(&self) -> bool {
+        self.role.is_some()
+    }
+
     /// The settings, for a change that is part of the current transaction.
     pub(super) fn change(&mut self) -> &mut Settings {
-        self.committed.get_or_insert_with(|| Box::new(self.settings.clone()));
+        if self.committed.is_none() {
+            self.committed = Some(Box::new(self.settings.clone()));
+        }
         &mut self.settings
     }
 
@@ -133,7 +140,11 @@ impl Client {
         // connection stays killed.
         let Self { settings, committed, pubsub, watched: _, is_closing: _, id: _, profile: _, entry_tokens: _ } = self;
         pubsub.end_transaction(receipt);
-        if let Some(committed) = committed.take_if(|_| receipt.is_none()) {
+        if receipt.is_some() {
+            return;
+        }
+
+        if let Some(committed) = committed.take() {
             *settings = *committed;
             replies.is_resp3 = settings.is_resp3;
         }
@@ -148,8 +159,10 @@ impl Client {
         let mut activity = self.profile.activity();
         activity.receiving_since = None;
         activity.name.clone_from(&self.name);
-        (activity.database, activity.is_resp3) = (self.database, replies.is_resp3);
-        (activity.command, activity.at) = (command.or(activity.command), Some(tokio::time::Instant::now()));
+        activity.database = self.database;
+        activity.is_resp3 = replies.is_resp3;
+        activity.command = command.or(activity.command);
+        activity.at = Some(tokio::time::Instant::now());
         activity
     }
 
@@ -203,10 +216,8 @@ impl TimeLimit {
 
     pub(super) fn check(&mut self) -> Result {
         let now = Instant::now();
-        if now <= *self.deadline.get_or_insert(now + TRANSACTION_TIMEOUT) {
-            return Ok(());
-        }
-        Err(Error::TIMED_OUT)
+        let deadline = *self.deadline.get_or_insert(now + TRANSACTION_TIMEOUT);
+        if now <= deadline { Ok(()) } else { Err(Error::TIMED_OUT) }
     }
 
     /// Like [`TimeLimit::check`], but only after enough work.
@@ -238,8 +249,14 @@ pub(super) struct Context<'c, 't> {
     pub(super) wall_us: u64,
     /// `None` if the index is missing earlier writes of this batch.
     pub(super) scan_index: Option<&'c mut ScanIndex>,
-    /// The uncommitted keys at the start of the latest `SCAN` of a database, by position.
-    pub(super) unindexed_keys: Option<(u8, Vec<(u64, Key<'static>)>)>,
+    pub(super) unindexed_keys: Option<UnindexedKeys>,
+}
+
+/// The uncommitted keys at the start of the latest `SCAN` of a transaction or script.
+pub(super) struct UnindexedKeys {
+    pub(super) database: u8,
+    /// Each with its position in the scan, and sorted by it.
+    pub(super) keys: Vec<(u64, Key<'static>)>,
 }
 
 impl Context<'_, '_> {
@@ -255,6 +272,7 @@ impl Context<'_, '_> {
         if bytes <= LEVEL_1_VALUE_BYTES_MAX {
             return Ok(());
         }
+
         let limit = self.shared.handle.status().value_bytes_max();
         if bytes > limit {
             return Err(Error::value_too_large(limit));
@@ -301,7 +319,10 @@ pub(super) fn integer(argument: &[u8]) -> Result<i64> {
 }
 
 /// A command name or an option in lower case, without an allocation.
-pub(super) struct Keyword([u8; Self::BYTES_MAX], usize);
+pub(super) struct Keyword {
+    buffer: [u8; Self::BYTES_MAX],
+    len: usize,
+}
 
 impl Keyword {
     const BYTES_MAX: usize = 24;
@@ -309,13 +330,16 @@ impl Keyword {
     /// A word that is longer than any keyword becomes empty.
     #[inline]
     pub(super) fn new(word: &[u8]) -> Self {
-        let mut keyword = Self([0; Self::BYTES_MAX], if word.len() <= Self::BYTES_MAX { word.len() } else { 0 });
-        keyword.0.iter_mut().zip(word).for_each(|(lower, byte)| *lower = byte.to_ascii_lowercase());
+        let len = if word.len() <= Self::BYTES_MAX { word.len() } else { 0 };
+        let mut keyword = Self { buffer: [0; Self::BYTES_MAX], len };
+        for (lower, byte) in keyword.buffer.iter_mut().zip(word) {
+            *lower = byte.to_ascii_lowercase();
+        }
         keyword
     }
 
     #[inline]
     pub(super) fn bytes(&self) -> &[u8] {
-        self.0.get(..self.1).unwrap_or_default()
+        self.buffer.get(..self.len).unwrap_or_default()
     }
 }

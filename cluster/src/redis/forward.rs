@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::budget::CONNECTION_BYTES;
 use super::clients::Addresses;
-use super::connection::{self, CLIENT_TIMEOUT, LINGER_TIMEOUT, STALL_TIME};
+use super::connection::{self, CLIENT_TIMEOUT, Forwarded, LINGER_TIMEOUT, STALL_TIME};
 use super::context::Shared;
 use crate::counts::Count;
 use crate::http::access::{TOKEN_RECORD_BYTES, Tokens};
@@ -58,16 +58,19 @@ pub(super) struct Router {
     /// One per client of this node, and per client that is forwarded to it.
     pub(super) permits: Arc<Semaphore>,
     /// One per forwarded client whose stream this node has stopped reading. Further ones are disconnected.
-    stalled: Semaphore,
+    stall_permits: Semaphore,
     /// The latest header. Streams with the same tokens share it.
     entry_tokens: Mutex<Option<Arc<Tokens>>>,
 }
 
 impl Router {
     pub(super) fn new(shared: Shared) -> Arc<Self> {
-        let (permits, stalled) =
-            (Arc::new(Semaphore::new(shared.connections_max)), Semaphore::new(STALLED_STREAMS_MAX));
-        Arc::new(Self { shared: Arc::new(shared), permits, stalled, entry_tokens: Mutex::default() })
+        Arc::new(Self {
+            permits: Arc::new(Semaphore::new(shared.connections_max)),
+            shared: Arc::new(shared),
+            stall_permits: Semaphore::new(STALLED_STREAMS_MAX),
+            entry_tokens: Mutex::default(),
+        })
     }
 
     fn election(&self) -> ElectionStatus {
@@ -78,7 +81,7 @@ impl Router {
     pub(super) async fn serve(
         &self,
         mut client: Stream,
-        addresses: Addresses,
+        addresses: Option<Addresses>,
         stops: watch::Receiver<bool>,
     ) -> io::Result<()> {
         let status = self.shared.handle.status();
@@ -89,6 +92,7 @@ impl Router {
             Route::Refused(error) => timeout(CLIENT_TIMEOUT, client.write_all(error.as_bytes())).await??,
             Route::Stopping => {}
         }
+
         let linger = async {
             client.shutdown().await?;
             tokio::io::copy(&mut client, &mut tokio::io::sink()).await
@@ -100,7 +104,8 @@ impl Router {
 
     /// Waits until a primary accepts the client. Nothing is read from the client meanwhile.
     async fn route(&self) -> Route {
-        let (handle, started) = (&self.shared.handle, Instant::now());
+        let handle = &self.shared.handle;
+        let started = Instant::now();
         let mut process = handle.status().watch_process();
         loop {
             let ElectionStatus { primary, term_ended, is_resigning, .. } = self.election();
@@ -110,7 +115,12 @@ impl Router {
             if let Some(term_ended) = term_ended {
                 return Route::Here(term_ended);
             }
-            let deadline = *primary.as_ref().err().unwrap_or(&started) + VACANCY_TIMEOUT;
+
+            let deadline = match &primary {
+                // A client that has waited through an election gives the winner time to answer.
+                Ok(_) => (started + VACANCY_TIMEOUT).max(Instant::now() + STALL_TIME),
+                Err(vacant_since) => *vacant_since + VACANCY_TIMEOUT,
+            };
             let attempts = async {
                 let Ok(primary) = &primary else { return std::future::pending().await };
                 loop {
@@ -124,8 +134,7 @@ impl Router {
             tokio::select! {
                 route = attempts => return route,
                 is_running = async { changed.await.is_ok() } => if !is_running { return Route::Stopping },
-                // A client that has waited through an election gives the winner time to answer.
-                () = sleep_until(if primary.is_ok() { deadline.max(Instant::now() + STALL_TIME) } else { deadline }) => {
+                () = sleep_until(deadline) => {
                     handle.counts().one(Count::RedisNoPrimary);
                     return Route::Refused(NO_PRIMARY);
                 }
@@ -133,12 +142,15 @@ impl Router {
         }
     }
 
-    /// Returns `None` if the member is unreachable or no longer the primary.
+    /// Offers a client to the primary. Returns `None` if that member is unreachable or no longer the primary.
     async fn offer(&self, primary: &Arc<str>) -> Option<Route> {
         let mut stream = self.shared.handle.open_stream(Arc::clone(primary)).await?;
+
         let tokens = self.shared.config.tokens.as_ref().map(|tokens| tokens.borrow().clone());
         let records: Vec<_> = tokens.iter().flat_map(Tokens::records).take(u16::MAX.into()).collect();
-        stream.write_all(&[&(records.len() as u16).to_be_bytes()[..], records.as_flattened()].concat()).await.ok()?;
+        let count = (records.len() as u16).to_be_bytes();
+        stream.write_all(&[&count[..], records.as_flattened()].concat()).await.ok()?;
+
         match stream.read_u8().await.ok()? {
             Verdict::ACCEPTED => Some(Route::Forwarded(stream, tokens)),
             Verdict::TOO_MANY_CLIENTS => Some(Route::Refused(TOO_MANY_CLIENTS)),
@@ -152,12 +164,16 @@ impl Router {
     async fn relay(&self, client: &mut Stream, stream: Stream, announced: Option<Tokens>) -> io::Result<()> {
         let status = self.shared.handle.status();
         self.shared.handle.counts().one(Count::RedisForwarded);
-        let (_drain, mut process) = (status.role.forwarded.subscribe(), status.watch_process());
-        let ((mut requests, mut to_client), (mut replies, mut to_primary)) =
-            (tokio::io::split(client), tokio::io::split(stream));
+        let _drain = status.role.forwarded.subscribe();
+        let mut process = status.watch_process();
+        let (mut requests, mut to_client) = tokio::io::split(client);
+        let (mut replies, mut to_primary) = tokio::io::split(stream);
+
         let revoked = async {
-            let (mut tokens, announced) = self.shared.config.tokens.clone().zip(announced)?;
-            tokens.wait_for(|tokens| !tokens.includes(&announced)).await.ok().map(drop)
+            let mut tokens = self.shared.config.tokens.clone()?;
+            let announced = announced?;
+            tokens.wait_for(|tokens| !tokens.includes(&announced)).await.ok()?;
+            Some(())
         };
         let upstream = async {
             tokio::select! {
@@ -171,9 +187,10 @@ impl Router {
             let _ = tokio::io::copy(&mut requests, &mut tokio::io::sink()).await;
             std::future::pending::<()>().await;
         };
+
         tokio::select! {
             biased;
-            result = copy(&mut replies, &mut to_client, Some(&self.stalled)) => result,
+            result = copy(&mut replies, &mut to_client, Some(&self.stall_permits)) => result,
             () = upstream => Ok(()),
         }
     }
@@ -181,13 +198,15 @@ impl Router {
     /// Serves the clients that other members forward. Never returns.
     pub(super) async fn serve_forwarded(self: &Arc<Self>) {
         let handle = &self.shared.handle;
-        let (mut streams, mut process) = (handle.accept_streams().await, handle.status().watch_process());
+        let mut streams = handle.accept_streams().await;
+        let mut process = handle.status().watch_process();
         if !handle.status().role.is_on() && process.wait_for(|now| now.election.primary.is_ok()).await.is_ok() {
             tracing::warn!(
                 "the cluster has a Redis primary, but this node executes its clients' commands itself; set \
                  --redis-primary on all nodes that serve Redis"
             );
         }
+
         while let Some(stream) = streams.recv().await {
             let router = Arc::clone(self);
             tokio::spawn(async move { router.serve_stream(stream).await });
@@ -196,9 +215,11 @@ impl Router {
     }
 
     async fn serve_stream(&self, mut stream: Stream) -> io::Result<()> {
-        let (status, counts) = (self.shared.handle.status(), self.shared.handle.counts());
+        let status = self.shared.handle.status();
+        let counts = self.shared.handle.counts();
         let entry_tokens = timeout(CLIENT_TIMEOUT, self.read_header(&mut stream)).await??;
         let _drain = status.role.forwarded.subscribe();
+
         let Some(term_ended) = self.election().term_ended else { return stream.write_u8(Verdict::NOT_PRIMARY).await };
         if entry_tokens.is_some() && self.shared.config.tokens.is_none() {
             return stream.write_u8(Verdict::NO_TOKENS).await;
@@ -207,21 +228,24 @@ impl Router {
             counts.one(Count::RedisRefused);
             return stream.write_u8(Verdict::TOO_MANY_CLIENTS).await;
         };
+
         timeout(CLIENT_TIMEOUT, stream.write_u8(Verdict::ACCEPTED)).await??;
         counts.one(Count::RedisAccepted);
-        let result =
-            connection::serve(stream, None, &self.shared, term_ended, Some((entry_tokens, &self.stalled))).await;
+        let forwarded = Forwarded { entry_tokens, stall_permits: &self.stall_permits };
+        let result = connection::serve(stream, None, &self.shared, term_ended, Some(forwarded)).await;
         counts.one(if result.is_ok() { Count::RedisClosed } else { Count::RedisBroken });
         result
     }
 
     async fn read_header(&self, stream: &mut Stream) -> io::Result<Option<Arc<Tokens>>> {
-        let mut records = vec![[0; TOKEN_RECORD_BYTES]; stream.read_u16().await?.into()];
-        if records.is_empty() {
+        let count = stream.read_u16().await?;
+        if count == 0 {
             return Ok(None);
         }
+        let mut records = vec![[0; TOKEN_RECORD_BYTES]; count.into()];
         stream.read_exact(records.as_flattened_mut()).await?;
         let tokens = Tokens::from_records(&records);
+
         let mut latest = self.entry_tokens.lock().unwrap_or_else(PoisonError::into_inner);
         if latest.as_deref() != Some(&tokens) {
             *latest = Some(Arc::new(tokens));
@@ -230,48 +254,52 @@ impl Router {
     }
 }
 
-/// Copies until `from` ends. With `stalled`, a writer that blocks needs one of its permits, and times out if
-/// they run out.
+/// Copies until `from` ends.
 async fn copy(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    stalled: Option<&Semaphore>,
+    stall_permits: Option<&Semaphore>,
 ) -> io::Result<()> {
-    let (mut buffer, mut copied) = (Vec::with_capacity(CONNECTION_BYTES / 2), 0);
+    let mut buffer = Vec::with_capacity(CONNECTION_BYTES / 2);
+    let mut copied = 0;
     while from.read_buf(&mut buffer).await? > 0 {
-        {
-            let mut write = pin!(async {
-                to.write_all(&buffer).await?;
-                to.flush().await
-            });
-            match stalled {
-                None => write.await?,
-                Some(stalled) => match timeout(STALL_TIME, write.as_mut()).await {
-                    Ok(written) => written?,
-                    Err(_) => {
-                        let _permit =
-                            stalled.try_acquire().map_err(|_| io::Error::other("too many stalled clients"))?;
-                        let deadline = Instant::now() + CLIENT_TIMEOUT - STALL_TIME;
-                        let is_needed = async {
-                            while stalled.available_permits() > 0 {
-                                sleep(STALL_TIME).await;
-                            }
-                            sleep_until(deadline).await;
-                        };
-                        tokio::select! {
-                            written = write => written?,
-                            () = is_needed => return Err(io::ErrorKind::TimedOut.into()),
-                        }
-                    }
-                },
-            }
-        }
+        write_and_flush(to, &buffer, stall_permits).await?;
         copied += buffer.len();
         buffer.clear();
+
         if copied >= YIELD_AFTER_BYTES {
             copied = 0;
             tokio::task::yield_now().await;
         }
     }
     Ok(())
+}
+
+/// With `stall_permits`, a write that blocks needs one of them, and times out if they run out.
+async fn write_and_flush(
+    to: &mut (impl AsyncWrite + Unpin),
+    bytes: &[u8],
+    stall_permits: Option<&Semaphore>,
+) -> io::Result<()> {
+    let mut write = pin!(async {
+        to.write_all(bytes).await?;
+        to.flush().await
+    });
+    let Some(stall_permits) = stall_permits else { return write.await };
+    if let Ok(result) = timeout(STALL_TIME, write.as_mut()).await {
+        return result;
+    }
+
+    let _permit = stall_permits.try_acquire().map_err(|_| io::Error::other("too many stalled clients"))?;
+    let deadline = Instant::now() + CLIENT_TIMEOUT - STALL_TIME;
+    let permit_needed = async {
+        while stall_permits.available_permits() > 0 {
+            sleep(STALL_TIME).await;
+        }
+        sleep_until(deadline).await;
+    };
+    tokio::select! {
+        result = write => result,
+        () = permit_needed => Err(io::ErrorKind::TimedOut.into()),
+    }
 }

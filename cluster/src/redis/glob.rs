@@ -10,7 +10,8 @@ impl Pattern<'_> {
     pub(super) const ALL: Self = Self(b"*");
 
     pub(super) fn matches(self, name: &[u8]) -> Result<bool> {
-        matches_within(self.0, name, &mut { MATCH_STEPS_MAX }).ok_or(Error::MATCH_TOO_SLOW)
+        let mut steps = MATCH_STEPS_MAX;
+        matches_within(self.0, name, &mut steps).ok_or(Error::MATCH_TOO_SLOW)
     }
 
     /// An upper bound on the work that a match can take, in units of about one key lookup.
@@ -28,18 +29,26 @@ pub(super) fn matches(pattern: &[u8], name: &[u8]) -> bool {
 ///
 /// O(pattern · name): after a mismatch only the last `*` is extended, because that covers extending any earlier one.
 pub(super) fn matches_within(mut pattern: &[u8], mut name: &[u8], steps: &mut usize) -> Option<bool> {
+    // What is left of the pattern and of the name after the latest `*`.
     let mut last_star = None;
     loop {
         *steps = steps.checked_sub(1)?;
         match (pattern, name) {
             ([b'*'], _) | ([], []) => return Some(true),
-            ([b'*', rest @ ..], _) => (last_star, pattern) = (Some((rest, name)), rest),
+            ([b'*', after_star @ ..], _) => {
+                last_star = Some((after_star, name));
+                pattern = after_star;
+            }
             (_, [byte, rest @ ..]) if let Some(after) = match_byte(pattern, *byte, steps) => {
-                (pattern, name) = (after, rest);
+                pattern = after;
+                name = rest;
             }
             _ => {
+                // The star takes one more byte of the name.
                 let Some((after_star, [_, rest @ ..])) = last_star else { return Some(false) };
-                (last_star, pattern, name) = (Some((after_star, rest)), after_star, rest);
+                last_star = Some((after_star, rest));
+                pattern = after_star;
+                name = rest;
             }
         }
     }
@@ -54,17 +63,19 @@ fn match_byte<'p>(pattern: &'p [u8], byte: u8, steps: &mut usize) -> Option<&'p 
         [b'[', class @ ..] => (false, class),
         [b'\\', literal, rest @ ..] | [literal, rest @ ..] => return (*literal == byte).then_some(rest),
     };
+
     let mut is_member = false;
     loop {
-        let (one, other, rest) = match class {
+        let (from, to, rest) = match class {
             // The end of the pattern also closes a class.
             [b']', rest @ ..] | rest @ [] => return (is_member != is_negated).then_some(rest),
             [b'\\', literal, rest @ ..] => (literal, literal, rest),
-            [one, b'-', other, rest @ ..] => (one, other, rest),
+            [from, b'-', to, rest @ ..] => (from, to, rest),
             [literal, rest @ ..] => (literal, literal, rest),
         };
-        is_member |= (one.min(other)..=one.max(other)).contains(&&byte);
-        (class, *steps) = (rest, steps.saturating_sub(1));
+        is_member |= (from.min(to)..=from.max(to)).contains(&&byte);
+        class = rest;
+        *steps = steps.saturating_sub(1);
     }
 }
 

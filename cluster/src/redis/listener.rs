@@ -42,5 +42,13 @@ impl Stream {
 /// Waits for a connection on any listener. The listeners take turns, so that a busy one starves no other.
 pub(super) async fn accept(listeners: &mut [Listener]) -> io::Result<Stream> {
     listeners.rotate_left(listeners.len().min(1));
-    poll_fn(|cx| listeners.iter().map(|it| it.poll_accept(cx)).find(Poll::is_ready).unwrap_or(Poll::Pending)).await
+    poll_fn(|cx| {
+        for listener in &*listeners {
+            if let Poll::Ready(accepted) = listener.poll_accept(cx) {
+                return Poll::Ready(accepted);
+            }
+        }
+        Poll::Pending
+    })
+    .await
 }

@@ -40,11 +40,15 @@ pub(super) struct Message {
 
 impl Message {
     pub(super) fn new(words: &[&[u8]], payload: Bytes, pool: &Arc<Pool>) -> Arc<Self> {
-        let (mut head, mut reservation) = (Replies::new(usize::MAX), Reservation::new(pool, Direction::Output));
+        let mut head = Replies::new(usize::MAX);
         head.array(words.len() + 1);
-        words.iter().for_each(|word| head.bulk(word));
+        for word in words {
+            head.bulk(word);
+        }
         // Writing to a `Vec` cannot fail.
         let _ = write!(head.bytes, "${}\r\n", payload.len());
+
+        let mut reservation = Reservation::new(pool, Direction::Output);
         reservation.set(head.len() + ITEM_BYTES);
         Arc::new(Self { head: head.bytes, payload, _reservation: reservation })
     }
@@ -61,10 +65,17 @@ pub(super) struct Mailbox {
     changed: Notify,
 }
 
+/// A message in one subscriber's queue.
+#[derive(Debug)]
+struct Queued {
+    /// Replaces the message's first byte, which depends on the subscriber's protocol.
+    marker: u8,
+    message: Arc<Message>,
+}
+
 #[derive(Debug)]
 struct Mail {
-    /// Each with its first byte, which depends on the protocol.
-    messages: VecDeque<(u8, Arc<Message>)>,
+    messages: VecDeque<Queued>,
     /// The bytes of the first message that have been taken.
     taken: usize,
     /// The bytes that have not been taken.
@@ -79,27 +90,37 @@ struct Mail {
 
 impl Mail {
     fn overflow(&mut self) {
-        (self.messages, self.has_overflowed) = (VecDeque::new(), true);
+        self.messages = VecDeque::new();
+        self.has_overflowed = true;
         self.account();
     }
 
     fn account(&mut self) {
-        self.reservation.set((self.messages.capacity() * size_of::<(u8, Arc<Message>)>()).saturating_sub(OWN_BYTES));
+        let queue_bytes = self.messages.capacity() * size_of::<Queued>();
+        self.reservation.set(queue_bytes.saturating_sub(OWN_BYTES));
     }
 
     /// Takes a piece of at most `len` bytes, which the backlog must have.
     fn take(&mut self, len: usize) -> Vec<u8> {
-        let len = len.min(if self.reservation.pool().is_tight() { OWN_BYTES } else { PIECE_BYTES });
+        let piece_bytes_max = if self.reservation.pool().is_tight() { OWN_BYTES } else { PIECE_BYTES };
+        let len = len.min(piece_bytes_max);
+        self.backlog -= len;
+        self.sealed = self.sealed.saturating_sub(len);
+
         let mut piece = Vec::with_capacity(len);
-        (self.backlog, self.sealed) = (self.backlog - len, self.sealed.saturating_sub(len));
-        while let Some((marker, message)) = self.messages.front().filter(|_| piece.len() < len) {
-            let mut skipped = self.taken;
+        while piece.len() < len
+            && let Some(Queued { marker, message }) = self.messages.front()
+        {
+            let mut to_skip = self.taken;
             for part in [&[*marker][..], &message.head[1..], &message.payload, b"\r\n"] {
-                let rest = part.get(skipped..).unwrap_or_default();
-                let rest = &rest[..rest.len().min(len - piece.len())];
-                piece.extend_from_slice(rest);
-                (skipped, self.taken) = (skipped.saturating_sub(part.len()), self.taken + rest.len());
+                let rest = part.get(to_skip..).unwrap_or_default();
+                to_skip = to_skip.saturating_sub(part.len());
+
+                let copied = rest.len().min(len - piece.len());
+                piece.extend_from_slice(&rest[..copied]);
+                self.taken += copied;
             }
+
             // No reply may interrupt a message.
             self.sealed = self.sealed.max(message.len() - self.taken);
             if self.taken == message.len() {
@@ -107,6 +128,7 @@ impl Mail {
                 self.messages.pop_front();
             }
         }
+
         if self.messages.is_empty() && self.reservation.bytes() > 0 {
             self.messages.shrink_to_fit();
             self.account();
@@ -117,9 +139,15 @@ impl Mail {
 
 impl Mailbox {
     pub(super) fn new(pool: &Arc<Pool>) -> Arc<Self> {
-        let (messages, reservation) = (VecDeque::new(), Reservation::new(pool, Direction::Output));
-        let mail =
-            Mail { messages, taken: 0, backlog: 0, sealed: 0, is_resp3: false, has_overflowed: false, reservation };
+        let mail = Mail {
+            messages: VecDeque::new(),
+            taken: 0,
+            backlog: 0,
+            sealed: 0,
+            is_resp3: false,
+            has_overflowed: false,
+            reservation: Reservation::new(pool, Direction::Output),
+        };
         Arc::new(Self { state: Mutex::new(mail), changed: Notify::new() })
     }
 
@@ -130,25 +158,27 @@ impl Mailbox {
     /// `is_exhausted` means that the pool had no memory left when the message arrived.
     pub(super) fn push(&self, message: &Arc<Message>, is_exhausted: bool) {
         let mut mail = self.mail();
-        let before = mail.backlog;
+        let was_empty = mail.backlog == 0;
         let limit = if is_exhausted { OWN_BYTES } else { backlog_bytes(mail.reservation.pool()).max(message.len()) };
-        if mail.has_overflowed || before + message.len() > limit {
+        if mail.has_overflowed || mail.backlog + message.len() > limit {
             mail.overflow();
         } else {
             let marker = if mail.is_resp3 { b'>' } else { b'*' };
-            mail.messages.push_back((marker, Arc::clone(message)));
+            mail.messages.push_back(Queued { marker, message: Arc::clone(message) });
             mail.backlog += message.len();
             mail.account();
         }
-        if before == 0 || mail.has_overflowed {
+
+        if was_empty || mail.has_overflowed {
             self.changed.notify_one();
         }
     }
 
     /// Makes the messages so far precede the next reply, and sets the protocol of later ones.
     pub(super) fn seal(&self, is_resp3: bool) {
-        let mail = &mut *self.mail();
-        (mail.sealed, mail.is_resp3) = (mail.backlog, is_resp3);
+        let mut mail = self.mail();
+        mail.sealed = mail.backlog;
+        mail.is_resp3 = is_resp3;
     }
 
     /// Waits for the next piece if it is `wanted`, and otherwise only for an overflow.
@@ -163,6 +193,7 @@ impl Mailbox {
                 }
                 mail => mail.backlog > 0,
             };
+
             if has_backlog {
                 is_stalled = timeout(RECLAIM_INTERVAL, self.changed.notified()).await.is_err();
             } else {

@@ -5,6 +5,9 @@
 //! (`commands/`) in a transaction of the core. The buffers return once the replies are durable. A batch thus costs one
 //! channel round trip and one socket write, however many commands it has.
 //!
+//! In primary mode, `forward.rs` first takes the client to the primary. If a write needs a majority there, the session
+//! asks `quorum` for a permit before it runs, and `outbox.rs` holds the batch's replies until `quorum` confirms them.
+//!
 //! `limits.rs` has the limits, and `budget.rs` retries a command that is short of memory.
 
 mod batch;

@@ -6,7 +6,7 @@ use super::context::{Client, Context, DATABASES, Shared};
 use super::error::{Cause, Error, Result, quoted};
 use super::limits::COLLECTION_KEY_BYTES_MAX;
 use super::parser::Args;
-use super::refusals::listed;
+use super::refusals::find_refusal;
 use super::spec::{Class, Command, Handler};
 use super::stats::{SLOW_COMMAND, Timer};
 use super::table::lookup;
@@ -19,16 +19,22 @@ const UNCHECKED_ARGUMENTS: usize = 4_096;
 
 /// Runs a handler, and counts its refusal, or its hits and misses.
 #[inline]
-pub(super) fn observe(cx: &mut Context<'_, '_>, command: &Command, handler: Handler, args: Args<'_>) -> Result {
+pub(super) fn run_handler(cx: &mut Context<'_, '_>, command: &Command, handler: Handler, args: Args<'_>) -> Result {
     let start = cx.out.len();
     command.touch(cx, args);
+
     let is_large = args.size() > COLLECTION_KEY_BYTES_MAX || args.len() > UNCHECKED_ARGUMENTS;
     let result = if is_large { run_large(cx, command, handler, args) } else { handler(cx, args) };
-    result.inspect_err(|error| record_refusal(cx.shared, cx.client, args, error))?;
+    if let Err(error) = result {
+        record_refusal(cx.shared, cx.client, args, &error);
+        return Err(error);
+    }
+
     if command.class == Class::Read && !command.is_scripting() {
         let counts = cx.shared.handle.counts();
         // A value or a positive number in the reply saves a second lookup.
-        if matches!(cx.out.bytes.get(start..), Some([b'$' | b':', b'1'..=b'9', ..])) && command.has_one_key() {
+        let reply_shows_hit = matches!(cx.out.bytes.get(start..), Some([b'$' | b':', b'1'..=b'9', ..]));
+        if reply_shows_hit && command.has_one_key() {
             counts.one_in_replica_task(Count::RedisHit);
             return Ok(());
         }
@@ -48,24 +54,29 @@ fn run_large(cx: &mut Context<'_, '_>, command: &Command, handler: Handler, args
     for (argument, index) in args.skip(1).zip(1..) {
         if argument.len() > name_bytes_max && command.is_name(index) {
             return Err(Error::name_too_long(name_bytes_max));
-        } else if command.class == Class::Grow {
+        }
+        if command.class == Class::Grow {
             cx.allow_value(argument.len())?;
         }
     }
+
+    if command.class < Class::Write {
+        return handler(cx, args);
+    }
+
+    // A write must not create a collection with an oversized key. An imported one with such a key stays usable.
     let databases = if command.name == "copy" { 0..DATABASES } else { cx.client.database..cx.client.database + 1 };
-    // An imported collection can have a longer key, and stays usable.
     let oversized_collections = |cx: &Context<'_, '_>| {
         let names = command.keys(args).filter(|name| name.len() > COLLECTION_KEY_BYTES_MAX);
         let keys = names.flat_map(|name| databases.clone().map(move |database| Key::new(database, name)));
         keys.filter(|key| cx.tx.get(key).is_some_and(|found| found.kind() != Kind::String)).count()
     };
-    let before = (command.class >= Class::Write).then(|| oversized_collections(cx));
+    let oversized_before = oversized_collections(cx);
     handler(cx, args)?;
-    if before.is_some_and(|before| oversized_collections(cx) > before) {
-        Err(Error::COLLECTION_KEY_TOO_LONG)
-    } else {
-        Ok(())
+    if oversized_collections(cx) > oversized_before {
+        return Err(Error::COLLECTION_KEY_TOO_LONG);
     }
+    Ok(())
 }
 
 /// Records a command that has ended.
@@ -75,12 +86,12 @@ pub(super) fn record_call(
     client: &Client,
     command: &Command,
     args: Args<'_>,
-    timer: Timer,
+    timer: Option<Timer>,
     has_failed: bool,
 ) {
-    let duration = shared.stats.finish(timer, command.id, has_failed);
+    let Some(duration) = shared.stats.finish(timer, command.id, has_failed) else { return };
     // The commands that need no token can contain one.
-    if let Some(duration) = duration.filter(|duration| *duration >= SLOW_COMMAND && command.class != Class::Open) {
+    if duration >= SLOW_COMMAND && command.class != Class::Open {
         shared.stats.log_slow(args, &client.profile, &client.name, duration);
     }
 }
@@ -89,12 +100,18 @@ pub(super) fn record_call(
 /// application, so the log may be the only trace.
 #[cold]
 pub(super) fn record_refusal(shared: &Shared, client: &Client, args: Args<'_>, error: &Error) {
-    if error.cause != Cause::Refused || client.role.is_none() {
+    if error.cause != Cause::Refused || !client.is_authenticated() {
         return;
     }
-    let name = lookup(args.get(0)).map(|command| command.name).or_else(|| Some(listed(args.get(0))?.0));
+
+    let name = match lookup(args.get(0)) {
+        Some(command) => Some(command.name),
+        None => find_refusal(args.get(0)).map(|refusal| refusal.command),
+    };
     shared.handle.counts().refuse(name.unwrap_or(OTHER_COMMAND));
-    if shared.stats.is_first_refusal(name.unwrap_or(OTHER_COMMAND), "") {
+
+    let is_first = shared.stats.note_refusal(name.unwrap_or(OTHER_COMMAND), "");
+    if is_first {
         // The error for an unknown command repeats its arguments, which may be secret.
         let reason = if name.is_some() { error.reason() } else { "Redis 7.0 has no such command" };
         log_refusal(&quoted(args.get(0)), reason);
@@ -106,13 +123,15 @@ pub(super) fn record_refusal(shared: &Shared, client: &Client, args: Args<'_>, e
 pub(super) fn record_limit(shared: &Shared, command: Option<&'static str>, error: &Error) {
     if matches!(error.cause, Cause::Limit | Cause::BuffersFull | Cause::WorkspaceFull) {
         shared.handle.counts().refuse(command.unwrap_or(OTHER_COMMAND));
-        if shared.stats.is_first_refusal(command.unwrap_or(OTHER_COMMAND), error.reason()) {
+        let is_first = shared.stats.note_refusal(command.unwrap_or(OTHER_COMMAND), error.reason());
+        if is_first {
             log_refusal(command.unwrap_or("?"), error.reason());
         }
     }
 }
 
 fn log_refusal(command: &str, reason: &str) {
-    let (command, reason) = (command.to_uppercase(), reason.replace(char::is_control, " "));
+    let command = command.to_uppercase();
+    let reason = reason.replace(char::is_control, " ");
     tracing::warn!("refused the Redis command {command:?}, whose later refusals are only counted: {reason}");
 }

@@ -18,12 +18,21 @@ const CHUNK_BYTES_MIN: usize = 16 << 10;
 /// A connection keeps executing until the replies of this many batches are held.
 const HELD_BATCHES_MAX: usize = 16;
 
+/// Output that the client may not receive yet.
+#[derive(Debug)]
+struct Held {
+    /// `None` if the output waits only for the held output before it.
+    confirmation: Option<oneshot::Receiver<()>>,
+    bytes: Vec<u8>,
+}
+
 /// See the [module](self).
 #[derive(Debug)]
 pub(super) struct Outbox {
+    /// The output that waits only for the socket.
     chunks: VecDeque<Vec<u8>>,
-    /// The output that follows the chunks, each part with the confirmation that it waits for.
-    held: VecDeque<(Option<oneshot::Receiver<()>>, Vec<u8>)>,
+    /// The output that follows the chunks.
+    held: VecDeque<Held>,
     /// The bytes of the first chunk that have been written.
     written: usize,
     /// The total size of the chunks and of the held output.
@@ -48,10 +57,12 @@ impl Outbox {
 
     /// Whether the connection has to wait before it executes more commands.
     pub(super) fn is_full(&self) -> bool {
-        self.held.len() >= HELD_BATCHES_MAX
-            || self.reservation.bytes() > 0
-                && (self.reservation.bytes() >= self.reservation.pool().size() / 4
-                    || self.reservation.pool().is_tight())
+        if self.held.len() >= HELD_BATCHES_MAX {
+            return true;
+        }
+        let bytes = self.reservation.bytes();
+        let pool = self.reservation.pool();
+        bytes > 0 && (bytes >= pool.size() / 4 || pool.is_tight())
     }
 
     /// Writes replies as far as that is possible without waiting, and keeps the rest. Leaves `replies` empty.
@@ -62,11 +73,15 @@ impl Outbox {
         replies: &mut Vec<u8>,
         confirmation: Option<oneshot::Receiver<()>>,
     ) -> io::Result<()> {
-        if !replies.is_empty() && (confirmation.is_some() || !self.held.is_empty()) {
+        // No reply is sent before its write is confirmed, and none overtakes an earlier one.
+        let must_hold = confirmation.is_some() || !self.held.is_empty();
+        if must_hold && !replies.is_empty() {
             self.reservation.set(self.reservation.bytes() + replies.len());
             replies.shrink_to_fit();
-            self.held.push_back((confirmation, std::mem::take(replies)));
+            self.held.push_back(Held { confirmation, bytes: std::mem::take(replies) });
         }
+
+        // If the socket takes all replies, the connection keeps their buffer.
         if self.chunks.is_empty() && !replies.is_empty() {
             self.needs_flush = true;
             if let Poll::Ready(written) = Pin::new(&mut *stream).poll_write(cx, replies) {
@@ -77,11 +92,18 @@ impl Outbox {
                 replies.clear();
             }
         }
+
         if !replies.is_empty() {
             self.reservation.set(self.reservation.bytes() + replies.len());
             self.push(std::mem::take(replies));
         }
-        while !self.is_empty() && self.poll_write(cx, stream)?.is_ready() {}
+
+        while !self.is_empty() {
+            let progress = self.poll_write(cx, stream)?;
+            if progress.is_pending() {
+                break;
+            }
+        }
         Ok(())
     }
 
@@ -96,11 +118,12 @@ impl Outbox {
     /// Ready when the first held output has become a chunk. Fails if its write was not confirmed: the write may still
     /// take effect, so neither its reply nor an error would be true.
     fn poll_release(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some((Some(confirmation), _)) = self.held.front_mut() {
+        if let Some(Held { confirmation: Some(confirmation), .. }) = self.held.front_mut() {
             ready!(Pin::new(confirmation).poll(cx)).map_err(|_| io::Error::other("a write was not confirmed"))?;
         }
-        let Some((_, chunk)) = self.held.pop_front() else { return Poll::Pending };
-        self.push(chunk);
+
+        let Some(released) = self.held.pop_front() else { return Poll::Pending };
+        self.push(released.bytes);
         self.needs_flush = true;
         Poll::Ready(Ok(()))
     }
@@ -123,10 +146,13 @@ impl Outbox {
             self.needs_flush = false;
             return Poll::Ready(Ok(()));
         };
-        match ready!(Pin::new(stream).poll_write(cx, chunk.get(self.written..).unwrap_or_default()))? {
+
+        let unwritten = chunk.get(self.written..).unwrap_or_default();
+        match ready!(Pin::new(stream).poll_write(cx, unwritten))? {
             0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
             written => self.written += written,
         }
+
         if self.written >= chunk.len() {
             self.reservation.set(self.reservation.bytes() - chunk.len());
             self.written = 0;

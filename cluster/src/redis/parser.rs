@@ -62,6 +62,13 @@ struct Span {
     end: u32,
 }
 
+/// The line that starts an array or a bulk string.
+struct Header {
+    length: i64,
+    /// The position after the line.
+    end: usize,
+}
+
 /// The arguments of a command. The first is its name.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Args<'a> {
@@ -115,7 +122,13 @@ impl Commands {
     #[inline]
     pub(super) fn get(&self, index: usize) -> Option<Args<'_>> {
         let start = index.checked_sub(1).and_then(|previous| self.ends.get(previous)).map_or(0, |end| *end as usize);
-        Some(Args { bytes: &self.bytes, spans: self.spans.get(start..*self.ends.get(index)? as usize)? })
+        let end = *self.ends.get(index)? as usize;
+        Some(Args { bytes: &self.bytes, spans: self.spans.get(start..end)? })
+    }
+
+    /// The number of spans that belong to complete commands.
+    fn complete_spans(&self) -> usize {
+        self.ends.last().map_or(0, |end| *end as usize)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = Args<'_>> {
@@ -135,14 +148,18 @@ impl Commands {
 
     /// Appends a copy of a command, unless the list would exceed `bytes_max`.
     pub(super) fn push(&mut self, args: impl IntoIterator<Item = impl AsRef<[u8]>>, bytes_max: usize) -> bool {
-        let (bytes, spans) = (self.bytes.len(), self.spans.len());
+        let bytes_before = self.bytes.len();
+        let spans_before = self.spans.len();
         for argument in args {
-            let (start, argument) = (self.bytes.len(), argument.as_ref());
-            if start + argument.len() + 2 * size_of_val(&self.spans[..]) > bytes_max.min(REQUEST_BYTES_MAX) {
-                self.bytes.truncate(bytes);
-                self.spans.truncate(spans);
+            let argument = argument.as_ref();
+            let start = self.bytes.len();
+            let new_size = start + argument.len() + 2 * size_of_val(&self.spans[..]);
+            if new_size > bytes_max.min(REQUEST_BYTES_MAX) {
+                self.bytes.truncate(bytes_before);
+                self.spans.truncate(spans_before);
                 return false;
             }
+
             if self.bytes.capacity() - start < argument.len() {
                 // The capacity grows in small steps, because it is charged to the buffer pool.
                 self.bytes.reserve_exact(argument.len().max(start / 16 + 256));
@@ -215,15 +232,20 @@ impl Requests {
     /// The length that the input will have at the end of the argument that is arriving, if that is known.
     pub(super) fn awaited_len(&self) -> Option<usize> {
         let is_in_argument = self.missing > 0 && !self.is_skipping && self.error.is_none();
-        let (length, start) = self.length(ProtocolError::ArgumentLength).ok().flatten().filter(|_| is_in_argument)?;
-        Some(start + usize::try_from(length).ok().filter(|length| *length <= ARGUMENT_BYTES_MAX)? + 2)
+        if !is_in_argument {
+            return None;
+        }
+
+        let Ok(Some(header)) = self.header(ProtocolError::ArgumentLength) else { return None };
+        let length = usize::try_from(header.length).ok().filter(|length| *length <= ARGUMENT_BYTES_MAX)?;
+        Some(header.end + length + 2)
     }
 
     /// Whether the request ends with the argument that is arriving, or with a few options after it.
     pub(super) fn is_size_known(&self) -> bool {
-        let first = self.commands.ends.last().map_or(0, |end| *end as usize);
-        let args = Args { bytes: &self.commands.bytes, spans: self.commands.spans.get(first..).unwrap_or_default() };
-        self.missing == 1 || args.len() == 2 && args.get(0).eq_ignore_ascii_case(b"set")
+        let spans = self.commands.spans.get(self.commands.complete_spans()..).unwrap_or_default();
+        let arrived = Args { bytes: &self.commands.bytes, spans };
+        self.missing == 1 || (arrived.len() == 2 && arrived.get(0).eq_ignore_ascii_case(b"set"))
     }
 
     pub(super) fn is_skipping(&self) -> bool {
@@ -242,8 +264,10 @@ impl Requests {
 
     #[cold]
     fn start_skipping(&mut self, reason: Skip) {
-        self.commands.spans.truncate(self.commands.ends.last().map_or(0, |end| *end as usize));
-        (self.is_skipping, self.skip, self.start) = (true, reason, self.position);
+        self.commands.spans.truncate(self.commands.complete_spans());
+        self.is_skipping = true;
+        self.skip = reason;
+        self.start = self.position;
     }
 
     /// Discards what has arrived of an argument, and returns whether that was all of it.
@@ -281,7 +305,9 @@ impl Requests {
                 match self.parse_request(is_authenticated) {
                     Ok(true) => {
                         self.start = self.position;
-                        if std::mem::take(&mut self.is_skipping) {
+                        // `skip` has the reason for only one request, so a skipped request ends the batch.
+                        if self.is_skipping {
+                            self.is_skipping = false;
                             break;
                         }
                     }
@@ -290,6 +316,7 @@ impl Requests {
                 }
             }
         }
+
         if self.next < self.commands.len() {
             return Ok(true);
         }
@@ -301,15 +328,22 @@ impl Requests {
     #[cold]
     pub(super) fn release_executed(&mut self) {
         self.discard_executed();
-        self.discard_input(self.commands.spans.first().map_or(self.start, |span| self.start.min(span.start as usize)));
+        let first_needed = self.commands.spans.first().map_or(self.start, |span| self.start.min(span.start as usize));
+        self.discard_input(first_needed);
         self.shrink();
     }
 
     fn discard_executed(&mut self) {
         let Commands { spans, ends, .. } = &mut self.commands;
-        let executed = ends.drain(..std::mem::take(&mut self.next).min(ends.len())).next_back().unwrap_or(0);
-        spans.drain(..executed as usize);
-        ends.iter_mut().for_each(|end| *end -= executed);
+        let executed = self.next.min(ends.len());
+        let executed_spans = ends[..executed].last().copied().unwrap_or(0);
+
+        self.next = 0;
+        ends.drain(..executed);
+        spans.drain(..executed_spans as usize);
+        for end in ends {
+            *end -= executed_spans;
+        }
     }
 
     /// Removes the first `len` bytes of the input, to which no command may refer.
@@ -333,20 +367,27 @@ impl Requests {
                 Some(b'*') => {}
                 Some(_) => return self.parse_inline(),
             }
-            let Some((count, end)) = self.length(ProtocolError::ArgumentCount)? else { return Ok(false) };
+
+            let Some(Header { length: count, end }) = self.header(ProtocolError::ArgumentCount)? else {
+                return Ok(false);
+            };
             if count > ARGUMENTS_MAX {
                 return Err(ProtocolError::ArgumentCount);
             }
             if !is_authenticated && count > UNAUTHENTICATED_ARGUMENTS_MAX as i64 {
                 return Err(ProtocolError::UnauthenticatedCount);
             }
-            (self.position, self.missing) = (end, count.max(0) as usize);
+
+            self.position = end;
+            self.missing = count.max(0) as usize;
             if self.missing == 0 {
                 return Ok(true);
             }
         }
+
         while self.missing > 0 {
-            if !self.parse_bulk(is_authenticated)? {
+            let is_complete = self.parse_bulk(is_authenticated)?;
+            if !is_complete {
                 return Ok(false);
             }
             self.missing -= 1;
@@ -355,31 +396,38 @@ impl Requests {
         Ok(true)
     }
 
+    /// Continues the current argument, and returns whether it is complete.
     #[inline]
     fn parse_bulk(&mut self, is_authenticated: bool) -> Result<bool, ProtocolError> {
         if self.skipped_bytes > 0 {
             return Ok(self.skip_argument());
         }
+
         match self.commands.bytes.get(self.position) {
             None => return Ok(false),
             Some(b'$') => {}
             Some(other) => return Err(ProtocolError::ExpectedBulk(*other)),
         }
-        let Some((length, start)) = self.length(ProtocolError::ArgumentLength)? else { return Ok(false) };
+        let Some(Header { length, end: start }) = self.header(ProtocolError::ArgumentLength)? else { return Ok(false) };
         if !(0..=REDIS_ARGUMENT_BYTES_MAX as i64).contains(&length) {
             return Err(ProtocolError::ArgumentLength);
         }
-        if !is_authenticated && length as usize > UNAUTHENTICATED_ARGUMENT_BYTES_MAX {
+        let length = length as usize;
+        if !is_authenticated && length > UNAUTHENTICATED_ARGUMENT_BYTES_MAX {
             return Err(ProtocolError::UnauthenticatedLength);
         }
-        let end = start + length as usize;
-        if !self.is_skipping && (length as usize > ARGUMENT_BYTES_MAX || end + 2 - self.start > REQUEST_BYTES_MAX) {
+
+        let end = start + length;
+        let is_too_large = || length > ARGUMENT_BYTES_MAX || end + 2 - self.start > REQUEST_BYTES_MAX;
+        if !self.is_skipping && is_too_large() {
             self.start_skipping(Skip::TooLarge);
         }
         if self.is_skipping {
-            (self.position, self.skipped_bytes) = (start, length as usize + 2);
+            self.position = start;
+            self.skipped_bytes = length + 2;
             return Ok(self.skip_argument());
         }
+
         match self.commands.bytes.get(end..end + 2) {
             None => return Ok(false),
             Some(b"\r\n") => {}
@@ -390,30 +438,42 @@ impl Requests {
         Ok(true)
     }
 
-    /// The number after the type byte at the current position, and the end of its line. `None` if that is incomplete.
+    /// The header at the current position, whose type byte is not checked. `None` if it is incomplete.
     #[inline(always)]
-    fn length(&self, invalid: ProtocolError) -> Result<Option<(i64, usize)>, ProtocolError> {
+    fn header(&self, invalid: ProtocolError) -> Result<Option<Header>, ProtocolError> {
         // Most lengths have one or two digits.
         match self.commands.bytes.get(self.position..).and_then(<[u8]>::first_chunk) {
-            Some([_, ones @ b'0'..=b'9', b'\r', b'\n', _]) => Ok(Some(((ones - b'0').into(), self.position + 4))),
-            Some([_, tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n']) => {
-                Ok(Some((((tens - b'0') * 10 + (ones - b'0')).into(), self.position + 5)))
+            Some([_, ones @ b'0'..=b'9', b'\r', b'\n', _]) => {
+                Ok(Some(Header { length: (ones - b'0').into(), end: self.position + 4 }))
             }
-            _ => self.any_length(invalid),
+            Some([_, tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n']) => {
+                let length = (tens - b'0') * 10 + (ones - b'0');
+                Ok(Some(Header { length: length.into(), end: self.position + 5 }))
+            }
+            _ => self.any_header(invalid),
         }
     }
 
-    fn any_length(&self, invalid: ProtocolError) -> Result<Option<(i64, usize)>, ProtocolError> {
+    fn any_header(&self, invalid: ProtocolError) -> Result<Option<Header>, ProtocolError> {
         let bytes = &self.commands.bytes;
         let is_negative = bytes.get(self.position + 1) == Some(&b'-');
         let first = self.position + 1 + usize::from(is_negative);
-        let (mut at, mut value) = (first, 0_i64);
-        while let Some(digit @ b'0'..=b'9') = bytes.get(at).filter(|_| at - first < LENGTH_DIGITS_MAX) {
-            (at, value) = (at + 1, value * 10 + i64::from(digit - b'0'));
+
+        let mut at = first;
+        let mut value = 0_i64;
+        while at - first < LENGTH_DIGITS_MAX
+            && let Some(digit @ b'0'..=b'9') = bytes.get(at)
+        {
+            value = value * 10 + i64::from(digit - b'0');
+            at += 1;
         }
+
         match bytes.get(at..).unwrap_or_default() {
             [] | [b'\r'] => Ok(None),
-            [b'\r', b'\n', ..] if at > first => Ok(Some((if is_negative { -value } else { value }, at + 2))),
+            [b'\r', b'\n', ..] if at > first => {
+                let length = if is_negative { -value } else { value };
+                Ok(Some(Header { length, end: at + 2 }))
+            }
             _ => Err(invalid),
         }
     }
@@ -425,13 +485,17 @@ impl Requests {
             self.position = limit;
             return if limit - self.start == INLINE_BYTES_MAX { Err(ProtocolError::InlineLength) } else { Ok(false) };
         };
-        let (line, before, mut at) = (bytes.get_mut(..end).unwrap_or_default(), spans.len(), self.start);
+
+        let line = bytes.get_mut(..end).unwrap_or_default();
+        let spans_before = spans.len();
+        let mut at = self.start;
         while let Some(start) = (at..end).find(|at| !line.get(*at).is_some_and(u8::is_ascii_whitespace)) {
-            let word_end;
-            (word_end, at) = unquote(line, start)?;
-            spans.push(Span { start: start as u32, end: word_end as u32 });
+            let word = unquote(line, start)?;
+            spans.push(Span { start: start as u32, end: word.end as u32 });
+            at = word.end_as_sent;
         }
-        if spans.len() > before {
+
+        if spans.len() > spans_before {
             ends.push(spans.len() as u32);
         }
         self.position = end + 1;
@@ -439,22 +503,35 @@ impl Requests {
     }
 }
 
-/// Removes the quotes and escapes of the word at `start`, in place. Returns the word's new end, and its end as sent.
-fn unquote(line: &mut [u8], start: usize) -> Result<(usize, usize), ProtocolError> {
+/// A word of an inline command, which may have become shorter than it was sent.
+struct Unquoted {
+    end: usize,
+    end_as_sent: usize,
+}
+
+/// Removes the quotes and escapes of the word at `start`, in place.
+fn unquote(line: &mut [u8], start: usize) -> Result<Unquoted, ProtocolError> {
     let hex = |digit: &u8| char::from(*digit).to_digit(16).map(|value| value as u8);
-    let (mut read, mut written, mut quote) = (start, start, None);
+    let mut read = start;
+    let mut written = start;
+    let mut quote = None;
     loop {
         let (byte, width) = match (quote, line.get(read..).unwrap_or_default()) {
-            (None, []) => return Ok((written, read)),
-            (None, [blank, ..]) if blank.is_ascii_whitespace() => return Ok((written, read)),
+            (None, []) => break,
+            (None, [blank, ..]) if blank.is_ascii_whitespace() => break,
             (None, [opening @ (b'"' | b'\''), ..]) => {
-                (quote, read) = (Some(*opening), read + 1);
+                quote = Some(*opening);
+                read += 1;
                 continue;
             }
             (Some(_), []) => return Err(ProtocolError::UnbalancedQuotes),
             (Some(opening), [closing, rest @ ..]) if opening == *closing => {
                 let ends_word = rest.first().is_none_or(u8::is_ascii_whitespace);
-                return if ends_word { Ok((written, read + 1)) } else { Err(ProtocolError::UnbalancedQuotes) };
+                if !ends_word {
+                    return Err(ProtocolError::UnbalancedQuotes);
+                }
+                read += 1;
+                break;
             }
             (Some(b'"'), [b'\\', b'x', high, low, ..]) if let Some((high, low)) = hex(high).zip(hex(low)) => {
                 (high << 4 | low, 4)
@@ -470,9 +547,12 @@ fn unquote(line: &mut [u8], start: usize) -> Result<(usize, usize), ProtocolErro
             (Some(b'\''), [b'\\', b'\'', ..]) => (b'\'', 2),
             (_, [byte, ..]) => (*byte, 1),
         };
+
         if let Some(place) = line.get_mut(written) {
             *place = byte;
         }
-        (read, written) = (read + width, written + 1);
+        read += width;
+        written += 1;
     }
+    Ok(Unquoted { end: written, end_as_sent: read })
 }

@@ -67,7 +67,7 @@ impl Registry {
         channel: &[u8],
         steps: &mut usize,
     ) -> impl Iterator<Item = (Option<&[u8]>, &Subscribers)> {
-        let patterns = self.names[Scope::Pattern as usize].iter().take_while(move |_| scope == Scope::Channel);
+        let patterns = (scope == Scope::Channel).then_some(&self.names[Scope::Pattern as usize]).into_iter().flatten();
         let patterns = patterns.filter(move |(pattern, _)| {
             glob::matches_within(pattern, channel, steps) == Some(true) && may_match(pattern, channel)
         });
@@ -123,19 +123,25 @@ impl Hub {
         self.pool.used_for(Direction::Output) >= self.pool.capacity()
     }
 
-    /// Passes a message in the format of [`encode`] to the local subscribers. `keep` is called at most once.
+    /// Passes a message in the format of [`encode`] to the local subscribers. `keep` makes the copy of the payload that
+    /// they share, and is called at most once.
     fn deliver(&self, body: &[u8], mut is_exhausted: bool, keep: impl Fn(&[u8]) -> Bytes) {
-        let (Some((scope, channel, payload)), mut kept, mut steps) = (decode(body), None, MATCH_STEPS_MAX) else {
-            return;
-        };
+        let Some((scope, channel, payload)) = decode(body) else { return };
+
+        let mut kept = None;
+        let mut steps = MATCH_STEPS_MAX;
         for (pattern, subscribers) in self.registry().matching(scope, channel, &mut steps) {
             let words: &[&[u8]] = match pattern {
                 Some(pattern) => &[b"pmessage", pattern, channel],
                 None if scope == Scope::Shard => &[b"smessage", channel],
                 None => &[b"message", channel],
             };
-            let message = Message::new(words, kept.get_or_insert_with(|| keep(payload)).clone(), &self.pool);
-            subscribers.values().for_each(|mailbox| mailbox.push(&message, is_exhausted));
+            let shared_payload = kept.get_or_insert_with(|| keep(payload));
+            let message = Message::new(words, shared_payload.clone(), &self.pool);
+
+            for mailbox in subscribers.values() {
+                mailbox.push(&message, is_exhausted);
+            }
             is_exhausted = self.is_exhausted();
         }
     }
@@ -153,6 +159,14 @@ fn decode(body: &[u8]) -> Option<(Scope, &[u8], &[u8])> {
     Some((scope, channel, payload))
 }
 
+/// A message that waits for the commit of its transaction.
+#[derive(Debug)]
+struct Unsent {
+    body: Publication,
+    /// `None` until the transaction has ended.
+    receipt: Option<Receipt>,
+}
+
 /// The subscriptions and the uncommitted messages of one connection. Dropping it unsubscribes.
 #[derive(Debug, Default)]
 pub(super) struct PubSub {
@@ -161,8 +175,7 @@ pub(super) struct PubSub {
     /// By [`Scope`].
     names: [BTreeSet<Arc<[u8]>>; 3],
     subscription_bytes: usize,
-    /// Each message with the receipt of its transaction, once that has ended.
-    unsent: Vec<(Publication, Option<Receipt>)>,
+    unsent: Vec<Unsent>,
     unsent_bytes: usize,
 }
 
@@ -191,14 +204,17 @@ impl PubSub {
     pub(super) fn subscribe(&mut self, hub: &Arc<Hub>, scope: Scope, name: &[u8]) {
         let (hub, mailbox) = self.subscriber.get_or_insert_with(|| (Arc::clone(hub), Mailbox::new(&hub.pool)));
         let name = Arc::from(name);
-        if self.names[scope as usize].insert(Arc::clone(&name)) {
+        let is_new = self.names[scope as usize].insert(Arc::clone(&name));
+        if is_new {
             self.subscription_bytes += name.len() + ITEM_BYTES;
             hub.registry().insert(scope, &name, mailbox);
         }
     }
 
     pub(super) fn unsubscribe(&mut self, scope: Scope, name: &[u8]) {
-        if let Some((hub, mailbox)) = self.subscriber.as_ref().filter(|_| self.names[scope as usize].remove(name)) {
+        let Some((hub, mailbox)) = &self.subscriber else { return };
+        let was_subscribed = self.names[scope as usize].remove(name);
+        if was_subscribed {
             self.subscription_bytes -= name.len() + ITEM_BYTES;
             hub.registry().remove(scope, name, mailbox);
         }
@@ -225,27 +241,29 @@ impl PubSub {
     pub(super) fn publish(&mut self, scope: Scope, channel: &[u8], payload: &[u8]) {
         let body = encode(scope, channel, payload);
         self.unsent_bytes += body.len() + ITEM_BYTES;
-        self.unsent.push((body, None));
+        self.unsent.push(Unsent { body, receipt: None });
     }
 
     /// Keeps the messages of the current transaction if it has a receipt, and discards them otherwise.
     #[inline]
     pub(super) fn end_transaction(&mut self, receipt: Option<&Receipt>) {
         let Some(receipt) = receipt else {
-            while let Some((body, _)) = self.unsent.pop_if(|(_, receipt)| receipt.is_none()) {
-                self.unsent_bytes -= body.len() + ITEM_BYTES;
+            while let Some(message) = self.unsent.pop_if(|message| message.receipt.is_none()) {
+                self.unsent_bytes -= message.body.len() + ITEM_BYTES;
             }
             return;
         };
-        let current = self.unsent.iter_mut().rev().take_while(|(_, receipt)| receipt.is_none());
-        current.for_each(|(_, place)| *place = Some(*receipt));
+
+        for message in self.unsent.iter_mut().rev().take_while(|message| message.receipt.is_none()) {
+            message.receipt = Some(*receipt);
+        }
     }
 
     /// Sends the messages whose transactions were committed. The batch must have no writes left that wait for the disk.
     #[inline]
     pub(super) fn send(&mut self, hub: &Hub, messenger: &Messenger, member: &Member<Heap>) {
         self.unsent_bytes = 0;
-        for (body, receipt) in std::mem::take(&mut self.unsent) {
+        for Unsent { body, receipt } in std::mem::take(&mut self.unsent) {
             if receipt.is_some_and(|receipt| member.is_committed(&receipt) == Ok(true)) {
                 let is_exhausted = hub.is_exhausted();
                 let body =

@@ -46,27 +46,31 @@ const REFUSALS: &[(&str, &str)] = &[
     ("sort sort_ro lcs swapdb object debug lolwut", "it is not implemented"),
 ];
 
-/// The name of a refused command as a constant, and the reason.
-pub(super) fn listed(name: &[u8]) -> Option<(&'static str, &'static str)> {
-    let mut all = REFUSALS.iter().flat_map(|(names, reason)| names.split(' ').map(move |name| (name, *reason)));
-    all.find(|(listed, _)| listed.as_bytes().eq_ignore_ascii_case(name))
+pub(super) struct Refusal {
+    /// In lower case.
+    pub(super) command: &'static str,
+    reason: &'static str,
+}
+
+pub(super) fn find_refusal(name: &[u8]) -> Option<Refusal> {
+    REFUSALS.iter().find_map(|(commands, reason)| {
+        let command = commands.split(' ').find(|command| command.as_bytes().eq_ignore_ascii_case(name))?;
+        Some(Refusal { command, reason })
+    })
 }
 
 /// The error for a command that is not in the table.
 #[cold]
 pub(super) fn unknown_command(args: Args<'_>) -> Error {
     let name = quoted(args.get(0));
-    match listed(args.get(0)) {
+    if let Some(Refusal { command, reason }) = find_refusal(args.get(0)) {
         // Clients find out by this error that the server is standalone, so it is no refusal.
-        Some(("cluster", reason)) => {
+        if command == "cluster" {
             return Error::new(format!("ERR This instance has cluster support disabled: {reason}"));
         }
-        Some((_, reason)) => {
-            return Error::new(format!("ERR {} is not supported: {reason}", name.to_uppercase()))
-                .caused_by(Cause::Refused);
-        }
-        None => {}
+        return Error::new(format!("ERR {} is not supported: {reason}", name.to_uppercase())).caused_by(Cause::Refused);
     }
+
     let mut shown = String::new();
     for argument in args.skip(1) {
         if shown.len() >= QUOTED_ARGUMENTS_BYTES {

@@ -89,15 +89,16 @@ impl Replies {
     pub(super) fn bulk(&mut self, bytes: &[u8]) {
         if self.dropped > 0 || self.len() + bytes.len() > self.limit {
             self.dropped = self.dropped.saturating_add(bytes.len() + EMPTY_STRING_BYTES);
-        } else {
-            // Doubling a buffer for one large value, and shrinking it afterwards, would fragment the heap.
-            if bytes.len() > LARGE_VALUE_BYTES.max(self.len()) {
-                self.bytes.reserve_exact(bytes.len() + FRAMING_BYTES);
-            }
-            self.header(b'$', bytes.len() as i64);
-            self.bytes.extend_from_slice(bytes);
-            self.bytes.extend_from_slice(b"\r\n");
+            return;
         }
+
+        // Doubling a buffer for one large value, and shrinking it afterwards, would fragment the heap.
+        if bytes.len() > LARGE_VALUE_BYTES.max(self.len()) {
+            self.bytes.reserve_exact(bytes.len() + FRAMING_BYTES);
+        }
+        self.header(b'$', bytes.len() as i64);
+        self.bytes.extend_from_slice(bytes);
+        self.bytes.extend_from_slice(b"\r\n");
     }
 
     /// Appends a text for people, which RESP3 clients print unquoted.
@@ -110,7 +111,9 @@ impl Replies {
             return self.bulk(text);
         }
         self.header(b'=', text.len() as i64 + 4);
-        [&format[..], b":", text, b"\r\n"].iter().for_each(|part| self.bytes.extend_from_slice(part));
+        for part in [&format[..], b":", text, b"\r\n"] {
+            self.bytes.extend_from_slice(part);
+        }
     }
 
     /// Appends a stored string, or null.

@@ -1,18 +1,18 @@
 //! The listener: the connection limit, socket options, TLS and shutdown.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use rustls::ServerConfig;
 use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use super::clients::Clients;
+use super::clients::{Addresses, Clients};
 use super::connection::CLIENT_TIMEOUT;
 use super::context::{RedisConfig, Shared};
 use super::forward::{Router, TOO_MANY_CLIENTS};
@@ -70,24 +70,28 @@ pub fn serve(
     config: RedisConfig,
     stops: watch::Receiver<bool>,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(listen(ports, handle, config, stops))
+    let (listeners, tls) = ports;
+    Box::pin(listen(listeners, tls, handle, config, stops))
 }
 
 async fn listen(
-    (mut listeners, tls): (Vec<Listener>, Option<tls::InForce>),
+    mut listeners: Vec<Listener>,
+    tls: Option<tls::InForce>,
     handle: Handle,
     config: RedisConfig,
     mut stops: watch::Receiver<bool>,
 ) {
     let router = Router::new(Shared::new(handle, config));
-    let (shared, permits) = (&router.shared, &router.permits);
+    let Router { shared, permits, .. } = &*router;
     if shared.connections_max < CONNECTIONS_MAX {
-        let (files, clients) = (http::open_files_max(), shared.connections_max);
+        let files = http::open_files_max();
+        let clients = shared.connections_max;
         tracing::warn!(
             "the limit of {files} open files allows only {clients} Redis clients; raise `ulimit -n` to 14160 for \
              {CONNECTIONS_MAX}"
         );
     }
+
     let connection_stops = stops.clone();
     let accept_all = async {
         loop {
@@ -107,11 +111,15 @@ async fn listen(
                 continue;
             };
             shared.handle.counts().one(Count::RedisAccepted);
-            let (router, stops) = (Arc::clone(&router), connection_stops.clone());
+
+            let router = Arc::clone(&router);
+            let stops = connection_stops.clone();
             let tls = tls.as_ref().map(|tls| Arc::clone(&tls.borrow()));
             tokio::spawn(async move {
                 let result = serve_one(stream, tls, &router, stops).await;
-                let result = result.inspect_err(|why| tracing::debug!("Redis connection failed: {why}"));
+                if let Err(why) = &result {
+                    tracing::debug!("Redis connection failed: {why}");
+                }
                 router.shared.handle.counts().one(if result.is_ok() { Count::RedisClosed } else { Count::RedisBroken });
                 drop(permit);
             });
@@ -122,6 +130,7 @@ async fn listen(
         () = router.serve_forwarded() => {}
         _ = async { stops.wait_for(|stops| *stops).await.is_ok() } => {}
     }
+
     drop(listeners);
     // All permits are free once the last connection has closed.
     let _ = permits.acquire_many(shared.connections_max as u32).await;
@@ -137,42 +146,53 @@ async fn serve_one(
         Stream::Tcp(stream) => stream,
         Stream::Unix(stream) => return router.serve(Box::new(stream), None, stops).await,
     };
+
     // Nagle's algorithm would delay replies.
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL))?;
-    let addresses = (stream.peer_addr()?, stream.local_addr()?);
+
+    let addresses = Addresses { remote: stream.peer_addr()?, local: stream.local_addr()? };
     let Some(tls) = tls else { return serve_port(Box::new(stream), addresses, router, stops).await };
     // Boxed, so that the tasks of plain connections stay small.
-    Box::pin(async move {
-        let mut first = [http::TLS_HANDSHAKE];
-        if timeout(CLIENT_TIMEOUT, stream.peek(&mut first)).await?? == 0 {
-            return Ok(());
-        }
-        if first != [http::TLS_HANDSHAKE] {
-            stream.writable().await?;
-            stream.try_write(b"-ERR this port requires TLS; use rediss:// or redis-cli --tls\r\n")?;
-            // Unread input would reset the connection.
-            stream.try_read(&mut [0; 1_024])?;
-            return Err(io::Error::other("the client does not use TLS"));
-        }
-        // The configuration is that of HTTPS, which refuses clients that only offer other protocols.
-        let mut tls = Arc::unwrap_or_clone(tls);
-        tls.alpn_protocols.clear();
-        let stream = timeout(CLIENT_TIMEOUT, TlsAcceptor::from(Arc::new(tls)).accept(stream)).await??;
-        serve_port(Box::new(stream), addresses, router, stops).await
-    })
-    .await
+    Box::pin(serve_tls(stream, tls, addresses, router, stops)).await
+}
+
+async fn serve_tls(
+    stream: TcpStream,
+    tls: Arc<ServerConfig>,
+    addresses: Addresses,
+    router: &Router,
+    stops: watch::Receiver<bool>,
+) -> io::Result<()> {
+    let mut first = [http::TLS_HANDSHAKE];
+    let peeked_bytes = timeout(CLIENT_TIMEOUT, stream.peek(&mut first)).await??;
+    if peeked_bytes == 0 {
+        return Ok(());
+    }
+    if first != [http::TLS_HANDSHAKE] {
+        stream.writable().await?;
+        stream.try_write(b"-ERR this port requires TLS; use rediss:// or redis-cli --tls\r\n")?;
+        // Unread input would reset the connection.
+        stream.try_read(&mut [0; 1_024])?;
+        return Err(io::Error::other("the client does not use TLS"));
+    }
+
+    // The configuration is that of HTTPS, which refuses clients that only offer other protocols.
+    let mut tls = Arc::unwrap_or_clone(tls);
+    tls.alpn_protocols.clear();
+    let stream = timeout(CLIENT_TIMEOUT, TlsAcceptor::from(Arc::new(tls)).accept(stream)).await??;
+    serve_port(Box::new(stream), addresses, router, stops).await
 }
 
 async fn serve_port(
     stream: transport::Stream,
-    (peer, local): (SocketAddr, SocketAddr),
+    addresses: Addresses,
     router: &Router,
     stops: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    if router.shared.config.sentinel_port == Some(local.port()) {
-        Box::pin(sentinel::serve(stream, &router.shared, local.ip(), stops)).await
+    if router.shared.config.sentinel_port == Some(addresses.local.port()) {
+        Box::pin(sentinel::serve(stream, &router.shared, addresses.local.ip(), stops)).await
     } else {
-        router.serve(stream, Some((peer, local)), stops).await
+        router.serve(stream, Some(addresses), stops).await
     }
 }

@@ -9,11 +9,11 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, PREFETCH_KEYS_MAX};
 use rumormill_core::{Member, Receipt};
 
-use super::budget::{Attempts, workspace};
-use super::commands::client::{allow_watch, parse_wait};
+use super::budget::{Attempts, CommandMemory};
+use super::commands::client::{Wait, allow_watch};
 use super::context::{Client, Context, Restrictions, Settings, Shared, TimeLimit};
 use super::error::{Cause, Error, Result};
-use super::observer::{observe, record_call, record_limit, record_refusal};
+use super::observer::{record_call, record_limit, record_refusal, run_handler};
 use super::parser::{Args, Requests, Skip};
 use super::pubsub::Scope;
 use super::reply::Replies;
@@ -46,8 +46,9 @@ const PREFETCH_NAME_BYTES_MAX: usize = 256;
 pub(super) enum Pause {
     /// Its turn among the writers, after which the same command is tried again.
     Write,
-    /// A short time, after which the same command is tried again.
-    FeatureLevel,
+    /// A short time, in which a feature level may start or the primary may regain its right to write. The same command
+    /// is then tried again.
+    Retry,
     /// Memory to become free, after which the same command is tried again.
     Memory(Duration),
     /// Its turn for this much of the pool, after which the same command is tried again.
@@ -64,6 +65,26 @@ enum Step {
     Yield,
 }
 
+/// A reply that depends on changes that are not durable yet.
+#[derive(Debug)]
+struct Uncommitted {
+    /// Its position in the batch's replies.
+    reply: Range<usize>,
+    receipt: Receipt,
+}
+
+/// What has happened inside a transaction of the core, before its commit.
+struct Executed {
+    result: Result,
+    has_writes: bool,
+    /// The space that the writes need in the store.
+    needed_space: usize,
+    /// The command needs feature level 2, which is about to start.
+    awaits_level: bool,
+    /// The transaction was rolled back instead of committed.
+    is_discarded: bool,
+}
+
 /// The state of a connection's commands.
 #[derive(Debug)]
 pub(super) struct Session {
@@ -72,6 +93,7 @@ pub(super) struct Session {
     pub(super) restrictions: Restrictions,
     pub(super) replies: Replies,
     pub(super) pause: Option<Pause>,
+    /// The commands since `MULTI`.
     queue: Option<Queue>,
     /// The memory that `queue` may have.
     pub(super) queue_limit: usize,
@@ -83,8 +105,7 @@ pub(super) struct Session {
     /// Up to this size they need no check for eviction. The second write of a batch determines it.
     allowance: Option<usize>,
     progress: Progress,
-    /// The replies that depend on changes that are not durable yet.
-    uncommitted: Vec<(Range<usize>, Receipt)>,
+    uncommitted: Vec<Uncommitted>,
     /// A change that the next batch waits for, although no reply depends on it.
     barrier: Option<Receipt>,
     last_write: Option<Receipt>,
@@ -128,7 +149,7 @@ impl Session {
 
     /// The allocated bytes.
     pub(super) fn memory(&self) -> usize {
-        let uncommitted = self.uncommitted.capacity() * size_of::<(Range<usize>, Receipt)>();
+        let uncommitted = self.uncommitted.capacity() * size_of::<Uncommitted>();
         self.replies.bytes.capacity() + uncommitted + self.unfinished_memory() + self.client.pubsub.unsent_bytes()
     }
 
@@ -152,61 +173,72 @@ impl Session {
 
     /// Executes parsed commands until one has to wait, or the batch has done enough.
     pub(super) fn run_batch(&mut self, requests: &mut Requests, node: &mut JobContext<'_>) {
-        let (first_change, output_bytes) =
-            (node.member.latest_change(), BATCH_OUTPUT_BYTES.min(self.replies.limit / 4));
-        let (mut reads, mut writes, mut others) = (0_u64, 0_u64, 0_u64);
-        (self.is_batch_start, self.written_bytes, self.allowance) = (true, 0, None);
-        let mut was_timed = false;
+        self.is_batch_start = true;
+        self.written_bytes = 0;
+        self.allowance = None;
+
+        let first_change = node.member.latest_change();
+        let output_bytes_max = BATCH_OUTPUT_BYTES.min(self.replies.limit / 4);
+        let mut reads = 0_u64;
+        let mut writes = 0_u64;
+        let mut others = 0_u64;
+        let mut follows_timed = false;
         while let Some(args) = requests.peek() {
+            // The parser turns a request that it has skipped into a command without arguments.
             let command = match (args.len(), requests.skip) {
                 (0, Skip::TooLarge) => Err(Error::REQUEST_TOO_LARGE),
                 (0, Skip::NoMemory) => Err(Error::BUFFERS_FULL),
                 _ => Command::find(args),
             };
-            let (start, row) = (self.replies.len(), command.as_ref().ok().copied());
+            let start = self.replies.len();
+            let row = command.as_ref().ok().copied();
             let class = row.map_or(Class::Open, |command| command.class);
             if requests.executed().is_multiple_of(PREFETCH_KEYS_MAX) && class >= Class::Read {
                 self.prefetch(requests, class, node);
             }
+
             // A queued command is counted when it runs.
             let counted =
                 row.filter(|row| self.queue.is_none() || matches!(row.action, Action::Exec | Action::Discard));
             let timer = counted.and_then(|row| self.shared.stats.start(row.id, args));
-            // Commands without a timer take about a microsecond and see only milliseconds, so a few can share a reading.
-            let follows_timed = std::mem::replace(&mut was_timed, timer.is_some());
-            if (follows_timed || was_timed) && !self.is_batch_start && !self.advance_clock(node) {
-                break;
+
+            // Commands without a timer take about a microsecond and see only milliseconds, so a few share a reading.
+            if (follows_timed || timer.is_some()) && !self.is_batch_start {
+                let has_time = self.advance_clock(node);
+                if !has_time {
+                    break;
+                }
             }
+            follows_timed = timer.is_some();
+
             self.command = row.map(|row| row.name);
             match self.dispatch(command, args, node) {
                 Ok(Step::Done) => {}
                 Ok(Step::Yield) => break,
                 Err(error) => self.reply_error(start, &error),
             }
+
             if let Some(row) = counted {
-                record_call(&self.shared, &self.client, row, args, timer, self.replies.bytes.get(start) == Some(&b'-'));
+                let has_failed = self.replies.bytes.get(start) == Some(&b'-');
+                record_call(&self.shared, &self.client, row, args, timer, has_failed);
             }
             requests.advance();
-            (self.is_batch_start, self.attempts) = (false, Attempts::default());
+            self.is_batch_start = false;
+            self.attempts = Attempts::default();
             match class {
                 Class::Open | Class::Connection | Class::Probe => others += 1,
                 Class::Read => reads += 1,
                 Class::Write | Class::Script | Class::Grow => writes += 1,
             }
+
             let may_have_written = class != Class::Read;
-            let has_written_enough = may_have_written
-                && (node.member.latest_change().wrapping_sub(first_change) >= node.changes_max
-                    || self.written_bytes >= BATCH_WRITTEN_BYTES
-                    || node.member.is_backlogged());
-            if has_written_enough
-                || self.replies.len() + self.client.pubsub.unsent_bytes() >= output_bytes
-                || self.pause.is_some()
-                || self.client.is_closing
-                || self.client.has_uncommitted_settings()
+            if (may_have_written && self.has_written_enough(first_change, node))
+                || self.must_end_batch(output_bytes_max)
             {
                 break;
             }
         }
+
         node.member.end_batch(node.now);
         self.client.pubsub.end_batch(self.replies.is_resp3);
         let counts = [(Count::RedisRead, reads), (Count::RedisWrite, writes), (Count::RedisOther, others)];
@@ -216,24 +248,46 @@ impl Session {
         self.publish_activity(self.command);
     }
 
+    /// `first_change` is the node's latest change before the batch.
+    #[inline]
+    fn has_written_enough(&self, first_change: u64, node: &mut JobContext<'_>) -> bool {
+        node.member.latest_change().wrapping_sub(first_change) >= node.changes_max
+            || self.written_bytes >= BATCH_WRITTEN_BYTES
+            || node.member.is_backlogged()
+    }
+
+    /// Whether the connection has to act before the next command. Changed settings end a batch because they can still
+    /// be rolled back, and later commands would depend on them.
+    #[inline]
+    fn must_end_batch(&self, output_bytes_max: usize) -> bool {
+        self.replies.len() + self.client.pubsub.unsent_bytes() >= output_bytes_max
+            || self.pause.is_some()
+            || self.client.is_closing
+            || self.client.has_uncommitted_settings()
+    }
+
     /// Returns whether the batch has time for another command.
     fn advance_clock(&self, node: &mut JobContext<'_>) -> bool {
-        let elapsed_us;
-        (node.now, elapsed_us) = node.stopwatch.read();
-        elapsed_us < if self.uncommitted.is_empty() { BATCH_TIME_US } else { LOGGED_BATCH_TIME_US }
+        let (now, elapsed_us) = node.stopwatch.read();
+        node.now = now;
+        let limit_us = if self.uncommitted.is_empty() { BATCH_TIME_US } else { LOGGED_BATCH_TIME_US };
+        elapsed_us < limit_us
     }
 
     fn publish_activity(&self, latest_command: Option<&'static str>) {
         let mut activity = self.client.publish_activity(&self.replies, latest_command);
-        (activity.queued, activity.memory) = (self.queued(), self.memory());
+        activity.queued = self.queued();
+        activity.memory = self.memory();
         let count = |scope| self.client.pubsub.names(scope).len();
-        activity.subscriptions = (count(Scope::Channel) + count(Scope::Shard), count(Scope::Pattern));
+        activity.subscribed_channels = count(Scope::Channel) + count(Scope::Shard);
+        activity.subscribed_patterns = count(Scope::Pattern);
         activity.is_blocked = matches!(self.pause, Some(Pause::Copies { .. }));
     }
 
     /// Prefetches the keys of the next commands of a pipeline. The first argument of most commands is a key.
     fn prefetch(&self, requests: &Requests, class: Class, node: &JobContext<'_>) {
-        if requests.ahead().nth(1).is_some() {
+        let is_pipeline = requests.ahead().nth(1).is_some();
+        if is_pipeline {
             let names = requests.ahead().take(PREFETCH_KEYS_MAX).map(|args| args.get(1));
             let names = names.filter(|name| name.len() <= PREFETCH_NAME_BYTES_MAX);
             node.member.keys(node.now).prefetch_names(self.client.database, names, class >= Class::Write);
@@ -243,15 +297,20 @@ impl Session {
     /// Returns whether the replies may be sent. Replaces those whose changes were rolled back by errors.
     pub(super) fn poll_committed(&mut self, member: &Member<Heap>) -> bool {
         // Changes commit in order, and a rollback takes all that are left.
-        let last = self.uncommitted.last().map(|(_, receipt)| member.is_committed(receipt));
-        if last == Some(Ok(false)) || self.barrier.is_some_and(|receipt| member.is_committed(&receipt) == Ok(false)) {
+        let last = self.uncommitted.last().map(|last| member.is_committed(&last.receipt));
+        let awaits_disk =
+            last == Some(Ok(false)) || self.barrier.is_some_and(|receipt| member.is_committed(&receipt) == Ok(false));
+        if awaits_disk {
             return false;
         }
-        if matches!(last, Some(Err(_))) {
+
+        let is_rolled_back = matches!(last, Some(Err(_)));
+        if is_rolled_back {
             // A transaction that has changed the settings is the last of its batch.
             self.client.end_transaction(None, &mut self.replies);
             self.replace_rolled_back(member);
         }
+
         self.client.commit();
         self.uncommitted.clear();
         self.barrier = None;
@@ -261,8 +320,9 @@ impl Session {
 
     #[cold]
     fn replace_rolled_back(&mut self, member: &Member<Heap>) {
-        let (old, mut copied) = (std::mem::take(&mut self.replies.bytes), 0);
-        for (reply, receipt) in std::mem::take(&mut self.uncommitted) {
+        let old = std::mem::take(&mut self.replies.bytes);
+        let mut copied = 0;
+        for Uncommitted { reply, receipt } in std::mem::take(&mut self.uncommitted) {
             if let Err(error) = member.is_committed(&receipt) {
                 self.replies.bytes.extend_from_slice(old.get(copied..reply.start).unwrap_or_default());
                 self.reply_error(self.replies.len(), &Error::rejected(error, self.shared.handle.status()));
@@ -270,6 +330,7 @@ impl Session {
             }
         }
         self.replies.bytes.extend_from_slice(old.get(copied..).unwrap_or_default());
+
         // The sequence number of a write that was rolled back will be used again.
         self.last_write = None;
     }
@@ -285,19 +346,30 @@ impl Session {
         self.replies.replace(start, error);
     }
 
+    /// Checks that a command may run, and then runs it or adds it to the open transaction.
     #[inline]
     fn dispatch(&mut self, command: Result<&Command>, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
         if self.client.pubsub.is_subscribed() && !self.replies.is_resp3 {
             command.clone()?.allow_while_subscribed(args)?;
         }
-        let checked = command.and_then(|it| it.authorize(args, &self.client, &self.restrictions).map(|()| it));
-        let command @ &Command { action, class, .. } = checked.map_err(|error| self.reject(args, error))?;
+        let command = match command {
+            Ok(command) => command,
+            Err(error) => return Err(self.reject(args, error)),
+        };
+        if let Err(error) = command.authorize(args, &self.client, &self.restrictions) {
+            return Err(self.reject(args, error));
+        }
+
+        let Command { action, class, .. } = *command;
+        // `INFO` reports this count, and cannot read it from inside its transaction.
         if class == Class::Connection {
             self.shared.stats.expired.set(node.member.deletion_stats().expired);
         }
-        if node.status.role.is_on() && self.await_permit(command, args, node)? == Step::Yield {
+
+        if node.status.role.is_on() && self.request_permit(command, args, node)? == Step::Yield {
             return Ok(Step::Yield);
         }
+
         match (action, &mut self.queue) {
             (Action::Quit, _) => {
                 self.client.is_closing = true;
@@ -328,10 +400,13 @@ impl Session {
             (_, Some(queue)) => {
                 // A large command takes its memory from the input buffer, which is released when this batch ends.
                 // Waiting for memory beside that buffer could deadlock with other uploads.
-                let moved = Some(args.size()).filter(|size| *size > MOVED_BYTES_MIN).unwrap_or(0);
+                let moved = if args.size() > MOVED_BYTES_MIN { args.size() } else { 0 };
                 if let Err(error) = queue.push(class, args, self.queue_limit.saturating_add(moved)) {
-                    let step = self.await_buffers(Direction::Input, args.size()).ok_or(error);
-                    return step.inspect_err(|_| self.queue.iter_mut().for_each(Queue::fail));
+                    if let Some(step) = self.pause_for_buffers(Direction::Input, args.size()) {
+                        return Ok(step);
+                    }
+                    self.fail_transaction();
+                    return Err(error);
                 }
                 if moved > 0 && queue.memory() > self.queue_limit {
                     self.pause = Some(Pause::Memory(Duration::ZERO));
@@ -339,42 +414,54 @@ impl Session {
                 self.replies.status(b"QUEUED");
             }
             (Action::Run(handler) | Action::Subscribe(handler), None) => {
-                if self.prepare(class, args.size(), node)? == Step::Yield {
+                if self.prepare_write(class, args.size(), node)? == Step::Yield {
                     return Ok(Step::Yield);
                 }
                 admit(class, &self.restrictions)?;
-                return self.transact(node, |cx| observe(cx, command, handler, args));
+                return self.transact(node, |cx| run_handler(cx, command, handler, args));
             }
             (Action::Sliced(command, _), None) => return self.run_slice(command, class, args, node),
-            (Action::Wait, None) => {
-                let (other_members, timeout_ms) = parse_wait(args)?;
-                if !self.uncommitted.is_empty() {
-                    return Ok(Step::Yield);
-                }
-                // Without a write of its own, the connection waits for all writes of this node.
-                let latest = self.last_write.map_or_else(|| node.member.transact(node.now, |_| ()).1, Ok);
-                let receipt = latest.map_err(|error| Error::rejected(error, node.status))?;
-                self.pause = Some(Pause::Copies { receipt, other_members, timeout_ms });
-            }
+            (Action::Wait, None) => return self.start_wait(args, node),
         }
         Ok(Step::Done)
     }
 
+    /// Hands a `WAIT` to the connection, once the earlier writes of the batch are committed.
+    fn start_wait(&mut self, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
+        let Wait { other_members, timeout_ms } = Wait::parse(args)?;
+        if !self.uncommitted.is_empty() {
+            return Ok(Step::Yield);
+        }
+
+        let receipt = match self.last_write {
+            Some(receipt) => receipt,
+            // Without a write of its own, the connection waits for all writes of this node.
+            None => {
+                let ((), receipt) = node.member.transact(node.now, |_| ());
+                receipt.map_err(|error| Error::rejected(error, node.status))?
+            }
+        };
+        self.pause = Some(Pause::Copies { receipt, other_members, timeout_ms });
+        Ok(Step::Done)
+    }
+
     /// In primary mode, checks the term before a command that may write. Its reply then waits for a confirmation.
-    fn await_permit(&mut self, command: &Command, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
+    fn request_permit(&mut self, command: &Command, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
         let class = match (command.action, &self.queue) {
             (Action::Exec, Some(queue)) => queue.class(),
+            // The command is only queued.
             (_, Some(_)) => Class::Open,
             (_, None) => command.class,
         };
         if class < Class::Write {
             return Ok(Step::Done);
         }
+
         let is_deletion = matches!(command.name, "del" | "unlink" | "flushdb" | "flushall");
         match node.quorum.permit(is_deletion, node.member, node.now) {
             Permit::Now => Ok(Step::Done),
             Permit::Later => {
-                self.pause = Some(Pause::FeatureLevel);
+                self.pause = Some(Pause::Retry);
                 Ok(Step::Yield)
             }
             Permit::Full => Err(self.reject(args, Error::VOTERS_FULL)),
@@ -396,13 +483,21 @@ impl Session {
     #[cold]
     fn reject(&mut self, args: Args<'_>, error: Error) -> Error {
         record_refusal(&self.shared, &self.client, args, &error);
-        self.queue.iter_mut().for_each(Queue::fail);
+        self.fail_transaction();
         self.progress = Progress::default();
         if args.get(0).eq_ignore_ascii_case(b"exec") { self.abort_exec(&error) } else { error }
     }
 
+    /// Makes the `EXEC` of the open transaction fail, if there is one.
+    fn fail_transaction(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.fail();
+        }
+    }
+
     fn end_transaction(&mut self) {
-        (self.queue, self.client.watched) = (None, Watched::default());
+        self.queue = None;
+        self.client.watched = Watched::default();
     }
 
     #[cold]
@@ -413,98 +508,127 @@ impl Session {
     }
 
     fn watch(&mut self, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
+        // The versions of keys are current only at the start of a batch.
         if !self.is_batch_start {
             return Ok(Step::Yield);
         }
+
         let mut is_allowed = false;
         let step = self.transact(node, |cx| {
-            allow_watch(cx, args).inspect_err(|error| record_refusal(cx.shared, cx.client, args, error))?;
-            is_allowed = true;
-            Ok(())
+            let result = allow_watch(cx, args);
+            match &result {
+                Ok(()) => is_allowed = true,
+                Err(error) => record_refusal(cx.shared, cx.client, args, error),
+            }
+            result
         });
-        for name in args.skip(1).filter(|_| is_allowed) {
-            self.client.watched.add(Key::new(self.client.database, name), node);
+
+        if is_allowed {
+            for name in args.skip(1) {
+                self.client.watched.add(Key::new(self.client.database, name), node);
+            }
         }
         step
     }
 
     fn exec(&mut self, class: Class, node: &mut JobContext<'_>) -> Result<Step> {
+        // The versions of the watched keys are current only at the start of a batch.
         if !self.is_batch_start && !self.client.watched.is_empty() {
             return Ok(Step::Yield);
         }
-        let prepared = self.prepare(class, self.queue.as_ref().map_or(0, Queue::memory), node);
-        if prepared == Ok(Step::Yield) {
-            return prepared;
+
+        let queued_bytes = self.queue.as_ref().map_or(0, Queue::memory);
+        match self.prepare_write(class, queued_bytes, node) {
+            Ok(Step::Done) => {}
+            Ok(Step::Yield) => return Ok(Step::Yield),
+            Err(error) => return Err(self.abort_exec(&error)),
         }
-        prepared.and_then(|_| admit(class, &self.restrictions)).map_err(|error| self.abort_exec(&error))?;
+        if let Err(error) = admit(class, &self.restrictions) {
+            return Err(self.abort_exec(&error));
+        }
+
         let Some(queue) = self.queue.take() else { return Ok(Step::Done) };
         let watched = std::mem::take(&mut self.client.watched);
         let step = self.transact(node, |cx| queue.execute(cx, &watched));
         if step == Ok(Step::Yield) {
-            (self.queue, self.client.watched) = (Some(queue), watched);
+            // The next batch runs this `EXEC` again.
+            self.queue = Some(queue);
+            self.client.watched = watched;
         }
         step
     }
 
     fn run_slice(&mut self, command: Sliced, class: Class, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
         // At the start of a batch, this connection's writes are committed and the scan index has them.
-        if !self.is_batch_start || self.prepare(class, 0, node)? == Step::Yield {
+        if !self.is_batch_start {
             return Ok(Step::Yield);
         }
+        if self.prepare_write(class, 0, node)? == Step::Yield {
+            return Ok(Step::Yield);
+        }
+
         let start = self.replies.len();
-        let is_done = admit(class, &self.restrictions)
-            .and_then(|()| self.progress.step(command, args, (&self.client, &mut self.replies), node));
+        let is_done = match admit(class, &self.restrictions) {
+            Ok(()) => self.progress.step(command, args, &self.client, &mut self.replies, node),
+            Err(error) => Err(error),
+        };
         if is_done == Ok(false) {
             self.barrier = self.progress.receipt;
             self.last_write = self.progress.receipt.or(self.last_write);
             return Ok(Step::Yield);
         }
+
         self.progress = Progress::default();
-        is_done.map(|_| Step::Done).or_else(|error| self.await_output(start, &error).ok_or(error))
+        match is_done {
+            Ok(_) => Ok(Step::Done),
+            Err(error) => self.pause_for_output(start, &error).ok_or(error),
+        }
     }
 
     /// Makes a command wait its turn if `error` means that its reply from `start` on has to wait for other clients.
     #[cold]
-    fn await_output(&mut self, start: usize, error: &Error) -> Option<Step> {
-        let needed = (error.cause == Cause::BuffersFull).then(|| self.replies.needed(start))?;
+    fn pause_for_output(&mut self, start: usize, error: &Error) -> Option<Step> {
+        if error.cause != Cause::BuffersFull {
+            return None;
+        }
+        let needed = self.replies.needed(start);
         self.replies.truncate(start);
-        self.await_buffers(Direction::Output, needed)
+        self.pause_for_buffers(Direction::Output, needed)
     }
 
+    /// Makes a command wait for at least `needed` bytes of the pool. Returns `None` if it could never get them.
     #[cold]
-    fn await_buffers(&mut self, direction: Direction, needed: usize) -> Option<Step> {
+    fn pause_for_buffers(&mut self, direction: Direction, needed: usize) -> Option<Step> {
         let pool = &self.shared.pool;
-        let shared = if matches!(direction, Direction::Input) { pool.capacity() } else { pool.size() };
-        let bytes = self.attempts.next_wait(needed, shared.saturating_sub(self.input_bytes).min(pool.capacity()))?;
+        let pool_bytes = if matches!(direction, Direction::Input) { pool.capacity() } else { pool.size() };
+        let attainable = pool_bytes.saturating_sub(self.input_bytes).min(pool.capacity());
+        let bytes = self.attempts.next_wait(needed, attainable)?;
         self.pause = Some(Pause::Buffers(direction, bytes));
         Some(Step::Yield)
     }
 
     /// Makes the node ready for a write of this class and size as far as possible. [`admit`] then decides.
     #[inline]
-    fn prepare(&mut self, class: Class, bytes: usize, node: &mut JobContext<'_>) -> Result<Step> {
+    fn prepare_write(&mut self, class: Class, bytes: usize, node: &mut JobContext<'_>) -> Result<Step> {
         if class < Class::Write || self.restrictions.writes.is_some() {
             return Ok(Step::Done);
         }
+
         // Whether a script writes is only known after it has run.
         if !node.may_write && class != Class::Script {
             self.pause = Some(Pause::Write);
             return Ok(Step::Yield);
         }
         if let Err(why) = require_level_1(node.member, node.status, node.now) {
-            return self.await_level_1(node).ok_or_else(|| Error::new(format!("ERR {why}")));
+            if self.level_wait.should_wait(1, node.member, node.status) {
+                return Ok(self.pause_for_level(node));
+            }
+            return Err(Error::new(format!("ERR {why}")));
         }
-        if (class >= Class::Script || self.attempts.needed_space > 0) && node.may_write {
-            let uncommitted = self.uncommitted.last().map(|(_, receipt)| receipt);
-            let bytes = bytes.max(self.attempts.needed_space);
-            let (written, allowance) = (self.written_bytes, &mut self.allowance);
-            let is_allowed = written > 0
-                && written + bytes < *allowance.get_or_insert_with(|| written + node.evictor.allowance(node.member));
-            let capacity = if is_allowed {
-                Capacity::Available
-            } else {
-                node.evictor.make_space(node.member, bytes, uncommitted, node.now)
-            };
+
+        let may_add_data = class >= Class::Script || self.attempts.needed_space > 0;
+        if may_add_data && node.may_write {
+            let capacity = self.make_space(bytes.max(self.attempts.needed_space), node);
             self.restrictions.full = matches!(capacity, Capacity::Full).then_some(self.shared.handle.0.eviction);
             if let Capacity::After(receipt) = capacity {
                 self.barrier = Some(receipt);
@@ -514,14 +638,25 @@ impl Session {
         Ok(Step::Done)
     }
 
-    #[cold]
-    fn await_level_1(&mut self, node: &JobContext<'_>) -> Option<Step> {
-        self.level_wait.should_wait(1, node.member, node.status).then(|| self.pause_for_level(node))
+    /// Evicts keys if a write of this size needs that.
+    #[inline]
+    fn make_space(&mut self, bytes: usize, node: &mut JobContext<'_>) -> Capacity {
+        let written = self.written_bytes;
+        if written > 0 {
+            let allowance = *self.allowance.get_or_insert_with(|| written + node.evictor.allowance(node.member));
+            if written + bytes < allowance {
+                return Capacity::Available;
+            }
+        }
+
+        let uncommitted = self.uncommitted.last().map(|last| &last.receipt);
+        node.evictor.make_space(node.member, bytes, uncommitted, node.now)
     }
 
+    #[cold]
     fn pause_for_level(&mut self, node: &JobContext<'_>) -> Step {
         self.level_wait.start(node.member);
-        self.pause = Some(Pause::FeatureLevel);
+        self.pause = Some(Pause::Retry);
         Step::Yield
     }
 
@@ -538,12 +673,15 @@ impl Session {
             self.pause = Some(Pause::Memory(delay));
             return Ok(Step::Yield);
         }
-        let mut awaits_level = self.level_wait.should_wait(2, node.member, node.status);
+
+        let may_await_level = self.level_wait.should_wait(2, node.member, node.status);
         let Self { shared, client, restrictions, replies, .. } = self;
-        let (start, may_write) = (replies.len(), node.may_write);
-        let ((workspace, scratch_bytes), policy, mut needed_space) = (workspace(node), shared.handle.0.eviction, 0);
-        let ((result, has_writes, is_discarded), receipt) = node.member.transact_in_batch(node.now, |tx| {
-            tx.limit_memory(workspace, policy != Policy::NoEviction);
+        let start = replies.len();
+        let may_write = node.may_write;
+        let memory = CommandMemory::of(node);
+        let policy = shared.handle.0.eviction;
+        let (executed, receipt) = node.member.transact_in_batch(node.now, |tx| {
+            tx.limit_memory(memory.total_bytes, policy != Policy::NoEviction);
             let mut cx = Context {
                 tx,
                 out: replies,
@@ -551,7 +689,7 @@ impl Session {
                 shared,
                 restrictions,
                 time_limit: TimeLimit::default(),
-                scratch_bytes,
+                scratch_bytes: memory.scratch_bytes,
                 may_scan: self.attempts.may_scan,
                 wall_us: node.now.wall_us.unwrap_or(0),
                 scan_index: self.is_batch_start.then_some(&mut *node.scan_index),
@@ -559,18 +697,23 @@ impl Session {
             };
             let result = body(&mut cx).and_then(|()| cx.out.check_size());
             let result = if tx.is_out_of_memory() { Err(Error::WORKSPACE_FULL) } else { result };
-            needed_space = tx.needed_space();
+
+            let needed_space = tx.needed_space();
             let is_aborted = result.as_ref().is_err_and(Error::is_fatal);
             let has_writes = !is_aborted && tx.has_writes();
-            awaits_level &= tx.lacks_level_2();
-            let is_discarded = is_aborted || awaits_level || has_writes && !may_write;
+            let awaits_level = may_await_level && tx.lacks_level_2();
+            let is_discarded = is_aborted || awaits_level || (has_writes && !may_write);
             if is_discarded {
                 tx.abort();
             }
-            (result, has_writes, is_discarded)
+            Executed { result, has_writes, needed_space, awaits_level, is_discarded }
         });
-        self.client.end_transaction(receipt.as_ref().ok().filter(|_| !is_discarded), &mut self.replies);
-        if awaits_level || has_writes && !may_write {
+        let Executed { result, has_writes, needed_space, awaits_level, is_discarded } = executed;
+        let kept_receipt = if is_discarded { None } else { receipt.as_ref().ok() };
+        self.client.end_transaction(kept_receipt, &mut self.replies);
+
+        // The command came too early. It runs again once the level has started, or in its turn among the writers.
+        if awaits_level || (has_writes && !may_write) {
             self.replies.truncate(start);
             if awaits_level && require_level_2(node.member, node.status, node.now).is_err() {
                 return Ok(self.pause_for_level(node));
@@ -578,18 +721,26 @@ impl Session {
             self.pause = Some(Pause::Write);
             return Ok(Step::Yield);
         }
+
+        // A command that has failed without a change runs again if the memory that it lacks can be freed.
         let receipt = receipt.map_err(|error| Error::rejected(error, node.status));
-        if let Some(error) = receipt.as_ref().err().or(result.as_ref().err().filter(|_| is_discarded)) {
-            if let Some(step) = self.await_output(start, error) {
+        let failure = match (&receipt, &result) {
+            (Err(error), _) => Some(error),
+            (Ok(_), Err(error)) if is_discarded => Some(error),
+            (Ok(_), _) => None,
+        };
+        if let Some(error) = failure {
+            if let Some(step) = self.pause_for_output(start, error) {
                 return Ok(step);
             }
-            let space = (policy, receipt.is_err().then_some(needed_space));
-            if let Some(delay) = self.attempts.retry(error, space, &self.shared.pool, node) {
+            let rejected_space = receipt.is_err().then_some(needed_space);
+            if let Some(delay) = self.attempts.retry(error, policy, rejected_space, &self.shared.pool, node) {
                 self.replies.truncate(start);
                 self.pause = Some(Pause::Memory(delay));
                 return Ok(Step::Yield);
             }
         }
+
         let receipt = receipt?;
         self.written_bytes += needed_space;
         if let Err(error) = result {
@@ -598,10 +749,12 @@ impl Session {
         if has_writes {
             self.last_write = Some(receipt);
         }
+
+        // `poll_committed` withholds the reply until the changes on which it depends are durable.
         if node.member.is_committed(&receipt) == Ok(true) {
             self.client.commit();
         } else {
-            self.uncommitted.push((start..self.replies.len(), receipt));
+            self.uncommitted.push(Uncommitted { reply: start..self.replies.len(), receipt });
         }
         Ok(Step::Done)
     }

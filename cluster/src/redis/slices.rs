@@ -41,13 +41,15 @@ impl Progress {
         &mut self,
         command: Sliced,
         args: Args<'_>,
-        (client, out): (&Client, &mut Replies),
+        client: &Client,
+        out: &mut Replies,
         node: &mut JobContext<'_>,
     ) -> Result<bool> {
         let moved_keys = node.member.store().map.moved_keys();
         if self.moved_keys != moved_keys {
             *self = Self { moved_keys, receipt: self.receipt, ..Self::default() };
         }
+
         match command {
             Sliced::Keys => self.keys(args, client, out, node.member.keys(node.now)),
             Sliced::Scan => scan(args, client, out, node),
@@ -56,20 +58,26 @@ impl Progress {
     }
 
     fn keys(&mut self, args: Args<'_>, client: &Client, out: &mut Replies, view: View<'_, Heap>) -> Result<bool> {
-        let (options, mut work) = (ScanOptions::matching(Pattern(args.get(1))), 0);
+        let options = ScanOptions::matching(Pattern(args.get(1)));
+        let mut work = 0;
         self.names.limit = out.limit;
         while self.next_slot < view.slots() && work < STEP_WORK {
             let key = view.key_in(self.next_slot).filter(|key| key.database() == client.database);
-            work +=
-                key.map_or(Ok(1), |key| append_if_matching(view, &key, &options, &mut self.names, &mut self.count))?;
+            let cost = match key {
+                Some(key) => append_if_matching(view, &key, &options, &mut self.names, &mut self.count)?,
+                None => 1,
+            };
+            work += cost;
             self.next_slot += 1;
         }
         self.names.check_size()?;
         if self.next_slot < view.slots() {
             return Ok(false);
         }
+
         let start = out.len();
         if start == 0 {
+            // This saves a copy of all names.
             std::mem::swap(&mut out.bytes, &mut self.names.bytes);
         }
         out.bytes.append(&mut self.names.bytes);
@@ -78,19 +86,29 @@ impl Progress {
     }
 
     fn flush(&mut self, args: Args<'_>, client: &Client, out: &mut Replies, node: &mut JobContext<'_>) -> Result<bool> {
-        let (databases, status, now) = (flushed_databases(client, args)?, node.status, node.now);
-        let rejected = |error| Error::rejected(error, status);
-        self.receipt.take().map(|receipt| node.member.is_committed(&receipt)).transpose().map_err(rejected)?;
-        let view = node.member.keys(now);
+        let databases = flushed_databases(client, args)?;
+        let rejected = |error| Error::rejected(error, node.status);
+        // The command fails if the deletions of the previous step were rolled back.
+        if let Some(receipt) = self.receipt.take() {
+            node.member.is_committed(&receipt).map_err(rejected)?;
+        }
+
+        let view = node.member.keys(node.now);
         if self.next_slot >= view.slots() {
             out.ok();
             return Ok(true);
         }
+
         let slots = self.next_slot..self.next_slot.saturating_add(FLUSH_BATCH_SIZE).min(view.slots());
         self.next_slot = slots.end;
         let keys = slots.filter_map(|slot| view.key_in(slot)).filter(|key| databases.contains(&key.database()));
         let keys: Vec<_> = keys.map(Key::into_owned).collect();
-        let ((), receipt) = node.member.transact(now, |tx| keys.iter().for_each(|key| tx.discard(key)));
+
+        let ((), receipt) = node.member.transact(node.now, |tx| {
+            for key in &keys {
+                tx.discard(key);
+            }
+        });
         self.receipt = Some(receipt.map_err(rejected)?);
         Ok(false)
     }
@@ -99,8 +117,9 @@ impl Progress {
 /// Extends the index by one step until it is complete, and then replies with a page.
 fn scan(args: Args<'_>, client: &Client, out: &mut Replies, node: &mut JobContext<'_>) -> Result<bool> {
     let view = node.member.keys(node.now);
-    if !node.scan_index.build(view) {
-        return Ok(false);
+    let is_complete = node.scan_index.build(view);
+    if is_complete {
+        scan_page(view, node.scan_index, &[], client.database, args, out)?;
     }
-    scan_page(view, (node.scan_index, &[]), client.database, args, out).map(|()| true)
+    Ok(is_complete)
 }

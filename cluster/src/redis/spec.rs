@@ -114,9 +114,10 @@ impl Command {
     #[inline]
     pub(super) fn accepts(&self, arguments: usize) -> bool {
         let arity = usize::from(self.arity.unsigned_abs());
-        arguments == arity || self.arity < 0 && arguments > arity
+        arguments == arity || (self.arity < 0 && arguments > arity)
     }
 
+    /// Whether the argument at an index is a key, field or member.
     pub(super) fn is_name(&self, index: usize) -> bool {
         match self.names {
             NoKeys => false,
@@ -139,17 +140,21 @@ impl Command {
 
     /// The keys among the arguments of this command.
     pub(super) fn keys<'a>(&self, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let (has_destination, first, count, step) = match self.names {
-            NoKeys => (false, 1, 0, 1),
-            First | KeyAndMembers | KeyAndPairs => (false, 1, 1, 1),
-            Two => (false, 1, 2, 1),
-            All => (false, 1, usize::MAX, 1),
-            Pairs => (false, 1, usize::MAX, 2),
+        let mut destination = None;
+        let mut first = 1;
+        let count = match self.names {
+            NoKeys => 0,
+            First | KeyAndMembers | KeyAndPairs => 1,
+            Two => 2,
+            All | Pairs => usize::MAX,
             Names::Counted { at, has_destination } => {
-                (has_destination, at + 1, parse_integer(args.get(at)).map_or(0, |count| count.max(0) as usize), 1)
+                destination = has_destination.then(|| args.get(1));
+                first = at + 1;
+                parse_integer(args.get(at)).map_or(0, |count| count.max(0) as usize)
             }
         };
-        has_destination.then(|| args.get(1)).into_iter().chain(args.skip(first).step_by(step).take(count))
+        let step = if matches!(self.names, Pairs) { 2 } else { 1 };
+        destination.into_iter().chain(args.skip(first).step_by(step).take(count))
     }
 
     /// Notes for LRU eviction that the command uses its keys.
@@ -183,7 +188,10 @@ impl Command {
             Class::Write | Class::Script | Class::Grow => Role::Write,
         };
         client.require(role, args.get(0))?;
-        if let Some(error) = restrictions.reads.as_ref().filter(|_| self.class == Class::Read) {
+
+        if self.class == Class::Read
+            && let Some(error) = &restrictions.reads
+        {
             return Err(error.clone());
         }
         if restrictions.is_loading && self.class >= Class::Probe {
@@ -197,13 +205,15 @@ impl Command {
 /// Checks that the node accepts the writes of a class.
 #[inline]
 pub(super) fn admit(class: Class, restrictions: &Restrictions) -> Result {
-    match &restrictions.writes {
-        Some(error) if class >= Class::Write => Err(error.clone()),
-        _ if class == Class::Grow
-            && let Some(policy) = restrictions.full =>
-        {
-            Err(Error::store_full(policy))
-        }
-        _ => Ok(()),
+    if class >= Class::Write
+        && let Some(error) = &restrictions.writes
+    {
+        return Err(error.clone());
     }
+    if class == Class::Grow
+        && let Some(policy) = restrictions.full
+    {
+        return Err(Error::store_full(policy));
+    }
+    Ok(())
 }

@@ -59,6 +59,15 @@ pub(super) struct SlowCommand {
     pub(super) client_name: Vec<u8>,
 }
 
+/// The latest measurement of the rate of commands.
+#[derive(Debug)]
+struct Rate {
+    measured_at: tokio::time::Instant,
+    /// The number of all commands at that time.
+    total: u64,
+    per_second: u64,
+}
+
 /// See the [module](self).
 #[derive(Debug)]
 pub(super) struct Stats {
@@ -70,8 +79,7 @@ pub(super) struct Stats {
     pub(super) output_bytes: AtomicU64,
     /// Identifies this process.
     pub(super) run_id: String,
-    /// When the rate of commands was last computed, their total at that time, and the rate.
-    rate: Mutex<(tokio::time::Instant, u64, u64)>,
+    rate: Mutex<Rate>,
     /// The reasons for which refusals of each command have been logged.
     refusals: Mutex<HashMap<&'static str, Vec<String>>>,
     slow_count: Tally,
@@ -79,60 +87,74 @@ pub(super) struct Stats {
     slow: Mutex<VecDeque<SlowCommand>>,
 }
 
-/// When a command has started, and for how many calls its time stands. `None` if it is not timed.
-pub(super) type Timer = Option<(Instant, u32)>;
+/// Measures one call of a command.
+#[derive(Clone, Copy)]
+pub(super) struct Timer {
+    pub(super) started: Instant,
+    /// The number of calls for which this one stands.
+    pub(super) weight: u32,
+}
 
 impl Stats {
     pub(super) fn new(commands: impl Iterator<Item = &'static str>) -> Self {
-        let of = |name| CommandStats { name, is_sampled: SAMPLED_COMMANDS.contains(&name), ..Default::default() };
+        let new_stats =
+            |name| CommandStats { name, is_sampled: SAMPLED_COMMANDS.contains(&name), ..Default::default() };
         Self {
-            commands: commands.map(of).collect(),
+            commands: commands.map(new_stats).collect(),
             expired: Tally::default(),
             input_bytes: 0.into(),
             output_bytes: 0.into(),
             run_id: (0..5).map(|_| format!("{:08x}", getrandom::u32().unwrap_or(0))).collect(),
-            rate: Mutex::new((tokio::time::Instant::now(), 0, 0)),
+            rate: Mutex::new(Rate { measured_at: tokio::time::Instant::now(), total: 0, per_second: 0 }),
             refusals: Mutex::default(),
             slow_count: Tally::default(),
             slow: Mutex::default(),
         }
     }
 
+    /// Returns `None` if this call is not timed.
     #[inline]
-    pub(super) fn start(&self, id: usize, args: Args<'_>) -> Timer {
+    pub(super) fn start(&self, id: usize, args: Args<'_>) -> Option<Timer> {
         let stats = self.commands.get(id)?;
         if !stats.is_sampled || args.size() > SAMPLED_BYTES_MAX {
-            return Some((Instant::now(), 1));
+            return Some(Timer { started: Instant::now(), weight: 1 });
         }
-        stats.calls.get().is_multiple_of(SAMPLING_INTERVAL.into()).then(|| (Instant::now(), SAMPLING_INTERVAL))
+        let is_sample = stats.calls.get().is_multiple_of(SAMPLING_INTERVAL.into());
+        is_sample.then(|| Timer { started: Instant::now(), weight: SAMPLING_INTERVAL })
     }
 
     /// Counts a command that has ended, and returns its duration if it was timed.
     #[inline]
-    pub(super) fn finish(&self, timer: Timer, id: usize, has_failed: bool) -> Option<Duration> {
+    pub(super) fn finish(&self, timer: Option<Timer>, id: usize, has_failed: bool) -> Option<Duration> {
         let stats = self.commands.get(id)?;
         stats.calls.add(1);
         stats.failures.add(has_failed.into());
-        let (duration, weight) = timer.map(|(started, weight)| (started.elapsed(), weight))?;
+
+        let Timer { started, weight } = timer?;
+        let duration = started.elapsed();
         stats.nanos.add(duration.as_nanos() as u64 * u64::from(weight));
         Some(duration)
     }
 
     /// The commands per second since the previous call that was at least a second ago.
-    pub(super) fn rate(&self, total: u64) -> u64 {
-        let mut state = self.rate.lock().unwrap_or_else(PoisonError::into_inner);
-        let (elapsed_ms, commands) = (state.0.elapsed().as_millis() as u64, total.saturating_sub(state.1));
+    pub(super) fn measure_rate(&self, total: u64) -> u64 {
+        let mut rate = self.rate.lock().unwrap_or_else(PoisonError::into_inner);
+        let elapsed_ms = rate.measured_at.elapsed().as_millis() as u64;
         if elapsed_ms >= 1_000 {
-            *state = (tokio::time::Instant::now(), total, commands * 1_000 / elapsed_ms);
+            let per_second = total.saturating_sub(rate.total) * 1_000 / elapsed_ms;
+            *rate = Rate { measured_at: tokio::time::Instant::now(), total, per_second };
         }
-        state.2
+        rate.per_second
     }
 
-    pub(super) fn is_first_refusal(&self, command: &'static str, reason: &str) -> bool {
+    /// Remembers why a command was refused. Returns true if that reason is new, and should be logged.
+    pub(super) fn note_refusal(&self, command: &'static str, reason: &str) -> bool {
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         let reasons = refusals.entry(command).or_default();
         let is_first = reasons.len() < REASONS_MAX && !reasons.iter().any(|known| known == reason);
-        reasons.extend(is_first.then(|| reason.into()));
+        if is_first {
+            reasons.push(reason.into());
+        }
         is_first
     }
 
@@ -148,7 +170,8 @@ impl Stats {
         };
         let shown = if args.len() > SLOW_ARGUMENTS_MAX { SLOW_ARGUMENTS_MAX - 1 } else { args.len() };
         let omitted = (shown < args.len()).then(|| format!("... ({} more arguments)", args.len() - shown).into_bytes());
-        let [address, _] = profile.address_texts();
+        let address = profile.remote_address();
+
         let mut slow = self.slow();
         slow.truncate(SLOW_ENTRIES_MAX - 1);
         slow.push_front(SlowCommand {

@@ -9,6 +9,7 @@ use super::commands::algebra::{self, Output};
 use super::commands::collections::{self, Contents};
 use super::commands::describe::{self, Table};
 use super::commands::expiry::{self, Unit};
+use super::commands::ranges::Order::{Ascending, Descending};
 use super::commands::ranges::{self, By};
 use super::commands::{channels, client, info, keys, listing, monitoring, random, sorted, strings};
 use super::context::Context;
@@ -71,8 +72,8 @@ const KEYS: &[Command] = &[
     run("type", Read, 2, First, keys::kind),
     run("touch", Read, -2, All, keys::exists),
     run("randomkey", Read, 1, NoKeys, random::randomkey),
-    run("rename", Write, 3, Two, |cx, args| keys::rename(cx, args, false)),
-    run("renamenx", Write, 3, Two, |cx, args| keys::rename(cx, args, true)).local(),
+    run("rename", Write, 3, Two, keys::rename),
+    run("renamenx", Write, 3, Two, keys::renamenx).local(),
     run("copy", Grow, -3, Two, keys::copy),
     run("move", Write, 3, First, keys::move_key).local(),
     run("dbsize", Read, 1, NoKeys, keys::dbsize),
@@ -136,30 +137,30 @@ const SETS: &[Command] = &[
 const SOURCES: Names = Names::Counted { at: 1, has_destination: false };
 const STORED: Names = Names::Counted { at: 2, has_destination: true };
 const SORTED_SETS: &[Command] = &[
-    run("zadd", Grow, -4, KeyAndMembers, |cx, args| sorted::zadd(cx, args, false)),
-    run("zincrby", Grow, 4, KeyAndMembers, |cx, args| sorted::zadd(cx, args, true)),
+    run("zadd", Grow, -4, KeyAndMembers, sorted::zadd),
+    run("zincrby", Grow, 4, KeyAndMembers, sorted::zincrby),
     run("zrem", Write, -3, KeyAndMembers, |cx, args| collections::remove(cx, args, Kind::SortedSet)),
     run("zcard", Read, 2, First, |cx, args| collections::len(cx, args, Kind::SortedSet)),
     run("zscore", Read, 3, KeyAndMembers, sorted::zscore),
     run("zmscore", Read, -3, KeyAndMembers, sorted::zmscore),
-    run("zrank", Read, 3, KeyAndMembers, |cx, args| sorted::zrank(cx, args, false)),
-    run("zrevrank", Read, 3, KeyAndMembers, |cx, args| sorted::zrank(cx, args, true)),
+    run("zrank", Read, 3, KeyAndMembers, |cx, args| sorted::zrank(cx, args, Ascending)),
+    run("zrevrank", Read, 3, KeyAndMembers, |cx, args| sorted::zrank(cx, args, Descending)),
     run("zcount", Read, 4, First, |cx, args| ranges::count(cx, args, By::Score)),
     run("zlexcount", Read, 4, First, |cx, args| ranges::count(cx, args, By::Name)),
-    run("zrange", Read, -4, First, |cx, args| ranges::zrange(cx, args, None)),
-    run("zrevrange", Read, -4, First, |cx, args| ranges::zrange(cx, args, Some((By::Rank, true)))),
-    run("zrangebyscore", Read, -4, First, |cx, args| ranges::zrange(cx, args, Some((By::Score, false)))),
-    run("zrevrangebyscore", Read, -4, First, |cx, args| ranges::zrange(cx, args, Some((By::Score, true)))),
-    run("zrangebylex", Read, -4, First, |cx, args| ranges::zrange(cx, args, Some((By::Name, false)))),
-    run("zrevrangebylex", Read, -4, First, |cx, args| ranges::zrange(cx, args, Some((By::Name, true)))),
+    run("zrange", Read, -4, First, ranges::zrange),
+    run("zrevrange", Read, -4, First, |cx, args| ranges::zrange_by(cx, args, By::Rank, Descending)),
+    run("zrangebyscore", Read, -4, First, |cx, args| ranges::zrange_by(cx, args, By::Score, Ascending)),
+    run("zrevrangebyscore", Read, -4, First, |cx, args| ranges::zrange_by(cx, args, By::Score, Descending)),
+    run("zrangebylex", Read, -4, First, |cx, args| ranges::zrange_by(cx, args, By::Name, Ascending)),
+    run("zrevrangebylex", Read, -4, First, |cx, args| ranges::zrange_by(cx, args, By::Name, Descending)),
     run("zrangestore", Grow, -5, Two, ranges::zrangestore),
     run("zremrangebyrank", Write, 4, First, |cx, args| ranges::remove(cx, args, By::Rank)),
     run("zremrangebyscore", Write, 4, First, |cx, args| ranges::remove(cx, args, By::Score)),
     run("zremrangebylex", Write, 4, First, |cx, args| ranges::remove(cx, args, By::Name)),
     run("zscan", Read, -3, First, |cx, args| collections::scan(cx, args, Kind::SortedSet)),
     run("zrandmember", Read, -2, First, |cx, args| random::members(cx, args, Kind::SortedSet)),
-    run("zpopmin", Write, -2, First, |cx, args| sorted::zpop(cx, args, false)).local(),
-    run("zpopmax", Write, -2, First, |cx, args| sorted::zpop(cx, args, true)).local(),
+    run("zpopmin", Write, -2, First, |cx, args| sorted::zpop(cx, args, Ascending)).local(),
+    run("zpopmax", Write, -2, First, |cx, args| sorted::zpop(cx, args, Descending)).local(),
     run("zmpop", Write, -4, SOURCES, sorted::zmpop).local(),
     run("zunion", Read, -3, SOURCES, |cx, args| algebra::sorted(cx, args, Union, Output::Reply)),
     run("zinter", Read, -3, SOURCES, |cx, args| algebra::sorted(cx, args, Intersection, Output::Reply)),
@@ -226,7 +227,8 @@ const SCRIPTS: &[Command] = &[
     run("eval_ro", Read, -3, SCRIPT_KEYS, script),
     run("evalsha_ro", Read, -3, SCRIPT_KEYS, script),
     run("script", Connection, -2, NoKeys, |cx, args| {
-        cx.client.require(Role::Write, args.get(0)).and_then(|()| script(cx, args))
+        cx.client.require(Role::Write, args.get(0))?;
+        script(cx, args)
     })
     .subcommands("LOAD EXISTS FLUSH KILL"),
 ];
@@ -279,8 +281,11 @@ pub(super) fn lookup(name: &[u8]) -> Option<&'static Command> {
 }
 
 fn script(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    let disabled = "ERR scripts are disabled; start the node with --redis-scripts, or use MULTI and EXEC";
-    cx.shared.interpreter.as_ref().ok_or(Error::fixed(disabled).caused_by(Cause::Refused))?.run(cx, args)
+    let Some(interpreter) = &cx.shared.interpreter else {
+        let disabled = "ERR scripts are disabled; start the node with --redis-scripts, or use MULTI and EXEC";
+        return Err(Error::fixed(disabled).caused_by(Cause::Refused));
+    };
+    interpreter.run(cx, args)
 }
 
 impl Command {

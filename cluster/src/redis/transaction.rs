@@ -3,7 +3,7 @@
 use super::commands::client;
 use super::context::Context;
 use super::error::{Error, Result};
-use super::observer::{observe, record_call};
+use super::observer::{record_call, run_handler};
 use super::parser::{Args, Commands};
 use super::spec::{Action, Class, Command, admit};
 use super::watch::Watched;
@@ -39,7 +39,8 @@ impl Queue {
             return Ok(());
         }
         self.class = self.class.max(class);
-        if self.commands.push(args.skip(0), bytes_max) { Ok(()) } else { Err(Error::BUFFERS_FULL) }
+        let fits = self.commands.push(args.skip(0), bytes_max);
+        if fits { Ok(()) } else { Err(Error::BUFFERS_FULL) }
     }
 
     /// Makes `EXEC` fail, because a command was rejected.
@@ -56,6 +57,7 @@ impl Queue {
             cx.out.null_array();
             return Ok(());
         }
+
         cx.out.array(self.commands.len());
         for args in self.commands.iter() {
             let start = cx.out.len();
@@ -78,9 +80,10 @@ impl Queue {
 pub(super) fn run_atomically(cx: &mut Context<'_, '_>, command: &Command, args: Args<'_>) -> Result {
     command.authorize(args, cx.client, cx.restrictions)?;
     admit(command.class, cx.restrictions)?;
+
     let timer = cx.shared.stats.start(command.id, args);
     let result = match command.action {
-        Action::Run(handler) | Action::Sliced(_, handler) => observe(cx, command, handler, args),
+        Action::Run(handler) | Action::Sliced(_, handler) => run_handler(cx, command, handler, args),
         Action::Wait => client::wait(cx, args),
         Action::Subscribe(_)
         | Action::Reset

@@ -1,6 +1,7 @@
 //! `WATCH`: a transaction is aborted if this node has seen a write to a watched key, from any client or node.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Key, View};
@@ -11,10 +12,17 @@ use crate::replica::JobContext;
 /// An upper bound on the memory of a watched key, without the two copies of its name.
 const KEY_OVERHEAD_BYTES: usize = 256;
 
-/// The keys that a connection watches, each with its version and whether it existed.
+/// A key at the time of its `WATCH`.
+#[derive(Debug)]
+struct KeyState {
+    version: Version,
+    existed: bool,
+}
+
+/// The keys that a connection watches.
 #[derive(Debug, Default)]
 pub(super) struct Watched {
-    keys: BTreeMap<Key<'static>, (Version, bool)>,
+    keys: BTreeMap<Key<'static>, KeyState>,
     bytes: usize,
 }
 
@@ -34,10 +42,11 @@ impl Watched {
 
     /// The job must not have written yet, because its writes are counted only after it.
     pub(super) fn add(&mut self, key: Key<'_>, node: &mut JobContext<'_>) {
-        self.keys.entry(key.into_owned()).or_insert_with_key(|key| {
-            self.bytes += cost(key);
-            (node.versions.watch(key), node.member.keys(node.now).get(key).is_some())
-        });
+        let Entry::Vacant(entry) = self.keys.entry(key.into_owned()) else { return };
+        self.bytes += cost(entry.key());
+        let version = node.versions.watch(entry.key());
+        let existed = node.member.keys(node.now).get(entry.key()).is_some();
+        entry.insert(KeyState { version, existed });
     }
 
     /// As for [`Watched::add`], the job must not have written yet.
@@ -45,9 +54,10 @@ impl Watched {
         if self.is_empty() {
             return false;
         }
+
         // The versions include neither the writes that wait for the disk, nor a deadline that has just passed.
         let uncommitted = view.uncommitted_keys();
-        self.keys.iter().any(|(key, (version, existed))| {
+        self.keys.iter().any(|(key, KeyState { version, existed })| {
             !version.is_current() || uncommitted.contains(key) || view.get(key).is_some() != *existed
         })
     }

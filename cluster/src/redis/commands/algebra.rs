@@ -6,7 +6,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::typed::{Found, Kind};
 
 use super::ranges::{Copied, Members, store};
-use super::scores::parse_score;
+use super::scores::{parse_score, without_negative_zero};
 use super::sorted::at_least;
 use crate::redis::context::{Context, Keyword, integer};
 use crate::redis::error::{Error, Result, quoted};
@@ -34,10 +34,37 @@ fn or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
+fn sum(total: f64, score: f64) -> f64 {
+    or_zero(total + score)
+}
+
+/// The members of a set have the score 1.
+fn weighted(collection: &Found<'_, '_, Heap>, score: f64, weight: f64) -> f64 {
+    if collection.kind() == Kind::Set { weight } else { score * weight }
+}
+
+/// A key that the command names.
+struct Input<'a> {
+    name: &'a [u8],
+    weight: f64,
+}
+
+/// An [`Input`] after its lookup.
+struct Operand<'a, 'k> {
+    collection: Option<Found<'a, 'k, Heap>>,
+    weight: f64,
+}
+
+impl Operand<'_, '_> {
+    fn weighted_score(&self, member: &[u8]) -> Option<f64> {
+        let collection = self.collection.as_ref()?;
+        Some(weighted(collection, collection.score(member)?, self.weight))
+    }
+}
+
 struct Query<'a> {
     operation: Operation,
-    /// The names of the keys, with their weights.
-    inputs: Vec<(&'a [u8], f64)>,
+    inputs: Vec<Input<'a>>,
     aggregate: fn(f64, f64) -> f64,
     with_scores: bool,
     /// An intersection ends at this size, unless it is 0.
@@ -53,12 +80,14 @@ impl<'a> Query<'a> {
         names: impl ExactSizeIterator<Item = &'a [u8]>,
     ) -> Result<Self> {
         cx.allow_scratch(names.len() * 2 * size_of::<Found<'_, '_, Heap>>())?;
-        let inputs: Vec<_> = names.map(|name| (name, 1.0)).collect();
-        let has_wrong_type = |name| cx.tx.get(&cx.key(name)).is_some_and(|it| ![Kind::Set, kind].contains(&it.kind()));
-        if inputs.iter().any(|(name, _)| has_wrong_type(name)) {
+        let inputs: Vec<_> = names.map(|name| Input { name, weight: 1.0 }).collect();
+
+        let has_wrong_type =
+            |name| cx.tx.get(&cx.key(name)).is_some_and(|found| ![Kind::Set, kind].contains(&found.kind()));
+        if inputs.iter().any(|input| has_wrong_type(input.name)) {
             return Err(Error::WRONG_TYPE);
         }
-        Ok(Self { operation, inputs, aggregate: |sum, score| or_zero(sum + score), with_scores: false, limit: 0 })
+        Ok(Self { operation, inputs, aggregate: sum, with_scores: false, limit: 0 })
     }
 
     fn parse_options(
@@ -71,13 +100,14 @@ impl<'a> Query<'a> {
         while let Some(word) = words.next() {
             match Keyword::new(word).bytes() {
                 b"weights" if is_weighted && words.len() >= self.inputs.len() => {
-                    for ((_, weight), word) in self.inputs.iter_mut().zip(&mut words) {
-                        *weight = parse_score(word).map_err(|_| Error::fixed("ERR weight value is not a float"))?;
+                    for (input, word) in self.inputs.iter_mut().zip(&mut words) {
+                        input.weight =
+                            parse_score(word).map_err(|_| Error::fixed("ERR weight value is not a float"))?;
                     }
                 }
                 b"aggregate" if is_weighted => {
                     self.aggregate = match Keyword::new(words.next().unwrap_or_default()).bytes() {
-                        b"sum" => |sum, score| or_zero(sum + score),
+                        b"sum" => sum,
                         b"min" => f64::min,
                         b"max" => f64::max,
                         _ => return Err(Error::SYNTAX),
@@ -93,43 +123,58 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// The size of the result and, unless it is only counted, its members. The members of a set have the score 1.
+    /// Looks a member up in the `probed` operands. Returns its combined score if it belongs to the result.
+    fn probe(&self, member: &[u8], score: f64, probed: &[Operand<'_, '_>]) -> Option<f64> {
+        let mut others = probed.iter().map(|operand| operand.weighted_score(member));
+        match self.operation {
+            Operation::Difference => others.all(|other| other.is_none()).then_some(score),
+            Operation::Union | Operation::Intersection => {
+                others.try_fold(score, |score, other| Some((self.aggregate)(score, other?)))
+            }
+        }
+    }
+
+    /// The size of the result and, unless it is only counted, its members.
     fn run(&self, cx: &mut Context<'_, '_>, output: Output) -> Result<(usize, Members)> {
-        let keys: Vec<_> = self.inputs.iter().map(|(name, _)| cx.key(name)).collect();
-        let mut inputs: Vec<_> = keys.iter().zip(&self.inputs).map(|(key, input)| (cx.tx.get(key), input.1)).collect();
+        let keys: Vec<_> = self.inputs.iter().map(|input| cx.key(input.name)).collect();
+        let mut operands: Vec<_> = keys
+            .iter()
+            .zip(&self.inputs)
+            .map(|(key, input)| Operand { collection: cx.tx.get(key), weight: input.weight })
+            .collect();
         if self.operation != Operation::Difference {
             // Redis adds the scores in this order too, which matters for rounding.
-            inputs.sort_by_key(|(found, _)| found.as_ref().map_or(0, Found::len_at_most));
+            operands.sort_by_key(|operand| operand.collection.as_ref().map_or(0, Found::len_at_most));
         }
-        let weighted = |found: &Found<'_, '_, Heap>, score, weight| {
-            if found.kind() == Kind::Set { weight } else { score * weight }
-        };
-        let (listed, probed) = inputs.split_at(if self.operation == Operation::Union { inputs.len() } else { 1 });
-        let (mut members, mut len, mut copied) = (Members::new(), 0, Copied::new(cx.scratch_bytes));
+
+        // A union lists all operands. The other operations list the first one, and look its members up in the rest.
+        let listed_count = if self.operation == Operation::Union { operands.len() } else { 1 };
+        let (listed, probed) = operands.split_at(listed_count);
+
+        let mut members = Members::new();
+        let mut len = 0;
+        let mut copied = Copied::new(cx.scratch_bytes);
         // Only a union meets a member again.
         let mut places = HashMap::new();
-        for (found, weight) in listed.iter().filter_map(|(found, weight)| Some((found.as_ref()?, *weight))) {
-            for (name, score) in found.iter_scores() {
+        for operand in listed {
+            let Some(collection) = &operand.collection else { continue };
+            for (name, score) in collection.iter_scores() {
                 cx.time_limit.spend(1 + probed.len())?;
-                let (name, score) = (name.to_bytes(), or_zero(weighted(found, score, weight)));
-                let mut others = probed.iter().map(|(other, weight)| {
-                    other.as_ref().and_then(|other| Some(weighted(other, other.score(&name)?, *weight)))
-                });
-                let score = match self.operation {
-                    Operation::Difference => others.all(|other| other.is_none()).then_some(score),
-                    _ => others.try_fold(score, |score, other| Some((self.aggregate)(score, other?))),
-                };
-                let Some(score) = score else { continue };
+                let name = name.to_bytes();
+                let score = or_zero(weighted(collection, score, operand.weight));
+                let Some(score) = self.probe(&name, score, probed) else { continue };
+
                 if listed.len() > 1 {
                     let place = *places.entry(name.clone()).or_insert(len);
                     if let Some((_, known)) = members.get_mut(place) {
-                        *known = (self.aggregate)(*known, score) + 0.0;
+                        *known = without_negative_zero((self.aggregate)(*known, score));
                         continue;
                     }
                 }
+
                 if output != Output::Count {
                     copied.add(&name)?;
-                    members.push((name.into_owned(), score + 0.0));
+                    members.push((name.into_owned(), without_negative_zero(score)));
                 }
                 len += 1;
                 if len == self.limit {
@@ -142,9 +187,13 @@ impl<'a> Query<'a> {
 
     fn reply(&self, cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind, output: Output) -> Result {
         let (len, mut members) = self.run(cx, output)?;
-        if kind == Kind::SortedSet && output == Output::Reply || len <= ORDERED_MEMBERS_MAX {
-            members.sort_unstable_by(|one, other| one.1.total_cmp(&other.1).then_with(|| one.0.cmp(&other.0)));
+        let shows_order = kind == Kind::SortedSet && output == Output::Reply;
+        if shows_order || len <= ORDERED_MEMBERS_MAX {
+            members.sort_unstable_by(|(name, score), (other_name, other_score)| {
+                score.total_cmp(other_score).then_with(|| name.cmp(other_name))
+            });
         }
+
         match output {
             Output::Store => return store(cx, args.get(1), kind, &members),
             Output::Count => cx.out.count(len),
@@ -152,7 +201,9 @@ impl<'a> Query<'a> {
             Output::Reply => cx.out.members(members.len(), self.with_scores),
         }
         if output == Output::Reply {
-            members.iter().for_each(|(name, score)| cx.out.member(name, self.with_scores.then_some(*score)));
+            for (name, score) in &members {
+                cx.out.member(name, self.with_scores.then_some(*score));
+            }
         }
         Ok(())
     }
@@ -160,8 +211,9 @@ impl<'a> Query<'a> {
 
 /// `SUNION`, `SINTER` and `SDIFF`, and their `STORE` forms.
 pub(in crate::redis) fn sets(cx: &mut Context<'_, '_>, args: Args<'_>, operation: Operation, output: Output) -> Result {
-    let names = args.skip(1 + usize::from(output == Output::Store));
-    Query::new(cx, operation, Kind::Set, names)?.reply(cx, args, Kind::Set, output)
+    let first_source = if output == Output::Store { 2 } else { 1 };
+    let query = Query::new(cx, operation, Kind::Set, args.skip(first_source))?;
+    query.reply(cx, args, Kind::Set, output)
 }
 
 pub(in crate::redis) fn sintercard(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
@@ -169,6 +221,7 @@ pub(in crate::redis) fn sintercard(cx: &mut Context<'_, '_>, args: Args<'_>) -> 
     if keys > args.len() - 2 {
         return Err(Error::fixed("ERR Number of keys can't be greater than number of args"));
     }
+
     // Unlike `ZINTERCARD`, this command reports an invalid option before a wrong type.
     let mut options = Query::new(cx, Operation::Intersection, Kind::Set, std::iter::empty())?;
     options.parse_options(args.skip(2 + keys), Kind::Set, Output::Count)?;
@@ -183,7 +236,8 @@ pub(in crate::redis) fn sorted(
     operation: Operation,
     output: Output,
 ) -> Result {
-    let first = 2 + usize::from(output == Output::Store);
+    // The number of sources precedes the first one.
+    let first = if output == Output::Store { 3 } else { 2 };
     let Ok(keys @ 1..) = usize::try_from(integer(args.get(first - 1))?) else {
         let name = quoted(args.get(0)).to_lowercase();
         return Err(Error::new(format!("ERR at least 1 input key is needed for '{name}' command")));
@@ -191,6 +245,7 @@ pub(in crate::redis) fn sorted(
     if keys > args.len() - first {
         return Err(Error::SYNTAX);
     }
+
     let mut query = Query::new(cx, operation, Kind::SortedSet, args.skip(first).take(keys))?;
     query.parse_options(args.skip(first + keys), Kind::SortedSet, output)?;
     query.reply(cx, args, Kind::SortedSet, output)

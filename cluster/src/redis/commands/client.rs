@@ -18,9 +18,11 @@ fn authenticate(cx: &mut Context<'_, '_>, password: &[u8]) -> Result {
     let token = hash(password);
     let unknown = "WRONGPASS invalid username-password pair or user is disabled. The password is a token from \
                    --tokens-file";
-    cx.client.change().role =
-        Some(cx.client.role_of(&token, &tokens.borrow()).ok_or(Error::fixed(unknown).caused_by(Cause::Denied))?);
-    cx.client.change().token = Some(token);
+    let role = cx.client.role_of(&token, &tokens.borrow()).ok_or(Error::fixed(unknown).caused_by(Cause::Denied))?;
+
+    let settings = cx.client.change();
+    settings.role = Some(role);
+    settings.token = Some(token);
     Ok(())
 }
 
@@ -31,7 +33,11 @@ pub(in crate::redis) fn auth(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
             "ERR AUTH <password> called without any password configured for the default user. Start the node with \
              --tokens-file, or send no password",
         )),
-        2 | 3 => authenticate(cx, args.get(args.len() - 1)).map(|()| cx.out.ok()),
+        2 | 3 => {
+            authenticate(cx, args.get(args.len() - 1))?;
+            cx.out.ok();
+            Ok(())
+        }
         _ => Err(Error::SYNTAX),
     }
 }
@@ -54,7 +60,10 @@ pub(in crate::redis) fn hello(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resul
         Some(Ok(_)) => return Err(Error::fixed("NOPROTO unsupported protocol version")),
         Some(Err(_)) => return Err(Error::fixed("ERR Protocol version is not an integer or out of range")),
     };
-    let (mut words, mut password, mut name) = (args.skip(2), None, None);
+
+    let mut words = args.skip(2);
+    let mut password = None;
+    let mut name = None;
     while let Some(option) = words.next() {
         match Keyword::new(option).bytes() {
             b"auth" if words.len() >= 2 => password = words.nth(1),
@@ -62,18 +71,28 @@ pub(in crate::redis) fn hello(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resul
             _ => return Err(Error::new(format!("ERR Syntax error in HELLO option '{}'", quoted(option)))),
         }
     }
-    password.map_or(Ok(()), |password| authenticate(cx, password))?;
+
+    if let Some(password) = password {
+        authenticate(cx, password)?;
+    }
     cx.client.require(Role::Metrics, args.get(0))?;
-    name.map_or(Ok(()), |name| set_name(cx, name))?;
+    if let Some(name) = name {
+        set_name(cx, name)?;
+    }
     cx.client.change().is_resp3 = is_resp3;
+
     let out = &mut *cx.out;
     out.is_resp3 = is_resp3;
     out.map(7);
-    ["server", "redis", "version", REDIS_VERSION, "proto"].iter().for_each(|word| out.bulk(word.as_bytes()));
+    for word in ["server", "redis", "version", REDIS_VERSION, "proto"] {
+        out.bulk(word.as_bytes());
+    }
     out.integer(if is_resp3 { 3 } else { 2 });
     out.bulk(b"id");
     out.integer(cx.client.id as i64);
-    ["mode", "standalone", "role", "master", "modules"].iter().for_each(|word| out.bulk(word.as_bytes()));
+    for word in ["mode", "standalone", "role", "master", "modules"] {
+        out.bulk(word.as_bytes());
+    }
     out.array(0);
     Ok(())
 }
@@ -83,7 +102,10 @@ pub(in crate::redis) fn client(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
         (b"id", 2) => cx.out.integer(cx.client.id as i64),
         (b"getname", 2) if cx.client.name.is_empty() => cx.out.null(),
         (b"getname", 2) => cx.out.bulk(&cx.client.name),
-        (b"setname", 3) => set_name(cx, args.get(2)).map(|()| cx.out.ok())?,
+        (b"setname", 3) => {
+            set_name(cx, args.get(2))?;
+            cx.out.ok();
+        }
         // No command reports the library's name and version.
         (b"setinfo", 4) => cx.out.ok(),
         (b"list", _) | (b"info", 2) => list_clients(cx, args)?,
@@ -111,6 +133,7 @@ pub(in crate::redis) fn ping(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
     if !cx.shared.handle.status().role.is_on() {
         cx.shared.handle.status().readiness().map_err(|why| Error::not_ready(&why))?;
     }
+
     match args.len() {
         1 | 2 if cx.client.pubsub.is_subscribed() && !cx.out.is_resp3 => {
             cx.out.array(2);
@@ -132,7 +155,8 @@ pub(in crate::redis) fn echo(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
 /// Checks that the keys of a `WATCH` are allowed and fit into the connection's memory, and replies.
 pub(in crate::redis) fn allow_watch(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     args.skip(1).try_for_each(|name| cx.allow_local_check(name))?;
-    if cx.client.watched.memory() + args.skip(1).map(|name| watch::cost(&cx.key(name))).sum::<usize>() > cx.out.limit {
+    let added_bytes: usize = args.skip(1).map(|name| watch::cost(&cx.key(name))).sum();
+    if cx.client.watched.memory() + added_bytes > cx.out.limit {
         return Err(Error::BUFFERS_FULL);
     }
     cx.out.ok();
@@ -145,14 +169,26 @@ pub(in crate::redis) fn unwatch(cx: &mut Context<'_, '_>, _: Args<'_>) -> Result
     Ok(())
 }
 
-/// The number of other members and the timeout in milliseconds of a `WAIT`. A timeout of 0 means none.
-pub(in crate::redis) fn parse_wait(args: Args<'_>) -> Result<(usize, u64)> {
-    let members = integer(args.get(1))?.max(0) as usize;
-    let timeout_ms = integer(args.get(2)).map_err(|_| Error::fixed("ERR timeout is not an integer or out of range"))?;
-    Ok((members, u64::try_from(timeout_ms).map_err(|_| Error::fixed("ERR timeout is negative"))?))
+/// The arguments of `WAIT`.
+pub(in crate::redis) struct Wait {
+    pub(in crate::redis) other_members: usize,
+    /// 0 means no timeout.
+    pub(in crate::redis) timeout_ms: u64,
+}
+
+impl Wait {
+    pub(in crate::redis) fn parse(args: Args<'_>) -> Result<Self> {
+        let other_members = integer(args.get(1))?.max(0) as usize;
+        let timeout_ms =
+            integer(args.get(2)).map_err(|_| Error::fixed("ERR timeout is not an integer or out of range"))?;
+        let timeout_ms = u64::try_from(timeout_ms).map_err(|_| Error::fixed("ERR timeout is negative"))?;
+        Ok(Self { other_members, timeout_ms })
+    }
 }
 
 /// `WAIT` in a transaction or script, whose writes no other member can have yet.
 pub(in crate::redis) fn wait(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    parse_wait(args).map(|_| cx.out.integer(0))
+    Wait::parse(args)?;
+    cx.out.integer(0);
+    Ok(())
 }

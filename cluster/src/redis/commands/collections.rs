@@ -7,7 +7,6 @@ use super::scores::format_score;
 use super::strings::decimal;
 use crate::redis::context::{Context, find, integer};
 use crate::redis::error::{Error, Result};
-use crate::redis::glob::Pattern;
 use crate::redis::parser::Args;
 
 fn set_fields(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<usize> {
@@ -18,17 +17,22 @@ fn set_fields(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<usize> {
 }
 
 pub(in crate::redis) fn hset(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    set_fields(cx, args).map(|added| cx.out.count(added))
+    let added = set_fields(cx, args)?;
+    cx.out.count(added);
+    Ok(())
 }
 
 pub(in crate::redis) fn hmset(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    set_fields(cx, args).map(|_| cx.out.ok())
+    set_fields(cx, args)?;
+    cx.out.ok();
+    Ok(())
 }
 
 pub(in crate::redis) fn hsetnx(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     cx.allow_local_check(args.get(1))?;
     let key = cx.key(args.get(1));
-    if find(cx.tx, &key, Kind::Hash)?.is_none_or(|hash| !hash.contains(args.get(2))) {
+    let has_field = find(cx.tx, &key, Kind::Hash)?.is_some_and(|hash| hash.contains(args.get(2)));
+    if !has_field {
         return hset(cx, args);
     }
     cx.out.integer(0);
@@ -66,11 +70,19 @@ pub(in crate::redis) fn hstrlen(cx: &mut Context<'_, '_>, args: Args<'_>) -> Res
 
 pub(in crate::redis) fn smove(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     cx.allow_local_check(args.get(1))?;
-    let (from, to, member) = (cx.key(args.get(1)), cx.key(args.get(2)), args.get(3));
+    let from = cx.key(args.get(1));
+    let to = cx.key(args.get(2));
+    let member = args.get(3);
+
     let is_member = match find(cx.tx, &from, Kind::Set)? {
-        Some(source) => find(cx.tx, &to, Kind::Set).map(|_| source.contains(member))?,
+        Some(source) => {
+            // The type of the destination matters only if the source exists.
+            find(cx.tx, &to, Kind::Set)?;
+            source.contains(member)
+        }
         None => false,
     };
+
     if is_member && from != to {
         cx.tx.remove(&from, Kind::Set, [member])?;
         cx.tx.add_members(&to, [member])?;
@@ -96,7 +108,9 @@ pub(in crate::redis) fn remove(cx: &mut Context<'_, '_>, args: Args<'_>, kind: K
 pub(in crate::redis) fn hget(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let key = cx.key(args.get(1));
     let hash = find(cx.tx, &key, Kind::Hash)?;
-    args.skip(2).for_each(|name| cx.out.value(hash.as_ref().and_then(|hash| hash.field_bytes(name))));
+    for name in args.skip(2) {
+        cx.out.value(hash.as_ref().and_then(|hash| hash.field_bytes(name)));
+    }
     Ok(())
 }
 
@@ -109,7 +123,9 @@ pub(in crate::redis) fn hmget(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resul
 pub(in crate::redis) fn contains(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind) -> Result {
     let key = cx.key(args.get(1));
     let found = find(cx.tx, &key, kind)?;
-    args.skip(2).for_each(|name| cx.out.count(found.as_ref().is_some_and(|found| found.contains(name))));
+    for name in args.skip(2) {
+        cx.out.count(found.as_ref().is_some_and(|found| found.contains(name)));
+    }
     Ok(())
 }
 
@@ -136,14 +152,17 @@ pub(in crate::redis) enum Contents {
 
 /// `HGETALL`, `HKEYS`, `HVALS` and `SMEMBERS`.
 pub(in crate::redis) fn list(cx: &mut Context<'_, '_>, args: Args<'_>, contents: Contents) -> Result {
-    let (key, kind) = (cx.key(args.get(1)), if contents == Contents::Members { Kind::Set } else { Kind::Hash });
+    let key = cx.key(args.get(1));
+    let kind = if contents == Contents::Members { Kind::Set } else { Kind::Hash };
     let found = find(cx.tx, &key, kind)?;
+
     let len = found.as_ref().map_or(0, Found::len);
     match contents {
         Contents::Pairs => cx.out.map(len),
         Contents::Fields | Contents::Values => cx.out.array(len),
         Contents::Members => cx.out.set(len),
     }
+
     for [name, value] in found.iter().flat_map(Found::iter_fields) {
         cx.out.check_size()?;
         if contents != Contents::Values {
@@ -158,28 +177,37 @@ pub(in crate::redis) fn list(cx: &mut Context<'_, '_>, args: Args<'_>, contents:
 
 /// `HSCAN`, `SSCAN` and `ZSCAN`.
 pub(in crate::redis) fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, kind: Kind) -> Result {
-    let (key, cursor) = (cx.key(args.get(1)), parse_cursor(args.get(2))?);
+    let key = cx.key(args.get(1));
+    let cursor = parse_cursor(args.get(2))?;
     // Like Redis, this does not look at the options of a missing key.
-    let found = find(cx.tx, &key, kind)?;
-    let (pattern, (page, next)) = match &found {
-        Some(found) => ScanOptions::parse(args, 3).map(|it| (it.pattern, found.scan_bytes(cursor, it.count)))?,
-        None => (Pattern::ALL, (Vec::new(), 0)),
+    let Some(found) = find(cx.tx, &key, kind)? else {
+        cx.out.array(2);
+        cx.out.bulk(b"0");
+        cx.out.array(0);
+        return Ok(());
     };
+
+    let ScanOptions { pattern, count, .. } = ScanOptions::parse(args, 3)?;
+    let (page, next) = found.scan_bytes(cursor, count);
     cx.out.array(2);
     cx.out.bulk(next.to_string().as_bytes());
-    let (start, mut items) = (cx.out.len(), 0);
+
+    let start = cx.out.len();
+    let mut items = 0;
     for [name, value] in page {
         cx.time_limit.spend(pattern.cost(&name))?;
-        if pattern.matches(&name)? {
-            cx.out.bulk(&name);
+        if !pattern.matches(&name)? {
+            continue;
+        }
+
+        cx.out.bulk(&name);
+        items += 1;
+        if kind == Kind::Hash {
+            cx.out.value(Some(value));
             items += 1;
-            if kind == Kind::Hash {
-                cx.out.value(Some(value));
-                items += 1;
-            } else if let Some(found) = found.as_ref().filter(|_| kind == Kind::SortedSet) {
-                cx.out.bulk(format_score(found.score(&name).unwrap_or(0.0)).as_bytes());
-                items += 1;
-            }
+        } else if kind == Kind::SortedSet {
+            cx.out.bulk(format_score(found.score(&name).unwrap_or(0.0)).as_bytes());
+            items += 1;
         }
     }
     cx.out.wrap_in_array(start, items);

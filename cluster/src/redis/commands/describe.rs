@@ -23,7 +23,7 @@ pub(in crate::redis) fn rows(groups: &'static [Group]) -> impl Iterator<Item = R
     all.filter(|(_, command)| !matches!(command.action, Action::Http))
 }
 
-fn row(table: Table, name: &[u8]) -> Option<Row> {
+fn find_row(table: Table, name: &[u8]) -> Option<Row> {
     let name = (table.lookup)(name)?.name;
     rows(table.groups).find(|(_, command)| command.name == name)
 }
@@ -33,12 +33,14 @@ pub(in crate::redis) fn command(cx: &mut Context<'_, '_>, args: Args<'_>, table:
     match (Keyword::new(args.get(1)).bytes(), args.len()) {
         (_, 1) | (b"info", 2) => {
             out.array(rows(table.groups).count());
-            rows(table.groups).for_each(|row| describe(row, out));
+            for row in rows(table.groups) {
+                describe(row, out);
+            }
         }
         (b"info", _) => {
             out.array(args.len() - 2);
             for name in args.skip(2) {
-                match row(table, name) {
+                match find_row(table, name) {
                     Some(row) => describe(row, out),
                     None => out.null(),
                 }
@@ -51,7 +53,7 @@ pub(in crate::redis) fn command(cx: &mut Context<'_, '_>, args: Args<'_>, table:
         // If this succeeded, `redis-cli` would replace its built-in help by the reply.
         (b"docs", 2) => return Err(Error::fixed("ERR COMMAND DOCS needs the names of commands; see COMMAND LIST")),
         (b"docs", _) => {
-            let known: Vec<_> = args.skip(2).filter_map(|name| row(table, name)).collect();
+            let known: Vec<_> = args.skip(2).filter_map(|name| find_row(table, name)).collect();
             out.map(known.len());
             for (group, command) in known {
                 out.bulk(command.name.as_bytes());
@@ -100,23 +102,36 @@ fn describe(row @ (_, command): Row, out: &mut Replies) {
     out.bulk(command.name.as_bytes());
     out.integer(command.arity.into());
     out.set(flags(command).count());
-    flags(command).for_each(|flag| out.status(flag.as_bytes()));
-    let first_last_step = match command.names {
+    for flag in flags(command) {
+        out.status(flag.as_bytes());
+    }
+
+    // An index of -1 is the last argument.
+    let [first_key, last_key, key_step] = match command.names {
         Names::NoKeys | Names::Counted { has_destination: false, .. } => [0, 0, 0],
         Names::First | Names::KeyAndMembers | Names::KeyAndPairs | Names::Counted { .. } => [1, 1, 1],
         Names::Two => [1, 2, 1],
         Names::All => [1, -1, 1],
         Names::Pairs => [1, -1, 2],
     };
-    first_last_step.into_iter().for_each(|number| out.integer(number));
+    out.integer(first_key);
+    out.integer(last_key);
+    out.integer(key_step);
+
     out.set(categories(row).count());
-    categories(row).for_each(|category| out.status(format!("@{category}").as_bytes()));
+    for category in categories(row) {
+        out.status(format!("@{category}").as_bytes());
+    }
+
     // Tips, key specifications and subcommands, which only clients of Redis Cluster read.
-    (0..3).for_each(|_| out.set(0));
+    for _ in 0..3 {
+        out.set(0);
+    }
 }
 
 fn list(table: Table, args: Args<'_>, out: &mut Replies) -> Result {
-    let (mut rows, value): (Vec<_>, _) = (rows(table.groups).collect(), args.get(4).to_ascii_lowercase());
+    let mut rows: Vec<_> = rows(table.groups).collect();
+    let value = args.get(4).to_ascii_lowercase();
     match (Keyword::new(args.get(2)).bytes(), Keyword::new(args.get(3)).bytes(), args.len()) {
         (_, _, 2) => {}
         (b"filterby", b"module", 5) => rows.clear(),
@@ -124,8 +139,11 @@ fn list(table: Table, args: Args<'_>, out: &mut Replies) -> Result {
         (b"filterby", b"pattern", 5) => rows.retain(|(_, command)| glob::matches(&value, command.name.as_bytes())),
         _ => return Err(Error::SYNTAX),
     }
+
     out.array(rows.len());
-    rows.iter().for_each(|(_, command)| out.bulk(command.name.as_bytes()));
+    for (_, command) in rows {
+        out.bulk(command.name.as_bytes());
+    }
     Ok(())
 }
 
@@ -137,7 +155,10 @@ fn keys(table: Table, args: Args<'_>, out: &mut Replies) -> Result {
     if !command.accepts(args.len()) {
         return Err(Error::fixed("ERR Invalid number of arguments specified for command"));
     }
+
     out.array(command.keys(args).count());
-    command.keys(args).for_each(|key| out.bulk(key));
+    for key in command.keys(args) {
+        out.bulk(key);
+    }
     Ok(())
 }

@@ -33,54 +33,88 @@ const EXPIRING_SAMPLES: usize = 2_048;
 /// The unit of the CPU times in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// For each database, the number of keys with a TTL, and their mean TTL in milliseconds.
-fn expiring(view: View<'_, Heap>) -> [(usize, u64); DATABASES as usize] {
-    /// For each database: the keys, those with a TTL, and the sum of their TTLs.
-    fn count<'k>(
-        view: View<'_, Heap>,
-        keys: impl Iterator<Item = Key<'k>>,
-    ) -> [(usize, usize, u128); DATABASES as usize] {
-        let mut sums = [(0, 0, 0); DATABASES as usize];
-        for key in keys {
-            if let Some((sum, found)) = sums.get_mut(usize::from(key.database())).zip(view.get(&key)) {
-                let ttl_ms = found.remaining_ms();
-                *sum = (sum.0 + 1, sum.1 + usize::from(ttl_ms.is_some()), sum.2 + u128::from(ttl_ms.unwrap_or(0)));
-            }
+type PerDatabase<T> = [T; DATABASES as usize];
+
+/// Totals over some keys of one database.
+#[derive(Clone, Copy, Default)]
+struct Sample {
+    keys: usize,
+    expiring_keys: usize,
+    ttl_sum_ms: u128,
+}
+
+/// The keys of one database that have a TTL.
+struct Expiring {
+    keys: usize,
+    mean_ttl_ms: u64,
+}
+
+fn sample<'k>(view: View<'_, Heap>, keys: impl Iterator<Item = Key<'k>>) -> PerDatabase<Sample> {
+    let mut samples = PerDatabase::<Sample>::default();
+    for key in keys {
+        let Some(sample) = samples.get_mut(usize::from(key.database())) else { continue };
+        let Some(found) = view.get(&key) else { continue };
+        sample.keys += 1;
+        if let Some(ttl_ms) = found.remaining_ms() {
+            sample.expiring_keys += 1;
+            sample.ttl_sum_ms += u128::from(ttl_ms);
         }
-        sums
     }
-    let earliest = count(view, view.expiring_keys().take(EXPIRING_SAMPLES));
-    let samples = if view.expiring_keys().nth(EXPIRING_SAMPLES).is_some() { EXPIRING_SAMPLES as u64 } else { 0 };
+    samples
+}
+
+/// Counts the keys with a TTL if there are few, and otherwise extrapolates from slots all over the store.
+fn estimate_expiring(view: View<'_, Heap>) -> PerDatabase<Expiring> {
+    let counted = sample(view, view.expiring_keys().take(EXPIRING_SAMPLES));
+
+    let has_more = view.expiring_keys().nth(EXPIRING_SAMPLES).is_some();
+    let samples = if has_more { EXPIRING_SAMPLES as u64 } else { 0 };
     // Steps of the golden ratio spread evenly, and do not align with a pattern in the slots.
     let slots = (0..samples).map(|step| ((step * 0x9e37_79b9 % (1 << 32) * u64::from(view.slots())) >> 32) as u32);
-    let sampled = count(view, slots.filter_map(|slot| view.key_in(slot)));
+    let sampled = sample(view, slots.filter_map(|slot| view.key_in(slot)));
+
     std::array::from_fn(|database| {
-        let ((seen, seen_expiring, _), keys) = (sampled[database], view.len(database as u8));
-        let estimate = (keys * seen_expiring / seen.max(1)).max(earliest[database].1).min(keys);
-        let (_, expiring, ttls_ms) = if seen_expiring > 0 { sampled[database] } else { earliest[database] };
-        (estimate, (ttls_ms / expiring.max(1) as u128) as u64)
+        let counted = counted[database];
+        let sampled = sampled[database];
+        let all_keys = view.len(database as u8);
+        let extrapolated = all_keys * sampled.expiring_keys / sampled.keys.max(1);
+        let for_mean = if sampled.expiring_keys > 0 { sampled } else { counted };
+        Expiring {
+            keys: extrapolated.max(counted.expiring_keys).min(all_keys),
+            mean_ttl_ms: (for_mean.ttl_sum_ms / for_mean.expiring_keys.max(1) as u128) as u64,
+        }
     })
 }
 
 /// The resident bytes of this process, on Linux.
 fn resident_bytes() -> Option<usize> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    Some(status.split_once("VmRSS:")?.1.split_whitespace().next()?.parse::<usize>().ok()? << 10)
+    let (_, after_label) = status.split_once("VmRSS:")?;
+    let kibibytes: usize = after_label.split_whitespace().next()?.parse().ok()?;
+    Some(kibibytes << 10)
 }
 
-/// The CPU time of this process in user mode and in the kernel, in seconds, on Linux.
-fn cpu_seconds() -> Option<(f64, f64)> {
+struct CpuSeconds {
+    user: f64,
+    system: f64,
+}
+
+/// The CPU time of this process, on Linux.
+fn cpu_seconds() -> Option<CpuSeconds> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    let mut ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).map(|field| field.parse::<f64>().ok());
-    Some((ticks.next()?? / TICKS_PER_SECOND, ticks.next()?? / TICKS_PER_SECOND))
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace().skip(11);
+    let user_ticks: f64 = fields.next()?.parse().ok()?;
+    let system_ticks: f64 = fields.next()?.parse().ok()?;
+    Some(CpuSeconds { user: user_ticks / TICKS_PER_SECOND, system: system_ticks / TICKS_PER_SECOND })
 }
 
 fn human(bytes: usize) -> String {
     let unit = [(30, 'G'), (20, 'M'), (10, 'K')].into_iter().find(|(bits, _)| bytes >> bits > 0);
-    unit.map_or_else(
-        || format!("{bytes}B"),
-        |(bits, letter)| format!("{:.2}{letter}", bytes as f64 / f64::from(1 << bits)),
-    )
+    match unit {
+        Some((bits, letter)) => format!("{:.2}{letter}", bytes as f64 / f64::from(1 << bits)),
+        None => format!("{bytes}B"),
+    }
 }
 
 fn eviction_policy(cx: &Context<'_, '_>) -> &'static str {
@@ -88,11 +122,14 @@ fn eviction_policy(cx: &Context<'_, '_>) -> &'static str {
 }
 
 fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
-    let (handle, counts, stats) = (&cx.shared.handle, cx.shared.handle.counts(), &cx.shared.stats);
+    let handle = &cx.shared.handle;
+    let counts = handle.counts();
+    let stats = &cx.shared.stats;
     let mut field = |name: &str, value: &dyn std::fmt::Display| {
         // Writing to a `String` cannot fail.
         let _ = write!(text, "{name}:{value}\r\n");
     };
+
     match section {
         "Server" => {
             field("redis_version", &REDIS_VERSION);
@@ -100,7 +137,7 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
             field("os", &std::env::consts::OS);
             field("arch_bits", &usize::BITS);
             field("run_id", &stats.run_id);
-            field("tcp_port", &cx.client.profile.addresses.map_or(0, |(_, local)| local.port()));
+            field("tcp_port", &cx.client.profile.addresses.map_or(0, |addresses| addresses.local.port()));
             field("process_id", &std::process::id());
             field("uptime_in_seconds", &handle.status().started.elapsed().as_secs());
             field("uptime_in_days", &(handle.status().started.elapsed().as_secs() / 86_400));
@@ -110,7 +147,8 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
         "Clients" => {
             field("connected_clients", &counts.redis_clients());
             field("maxclients", &cx.shared.connections_max);
-            field("blocked_clients", &cx.shared.clients.all().values().filter(|it| it.activity().is_blocked).count());
+            let blocked = cx.shared.clients.all().values().filter(|profile| profile.activity().is_blocked).count();
+            field("blocked_clients", &blocked);
         }
         "Memory" => {
             if let Some((used, limit)) = cx.tx.view().memory() {
@@ -133,7 +171,7 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
         "Stats" => {
             field("total_connections_received", &counts.get(Count::RedisAccepted));
             field("total_commands_processed", &counts.redis_commands());
-            field("instantaneous_ops_per_sec", &stats.rate(counts.redis_commands()));
+            field("instantaneous_ops_per_sec", &stats.measure_rate(counts.redis_commands()));
             let errors = counts.all().filter(|((metric, _), _)| *metric == "redis_errors");
             field("total_error_replies", &errors.map(|(_, count)| count).sum::<u64>());
             field("total_net_input_bytes", &stats.input_bytes.load(Relaxed));
@@ -159,28 +197,32 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
             field("rumormill_members", &handle.status().replica().members.len());
         }
         "CPU" => {
-            if let Some((user, system)) = cpu_seconds() {
+            if let Some(CpuSeconds { user, system }) = cpu_seconds() {
                 field("used_cpu_sys", &format_args!("{system:.6}"));
                 field("used_cpu_user", &format_args!("{user:.6}"));
             }
         }
         "Commandstats" => {
-            for stats in stats.commands.iter().filter(|it| it.calls.get() > 0) {
-                let (calls, micros, failures) = (stats.calls.get(), stats.nanos.get() / 1_000, stats.failures.get());
+            for command in stats.commands.iter().filter(|command| command.calls.get() > 0) {
+                let calls = command.calls.get();
+                let micros = command.nanos.get() / 1_000;
+                let failures = command.failures.get();
                 let mean = micros as f64 / calls as f64;
                 let value = format!(
                     "calls={calls},usec={micros},usec_per_call={mean:.2},rejected_calls=0,failed_calls={failures}"
                 );
-                field(&format!("cmdstat_{}", stats.name), &value);
+                field(&format!("cmdstat_{}", command.name), &value);
             }
         }
         "Cluster" => field("cluster_enabled", &0),
+        // The last section is "Keyspace".
         _ => {
-            let sizes = (0..DATABASES).map(|database| (database, cx.tx.view().len(database)));
-            for ((database, keys), (expires, ttl_ms)) in
-                sizes.zip(expiring(cx.tx.view())).filter(|((_, keys), _)| *keys > 0)
-            {
-                field(&format!("db{database}"), &format_args!("keys={keys},expires={expires},avg_ttl={ttl_ms}"));
+            for (database, expiring) in (0..DATABASES).zip(estimate_expiring(cx.tx.view())) {
+                let keys = cx.tx.view().len(database);
+                if keys > 0 {
+                    let value = format_args!("keys={keys},expires={},avg_ttl={}", expiring.keys, expiring.mean_ttl_ms);
+                    field(&format!("db{database}"), &value);
+                }
             }
         }
     }
@@ -188,9 +230,10 @@ fn write_section(cx: &Context<'_, '_>, section: &str, text: &mut String) {
 
 pub(in crate::redis) fn info(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let asks_for = |name: &str| args.skip(1).any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    let (wants_all, wants_default) =
-        (asks_for("all") || asks_for("everything"), args.len() == 1 || asks_for("default"));
-    let is_wanted = |section: &&str| wants_all || wants_default && *section != "Commandstats" || asks_for(section);
+    let wants_all = asks_for("all") || asks_for("everything");
+    let wants_default = args.len() == 1 || asks_for("default");
+    let is_wanted = |section: &&str| wants_all || (wants_default && *section != "Commandstats") || asks_for(section);
+
     let mut text = String::new();
     for section in SECTIONS.into_iter().filter(is_wanted) {
         text.extend([if text.is_empty() { "# " } else { "\r\n# " }, section, "\r\n"]);
@@ -208,7 +251,7 @@ pub(in crate::redis) fn config(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
     if !args.get(1).eq_ignore_ascii_case(b"get") || args.len() < 3 {
         return Err(unknown_subcommand(args, "CONFIG GET. A node is configured by its options"));
     }
-    let lowercase: Vec<_> = args.skip(2).map(<[u8]>::to_ascii_lowercase).collect();
+
     let mut settings = vec![
         ("appendonly", if cx.shared.handle.0.has_disk { "yes" } else { "no" }.to_owned()),
         ("databases", DATABASES.to_string()),
@@ -220,8 +263,13 @@ pub(in crate::redis) fn config(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
         ("slowlog-max-len", SLOW_ENTRIES_MAX.to_string()),
         ("timeout", "0".into()),
     ];
-    settings.extend(cx.tx.view().memory().map(|(_, limit)| ("maxmemory", limit.to_string())));
-    settings.retain(|(name, _)| lowercase.iter().any(|pattern| glob::matches(pattern, name.as_bytes())));
+    if let Some((_, limit)) = cx.tx.view().memory() {
+        settings.push(("maxmemory", limit.to_string()));
+    }
+
+    let patterns: Vec<_> = args.skip(2).map(<[u8]>::to_ascii_lowercase).collect();
+    settings.retain(|(name, _)| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes())));
+
     cx.out.map(settings.len());
     for (name, value) in settings {
         // As in Redis, a name is repeated as it was spelled.

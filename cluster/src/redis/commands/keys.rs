@@ -7,9 +7,16 @@ use crate::redis::context::{Context, DATABASES, Keyword, integer};
 use crate::redis::error::{Error, Result};
 use crate::redis::parser::Args;
 
+const NO_SUCH_KEY: Error = Error::fixed("ERR no such key");
+const SAME_KEY: Error = Error::fixed("ERR source and destination objects are the same");
+
 /// `DEL` and `UNLINK`.
 pub(in crate::redis) fn del(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    let deleted = args.skip(1).filter(|name| cx.tx.delete(&cx.key(name))).count();
+    let mut deleted = 0_usize;
+    for name in args.skip(1) {
+        let existed = cx.tx.delete(&cx.key(name));
+        deleted += usize::from(existed);
+    }
     cx.out.count(deleted);
     Ok(())
 }
@@ -27,60 +34,76 @@ pub(in crate::redis) fn kind(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
     Ok(())
 }
 
-/// `RENAME`, and with `is_nx` `RENAMENX`.
-pub(in crate::redis) fn rename(cx: &mut Context<'_, '_>, args: Args<'_>, is_nx: bool) -> Result {
-    let (from, to) = (cx.key(args.get(1)), cx.key(args.get(2)));
-    if is_nx {
-        cx.allow_local_check(args.get(2))?;
-    }
+pub(in crate::redis) fn rename(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let from = cx.key(args.get(1));
+    let to = cx.key(args.get(2));
     if cx.tx.get(&from).is_none() {
-        return Err(Error::fixed("ERR no such key"));
+        return Err(NO_SUCH_KEY);
     }
-    let is_renamed = !(is_nx && cx.tx.get(&to).is_some()) && cx.tx.rename(&from, &to);
-    if is_nx {
-        cx.out.count(is_renamed);
-    } else {
-        cx.out.ok();
-    }
+
+    cx.tx.rename(&from, &to);
+    cx.out.ok();
     Ok(())
 }
 
-fn database(argument: &[u8]) -> Result<u8> {
+pub(in crate::redis) fn renamenx(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    let from = cx.key(args.get(1));
+    let to = cx.key(args.get(2));
+    cx.allow_local_check(args.get(2))?;
+    if cx.tx.get(&from).is_none() {
+        return Err(NO_SUCH_KEY);
+    }
+
+    let is_renamed = if cx.tx.get(&to).is_none() { cx.tx.rename(&from, &to) } else { false };
+    cx.out.count(is_renamed);
+    Ok(())
+}
+
+fn parse_database(argument: &[u8]) -> Result<u8> {
     let Ok(index) = i32::try_from(integer(argument)?) else {
         return Err(Error::new(format!("ERR value is out of range, value must between {} and {}", i32::MIN, i32::MAX)));
     };
     u8::try_from(index).ok().filter(|index| *index < DATABASES).ok_or(Error::fixed("ERR DB index is out of range"))
 }
 
-/// Whether `COPY` or `MOVE` takes effect.
-fn may_copy(cx: &Context<'_, '_>, from: &Key<'_>, to: &Key<'_>, replaces: bool) -> Result<bool> {
-    if from == to {
-        return Err(Error::fixed("ERR source and destination objects are the same"));
-    } else if !replaces {
-        cx.allow_local_check(&to.name().to_bytes())?;
-    }
-    Ok(replaces || cx.tx.get(to).is_none())
+/// Whether the destination of a `COPY` or `MOVE` is missing. Like `NX`, this checks only this node.
+fn is_vacant(cx: &Context<'_, '_>, key: &Key<'_>) -> Result<bool> {
+    cx.allow_local_check(&key.name().to_bytes())?;
+    Ok(cx.tx.get(key).is_none())
 }
 
 pub(in crate::redis) fn copy(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    let (mut words, mut target, mut replaces) = (args.skip(3), cx.client.database, false);
+    let mut words = args.skip(3);
+    let mut database = cx.client.database;
+    let mut replaces = false;
     while let Some(word) = words.next() {
         match Keyword::new(word).bytes() {
             b"replace" => replaces = true,
-            b"db" => target = database(words.next().ok_or(Error::SYNTAX)?)?,
+            b"db" => database = parse_database(words.next().ok_or(Error::SYNTAX)?)?,
             _ => return Err(Error::SYNTAX),
         }
     }
-    let (from, to) = (cx.key(args.get(1)), Key::new(target, args.get(2)));
-    let is_copied = may_copy(cx, &from, &to, replaces)? && cx.tx.copy(&from, &to);
+
+    let from = cx.key(args.get(1));
+    let to = Key::new(database, args.get(2));
+    if from == to {
+        return Err(SAME_KEY);
+    }
+
+    let is_copied = if replaces || is_vacant(cx, &to)? { cx.tx.copy(&from, &to) } else { false };
     cx.out.count(is_copied);
     Ok(())
 }
 
 /// `MOVE`.
 pub(in crate::redis) fn move_key(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    let (from, to) = (cx.key(args.get(1)), Key::new(database(args.get(2))?, args.get(1)));
-    let is_moved = may_copy(cx, &from, &to, false)? && cx.tx.rename(&from, &to);
+    let from = cx.key(args.get(1));
+    let to = Key::new(parse_database(args.get(2))?, args.get(1));
+    if from == to {
+        return Err(SAME_KEY);
+    }
+
+    let is_moved = if is_vacant(cx, &to)? { cx.tx.rename(&from, &to) } else { false };
     cx.out.count(is_moved);
     Ok(())
 }

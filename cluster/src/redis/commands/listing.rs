@@ -11,7 +11,7 @@ use super::ranges::Copied;
 use crate::http::access::Role;
 use crate::keyspace::scan::{ScanIndex, position_of};
 use crate::keyspace::type_name;
-use crate::redis::context::{Client, Context, DATABASES, Keyword, integer};
+use crate::redis::context::{Client, Context, DATABASES, Keyword, UnindexedKeys, integer};
 use crate::redis::error::{Cause, Error, Result};
 use crate::redis::glob::Pattern;
 use crate::redis::parser::Args;
@@ -42,6 +42,7 @@ impl<'a> ScanOptions<'a> {
         if !(args.len() - first).is_multiple_of(2) {
             return Err(Error::SYNTAX);
         }
+
         let mut options = Self::matching(Pattern::ALL);
         for (option, value) in args.pairs(first) {
             match Keyword::new(option).bytes() {
@@ -65,6 +66,7 @@ pub(in crate::redis) fn flushed_databases(client: &Client, args: Args<'_>) -> Re
     if args.len() > 1 && !has_mode {
         return Err(Error::SYNTAX);
     }
+
     let is_all = args.get(0).eq_ignore_ascii_case(b"flushall");
     let databases = if is_all { 0..DATABASES } else { client.database..client.database + 1 };
     if databases.contains(&0) && client.role < Some(Role::Admin) {
@@ -94,7 +96,8 @@ pub(in crate::redis) fn append_if_matching(
 ) -> Result<usize> {
     let name = key.name().to_bytes();
     // The timer that hides an expired key may not have fired yet.
-    let is_listed = || view.get(key).is_some_and(|it| options.accepts(it.kind()) && it.remaining_ms() != Some(0));
+    let is_listed =
+        || view.get(key).is_some_and(|found| options.accepts(found.kind()) && found.remaining_ms() != Some(0));
     if options.pattern.matches(&name)? && is_listed() {
         names.bulk(&name);
         *count += 1;
@@ -103,11 +106,17 @@ pub(in crate::redis) fn append_if_matching(
 }
 
 pub(in crate::redis) fn keys(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    let (options, view, start, mut count) =
-        (ScanOptions::matching(Pattern(args.get(1))), cx.tx.view(), cx.out.len(), 0);
+    let options = ScanOptions::matching(Pattern(args.get(1)));
+    let view = cx.tx.view();
+    let start = cx.out.len();
+    let mut count = 0;
     for key in candidates(view) {
         let key = key.filter(|key| key.database() == cx.client.database);
-        cx.time_limit.spend(key.map_or(Ok(1), |key| append_if_matching(view, &key, &options, cx.out, &mut count))?)?;
+        let cost = match key {
+            Some(key) => append_if_matching(view, &key, &options, cx.out, &mut count)?,
+            None => 1,
+        };
+        cx.time_limit.spend(cost)?;
     }
     cx.out.wrap_in_array(start, count);
     Ok(())
@@ -116,31 +125,49 @@ pub(in crate::redis) fn keys(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result
 /// Replies to a `SCAN` from the keys of a complete index, and from `unindexed` keys, which are ordered by position.
 pub(in crate::redis) fn scan_page(
     view: View<'_, Heap>,
-    (index, unindexed): (&ScanIndex, &[(u64, Key<'_>)]),
+    index: &ScanIndex,
+    unindexed: &[(u64, Key<'_>)],
     database: u8,
     args: Args<'_>,
     out: &mut Replies,
 ) -> Result {
-    let (cursor, options) = (parse_cursor(args.get(1))?, ScanOptions::parse(args, 2)?);
+    let cursor = parse_cursor(args.get(1))?;
+    let options = ScanOptions::parse(args, 2)?;
+
+    // A page is a range of positions. It ends where either the unindexed or the indexed keys alone would fill it.
     let unindexed = &unindexed[unindexed.partition_point(|(position, _)| *position < cursor)..];
-    let end = unindexed.get(options.count.min(STEP_WORK) - 1).map(|(position, _)| position + 1);
-    let (mut names, mut count, mut visited, mut work, mut failure) = (Replies::new(out.limit / 2), 0, 0, 0, None);
-    let next = index.page(view, database, cursor, |key| {
-        if end.is_some_and(|end| u64::from(position_of(key)) >= end) {
+    let unindexed_end = unindexed.get(options.count.min(STEP_WORK) - 1).map(|(position, _)| position + 1);
+
+    let mut names = Replies::new(out.limit / 2);
+    let mut count = 0;
+    let mut visited = 0;
+    let mut work = 0;
+    let mut failure = None;
+    let index_cursor = index.page(view, database, cursor, |key| {
+        if unindexed_end.is_some_and(|end| u64::from(position_of(key)) >= end) {
             return false;
         }
         match append_if_matching(view, key, &options, &mut names, &mut count) {
-            Ok(cost) => (visited, work) = (visited + 1, work + cost),
+            Ok(cost) => {
+                visited += 1;
+                work += cost;
+            }
             Err(error) => failure = Some(error),
         }
         visited < options.count && work < STEP_WORK && failure.is_none()
     });
-    failure.map_or(Ok(()), Err)?;
-    let next = end.into_iter().chain((next > 0).then_some(next)).min();
+    if let Some(error) = failure {
+        return Err(error);
+    }
+
+    // The index returns the cursor 0 after its last key.
+    let indexed_end = (index_cursor > 0).then_some(index_cursor);
+    let next = [unindexed_end, indexed_end].into_iter().flatten().min();
     for (_, key) in unindexed.iter().take_while(|(position, _)| next.is_none_or(|next| *position < next)) {
         append_if_matching(view, key, &options, &mut names, &mut count)?;
     }
     names.check_size()?;
+
     out.array(2);
     out.bulk(itoa::Buffer::new().format(next.unwrap_or(0)).as_bytes());
     out.array(count);
@@ -148,31 +175,48 @@ pub(in crate::redis) fn scan_page(
     Ok(())
 }
 
+fn find_unindexed_keys(view: View<'_, Heap>, database: u8) -> UnindexedKeys {
+    let mut keys: Vec<_> = view
+        .uncommitted_keys()
+        .into_iter()
+        .filter(|key| key.database() == database && view.slot_of(key).is_none())
+        .map(|key| (position_of(&key).into(), key.into_owned()))
+        .collect();
+    keys.sort_unstable();
+    UnindexedKeys { database, keys }
+}
+
 pub(in crate::redis) fn scan(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    let (view, database, cursor) = (cx.tx.view(), cx.client.database, parse_cursor(args.get(1))?);
-    let index = cx
-        .scan_index
-        .as_deref_mut()
-        .and_then(|index| index.build(view).then_some(index))
-        .ok_or(Error::NO_SCAN_INDEX)?;
+    let view = cx.tx.view();
+    let database = cx.client.database;
+    let cursor = parse_cursor(args.get(1))?;
+
+    let Some(index) = cx.scan_index.as_deref_mut() else { return Err(Error::NO_SCAN_INDEX) };
+    let is_complete = index.build(view);
+    if !is_complete {
+        return Err(Error::NO_SCAN_INDEX);
+    }
+
     // A scan need not return keys that are created after its start.
-    cx.unindexed_keys.take_if(|(scanned, _)| cursor == 0 || *scanned != database);
-    let (_, unindexed) = cx.unindexed_keys.get_or_insert_with(|| {
-        let keys =
-            view.uncommitted_keys().into_iter().filter(|key| key.database() == database && view.slot_of(key).is_none());
-        let mut keys: Vec<_> = keys.map(|key| (position_of(&key).into(), key.into_owned())).collect();
-        keys.sort_unstable();
-        (database, keys)
-    });
-    scan_page(view, (index, unindexed), database, args, cx.out)
+    let is_new_scan = cursor == 0 || cx.unindexed_keys.as_ref().is_some_and(|keys| keys.database != database);
+    if is_new_scan {
+        cx.unindexed_keys = None;
+    }
+    let unindexed = cx.unindexed_keys.get_or_insert_with(|| find_unindexed_keys(view, database));
+    scan_page(view, index, &unindexed.keys, database, args, cx.out)
 }
 
 pub(in crate::redis) fn flush(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let databases = flushed_databases(cx.client, args)?;
-    let keys = candidates(cx.tx.view()).flatten().filter(|key| databases.contains(&key.database()));
+
+    let mut keys = Vec::new();
     let mut copied = Copied::new(cx.scratch_bytes);
-    let keys = keys.map(|key| copied.add(key.as_str().as_bytes()).map(|()| key.into_owned()));
-    for key in keys.collect::<Result<Vec<_>>>()? {
+    for key in candidates(cx.tx.view()).flatten().filter(|key| databases.contains(&key.database())) {
+        copied.add(key.as_str().as_bytes())?;
+        keys.push(key.into_owned());
+    }
+
+    for key in keys {
         cx.time_limit.spend(1)?;
         cx.tx.discard(&key);
     }

@@ -18,9 +18,13 @@ const SAMPLES_MAX: usize = 1_024;
 
 /// Appends a line of `CLIENT LIST`. Some clients require the fields that describe the internals of Redis.
 fn describe(id: u64, profile: &Profile, activity: &Activity, text: &mut String) {
-    let ([remote, local], (channels, patterns)) = (profile.address_texts(), activity.subscriptions);
-    let flags = [(activity.queued.is_some(), "x"), (activity.is_blocked, "b"), (channels + patterns > 0, "P")];
+    let remote = profile.remote_address();
+    let local = profile.local_address();
+    let channels = activity.subscribed_channels;
+    let patterns = activity.subscribed_patterns;
+    let flags = [(activity.queued.is_some(), "x"), (activity.is_blocked, "b"), (activity.is_subscribed(), "P")];
     let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
+
     // Writing to a `String` cannot fail.
     let _ = writeln!(
         text,
@@ -35,47 +39,47 @@ fn describe(id: u64, profile: &Profile, activity: &Activity, text: &mut String) 
         activity.queued.map_or(-1, |queued| queued as i64),
         activity.memory,
         activity.command.unwrap_or("NULL"),
-        2 + u8::from(activity.is_resp3),
+        if activity.is_resp3 { 3 } else { 2 },
     );
 }
 
-/// A condition on connections.
+/// The `TYPE` option of `CLIENT LIST` and `CLIENT KILL`.
 #[derive(Clone, Copy)]
-enum Filter<'a> {
-    Id(u64),
-    /// The remote address at index 0, or the local one at 1.
-    Address(usize, &'a [u8]),
-    IsSubscriber(bool),
-    Nobody,
+enum ClientType {
+    Normal,
+    Subscriber,
+    /// A master or a replica, which no client is.
+    Replication,
 }
 
-impl Filter<'_> {
-    fn of_type(name: &[u8]) -> Result<Self> {
+impl ClientType {
+    fn parse(name: &[u8]) -> Result<Self> {
         match Keyword::new(name).bytes() {
-            b"normal" => Ok(Self::IsSubscriber(false)),
-            b"pubsub" => Ok(Self::IsSubscriber(true)),
-            b"master" | b"replica" | b"slave" => Ok(Self::Nobody),
+            b"normal" => Ok(Self::Normal),
+            b"pubsub" => Ok(Self::Subscriber),
+            b"master" | b"replica" | b"slave" => Ok(Self::Replication),
             _ => Err(Error::new(format!("ERR Unknown client type '{}'", quoted(name)))),
         }
     }
 
-    fn matches(self, id: u64, profile: &Profile) -> bool {
+    fn matches(self, profile: &Profile) -> bool {
         match self {
-            Self::Id(wanted) => id == wanted,
-            Self::Address(index, wanted) => profile.address_texts()[index].as_bytes() == wanted,
-            Self::IsSubscriber(wanted) => (profile.activity().subscriptions != (0, 0)) == wanted,
-            Self::Nobody => false,
+            Self::Normal => !profile.activity().is_subscribed(),
+            Self::Subscriber => profile.activity().is_subscribed(),
+            Self::Replication => false,
         }
     }
 }
 
 /// `CLIENT LIST` and `CLIENT INFO`.
 pub(super) fn list_clients(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    let (mut ids, mut filter) = (Vec::new(), None);
+    let is_info = args.get(1).eq_ignore_ascii_case(b"info");
+    let mut ids = Vec::new();
+    let mut client_type = None;
     match (Keyword::new(args.get(2)).bytes(), args.len()) {
-        (_, 2) if args.get(1).eq_ignore_ascii_case(b"info") => ids.push(cx.client.id as i64),
+        (_, 2) if is_info => ids.push(cx.client.id as i64),
         (_, 2) => {}
-        (b"type", 4) => filter = Some(Filter::of_type(args.get(3))?),
+        (b"type", 4) => client_type = Some(ClientType::parse(args.get(3))?),
         (b"id", 4..) => {
             ids =
                 args.skip(3).map(integer).collect::<Result<_>>().map_err(|_| Error::fixed("ERR Invalid client ID"))?;
@@ -83,13 +87,16 @@ pub(super) fn list_clients(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
         _ => return Err(Error::SYNTAX),
     }
     ids.sort_unstable();
-    let command = if args.get(1).eq_ignore_ascii_case(b"info") { "client|info" } else { "client|list" };
+
+    // This connection's own line would otherwise show the state before its batch.
+    let command = if is_info { "client|info" } else { "client|list" };
     drop(cx.client.publish_activity(cx.out, Some(command)));
+
     let mut text = String::new();
     for (&id, profile) in cx.shared.clients.all().iter() {
-        if filter.is_none_or(|it| it.matches(id, profile))
-            && (ids.is_empty() || ids.binary_search(&(id as i64)).is_ok())
-        {
+        let has_type = client_type.is_none_or(|client_type| client_type.matches(profile));
+        let has_id = ids.is_empty() || ids.binary_search(&(id as i64)).is_ok();
+        if has_type && has_id {
             describe(id, profile, &profile.activity(), &mut text);
         }
     }
@@ -97,49 +104,78 @@ pub(super) fn list_clients(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     Ok(())
 }
 
+/// The options of `CLIENT KILL`. A connection has to match all of them.
+#[derive(Default)]
+struct KillFilter<'a> {
+    remote_address: Option<&'a [u8]>,
+    local_address: Option<&'a [u8]>,
+    client_type: Option<ClientType>,
+    id: Option<u64>,
+    skips_self: bool,
+}
+
+impl<'a> KillFilter<'a> {
+    /// As in Redis, a repeated option replaces the earlier one.
+    fn parse(args: Args<'a>) -> Result<Self> {
+        if !args.len().is_multiple_of(2) {
+            return Err(Error::SYNTAX);
+        }
+
+        let mut filter = Self { skips_self: true, ..Self::default() };
+        for (option, value) in args.pairs(2) {
+            match (Keyword::new(option).bytes(), Keyword::new(value).bytes()) {
+                (b"addr", _) => filter.remote_address = Some(value),
+                (b"laddr", _) => filter.local_address = Some(value),
+                (b"type", _) => filter.client_type = Some(ClientType::parse(value)?),
+                (b"id", _) => match integer(value) {
+                    Ok(id @ 1..) => filter.id = Some(id as u64),
+                    _ => return Err(Error::fixed("ERR client-id should be greater than 0")),
+                },
+                (b"user", _) if value == b"default" => {}
+                (b"user", _) => return Err(Error::new(format!("ERR No such user '{}'", quoted(value)))),
+                (b"skipme", choice @ (b"yes" | b"no")) => filter.skips_self = choice == b"yes",
+                _ => return Err(Error::SYNTAX),
+            }
+        }
+        Ok(filter)
+    }
+
+    fn matches(&self, id: u64, profile: &Profile) -> bool {
+        self.remote_address.is_none_or(|wanted| profile.remote_address().as_bytes() == wanted)
+            && self.local_address.is_none_or(|wanted| profile.local_address().as_bytes() == wanted)
+            && self.client_type.is_none_or(|wanted| wanted.matches(profile))
+            && self.id.is_none_or(|wanted| id == wanted)
+    }
+}
+
 /// `CLIENT KILL`. The old form takes one address.
 pub(super) fn kill_clients(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     cx.client.require(Role::Admin, b"client|kill")?;
     let is_old_form = args.len() == 3;
-    // As in Redis, a repeated option replaces the earlier one.
-    let (mut filters, mut skips_self) = ([None; 4], !is_old_form);
-    filters[0] = is_old_form.then(|| Filter::Address(0, args.get(2)));
-    if !is_old_form && !args.len().is_multiple_of(2) {
-        return Err(Error::SYNTAX);
-    }
-    for (option, value) in args.pairs(2).filter(|_| !is_old_form) {
-        match (Keyword::new(option).bytes(), Keyword::new(value).bytes()) {
-            (b"addr", _) => filters[0] = Some(Filter::Address(0, value)),
-            (b"laddr", _) => filters[1] = Some(Filter::Address(1, value)),
-            (b"type", _) => filters[2] = Some(Filter::of_type(value)?),
-            (b"id", _) => match integer(value) {
-                Ok(id @ 1..) => filters[3] = Some(Filter::Id(id as u64)),
-                _ => return Err(Error::fixed("ERR client-id should be greater than 0")),
-            },
-            (b"user", _) if value == b"default" => {}
-            (b"user", _) => return Err(Error::new(format!("ERR No such user '{}'", quoted(value)))),
-            (b"skipme", choice @ (b"yes" | b"no")) => skips_self = choice == b"yes",
-            _ => return Err(Error::SYNTAX),
-        }
-    }
+    let filter = if is_old_form {
+        KillFilter { remote_address: Some(args.get(2)), ..KillFilter::default() }
+    } else {
+        KillFilter::parse(args)?
+    };
+    let own_id = cx.client.id;
+    let is_selected = |id, profile: &Profile| !(filter.skips_self && id == own_id) && filter.matches(id, profile);
+
     let mut killed = 0_usize;
-    cx.shared.clients.all().retain(|&id, profile| {
-        let is_self = id == cx.client.id;
-        if is_self && skips_self || !filters.iter().flatten().all(|filter| filter.matches(id, profile)) {
-            return true;
-        }
-        if is_self {
+    for (id, profile) in cx.shared.clients.all().extract_if(.., |id, profile| is_selected(*id, profile)) {
+        if id == own_id {
             cx.client.is_closing = true;
         } else {
             profile.killed.notify_one();
         }
         killed += 1;
-        false
-    });
-    match (is_old_form, killed) {
-        (true, 0) => return Err(Error::fixed("ERR No such client")),
-        (true, _) => cx.out.ok(),
-        (false, _) => cx.out.count(killed),
+    }
+
+    if !is_old_form {
+        cx.out.count(killed);
+    } else if killed > 0 {
+        cx.out.ok();
+    } else {
+        return Err(Error::fixed("ERR No such client"));
     }
     Ok(())
 }
@@ -159,6 +195,7 @@ pub(in crate::redis) fn slowlog(cx: &mut Context<'_, '_>, args: Args<'_>) -> Res
             let count = usize::try_from(count).unwrap_or(usize::MAX).min(slow.len());
             // Arguments are data, which a token for metrics may not read.
             let shown = if cx.client.role >= Some(Role::Read) { usize::MAX } else { 1 };
+
             cx.out.array(count);
             for entry in slow.iter().take(count) {
                 cx.out.array(6);
@@ -166,7 +203,9 @@ pub(in crate::redis) fn slowlog(cx: &mut Context<'_, '_>, args: Args<'_>) -> Res
                     cx.out.integer(number as i64);
                 }
                 cx.out.array(entry.arguments.len().min(shown));
-                entry.arguments.iter().take(shown).for_each(|argument| cx.out.bulk(argument));
+                for argument in entry.arguments.iter().take(shown) {
+                    cx.out.bulk(argument);
+                }
                 cx.out.bulk(entry.address.as_bytes());
                 cx.out.bulk(&entry.client_name);
             }
@@ -187,11 +226,13 @@ pub(in crate::redis) fn memory(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
         (b"usage", _, 4..) => return Err(Error::SYNTAX),
         _ => return Err(unknown_subcommand(args, "MEMORY USAGE, and INFO memory")),
     };
+
     let key = cx.key(args.get(2));
     let Some(found) = cx.tx.get(&key) else {
         cx.out.null();
         return Ok(());
     };
+
     let (sample, _) = found.scan_bytes(0, samples);
     let strings = sample.iter().map(|[name, value]| name.len() + value.len());
     let member_bytes = MEMBER_BYTES + strings.sum::<usize>() / sample.len().max(1);

@@ -5,7 +5,7 @@ use std::ops::Range;
 use rumormill_core::typed::{Key, Kind};
 
 use super::ranking::Ranking;
-use super::scores::parse_bound;
+use super::scores::ScoreBound;
 use crate::redis::context::{Context, Keyword, integer};
 use crate::redis::error::{Error, Result};
 use crate::redis::parser::Args;
@@ -29,7 +29,8 @@ impl Copied {
     }
 
     pub(super) fn add(&mut self, name: &[u8]) -> Result {
-        (self.members, self.name_bytes) = (self.members + 1, self.name_bytes + name.len());
+        self.members += 1;
+        self.name_bytes += name.len();
         self.check()
     }
 
@@ -43,9 +44,17 @@ impl Copied {
 }
 
 pub(super) fn copy_ranks(ranking: &Ranking<'_>, ranks: Range<usize>, scratch_bytes: usize) -> Result<Members> {
-    let (mut members, mut copied) = (Vec::new(), Copied::new(scratch_bytes));
-    ranking.for_each(ranks, |name, score| members.extend(copied.add(name).ok().map(|()| (name.into(), score))));
-    copied.check().map(|()| members)
+    let mut members = Members::new();
+    let mut copied = Copied::new(scratch_bytes);
+    // The visit cannot be interrupted, so the error is reported after it.
+    ranking.for_each(ranks, |name, score| {
+        let fits = copied.add(name).is_ok();
+        if fits {
+            members.push((name.into(), score));
+        }
+    });
+    copied.check()?;
+    Ok(members)
 }
 
 pub(super) fn remove_members(cx: &mut Context<'_, '_>, key: &Key<'_>, members: &Members) -> Result<usize> {
@@ -54,11 +63,13 @@ pub(super) fn remove_members(cx: &mut Context<'_, '_>, key: &Key<'_>, members: &
 
 /// Replaces a key by a set or sorted set, and replies with its size.
 pub(super) fn store(cx: &mut Context<'_, '_>, name: &[u8], kind: Kind, members: &Members) -> Result {
-    let (key, pairs) = (cx.key(name), members.iter().map(|(name, score)| (&name[..], *score)));
     if kind == Kind::SortedSet {
         cx.tx.require_level_2()?;
     }
+
+    let key = cx.key(name);
     cx.tx.delete(&key);
+    let pairs = members.iter().map(|(name, score)| (&name[..], *score));
     let added = match kind {
         Kind::SortedSet => cx.tx.set_scores(&key, pairs),
         _ => cx.tx.add_members(&key, pairs.map(|(name, _)| name)),
@@ -75,13 +86,26 @@ pub(in crate::redis) enum By {
     Name,
 }
 
+/// The direction in which a command goes through the ranks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::redis) enum Order {
+    Ascending,
+    Descending,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Start,
+    End,
+}
+
 /// One end of a range of names.
 #[derive(Clone, Copy)]
 enum NameBound<'a> {
     First,
     Last,
-    /// With whether the name is excluded.
-    At(&'a [u8], bool),
+    Included(&'a [u8]),
+    Excluded(&'a [u8]),
 }
 
 impl<'a> NameBound<'a> {
@@ -89,68 +113,106 @@ impl<'a> NameBound<'a> {
         match text {
             b"-" => Ok(Self::First),
             b"+" => Ok(Self::Last),
-            [marker @ (b'(' | b'['), name @ ..] => Ok(Self::At(name, *marker == b'(')),
+            [b'[', name @ ..] => Ok(Self::Included(name)),
+            [b'(', name @ ..] => Ok(Self::Excluded(name)),
             _ => Err(Error::fixed("ERR min or max not valid string range item")),
         }
     }
 
-    /// Like Redis, this assumes that the order of the names is that of the ranks.
-    fn rank(self, ranking: &Ranking<'_>, is_end: bool) -> usize {
-        let Self::At(bound, is_excluded) = self else {
-            return if matches!(self, Self::Last) { ranking.len() } else { 0 };
+    /// The number of members before this side of a range. Like Redis, this assumes that the order of the names is that
+    /// of the ranks.
+    fn rank(self, ranking: &Ranking<'_>, side: Side) -> usize {
+        let (bound, counts_equal) = match self {
+            Self::First => return 0,
+            Self::Last => return ranking.len(),
+            Self::Included(name) => (name, side == Side::End),
+            Self::Excluded(name) => (name, side == Side::Start),
         };
+
         let mut score = 0.0;
         ranking.for_each(0..ranking.len().min(1), |_, first| score = first);
-        if ranking.count_up_to(score) == ranking.len() {
-            return if is_excluded == is_end {
-                ranking.rank(score, bound)
-            } else {
+        let are_scores_equal = ranking.count_up_to(score) == ranking.len();
+        if are_scores_equal {
+            // A zero byte makes the smallest name after `bound`.
+            return if counts_equal {
                 ranking.rank(score, &[bound, &[0]].concat())
+            } else {
+                ranking.rank(score, bound)
             };
         }
-        let (mut low, mut high) = (0, ranking.len());
+
+        // With different scores, only a binary search over the ranks can find the name.
+        let mut low = 0;
+        let mut high = ranking.len();
         while low < high {
-            let (middle, mut is_before) = (low.midpoint(high), false);
+            let middle = low.midpoint(high);
+            let mut is_before = false;
             ranking.for_each(middle..middle + 1, |name, _| {
-                is_before = name < bound || name == bound && is_excluded != is_end;
+                is_before = name < bound || (name == bound && counts_equal);
             });
-            (low, high) = if is_before { (middle + 1, high) } else { (low, middle) };
+            if is_before {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
         }
         low
     }
 }
 
 enum Span<'a> {
-    Ranks(i64, i64),
-    Scores([(f64, bool); 2]),
-    Names([NameBound<'a>; 2]),
+    /// Both are included. A negative rank counts from the end.
+    Ranks {
+        first: i64,
+        last: i64,
+    },
+    Scores {
+        min: ScoreBound,
+        max: ScoreBound,
+    },
+    Names {
+        min: NameBound<'a>,
+        max: NameBound<'a>,
+    },
 }
 
 impl<'a> Span<'a> {
     fn parse(by: By, min: &'a [u8], max: &'a [u8]) -> Result<Self> {
         Ok(match by {
-            By::Rank => Self::Ranks(integer(min)?, integer(max)?),
-            By::Score => Self::Scores([parse_bound(min)?, parse_bound(max)?]),
-            By::Name => Self::Names([NameBound::parse(min)?, NameBound::parse(max)?]),
+            By::Rank => Self::Ranks { first: integer(min)?, last: integer(max)? },
+            By::Score => Self::Scores { min: ScoreBound::parse(min)?, max: ScoreBound::parse(max)? },
+            By::Name => Self::Names { min: NameBound::parse(min)?, max: NameBound::parse(max)? },
         })
     }
 
     fn ranks(&self, ranking: &Ranking<'_>) -> Range<usize> {
-        let (start, end) = match *self {
-            Self::Ranks(first, last) => {
+        let Range { start, end } = match *self {
+            Self::Ranks { first, last } => {
                 let len = ranking.len() as i64;
-                let [first, last] = [first, last].map(|rank| if rank < 0 { rank + len } else { rank });
-                (first.clamp(0, len) as usize, last.saturating_add(1).clamp(0, len) as usize)
+                let absolute = |rank: i64| if rank < 0 { rank + len } else { rank };
+                let start = absolute(first).clamp(0, len);
+                let end = absolute(last).saturating_add(1).clamp(0, len);
+                start as usize..end as usize
             }
-            Self::Scores([(min, excludes_min), (max, excludes_max)]) => {
-                let count =
-                    |score, with_equal| if with_equal { ranking.count_up_to(score) } else { ranking.rank(score, b"") };
-                (count(min, excludes_min), count(max, !excludes_max))
+            Self::Scores { min, max } => {
+                let count_below = |score| ranking.rank(score, b"");
+                let start = if min.is_excluded { ranking.count_up_to(min.score) } else { count_below(min.score) };
+                let end = if max.is_excluded { count_below(max.score) } else { ranking.count_up_to(max.score) };
+                start..end
             }
-            Self::Names([min, max]) => (min.rank(ranking, false), max.rank(ranking, true)),
+            Self::Names { min, max } => min.rank(ranking, Side::Start)..max.rank(ranking, Side::End),
         };
         start..end.max(start)
     }
+}
+
+/// The commands that share the arguments of `ZRANGE`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Range,
+    RangeStore,
+    /// An older command, whose name implies these options.
+    Implied(By, Order),
 }
 
 /// The arguments of `ZRANGE`.
@@ -163,39 +225,59 @@ struct Query<'a> {
 }
 
 impl<'a> Query<'a> {
-    /// `args` starts with the key. `form` is set for the older commands, whose name implies the type and direction.
-    fn parse(args: Args<'a>, form: Option<(By, bool)>, is_stored: bool) -> Result<Self> {
-        let (mut by, mut is_reverse) = (form.map(|(by, _)| by), form.map(|(_, is_reverse)| is_reverse));
-        let (mut words, mut with_scores, mut offset, mut limit) = (args.skip(3), false, 0, -1);
+    /// `args` starts with the key.
+    fn parse(args: Args<'a>, form: Form) -> Result<Self> {
+        let mut by = None;
+        let mut order = None;
+        if let Form::Implied(implied_by, implied_order) = form {
+            by = Some(implied_by);
+            order = Some(implied_order);
+        }
+
+        let mut with_scores = false;
+        let mut offset = 0;
+        let mut limit = -1;
+        let mut words = args.skip(3);
         while let Some(word) = words.next() {
             match Keyword::new(word).bytes() {
-                b"withscores" if !is_stored => with_scores = true,
+                b"withscores" if form != Form::RangeStore => with_scores = true,
                 b"limit" if words.len() >= 2 => {
                     offset = integer(words.next().unwrap_or_default())?;
                     limit = integer(words.next().unwrap_or_default())?;
                 }
-                b"rev" if is_reverse.is_none() => is_reverse = Some(true),
+                b"rev" if order.is_none() => order = Some(Order::Descending),
                 b"byscore" if by.is_none() => by = Some(By::Score),
                 b"bylex" if by.is_none() => by = Some(By::Name),
                 _ => return Err(Error::SYNTAX),
             }
         }
-        let (by, is_reverse) = (by.unwrap_or(By::Rank), is_reverse.unwrap_or(false));
+
+        let by = by.unwrap_or(By::Rank);
         if by == By::Rank && limit != -1 {
             let why = "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX";
             return Err(Error::fixed(why));
-        } else if by == By::Name && with_scores {
+        }
+        if by == By::Name && with_scores {
             return Err(Error::fixed("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
-        let (min, max) = if is_reverse && by != By::Rank { (2, 1) } else { (1, 2) };
-        Ok(Self { span: Span::parse(by, args.get(min), args.get(max))?, is_reverse, with_scores, offset, limit })
+
+        let is_reverse = order == Some(Order::Descending);
+        let starts_with_max = is_reverse && by != By::Rank;
+        let span = if starts_with_max {
+            Span::parse(by, args.get(2), args.get(1))?
+        } else {
+            Span::parse(by, args.get(1), args.get(2))?
+        };
+        Ok(Self { span, is_reverse, with_scores, offset, limit })
     }
 
     fn ranks(&self, ranking: &Ranking<'_>) -> Range<usize> {
-        let (ranks, len) = (self.span.ranks(ranking), ranking.len());
-        if matches!(self.span, Span::Ranks(..)) {
+        let ranks = self.span.ranks(ranking);
+        if matches!(self.span, Span::Ranks { .. }) {
+            let len = ranking.len();
             return if self.is_reverse { len - ranks.end..len - ranks.start } else { ranks };
         }
+
         // A negative offset skips everything, and a negative limit allows everything.
         let at_most = |count: i64, max: usize| usize::try_from(count).unwrap_or(max).min(max);
         let offset = at_most(self.offset, ranks.len());
@@ -205,28 +287,43 @@ impl<'a> Query<'a> {
     }
 }
 
-/// `ZRANGE` and its older forms.
-pub(in crate::redis) fn zrange(cx: &mut Context<'_, '_>, args: Args<'_>, form: Option<(By, bool)>) -> Result {
+pub(in crate::redis) fn zrange(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    list_range(cx, args, Form::Range)
+}
+
+/// The older forms of `ZRANGE`, such as `ZREVRANGEBYSCORE`.
+pub(in crate::redis) fn zrange_by(cx: &mut Context<'_, '_>, args: Args<'_>, by: By, order: Order) -> Result {
+    list_range(cx, args, Form::Implied(by, order))
+}
+
+fn list_range(cx: &mut Context<'_, '_>, args: Args<'_>, form: Form) -> Result {
     /// A reversed reply is built from pages of this many members.
     const PAGE_MEMBERS: usize = 256;
-    let (key, query) = (cx.key(args.get(1)), Query::parse(args.tail(1), form, false)?);
+
+    let key = cx.key(args.get(1));
+    let query = Query::parse(args.tail(1), form)?;
     let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
     let ranks = query.ranks(&ranking);
+
     cx.out.members(ranks.len(), query.with_scores);
     let mut reply = |name: &[u8], score| cx.out.member(name, query.with_scores.then_some(score));
     if !query.is_reverse {
         ranking.for_each(ranks, reply);
         return Ok(());
     }
+
     for start in ranks.clone().step_by(PAGE_MEMBERS).rev() {
         let page = copy_ranks(&ranking, start..ranks.end.min(start + PAGE_MEMBERS), cx.scratch_bytes)?;
-        page.iter().rev().for_each(|(name, score)| reply(name, *score));
+        for (name, score) in page.iter().rev() {
+            reply(name, *score);
+        }
     }
     Ok(())
 }
 
 pub(in crate::redis) fn zrangestore(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    let (key, query) = (cx.key(args.get(2)), Query::parse(args.tail(2), None, true)?);
+    let key = cx.key(args.get(2));
+    let query = Query::parse(args.tail(2), Form::RangeStore)?;
     let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
     let members = copy_ranks(&ranking, query.ranks(&ranking), cx.scratch_bytes)?;
     store(cx, args.get(1), Kind::SortedSet, &members)
@@ -234,16 +331,20 @@ pub(in crate::redis) fn zrangestore(cx: &mut Context<'_, '_>, args: Args<'_>) ->
 
 /// `ZCOUNT` and `ZLEXCOUNT`.
 pub(in crate::redis) fn count(cx: &mut Context<'_, '_>, args: Args<'_>, by: By) -> Result {
-    let (key, span) = (cx.key(args.get(1)), Span::parse(by, args.get(2), args.get(3))?);
-    cx.out.count(span.ranks(&Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?).len());
+    let key = cx.key(args.get(1));
+    let span = Span::parse(by, args.get(2), args.get(3))?;
+    let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
+    cx.out.count(span.ranks(&ranking).len());
     Ok(())
 }
 
 /// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`. They remove only the members that this node sees.
 pub(in crate::redis) fn remove(cx: &mut Context<'_, '_>, args: Args<'_>, by: By) -> Result {
-    let (key, span) = (cx.key(args.get(1)), Span::parse(by, args.get(2), args.get(3))?);
+    let key = cx.key(args.get(1));
+    let span = Span::parse(by, args.get(2), args.get(3))?;
     let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
     let members = copy_ranks(&ranking, span.ranks(&ranking), cx.scratch_bytes)?;
+
     let removed = remove_members(cx, &key, &members)?;
     cx.out.count(removed);
     Ok(())

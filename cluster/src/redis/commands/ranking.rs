@@ -8,16 +8,20 @@ use std::ops::Range;
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{self, Found, Key, Kind, Transaction, TypeError};
 
+use super::scores::without_negative_zero;
 use crate::redis::error::Result;
 
 /// A scan sorts one of this many windows of ranks at a time, which takes about two bytes per member of the collection.
 const WINDOWS: usize = 16;
 const SAMPLES_PER_WINDOW: usize = 64;
 
-type Member<'a> = (f64, Cow<'a, [u8]>);
+struct Member<'a> {
+    score: f64,
+    name: Cow<'a, [u8]>,
+}
 
 fn compare(one: &Member<'_>, other: &Member<'_>) -> Ordering {
-    one.0.total_cmp(&other.0).then_with(|| one.1.cmp(&other.1))
+    one.score.total_cmp(&other.score).then_with(|| one.name.cmp(&other.name))
 }
 
 /// Has the methods of [`typed::Ranking`].
@@ -32,23 +36,37 @@ pub(super) struct Scanned<'a> {
     /// The first member of each window after the first.
     bounds: Vec<Member<'a>>,
     lengths: [usize; WINDOWS],
-    sorted: RefCell<(Option<usize>, Vec<Member<'a>>)>,
+    loaded: RefCell<LoadedWindow<'a>>,
+}
+
+/// The window that was used last.
+#[derive(Default)]
+struct LoadedWindow<'a> {
+    index: Option<usize>,
+    /// Sorted by rank.
+    members: Vec<Member<'a>>,
 }
 
 impl<'a> Scanned<'a> {
     fn new(found: Found<'a, 'a, Heap>) -> Self {
-        let mut this = Self { found, bounds: Vec::new(), lengths: [0; WINDOWS], sorted: RefCell::default() };
+        let mut this = Self { found, bounds: Vec::new(), lengths: [0; WINDOWS], loaded: RefCell::default() };
+
         // Members are stored in the order of a hash, so the first ones are a random sample.
         let mut sample: Vec<_> = this.members().take(WINDOWS * SAMPLES_PER_WINDOW).collect();
         sample.sort_unstable_by(compare);
         this.bounds = sample.into_iter().step_by(SAMPLES_PER_WINDOW).skip(1).collect();
+
         let mut lengths = [0; WINDOWS];
-        this.members().for_each(|member| lengths[this.window_of(&member)] += 1);
+        for member in this.members() {
+            lengths[this.window_of(&member)] += 1;
+        }
         Self { lengths, ..this }
     }
 
     fn members(&self) -> impl Iterator<Item = Member<'a>> {
-        self.found.iter_scores().map(|(name, score)| (score + 0.0, name.to_bytes()))
+        self.found
+            .iter_scores()
+            .map(|(name, score)| Member { score: without_negative_zero(score), name: name.to_bytes() })
     }
 
     fn window_of(&self, member: &Member<'_>) -> usize {
@@ -56,16 +74,21 @@ impl<'a> Scanned<'a> {
     }
 
     fn for_each(&self, ranks: Range<usize>, mut visit: impl FnMut(&[u8], f64)) {
-        let ((loaded, members), mut first) = (&mut *self.sorted.borrow_mut(), 0);
+        let mut loaded = self.loaded.borrow_mut();
+        let mut first_rank = 0;
         for (window, len) in self.lengths.into_iter().enumerate() {
-            let wanted = ranks.start.saturating_sub(first)..ranks.end.saturating_sub(first).min(len);
-            if !wanted.is_empty() && loaded.replace(window) != Some(window) {
-                members.clear();
-                members.extend(self.members().filter(|member| self.window_of(member) == window));
-                members.sort_unstable_by(compare);
+            let wanted = ranks.start.saturating_sub(first_rank)..ranks.end.saturating_sub(first_rank).min(len);
+            if !wanted.is_empty() && loaded.index != Some(window) {
+                loaded.index = Some(window);
+                loaded.members.clear();
+                loaded.members.extend(self.members().filter(|member| self.window_of(member) == window));
+                loaded.members.sort_unstable_by(compare);
             }
-            members.get(wanted).into_iter().flatten().for_each(|(score, name)| visit(name, *score));
-            first += len;
+
+            for member in loaded.members.get(wanted).unwrap_or_default() {
+                visit(&member.name, member.score);
+            }
+            first_rank += len;
         }
     }
 }
@@ -96,7 +119,8 @@ impl<'a> Ranking<'a> {
         match self {
             Self::Indexed(index) => index.rank(score, name),
             Self::Scanned(scanned) => {
-                scanned.members().filter(|member| compare(member, &(score + 0.0, name.into())).is_lt()).count()
+                let wanted = Member { score: without_negative_zero(score), name: name.into() };
+                scanned.members().filter(|member| compare(member, &wanted).is_lt()).count()
             }
         }
     }
@@ -104,7 +128,7 @@ impl<'a> Ranking<'a> {
     pub(super) fn count_up_to(&self, score: f64) -> usize {
         match self {
             Self::Indexed(index) => index.count_up_to(score),
-            Self::Scanned(scanned) => scanned.members().filter(|member| member.0 <= score).count(),
+            Self::Scanned(scanned) => scanned.members().filter(|member| member.score <= score).count(),
         }
     }
 

@@ -5,22 +5,39 @@ use crate::redis::reply::Replies;
 
 pub(super) const NOT_A_FLOAT: Error = Error::fixed("ERR value is not a valid float");
 
-fn number(text: &[u8]) -> Option<f64> {
+/// Turns -0 into 0, which `total_cmp` would order differently.
+pub(super) fn without_negative_zero(score: f64) -> f64 {
+    score + 0.0
+}
+
+fn parse_number(text: &[u8]) -> Option<f64> {
     str::from_utf8(text).ok()?.parse().ok().filter(|number: &f64| !number.is_nan())
 }
 
 /// A score or a weight. A number that overflows or underflows is invalid.
 pub(super) fn parse_score(text: &[u8]) -> Result<f64> {
-    let mantissa = text.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
-    let has_digits = mantissa.clone().any(|byte| matches!(byte, b'1'..=b'9'));
-    number(text).filter(|score| !has_digits || score.is_finite() && *score != 0.0).ok_or(NOT_A_FLOAT)
+    let score = parse_number(text).ok_or(NOT_A_FLOAT)?;
+
+    let mut mantissa = text.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
+    let has_nonzero_digit = mantissa.any(|byte| matches!(byte, b'1'..=b'9'));
+    let is_out_of_range = has_nonzero_digit && (score.is_infinite() || score == 0.0);
+    if is_out_of_range { Err(NOT_A_FLOAT) } else { Ok(score) }
 }
 
-/// One end of a range of scores, and whether it is excluded.
-pub(super) fn parse_bound(text: &[u8]) -> Result<(f64, bool)> {
-    let digits = text.strip_prefix(b"(").unwrap_or(text);
-    let score = if digits.is_empty() { Some(0.0) } else { number(digits.trim_ascii_start()) };
-    Ok((score.ok_or(Error::fixed("ERR min or max is not a float"))?, digits.len() < text.len()))
+/// One end of a range of scores.
+#[derive(Clone, Copy)]
+pub(super) struct ScoreBound {
+    pub(super) score: f64,
+    pub(super) is_excluded: bool,
+}
+
+impl ScoreBound {
+    pub(super) fn parse(text: &[u8]) -> Result<Self> {
+        let digits = text.strip_prefix(b"(").unwrap_or(text);
+        let score = if digits.is_empty() { Some(0.0) } else { parse_number(digits.trim_ascii_start()) };
+        let score = score.ok_or(Error::fixed("ERR min or max is not a float"))?;
+        Ok(Self { score, is_excluded: text.starts_with(b"(") })
+    }
 }
 
 /// A score with 17 significant digits, without trailing zeros.
@@ -28,6 +45,7 @@ pub(super) fn format_score(score: f64) -> String {
     if score.fract() == 0.0 && score.abs() < 1e17 {
         return itoa::Buffer::new().format(score as i64).into();
     }
+
     let scientific = format!("{score:.16e}");
     let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific };
     let trimmed = |digits: &str| digits.trim_end_matches('0').trim_end_matches('.').to_owned();
@@ -49,7 +67,12 @@ impl Replies {
 
     /// Starts a list of members. With `has_pairs`, each member starts with [`Replies::pair`].
     pub(super) fn members(&mut self, len: usize, has_pairs: bool) {
-        self.array(if has_pairs && !self.is_resp3 { 2 * len } else { len });
+        if has_pairs { self.pairs(len) } else { self.array(len) }
+    }
+
+    /// Starts a list of names with their scores or values.
+    pub(super) fn pairs(&mut self, len: usize) {
+        self.array(if self.is_resp3 { len } else { 2 * len });
     }
 
     /// Starts a name with its score or value. RESP2 does not nest them.

@@ -2,7 +2,7 @@
 
 use rumormill_core::typed::{Kind, TypeError};
 
-use super::ranges::{Members, copy_ranks, remove_members};
+use super::ranges::{Members, Order, copy_ranks, remove_members};
 use super::ranking::Ranking;
 use super::scores::parse_score;
 use crate::redis::context::{Context, Keyword, find, integer};
@@ -12,18 +12,25 @@ use crate::redis::parser::Args;
 /// The options of `ZADD`.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Options {
+    /// Only adds members.
     nx: bool,
+    /// Only updates members.
     xx: bool,
+    /// Only raises existing scores.
     gt: bool,
+    /// Only lowers existing scores.
     lt: bool,
+    /// The reply also counts changed scores.
     ch: bool,
+    /// Adds to the score.
     incr: bool,
 }
 
 impl Options {
     /// Also returns the index of the first score.
-    fn parse(args: Args<'_>, incr: bool) -> Result<(Self, usize)> {
-        let (mut options, mut first) = (Self { incr, ..Self::default() }, 2);
+    fn parse(args: Args<'_>, implied: Self) -> Result<(Self, usize)> {
+        let mut options = implied;
+        let mut first = 2;
         for word in args.skip(2) {
             match Keyword::new(word).bytes() {
                 b"nx" => options.nx = true,
@@ -36,53 +43,79 @@ impl Options {
             }
             first += 1;
         }
-        let (Self { nx, xx, gt, lt, incr, .. }, rest) = (options, args.len() - first);
-        Err(if rest == 0 || rest % 2 == 1 {
-            Error::SYNTAX
-        } else if nx && xx {
-            Error::fixed("ERR XX and NX options at the same time are not compatible")
-        } else if nx && (gt || lt) || gt && lt {
-            Error::fixed("ERR GT, LT, and/or NX options at the same time are not compatible")
-        } else if incr && rest > 2 {
-            Error::fixed("ERR INCR option supports a single increment-element pair")
-        } else {
-            return Ok((options, first));
-        })
+
+        let Self { nx, xx, gt, lt, incr, .. } = options;
+        let rest = args.len() - first;
+        if rest == 0 || rest % 2 == 1 {
+            return Err(Error::SYNTAX);
+        }
+        if nx && xx {
+            return Err(Error::fixed("ERR XX and NX options at the same time are not compatible"));
+        }
+        if (nx && (gt || lt)) || (gt && lt) {
+            return Err(Error::fixed("ERR GT, LT, and/or NX options at the same time are not compatible"));
+        }
+        if incr && rest > 2 {
+            return Err(Error::fixed("ERR INCR option supports a single increment-element pair"));
+        }
+        Ok((options, first))
     }
 
     fn allow(self, old: Option<f64>, new: f64) -> bool {
-        old.map_or(!self.xx, |old| !(self.nx || self.gt && new <= old || self.lt && new >= old))
+        let Some(old) = old else { return !self.xx };
+        let is_prevented = self.nx || (self.gt && new <= old) || (self.lt && new >= old);
+        !is_prevented
     }
 }
 
-/// `ZADD`, and with `incr` `ZINCRBY`.
-pub(in crate::redis) fn zadd(cx: &mut Context<'_, '_>, args: Args<'_>, incr: bool) -> Result {
-    let (key, (options, first)) = (cx.key(args.get(1)), Options::parse(args, incr)?);
+pub(in crate::redis) fn zadd(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    write_scores(cx, args, Options::default())
+}
+
+pub(in crate::redis) fn zincrby(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+    write_scores(cx, args, Options { incr: true, ..Options::default() })
+}
+
+fn increment_error(error: TypeError) -> Error {
+    match error {
+        TypeError::NotANumber => Error::fixed("ERR resulting score is not a number (NaN)"),
+        other => other.into(),
+    }
+}
+
+fn write_scores(cx: &mut Context<'_, '_>, args: Args<'_>, implied: Options) -> Result {
+    let key = cx.key(args.get(1));
+    let (options, first) = Options::parse(args, implied)?;
     let members = args.pairs(first).map(|(score, name)| Ok((name, parse_score(score)?)));
     let members = members.collect::<Result<Vec<_>>>()?;
     if options.nx {
         cx.allow_local_check(args.get(1))?;
     }
     cx.tx.require_level_2()?;
+
     if options == Options::default() {
         let added = cx.tx.set_scores(&key, members)?;
         cx.out.count(added);
         return Ok(());
     }
+
     let mut count = 0_usize;
     for (name, score) in members {
         let old = find(cx.tx, &key, Kind::SortedSet)?.and_then(|found| found.score(name));
         if options.incr {
-            let is_allowed = options.allow(old, old.unwrap_or(0.0) + score);
-            let sum = is_allowed.then(|| cx.tx.increment_score(&key, name, score)).transpose();
-            cx.out.score(sum.map_err(|error| match error {
-                TypeError::NotANumber => Error::fixed("ERR resulting score is not a number (NaN)"),
-                other => other.into(),
-            })?);
+            if options.allow(old, old.unwrap_or(0.0) + score) {
+                let sum = cx.tx.increment_score(&key, name, score).map_err(increment_error)?;
+                cx.out.score(Some(sum));
+            } else {
+                cx.out.null();
+            }
             return Ok(());
-        } else if options.allow(old, score) {
+        }
+
+        if options.allow(old, score) {
             cx.tx.set_scores(&key, [(name, score)])?;
-            count += usize::from(old.is_none_or(|old| options.ch && old != score));
+            let is_counted = old.is_none_or(|old| options.ch && old != score);
+            count += usize::from(is_counted);
         }
     }
     cx.out.count(count);
@@ -93,7 +126,9 @@ pub(in crate::redis) fn zadd(cx: &mut Context<'_, '_>, args: Args<'_>, incr: boo
 pub(in crate::redis) fn zscore(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let key = cx.key(args.get(1));
     let found = find(cx.tx, &key, Kind::SortedSet)?;
-    args.skip(2).for_each(|name| cx.out.score(found.as_ref().and_then(|found| found.score(name))));
+    for name in args.skip(2) {
+        cx.out.score(found.as_ref().and_then(|found| found.score(name)));
+    }
     Ok(())
 }
 
@@ -103,15 +138,20 @@ pub(in crate::redis) fn zmscore(cx: &mut Context<'_, '_>, args: Args<'_>) -> Res
 }
 
 /// `ZRANK` and `ZREVRANK`.
-pub(in crate::redis) fn zrank(cx: &mut Context<'_, '_>, args: Args<'_>, is_reverse: bool) -> Result {
-    let (key, name) = (cx.key(args.get(1)), args.get(2));
+pub(in crate::redis) fn zrank(cx: &mut Context<'_, '_>, args: Args<'_>, order: Order) -> Result {
+    let key = cx.key(args.get(1));
+    let name = args.get(2);
     let Some(score) = find(cx.tx, &key, Kind::SortedSet)?.and_then(|found| found.score(name)) else {
         cx.out.null();
         return Ok(());
     };
+
     let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
     let rank = ranking.rank(score, name);
-    cx.out.count(if is_reverse { ranking.len().saturating_sub(rank + 1) } else { rank });
+    cx.out.count(match order {
+        Order::Ascending => rank,
+        Order::Descending => ranking.len().saturating_sub(rank + 1),
+    });
     Ok(())
 }
 
@@ -130,38 +170,47 @@ pub(super) fn pop_count(args: Args<'_>) -> Result<Option<usize>> {
     }
 }
 
-/// Removes the first or last members, and returns them from the outside in.
-fn pop(cx: &mut Context<'_, '_>, name: &[u8], count: usize, is_max: bool) -> Result<Members> {
+/// Removes the members that come first in `order`, and returns them in that order.
+fn pop(cx: &mut Context<'_, '_>, name: &[u8], count: usize, order: Order) -> Result<Members> {
     let key = cx.key(name);
     let ranking = Ranking::of(cx.tx, &key, Kind::SortedSet, cx.may_scan)?;
-    let (len, count) = (ranking.len(), count.min(ranking.len()));
-    let mut members = copy_ranks(&ranking, if is_max { len - count..len } else { 0..count }, cx.scratch_bytes)?;
+    let len = ranking.len();
+    let count = count.min(len);
+    let ranks = match order {
+        Order::Ascending => 0..count,
+        Order::Descending => len - count..len,
+    };
+
+    let mut members = copy_ranks(&ranking, ranks, cx.scratch_bytes)?;
     remove_members(cx, &key, &members)?;
-    if is_max {
+    if order == Order::Descending {
         members.reverse();
     }
     Ok(members)
 }
 
 /// `ZPOPMIN` and `ZPOPMAX`.
-pub(in crate::redis) fn zpop(cx: &mut Context<'_, '_>, args: Args<'_>, is_max: bool) -> Result {
+pub(in crate::redis) fn zpop(cx: &mut Context<'_, '_>, args: Args<'_>, order: Order) -> Result {
     let count = pop_count(args)?;
     cx.allow_local_check(args.get(1))?;
-    let members = pop(cx, args.get(1), count.unwrap_or(1), is_max)?;
+    let members = pop(cx, args.get(1), count.unwrap_or(1), order)?;
+
     // Without a count, the one pair is the whole reply.
     if count.is_some() || members.is_empty() || !cx.out.is_resp3 {
-        cx.out.members(members.len(), true);
+        cx.out.pairs(members.len());
     }
-    members.iter().for_each(|(name, score)| cx.out.member(name, Some(*score)));
+    for (name, score) in &members {
+        cx.out.member(name, Some(*score));
+    }
     Ok(())
 }
 
 pub(in crate::redis) fn zmpop(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let keys = at_least(1, args.get(1), "ERR numkeys should be greater than 0")?;
     let mut words = args.skip(2).skip(keys);
-    let is_max = match words.next().map(Keyword::new).as_ref().map(Keyword::bytes) {
-        Some(b"min") => false,
-        Some(b"max") => true,
+    let order = match Keyword::new(words.next().unwrap_or_default()).bytes() {
+        b"min" => Order::Ascending,
+        b"max" => Order::Descending,
         _ => return Err(Error::SYNTAX),
     };
     let count = match (words.next(), words.next()) {
@@ -174,12 +223,14 @@ pub(in crate::redis) fn zmpop(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resul
     if words.next().is_some() {
         return Err(Error::SYNTAX);
     }
+
     args.skip(2).take(keys).try_for_each(|name| cx.allow_local_check(name))?;
     let Some(name) = args.skip(2).take(keys).find(|name| cx.tx.get(&cx.key(name)).is_some()) else {
         cx.out.null_array();
         return Ok(());
     };
-    let members = pop(cx, name, count, is_max)?;
+    let members = pop(cx, name, count, order)?;
+
     cx.out.array(2);
     cx.out.bulk(name);
     cx.out.array(members.len());

@@ -38,34 +38,51 @@ pub(in crate::redis) fn strlen(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
     Ok(())
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Syntax {
+    Set,
+    Getex,
+}
+
 /// The options of `SET` and `GETEX`.
 #[derive(Default)]
 struct Options<'a> {
+    /// Writes only a missing key.
     nx: bool,
+    /// Writes only an existing key.
     xx: bool,
+    /// Replies with the old value.
     get: bool,
-    /// `KEEPTTL` for `SET`, `PERSIST` for `GETEX`.
-    has_ttl_flag: bool,
+    keep_ttl: bool,
+    persist: bool,
     expiry: Option<(Unit, &'a [u8])>,
 }
 
 impl<'a> Options<'a> {
-    fn parse(mut words: impl Iterator<Item = &'a [u8]>, is_set: bool) -> Result<Self> {
+    fn parse(mut words: impl Iterator<Item = &'a [u8]>, syntax: Syntax) -> Result<Self> {
+        let is_set = syntax == Syntax::Set;
         let mut options = Self::default();
         while let Some(word) = words.next() {
             match Keyword::new(word).bytes() {
                 b"nx" if is_set && !options.xx => options.nx = true,
                 b"xx" if is_set && !options.nx => options.xx = true,
                 b"get" if is_set => options.get = true,
-                b"keepttl" if is_set => options.has_ttl_flag = true,
-                b"persist" if !is_set => options.has_ttl_flag = true,
+                b"keepttl" if is_set => options.keep_ttl = true,
+                b"persist" if !is_set => options.persist = true,
                 other => {
-                    let unit = Unit::of_option(other).filter(|unit| options.expiry.is_none_or(|(it, _)| it == *unit));
-                    options.expiry = Some(unit.zip(words.next()).ok_or(Error::SYNTAX)?);
+                    let unit = Unit::of_option(other).ok_or(Error::SYNTAX)?;
+                    let amount = words.next().ok_or(Error::SYNTAX)?;
+                    // An expiry may be repeated, but only in the same unit.
+                    if options.expiry.is_some_and(|(earlier, _)| earlier != unit) {
+                        return Err(Error::SYNTAX);
+                    }
+                    options.expiry = Some((unit, amount));
                 }
             }
         }
-        if options.has_ttl_flag && options.expiry.is_some() { Err(Error::SYNTAX) } else { Ok(options) }
+
+        let is_contradictory = options.expiry.is_some() && (options.keep_ttl || options.persist);
+        if is_contradictory { Err(Error::SYNTAX) } else { Ok(options) }
     }
 
     fn deadline_ms(&self, cx: &Context<'_, '_>, args: Args<'_>) -> Result<Option<u64>> {
@@ -76,23 +93,28 @@ impl<'a> Options<'a> {
 /// Writes a string if the options' conditions hold, and returns whether they did. Replies only for the option `GET`.
 #[inline]
 fn write(cx: &mut Context<'_, '_>, args: Args<'_>, value: &[u8], options: &Options<'_>) -> Result<bool> {
-    let (key, mut deadline_ms) = (cx.key(args.get(1)), options.deadline_ms(cx, args)?);
+    let key = cx.key(args.get(1));
+    let mut deadline_ms = options.deadline_ms(cx, args)?;
+
     // Limiters open a window this way. Concurrent windows are summed, so nothing depends on a single winner.
     let creates_counter = options.nx && value == b"0";
     if options.nx && !creates_counter {
         cx.allow_local_check(args.get(1))?;
     }
+
     if options.get {
         cx.out.value(string(cx.tx, &key)?);
     }
-    if options.nx || options.xx || options.has_ttl_flag {
+
+    if options.nx || options.xx || options.keep_ttl {
         match cx.tx.get(&key) {
             Some(_) if options.nx => return Ok(false),
             None if options.xx => return Ok(false),
-            Some(found) if options.has_ttl_flag => deadline_ms = found.deadline_ms(),
+            Some(found) if options.keep_ttl => deadline_ms = found.deadline_ms(),
             Some(_) | None => {}
         }
     }
+
     if creates_counter {
         cx.tx.create_counter(&key, 0, deadline_ms);
     } else {
@@ -102,11 +124,16 @@ fn write(cx: &mut Context<'_, '_>, args: Args<'_>, value: &[u8], options: &Optio
 }
 
 pub(in crate::redis) fn set(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    let options = Options::parse(args.skip(3), true)?;
-    match (write(cx, args, args.get(2), &options)?, options.get) {
-        (_, true) => {}
-        (true, false) => cx.out.ok(),
-        (false, false) => cx.out.null(),
+    let options = Options::parse(args.skip(3), Syntax::Set)?;
+    let is_written = write(cx, args, args.get(2), &options)?;
+    if options.get {
+        return Ok(());
+    }
+
+    if is_written {
+        cx.out.ok();
+    } else {
+        cx.out.null();
     }
     Ok(())
 }
@@ -125,7 +152,8 @@ pub(in crate::redis) fn setnx(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resul
 }
 
 pub(in crate::redis) fn getset(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    write(cx, args, args.get(2), &Options { get: true, ..Options::default() }).map(drop)
+    write(cx, args, args.get(2), &Options { get: true, ..Options::default() })?;
+    Ok(())
 }
 
 pub(in crate::redis) fn mset(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
@@ -144,9 +172,12 @@ pub(in crate::redis) fn msetnx(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
         return Err(Error::arity(args.get(0)));
     }
     args.pairs(1).try_for_each(|(name, _)| cx.allow_local_check(name))?;
+
     let are_missing = args.pairs(1).all(|(name, _)| cx.tx.get(&cx.key(name)).is_none());
     if are_missing {
-        args.pairs(1).for_each(|(name, value)| cx.tx.set(&cx.key(name), value, None));
+        for (name, value) in args.pairs(1) {
+            cx.tx.set(&cx.key(name), value, None);
+        }
     }
     cx.out.count(are_missing);
     Ok(())
@@ -154,12 +185,17 @@ pub(in crate::redis) fn msetnx(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
 
 /// `GETRANGE` and `SUBSTR`.
 pub(in crate::redis) fn getrange(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    let (key, first, last) = (cx.key(args.get(1)), integer(args.get(2))?, integer(args.get(3))?);
+    let key = cx.key(args.get(1));
+    let first = integer(args.get(2))?;
+    let last = integer(args.get(3))?;
     let value = string(cx.tx, &key)?.unwrap_or_default();
+
+    // A negative offset counts from the end.
     let len = value.len() as i64;
-    let [start, end] = [first, last].map(|at| if at < 0 { (at + len).max(0) } else { at.min(len) } as usize);
+    let absolute = |at: i64| if at < 0 { (at + len).max(0) as usize } else { at.min(len) as usize };
     let is_reversed = first < 0 && last < first;
-    cx.out.bulk(value.get(start..value.len().min(end + 1)).filter(|_| !is_reversed).unwrap_or_default());
+    let range = if is_reversed { 0..0 } else { absolute(first)..value.len().min(absolute(last) + 1) };
+    cx.out.bulk(value.get(range).unwrap_or_default());
     Ok(())
 }
 
@@ -168,15 +204,20 @@ fn edit(cx: &mut Context<'_, '_>, name: &[u8], offset: Option<usize>, patch: &[u
     cx.allow_local_check(name)?;
     let key = cx.key(name);
     let found = find(cx.tx, &key, Kind::String)?;
-    let (len, deadline_ms) = found.as_ref().map_or((0, None), |found| (found.string_len(), found.deadline_ms()));
+    let len = found.as_ref().map_or(0, Found::string_len);
+    let deadline_ms = found.as_ref().and_then(Found::deadline_ms);
+
+    // An empty patch changes nothing, except that `APPEND` creates a missing key.
     if patch.is_empty() && (offset.is_some() || found.is_some()) {
         cx.out.count(len);
         return Ok(());
     }
+
     let start = offset.unwrap_or(len);
     let Some(end) = start.checked_add(patch.len()).filter(|end| *end <= REDIS_ARGUMENT_BYTES_MAX) else {
         return Err(Error::fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     };
+
     let mut value = found.and_then(|found| found.string_bytes()).unwrap_or_default().into_owned();
     cx.allow_value(end)?;
     value.resize(value.len().max(end), 0);
@@ -203,12 +244,15 @@ pub(in crate::redis) fn getdel(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
 }
 
 pub(in crate::redis) fn getex(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    let (key, options) = (cx.key(args.get(1)), Options::parse(args.skip(2), false)?);
-    let found = find(cx.tx, &key, Kind::String)?;
-    cx.out.value(found.as_ref().and_then(Found::string_bytes));
-    let Some(persists) = found.map(|found| options.has_ttl_flag && found.deadline_ms().is_some()) else {
+    let key = cx.key(args.get(1));
+    let options = Options::parse(args.skip(2), Syntax::Getex)?;
+    let Some(found) = find(cx.tx, &key, Kind::String)? else {
+        cx.out.null();
         return Ok(());
     };
+    cx.out.value(found.string_bytes());
+
+    let persists = options.persist && found.deadline_ms().is_some();
     let deadline_ms = options.deadline_ms(cx, args)?;
     if deadline_ms.is_some() || persists {
         cx.tx.set_deadline(&key, deadline_ms);
@@ -228,7 +272,8 @@ pub(in crate::redis) fn incrby(cx: &mut Context<'_, '_>, args: Args<'_>) -> Resu
 }
 
 pub(in crate::redis) fn decrby(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
-    add(cx, args, integer(args.get(2))?.checked_neg().ok_or(Error::fixed("ERR decrement would overflow"))?)
+    let delta = integer(args.get(2))?.checked_neg().ok_or(Error::fixed("ERR decrement would overflow"))?;
+    add(cx, args, delta)
 }
 
 /// The increment of `INCRBYFLOAT` or `HINCRBYFLOAT`. `infinite` is the command's error for an infinity.
@@ -242,11 +287,17 @@ pub(super) fn decimal(argument: &[u8], infinite: &'static str) -> Result<Decimal
 
 pub(in crate::redis) fn incrbyfloat(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let key = cx.key(args.get(1));
-    // Redis reports an invalid value before an invalid increment.
-    let delta = decimal(args.get(2), "ERR increment would produce NaN or Infinity").or_else(|error| {
-        let value = string(cx.tx, &key)?;
-        value.map(|value| parse_score(&value)).transpose().and(Err(error))
-    })?;
+    let delta = match decimal(args.get(2), "ERR increment would produce NaN or Infinity") {
+        Ok(delta) => delta,
+        Err(error) => {
+            // Redis reports an invalid value before an invalid increment.
+            if let Some(value) = string(cx.tx, &key)? {
+                parse_score(&value)?;
+            }
+            return Err(error);
+        }
+    };
+
     let sum = cx.tx.increment_decimal(&key, delta);
     let sum = sum.map_err(|error| if error == TypeError::NotANumber { NOT_A_FLOAT } else { error.into() })?;
     cx.out.bulk(sum.to_string().as_bytes());

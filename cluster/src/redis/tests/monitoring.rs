@@ -9,7 +9,7 @@ use crate::redis::context;
 use crate::redis::observer::record_call;
 use crate::redis::parser::Commands;
 use crate::redis::spec::Command;
-use crate::redis::stats::SLOW_ENTRIES_MAX;
+use crate::redis::stats::{SLOW_ENTRIES_MAX, Timer};
 
 async fn expect_info(client: &mut Client, lines: &[&str]) {
     let info = client.ask(&[b"INFO", b"ALL"]).await;
@@ -90,7 +90,7 @@ async fn the_slow_log_is_bounded_and_has_no_passwords() {
     }
     for args in commands.iter() {
         let (command, client) = (Command::find(args).unwrap(), context::Client::default());
-        record_call(&server.shared, &client, command, args, Some((started, 1)), false);
+        record_call(&server.shared, &client, command, args, Some(Timer { started, weight: 1 }), false);
     }
     let mut client = server.connect();
     let newest = client.ask(&[b"SLOWLOG", b"GET", b"1"]).await;
