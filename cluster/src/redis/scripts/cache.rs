@@ -9,12 +9,19 @@ use crate::redis::error::{Error, Result, quoted};
 /// The memory of a script outside the interpreter.
 const ENTRY_BYTES: usize = 256;
 
+/// Whether a script may write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    ReadOnly,
+    ReadWrite,
+}
+
 #[derive(Debug)]
 pub(super) struct Script {
     /// `mlua` can refer to only 8,000 values directly.
     pub(super) function: RegistryKey,
-    /// What the script declares in a `#!lua` line: whether it has the flag `no-writes`.
-    pub(super) is_read_only: Option<bool>,
+    /// What the script declares in its `#!lua` line, if it has one.
+    pub(super) declared_access: Option<Access>,
     /// Clients rely on a script from `SCRIPT LOAD` to stay, because `EVALSHA` cannot be retried in a transaction.
     is_loaded: bool,
     bytes: usize,
@@ -48,7 +55,7 @@ impl Cache {
         &mut self,
         sha: String,
         function: RegistryKey,
-        is_read_only: Option<bool>,
+        declared_access: Option<Access>,
         bytes: usize,
         limit: usize,
     ) {
@@ -58,19 +65,23 @@ impl Cache {
         if self.evaluated_bytes + bytes > limit {
             self.shrink_to(limit / 2);
         }
-        (self.evaluated_bytes, self.uses) = (self.evaluated_bytes + bytes, self.uses + 1);
-        self.scripts.insert(sha, Script { function, is_read_only, is_loaded: false, bytes, last_use: self.uses });
+
+        self.evaluated_bytes += bytes;
+        self.uses += 1;
+        self.scripts.insert(sha, Script { function, declared_access, is_loaded: false, bytes, last_use: self.uses });
     }
 
     fn shrink_to(&mut self, limit: usize) {
-        let mut uses: Vec<_> =
-            self.scripts.values().filter(|it| !it.is_loaded).map(|it| (it.last_use, it.bytes)).collect();
-        uses.sort_unstable();
+        let mut evaluated: Vec<_> = self.scripts.values().filter(|script| !script.is_loaded).collect();
+        evaluated.sort_unstable_by_key(|script| script.last_use);
+
         let mut last_dropped = 0;
-        for (last_use, bytes) in uses {
-            if self.evaluated_bytes > limit {
-                (self.evaluated_bytes, last_dropped) = (self.evaluated_bytes - bytes, last_use);
+        for script in evaluated {
+            if self.evaluated_bytes <= limit {
+                break;
             }
+            self.evaluated_bytes -= script.bytes;
+            last_dropped = script.last_use;
         }
         self.scripts.retain(|_, script| script.is_loaded || script.last_use > last_dropped);
     }
@@ -81,6 +92,7 @@ impl Cache {
         if self.loaded_bytes + script.bytes > limit {
             return Err(Error::SCRIPT_CACHE_FULL);
         }
+
         script.is_loaded = true;
         self.loaded_bytes += script.bytes;
         self.evaluated_bytes -= script.bytes;
@@ -88,28 +100,33 @@ impl Cache {
     }
 }
 
-/// Returns [`Script::is_read_only`], and the code after a `#!lua` line, which keeps its line numbers.
-pub(super) fn split_shebang(source: &[u8]) -> Result<(Option<bool>, &[u8])> {
+/// Returns [`Script::declared_access`], and the code after a `#!lua` line, which keeps its line numbers.
+pub(super) fn split_shebang(source: &[u8]) -> Result<(Option<Access>, &[u8])> {
     if !source.starts_with(b"#!") {
         return Ok((None, source));
     }
     let end = source.iter().position(|byte| *byte == b'\n').ok_or(Error::fixed("ERR Invalid script shebang"))?;
     let (line, code) = source.split_at(end);
+
     let invalid = |what: &str, word: &[u8]| Error::new(format!("ERR {what}: {}", quoted(word)));
     let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     if let Some(engine) = words.next().filter(|engine| *engine != b"#!lua") {
         return Err(invalid("Unexpected engine in script shebang", engine));
     }
-    let mut is_read_only = false;
+
+    let mut access = Access::ReadWrite;
     for option in words {
         let flags = option.strip_prefix(b"flags=").ok_or_else(|| invalid("Unknown lua shebang option", option))?;
-        for flag in flags.split(|byte| *byte == b',').filter(|_| !flags.is_empty()) {
+        if flags.is_empty() {
+            continue;
+        }
+        for flag in flags.split(|byte| *byte == b',') {
             match flag {
-                b"no-writes" => is_read_only = true,
+                b"no-writes" => access = Access::ReadOnly,
                 b"allow-oom" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
                 _ => return Err(invalid("Unexpected flag in script shebang", flag)),
             }
         }
     }
-    Ok((Some(is_read_only), code))
+    Ok((Some(access), code))
 }

@@ -2,7 +2,7 @@
 
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState};
 
-use super::cache::{Cache, split_shebang};
+use super::cache::{Access, Cache, split_shebang};
 use super::guard::{CHECK_INTERVAL, Limits, OUT_OF_MEMORY};
 use super::host::{self, SCRIPT_NAME, sha1_hex};
 use super::values::{Converter, excerpt, from_reply, text_field, to_command};
@@ -24,8 +24,22 @@ const VALUE_BYTES: usize = 64;
 /// Larger buffers are not kept for the next script.
 const RETAINED_BYTES_MAX: usize = 64 << 10;
 
-/// Whether a script succeeded, its result or error, its protocol version, and the line of the error.
-type Outcome = (bool, Value, u8, Option<usize>);
+/// What `EVAL` or one of its variants asks for.
+#[derive(Clone, Copy)]
+pub(super) struct Invocation<'a> {
+    /// From index 3 on: the keys, and then the script's other arguments.
+    pub(super) args: Args<'a>,
+    pub(super) key_count: usize,
+    pub(super) access: Access,
+}
+
+/// How a script has ended.
+enum Outcome {
+    /// `protocol` is the RESP version that the script has chosen.
+    Returned { value: Value, protocol: u8 },
+    /// `cause` is that of the script's latest failed command.
+    Raised { value: Value, line: Option<usize>, cause: Cause },
+}
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -47,15 +61,29 @@ impl Engine {
     pub(super) fn new() -> mlua::Result<Self> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
         let limits = Limits::default();
-        let (for_hook, host) = (limits.clone(), host::functions(&lua, &limits)?);
+        let host = host::functions(&lua, &limits)?;
         let (libraries, reset): (Table, Function) =
             lua.load(include_str!("libraries.lua")).set_name("@libraries").call(&host)?;
         let (environment, runner) =
             lua.load(include_str!("sandbox.lua")).set_name("@sandbox").call((host, libraries, reset))?;
+
+        let hook_limits = limits.clone();
         let triggers = HookTriggers::new().every_nth_instruction(CHECK_INTERVAL);
-        lua.set_global_hook(triggers, move |_, _| for_hook.check(CHECK_INTERVAL).map(|()| VmState::Continue))?;
-        let (cache, words, replies) = Default::default();
-        Ok(Self { lua, limits, environment, runner, cache, live_bytes: 0, words, replies })
+        lua.set_global_hook(triggers, move |_, _| {
+            hook_limits.check(CHECK_INTERVAL)?;
+            Ok(VmState::Continue)
+        })?;
+
+        Ok(Self {
+            lua,
+            limits,
+            environment,
+            runner,
+            cache: Cache::default(),
+            live_bytes: 0,
+            words: Commands::default(),
+            replies: Replies::default(),
+        })
     }
 
     /// Compiles a script unless it is cached, and returns its hash.
@@ -67,7 +95,8 @@ impl Engine {
         if self.cache.contains(&sha) {
             return Ok(sha);
         }
-        let (is_read_only, code) = split_shebang(source)?;
+
+        let (declared_access, code) = split_shebang(source)?;
         self.collect_garbage();
         self.limit_memory(cx);
         let before = self.lua.used_memory();
@@ -78,53 +107,66 @@ impl Engine {
             let invalid = |why| Error::new(format!("ERR Error compiling script (new function): {why}"));
             host::message(&error).map_or(OUT_OF_MEMORY, invalid)
         })?;
-        self.cache.insert(sha.clone(), function, is_read_only, bytes, script_cache_bytes(cx.shared.handle.status()));
+
+        self.cache.insert(sha.clone(), function, declared_access, bytes, script_cache_bytes(cx.shared.handle.status()));
         self.lua.expire_registry_values();
         Ok(sha)
     }
 
-    /// Runs a cached script. The arguments from index 3 on are `keys` keys, and then the other arguments.
-    pub(super) fn run(
-        &mut self,
-        cx: &mut Context<'_, '_>,
-        sha: &str,
-        (args, keys): (Args<'_>, usize),
-        is_read_only: bool,
-    ) -> Result {
+    /// Runs a cached script, and appends its result.
+    pub(super) fn run(&mut self, cx: &mut Context<'_, '_>, sha: &str, mut invocation: Invocation<'_>) -> Result {
         let script = self.cache.get(sha).ok_or(Error::fixed("NOSCRIPT No matching script. Please use EVAL."))?;
-        if is_read_only && script.is_read_only == Some(false) {
+        if invocation.access == Access::ReadOnly && script.declared_access == Some(Access::ReadWrite) {
             return Err(Error::fixed("ERR Can not execute a script with write flag using *_ro command."));
         }
-        let (function, is_read_only) =
-            (self.lua.registry_value(&script.function), script.is_read_only.unwrap_or(is_read_only));
+        invocation.access = script.declared_access.unwrap_or(invocation.access);
+        let function = self.lua.registry_value(&script.function);
         self.limit_memory(cx);
-        let (database, mut cause) = (cx.client.database, Cause::Command);
-        // The script's commands have their own replies and time limit.
+
+        // The script's commands have their own replies and time limit, and its `SELECT` ends with it.
+        let outer_database = cx.client.database;
+        let outer_scratch_bytes = cx.scratch_bytes;
         let time_limit = TimeLimit::until(self.limits.start(cx.shared.script_timeout));
-        let outer = (std::mem::replace(&mut cx.time_limit, time_limit), cx.scratch_bytes);
+        let outer_time_limit = std::mem::replace(&mut cx.time_limit, time_limit);
         self.replies.limit = cx.out.limit;
         std::mem::swap(cx.out, &mut self.replies);
-        let outcome = function.and_then(|function| self.call(cx, &function, (args, keys), is_read_only, &mut cause));
+
+        let outcome = match function {
+            Ok(function) => self.call(cx, &function, invocation),
+            Err(error) => Err(error),
+        };
+
         std::mem::swap(cx.out, &mut self.replies);
-        (cx.time_limit, cx.scratch_bytes) = outer;
+        cx.time_limit = outer_time_limit;
+        cx.scratch_bytes = outer_scratch_bytes;
+        if cx.client.database != outer_database {
+            cx.client.change().database = outer_database;
+        }
         if self.words.memory() + self.replies.bytes.capacity() > RETAINED_BYTES_MAX {
-            (self.words, self.replies) = Default::default();
+            self.words = Commands::default();
+            self.replies = Replies::default();
         }
-        let outcome = outcome.and_then(|(is_ok, value, protocol, line)| {
-            if !is_ok {
-                // `redis.call` raises the error of its command as a table.
-                let error = raised(&value, sha, line);
-                return Ok(Err(if value.is_table() { error.caused_by(cause) } else { error }));
-            }
-            Converter { out: cx.out, limits: &self.limits, has_booleans: protocol == 3 }.value(&value, 1).map(Ok)
-        });
-        if cx.client.database != database {
-            cx.client.change().database = database;
-        }
-        let result = outcome.unwrap_or_else(|error| Err(raised(&Value::Error(error.into()), sha, None)));
+
+        let result = self.reply(cx.out, outcome, sha);
         let result = self.limits.finish(result);
         self.collect_garbage();
         result
+    }
+
+    /// Appends what a script has returned, or returns its error.
+    fn reply(&self, out: &mut Replies, outcome: mlua::Result<Outcome>, sha: &str) -> Result {
+        let interpreter_error = |error: mlua::Error| raised(&Value::Error(error.into()), sha, None);
+        match outcome.map_err(interpreter_error)? {
+            Outcome::Returned { value, protocol } => {
+                let mut converter = Converter { out, limits: &self.limits, has_booleans: protocol == 3 };
+                converter.append_value(&value, 1).map_err(interpreter_error)
+            }
+            // `redis.call` raises the error of its command as a table.
+            Outcome::Raised { value, line, cause } if value.is_table() => {
+                Err(raised(&value, sha, line).caused_by(cause))
+            }
+            Outcome::Raised { value, line, .. } => Err(raised(&value, sha, line)),
+        }
     }
 
     fn limit_memory(&self, cx: &Context<'_, '_>) {
@@ -132,39 +174,45 @@ impl Engine {
         self.limits.limit_memory(&self.lua, self.lua.used_memory() + cx.scratch_bytes / 5 * 4);
     }
 
-    /// Sets `cause` when a command fails.
+    /// Calls a script through `run` in `sandbox.lua`.
     fn call(
         &mut self,
         cx: &mut Context<'_, '_>,
         script: &Function,
-        (args, keys): (Args<'_>, usize),
-        is_read_only: bool,
-        cause: &mut Cause,
+        invocation: Invocation<'_>,
     ) -> mlua::Result<Outcome> {
         let Self { lua, limits, runner, words, .. } = self;
+        let Invocation { args, key_count, access } = invocation;
+        let mut cause = Cause::Command;
+
         // See `command` in `sandbox.lua`.
         let command = |lua: &Lua, (protocol, count, mut values): (Option<u8>, Option<usize>, MultiValue)| {
             limits.check(0)?;
             cx.out.truncate(0);
-            (cx.out.is_resp3, cx.scratch_bytes) = (protocol == Some(3), limits.free_memory(lua));
-            let list = count.and_then(|_| values.pop_front());
+            cx.out.is_resp3 = protocol == Some(3);
+            cx.scratch_bytes = limits.free_memory(lua);
+
+            // With a count, the arguments come in one table.
+            let list = if count.is_some() { values.pop_front() } else { None };
             let arguments = (0..count.unwrap_or(values.len())).map(|index| match &list {
                 Some(Value::Table(list)) => list.raw_get(index + 1).unwrap_or(Value::Nil),
                 _ => values.pop_front().unwrap_or(Value::Nil),
             });
-            let result = to_command(arguments, words, cx.scratch_bytes).and_then(|args| match protocol {
-                Some(_) => run_command(cx, args, is_read_only),
-                None => check_permission(cx, args),
-            });
+            let result = match to_command(arguments, words, cx.scratch_bytes) {
+                Ok(args) if protocol.is_some() => run_command(cx, args, access),
+                Ok(args) => check_permission(cx, args),
+                Err(error) => Err(error),
+            };
             match result {
                 Ok(()) => {}
                 Err(error) if error.is_fatal() => return Err(limits.abort(error)),
                 Err(error) => {
                     // The refusal of this command has been counted, and is not one of `EVAL`.
-                    *cause = if error.cause == Cause::Refused { Cause::Command } else { error.cause };
+                    cause = if error.cause == Cause::Refused { Cause::Command } else { error.cause };
                     cx.out.replace(0, &error);
                 }
             }
+
             match &cx.out.bytes[..] {
                 mut integer @ [b':', ..] => from_reply(lua, &mut integer),
                 mut reply => {
@@ -172,42 +220,52 @@ impl Engine {
                 }
             }
         };
+
         // The function borrows the transaction, so safe code cannot keep it for the next script.
-        lua.scope(|scope| {
-            runner.call(limits.with_memory(lua, args.size() + args.len() * VALUE_BYTES, || {
-                let key_names = lua.create_sequence_from(args.skip(3).take(keys).map(LuaString::wrap))?;
-                let arguments = lua.create_sequence_from(args.skip(3 + keys).map(LuaString::wrap))?;
+        let (is_ok, value, protocol, line): (bool, Value, u8, Option<usize>) = lua.scope(|scope| {
+            let parameters = limits.with_memory(lua, args.size() + args.len() * VALUE_BYTES, || {
+                let key_names = lua.create_sequence_from(args.skip(3).take(key_count).map(LuaString::wrap))?;
+                let arguments = lua.create_sequence_from(args.skip(3 + key_count).map(LuaString::wrap))?;
                 mlua::Result::Ok((script, key_names, arguments, scope.create_function_mut(command)?))
-            })?)
-        })
+            })?;
+            runner.call(parameters)
+        })?;
+        Ok(if is_ok { Outcome::Returned { value, protocol } } else { Outcome::Raised { value, line, cause } })
     }
 
     /// Lua 5.1 does not collect when it reaches the limit, so one script's garbage could make the next one fail.
     fn collect_garbage(&mut self) {
         if self.lua.used_memory() > self.live_bytes + self.live_bytes.max(GARBAGE_BYTES_MAX) {
             // The collector itself allocates. No finalizer of a script can run, so it does not fail.
-            let _ = self.lua.set_memory_limit(0).and_then(|_| self.lua.gc_collect());
+            if self.lua.set_memory_limit(0).is_ok() {
+                let _ = self.lua.gc_collect();
+            }
             self.live_bytes = self.lua.used_memory();
         }
     }
 }
 
 /// Runs the command of a `redis.call`.
-fn run_command(cx: &mut Context<'_, '_>, args: Args<'_>, is_read_only: bool) -> Result {
-    let command = Command::find(args).map_err(|error| match lookup(args.get(0)) {
-        Some(_) => Error::fixed("ERR Wrong number of args calling Redis command from script"),
-        None => {
-            record_refusal(cx.shared, cx.client, args, &error);
-            Error::new(format!("ERR Unknown Redis command called from script: {}", error.reason()))
+fn run_command(cx: &mut Context<'_, '_>, args: Args<'_>, access: Access) -> Result {
+    let command = match Command::find(args) {
+        Ok(command) => command,
+        Err(_) if lookup(args.get(0)).is_some() => {
+            return Err(Error::fixed("ERR Wrong number of args calling Redis command from script"));
         }
-    })?;
+        Err(error) => {
+            record_refusal(cx.shared, cx.client, args, &error);
+            return Err(Error::new(format!("ERR Unknown Redis command called from script: {}", error.reason())));
+        }
+    };
+
     let has_handler = matches!(command.action, Action::Run(_) | Action::Sliced(..) | Action::Wait);
     if !has_handler || command.class == Class::Open || command.is_scripting() {
         return Err(Error::fixed("ERR This Redis command is not allowed from script"));
     }
-    if is_read_only && command.class >= Class::Write {
+    if access == Access::ReadOnly && command.class >= Class::Write {
         return Err(Error::fixed("ERR Write commands are not allowed from read-only scripts."));
     }
+
     run_atomically(cx, command, args)?;
     cx.out.check_size()
 }

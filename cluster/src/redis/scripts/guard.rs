@@ -71,9 +71,8 @@ impl Limits {
     /// Returns the script's own result, unless it has exceeded a limit.
     pub(super) fn finish(&self, result: Result) -> Result {
         let State { failure, was_too_deep, .. } = std::mem::take(&mut *self.state());
-        failure
-            .map_or(result, Err)
-            .map_err(|error| if was_too_deep && !error.is_fatal() { error.caused_by(Cause::Limit) } else { error })
+        let Some(error) = failure.or(result.err()) else { return Ok(()) };
+        Err(if was_too_deep && !error.is_fatal() { error.caused_by(Cause::Limit) } else { error })
     }
 
     /// The error for data that is nested too deeply. A script that validates its input has to be able to catch it. If
@@ -85,7 +84,9 @@ impl Limits {
 
     /// Records why the script must end, and returns the error that ends it.
     pub(super) fn abort(&self, failure: Error) -> mlua::Error {
-        mlua::Error::runtime(&self.state().failure.get_or_insert(failure).text)
+        let mut state = self.state();
+        let first_failure = state.failure.get_or_insert(failure);
+        mlua::Error::runtime(&first_failure.text)
     }
 
     /// Fails if the script must end. The work since the last call was that of `instructions`, or unknown if that is 0.
@@ -98,7 +99,11 @@ impl Limits {
                 state.failure.get_or_insert(Error::TIMED_OUT);
             }
         }
-        state.failure.as_ref().map_or(Ok(()), |failure| Err(mlua::Error::runtime(&failure.text)))
+
+        match &state.failure {
+            Some(failure) => Err(mlua::Error::runtime(&failure.text)),
+            None => Ok(()),
+        }
     }
 }
 
@@ -115,12 +120,14 @@ impl<'a> Buffer<'a> {
         Self { lua, limits, bytes: Vec::new(), limit: limits.free_memory(lua) / 2 }
     }
 
-    fn fit(&self, more: usize) -> mlua::Result<()> {
+    fn check_fits(&self, more: usize) -> mlua::Result<()> {
         if more > self.limit - self.bytes.len() { Err(self.limits.abort(OUT_OF_MEMORY)) } else { Ok(()) }
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) -> mlua::Result<()> {
-        self.fit(bytes.len()).map(|()| self.bytes.extend_from_slice(bytes))
+        self.check_fits(bytes.len())?;
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
     }
 
     pub(super) fn finish(self) -> mlua::Result<LuaString> {
@@ -129,7 +136,7 @@ impl<'a> Buffer<'a> {
 
     /// `string.rep`.
     pub(super) fn repeat(self, text: &[u8], count: usize) -> mlua::Result<LuaString> {
-        self.fit(text.len().saturating_mul(count))?;
+        self.check_fits(text.len().saturating_mul(count))?;
         self.lua.create_string(if text.is_empty() { Vec::new() } else { text.repeat(count) })
     }
 }

@@ -35,7 +35,10 @@ impl Host<'_> {
         function: fn(&Lua, &Limits, A) -> mlua::Result<R>,
     ) -> mlua::Result<()> {
         let limits = self.limits.clone();
-        let checked = move |lua: &Lua, arguments| limits.check(0).and_then(|()| function(lua, &limits, arguments));
+        let checked = move |lua: &Lua, arguments| {
+            limits.check(0)?;
+            function(lua, &limits, arguments)
+        };
         self.functions.raw_set(name, self.lua.create_function(checked)?)
     }
 }
@@ -49,18 +52,20 @@ pub(super) fn functions(lua: &Lua, limits: &Limits) -> mlua::Result<Table> {
         Value::Error(error) => message(&error).map(Some).ok_or_else(|| limits.abort(OUT_OF_MEMORY)),
         _ => Ok(None),
     })?;
-    host.add("line", |lua, _, ()| Ok(line(lua)))?;
+    host.add("line", |lua, _, ()| Ok(current_line(lua)))?;
     host.add("compile", |lua, limits, (source, name, environment): (LuaString, LuaString, Table)| {
         if source.as_bytes().len() > SCRIPT_BYTES_MAX {
             return Err(limits.abort(Error::SCRIPT_TOO_LARGE));
         }
         compile(lua, &source.as_bytes(), &excerpt(&name.as_bytes()), environment)
     })?;
+
     host.add("sha1hex", |_, _, text: LuaString| Ok(sha1_hex(&text.as_bytes())))?;
     host.add("log", |_, _, text: LuaString| {
         tracing::debug!("a script logs {:?}", excerpt(&text.as_bytes()));
         Ok(())
     })?;
+
     // The generator of `drand48`, so that a seed gives the numbers of Redis.
     host.add("next_random", |_, _, state: f64| {
         Ok(((state as u64).wrapping_mul(0x5_DEEC_E66D).wrapping_add(11) % (1 << 48)) as f64)
@@ -74,6 +79,7 @@ pub(super) fn functions(lua: &Lua, limits: &Limits) -> mlua::Result<Table> {
     host.add("match", strings::first_match)?;
     host.add("next_match", strings::next_match)?;
     host.add("replace", strings::replace)?;
+
     host.add("json_encode", json::encode)?;
     host.add("json_decode", json::decode)?;
     host.functions.raw_set("null", Value::NULL)?;
@@ -107,10 +113,10 @@ pub(super) fn message(error: &mlua::Error) -> Option<String> {
 }
 
 /// The line at which the script is running. A tail call hides it.
-fn line(lua: &Lua) -> Option<usize> {
+fn current_line(lua: &Lua) -> Option<usize> {
     (1..=FRAMES_MAX).find_map(|level| {
         let is_script = |frame: &mlua::debug::Debug<'_>| frame.source().source.as_deref() == Some(SCRIPT_NAME);
-        lua.inspect_stack(level, |frame| frame.current_line().filter(|_| is_script(frame))).flatten()
+        lua.inspect_stack(level, |frame| if is_script(frame) { frame.current_line() } else { None }).flatten()
     })
 }
 
@@ -136,7 +142,8 @@ fn add_bit_functions(host: &Host<'_>) -> mlua::Result<()> {
     host.add("rol", |_, _, (x, n): (f64, f64)| Ok(to_bits(x).rotate_left(shift(n))))?;
     host.add("ror", |_, _, (x, n): (f64, f64)| Ok(to_bits(x).rotate_right(shift(n))))?;
     host.add("tohex", |_, _, (x, digits): (f64, Option<f64>)| {
-        let (x, digits) = (to_bits(x), digits.map_or(8, to_bits));
+        let x = to_bits(x);
+        let digits = digits.map_or(8, to_bits);
         let mut hex = if digits < 0 { format!("{x:08X}") } else { format!("{x:08x}") };
         Ok(hex.split_off(8 - digits.unsigned_abs().min(8) as usize))
     })
@@ -150,12 +157,13 @@ fn pack_error(error: PackError, limits: &Limits) -> mlua::Error {
 }
 
 fn struct_pack(lua: &Lua, limits: &Limits, (format, values): (LuaString, Table)) -> mlua::Result<LuaString> {
-    let mut indexes = 1..;
+    let mut index = 0_usize;
     let packed = packing::pack(&format.as_bytes(), Buffer::new(lua, limits).limit, |is_text| {
-        let index: usize = indexes.next()?;
-        match is_text {
-            true => values.raw_get::<LuaString>(index).ok().map(|text| Item::Text(text.as_bytes())),
-            false => values.raw_get(index).ok().map(Item::Number),
+        index += 1;
+        if is_text {
+            values.raw_get::<LuaString>(index).ok().map(|text| Item::Text(text.as_bytes()))
+        } else {
+            values.raw_get(index).ok().map(Item::Number)
         }
     });
     lua.create_string(packed.map_err(|error| pack_error(error, limits))?)
@@ -167,9 +175,11 @@ fn struct_unpack(
     limits: &Limits,
     (format, data, position): (LuaString, LuaString, Option<f64>),
 ) -> mlua::Result<(Table, usize)> {
-    let start = (position.unwrap_or(1.0) as usize).checked_sub(1);
-    let (start, data) = (start.ok_or_else(|| mlua::Error::runtime("offset must be 1 or greater"))?, data.as_bytes());
+    let position = position.unwrap_or(1.0) as usize;
+    let start = position.checked_sub(1).ok_or_else(|| mlua::Error::runtime("offset must be 1 or greater"))?;
+    let data = data.as_bytes();
     let (items, end) = packing::unpack(&format.as_bytes(), &data, start).map_err(|error| pack_error(error, limits))?;
+
     let values = lua.create_table()?;
     for item in items.iter().chain([&Item::Number(end as f64 + 1.0)]) {
         match item {

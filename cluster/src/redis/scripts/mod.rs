@@ -24,7 +24,8 @@ use crate::redis::context::{Context, Interpreter, Keyword, integer};
 use crate::redis::error::{Error, Result, quoted};
 use crate::redis::limits::script_cache_bytes;
 use crate::redis::parser::Args;
-use engine::Engine;
+use cache::Access;
+use engine::{Engine, Invocation};
 
 /// The interpreter of a node, which is created on first use. Only the replica task locks it.
 #[derive(Debug, Default)]
@@ -37,13 +38,16 @@ impl Interpreter for Scripts {
             Some(engine) => engine,
             None => place.insert(Engine::new().map_err(|why| Error::new(format!("ERR cannot start Lua: {why}")))?),
         };
+
         match (Keyword::new(args.get(0)).bytes(), Keyword::new(args.get(1)).bytes(), args.len()) {
             (name @ (b"eval" | b"eval_ro"), ..) => {
-                let (keys, sha) = (key_count(args)?, engine.load(cx, args.get(1))?);
-                engine.run(cx, &sha, (args, keys), name == b"eval_ro")?;
+                let invocation = parse_invocation(name, args)?;
+                let sha = engine.load(cx, args.get(1))?;
+                engine.run(cx, &sha, invocation)?;
             }
             (name @ (b"evalsha" | b"evalsha_ro"), ..) => {
-                engine.run(cx, &sha(args.get(1)), (args, key_count(args)?), name == b"evalsha_ro")?;
+                let invocation = parse_invocation(name, args)?;
+                engine.run(cx, &lowercase_sha(args.get(1)), invocation)?;
             }
             (_, b"load", 3) => {
                 let sha = engine.load(cx, args.get(2))?;
@@ -52,7 +56,9 @@ impl Interpreter for Scripts {
             }
             (_, b"exists", 3..) => {
                 cx.out.array(args.len() - 2);
-                args.skip(2).for_each(|argument| cx.out.count(engine.cache.contains(&sha(argument))));
+                for sha in args.skip(2) {
+                    cx.out.count(engine.cache.contains(&lowercase_sha(sha)));
+                }
             }
             (_, b"kill", 2) => return Err(Error::fixed("NOTBUSY No scripts in execution right now.")),
             (_, b"flush", 2 | 3) => {
@@ -68,16 +74,18 @@ impl Interpreter for Scripts {
     }
 }
 
-fn sha(argument: &[u8]) -> Cow<'_, str> {
+fn lowercase_sha(argument: &[u8]) -> Cow<'_, str> {
     match str::from_utf8(argument) {
         Ok(text) if !argument.iter().any(u8::is_ascii_uppercase) => text.into(),
         _ => quoted(argument).to_ascii_lowercase().into(),
     }
 }
 
-fn key_count(args: Args<'_>) -> Result<usize> {
+/// `command` is in lower case.
+fn parse_invocation<'a>(command: &[u8], args: Args<'a>) -> Result<Invocation<'a>> {
+    let access = if command.ends_with(b"_ro") { Access::ReadOnly } else { Access::ReadWrite };
     match usize::try_from(integer(args.get(2))?) {
-        Ok(keys) if keys <= args.len() - 3 => Ok(keys),
+        Ok(key_count) if key_count <= args.len() - 3 => Ok(Invocation { args, key_count, access }),
         Ok(_) => Err(Error::fixed("ERR Number of keys can't be greater than number of args")),
         Err(_) => Err(Error::fixed("ERR Number of keys can't be negative")),
     }

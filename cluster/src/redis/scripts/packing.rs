@@ -38,6 +38,13 @@ enum Kind {
     Terminated,
 }
 
+struct Field {
+    kind: Kind,
+    /// The offset in the packed data, after alignment.
+    start: usize,
+    size: usize,
+}
+
 struct Format<'a> {
     rest: &'a [u8],
     is_big_endian: bool,
@@ -52,12 +59,16 @@ impl<'a> Format<'a> {
     fn number(&mut self, default: usize) -> Result<usize> {
         let (digits, rest) = self.rest.split_at(self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count());
         self.rest = rest;
+        if digits.is_empty() {
+            return Ok(default);
+        }
+
         let value = digits.iter().try_fold(0_i32, |sum, digit| sum.checked_mul(10)?.checked_add((digit - b'0').into()));
-        Ok(if digits.is_empty() { default } else { value.ok_or_else(|| invalid("integral size overflow"))? as usize })
+        Ok(value.ok_or_else(|| invalid("integral size overflow"))? as usize)
     }
 
-    /// The kind, the aligned offset and the size of the next field, which follows `offset` bytes.
-    fn next(&mut self, offset: usize) -> Result<Option<(Kind, usize, usize)>> {
+    /// The next field, which follows `offset` bytes of data.
+    fn next_field(&mut self, offset: usize) -> Result<Option<Field>> {
         let (kind, size) = loop {
             let Some(&option @ 1..) = self.rest.split_off_first() else { return Ok(None) };
             let integer = if option.is_ascii_lowercase() { Kind::Signed } else { Kind::Unsigned };
@@ -83,24 +94,43 @@ impl<'a> Format<'a> {
                 _ => return Err(invalid(&format!("invalid format option '{}'", option.escape_ascii()))),
             }
         };
+
         let unit = if kind == Kind::Chars { 1 } else { size.clamp(1, self.alignment) };
         // For a size that is not a power of 2, this is not a multiple of it, as in Redis.
         let padding = (unit - (offset & (unit - 1))) & (unit - 1);
-        Ok(Some((kind, offset.saturating_add(padding), size)))
+        Ok(Some(Field { kind, start: offset.saturating_add(padding), size }))
     }
 
     /// Converts between little-endian and the format's byte order.
-    fn order(&self, bytes: &mut [u8]) {
+    fn reorder(&self, bytes: &mut [u8]) {
         if self.is_big_endian {
             bytes.reverse();
+        }
+    }
+
+    fn unpack_number(&self, kind: Kind, bytes: &[u8]) -> f64 {
+        let size = bytes.len();
+        let mut word = [0; INTEGER_BYTES_MAX];
+        word[..size].copy_from_slice(bytes);
+        self.reorder(&mut word[..size]);
+        let bits = u64::from_le_bytes(std::array::from_fn(|index| word[index]));
+
+        let unused = 64 - 8 * size.clamp(1, 8);
+        match (kind, size) {
+            (Kind::Float, 4) => f32::from_bits(bits as u32).into(),
+            (Kind::Float, _) => f64::from_bits(bits),
+            // The two shifts extend the sign.
+            (Kind::Signed, _) => ((bits << unused) as i64 >> unused) as f64,
+            _ => bits as f64,
         }
     }
 }
 
 /// `struct.size`.
 pub(super) fn size(format: &[u8]) -> Result<usize> {
-    let (mut format, mut end) = (Format::new(format), 0);
-    while let Some((kind, start, size)) = format.next(end)? {
+    let mut format = Format::new(format);
+    let mut end = 0;
+    while let Some(Field { kind, start, size }) = format.next_field(end)? {
         match (kind, size) {
             (Kind::Terminated, _) => return Err(invalid("option 's' has no fixed size")),
             (Kind::Chars, 0) => return Err(invalid("option 'c0' has no fixed size")),
@@ -116,10 +146,12 @@ pub(super) fn pack<T: AsRef<[u8]>>(
     bytes_max: usize,
     mut next: impl FnMut(bool) -> Option<Item<T>>,
 ) -> Result<Vec<u8>> {
-    let (mut format, mut packed) = (Format::new(format), Vec::new());
-    while let Some((kind, start, size)) = format.next(packed.len())? {
+    let mut format = Format::new(format);
+    let mut packed = Vec::new();
+    while let Some(Field { kind, start, size }) = format.next_field(packed.len())? {
         let is_text = matches!(kind, Kind::Chars | Kind::Terminated);
         let item = if kind == Kind::Padding { Some(Item::Number(0.0)) } else { next(is_text) };
+
         let mut word = [0; INTEGER_BYTES_MAX];
         let bytes = match &item {
             Some(Item::Text(text)) if is_text && size == 0 => text.as_ref(),
@@ -134,26 +166,30 @@ pub(super) fn pack<T: AsRef<[u8]>>(
                     _ => *number as u64,
                 };
                 word[..8].copy_from_slice(&bits.to_le_bytes());
-                format.order(&mut word[..size]);
+                format.reorder(&mut word[..size]);
                 &word[..size]
             }
             _ => return Err(invalid(if is_text { "string expected" } else { "number expected" })),
         };
+
         if start + bytes.len() >= bytes_max {
             return Err(PackError::TooLarge);
         }
         packed.resize(start, 0);
         packed.extend_from_slice(bytes);
-        packed.extend((kind == Kind::Terminated).then_some(0));
+        if kind == Kind::Terminated {
+            packed.push(0);
+        }
     }
     Ok(packed)
 }
 
 /// `struct.unpack`. Returns the values from an offset on, and the offset after them.
 pub(super) fn unpack<'a>(format: &[u8], data: &'a [u8], mut end: usize) -> Result<(Vec<Item<&'a [u8]>>, usize)> {
-    let (mut format, mut items) = (Format::new(format), Vec::new());
-    while let Some((kind, start, mut size)) = format.next(end)? {
-        if (kind, size) == (Kind::Chars, 0) {
+    let mut format = Format::new(format);
+    let mut items = Vec::new();
+    while let Some(Field { kind, start, mut size }) = format.next_field(end)? {
+        if kind == Kind::Chars && size == 0 {
             let previous = match items.pop() {
                 Some(Item::Number(number)) => Some(number),
                 Some(Item::Text(text)) => str::from_utf8(text).ok().and_then(|text| text.trim().parse().ok()),
@@ -162,6 +198,7 @@ pub(super) fn unpack<'a>(format: &[u8], data: &'a [u8], mut end: usize) -> Resul
             let previous: f64 = previous.ok_or_else(|| invalid("format 'c0' needs a previous size"))?;
             size = if previous > -1.0 { previous as usize } else { usize::MAX };
         }
+
         let rest =
             data.get(start..).filter(|rest| rest.len() >= size).ok_or_else(|| invalid("data string too short"))?;
         match kind {
@@ -174,19 +211,10 @@ pub(super) fn unpack<'a>(format: &[u8], data: &'a [u8], mut end: usize) -> Resul
                 size = len + 1;
             }
             Kind::Signed | Kind::Unsigned | Kind::Float => {
-                let mut word = [0; INTEGER_BYTES_MAX];
-                word[..size].copy_from_slice(&rest[..size]);
-                format.order(&mut word[..size]);
-                let bits = u64::from_le_bytes(std::array::from_fn(|index| word[index]));
-                let unused = 64 - 8 * size.clamp(1, 8);
-                items.push(Item::Number(match (kind, size) {
-                    (Kind::Float, 4) => f32::from_bits(bits as u32).into(),
-                    (Kind::Float, _) => f64::from_bits(bits),
-                    (Kind::Signed, _) => ((bits << unused) as i64 >> unused) as f64,
-                    _ => bits as f64,
-                }));
+                items.push(Item::Number(format.unpack_number(kind, &rest[..size])));
             }
         }
+
         if items.len() > RESULTS_MAX {
             return Err(invalid("too many results"));
         }

@@ -59,7 +59,7 @@ impl<'a> Matcher<'a> {
     pub(super) fn find(&mut self, pattern: &[u8], from: usize, is_anchored: bool) -> Result<Option<Range<usize>>> {
         for start in (from..=self.text.len()).take(if is_anchored { 1 } else { usize::MAX }) {
             self.captures.clear();
-            if let Some(end) = self.rest(pattern, start, 0)? {
+            if let Some(end) = self.match_rest(pattern, start, 0)? {
                 return Ok(Some(start..end));
             }
         }
@@ -69,7 +69,7 @@ impl<'a> Matcher<'a> {
     /// The first occurrence of `needle` at `from` or later.
     pub(super) fn find_plain(&mut self, needle: &[u8], from: usize) -> Result<Option<Range<usize>>> {
         for start in from..=self.text.len() {
-            if self.has_at(start, needle)? {
+            if self.match_literal(start, needle)? {
                 return Ok(Some(start..start + needle.len()));
             }
         }
@@ -87,19 +87,19 @@ impl<'a> Matcher<'a> {
         Ok(())
     }
 
-    fn has_at(&mut self, at: usize, needle: &[u8]) -> Result<bool> {
+    fn match_literal(&mut self, at: usize, needle: &[u8]) -> Result<bool> {
         let candidate = self.text.get(at..at + needle.len()).filter(|bytes| bytes.first() == needle.first());
         self.spend(1 + candidate.map_or(0, |bytes| bytes.len() / 32))?;
         Ok(candidate == Some(needle))
     }
 
-    fn is_in(&mut self, class: &[u8], at: usize) -> Result<bool> {
+    fn match_class(&mut self, class: &[u8], at: usize) -> Result<bool> {
         self.spend(class.len())?;
         Ok(self.text.get(at).is_some_and(|byte| contains(class, *byte)))
     }
 
     /// Matches the rest of a pattern at an offset, and returns the end of the match.
-    fn rest(&mut self, mut pattern: &[u8], mut at: usize, depth: usize) -> Result<Option<usize>> {
+    fn match_rest(&mut self, mut pattern: &[u8], mut at: usize, depth: usize) -> Result<Option<usize>> {
         if depth > DEPTH_MAX {
             return Err(PatternError::TooDeep);
         }
@@ -108,70 +108,89 @@ impl<'a> Matcher<'a> {
             let (end, rest) = match pattern {
                 [] => return Ok(Some(at)),
                 [b'$'] => return Ok((at == self.text.len()).then_some(at)),
-                [b'(', b')', rest @ ..] => return self.open(Capture::Position(at), rest, at, depth),
-                [b'(', rest @ ..] => return self.open(Capture::Open(at), rest, at, depth),
-                [b')', rest @ ..] => return self.close(rest, at, depth),
-                [b'%', b'b', opening, closing, rest @ ..] => (self.balanced(at, *opening, *closing)?, rest),
+                [b'(', b')', rest @ ..] => return self.open_capture(Capture::Position(at), rest, at, depth),
+                [b'(', rest @ ..] => return self.open_capture(Capture::Open(at), rest, at, depth),
+                [b')', rest @ ..] => return self.close_capture(rest, at, depth),
+                [b'%', b'b', opening, closing, rest @ ..] => (self.match_balanced(at, *opening, *closing)?, rest),
                 [b'%', b'b', ..] => return Err(PatternError::Malformed("unbalanced pattern")),
-                [b'%', b'f', rest @ ..] => self.frontier(rest, at)?,
-                [b'%', digit @ b'0'..=b'9', rest @ ..] => (self.repeated_capture(*digit, at)?, rest),
+                [b'%', b'f', rest @ ..] => self.match_frontier(rest, at)?,
+                [b'%', digit @ b'0'..=b'9', rest @ ..] => (self.match_repeated_capture(*digit, at)?, rest),
                 _ => match split_class(pattern)? {
                     (class, [b'?', rest @ ..]) => {
-                        if self.is_in(class, at)?
-                            && let Some(end) = self.rest(rest, at + 1, depth + 1)?
+                        if self.match_class(class, at)?
+                            && let Some(end) = self.match_rest(rest, at + 1, depth + 1)?
                         {
                             return Ok(Some(end));
                         }
                         (Some(at), rest)
                     }
-                    (class, [b'*', rest @ ..]) => return self.longest(class, 0, rest, at, depth),
-                    (class, [b'+', rest @ ..]) => return self.longest(class, 1, rest, at, depth),
-                    (class, [b'-', rest @ ..]) => return self.shortest(class, rest, at, depth),
-                    (class, rest) => (self.is_in(class, at)?.then_some(at + 1), rest),
+                    (class, [b'*', rest @ ..]) => return self.match_longest(class, 0, rest, at, depth),
+                    (class, [b'+', rest @ ..]) => return self.match_longest(class, 1, rest, at, depth),
+                    (class, [b'-', rest @ ..]) => return self.match_shortest(class, rest, at, depth),
+                    (class, rest) => (self.match_class(class, at)?.then_some(at + 1), rest),
                 },
             };
             let Some(end) = end else { return Ok(None) };
-            (pattern, at) = (rest, end);
+            pattern = rest;
+            at = end;
         }
     }
 
-    fn longest(&mut self, class: &[u8], min: usize, rest: &[u8], at: usize, depth: usize) -> Result<Option<usize>> {
+    /// `*` and `+`: takes as many bytes of the class as possible, and gives them back until the rest matches.
+    fn match_longest(
+        &mut self,
+        class: &[u8],
+        min: usize,
+        rest: &[u8],
+        at: usize,
+        depth: usize,
+    ) -> Result<Option<usize>> {
         let mut last = at;
-        while self.is_in(class, last)? {
+        while self.match_class(class, last)? {
             last += 1;
         }
-        (at + min..=last).rev().find_map(|at| self.rest(rest, at, depth + 1).transpose()).transpose()
+
+        for at in (at + min..=last).rev() {
+            if let Some(end) = self.match_rest(rest, at, depth + 1)? {
+                return Ok(Some(end));
+            }
+        }
+        Ok(None)
     }
 
-    fn shortest(&mut self, class: &[u8], rest: &[u8], mut at: usize, depth: usize) -> Result<Option<usize>> {
+    /// `-`: takes one more byte of the class until the rest matches.
+    fn match_shortest(&mut self, class: &[u8], rest: &[u8], mut at: usize, depth: usize) -> Result<Option<usize>> {
         loop {
-            let end = self.rest(rest, at, depth + 1)?;
-            if end.is_some() || !self.is_in(class, at)? {
+            let end = self.match_rest(rest, at, depth + 1)?;
+            if end.is_some() || !self.match_class(class, at)? {
                 return Ok(end);
             }
             at += 1;
         }
     }
 
-    fn open(&mut self, capture: Capture, rest: &[u8], at: usize, depth: usize) -> Result<Option<usize>> {
+    fn open_capture(&mut self, capture: Capture, rest: &[u8], at: usize, depth: usize) -> Result<Option<usize>> {
         if self.captures.len() == CAPTURES_MAX {
             return Err(PatternError::Malformed("too many captures"));
         }
+
         self.captures.push(capture);
-        let end = self.rest(rest, at, depth + 1)?;
+        let end = self.match_rest(rest, at, depth + 1)?;
         if end.is_none() {
             self.captures.pop();
         }
         Ok(end)
     }
 
-    fn close(&mut self, rest: &[u8], at: usize, depth: usize) -> Result<Option<usize>> {
-        let mut latest_first = self.captures.iter().enumerate().rev();
-        let open =
-            latest_first.find_map(|(index, it)| if let Capture::Open(at) = it { Some((index, *at)) } else { None });
+    fn close_capture(&mut self, rest: &[u8], at: usize, depth: usize) -> Result<Option<usize>> {
+        let open = self.captures.iter().enumerate().rev().find_map(|(index, capture)| match capture {
+            Capture::Open(start) => Some((index, *start)),
+            Capture::Text(_) | Capture::Position(_) => None,
+        });
         let (index, start) = open.ok_or(PatternError::Malformed("invalid pattern capture"))?;
+
         self.captures[index] = Capture::Text(start..at);
-        let end = self.rest(rest, at, depth + 1)?;
+        let end = self.match_rest(rest, at, depth + 1)?;
         if end.is_none() {
             self.captures[index] = Capture::Open(start);
         }
@@ -179,14 +198,19 @@ impl<'a> Matcher<'a> {
     }
 
     /// `%bxy`.
-    fn balanced(&mut self, at: usize, opening: u8, closing: u8) -> Result<Option<usize>> {
+    fn match_balanced(&mut self, at: usize, opening: u8, closing: u8) -> Result<Option<usize>> {
         if self.text.get(at) != Some(&opening) {
             return Ok(None);
         }
+
         let mut level = 1_usize;
         for (at, byte) in self.text.iter().enumerate().skip(at + 1) {
             self.spend(1)?;
-            level = if *byte == closing { level - 1 } else { level + usize::from(*byte == opening) };
+            if *byte == closing {
+                level -= 1;
+            } else if *byte == opening {
+                level += 1;
+            }
             if level == 0 {
                 return Ok(Some(at + 1));
             }
@@ -195,20 +219,24 @@ impl<'a> Matcher<'a> {
     }
 
     /// `%f[set]`. The text is surrounded by zero bytes.
-    fn frontier<'p>(&mut self, pattern: &'p [u8], at: usize) -> Result<(Option<usize>, &'p [u8])> {
+    fn match_frontier<'p>(&mut self, pattern: &'p [u8], at: usize) -> Result<(Option<usize>, &'p [u8])> {
         if !pattern.starts_with(b"[") {
             return Err(PatternError::Malformed("missing '[' after '%f' in pattern"));
         }
         let (class, rest) = split_class(pattern)?;
         self.spend(class.len())?;
+
         let is_member = |at: usize| contains(class, self.text.get(at).copied().unwrap_or(0));
-        Ok(((!is_member(at.wrapping_sub(1)) && is_member(at)).then_some(at), rest))
+        let is_frontier = !is_member(at.wrapping_sub(1)) && is_member(at);
+        Ok((is_frontier.then_some(at), rest))
     }
 
     /// `%1` to `%9`.
-    fn repeated_capture(&mut self, digit: u8, at: usize) -> Result<Option<usize>> {
+    fn match_repeated_capture(&mut self, digit: u8, at: usize) -> Result<Option<usize>> {
         match self.captures.get(usize::from(digit.wrapping_sub(b'1'))).cloned() {
-            Some(Capture::Text(range)) => Ok(self.has_at(at, &self.text[range.clone()])?.then_some(at + range.len())),
+            Some(Capture::Text(range)) => {
+                Ok(self.match_literal(at, &self.text[range.clone()])?.then_some(at + range.len()))
+            }
             Some(Capture::Position(_)) => Ok(None),
             Some(Capture::Open(_)) | None => Err(PatternError::Malformed("invalid capture index")),
         }
@@ -248,8 +276,7 @@ fn contains(class: &[u8], byte: u8) -> bool {
 
 fn is_member(mut members: &[u8], byte: u8) -> bool {
     loop {
-        let is_found;
-        (is_found, members) = match members {
+        let (is_found, rest) = match members {
             [] => return false,
             [b'%', name, rest @ ..] => (is_of_named_class(*name, byte), rest),
             // A range that ends with `%` can leave another `%` as the last member. It escapes the closing bracket.
@@ -260,6 +287,7 @@ fn is_member(mut members: &[u8], byte: u8) -> bool {
         if is_found {
             return true;
         }
+        members = rest;
     }
 }
 

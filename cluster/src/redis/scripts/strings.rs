@@ -50,7 +50,8 @@ const UNFINISHED: PatternError = PatternError::Malformed("unfinished capture");
 /// Converts a position, which counts from 1, or from the end if it is negative.
 fn offset(position: Option<f64>, len: usize) -> usize {
     let position = position.map_or(1, |position| position as i64);
-    (if position < 0 { position + len as i64 } else { position - 1 }).clamp(0, len as i64) as usize
+    let offset = if position < 0 { position + len as i64 } else { position - 1 };
+    offset.clamp(0, len as i64) as usize
 }
 
 /// The positions of a match if `bounds` has it, and then the captures. Without captures, `whole` takes their place.
@@ -63,7 +64,9 @@ fn results(
 ) -> Result<MultiValue, Failure> {
     let positions = bounds.into_iter().flat_map(|found| [found.start + 1, found.end]);
     let mut values: MultiValue = positions.map(|position| Value::Number(position as f64)).collect();
-    for capture in captures.iter().cloned().chain(whole.filter(|_| captures.is_empty()).map(Capture::Text)) {
+
+    let implicit_capture = if captures.is_empty() { whole.map(Capture::Text) } else { None };
+    for capture in captures.iter().cloned().chain(implicit_capture) {
         values.push_back(match capture {
             Capture::Text(range) => Value::String(lua.create_string(&text[range])?),
             Capture::Position(at) => Value::Number((at + 1) as f64),
@@ -83,16 +86,23 @@ pub(super) fn find(
     limits: &Limits,
     (text, pattern, from, is_plain): (LuaString, LuaString, Option<f64>, bool),
 ) -> mlua::Result<MultiValue> {
-    let (text, needle) = (text.as_bytes(), pattern.as_bytes());
-    let (from, pattern) = (offset(from, text.len()), significant(&needle));
+    let text = text.as_bytes();
+    let needle = pattern.as_bytes();
+    let from = offset(from, text.len());
+    let pattern = significant(&needle);
+    let is_literal = is_plain || !pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte));
+
     with_matcher(limits, &text, |matcher| {
-        let found = if is_plain || !pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte)) {
+        let found = if is_literal {
             matcher.find_plain(&needle, from)?
         } else {
             let (is_anchored, pattern) = split_anchor(pattern);
             matcher.find(pattern, from, is_anchored)?
         };
-        found.map_or_else(|| Ok(no_match()), |found| results(lua, &text, &matcher.captures, Some(&found), None))
+        match found {
+            Some(found) => results(lua, &text, &matcher.captures, Some(&found), None),
+            None => Ok(no_match()),
+        }
     })
 }
 
@@ -102,7 +112,8 @@ pub(super) fn first_match(
     limits: &Limits,
     (text, pattern, from): (LuaString, LuaString, Option<f64>),
 ) -> mlua::Result<MultiValue> {
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     let (is_anchored, pattern) = split_anchor(significant(&pattern));
     with_matcher(limits, &text, |matcher| match matcher.find(pattern, offset(from, text.len()), is_anchored)? {
         Some(found) => results(lua, &text, &matcher.captures, None, Some(found)),
@@ -117,7 +128,8 @@ pub(super) fn next_match(
     limits: &Limits,
     (text, pattern, from, is_anchored): (LuaString, LuaString, usize, bool),
 ) -> mlua::Result<MultiValue> {
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     with_matcher(limits, &text, |matcher| match matcher.find(significant(&pattern), from, is_anchored)? {
         Some(found) => results(lua, &text, &matcher.captures, Some(&found), Some(found.clone())),
         None => Ok(no_match()),
@@ -130,18 +142,28 @@ pub(super) fn replace(
     limits: &Limits,
     (text, pattern, template, count_max): (LuaString, LuaString, LuaString, Option<f64>),
 ) -> mlua::Result<(LuaString, usize)> {
-    let (text, pattern, template) = (text.as_bytes(), pattern.as_bytes(), template.as_bytes());
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
+    let template = template.as_bytes();
     let (is_anchored, pattern) = split_anchor(significant(&pattern));
     let count_max = count_max.map_or(usize::MAX, |count| count as usize).min(if is_anchored { 1 } else { usize::MAX });
+
     with_matcher(limits, &text, |matcher| {
-        let (mut out, mut count, mut copied, mut from) = (Buffer::new(lua, limits), 0, 0, 0);
+        let mut out = Buffer::new(lua, limits);
+        let mut count = 0;
+        let mut copied = 0;
+        let mut from = 0;
         while count < count_max
             && let Some(found) = matcher.find(pattern, from, is_anchored)?
         {
             out.push(&text[copied..found.start])?;
             matcher.spend(template.len())?;
             expand(&template, &text, &found, &matcher.captures, &mut out)?;
-            (count, copied, from) = (count + 1, found.end, found.end.max(found.start + 1));
+
+            count += 1;
+            copied = found.end;
+            // An empty match must not be found again.
+            from = found.end.max(found.start + 1);
         }
         out.push(&text[copied..])?;
         Ok((out.finish()?, count))

@@ -36,6 +36,7 @@ pub(super) fn format_number(number: f64, digits: usize) -> String {
     if number.fract() == 0.0 && number != 0.0 && number.abs() < 10_f64.powi(digits as i32) {
         return (number as i64).to_string();
     }
+
     let scientific = format!("{number:.*e}", digits.saturating_sub(1));
     let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific.to_lowercase() };
     let trim = |text: &str| {
@@ -55,6 +56,19 @@ enum Word {
     Number(String),
 }
 
+impl Word {
+    fn of(argument: &Value) -> Result<Self> {
+        match argument {
+            Value::String(text) => match text.as_bytes() {
+                text if text.len() <= ARGUMENT_BYTES_MAX => Ok(Self::Text(text)),
+                _ => Err(Error::REQUEST_TOO_LARGE),
+            },
+            other if let Some(number) = number(other) => Ok(Self::Number(format_number(number, EXACT_DIGITS))),
+            _ => Err(Error::fixed("ERR Lua redis lib command arguments must be strings or integers")),
+        }
+    }
+}
+
 impl AsRef<[u8]> for Word {
     fn as_ref(&self) -> &[u8] {
         match self {
@@ -70,22 +84,26 @@ pub(super) fn to_command(
     buffer: &mut Commands,
     bytes_max: usize,
 ) -> Result<Args<'_>> {
-    let mut error = (arguments.len() == 0)
-        .then_some(Error::fixed("ERR Please specify at least one argument for this redis lib call"));
-    let words = arguments.map_while(|argument| {
-        let word = match argument {
-            Value::String(text) => match text.as_bytes() {
-                text if text.len() <= ARGUMENT_BYTES_MAX => Ok(Word::Text(text)),
-                _ => Err(Error::REQUEST_TOO_LARGE),
-            },
-            other if let Some(number) = number(&other) => Ok(Word::Number(format_number(number, EXACT_DIGITS))),
-            _ => Err(Error::fixed("ERR Lua redis lib command arguments must be strings or integers")),
-        };
-        word.map_err(|why| error = Some(why)).ok()
-    });
     buffer.clear();
+    if arguments.len() == 0 {
+        return Err(Error::fixed("ERR Please specify at least one argument for this redis lib call"));
+    }
+
+    // The words are converted one at a time, because `mlua` can refer to only 8,000 values at once.
+    let mut failure = None;
+    let words = arguments.map_while(|argument| match Word::of(&argument) {
+        Ok(word) => Some(word),
+        Err(error) => {
+            failure = Some(error);
+            None
+        }
+    });
     buffer.push(words, bytes_max);
-    error.map_or_else(|| buffer.get(0).ok_or(Error::WORKSPACE_FULL), Err)
+
+    match failure {
+        Some(error) => Err(error),
+        None => buffer.get(0).ok_or(Error::WORKSPACE_FULL),
+    }
 }
 
 /// Takes one reply from the start of `resp`, which this server has encoded.
@@ -93,6 +111,7 @@ pub(super) fn from_reply(lua: &Lua, resp: &mut &[u8]) -> mlua::Result<Value> {
     let end = resp.iter().position(|byte| *byte == b'\r').unwrap_or(0);
     let Some((marker, text)) = take_line(resp, end).split_first() else { return Ok(Value::Nil) };
     let number = parse_integer(text).unwrap_or(0);
+
     let tagged = |tag: &str, value: Value| lua.create_table_from([(tag, value)]).map(Value::Table);
     match (marker, usize::try_from(number)) {
         (b'+', _) => tagged("ok", Value::String(lua.create_string(text)?)),
@@ -107,16 +126,20 @@ pub(super) fn from_reply(lua: &Lua, resp: &mut &[u8]) -> mlua::Result<Value> {
         }
         (b'*', Ok(len)) => {
             let items = lua.create_table_with_capacity(len, 0)?;
-            (1..=len).try_for_each(|index| items.raw_seti(index, from_reply(lua, resp)?))?;
+            for index in 1..=len {
+                items.raw_seti(index, from_reply(lua, resp)?)?;
+            }
             Ok(Value::Table(items))
         }
         (b'%' | b'~', Ok(len)) => {
+            let is_map = *marker == b'%';
             let items = lua.create_table()?;
             for _ in 0..len {
                 let key = from_reply(lua, resp)?;
-                items.raw_set(key, if *marker == b'%' { from_reply(lua, resp)? } else { Value::Boolean(true) })?;
+                let value = if is_map { from_reply(lua, resp)? } else { Value::Boolean(true) };
+                items.raw_set(key, value)?;
             }
-            tagged(if *marker == b'%' { "map" } else { "set" }, Value::Table(items))
+            tagged(if is_map { "map" } else { "set" }, Value::Table(items))
         }
         _ => Ok(Value::Boolean(false)),
     }
@@ -150,7 +173,7 @@ pub(super) struct Converter<'a> {
 }
 
 impl Converter<'_> {
-    pub(super) fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+    pub(super) fn append_value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         match value {
             Value::Boolean(truth) if self.has_booleans && self.out.is_resp3 => {
                 self.out.line(b'#', if *truth { b"t" } else { b"f" });
@@ -164,38 +187,50 @@ impl Converter<'_> {
             Value::Table(_) if depth > DEPTH_MAX => {
                 return Err(self.limits.abort(Error::RESULT_TOO_DEEP));
             }
-            Value::Table(table) => self.table(table, depth)?,
+            Value::Table(table) => self.append_table(table, depth)?,
             _ => self.out.null(),
         }
+
         self.out.check_size().map_err(|error| self.limits.abort(error))?;
         self.limits.check(1)
     }
 
-    fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
-        // Most results are arrays, which have no entry that could be a tag.
-        let (mut entries, len) = (0, table.sequence_values::<bool>().count());
+    fn append_table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
+        let len = table.sequence_values::<bool>().count();
+        let mut entries = 0;
         table.for_each(|_: bool, _: bool| {
             entries += 1;
             Ok(())
         })?;
-        if entries > len && self.tagged_scalar(table) {
-            return Ok(());
+
+        // Most results are arrays, which have no entry that could be a tag.
+        if entries > len {
+            let is_scalar = self.append_tagged_scalar(table);
+            if is_scalar {
+                return Ok(());
+            }
+            if let Some(map) = table_field(table, "map") {
+                self.out.map(map.pairs::<bool, bool>().count());
+                return map.for_each(|key: Value, value: Value| {
+                    self.append_value(&key, depth + 1)?;
+                    self.append_value(&value, depth + 1)
+                });
+            }
+            if let Some(set) = table_field(table, "set") {
+                self.out.set(set.pairs::<bool, bool>().count());
+                return set.for_each(|member: Value, _: Value| self.append_value(&member, depth + 1));
+            }
         }
-        for (tag, is_map) in [("map", true), ("set", false)].into_iter().filter(|_| entries > len) {
-            let Some(items) = table_field(table, tag) else { continue };
-            let len = items.pairs::<bool, bool>().count();
-            (if is_map { Replies::map } else { Replies::set })(self.out, len);
-            return items.for_each(|key: Value, value: Value| {
-                self.value(&key, depth + 1)?;
-                if is_map { self.value(&value, depth + 1) } else { Ok(()) }
-            });
-        }
+
         self.out.array(len);
-        (1..=len).try_for_each(|index| self.value(&table.raw_get(index)?, depth + 1))
+        for index in 1..=len {
+            self.append_value(&table.raw_get(index)?, depth + 1)?;
+        }
+        Ok(())
     }
 
     /// Appends a table such as `{ok = text}`, and returns false if the table is none of those.
-    fn tagged_scalar(&mut self, table: &Table) -> bool {
+    fn append_tagged_scalar(&mut self, table: &Table) -> bool {
         let out = &mut *self.out;
         let resp3_line =
             |out: &mut Replies, marker, text: &[u8]| if out.is_resp3 { out.line(marker, text) } else { out.bulk(text) };
