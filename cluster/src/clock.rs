@@ -88,14 +88,17 @@ fn time_suspended() -> Duration {
     static START: LazyLock<(std::time::Instant, Duration)> =
         LazyLock::new(|| (std::time::Instant::now(), since_boot()));
     static SUSPENDED_US: AtomicU64 = AtomicU64::new(0);
+
     // The readings of `Instant` enclose those of the boot clock, so a delay between two readings is never counted.
     let (started, booted) = *START;
     let measured_us = since_boot().saturating_sub(booted).saturating_sub(started.elapsed()).as_micros() as u64;
+
     let known_us = SUSPENDED_US.load(Relaxed);
     if measured_us <= known_us {
         return Duration::from_micros(known_us);
     }
-    Duration::from_micros(SUSPENDED_US.fetch_max(measured_us, Relaxed).max(measured_us))
+    let previous_us = SUSPENDED_US.fetch_max(measured_us, Relaxed);
+    Duration::from_micros(previous_us.max(measured_us))
 }
 
 /// Longer than any process runs, and short enough that no `Instant` overflows.

@@ -118,17 +118,23 @@ pub const OTHER_COMMAND: &str = "other";
 
 /// All counters, and the refusals of Redis commands by name.
 #[derive(Debug)]
-pub struct Counts([AtomicU64; Count::ALL.len()], Mutex<BTreeMap<&'static str, u64>>);
+pub struct Counts {
+    values: [AtomicU64; Count::ALL.len()],
+    refusals: Mutex<BTreeMap<&'static str, u64>>,
+}
 
 impl Default for Counts {
     fn default() -> Self {
-        Self([const { AtomicU64::new(0) }; Count::ALL.len()], Mutex::new([(OTHER_COMMAND, 0)].into()))
+        Self {
+            values: [const { AtomicU64::new(0) }; Count::ALL.len()],
+            refusals: Mutex::new([(OTHER_COMMAND, 0)].into()),
+        }
     }
 }
 
 impl Counts {
     pub fn add(&self, count: Count, by: u64) {
-        self.0[count as usize].fetch_add(by, Relaxed);
+        self.values[count as usize].fetch_add(by, Relaxed);
     }
 
     pub fn one(&self, count: Count) {
@@ -138,11 +144,11 @@ impl Counts {
     /// Like [`Counts::one`] without an atomic addition, for a counter that only the replica task changes.
     #[inline]
     pub fn one_in_replica_task(&self, count: Count) {
-        self.0[count as usize].store(self.get(count).wrapping_add(1), Relaxed);
+        self.values[count as usize].store(self.get(count).wrapping_add(1), Relaxed);
     }
 
     pub fn get(&self, count: Count) -> u64 {
-        self.0[count as usize].load(Relaxed)
+        self.values[count as usize].load(Relaxed)
     }
 
     /// The number of open Redis connections.
@@ -157,12 +163,12 @@ impl Counts {
 
     /// Counts a refusal of a Redis command.
     pub fn refuse(&self, command: &'static str) {
-        let mut refusals = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         *refusals.entry(command).or_default() += 1;
     }
 
     pub fn refusals(&self) -> BTreeMap<&'static str, u64> {
-        self.1.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Whether this node is the Redis primary.

@@ -30,11 +30,20 @@ const GAUGES: [&str; 5] = ["members", "rows", "tombstones", "settled", "staged"]
 /// The metric that is counted in microseconds and reported in seconds.
 const SECONDS: &str = "disk_write_seconds";
 
+/// The value of one of the [`Counts`].
+#[derive(Debug)]
+struct Series {
+    metric: &'static str,
+    label: &'static str,
+    value: u64,
+}
+
 #[derive(Debug)]
 struct Snapshot {
     node_labels: Vec<(String, String)>,
     core: Vec<(String, u64)>,
-    runner: Vec<((&'static str, &'static str), u64)>,
+    runner: Vec<Series>,
+    /// The name, the help text and the value of each.
     gauges: [(&'static str, &'static str, i64); 12],
     tables: Vec<Table>,
 }
@@ -78,6 +87,7 @@ impl Deletion {
         registry.register("eviction_enabled", "1 if --eviction deletes keys to make space for writes", evicts_keys);
         let holes = ConstGauge::new(stats.holes.cast_signed());
         registry.register("holes", "Records of changes that were dropped without knowing that they are dead", holes);
+
         for (name, help, count) in [
             ("expired", "Keys that reached their deadline", stats.expired),
             ("tombstones_evicted", "Tombstones freed early because the store was full", stats.evicted),
@@ -94,11 +104,20 @@ impl Deletion {
 
 /// The tables that clients fill.
 pub fn tables(member: &Member<Heap>) -> Vec<Table> {
-    let (set, map, limits) = (&member.store().set, &member.store().map, member.limits());
-    let set = [("set_values", set.room(), limits.values), ("set_text_bytes", set.text_room(), limits.set_text_bytes)];
-    let store = ["store_keys", "store_text_bytes", "store_memory_bytes"].into_iter().zip(map.live_use());
-    let store = store.filter_map(|(name, usage)| usage.map(|(used, size)| (name, size.saturating_sub(used), size)));
-    set.into_iter().chain(store).map(|(name, free, size)| Table { name, free, size }).collect()
+    let store = member.store();
+    let limits = member.limits();
+    let mut tables = vec![
+        Table { name: "set_values", free: store.set.room(), size: limits.values },
+        Table { name: "set_text_bytes", free: store.set.text_room(), size: limits.set_text_bytes },
+    ];
+
+    let names = ["store_keys", "store_text_bytes", "store_memory_bytes"];
+    for (name, usage) in names.into_iter().zip(store.map.live_use()) {
+        if let Some((used, size)) = usage {
+            tables.push(Table { name, free: size.saturating_sub(used), size });
+        }
+    }
+    tables
 }
 
 /// What `DBSIZE` returns for each database.
@@ -111,16 +130,19 @@ pub(crate) fn database_sizes(member: &Member<Heap>, now: Now) -> Vec<usize> {
 /// # Errors
 /// The replica task did not answer.
 pub async fn render(handle: &Handle) -> Result<String, OpError> {
-    let (sizes, evicts_keys) = (handle.sizes().await?, handle.0.eviction != Policy::NoEviction);
+    let sizes = handle.sizes().await?;
+    let evicts_keys = handle.0.eviction != Policy::NoEviction;
     let (stats, tables, keys, deletion) = handle
         .read(move |member, now| {
             (member.stats(), tables(member), database_sizes(member, now), Deletion::of(member, evicts_keys))
         })
         .await?;
-    let (connections, health) = (handle.connections().await?.len(), handle.health().await);
+    let connections = handle.connections().await?.len();
+    let health = handle.health().await;
     let unreplicated = handle.status().replica().unreplicated_since.map_or(Duration::ZERO, |since| since.elapsed());
     let departed = handle.status().peers().departed.len();
     let labels = handle.status().process().labels.clone();
+
     let text = encode(
         (&stats, tables, keys.iter().sum(), sizes, deletion),
         (connections, departed, unreplicated),
@@ -137,27 +159,28 @@ pub async fn render(handle: &Handle) -> Result<String, OpError> {
 /// None in practice, since writing to a `String` cannot fail.
 pub fn encode(
     (stats, tables, keys, sizes, deletion): (&Stats, Vec<Table>, usize, Sizes, Deletion),
-    (links, departed, unshared): (usize, usize, Duration),
-    health: (bool, i64),
+    (connections, departed, unreplicated): (usize, usize, Duration),
+    (is_healthy, clock_ahead_s): (bool, i64),
     (name, labels): (&str, &BTreeMap<String, String>),
     counts: &Counts,
 ) -> Result<String, fmt::Error> {
     let core = serde_json::to_value(stats).map_err(|_| fmt::Error)?;
     let core = core.as_object().into_iter().flatten();
     let core = core.filter_map(|(name, count)| Some((name.clone(), count.as_u64()?))).collect();
+
     let gauges = [
-        ("links", "Connections to other nodes", links as i64),
+        ("links", "Connections to other nodes", connections as i64),
         ("departed_members", "Members that have shut down cleanly and will be evicted", departed as i64),
-        ("healthy", "1 if /health returns 200", i64::from(health.0)),
+        ("healthy", "1 if /health returns 200", i64::from(is_healthy)),
         (
             "clock_ahead_seconds",
             "How far the local clock is ahead of most members, negative if behind; 0 within a minute",
-            health.1,
+            clock_ahead_s,
         ),
         (
             "unshared_seconds",
             "How long a local change has been unreplicated; 0 if there is none",
-            unshared.as_secs() as i64,
+            unreplicated.as_secs() as i64,
         ),
         ("redis_clients", "Open connections of Redis clients", counts.redis_clients() as i64),
         ("redis_is_primary", "1 if this node is the Redis primary", counts.is_primary().into()),
@@ -167,6 +190,7 @@ pub fn encode(
         ("named_sets", "Number of named sets", sizes.sets as i64),
         ("expiring_keys", "Number of keys with a TTL", sizes.expiring as i64),
     ];
+
     let mut registry = Registry::with_prefix("rumormill");
     deletion.register(&mut registry);
     let refusals = Family::<[(&str, &str); 1], Counter>::default();
@@ -174,8 +198,11 @@ pub fn encode(
         refusals.get_or_create(&[("command", command)]).inc_by(count);
     }
     registry.register("redis_refusals", "Redis commands that are not supported, or need an option", refusals);
-    let (node_labels, runner) = (info(name, labels), counts.all().collect());
+
+    let node_labels = info(name, labels);
+    let runner = counts.all().map(|((metric, label), value)| Series { metric, label, value }).collect();
     registry.register_collector(Box::new(Snapshot { node_labels, core, runner, gauges, tables }));
+
     let mut text = String::new();
     encode_text(&mut text, &registry)?;
     Ok(text)
@@ -206,8 +233,8 @@ pub fn to_text_format(open_metrics: &str) -> String {
 fn info(name: &str, labels: &BTreeMap<String, String>) -> Vec<(String, String)> {
     let mut all = BTreeMap::new();
     for (label, value) in labels {
-        let plain = label.chars().map(|one| if one.is_ascii_alphanumeric() { one } else { '_' });
-        all.entry(format!("label_{}", plain.collect::<String>())).or_insert_with(|| value.clone());
+        let plain = label.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
+        all.entry(format!("label_{plain}")).or_insert_with(|| value.clone());
     }
     [("name".to_owned(), name.to_owned())].into_iter().chain(all).collect()
 }
@@ -241,6 +268,7 @@ impl prometheus_client::collector::Collector for Snapshot {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
+
         let kind = ConstGauge::new(0_i64).metric_type();
         // These are gauges, because parsers of the Prometheus text format reject the type `info`.
         let version = vec![("version".to_owned(), env!("CARGO_PKG_VERSION").to_owned())];
@@ -251,6 +279,7 @@ impl prometheus_client::collector::Collector for Snapshot {
             let mut family = encoder.encode_descriptor(name, help, None, kind)?;
             ConstGauge::new(1_i64).encode(family.encode_family(labels)?)?;
         }
+
         for (name, help, value) in [
             ("capacity", "Entries or bytes that a table can store", (|table| table.size) as fn(&Table) -> usize),
             ("used", "Entries or bytes in use in a table", Table::used),
@@ -261,9 +290,10 @@ impl prometheus_client::collector::Collector for Snapshot {
                 ConstGauge::new(value(table) as i64).encode(family.encode_family(&[("table", table.name)])?)?;
             }
         }
+
         for (name, value) in &self.core {
             let help = format!("The value {name} of the stats request, see docs/reference/maelstrom.md");
-            if GAUGES.contains(&&**name) {
+            if GAUGES.contains(&name.as_str()) {
                 let gauge = ConstGauge::new(*value as i64);
                 gauge.encode(encoder.encode_descriptor(name, &help, None, gauge.metric_type())?)?;
             } else {
@@ -271,11 +301,12 @@ impl prometheus_client::collector::Collector for Snapshot {
                 counter.encode(encoder.encode_descriptor(name, &help, None, counter.metric_type())?)?;
             }
         }
-        for same in self.runner.chunk_by(|((one, _), _), ((other, _), _)| one == other) {
-            let Some(((metric, _), _)) = same.first() else { continue };
+
+        for series in self.runner.chunk_by(|one, other| one.metric == other.metric) {
+            let Some(Series { metric, .. }) = series.first() else { continue };
             let kind = ConstCounter::new(0_u64).metric_type();
             let mut family = encoder.encode_descriptor(metric, help(metric), None, kind)?;
-            for ((_, label), value) in same {
+            for Series { label, value, .. } in series {
                 let labels = [("kind", *label)];
                 let encoder = family.encode_family(&labels)?;
                 match *metric {

@@ -24,7 +24,8 @@ const SECRET: &str = "a secret that only tests use";
 /// How long nodes may take to join or to converge.
 const TIMEOUT: Duration = Duration::from_mins(2);
 /// The first and the longest interval between two convergence checks.
-const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
 /// An in-memory network: no ports, no secret, and only the faults that you inject. Clones refer to the same network.
 ///
@@ -122,11 +123,12 @@ impl Network {
     /// # Panics
     /// They do not converge within two minutes.
     pub async fn settled(&self) {
-        let (started, mut pause) = (Instant::now(), POLL_INTERVAL.0);
+        let started = Instant::now();
+        let mut pause = POLL_INTERVAL_MIN;
         while !self.is_settled().await {
             assert!(started.elapsed() < TIMEOUT, "the members should converge before the timeout");
             sleep(pause).await;
-            pause = (2 * pause).min(POLL_INTERVAL.1);
+            pause = (2 * pause).min(POLL_INTERVAL_MAX);
         }
     }
 
@@ -138,7 +140,9 @@ impl Network {
             // The query runs after all writes that are already queued.
             let digest = handle.query(|member, _| (!member.is_waiting_for_disk()).then(|| member.digest().short()));
             let Ok(Some(digest)) = digest.await else { return false };
-            if *digests.entry(group).or_insert(digest) != digest {
+
+            let group_digest = *digests.entry(group).or_insert(digest);
+            if digest != group_digest {
                 return false;
             }
         }
@@ -192,6 +196,7 @@ impl Network {
     pub fn kill(&self, node: &Node) {
         self.0.links.kill(key(node.name()));
         node.supervisor.shut_down(Shutdown::Kill);
+
         let mut nodes = self.0.nodes();
         nodes.running.remove(node.name());
         nodes.killed.insert(node.name().into(), node.supervisor.handle().clone());
@@ -211,18 +216,21 @@ impl Inner {
         let mut nodes = self.nodes();
         let next_port = (nodes.ports.len() + 1) as u16;
         let port = *nodes.ports.entry(Arc::clone(&config.name)).or_insert(next_port);
+
         nodes.starts += 1;
         let wall_us = self.clock.wall_us();
         // Two starts at the same instant still need different incarnations.
         config.core.config.incarnation = wall_us + nodes.starts;
         config.core.config.seed = nodes.starts;
         config.clock = Clock::simulated(wall_us);
+
         config.advertise.clear();
         let seed = |name: &Arc<str>| Target {
             name: Arc::clone(name),
             host: nodes.ports.get(name).map(|port| format!("127.0.0.1:{port}").into()),
         };
         config.seeds = nodes.running.keys().filter(|name| **name != config.name).map(seed).map(Seed::Node).collect();
+
         let key = key(&config.name);
         self.links.heal(key);
         self.links.node(key, port)
@@ -237,8 +245,11 @@ impl Launcher for Inner {
             if let Some(killed) = killed {
                 let _ = killed.status().stopped().await;
             }
+
             let transport = self.attach(&mut config);
-            let supervisor = Supervisor::start(recover(config).await?, watch::channel(identity(&name)).1, transport)?;
+            let recovered = recover(config).await?;
+            let (_sender, identity) = watch::channel(identity(&name));
+            let supervisor = Supervisor::start(recovered, identity, transport)?;
             self.nodes().running.insert(name, supervisor.handle().clone());
             Ok(supervisor)
         })

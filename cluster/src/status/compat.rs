@@ -9,7 +9,12 @@ use super::{Peer, Status};
 impl Peer {
     /// Whether the peer runs version 0.1.1 or earlier, whose metadata has no revision; `None` if it is unknown.
     fn is_older(&self) -> Option<bool> {
-        self.metadata.as_ref().map(|metadata| metadata.revision == 0).or(self.is_connected.then_some(true))
+        match &self.metadata {
+            Some(metadata) => Some(metadata.revision == 0),
+            // Version 0.1.0 sends no metadata.
+            None if self.is_connected => Some(true),
+            None => None,
+        }
     }
 }
 
@@ -35,6 +40,7 @@ impl Status {
             Some(_) | None => Some(format!("{name} is unreachable")),
         };
         let obstacles: Vec<_> = members.iter().filter_map(obstacle).take(10).collect();
+
         let why = match &obstacles[..] {
             [] if members.len() <= 1 => "this node has not reached its cluster yet".into(),
             [] => "the members are still agreeing on it; retry shortly".into(),
@@ -45,11 +51,22 @@ impl Status {
 
     /// A member that may run version 0.1.1 or earlier, and whether that is certain.
     pub(crate) fn older_member(&self) -> Option<(Arc<str>, bool)> {
-        let members = Some(self.replica()).filter(|replica| replica.feature_level == 0)?.members.clone();
+        let members = {
+            let replica = self.replica();
+            if replica.feature_level > 0 {
+                return None;
+            }
+            Arc::clone(&replica.members)
+        };
         let peers = Arc::clone(&self.peers().peers);
+
+        // A member that is known to be older takes precedence over one whose version is unknown.
         let others = members.iter().filter(|name| **name != self.name);
-        let versions = others.map(|name| (name, peers.get(name).and_then(Peer::is_older)));
-        let (name, is_older) = versions.filter(|(_, is_older)| *is_older != Some(false)).max_by_key(|(_, is)| *is)?;
-        Some((Arc::clone(name), is_older.is_some()))
+        let suspects = others.filter_map(|name| match peers.get(name).and_then(Peer::is_older) {
+            Some(false) => None,
+            is_older => Some((name, is_older.is_some())),
+        });
+        let (name, is_certain) = suspects.max_by_key(|(_, is_certain)| *is_certain)?;
+        Some((Arc::clone(name), is_certain))
     }
 }

@@ -74,7 +74,10 @@ impl ElectionStatus {
 
     /// The voters that confirm each write, if any.
     pub(crate) fn voters(&self, mode: PrimaryMode) -> Option<Arc<crate::protocol::ballot::Voters>> {
-        let standing = self.ballot.standing.as_ref().filter(|_| mode != PrimaryMode::Any)?;
+        if mode == PrimaryMode::Any {
+            return None;
+        }
+        let standing = self.ballot.standing.as_ref()?;
         (!standing.voters.new.is_empty()).then(|| Arc::clone(&standing.voters))
     }
 }
@@ -113,7 +116,7 @@ impl Status {
             self.role.leave.send_replace(None);
         }
         let mut verdict = self.role.leave.subscribe();
-        let _ = timeout(limit.min(LEAVE_APPROVAL_TIMEOUT), verdict.wait_for(|it| *it == Some(Ok(())))).await;
+        let _ = timeout(limit.min(LEAVE_APPROVAL_TIMEOUT), verdict.wait_for(|verdict| *verdict == Some(Ok(())))).await;
 
         let verdict = verdict.borrow().clone().unwrap_or_else(|| Err("the voters were not checked in time".into()));
         verdict.map_err(|why| format!("this node cannot leave, because no majority would confirm Redis writes: {why}"))

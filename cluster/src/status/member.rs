@@ -120,8 +120,12 @@ impl Member {
 
 impl PartialEq for Member {
     fn eq(&self, other: &Self) -> bool {
-        let state = |member: &Self| (member.generation, member.is_reachable, member.is_ready, member.address);
-        self.name == other.name && state(self) == state(other) && self.metadata.labels == other.metadata.labels
+        self.name == other.name
+            && self.generation == other.generation
+            && self.is_reachable == other.is_reachable
+            && self.is_ready == other.is_ready
+            && self.address == other.address
+            && self.metadata.labels == other.metadata.labels
     }
 }
 
@@ -148,16 +152,19 @@ impl Status {
     pub(crate) fn members(&self) -> Vec<Member> {
         let replica = self.replica().clone();
         let peers = Arc::clone(&self.peers().peers);
-        let (is_running, is_ready) = (!self.has_stopped(), self.readiness().is_ok());
+        let is_running = !self.has_stopped();
+        let is_ready = self.readiness().is_ok();
         let mut names = (*replica.members).clone();
         names.insert(Arc::clone(&self.name));
+
         let member = |name: Arc<str>| {
             let is_me = name == self.name;
             let mut peer = peers.get(&name).cloned().unwrap_or_else(|| Peer::unknown(self.started));
             if is_me {
                 let labels = self.process().labels.clone();
                 peer.metadata = Some(Arc::new(NodeMetadata { ready: is_ready, labels, ..NodeMetadata::default() }));
-                (peer.is_connected, peer.generation) = (true, self.generation);
+                peer.is_connected = true;
+                peer.generation = self.generation;
             }
             Member {
                 generation: peer.generation,
@@ -166,7 +173,7 @@ impl Status {
                 is_ready: is_running && peer.is_ready(),
                 is_in_sync: is_running && (is_me || replica.in_sync.contains(&name)),
                 address: peer.address,
-                round_trip: peer.round_trip_us.filter(|_| is_running).map(Duration::from_micros),
+                round_trip: if is_running { peer.round_trip_us.map(Duration::from_micros) } else { None },
                 metadata: peer.metadata.unwrap_or_default(),
                 name,
             }

@@ -99,7 +99,7 @@ impl PeerStatus {
     pub(crate) fn is_linked(&self, name: &str) -> bool {
         let is_recent = |at: Instant| at.elapsed() < KEY_ROTATION_GRACE;
         let is_rotating = || self.key_rotated_at.is_some_and(is_recent);
-        self.peers.get(name).is_some_and(|peer| peer.is_connected || is_rotating() && is_recent(peer.since))
+        self.peers.get(name).is_some_and(|peer| peer.is_connected || (is_rotating() && is_recent(peer.since)))
     }
 }
 
@@ -138,7 +138,12 @@ impl Peer {
 
     /// The highest feature level that the peer allows; `None` if it is unknown.
     pub(crate) fn allowed_level(&self) -> Option<u8> {
-        self.metadata.as_ref().map(|metadata| metadata.allowed_level).or(self.is_connected.then_some(0))
+        match &self.metadata {
+            Some(metadata) => Some(metadata.allowed_level),
+            // Version 0.1.0 sends no metadata.
+            None if self.is_connected => Some(0),
+            None => None,
+        }
     }
 
     /// Whether the peer is connected and reports that it is ready.
@@ -171,8 +176,13 @@ pub struct ProcessStatus {
 
 impl Default for ProcessStatus {
     fn default() -> Self {
-        let (labels, election) = (BTreeMap::new(), ElectionStatus::default());
-        Self { phase: Phase::Serving, is_application_ready: true, labels, election, outcome: None }
+        Self {
+            phase: Phase::Serving,
+            is_application_ready: true,
+            labels: BTreeMap::new(),
+            election: ElectionStatus::default(),
+            outcome: None,
+        }
     }
 }
 
@@ -207,22 +217,20 @@ impl Status {
         peers: &watch::Sender<PeerStatus>,
         process: &watch::Sender<ProcessStatus>,
     ) -> Self {
-        let (replica, peers, process) = (replica.subscribe(), peers.subscribe(), process.subscribe());
-        let (started, role, unobserved) = (Instant::now(), Arc::default(), Arc::new(UnobservedErrors::new()));
         Self {
             name,
-            started,
+            started: Instant::now(),
             generation: 0,
             text_bytes,
             allowed_level,
             memory: None,
             is_embedded: false,
             pools: Arc::default(),
-            role,
-            unobserved,
-            replica,
-            peers,
-            process,
+            role: Arc::default(),
+            unobserved: Arc::new(UnobservedErrors::new()),
+            replica: replica.subscribe(),
+            peers: peers.subscribe(),
+            process: process.subscribe(),
         }
     }
 
@@ -280,6 +288,7 @@ impl Status {
         if !self.is_behind(peer) {
             return false;
         }
+
         let is_supplier = self.replica().supplies.contains(peer);
         self.peers().peers.iter().any(|(name, other)| {
             let supplies = other.metadata.as_ref().is_some_and(|metadata| metadata.supplies.contains(peer));

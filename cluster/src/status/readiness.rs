@@ -65,7 +65,8 @@ impl Status {
     /// # Errors
     /// The main reason why not.
     pub fn readiness(&self) -> Result<(), NotReady> {
-        self.health().and_then(|()| self.readiness_if_healthy())
+        self.health()?;
+        self.readiness_if_healthy()
     }
 
     pub(crate) fn readiness_if_healthy(&self) -> Result<(), NotReady> {
@@ -76,7 +77,10 @@ impl Status {
         if !self.process().is_application_ready {
             return Err(NotReady::Application);
         }
-        self.process().election.impediment.map_or(Ok(()), |why| Err(NotReady::NotVoting(why)))
+        match self.process().election.impediment {
+            Some(why) => Err(NotReady::NotVoting(why)),
+            None => Ok(()),
+        }
     }
 
     /// Whether the node serves without having caught up with the members or seeds that it knows of.
@@ -90,13 +94,13 @@ impl Status {
         if self.peers().is_replaced {
             return Err(NotReady::Replaced);
         }
-        self.membership()?;
+        self.check_membership()?;
         if self.replica().is_disk_full { Err(NotReady::DiskFull) } else { Ok(()) }
     }
 
     /// The part of readiness that decides whether the node is a member and has the cluster's data.
     pub(crate) fn joined(&self) -> Result<(), NotReady> {
-        self.membership()?;
+        self.check_membership()?;
         self.replica().catch_up.check()
     }
 
@@ -111,8 +115,11 @@ impl Status {
         replica.is_retired.then(|| NotReady::Left { is_leaving: replica.members.len() > 1 })
     }
 
-    fn membership(&self) -> Result<(), NotReady> {
-        self.joining().map(NotReady::Joining).or_else(|| self.departure()).map_or(Ok(()), Err)
+    fn check_membership(&self) -> Result<(), NotReady> {
+        if let Some(progress) = self.joining() {
+            return Err(NotReady::Joining(progress));
+        }
+        self.departure().map_or(Ok(()), Err)
     }
 }
 
@@ -176,17 +183,24 @@ impl Health {
 
 impl Display for Health {
     fn fmt(&self, to: &mut Formatter<'_>) -> fmt::Result {
-        match (&self.problem, self.members, self.clock_ahead_s) {
-            (Some(problem), ..) => problem.fmt(to),
-            (None, 1, _) => to.write_str("the node is a cluster by itself"),
-            (None, members, 0) => write!(to, "the node is one of {members} members"),
-            (None, members, ahead_s) => {
-                let skew = describe_clock_skew(ahead_s);
-                write!(to, "the node is one of {members} members, but the clock of this machine is {skew}")
+        if let Some(problem) = &self.problem {
+            problem.fmt(to)?;
+        } else if self.members == 1 {
+            to.write_str("the node is a cluster by itself")?;
+        } else {
+            write!(to, "the node is one of {} members", self.members)?;
+            if self.clock_ahead_s != 0 {
+                write!(to, ", but the clock of this machine is {}", describe_clock_skew(self.clock_ahead_s))?;
             }
-        }?;
-        self.full_disks.iter().try_for_each(|disks| write!(to, "; {disks}"))?;
-        self.throttled_by.as_ref().map_or(Ok(()), |member| write!(to, "; {}", describe_throttling(member)))
+        }
+
+        if let Some(disks) = &self.full_disks {
+            write!(to, "; {disks}")?;
+        }
+        if let Some(member) = &self.throttled_by {
+            write!(to, "; {}", describe_throttling(member))?;
+        }
+        Ok(())
     }
 }
 

@@ -19,7 +19,12 @@ const REPLACEMENTS: [(&str, &str); 8] = [
 impl Status {
     /// A message with the names of options that this node's user knows.
     pub(crate) fn reword(&self, message: impl Display) -> String {
-        let replacements = REPLACEMENTS.iter().filter(|_| self.is_embedded);
-        replacements.fold(message.to_string(), |message, (flag, option)| message.replace(flag, option))
+        let mut message = message.to_string();
+        if self.is_embedded {
+            for (flag, option) in REPLACEMENTS {
+                message = message.replace(flag, option);
+            }
+        }
+        message
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use rumormill_core::storage::{Heap, Limits, Storage as _};
-use rumormill_core::{Node, RecoveryError};
+use rumormill_core::{Node, Options, RecoveryError};
 use rumormill_store::node::Disk;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::{JoinError, JoinHandle};
@@ -68,44 +68,33 @@ impl Config {
     /// [`Error::Options`] describes the invalid option or the unusable data directory.
     pub fn recover(mut self) -> Result<Recovered, Error> {
         let invalid = |why: &dyn std::fmt::Display| Error::Options(why.to_string());
-        let mut options = self.core;
-        (options.config.events, options.tells_deletions, options.raw_events) = (true, true, true);
-        (options.config.durable, options.fast_transfers) = (self.disk.is_on(), true);
-        options.packed_sizes = self.memory.is_some_and(|memory| memory.charges_packed_sizes);
-        options.limits = options.limits.map(|limits| Limits { events: CORE_EVENTS, ..limits });
-        compat::adapt(&mut options, self.evict_after.is_some());
+        let options = self.core_options();
         self.core.feature_level = options.feature_level;
-        // Capacities that are derived from the budget include its headroom.
-        options.store_headroom =
-            options.feature_level == 0 && self.memory.is_some_and(|memory| memory.has_explicit_store());
-        if options.feature_level > 0 {
-            let limits = options.limits.get_or_insert(Heap::LIMITS);
-            (options.large_entries, limits.staged_bytes) = (true, limits.staged_bytes.max(STAGED_BYTES));
-            options.huge_values = options.feature_level >= 2;
-        }
-        let access_times = self.eviction.is_lru().then(|| self.access_times(&options.limits.unwrap_or(Heap::LIMITS)));
+        let limits = options.limits.unwrap_or(Heap::LIMITS);
+        let access_times = if self.eviction.is_lru() { Some(self.create_access_times(&limits)) } else { None };
+
+        // The node starts as a cluster of one. Its disk, or a join, adds the other members.
         let mut node = Node::with_options(options).map_err(|why| invalid(&why))?;
-        let (mut disk, members) = (std::mem::replace(&mut self.disk, Disk::new(None)), [&*self.name]);
-        let with_advice = |why: io::Error| {
-            let advice = match (why.source().and_then(|cause| cause.downcast_ref()), self.memory) {
-                (Some(RecoveryError::Full(bound)), Some(memory)) => memory.recovery_advice(*bound),
-                _ => None,
-            };
-            format!("{why}{}", advice.unwrap_or_default())
-        };
+        let mut disk = std::mem::replace(&mut self.disk, Disk::new(None));
+        let members = [&*self.name];
         if disk.is_on() {
             drop(node.recover(&self.name, members).map_err(|why| invalid(&why))?);
-            disk.recover(&mut node, || self.clock.now()).map_err(|why| invalid(&with_advice(why)))?;
+            disk.recover(&mut node, || self.clock.now()).map_err(|why| self.recovery_error(&why))?;
         } else {
             node.join(&self.name, members, self.clock.now()).map_err(|why| invalid(&why))?;
         }
-        if self.is_standalone && node.member().is_some_and(|member| member.members().nth(1).is_some()) {
+
+        let has_other_members = node.member().is_some_and(|member| member.members().nth(1).is_some());
+        if self.is_standalone && has_other_members {
             return Err(invalid(
                 &"the data directory belongs to a cluster, so this node needs a secret: pass --secret-file, or set \
                   RUMORMILL_SECRET",
             ));
         }
-        if let Some((member, memory)) = node.member_mut().zip(self.memory) {
+
+        if let Some(member) = node.member_mut()
+            && let Some(memory) = self.memory
+        {
             memory.log_warnings();
             member.set_store_budget(memory.store);
             member.set_level_2_budget(memory.level_2_store);
@@ -113,8 +102,41 @@ impl Config {
         Ok(Recovered { config: self, node, disk, access_times })
     }
 
+    /// The configured options of the core, with those that the replica task relies on.
+    fn core_options(&self) -> Options {
+        let mut options = self.core;
+        options.config.events = true;
+        options.config.durable = self.disk.is_on();
+        options.tells_deletions = true;
+        options.raw_events = true;
+        options.fast_transfers = true;
+        options.packed_sizes = self.memory.is_some_and(|memory| memory.charges_packed_sizes);
+        options.limits = options.limits.map(|limits| Limits { events: CORE_EVENTS, ..limits });
+        compat::adapt(&mut options, self.evict_after.is_some());
+        // Capacities that are derived from the budget include its headroom.
+        options.store_headroom =
+            options.feature_level == 0 && self.memory.is_some_and(|memory| memory.has_explicit_store());
+
+        if options.feature_level > 0 {
+            let limits = options.limits.get_or_insert(Heap::LIMITS);
+            limits.staged_bytes = limits.staged_bytes.max(STAGED_BYTES);
+            options.large_entries = true;
+            options.huge_values = options.feature_level >= 2;
+        }
+        options
+    }
+
+    /// Adds the remedy if the data on the disk does not fit.
+    fn recovery_error(&self, why: &io::Error) -> Error {
+        let advice = match (why.source().and_then(|cause| cause.downcast_ref()), self.memory) {
+            (Some(RecoveryError::Full(bound)), Some(memory)) => memory.recovery_advice(*bound),
+            _ => None,
+        };
+        Error::Options(format!("{why}{}", advice.unwrap_or_default()))
+    }
+
     /// Creates the table for LRU eviction, and charges it to the store's budget.
-    fn access_times(&mut self, limits: &Limits) -> Arc<AccessTimes> {
+    fn create_access_times(&mut self, limits: &Limits) -> Arc<AccessTimes> {
         let budget_bytes = self.memory.map_or(usize::MAX, |memory| memory.level_2_store.bytes);
         let bytes = AccessTimes::bytes_for(limits.keys, budget_bytes);
         if let Some(memory) = &mut self.memory {
@@ -180,12 +202,16 @@ impl Supervisor {
         // A node with seeds must not look like a complete cluster before the peer manager has published its view.
         let joining = (!config.seeds.is_empty()).then(|| "the node is starting".into());
         let peers = PeerStatus { is_seeking_cluster: joining.is_some(), joining, ..PeerStatus::default() };
-        let (replica_status, peer_status) = (watch::Sender::default(), watch::Sender::new(peers));
+        let replica_status = watch::Sender::default();
+        let peer_status = watch::Sender::new(peers);
         let process = watch::Sender::new(ProcessStatus { labels: config.labels.clone(), ..ProcessStatus::default() });
+
         let limits = *member.limits();
-        let (name, allowed_level) = (Arc::clone(&config.name), config.core.feature_level);
+        let name = Arc::clone(&config.name);
+        let allowed_level = config.core.feature_level;
         let mut status = Status::new(name, limits.text_bytes, allowed_level, &replica_status, &peer_status, &process);
-        (status.memory, status.generation) = (config.memory, member.config().incarnation);
+        status.memory = config.memory;
+        status.generation = member.config().incarnation;
         status.is_embedded = config.is_embedded;
         status.role = Arc::new(PrimaryRole { mode: config.primary_mode, ..PrimaryRole::default() });
 
@@ -220,9 +246,12 @@ impl Supervisor {
         let messenger = Arc::clone(&shared.messenger);
         let peer_wiring =
             peers::Wiring { status, publisher: peer_status, identity, network, commands, messenger, events };
-        let (born, folder) = (member.config().incarnation, disk.folder().map(Into::into));
-        let has_data = member.replica().causality.rows.iter().any(|(_, row)| row.highest() > 0);
-        let start = peers::Start { born, has_data, folder };
+        let start = peers::Start {
+            born: member.config().incarnation,
+            has_data: member.replica().causality.rows.iter().any(|(_, row)| row.highest() > 0),
+            folder: disk.folder().map(Into::into),
+        };
+
         let replica = Replica::new(&config, node, disk, replica_wiring);
         let local_addr = transport.local_addr().unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into());
         // The service exits instead, and must not wait for the connections of forwarded clients.
@@ -250,7 +279,11 @@ impl Supervisor {
 
     /// Sets whether the application accepts requests.
     pub fn set_ready(&self, ready: bool) {
-        self.process.send_if_modified(|process| std::mem::replace(&mut process.is_application_ready, ready) != ready);
+        self.process.send_if_modified(|process| {
+            let is_modified = process.is_application_ready != ready;
+            process.is_application_ready = ready;
+            is_modified
+        });
     }
 
     /// Changes this node's labels, unless the result is too large.
@@ -260,7 +293,12 @@ impl Supervisor {
             let mut labels = process.labels.clone();
             edit(&mut labels);
             result = check_labels(&labels).map_err(Error::Options);
-            result.is_ok() && std::mem::replace(&mut process.labels, labels) != process.labels
+
+            let is_modified = result.is_ok() && labels != process.labels;
+            if is_modified {
+                process.labels = labels;
+            }
+            is_modified
         });
         result
     }
@@ -288,11 +326,22 @@ impl<T> Task<T> {
     }
 
     fn abort(&self) {
-        self.0.iter().for_each(JoinHandle::abort);
+        if let Some(task) = &self.0 {
+            task.abort();
+        }
     }
 }
 
+/// Why a node shuts down.
+enum StopCause {
+    Requested(Shutdown),
+    /// The [`Supervisor`] was dropped.
+    Dropped,
+    Failed(Error),
+}
+
 struct Tasks {
+    /// Returns the number of writes that may be lost.
     replica: Task<io::Result<u64>>,
     peers: Task<()>,
     disk_released: mpsc::Receiver<()>,
@@ -313,38 +362,41 @@ impl Drop for Tasks {
 
 impl Tasks {
     async fn supervise(mut self, mut requests: mpsc::Receiver<Shutdown>, hand_over_timeout: Duration) {
-        let request = tokio::select! {
-            ended = self.replica.join() => Err(replica_outcome(ended).err().unwrap_or(Error::Stopped)),
-            ended = self.peers.join() => Err(task_failure("peer manager", ended.and_then(Result::err))),
-            request = requests.recv() => Ok(request),
+        let cause = tokio::select! {
+            ended = self.replica.join() => StopCause::Failed(replica_outcome(ended).err().unwrap_or(Error::Stopped)),
+            ended = self.peers.join() => StopCause::Failed(task_failure("peer manager", ended.and_then(Result::err))),
+            request = requests.recv() => request.map_or(StopCause::Dropped, StopCause::Requested),
             never = readiness_log::run(&self.handle) => match never {},
         };
-        let is_graceful = matches!(request, Ok(Some(Shutdown::Stop | Shutdown::Leave)));
+
+        let is_graceful = matches!(cause, StopCause::Requested(Shutdown::Stop | Shutdown::Leave));
         if is_graceful {
             resign(&self.handle, &self.process).await;
         }
         self.process.send_modify(|process| process.phase = Phase::Stopping);
+
         let hand_over_timeout = if is_graceful { hand_over_timeout } else { Duration::ZERO };
         let deadline = deadline_after(hand_over_timeout.saturating_add(SHUTDOWN_GRACE)) - RELEASE_TIMEOUT;
-        let outcome = match request {
-            Ok(Some(Shutdown::Kill)) => {
+        let outcome = match cause {
+            StopCause::Requested(Shutdown::Kill) => {
                 self.peers.abort();
                 Err(Error::Stopped)
             }
-            Ok(Some(how)) => timeout_at(deadline, self.hand_over(how, hand_over_timeout))
+            StopCause::Requested(how) => timeout_at(deadline, self.hand_over(how, hand_over_timeout))
                 .await
                 .unwrap_or(Err(Error::Unconfirmed { copies: 1 })),
-            Ok(None) => {
+            StopCause::Dropped => {
                 tracing::warn!(
                     "the node's last handle was dropped, so it stops without a hand-over; call `stop` instead"
                 );
                 Err(Error::Stopped)
             }
-            Err(failure) => {
+            StopCause::Failed(failure) => {
                 tracing::error!("the node has failed: {failure}");
                 Err(failure)
             }
         };
+
         self.release(deadline).await;
         self.process.send_modify(|process| process.outcome = Some(outcome));
     }
@@ -371,6 +423,7 @@ impl Tasks {
         };
         let _ = timeout_at(deadline, closed).await;
         self.peers.abort();
+
         let released = async {
             self.peers.join().await;
             self.replica.join().await;
@@ -405,9 +458,11 @@ async fn leave(handle: &Handle, limit: Duration) -> Result<(), Error> {
         return Err(Error::LeaveRefused(why));
     }
 
-    if handle.query(rumormill_core::Member::leave).await != Ok(Ok(())) {
+    let is_leaving = handle.query(rumormill_core::Member::leave).await == Ok(Ok(()));
+    if !is_leaving {
         return Ok(());
     }
+
     let limit = limit.saturating_sub(started.elapsed()).min(LEAVE_TIMEOUT);
     let mut status = handle.status().replica.clone();
     if timeout(limit, status.wait_for(|status| status.members.len() <= 1)).await.is_err() {

@@ -44,22 +44,36 @@ struct Logged {
     since: Instant,
 }
 
+impl Logged {
+    fn is_next_line_due(&self, why: &NotReady, now: Instant) -> bool {
+        if discriminant(&self.why) != discriminant(why) {
+            return true;
+        }
+        // A line from the start of the period was only a notice, so it is soon repeated.
+        let is_reminder = self.why == *why && self.at - self.since >= WARNING_DELAY;
+        let pause = if is_reminder { REMINDER_INTERVAL } else { WARNING_DELAY };
+        now - self.at >= pause
+    }
+}
+
 #[derive(Default)]
-struct ReadinessLog(Option<Logged>);
+struct ReadinessLog {
+    last: Option<Logged>,
+}
 
 impl ReadinessLog {
     fn observe(&mut self, readiness: Result<(), NotReady>, now: Instant) -> Option<Line> {
-        let Err(why) = readiness else { return self.0.take().map(|_| Line::Ready) };
-        let since = self.0.as_ref().map_or(now, |last| last.since);
-        let is_due = self.0.as_ref().is_none_or(|last| {
-            let is_repeat = last.why == why && last.at - since >= WARNING_DELAY;
-            discriminant(&last.why) != discriminant(&why)
-                || now - last.at >= if is_repeat { REMINDER_INTERVAL } else { WARNING_DELAY }
-        });
+        let Err(why) = readiness else {
+            let was_not_ready = self.last.take().is_some();
+            return was_not_ready.then_some(Line::Ready);
+        };
+        let is_due = self.last.as_ref().is_none_or(|last| last.is_next_line_due(&why, now));
         if !is_due {
             return None;
         }
-        self.0 = Some(Logged { why: why.clone(), at: now, since });
+
+        let since = self.last.as_ref().map_or(now, |last| last.since);
+        self.last = Some(Logged { why: why.clone(), at: now, since });
         let is_intended = matches!(why, NotReady::Stopping | NotReady::Application);
         Some(if is_intended || now - since < WARNING_DELAY { Line::Notice(why) } else { Line::Warning(why) })
     }
