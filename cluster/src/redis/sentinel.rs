@@ -21,7 +21,7 @@ use super::refusals::unknown_subcommand;
 use super::reply::Replies;
 use crate::clock::deadline_after;
 use crate::http::access::{TokenHash, hash};
-use crate::protocol::ballot::Endpoint;
+use crate::protocol::ballot::{Ballot, Endpoint};
 use crate::status::Primary;
 use crate::transport::Stream;
 
@@ -31,8 +31,39 @@ const CHANNEL_BYTES_MAX: usize = 128;
 const INPUT_BYTES_MAX: usize = 4 << 10;
 const OUTPUT_BYTES_MAX: usize = 4 << 20;
 
-/// The name, the host and the port of a replica or a Sentinel.
-type Instance = (Arc<str>, String, u16);
+/// Where clients reach a port of a node.
+#[derive(Clone, PartialEq, Eq)]
+struct Address {
+    host: String,
+    port: u16,
+}
+
+/// A replica or a Sentinel, as clients see it.
+struct Instance {
+    name: Arc<str>,
+    address: Address,
+}
+
+/// A node in primary mode.
+struct Participant {
+    name: Arc<str>,
+    endpoint: Endpoint,
+    /// The node is ready and has a primary.
+    is_serving: bool,
+}
+
+impl Participant {
+    fn of(name: &Arc<str>, ballot: &Ballot, is_ready: bool) -> Option<Self> {
+        let endpoint = ballot.endpoint.clone()?;
+        Some(Self { name: Arc::clone(name), endpoint, is_serving: is_ready && ballot.follows.is_some() })
+    }
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct Subscription {
+    is_pattern: bool,
+    name: Vec<u8>,
+}
 
 /// The state of one connection.
 struct Sentinel<'s> {
@@ -42,10 +73,9 @@ struct Sentinel<'s> {
     /// The address at which the client has reached this node.
     local_ip: IpAddr,
     token: Option<TokenHash>,
-    /// Channels, and with `true`, patterns.
-    subscriptions: Vec<(bool, Vec<u8>)>,
-    /// The host and the port of the latest primary.
-    announced: Option<(String, u16)>,
+    subscriptions: Vec<Subscription>,
+    /// The address of the latest primary.
+    announced: Option<Address>,
     out: Replies,
     is_closing: bool,
 }
@@ -57,35 +87,52 @@ pub(super) async fn serve(
     local_ip: IpAddr,
     mut stops: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let (out, subscriptions) = (Replies::new(OUTPUT_BYTES_MAX), Vec::new());
-    let id = shared.last_client_id.fetch_add(1, Relaxed) + 1;
-    let mut it = Sentinel { shared, id, local_ip, token: None, subscriptions, announced: None, out, is_closing: false };
-    let (mut requests, mut process) = (Requests::default(), shared.handle.status().watch_process());
+    let mut sentinel = Sentinel {
+        shared,
+        id: shared.last_client_id.fetch_add(1, Relaxed) + 1,
+        local_ip,
+        token: None,
+        subscriptions: Vec::new(),
+        announced: None,
+        out: Replies::new(OUTPUT_BYTES_MAX),
+        is_closing: false,
+    };
+    let mut requests = Requests::default();
+    let mut process = shared.handle.status().watch_process();
     let login_deadline = deadline_after(CLIENT_TIMEOUT);
-    while !it.is_closing {
-        it.announce_change();
-        // One command at a time bounds the output.
+
+    while !sentinel.is_closing {
+        sentinel.announce_change();
+
+        // Every client is parsed like an unauthenticated one, because one command at a time bounds the output.
         let parsed = requests.parse(false);
         if let Some(args) = requests.peek() {
-            let start = it.out.len();
-            it.execute(args).unwrap_or_else(|error| it.out.replace(start, &error));
+            let start = sentinel.out.len();
+            if let Err(error) = sentinel.execute(args) {
+                sentinel.out.replace(start, &error);
+            }
             requests.advance();
         } else if parsed.is_err() || requests.input().len() >= INPUT_BYTES_MAX {
-            it.out
+            sentinel
+                .out
                 .line(b'-', b"ERR Protocol error: the Sentinel port accepts commands of up to 10 arguments and 4 KiB");
-            it.is_closing = true;
-        } else if it.out.bytes.is_empty() {
+            sentinel.is_closing = true;
+        } else if sentinel.out.bytes.is_empty() {
             requests.input().reserve(INPUT_BYTES_MAX / 8);
             tokio::select! {
-                read = stream.read_buf(requests.input()) => it.is_closing = read.unwrap_or(0) == 0,
+                read = stream.read_buf(requests.input()) => sentinel.is_closing = read.unwrap_or(0) == 0,
                 Ok(()) = process.changed() => {}
-                () = sleep_until(login_deadline), if !it.is_authenticated() => return Err(io::ErrorKind::TimedOut.into()),
+                () = sleep_until(login_deadline), if !sentinel.is_authenticated() => {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
                 _ = async { stops.wait_for(|stops| *stops).await.is_ok() } => return Ok(()),
             }
             continue;
         }
+
+        let output = std::mem::take(&mut sentinel.out.bytes);
         let write = async {
-            stream.write_all(&std::mem::take(&mut it.out.bytes)).await?;
+            stream.write_all(&output).await?;
             stream.flush().await
         };
         timeout(CLIENT_TIMEOUT, write).await??;
@@ -126,46 +173,57 @@ impl<'s> Sentinel<'s> {
         self.shared.handle.status().process().election.last_primary.clone()
     }
 
+    /// The host that a node announces, or else the address at which this node or the client has seen it.
     fn host(&self, name: &str, endpoint: &Endpoint) -> String {
-        let seen = || self.shared.handle.status().peers().peers.get(name)?.address.map(|address| address.ip());
-        endpoint.host.as_deref().map_or_else(|| seen().unwrap_or(self.local_ip).to_canonical().to_string(), Into::into)
+        if let Some(host) = endpoint.host.as_deref() {
+            return host.into();
+        }
+        let seen = self.shared.handle.status().peers().peers.get(name).and_then(|peer| peer.address);
+        seen.map_or(self.local_ip, |address| address.ip()).to_canonical().to_string()
     }
 
-    /// This node and the connected nodes that are in primary mode, each with whether it is ready and has a primary.
-    fn endpoints(&self) -> impl Iterator<Item = (Arc<str>, Endpoint, bool)> {
+    fn data_address(&self, name: &str, endpoint: &Endpoint) -> Address {
+        Address { host: self.host(name, endpoint), port: endpoint.port }
+    }
+
+    /// This node and the connected nodes, if they are in primary mode.
+    fn participants(&self) -> Vec<Participant> {
         let status = self.shared.handle.status();
-        let own = Arc::clone(&status.process().election.ballot);
-        let mut ballots = vec![(Arc::clone(&status.name), own, status.readiness().is_ok())];
-        ballots.extend(status.peers().peers.iter().filter(|(_, peer)| peer.is_connected).filter_map(|(name, peer)| {
-            Some((Arc::clone(name), peer.metadata.as_ref()?.ballot.clone()?, peer.is_ready()))
-        }));
-        ballots
-            .into_iter()
-            .filter_map(|(name, it, is_ready)| Some((name, it.endpoint.clone()?, is_ready && it.follows.is_some())))
+        let own_ballot = Arc::clone(&status.process().election.ballot);
+        let own = Participant::of(&status.name, &own_ballot, status.readiness().is_ok());
+
+        let peers = Arc::clone(&status.peers().peers);
+        let others = peers.iter().filter(|(_, peer)| peer.is_connected).filter_map(|(name, peer)| {
+            let ballot = peer.metadata.as_ref()?.ballot.as_ref()?;
+            Participant::of(name, ballot, peer.is_ready())
+        });
+        own.into_iter().chain(others).collect()
     }
 
     fn other_sentinels(&self) -> Vec<Instance> {
-        let others = self.endpoints().filter(|(name, ..)| **name != *self.shared.handle.name());
-        let sentinels = others.filter_map(|(name, endpoint, _)| {
+        let others = self.participants().into_iter().filter(|node| *node.name != *self.shared.handle.name());
+        let sentinels = others.filter_map(|Participant { name, endpoint, .. }| {
             let host = endpoint.sentinel_host.as_deref().map_or_else(|| self.host(&name, &endpoint), Into::into);
-            Some((name, host, endpoint.sentinel_port?))
+            Some(Instance { name, address: Address { host, port: endpoint.sentinel_port? } })
         });
         sentinels.collect()
     }
 
     /// The nodes that forward their clients to `primary`.
     fn replicas(&self, primary: &str) -> Vec<Instance> {
-        let followers = self.endpoints().filter(|(name, _, serves)| *serves && **name != *primary);
-        followers.map(|(name, endpoint, _)| (Arc::clone(&name), self.host(&name, &endpoint), endpoint.port)).collect()
+        let followers = self.participants().into_iter().filter(|node| node.is_serving && *node.name != *primary);
+        followers
+            .map(|node| Instance { address: self.data_address(&node.name, &node.endpoint), name: node.name })
+            .collect()
     }
 
     /// Some clients read the first five fields by their position.
-    fn instances(&mut self, instances: &[Instance], flags: &str, more: &[[&str; 2]]) {
+    fn append_instances(&mut self, instances: &[Instance], flags: &str, more: &[[&str; 2]]) {
         self.out.array(instances.len());
-        for (name, host, port) in instances {
+        for Instance { name, address: Address { host, port } } in instances {
             let port = port.to_string();
             let fields = [["name", name], ["ip", host], ["port", &port], ["runid", name], ["flags", flags]];
-            self.record(&[&fields, more].concat());
+            self.append_record(&[&fields, more].concat());
         }
     }
 
@@ -189,16 +247,18 @@ impl<'s> Sentinel<'s> {
         ));
     }
 
-    fn strings(&mut self, strings: &[&str]) {
-        strings.iter().for_each(|string| self.out.bulk(string.as_bytes()));
+    fn append_strings(&mut self, strings: &[&str]) {
+        for string in strings {
+            self.out.bulk(string.as_bytes());
+        }
     }
 
-    fn record(&mut self, fields: &[[&str; 2]]) {
+    fn append_record(&mut self, fields: &[[&str; 2]]) {
         self.out.map(fields.len());
-        self.strings(fields.as_flattened());
+        self.append_strings(fields.as_flattened());
     }
 
-    fn push(&mut self, len: usize) {
+    fn start_push(&mut self, len: usize) {
         self.out.line(if self.out.is_resp3 { b'>' } else { b'*' }, len.to_string().as_bytes());
     }
 
@@ -207,8 +267,12 @@ impl<'s> Sentinel<'s> {
         if !matches!(command.bytes(), b"auth" | b"hello" | b"quit") {
             self.require_token()?;
         }
+
         match (command.bytes(), args.len()) {
-            (b"auth", 2 | 3) => self.authenticate(args.get(args.len() - 1)).map(|()| self.out.ok())?,
+            (b"auth", 2 | 3) => {
+                self.authenticate(args.get(args.len() - 1))?;
+                self.out.ok();
+            }
             (b"hello", _) => self.hello(args)?,
             (b"quit", _) => {
                 self.is_closing = true;
@@ -231,7 +295,7 @@ impl<'s> Sentinel<'s> {
                 self.out.array(2);
                 self.out.bulk(b"sentinel");
                 self.out.array(1);
-                self.strings(&[self.master_name()]);
+                self.append_strings(&[self.master_name()]);
             }
             (b"sentinel", 2..) => self.sentinel(args)?,
             (b"subscribe" | b"psubscribe", 2..) => self.subscribe(command.bytes(), args)?,
@@ -252,22 +316,28 @@ impl<'s> Sentinel<'s> {
             version @ (b"2" | b"3") => version == b"3",
             _ => return Err(Error::fixed("NOPROTO unsupported protocol version")),
         };
+
         let mut words = args.skip(2);
         while let Some(option) = words.next() {
             match Keyword::new(option).bytes() {
                 b"auth" if words.len() >= 2 => self.authenticate(words.nth(1).unwrap_or_default())?,
-                b"setname" if words.next().is_some() => {}
+                // The name is ignored.
+                b"setname" => {
+                    words.next().ok_or(Error::SYNTAX)?;
+                }
                 _ => return Err(Error::SYNTAX),
             }
         }
+
         self.require_token()?;
         self.out.is_resp3 = is_resp3;
+
         self.out.map(6);
-        self.strings(&["server", "redis", "version", REDIS_VERSION, "proto"]);
+        self.append_strings(&["server", "redis", "version", REDIS_VERSION, "proto"]);
         self.out.integer(if is_resp3 { 3 } else { 2 });
         self.out.bulk(b"id");
         self.out.integer(self.id as i64);
-        self.strings(&["mode", "sentinel", "modules"]);
+        self.append_strings(&["mode", "sentinel", "modules"]);
         self.out.array(0);
         Ok(())
     }
@@ -275,32 +345,33 @@ impl<'s> Sentinel<'s> {
     fn sentinel(&mut self, args: Args<'_>) -> Result {
         let is_ours = args.get(2) == self.master_name().as_bytes();
         match (Keyword::new(args.get(1)).bytes(), args.len(), self.last_primary()) {
-            (b"masters", 2, primary) => {
-                self.out.array(primary.iter().len());
-                primary.iter().for_each(|primary| self.master(primary));
+            (b"masters", 2, None) => self.out.array(0),
+            (b"masters", 2, Some(primary)) => {
+                self.out.array(1);
+                self.append_master(&primary);
             }
             (b"get-master-addr-by-name", 3, Some(Primary { name, endpoint, .. })) if is_ours => {
                 self.out.array(2);
-                self.strings(&[&self.host(&name, &endpoint), &endpoint.port.to_string()]);
+                self.append_strings(&[&self.host(&name, &endpoint), &endpoint.port.to_string()]);
             }
             // Null would mean that the name is wrong. After this error, clients ask the next Sentinel.
             (b"get-master-addr-by-name" | b"master", 3, None) if is_ours => {
                 return Err(Error::fixed("IDONTKNOW this node has not reached a primary yet; ask another node"));
             }
-            (b"get-master-addr-by-name", 3, _) if self.out.is_resp3 => self.out.null(),
-            (b"get-master-addr-by-name", 3, _) => self.out.line(b'*', b"-1"),
+            (b"get-master-addr-by-name", 3, _) => self.out.null_array(),
             (b"master" | b"replicas" | b"slaves" | b"sentinels" | b"ckquorum", 3, _) if !is_ours => {
                 return Err(Error::new(format!("ERR No such master with that name. Use {}", self.master_name())));
             }
-            (b"master", 3, Some(primary)) => self.master(&primary),
+            (b"master", 3, Some(primary)) => self.append_master(&primary),
             (b"replicas", 3, Some(Primary { name, endpoint, .. })) => {
-                let (host, port) = (self.host(&name, &endpoint), endpoint.port.to_string());
+                let host = self.host(&name, &endpoint);
+                let port = endpoint.port.to_string();
                 let link = [["master-link-status", "ok"], ["master-host", &host], ["master-port", &port]];
-                self.instances(&self.replicas(&name), "slave", &link);
+                self.append_instances(&self.replicas(&name), "slave", &link);
             }
             // Predis reads from any node that `SLAVES` lists, and fails because `ROLE` is forwarded to the primary.
             (b"replicas" | b"slaves", 3, _) => self.out.array(0),
-            (b"sentinels", 3, _) => self.instances(&self.other_sentinels(), "sentinel", &[]),
+            (b"sentinels", 3, _) => self.append_instances(&self.other_sentinels(), "sentinel", &[]),
             (b"ckquorum", 3, _) if self.primary().is_some() => {
                 self.out.status(format!("OK {} usable Sentinels", self.other_sentinels().len() + 1).as_bytes());
             }
@@ -314,8 +385,8 @@ impl<'s> Sentinel<'s> {
         Ok(())
     }
 
-    fn master(&mut self, Primary { name, since, endpoint }: &Primary) {
-        self.record(&[
+    fn append_master(&mut self, Primary { name, since, endpoint }: &Primary) {
+        self.append_record(&[
             ["name", self.master_name()],
             ["ip", &self.host(name, endpoint)],
             ["port", &endpoint.port.to_string()],
@@ -333,8 +404,9 @@ impl<'s> Sentinel<'s> {
         if is_too_long || self.subscriptions.len() + args.len() - 1 > SUBSCRIPTIONS_MAX {
             return Err(Error::fixed("ERR a Sentinel client may have 32 subscriptions of 128 bytes each"));
         }
+
         for channel in args.skip(1) {
-            let subscription = (command.starts_with(b"p"), channel.to_vec());
+            let subscription = Subscription { is_pattern: command.starts_with(b"p"), name: channel.to_vec() };
             if !self.subscriptions.contains(&subscription) {
                 self.subscriptions.push(subscription);
             }
@@ -347,19 +419,22 @@ impl<'s> Sentinel<'s> {
         let is_pattern = command.starts_with(b"p");
         let mut channels: Vec<_> = args.skip(1).map(<[u8]>::to_vec).collect();
         if channels.is_empty() {
-            channels.extend(self.subscriptions.iter().filter(|it| it.0 == is_pattern).map(|it| it.1.clone()));
+            let all = self.subscriptions.iter().filter(|subscription| subscription.is_pattern == is_pattern);
+            channels.extend(all.map(|subscription| subscription.name.clone()));
         }
         if channels.is_empty() {
             self.confirm(command, None);
         }
-        for channel in channels {
-            self.subscriptions.retain(|it| it.0 != is_pattern || it.1 != channel);
-            self.confirm(command, Some(&channel));
+
+        for name in channels {
+            let ended = Subscription { is_pattern, name };
+            self.subscriptions.retain(|subscription| *subscription != ended);
+            self.confirm(command, Some(&ended.name));
         }
     }
 
     fn confirm(&mut self, command: &[u8], channel: Option<&[u8]>) {
-        self.push(3);
+        self.start_push(3);
         self.out.bulk(command);
         match channel {
             Some(channel) => self.out.bulk(channel),
@@ -371,28 +446,30 @@ impl<'s> Sentinel<'s> {
     /// Notifies the subscriptions if the primary has moved.
     fn announce_change(&mut self) {
         let Some(Primary { name, endpoint, .. }) = self.primary() else { return };
-        let new = (self.host(&name, &endpoint), endpoint.port);
+        let new = self.data_address(&name, &endpoint);
         // A client that has connected during an election may know an older primary from another node.
         let old = self.announced.replace(new.clone());
         if old.as_ref() == Some(&new) || !self.is_authenticated() {
             return;
         }
-        let (master, (old_host, old_port)) = (self.master_name(), old.unwrap_or_else(|| new.clone()));
+
+        let master = self.master_name();
+        let old = old.as_ref().unwrap_or(&new);
         // node-redis subscribes to `switch-master` without the plus sign, so only this event reaches it.
-        self.publish("+sdown", &format!("master {master} {old_host} {old_port}"));
-        self.publish("+switch-master", &format!("{master} {old_host} {old_port} {} {}", new.0, new.1));
+        self.publish("+sdown", &format!("master {master} {} {}", old.host, old.port));
+        self.publish("+switch-master", &format!("{master} {} {} {} {}", old.host, old.port, new.host, new.port));
     }
 
     fn publish(&mut self, channel: &str, message: &str) {
-        for (is_pattern, name) in self.subscriptions.clone() {
+        for Subscription { is_pattern, name } in self.subscriptions.clone() {
             if is_pattern && glob::matches(&name, channel.as_bytes()) {
-                self.push(4);
+                self.start_push(4);
                 self.out.bulk(b"pmessage");
                 self.out.bulk(&name);
-                self.strings(&[channel, message]);
+                self.append_strings(&[channel, message]);
             } else if !is_pattern && name == channel.as_bytes() {
-                self.push(3);
-                self.strings(&["message", channel, message]);
+                self.start_push(3);
+                self.append_strings(&["message", channel, message]);
             }
         }
     }
