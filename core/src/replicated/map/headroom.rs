@@ -60,7 +60,11 @@ impl<S: Storage> LwwMap<S> {
         if needs.keys > self.room().saturating_sub(staged.entries) {
             return Err(Bound::Keys(self.max_keys()));
         }
-        if needs.peak_bytes > self.text_room().saturating_sub(staged.bytes) {
+
+        // Above the capacity, what one write of a group frees may leave no space for the next, which would then fail.
+        let is_overfull = self.texts.room() < self.headroom().text_bytes;
+        let exceeds_room = needs.peak_bytes > self.text_room().saturating_sub(staged.bytes);
+        if exceeds_room || (is_overfull && needs.has_growing_write) {
             return Err(self.texts_full());
         }
         Ok(())

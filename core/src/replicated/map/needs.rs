@@ -21,6 +21,8 @@ pub struct Needs {
     pub(super) freed: usize,
     /// The peak of `added - freed`.
     pub(super) peak_bytes: usize,
+    /// Whether one of the writes adds more bytes than it frees.
+    pub(super) has_growing_write: bool,
     /// The latest timestamp among the replaced entries.
     pub(super) latest_us: u64,
     /// The last generation that the writes create.
@@ -33,6 +35,15 @@ impl Needs {
     #[must_use]
     pub fn latest_us(&self) -> u64 {
         self.latest_us
+    }
+
+    /// Counts the strings of one more write.
+    #[inline(always)]
+    pub(super) fn count_bytes(&mut self, added: usize, freed: usize) {
+        self.added += added;
+        self.freed += freed;
+        self.peak_bytes = self.peak_bytes.max(self.added.saturating_sub(self.freed));
+        self.has_growing_write |= added > freed;
     }
 }
 
@@ -70,11 +81,12 @@ impl<S: Storage> LwwMap<S> {
 
         let key_bytes = if found.is_none() { text_len(Some(key)) } else { 0 };
         needs.key_bytes += key_bytes;
-        needs.added += size + key_bytes;
-        if frees && let Some(old) = found {
-            needs.freed += old.value.size(&self.texts);
-        }
-        needs.peak_bytes = needs.peak_bytes.max(needs.added.saturating_sub(needs.freed));
+
+        let freed = match found {
+            Some(old) if frees => old.value.size(&self.texts),
+            Some(_) | None => 0,
+        };
+        needs.count_bytes(size + key_bytes, freed);
     }
 
     /// Checks that one write or deletion fits in addition to the staged changes.

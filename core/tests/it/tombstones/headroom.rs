@@ -105,6 +105,7 @@ fn stores_that_fill_before_the_switch_reach_the_higher_level() {
 
         sim.run_for_ms(30_000);
         assert!(sim.nodes().all(|node| node.feature_level() == 2));
+        // The first node to switch has all keys. The others stop growing when they follow it.
         assert!(sim.nodes().any(|node| node.store().map.len() == 3 * KEYS));
 
         if filling == Filling::Keys {
@@ -132,6 +133,18 @@ fn local_writes_do_not_use_the_headroom() {
         assert_eq!(ask(&mut sim, 0, &format!(r#""type":"kv_read","key":"{stored}""#))["value"], 1);
         assert_eq!(write(&mut sim, 0, stored)["type"], "write_ok");
     }
+}
+
+#[test]
+fn a_transaction_that_moves_bytes_between_keys_of_an_overfull_store_changes_nothing() {
+    let mut sim = Sim::with_options(2, 1, CALM, options(2, Strategy::Rumor, Filling::Strings));
+    ask(&mut sim, 0, r#""type":"txn","txn":[["w",1,"a long value"],["w",2,"b"]]"#);
+    fill(&mut sim, Filling::Strings);
+    sim.fall_silent(RECOVERY_MS);
+
+    assert_eq!(ask(&mut sim, 0, r#""type":"txn","txn":[["w",1,"a"],["w",2,"longer"]]"#)["code"], 11);
+    assert_eq!(ask(&mut sim, 0, r#""type":"kv_read","key":1"#)["value"], "a long value");
+    assert_eq!(ask(&mut sim, 0, r#""type":"txn","txn":[["w",1,"a"],["w",2,"c"]]"#)["type"], "txn_ok");
 }
 
 #[test]

@@ -173,17 +173,17 @@ impl<S: Storage> LwwMap<S> {
         }
 
         // An existing entry is already charged for everything but the new value.
+        let mut freed = 0;
         if let Some(old) = old {
             let kept = charge(0);
             let freed_bytes = if frees { old.value.map_or(0, |value| value.size(measure)) } else { 0 };
             added = added.minus(kept);
-            needs.freed += charge(freed_bytes).minus(kept).bytes;
+            freed = charge(freed_bytes).minus(kept).bytes;
         }
 
         needs.keys += added.entries;
         needs.key_bytes += added.key_bytes;
-        needs.added += added.bytes;
-        needs.peak_bytes = needs.peak_bytes.max(needs.added.saturating_sub(needs.freed));
+        needs.count_bytes(added.bytes, freed);
         needs.latest_us = needs.latest_us.max(self.replaced_us(old.map(|old| old.stamp_us)));
     }
 
