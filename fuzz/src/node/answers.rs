@@ -98,6 +98,7 @@ const ANSWERS: &[(&str, &[&str])] = &[
     ("broadcast_ok", &[]),
     ("read_ok", &["messages"]),
     ("read_ok", &["value"]),
+    ("read_ok", &["key", "value", "ts"]),
     ("configure_ok", &[]),
     ("gossip_stats_ok", &["broadcasts_received", "gossip_messages_sent", "messages_per_op", "unique_messages"]),
     ("gossip_round_ok", &["peers_contacted", "messages_sent"]),
