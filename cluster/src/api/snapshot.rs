@@ -106,7 +106,11 @@ impl Snapshot {
                 value = copied;
                 cursor = page.cursor;
             }
-            Some(_) => has_changed = true,
+            Some(stale) => {
+                // Free the partial copy before making another.
+                drop(stale);
+                has_changed = true;
+            }
             None => {}
         }
 

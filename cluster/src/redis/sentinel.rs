@@ -133,6 +133,7 @@ pub(super) async fn serve(
         let output = std::mem::take(&mut sentinel.out.bytes);
         let write = async {
             stream.write_all(&output).await?;
+            drop(output);
             stream.flush().await
         };
         timeout(CLIENT_TIMEOUT, write).await??;

@@ -1,4 +1,4 @@
-//! `rumormill-lab challenge`: runs a challenge's official commands, each under several fault schedules.
+//! `rumormill-lab challenge`: runs a challenge's official commands, those with partitions under several schedules.
 //!
 //! This module chooses the runs and prints their results. [`Challenge::failure`] decides whether a run passes.
 
