@@ -149,7 +149,7 @@ impl Settings {
         let memory_options = self.memory_options()?;
         let memory = core.limits.as_mut().map(|limits| Memory::derive(memory_options, limits));
 
-        let parse_seed = |text: String| seed(&text).map_err(|why| invalid(format!("join {text:?}: {why}")));
+        let parse_seed = |text: String| seed(&text).map_err(|why| invalid_seed(&text, &why));
         Ok(Config {
             memory,
             disk: Disk::new(data_dir),
@@ -243,5 +243,26 @@ impl Settings {
         options.adaptive_interval = profile_interval_ms.is_none();
         options.feature_level = self.number("FEATURE_LEVEL")?.unwrap_or(FEATURE_LEVEL_MAX);
         Ok(options)
+    }
+}
+
+fn invalid_seed(text: &str, why: &str) -> Error {
+    // A URL is not quoted, because it may contain a password.
+    if text.contains("://") {
+        return invalid("join: a seed must be [NAME@]HOST[:PORT], not a URL".to_owned());
+    }
+    invalid(format!("join {text:?}: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_seed_is_quoted_unless_it_is_a_url() {
+        for (text, is_quoted) in [("redis://user:hunter2@cache:6379", false), ("hunter2@", true)] {
+            let error = invalid_seed(text, &seed(text).unwrap_err()).to_string();
+            assert_eq!(error.contains("hunter2"), is_quoted, "{error}");
+        }
     }
 }
