@@ -8,9 +8,12 @@ use crate::storage::{Buf, Limits};
 use crate::wire::{BadField, Key, Kind, Message, Token, Why};
 
 /// The error for a membership change on storage with a fixed membership.
-const FIXED_MEMBERSHIP: Problem = Problem::Own { code: 10, text: "the members cannot change" };
+const FIXED_MEMBERSHIP: Problem = Problem::Own { code: Problem::NOT_SUPPORTED, text: "the members cannot change" };
 /// The error for `leave` when no other member would remain.
-const LAST_MEMBER: Problem = Problem::Own { code: 11, text: "no other member remains to take over this node's data" };
+const LAST_MEMBER: Problem = Problem::Own {
+    code: Problem::TEMPORARILY_UNAVAILABLE,
+    text: "no other member remains to take over this node's data",
+};
 
 /// The incarnation for a change of the membership that names only the node's id.
 pub(crate) const UNKNOWN_INCARNATION: u64 = 0;

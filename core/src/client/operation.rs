@@ -15,12 +15,13 @@ use crate::wire::{BadField, Key, Why};
 // The message below names this limit.
 const _: () = assert!(NAMES_BYTES_MAX == 160);
 const BAD_NAME: Problem = Problem::Own {
-    code: 12,
+    code: Problem::MALFORMED_REQUEST,
     text: "a counter name, or a set name plus its element, must have at most 160 bytes and no U+FDD0",
 };
 const TOO_LONG_WITH_TTL: Problem =
-    Problem::Own { code: 12, text: "no data type accepts the change, or it is too long" };
-const OVERFLOW: Problem = Problem::Own { code: 12, text: "the result would overflow its integer type" };
+    Problem::Own { code: Problem::MALFORMED_REQUEST, text: "no data type accepts the change, or it is too long" };
+const OVERFLOW: Problem =
+    Problem::Own { code: Problem::MALFORMED_REQUEST, text: "the result would overflow its integer type" };
 pub(super) const RESERVED: Why = Why::Not("free of the reserved prefix U+FDD0");
 
 /// A write requested by a client. Unlike a [`Change`](crate::Change), it cannot touch reserved keys.
@@ -135,7 +136,10 @@ impl OperationError {
     #[cfg(feature = "alloc")]
     pub(crate) const WRONG_TYPE: Self = Self {
         kind: OperationErrorKind::WrongType,
-        problem: Problem::Own { code: 22, text: "the key is a hash, a set or binary; read it through /keys or Redis" },
+        problem: Problem::Own {
+            code: Problem::PRECONDITION_FAILED,
+            text: "the key is a hash, a set or binary; read it through /keys or Redis",
+        },
     };
 
     /// The cause.

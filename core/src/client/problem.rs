@@ -3,7 +3,7 @@
 use crate::replicated::Bound;
 use crate::wire::{BadField, Why};
 
-/// Why a request fails. Nothing changed.
+/// Why a request fails. Nothing changed, unless the error is a [`Problem::Own`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Problem {
     /// The message type is unknown. The reply names it.
@@ -50,23 +50,32 @@ pub enum Problem {
 }
 
 impl Problem {
+    // The error codes of the Maelstrom protocol, under its names.
+    pub(crate) const NOT_SUPPORTED: u64 = 10;
+    pub(crate) const TEMPORARILY_UNAVAILABLE: u64 = 11;
+    pub(crate) const MALFORMED_REQUEST: u64 = 12;
+    /// Indefinite: the request may have taken effect.
+    pub(crate) const CRASH: u64 = 13;
+    pub(crate) const KEY_DOES_NOT_EXIST: u64 = 20;
+    pub(crate) const PRECONDITION_FAILED: u64 = 22;
+
     /// The error code of the Maelstrom protocol.
     #[must_use]
     pub const fn code(self) -> u64 {
         match self {
-            Self::UnknownType | Self::NoBareRead => 10,
+            Self::UnknownType | Self::NoBareRead => Self::NOT_SUPPORTED,
             #[cfg(not(feature = "serde"))]
-            Self::NotInThisBuild => 10,
-            Self::Full(_) | Self::NotInitialised | Self::EndOfTime => 11,
+            Self::NotInThisBuild => Self::NOT_SUPPORTED,
+            Self::Full(_) | Self::NotInitialised | Self::EndOfTime => Self::TEMPORARILY_UNAVAILABLE,
             Self::Own { code, .. } => code,
             Self::Field(_)
             | Self::OwnField { .. }
             | Self::EnvelopeTwice(_)
             | Self::ElementAndDelta
             | Self::ElementOrDelta
-            | Self::FanoutOrInterval => 12,
-            Self::KeyNotFound => 20,
-            Self::OtherCluster => 22,
+            | Self::FanoutOrInterval => Self::MALFORMED_REQUEST,
+            Self::KeyNotFound => Self::KEY_DOES_NOT_EXIST,
+            Self::OtherCluster => Self::PRECONDITION_FAILED,
         }
     }
 }

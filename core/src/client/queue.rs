@@ -16,8 +16,10 @@ const REPLY_TIMEOUT_MS: u64 = 4_000;
 /// The error message for clients while the reply queue is full.
 const TOO_SLOW: &str = "this node's disk is too slow: too many replies are pending";
 /// The error for a change that is durable but could not be merged. Only a custom data type can cause this.
-const DURABLE_ONLY: Problem =
-    Problem::Own { code: 13, text: "the write is on disk but did not fit in memory; it may appear after a restart" };
+const DURABLE_ONLY: Problem = Problem::Own {
+    code: Problem::CRASH,
+    text: "the write is on disk but did not fit in memory; it may appear after a restart",
+};
 
 #[derive(Clone, Debug)]
 struct QueuedReply {

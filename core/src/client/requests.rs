@@ -174,10 +174,13 @@ impl<S: Product> RequestContext<'_, S> {
         match error.as_released() {
             Refused::Full(bound) => Problem::Full(bound),
             Refused::ClockAhead | Refused::EndOfTime => Problem::EndOfTime,
-            Refused::Overflow => Problem::Own { code: 12, text: "the result would overflow its integer type" },
-            Refused::Unreadable => {
-                Problem::Own { code: 12, text: "no data type accepts the change, or it is too long" }
+            Refused::Overflow => {
+                Problem::Own { code: Problem::MALFORMED_REQUEST, text: "the result would overflow its integer type" }
             }
+            Refused::Unreadable => Problem::Own {
+                code: Problem::MALFORMED_REQUEST,
+                text: "no data type accepts the change, or it is too long",
+            },
             Refused::Row(_) | Refused::Impostor => Problem::Full(Bound::Rows(self.engine.limits.rows)),
         }
     }
@@ -211,7 +214,7 @@ pub(super) fn reply<S: Product>(
 
     match body.out.finish() {
         Ok(_) => Ok(Replied(())),
-        Err(_) => Err(RequestError::new(13, "the reply exceeds the node's payload_bytes")),
+        Err(_) => Err(RequestError::new(Problem::CRASH, "the reply exceeds the node's payload_bytes")),
     }
 }
 

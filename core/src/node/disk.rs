@@ -9,10 +9,10 @@ use crate::time::{Instant, Now};
 
 /// The error for a client whose reply cannot be queued. The requested change may still take effect.
 const REPLY_QUEUE_FULL: Problem =
-    Problem::Own { code: 13, text: "this node's disk is too slow: the reply queue is full; retry later" };
+    Problem::Own { code: Problem::CRASH, text: "this node's disk is too slow: the reply queue is full; retry later" };
 /// The error for a client whose change would have reused a dot.
 pub(super) const OLDER_DATA: Problem = Problem::Own {
-    code: 11,
+    code: Problem::TEMPORARILY_UNAVAILABLE,
     text: "this node's data was older than its peers' copy; the write was not applied, so retry it",
 };
 

@@ -4,6 +4,14 @@ use std::fmt::Write;
 
 use super::{Chunk, Epoch, Foreign, Gossip, Item, Number, ODD, Op, PLAIN, Request, Row, Scalar, Stamp, Sum};
 
+// These thresholds split a fuzzer byte into a common case and a rarer one.
+/// Below this, a request comes from a client.
+const FIRST_NODE_SRC: u8 = 200;
+/// Below this, `init` has the receiver's id.
+const FIRST_ARBITRARY_ID: u8 = 128;
+/// Below this, gossip has the incarnation with which the nodes started.
+const FIRST_SMALL_INCARNATION: u8 = 192;
+
 /// The facts about the nodes that the text of a message depends on.
 #[derive(Clone, Debug)]
 pub struct Facts {
@@ -32,7 +40,8 @@ impl Op<'_> {
 
         match self {
             Op::Request { src, msg_id, id, spaced, request } => {
-                let src = if *src < 200 { format!("\"c{}\"", src % 4) } else { node(usize::from(*src), facts) };
+                let src =
+                    if *src < FIRST_NODE_SRC { format!("\"c{}\"", src % 4) } else { node(usize::from(*src), facts) };
                 let id = if *id { format!("\"id\":{msg_id},") } else { String::new() };
                 let body = request.body(facts);
                 let line = format!(r#"{{{id}"src":{src},"dest":{dest},"body":{{{body},"msg_id":{msg_id}}}}}"#);
@@ -147,7 +156,7 @@ impl Request<'_> {
                 let all: Vec<u8> = (0..facts.ids.len() as u8 - 1).collect();
                 let ids = if ids.is_empty() { &all } else { ids };
                 let ids = list(ids, |id| node(usize::from(*id), facts));
-                let me = if *me < 128 { facts.to } else { usize::from(*me) };
+                let me = if *me < FIRST_ARBITRARY_ID { facts.to } else { usize::from(*me) };
                 named("init", &[("node_id", node(me, facts)), ("node_ids", format!("[{ids}]"))])
             }
             Self::Topology(nodes) => {
@@ -218,7 +227,11 @@ fn vector(rows: &[(Row, Number)], facts: &Facts) -> String {
 impl Gossip<'_> {
     fn body(&self, facts: &Facts) -> String {
         let name = if self.replicate { "replicate" } else { "gossip" };
-        let incarnation = if self.incarnation < 192 { facts.incarnation } else { u64::from(self.incarnation - 192) };
+        let incarnation = if self.incarnation < FIRST_SMALL_INCARNATION {
+            facts.incarnation
+        } else {
+            u64::from(self.incarnation - FIRST_SMALL_INCARNATION)
+        };
         let mut body = format!("\"type\":\"{name}\",\"inc\":{incarnation}");
 
         if let Some(sum) = &self.sum {
