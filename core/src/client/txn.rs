@@ -62,6 +62,7 @@ impl<S: Application> ClientProtocol<S> {
     /// these changes share one timestamp.
     #[inline(never)]
     pub(super) fn txn(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>, strings: &mut Strings<S>) -> Answered {
+        // Fixed storage may run on a microcontroller, so it saves the stack that a table needs.
         if S::ADJUSTABLE {
             return self.run_txn_from_table(message, cx, strings);
         }
@@ -189,8 +190,7 @@ fn apply_writes<'a, S: Application>(
     }
 
     // The size is not measured here, so the keyspace treats the transaction as a large one.
-    let max_log_bytes = || usize::MAX;
-    cx.engine.end_keyspace_transaction(seq_before, max_log_bytes);
+    cx.engine.end_keyspace_transaction(seq_before, || usize::MAX);
     Ok(())
 }
 

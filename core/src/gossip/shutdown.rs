@@ -29,9 +29,15 @@ impl<S: Storage> Gossip<S> {
     }
 
     /// Queues a final delta for the first [`MAX_FINAL_MESSAGES`] of `receivers` that may be missing data.
-    pub(super) fn queue_final_messages(&mut self, receivers: FinalReceivers, was_ticking: bool, rows: &Rows<S>) {
+    pub(super) fn queue_final_messages(
+        &mut self,
+        receivers: FinalReceivers,
+        was_spreading_counter: bool,
+        rows: &Rows<S>,
+    ) {
         let includes_all = receivers == FinalReceivers::All;
-        let includes_unheard = includes_all || self.has_outgrown_pushes(rows) || !self.has_passed_on_state(was_ticking);
+        let includes_unheard =
+            includes_all || self.has_outgrown_pushes(rows) || !self.has_passed_on_state(was_spreading_counter);
 
         let mut queued = 0;
         for rank in 0..self.shared.ranks.len() as u32 {
@@ -67,6 +73,8 @@ impl<S: Storage> Gossip<S> {
         running.filter(|peer| self.shared.is_missing_data(*peer, rows)).count()
     }
 
+    /// Whether the peer's incarnation is known, or, with `includes_unheard`, the peer has never been heard.
+    ///
     /// False for a node of another implementation, which is heard without an incarnation, and cannot read a delta.
     fn counts_as_running(&self, peer: NodeIndex, includes_unheard: bool) -> bool {
         let is_unheard = self.shared.peers.link(peer).heard_at().is_none();
@@ -79,11 +87,11 @@ impl<S: Storage> Gossip<S> {
         self.sending.was_throttled || changes > MAX_UNREQUESTED_CHANGES
     }
 
-    /// Whether a message with the current state is queued, or was sent to a peer that is not distant. While the counter
+    /// Whether a message with the current state is queued, or was sent to a peer that may answer. While the counter
     /// is spreading, earlier messages prove nothing: a push leaves out the additions that follow its first rumor.
-    fn has_passed_on_state(&self, was_ticking: bool) -> bool {
+    fn has_passed_on_state(&self, was_spreading_counter: bool) -> bool {
         let shared = &self.shared;
         let was_sent_state = |peer| shared.peers.link(peer).was_sent(shared.key()) && !shared.is_distant(peer);
-        self.next_peer().is_some() || (!was_ticking && self.has_peer(was_sent_state))
+        self.next_peer().is_some() || (!was_spreading_counter && self.has_peer(was_sent_state))
     }
 }

@@ -21,6 +21,7 @@ impl<S: Application> Node<S> {
         if member.reply_waits {
             return Err(Rejected::ReplyPending);
         }
+        // With a disk, a node stays in this state after `init`, until it has recovered.
         let knows_cluster = !member.engine.replica.causality.members.is_empty();
         if knows_cluster {
             return Err(Rejected::Recovering);
@@ -38,6 +39,7 @@ impl<S: Application> Node<S> {
         }
 
         let has_reply_address = member.address_reply(&message);
+        // Gossip gets no error reply, and no sender is a member yet.
         if message.kind.is_some_and(Kind::is_unanswered) {
             member.engine.stats.strangers += 1;
             return Err(Rejected::Stranger);

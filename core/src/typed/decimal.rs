@@ -1,4 +1,6 @@
 //! The numbers in counters. They are fixed-point, so that every order of additions gives the same digits.
+//!
+//! The [parent module](super) defines *root*, *head* and *part*.
 
 extern crate alloc;
 
@@ -14,6 +16,7 @@ use crate::replicated::raw::Raw;
 use crate::storage::Storage;
 
 const PLACES: u32 = 17;
+/// The number 1 in the unit of `fraction`.
 const ONE: u64 = 10_u64.pow(PLACES);
 /// The limit for the result of a local increment. A merged sum can exceed it.
 const RESULT_MAX: i128 = 10_i128.pow(21);
@@ -111,7 +114,7 @@ impl Decimal {
         }
     }
 
-    /// Lends `body` what [`Decimal::of_part`] reads.
+    /// Calls `body` with the stored form, which [`Decimal::of_part`] reads. It has a point unless `is_integer` is set.
     #[inline]
     pub(super) fn with_stored<T>(self, body: impl FnOnce(Value<'_>) -> T) -> T {
         match i64::try_from(self.whole) {

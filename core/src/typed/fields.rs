@@ -84,7 +84,7 @@ impl<'a, S: Storage> View<'a, S> {
         }
         let newest = newest?;
 
-        // Rule 2: older anchors join until a root has been taken, and a root joins only if it is a number.
+        // Rule 2 in `mod.rs`: older anchors join until a root has been taken, and a root joins only if it is a number.
         older.sort_unstable_by_key(|anchor| core::cmp::Reverse((anchor.id, anchor.generation)));
         let is_number = |value| resolved.newest.kind == Kind::SortedSet || Decimal::of_root(value).is_some();
         let joins = |(newer, older): &(&Anchor<'a>, &Anchor<'a>)| {

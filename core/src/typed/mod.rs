@@ -19,7 +19,8 @@
 //!    member may still arrive. A write that starts a generation deletes the expired ones, except that a sorted set
 //!    keeps expired sorted sets: another node may have added members to one and renewed it.
 //! 5. Setting or deleting a key deletes all its heads, and overwrites the root.
-//! 6. Every node frees hidden generations for itself, after a check-in.
+//! 6. Every node frees hidden generations for itself, after a *check-in*: all reachable nodes confirm that they
+//!    store what is about to be purged.
 //! 7. A field is a small key without a deadline. Its increments follow rules 1, 2, 3 and 5.
 
 mod charges;

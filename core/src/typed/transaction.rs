@@ -398,7 +398,7 @@ impl<'a, S: Product> Transaction<'a, S> {
     pub(super) fn generations(&self, key: &OpenKey<'_>, anchors: Anchors) -> Vec<GenerationId> {
         let mut ids = self.view().select(key, anchors, Class::EmptyHead, |_| true);
 
-        // Another member may have renewed a head that this node has evicted.
+        // Another node may have renewed a head that this node has evicted.
         if let Some(holes) = self.replica.store.map.keyspace_holes() {
             let rows = &self.replica.causality.rows;
             holes.for_each_head(key.text, |row, stamp_us| ids.push(GenerationId::head(stamp_us, rows.get(row).hash)));
@@ -408,7 +408,7 @@ impl<'a, S: Product> Transaction<'a, S> {
 
     /// Deletes a root or a head as seen, which hides all its parts.
     ///
-    /// A head is replaced by a value that has already expired. Unlike a tombstone, that is freed while a member is
+    /// A head is replaced by a value that has already expired. Unlike a tombstone, that is freed while a node is
     /// down. No tombstone is needed, because no older write of a head exists.
     pub(super) fn end_generation(&mut self, key: &OpenKey<'_>, id: GenerationId) {
         if id.is_root() {
@@ -421,7 +421,7 @@ impl<'a, S: Product> Transaction<'a, S> {
     /// Sets or removes the deadline of a generation.
     pub(super) fn renew(&mut self, key: &OpenKey<'_>, id: GenerationId, deadline_ms: Option<u64>) {
         let deadline_us = self.clock.deadline_us(deadline_ms);
-        let distant_ms = self.clock.distant(deadline_ms);
+        let distant_ms = self.clock.beyond_ttl_max(deadline_ms);
 
         // A generation of this transaction gets the deadline itself, so that no peer sees it without one.
         let may_amend = self.has_writes() && distant_ms.is_none() && self.overlay.get(key, (id, OVERRIDE)).is_none();
@@ -433,6 +433,7 @@ impl<'a, S: Product> Transaction<'a, S> {
             }
         }
 
+        // A deadline beyond the longest TTL is stored as the override's value. Otherwise that value is 0.
         self.write(key, (id, OVERRIDE), Raw::Int(distant_ms.unwrap_or(0)), deadline_us);
     }
 
@@ -455,7 +456,7 @@ impl<'a, S: Product> Transaction<'a, S> {
 
         let stamp_us = self.next_stamp(key, ROOT);
         self.push(key, ROOT, value, stamp_us, deadline_us);
-        if self.clock.distant(deadline_ms).is_some() {
+        if self.clock.beyond_ttl_max(deadline_ms).is_some() {
             self.renew(key, GenerationId::root(stamp_us), deadline_ms);
         }
 
@@ -466,7 +467,8 @@ impl<'a, S: Product> Transaction<'a, S> {
 
     /// Starts a generation of a missing key with a head that has this value.
     pub(super) fn create(&mut self, key: &OpenKey<'_>, value: Value<'_>, deadline_ms: Option<u64>) -> GenerationId {
-        // Rule 4: expired generations are deleted, or a late renewal would merge them into the new one.
+        // Expired generations are deleted, or a late renewal would merge them into the new one. A sorted set keeps
+        // expired sorted sets, to which another node may have added members. This is rule 4 in `mod.rs`.
         let view = self.view();
         let is_kept = |kind: Kind| kind == Kind::SortedSet && value == kind.head();
         let expired = view
@@ -478,7 +480,7 @@ impl<'a, S: Product> Transaction<'a, S> {
         let id = self.new_head(key);
         let deadline_us = self.clock.deadline_us(deadline_ms);
         self.push(key, (id, HEAD), Some(value.into()), id.stamp_us, deadline_us);
-        if self.clock.distant(deadline_ms).is_some() {
+        if self.clock.beyond_ttl_max(deadline_ms).is_some() {
             self.renew(key, id, deadline_ms);
         }
         id
@@ -529,6 +531,8 @@ impl<'a, S: Product> Transaction<'a, S> {
     }
 
     /// Deletes the heads, increments and roots of a member as seen. Returns whether it has deleted a head or a root.
+    ///
+    /// A field is a small key, with its own root and heads: see `fields.rs`.
     fn remove_member(&mut self, key: &OpenKey<'_>, resolved: &Resolved, removal: Removal, name: &Name) -> bool {
         let mut existed = self.end_field_counters(key, resolved, name);
 

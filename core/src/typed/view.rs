@@ -55,7 +55,7 @@ impl Clock {
     /// The deadline, if it lies beyond the longest TTL. Such a deadline is never reached and only has to read back
     /// unchanged, so it is stored as the value of an override without a TTL.
     #[inline]
-    pub(super) fn distant(self, deadline_ms: Option<u64>) -> Option<i64> {
+    pub(super) fn beyond_ttl_max(self, deadline_ms: Option<u64>) -> Option<i64> {
         let is_distant = |deadline_ms: &u64| deadline_ms.saturating_sub(self.now_ms()) > Expiring::TTL_MS_MAX;
         deadline_ms.filter(is_distant).map(|deadline_ms| i64::try_from(deadline_ms).unwrap_or(i64::MAX))
     }

@@ -19,6 +19,7 @@ impl<S: Application> World<S> {
     /// Checks that the two nodes converge unless a line was forged or a table was full. Without other members, they
     /// must also detect convergence and go quiet. In every case they must back off.
     pub(super) fn converge(mut self) {
+        // Stop losing messages and limiting their size.
         self.setup.lost = 0;
         self.sink_bytes = usize::MAX;
         self.settle();
@@ -33,12 +34,12 @@ impl<S: Application> World<S> {
 
             let equal = self.first.node.digest() == self.second.node.digest();
             if equal && self.setup.nodes > 2 {
-                return self.compare();
+                return self.check_equal_states();
             }
-            if !self.wake() {
+            if !self.run_next_timer() {
                 assert!(equal, "quiescent nodes should have converged");
                 assert!(self.first.node.is_settled() && self.second.node.is_settled());
-                return self.compare();
+                return self.check_equal_states();
             }
         }
         panic!("{:?}\n{:?}\nno convergence", self.first.node.stats(), self.second.node.stats());
@@ -55,7 +56,7 @@ impl<S: Application> World<S> {
     fn check_backoff(mut self) {
         let started_us = self.now_us;
         while self.now_us < started_us + BACKOFF_MS * 1_000 {
-            if !self.wake() {
+            if !self.run_next_timer() {
                 return;
             }
         }
@@ -63,7 +64,7 @@ impl<S: Application> World<S> {
         let sent_before = self.sent;
         let backed_off_us = self.now_us;
         while self.now_us < backed_off_us + MEASURED_MS * 1_000 {
-            if !self.wake() {
+            if !self.run_next_timer() {
                 return;
             }
         }
@@ -74,7 +75,7 @@ impl<S: Application> World<S> {
     }
 
     /// Checks that the states are equal, not just their digests.
-    fn compare(&self) {
+    fn check_equal_states(&self) {
         assert_eq!(State::of(self.first.node.joined()), State::of(self.second.node.joined()));
     }
 }

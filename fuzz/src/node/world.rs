@@ -248,7 +248,7 @@ impl<S: Application> World<S> {
     }
 
     /// Runs the next timer and delivers the resulting messages. Returns false if no timer is armed.
-    pub(super) fn wake(&mut self) -> bool {
+    pub(super) fn run_next_timer(&mut self) -> bool {
         let Some(at) = self.next_wakeup() else { return false };
         self.now_us = self.now_us.max(at.as_micros());
         self.handle_timeout();

@@ -169,6 +169,7 @@ impl<S: Product> Engine<S> {
             let range = Range::of(dot);
             let outcome = self.replica.skip(dot.row, range.after, range.last, range.last);
             if outcome.is_news() {
+                // The dot is recorded like a hole of the sender.
                 self.record_keyspace_skip(&before, range, true, now);
                 self.resync_after_missed_deletion(from, dot, now);
                 self.mark_unsaved(DotRange::dot(dot, None), now);

@@ -1,6 +1,10 @@
 //! Reads and writes the ranges of dots that probes carry.
 //!
 //! A list of ranges is written as chunks of skips, which alternate between a range and the gap before the next one.
+//! The dots 3 to 5 and 8 of a row are thus a chunk that starts after 2, with the skips 3, 2 and 1.
+//!
+//! A *page* is the part of a list that one probe covers. `probe.rs` lists the probes, `resync.rs` defines *pass* and
+//! *source*, and `holes.rs` defines *hole*.
 
 use crate::causality::{Causality, Dot, Range, RowId, Rows};
 use crate::id::{id_of_row, is_valid_id};

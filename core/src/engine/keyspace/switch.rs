@@ -302,6 +302,7 @@ impl<S: Product> Engine<S> {
         }
 
         self.enable_level(level);
+        // Values that have reached their deadline stay visible for now.
         self.replica.store.map.set_time(clock.uptime_us, false);
         self.uses_keyspace()
     }

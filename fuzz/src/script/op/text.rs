@@ -172,6 +172,7 @@ impl Request<'_> {
 /// remaining bits select the members: 0 means all, 1 only the sender, and anything else is a bitmap.
 fn agree(agree: u32, facts: &Facts) -> String {
     let view = facts.view ^ u64::from(agree >> 31);
+    // A hexadecimal digit covers four members. One of the ids is not a member.
     let digits = (facts.ids.len() - 1).div_ceil(4);
     match agree & !(1 << 31) {
         0 => format!("{view:016x}:all"),
@@ -195,6 +196,7 @@ impl Row {
     fn name(self, facts: &Facts) -> String {
         let node = node(usize::from(self.node), facts);
         let epoch = self.epoch.number(facts);
+        // The epoch goes before the closing quote: `"n1@7"`.
         if epoch == 0 { node } else { format!("{}@{epoch}\"", &node[..node.len() - 1]) }
     }
 }

@@ -21,6 +21,9 @@
 //! In this module, `generation` is a number in the table of generations, and `state` the item with that number. `id`
 //! names a generation on all nodes. `at` is the number of a slot or of a record.
 //!
+//! A *dot* identifies a change by its writer's row and a sequence number. A generation waits in a *queue* to expire or
+//! to be freed; `Stage` lists the queues. A *charge* is what an entry costs in the store's budget.
+//!
 //! A write enters at `packing.rs`, is stored by `packed/editor.rs`, and ends in `generations.rs`. A read starts at
 //! `lookup.rs`, and continues in `records.rs`.
 //!

@@ -242,6 +242,7 @@ impl<'a, T: Texts> Reader<'a, T> {
 
     #[inline(never)]
     fn search_pages(self, generation: u32, name: &[u8]) -> Option<(u32, u32)> {
+        // Values and tombstones sort separately. Search for a value first.
         let order = self.order(name, true);
         let page = self.page_for(generation, order);
         let found = self.search_page(page, name);
