@@ -141,6 +141,9 @@
 // `replica/writes.rs` calls `replica/operations.rs`, which calls `rumormill_core::Member::execute` or `transact`. The
 // core's `Node` and `Member` are the local state machine, not the types that this crate exports under those names.
 //
+// Module headers describe the other paths: `redis/mod.rs` a Redis command, `quorum/mod.rs` its confirmation by a
+// majority, and `peers/mod.rs` a join.
+//
 // From the bottom layer to the top. A module may only use those before it, which `tests/it/layering.rs` checks.
 #[warn(missing_docs)]
 mod error;

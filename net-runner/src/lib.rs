@@ -6,7 +6,8 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `options`, `config_file`, `in_force`, `service` | options, startup and shutdown |
-//! | `socket` | clients on a Unix socket |
+//! | `redis`, `redis_listeners`, `primary` | options and sockets for Redis clients, which `rumormill-cluster` serves |
+//! | `socket` | line-protocol clients on a Unix socket |
 //! | `ctl` | the command-line client |
 //! | `demo` | the demonstration cluster |
 //! | `identity` | keys and names |

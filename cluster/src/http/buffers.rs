@@ -11,7 +11,7 @@ use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt as _, Either, Full};
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::problem::{Problem, UNAVAILABLE};
 use super::{App, REQUEST_TIMEOUT, Request, RequestBody};
@@ -122,7 +122,7 @@ pub(super) async fn buffer_request<B: RequestBody>(
         let mut bytes = Some(Vec::new());
         let mut received = 0;
         let mut turn = None;
-        let mut crowded_since = None;
+        let mut growing_since = None;
         while received <= limit {
             let frame = body.frame().await.transpose().map_err(|error| {
                 Problem::bad(format!("the request body is incomplete or malformed: {}", error.into()))
@@ -139,7 +139,11 @@ pub(super) async fn buffer_request<B: RequestBody>(
 
                 // Bodies of unknown size grow in steps. In a crowded pool they take turns, so that one can finish.
                 let mut queued = Box::pin(pool.turns.wait());
-                while size.exact().is_none() && turn.is_none() && reservation.is_crowded(needed, &mut crowded_since) {
+                while size.exact().is_none() && turn.is_none() && needed > 0 {
+                    let since = *growing_since.get_or_insert_with(Instant::now);
+                    if !reservation.is_crowded(needed, since) {
+                        break;
+                    }
                     turn = timeout(QUEUED_RETRY_INTERVAL, &mut queued).await.ok();
                 }
                 drop(queued);

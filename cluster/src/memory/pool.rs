@@ -306,19 +306,13 @@ impl Reservation {
         classes.map(|used| used.load(Relaxed)).sum::<usize>().saturating_sub(own)
     }
 
-    /// Whether an unfinished request needs a turn to grow to this size. `since` records when it began to take memory.
+    /// Whether an unfinished request needs a turn to grow to this size. It began to take memory at `since`.
     ///
     /// About half of the pool is kept for the request whose turn it is. Slow requests stop an eighth earlier than the
     /// others, which can thus pass them. Small requests can also use an eighth of what the larger ones leave.
-    pub(crate) fn is_crowded(&self, bytes: usize, since: &mut Option<Instant>) -> bool {
-        if bytes == 0 {
-            return false;
-        }
-
+    pub(crate) fn is_crowded(&self, bytes: usize, since: Instant) -> bool {
         let capacity = self.pool.capacity();
         let larger = self.others_from(size_class(bytes) + 1);
-        let since = *since.get_or_insert_with(Instant::now);
-
         let up_to_this_size = self.others_from(0).saturating_sub(larger) + bytes;
         if up_to_this_size <= capacity.saturating_sub(larger) / 8 {
             return false;

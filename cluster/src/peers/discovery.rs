@@ -93,7 +93,7 @@ pub(super) struct Survey {
     /// A node has answered without being authenticated. It may have the cluster's data.
     pub(super) is_refused: bool,
     /// The number of hosts and addresses that have not answered.
-    pub(super) gaps: usize,
+    pub(super) unanswered: usize,
     /// Since when one of the addresses has been this node's.
     pub(super) listed_since: Option<Instant>,
 }
@@ -161,12 +161,12 @@ impl Discovery {
         let mut survey = Survey { listed_since: self.listed_since, ..Survey::default() };
         for host in self.hosts.values() {
             survey.is_pending |= host.outcome.is_none();
-            survey.gaps += usize::from(host.addresses.is_empty());
+            survey.unanswered += usize::from(host.addresses.is_empty());
         }
         for Address { answer, .. } in self.addresses.values() {
             survey.is_pending |= *answer == Answer::Pending;
             survey.is_refused |= matches!(answer, Answer::Failed(ProbeError::Refused(_)));
-            survey.gaps += usize::from(matches!(answer, Answer::Pending | Answer::Failed(_)));
+            survey.unanswered += usize::from(matches!(answer, Answer::Pending | Answer::Failed(_)));
         }
         survey
     }

@@ -5,7 +5,8 @@
 //!
 //! A node that waits to join admits nobody. A cluster is started by a node without seeds, by the first node of its own
 //! seed list, by one of several nodes that only wait for each other, or by the candidate with the lowest name. A
-//! candidate is a node that has [discovered](super::discovery) itself at an address of its seeds.
+//! candidate is a node that has [discovered](super::discovery) itself at an address of its seeds. This is unrelated to
+//! the election of the Redis primary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -247,15 +248,15 @@ impl Joiner {
         // The three ways in which a node with seeds starts a cluster; see the module's header.
         let is_first = self.bootstrap_after.is_some_and(|after| self.started.elapsed() >= after);
         let breaks_cycle = self.hops() == HOPS_MAX && self.names().all(|name| *name > self.me);
-        let is_elected = self.survey.listed_since.is_some_and(|since| since.elapsed() >= DISCOVERY_TIMEOUT)
+        let is_lowest_candidate = self.survey.listed_since.is_some_and(|since| since.elapsed() >= DISCOVERY_TIMEOUT)
             && self.seeds.iter().all(|(name, seed)| seed.state != SeedState::Candidate || *name > self.me)
             && self.has_expected_members();
-        is_first || breaks_cycle || is_elected
+        is_first || breaks_cycle || is_lowest_candidate
     }
 
     /// A seed can be listed both by name and as a host, so the two counts are not added.
     pub(super) fn silent_seeds(&self) -> usize {
-        self.seeds.values().filter(|seed| seed.state == SeedState::Down).count().max(self.survey.gaps)
+        self.seeds.values().filter(|seed| seed.state == SeedState::Down).count().max(self.survey.unanswered)
     }
 
     pub(super) fn is_candidate(&self) -> bool {
@@ -275,7 +276,7 @@ impl Joiner {
     /// The number of waiting nodes between this node and the nearest seed that is down or serving, and so may have
     /// data.
     pub(super) fn hops(&self) -> u8 {
-        if self.survey.gaps > 0 || self.is_candidate() {
+        if self.survey.unanswered > 0 || self.is_candidate() {
             return 0;
         }
 

@@ -1,4 +1,6 @@
 //! Every member's side of a term, including the leader's: it votes, and confirms rounds once they are durable.
+//!
+//! The [parent module](super) states the rules that the comments name.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

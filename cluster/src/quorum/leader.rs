@@ -141,7 +141,7 @@ pub(super) struct Leader {
     pub(super) copies: watch::Sender<Vec<u64>>,
 }
 
-fn latest(member: &Member<Heap>) -> Mark {
+fn latest_mark(member: &Member<Heap>) -> Mark {
     Mark { seq: member.latest_change(), bytes: member.written_bytes() }
 }
 
@@ -174,13 +174,13 @@ impl Leader {
     }
 
     pub(super) fn is_window_full(&self, member: &Member<Heap>) -> bool {
-        self.is_confirming() && self.window.percent_used(latest(member)) >= 100
+        self.is_confirming() && self.window.percent_used(latest_mark(member)) >= 100
     }
 
     fn is_window_filling(&self, member: &Member<Heap>) -> bool {
         member.replica().own_seq() > self.sent_seq
             && self.is_confirming()
-            && self.window.percent_used(latest(member)) >= ROUND_PERCENT
+            && self.window.percent_used(latest_mark(member)) >= ROUND_PERCENT
     }
 
     /// Accounts for the latest changes.
@@ -188,7 +188,7 @@ impl Leader {
         if !self.is_confirming() {
             self.window.confirm(member.latest_change());
         }
-        self.window.record(latest(member));
+        self.window.record(latest_mark(member));
     }
 
     /// The changes that have to travel together.
@@ -197,13 +197,13 @@ impl Leader {
             node: member.me(),
             epoch: own_epoch(member),
             after: self.window.confirmed(),
-            bytes: Some(self.window.bytes(latest(member))),
+            bytes: Some(self.window.bytes(latest_mark(member))),
             bytes_max: usize::MAX,
         })
     }
 
     /// Prepares for a command, and returns whether it may take its timestamps now.
-    pub(super) fn admit(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> bool {
+    pub(super) fn prepare_command(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> bool {
         self.written_at = now.at.as_micros();
         let is_below_ceiling = self.renew_ceiling(record, member, now);
         self.awaits_ceiling = !is_below_ceiling && !self.is_blocked;
@@ -382,6 +382,7 @@ impl Leader {
     /// waiters, which makes their batches fail, except for deletions from a full store.
     fn release_replies(&mut self, now: u64) {
         while let Some((id, waiter)) = self.sent.pop_front_if(|(id, _)| *id <= self.confirmed_id || self.is_blocked) {
+            // The id of a round is also the time at which it was sent.
             self.round_trip_us = now.saturating_sub(id);
 
             let is_confirmed = id <= self.confirmed_id;
@@ -393,8 +394,9 @@ impl Leader {
         }
     }
 
-    /// Fails if no quorum has answered, or a waiting write has made no progress, for too long.
+    /// Fails if no quorum has answered, or a waiting write has made no progress, for too long. Updates `extension_us`.
     fn check_progress(&mut self, voters: &Voters, member: &Member<Heap>, now: u64) -> Result<(), &'static str> {
+        // The id of a request is also the time at which it was sent.
         let heard_at = self.reached(voters, |_, answer| answer.heard).max(self.transmitted_at);
         // If a voter fails while another one's disk is full, the failure detector has to report that first.
         let grace_us = if self.roster.full_disks.names.is_empty() { 0 } else { STALL_TIMEOUT_US };

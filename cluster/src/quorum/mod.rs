@@ -3,10 +3,18 @@
 //! The election (`primary`) only picks who leads a term; no acknowledged write depends on its being right. This module
 //! runs in the replica task, which orders votes and confirmations with the data. It knows nothing of Redis commands.
 //!
+//! # Vocabulary
+//!
+//! - The *leader* is the member that claims a term. It is the Redis *primary* once it serves.
+//! - The *record* is what a member saves for this module: the term, the voters and the ceiling of timestamps.
+//! - A member's *storage* is a random id, which changes if the member may have lost writes.
+//! - A version vector has a *row* for each epoch of each writer. A row's *frontier* is the sequence number reached.
+//! - A write is *durable* once this node has committed it, and *confirmed* once a quorum stores it.
+//!
 //! # The path of a write
 //!
-//! 1. A Redis session calls [`Quorum::permit`] before the command, and [`Quorum::end_batch`] after its batch. It holds
-//!    the replies back.
+//! 1. A Redis session calls [`Quorum::permit`] before the command, and [`Quorum::end_batch`] after its batch. The
+//!    connection holds the replies back (`redis/outbox.rs`).
 //! 2. Once the write is durable here, [`Leader::build_request`] starts a *round*: it pushes the changes by gossip, and
 //!    sends the version vector in a request.
 //! 3. Each member, including this one, queues the round in [`Follower::receive`], waits for its changes in
@@ -108,7 +116,7 @@ pub(crate) struct Removal {
 struct DataDirectory {
     path: PathBuf,
     /// Keeps shutdown waiting for a write.
-    lease: mpsc::Sender<()>,
+    guard: mpsc::Sender<()>,
 }
 
 /// See the [module](self).
@@ -165,7 +173,7 @@ impl Quorum {
             messenger: Arc::clone(messenger),
             inbox,
             received: Vec::new(),
-            disk: disk.map(|(path, lease)| DataDirectory { path: path.into(), lease: lease.clone() }),
+            disk: disk.map(|(path, guard)| DataDirectory { path: path.into(), guard: guard.clone() }),
             // A new storage id has yet to be saved, together with the record.
             saved: if storage.is_some() { record.clone() } else { Record::default() },
             storage: storage.unwrap_or_else(record::random_id),
@@ -286,7 +294,8 @@ impl Quorum {
         self.leader.as_ref().is_some_and(|leader| leader.is_window_full(member))
     }
 
-    /// Called in primary mode before each command that may write.
+    /// Called in primary mode before each command that may write. A leader's [`Permit::Now`] also marks the batch, so
+    /// that [`Quorum::end_batch`] makes its replies wait.
     pub(crate) fn permit(&mut self, is_deletion: bool, member: &mut Member<Heap>, now: Now) -> Permit {
         // `now` is the start of the batch, and the process may have been suspended since.
         // See the rule *Lease* of the module `primary`.
@@ -294,6 +303,7 @@ impl Quorum {
             return Permit::Later;
         }
 
+        // Without a leader, writes need no confirmations: a batch checks `is_deposed` before its first command.
         let Some(leader) = &mut self.leader else { return Permit::Now };
         if leader.is_blocked && leader.roster.full_disks.block_writes {
             return Permit::DisksFull;
@@ -301,8 +311,8 @@ impl Quorum {
         if leader.is_blocked && !is_deletion {
             return Permit::Full;
         }
-        let is_admitted = leader.admit(&mut self.record, member, now);
-        if !is_admitted {
+        let may_take_timestamps = leader.prepare_command(&mut self.record, member, now);
+        if !may_take_timestamps {
             return Permit::Later;
         }
 
@@ -312,6 +322,7 @@ impl Quorum {
 
     /// Ends a batch. If its replies have to wait, the result resolves when they may be sent, and fails if they may not.
     pub(crate) fn end_batch(&mut self, has_replies: bool, member: &Member<Heap>) -> Option<oneshot::Receiver<()>> {
+        // `permit` has set this if the batch may have written. Other batches need no confirmation.
         let only_deletes = self.only_deletes.take()?;
         let leader = self.leader.as_mut()?;
         if !has_replies {
@@ -463,7 +474,7 @@ impl Quorum {
         if self.saving.is_some() || self.record == self.saved {
             return;
         }
-        let Some(DataDirectory { path, lease }) = self.disk.clone() else {
+        let Some(DataDirectory { path, guard }) = self.disk.clone() else {
             self.saved.clone_from(&self.record);
             return;
         };
@@ -477,9 +488,9 @@ impl Quorum {
             if is_retry {
                 tokio::time::sleep(SAVE_RETRY_INTERVAL).await;
             }
-            // The write owns the lease, because it continues even if this task is dropped.
-            let write = move || (record::save(&path, &record, storage).map(|()| record), lease);
-            let (result, _lease) = task::spawn_blocking(write).await?;
+            // The write owns the guard, because it continues even if this task is dropped.
+            let write = move || (record::save(&path, &record, storage).map(|()| record), guard);
+            let (result, _guard) = task::spawn_blocking(write).await?;
             result
         }));
     }

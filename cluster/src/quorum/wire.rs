@@ -57,7 +57,7 @@ pub(super) struct Answer {
     pub(super) stored: StoredRound,
     /// The ceiling that is durable.
     pub(super) ceiling_us: u64,
-    /// The rank of the voters that are durable.
+    /// The rank of the voters that are durable: their term, and their version in that term.
     pub(super) rank: (u64, u64),
     /// The member has rejected entries for lack of memory.
     pub(super) is_full: bool,

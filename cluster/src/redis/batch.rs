@@ -41,15 +41,15 @@ pub(super) enum ReadSize {
 pub(super) struct Batch {
     pub(super) requests: Requests,
     pub(super) session: Session,
-    /// What the replies wait for, if the primary's writes are confirmed.
+    /// What the replies wait for, if the primary's writes need a majority.
     pub(super) confirmation: Option<oneshot::Receiver<()>>,
-    /// What a `WAIT` counts in that case.
-    pub(super) copies: Option<watch::Receiver<Vec<u64>>>,
+    /// For a `WAIT` in that case: the sequence number that each other member has confirmed.
+    pub(super) confirmed_seqs: Option<watch::Receiver<Vec<u64>>>,
     /// The pool's memory for the replies.
     output: Reservation,
     /// The pool's memory for everything else: requests, an open transaction, watched keys and subscriptions.
     input: Reservation,
-    /// What the next command has waited for.
+    /// The pool's memory for which the next command has waited.
     pub(super) grant: Option<Reservation>,
     /// Lets the current request or transaction grow in a crowded pool.
     pub(super) turn: Option<Turn>,
@@ -73,7 +73,7 @@ impl Batch {
             requests: Requests::default(),
             session: Session::new(shared),
             confirmation: None,
-            copies: None,
+            confirmed_seqs: None,
             input: profile.reservation(&shared.pool, Direction::Input),
             output: Reservation::new(&shared.pool, Direction::Output),
             grant: None,
@@ -112,7 +112,7 @@ impl Batch {
 
     /// Returns whether an unfinished request or transaction has to wait for its turn before more of it is read, and
     /// records when it has started to grow.
-    pub(super) fn check_needs_turn(&mut self) -> bool {
+    pub(super) fn poll_needs_turn(&mut self) -> bool {
         let is_full = self.requests.input().len() == self.requests.input().capacity();
         let grows = is_full && self.requests.is_incomplete() && !self.requests.is_skipping();
         let growth = if grows { self.input_growth() } else { 0 };
@@ -123,7 +123,13 @@ impl Batch {
         if !grows_in_steps || self.turn.is_some() {
             return false;
         }
-        self.input.is_crowded(self.reserved_with(growth), &mut self.growing_since)
+
+        let needed = self.reserved_with(growth);
+        if needed == 0 {
+            return false;
+        }
+        let since = *self.growing_since.get_or_insert_with(Instant::now);
+        self.input.is_crowded(needed, since)
     }
 
     /// Like [`Batch::reserve_input`] after it has failed, but waits for other clients to return memory.
@@ -259,7 +265,7 @@ impl Job for Batch {
         // If the writes need a majority, the connection's outbox holds the replies until this confirmation arrives.
         let has_replies = !self.session.replies.bytes.is_empty();
         self.confirmation = node.quorum.end_batch(has_replies, node.member);
-        self.copies = if self.session.pause.is_some() { node.quorum.copies() } else { None };
+        self.confirmed_seqs = if self.session.pause.is_some() { node.quorum.copies() } else { None };
 
         self.shrink_large_buffers();
         self.account();

@@ -68,7 +68,8 @@ impl Transfer {
     }
 }
 
-/// Serves a client until it disconnects or is killed, or until `stops` becomes true.
+/// Serves a client until it disconnects or is killed, or until `stops` becomes true. In primary mode, `stops`
+/// signals the end of the term.
 ///
 /// # Errors
 /// The socket failed, or the client stopped reading.
@@ -93,7 +94,7 @@ pub(super) async fn serve(
         returns,
         tokens: shared.config.tokens.clone(),
         stall_permits,
-        has_ended: false,
+        has_input_ended: false,
         is_busy: false,
         request_deadline: None,
     };
@@ -117,7 +118,7 @@ struct Connection<'s> {
     /// Only for a forwarded client.
     stall_permits: Option<&'s Semaphore>,
     /// The client has closed its side.
-    has_ended: bool,
+    has_input_ended: bool,
     /// The last read has filled the input buffer.
     is_busy: bool,
     /// When the client must have continued its request, or have authenticated.
@@ -147,7 +148,7 @@ impl Connection<'_> {
                 Err(error) => return self.refuse(&mut batch, &format!("ERR Protocol error: {error}")).await,
             };
             if !has_command {
-                if self.has_ended {
+                if self.has_input_ended {
                     return Ok(());
                 }
 
@@ -177,6 +178,7 @@ impl Connection<'_> {
             let Some(executed) = self.execute(queue, batch).await else { return Ok(()) };
             batch = executed;
             idle_ticks = 0;
+            // This does not wait for a majority. The outbox holds unconfirmed replies while the next batch runs.
             self.send_replies(&mut batch).await?;
 
             queue = Queue::Reads;
@@ -238,7 +240,7 @@ impl Connection<'_> {
             batch.trim();
         }
 
-        if is_authenticated && batch.check_needs_turn() {
+        if is_authenticated && batch.poll_needs_turn() {
             Box::pin(self.await_turn_to_grow(batch)).await?;
         }
 
@@ -297,7 +299,7 @@ impl Connection<'_> {
         let Ok(_permit) = self.stall_permits.map(Semaphore::try_acquire).transpose() else { return Ok(()) };
 
         let mut turn = pin!(self.shared.pool.turns.wait());
-        while batch.check_needs_turn() {
+        while batch.poll_needs_turn() {
             tokio::select! {
                 biased;
                 turn = &mut turn => batch.turn = Some(turn),
@@ -346,14 +348,15 @@ impl Connection<'_> {
 
         let limit = if matches!(direction, Direction::Input) { self.input_timeout(batch) } else { TURN_TIMEOUT };
         let mut grant = Reservation::new(&self.shared.pool, direction);
-        let mut turn = pin!(async move { grant.wait_for(bytes, limit).await.then_some(grant) });
+        let mut granted = pin!(async move { grant.wait_for(bytes, limit).await.then_some(grant) });
         batch.grant = loop {
             tokio::select! {
-                grant = &mut turn => break grant,
+                grant = &mut granted => break grant,
                 result = self.write(), if !self.outbox.is_empty() => result?,
             }
         };
 
+        // After a failed wait, the command runs once more, but may not wait for buffers again.
         if batch.grant.is_none() {
             batch.session.attempts.awaited_bytes = usize::MAX;
         }
@@ -379,15 +382,15 @@ impl Connection<'_> {
                 return Ok(());
             }
 
-            let may_read = !self.has_ended && !self.shared.pool.is_tight();
+            let may_read = !self.has_input_ended && !self.shared.pool.is_tight();
             let transfer = if may_read { Transfer::try_reading(batch, ReadSize::Grow) } else { Transfer::WriteOnly };
             let input_before = batch.requests.input().len();
-            let had_ended = self.has_ended;
+            let had_input_ended = self.has_input_ended;
             let Ok(result) = timeout(STALL_TIMEOUT, self.transfer(batch, transfer)).await else { continue };
             result?;
 
             // A transfer that has read nothing has written something.
-            let has_read = batch.requests.input().len() != input_before || self.has_ended != had_ended;
+            let has_read = batch.requests.input().len() != input_before || self.has_input_ended != had_input_ended;
             if !has_read {
                 return Ok(());
             }
@@ -434,7 +437,7 @@ impl Connection<'_> {
             }
 
             let input = batch.requests.input();
-            self.has_ended = match ready!(pin!(self.stream.read_buf(input)).poll(cx)) {
+            self.has_input_ended = match ready!(pin!(self.stream.read_buf(input)).poll(cx)) {
                 // Many TLS clients close without a notification.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => true,
                 read => {
@@ -511,7 +514,7 @@ impl Connection<'_> {
         let handle = &self.shared.handle;
         let members = others.saturating_add(1).min(handle.status().replica().members.len());
         let deadline = deadline_after(if timeout_ms == 0 { Duration::MAX } else { Duration::from_millis(timeout_ms) });
-        let confirmed = batch.copies.take();
+        let confirmed = batch.confirmed_seqs.take();
         let mut copies = pin!(async {
             let Some(mut confirmed) = confirmed else { return handle.await_copies(receipt, members, deadline).await };
             let count = |seqs: &[u64]| 1 + seqs.iter().filter(|seq| **seq >= receipt.seq).count();
@@ -527,9 +530,9 @@ impl Connection<'_> {
         // The connection keeps reading meanwhile, to notice a disconnect.
         let mut permit = None;
         let copies = loop {
-            let may_read = !self.has_ended && batch.requests.input().len() < READ_AHEAD_BYTES;
+            let may_read = !self.has_input_ended && batch.requests.input().len() < READ_AHEAD_BYTES;
             let transfer = if may_read { Transfer::try_reading(batch, ReadSize::Keep) } else { Transfer::WriteOnly };
-            let leaves_input_unread = transfer == Transfer::WriteOnly && !self.has_ended;
+            let leaves_input_unread = transfer == Transfer::WriteOnly && !self.has_input_ended;
             tokio::select! {
                 biased;
                 copies = &mut copies => break copies,
@@ -539,7 +542,7 @@ impl Connection<'_> {
                     permit = Some(acquired.map_err(|_| io::Error::other("too many stalled clients"))?);
                 }
                 // A client that has only closed its sending side still gets a reply that comes soon.
-                () = sleep(LINGER_TIMEOUT), if self.has_ended => return Err(io::ErrorKind::UnexpectedEof.into()),
+                () = sleep(LINGER_TIMEOUT), if self.has_input_ended => return Err(io::ErrorKind::UnexpectedEof.into()),
             }
         };
 
@@ -566,7 +569,7 @@ impl Connection<'_> {
         }
 
         // An idle client need not notice the shutdown, so only a node that keeps running waits for it.
-        let lingers = !self.has_ended && !self.shared.handle.status().has_stopped();
+        let lingers = !self.has_input_ended && !self.shared.handle.status().has_stopped();
         let linger = async {
             self.stream.shutdown().await?;
             if lingers { tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await } else { Ok(0) }

@@ -1,9 +1,14 @@
 //! The Redis front end: RESP2, RESP3 and inline commands on [typed keys](rumormill_core::typed).
 //!
+//! `server.rs` accepts each client and hands it to the router of `forward.rs`, whether or not there is a primary.
+//!
 //! A connection's task (`connection.rs`) parses all buffered commands in place (`parser.rs`), and sends its buffers to
 //! the replica task as one job (`batch.rs`). There, `session.rs` looks each command up (`table.rs`), and runs its handler
 //! (`commands/`) in a transaction of the core. The buffers return once the replies are durable. A batch thus costs one
 //! channel round trip and one socket write, however many commands it has.
+//!
+//! The replica task's side of a job is in `replica/jobs.rs`. A parameter `node` is the job's `JobContext`, and
+//! `node.member` is the core's state machine on this node, not a peer.
 //!
 //! In primary mode, `forward.rs` first takes the client to the primary. If a write needs a majority there, the session
 //! asks `quorum` for a permit before it runs, and `outbox.rs` holds the batch's replies until `quorum` confirms them.

@@ -19,7 +19,7 @@ use super::pubsub::Scope;
 use super::reply::Replies;
 use super::slices::Progress;
 use super::spec::{Action, Class, Command, Sliced, admit};
-use super::transaction::Queue;
+use super::transaction::QueuedCommands;
 use super::watch::Watched;
 use crate::counts::Count;
 use crate::http::access::Role;
@@ -60,6 +60,7 @@ pub(super) enum Pause {
 /// How a batch continues after a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
+    /// The command has finished. From a function that only prepares a command, it means that the command may proceed.
     Done,
     /// The command has not finished. It starts the next batch.
     Yield,
@@ -94,7 +95,7 @@ pub(super) struct Session {
     pub(super) replies: Replies,
     pub(super) pause: Option<Pause>,
     /// The commands since `MULTI`.
-    queue: Option<Queue>,
+    queue: Option<QueuedCommands>,
     /// The memory that `queue` may have.
     pub(super) queue_limit: usize,
     /// What the connection has reserved for everything but replies.
@@ -155,7 +156,7 @@ impl Session {
 
     /// The bytes that a transaction, a sliced command or subscriptions have allocated in earlier batches.
     pub(super) fn unfinished_memory(&self) -> usize {
-        self.queue.as_ref().map_or(0, Queue::memory)
+        self.queue.as_ref().map_or(0, QueuedCommands::memory)
             + self.progress.memory()
             + self.client.watched.memory()
             + self.client.pubsub.subscription_bytes()
@@ -163,7 +164,7 @@ impl Session {
 
     /// The number of commands in the open transaction.
     pub(super) fn queued(&self) -> Option<usize> {
-        self.queue.as_ref().map(Queue::len)
+        self.queue.as_ref().map(QueuedCommands::len)
     }
 
     pub(super) fn shrink(&mut self) {
@@ -191,16 +192,16 @@ impl Session {
                 _ => Command::find(args),
             };
             let start = self.replies.len();
-            let row = command.as_ref().ok().copied();
-            let class = row.map_or(Class::Open, |command| command.class);
+            let spec = command.as_ref().ok().copied();
+            let class = spec.map_or(Class::Open, |command| command.class);
             if requests.executed().is_multiple_of(PREFETCH_KEYS_MAX) && class >= Class::Read {
                 self.prefetch(requests, class, node);
             }
 
             // A queued command is counted when it runs.
             let counted =
-                row.filter(|row| self.queue.is_none() || matches!(row.action, Action::Exec | Action::Discard));
-            let timer = counted.and_then(|row| self.shared.stats.start(row.id, args));
+                spec.filter(|spec| self.queue.is_none() || matches!(spec.action, Action::Exec | Action::Discard));
+            let timer = counted.and_then(|spec| self.shared.stats.start(spec.id, args));
 
             // Commands without a timer take about a microsecond and see only milliseconds, so a few share a reading.
             if (follows_timed || timer.is_some()) && !self.is_batch_start {
@@ -211,16 +212,16 @@ impl Session {
             }
             follows_timed = timer.is_some();
 
-            self.command = row.map(|row| row.name);
+            self.command = spec.map(|spec| spec.name);
             match self.dispatch(command, args, node) {
                 Ok(Step::Done) => {}
                 Ok(Step::Yield) => break,
                 Err(error) => self.reply_error(start, &error),
             }
 
-            if let Some(row) = counted {
+            if let Some(spec) = counted {
                 let has_failed = self.replies.bytes.get(start) == Some(&b'-');
-                record_call(&self.shared, &self.client, row, args, timer, has_failed);
+                record_call(&self.shared, &self.client, spec, args, timer, has_failed);
             }
             requests.advance();
             self.is_batch_start = false;
@@ -294,7 +295,8 @@ impl Session {
         }
     }
 
-    /// Returns whether the replies may be sent. Replaces those whose changes were rolled back by errors.
+    /// Returns whether the batch no longer waits for this node's disk; it may still need a majority. A reply whose
+    /// changes were rolled back becomes an error.
     pub(super) fn poll_committed(&mut self, member: &Member<Heap>) -> bool {
         // Changes commit in order, and a rollback takes all that are left.
         let last = self.uncommitted.last().map(|last| member.is_committed(&last.receipt));
@@ -382,7 +384,7 @@ impl Session {
             }
             (Action::Multi, Some(_)) => return Err(Error::fixed("ERR MULTI calls can not be nested")),
             (Action::Multi, None) => {
-                self.queue = Some(Queue::new());
+                self.queue = Some(QueuedCommands::new());
                 self.replies.ok();
             }
             (Action::Discard, None) => return Err(Error::fixed("ERR DISCARD without MULTI")),
@@ -413,6 +415,7 @@ impl Session {
                 }
                 self.replies.status(b"QUEUED");
             }
+            // The usual case: a command such as `GET` or `SET`, outside of `MULTI`.
             (Action::Run(handler) | Action::Subscribe(handler), None) => {
                 if self.prepare_write(class, args.size(), node)? == Step::Yield {
                     return Ok(Step::Yield);
@@ -445,7 +448,8 @@ impl Session {
         Ok(Step::Done)
     }
 
-    /// In primary mode, checks the term before a command that may write. Its reply then waits for a confirmation.
+    /// In primary mode, checks the term before a command that may write. In mode `majority`, the permit also makes
+    /// the batch's replies wait for a confirmation.
     fn request_permit(&mut self, command: &Command, args: Args<'_>, node: &mut JobContext<'_>) -> Result<Step> {
         let class = match (command.action, &self.queue) {
             (Action::Exec, Some(queue)) => queue.class(),
@@ -537,7 +541,7 @@ impl Session {
             return Ok(Step::Yield);
         }
 
-        let queued_bytes = self.queue.as_ref().map_or(0, Queue::memory);
+        let queued_bytes = self.queue.as_ref().map_or(0, QueuedCommands::memory);
         match self.prepare_write(class, queued_bytes, node) {
             Ok(Step::Done) => {}
             Ok(Step::Yield) => return Ok(Step::Yield),

@@ -41,6 +41,8 @@ pub(super) static GROUPS: &[Group] = &[
     Group { title: "with `--redis-scripts`", name: "scripting", commands: SCRIPTS },
 ];
 
+// The arguments of `run` are the name, the class, the arity, the positions of the keys, and the handler. As in Redis,
+// the arity includes the name, and a negative one is a minimum.
 const STRINGS: &[Command] = &[
     run("get", Read, 2, First, strings::get),
     run("mget", Read, -2, All, strings::mget),

@@ -10,14 +10,14 @@ use super::watch::Watched;
 
 /// The commands since `MULTI`.
 #[derive(Debug)]
-pub(super) struct Queue {
+pub(super) struct QueuedCommands {
     commands: Commands,
     /// The highest class of any command.
     class: Class,
     has_failed: bool,
 }
 
-impl Queue {
+impl QueuedCommands {
     pub(super) fn new() -> Self {
         Self { commands: Commands::default(), class: Class::Open, has_failed: false }
     }

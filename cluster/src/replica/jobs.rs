@@ -28,7 +28,7 @@ impl Jobs {
         self.changes_since_flush >= JOB_CHANGES_MAX
     }
 
-    /// Returns the jobs whose changes were committed or rolled back.
+    /// Finishes the jobs whose changes were committed or rolled back, which sends them back to their front ends.
     pub(super) fn acknowledge(&mut self, member: &Member<Heap>) {
         self.changes_since_flush = 0;
         while let Some(job) = self.waiting.pop_front_if(|job| job.poll_committed(member)) {

@@ -1,7 +1,8 @@
 //! The replica task: the only owner of the core and the disk.
 //!
 //! It takes [`Command`]s from clients and [`NetworkEvent`]s from connections. After each input, [`Replica::flush`]
-//! sends gossip, starts a disk write, updates the keyspace and the status, and acknowledges writes, in that order.
+//! polls the quorum, sends gossip, starts a disk write, updates the keyspace and the status, and acknowledges writes,
+//! in that order.
 
 mod admission;
 mod backpressure;
@@ -76,7 +77,7 @@ const COMMAND_BATCH_SIZE: usize = 64;
 /// The period of housekeeping.
 const TICK: Duration = Duration::from_millis(500);
 
-/// A write in flight. It returns its clone of [`Wiring::disk_lease`].
+/// A write in flight. It returns its clone of [`Wiring::disk_guard`].
 type DiskWrite = JoinHandle<(Written, mpsc::Sender<()>)>;
 
 /// What connects the task to the rest of the node.
@@ -90,7 +91,7 @@ pub(crate) struct Wiring {
     /// The unguessable prefix of the `src` of request lines.
     pub(crate) line_tag: Arc<str>,
     /// Never sent on. The channel closes when the data directory has been released.
-    pub(crate) disk_lease: mpsc::Sender<()>,
+    pub(crate) disk_guard: mpsc::Sender<()>,
 }
 
 /// Why the status is refreshed. The costlier work is left to the ticks.
@@ -106,7 +107,7 @@ pub(crate) struct Replica {
     disk: Disk,
     /// The disk write in flight, which owns the data directory meanwhile.
     disk_write: Option<DiskWrite>,
-    disk_lease: mpsc::Sender<()>,
+    disk_guard: mpsc::Sender<()>,
 
     /// Since when commands have been waiting because of the disk.
     backlogged_since: Option<Instant>,
@@ -168,13 +169,13 @@ pub(crate) struct Replica {
 impl Replica {
     /// Publishes the initial status, so that it is accurate before the task first runs.
     pub(crate) fn new(config: &Config, node: Node<Heap>, disk: Disk, wiring: Wiring) -> Self {
-        let folder = disk.folder().map(|folder| (folder, &wiring.disk_lease));
+        let folder = disk.folder().map(|folder| (folder, &wiring.disk_guard));
         let mut replica = Self {
             quorum: Quorum::new(&wiring.status, config.clock, &wiring.messenger, folder),
             node,
             disk,
             disk_write: None,
-            disk_lease: wiring.disk_lease,
+            disk_guard: wiring.disk_guard,
             backlogged_since: None,
             throttle: throttle::Throttle::new(),
             throttle_logged_at: None,
@@ -489,13 +490,13 @@ impl Replica {
         let Some(write) = self.disk.next_write(&mut self.node, now) else { return };
 
         let counts = Arc::clone(&self.counts);
-        let lease = self.disk_lease.clone();
+        let guard = self.disk_guard.clone();
         self.quorum.logging_since = Some(Instant::now());
         self.disk_write = Some(task::spawn_blocking(move || {
             let started = Instant::now();
             let written = write.run();
             counts.add(Count::DiskMicros, started.elapsed().as_micros() as u64);
-            (written, lease)
+            (written, guard)
         }));
     }
 
@@ -503,7 +504,8 @@ impl Replica {
         let bytes = self.disk.bytes_in_flight();
         self.disk.handle_written(&mut self.node, self.clock.now(), written)?;
         self.quorum.note_logged(bytes, self.disk.is_full());
-        self.awaits_resync |= self.apply_events();
+        let has_missed_events = self.apply_events();
+        self.awaits_resync |= has_missed_events;
         Ok(())
     }
 

@@ -60,7 +60,7 @@ impl Executor<'_> {
             Op::CheckRestore { key, value } => {
                 // An empty node that is alone would switch after the first write, and then have more space.
                 let _ = require_level_2(self.member, self.status, self.now);
-                self.check_restore(key, value)?;
+                self.prepare_restore(key, value)?;
                 return self.transact(|_| ());
             }
             Op::MakeSpace { .. } => return self.transact(|_| ()),
@@ -203,7 +203,8 @@ impl Executor<'_> {
         result
     }
 
-    fn check_restore(&mut self, key: &Key<'_>, value: &Restored) -> Result<(), OpError> {
+    /// Checks the size limits, and requests feature level 2 if the value needs it.
+    fn prepare_restore(&mut self, key: &Key<'_>, value: &Restored) -> Result<(), OpError> {
         // The longest name and the longest value.
         let (name_bytes, value_bytes) = match value {
             Restored::String(value) => (0, value.len()),
@@ -230,7 +231,7 @@ impl Executor<'_> {
     }
 
     fn restore(&mut self, key: &Key<'_>, value: &Restored, ttl_ms: Option<u64>) -> WriteResult {
-        self.check_restore(key, value)?;
+        self.prepare_restore(key, value)?;
         let (entries, appends) = match value {
             Restored::String(value) => return self.set(key, value, ttl_ms, Limit::Store),
             Restored::Collection { entries, appends } => (entries, *appends),

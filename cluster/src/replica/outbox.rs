@@ -301,7 +301,7 @@ mod tests {
             &watch::Sender::new(PeerStatus::default()),
             &watch::Sender::default(),
         );
-        let (open_batches, disk_lease) = (Arc::new(OpenBatches::new()), mpsc::channel(1).0);
+        let (open_batches, disk_guard) = (Arc::new(OpenBatches::new()), mpsc::channel(1).0);
         let messenger = crate::protocol::messages::Messenger::new(&config.counts);
         let evictor = crate::replica::Evictor::new(&config, None, &messenger);
         let wiring = Wiring {
@@ -312,7 +312,7 @@ mod tests {
             messenger,
             evictor,
             line_tag: "tag.".into(),
-            disk_lease,
+            disk_guard,
         };
         Replica::new(&config, node, Disk::new(None), wiring)
     }

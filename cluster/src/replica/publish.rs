@@ -16,12 +16,12 @@ impl Replica {
         let me = &*self.status.name;
         let mut was_removed = false;
         let mut was_admitted = false;
-        let has_lagged = self.keyspace.apply_events(&mut self.node, |node, is_in, author| {
-            tracing::debug!("{node} is {} a member", if is_in { "now" } else { "no longer" });
+        let has_missed_events = self.keyspace.apply_events(&mut self.node, |node, is_member, author| {
+            tracing::debug!("{node} is {} a member", if is_member { "now" } else { "no longer" });
             // Otherwise a node that was alone would not contact the new member for a second.
-            self.needs_gossip_round |= is_in && author == me;
-            was_removed |= !is_in && node == me && author != me;
-            was_admitted |= is_in && author != me;
+            self.needs_gossip_round |= is_member && author == me;
+            was_removed |= !is_member && node == me && author != me;
+            was_admitted |= is_member && author != me;
         });
 
         if was_admitted && self.status.replica().members.len() <= 1 {
@@ -31,7 +31,7 @@ impl Replica {
             tracing::warn!("this node was evicted while it was unreachable; it has rejoined with all of its data");
             self.catch_up.restart(Origin::Returned);
         }
-        has_lagged
+        has_missed_events
     }
 
     /// Catching up needs a digest from every connected member, but most members only talk to their relay. So once one

@@ -149,7 +149,8 @@ impl Replica {
             let uncommitted = latest_write.filter(|receipt| awaits_disk(member, receipt));
             let capacity = self.evictor.make_space(member, bytes, uncommitted, now);
             let must_wait = matches!(&capacity, Capacity::After(receipt) if awaits_disk(member, receipt));
-            self.awaits_resync |= self.apply_events();
+            let has_missed_events = self.apply_events();
+            self.awaits_resync |= has_missed_events;
 
             match capacity {
                 Capacity::After(receipt) if must_wait => return Some(receipt),
@@ -210,7 +211,8 @@ impl Replica {
     fn execute(&mut self, op: &Op, now: Now) -> WriteResult {
         let member = self.node.member_mut().ok_or(OpError::Stopping)?;
         let result = Executor { member, status: &self.status, now }.execute(op);
-        self.awaits_resync |= self.apply_events();
+        let has_missed_events = self.apply_events();
+        self.awaits_resync |= has_missed_events;
         match result {
             Err(OpError::Rejected(error)) => Err(self.explain_rejection(error)),
             result => result,

@@ -196,7 +196,7 @@ impl Supervisor {
         let (reads, read_queue) = mpsc::channel(READ_QUEUE_CAPACITY);
         let (network, network_queue) = mpsc::channel(NETWORK_QUEUE_CAPACITY);
         let (peer_commands, peer_command_queue) = mpsc::channel(PEER_COMMAND_QUEUE_CAPACITY);
-        let (disk_lease, disk_released) = mpsc::channel(1);
+        let (disk_guard, disk_released) = mpsc::channel(1);
         let events = broadcast::Sender::new(EVENT_QUEUE_CAPACITY);
 
         // A node with seeds must not look like a complete cluster before the peer manager has published its view.
@@ -241,7 +241,7 @@ impl Supervisor {
             messenger: Arc::clone(&shared.messenger),
             evictor: Evictor::new(&config, access_times, &shared.messenger),
             line_tag: Arc::clone(&shared.line_tag),
-            disk_lease,
+            disk_guard,
         };
         let messenger = Arc::clone(&shared.messenger);
         let peer_wiring =

@@ -200,7 +200,7 @@ impl Engine {
             });
             let result = match to_command(arguments, words, cx.scratch_bytes) {
                 Ok(args) if protocol.is_some() => run_command(cx, args, access),
-                Ok(args) => check_permission(cx, args),
+                Ok(args) => report_permission(cx, args),
                 Err(error) => Err(error),
             };
             match result {
@@ -271,7 +271,7 @@ fn run_command(cx: &mut Context<'_, '_>, args: Args<'_>, access: Access) -> Resu
 }
 
 /// `redis.acl_check_cmd`.
-fn check_permission(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
+fn report_permission(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result {
     let command = lookup(args.get(0)).ok_or(Error::fixed("ERR Invalid command passed to redis.acl_check_cmd()"))?;
     cx.out.count(command.authorize(args, cx.client, cx.restrictions).is_ok());
     Ok(())
