@@ -52,24 +52,27 @@ pub(crate) fn diagnose(view: &View<'_>) -> Diagnosis {
     let mut judgement = figures::plain(view, |call| view.settings.workload.request(call));
     let mut diagnostics = run_checkers(view, &mut judgement);
 
-    let has_flood = diagnostics.iter().any(|found| found.is_harmful_flood() && !is_ignored(view, found.checker));
+    let has_flood =
+        diagnostics.iter().any(|diagnostic| diagnostic.is_harmful_flood() && !is_ignored(view, diagnostic.checker));
     if has_flood {
         attribute_to_flood(&mut diagnostics);
     }
 
     // If a failure has ended the run, what the run left unproven is of no interest.
     if view.trace.is_cut_short && (has_flood || diagnostics.iter().any(Diagnostic::is_fatal)) {
-        diagnostics.retain(|found| found.validity != Validity::Unknown);
+        diagnostics.retain(|diagnostic| diagnostic.validity != Validity::Unknown);
     }
 
     // Causes come before consequences, and among each, failures before warnings before remarks.
-    diagnostics.sort_by_key(|found| (found.follows, std::cmp::Reverse((found.validity, found.only_warns()))));
+    diagnostics.sort_by_key(|diagnostic| {
+        (diagnostic.follows, std::cmp::Reverse((diagnostic.validity, diagnostic.only_warns())))
+    });
     judgement.findings = diagnostics.iter().map(Diagnostic::finding).collect();
 
     // The worst finding is the verdict. An aborted run is never valid.
     let at_best = if view.trace.is_cut_short { Validity::Unknown } else { Validity::Valid };
-    let counted = diagnostics.iter().filter(|found| !found.follows && !is_ignored(view, found.checker));
-    judgement.validity = counted.map(|found| found.validity).fold(at_best, Validity::max);
+    let counted = diagnostics.iter().filter(|diagnostic| !diagnostic.follows && !is_ignored(view, diagnostic.checker));
+    judgement.validity = counted.map(|diagnostic| diagnostic.validity).fold(at_best, Validity::max);
     Diagnosis { judgement, diagnostics }
 }
 
@@ -90,7 +93,7 @@ fn run_checkers(view: &View<'_>, judgement: &mut Judgement) -> Vec<Diagnostic> {
 
         // A kind of request that never succeeds explains the findings of the later checkers.
         let is_root_cause = checker.name == Finding::ACKNOWLEDGED
-            && found.diagnostics.iter().any(|found| found.validity == Validity::Invalid);
+            && found.diagnostics.iter().any(|diagnostic| diagnostic.validity == Validity::Invalid);
         has_root_cause |= is_root_cause && !is_ignored(view, checker.name);
 
         // Missing results prove nothing in an aborted run, and late ones nothing on a stalled machine.
@@ -129,10 +132,10 @@ fn has_explaining_violation(view: &View<'_>) -> bool {
 
 /// A flood explains whatever delay can explain, so no other cause applies.
 fn attribute_to_flood(diagnostics: &mut [Diagnostic]) {
-    for found in diagnostics {
-        found.follows = !found.is_harmful_flood() && (found.follows || !found.is_irreversible);
-        if found.follows {
-            found.cause = None;
+    for diagnostic in diagnostics {
+        diagnostic.follows = !diagnostic.is_harmful_flood() && (diagnostic.follows || !diagnostic.is_irreversible);
+        if diagnostic.follows {
+            diagnostic.cause = None;
         }
     }
 }
@@ -155,12 +158,12 @@ pub(crate) fn diagnostics_of(
 }
 
 /// Whether the operations of a run in progress show a failure that nothing can undo.
-pub(crate) fn has_failed(settings: &Settings, history: &History, _: &Trace, _: Micros) -> bool {
+pub(crate) fn has_irreversible_failure(settings: &Settings, history: &History, _: &Trace, _: Micros) -> bool {
     let trace = Trace { is_cut_short: true, ..Trace::default() };
     let fails = |history: &History| {
         let view = View::new(settings, history, &trace);
         let checkers = settings.workload.data_type().checkers().iter().chain([&AVAILABILITY]);
-        checkers.flat_map(|checker| (checker.run)(&view).diagnostics).any(|found| found.is_fatal())
+        checkers.flat_map(|checker| (checker.run)(&view).diagnostics).any(|diagnostic| diagnostic.is_fatal())
     };
 
     let skipped = history.ops.len().saturating_sub(settings.workload.data_type().lookback());

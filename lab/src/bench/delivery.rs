@@ -105,7 +105,7 @@ impl Bench {
     pub(super) fn note_end(&mut self, message: Option<usize>, end: End) {
         if let Some(message) = message {
             let sent_us = self.trace.messages[message].sent_us;
-            self.trace.journeys.ends(message, end, self.now - sent_us);
+            self.trace.journeys.record_end(message, end, self.now - sent_us);
         }
     }
 

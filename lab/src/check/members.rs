@@ -232,8 +232,8 @@ mod tests {
         for (at, sent_ms) in [3500, 6000].into_iter().enumerate() {
             assert!(is_limit(&run), "the last process of n1 has not met n2");
             run.message(sent_ms, 1);
-            run.trace.journeys.leaves(Vec::new());
-            run.trace.journeys.ends(at, End::Arrived, 1000);
+            run.trace.journeys.record_send(Vec::new());
+            run.trace.journeys.record_end(at, End::Arrived, 1000);
         }
         assert!(!is_limit(&run), "n1 has forgotten n2");
 

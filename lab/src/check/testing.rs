@@ -135,8 +135,8 @@ impl Run {
         self.trace.messages.push(PeerMessage { sent_us, from: from as u32, to: to as u32, bytes: 100 });
         self.trace.net.peer_sent += 1;
         let value = body.contains("message").then(|| entry.json()["message"].as_i64()).flatten();
-        self.trace.journeys.leaves(value.into_iter().collect());
-        self.trace.journeys.ends(message, end, 0);
+        self.trace.journeys.record_send(value.into_iter().collect());
+        self.trace.journeys.record_end(message, end, 0);
         let logged = self.trace.journeys.log.push(entry).unwrap();
         self.trace.journeys.log.events.extend((end == End::Arrived).then_some((logged, sent_us)));
         logged

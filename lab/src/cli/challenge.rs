@@ -17,7 +17,7 @@ use crate::bench::Bench;
 use crate::check::{cannot_pass, is_overwhelmed};
 use crate::diagnostic::Diagnostic;
 use crate::fault::parse_schedule;
-use crate::judge::has_failed;
+use crate::judge::has_irreversible_failure;
 use crate::judgement::Validity;
 use crate::process::Go;
 use crate::report::text::{plural, printable, wrap};
@@ -181,7 +181,7 @@ impl Runner<'_> {
             }
 
             // The other runs may have caused a timeout, so the run that decides is repeated alone.
-            if batch.len() > 1 && self.fails_only_by_slowness(&tested) {
+            if batch.len() > 1 && self.may_pass_alone(&tested) {
                 tested = self.run(schedule)?;
             }
             if self.stop.load(Ordering::Relaxed) > 0 {
@@ -204,7 +204,7 @@ impl Runner<'_> {
 
         let mut bench = Bench::new(settings);
         bench.stop_when(cannot_pass, 0);
-        bench.stop_when(has_failed, CHECK_INTERVAL_US);
+        bench.stop_when(has_irreversible_failure, CHECK_INTERVAL_US);
         bench.stop_when(is_overwhelmed, CHECK_INTERVAL_US);
         if self.part.only_needs_convergence() {
             bench.end_when_converged();
@@ -219,15 +219,17 @@ impl Runner<'_> {
         let report = tested.report("", Some(self.part));
         let has_exit = report.trace.complaints.iter().any(|complaint| complaint.what == Misdeed::Exit);
         let has_ended_early = report.trace.is_cut_short || has_exit;
-        if has_ended_early && !self.part.is_only_slow(&report) {
+        if has_ended_early && !self.part.can_blame_machine(&report) {
             self.failed_early.get_or_init(|| schedule.name);
         }
         Ok(tested)
     }
 
-    fn fails_only_by_slowness(&self, tested: &Tested) -> bool {
+    fn may_pass_alone(&self, tested: &Tested) -> bool {
         let report = tested.report("", Some(self.part));
-        !self.part.only_needs_convergence() && self.part.failure(&report).is_some() && self.part.is_only_slow(&report)
+        !self.part.only_needs_convergence()
+            && self.part.failure(&report).is_some()
+            && self.part.can_blame_machine(&report)
     }
 }
 
@@ -269,8 +271,8 @@ impl Screen {
             if self.notes.is_empty() {
                 self.files = files;
             }
-            for found in report.diagnostics.iter().filter(|found| !found.follows) {
-                self.add_note(found);
+            for diagnostic in report.diagnostics.iter().filter(|diagnostic| !diagnostic.follows) {
+                self.add_note(diagnostic);
             }
             return Ok(End::Valid);
         }
@@ -289,16 +291,16 @@ impl Screen {
         Ok(lead.validity.into())
     }
 
-    fn add_note(&mut self, found: &Diagnostic) {
-        let text = match found.validity {
-            Validity::Valid if found.is_warning => format!("Warning: {}", printable(&found.scoped())),
+    fn add_note(&mut self, diagnostic: &Diagnostic) {
+        let text = match diagnostic.validity {
+            Validity::Valid if diagnostic.is_warning => format!("Warning: {}", printable(&diagnostic.scoped())),
             Validity::Valid => return,
-            Validity::Unknown | Validity::Invalid => Challenge::lab_only_line(&found.finding()),
+            Validity::Unknown | Validity::Invalid => Challenge::lab_only_line(&diagnostic.finding()),
         };
 
-        let is_known = self.notes.iter().any(|note| note.checker == found.checker && note.rule == found.rule);
+        let is_known = self.notes.iter().any(|note| note.checker == diagnostic.checker && note.rule == diagnostic.rule);
         if !is_known {
-            self.notes.push(Note { checker: found.checker, rule: found.rule, text });
+            self.notes.push(Note { checker: diagnostic.checker, rule: diagnostic.rule, text });
         }
     }
 }

@@ -84,18 +84,18 @@ impl RunSummary {
     pub(super) fn of(done: &Simulated, diagnosis: &Diagnosis) -> Self {
         let Diagnosis { judgement, diagnostics } = diagnosis;
         let worst = judgement.findings.iter().find(|finding| finding.validity == judgement.validity);
-        let is_split = diagnostics.iter().any(|found| found.rule == SPLIT_BY_TURNOVER);
-        let is_limit = |found: &Diagnostic| {
-            found.rule == DELETED_DURING_TURNOVER
-                || is_split && may_follow_from_a_split(found)
-                || done.trace.journeys.has_repeated_incarnation && may_follow_from_a_repeated_incarnation(found)
-                || full_stores::explain(done, found.rule)
+        let is_split = diagnostics.iter().any(|diagnostic| diagnostic.rule == SPLIT_BY_TURNOVER);
+        let is_limit = |diagnostic: &Diagnostic| {
+            diagnostic.rule == DELETED_DURING_TURNOVER
+                || is_split && may_follow_from_a_split(diagnostic)
+                || done.trace.journeys.has_repeated_incarnation && may_follow_from_a_repeated_incarnation(diagnostic)
+                || full_stores::explain(done, diagnostic.rule)
         };
 
         Self {
             seed: done.settings.seed,
             validity: judgement.validity,
-            is_limit: diagnostics.iter().filter(|found| found.validity == Validity::Invalid).all(is_limit),
+            is_limit: diagnostics.iter().filter(|diagnostic| diagnostic.validity == Validity::Invalid).all(is_limit),
             reason: worst.map(|finding| (finding.checker.to_owned(), finding.message.clone())),
             wrong: judgement
                 .findings
@@ -115,14 +115,15 @@ impl RunSummary {
 }
 
 /// Groups that do not know each other miss each other's writes, and keep probing the members that have departed.
-fn may_follow_from_a_split(found: &Diagnostic) -> bool {
-    !["protocol", "phantom", "monotonic", "storm"].contains(&found.checker) && found.rule != "returned-members"
+fn may_follow_from_a_split(diagnostic: &Diagnostic) -> bool {
+    !["protocol", "phantom", "monotonic", "storm"].contains(&diagnostic.checker)
+        && diagnostic.rule != "returned-members"
 }
 
 /// Two processes with one incarnation generate the same ids, and the changes of one can hide those of the other. The
 /// nodes must still agree and go quiet.
-fn may_follow_from_a_repeated_incarnation(found: &Diagnostic) -> bool {
-    !["protocol", "phantom", "storm", "silence"].contains(&found.checker) && found.rule != "different-memory"
+fn may_follow_from_a_repeated_incarnation(diagnostic: &Diagnostic) -> bool {
+    !["protocol", "phantom", "storm", "silence"].contains(&diagnostic.checker) && diagnostic.rule != "different-memory"
 }
 
 /// Whether a run is counted.

@@ -81,11 +81,12 @@ fn ignored_checker_is_shown_but_does_not_count() {
 fn an_operation_in_flight_is_not_unavailable() {
     let mut run = Run::new(Workload::UniqueIds, 1);
     run.settings.availability = Some(1.0);
-    let has_failed = |run: &Run| super::has_failed(&run.settings, &run.history, &run.trace, 0);
+    let has_irreversible_failure =
+        |run: &Run| super::has_irreversible_failure(&run.settings, &run.history, &run.trace, 0);
     run.op(0, 1, 1, Call::Generate, Outcome::Info { why: Op::IN_FLIGHT.to_owned() });
-    assert!(!has_failed(&run));
+    assert!(!has_irreversible_failure(&run));
     run.fail(0, 2, Call::Generate);
-    assert!(has_failed(&run));
+    assert!(has_irreversible_failure(&run));
 }
 
 #[test]

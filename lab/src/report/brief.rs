@@ -23,7 +23,9 @@ pub(crate) fn brief(report: &Report<'_>, lead: &Lead<'_>, width: usize, height: 
         .collect();
     // A warning gets no cause, because the screen has no space for its messages.
     notes.extend(
-        lead.context.iter().flat_map(|found| paragraph(&format!("Warning: {}", found.symptom), MAX_CONTEXT_LINES)),
+        lead.context
+            .iter()
+            .flat_map(|diagnostic| paragraph(&format!("Warning: {}", diagnostic.symptom), MAX_CONTEXT_LINES)),
     );
 
     let free = height.saturating_sub(symptom.len() + notes.len() + 2).max(MIN_EVIDENCE_LINES);

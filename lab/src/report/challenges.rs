@@ -173,14 +173,15 @@ impl Challenge {
     /// One line for each failed check that is not part of any challenge.
     fn lab_only(run: &Run<'_>) -> String {
         let findings =
-            run.judgement.findings.iter().filter(|found| !found.follows && !facts::ignored(run, found.checker));
-        let failed = findings.filter(|found| found.validity != Validity::Valid && !found.is_checked_by_maelstrom());
-        failed.map(|found| Self::lab_only_line(found) + "\n").collect()
+            run.judgement.findings.iter().filter(|finding| !finding.follows && !facts::ignored(run, finding.checker));
+        let failed =
+            findings.filter(|finding| finding.validity != Validity::Valid && !finding.is_checked_by_maelstrom());
+        failed.map(|finding| Self::lab_only_line(finding) + "\n").collect()
     }
 
-    pub(crate) fn lab_only_line(found: &Finding) -> String {
-        let text = printable(&cut_at_word(&found.message, MAX_REASON_CHARS));
-        format!("Checked only by the lab ({}): {text}", found.checker)
+    pub(crate) fn lab_only_line(finding: &Finding) -> String {
+        let text = printable(&cut_at_word(&finding.message, MAX_REASON_CHARS));
+        format!("Checked only by the lab ({}): {text}", finding.checker)
     }
 
     /// The run's figures beside the limits, or its cost if the challenge has none.

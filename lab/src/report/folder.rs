@@ -80,7 +80,7 @@ impl Report<'_> {
 
 /// The nodes and times that the page links to, so that the spacetime diagram can mark them.
 fn places(run: &Report<'_>) -> Vec<(usize, Micros)> {
-    let evidence = run.diagnostics.iter().flat_map(|found| found.evidence.places(run.history, run.trace));
+    let evidence = run.diagnostics.iter().flat_map(|diagnostic| diagnostic.evidence.places(run.history, run.trace));
     let slowest = run.judgement.slowest.iter().map(|slow| (slow.node, slow.acknowledged_us));
     let complaints = run.trace.complaints.iter().map(|complaint| (complaint.node, complaint.at_us));
     evidence.chain(slowest).chain(complaints).take(MAX_LINK_TARGETS).collect()

@@ -17,7 +17,7 @@ fn class(validity: Validity) -> &'static str {
 
 pub(super) fn write_verdict(out: &mut String, report: &Report<'_>, lead: &Lead<'_>) {
     let misses_limit =
-        lead.validity == Validity::Valid && lead.subject.as_ref().is_some_and(|found| !found.only_warns());
+        lead.validity == Validity::Valid && lead.subject.as_ref().is_some_and(|diagnostic| !diagnostic.only_warns());
     let class = if misses_limit { "unsure" } else { class(lead.validity) };
     add(out, format_args!("<header class=\"verdict {class}\">\n<h1>{}</h1>\n", safe(&lead.verdict)));
     add(out, format_args!("<p>{}</p>\n", safe(&lead.reason)));
@@ -28,7 +28,7 @@ pub(super) fn write_verdict(out: &mut String, report: &Report<'_>, lead: &Lead<'
     let matching =
         if report.challenge.is_none() { challenges::results(report, lead.subject.as_ref()) } else { String::new() };
     let context: Vec<String> =
-        lead.context.iter().map(|found| format!("Warning: {}", found.finding().message)).collect();
+        lead.context.iter().map(|diagnostic| format!("Warning: {}", diagnostic.finding().message)).collect();
     let notes = lead.caveat.iter().chain(&context).map(String::as_str);
     for note in notes.chain(report.is_built_in.then_some(BUILT_IN)).chain(matching.lines()) {
         add(out, format_args!("<p>{}</p>\n", safe(note)));
@@ -57,19 +57,19 @@ pub(super) fn write_findings(out: &mut String, report: &Report<'_>, lead: &Lead<
         ),
     );
 
-    for found in &lead.others {
-        let (word, class) = match found.validity {
-            _ if facts::ignored(report, found.checker) => ("ignored", ""),
-            _ if found.follows => ("may be a consequence", ""),
-            Validity::Valid if found.is_warning => ("warning", "unsure"),
+    for diagnostic in &lead.others {
+        let (word, class) = match diagnostic.validity {
+            _ if facts::ignored(report, diagnostic.checker) => ("ignored", ""),
+            _ if diagnostic.follows => ("may be a consequence", ""),
+            Validity::Valid if diagnostic.is_warning => ("warning", "unsure"),
             Validity::Valid => ("remark", ""),
             Validity::Unknown => ("not judged", "unsure"),
             Validity::Invalid => ("wrong", "bad"),
         };
-        let name = escape(found.checker);
-        let text = safe(&found.finding().message);
-        let scope = found.scope().unwrap_or_default();
-        let links = links(report, found, diagram);
+        let name = escape(diagnostic.checker);
+        let text = safe(&diagnostic.finding().message);
+        let scope = diagnostic.scope().unwrap_or_default();
+        let links = links(report, diagnostic, diagram);
         add(
             out,
             format_args!("<li><b class=\"{class}\">{name}, {word}:</b> {text} <small>{scope} {links}</small></li>\n"),
@@ -83,12 +83,12 @@ pub(super) fn write_findings(out: &mut String, report: &Report<'_>, lead: &Lead<
 }
 
 /// Links to the evidence in the spacetime diagram, and to the section that lists all occurrences.
-fn links(report: &Report<'_>, found: &Diagnostic, diagram: Option<&Diagram>) -> String {
-    let places = found.evidence.places(report.history, report.trace);
+fn links(report: &Report<'_>, diagnostic: &Diagnostic, diagram: Option<&Diagram>) -> String {
+    let places = diagnostic.evidence.places(report.history, report.trace);
     let place = places.into_iter().find_map(|(node, at_us)| diagram?.link(node, at_us));
-    let list = match found.checker {
+    let list = match diagnostic.checker {
         "protocol" => Some("#misdeeds"),
-        _ if found.evidence.events.is_empty() => None,
+        _ if diagnostic.evidence.events.is_empty() => None,
         "set-full" => Some("#values"),
         "final-state" | "convergence" => Some("#nodes"),
         _ => None,

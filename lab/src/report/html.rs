@@ -55,7 +55,8 @@ pub(super) fn page(run: &Report<'_>, lead: &Lead<'_>, extras: &Extras<'_>) -> io
     header::write_verdict(&mut out, run, lead);
 
     let messages = sequence::section(run, lead.subject.as_ref());
-    let has_failed = lead.validity != Validity::Valid || lead.subject.as_ref().is_some_and(|found| !found.only_warns());
+    let has_failed =
+        lead.validity != Validity::Valid || lead.subject.as_ref().is_some_and(|diagnostic| !diagnostic.only_warns());
     // A failure is followed by one diagram. A simulation has no log for the sequence diagram.
     let leads_with_spacetime = has_failed && messages.is_empty();
     if leads_with_spacetime {

@@ -66,17 +66,19 @@ impl<'a> Report<'a> {
     }
 
     /// Whether a diagnostic affects the lab's verdict.
-    fn counts(&self, found: &Diagnostic) -> bool {
-        !found.follows && !facts::ignored(self, found.checker)
+    fn counts(&self, diagnostic: &Diagnostic) -> bool {
+        !diagnostic.follows && !facts::ignored(self, diagnostic.checker)
     }
 
     /// The failure that decides the lab's verdict: a flood, or preferably one that Maelstrom checks too.
     pub(crate) fn deciding(&self) -> Option<&Diagnostic> {
-        let worst =
-            self.diagnostics.iter().filter(|found| self.counts(found) && found.validity == self.judgement.validity);
+        let worst = self
+            .diagnostics
+            .iter()
+            .filter(|diagnostic| self.counts(diagnostic) && diagnostic.validity == self.judgement.validity);
         worst
-            .filter(|found| found.validity != Validity::Valid)
-            .min_by_key(|found| (!found.is_harmful_flood(), found.maelstrom == Maelstrom::Ignores))
+            .filter(|diagnostic| diagnostic.validity != Validity::Valid)
+            .min_by_key(|diagnostic| (!diagnostic.is_harmful_flood(), diagnostic.maelstrom == Maelstrom::Ignores))
     }
 
     pub(crate) fn lead(&self) -> Lead<'_> {
@@ -86,14 +88,14 @@ impl<'a> Report<'a> {
         };
 
         let mut others: Vec<&Diagnostic> = self.diagnostics.iter().collect();
-        others.sort_by_key(|found| (!self.counts(found), std::cmp::Reverse(found.validity)));
+        others.sort_by_key(|diagnostic| (!self.counts(diagnostic), std::cmp::Reverse(diagnostic.validity)));
         if let Some(subject) = &subject
-            && let Some(at) = others.iter().position(|found| subject.is_like(found))
+            && let Some(at) = others.iter().position(|diagnostic| subject.is_like(diagnostic))
         {
             others.remove(at);
         }
-        let is_context = |found: &mut &Diagnostic| {
-            [Finding::EXCEPTION, Finding::MACHINE].contains(&found.checker) || found.is_warning_with_cause()
+        let is_context = |diagnostic: &mut &Diagnostic| {
+            [Finding::EXCEPTION, Finding::MACHINE].contains(&diagnostic.checker) || diagnostic.is_warning_with_cause()
         };
         let context = others.extract_if(.., is_context).collect();
 
@@ -129,8 +131,8 @@ impl<'a> Report<'a> {
 
     /// The first warning with a cause, or else the first warning.
     fn main_warning(&self) -> Option<Diagnostic> {
-        let warnings = self.diagnostics.iter().filter(|found| self.counts(found) && found.only_warns());
-        warnings.min_by_key(|found| found.cause.is_none()).cloned()
+        let warnings = self.diagnostics.iter().filter(|diagnostic| self.counts(diagnostic) && diagnostic.only_warns());
+        warnings.min_by_key(|diagnostic| diagnostic.cause.is_none()).cloned()
     }
 
     /// The first limit that a run misses, if it has the settings of a challenge and obeys Maelstrom's rules.
@@ -158,7 +160,9 @@ impl<'a> Report<'a> {
     /// The reason for a valid verdict: what was checked, and which findings were ignored.
     fn checks(&self) -> String {
         let mut text = "all checks passed".to_owned();
-        let is_ignored = |found: &&Diagnostic| facts::ignored(self, found.checker) && found.validity != Validity::Valid;
+        let is_ignored = |diagnostic: &&Diagnostic| {
+            facts::ignored(self, diagnostic.checker) && diagnostic.validity != Validity::Valid
+        };
         let ignored = self.diagnostics.iter().filter(is_ignored).count();
         if ignored > 0 {
             text += &format!(", except for {}", plural(ignored, "ignored finding"));
@@ -173,7 +177,7 @@ impl<'a> Report<'a> {
         let workload = self.settings.workload;
         let is_in_maelstrom = [Workload::GSet, Workload::PnCounter].contains(&workload)
             || CHALLENGES.iter().any(|challenge| challenge.workload == workload);
-        let is_noticed = self.diagnostics.iter().any(|found| found.maelstrom == Maelstrom::Checks);
+        let is_noticed = self.diagnostics.iter().any(|diagnostic| diagnostic.maelstrom == Maelstrom::Checks);
         if is_noticed || !is_in_maelstrom {
             return None;
         }

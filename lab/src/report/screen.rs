@@ -205,8 +205,8 @@ fn add_verdict(page: &mut Page, run: &Report<'_>, lead: &Lead<'_>) {
             page.entry("", Paint::Plain, &printable(text), 4);
         }
     }
-    for found in &lead.context {
-        page.entry(&format!("! {}", found.checker), Paint::Unsure, &printable(&found.symptom), 4);
+    for diagnostic in &lead.context {
+        page.entry(&format!("! {}", diagnostic.checker), Paint::Unsure, &printable(&diagnostic.symptom), 4);
     }
 
     page.entry("", Paint::Plain, &printable(&facts::settings(run)), 2);
@@ -218,8 +218,10 @@ fn add_other_findings(page: &mut Page, run: &Report<'_>, lead: &Lead<'_>) {
     let (consequences, mut others): (Vec<&Diagnostic>, Vec<_>) =
         lead.others.iter().partition(|finding| finding.follows);
     // Several checkers may have noticed the same mistake.
-    others.retain(|found| {
-        lead.subject.as_ref().is_none_or(|subject| subject.rule != found.rule || subject.checker == found.checker)
+    others.retain(|diagnostic| {
+        lead.subject
+            .as_ref()
+            .is_none_or(|subject| subject.rule != diagnostic.rule || subject.checker == diagnostic.checker)
     });
 
     let labels: Vec<Label> = others.iter().take(MAX_FINDINGS).map(|finding| label(run, finding)).collect();

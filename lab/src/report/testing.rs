@@ -272,9 +272,9 @@ fn messages(plan: &Plan, rng: &mut Rng, trace: &mut Trace) {
     }
     trace.messages.sort_by_key(|message| message.sent_us);
     for i in 0..trace.messages.len() {
-        trace.journeys.leaves(vec![i as i64 % 90, i as i64 % 90 + 1, 1_000]);
+        trace.journeys.record_send(vec![i as i64 % 90, i as i64 % 90 + 1, 1_000]);
         if i % 12 != 5 {
-            trace.journeys.ends(i, End::Arrived, SECOND / 10);
+            trace.journeys.record_end(i, End::Arrived, SECOND / 10);
         }
     }
     trace.net = NetCounts {

@@ -9,24 +9,27 @@ pub(crate) struct Failure<'a>(&'a Diagnostic);
 impl<'a> Failure<'a> {
     /// The worst failure of a run. `None` if the run is valid.
     pub(crate) fn of(settings: &Settings, run: &'a Diagnosis) -> Option<Self> {
-        let counts = |found: &&Diagnostic| {
-            found.validity == run.judgement.validity && !settings.ignore.iter().any(|name| name == found.checker)
+        let counts = |diagnostic: &&Diagnostic| {
+            diagnostic.validity == run.judgement.validity
+                && !settings.ignore.iter().any(|name| name == diagnostic.checker)
         };
-        run.diagnostics.iter().find(counts).filter(|found| found.validity != Validity::Valid).map(Self)
+        run.diagnostics.iter().find(counts).filter(|diagnostic| diagnostic.validity != Validity::Valid).map(Self)
     }
 
     /// Whether another run breaks the same rule, and nothing worse. A run in which nothing was acknowledged does not
     /// count, because it fails for other reasons.
     pub(crate) fn is_in(&self, run: &Diagnosis) -> bool {
-        let is_empty = |found: &Diagnostic| found.checker == Finding::ACKNOWLEDGED;
+        let is_empty = |diagnostic: &Diagnostic| diagnostic.checker == Finding::ACKNOWLEDGED;
         run.judgement.validity == self.0.validity
             && (is_empty(self.0) || !run.diagnostics.iter().any(is_empty))
-            && run.diagnostics.iter().any(|found| found.is_like(self.0))
+            && run.diagnostics.iter().any(|diagnostic| diagnostic.is_like(self.0))
     }
 
     /// Formats the matching finding of another run as one line.
     pub(crate) fn shown(&self, run: &Diagnosis) -> String {
-        let found = run.diagnostics.iter().find(|found| found.is_like(self.0));
-        found.map_or_else(String::new, |found| format!("{}: {}\n", found.checker, found.finding().message))
+        let diagnostic = run.diagnostics.iter().find(|diagnostic| diagnostic.is_like(self.0));
+        diagnostic.map_or_else(String::new, |diagnostic| {
+            format!("{}: {}\n", diagnostic.checker, diagnostic.finding().message)
+        })
     }
 }

@@ -21,7 +21,7 @@ impl Challenge {
     /// Applies the rules of the challenge in order. The first that the run breaks decides; `None` if it breaks none.
     pub(crate) fn failure(&self, run: &Report<'_>) -> Option<Failure> {
         // 1. The nodes do not flood each other. A flood overloads any machine, so nothing excuses it.
-        if let Some(flood) = run.diagnostics.iter().find(|found| found.is_harmful_flood()) {
+        if let Some(flood) = run.diagnostics.iter().find(|diagnostic| diagnostic.is_harmful_flood()) {
             return Some(Failure { reason: flood.symptom.clone(), ..Failure::invalid(flood.clone()) });
         }
 
@@ -53,8 +53,8 @@ impl Challenge {
     /// Turns a failure into "not judged" if the machine was overloaded, and that alone can explain it.
     fn allow_for_overload(&self, run: &Report<'_>, mut failure: Failure) -> Failure {
         let is_overloaded =
-            failure.is_overloaded || run.diagnostics.iter().any(|found| found.checker == Finding::MACHINE);
-        if is_overloaded && self.is_only_slow(run) {
+            failure.is_overloaded || run.diagnostics.iter().any(|diagnostic| diagnostic.checker == Finding::MACHINE);
+        if is_overloaded && self.can_blame_machine(run) {
             failure.validity = Validity::Unknown;
             failure.diagnostic.cause = None;
         }
@@ -64,14 +64,16 @@ impl Challenge {
     }
 
     /// Whether a slow machine alone can explain a failed run.
-    pub(crate) fn is_only_slow(&self, run: &Report<'_>) -> bool {
+    pub(crate) fn can_blame_machine(&self, run: &Report<'_>) -> bool {
         let Run { judgement, history, trace, settings, .. } = **run;
         if run.diagnostics.iter().any(Diagnostic::is_fatal) {
             return false;
         }
 
         // A flood or a forwarding loop overloads any machine.
-        if run.diagnostics.iter().any(|found| found.rule == Diagnostic::FLOOD) || trace.forwarding_loop().is_some() {
+        if run.diagnostics.iter().any(|diagnostic| diagnostic.rule == Diagnostic::FLOOD)
+            || trace.forwarding_loop().is_some()
+        {
             return false;
         }
 
@@ -112,7 +114,9 @@ impl Challenge {
 
 /// The failure of running nodes that answered no final read.
 fn silent_nodes<'a>(run: &'a Report<'_>) -> Option<&'a Diagnostic> {
-    run.diagnostics.iter().find(|found| found.rule == Diagnostic::SILENT_NODES && found.validity == Validity::Invalid)
+    run.diagnostics
+        .iter()
+        .find(|diagnostic| diagnostic.rule == Diagnostic::SILENT_NODES && diagnostic.validity == Validity::Invalid)
 }
 
 /// Illustrates a missed limit with the messages by type, or else with the route of the slowest value.
@@ -208,8 +212,8 @@ mod tests {
             run.add(0, 0, 0, 7);
             for hop in 0..hops {
                 run.message(u64::from(hop) * (100 + wait_ms) + wait_ms, hop);
-                run.trace.journeys.leaves(vec![7]);
-                run.trace.journeys.ends(hop as usize, End::Arrived, 100_000);
+                run.trace.journeys.record_send(vec![7]);
+                run.trace.journeys.record_end(hop as usize, End::Arrived, 100_000);
             }
             let mut sample = testing::Sample { history: run.history, trace: run.trace, ..testing::quiet_run() };
             sample.judgement.set.as_mut().unwrap().stable_latency_ms.max = 800.0;

@@ -26,8 +26,8 @@ fn sample() -> Sample {
     ];
     for (i, (from, to, at_ms, end, value)) in messages.into_iter().enumerate() {
         trace.messages.push(PeerMessage { sent_us: at_ms * MS, from, to, bytes: 80 });
-        trace.journeys.leaves(vec![value]);
-        trace.journeys.ends(i, end, if end == End::Arrived { 100 * MS } else { 0 });
+        trace.journeys.record_send(vec![value]);
+        trace.journeys.record_end(i, end, if end == End::Arrived { 100 * MS } else { 0 });
     }
     trace.arrivals.insert(7, vec![101 * MS, 210 * MS, 400 * MS, NEVER, NEVER]);
     trace.faults.push(FaultEvent {

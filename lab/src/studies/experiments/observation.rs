@@ -226,8 +226,8 @@ impl Observation {
     /// The worst failure that a checker has found.
     pub(super) fn failure(&self) -> Option<&Diagnostic> {
         // A run that consists of probes has no operations to judge.
-        let is_judged = |found: &&Diagnostic| found.checker == "protocol" || !self.history.ops.is_empty();
-        self.findings().filter(is_judged).find(|found| found.validity != Validity::Valid)
+        let is_judged = |diagnostic: &&Diagnostic| diagnostic.checker == "protocol" || !self.history.ops.is_empty();
+        self.findings().filter(is_judged).find(|diagnostic| diagnostic.validity != Validity::Valid)
     }
 
     /// The worst thing that the nodes did wrong, if any.

@@ -52,8 +52,8 @@ impl Figures {
             warnings: judgement
                 .findings
                 .iter()
-                .filter(|found| found.only_warns())
-                .map(|found| found.message.clone())
+                .filter(|finding| finding.only_warns())
+                .map(|finding| finding.message.clone())
                 .collect(),
             messages_per_op: judgement.messages_per_op,
             bytes_per_op: judgement.bytes_per_op,

@@ -158,6 +158,10 @@ fn a_lost_update_is_the_cause_only_if_it_overwrote_the_missing_message() {
 fn only_an_irreversible_anomaly_ends_a_run() {
     for (steps, ends) in [(&["S a0", "S b0"][..], true), (&["S a0"], false), (&["S a0", "S b1", "P b1"], false)] {
         let run = run(steps);
-        assert_eq!(crate::judge::has_failed(&run.settings, &run.history, &run.trace, 0), ends, "{steps:?}");
+        assert_eq!(
+            crate::judge::has_irreversible_failure(&run.settings, &run.history, &run.trace, 0),
+            ends,
+            "{steps:?}"
+        );
     }
 }

@@ -376,14 +376,14 @@ mod tests {
         let mut run = Run::new(Workload::Broadcast, 2);
         run.add(0, 100, 101, 7);
         run.message(101, 0);
-        run.trace.journeys.leaves(vec![7]);
+        run.trace.journeys.record_send(vec![7]);
         run.fault(5_000, FaultChange::Heal);
         run.read(1, 20_000, 20_001, &[]);
         let found = run.diagnostic("convergence");
         assert!(found.cause.unwrap().starts_with("no node sent 7 to n1 again after the heal"));
         let events: Vec<Event> = found.evidence.events.iter().map(|(event, _)| *event).collect();
         assert_eq!(events, [Event::Request(0), Event::Reply(1), Event::Fault(0), Event::Message(0)]);
-        run.trace.journeys.ends(0, crate::trace::End::Arrived, 0);
+        run.trace.journeys.record_end(0, crate::trace::End::Arrived, 0);
         assert!(run.diagnostic("convergence").cause.unwrap().starts_with("n1 received 7"));
     }
 }

@@ -29,7 +29,8 @@ pub(super) fn explain(view: &View<'_>, node: usize, values: &[i64], read: Option
     let (unseen, arrived): (Vec<i64>, Vec<i64>) = values.iter().partition(|value| never_arrived(view, node, **value));
     let candidates = arrived.iter().take(MAX_TRACED).chain(unseen.iter().take(MAX_TRACED));
     let mut traced = candidates.filter_map(|value| explain_value(view, &learning, node, *value, read));
-    let explanation = traced.clone().find(|found| found.cause.is_some()).or_else(|| traced.next()).unwrap_or_default();
+    let explanation =
+        traced.clone().find(|candidate| candidate.cause.is_some()).or_else(|| traced.next()).unwrap_or_default();
 
     let some = format!("{} of {}", values.len(), count(sets(view).elements.len().max(values.len()), "value"));
     let name = view.node(node);
@@ -214,8 +215,8 @@ mod tests {
             run.trace.arrivals.insert(value, vec![101_000, if has_arrived { 102_000 } else { NEVER }]);
         }
         run.message(102, 0);
-        run.trace.journeys.leaves(visible.to_vec());
-        run.trace.journeys.ends(0, End::Arrived, 0);
+        run.trace.journeys.record_send(visible.to_vec());
+        run.trace.journeys.record_end(0, End::Arrived, 0);
         run.read(1, 20_000, 20_001, returned);
         run.diagnostic("convergence")
     }
