@@ -10,7 +10,7 @@ use crate::diagnostic::{Event, Evidence, Explanation};
 use crate::history::{Call, Op};
 use crate::settings::{Micros, SECOND};
 use crate::trace::log::{Logged, Party, joined_messages};
-use crate::trace::patterns::ServiceCall;
+use crate::trace::patterns::{LostUpdate, ServiceCall};
 use crate::trace::{Complaint, Misdeed};
 
 /// A message that a node sends within this time of a request, or of its reply, is taken to be sent for that request.
@@ -41,16 +41,14 @@ impl View<'_> {
         during: RangeInclusive<Micros>,
         is_relevant: impl Fn(&Logged, &Logged) -> bool,
     ) -> Option<Explanation> {
-        let [first, second] = self.trace.lost_update(self.settings, during, is_relevant)?;
-        let [first_read, first_reply, first_write] = first;
-        let [second_read, second_reply, second_write] = second;
+        let LostUpdate { first, second } = self.trace.lost_update(self.settings, during, is_relevant)?;
 
         let entries = &self.trace.journeys.log.entries;
-        let value = entries[first_reply].json()["value"].to_string();
-        let key = entries[first_write].json()["key"].to_string();
-        let store = entries[first_write].to.name(self.settings);
-        let writer = entries[first_write].from.name(self.settings);
-        let overwriter = entries[second_write].from.name(self.settings);
+        let value = entries[first.reply].json()["value"].to_string();
+        let key = entries[first.write].json()["key"].to_string();
+        let store = entries[first.write].to.name(self.settings);
+        let writer = entries[first.write].from.name(self.settings);
+        let overwriter = entries[second.write].from.name(self.settings);
         let who = if writer == overwriter {
             format!("Two handlers of {writer}")
         } else {
@@ -58,8 +56,8 @@ impl View<'_> {
         };
 
         let evidence = Evidence::default()
-            .noted(Event::Logged(second_write), format!("overwrites the write of {writer}"))
-            .with([first_write, first_reply, second_reply, first_read, second_read].map(Event::Logged));
+            .noted(Event::Logged(second.write), format!("overwrites the write of {writer}"))
+            .with([first.write, first.reply, second.reply, first.read, second.read].map(Event::Logged));
         let cause = format!(
             "a read and then a write loses updates. {who} both read {value:.40} from {key:.40} in {store}, and then \
              wrote. Use `cas`, and retry if it fails."

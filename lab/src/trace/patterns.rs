@@ -22,7 +22,24 @@ const BUSY_PAUSE_US: Micros = SECOND / 20;
 const SERVICE_MESSAGES: usize = 6;
 
 /// The log entries of a read from a store, its reply, and the write that followed.
-pub(crate) type Update = [usize; 3];
+pub(crate) struct Update {
+    pub read: usize,
+    pub reply: usize,
+    pub write: usize,
+}
+
+/// Two updates of a key that started from the same value, so that the second overwrote the first.
+pub(crate) struct LostUpdate {
+    pub first: Update,
+    pub second: Update,
+}
+
+/// The log entries of a read from a store, its outdated reply, and the write that the reply missed.
+pub(crate) struct StaleRead {
+    pub read: usize,
+    pub reply: usize,
+    pub newest_write: usize,
+}
 
 /// An answered read from a store that no write has followed yet.
 struct OpenRead {
@@ -42,7 +59,7 @@ struct ReadThenWrite {
 
 impl ReadThenWrite {
     fn entries(&self) -> Update {
-        [self.read.request, self.read.reply, self.write]
+        Update { read: self.read.request, reply: self.read.reply, write: self.write }
     }
 }
 
@@ -166,9 +183,8 @@ impl Trace {
         during.filter(move |(_, entry)| matches!(end(entry), Some((End::Cut | End::Lost | End::ToDead, _))))
     }
 
-    /// Finds a key of `seq-kv` whose last read by a node returned an old value, although the load had ended. Returns
-    /// the log entries of the reply, the newest write and the read.
-    pub(crate) fn stale_read(&self, settings: &Settings, node: usize, until_us: Micros) -> Option<[usize; 3]> {
+    /// Finds a key of `seq-kv` whose last read by a node returned an old value, although the load had ended.
+    pub(crate) fn stale_read(&self, settings: &Settings, node: usize, until_us: Micros) -> Option<StaleRead> {
         let store =
             Party::Server(settings.seats() + Service::ALL.iter().position(|service| *service == Service::SeqKv)?);
 
@@ -201,7 +217,7 @@ impl Trace {
             } else if entry.to == Party::Server(node) && entry.sent_us >= self.healed_us {
                 // A later read that is fresh replaces a stale one.
                 let newer = newest.get(&key).filter(|(_, value)| *value != body["value"]);
-                stale.insert(key, newer.map(|(write, _)| [at, *write, request]));
+                stale.insert(key, newer.map(|(write, _)| StaleRead { read: request, reply: at, newest_write: *write }));
             }
         }
         stale.into_values().flatten().next()
@@ -213,7 +229,7 @@ impl Trace {
         settings: &Settings,
         period: RangeInclusive<Micros>,
         is_relevant: impl Fn(&Logged, &Logged) -> bool,
-    ) -> Option<[Update; 2]> {
+    ) -> Option<LostUpdate> {
         let is_service = |party| matches!(party, Party::Server(server) if server >= settings.seats());
         let log = &self.journeys.log;
 
@@ -244,7 +260,7 @@ impl Trace {
                     && first.read.value == second.read.value
                     && is_relevant(&log.entries[first.write], entry)
                 {
-                    return Some([first.entries(), second.entries()]);
+                    return Some(LostUpdate { first: first.entries(), second: second.entries() });
                 }
                 latest.insert(key, second);
             }

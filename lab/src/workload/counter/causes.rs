@@ -17,9 +17,11 @@ pub(super) fn explain(view: &View<'_>, read: &Op, shortfall: i128, are_all_wrong
         || view.lost_update(0..=view.trace.final_us, is_total).or_else(|| explain_refused_cas(view, shortfall));
     if are_all_wrong && let Some(explanation) = in_store() {
         failure.explain(explanation);
-    } else if let Some(entries) = view.trace.stale_read(view.settings, read.node, read.completed_us) {
-        let [reply, write, request] = entries.map(Event::Logged);
-        failure.evidence = Evidence::default().noted(reply, "stale").noted(write, "the newest value").with([request]);
+    } else if let Some(stale) = view.trace.stale_read(view.settings, read.node, read.completed_us) {
+        failure.evidence = Evidence::default()
+            .noted(Event::Logged(stale.reply), "stale")
+            .noted(Event::Logged(stale.newest_write), "the newest value")
+            .with([Event::Logged(stale.read)]);
         failure.cause = Some(
             "a stale read. Only a request that changes seq-kv, such as a write of a new value, advances a node to the \
              newest state."
