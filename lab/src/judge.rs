@@ -2,6 +2,10 @@
 //!
 //! The result is the lab's verdict, VALID, INVALID or NOT JUDGED. A challenge is decided afterwards, from the same
 //! findings, in `report/challenges/failure.rs`.
+//!
+//! Each checker returns a `Found`, with its statistics and its `Diagnostic`s. A [`Finding`] is the public form of a
+//! diagnostic, without the evidence. The [`Judgement`] has the verdict and all findings, and a `Diagnosis` is a
+//! judgement with its diagnostics.
 
 use clap::ValueEnum as _;
 

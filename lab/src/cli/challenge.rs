@@ -1,6 +1,13 @@
 //! `rumormill-lab challenge`: runs a challenge's official commands, those with partitions under several schedules.
 //!
 //! This module chooses the runs and prints their results. [`Challenge::failure`] decides whether a run passes.
+//!
+//! A *part* is one official command, and one entry of [`CHALLENGES`]. Only 3d and 3e have two parts. Each run takes
+//! these steps:
+//!
+//! 1. `Runner::run` gives the schedule to a [`Bench`].
+//! 2. `test::test_while` runs the processes, and then the checkers.
+//! 3. `Screen::report` prints the verdict of `Report::lead`, which calls [`Challenge::failure`].
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -28,14 +35,14 @@ use crate::trace::Misdeed;
 /// The faults of one run.
 struct Schedule {
     name: &'static str,
-    /// In the format of `--schedule`.
+    /// In the format of `--schedule`: each line begins with a time in seconds.
     faults: &'static str,
 }
 
 const NO_FAULTS: Schedule = Schedule { name: "no faults", faults: "" };
 
-/// Maelstrom can produce each of these schedules. The last two end with the load, so that no later request prompts a
-/// node to retry.
+/// Maelstrom can produce each of these schedules. The last two have no final `heal`: their partition lasts until the
+/// load ends, so that no later request prompts a node to retry.
 const PARTITIONS: [Schedule; 3] = [
     Schedule { name: "a long partition", faults: "0 partition majority\n19 heal" },
     Schedule { name: "a ring", faults: "0 partition majorities-ring\n9 heal\n11 partition majorities-ring" },
@@ -202,6 +209,8 @@ impl Runner<'_> {
                 parse_schedule(schedule.faults, settings.nodes).map_err(|error| error.to_string())?;
         }
 
+        // Broken or missing replies, a wrong result and a flood end the run early. A missing value does not, because
+        // it may still arrive before the final reads.
         let mut bench = Bench::new(settings);
         bench.stop_when(cannot_pass, 0);
         bench.stop_when(has_irreversible_failure, CHECK_INTERVAL_US);
@@ -210,6 +219,7 @@ impl Runner<'_> {
             bench.end_when_converged();
         }
 
+        // Abort this run as soon as a parallel one has failed.
         let go = || match self.failed_early.get() {
             Some(_) => Go::ToTheEnd,
             None => Go::after(self.stop.load(Ordering::Relaxed)),
@@ -225,6 +235,7 @@ impl Runner<'_> {
         Ok(tested)
     }
 
+    /// Whether a run has failed in a way that the load of the parallel runs can explain.
     fn may_pass_alone(&self, tested: &Tested) -> bool {
         let report = tested.report("", Some(self.part));
         !self.part.only_needs_convergence()

@@ -176,6 +176,7 @@ fn run_with_processes(
 
     let folder = new_folder(&run.results, &settings)?;
     let mut answer = experiment(&settings, &|bench| {
+        // The first interrupt already aborts the run.
         let go = || if stop.load(Ordering::Relaxed) == 0 { Go::On } else { Go::ToTheEnd };
         let (settings, history, trace) = test::run_with_progress(&folder, bench, &candidate, false, None, &go)?;
         if trace.is_cut_short { Err(INTERRUPTED.to_owned()) } else { Ok((settings, history, trace)) }

@@ -196,7 +196,8 @@ pub(super) enum Broken {
 pub(super) fn maelstrom_failure(run: &Run<'_>) -> Option<MaelstromFailure> {
     let judgement = run.judgement;
 
-    // The findings are sorted, so the first is the most important one.
+    // `is_checked_by_maelstrom` is false for warnings and remarks. The findings are sorted, so the first match is the
+    // most important failure.
     if let Some(at) = judgement.findings.iter().position(Finding::is_checked_by_maelstrom) {
         // A node that fails before it can be judged has not passed.
         let finding = &judgement.findings[at];

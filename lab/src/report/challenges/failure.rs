@@ -1,7 +1,8 @@
 //! Decides whether a run has failed a challenge. [`Challenge::failure`] lists the rules.
 //!
 //! Its input is the diagnostics of [`crate::judge`], which has already run the checkers. For example, a value that a
-//! partition has dropped is reported by `workload/set/convergence.rs`, and fails challenge 3c by the second rule.
+//! partition has dropped is reported by `workload/set/convergence.rs`, and fails challenge 3c by the second rule. If
+//! the very last read misses a value, `set_full.rs` reports the loss too, and its diagnostic is the one shown.
 
 use super::super::limits::{Broken, Latency, Limit, MaelstromFailure, Part, Verdict, maelstrom_failure};
 use super::super::text::{cut_at_word, plural, printable};

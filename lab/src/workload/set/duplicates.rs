@@ -1,6 +1,6 @@
 //! Checks that no reply lists a value twice.
 //!
-//! Maelstrom does not check this.
+//! Maelstrom does not check this in effect: Jepsen's set-full looks for duplicates, but its condition never holds.
 
 use std::collections::BTreeMap;
 
