@@ -44,7 +44,7 @@ struct Sample {
 }
 
 /// The keys of one database that have a TTL.
-struct Expiring {
+struct TtlEstimate {
     keys: usize,
     mean_ttl_ms: u64,
 }
@@ -64,7 +64,7 @@ fn sample<'k>(view: View<'_, Heap>, keys: impl Iterator<Item = Key<'k>>) -> PerD
 }
 
 /// Counts the keys with a TTL if there are few, and otherwise extrapolates from slots all over the store.
-fn estimate_expiring(view: View<'_, Heap>) -> PerDatabase<Expiring> {
+fn estimate_expiring(view: View<'_, Heap>) -> PerDatabase<TtlEstimate> {
     let counted = sample(view, view.expiring_keys().take(EXPIRING_SAMPLES));
 
     let has_more = view.expiring_keys().nth(EXPIRING_SAMPLES).is_some();
@@ -79,7 +79,7 @@ fn estimate_expiring(view: View<'_, Heap>) -> PerDatabase<Expiring> {
         let all_keys = view.len(database as u8);
         let extrapolated = all_keys * sampled.expiring_keys / sampled.keys.max(1);
         let for_mean = if sampled.expiring_keys > 0 { sampled } else { counted };
-        Expiring {
+        TtlEstimate {
             keys: extrapolated.max(counted.expiring_keys).min(all_keys),
             mean_ttl_ms: (for_mean.ttl_sum_ms / for_mean.expiring_keys.max(1) as u128) as u64,
         }
