@@ -72,9 +72,12 @@ fn write_values<S: Application, W: Sink>(out: &mut Out<'_, W>, source: &Source<'
 impl<S: Application> ClientProtocol<S> {
     #[inline(always)]
     pub(super) fn broadcast(&mut self, message: &Message<'_>, cx: &mut Context<'_, S>) -> Answered {
-        match message.src.as_ref().and_then(|src| cx.engine.requesting_peer(src)) {
-            Some(peer) => insert_from_peer(message, peer, cx)?,
-            None => insert(message, Key::Message, cx)?,
+        if let Some(src) = &message.src
+            && let Some(peer) = cx.engine.requesting_peer(src)
+        {
+            insert_from_peer(message, peer, cx)?;
+        } else {
+            insert(message, Key::Message, cx)?;
         }
         self.acknowledge_broadcast(cx)
     }
@@ -122,6 +125,7 @@ fn insert_text<S: Application>(message: &Message<'_>, key: Key, cx: &mut Context
 
 /// Adds the value that a node of another implementation passes on as a `broadcast`.
 #[cold]
+#[inline(never)]
 fn insert_from_peer<S: Application>(
     message: &Message<'_>,
     peer: NodeIndex,

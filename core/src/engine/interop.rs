@@ -35,6 +35,7 @@ impl<S: Product> Engine<S> {
     }
 
     #[cold]
+    #[inline(never)]
     fn find_escaped_peer(&self, src: &Str<'_>) -> Option<NodeIndex> {
         self.peer(src.unescape(&mut Id::new())?)
     }

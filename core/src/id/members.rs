@@ -44,8 +44,8 @@ pub struct Members<S: Storage> {
 
 /// One bit that depends on the first byte of an id.
 #[inline(always)]
-fn initial_bit(id: &[u8]) -> u64 {
-    id.first().map_or(0, |initial| 1 << (initial % 64))
+const fn initial_bit(initial: u8) -> u64 {
+    1 << (initial % 64)
 }
 
 impl<S: Storage> core::fmt::Debug for Members<S> {
@@ -69,7 +69,7 @@ impl<S: Storage> Members<S> {
             me: NodeIndex(0),
             fingerprint: 0,
             // An id in JSON can start with an escape, which may stand for any character.
-            initials: S::Chosen::new(initial_bit(b"\\")),
+            initials: S::Chosen::new(initial_bit(b'\\')),
         }
     }
 
@@ -109,8 +109,10 @@ impl<S: Storage> Members<S> {
         }
         self.spans.push(span).map_err(|_| NotACluster::TooMany)?;
 
-        if let Some(initials) = self.initials.as_deref_mut() {
-            *initials |= initial_bit(id.as_bytes());
+        if let Some(initials) = self.initials.as_deref_mut()
+            && let Some(initial) = id.bytes().next()
+        {
+            *initials |= initial_bit(initial);
         }
         Ok(())
     }
@@ -227,7 +229,9 @@ impl<S: Storage> Members<S> {
     /// False only if no node has this id, given in JSON without quotes. It spares most clients a lookup. O(1).
     #[inline(always)]
     pub(crate) fn may_contain(&self, json_id: &[u8]) -> bool {
-        self.initials.as_deref().is_none_or(|initials| initials & initial_bit(json_id) != 0)
+        let Some(initials) = self.initials.as_deref() else { return true };
+        let [initial, ..] = json_id else { return false };
+        initials & initial_bit(*initial) != 0
     }
 
     /// Looks up a node by id, whether or not it is a member.

@@ -4,10 +4,12 @@
 //! stores with different keys would refuse each other's keys, and later each other's tombstones, so that no deletion
 //! could ever free a slot. The capacities therefore limit only a node's own writes.
 
-use super::Engine;
+use super::{Engine, Reading};
 use crate::causality::{Dot, Entry};
+use crate::gossip::DotRange;
 use crate::replicated::{Bound, Outcome, Product, Refused};
 use crate::storage::Limits;
+use crate::wire::gossip::Lists;
 
 /// The store grows until it holds this many full stores, such as those of the sides of a partition.
 const FULL_STORES_MAX: usize = 5;
@@ -19,19 +21,29 @@ fn next_headroom(headroom: usize, capacity: usize, table_max: usize) -> usize {
 }
 
 impl<S: Product> Engine<S> {
-    /// Merges a peer's entry, and grows the store if that is necessary and possible.
-    #[inline(always)]
-    pub(in crate::engine) fn merge_with_headroom(&mut self, dot: Dot, entry: &Entry<'_>) -> Outcome {
+    /// Merges a peer's entry for which a capacity was `full`, if the store can grow, and reports the outcome.
+    #[cold]
+    #[inline(never)]
+    pub(in crate::engine) fn grow_and_merge<'m, L: Lists<'m>>(
+        &mut self,
+        reading: &mut Reading<'_, 'm, L>,
+        full: Bound,
+        dot: Dot,
+        entry: &Entry<'_>,
+    ) -> Outcome {
         // The loop ends, because each capacity grows only a few times.
-        loop {
-            let outcome = self.replica.merge(dot, entry);
-            let Outcome::Refused(Refused::Full(full)) = outcome else { return outcome };
-
-            let has_grown = S::ADJUSTABLE && self.try_grow_store(full);
+        let mut outcome = Outcome::Refused(Refused::Full(full));
+        while let Outcome::Refused(Refused::Full(full)) = outcome {
+            let has_grown = self.try_grow_store(full);
             if !has_grown {
-                return outcome;
+                break;
             }
+            outcome = self.replica.merge(dot, entry);
         }
+
+        let range = DotRange::dot(dot, Some(reading.incoming.from()));
+        self.report_outcome(reading, range, outcome, Some(entry));
+        outcome
     }
 
     /// Adds headroom to the capacity that is `full`. Returns false if it has reached its maximum, or the memory is not

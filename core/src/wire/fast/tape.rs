@@ -81,13 +81,11 @@ impl Recorder for Recording<'_> {
 
     #[inline]
     fn push(&mut self, int: i64, end: usize) {
-        if self.list.is_full {
-            return;
-        }
-
-        match self.list.integers.push(int as u32) {
-            Ok(()) => self.run.end = end - self.base,
-            Err(_) => self.list.is_full = true,
+        let is_recorded = if self.list.is_full { false } else { self.list.integers.push(int as u32).is_ok() };
+        if is_recorded {
+            self.run.end = end - self.base;
+        } else {
+            self.list.is_full = true;
         }
     }
 
