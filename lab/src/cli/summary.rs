@@ -85,10 +85,17 @@ impl RunSummary {
         let Diagnosis { judgement, diagnostics } = diagnosis;
         let worst = judgement.findings.iter().find(|finding| finding.validity == judgement.validity);
         let is_split = diagnostics.iter().any(|diagnostic| diagnostic.rule == SPLIT_BY_TURNOVER);
+        let has_wrong_members = diagnostics
+            .iter()
+            .any(|diagnostic| diagnostic.checker == "members" && diagnostic.validity == Validity::Invalid);
+        // The others keep probing a member whose departure was undone.
+        let is_departure_undone = done.trace.journeys.has_lowered_incarnation && has_wrong_members;
+
         let is_limit = |diagnostic: &Diagnostic| {
             diagnostic.rule == DELETED_DURING_TURNOVER
                 || is_split && may_follow_from_a_split(diagnostic)
                 || done.trace.journeys.has_repeated_incarnation && may_follow_from_a_repeated_incarnation(diagnostic)
+                || is_departure_undone && ["members", "silence"].contains(&diagnostic.checker)
                 || full_stores::explain(done, diagnostic.rule)
         };
 
@@ -204,7 +211,7 @@ pub(super) fn summary(summaries: &[RunSummary], took: f64) -> String {
         // Writing to a string cannot fail.
         let _ = writeln!(
             text,
-            "{limits} of the invalid runs met a documented limit of membership changes, stopped clocks or full stores"
+            "{limits} of the invalid runs met a documented limit of membership changes, wrong clocks or full stores"
         );
     }
 

@@ -435,13 +435,17 @@ fn small_store_with_a_disk_evicts_with_every_seed() {
 }
 
 #[test]
-fn two_replacements_under_a_stopped_clock_are_a_documented_limit() {
-    let schedule = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("stopped-clock.schedule");
-    std::fs::write(schedule, "1 clock n1 rate 0\n2 replace n1\n4 replace n1\n").unwrap();
-    let command =
-        "sim -w unique-ids --node-count 3 --rate 10 --time-limit 6 --seeds 2 --schedule stopped-clock.schedule";
+fn starts_without_state_under_a_stopped_or_late_clock_are_a_documented_limit() {
+    let stopped = "1 clock n1 rate 0\n2 replace n1\n4 replace n1\n";
+    let late = "1 join n3\n3 clock n1 -400\n3 leave n1\n3.9 kill n1\n6 restart n1\n";
 
-    let (status, out, err) = crate::cli::lab(&command.split(' ').collect::<Vec<_>>());
-    assert_eq!(status, Some(1), "{out}{err}");
-    assert!(out.contains("2 of the invalid runs met a documented limit"), "{out}");
+    for (schedule, load) in [(stopped, "-w unique-ids --rate 10"), (late, "-w kv --rate 1 --latency 400")] {
+        std::fs::write(std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("starts.schedule"), schedule).unwrap();
+        let command =
+            format!("sim {load} --node-count 3 --network precise --time-limit 8 --seeds 2 --schedule starts.schedule");
+
+        let (status, out, err) = crate::cli::lab(&command.split(' ').collect::<Vec<_>>());
+        assert_eq!(status, Some(1), "{out}{err}");
+        assert!(out.contains("2 of the invalid runs met a documented limit"), "{out}");
+    }
 }
