@@ -50,6 +50,8 @@ const TICK: Duration = Duration::from_millis(100);
 const STDERR_INTERVAL: Duration = Duration::from_millis(20);
 /// The lab counts as late when it wakes this long after its deadline.
 const LATE_US: Micros = 20_000;
+/// The lab also counts as late if its own work before a wait takes this long.
+const STALLED_WORK_US: Micros = 1_000_000;
 /// The environment variable that names a node's data directory. The built-in node reads it.
 const DATA_DIR: &str = "RUMORMILL_DATA_DIR";
 /// The placeholder for the data directory in arguments, for programs that do not read the variable.
@@ -224,7 +226,8 @@ impl Processes<'_, '_> {
         let mut stderr_read = Instant::now();
 
         while let Some(due) = bench.poll_timeout() {
-            let late_us = now().saturating_sub(awaited_us);
+            let woke_us = now();
+            let late_us = woke_us.saturating_sub(awaited_us);
             if late_us >= LATE_US && awaited_us > 0 {
                 bench.note_late(now(), late_us);
             }
@@ -254,7 +257,13 @@ impl Processes<'_, '_> {
 
             let due = bench.poll_timeout().unwrap_or(due);
             let wait = Duration::from_micros(due.saturating_sub(now())).min(TICK).min(stderr_interval);
-            awaited_us = now() + wait.as_micros() as Micros;
+
+            // A suspension during the work above misses no deadline, because the next one is set only now.
+            let worked_us = now() - woke_us;
+            if worked_us >= STALLED_WORK_US && awaited_us > 0 {
+                bench.note_late(now(), worked_us);
+            }
+            awaited_us = woke_us + worked_us + wait.as_micros() as Micros;
 
             // The lab itself holds a sender, so the only possible error is a timeout.
             let first = from_nodes.recv_timeout(wait).ok();
