@@ -24,7 +24,7 @@ const LOOKUP_HEAD_START: Duration = Duration::from_millis(250);
 /// Maximum number of incoming connections whose `Hello` is outstanding.
 const UNAUTHENTICATED_MAX: usize = 256;
 
-/// Why a connection is not adopted: what the peer is told, and what this node counts.
+/// Why a connection is not adopted: the reason sent to the peer, and what this node counts.
 pub(super) struct Refusal {
     pub(super) reason: CloseReason,
     pub(super) count: Count,

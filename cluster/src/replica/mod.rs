@@ -153,7 +153,7 @@ pub(crate) struct Replica {
 
     /// Members that came back without their data, and are being removed and admitted again.
     readmissions: HashMap<Arc<str>, admission::Readmission>,
-    /// The core was told not to initiate a switch of the feature level.
+    /// The core is set not to initiate a switch of the feature level.
     holds_level: bool,
     /// See [`Config::is_standalone`].
     is_standalone: bool,
