@@ -106,7 +106,10 @@ impl<S: Application> ClientProtocol<S> {
 
         let has_writes = last_writes(ops.clone()).next().is_some();
         if has_writes {
-            apply_writes(ops, &needs, cx, strings)?;
+            cx.engine.replica.store.map.lend_used_headroom();
+            let applied = apply_writes(ops, &needs, cx, strings);
+            cx.engine.replica.store.map.end_headroom_loan();
+            applied?;
         }
         Ok(Answer::Txn.into())
     }

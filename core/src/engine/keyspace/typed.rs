@@ -103,7 +103,9 @@ impl<S: Product> Engine<S> {
         let before = self.replica.last_seq();
 
         let mut buffer = core::mem::take(&mut overlay.buffer);
+        self.replica.store.map.lend_used_headroom();
         let done = self.apply_transaction(overlay, now_us, &mut buffer, now);
+        self.replica.store.map.end_headroom_loan();
         overlay.buffer = buffer;
 
         // A retry cannot help if the transaction alone exceeds the staging buffer.

@@ -11,6 +11,8 @@ use crate::storage::{Buf as _, Index as _, Limits, Part as _, Storage, Texts as 
 pub(crate) struct Headroom {
     pub(crate) keys: usize,
     pub(crate) text_bytes: usize,
+    /// The part of `text_bytes` that the current transaction may reuse: see [`LwwMap::lend_used_headroom`].
+    lent_bytes: usize,
 }
 
 impl<S: Storage> LwwMap<S> {
@@ -49,22 +51,36 @@ impl<S: Storage> LwwMap<S> {
         has_grown
     }
 
+    /// Lets local writes reuse the headroom that strings occupy now, until [`LwwMap::end_headroom_loan`].
+    ///
+    /// A transaction is admitted as a whole, and one of its writes may need the bytes that an earlier one frees. In a
+    /// store above its capacity, those bytes are in the headroom.
+    #[inline(always)]
+    pub(crate) fn lend_used_headroom(&mut self) {
+        if let Some(headroom) = self.headroom.as_deref_mut() {
+            headroom.lent_bytes = headroom.text_bytes.saturating_sub(self.texts.room());
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn end_headroom_loan(&mut self) {
+        if let Some(headroom) = self.headroom.as_deref_mut() {
+            headroom.lent_bytes = 0;
+        }
+    }
+
     /// Checks that local writes stay out of the headroom, in addition to the staged changes. A write that adds no key
     /// is accepted however many keys there are, and likewise for strings.
     #[inline(always)]
     pub(super) fn check_local_capacity(&self, needs: &Needs, staged: Usage) -> Result<(), Bound> {
-        if self.headroom.is_none() {
-            return Ok(());
-        }
+        let Some(headroom) = self.headroom.as_deref() else { return Ok(()) };
 
         if needs.keys > self.room().saturating_sub(staged.entries) {
             return Err(Bound::Keys(self.max_keys()));
         }
 
-        // Above the capacity, what one write of a group frees may leave no space for the next, which would then fail.
-        let is_overfull = self.texts.room() < self.headroom().text_bytes;
-        let exceeds_room = needs.peak_bytes > self.text_room().saturating_sub(staged.bytes);
-        if exceeds_room || (is_overfull && needs.has_growing_write) {
+        let reserved_bytes = headroom.text_bytes - headroom.lent_bytes + staged.bytes;
+        if needs.peak_bytes > self.texts.room().saturating_sub(reserved_bytes) {
             return Err(self.texts_full());
         }
         Ok(())

@@ -21,8 +21,6 @@ pub struct Needs {
     pub(super) freed: usize,
     /// The peak of `added - freed`.
     pub(super) peak_bytes: usize,
-    /// Whether one of the writes adds more bytes than it frees.
-    pub(super) has_growing_write: bool,
     /// The latest timestamp among the replaced entries.
     pub(super) latest_us: u64,
     /// The last generation that the writes create.
@@ -43,7 +41,6 @@ impl Needs {
         self.added += added;
         self.freed += freed;
         self.peak_bytes = self.peak_bytes.max(self.added.saturating_sub(self.freed));
-        self.has_growing_write |= added > freed;
     }
 }
 

@@ -139,15 +139,20 @@ fn local_writes_do_not_use_the_headroom() {
 }
 
 #[test]
-fn a_transaction_that_moves_bytes_between_keys_of_an_overfull_store_changes_nothing() {
+fn a_transaction_may_move_bytes_between_keys_of_an_overfull_store_but_not_add_any() {
     let mut sim = Sim::with_options(2, 1, CALM, options(2, Strategy::Rumor, Filling::Strings));
     ask(&mut sim, 0, r#""type":"txn","txn":[["w",1,"a long value"],["w",2,"b"]]"#);
     fill(&mut sim, Filling::Strings);
     sim.fall_silent(RECOVERY_MS);
 
-    assert_eq!(ask(&mut sim, 0, r#""type":"txn","txn":[["w",1,"a"],["w",2,"longer"]]"#)["code"], 11);
+    assert_eq!(ask(&mut sim, 0, r#""type":"txn","txn":[["w",1,"a"],["w",2,"a longer value"]]"#)["code"], 11);
     assert_eq!(ask(&mut sim, 0, r#""type":"kv_read","key":1"#)["value"], "a long value");
-    assert_eq!(ask(&mut sim, 0, r#""type":"txn","txn":[["w",1,"a"],["w",2,"c"]]"#)["type"], "txn_ok");
+
+    assert_eq!(ask(&mut sim, 0, r#""type":"txn","txn":[["w",1,"a"],["w",2,"longer"]]"#)["type"], "txn_ok");
+    assert_eq!(ask(&mut sim, 0, r#""type":"kv_read","key":2"#)["value"], "longer");
+
+    // The bytes that the transaction has left over belong to the headroom again.
+    assert_eq!(ask(&mut sim, 0, r#""type":"write","key":1,"value":"ab""#)["code"], 11);
 }
 
 #[test]
