@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -61,10 +61,13 @@ struct Node {
 
 impl Node {
     fn start(command: &mut Command, read: impl FnOnce(ChildStdout) + Send + 'static) -> Result<Self, Failure> {
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let input = child.stdin.take().ok_or("no pipes")?;
         let output = child.stdout.take().ok_or("no pipes")?;
+        let log = child.stderr.take().ok_or("no pipes")?;
+
         std::thread::spawn(move || read(output));
+        std::thread::spawn(move || forward_log(log));
         Ok(Self { child, input })
     }
 
@@ -109,6 +112,13 @@ impl Boards {
         Node::start(Command::new(&self.script).args([IDS[at], &self.flash(at), predecessors]), move |output| {
             read_frames(output, &inputs);
         })
+    }
+}
+
+/// Copies a node's log line by line. Sensors write single digits, which would mix on a shared stream.
+fn forward_log(log: ChildStderr) {
+    for line in BufReader::new(log).split(b'\n').map_while(Result::ok) {
+        eprintln!("{}", String::from_utf8_lossy(&line));
     }
 }
 
