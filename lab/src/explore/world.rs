@@ -211,7 +211,9 @@ impl<S: Application> World<S> {
             _ => return Ok(false),
         };
         let Some(fewer) = left.checked_sub(1) else { return Ok(false) };
-        if usize::from(at) >= self.snapshots.len() || has_node(self.dead, at) {
+        let exists = |node: u8| usize::from(node) < self.snapshots.len();
+        let names_missing_node = matches!(step, Step::Join(_, who) | Step::Remove(_, who) if !exists(who));
+        if !exists(at) || has_node(self.dead, at) || names_missing_node {
             return Ok(false);
         }
 

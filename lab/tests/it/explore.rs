@@ -254,6 +254,17 @@ fn membership_changes_lose_nothing() {
     }
 }
 
+#[test]
+fn a_node_outside_the_cluster_is_asked_to_join() {
+    let leaves = |joins| {
+        let options = Options { joins, ..membership(Strategies::Rumor, Reach::Depth(1)) };
+        run(&options).unwrap().progress.leaves
+    };
+
+    // Either member can admit the third node.
+    assert_eq!(leaves(1), leaves(0) + 2);
+}
+
 /// n1 has sent its write only to n0, and dies. Then n0 leaves.
 #[test]
 fn rule_hand_over_is_needed() {
@@ -272,6 +283,11 @@ fn parsed_trail_reproduces_on_both_storages() {
     assert_eq!((&few.violation, few.lines), (&heap.violation, heap.lines));
     assert_eq!((few.broken_at, few.skipped), (None, Vec::new()));
     assert!(few.told.contains("heal") && few.told.contains("\"gossip\""), "{}", few.told);
+
+    let mut edited = trail.clone();
+    edited.steps.extend([Step::Remove(0, 9), Step::Join(0, 9)]);
+    assert_eq!(replay(&edited, false).unwrap().skipped.len(), 2);
+
     // The trail is minimal: removing any step removes the violation.
     for at in 0..trail.steps.len() {
         let mut shorter = trail.clone();

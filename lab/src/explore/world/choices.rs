@@ -82,10 +82,14 @@ impl<S: Application> World<S> {
         let nodes = 0..self.snapshots.len() as u8;
         for at in nodes.clone().filter(|at| self.is_alive(*at) && self.may_write(*at, recipe)) {
             let known = self.snapshots[usize::from(at)].members;
+
             // An operator asks only a node that the other members know.
-            let knows = |other: &u8| has_node(self.snapshots[usize::from(*other)].members, at);
-            let gone = self.dead | self.removed;
-            if !nodes.clone().filter(|other| known & !gone >> other & 1 == 1).all(|other| knows(&other)) {
+            let remaining = known & !(self.dead | self.removed);
+            let is_known_to_all = nodes
+                .clone()
+                .filter(|other| has_node(remaining, *other))
+                .all(|other| has_node(self.snapshots[usize::from(other)].members, at));
+            if !is_known_to_all {
                 continue;
             }
 
