@@ -9,7 +9,7 @@ use crate::settings::{ClockChange, DiskState, FaultPlan, Micros, PartitionKind, 
 /// The largest clock jump that peers still accept.
 const JUMP_US: i64 = 50_000_000;
 /// The largest jump of any clock: 40 years.
-const FAR_JUMP_US: i64 = 40 * 365 * 86_400_000_000;
+pub(super) const FAR_JUMP_US: i64 = 40 * 365 * 86_400_000_000;
 
 /// The kinds of faults that start and stop. Loss and duplication are active from the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

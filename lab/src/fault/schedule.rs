@@ -6,6 +6,7 @@ use clap::ValueEnum as _;
 use rumormill_core::Strategy;
 
 use super::active::ActiveFaults;
+use super::clock::FAR_JUMP_US;
 use crate::settings::{ClockChange, DiskState, Micros, PartitionKind, Planned, SECOND, Scheduled, Tuning};
 
 const EVENTS: &str = "partition, isolate, one-way, ring, layout, cut, heal, kill, lose-disk, backup, restore, restart, pause, resume, disk, loss, duplicate, clock, configure, join, leave, remove and replace";
@@ -229,9 +230,10 @@ fn parse_clock(words: &mut SplitWhitespace<'_>) -> Result<ClockChange, String> {
 
 fn parse_jump(word: Option<&str>) -> Result<i64, String> {
     let word = word.ok_or_else(|| "missing the clock jump in seconds, such as -61".to_owned())?;
-    let seconds = word.parse::<f64>().ok().filter(|seconds| seconds.abs() <= SECONDS_MAX);
-    let us = seconds.map(|seconds| (seconds * SECOND as f64).round() as i64);
-    us.ok_or_else(|| format!("'{word}' is not a clock jump in seconds, such as -61"))
+    match word.parse::<f64>().map(|seconds| (seconds * SECOND as f64).round()) {
+        Ok(us) if us.abs() <= FAR_JUMP_US as f64 => Ok(us as i64),
+        Ok(_) | Err(_) => Err(format!("'{word}' is not a clock jump in seconds, such as -61")),
+    }
 }
 
 fn parse_disk_state(word: Option<&str>) -> Result<DiskState, String> {
@@ -486,6 +488,15 @@ mod tests {
         ];
         for (text, why) in invalid {
             assert_eq!(parse_schedule(text, 5), Err(why.to_owned()), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_largest_random_clock_jumps_can_be_replayed() {
+        for (line, us) in [("1 clock n0 1261440000", FAR_JUMP_US), ("1 clock n0 -1261439999.999999", 1 - FAR_JUMP_US)] {
+            let event = parse_event(line).unwrap().unwrap();
+            assert_eq!(event.what, Planned::Clock(0, ClockChange::Jump(us)));
+            assert_eq!(parse_event(&event_line(&event)), Ok(Some(event)));
         }
     }
 }
