@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Run;
 use super::timeline::Interval;
-use crate::history::{Answer, Call, Phase};
+use crate::history::{Answer, Call, Micro, Phase};
 use crate::settings::FaultKind;
 use crate::trace::{FaultChange, FaultEvent, Step};
 
@@ -90,8 +90,16 @@ struct Shown {
     asked: BTreeSet<usize>,
     values: BTreeMap<usize, BTreeSet<i64>>,
     totals: BTreeMap<usize, i64>,
-    /// Each key's timestamp on each node; `None` if the key has no value.
-    keys: BTreeMap<u64, BTreeMap<usize, Option<u64>>>,
+    /// Each key's version on each node; `None` if the key has no value.
+    keys: BTreeMap<u64, BTreeMap<usize, Option<Version>>>,
+}
+
+/// Identifies the write that a read has returned.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Version {
+    Stamp(u64),
+    /// A transaction returns no timestamp, but each value is written only once per key.
+    Value(i64),
 }
 
 fn fill_final_states(run: &Run<'_>, nodes: &mut [Node]) {
@@ -119,11 +127,11 @@ fn fill_final_states(run: &Run<'_>, nodes: &mut [Node]) {
     }
 
     let mut others: BTreeMap<usize, Vec<String>> = BTreeMap::new();
-    for (key, stamps) in &shown.keys {
-        let usual = most_frequent(stamps);
-        for (node, stamp) in stamps {
+    for (key, versions) in &shown.keys {
+        let usual = most_frequent(versions);
+        for (node, version) in versions {
             let others = others.entry(*node).or_default();
-            if Some(*stamp) != usual {
+            if Some(*version) != usual {
                 others.push(format!("k{key}"));
             }
         }
@@ -148,8 +156,13 @@ fn shown(run: &Run<'_>) -> Shown {
         shown.asked.insert(op.node);
         let Some(answer) = op.answer() else { continue };
         if let Call::KvRead(key) = op.call {
-            let stamp = if let Answer::Value(_, stamp) = answer { Some(*stamp) } else { None };
+            let stamp = if let Answer::Value(_, stamp) = answer { Some(Version::Stamp(*stamp)) } else { None };
             shown.keys.entry(key).or_default().insert(op.node, stamp);
+        } else if let Answer::Txn(micros) = answer {
+            for micro in micros {
+                let Micro::Read(key, value) = micro else { continue };
+                shown.keys.entry(*key).or_default().insert(op.node, value.map(Version::Value));
+            }
         } else if let Answer::Elements(elements) = answer {
             shown.values.insert(op.node, elements.with(|values| values.iter().copied().collect()));
         } else if let Answer::Total(total) = answer {
@@ -210,6 +223,15 @@ mod tests {
         );
         let key = |node, stamp| (node, Call::KvRead(7), Some(Answer::Value(1, stamp)));
         let ended = ended(Workload::Kv, &[key(0, 9), key(1, 9), (2, Call::KvRead(7), Some(Answer::Missing))]);
+        assert_eq!(ended[..3], [FinalState::All, FinalState::All, FinalState::Others(vec!["k7".to_owned()])]);
+    }
+
+    #[test]
+    fn the_reads_of_final_transactions_count_as_replies() {
+        let read = |node, value| {
+            (node, Call::Txn(vec![Micro::Read(7, None)]), Some(Answer::Txn(vec![Micro::Read(7, Some(value))])))
+        };
+        let ended = ended(Workload::TxnRwRegister, &[read(0, 2), read(1, 2), read(2, 1)]);
         assert_eq!(ended[..3], [FinalState::All, FinalState::All, FinalState::Others(vec!["k7".to_owned()])]);
     }
 }
