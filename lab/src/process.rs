@@ -9,6 +9,7 @@ mod cause;
 mod clocks;
 pub(crate) mod conversation;
 mod examine;
+mod stalls;
 mod stderr;
 mod stdin;
 #[cfg(test)]
@@ -35,6 +36,7 @@ use crate::trace::Trace;
 use cause::Cause;
 use clocks::Clocks;
 use examine::{Silent, watch};
+use stalls::StallDetector;
 use stderr::Stderr;
 use stdin::Stdin;
 
@@ -48,10 +50,6 @@ const LINE_MAX: u64 = 64 << 20;
 const TICK: Duration = Duration::from_millis(100);
 /// A node's stderr is read before each of its messages, and at this interval, which grows in a large cluster.
 const STDERR_INTERVAL: Duration = Duration::from_millis(20);
-/// The lab counts as late when it wakes this long after its deadline.
-const LATE_US: Micros = 20_000;
-/// The lab also counts as late if its own work before a wait takes this long.
-const STALLED_WORK_US: Micros = 1_000_000;
 /// The environment variable that names a node's data directory. The built-in node reads it.
 const DATA_DIR: &str = "RUMORMILL_DATA_DIR";
 /// The placeholder for the data directory in arguments, for programs that do not read the variable.
@@ -221,14 +219,12 @@ impl Processes<'_, '_> {
         let started = Instant::now();
         let now = || started.elapsed().as_micros() as Micros;
         let mut last_tick = Instant::now();
-        let mut awaited_us = 0;
+        let mut stalls = StallDetector::default();
         let stderr_interval = STDERR_INTERVAL.max(Duration::from_millis(self.children.len() as u64));
         let mut stderr_read = Instant::now();
 
         while let Some(due) = bench.poll_timeout() {
-            let woke_us = now();
-            let late_us = woke_us.saturating_sub(awaited_us);
-            if late_us >= LATE_US && awaited_us > 0 {
+            if let Some(late_us) = stalls.begin_work(now()) {
                 bench.note_late(now(), late_us);
             }
 
@@ -257,13 +253,9 @@ impl Processes<'_, '_> {
 
             let due = bench.poll_timeout().unwrap_or(due);
             let wait = Duration::from_micros(due.saturating_sub(now())).min(TICK).min(stderr_interval);
-
-            // A suspension during the work above misses no deadline, because the next one is set only now.
-            let worked_us = now() - woke_us;
-            if worked_us >= STALLED_WORK_US && awaited_us > 0 {
-                bench.note_late(now(), worked_us);
+            if let Some(late_us) = stalls.begin_wait(now(), wait.as_micros() as Micros) {
+                bench.note_late(now(), late_us);
             }
-            awaited_us = woke_us + worked_us + wait.as_micros() as Micros;
 
             // The lab itself holds a sender, so the only possible error is a timeout.
             let first = from_nodes.recv_timeout(wait).ok();
