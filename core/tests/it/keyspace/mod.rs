@@ -250,7 +250,11 @@ impl Sim {
         }
         // A Maelstrom node stays silent until its first request.
         self.with(at, |watched, now| watched.node.member_mut().unwrap().read_key(now, Value::Int(0)).is_ok());
-        if start == Start::Alone && self.member(at).members().count() == 1 {
+        self.admit_if_alone(at);
+    }
+
+    fn admit_if_alone(&mut self, at: usize) {
+        if self.start == Start::Alone && self.member(at).members().count() == 1 {
             self.admit(at);
         }
     }

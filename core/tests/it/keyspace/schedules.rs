@@ -211,6 +211,13 @@ impl Run {
         self.sim.heal();
         self.sim.links_mut().loss = 0.0;
         (0..self.states.len()).for_each(|at| self.revive(at));
+
+        // A member that is admitted again gets one message, which a fault may have dropped. The service repeats its
+        // request until it has joined.
+        for at in 0..self.states.len() {
+            self.sim.admit_if_alone(at);
+        }
+
         self.sim.run_until_true(600_000, "all converge and free what is dead", |sim| {
             sim.run_for_ms(500);
             (0..sim.len()).all(|at| {
