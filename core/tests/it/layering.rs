@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::sync::LazyLock;
 
 /// Each module, and the modules that it may import. All modules listed after `time`, `storage` and `id` may also import
 /// those three.
@@ -195,7 +196,7 @@ const ACYCLIC: &[&str] = &[
 
 #[test]
 fn files_of_a_module_have_no_import_cycles() {
-    let sources: Vec<Source> = sources().into_iter().filter_map(Source::with_flat_map).collect();
+    let sources: Vec<Source> = sources().iter().cloned().filter_map(Source::with_flat_map).collect();
     for module in ACYCLIC {
         let is_of_it = |source: &&Source| source.path.starts_with(module) && !source.path.ends_with("tests.rs");
         let files: Vec<&Source> = sources.iter().filter(is_of_it).collect();
@@ -271,7 +272,12 @@ fn data_types() -> BTreeSet<String> {
     types
 }
 
-fn sources() -> Vec<Source> {
+fn sources() -> &'static [Source] {
+    static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(read_sources);
+    &SOURCES
+}
+
+fn read_sources() -> Vec<Source> {
     let root = crate::support::repository().join("core/src");
     let mut sources = Vec::new();
     let mut folders = vec![root.clone()];
@@ -292,6 +298,7 @@ fn sources() -> Vec<Source> {
     sources
 }
 
+#[derive(Clone)]
 struct Token {
     text: String,
     line: usize,
@@ -309,6 +316,7 @@ impl Token {
 }
 
 /// A source file without comments and unit tests.
+#[derive(Clone)]
 struct Source {
     path: String,
     tokens: Vec<Token>,
