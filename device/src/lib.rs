@@ -479,18 +479,23 @@ impl<'n, S: Application, F: NorFlash, const PEERS: usize, const BUFFER: usize> D
     /// Returns the next event. Events need [`Config::events`], and a queue of [`Limits::events`]. The data that a start
     /// loads from flash causes none, so read it from [`Device::member`], as after [`Event::Lagged`].
     ///
-    /// Once a program has called this, a deleted key keeps its slot until the call returns `None`.
+    /// Call this until it returns `None` after each datagram and each update. Otherwise a deletion may be reported as
+    /// [`Event::Lagged`], because the next such input frees the slots of deleted keys.
     pub fn poll_event(&mut self) -> Option<Event<'_>> {
         // Not at the start, because a program that never polls its events must still free the slots of deleted keys.
         self.member.report_all_deletions();
         self.member.poll_event()
     }
 
-    /// Frees the slots of deleted keys before an input needs them. Purges are logged, and [`Device::poll_event`] writes
-    /// no batch, so it purges only as many tombstones as one batch can record.
+    /// Frees the slots of deleted keys before an input, even if their events are still queued. The input can end the
+    /// convergence that allows the purge, and a board whose store is full of tombstones would never converge again.
+    ///
+    /// Purges are logged, and [`Device::poll_event`] writes no batch, so that call purges only as many tombstones as one
+    /// batch can record.
     #[inline(always)]
     fn finish_purge(&mut self, now: Now) {
         if S::LIMITS.events > 0 && self.member.store().map.tombstones() > 0 {
+            self.member.release_deleted_keys();
             self.persist(now);
         }
     }

@@ -243,6 +243,14 @@ impl<S: Product> Engine<S> {
         }
     }
 
+    /// See [`Member::release_deleted_keys`](crate::Member::release_deleted_keys).
+    pub(crate) fn release_deleted_keys(&mut self) {
+        if self.events.is_awaiting_poll() {
+            self.tells_deletions = false;
+            self.purge_tombstones();
+        }
+    }
+
     /// See [`Member::skip_data_events`](crate::Member::skip_data_events).
     pub(crate) fn skip_data_events(&mut self) {
         let members = &self.replica.store.members;

@@ -21,6 +21,12 @@ impl<S: Application> Member<S> {
         self.engine.report_all_deletions();
     }
 
+    /// If events are queued, undoes [`Member::report_all_deletions`], and purges the tombstones that were kept for them.
+    #[doc(hidden)]
+    pub fn release_deleted_keys(&mut self) {
+        self.engine.release_deleted_keys();
+    }
+
     /// Discards the queued changes of data up to the next event of another kind, such as a change of the membership.
     /// O(1) per event, whereas [`Member::poll_event`] has to look up each change.
     pub fn skip_data_events(&mut self) {

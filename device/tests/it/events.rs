@@ -1,4 +1,4 @@
-//! Programs that follow the store through events, and one that never polls them.
+//! Programs that follow the store through events, and some that poll them rarely or never.
 
 use std::collections::BTreeMap;
 
@@ -99,21 +99,30 @@ fn a_copy_that_is_kept_from_events_equals_the_store_despite_outages() {
 fn deletions_are_reported_by_key_and_free_their_slots_once_polled() {
     let mut fleet = fleet(2, 0.0, 0);
     let mut copies = [Contents::new(), Contents::new()];
-    let mut expect_keys = |fleet: &mut Fleet, keys| {
-        fleet.radio.converge(MINUTE_MS);
-        fleet.radio.run_for_ms(MINUTE_MS);
+    let mut follow_all = |fleet: &mut Fleet| {
         for (at, copy) in copies.iter_mut().enumerate() {
             assert!(!follow(fleet, at, copy));
-            assert_eq!(copy.len(), keys);
             assert_eq!(fleet.radio.with(at, |board, _| board.device.poll_refusal()), None);
         }
+        copies.each_ref().map(Contents::len)
+    };
+    let mut apply = |fleet: &mut Fleet, changes: Vec<Change<'_>>, expected_keys| {
+        for change in changes {
+            update(fleet, 0, change);
+            follow_all(fleet);
+        }
+
+        // A frame takes 5 ms, so the boards poll after each one.
+        for _ in 0..5_000 {
+            fleet.radio.run_for_ms(2);
+            follow_all(fleet);
+        }
+        assert_eq!(follow_all(fleet), [expected_keys; 2]);
     };
 
     for keys in [0..KEYS, KEYS..2 * KEYS] {
-        keys.clone().for_each(|key| update(&mut fleet, 0, write(key, 1)));
-        expect_keys(&mut fleet, KEYS);
-        keys.for_each(|key| update(&mut fleet, 0, Change::Delete { key: int(key) }));
-        expect_keys(&mut fleet, 0);
+        apply(&mut fleet, keys.clone().map(|key| write(key, 1)).collect(), KEYS);
+        apply(&mut fleet, keys.map(|key| Change::Delete { key: int(key) }).collect(), 0);
     }
 }
 
@@ -125,4 +134,24 @@ fn deletions_before_the_first_poll_free_their_slots_and_are_reported_as_missed()
         fleet.radio.converge(MINUTE_MS);
     }
     assert!(follow(&mut fleet, 1, &mut Contents::new()));
+}
+
+#[test]
+fn a_board_that_stops_polling_gives_the_slots_of_deleted_keys_to_new_ones() {
+    for idle in 0..2 {
+        let mut fleet = fleet(2, 0.0, 0);
+        let attentive = 1 - idle;
+        assert!(!follow(&mut fleet, idle, &mut Contents::new()));
+
+        // Too few events to overflow the queue, which would also free the slots.
+        (0..KEYS).for_each(|key| update(&mut fleet, 0, Change::Delete { key: int(key) }));
+        fleet.radio.converge(MINUTE_MS);
+        fleet.radio.run_for_ms(MINUTE_MS);
+        follow(&mut fleet, attentive, &mut Contents::new());
+
+        update(&mut fleet, 0, write(KEYS, 1));
+        fleet.radio.converge(MINUTE_MS);
+        assert_eq!(read(fleet.device(1), KEYS), Some(Value::Int(1)), "board {idle} is idle");
+        assert!(follow(&mut fleet, idle, &mut Contents::new()), "board {idle} is idle");
+    }
 }
