@@ -117,6 +117,8 @@ fn deletions_are_reported_by_key_and_free_their_slots_once_polled() {
             fleet.radio.run_for_ms(2);
             follow_all(fleet);
         }
+
+        fleet.radio.converge(MINUTE_MS);
         assert_eq!(follow_all(fleet), [expected_keys; 2]);
     };
 
