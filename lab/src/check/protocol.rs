@@ -11,6 +11,8 @@ use super::view::View;
 use super::words::examples;
 use crate::trace::{Complaint, Misdeed};
 
+pub(crate) const REUSED_NUMBER: &str = "reused a number, or sent a timestamp that went backwards";
+
 pub(crate) fn check(view: &View<'_>) -> Found {
     let mut found = Found::default();
     let mut kinds: BTreeMap<Misdeed, Vec<&Complaint>> = BTreeMap::new();
@@ -106,7 +108,7 @@ fn violation(what: Misdeed) -> &'static str {
         Misdeed::LateReply => "replied to a client that had timed out",
         Misdeed::UnknownRequest => "replied to a request that was never made",
         Misdeed::SecondReply => "replied to a request a second time",
-        Misdeed::NumberTwice => "reused a number, or sent a timestamp that went backwards",
+        Misdeed::NumberTwice => REUSED_NUMBER,
         Misdeed::Exit => "exited unexpectedly",
         Misdeed::NoInit => "did not answer `init` in time",
         Misdeed::Silent => "stopped answering",

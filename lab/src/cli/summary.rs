@@ -7,6 +7,7 @@ use rumormill_core::rare::Rare;
 
 use super::this_command;
 use crate::check::members::{DELETED_DURING_TURNOVER, SPLIT_BY_TURNOVER};
+use crate::check::protocol::REUSED_NUMBER;
 use crate::diagnostic::{Diagnosis, Diagnostic};
 use crate::judgement::{Judgement, Validity};
 use crate::sim::{Simulated, full_stores};
@@ -127,10 +128,14 @@ fn may_follow_from_a_split(diagnostic: &Diagnostic) -> bool {
         && diagnostic.rule != "returned-members"
 }
 
-/// Two processes with one incarnation generate the same ids, and the changes of one can hide those of the other. The
-/// nodes must still agree and go quiet.
+/// Two processes with one incarnation generate the same ids and dots, and the changes of one can hide those of the
+/// other. The nodes must still agree and go quiet.
 fn may_follow_from_a_repeated_incarnation(diagnostic: &Diagnostic) -> bool {
-    !["protocol", "phantom", "storm", "silence"].contains(&diagnostic.checker) && diagnostic.rule != "different-memory"
+    match diagnostic.checker {
+        "protocol" => diagnostic.rule == REUSED_NUMBER,
+        "phantom" | "storm" | "silence" => false,
+        _ => diagnostic.rule != "different-memory",
+    }
 }
 
 /// Whether a run is counted.

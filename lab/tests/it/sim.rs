@@ -437,9 +437,18 @@ fn small_store_with_a_disk_evicts_with_every_seed() {
 #[test]
 fn starts_without_state_under_a_stopped_or_late_clock_are_a_documented_limit() {
     let stopped = "1 clock n1 rate 0\n2 replace n1\n4 replace n1\n";
+    // The second process cannot learn which dots the first has used.
+    let stopped_apart =
+        "1 clock n1 rate 0\n2 replace n1\n2.9 isolate n1 n0\n2.9 isolate n1 n2\n4 replace n1\n4.1 heal\n";
     let late = "1 join n3\n3 clock n1 -400\n3 leave n1\n3.9 kill n1\n6 restart n1\n";
 
-    for (schedule, load) in [(stopped, "-w unique-ids --rate 10"), (late, "-w kv --rate 1 --latency 400")] {
+    let cases = [
+        (stopped, "-w unique-ids --rate 10"),
+        (stopped_apart, "-w g-set --rate 50 --latency 100"),
+        (late, "-w kv --rate 1 --latency 400"),
+    ];
+
+    for (schedule, load) in cases {
         std::fs::write(std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("starts.schedule"), schedule).unwrap();
         let command =
             format!("sim {load} --node-count 3 --network precise --time-limit 8 --seeds 2 --schedule starts.schedule");
