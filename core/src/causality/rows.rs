@@ -1,9 +1,9 @@
 //! The version vector. Each row has a frontier, up to which all dots were applied, and a small window of individual
 //! dots beyond the frontier.
 //!
-//! The vector is exact and bounded: a dot is marked only after it was applied, and only archiving clears marks. All
-//! nodes share one pool of rows, in which each node is guaranteed a quota. A row costs 52 bytes here, 48 of them for
-//! the [`Row`].
+//! The vector is exact and bounded: a dot is marked only after it was applied, and only archiving lowers a frontier.
+//! All nodes share one pool of rows, in which each node is guaranteed a quota. A row costs 52 bytes here, 48 of them
+//! for the [`Row`].
 //!
 //! ```text
 //! dot      1 2 3 4 5 6 7 8
@@ -451,6 +451,11 @@ impl<S: Storage> Rows<S> {
         dot.seq <= self.get(dot.row).frontier + 1 + WINDOW
     }
 
+    /// Whether the dot or an earlier one of its row is unmarked. Neither a digest nor the vector hash shows such a dot.
+    pub(crate) fn is_beyond_frontier(&self, dot: super::Dot) -> bool {
+        dot.seq > self.get(dot.row).frontier
+    }
+
     /// Marks a dot as applied. Call this only after applying the entry.
     ///
     /// A dot beyond the window is not marked: see [`Rows::can_mark`].
@@ -510,6 +515,16 @@ impl<S: Storage> Rows<S> {
         let before = row.window;
         row.window |= (u64::MAX >> (WINDOW - 1 - last_bit)) & (u64::MAX << first_bit);
         if row.window == before { Mark::Known } else { Mark::New }
+    }
+
+    /// Clears the mark of a dot if it lies behind a gap. The frontier then stops before the dot until it is resent.
+    pub(crate) fn unmark_behind_gap(&mut self, dot: super::Dot) {
+        if let Some(row) = self.rows.get_mut(dot.row.at())
+            && let Some(bit) = dot.seq.checked_sub(row.frontier + 2)
+            && bit < WINDOW
+        {
+            row.window &= !(1 << bit);
+        }
     }
 
     /// Clears all marks of a row, so that it no longer contributes to the hash and is not sent to peers. The row keeps

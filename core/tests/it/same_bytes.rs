@@ -26,18 +26,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0xdeb6_cacc_325a_224c,
+    0xf5d3_0a87_5666_9a19,
     0x5915_05bb_a009_fc5e,
     0x9630_f8cd_79e7_30b0,
-    0xef6a_d620_1c7e_a944,
+    0x848d_09d3_2d1b_59fd,
     0x22de_9043_5cb4_bcf2,
     0xbbb1_b24c_1185_407d,
     0x4d06_7df4_b95b_ffb8,
     0x973b_9f21_ce0f_726d,
     0xda3d_46e8_02a8_b789,
     0x380b_7c91_8fd9_af14,
-    0x2eb6_c151_dc61_47cc,
-    0x3c91_e5e1_23b2_c122,
+    0x9821_c2a8_36e7_fe14,
+    0x1dbe_fb86_c040_9b33,
 ];
 
 /// FNV-1a.

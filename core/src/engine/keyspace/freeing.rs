@@ -215,13 +215,40 @@ impl<S: Product> Context<'_, S> {
         self.free(first)
     }
 
+    /// Whether there is a tombstone, and the agreement of all members includes the oldest one.
+    ///
+    /// No digest shows a tombstone behind a gap, so the agreement may predate it, and the deleted write may still be in
+    /// flight. Such a tombstone waits until the gap closes, or for a check-in.
+    fn is_oldest_tombstone_agreed(&self) -> bool {
+        let rows = &self.replica.causality.rows;
+        self.replica.store.map.tombstones() > 0
+            && self.is_settled()
+            && self.oldest_tombstone_dot().is_some_and(|dot| !rows.is_beyond_frontier(dot))
+    }
+
+    /// Whether a check-in leaves no member that still needs the oldest tombstone.
+    ///
+    /// Its snapshot omits a tombstone that was behind a gap. If the gap has closed since, the next check-in covers the
+    /// tombstone. If it is still open, no member can close it, because this node has caught up with all of them.
+    fn is_oldest_tombstone_confirmed(&self, confirmed: Confirmed) -> bool {
+        let rows = &self.replica.causality.rows;
+        let was_omitted = |dot: Dot| !self.state.check_in.is_stable(dot) && !rows.is_dormant(dot.row);
+        let needs_next_check_in = |dot| self.gossip.has_peers() && was_omitted(dot) && !rows.is_beyond_frontier(dot);
+        confirmed.by_all && !self.oldest_tombstone_dot().is_some_and(needs_next_check_in)
+    }
+
+    fn oldest_tombstone_dot(&self) -> Option<Dot> {
+        let map = &self.replica.store.map;
+        map.oldest_tombstone().and_then(|(at, _)| map.dot(at))
+    }
+
     /// What may be purged without a check-in: everything on a node without peers, and tombstones once all members
     /// agree.
     fn purgeable_without_check_in(&self) -> Option<Confirmed> {
         let map = &self.replica.store.map;
         if self.gossip.has_peers() {
             let tombstones = Confirmed { era: u32::MAX, before_us: 0, by_all: false, frees_hidden: false };
-            (map.tombstones() > 0 && self.replica.staged() == 0 && self.is_settled()).then_some(tombstones)
+            (self.replica.staged() == 0 && self.is_oldest_tombstone_agreed()).then_some(tombstones)
         } else {
             let all = Confirmed { era: u32::MAX, before_us: u64::MAX, by_all: true, frees_hidden: true };
             (map.tombstones() + map.hidden() > 0 && self.replica.staged() == 0).then_some(all)
@@ -233,7 +260,6 @@ impl<S: Product> Context<'_, S> {
         let Some(confirmed) = self.state.check_in.confirmed.or_else(|| self.purgeable_without_check_in()) else {
             return;
         };
-        let purges_tombstones = confirmed.by_all || self.is_settled();
         let free_text_bytes = self.replica.store.map.text_room();
 
         for _ in 0..BATCH_SIZE {
@@ -242,7 +268,7 @@ impl<S: Product> Context<'_, S> {
             }
 
             let mut is_purged = false;
-            if purges_tombstones {
+            if self.is_oldest_tombstone_confirmed(confirmed) || self.is_oldest_tombstone_agreed() {
                 is_purged = self.purge_tombstone(confirmed.era);
             }
             if !is_purged && confirmed.frees_hidden {

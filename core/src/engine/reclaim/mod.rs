@@ -16,7 +16,7 @@ use super::{Engine, NO_SOURCE_PEER};
 use crate::causality::{Arg, Dot, Entry, RowId};
 use crate::gossip::{DotRange, Rule};
 use crate::rare::{Rare, reached};
-use crate::replicated::{LwwMap, Outcome, Product};
+use crate::replicated::{LwwMap, Outcome, Product, Replicated as _};
 use crate::storage::{Limits, Part as _, Storage};
 use crate::time::{Instant, Now};
 use crate::wire::gossip::Lists;
@@ -78,6 +78,17 @@ impl<S: Product> Engine<S> {
         }
     }
 
+    /// If the chunk that follows `previous` lies behind a gap, the message's remaining tombstones wait an extra round.
+    ///
+    /// Rounds compare only frontiers, so they include such a tombstone only once its author has started another one.
+    #[inline(always)]
+    pub(super) fn delay_tombstones_behind_gap(&mut self, previous: Dot) {
+        if LwwMap::<S>::IS_THERE && !self.uses_keyspace() && self.replica.causality.rows.is_beyond_frontier(previous) {
+            let next_era = self.gossip.era().saturating_add(1);
+            self.replica.store.map.begin_era(next_era);
+        }
+    }
+
     /// Whether the skips of a message prove deletions: see [`Engine::infer_deletions`].
     #[inline(always)]
     pub(super) fn may_infer_deletions<'m, L: Lists<'m>>(&self, reading: &Reading<'_, 'm, L>) -> bool {
@@ -112,8 +123,9 @@ impl<S: Product> Engine<S> {
         let mut journal = journal.as_deref_mut();
         let staged_since_us = replica.staged_since_us();
         let has_past_epochs = replica.causality.rows.len() > replica.causality.members.len();
+        let has_converged = gossip.agreement().is_complete();
 
-        let watermark = replica.store.map.forget(done_era, |slot, tombstone| {
+        let watermark = replica.store.map.purge_up_to(done_era, |slot, dot, tombstone| {
             // A newer tombstone may have to supersede a staged write.
             let stamp_us = tombstone.args().last().and_then(Arg::as_unsigned);
             let predates_staged = stamp_us.is_some_and(|stamp_us| stamp_us < staged_since_us);
@@ -126,6 +138,13 @@ impl<S: Product> Engine<S> {
                 if !is_logged {
                     return false;
                 }
+            }
+
+            // No digest shows a tombstone behind a gap, so the agreement may predate it, and the deleted write may
+            // still be in flight. The gap may also never close, so the tombstone cannot wait for that. It counts as
+            // lost instead, and a member that can close the gap sends it again.
+            if has_converged {
+                replica.causality.rows.unmark_behind_gap(dot);
             }
 
             reached(Rare::TombstoneForgotten, true);

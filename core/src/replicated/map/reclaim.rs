@@ -14,6 +14,15 @@ impl<S: Storage> LwwMap<S> {
     /// `may_go` is called with each slot and its entry, and stops the purge by returning false. Returns the latest
     /// purged timestamp. Each purged tombstone costs as much as superseding an entry.
     pub fn forget(&mut self, era: u32, mut may_go: impl FnMut(u32, &Entry<'_>) -> bool) -> GcWatermark {
+        self.purge_up_to(era, |slot, _, tombstone| may_go(slot, tombstone))
+    }
+
+    /// Like [`LwwMap::forget`], and also passes the dot of each tombstone to `may_go`.
+    pub(crate) fn purge_up_to(
+        &mut self,
+        era: u32,
+        mut may_go: impl FnMut(u32, Dot, &Entry<'_>) -> bool,
+    ) -> GcWatermark {
         let mut watermark = GcWatermark::default();
         // Bounded by the number of tombstones: each iteration removes one from the queue.
         while let Some(slot) = self.slots.get_mut(self.tombstones.first as usize) {
@@ -22,9 +31,10 @@ impl<S: Storage> LwwMap<S> {
             }
 
             let at = self.tombstones.first;
+            let dot = Dot { row: slot.row(), seq: slot.link.seq };
             let stamp_us = slot.stamp_us;
             let Some((key, ..)) = self.slot(at) else { break };
-            let may_purge = may_go(at, &Self::delete(key, stamp_us));
+            let may_purge = may_go(at, dot, &Self::delete(key, stamp_us));
             if !may_purge {
                 break;
             }

@@ -88,7 +88,8 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// Assigns new tombstones to `era`. Eras must not decrease.
+    /// Assigns new tombstones to `era`. Tombstones are purged in the order of arrival, so each also waits for the
+    /// eras of those before it.
     pub fn begin_era(&mut self, era: u32) {
         self.era = era;
     }

@@ -6,3 +6,4 @@ mod clocks;
 mod cluster;
 mod network;
 mod one_node;
+mod overtaking_deletions;

@@ -41,9 +41,9 @@ const SAMPLES: [Sample; 6] = [
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES.len()] = [
     0x8708_ef13_d7b4_faca,
-    0x985a_23a2_34ea_5130,
+    0xae90_e579_6254_3eef,
     0xb31b_03e3_8080_6b3e,
-    0x9fcd_6167_ca20_acfc,
+    0x3927_13b4_d472_fada,
     0x82e2_d0e5_5a64_f2b2,
     0x6154_810f_7127_029d,
 ];
