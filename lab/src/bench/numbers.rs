@@ -8,7 +8,7 @@
 //! A node that restarts with its disk continues the sequence numbers of its previous incarnation, so it violates these
 //! rules if it sent something that was not yet durable.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use super::observe::{Change, Observed};
 
@@ -33,6 +33,8 @@ pub(super) struct Numbers {
     /// The timestamps of all changes.
     stamps: HashSet<u64>,
     pub(super) stamps_may_decrease: bool,
+    /// The nodes whose numbers have violated the rules, whichever node has forwarded them.
+    pub(super) violators: BTreeSet<usize>,
 }
 
 impl Numbers {
@@ -43,6 +45,7 @@ impl Numbers {
             incarnations: HashMap::new(),
             changes: BTreeMap::new(),
             stamps: HashSet::new(),
+            violators: BTreeSet::new(),
         }
     }
 
@@ -52,6 +55,7 @@ impl Numbers {
         if let Some(incarnation) = seen.incarnation {
             let first = *self.incarnations.entry((node, incarnation)).or_insert(process);
             if first != process {
+                self.violators.insert(node);
                 wrong = Some(format!("incarnation {incarnation} was already used by an earlier process"));
             }
         }
@@ -59,6 +63,7 @@ impl Numbers {
         // Every change is recorded, and the last violation is reported.
         for change in &seen.changes {
             if let Some(violation) = self.check_change(change) {
+                self.violators.insert(change.node);
                 wrong = Some(violation);
             }
         }
@@ -135,6 +140,7 @@ mod tests {
         assert_eq!(numbers.check_message(2, 0, &change(1, 42, None)), None);
         let error = numbers.check_message(2, 0, &change(1, 43, None)).unwrap();
         assert!(error.contains("change 1 of n1@7 previously had different content"), "{error}");
+        assert_eq!(numbers.violators, [1].into(), "the author is at fault, not the sender");
     }
 
     #[test]

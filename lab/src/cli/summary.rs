@@ -11,7 +11,7 @@ use crate::check::protocol::REUSED_NUMBER;
 use crate::diagnostic::{Diagnosis, Diagnostic};
 use crate::judgement::{Judgement, Validity};
 use crate::sim::{Simulated, full_stores};
-use crate::trace::FaultChange;
+use crate::trace::{FaultChange, Trace};
 
 /// The summary of one of many runs.
 pub(super) struct RunSummary {
@@ -95,7 +95,7 @@ impl RunSummary {
         let is_limit = |diagnostic: &Diagnostic| {
             diagnostic.rule == DELETED_DURING_TURNOVER
                 || is_split && may_follow_from_a_split(diagnostic)
-                || done.trace.journeys.has_repeated_incarnation && may_follow_from_a_repeated_incarnation(diagnostic)
+                || may_follow_from_a_repeated_incarnation(diagnostic, &done.trace)
                 || is_departure_undone && ["members", "silence"].contains(&diagnostic.checker)
                 || full_stores::explain(done, diagnostic.rule)
         };
@@ -130,9 +130,14 @@ fn may_follow_from_a_split(diagnostic: &Diagnostic) -> bool {
 
 /// Two processes with one incarnation generate the same ids and dots, and the changes of one can hide those of the
 /// other. The nodes must still agree and go quiet.
-fn may_follow_from_a_repeated_incarnation(diagnostic: &Diagnostic) -> bool {
+fn may_follow_from_a_repeated_incarnation(diagnostic: &Diagnostic, trace: &Trace) -> bool {
+    let repeated = &trace.journeys.nodes_with_repeated_incarnation;
+    if repeated.is_empty() {
+        return false;
+    }
+
     match diagnostic.checker {
-        "protocol" => diagnostic.rule == REUSED_NUMBER,
+        "protocol" => diagnostic.rule == REUSED_NUMBER && trace.journeys.nodes_with_reused_numbers.is_subset(repeated),
         "phantom" | "storm" | "silence" => false,
         _ => diagnostic.rule != "different-memory",
     }
@@ -282,4 +287,26 @@ fn command_of(seed: u64) -> String {
     }
     words.push(format!("--seed {seed}"));
     words.join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::testing::Run;
+    use crate::settings::Workload;
+    use crate::trace::Misdeed;
+
+    #[test]
+    fn a_repeated_incarnation_excuses_only_the_numbers_of_its_own_node() {
+        let mut run = Run::new(Workload::Broadcast, 3);
+        run.complain(100, 0, Misdeed::NumberTwice, "a change previously had different content");
+        let diagnostic = run.diagnostic("protocol");
+
+        run.trace.journeys.nodes_with_repeated_incarnation.insert(1);
+        run.trace.journeys.nodes_with_reused_numbers.insert(1);
+        assert!(may_follow_from_a_repeated_incarnation(&diagnostic, &run.trace));
+
+        run.trace.journeys.nodes_with_reused_numbers.insert(2);
+        assert!(!may_follow_from_a_repeated_incarnation(&diagnostic, &run.trace));
+    }
 }
