@@ -186,10 +186,18 @@ fn follows_deletion(view: &View<'_>, key: u64, value: i64, deletion: &Op) -> boo
     is_deleted && ops.any(|op| op.call == Call::Write { key, value })
 }
 
-/// Whether an unanswered deletion may be later than a write.
+/// Whether an unanswered deletion may have a later timestamp than a write. With wrong clocks, so may an earlier
+/// deletion on another process.
 fn may_be_deleted(view: &View<'_>, key: u64, write: &Op) -> bool {
-    let mut ops = view.history.ops.iter().filter(|op| op.completed_us >= write.invoked_us);
-    ops.any(|op| op.call == Call::Delete(key) && op.answer().is_none() && op.may_have_happened())
+    let is_unanswered_deletion =
+        |op: &&Op| op.call == Call::Delete(key) && op.answer().is_none() && op.may_have_happened();
+    let is_same_process =
+        |op: &Op| op.node == write.node && view.uptime.incarnation(op.node, op.invoked_us, write.invoked_us).is_some();
+
+    view.history.ops.iter().filter(is_unanswered_deletion).any(|deletion| {
+        let is_earlier = deletion.completed_us < write.invoked_us;
+        !is_earlier || (view.settings.has_wrong_clocks() && !is_same_process(deletion))
+    })
 }
 
 /// Checks that every read returns a value with the timestamp of its write.
@@ -397,6 +405,23 @@ mod tests {
                 run.finds("lww", Validity::Invalid, &["n0 shows no value for k1"]);
             }
         }
+    }
+
+    #[test]
+    fn unanswered_deletion_excuses_a_later_write_only_on_another_process_with_wrong_clocks() {
+        let is_excused = |deleting_node, clocks_us: &[(usize, i64)]| {
+            let mut run = Run::new(Workload::Kv, 2);
+            run.settings.clocks_us = clocks_us.to_vec();
+            run.info(deleting_node, 100, Call::Delete(1));
+            write(&mut run, 0, 6_000, 5, 10);
+            run.ok(0, 20_600, 20_601, Call::KvRead(1), Answer::Missing);
+            run.findings("lww").is_empty()
+        };
+
+        let slow_writer = [(0, -30_000_000)];
+        assert!(is_excused(1, &slow_writer));
+        assert!(!is_excused(0, &slow_writer));
+        assert!(!is_excused(1, &[]));
     }
 
     #[test]
