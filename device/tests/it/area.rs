@@ -41,15 +41,15 @@ fn history<S: Application>(random: &mut u64) -> Vec<Change<'static>> {
     changes
 }
 
-/// Whether neither bank has space for a batch of `buffer` bytes.
-fn has_reached_margin<F: NorFlash>(flash: &mut F, buffer: usize) -> bool {
+/// How many of the two banks have no space for a batch of `buffer` bytes.
+fn banks_without_space<F: NorFlash>(flash: &mut F, buffer: usize) -> usize {
     let mut bytes = vec![0; flash.capacity()];
     flash.read(0, &mut bytes).unwrap();
 
     // One more byte, because a batch may end with an end marker, which looks erased.
     let margin = buffer.next_multiple_of(F::WRITE_SIZE.max(4)) + 1;
-    let mut banks = bytes.chunks_exact(bytes.len() / 2 / PAGE * PAGE);
-    banks.all(|bank| bank.iter().rev().take(margin).any(|byte| *byte != 0xff))
+    let banks = bytes.chunks_exact(bytes.len() / 2 / PAGE * PAGE);
+    banks.filter(|bank| bank.iter().rev().take(margin).any(|byte| *byte != 0xff)).count()
 }
 
 /// Replaces two boards in turn until the rows are full, and lets each make a part of the history. Returns whether the
@@ -78,11 +78,13 @@ fn holds_all<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize>
             field.wake(at).unwrap();
             field.radio.converge(10 * MINUTE_MS);
         }
-        for change in [Change::Add(i64::MAX), Change::Add(-i64::MAX)].iter().chain(part) {
+
+        // In this order, the final additions cannot overflow if the second change is rejected.
+        for change in [Change::Add(-i64::MAX), Change::Add(i64::MAX)].iter().chain(part) {
             let made = field.radio.with(at, |board, now| board.device.update(now, *change));
             assert!(matches!(made, Ok(_) | Err(UpdateError::Full(Bound::Disk(_)))), "{made:?}");
             assert!(!field.device(at).has_failed());
-            assert!(made.is_ok() || has_reached_margin(&mut field.flash[at], BUFFER), "{made:?}");
+            assert!(made.is_ok() || banks_without_space(&mut field.flash[at], BUFFER) == 2, "{made:?}");
             is_complete &= made.is_ok();
         }
         field.radio.converge(10 * MINUTE_MS);
@@ -90,7 +92,14 @@ fn holds_all<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize>
 
     // A batch has at least 16 bytes, so these additions make the last board copy its final state.
     for _ in 0..blank().capacity() / 2 / 16 {
-        field.work(1, &[Change::Add(1)]);
+        let made = field.radio.with(1, |board, now| board.device.update(now, Change::Add(1)));
+        if let Err(error) = made {
+            // Counting must outlast overwriting, which ends at a third of the margin.
+            assert!(matches!(error, UpdateError::Full(Bound::Disk(_))), "{error:?}");
+            assert!(!is_complete && banks_without_space(&mut field.flash[1], BUFFER / 3) > 0, "{error:?}");
+            println!("Documented limit: overwrites and counters have used up the margin");
+            break;
+        }
     }
     assert!(!field.device(1).has_failed());
     field.start(1);
