@@ -32,12 +32,12 @@ const EXPECTED: [u64; SAMPLES] = [
     0x848d_09d3_2d1b_59fd,
     0x22de_9043_5cb4_bcf2,
     0xbbb1_b24c_1185_407d,
-    0x4d06_7df4_b95b_ffb8,
-    0x973b_9f21_ce0f_726d,
-    0xda3d_46e8_02a8_b789,
-    0x380b_7c91_8fd9_af14,
-    0x9821_c2a8_36e7_fe14,
-    0x1dbe_fb86_c040_9b33,
+    0xe327_ae55_03f8_debc,
+    0x0224_a61c_fb67_8f04,
+    0xd9e3_2c63_9d33_8bc0,
+    0x5567_304e_722c_c379,
+    0xb4e4_5945_0241_74e1,
+    0xb1ff_9afe_7b2f_21fe,
 ];
 
 /// FNV-1a.

@@ -3,7 +3,8 @@
 use super::departure::Step;
 use crate::causality::Causality;
 use crate::engine::Engine;
-use crate::id::NodeIndex;
+use crate::header::Want;
+use crate::id::{Members, NodeIndex};
 use crate::replicated::{Membership, Product, Status};
 use crate::storage::Scratch as _;
 use crate::time::{Instant, Now};
@@ -34,13 +35,12 @@ impl<S: Product> Engine<S> {
         }
 
         let node = self.replica.causality.members.find(src);
-        let is_out = |node| self.replica.store.members.status(node) == Some(Status::Out);
-        if let Some(node) = node.filter(|node| is_out(*node) && !is_out(self.me())) {
+        if let Some(node) = node.filter(|node| self.is_out(*node) && !self.is_out(self.me())) {
             return self.readmit(node, message.header.incarnation, now);
         }
 
         // Even a removed node can be added again. It then cannot know which other nodes were added meanwhile.
-        if !self.names_member(message, Some(self.me())) {
+        if !self.names_me_as_member(message) {
             return None;
         }
 
@@ -74,39 +74,71 @@ impl<S: Product> Engine<S> {
     /// Whether the message has any membership entry. O(length of the message).
     #[inline]
     pub(in crate::engine) fn has_membership_entry<'m, L: Lists<'m>>(&mut self, message: &Received<'m, L>) -> bool {
-        self.names_member(message, None)
+        self.any_membership_entry(message, |_, _, _| true)
     }
 
-    /// Whether the message has an entry that makes `node` a member and is not older than a known removal. If `node` is
-    /// `None`, whether the message has any membership entry. O(length of the message).
-    fn names_member<'m, L: Lists<'m>>(&mut self, message: &Received<'m, L>, node: Option<NodeIndex>) -> bool {
+    /// Whether the message has an entry that makes this node a member and is not older than a known removal.
+    fn names_me_as_member<'m, L: Lists<'m>>(&mut self, message: &Received<'m, L>) -> bool {
+        let me = self.me();
+        // Only a newer entry can readmit a node that is out.
+        let number_min = if self.is_out(me) { self.replica.store.members.number(me) } else { 0 };
+
+        self.any_membership_entry(message, |members, id, number| {
+            id == members.id(me) && number >= number_min && Status::of(number).is_some_and(Status::is_in)
+        })
+    }
+
+    /// Whether the message of the non-member `src` shows that it does not treat this node as a member either.
+    ///
+    /// Such a message must not be answered. If the round trip is longer than the pause between two notices, the nodes
+    /// would answer each other forever.
+    #[cold]
+    pub(in crate::engine) fn is_removal_notice<'m, L: Lists<'m>>(
+        &mut self,
+        src: &str,
+        message: &Received<'m, L>,
+    ) -> bool {
+        let me = self.me();
+        // A node that is out sends its own entry instead of the receiver's. That entry can also announce a departure,
+        // so a member always answers it, and a node that is out answers on request.
+        let counts_senders_entry = self.is_out(me) && message.header.want == Want::Nothing;
+
+        self.any_membership_entry(message, |members, id, number| {
+            let is_relevant = id == members.id(me) || (counts_senders_entry && id == src);
+            is_relevant && Status::of(number) == Some(Status::Out)
+        })
+    }
+
+    /// Whether `is_match` accepts the id and the number of a membership entry in the message. O(length of the message).
+    fn any_membership_entry<'m, L: Lists<'m>>(
+        &mut self,
+        message: &Received<'m, L>,
+        is_match: impl Fn(&Members<S>, &str, u64) -> bool,
+    ) -> bool {
         let Some(mut chunks) = message.lists.data() else { return false };
         let mut scratch = self.scratch.lend();
 
-        // Only a newer entry can readmit a node that is out.
-        let members = &self.replica.store.members;
-        let number_min = |node| if members.status(node) == Some(Status::Out) { members.number(node) } else { 0 };
-        let named = node.map(|node| (self.replica.causality.members.id(node), number_min(node)));
-        let is_in = |number| Status::of(number).is_some_and(Status::is_in);
-        let is_match = |(id, number): (&str, u64)| {
-            named.is_none_or(|(named, number_min)| id == named && number >= number_min && is_in(number))
-        };
-
-        let mut is_named = false;
+        let mut is_found = false;
         // Bounded by the length of the line.
-        while !is_named {
+        while !is_found {
             let Some(_) = chunks.chunk() else { break };
             while let Some(item) = chunks.item() {
                 if let Item::Entry(raw) = item
                     && let Some(entry) = raw.resolve(scratch.as_mut())
+                    && let Some((id, number)) = Membership::<S>::decode(&entry)
                 {
-                    is_named |= Membership::<S>::decode(&entry).is_some_and(is_match);
+                    is_found |= is_match(&self.replica.causality.members, id, number);
                 }
             }
         }
 
         self.scratch.give_back(scratch);
-        is_named
+        is_found
+    }
+
+    /// Whether a node has left, or was removed or evicted.
+    fn is_out(&self, node: NodeIndex) -> bool {
+        self.replica.store.members.status(node) == Some(Status::Out)
     }
 
     /// Called when an unknown node still treats this node as a member after it announced its departure. The members
@@ -127,10 +159,9 @@ impl<S: Product> Engine<S> {
     /// Replies to a non-member if either it or this node has been removed, so that the sender learns of the removal.
     #[cold]
     pub(in crate::engine) fn answer_stranger(&mut self, node: NodeIndex, now: Instant) {
-        let is_out = |node| self.replica.store.members.status(node) == Some(Status::Out);
         // A leaving node relies on the reply, so wait until the membership entries are durable.
         let is_unsaved = self.journal.is_some() && self.replica.store.members.is_unsaved();
-        if S::MEMBERS_CHANGE && !is_unsaved && (is_out(node) || is_out(self.me())) {
+        if S::MEMBERS_CHANGE && !is_unsaved && (self.is_out(node) || self.is_out(self.me())) {
             self.gossip.notify_non_member(node, now);
         }
     }

@@ -6,6 +6,7 @@ mod departure;
 mod handover;
 mod large;
 mod memory;
+mod notices;
 mod rollback;
 mod turnover;
 

@@ -41,11 +41,11 @@ const SAMPLES: [Sample; 6] = [
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES.len()] = [
     0x8708_ef13_d7b4_faca,
-    0xae90_e579_6254_3eef,
-    0xb31b_03e3_8080_6b3e,
+    0xd50a_16cc_3d35_4fec,
+    0x9900_eaba_4738_f5fa,
     0x3927_13b4_d472_fada,
     0x82e2_d0e5_5a64_f2b2,
-    0x6154_810f_7127_029d,
+    0x04bd_6234_5dd6_5e28,
 ];
 
 /// What the runs with one hash have in common. They differ in their strategy.
