@@ -8,7 +8,7 @@
 //! A node that restarts with its disk continues the sequence numbers of its previous incarnation, so it violates these
 //! rules if it sent something that was not yet durable.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::observe::{Change, Observed};
 
@@ -33,8 +33,14 @@ pub(super) struct Numbers {
     /// The timestamps of all changes.
     stamps: HashSet<u64>,
     pub(super) stamps_may_decrease: bool,
-    /// The nodes whose numbers have violated the rules, whichever node has forwarded them.
-    pub(super) violators: BTreeSet<usize>,
+}
+
+/// A number that violates the rules.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Violation {
+    /// The node that created the number, whichever node has forwarded it.
+    pub(super) author: usize,
+    pub(super) description: String,
 }
 
 impl Numbers {
@@ -45,29 +51,26 @@ impl Numbers {
             incarnations: HashMap::new(),
             changes: BTreeMap::new(),
             stamps: HashSet::new(),
-            violators: BTreeSet::new(),
         }
     }
 
-    /// Checks a message sent by process `process` of a node, and describes any violation.
-    pub(super) fn check_message(&mut self, node: usize, process: usize, seen: &Observed) -> Option<String> {
-        let mut wrong = None;
+    /// Checks a message sent by process `process` of a node, and returns its violations.
+    pub(super) fn check_message(&mut self, node: usize, process: usize, seen: &Observed) -> Vec<Violation> {
+        let mut violations = Vec::new();
         if let Some(incarnation) = seen.incarnation {
             let first = *self.incarnations.entry((node, incarnation)).or_insert(process);
             if first != process {
-                self.violators.insert(node);
-                wrong = Some(format!("incarnation {incarnation} was already used by an earlier process"));
+                let description = format!("incarnation {incarnation} was already used by an earlier process");
+                violations.push(Violation { author: node, description });
             }
         }
 
-        // Every change is recorded, and the last violation is reported.
         for change in &seen.changes {
-            if let Some(violation) = self.check_change(change) {
-                self.violators.insert(change.node);
-                wrong = Some(violation);
+            if let Some(description) = self.check_change(change) {
+                violations.push(Violation { author: change.node, description });
             }
         }
-        wrong
+        violations
     }
 
     /// Clears the records of a node that lost its disk and whose clock may be wrong. It may reuse an incarnation until
@@ -136,21 +139,20 @@ mod tests {
     #[test]
     fn reused_number_is_detected_from_any_sender() {
         let mut numbers = Numbers::new(false);
-        assert_eq!(numbers.check_message(1, 0, &change(1, 42, None)), None);
-        assert_eq!(numbers.check_message(2, 0, &change(1, 42, None)), None);
-        let error = numbers.check_message(2, 0, &change(1, 43, None)).unwrap();
-        assert!(error.contains("change 1 of n1@7 previously had different content"), "{error}");
-        assert_eq!(numbers.violators, [1].into(), "the author is at fault, not the sender");
+        assert_eq!(numbers.check_message(1, 0, &change(1, 42, None)), []);
+        assert_eq!(numbers.check_message(2, 0, &change(1, 42, None)), []);
+        let description = "change 1 of n1@7 previously had different content".to_owned();
+        assert_eq!(numbers.check_message(2, 0, &change(1, 43, None)), [Violation { author: 1, description }]);
     }
 
     #[test]
     fn decreasing_stamps_are_detected_in_any_order() {
         let mut numbers = Numbers::new(false);
         for (seq, stamp_us) in [(5, 50), (1, 10), (3, 30)] {
-            assert_eq!(numbers.check_message(1, 0, &change(seq, seq, Some(stamp_us))), None);
+            assert_eq!(numbers.check_message(1, 0, &change(seq, seq, Some(stamp_us))), []);
         }
-        assert!(numbers.check_message(1, 0, &change(4, 4, Some(29))).is_some());
-        assert!(numbers.check_message(1, 0, &change(2, 2, Some(31))).is_some());
+        assert_eq!(numbers.check_message(1, 0, &change(4, 4, Some(29))).len(), 1);
+        assert_eq!(numbers.check_message(1, 0, &change(2, 2, Some(31))).len(), 1);
     }
 
     #[test]
@@ -158,16 +160,16 @@ mod tests {
         let mut numbers = Numbers::new(false);
         for (node, seq, stamp_us) in [(2, 1, 20), (1, 1, 30), (1, 2, 20)] {
             let change = Change { node, epoch: 7, seq, content: seq, stamp_us: Some(stamp_us) };
-            assert_eq!(numbers.check_message(1, 0, &Observed { changes: vec![change], ..Observed::default() }), None);
+            assert_eq!(numbers.check_message(1, 0, &Observed { changes: vec![change], ..Observed::default() }), []);
         }
-        assert!(numbers.check_message(1, 0, &change(3, 3, Some(19))).is_some());
+        assert_eq!(numbers.check_message(1, 0, &change(3, 3, Some(19))).len(), 1);
     }
 
     #[test]
     fn an_incarnation_belongs_to_one_process() {
         let mut numbers = Numbers::new(false);
-        assert_eq!(numbers.check_message(1, 0, &change(1, 1, None)), None);
-        assert_eq!(numbers.check_message(2, 1, &change(1, 1, None)), None);
-        assert!(numbers.check_message(1, 1, &change(1, 1, None)).is_some());
+        assert_eq!(numbers.check_message(1, 0, &change(1, 1, None)), []);
+        assert_eq!(numbers.check_message(2, 1, &change(1, 1, None)), []);
+        assert_eq!(numbers.check_message(1, 1, &change(1, 1, None)).len(), 1);
     }
 }
