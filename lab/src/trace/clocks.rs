@@ -1,4 +1,4 @@
-//! Tells whether the wall clocks of a run have been too far apart for timestamps to keep increasing.
+//! Computes how far apart the wall clocks of a run have been.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +22,13 @@ impl Clock {
 }
 
 impl Trace {
-    /// Whether one clock has been ahead and one behind, by more than nodes tolerate in sum. It can be the same clock.
+    /// Whether the clocks have been too far apart for timestamps to keep increasing.
     pub(crate) fn has_far_clocks(&self, settings: &Settings) -> bool {
+        settings.has_far_clocks() || self.clock_spread_us(settings) > MAX_AHEAD_US
+    }
+
+    /// The most that a clock has been ahead, plus the most that one has been behind. It can be the same clock.
+    pub(crate) fn clock_spread_us(&self, settings: &Settings) -> f64 {
         let mut clocks: BTreeMap<usize, Clock> =
             settings.clocks_us.iter().map(|&(node, us)| (node, Clock::initial(us))).collect();
 
@@ -49,7 +54,7 @@ impl Trace {
 
         let ahead_us = errors.iter().copied().fold(0.0, f64::max);
         let behind_us = errors.iter().copied().fold(0.0, f64::min);
-        settings.has_far_clocks() || ahead_us - behind_us > MAX_AHEAD_US
+        ahead_us - behind_us
     }
 }
 

@@ -186,17 +186,19 @@ fn follows_deletion(view: &View<'_>, key: u64, value: i64, deletion: &Op) -> boo
     is_deleted && ops.any(|op| op.call == Call::Write { key, value })
 }
 
-/// Whether an unanswered deletion may have a later timestamp than a write. With wrong clocks, so may an earlier
-/// deletion on another process.
+/// Whether an unanswered deletion may have a later timestamp than a write. On another process, the deletion may be
+/// earlier by as much as the clocks differ.
 fn may_be_deleted(view: &View<'_>, key: u64, write: &Op) -> bool {
     let is_unanswered_deletion =
         |op: &&Op| op.call == Call::Delete(key) && op.answer().is_none() && op.may_have_happened();
     let is_same_process =
         |op: &Op| op.node == write.node && view.uptime.incarnation(op.node, op.invoked_us, write.invoked_us).is_some();
+    let spread_us = view.trace.clock_spread_us(view.settings);
 
     view.history.ops.iter().filter(is_unanswered_deletion).any(|deletion| {
-        let is_earlier = deletion.completed_us < write.invoked_us;
-        !is_earlier || (view.settings.has_wrong_clocks() && !is_same_process(deletion))
+        let earlier_by_us = write.invoked_us.saturating_sub(deletion.completed_us) as f64;
+        let tolerance_us = if is_same_process(deletion) { 0.0 } else { spread_us };
+        earlier_by_us <= tolerance_us
     })
 }
 
@@ -422,6 +424,7 @@ mod tests {
         assert!(is_excused(1, &slow_writer));
         assert!(!is_excused(0, &slow_writer));
         assert!(!is_excused(1, &[]));
+        assert!(!is_excused(1, &[(0, -100_000)]), "the clocks differ by less than the time between the two");
     }
 
     #[test]
