@@ -181,10 +181,16 @@ impl<S: Product> Context<'_, S> {
         true
     }
 
-    /// Frees the oldest tombstone if it is from `era` or before.
-    fn purge_tombstone(&mut self, era: u32) -> bool {
+    /// Frees the oldest tombstone if `confirmed` or the agreement of all members includes it.
+    fn purge_tombstone(&mut self, confirmed: Confirmed) -> bool {
         let map = &self.replica.store.map;
-        let Some((at, _)) = map.oldest_tombstone().filter(|(_, since)| *since <= era) else { return false };
+        let Some((at, _)) = map.oldest_tombstone().filter(|(_, since)| *since <= confirmed.era) else { return false };
+
+        let dot = map.dot(at);
+        let is_confirmed = confirmed.by_all && !dot.is_some_and(|dot| self.needs_next_check_in(dot));
+        if !is_confirmed && !dot.is_some_and(|dot| self.is_tombstone_agreed(dot)) {
+            return false;
+        }
 
         // Keep the tombstone while a staged write may be older, because the tombstone has to supersede that write.
         let is_needed = map.written(at).is_none_or(|(_, stamp_us)| stamp_us >= self.replica.staged_since_us());
@@ -215,31 +221,24 @@ impl<S: Product> Context<'_, S> {
         self.free(first)
     }
 
-    /// Whether there is a tombstone, and the agreement of all members includes the oldest one.
+    /// Whether the agreement of all members includes the tombstone with this dot.
     ///
     /// No digest shows a tombstone behind a gap, so the agreement may predate it, and the deleted write may still be in
     /// flight. Such a tombstone waits until the gap closes, or for a check-in.
-    fn is_oldest_tombstone_agreed(&self) -> bool {
-        let rows = &self.replica.causality.rows;
-        self.replica.store.map.tombstones() > 0
-            && self.is_settled()
-            && self.oldest_tombstone_dot().is_some_and(|dot| !rows.is_beyond_frontier(dot))
+    fn is_tombstone_agreed(&self, dot: Dot) -> bool {
+        !self.replica.causality.rows.is_beyond_frontier(dot) && self.is_settled()
     }
 
-    /// Whether a check-in leaves no member that still needs the oldest tombstone.
+    /// Whether the last check-in has missed the tombstone with this dot, and the next one will cover it.
     ///
     /// Its snapshot omits a tombstone that was behind a gap. If the gap has closed since, the next check-in covers the
     /// tombstone. If it is still open, no member can close it, because this node has caught up with all of them.
-    fn is_oldest_tombstone_confirmed(&self, confirmed: Confirmed) -> bool {
+    fn needs_next_check_in(&self, dot: Dot) -> bool {
         let rows = &self.replica.causality.rows;
-        let was_omitted = |dot: Dot| !self.state.check_in.is_stable(dot) && !rows.is_dormant(dot.row);
-        let needs_next_check_in = |dot| self.gossip.has_peers() && was_omitted(dot) && !rows.is_beyond_frontier(dot);
-        confirmed.by_all && !self.oldest_tombstone_dot().is_some_and(needs_next_check_in)
-    }
-
-    fn oldest_tombstone_dot(&self) -> Option<Dot> {
-        let map = &self.replica.store.map;
-        map.oldest_tombstone().and_then(|(at, _)| map.dot(at))
+        self.gossip.has_peers()
+            && !self.state.check_in.is_stable(dot)
+            && !rows.is_dormant(dot.row)
+            && !rows.is_beyond_frontier(dot)
     }
 
     /// What may be purged without a check-in: everything on a node without peers, and tombstones once all members
@@ -247,8 +246,14 @@ impl<S: Product> Context<'_, S> {
     fn purgeable_without_check_in(&self) -> Option<Confirmed> {
         let map = &self.replica.store.map;
         if self.gossip.has_peers() {
+            // This runs after every input, so the cheap conditions precede the lookup.
+            if map.tombstones() == 0 || self.replica.staged() > 0 || !self.is_settled() {
+                return None;
+            }
+
+            let (oldest, _) = map.oldest_tombstone()?;
             let tombstones = Confirmed { era: u32::MAX, before_us: 0, by_all: false, frees_hidden: false };
-            (self.replica.staged() == 0 && self.is_oldest_tombstone_agreed()).then_some(tombstones)
+            self.is_tombstone_agreed(map.dot(oldest)?).then_some(tombstones)
         } else {
             let all = Confirmed { era: u32::MAX, before_us: u64::MAX, by_all: true, frees_hidden: true };
             (map.tombstones() + map.hidden() > 0 && self.replica.staged() == 0).then_some(all)
@@ -267,10 +272,7 @@ impl<S: Product> Context<'_, S> {
                 return;
             }
 
-            let mut is_purged = false;
-            if self.is_oldest_tombstone_confirmed(confirmed) || self.is_oldest_tombstone_agreed() {
-                is_purged = self.purge_tombstone(confirmed.era);
-            }
+            let mut is_purged = self.purge_tombstone(confirmed);
             if !is_purged && confirmed.frees_hidden {
                 is_purged = self.purge_hidden(confirmed);
             }
