@@ -92,7 +92,7 @@ fn holds_all<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize>
 
     // A batch has at least 16 bytes, so these additions make the last board copy its final state.
     for _ in 0..blank().capacity() / 2 / 16 {
-        let made = field.radio.with(1, |board, now| board.device.update(now, Change::Add(1)));
+        let made = field.try_work(1, &[Change::Add(1)]);
         if let Err(error) = made {
             // Counting must outlast overwriting, which ends at a third of the margin.
             assert!(matches!(error, UpdateError::Full(Bound::Disk(_))), "{error:?}");

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use embedded_storage::nor_flash::NorFlash;
 use rumormill_core::data_type::Application;
-use rumormill_core::{Change, Config, Instant, NodeIndex, Now, Rejected, Sum, Transmit, Value};
+use rumormill_core::{Change, Config, Instant, NodeIndex, Now, Rejected, Sum, Transmit, UpdateError, Value};
 use rumormill_device::{Device, Overheard, StartError};
 use rumormill_sim::seeds::reseed;
 use rumormill_sim::{Cluster, Delay, Links, Machine};
@@ -175,12 +175,18 @@ impl<S: Application + 'static, F: NorFlash + Clone, const BUFFER: usize> Field<S
 
     /// Lets a board make its changes, and wait until it may power down.
     pub(crate) fn work(&mut self, at: usize, changes: &[Change<'_>]) {
+        let made = self.try_work(at, changes);
+        assert!(made.is_ok() || self.device(at).has_failed(), "{made:?}");
+    }
+
+    /// Like [`Field::work`], but a working board may reject the changes.
+    pub(crate) fn try_work(&mut self, at: usize, changes: &[Change<'_>]) -> Result<(), UpdateError> {
         self.radio.with(at, |board, now| {
             let made = board.device.update_all(now, changes);
-            assert!(made.is_ok() || board.device.has_failed(), "{made:?}");
             board.wait = Some(Node::may_power_down);
             board.repeat_call(now);
-        });
+            made
+        })
     }
 }
 
