@@ -11,6 +11,7 @@ mod formats;
 mod full;
 mod power;
 mod radio;
+mod reordering;
 mod same_bytes;
 mod support;
 mod wakings;
