@@ -26,17 +26,17 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0xf5d3_0a87_5666_9a19,
+    0xdeb6_cacc_325a_224c,
     0x5915_05bb_a009_fc5e,
     0x9630_f8cd_79e7_30b0,
-    0x848d_09d3_2d1b_59fd,
+    0xb4b6_3e35_fd70_3290,
     0x22de_9043_5cb4_bcf2,
     0xbbb1_b24c_1185_407d,
     0xe327_ae55_03f8_debc,
     0x0224_a61c_fb67_8f04,
     0xd9e3_2c63_9d33_8bc0,
     0x5567_304e_722c_c379,
-    0xb4e4_5945_0241_74e1,
+    0x77b8_46f1_04dd_e9a9,
     0xb1ff_9afe_7b2f_21fe,
 ];
 

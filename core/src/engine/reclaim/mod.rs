@@ -70,7 +70,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Tags the tombstones of a message that is about to be merged with the current GC era.
+    /// Tags the tombstones that are stored from now on with the current GC era.
     #[inline(always)]
     pub(super) fn set_tombstone_era(&mut self) {
         if !self.uses_keyspace() {
@@ -81,6 +81,7 @@ impl<S: Product> Engine<S> {
     /// If the chunk that follows `previous` lies behind a gap, the message's remaining tombstones wait an extra round.
     ///
     /// Rounds compare only frontiers, so they include such a tombstone only once its author has started another one.
+    /// If the gap closes before this node's next round, [`LwwMap::advance_era`] cancels the delay.
     #[inline(always)]
     pub(super) fn delay_tombstones_behind_gap(&mut self, previous: Dot) {
         if LwwMap::<S>::IS_THERE && !self.uses_keyspace() && self.replica.causality.rows.is_beyond_frontier(previous) {
@@ -102,7 +103,7 @@ impl<S: Product> Engine<S> {
         }
 
         // Even if nothing is purged now: a local deletion that got an earlier era would be purged a round too soon.
-        self.replica.store.map.begin_era(self.gossip.era());
+        self.replica.store.map.advance_era(self.gossip.era(), &self.replica.causality.rows);
 
         // A queued event finds its key through the tombstone.
         let events_need_tombstones = self.tells_deletions && self.events.is_awaiting_poll();

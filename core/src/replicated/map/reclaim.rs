@@ -1,7 +1,7 @@
 //! What the deletion rules of feature level 0 and archives need from the map. See `engine/reclaim`.
 
 use super::{Decoded, GcWatermark, LwwMap, Slot};
-use crate::causality::{Causality, Dot, Entry, RowId};
+use crate::causality::{Causality, Dot, Entry, RowId, Rows};
 use crate::replicated::chain::Link;
 use crate::replicated::{At, Replicated};
 use crate::storage::Storage;
@@ -44,6 +44,26 @@ impl<S: Storage> LwwMap<S> {
             self.free(at);
         }
         watermark
+    }
+
+    /// Like [`LwwMap::begin_era`]. If that ends an era, its delayed tombstones return to it, unless they are still
+    /// behind a gap. O(tombstones of that era).
+    pub(crate) fn advance_era(&mut self, era: u32, rows: &Rows<S>) {
+        let ended = core::mem::replace(&mut self.era, era);
+        if era <= ended {
+            return;
+        }
+
+        let mut at = self.tombstones.last;
+        while let Some(slot) = self.slots.get_mut(at as usize) {
+            let dot = Dot { row: slot.row(), seq: slot.link.seq };
+            let Some(place) = slot.place_mut().filter(|place| place.era >= ended) else { break };
+
+            if !rows.is_beyond_frontier(dot) {
+                place.era = ended;
+            }
+            at = place.before;
+        }
     }
 
     #[doc(hidden)]

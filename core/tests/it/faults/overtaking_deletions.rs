@@ -140,7 +140,8 @@ fn a_tombstone_outlasts_a_check_in_that_started_before_its_gap_closed() {
 }
 
 /// The GC round of level 0 at whose start a node purges a tombstone with this dot, which it has received in round 0.
-fn round_of_purge(seq: u64) -> Option<u64> {
+/// The first dot of the row arrives just before the round `gap_closes_before`.
+fn round_of_purge(seq: u64, gap_closes_before: Option<u64>) -> Option<u64> {
     let mut one = One::new(config(1, Strategy::Rumor), &[]);
     one.join("n1", &["n1", "n2", "n3"]);
     let view = view(&[("n1", 1), ("n2", 5), ("n3", 6)]);
@@ -149,17 +150,30 @@ fn round_of_purge(seq: u64) -> Option<u64> {
     one.receive("n2", &format!(r#""inc":5,{header},"msg_id":1"#));
     one.receive("n3", &format!(r#""inc":6,{header},"data":[["n3@6",{},["d","k",7]]],"msg_id":1"#, seq - 1));
 
-    (1..10).find(|round| {
+    for round in 1..10 {
+        if gap_closes_before == Some(round) {
+            one.receive("n3", &format!(r#""inc":6,{header},"data":[["n3@6",0,42]],"msg_id":2"#));
+        }
+
         let header = format!(r#""sum":"{}","agree":"{view}""#, one.sum());
         one.receive("n2", &format!(r#""inc":5,{header},"cut":"{round}","msg_id":{}"#, 1 + round));
-        one.node().store().map.tombstones() == 0
-    })
+        if one.node().store().map.tombstones() == 0 {
+            return Some(round);
+        }
+    }
+    None
 }
 
 #[test]
 fn a_tombstone_behind_a_gap_waits_for_an_extra_round() {
-    assert_eq!(round_of_purge(1), Some(3));
-    assert_eq!(round_of_purge(2), Some(4));
+    assert_eq!(round_of_purge(1, None), Some(3));
+    assert_eq!(round_of_purge(2, None), Some(4));
+}
+
+#[test]
+fn a_gap_that_closes_before_the_next_round_delays_no_tombstone() {
+    assert_eq!(round_of_purge(2, Some(1)), Some(3));
+    assert_eq!(round_of_purge(2, Some(2)), Some(4));
 }
 
 /// Random nodes write new keys, and delete each at most once. Checks all deletions after each step.
