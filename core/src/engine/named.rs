@@ -148,16 +148,25 @@ impl<S: Product> Engine<S> {
         }
 
         // The new entry replaces those of ended epochs, or each restart would leave one behind.
-        let is_ended = |engine: &Self, at| {
-            let causality = &engine.replica.causality;
-            let row = engine.replica.store.map.dot(at).map(|dot| causality.rows.get(dot.row));
-            row.is_some_and(|row| !row.is_newest() || !causality.members.ranks().contains(row.node))
-        };
-        match self.remove_stored(&named, Removal::Tombstone, now, is_ended) {
+        match self.remove_stored(&named, Removal::Tombstone, now, Self::is_from_ended_epoch) {
             Ok(Some(last_removal)) => Ok(Some(last_removal)),
             // The element was added even if an old entry could not be removed.
             Ok(None) | Err(_) => Ok(accepted),
         }
+    }
+
+    /// Whether the entry in a slot belongs to an earlier epoch of its writer, or to a former member.
+    fn is_from_ended_epoch(&self, at: u32) -> bool {
+        let Some(dot) = self.replica.store.map.dot(at) else { return false };
+
+        // A node whose incarnation is too low still writes its row, although it may store a later one of its name.
+        if Some(dot.row) == self.replica.own_row() {
+            return false;
+        }
+
+        let causality = &self.replica.causality;
+        let row = causality.rows.get(dot.row);
+        !row.is_newest() || !causality.members.ranks().contains(row.node)
     }
 
     /// Whether an element is in a set.

@@ -9,6 +9,7 @@ mod large_entries;
 mod redeploys;
 mod resync;
 mod schedules;
+mod sets;
 mod slices;
 mod space;
 mod switch;

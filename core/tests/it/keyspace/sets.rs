@@ -1,0 +1,58 @@
+//! Additions to named sets on a node whose incarnation is too low, as after a start under a clock that has gone back.
+
+use super::*;
+
+const WRITER: usize = 2;
+
+fn insert(sim: &mut Sim, at: usize, element: &str) {
+    sim.execute(at, Operation::SetAdd { set: "days", element }).unwrap();
+}
+
+/// Starts the diskless writer with this incarnation. It reaches only `peer`, and adds an element that `peer` receives.
+fn restart_beside(sim: &mut Sim, peer: usize, incarnation: u64) {
+    sim.heal();
+    sim.partition(&[WRITER, peer]);
+
+    let options = sim.options[WRITER];
+    sim.crash(WRITER);
+    sim.start(WRITER, |mut seat| {
+        seat.life = incarnation;
+        let node = seat.node_with_options(options);
+        Watched { node, is_compact: false, mirror: BTreeMap::new(), has_recovered: false }
+    });
+
+    let element = format!("incarnation {incarnation}");
+    insert(sim, WRITER, &element);
+    sim.run_until_true(60_000, "the peer has the element", |sim| {
+        sim.member(peer).set_contains("days", &element) && sim.member(WRITER).feature_level() == FEATURE_LEVEL_MAX
+    });
+}
+
+/// Whether the writer stores a later row of its own name than the one that it writes.
+fn writes_outdated_row(sim: &Sim) -> bool {
+    let replica = sim.member(WRITER).replica();
+    !replica.causality.rows.is_newest(replica.own_row().unwrap())
+}
+
+#[test]
+fn a_node_that_waits_for_a_higher_incarnation_keeps_its_additions() {
+    let mut diskless = options(Strategy::Rumor, 1_000);
+    diskless.config.durable = false;
+    let mut sim = Sim::start_with(vec![diskless; 3], LAN, 1, false);
+    sim.wait_for_switch();
+
+    // Each peer knows another incarnation. The writer moves above the first immediately, and then has to pause.
+    restart_beside(&mut sim, 0, 100);
+    restart_beside(&mut sim, 1, 200);
+    restart_beside(&mut sim, 0, 50);
+    sim.run_until_true(60_000, "the first move", |sim| sim.member(WRITER).incarnation() > 100);
+    sim.heal();
+    insert(&mut sim, 1, "healed");
+    sim.run_until_true(1_000, "the later row arrives", |sim| writes_outdated_row(sim));
+
+    insert(&mut sim, WRITER, "monday");
+    assert!(sim.member(WRITER).set_contains("days", "monday"));
+
+    sim.fall_silent(120_000);
+    assert!((0..3).all(|at| sim.member(at).set_contains("days", "monday")), "{}", sim.summary());
+}
