@@ -18,7 +18,7 @@ use super::observe::{DotRange, Observed, Rows};
 const DURABILITY_LAG_US: Micros = SECOND;
 
 /// The index of an epoch, which lasts from a node's start with empty state until that state is lost, including the
-/// disk.
+/// disk, or until its process moves to a higher incarnation.
 type EpochId = usize;
 
 /// The observed contents of a message between nodes.
@@ -168,6 +168,8 @@ pub(super) struct Holdings {
     epoch: Vec<Option<EpochId>>,
     /// Whether each node's process is assumed to continue the epoch of its predecessor.
     continues_epoch: Vec<bool>,
+    /// The incarnation that each node's current process has last reported.
+    incarnation: Vec<Option<u64>>,
     /// For each node and each epoch that it has heard of: the changes that the node is known to store.
     knows: Vec<HashMap<EpochId, ProgressLog>>,
     /// When each node last lost data in a crash; 0 for never.
@@ -194,6 +196,7 @@ impl Holdings {
             named: HashMap::new(),
             epoch: vec![None; settings.seats()],
             continues_epoch: vec![false; settings.seats()],
+            incarnation: vec![None; settings.seats()],
             knows: vec![HashMap::new(); settings.seats()],
             died_us: vec![0; settings.seats()],
             handed_over: Vec::new(),
@@ -219,6 +222,8 @@ impl Holdings {
     /// Records a process start. A process with a disk continues its predecessor's epoch, until a message shows that it
     /// allows feature level 1.
     pub(super) fn start(&mut self, node: usize) {
+        self.incarnation[node] = None;
+
         match self.epoch[node] {
             Some(_) => self.continues_epoch[node] = true,
             None => self.begin_epoch(node),
@@ -316,6 +321,9 @@ impl Holdings {
         if self.continues_epoch[from] && (seen.is_level_1 || seen.announces_level) {
             self.begin_epoch(from);
         }
+        if let Some(incarnation) = seen.incarnation {
+            self.note_incarnation(from, incarnation);
+        }
 
         seen.values.retain(|value| self.position(*value).is_ok());
         for value in &seen.values {
@@ -354,6 +362,15 @@ impl Holdings {
             epoch.sent = epoch.sent.max(epoch.count(range.shown));
         }
         carried
+    }
+
+    /// Begins an epoch if a running process has moved to another incarnation, because its sequence numbers restart.
+    fn note_incarnation(&mut self, node: usize, incarnation: u64) {
+        let previous = self.incarnation[node].replace(incarnation);
+        let has_moved = previous.is_some_and(|previous| previous != incarnation);
+        if has_moved && self.epoch[node].is_some() {
+            self.begin_epoch(node);
+        }
     }
 
     /// Records what a message reveals about its sender's epoch: its name and latest sequence number. With a disk, the
@@ -447,7 +464,7 @@ impl Holdings {
         }
     }
 
-    /// The node's current epoch, which lasts as long as its process, or as its disk if it has one.
+    /// The node's current epoch, which lasts at most as long as its process, or as its disk if it has one.
     pub(super) fn current_epoch(&self, node: usize) -> Option<usize> {
         self.epoch[node]
     }
@@ -602,5 +619,36 @@ mod tests {
 
             assert_eq!(holdings.kill(0, 2 * SECOND).undelivered, expected, "{stored} stored");
         }
+    }
+
+    #[test]
+    fn the_changes_of_one_incarnation_prove_nothing_about_the_next() {
+        let mut holdings = Holdings::new(&Settings { workload: Workload::Kv, nodes: 2, ..Settings::default() });
+        holdings.start(0);
+        holdings.start(1);
+
+        // One process makes the changes 1 and 2 as incarnation 7, and then the changes 1 to 3 as incarnation 9.
+        let mut first_row = Carried::default();
+        for (op, (incarnation, seq)) in [(7, 1), (7, 2), (9, 1), (9, 2), (9, 3)].into_iter().enumerate() {
+            let digest = |seq| Observed {
+                incarnation: Some(incarnation),
+                own_rows: vec![(incarnation, seq)],
+                ..Observed::default()
+            };
+            holdings.note_sent(0, digest(seq - 1));
+
+            let epoch = holdings.current_epoch(0).unwrap();
+            holdings.epochs[epoch].changes.push(op);
+            let count = holdings.epochs[epoch].changes.len();
+            holdings.knows[0].insert(epoch, ProgressLog(vec![(0, Prefix { count, ..Prefix::default() })]));
+
+            // The first row has a third change that no client has requested.
+            let range = DotRange { node: 0, incarnation: 7, from: 0, to: 3, shown: 3 };
+            first_row = holdings.note_sent(0, Observed { rows: Rows::Named(vec![range]), ..digest(seq) });
+        }
+        holdings.note_received(1, &first_row, SECOND);
+
+        let death = holdings.kill(0, 2 * SECOND);
+        assert_eq!([death.undelivered, death.unsent].concat(), [2, 3, 4]);
     }
 }
