@@ -440,7 +440,8 @@ fn starts_without_state_under_a_stopped_or_late_clock_are_a_documented_limit() {
     // The second process cannot learn which dots the first has used.
     let stopped_apart =
         "1 clock n1 rate 0\n2 replace n1\n2.9 isolate n1 n0\n2.9 isolate n1 n2\n4 replace n1\n4.1 heal\n";
-    let late = "1 join n3\n3 clock n1 -400\n3 leave n1\n3.9 kill n1\n6 restart n1\n";
+    // The process leaves before a round trip can show that its incarnation is too low.
+    let late = "3 clock n1 -400\n3 replace n1\n3.1 leave n1\n";
 
     let cases = [
         (stopped, "-w unique-ids --rate 10"),
