@@ -9,8 +9,8 @@
 //! 4. Make changes with [`Change::Entry`](crate::Change::Entry), read the state from [`Store::own`](crate::Store::own),
 //!    and observe changes through [`Applied::Other`].
 //!
-//! In the repository, the `max_register.rs` example of `rumormill-sim` also handles requests, and the `rumormill`
-//! example of the same name runs it as a process. Here is a minimal type:
+//! In the repository, the `max_register.rs` example of `rumormill-sim` also handles requests, and the
+//! `max_register_node` example of `rumormill` runs it as a process. Here is a minimal type:
 //!
 //! ```
 //! use rumormill_core::data_type::*;

@@ -1,4 +1,4 @@
-//! Regression tests for inputs that were once answered incorrectly.
+//! Inputs that are easy to answer incorrectly.
 
 use std::io::{Read as _, Write as _};
 use std::process::{Child, Stdio};
