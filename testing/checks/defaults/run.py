@@ -57,12 +57,14 @@ def rows(page, head):
 
 def main():
     service = help_of("rumormill-net")
-    known = {**defaults(help_of("rumormill")), **defaults(service)}
+    node = defaults(help_of("rumormill"))
+    both = {**node, **defaults(service)}
     everything = service + help_of("rumormill-net", "ctl") + help_of("rumormill-lab")
     options = set(re.findall(r"--[a-z][a-z-]+", everything)) | OTHERS
     wrong, compared = [], 0
     for path in PAGES:
         page = path.read_text()
+        known = node if path == ROOT / "docs/reference/maelstrom.md" else both
         said = []
         for names, values, *_ in rows(page, r"option \| default"):
             values = re.findall(r"`(.*?)`", values) or [""]
