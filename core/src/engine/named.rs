@@ -147,12 +147,24 @@ impl<S: Product> Engine<S> {
             return Ok(accepted);
         }
 
-        // The new entry replaces those of ended epochs, or each restart would leave one behind.
-        match self.remove_stored(&named, Removal::Tombstone, now, Self::is_from_ended_epoch) {
+        // The entries of ended epochs are removed, or each restart would leave one behind. The newest of them has to
+        // stay, because the new entry cannot stand in for it: another addition supersedes the new entry and moves it
+        // behind the removals, so a peer can receive those alone, and keeps no entry if this node is then lost.
+        let ended = self.replica.store.map.named(named).filter_map(|at| self.stamp_in_ended_epoch(at));
+        let newest_us = ended.max().unwrap_or(0);
+        let is_replaced = |engine: &Self, at| engine.stamp_in_ended_epoch(at).is_some_and(|at_us| at_us < newest_us);
+
+        match self.remove_stored(&named, Removal::Tombstone, now, is_replaced) {
             Ok(Some(last_removal)) => Ok(Some(last_removal)),
             // The element was added even if an old entry could not be removed.
             Ok(None) | Err(_) => Ok(accepted),
         }
+    }
+
+    /// The timestamp of the entry in a slot, if its epoch has ended.
+    fn stamp_in_ended_epoch(&self, at: u32) -> Option<u64> {
+        let (_, stamp_us) = self.replica.store.map.written(at)?;
+        self.is_from_ended_epoch(at).then_some(stamp_us)
     }
 
     /// Whether the entry in a slot belongs to an earlier epoch of its writer, or to a former member.

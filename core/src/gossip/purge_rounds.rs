@@ -15,6 +15,7 @@
 
 use super::agreement::Agreement;
 use super::{Gossip, Rule};
+use crate::causality::{Dot, Rows};
 use crate::header::{GcRound, Header, Holders};
 use crate::id::{NodeIndex, Ranks};
 use crate::replicated::{Product, Replica};
@@ -95,6 +96,11 @@ impl<S: Storage> TombstoneGc<S> {
         self.era
     }
 
+    /// The era of round 0 in the current view.
+    pub(super) fn first_era(&self) -> u32 {
+        self.era.saturating_sub(self.round)
+    }
+
     /// The latest era whose tombstones can be purged, or 0 if there is none. Such tombstones existed at the start of a
     /// round that was followed by `rounds` more rounds.
     pub(super) fn purgeable_era(&self, rounds: u32) -> u32 {
@@ -111,6 +117,11 @@ impl<S: Storage> Gossip<S> {
 
         gc.refresh(me, view);
         gc.era()
+    }
+
+    /// The era with which the current view has started. Call [`Gossip::era`] first.
+    pub(crate) fn first_era_of_view(&self) -> u32 {
+        self.shared.gc.as_deref().map_or(0, TombstoneGc::first_era)
     }
 
     /// The latest era whose tombstones can be purged. Once the cluster has converged, those of all eras can. `sum` is
@@ -135,6 +146,19 @@ impl<S: Storage> Gossip<S> {
         let is_me = node == self.shared.me();
         let present = if is_me { self.shared.own.epoch() } else { self.shared.epoch(node).unwrap_or(0) };
         self.keeps(Rule::PastLives) && epoch < present
+    }
+
+    /// Whether the current process of some peer is known to have all dots of a row up to `dot`, and can therefore close
+    /// any gap before it. O(members).
+    pub(crate) fn has_supplier(&self, dot: Dot, rows: &Rows<S>) -> bool {
+        let row = rows.get(dot.row);
+        let is_author = |peer| peer == row.node && !self.is_past(peer, row.epoch);
+
+        // This also covers an author that has restarted and continues its row, which the view does not show.
+        let frontier_of = |peer| self.shared.peers.vector(peer)?.get(dot.row.at()).copied();
+        let has_reported = |peer| frontier_of(peer).is_some_and(|frontier| frontier >= dot.seq);
+
+        self.shared.peers_by_rank().any(|peer| is_author(peer) || has_reported(peer))
     }
 }
 

@@ -67,6 +67,7 @@ use needs::CREDIT_OLD_VALUE;
 pub use needs::Needs;
 #[cfg(feature = "alloc")]
 pub(crate) use put::{Admission, Edit};
+pub(crate) use reclaim::Purge;
 use reserved::Reserved;
 use slot::{Slot, SlotQueue, Stored};
 pub use tombstones::GcWatermark;

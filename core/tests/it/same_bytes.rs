@@ -26,18 +26,18 @@ const SAMPLES: usize = 12;
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES] = [
-    0xdeb6_cacc_325a_224c,
-    0x5915_05bb_a009_fc5e,
-    0x9630_f8cd_79e7_30b0,
-    0xb4b6_3e35_fd70_3290,
-    0x22de_9043_5cb4_bcf2,
-    0xbbb1_b24c_1185_407d,
-    0xe327_ae55_03f8_debc,
-    0x0224_a61c_fb67_8f04,
-    0xd9e3_2c63_9d33_8bc0,
-    0x5567_304e_722c_c379,
-    0x77b8_46f1_04dd_e9a9,
-    0xb1ff_9afe_7b2f_21fe,
+    0xdeb6cacc325a224c,
+    0x591505bba009fc5e,
+    0x9630f8cd79e730b0,
+    0xb4b63e35fd703290,
+    0x22de90435cb4bcf2,
+    0xbbb1b24c1185407d,
+    0xe327ae5503f8debc,
+    0x0224a61cfb678f04,
+    0xd9e32c639d338bc0,
+    0x5567304e722cc379,
+    0x77b846f104dde9a9,
+    0x712090f1df13806e,
 ];
 
 /// FNV-1a.

@@ -204,8 +204,12 @@ impl<S: Product> Context<'_, S> {
         let map = &mut self.replica.store.map;
         let era = map.end_era();
         let covers = Confirmed { era, before_us: map.keyspace_now_us(), by_all: false, frees_hidden: true };
-        let ask_at = self.now.plus_ms(SPREAD_MS);
         let staged_index = self.replica.staged_index();
+
+        // A round that waits for nobody ends immediately. It has to ask first, or idle nodes would never notice that a
+        // partition has healed.
+        let waits_for_nobody = self.state.peers.all().iter().all(|peer| peer.check_in.is_unreachable());
+        let ask_at = if waits_for_nobody { self.now } else { self.now.plus_ms(SPREAD_MS) };
 
         let check_in = &mut self.state.check_in;
         check_in.round = Some(Round { covers, ask_at, catch_up_until: None, staged_index });

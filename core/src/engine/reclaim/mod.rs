@@ -16,12 +16,18 @@ use super::{Engine, NO_SOURCE_PEER};
 use crate::causality::{Arg, Dot, Entry, RowId};
 use crate::gossip::{DotRange, Rule};
 use crate::rare::{Rare, reached};
-use crate::replicated::{LwwMap, Outcome, Product, Replicated as _};
+use crate::replicated::{LwwMap, Outcome, Product, Purge, Replicated as _};
 use crate::storage::{Limits, Part as _, Storage};
 use crate::time::{Instant, Now};
 use crate::wire::gossip::Lists;
 pub use expiry::Expiry;
 use migration::Migration;
+
+/// The GC rounds for which a tombstone waits for its gap to close, counted from its arrival or the start of the view.
+///
+/// A running author has the deletion in its frontier when the second of these rounds starts, so nothing else can be
+/// missing then. The dots of a dead author may be spread over several members, and need these rounds to come together.
+const GAP_ROUNDS: u32 = 2;
 
 /// The state that only level 0 needs.
 #[derive(Clone)]
@@ -71,22 +77,26 @@ impl<S: Product> Engine<S> {
     }
 
     /// Tags the tombstones that are stored from now on with the current GC era.
+    ///
+    /// Rounds compare only frontiers, so the wait of a tombstone starts with the first round that finds it in the
+    /// frontier. A new view starts the wait for a gap again, because changes of the view advance the era without
+    /// completing a round.
     #[inline(always)]
     pub(super) fn set_tombstone_era(&mut self) {
-        if !self.uses_keyspace() {
-            self.replica.store.map.begin_era(self.gossip.era());
+        if LwwMap::<S>::IS_THERE && !self.uses_keyspace() {
+            let era = self.gossip.era();
+            let gap_era = self.gossip.first_era_of_view().saturating_add(GAP_ROUNDS);
+            self.replica.store.map.advance_era(era, gap_era, &self.replica.causality.rows);
         }
     }
 
-    /// If the chunk that follows `previous` lies behind a gap, the message's remaining tombstones wait an extra round.
-    ///
-    /// Rounds compare only frontiers, so they include such a tombstone only once its author has started another one.
-    /// If the gap closes before this node's next round, [`LwwMap::advance_era`] cancels the delay.
+    /// If the chunk that follows `previous` lies behind a gap, the message's remaining tombstones wait for
+    /// [`GAP_ROUNDS`] more rounds. [`LwwMap::advance_era`] ends that delay as soon as the gap has closed.
     #[inline(always)]
     pub(super) fn delay_tombstones_behind_gap(&mut self, previous: Dot) {
         if LwwMap::<S>::IS_THERE && !self.uses_keyspace() && self.replica.causality.rows.is_beyond_frontier(previous) {
-            let next_era = self.gossip.era().saturating_add(1);
-            self.replica.store.map.begin_era(next_era);
+            let gap_era = self.gossip.era().saturating_add(GAP_ROUNDS);
+            self.replica.store.map.begin_era(gap_era);
         }
     }
 
@@ -103,7 +113,7 @@ impl<S: Product> Engine<S> {
         }
 
         // Even if nothing is purged now: a local deletion that got an earlier era would be purged a round too soon.
-        self.replica.store.map.advance_era(self.gossip.era(), &self.replica.causality.rows);
+        self.set_tombstone_era();
 
         // A queued event finds its key through the tombstone.
         let events_need_tombstones = self.tells_deletions && self.events.is_awaiting_poll();
@@ -117,7 +127,7 @@ impl<S: Product> Engine<S> {
         }
     }
 
-    /// Purges the tombstones that the GC rounds have confirmed, and stops at the first that is still needed locally.
+    /// Purges the tombstones that the members have confirmed. `docs/internals/deletion.md` states when that is safe.
     #[inline]
     fn purge_tombstones_up_to(&mut self, done_era: u32) {
         let Self { replica, gossip, reads, journal, .. } = self;
@@ -127,25 +137,33 @@ impl<S: Product> Engine<S> {
         let has_converged = gossip.agreement().is_complete();
 
         let watermark = replica.store.map.purge_up_to(done_era, |slot, dot, tombstone| {
+            // No digest shows a tombstone behind a gap, so the agreement may predate it, and older writes of its key
+            // may still be in flight. A peer that can close the gap does not converge before it has done so.
+            let rows = &mut replica.causality.rows;
+            let is_outside_agreement = has_converged && rows.is_beyond_frontier(dot);
+            if is_outside_agreement && gossip.has_supplier(dot, rows) {
+                return Purge::Skip;
+            }
+
             // A newer tombstone may have to supersede a staged write.
             let stamp_us = tombstone.args().last().and_then(Arg::as_unsigned);
             let predates_staged = stamp_us.is_some_and(|stamp_us| stamp_us < staged_since_us);
             if !predates_staged {
-                return false;
+                return Purge::Stop;
             }
 
+            // Without a record of the purge, a restart would restore the tombstone, or the value before it.
             if let Some(journal) = journal.as_mut() {
                 let is_logged = journal.log_purge(tombstone);
                 if !is_logged {
-                    return false;
+                    return Purge::Stop;
                 }
             }
 
-            // No digest shows a tombstone behind a gap, so the agreement may predate it, and the deleted write may
-            // still be in flight. The gap may also never close, so the tombstone cannot wait for that. It counts as
-            // lost instead, and a member that can close the gap sends it again.
-            if has_converged {
-                replica.causality.rows.unmark_behind_gap(dot);
+            // Should the gap close after all, this node must not report a deletion that it cannot pass on. With its
+            // mark cleared, the tombstone counts as lost, and a member that has it sends it again.
+            if is_outside_agreement {
+                rows.unmark_behind_gap(dot);
             }
 
             reached(Rare::TombstoneForgotten, true);
@@ -153,7 +171,7 @@ impl<S: Product> Engine<S> {
             if let Some(reads) = reads.as_deref_mut() {
                 reads.clear_slot(slot);
             }
-            true
+            Purge::Now
         });
 
         if gossip.keeps(Rule::Floor) {

@@ -1,10 +1,21 @@
 //! What the deletion rules of feature level 0 and archives need from the map. See `engine/reclaim`.
 
-use super::{Decoded, GcWatermark, LwwMap, Slot};
+use super::slot::Place;
+use super::{Decoded, GcWatermark, LwwMap, Slot, Stored};
 use crate::causality::{Causality, Dot, Entry, RowId, Rows};
 use crate::replicated::chain::Link;
 use crate::replicated::{At, Replicated};
 use crate::storage::Storage;
+
+/// What [`LwwMap::purge_up_to`] does with a tombstone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purge {
+    Now,
+    /// Keeps this tombstone, and goes on with the next.
+    Skip,
+    /// Keeps this tombstone and all later ones.
+    Stop,
+}
 
 impl<S: Storage> LwwMap<S> {
     #[doc(hidden)]
@@ -14,29 +25,27 @@ impl<S: Storage> LwwMap<S> {
     /// `may_go` is called with each slot and its entry, and stops the purge by returning false. Returns the latest
     /// purged timestamp. Each purged tombstone costs as much as superseding an entry.
     pub fn forget(&mut self, era: u32, mut may_go: impl FnMut(u32, &Entry<'_>) -> bool) -> GcWatermark {
-        self.purge_up_to(era, |slot, _, tombstone| may_go(slot, tombstone))
+        self.purge_up_to(era, |slot, _, tombstone| if may_go(slot, tombstone) { Purge::Now } else { Purge::Stop })
     }
 
-    /// Like [`LwwMap::forget`], and also passes the dot of each tombstone to `may_go`.
+    /// Like [`LwwMap::forget`], but `decide` also gets the dot of each tombstone, and can skip it.
     pub(crate) fn purge_up_to(
         &mut self,
         era: u32,
-        mut may_go: impl FnMut(u32, Dot, &Entry<'_>) -> bool,
+        mut decide: impl FnMut(u32, Dot, &Entry<'_>) -> Purge,
     ) -> GcWatermark {
         let mut watermark = GcWatermark::default();
-        // Bounded by the number of tombstones: each iteration removes one from the queue.
-        while let Some(slot) = self.slots.get_mut(self.tombstones.first as usize) {
-            if slot.place_mut().is_none_or(|place| place.era > era) {
-                break;
-            }
+        let mut next = self.tombstones.first;
 
-            let at = self.tombstones.first;
-            let dot = Dot { row: slot.row(), seq: slot.link.seq };
-            let stamp_us = slot.stamp_us;
-            let Some((key, ..)) = self.slot(at) else { break };
-            let may_purge = may_go(at, dot, &Self::delete(key, stamp_us));
-            if !may_purge {
-                break;
+        while let Some((dot, place)) = self.queued_tombstone(next).filter(|(_, place)| place.era <= era) {
+            let at = next;
+            next = place.after;
+
+            let Some((key, _, stamp_us)) = self.slot(at) else { break };
+            match decide(at, dot, &Self::delete(key, stamp_us)) {
+                Purge::Now => {}
+                Purge::Skip => continue,
+                Purge::Stop => break,
             }
 
             watermark = watermark.max(GcWatermark { stamp_us });
@@ -46,24 +55,48 @@ impl<S: Storage> LwwMap<S> {
         watermark
     }
 
-    /// Like [`LwwMap::begin_era`]. If that ends an era, its delayed tombstones return to it, unless they are still
-    /// behind a gap. O(tombstones of that era).
-    pub(crate) fn advance_era(&mut self, era: u32, rows: &Rows<S>) {
+    /// Like [`LwwMap::begin_era`]. If that ends an era, the tombstones that are in the frontier now belong to it, even
+    /// if they were assigned to a later one. Those behind a gap get at least `gap_era`. O(tombstones of those eras).
+    #[inline]
+    pub(crate) fn advance_era(&mut self, era: u32, gap_era: u32, rows: &Rows<S>) {
         let ended = core::mem::replace(&mut self.era, era);
-        if era <= ended {
-            return;
+        if era > ended {
+            self.close_era(ended, gap_era, rows);
         }
+    }
 
-        let mut at = self.tombstones.last;
-        while let Some(slot) = self.slots.get_mut(at as usize) {
-            let dot = Dot { row: slot.row(), seq: slot.link.seq };
-            let Some(place) = slot.place_mut().filter(|place| place.era >= ended) else { break };
+    fn close_era(&mut self, ended: u32, gap_era: u32, rows: &Rows<S>) {
+        let mut next = self.tombstones.last;
 
-            if !rows.is_beyond_frontier(dot) {
+        while let Some((dot, place)) = self.queued_tombstone(next).filter(|(_, place)| place.era >= ended) {
+            let at = next;
+            next = place.before;
+
+            let era = if rows.is_beyond_frontier(dot) { place.era.max(gap_era) } else { ended };
+            if era > ended {
+                // At the end of the queue, the tombstone delays no other, and the next call finds it again.
+                self.tombstones.take(&mut self.slots, at);
+                self.tombstones.add(&mut self.slots, at, era);
+            } else if let Some(place) = self.slots.get_mut(at as usize).and_then(Slot::place_mut) {
                 place.era = ended;
             }
-            at = place.before;
         }
+    }
+
+    /// The dot of the tombstone in a slot, and its place in the queue.
+    fn queued_tombstone(&self, at: u32) -> Option<(Dot, Place)> {
+        let slot = self.slots.get(at as usize)?;
+        let Stored::Nothing(place) = slot.value else { return None };
+        Some((Dot { row: slot.row(), seq: slot.link.seq }, place))
+    }
+
+    #[doc(hidden)]
+    /// The number of tombstones whose dots no digest of this node shows. O(tombstones). Feature level 0 only.
+    #[must_use]
+    pub fn tombstones_behind_gaps(&self, causality: &Causality<S>) -> usize {
+        let first = self.queued_tombstone(self.tombstones.first);
+        let tombstones = core::iter::successors(first, |(_, place)| self.queued_tombstone(place.after));
+        tombstones.filter(|(dot, _)| causality.rows.is_beyond_frontier(*dot)).count()
     }
 
     #[doc(hidden)]

@@ -98,7 +98,9 @@ fn restarts_with_a_disk_add_no_counter_parts_and_no_set_entries() {
             sim.restart(2);
             sim.fall_silent(10_000);
         }
-        assert_eq!((totals(&sim), sim.used(0)), (vec![Some(10); 3], 2));
+
+        // The counter has one part, and the element has the entries of the last two epochs.
+        assert_eq!((totals(&sim), sim.used(0)), (vec![Some(10); 3], 1 + 2));
         assert!(sim.member(0).set_contains("days", "monday"));
     }
 }

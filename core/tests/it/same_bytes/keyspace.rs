@@ -40,12 +40,12 @@ const SAMPLES: [Sample; 6] = [
 
 /// The hash of each sample.
 const EXPECTED: [u64; SAMPLES.len()] = [
-    0x8708_ef13_d7b4_faca,
-    0xd50a_16cc_3d35_4fec,
-    0x9900_eaba_4738_f5fa,
-    0x3927_13b4_d472_fada,
-    0x82e2_d0e5_5a64_f2b2,
-    0x04bd_6234_5dd6_5e28,
+    0x0405ad2a8a19c4cf,
+    0x9a72204b80382fd0,
+    0xca9b220eff39f075,
+    0x5f79653c53f6f339,
+    0xeebbe71fc414cbfa,
+    0x54f69a22f394dbf1,
 ];
 
 /// What the runs with one hash have in common. They differ in their strategy.
