@@ -17,6 +17,7 @@ use super::{Application, basic, bench, broadcast, counter, kv, own, tuning};
 use super::{members, stats};
 use crate::id::Id;
 use crate::output::Sink;
+use crate::replicated::Bound;
 use crate::storage::ID_BYTES_MAX;
 use crate::wire::{Block, Out, Serial, Short};
 
@@ -72,7 +73,7 @@ macro_rules! answers {
             fn write_answer<S: Application, W: Sink>(&self, out: &mut Out<'_, W>, source: &Source<'_, S>) {
                 match self.answer {
                     $($(#[cfg($cfg)])? Answer::$variant(answer) => answer.write(out, source),)+
-                    Answer::Error(problem) => self.write_error(out, problem),
+                    Answer::Error(problem) => self.write_error(out, problem, source.remedy(problem)),
                 }
             }
         }
@@ -183,7 +184,7 @@ impl Reply {
             debug_assert!(false, "a node that has not joined must reply only with errors");
             return;
         };
-        self.write_after_head(out, msg_id, |out| self.write_error(out, problem));
+        self.write_after_head(out, msg_id, |out| self.write_error(out, problem, ""));
     }
 
     /// Writes everything after the message prefix; `body` writes the type and fields.
@@ -223,15 +224,28 @@ impl Reply {
         block.finish()
     }
 
-    fn write_error<W: Sink>(&self, out: &mut Out<'_, W>, problem: Problem) {
+    fn write_error<W: Sink>(&self, out: &mut Out<'_, W>, problem: Problem, remedy: &str) {
         let text = ProblemText { problem, name: &self.name };
         write_body!(out, "error", {
             "code" => out.unsigned(problem.code()),
             "text" => write_string(out, |out| {
                 // Writing to an `Out` cannot fail; overflow is reported by `finish`.
-                let _ = write!(Escaped(out), "{text}");
+                let _ = write!(Escaped(out), "{text}{remedy}");
             }),
         });
+    }
+}
+
+impl<S: Application> Source<'_, S> {
+    /// What the node's state adds to the text of an error. Only at level 0 can tombstones fill a store.
+    fn remedy(&self, problem: Problem) -> &'static str {
+        let is_store_full = matches!(problem, Problem::Full(Bound::Keys(_) | Bound::StoreText(_)));
+        let map = &self.engine.replica.store.map;
+        if is_store_full && !map.uses_keyspace() && map.tombstones() > 0 {
+            "; deleted keys keep their space until all members confirm, so start or remove any member that is down"
+        } else {
+            ""
+        }
     }
 }
 
