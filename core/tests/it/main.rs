@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod api;
+mod deletion;
 mod devices;
 mod disk;
 mod faults;

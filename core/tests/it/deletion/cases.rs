@@ -1,0 +1,105 @@
+//! Single faults of deletion, each with its cause arranged. `faults/overtaking_deletions.rs` has those of gaps.
+
+use rumormill_core::storage::Limits;
+use rumormill_core::{Config, Operation, Options, Strategy, Value};
+
+use crate::support::{CALM, Sim, limits};
+
+const WRITER: usize = 0;
+const PEER: usize = 1;
+
+/// Two nodes that have converged at `level`.
+fn pair(strategy: Strategy, level: u8, keys: usize) -> Sim {
+    let mut options = Options::new(Config { strategy, max_message_bytes: 2_048, ..Config::default() });
+    options.limits = Some(Limits { keys, text_bytes: 64, payload_bytes: 256, ..limits(2) });
+    options.feature_level = level;
+
+    let mut sim = Sim::with_options(2, 1, CALM, options);
+    sim.run_for_ms(40_000);
+    assert!(sim.nodes().all(|node| node.is_settled() && node.feature_level() == level));
+    sim
+}
+
+fn execute(sim: &mut Sim, operation: Operation<'_>) {
+    sim.with(WRITER, |node, now| node.execute(now, operation)).unwrap();
+}
+
+fn put(key: i64) -> Operation<'static> {
+    Operation::Put { key: Value::Int(key), value: Value::Int(key), ttl_ms: None }
+}
+
+#[test]
+fn an_element_survives_an_author_that_adds_it_again_and_is_lost_during_the_catch_up() {
+    const BACKLOG: i64 = 1_000;
+    const ADD: Operation<'_> = Operation::SetAdd { set: "admins", element: "root" };
+
+    for strategy in Strategy::ALL {
+        let mut sim = pair(strategy, 2, 2 * BACKLOG as usize);
+        execute(&mut sim, ADD);
+        sim.fall_silent(60_000);
+        sim.restart(WRITER, None);
+        sim.fall_silent(60_000);
+
+        // The second addition supersedes the first, so the start of the backlog has neither.
+        sim.partition(&[WRITER]);
+        execute(&mut sim, ADD);
+        for key in 0..BACKLOG {
+            execute(&mut sim, put(key));
+        }
+        execute(&mut sim, ADD);
+        sim.run_for_ms(1_000);
+
+        sim.heal();
+        while sim.node(PEER).store().map.get(Value::Int(0)).is_none() {
+            sim.step(u64::MAX).expect("the writer has a backlog");
+        }
+        sim.partition(&[WRITER]);
+        sim.restart(WRITER, None);
+        sim.run_for_ms(1_000);
+        assert!(sim.node(PEER).store().map.len() < BACKLOG as usize, "{strategy:?}: the transfer must be incomplete");
+
+        sim.heal();
+        sim.fall_silent(60_000);
+        assert!(sim.nodes().all(|node| node.set_contains("admins", "root")), "{strategy:?}");
+    }
+}
+
+#[test]
+fn idle_nodes_free_a_deleted_counter_after_a_partition() {
+    for strategy in Strategy::ALL {
+        let mut sim = pair(strategy, 2, 64);
+        execute(&mut sim, Operation::CounterAdd { name: "hits", delta: 1 });
+        sim.fall_silent(60_000);
+
+        // Nodes that agree send no gossip, so only a check-in can notice the heal.
+        execute(&mut sim, Operation::CounterDelete { name: "hits" });
+        while !sim.nodes().all(|node| node.is_settled()) {
+            sim.step(u64::MAX).expect("an unsettled node has a timer");
+        }
+        sim.partition(&[WRITER]);
+        sim.run_for_ms(8_000);
+        assert!(sim.nodes().any(|node| node.store().map.hidden() > 0), "{strategy:?}: nothing is left to free");
+
+        // Blocked check-ins are 10 s apart.
+        sim.heal();
+        sim.run_for_ms(20_000);
+        assert!(sim.nodes().all(|node| node.store().map.hidden() == 0), "{strategy:?}");
+    }
+}
+
+#[test]
+fn a_store_that_is_full_of_tombstones_names_the_cause() {
+    const KEYS: i64 = 4;
+    let mut sim = pair(Strategy::Rumor, 0, KEYS as usize);
+
+    sim.partition(&[PEER]);
+    for key in 0..KEYS {
+        execute(&mut sim, put(key));
+        execute(&mut sim, Operation::Delete { key: Value::Int(key) });
+    }
+    let reply = sim.ask(WRITER, r#""type":"write","key":"new","value":1"#);
+
+    let expected = "store full: it holds at most 4 keys; deleted keys keep their space until all members confirm, \
+                    so start or remove any member that is down";
+    assert_eq!(reply["body"]["text"], expected);
+}

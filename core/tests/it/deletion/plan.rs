@@ -1,0 +1,150 @@
+//! What one run of the search consists of: a cluster, a workload and two faults.
+
+use rumormill_core::storage::{Heap, Limits, Storage as _};
+use rumormill_core::{Config, Options, Strategy};
+use rumormill_sim::{Delay, Links};
+
+use crate::support::{CALM, Rng, limits};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    Loss,
+    Reordering,
+    Partitions,
+    /// Nodes crash and start again, with or without their data: see [`Plan::has_disks`].
+    Restarts,
+    /// A node crashes permanently, and an operator removes it.
+    Removal,
+    Leave,
+    Join,
+    ClockSkew,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Data {
+    Keys,
+    /// The elements of one named set.
+    Elements,
+}
+
+/// How clients use the data. Each pattern reaches states that an even mix of operations would almost never reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Workload {
+    /// An item is created, renewed and deleted in consecutive messages. The cluster often converges in between.
+    Sessions,
+    /// Items come and go without a pause, so the cluster never converges.
+    Churn,
+    /// Many items are created in bursts, and the first few are renewed again and again.
+    Directory,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Plan {
+    /// The initial members. One more seat is for the node that may join.
+    pub(super) nodes: usize,
+    pub(super) level: u8,
+    pub(super) has_disks: bool,
+    strategy: Strategy,
+    pub(super) interval_ms: u32,
+    /// A small limit splits a backlog into several messages, of which only some may arrive.
+    message_bytes: Option<usize>,
+
+    faults: [Fault; 2],
+    delay: Delay,
+    loss: f64,
+    pub(super) has_bursts_of_loss: bool,
+
+    pub(super) data: Data,
+    /// Clients use the first so many nodes.
+    pub(super) writers: usize,
+    pub(super) workload: Workload,
+}
+
+pub(super) fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.below(choices.len() as u64) as usize]
+}
+
+impl Plan {
+    pub(super) fn draw(rng: &mut Rng) -> Self {
+        use Fault::{ClockSkew, Join, Leave, Loss, Partitions, Removal, Reordering, Restarts};
+
+        // Any two faults can meet. Most often, one disturbs the messages while the other destroys a node's state.
+        let any = [Loss, Reordering, Partitions, Restarts, Removal, Leave, Join, ClockSkew];
+        let faults = if rng.chance(700) {
+            [pick(rng, &[Loss, Reordering, Partitions]), pick(rng, &[Restarts, Restarts, Removal])]
+        } else {
+            [pick(rng, &any), pick(rng, &any)]
+        };
+
+        // On a fast link, nodes converge between any two operations, which would defeat the purpose of churn.
+        let workload = pick(rng, &[Workload::Sessions, Workload::Churn, Workload::Directory]);
+        let fast_us = if workload == Workload::Churn { 50_000 } else { 5_000 };
+        let steady = [Delay::Constant(fast_us), Delay::Constant(100_000)];
+        let uneven = [
+            Delay::Uniform { least_us: 0, most_us: 200_000 },
+            Delay::Uniform { least_us: 0, most_us: 800_000 },
+            Delay::Exponential { mean_us: 100_000 },
+            Delay::Exponential { mean_us: 400_000 },
+        ];
+        let nodes = pick(rng, &[2, 2, 3, 3, 3, 4, 5]);
+
+        Self {
+            nodes,
+            level: pick(rng, &[0, 0, 0, 1, 2, 2]),
+            has_disks: rng.chance(200),
+            // `rumor` repeats recent changes in each push, which leaves fewer gaps.
+            strategy: pick(rng, &[Strategy::Rumor, Strategy::Relay, Strategy::Relay]),
+            interval_ms: pick(rng, &[20, 20, 50, 200]),
+            message_bytes: pick(rng, &[None, Some(1_100), Some(1_100)]),
+            faults,
+            delay: pick(rng, if faults.contains(&Reordering) { &uneven } else { &steady }),
+            loss: if faults.contains(&Loss) { pick(rng, &[0.1, 0.3]) } else { 0.0 },
+            has_bursts_of_loss: faults.contains(&Loss) && rng.chance(600),
+            data: pick(rng, &[Data::Keys, Data::Elements]),
+            writers: pick(rng, &[1, 1, 2, nodes]),
+            workload,
+        }
+    }
+
+    pub(super) fn has(&self, fault: Fault) -> bool {
+        self.faults.contains(&fault)
+    }
+
+    /// The operations of churn are close together, so it needs more of them to last several GC rounds.
+    pub(super) fn operations(&self) -> u64 {
+        if self.workload == Workload::Churn { 250 } else { 120 }
+    }
+
+    pub(super) fn links(&self) -> Links {
+        Links { delay: self.delay, loss: self.loss, ..CALM }
+    }
+
+    /// The stores have space for every key of a run, so no node has to evict or refuse one.
+    pub(super) fn options(&self) -> Options {
+        let mut config = Config {
+            strategy: self.strategy,
+            gossip_interval_ms: Some(self.interval_ms),
+            durable: self.has_disks,
+            events: false,
+            ..Config::default()
+        };
+        config.max_message_bytes = self.message_bytes.unwrap_or(config.max_message_bytes);
+
+        let mut options = Options::new(config);
+        options.feature_level = self.level;
+        options.limits = Some(Limits {
+            rows: 256,
+            values: 64,
+            dense_values: 64,
+            keys: 512,
+            text_bytes: 64,
+            store_text_bytes: 16 << 10,
+            payload_bytes: 256,
+            staged_bytes: 8_192,
+            held_replies: 16,
+            clients: Heap::LIMITS.clients,
+            ..limits(self.nodes + 1)
+        });
+        options
+    }
+}
