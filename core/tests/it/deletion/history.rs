@@ -20,13 +20,21 @@ pub(super) struct Version {
     pub(super) kind: Kind,
 }
 
+/// Where a change was made.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Origin {
+    pub(super) author: usize,
+    pub(super) epoch: u64,
+    pub(super) seq: u64,
+    pub(super) is_on_disk: bool,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Change {
     version: Version,
-    author: usize,
+    origin: Origin,
     /// Whether the author has lost its data since.
     is_orphaned: bool,
-    is_on_disk: bool,
 }
 
 /// What one process has shown of an item.
@@ -53,6 +61,7 @@ pub(super) enum Limit {
     NewerWriteLost,
     ForgottenNewcomer,
     SlowClock,
+    DeletionBeyondWindow,
     /// This one ends when the writes pause.
     UnsavedDeletion,
 }
@@ -65,12 +74,14 @@ pub(super) enum Finding {
     Failure(String),
 }
 
-/// What the limits depend on, apart from the item itself.
+/// What the limits depend on, apart from the history of the item.
 #[derive(Clone, Copy)]
 pub(super) struct Circumstances {
     pub(super) level: u8,
     /// The seat of a newcomer, if a member that knew it has lost its data before all others knew it too.
     pub(super) forgotten_newcomer: Option<usize>,
+    /// Whether the newest kept change is too far beyond the frontier of every node to be marked.
+    pub(super) is_beyond_windows: bool,
 }
 
 /// A key, or an element of the set.
@@ -88,10 +99,10 @@ pub(super) struct Item {
 
 impl Item {
     /// Records a change that its author has acknowledged.
-    pub(super) fn record_change(&mut self, author: usize, version: Version, is_on_disk: bool) {
-        self.changes.push(Change { version, author, is_orphaned: false, is_on_disk });
+    pub(super) fn record_change(&mut self, version: Version, origin: Origin) {
+        self.changes.push(Change { version, origin, is_orphaned: false });
 
-        let shown = &mut self.shown[author];
+        let shown = &mut self.shown[origin.author];
         shown.newest = shown.newest.max(Some(version));
     }
 
@@ -123,7 +134,7 @@ impl Item {
 
     pub(super) fn record_data_loss(&mut self, seat: usize) {
         self.shown_before_restart[seat] = None;
-        for change in self.changes.iter_mut().filter(|change| change.author == seat) {
+        for change in self.changes.iter_mut().filter(|change| change.origin.author == seat) {
             change.is_orphaned = true;
         }
     }
@@ -134,7 +145,7 @@ impl Item {
 
     /// Whether a process that shows the item has certainly received all of its writes.
     pub(super) fn is_fully_seen_by(&self, seat: usize) -> bool {
-        self.changes.len() == 1 || self.changes.iter().all(|change| change.author == seat && !change.is_orphaned)
+        self.changes.len() == 1 || self.changes.iter().all(|change| change.origin.author == seat && !change.is_orphaned)
     }
 
     pub(super) fn is_deleted(&self) -> bool {
@@ -142,7 +153,7 @@ impl Item {
     }
 
     pub(super) fn latest_author(&self) -> usize {
-        self.changes.last().unwrap().author
+        self.changes.last().unwrap().origin.author
     }
 
     fn deletions(&self) -> impl Iterator<Item = Version> {
@@ -151,8 +162,13 @@ impl Item {
 
     fn newest_kept(&self) -> Option<Version> {
         let shown = self.shown.iter().filter_map(|shown| shown.newest);
-        let on_disk = self.changes.iter().filter(|change| change.is_on_disk && !change.is_orphaned);
+        let on_disk = self.changes.iter().filter(|change| change.origin.is_on_disk && !change.is_orphaned);
         shown.chain(on_disk.map(|change| change.version)).max()
+    }
+
+    pub(super) fn origin_of_newest_kept(&self) -> Option<Origin> {
+        let position = self.position(self.newest_kept()?)?;
+        Some(self.changes[position].origin)
     }
 
     /// Whether the process in `seat` shows a value that a kept deletion has removed.
@@ -218,10 +234,12 @@ impl Item {
 
         if self.late_stamps_us.contains(&stamp_us) {
             Some(Limit::LateMessageOfDeadProcess)
-        } else if circumstances.forgotten_newcomer == Some(self.changes[position].author) {
+        } else if circumstances.forgotten_newcomer == Some(self.changes[position].origin.author) {
             Some(Limit::ForgottenNewcomer)
         } else if self.changes[position..].iter().any(is_from_slow_clock) {
             Some(Limit::SlowClock)
+        } else if circumstances.is_beyond_windows {
+            Some(Limit::DeletionBeyondWindow)
         } else {
             None
         }

@@ -53,6 +53,8 @@ pub(super) struct Plan {
     delay: Delay,
     loss: f64,
     pub(super) has_bursts_of_loss: bool,
+    /// On average, without the crashes that follow another. Each restart makes the GC rounds start again.
+    pub(super) restarts: u64,
 
     pub(super) data: Data,
     /// Clients use the first so many nodes.
@@ -100,6 +102,7 @@ impl Plan {
             delay: pick(rng, if faults.contains(&Reordering) { &uneven } else { &steady }),
             loss: if faults.contains(&Loss) { pick(rng, &[0.1, 0.3]) } else { 0.0 },
             has_bursts_of_loss: faults.contains(&Loss) && rng.chance(600),
+            restarts: pick(rng, &[1, 2, 4]),
             data: pick(rng, &[Data::Keys, Data::Elements]),
             writers: pick(rng, &[1, 1, 2, nodes]),
             workload,

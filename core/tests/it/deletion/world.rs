@@ -1,16 +1,15 @@
 //! Plays one plan: clients change data while the faults strike, and then the cluster has to recover.
 
+use rumormill_core::causality::{Causality, WINDOW};
 use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Operation, Receipt, Sum, Value};
 use rumormill_sim::{Cluster, Disk, State};
 
-use super::history::{Circumstances, Finding, Item, Kind, Reading, Version};
+use super::history::{Circumstances, Finding, Item, Kind, Origin, Reading, Version};
 use super::plan::{Data, Fault, Plan, Workload, pick};
 use super::process::{Process, Sender};
 use crate::support::{CALM, Rng};
 
-/// On average, without the crashes that follow another.
-const RESTARTS_PER_RUN: u64 = 4;
 const SET: &str = "s";
 /// Clients cannot read the timestamp of an element, so all of its changes get this one.
 const ELEMENT_STAMP_US: u64 = 1;
@@ -237,7 +236,7 @@ impl World {
             }
         }
 
-        if self.plan.has(Fault::Restarts) && self.rng.below(self.plan.operations()) < RESTARTS_PER_RUN {
+        if self.plan.has(Fault::Restarts) && self.rng.below(self.plan.operations()) < self.plan.restarts {
             let victim = self.draw_victim();
             self.strike(Fault::Restarts, victim);
         }
@@ -345,7 +344,8 @@ impl World {
             self.items.push(Item::default());
         }
         let stamp_us = if self.plan.data == Data::Keys { receipt.stamp_us } else { ELEMENT_STAMP_US };
-        self.items[number].record_change(author, Version { stamp_us, kind }, self.plan.has_disks);
+        let origin = Origin { author, epoch: receipt.epoch, seq: receipt.seq, is_on_disk: self.plan.has_disks };
+        self.items[number].record_change(Version { stamp_us, kind }, origin);
         self.latest_change = Some((number, kind));
         self.observe(author);
     }
@@ -509,8 +509,21 @@ impl World {
 
     // Verdicts.
 
-    fn circumstances(&self) -> Circumstances {
-        Circumstances { level: self.plan.level, forgotten_newcomer: self.forgotten_newcomer }
+    fn circumstances(&self, item: &Item) -> Circumstances {
+        let is_too_far_ahead = |origin| self.running().all(|seat| self.is_too_far_ahead(seat, origin));
+        Circumstances {
+            level: self.plan.level,
+            forgotten_newcomer: self.forgotten_newcomer,
+            is_beyond_windows: item.origin_of_newest_kept().is_some_and(is_too_far_ahead),
+        }
+    }
+
+    /// Whether a node is missing so many earlier changes of the author that it cannot mark this one.
+    fn is_too_far_ahead(&self, seat: usize, origin: Origin) -> bool {
+        let Causality { members, rows, .. } = &self.member(seat).replica().causality;
+        let row = members.find(&self.cluster.ids()[origin.author]).and_then(|author| rows.find(author, origin.epoch));
+        let frontier = row.map_or(0, |row| rows.get(row).frontier);
+        origin.seq > frontier + 1 + WINDOW
     }
 
     /// Keeps the cluster from converging until no node shows a deleted value.
@@ -529,7 +542,7 @@ impl World {
             }
         }
 
-        self.deleted_values().map(|(item, seat)| item.judge_under_load(seat, self.circumstances())).collect()
+        self.deleted_values().map(|(item, seat)| item.judge_under_load(seat, self.circumstances(item))).collect()
     }
 
     /// Each item whose deleted value some node shows, with one such node.
@@ -556,6 +569,6 @@ impl World {
             return vec![Finding::Failure(format!("a tombstone stays: {}", self.cluster.summary()))];
         }
 
-        self.items.iter().filter_map(|item| item.judge_at_end(first, self.circumstances())).collect()
+        self.items.iter().filter_map(|item| item.judge_at_end(first, self.circumstances(item))).collect()
     }
 }
