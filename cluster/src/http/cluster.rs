@@ -25,7 +25,7 @@ pub(super) async fn members(State(app): State<App>) -> Reply {
             let fields = json!({"session": session, "agrees": agrees, "unanswered": unanswered, "heard_ms": heard_ms});
             (member.id(node).to_owned(), fields)
         };
-        member.replica().causality.members.ranks().iter().map(standing).collect::<Json>()
+        member.member_indices().map(standing).collect::<Json>()
     });
     let mut reply = json!({"members": standings.await?});
 

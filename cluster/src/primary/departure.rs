@@ -60,7 +60,7 @@ async fn probe(handle: &Handle, since: Instant) -> BTreeSet<Arc<str>> {
     let names = Arc::clone(&handle.status().replica().members);
     let responsive = handle.run(Queue::Reads, move |member, _, now| {
         let has_responded = |name: &Arc<str>| {
-            let node = member.replica().causality.members.find(name);
+            let node = member.index_of(name);
             let heard_ms = node.and_then(|node| member.standing(node, now.at).heard_ms);
             node == Some(member.me()) || heard_ms.is_some_and(|ms| Duration::from_millis(ms) < since.elapsed())
         };

@@ -154,7 +154,7 @@ fn predates_terms(peer: &Peer) -> bool {
 
 /// Whether a node has left or was removed. Eviction does not count, because both sides of a partition can evict.
 fn has_left(member: &Member<Heap>, name: &str) -> bool {
-    let Some(node) = member.replica().causality.members.find(name) else { return false };
+    let Some(node) = member.index_of(name) else { return false };
     let number = member.replica().store.members.number(node);
     Membership::of(number) == Some(Membership::Out) && evicted_incarnation(number).is_none()
 }

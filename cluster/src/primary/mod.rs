@@ -64,7 +64,7 @@ const DISK_STALLED: &str = "a write to the data directory has not completed with
 
 /// The version vector, including this node's changes that are not durable yet. All members store the dormant rows.
 fn stored(member: &Member<Heap>) -> Frontiers {
-    let own_row = member.replica().own_row().map(|row| member.replica().causality.rows.get(row).hash);
+    let own_row = member.own_row().map(|row| row.hash);
     let others = frontiers(member, Rows::Awake).into_iter().filter(|(row, _)| Some(*row) != own_row);
     let own = own_row.map(|row| (row, member.latest_change())).filter(|(_, latest)| *latest > 0);
     own.into_iter().chain(others).take(OFFERED_ROWS_MAX).collect()

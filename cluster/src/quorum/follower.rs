@@ -78,7 +78,7 @@ impl Follower {
     /// The changes that the latest primary had not got confirmed. This outlasts its term, for its successor's sake.
     pub(super) fn unconfirmed(&self, member: &Member<Heap>, bytes_max: impl Fn() -> usize) -> Option<Unconfirmed> {
         let source = self.source.as_ref()?;
-        let node = member.replica().causality.members.find(&source.name)?;
+        let node = member.index_of(&source.name)?;
         Some(Unconfirmed { node, epoch: source.epoch, after: source.confirmed?, bytes: None, bytes_max: bytes_max() })
     }
 
@@ -173,9 +173,8 @@ impl Follower {
         }
 
         let Some(source) = &mut self.source else { return };
-        let causality = &member.replica().causality;
-        if let Some(row) = causality.members.find(&source.name).and_then(|at| causality.rows.find(at, source.epoch)) {
-            source.frontier = causality.rows.get(row).frontier;
+        if let Some(row) = member.row_of(&source.name, source.epoch) {
+            source.frontier = member.frontier(row);
             source.reported = source.reported.max(member.highest_reported(row));
         }
         let frontier = source.frontier;

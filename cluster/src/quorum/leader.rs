@@ -145,10 +145,6 @@ fn latest_mark(member: &Member<Heap>) -> Mark {
     Mark { seq: member.latest_change(), bytes: member.written_bytes() }
 }
 
-fn own_epoch(member: &Member<Heap>) -> u64 {
-    member.replica().own_row().map_or(0, |row| member.replica().causality.rows.get(row).epoch)
-}
-
 impl Leader {
     pub(super) fn new(term: u64, window: Window, now: u64) -> Self {
         Self { term, window, claim: random_id(), is_urgent: true, started_at: now, written_at: now, ..Self::default() }
@@ -195,7 +191,7 @@ impl Leader {
     pub(super) fn unconfirmed(&self, member: &Member<Heap>) -> Option<Unconfirmed> {
         self.is_confirming().then(|| Unconfirmed {
             node: member.me(),
-            epoch: own_epoch(member),
+            epoch: member.own_epoch(),
             after: self.window.confirmed(),
             bytes: Some(self.window.bytes(latest_mark(member))),
             bytes_max: usize::MAX,
@@ -283,7 +279,7 @@ impl Leader {
 
         self.sent_seq = member.replica().own_seq();
         let round = self.has_taken_over.then(|| Round {
-            epoch: own_epoch(member),
+            epoch: member.own_epoch(),
             seq: self.sent_seq,
             confirmed: self.is_confirming().then(|| self.window.confirmed()),
             challenges: self.answers.values().filter_map(|answer| answer.challenge).collect(),
@@ -464,7 +460,7 @@ impl Leader {
             if !stores(member, &vote.frontiers) {
                 continue;
             }
-            let Some(voter) = member.replica().causality.members.find(name) else { continue };
+            let Some(voter) = member.index_of(name) else { continue };
 
             // Frontiers alone prove nothing after a torn transfer. An equal digest does, and so does a confirmed round
             // that is at least as late as the voter's.

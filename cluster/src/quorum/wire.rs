@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use rumormill_core::Member;
+use rumormill_core::causality::Row;
 use rumormill_core::storage::Heap;
 use serde::{Deserialize, Serialize};
 
@@ -109,8 +110,12 @@ pub(crate) enum Rows {
 
 /// The version vector, starting with the rows that have changed last.
 pub(crate) fn frontiers(member: &Member<Heap>, rows: Rows) -> Frontiers {
-    let rows = member.replica().causality.rows.awake(rows == Rows::All);
-    let mut rows: Vec<_> = rows.map(|(_, row)| row).filter(|row| row.frontier > 0).collect();
+    let has_changes = |row: &&Row| row.frontier > 0;
+    let mut rows: Vec<_> = match rows {
+        Rows::Awake => member.awake_rows().filter(has_changes).collect(),
+        Rows::All => member.all_rows().filter(has_changes).collect(),
+    };
+
     rows.sort_unstable_by_key(|row| std::cmp::Reverse((row.moved, row.epoch)));
     rows.iter().take(ROWS_MAX).map(|row| (row.hash, row.frontier)).collect()
 }
@@ -118,17 +123,15 @@ pub(crate) fn frontiers(member: &Member<Heap>, rows: Rows) -> Frontiers {
 /// Whether a node has reached these frontiers. O(rows).
 pub(crate) fn stores(member: &Member<Heap>, frontiers: &Frontiers) -> bool {
     let frontiers: HashMap<_, _> = frontiers.iter().copied().collect();
-    let is_covered_by = |rows: Rows| {
-        let rows = member.replica().causality.rows.awake(rows == Rows::All);
-        let reached = rows.filter(|(_, row)| frontiers.get(&row.hash).is_some_and(|at| row.frontier >= *at));
-        reached.count() >= frontiers.len()
-    };
-    is_covered_by(Rows::Awake) || is_covered_by(Rows::All)
+    let is_reached = |row: &&Row| frontiers.get(&row.hash).is_some_and(|frontier| row.frontier >= *frontier);
+
+    member.awake_rows().filter(is_reached).count() >= frontiers.len()
+        || member.all_rows().filter(is_reached).count() >= frontiers.len()
 }
 
 /// Sends a member its missing changes now. The relay would take up to a second.
 pub(crate) fn push(member: &mut Member<Heap>, name: &str) {
-    if let Some(peer) = member.replica().causality.members.find(name) {
+    if let Some(peer) = member.index_of(name) {
         member.copy_now_to(peer);
     }
 }

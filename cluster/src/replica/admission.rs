@@ -38,7 +38,7 @@ impl Replica {
         let member = self.node.member_mut().filter(|member| !member.replica().is_retired());
         let member = member.ok_or("this node is leaving, or is no longer a member")?;
 
-        let known = member.replica().causality.members.find(peer);
+        let known = member.index_of(peer);
         let known_incarnation = known.and_then(|node| member.standing(node, now.at).session);
         if is_member && known_incarnation.is_some_and(|known| known < incarnation) {
             tracing::info!("{peer} has restarted without its data and is rejoining");
@@ -103,8 +103,7 @@ impl Replica {
         let is_member = self.is_member(peer);
         let Some(member) = self.node.member_mut() else { return };
         let membership = |node| member.replica().store.members.status(node);
-        let is_leaving =
-            member.replica().causality.members.find(peer).and_then(membership) == Some(Membership::Leaving);
+        let is_leaving = member.index_of(peer).and_then(membership) == Some(Membership::Leaving);
 
         if !is_member || is_leaving {
             return;

@@ -76,7 +76,7 @@ impl Replica {
 
         let mut progress = Vec::new();
         for (name, _) in peers.iter().filter(|(_, peer)| sets_pace(peer)) {
-            let Some(peer) = member.replica().causality.members.find(name) else { continue };
+            let Some(peer) = member.index_of(name) else { continue };
             let silent_ms = member.standing(peer, now).heard_ms.unwrap_or(u64::MAX);
             let acknowledged = member.acknowledged_by(peer);
             if is_busy && acknowledged < latest && u128::from(silent_ms) >= TICK.as_millis() / 2 {

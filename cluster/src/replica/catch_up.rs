@@ -114,8 +114,7 @@ impl Tracker {
         now: rumormill_core::Instant,
     ) -> CatchUp {
         let uptime = self.started.elapsed();
-        let members = member.replica().causality.members.ranks().iter();
-        let others = members.filter(|node| *node != member.me()).map(|node| {
+        let others = member.member_indices().filter(|node| *node != member.me()).map(|node| {
             // In a quiescent cluster, agreement is mostly learned from third parties.
             let Standing { agrees, heard_ms, .. } = member.standing(node, now);
             let peer = peers.peers.get(member.id(node));

@@ -62,14 +62,11 @@ impl Held {
 
 /// This node's latest committed change.
 pub(crate) fn own_position(member: &Member<Heap>) -> Position {
-    let replica = member.replica();
-    Position { epoch: replica.own_row().map_or(0, |row| replica.causality.rows.get(row).epoch), seq: replica.own_seq() }
+    Position { epoch: member.own_epoch(), seq: member.replica().own_seq() }
 }
 
 fn has_applied(member: &Member<Heap>, peer: &str, Position { epoch, seq }: Position) -> bool {
-    let causality = &member.replica().causality;
-    let row = || causality.rows.find(causality.members.find(peer)?, epoch);
-    seq == 0 || row().is_some_and(|row| causality.rows.get(row).frontier >= seq)
+    seq == 0 || member.row_of(peer, epoch).is_some_and(|row| member.frontier(row) >= seq)
 }
 
 impl Replica {
@@ -124,7 +121,7 @@ impl Replica {
         // The push is scheduled again only if a peer is still missing the changes.
         let Some(push) = held.push.take_if(|push| push.due <= now) else { return };
         for name in self.outbox.peers() {
-            let Some(peer) = member.replica().causality.members.find(name) else { continue };
+            let Some(peer) = member.index_of(name) else { continue };
             if member.acknowledged_by(peer) < push.seq {
                 member.copy_now_to(peer);
                 held.push = (now < push.until).then_some(Push { due: now + PUSH_RETRY_INTERVAL, ..push });

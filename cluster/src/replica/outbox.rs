@@ -83,7 +83,7 @@ impl Outbox {
 
 /// Whether a peer belongs to the most advanced majority.
 fn is_needed(links: &Links, member: &Member<Heap>, peer: NodeIndex) -> bool {
-    let peers = links.by_peer.keys().filter_map(|name| member.replica().causality.members.find(name));
+    let peers = links.by_peer.keys().filter_map(|name| member.index_of(name));
     let ahead = peers.filter(|other| member.acknowledged_by(*other) > member.acknowledged_by(peer));
     ahead.count() < member.members().count() / 2
 }
@@ -134,7 +134,7 @@ impl Replica {
         if digest == member.digest() {
             // The core retransmits what is lost.
             let _ = queue.try_send(message);
-        } else if let Some(peer) = member.replica().causality.members.find(peer) {
+        } else if let Some(peer) = member.index_of(peer) {
             // An outdated message must never be sent, not even after a current one. A restarted peer that covers any
             // digest it receives concludes that it has caught up.
             member.copy_now_to(peer);
@@ -153,7 +153,7 @@ impl Replica {
     pub(super) fn report_transmissions(&mut self, now: Now) {
         let Some(member) = self.node.member_mut() else { return };
         for (name, _) in self.outbox.links.by_peer.iter().filter(|(_, link)| link.is_transmitting()) {
-            if let Some(peer) = member.replica().causality.members.find(name) {
+            if let Some(peer) = member.index_of(name) {
                 member.note_transmitting(now, peer);
             }
         }

@@ -45,7 +45,7 @@ impl Replica {
         }
         let Some(member) = self.node.member_mut() else { return };
 
-        let connected = self.outbox.peers().filter_map(|name| member.replica().causality.members.find(name));
+        let connected = self.outbox.peers().filter_map(|name| member.index_of(name));
         let (done, rest): (Vec<_>, Vec<_>) = connected.partition(|peer| member.has_caught_up_with(*peer));
         if self.catch_up.is_returning() {
             // A member has to agree again, even if this node had caught up with it before.
@@ -108,8 +108,7 @@ impl Replica {
         let Some(member) = self.node.member() else { return };
         if self.tracks_in_sync {
             let now = self.clock.now().at;
-            let members = &member.replica().causality.members;
-            let agrees = |name: &&Arc<str>| members.find(name).is_some_and(|node| member.standing(node, now).agrees);
+            let agrees = |name: &&Arc<str>| member.index_of(name).is_some_and(|node| member.standing(node, now).agrees);
             status.in_sync = Arc::new(status.members.iter().filter(agrees).cloned().collect::<BTreeSet<_>>());
         }
 

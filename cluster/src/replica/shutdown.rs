@@ -23,7 +23,7 @@ impl Replica {
         if is_saved {
             // With a single connection, the core would wait for unreachable members that cannot take the data anyway.
             let only_peer = if self.outbox.peers().len() == 1 { self.outbox.peers().next() } else { None };
-            let only_peer = only_peer.and_then(|peer| member.replica().causality.members.find(peer));
+            let only_peer = only_peer.and_then(|peer| member.index_of(peer));
             let only_peer_agrees = only_peer
                 .is_some_and(|peer| member.standing(peer, now.at).agrees && member.has_handed_deletions_to(peer));
             let is_handed_over = member.is_handed_over(now, rumormill_core::Instant::from_micros(since_us));

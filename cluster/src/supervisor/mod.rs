@@ -248,7 +248,7 @@ impl Supervisor {
             peers::Wiring { status, publisher: peer_status, identity, network, commands, messenger, events };
         let start = peers::Start {
             born: member.config().incarnation,
-            has_data: member.replica().causality.rows.iter().any(|(_, row)| row.highest() > 0),
+            has_data: member.all_rows().any(|row| row.highest() > 0),
             folder: disk.folder().map(Into::into),
         };
 
