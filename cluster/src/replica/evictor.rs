@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rumormill_core::id::{hash_bytes, mix};
+use rumormill_core::replicated::{Fill, StoreCharges, StoreFill};
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::{COUNTER_DATABASE, Found, Key, View};
 use rumormill_core::{LwwMap, Member, Now, Receipt, StoreBudget};
@@ -61,46 +62,44 @@ struct Size {
 
 impl Size {
     fn live(map: &LwwMap<Heap>) -> Self {
-        let [entries, bytes, _] = map.live_use().map(|table| table.map_or(0, |(used, _)| used));
-        Self { entries, bytes }
+        let fill = map.live_fill();
+        Self { entries: fill.entries.used, bytes: fill.text_bytes.used }
     }
 
     fn add_key(&mut self, found: &Found<'_, '_, Heap>) {
-        let [entries, bytes, _] = found.charges();
-        self.entries += entries;
-        self.bytes += bytes;
+        let charges = StoreCharges::from(found.charges());
+        self.entries += charges.entries;
+        self.bytes += charges.text_bytes;
     }
 }
 
 /// How full the store was at one time.
 struct Usage {
-    /// See [`LwwMap::live_use`].
-    tables: [Option<(usize, usize)>; 3],
+    fill: StoreFill,
     budget: Option<StoreBudget>,
 }
 
 impl Usage {
     fn of(map: &LwwMap<Heap>) -> Self {
-        Self { tables: map.live_use(), budget: map.budget().map(|(budget, _)| budget) }
+        Self { fill: map.live_fill(), budget: map.budget().map(|(budget, _)| budget) }
     }
 
-    /// What an amount of data counts in each table.
-    fn charges(&self, Size { entries, bytes }: Size) -> [usize; 3] {
-        [entries, bytes, self.budget.map_or(0, |budget| budget.cost(entries, 0, bytes))]
+    /// What an amount of data costs in the memory budget.
+    fn cost(&self, Size { entries, bytes }: Size) -> usize {
+        self.budget.map_or(0, |budget| budget.cost(entries, 0, bytes))
     }
 
-    /// The share of the fullest table that live data would use after adding and removing some.
+    /// The highest share of any limit that live data would use after adding and removing some.
     fn after(&self, added: Size, removed: Size) -> f64 {
-        let added = self.charges(added);
-        let removed = self.charges(removed);
+        let share = |fill: Fill, added: usize, removed: usize| {
+            let change = added as f64 - removed as f64;
+            (fill.used as f64 + change) / fill.limit.max(1) as f64
+        };
 
-        let mut highest_share = 0.0_f64;
-        for (at, table) in self.tables.iter().enumerate() {
-            let Some((used, limit)) = *table else { continue };
-            let change = added[at] as f64 - removed[at] as f64;
-            highest_share = highest_share.max((used as f64 + change) / limit.max(1) as f64);
-        }
-        highest_share
+        let of_entries = share(self.fill.entries, added.entries, removed.entries);
+        let of_text = share(self.fill.text_bytes, added.bytes, removed.bytes);
+        let of_memory = self.fill.memory_bytes.map_or(0.0, |fill| share(fill, self.cost(added), self.cost(removed)));
+        of_entries.max(of_text).max(of_memory).max(0.0)
     }
 
     fn after_adding(&self, added: Size) -> f64 {

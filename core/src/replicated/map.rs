@@ -49,7 +49,7 @@ mod totals;
 mod usage;
 
 use budget::Accounting;
-pub use budget::StoreBudget;
+pub use budget::{Fill, StoreBudget, StoreCharges, StoreFill};
 use content::Content;
 #[cfg(feature = "alloc")]
 pub(crate) use cursor::{EntryCursor, Location, Position};

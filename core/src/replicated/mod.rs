@@ -40,7 +40,7 @@ pub(crate) use map::NO_DEADLINE;
 pub(crate) use map::{Anchor, DotSet, Holes, Known, Purge, Stage};
 #[cfg(feature = "alloc")]
 pub(crate) use map::{Edit, EntryCursor, Location, OpenKey, Order, Position, Record, Upkeep};
-pub use map::{GcWatermark, LwwMap, Needs, StoreBudget};
+pub use map::{Fill, GcWatermark, LwwMap, Needs, StoreBudget, StoreCharges, StoreFill};
 #[cfg(feature = "alloc")]
 pub use map::{Occupant, PREFETCH_KEYS_MAX};
 pub use membership::{Membership, Status, evicted_incarnation, eviction_number};

@@ -48,6 +48,61 @@ impl StoreBudget {
     }
 }
 
+/// How much of one limit is in use.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Fill {
+    /// It can exceed `limit`, because peers' entries may use the headroom.
+    pub used: usize,
+    /// The limit for local writes.
+    pub limit: usize,
+}
+
+impl Fill {
+    fn fraction(self) -> f64 {
+        self.used as f64 / self.limit.max(1) as f64
+    }
+}
+
+/// The three limits of the map, and what counts against each.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoreFill {
+    /// The number of entries.
+    pub entries: Fill,
+    /// The bytes of strings.
+    pub text_bytes: Fill,
+    /// The bytes of the [`StoreBudget`], if there is one.
+    pub memory_bytes: Option<Fill>,
+}
+
+/// What some entries count against each limit of a [`StoreFill`].
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoreCharges {
+    /// The number of entries.
+    pub entries: usize,
+    /// The bytes of strings.
+    pub text_bytes: usize,
+    /// The cost in the [`StoreBudget`]. Without a budget, it equals `text_bytes`.
+    pub memory_bytes: usize,
+}
+
+impl From<[usize; 3]> for StoreCharges {
+    fn from([entries, text_bytes, memory_bytes]: [usize; 3]) -> Self {
+        Self { entries, text_bytes, memory_bytes }
+    }
+}
+
+impl From<StoreCharges> for [usize; 3] {
+    fn from(charges: StoreCharges) -> Self {
+        [charges.entries, charges.text_bytes, charges.memory_bytes]
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct Accounting {
     /// Below feature level 2, and from then on.
@@ -190,10 +245,10 @@ impl<S: Storage> LwwMap<S> {
     }
 
     #[doc(hidden)]
-    /// The use and the limit, for local writes, of entries, of bytes of strings, and of the budget if there is one. At
-    /// feature level 1 only live data counts, because tombstones and hidden entries give way. O(1).
+    /// How full the map is for local writes. At feature level 1 only live data counts, because tombstones and hidden
+    /// entries give way. O(1).
     #[must_use]
-    pub fn live_use(&self) -> [Option<(usize, usize)>; 3] {
+    pub fn live_fill(&self) -> StoreFill {
         let live = match self.reserved.as_deref() {
             Some(reserved) if self.uses_keyspace() => Some(reserved.live.0.plus(self.keyspace_totals().live)),
             _ => None,
@@ -201,21 +256,32 @@ impl<S: Storage> LwwMap<S> {
         let (entries, text_bytes) = live.map_or(self.used(), |live| (live.entries, live.bytes));
 
         let (max_entries, max_text_bytes) = self.local_limits().unwrap_or((usize::MAX, usize::MAX));
-        let memory = self.budget().map(|(budget, used)| {
-            (live.map_or(used, |live| budget.cost(entries, live.key_bytes, text_bytes)), budget.bytes)
+        let memory_bytes = self.budget().map(|(budget, used)| Fill {
+            used: live.map_or(used, |live| budget.cost(entries, live.key_bytes, text_bytes)),
+            limit: budget.bytes,
         });
-        [
-            Some((entries, max_entries.min(self.max_keys()))),
-            Some((text_bytes, max_text_bytes.min(self.max_store_text_bytes()))),
-            memory,
-        ]
+        StoreFill {
+            entries: Fill { used: entries, limit: max_entries.min(self.max_keys()) },
+            text_bytes: Fill { used: text_bytes, limit: max_text_bytes.min(self.max_store_text_bytes()) },
+            memory_bytes,
+        }
     }
 
     #[doc(hidden)]
-    /// The highest fraction among [`LwwMap::live_use`]. It can exceed 1. O(1).
+    /// The fields of [`LwwMap::live_fill`] in their order, each as the pair of its use and its limit.
+    #[must_use]
+    pub fn live_use(&self) -> [Option<(usize, usize)>; 3] {
+        let StoreFill { entries, text_bytes, memory_bytes } = self.live_fill();
+        let pair = |fill: Fill| (fill.used, fill.limit);
+        [Some(pair(entries)), Some(pair(text_bytes)), memory_bytes.map(pair)]
+    }
+
+    #[doc(hidden)]
+    /// The highest fraction in [`LwwMap::live_fill`]. It can exceed 1. O(1).
     #[must_use]
     pub fn live_fraction(&self) -> f64 {
-        self.live_use().into_iter().flatten().map(|(used, limit)| used as f64 / limit.max(1) as f64).fold(0.0, f64::max)
+        let StoreFill { entries, text_bytes, memory_bytes } = self.live_fill();
+        entries.fraction().max(text_bytes.fraction()).max(memory_bytes.map_or(0.0, Fill::fraction))
     }
 
     #[doc(hidden)]

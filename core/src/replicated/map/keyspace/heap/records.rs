@@ -7,9 +7,9 @@ use crate::id::Value;
 use crate::replicated::At;
 use crate::replicated::chain::Ends;
 use crate::replicated::keyspace::typed_entry::{Class, GenerationId, Kind, database_of, name_in, scan_position};
-use crate::replicated::map::LwwMap;
 use crate::replicated::map::keyspace::stage::Stage;
 use crate::replicated::map::usage::Usage;
+use crate::replicated::map::{LwwMap, StoreCharges};
 use crate::replicated::raw::{Raw, encode_full_key};
 use crate::storage::Storage;
 
@@ -26,7 +26,7 @@ pub struct Occupant<'a> {
     pub is_visible: bool,
     /// The number of entries, without the tombstones of a generation.
     pub entries: usize,
-    /// What it counts in each of [`LwwMap::live_use`]. Without a budget, the last is the same as the second.
+    /// Its [`StoreCharges`], which `from` restores from this array.
     pub charges: [usize; 3],
 }
 
@@ -276,7 +276,8 @@ impl<S: Storage> LwwMap<S> {
 
     /// See [`Occupant::charges`].
     fn charges(&self, Usage { entries, key_bytes, bytes }: Usage) -> [usize; 3] {
-        [entries, bytes, self.budget().map_or(bytes, |(budget, _)| budget.cost(entries, key_bytes, bytes))]
+        let memory_bytes = self.budget().map_or(bytes, |(budget, _)| budget.cost(entries, key_bytes, bytes));
+        StoreCharges { entries, text_bytes: bytes, memory_bytes }.into()
     }
 
     #[doc(hidden)]
