@@ -1,13 +1,17 @@
 //! Decides when the replica task stops taking writes: while the disk or a reachable member is falling behind.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use rumormill_core::storage::Heap;
+use rumormill_core::{Member, Node};
 use tokio::time::Instant;
 
-use super::throttle::Progress;
-use super::{Replica, TICK};
+use super::TICK;
+use super::disk::DiskWriter;
+use super::throttle::{Progress, Throttle};
 use crate::protocol::ballot::PrimaryMode;
-use crate::status::{Peer, Phase, describe_throttling};
+use crate::status::{Peer, Phase, Status, describe_throttling};
 
 /// While the disk is backlogged, writes wait for at most this long. After that the core rejects writes when its
 /// staging buffer is full. Writes keep waiting if the backlog takes more than a small part of the free memory.
@@ -27,52 +31,74 @@ const DELIVERY_INTERVALS: u32 = 3;
 /// How often the log names the member for which writes are slowed down.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-impl Replica {
-    /// Updates the throttle and the timer of the disk backlog, and returns whether the next write may run.
-    pub(super) fn poll_writable(&mut self) -> bool {
-        let latest = self.node.member().map_or(0, rumormill_core::Member::latest_change);
-        self.throttle.update_pause(latest);
-        let disk_admits = self.poll_disk_backlog();
+/// See the [module](self).
+pub(super) struct Backpressure {
+    /// Since when writes have been waiting because of the disk.
+    backlogged_since: Option<Instant>,
+    throttle: Throttle,
+    throttle_logged_at: Option<Instant>,
+}
 
-        let is_paused = self.throttle.paused_until().is_some();
-        let is_window_full = self.node.member().is_some_and(|member| self.quorum.is_window_full(member));
-        !is_paused && disk_admits && self.deferred.is_none() && !is_window_full
+impl Backpressure {
+    pub(super) fn new() -> Self {
+        Self { backlogged_since: None, throttle: Throttle::new(), throttle_logged_at: None }
+    }
+
+    /// When the pause ends that [`Backpressure::poll`] has imposed for a lagging member.
+    pub(super) fn paused_until(&self) -> Option<Instant> {
+        self.throttle.paused_until()
+    }
+
+    /// The member for which writes are slowed down.
+    pub(super) fn throttled_by(&self) -> Option<&Arc<str>> {
+        self.throttle.slowest()
+    }
+
+    /// Updates the throttle and the timer of the disk backlog, and returns whether both allow another write.
+    pub(super) fn poll(&mut self, node: &mut Node<Heap>, disk: &DiskWriter, workspace_bytes: usize) -> bool {
+        self.throttle.update_pause(node.member().map_or(0, Member::latest_change));
+        let disk_admits = self.poll_disk_backlog(node, disk, workspace_bytes);
+        disk_admits && self.paused_until().is_none()
     }
 
     /// Times the backlog of the disk, and returns whether it allows another write.
-    fn poll_disk_backlog(&mut self) -> bool {
-        let is_batch_full = self.node.member().is_some_and(|member| {
+    fn poll_disk_backlog(&mut self, node: &mut Node<Heap>, disk: &DiskWriter, workspace_bytes: usize) -> bool {
+        let is_batch_full = node.member().is_some_and(|member| {
             member.replica().staged() >= BACKLOG_CHANGES || member.replica().staged_bytes().len() >= BACKLOG_BYTES
         });
-        let is_backlogged = is_batch_full || (self.disk_write.is_some() && self.node.is_backlogged());
+        let is_backlogged = is_batch_full || (disk.is_writing() && node.is_backlogged());
         if !is_backlogged {
             self.backlogged_since = None;
             return true;
         }
 
-        let staged_bytes = self.node.member().map_or(0, |member| member.replica().staged_bytes().len());
+        let staged_bytes = node.member().map_or(0, |member| member.replica().staged_bytes().len());
         let since = self.backlogged_since.get_or_insert_with(Instant::now);
-        since.elapsed() >= DISK_BACKLOG_TIMEOUT && staged_bytes < self.balance.workspace.bytes / 12
+        since.elapsed() >= DISK_BACKLOG_TIMEOUT && staged_bytes < workspace_bytes / 12
     }
 
-    /// Passes each member's progress to the throttle. Called once per tick. O(members).
-    pub(super) fn measure_lag(&mut self) {
-        let now = self.clock.now().at;
-        let sent_bytes = std::mem::take(&mut self.outbox.sent_bytes);
-        let Some(member) = self.node.member_mut() else { return };
+    /// Passes each member's progress to the throttle. Called once per tick, with the bytes of gossip since the last one.
+    /// O(members).
+    pub(super) fn measure_lag(
+        &mut self,
+        member: &mut Member<Heap>,
+        status: &Status,
+        sent_bytes: usize,
+        now: rumormill_core::Instant,
+    ) {
         let latest = member.latest_change();
         let is_busy = self.throttle.is_active() || (sent_bytes >= BUSY_BYTES && self.throttle.written(latest) > 0);
-        let is_stopping = self.status.process().phase == Phase::Stopping;
-        let peers = std::sync::Arc::clone(&self.status.peers().peers);
+        let is_stopping = status.process().phase == Phase::Stopping;
+        let peers = Arc::clone(&status.peers().peers);
 
         // A member that is joining, full or stopping reports that it is not ready. So does a follower that lags,
         // although the majority may need it.
-        let is_majority = self.status.role.mode == PrimaryMode::Majority;
+        let is_majority = status.role.mode == PrimaryMode::Majority;
         let follows = |peer: &Peer| {
             peer.is_connected && peer.metadata.as_ref().is_some_and(|metadata| !metadata.is_behind && !metadata.is_full)
         };
         let sets_pace = |peer: &Peer| !is_stopping && (peer.is_ready() || (is_majority && follows(peer)));
-        let needed = if is_majority { self.status.replica().members.len() / 2 } else { usize::MAX };
+        let needed = if is_majority { status.replica().members.len() / 2 } else { usize::MAX };
 
         let mut progress = Vec::new();
         for (name, _) in peers.iter().filter(|(_, peer)| sets_pace(peer)) {

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use rumormill_core::Node;
+use rumormill_core::storage::Heap;
 use tokio::time::Instant;
 
-use super::Replica;
+use crate::keyspace::Keyspace;
 
 /// A compaction starts when free slots make the store exceed its share by one part in this many, which is more than
 /// the largest value. It then removes nearly all. Both keep compactions rare, because they restart the running scans.
@@ -13,17 +15,28 @@ const EXCESS_PARTS: usize = 24;
 const BATCH_SIZE: usize = 2_048;
 const STEP_INTERVAL: Duration = Duration::from_millis(1);
 
-impl Replica {
+/// See the [module](self).
+#[derive(Default)]
+pub(super) struct Compaction {
+    /// When the running compaction continues.
+    next_step: Option<Instant>,
+}
+
+impl Compaction {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.next_step
+    }
+
     /// Takes one step of a compaction, if one is running or needed. No reply of the core may be pending.
-    pub(super) fn compact(&mut self) {
-        let Some(member) = self.node.member_mut() else { return };
+    pub(super) fn step(&mut self, node: &mut Node<Heap>, keyspace: &mut Keyspace) {
+        let Some(member) = node.member_mut() else { return };
         let map = &member.store().map;
         let Some((budget, used)) = map.budget() else { return };
 
         let affordable_slots = budget.bytes.saturating_sub(used) / budget.entry_bytes;
         let tolerated_slots = budget.bytes / EXCESS_PARTS / budget.entry_bytes;
         let overdue = map.free_slots().saturating_sub(affordable_slots).saturating_sub(tolerated_slots);
-        if overdue == 0 && self.compact_at.is_none_or(|at| Instant::now() < at) {
+        if overdue == 0 && self.next_step.is_none_or(|at| Instant::now() < at) {
             return;
         }
 
@@ -31,10 +44,10 @@ impl Replica {
         let has_compacted = member.compact_slots(BATCH_SIZE + overdue);
         // Under steady deletions, a few slots are always free.
         let continues = has_compacted && member.store().map.free_slots() >= BATCH_SIZE;
-        self.compact_at = continues.then(|| Instant::now() + STEP_INTERVAL);
+        self.next_step = continues.then(|| Instant::now() + STEP_INTERVAL);
 
         if member.store().map.moved_keys() != moved_keys {
-            self.keyspace.restart_scans();
+            keyspace.restart_scans();
         }
     }
 }

@@ -12,6 +12,7 @@ mod command;
 mod compaction;
 mod compat;
 mod counters;
+mod disk;
 mod edit;
 mod evictor;
 mod held;
@@ -37,18 +38,16 @@ use rumormill_core::storage::{Heap, TEXT_BYTES_MAX};
 use rumormill_core::{Node, Receipt};
 use rumormill_store::node::{Disk, Written};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::counts::{Count, Counts};
+use crate::counts::Counts;
 use crate::keyspace::Keyspace;
 use crate::protocol::Form;
 use crate::protocol::messages::Messenger;
 use crate::quorum::Quorum;
 use crate::status::{CatchUp, Phase, ReplicaStatus, Status};
-use crate::task;
 
 pub(crate) use command::{
     Command, MALFORMED_REQUEST, NOT_SUPPORTED, NetworkEvent, Queue, TEMPORARILY_UNAVAILABLE, WriteResult,
@@ -77,9 +76,6 @@ const COMMAND_BATCH_SIZE: usize = 64;
 /// The period of housekeeping.
 const TICK: Duration = Duration::from_millis(500);
 
-/// A write in flight. It returns its clone of [`Wiring::disk_guard`].
-type DiskWrite = JoinHandle<(Written, mpsc::Sender<()>)>;
-
 /// What connects the task to the rest of the node.
 pub(crate) struct Wiring {
     pub(crate) status: Status,
@@ -104,15 +100,9 @@ enum Refresh {
 /// See the [module](self).
 pub(crate) struct Replica {
     node: Node<Heap>,
-    disk: Disk,
-    /// The disk write in flight, which owns the data directory meanwhile.
-    disk_write: Option<DiskWrite>,
-    disk_guard: mpsc::Sender<()>,
-
-    /// Since when commands have been waiting because of the disk.
-    backlogged_since: Option<Instant>,
-    throttle: throttle::Throttle,
-    throttle_logged_at: Option<Instant>,
+    disk: disk::DiskWriter,
+    backpressure: backpressure::Backpressure,
+    level: upgrade::LevelSwitch,
 
     clock: Clock,
     counts: Arc<Counts>,
@@ -136,10 +126,8 @@ pub(crate) struct Replica {
     evictor: Evictor,
     deferred: Option<writes::Deferred>,
     balance: balance::Balance,
-    /// When the running compaction continues.
-    compact_at: Option<Instant>,
+    compaction: compaction::Compaction,
 
-    level_wait: upgrade::LevelWait,
     jobs: jobs::Jobs,
     quorum: Quorum,
     pending_copies: pending::PendingCopies,
@@ -153,10 +141,6 @@ pub(crate) struct Replica {
 
     /// Members that came back without their data, and are being removed and admitted again.
     readmissions: HashMap<Arc<str>, admission::Readmission>,
-    /// The core is set not to initiate a switch of the feature level.
-    holds_level: bool,
-    /// See [`Config::is_standalone`].
-    is_standalone: bool,
 
     needs_gossip_round: bool,
     next_tick: Instant,
@@ -173,12 +157,9 @@ impl Replica {
         let mut replica = Self {
             quorum: Quorum::new(&wiring.status, config.clock, &wiring.messenger, folder),
             node,
-            disk,
-            disk_write: None,
-            disk_guard: wiring.disk_guard,
-            backlogged_since: None,
-            throttle: throttle::Throttle::new(),
-            throttle_logged_at: None,
+            level: upgrade::LevelSwitch::new(config, &disk),
+            disk: disk::DiskWriter::new(disk, wiring.disk_guard, Arc::clone(&config.counts)),
+            backpressure: backpressure::Backpressure::new(),
             clock: config.clock,
             counts: Arc::clone(&config.counts),
             form: config.form,
@@ -195,8 +176,7 @@ impl Replica {
             evictor: wiring.evictor,
             deferred: None,
             balance: balance::Balance::new(config.allocated_bytes),
-            compact_at: None,
-            level_wait: upgrade::LevelWait::default(),
+            compaction: compaction::Compaction::default(),
             jobs: jobs::Jobs::default(),
             pending_copies: pending::PendingCopies::default(),
             counter_batches: VecDeque::new(),
@@ -206,15 +186,13 @@ impl Replica {
             messenger: wiring.messenger,
             held: held::Held::default(),
             readmissions: HashMap::new(),
-            holds_level: false,
-            is_standalone: config.is_standalone,
             needs_gossip_round: false,
             next_tick: Instant::now() + TICK,
             timed_seq: 0,
             is_handed_over: false,
         };
 
-        replica.hold_level_while_alone(replica.clock.now());
+        replica.level.hold_while_alone(&mut replica.node, &replica.status, replica.clock.now());
         replica.rebalance();
         replica.publish_status(Refresh::AfterInput);
         replica
@@ -268,7 +246,7 @@ impl Replica {
                 }
                 // The next flush handles the input.
                 () = self.quorum.input() => {}
-                written = finished(&mut self.disk_write) => {
+                written = self.disk.finished() => {
                     let started = Instant::now();
                     self.handle_written(written?)?;
                     if started.elapsed() >= PAUSE_AFTER {
@@ -284,6 +262,13 @@ impl Replica {
                 }
             }
         }
+    }
+
+    /// Updates the back-pressure, and returns whether the next write may run.
+    fn poll_writable(&mut self) -> bool {
+        let is_keeping_up = self.backpressure.poll(&mut self.node, &self.disk, self.balance.workspace.bytes);
+        let is_window_full = self.node.member().is_some_and(|member| self.quorum.is_window_full(member));
+        is_keeping_up && self.deferred.is_none() && !is_window_full
     }
 
     /// Handles a batch from [`Queue::Writes`]. A [`Command::Stop`] sets `stopping_since`.
@@ -332,7 +317,7 @@ impl Replica {
             let deadline = self.node.poll_timeout().map_or(self.next_tick, |wakeup| self.clock.instant_of(wakeup.at));
             tokio::select! {
                 Some(event) = network.recv() => self.handle_network(event),
-                written = finished(&mut self.disk_write) => self.handle_written(written?)?,
+                written = self.disk.finished() => self.handle_written(written?)?,
                 () = sleep_until(deadline.min(self.next_tick)) => self.node.handle_timeout(self.clock.now()),
             }
             self.apply_events();
@@ -405,11 +390,11 @@ impl Replica {
             self.tick();
         }
         self.request_missing_digests(refresh);
-        self.hold_level_while_alone(now);
+        self.level.hold_while_alone(&mut self.node, &self.status, now);
 
         self.resume_deferred(now);
         // During a disk write, additions could only wait in the core, so their batches stay open and grow instead.
-        if self.disk_write.is_none() {
+        if !self.disk.is_writing() {
             self.flush_counters(now);
         }
 
@@ -430,7 +415,7 @@ impl Replica {
 
         // Readers have to see a write before it is acknowledged.
         self.apply_events();
-        self.compact();
+        self.compaction.step(&mut self.node, &mut self.keyspace);
         self.keyspace.note_next_timer(&self.node);
         self.publish_status(refresh);
 
@@ -467,7 +452,10 @@ impl Replica {
         self.report_round_trips();
         self.report_transmissions(self.clock.now());
         self.lines.drop_abandoned();
-        self.measure_lag();
+        let sent_bytes = std::mem::take(&mut self.outbox.sent_bytes);
+        if let Some(member) = self.node.member_mut() {
+            self.backpressure.measure_lag(member, &self.status, sent_bytes, self.clock.now().at);
+        }
         self.reclaim_memory();
         self.outbox.retry_starved();
         self.keyspace.release_if_idle();
@@ -484,20 +472,10 @@ impl Replica {
     }
 
     fn start_disk_write(&mut self, now: rumormill_core::Now) {
-        if self.disk_write.is_some() {
-            return;
+        let has_started = self.disk.start_write(&mut self.node, now);
+        if has_started {
+            self.quorum.logging_since = Some(Instant::now());
         }
-        let Some(write) = self.disk.next_write(&mut self.node, now) else { return };
-
-        let counts = Arc::clone(&self.counts);
-        let guard = self.disk_guard.clone();
-        self.quorum.logging_since = Some(Instant::now());
-        self.disk_write = Some(task::spawn_blocking(move || {
-            let started = Instant::now();
-            let written = write.run();
-            counts.add(Count::DiskMicros, started.elapsed().as_micros() as u64);
-            (written, guard)
-        }));
     }
 
     fn handle_written(&mut self, written: Written) -> io::Result<()> {
@@ -514,11 +492,11 @@ impl Replica {
             self.node.poll_timeout().map(|wakeup| self.clock.instant_of(wakeup.at)),
             self.keyspace.resync_due(),
             self.pending_copies.next_retry(),
-            self.throttle.paused_until(),
+            self.backpressure.paused_until(),
             self.held.next_deadline(),
             self.evictor.next_deadline(),
             self.outbox.next_deadline(),
-            self.compact_at,
+            self.compaction.next_deadline(),
             self.node.member().and_then(|member| self.quorum.next_deadline(member)),
         ];
         deadlines.into_iter().flatten().fold(self.next_tick, Instant::min)
@@ -538,12 +516,4 @@ fn needs_yield(event: &NetworkEvent) -> bool {
 /// The commands to handle before the next flush. Each is taken from the queue only when it is needed.
 fn batch(first: Command, queue: &mut mpsc::Receiver<Command>) -> impl Iterator<Item = Command> {
     [first].into_iter().chain(std::iter::from_fn(|| queue.try_recv().ok())).take(COMMAND_BATCH_SIZE)
-}
-
-/// Waits for the disk write in flight. Never resolves if there is none.
-async fn finished(disk_write: &mut Option<DiskWrite>) -> io::Result<Written> {
-    let Some(handle) = disk_write else { return std::future::pending().await };
-    let result = handle.await;
-    *disk_write = None;
-    result.map(|(written, _)| written).map_err(io::Error::other)
 }

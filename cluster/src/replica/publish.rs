@@ -114,7 +114,7 @@ impl Replica {
 
         let supplied = self.outbox.take_supplied().into_iter().filter(|peer| self.status.is_behind(peer));
         status.supplies = Arc::new(supplied.take(SUPPLIED_MAX).collect());
-        status.throttled_by = self.throttle.slowest().cloned();
+        status.throttled_by = self.backpressure.throttled_by().cloned();
 
         // One change at a time is timed until another member stores it. A new epoch restarts the sequence numbers.
         let unreplicated = if status.members.len() > 1 { member.changes_only_here() } else { 0 };

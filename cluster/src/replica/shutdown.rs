@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::{Replica, finished};
+use super::Replica;
 
 /// How long a diskless node without connections waits for one.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -69,8 +69,8 @@ impl Replica {
         let now = self.clock.now();
         self.node.finish(now);
         self.transmit(now);
-        if self.disk_write.is_some() {
-            let Ok(written) = timeout(LAST_WRITE_TIMEOUT, finished(&mut self.disk_write)).await else {
+        if self.disk.is_writing() {
+            let Ok(written) = timeout(LAST_WRITE_TIMEOUT, self.disk.finished()).await else {
                 return Err(io::Error::other("the last disk write timed out"));
             };
             self.handle_written(written?)?;

@@ -3,15 +3,17 @@
 //! The core switches when all members support the level, which is trivially true for a node that is alone. If that node
 //! then found a cluster with older members, it could not join them.
 
+use std::task::Poll;
 use std::time::Duration;
 
 use rumormill_core::storage::Heap;
 use rumormill_core::typed::TypeError;
-use rumormill_core::{FEATURE_LEVEL_MAX, Member, Now};
+use rumormill_core::{FEATURE_LEVEL_MAX, Member, Node, Now};
+use rumormill_store::node::Disk;
 use tokio::time::Instant;
 
-use super::Replica;
 use super::command::OpError;
+use crate::config::Config;
 use crate::status::Status;
 
 /// A diskless node that has restarted does not know its cluster until a member dials it. This covers two dial backoffs.
@@ -19,7 +21,7 @@ const REDIAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long writes wait for each switch.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) fn is_alone(member: &Member<Heap>) -> bool {
+fn is_alone(member: &Member<Heap>) -> bool {
     member.members().nth(1).is_none()
 }
 
@@ -83,18 +85,43 @@ impl LevelWait {
     }
 }
 
-impl Replica {
-    pub(super) fn hold_level_while_alone(&mut self, now: Now) {
-        let Some(member) = self.node.member_mut() else { return };
+/// The replica task's part in a switch of the feature level.
+pub(super) struct LevelSwitch {
+    /// The node may have been a member of a cluster before it started, and has no disk that would show it.
+    may_have_lost_members: bool,
+    /// The core is set not to initiate a switch.
+    is_held: bool,
+    wait: LevelWait,
+}
+
+impl LevelSwitch {
+    pub(super) fn new(config: &Config, disk: &Disk) -> Self {
+        let may_have_lost_members = !config.is_standalone && !disk.is_on();
+        Self { may_have_lost_members, is_held: false, wait: LevelWait::default() }
+    }
+
+    /// Keeps a node that is alone from switching while it may still find a cluster, or be found by one.
+    pub(super) fn hold_while_alone(&mut self, node: &mut Node<Heap>, status: &Status, now: Now) {
+        let Some(member) = node.member_mut() else { return };
         if member.feature_level() >= FEATURE_LEVEL_MAX {
             return;
         }
 
-        let may_be_dialed = !self.is_standalone && !self.disk.is_on() && self.status.started.elapsed() < REDIAL_TIMEOUT;
-        let is_held = is_alone(member) && (may_be_dialed || self.status.peers().is_seeking_cluster);
-        if self.holds_level != is_held {
-            self.holds_level = is_held;
+        let may_be_dialed = self.may_have_lost_members && status.started.elapsed() < REDIAL_TIMEOUT;
+        let is_held = is_alone(member) && (may_be_dialed || status.peers().is_seeking_cluster);
+        if self.is_held != is_held {
+            self.is_held = is_held;
             member.hold_feature_level(now, is_held);
         }
+    }
+
+    /// Makes a write wait, for a limited time, until the cluster has switched to `level`.
+    pub(super) fn poll_level(&mut self, level: u8, member: &Member<Heap>, status: &Status) -> Poll<()> {
+        // A node that is alone has nobody to wait for. The write itself makes it switch, or is refused.
+        if self.wait.should_wait(level, member, status) && !is_alone(member) {
+            self.wait.start(member);
+            return Poll::Pending;
+        }
+        Poll::Ready(())
     }
 }

@@ -14,7 +14,7 @@ use super::command::{Op, OpError, WriteResult};
 use super::counters::{Batch, OPEN_BATCHES_MAX};
 use super::evictor::{Capacity, awaits_disk};
 use super::operations::Executor;
-use super::upgrade::{is_alone, require_level_1};
+use super::upgrade::require_level_1;
 use crate::counts::Count;
 use crate::error::Error;
 use crate::status::Status;
@@ -125,15 +125,10 @@ impl Replica {
 
     /// Makes an edit wait, for a limited time, until the cluster has switched to the feature level that it needs.
     fn poll_level(&mut self, op: &Op) -> Poll<()> {
-        if let Op::Edit { edit, .. } = op
-            && let Some(member) = self.node.member()
-            && self.level_wait.should_wait(edit.feature_level(), member, &self.status)
-            && !is_alone(member)
-        {
-            self.level_wait.start(member);
-            return Poll::Pending;
+        match (op, self.node.member()) {
+            (Op::Edit { edit, .. }, Some(member)) => self.level.poll_level(edit.feature_level(), member, &self.status),
+            _ => Poll::Ready(()),
         }
-        Poll::Ready(())
     }
 
     /// Evicts keys for a write of this size. Returns the receipt of a change that the disk has to commit first.
