@@ -114,8 +114,9 @@ impl Election {
     /// If a member is torn or full, only the one with the latest confirmation is sure to have all acknowledged writes.
     fn has_better_successor(&self, view: &View) -> bool {
         let is_incomplete = |ballot: &Ballot| ballot.standing.as_ref().is_some_and(|standing| standing.is_incomplete);
-        let rank =
-            |ballot: &Ballot| ballot.standing.as_ref().map(|standing| (standing.confirmed, !standing.is_incomplete));
+        let rank = |ballot: &Ballot| {
+            ballot.standing.as_ref().map(|standing| (standing.confirmed_round(), !standing.is_incomplete))
+        };
         let is_better = |ballot: &Ballot| ballot.is_eligible && rank(ballot) > rank(&self.ballot);
 
         view.ballots().chain([&self.ballot]).any(is_incomplete) && view.ballots().any(is_better)

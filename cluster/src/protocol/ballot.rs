@@ -149,6 +149,29 @@ fn reached_in(set: &VoterSet, progress_of: impl Fn(&str) -> Option<Progress>) ->
     by_majority.max(by_all).unwrap_or(0)
 }
 
+/// A round that a member has confirmed. On the wire, it is the pair `[term, id]`.
+///
+/// The greater value is the later round, and the take-over relies on that. The term has to be the first field, because
+/// ids are times on one leader's clock and cannot be compared between terms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "(u64, u64)", into = "(u64, u64)")]
+pub(crate) struct ConfirmedRound {
+    pub(crate) term: u64,
+    pub(crate) id: u64,
+}
+
+impl From<(u64, u64)> for ConfirmedRound {
+    fn from((term, id): (u64, u64)) -> Self {
+        Self { term, id }
+    }
+}
+
+impl From<ConfirmedRound> for (u64, u64) {
+    fn from(round: ConfirmedRound) -> Self {
+        (round.term, round.id)
+    }
+}
+
 /// What a member knows of terms and voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -166,6 +189,12 @@ pub struct Standing {
     pub confirmed: Option<(u64, u64)>,
 }
 
+impl Standing {
+    pub(crate) fn confirmed_round(&self) -> Option<ConfirmedRound> {
+        self.confirmed.map(ConfirmedRound::from)
+    }
+}
+
 /// How far a voter's request to leave the cluster has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -178,7 +207,6 @@ pub(crate) enum Leave {
 /// A member's part in the election.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub struct Ballot {
     /// The ballot does not fit into a `Hello`, and follows in the next message.
     #[serde(rename = "omitted", skip_serializing_if = "std::ops::Not::not")]

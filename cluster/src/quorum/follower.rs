@@ -10,7 +10,7 @@ use rumormill_core::{Member, Now, Unconfirmed};
 
 use super::record::{Record, random_id};
 use super::wire::{Answer, Request, Round, Rows, StoredRound, Vote, frontiers, push, stores};
-use crate::protocol::ballot::Frontiers;
+use crate::protocol::ballot::{ConfirmedRound, Frontiers};
 
 /// With this many rounds in a queue, a new one replaces the last.
 const QUEUED_ROUNDS_MAX: usize = 64;
@@ -64,8 +64,8 @@ pub(super) struct Follower {
     pub(super) is_behind: bool,
     /// The latest value of [`Member::received_holes`].
     received_holes: u64,
-    /// The term and the id of the latest durable round. This node has every write that was acknowledged up to it.
-    pub(super) confirmed: Option<(u64, u64)>,
+    /// The latest durable round. This node has every write that was acknowledged up to it.
+    pub(super) confirmed: Option<ConfirmedRound>,
 }
 
 impl Follower {
@@ -199,7 +199,7 @@ impl Follower {
         // Rule *Confirmation*: only durable rounds count.
         while let Some(SavingRound { round, .. }) = self.saving.pop_front_if(|saving| member.is_saved(saving.ticket)) {
             self.answer.stored = round;
-            self.confirmed = Some((self.term, round.id));
+            self.confirmed = Some(ConfirmedRound { term: self.term, id: round.id });
             self.is_due = true;
         }
 

@@ -13,7 +13,7 @@ use tokio::sync::{oneshot, watch};
 use super::record::{Record, random_id};
 use super::window::{Mark, Window};
 use super::wire::{Answer, Request, Round, Rows, frontiers, push, stores};
-use crate::protocol::ballot::{Progress, VoterSet, Voters};
+use crate::protocol::ballot::{ConfirmedRound, Progress, VoterSet, Voters};
 use crate::status::Names;
 
 /// A term ends after this long without progress.
@@ -82,7 +82,6 @@ enum Merge {
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-#[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
 pub(super) struct Leader {
     pub(super) term: u64,
     /// See [`Request::claim`].
@@ -393,10 +392,16 @@ impl Leader {
     /// Fails if no quorum has answered, or a waiting write has made no progress, for too long. Updates `extension_us`.
     fn check_progress(&mut self, voters: &Voters, member: &Member<Heap>, now: u64) -> Result<(), &'static str> {
         // The id of a request is also the time at which it was sent.
-        let heard_at = self.reached(voters, |_, answer| answer.heard).max(self.transmitted_at);
+        let silent_since = self.reached(voters, |_, answer| answer.heard);
+
         // If a voter fails while another one's disk is full, the failure detector has to report that first.
         let grace_us = if self.roster.full_disks.names.is_empty() { 0 } else { STALL_TIMEOUT_US };
-        let stalled_since = heard_at.min(self.progress_at + grace_us).max(self.started_at).max(self.transmitted_at);
+        let unconfirmed_since = self.progress_at + grace_us;
+
+        // Either cause ends the term, but neither counts from before the term or the last long transfer. Otherwise a
+        // value that takes longer than the timeout to send would end every term.
+        let earliest = self.started_at.max(self.transmitted_at);
+        let stalled_since = silent_since.min(unconfirmed_since).max(earliest);
         let deadline = stalled_since + STALL_TIMEOUT_US;
 
         let unconfirmed = member.latest_change().saturating_sub(self.window.confirmed());
@@ -405,7 +410,7 @@ impl Leader {
         self.extension_us = if now < deadline { extension_us } else { extension_us.max(self.extension_us) };
 
         let is_stalled = now >= deadline + self.extension_us.min(EXTENSION_MAX_US);
-        if is_stalled { Err("no quorum has confirmed anything for 4 s") } else { Ok(()) }
+        if is_stalled { Err("no quorum has confirmed anything for at least 4 s") } else { Ok(()) }
     }
 
     /// An answer to an earlier request does not count from now on. It may come from storage that was replaced since.
@@ -454,7 +459,7 @@ impl Leader {
     }
 
     /// Updates `merges`, and fetches missing entries. `own_confirmed` is the latest round in this node's own vote.
-    fn merge_votes(&mut self, own_confirmed: Option<(u64, u64)>, member: &mut Member<Heap>, now: Now) {
+    fn merge_votes(&mut self, own_confirmed: Option<ConfirmedRound>, member: &mut Member<Heap>, now: Now) {
         for (name, answer) in &self.answers {
             let Some(vote) = &answer.vote else { continue };
             if !stores(member, &vote.frontiers) {

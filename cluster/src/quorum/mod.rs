@@ -232,7 +232,7 @@ impl Quorum {
             voters: Arc::clone(&self.record.voters),
             is_incomplete: self.follower.is_torn() || self.is_full() || is_disk_full,
             is_disk_full,
-            confirmed: self.follower.confirmed,
+            confirmed: self.follower.confirmed.map(Into::into),
         }
     }
 

@@ -8,7 +8,7 @@ use rumormill_core::storage::Heap;
 use serde::{Deserialize, Serialize};
 
 use super::record::Record;
-use crate::protocol::ballot::Frontiers;
+use crate::protocol::ballot::{ConfirmedRound, Frontiers};
 
 /// Keeps a version vector within the size limit of a peer message.
 const ROWS_MAX: usize = 16_384;
@@ -96,8 +96,8 @@ pub(super) struct Vote {
     pub(super) frontiers: Frontiers,
     /// The short digest of its current state.
     pub(super) digest: u64,
-    /// The term and the id of the latest round that it has confirmed.
-    pub(super) confirmed: Option<(u64, u64)>,
+    /// The latest round that it has confirmed.
+    pub(super) confirmed: Option<ConfirmedRound>,
 }
 
 /// The rows of the version vector to consider.

@@ -50,7 +50,6 @@ pub(super) struct Tracker {
 }
 
 /// What is known about another member.
-#[allow(clippy::struct_excessive_bools, reason = "the facts are independent")]
 struct Other {
     is_connected: bool,
     has_caught_up: bool,

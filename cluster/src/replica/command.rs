@@ -258,6 +258,14 @@ pub(crate) enum Queue {
     Writes,
 }
 
+/// What a command may do now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    /// Writes are paused, or earlier ones are waiting in [`Queue::Writes`].
+    ReadOnly,
+    ReadWrite,
+}
+
 /// A request from a client or from the peer manager.
 pub(crate) enum Command {
     Write {

@@ -6,7 +6,7 @@ use rumormill_core::storage::Heap;
 use rumormill_core::{Member, Now};
 
 use super::Replica;
-use super::command::{Job, JobContext};
+use super::command::{Access, Job, JobContext};
 use crate::clock::Stopwatch;
 
 /// A job stops when it has made this many changes, and the task then flushes. With the limit in `backpressure.rs`, this
@@ -47,7 +47,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn run_job(&mut self, mut job: Box<dyn Job>, may_write: bool, stopwatch: Stopwatch) {
+    pub(super) fn run_job(&mut self, mut job: Box<dyn Job>, access: Access, stopwatch: Stopwatch) {
         self.rebalance();
         let Some(member) = self.node.member_mut() else { return };
 
@@ -63,7 +63,7 @@ impl Replica {
             status: &self.status,
             now: stopwatch.start,
             stopwatch,
-            may_write,
+            may_write: access == Access::ReadWrite,
             changes_max,
             workspace: self.balance.workspace,
         });

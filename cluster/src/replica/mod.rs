@@ -49,6 +49,7 @@ use crate::protocol::messages::Messenger;
 use crate::quorum::Quorum;
 use crate::status::{CatchUp, Phase, ReplicaStatus, Status};
 
+use command::Access;
 pub(crate) use command::{
     Command, MALFORMED_REQUEST, NOT_SUPPORTED, NetworkEvent, Queue, TEMPORARILY_UNAVAILABLE, WriteResult,
 };
@@ -282,7 +283,7 @@ impl Replica {
             if let Command::Stop { spent } = command {
                 stopping_since.get_or_insert_with(|| Instant::now() - spent);
             }
-            self.handle_command(command, true);
+            self.handle_command(command, Access::ReadWrite);
 
             let accepts_writes = self.poll_writable();
             if !accepts_writes || self.jobs.needs_flush() {
@@ -296,7 +297,8 @@ impl Replica {
         for command in batch(first, reads) {
             // A job that finds no writer waiting saves the trip through the other queue.
             let accepts_writes = self.poll_writable();
-            self.handle_command(command, accepts_writes && writes.is_empty());
+            let access = if accepts_writes && writes.is_empty() { Access::ReadWrite } else { Access::ReadOnly };
+            self.handle_command(command, access);
             if self.jobs.needs_flush() {
                 break;
             }
@@ -328,8 +330,7 @@ impl Replica {
         Ok(())
     }
 
-    /// See [`JobContext::may_write`](command::JobContext::may_write).
-    fn handle_command(&mut self, command: Command, may_write: bool) {
+    fn handle_command(&mut self, command: Command, access: Access) {
         let stopwatch = self.clock.stopwatch();
         let now = stopwatch.start;
 
@@ -357,9 +358,9 @@ impl Replica {
                     step(&mut self.quorum, member);
                 }
             }
-            Command::Job(job) => self.run_job(job, may_write, stopwatch),
+            Command::Job(job) => self.run_job(job, access, stopwatch),
             Command::Line { bytes, id, reply } => {
-                if may_write {
+                if access == Access::ReadWrite {
                     self.make_space(bytes.len(), now);
                 }
                 self.handle_line(&bytes, id, reply, now);

@@ -19,6 +19,9 @@ use crate::transport::{Bytes, HUGE_BYTES};
 
 /// The longest message that is buffered for a disconnected peer.
 const BUFFERED_BYTES_MAX: usize = 64 << 10;
+/// How far a message may exceed its [allowance](Links::allowance). The core applies the allowance only to the entries,
+/// and only approximately. Without a margin for the rest, such as the digest, a full message would always be dropped.
+const ALLOWANCE_MARGIN_BYTES: usize = HUGE_BYTES / 4;
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
 struct BufferedMessage {
@@ -183,20 +186,27 @@ impl Replica {
 
     /// Pushes to the peers whose entries fit now. For another peer that the majority needs, a slow transfer gives way.
     fn resume_starved(&mut self) {
+        if self.outbox.starved.is_empty() {
+            return;
+        }
         let Some(member) = self.node.member_mut() else { return };
         let Outbox { links, starved, .. } = &mut self.outbox;
 
-        starved.retain(|&peer, needed| {
-            let is_starved = allowance(links, &self.status, member, peer) < *needed;
-            if !is_starved {
+        let mut resumed = Vec::new();
+        for (&peer, &needed) in starved.iter() {
+            if allowance(links, &self.status, member, peer) >= needed {
                 member.copy_now_to(peer);
+                resumed.push(peer);
             } else if let Some(slow) = links.obstacle(member.id(peer))
                 && is_needed(links, member, peer)
             {
                 self.messenger.abandon_huge(slow);
             }
-            is_starved
-        });
+        }
+
+        for peer in resumed {
+            starved.remove(&peer);
+        }
     }
 
     /// Writes the next message to the scratch buffer. Writing to a `Vec` cannot fail.
@@ -221,7 +231,9 @@ impl Replica {
         node.poll_transmit(now, out).ok()?
     }
 
-    /// Sends the message in the scratch buffer.
+    /// Sends the message in the scratch buffer, or drops it.
+    ///
+    /// A drop loses no data. To the core it is packet loss: entries are sent again until the peer's digest shows them.
     fn send(&mut self, to: NodeIndex, now: Now) {
         let Some(member) = self.node.member_mut() else { return };
         let peer = member.id(to);
@@ -231,16 +243,24 @@ impl Replica {
             self.outbox.starved.entry(to).or_insert(member.needed_bytes());
         }
 
-        // The core does not limit probes.
-        if message.len() > self.outbox.allowance.saturating_add(HUGE_BYTES / 4) {
+        // The core does not limit probes. Queueing one that exceeds the allowance would overdraw the pool, possibly for
+        // all peers at once.
+        if message.len() > self.outbox.allowance.saturating_add(ALLOWANCE_MARGIN_BYTES) {
             return self.counts.one(Count::QueueFull);
         }
+
         // A member may have been replaced by an older version, which does not accept a message with a large entry.
         let is_large = message.len() > member.config().max_message_bytes;
         if is_large && self.status.level_allowed_by(peer).is_none_or(|level| level == 0) {
             return self.counts.one(Count::NoLink);
         }
-        if message.len() >= SUPPLY_BYTES && !self.outbox.is_probe && self.status.is_supplied_by_another(peer) {
+
+        // Every member would send the same entries to a peer that is catching up, so only one of them does. If that
+        // supplier fails or has nothing more to send, this node's retransmissions get through. Short messages carry the
+        // digests, and a probe is specific to this node, so both are exempt. Nothing has failed, so nothing is counted.
+        let is_redundant =
+            message.len() >= SUPPLY_BYTES && !self.outbox.is_probe && self.status.is_supplied_by_another(peer);
+        if is_redundant {
             return;
         }
 
@@ -251,7 +271,6 @@ impl Replica {
         };
         match sent {
             Ok(()) => {}
-            // To the core this is packet loss, and it retransmits.
             Err(TrySendError::Full(())) => self.counts.one(Count::QueueFull),
             Err(TrySendError::Closed(())) => {
                 self.counts.one(Count::NoLink);
