@@ -12,7 +12,8 @@ use super::record::{Record, random_id};
 use super::wire::{Answer, Request, Round, Rows, StoredRound, Vote, frontiers, push, stores};
 use crate::protocol::ballot::{ConfirmedRound, Frontiers};
 
-/// With this many rounds in a queue, a new one replaces the last.
+/// With this many rounds in a queue, a new one replaces the last, whose changes it includes. If the oldest gave way
+/// instead, a member that stays this far behind would never confirm any.
 const QUEUED_ROUNDS_MAX: usize = 64;
 /// A member is behind once a round has taken this long to arrive, and until one takes less than half as long.
 const BEHIND_US: u64 = 5_000_000;
@@ -71,6 +72,7 @@ pub(super) struct Follower {
 impl Follower {
     /// Whether a transfer from the latest primary may have ended halfway. Gossip skips an entry that a later one has
     /// superseded, so such a node can have neither, although its frontier covers the first.
+    /// A process that has not received a round yet cannot tell, and counts as torn.
     pub(super) fn is_torn(&self) -> bool {
         self.source.as_ref().is_none_or(|source| source.frontier < source.reported)
     }
@@ -94,6 +96,9 @@ impl Follower {
         let is_new_claim = claim != self.answer.claim;
 
         // Rules *Fencing* and *One vote*. A round is no request for a vote: its sender has already won the term.
+        // Confirming an earlier term would acknowledge writes that the next primary has not collected, and a second
+        // vote would let two claimants take over. The saved term does not show who has got the vote, so a member that
+        // has restarted refuses all candidates of that term.
         let is_earlier_term = term < record.term;
         let is_second_vote = term == record.term && is_new_claim && request.round.is_none();
         if is_earlier_term || is_second_vote {
@@ -101,6 +106,9 @@ impl Follower {
         }
 
         record.merge(&request.record);
+
+        // The queued rounds are dropped, because their ids would confirm unrelated rounds of the new leader. `source`
+        // and `confirmed` describe this node's data, which a new claim does not change, and the take-over needs them.
         if is_new_claim {
             *self = Self {
                 leader: Arc::clone(from),
@@ -119,7 +127,9 @@ impl Follower {
         match request.round {
             Some(round) => self.receive_round(from, id, round, member),
             None => {
-                // Rule *Take-over*: the vote counts once the claimant stores all of this.
+                // Rule *Take-over*: the vote counts once the claimant stores all of this. That includes the dormant
+                // rows, in case the claimant has lost its data. The frontiers are those of the first request, or under
+                // steady writes the claimant might never reach them.
                 self.voted.get_or_insert_with(|| frontiers(member, Rows::All));
                 push(member, from);
             }
@@ -179,11 +189,13 @@ impl Follower {
         }
         let frontier = source.frontier;
 
-        // Rule *No gaps*.
+        // Rule *No gaps*: a torn member's frontiers can cover a write of which it has no version. Its confirmation would
+        // count as a copy that does not exist.
         if self.is_torn() {
             return;
         }
 
+        // A round omits the dormant rows, so reaching its frontiers is not enough for a member that is catching up.
         let has_arrived = |round: &Round, member: &Member<Heap>| {
             round.seq <= frontier && stores(member, &round.frontiers) && has_caught_up()
         };
@@ -196,14 +208,16 @@ impl Follower {
 
     /// Takes the answer to send, if any. `saved` is the durable part of `record`.
     pub(super) fn poll_answer(&mut self, record: &Record, saved: &Record, member: &Member<Heap>) -> Option<Answer> {
-        // Rule *Confirmation*: only durable rounds count.
+        // Rule *Confirmation*: only durable rounds count. After a crash this member would keep its storage id and its
+        // vote, but not the writes.
         while let Some(SavingRound { round, .. }) = self.saving.pop_front_if(|saving| member.is_saved(saving.ticket)) {
             self.answer.stored = round;
             self.confirmed = Some(ConfirmedRound { term: self.term, id: round.id });
             self.is_due = true;
         }
 
-        // Rules *Fencing* and *One vote*.
+        // Rule *Fencing*: a round can become durable after this member has learned of a later term, whose claimant does
+        // not wait for it. Rule *One vote*: if the term were not saved, this member could vote again after a restart.
         let follows_latest_term = self.term != 0 && record.term == self.term;
         let is_term_saved = saved.term == self.term;
         if !follows_latest_term || !is_term_saved || !self.is_due {
@@ -217,6 +231,8 @@ impl Follower {
             digest: member.digest().short(),
             confirmed: self.confirmed,
         });
+
+        // Rules *Ceiling* and *Joint change*: the leader acts on these two values, so they have to survive a restart.
         Some(Answer { ceiling_us: saved.ceiling_us, rank: saved.voters.rank, vote, ..self.answer })
     }
 }

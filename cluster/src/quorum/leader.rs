@@ -32,7 +32,8 @@ const FULL_TIMEOUT_US: u64 = 2_000_000;
 const ROUND_PERCENT: u64 = 25;
 /// How far a new ceiling is ahead of the clock. It is renewed halfway.
 const CEILING_MARGIN_US: u64 = 4_000_000;
-/// The timestamps that are reserved for one command or transaction.
+/// The timestamps that are reserved for one command or transaction. The ceiling is checked only before it starts, so
+/// without this reserve its later changes could pass the ceiling, and win against a successor's writes.
 const COMMAND_STAMPS: u64 = 1_000_000;
 /// The ceiling is not renewed after this long without a write, so that idle disks stay idle.
 const IDLE_TIMEOUT_US: u64 = 60_000_000;
@@ -90,7 +91,8 @@ pub(super) struct Leader {
     /// The latest answer of each member, including this node.
     answers: BTreeMap<Arc<str>, Answer>,
 
-    /// The progress of the take-over, by the id of each voter's storage.
+    /// The progress of the take-over, by the id of each voter's storage. A member that returns with other storage has
+    /// another state, which has to be merged again.
     merges: BTreeMap<u64, Merge>,
     has_taken_over: bool,
     /// Full stores prevent the take-over, or full stores or disks any confirmation.
@@ -172,6 +174,8 @@ impl Leader {
         self.is_confirming() && self.window.percent_used(latest_mark(member)) >= 100
     }
 
+    /// Whether writes that no round includes yet need one, although no reply waits for them. Without such rounds, other
+    /// front ends would fill the window and then pause until the next heartbeat.
     fn is_window_filling(&self, member: &Member<Heap>) -> bool {
         member.replica().own_seq() > self.sent_seq
             && self.is_confirming()
@@ -180,6 +184,8 @@ impl Leader {
 
     /// Accounts for the latest changes.
     pub(super) fn update_window(&mut self, member: &Member<Heap>) {
+        // No round confirms these changes. If they stayed in the window, it could be full from the start, with more
+        // changes than one message can carry.
         if !self.is_confirming() {
             self.window.confirm(member.latest_change());
         }
@@ -201,6 +207,8 @@ impl Leader {
     pub(super) fn prepare_command(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> bool {
         self.written_at = now.at.as_micros();
         let is_below_ceiling = self.renew_ceiling(record, member, now);
+
+        // A blocked leader may never get a higher ceiling, and the deletions that unblock it must not wait for one.
         self.awaits_ceiling = !is_below_ceiling && !self.is_blocked;
         !self.awaits_ceiling
     }
@@ -243,6 +251,9 @@ impl Leader {
     /// Builds the next request, and pushes the changes that it asks about.
     pub(super) fn build_request(&mut self, record: &mut Record, member: &mut Member<Heap>, now: Now) -> Request {
         self.sent_at = now.at.as_micros();
+
+        // Two requests within one microsecond need different ids. Otherwise a confirmation of the first would release
+        // the replies of the second.
         let id = self.sent_at.max(self.latest_id + 1);
         self.latest_id = id;
 
@@ -258,7 +269,8 @@ impl Leader {
         }
         self.is_urgent = false;
 
-        // Rule *Confirmation*: the round covers only durable changes, so the other batches wait for a later one.
+        // Rule *Confirmation*: the round covers only durable changes, so the other batches wait for a later one. This
+        // round would release their replies before any member stores their writes.
         while let Some(waiter) = self.unsent.pop_front_if(|waiter| !waiter.awaits_disk(member)) {
             self.sent.push_back((id, waiter));
             self.awaited_id = id;
@@ -288,6 +300,8 @@ impl Leader {
     }
 
     pub(super) fn receive(&mut self, from: Arc<str>, answer: Answer, record: &mut Record) {
+        // A late answer to an earlier claim is no vote in this term, and its ids may come from the clock of an earlier
+        // process, so it could confirm rounds that its sender has never received.
         if answer.claim != self.claim {
             return;
         }
@@ -318,6 +332,9 @@ impl Leader {
     }
 
     /// Whether a member has saved the voters in force, and stores a round that was sent under them.
+    ///
+    /// Rule *Joint change* needs both. A member that has not saved the voters can forget them in a restart, and help to
+    /// elect a successor by the old voters alone, who may be missing what the new ones have confirmed.
     fn is_current(&self, answer: &Answer) -> bool {
         answer.rank == self.voters.rank && answer.stored.id >= self.voters_since
     }
@@ -329,6 +346,7 @@ impl Leader {
 
     /// Whether the answers that satisfy `counts` are a quorum, and respond to requests under the voters in force.
     fn has_quorum(&self, voters: &Voters, counts: impl Fn(&Answer) -> bool) -> bool {
+        // The id 0 stands for no answer, so it must not count while `voters_since` is still 0.
         let heard_id = self.reached(voters, |_, answer| if counts(answer) { answer.heard } else { 0 });
         heard_id >= self.voters_since.max(1)
     }
@@ -344,7 +362,8 @@ impl Leader {
         now: Now,
         is_transmitting: bool,
     ) -> Result<(), &'static str> {
-        // Rule *Fencing*. Voters of this term that this leader has not issued end it too.
+        // Rule *Fencing*. Voters of this term that this leader has not issued end it too. Either another claimant has
+        // won the term, or the voters were dissolved, and new ones need not overlap with this leader's quorums.
         let has_other_voters = record.voters != self.voters;
         if record.term > self.term || (has_other_voters && record.voters.term() >= self.term) {
             return Err("a member has seen a later term");
@@ -367,6 +386,9 @@ impl Leader {
         if is_transmitting {
             self.transmitted_at = now;
         }
+
+        // Answers alone are no progress: a quorum that responds but confirms nothing would keep clients waiting
+        // forever.
         if !self.awaits_ceiling && (self.sent.is_empty() || self.confirmed_id > previously_confirmed_id) {
             self.progress_at = now;
         }
@@ -427,16 +449,21 @@ impl Leader {
 
     /// Rule *Take-over*: starts to serve once this node has merged the states of a quorum of votes.
     fn try_take_over(&mut self, voters: &Voters, record: &mut Record, member: &mut Member<Heap>, now: Now) {
+        // This node answers itself once it has saved the term. The decisions below need the contents of that answer.
         let Some(own) = self.answers.get(member.id(member.me())) else { return };
         let is_full = own.is_full;
         let own_confirmed = own.vote.as_ref().and_then(|vote| vote.confirmed);
         self.merge_votes(own_confirmed, member, now);
 
-        // Rule *Ceiling*: the record includes the ceilings of all votes.
+        // Rule *Ceiling*: the record includes the ceilings of all votes. Every confirmed ceiling was saved by a quorum,
+        // which overlaps with the one that has voted, so no earlier primary has taken a timestamp above this floor.
         self.floor_us = record.ceiling_us;
+
         self.has_taken_over =
             self.has_quorum(voters, |answer| self.merges.get(&answer.storage) == Some(&Merge::Complete));
         if !self.has_taken_over {
+            // A full store rejects the missing entries until keys are deleted, and only a serving primary runs
+            // deletions. The votes are still required, so that a minority never serves.
             let cannot_merge = is_full && now.at.as_micros() >= self.started_at + FULL_TIMEOUT_US;
             if cannot_merge && self.has_quorum(voters, |answer| answer.vote.is_some()) {
                 self.is_blocked = true;
@@ -445,14 +472,18 @@ impl Leader {
         }
         self.is_blocked = false;
 
-        // The voters are issued again under this term. Founders get the storage with which they have voted.
+        // The voters are issued again under this term. An earlier leader may have issued a change that none of these
+        // votes has reported, and it would otherwise outrank the voters that confirm this term's writes.
         let Voters { mut old, mut new, .. } = voters.clone();
+
+        // Founders get the storage with which they have voted.
         if !self.voters.are_founded() {
             for (name, storage) in &mut new {
                 *storage = self.answers.get(name).map_or(0, |answer| answer.storage);
             }
             old.clone_from(&new);
         }
+
         // With this version, a cluster outranks an empty node that has founded alone in the same term.
         let version = new.len() as u64;
         self.issue_voters(record, version, old, new);
@@ -462,13 +493,16 @@ impl Leader {
     fn merge_votes(&mut self, own_confirmed: Option<ConfirmedRound>, member: &mut Member<Heap>, now: Now) {
         for (name, answer) in &self.answers {
             let Some(vote) = &answer.vote else { continue };
+
+            // Rule *Take-over*: this voter may be the only one in the quorum that stores an acknowledged write.
             if !stores(member, &vote.frontiers) {
                 continue;
             }
             let Some(voter) = member.index_of(name) else { continue };
 
             // Frontiers alone prove nothing after a torn transfer. An equal digest does, and so does a confirmed round
-            // that is at least as late as the voter's.
+            // that is at least as late as the voter's. A complete merge stays so: later writes change both digests, but
+            // the vote covers only what came before it.
             let previous = self.merges.get(&answer.storage).copied();
             let mut is_complete = previous == Some(Merge::Complete)
                 || voter == member.me()
@@ -483,6 +517,7 @@ impl Leader {
 
     /// Advances the confirmed round, the ceiling and the window to what a quorum has saved.
     fn count_confirmations(&mut self, record: &mut Record, member: &Member<Heap>) {
+        // After a change of the voters, no answer counts until the next round. What was confirmed before stays so.
         let stored_id = self.confirmed_by_quorum(|answer| answer.stored.id);
         self.confirmed_id = self.confirmed_id.max(stored_id);
         self.ceiling_us = self.ceiling_us.max(self.confirmed_by_quorum(|answer| answer.ceiling_us));
@@ -497,7 +532,8 @@ impl Leader {
         let others = self.answers.iter().filter(|(name, answer)| ***name != *me && answer.stored.id > 0);
         self.copies.send_replace(others.map(|(_, answer)| answer.stored.seq).collect());
 
-        // Rule *Joint change*: each step waits until a quorum has confirmed the previous one.
+        // Rule *Joint change*: each step waits until a quorum has confirmed the previous one. Otherwise the old and the
+        // new voters could each elect a primary without the other.
         if stored_id > 0 {
             self.change_voters(record);
         }
@@ -531,7 +567,8 @@ impl Leader {
         let Roster { members, departed, followers, .. } = &self.roster;
         self.answers.retain(|name, _| members.contains(name));
 
-        // An active member votes with its current storage. Any other one stays a voter if it is one.
+        // An active member votes with its current storage. Any other one stays a voter if it is one. New storage counts
+        // only after it has confirmed a round, because until then it may be missing acknowledged writes.
         let active_storage = |name: &str| {
             let answer = self.answers.get(name)?;
             let is_active = followers.contains(name) && self.is_current(answer);

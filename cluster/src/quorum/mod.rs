@@ -73,7 +73,8 @@ use window::Window;
 use wire::{Answer, Message};
 pub(crate) use wire::{Rows, frontiers, push, stores};
 
-/// Further messages are dropped, and later ones replace them.
+/// Further messages are dropped. That loses nothing, because the leader repeats its request, and each answer has the
+/// member's whole state.
 const INBOX_CAPACITY: usize = 256;
 const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The free space that a disk needs after it has rejected a batch. It does not depend on the size of that batch, which
@@ -249,7 +250,7 @@ impl Quorum {
         self.record.merge(&Record { voters, ..Record::default() });
     }
 
-    /// Ends the term that this node leads, if any.
+    /// Ends the term that this node leads, if any. The batches that wait for a confirmation fail without their replies.
     pub(crate) fn give_up_term(&mut self) {
         self.leader = None;
     }
@@ -270,6 +271,8 @@ impl Quorum {
     ) {
         self.is_required = is_required;
 
+        // A leader that has given up is not created again for the same term, because the members have voted in it and
+        // would refuse a second claim.
         if self.term != term {
             self.term = term;
             let now = self.clock.now();
@@ -325,11 +328,14 @@ impl Quorum {
         // `permit` has set this if the batch may have written. Other batches need no confirmation.
         let only_deletes = self.only_deletes.take()?;
         let leader = self.leader.as_mut()?;
+
+        // Without replies nothing is acknowledged.
         if !has_replies {
             return None;
         }
 
-        // Rule *Confirmation*.
+        // Rule *Confirmation*. A write that has changed nothing waits too: its reply, such as the refusal of `SET NX`,
+        // may rest on an unconfirmed write, or on a state that a successor has already changed.
         let (reply, confirmation) = oneshot::channel();
         leader.unsent.push_back(Waiter { change: member.ticket(), only_deletes, reply });
         Some(confirmation)
@@ -396,12 +402,15 @@ impl Quorum {
     fn exchange(&mut self, member: &mut Member<Heap>, now: Now, is_transmitting: impl Fn() -> bool) {
         let mut has_news = !self.received.is_empty();
         for (peer, message) in std::mem::take(&mut self.received) {
+            // A former member's answers must not count, and its requests must not raise the term and depose the
+            // primary.
             if self.status.replica().members.contains(&peer) {
                 self.receive(peer, message, member);
             }
         }
 
-        // Answers can make the next request due.
+        // Answers can make the next request due. One that is due after the second pass is sent by the next flush, for
+        // which `next_deadline` wakes the task.
         for _ in 0..2 {
             has_news |= self.send_due_request(member, now);
             self.start_saving();
@@ -414,6 +423,9 @@ impl Quorum {
             let is_disk_stalled = self.is_disk_stalled();
             let Some(leader) = &mut self.leader else { return };
             let result = leader.advance(&mut self.record, member, now, is_transmitting());
+
+            // `advance` cannot detect this. The others keep confirming heartbeats, while the writes wait here for a
+            // round.
             let result = if is_disk_stalled { Err("its disk has not answered for 4 s") } else { result };
             if let Err(why) = result {
                 tracing::warn!("this node gives up term {} as the Redis primary: {why}", leader.term);
@@ -469,12 +481,15 @@ impl Quorum {
         self.messenger.send(&to, Topic::Quorum, &body);
     }
 
-    /// Starts to write the record if it has changed. [`Quorum::input`] receives the result.
+    /// Starts to write the record if it has changed. [`Quorum::input`] receives the result. Only one write is in flight,
+    /// because two could finish out of order, or damage both files.
     fn start_saving(&mut self) {
         if self.saving.is_some() || self.record == self.saved {
             return;
         }
         let Some(DataDirectory { path, guard }) = self.disk.clone() else {
+            // A diskless node forgets its vote in a restart. It also gets a new storage id, so no majority of the
+            // current voters counts it.
             self.saved.clone_from(&self.record);
             return;
         };

@@ -30,6 +30,7 @@ pub(super) struct Record {
 
 impl Record {
     pub(super) fn merge(&mut self, other: &Self) {
+        // Voters prove that their term has begun, so rule *Fencing* applies to it even if no request has arrived.
         self.term = self.term.max(other.term).max(other.voters.term());
         self.ceiling_us = self.ceiling_us.max(other.ceiling_us);
         self.voters = Arc::clone((&self.voters).max(&other.voters));
@@ -54,6 +55,7 @@ fn checksum(json: &str) -> String {
 
 /// Returns the record, and the id of the storage unless the directory is a copy, which may be missing writes.
 pub(super) fn load(folder: &Path) -> Option<(Record, Option<u64>)> {
+    // The first file is written first, so if it is intact, it is never older than the second.
     FILES.iter().find_map(|name| {
         let text = fs::read_to_string(folder.join(name)).ok()?;
         // The end of a longer, earlier record may follow the first line.
@@ -78,6 +80,7 @@ pub(super) fn save(folder: &Path, record: &Record, storage: u64) -> io::Result<(
             sync::folder(folder)?;
         }
         file.write_all(format!("{} {json}\n", checksum(&json)).as_bytes())?;
+        // The next file is not touched until this one is durable, or a power cut could damage both.
         sync::file(&file)?;
     }
     Ok(())

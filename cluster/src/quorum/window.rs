@@ -43,6 +43,7 @@ impl Window {
         if latest.seq <= self.confirmed.seq {
             self.confirmed = latest;
         } else {
+            // Only the newest marks give way. A missing mark makes the window count too many bytes, never too few.
             self.marks.truncate(CHANGES_MAX as usize);
             self.marks.push_back(latest);
         }

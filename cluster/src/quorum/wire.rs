@@ -110,6 +110,7 @@ pub(crate) enum Rows {
 
 /// The version vector, starting with the rows that have changed last.
 pub(crate) fn frontiers(member: &Member<Heap>, rows: Rows) -> Frontiers {
+    // The receiver need not know a row without changes, so `stores` could never succeed with one.
     let has_changes = |row: &&Row| row.frontier > 0;
     let mut rows: Vec<_> = match rows {
         Rows::Awake => member.awake_rows().filter(has_changes).collect(),
@@ -125,6 +126,7 @@ pub(crate) fn stores(member: &Member<Heap>, frontiers: &Frontiers) -> bool {
     let frontiers: HashMap<_, _> = frontiers.iter().copied().collect();
     let is_reached = |row: &&Row| frontiers.get(&row.hash).is_some_and(|frontier| row.frontier >= *frontier);
 
+    // The awake rows usually suffice, but a row can be dormant here and awake at the sender.
     member.awake_rows().filter(is_reached).count() >= frontiers.len()
         || member.all_rows().filter(is_reached).count() >= frontiers.len()
 }

@@ -67,13 +67,16 @@ impl Replica {
         }
 
         for (peer, mut step) in std::mem::take(&mut self.readmissions) {
-            // The peer asks again if it is still running. Waiting on would undo its next real removal.
+            // A full disk has rolled the removal back. Waiting on would undo the peer's next real removal, and the peer
+            // asks again if it is still running.
             if let Readmission::Removing { staged_index } = step
                 && self.node.member().is_some_and(|member| member.replica().is_undone(staged_index))
             {
                 continue;
             }
 
+            // The admission waits until the removal is committed. Before that the peer is still a member, and `admit`
+            // would only send it a message.
             if matches!(step, Readmission::Removing { .. }) && !self.is_member(&peer) {
                 if let Some(member) = self.node.member_mut()
                     && let Err(why) = member.admit(now, &peer)

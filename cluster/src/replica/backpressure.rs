@@ -16,6 +16,8 @@ use crate::status::{Peer, Phase, Status, describe_throttling};
 /// While the disk is backlogged, writes wait for at most this long. After that the core rejects writes when its
 /// staging buffer is full. Writes keep waiting if the backlog takes more than a small part of the free memory.
 const DISK_BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
+/// That part is one in this many. A staged change is in memory three times, so the backlog then takes a quarter.
+const BACKLOG_WORKSPACE_PARTS: usize = 12;
 /// The disk is backlogged when this many changes or bytes wait for it. A batch is committed in one step, so these
 /// limits bound that step. They also keep its events within the core's queue.
 const BACKLOG_CHANGES: u64 = 8_192;
@@ -74,7 +76,7 @@ impl Backpressure {
 
         let staged_bytes = node.member().map_or(0, |member| member.replica().staged_bytes().len());
         let since = self.backlogged_since.get_or_insert_with(Instant::now);
-        since.elapsed() >= DISK_BACKLOG_TIMEOUT && staged_bytes < workspace_bytes / 12
+        since.elapsed() >= DISK_BACKLOG_TIMEOUT && staged_bytes < workspace_bytes / BACKLOG_WORKSPACE_PARTS
     }
 
     /// Passes each member's progress to the throttle. Called once per tick, with the bytes of gossip since the last one.
@@ -91,8 +93,8 @@ impl Backpressure {
         let is_stopping = status.process().phase == Phase::Stopping;
         let peers = Arc::clone(&status.peers().peers);
 
-        // A member that is joining, full or stopping reports that it is not ready. So does a follower that lags,
-        // although the majority may need it.
+        // A member that is joining, full or stopping reports that it is not ready. It sets no pace, or each join would
+        // slow the whole cluster down. A follower that lags is not ready either, but the majority may need it.
         let is_majority = status.role.mode == PrimaryMode::Majority;
         let follows = |peer: &Peer| {
             peer.is_connected && peer.metadata.as_ref().is_some_and(|metadata| !metadata.is_behind && !metadata.is_full)
@@ -105,6 +107,9 @@ impl Backpressure {
             let Some(peer) = member.index_of(name) else { continue };
             let silent_ms = member.standing(peer, now).heard_ms.unwrap_or(u64::MAX);
             let acknowledged = member.acknowledged_by(peer);
+
+            // Most members talk only to their relay. Without a request, one that lags would look down, and set no
+            // limit.
             if is_busy && acknowledged < latest && u128::from(silent_ms) >= TICK.as_millis() / 2 {
                 member.request_digest(peer);
             }

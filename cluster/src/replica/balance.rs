@@ -270,6 +270,7 @@ impl Replica {
             self.messenger.drop_stale();
         }
 
+        // The excess has to last for two ticks, so that clients that are about to return their memory stay connected.
         let has_excess = pool.has_excess();
         let had_excess = std::mem::replace(&mut self.balance.had_excess, has_excess);
         if !had_excess || !has_excess {

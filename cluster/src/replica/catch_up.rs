@@ -79,6 +79,8 @@ impl Tracker {
 
     /// Makes the node catch up again.
     pub(super) fn restart(&mut self, origin: Origin) {
+        // A return that is not complete keeps its origin. Otherwise the node could become ready without a new
+        // agreement.
         if self.has_caught_up || self.origin != Origin::Returned {
             self.origin = origin;
         }
@@ -129,6 +131,9 @@ impl Tracker {
             }
         });
         let others: Vec<_> = others.collect();
+
+        // Without other members, `judge` would find nothing missing, and an empty node would serve before it has
+        // joined.
         if (peers.joining.is_some() || peers.awaits_candidates) && others.is_empty() {
             return CatchUp::Behind;
         }

@@ -46,6 +46,7 @@ impl Compaction {
         let continues = has_compacted && member.store().map.free_slots() >= BATCH_SIZE;
         self.next_step = continues.then(|| Instant::now() + STEP_INTERVAL);
 
+        // A key may have moved to a slot that a running scan has passed, and the scan would miss it.
         if member.store().map.moved_keys() != moved_keys {
             keyspace.restart_scans();
         }

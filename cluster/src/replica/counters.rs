@@ -87,6 +87,7 @@ impl<T> OpenBatches<T> {
     /// Closes a batch if it is still open, and returns its sum.
     pub(super) fn take(&self, batch: &Batch<T>) -> i64 {
         let mut open = self.lock();
+        // A newer batch may be open under this name, after `close` or an overflow of the sum. That one stays open.
         if open.get(&batch.name).is_some_and(|current| Arc::ptr_eq(&current.sum, &batch.delta)) {
             open.remove(&batch.name);
         }

@@ -233,6 +233,7 @@ impl Evictor {
     /// eviction that frees space, if there is one.
     #[cold]
     fn evict(&mut self, member: &mut Member<Heap>, write: Size, target: f64, now: Now) -> Option<Receipt> {
+        // The store does not show an eviction until it is committed, so another one would free the same excess again.
         if self.last_eviction.is_some_and(|receipt| awaits_disk(member, &receipt)) {
             return self.last_eviction;
         }

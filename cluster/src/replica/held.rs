@@ -66,6 +66,7 @@ pub(crate) fn own_position(member: &Member<Heap>) -> Position {
 }
 
 fn has_applied(member: &Member<Heap>, peer: &str, Position { epoch, seq }: Position) -> bool {
+    // A sender that has not written anything has no row here, and its messages would always wait for the timeout.
     seq == 0 || member.row_of(peer, epoch).is_some_and(|row| member.frontier(row) >= seq)
 }
 
@@ -94,6 +95,8 @@ impl Replica {
         for (peer, queue) in queues.iter_mut() {
             let now = Instant::now();
             let is_due = |message: &HeldMessage| message.deadline <= now || has_applied(member, peer, message.after);
+
+            // Only the front is released, so that a sender's messages stay in order.
             while let Some(message) = queue.pop_front_if(|message| *bytes > max_bytes || is_due(message)) {
                 *bytes -= message.body.len() + OVERHEAD_BYTES;
                 self.messenger.deliver(peer, message.topic, &message.body);

@@ -43,11 +43,14 @@ impl Replica {
         let Some(member) = self.node.member_mut() else { return };
         self.quorum.poll(member, now, || self.outbox.links.is_transmitting() || self.messenger.is_transmitting());
         if self.quorum.is_deposed() && self.quorum.is_disk_stalled() {
+            // Dropping a job closes its connection without a reply, so nothing is acknowledged, and the client can go
+            // to the successor.
             self.jobs.waiting.clear();
         }
     }
 
     pub(super) fn run_job(&mut self, mut job: Box<dyn Job>, access: Access, stopwatch: Stopwatch) {
+        // Earlier commands of this batch may have used the memory that the last flush has counted as free.
         self.rebalance();
         let Some(member) = self.node.member_mut() else { return };
 
@@ -70,6 +73,8 @@ impl Replica {
 
         self.jobs.changes_since_flush += member.latest_change().saturating_sub(first_change);
         let is_committed = job.poll_committed(member);
+
+        // The events come first, so that a client that has its reply finds the write through every front end.
         self.apply_events();
         if is_committed {
             job.finish();

@@ -126,14 +126,17 @@ impl Links {
     /// The bytes of entries that the next message to a peer may have. `is_needed` returns whether the peer belongs to
     /// the most advanced majority. O(peers) while a huge message is in flight.
     pub(super) fn allowance(&self, peer: &str, pool: &Pool, is_needed: impl FnOnce() -> bool) -> usize {
+        // The message will be dropped or buffered, so a huge one would be written in vain.
         let Some(link) = self.by_peer.get(peer) else { return HUGE_BYTES / 2 };
         let used = pool.used_for(Direction::Output);
         let free = pool.free_for(Direction::Output);
         if link.is_transmitting() {
+            // The minimum lets ordinary entries pass a long transfer. The maximum keeps a link to one huge message.
             return free.clamp(BULK_BYTES, if link.has_huge() { HUGE_BYTES / 2 } else { usize::MAX });
         }
 
         let holders = || self.by_peer.values().filter(|link| link.has_huge());
+        // The turn is free. It has no limit, because an entry that exceeds the pool could otherwise never be sent.
         if used < HUGE_BYTES || holders().count() == 0 {
             return usize::MAX;
         }

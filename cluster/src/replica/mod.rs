@@ -286,6 +286,9 @@ impl Replica {
             self.handle_command(command, Access::ReadWrite);
 
             let accepts_writes = self.poll_writable();
+
+            // The rest stays in the queue. It must not overtake a deferred write, or overflow the core's queue of
+            // events.
             if !accepts_writes || self.jobs.needs_flush() {
                 break;
             }
@@ -295,7 +298,8 @@ impl Replica {
     /// Handles a batch from [`Queue::Reads`].
     fn handle_reads(&mut self, first: Command, reads: &mut mpsc::Receiver<Command>, writes: &mpsc::Receiver<Command>) {
         for command in batch(first, reads) {
-            // A job that finds no writer waiting saves the trip through the other queue.
+            // A job that finds no writer waiting saves the trip through the other queue. If it wrote past waiting
+            // writers, this queue would evade the back-pressure and starve them.
             let accepts_writes = self.poll_writable();
             let access = if accepts_writes && writes.is_empty() { Access::ReadWrite } else { Access::ReadOnly };
             self.handle_command(command, access);
@@ -343,6 +347,7 @@ impl Replica {
             Command::Write { op, reply } => self.write(op, reply, now),
             Command::AddToCounter(batch) => self.queue_batch(batch),
             Command::AwaitCopies { receipt, members, reply } => match self.node.member_mut() {
+                // The cluster is too small for this many copies, so waiting could only time out.
                 Some(member) if member.members().count() < members => {
                     let _ = reply.send(member.copies_of(&receipt));
                 }
@@ -407,6 +412,8 @@ impl Replica {
                 !is_behind && self.status.joining().is_none() && self.status.process().phase != Phase::Stopping
             });
         }
+
+        // `transmit` sizes its messages by the pools, so they have to reflect the writes above.
         self.rebalance();
 
         // The quorum comes first, because its rounds push changes and ask for a disk write.
@@ -414,7 +421,8 @@ impl Replica {
         self.transmit(now);
         self.start_disk_write(now);
 
-        // Readers have to see a write before it is acknowledged.
+        // Readers have to see a write before it is acknowledged. So does the status, which shows the members. Held
+        // messages are released later for the same reason: a subscriber reads the key that a message announces.
         self.apply_events();
         self.compaction.step(&mut self.node, &mut self.keyspace);
         self.keyspace.note_next_timer(&self.node);

@@ -104,6 +104,7 @@ impl Replica {
                 self.outbox.links.by_peer.insert(peer, Link::new(id, queue));
             }
             NetworkEvent::Disconnected { peer, id } => {
+                // The end of a replaced connection can be reported late, and must not remove its successor.
                 if self.outbox.links.by_peer.get(&peer).is_some_and(|link| link.id == id) {
                     self.outbox.links.by_peer.remove(&peer);
                 }
@@ -239,6 +240,9 @@ impl Replica {
         let peer = member.id(to);
         let message = &mut self.outbox.scratch;
         self.outbox.sent_bytes = self.outbox.sent_bytes.saturating_add(message.len());
+
+        // The first figure is kept: a starved peer has the limit 0, for which the core reports only the size of one
+        // entry, and not that of its transaction. A disconnected peer does not wait, because its allowance never grows.
         if member.needed_bytes() > 0 && self.outbox.links.by_peer.contains_key(peer) {
             self.outbox.starved.entry(to).or_insert(member.needed_bytes());
         }
@@ -274,6 +278,7 @@ impl Replica {
             Err(TrySendError::Full(())) => self.counts.one(Count::QueueFull),
             Err(TrySendError::Closed(())) => {
                 self.counts.one(Count::NoLink);
+                // Buffering only saves a timeout, and its memory is not part of any pool.
                 if message.len() <= BUFFERED_BYTES_MAX {
                     let buffered =
                         BufferedMessage { message: Bytes::copy_from_slice(message), digest: member.digest() };

@@ -57,6 +57,7 @@ impl PendingCopies {
 
     /// Answers the writes that have enough copies, and pushes the others to peers.
     pub(super) fn poll(&mut self, member: &mut Member<Heap>) {
+        // A waiter has no deadline of its own. It ends when its caller stops waiting.
         self.waiters.retain(|waiter| !waiter.reply.is_closed());
         let Some(last) = self.waiters.last().map(|waiter| position(&waiter.receipt)) else { return };
 

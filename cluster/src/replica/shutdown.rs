@@ -19,6 +19,7 @@ impl Replica {
         let since_us = now.at.as_micros().saturating_sub(since.elapsed().as_micros() as u64);
         let Some(member) = self.node.member_mut() else { return true };
 
+        // Peers receive only committed changes. While writes are queued or staged, a peer that agrees is missing them.
         let is_saved = self.counter_batches.is_empty() && !member.is_waiting_for_disk();
         if is_saved {
             // With a single connection, the core would wait for unreachable members that cannot take the data anyway.
@@ -40,6 +41,7 @@ impl Replica {
 
         let is_isolated = self.outbox.peers().len() == 0;
         let would_lose_writes = is_isolated && unconfirmed > 0 && !self.disk.is_on();
+        // A connection may be about to return, and these writes have no other copy.
         if would_lose_writes && since.elapsed() < RECONNECT_TIMEOUT {
             return false;
         }
@@ -76,6 +78,7 @@ impl Replica {
             self.handle_written(written?)?;
         }
 
+        // The last commit may have completed writes, whose clients would otherwise not learn that they have succeeded.
         self.apply_events();
         self.acknowledge_writes();
         tracing::info!("the node has stopped");

@@ -197,6 +197,7 @@ impl Replica {
             self.make_space(0, now);
             let op = Op::CounterAdd { name: batch.name.clone(), delta: self.open_batches.take(&batch) };
             match self.execute(&op, now) {
+                // The batch is closed, but keeps its sum and its place, so nothing is lost or reordered.
                 Err(OpError::DiskBacklog(_)) => return self.counter_batches.push_front(batch),
                 result => self.track(result, Waiter::Batch(batch.result)),
             }
@@ -253,6 +254,7 @@ impl Replica {
             self.jobs.acknowledge(member);
         }
 
+        // After missed events the index is out of date, and a caller would not read its own write there.
         self.awaits_resync &= self.keyspace.resync_due().is_some();
         if self.awaits_resync {
             return;
@@ -261,6 +263,7 @@ impl Replica {
         let Some(member) = self.node.member() else { return };
         while let Some((receipt, _)) = self.uncommitted.front() {
             let result = match member.is_committed(receipt) {
+                // Changes are committed in order, so the later writes are not durable either.
                 Ok(false) => return,
                 Ok(true) => Ok(*receipt),
                 Err(error) => Err(OpError::Rejected(error)),
