@@ -241,6 +241,109 @@ impl Follower {
 mod tests {
     use super::*;
     use crate::clock::Clock;
+    use crate::protocol::ballot::Voters;
+
+    /// A diskless member that receives requests from `n2`.
+    struct Voter {
+        follower: Follower,
+        record: Record,
+        member: Member<Heap>,
+        now: Now,
+    }
+
+    impl Voter {
+        fn new() -> Self {
+            let now = Clock::system().now();
+            let member = Member::join(rumormill_core::Config::default(), "n1", ["n1"], now).unwrap();
+            Self { follower: Follower::default(), record: Record::default(), member, now }
+        }
+
+        /// Returns the term in the refusal, if there is one.
+        fn receive(&mut self, request: Request) -> Option<u64> {
+            self.follower.receive(&"n2".into(), request, &mut self.record, &mut self.member)?.refusal
+        }
+
+        fn observe(&mut self) {
+            self.follower.observe(&mut self.member, self.now, || true);
+        }
+
+        /// The next answer, once the whole record is saved.
+        fn answer(&mut self) -> Option<Answer> {
+            self.observe();
+            self.follower.poll_answer(&self.record, &self.record, &self.member)
+        }
+    }
+
+    /// A round of the only claim to term 1.
+    fn round(id: u64, challenges: Vec<u64>) -> Request {
+        let round = Round { challenges, ..Round::default() };
+        Request { claim: 1, id, record: Record { term: 1, ..Record::default() }, round: Some(round) }
+    }
+
+    /// A claimant's request for a vote.
+    fn for_vote(term: u64, claim: u64) -> Request {
+        Request { claim, id: 1, record: Record { term, ..Record::default() }, round: None }
+    }
+
+    #[test]
+    fn a_member_confirms_nothing_until_it_has_caught_up() {
+        let mut voter = Voter::new();
+        voter.receive(round(5, Vec::new()));
+
+        voter.follower.observe(&mut voter.member, voter.now, || false);
+        assert_eq!(voter.follower.poll_answer(&voter.record, &voter.record, &voter.member), None);
+
+        assert_eq!(voter.answer().unwrap().stored.id, 5);
+    }
+
+    #[test]
+    fn a_queued_round_is_not_confirmed_to_the_next_claimant() {
+        let mut voter = Voter::new();
+        voter.receive(round(500, Vec::new()));
+
+        voter.receive(for_vote(2, 2));
+
+        assert_eq!(voter.answer().unwrap().stored, StoredRound::default());
+    }
+
+    #[test]
+    fn a_queued_round_is_not_confirmed_once_a_later_term_is_known() {
+        let mut voter = Voter::new();
+        voter.receive(round(5, Vec::new()));
+        let saved = voter.record.clone();
+
+        voter.record.term = 2;
+        voter.observe();
+
+        assert_eq!(voter.follower.poll_answer(&voter.record, &saved, &voter.member), None);
+    }
+
+    #[test]
+    fn an_answer_reports_only_the_saved_ceiling_and_voters() {
+        let mut voter = Voter::new();
+        voter.receive(for_vote(1, 1));
+        let saved = voter.record.clone();
+
+        voter.record.ceiling_us = 1_000;
+        voter.record.voters = Arc::new(Voters { rank: (1, 1), ..Voters::default() });
+        let answer = voter.follower.poll_answer(&voter.record, &saved, &voter.member).unwrap();
+
+        assert_eq!(answer.ceiling_us, saved.ceiling_us);
+        assert_eq!(answer.rank, saved.voters.rank);
+    }
+
+    #[test]
+    fn a_torn_member_confirms_nothing() {
+        let mut voter = Voter::new();
+        voter.receive(round(1, Vec::new()));
+
+        // The round has arrived, but a peer has reported a later change of the primary.
+        voter.follower.source.as_mut().unwrap().reported = 1;
+        assert_eq!(voter.answer(), None);
+
+        voter.follower.source.as_mut().unwrap().frontier = 1;
+        assert_eq!(voter.answer().unwrap().stored.id, 1);
+    }
 
     #[test]
     fn after_a_relayed_gap_only_a_later_round_is_confirmed() {

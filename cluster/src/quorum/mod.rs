@@ -44,6 +44,8 @@
 mod follower;
 mod leader;
 mod record;
+#[cfg(test)]
+mod tests;
 mod window;
 mod wire;
 
