@@ -189,8 +189,8 @@ impl Follower {
         }
         let frontier = source.frontier;
 
-        // Rule *No gaps*: a torn member's frontiers can cover a write of which it has no version. Its confirmation would
-        // count as a copy that does not exist.
+        // Rule *No gaps*: a torn member's frontiers can cover a write of which it has no version. Its confirmation
+        // would count as a copy that does not exist.
         if self.is_torn() {
             return;
         }

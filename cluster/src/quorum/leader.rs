@@ -269,8 +269,8 @@ impl Leader {
         }
         self.is_urgent = false;
 
-        // Rule *Confirmation*: the round covers only durable changes, so the other batches wait for a later one. This
-        // round would release their replies before any member stores their writes.
+        // Rule *Confirmation*: the round covers only durable changes, so the other batches wait for a later one.
+        // Otherwise this round would release their replies before any member stores their writes.
         while let Some(waiter) = self.unsent.pop_front_if(|waiter| !waiter.awaits_disk(member)) {
             self.sent.push_back((id, waiter));
             self.awaited_id = id;
@@ -456,14 +456,14 @@ impl Leader {
         self.merge_votes(own_confirmed, member, now);
 
         // Rule *Ceiling*: the record includes the ceilings of all votes. Every confirmed ceiling was saved by a quorum,
-        // which overlaps with the one that has voted, so no earlier primary has taken a timestamp above this floor.
+        // which overlaps with the one that has voted, so the floor is at least as high as each of them.
         self.floor_us = record.ceiling_us;
 
         self.has_taken_over =
             self.has_quorum(voters, |answer| self.merges.get(&answer.storage) == Some(&Merge::Complete));
         if !self.has_taken_over {
-            // A full store rejects the missing entries until keys are deleted, and only a serving primary runs
-            // deletions. The votes are still required, so that a minority never serves.
+            // A full store rejects the missing entries until keys are deleted, and Redis clients need a primary
+            // to delete them. The votes are still required, so that a minority never serves.
             let cannot_merge = is_full && now.at.as_micros() >= self.started_at + FULL_TIMEOUT_US;
             if cannot_merge && self.has_quorum(voters, |answer| answer.vote.is_some()) {
                 self.is_blocked = true;

@@ -483,8 +483,8 @@ impl Quorum {
         self.messenger.send(&to, Topic::Quorum, &body);
     }
 
-    /// Starts to write the record if it has changed. [`Quorum::input`] receives the result. Only one write is in flight,
-    /// because two could finish out of order, or damage both files.
+    /// Starts to write the record if it has changed. [`Quorum::input`] receives the result. Only one write is in
+    /// flight, because two could finish out of order, or damage both files.
     fn start_saving(&mut self) {
         if self.saving.is_some() || self.record == self.saved {
             return;

@@ -79,8 +79,8 @@ impl Backpressure {
         since.elapsed() >= DISK_BACKLOG_TIMEOUT && staged_bytes < workspace_bytes / BACKLOG_WORKSPACE_PARTS
     }
 
-    /// Passes each member's progress to the throttle. Called once per tick, with the bytes of gossip since the last one.
-    /// O(members).
+    /// Passes each member's progress to the throttle. Called once per tick, with the bytes of gossip since the last
+    /// one. O(members).
     pub(super) fn measure_lag(
         &mut self,
         member: &mut Member<Heap>,
