@@ -27,62 +27,6 @@ impl World {
         self
     }
 
-    /// Starts nodes, and waits until all running nodes are the voters.
-    #[track_caller]
-    pub(super) fn restart(&mut self, nodes: impl IntoIterator<Item = usize>) {
-        nodes.into_iter().for_each(|at| self.revive(at));
-        self.until(120, Self::is_settled);
-    }
-
-    #[track_caller]
-    pub(super) fn until(&mut self, seconds: u64, holds: impl Fn(&Self) -> bool) {
-        let deadline = self.step + seconds * STEPS_PER_SECOND;
-        while !holds(self) {
-            assert!(self.step < deadline, "the condition should hold within {seconds} s");
-            self.advance();
-        }
-    }
-
-    pub(super) fn run(&mut self, seconds: u64) {
-        (0..seconds * STEPS_PER_SECOND).for_each(|_| self.advance());
-    }
-
-    fn is_ready(&self, at: usize) -> bool {
-        self.node(at).handle.status().readiness().is_ok()
-    }
-
-    /// Whether all running nodes are ready, reach a primary, and know that they are the voters.
-    fn is_settled(&self) -> bool {
-        let nodes = || self.processes.iter().flatten().map(|process| process.node.handle.status());
-        let standings = nodes().map(|it| it.process().election.ballot.standing.clone());
-        let Some(standings) = standings.collect::<Option<Vec<_>>>() else { return false };
-        self.primaries().len() == 1
-            && nodes().zip(&standings).all(|(status, it)| {
-                status.readiness().is_ok()
-                    && status.primary().is_some()
-                    && it.voters == standings[0].voters
-                    && it.voters.includes(&status.name, it.storage)
-                    && it.voters.names().count() == standings.len()
-            })
-    }
-
-    fn send(&self, at: usize, command: &str) -> Option<JoinHandle<String>> {
-        self.processes[at].as_ref().map(|process| process.runtime.spawn(process.port.clone().ask(command.into())))
-    }
-
-    /// Repeats a command while the connection closes without a reply.
-    #[track_caller]
-    pub(super) fn ask(&mut self, at: usize, command: &str) -> String {
-        for _ in 0..3 {
-            let reply = self.send(at, command).unwrap();
-            self.until(20, |_| reply.is_finished());
-            if let Some(reply) = reply.now_or_never().and_then(Result::ok).filter(|reply| !reply.is_empty()) {
-                return reply;
-            }
-        }
-        panic!("{command} should have received a reply")
-    }
-
     /// Writes as HTTP clients do, which wait only for their node.
     fn write_pages(&mut self, at: usize, count: usize) {
         let commands = self.node(at).handle.0.commands.clone();

@@ -6,9 +6,11 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use rumormill_core::storage::{Heap, Storage as _};
 use rumormill_store::node::Disk;
 use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, advance, sleep_until};
 
 use super::{Cluster, Node, key};
@@ -152,5 +154,61 @@ impl World {
     pub(super) fn primaries(&self) -> Vec<usize> {
         let serves = |process: &Process| process.node.handle.status().process().election.term_ended.is_some();
         (0..self.processes.len()).filter(|at| self.processes[*at].as_ref().is_some_and(serves)).collect()
+    }
+
+    /// Starts nodes, and waits until all running nodes are the voters.
+    #[track_caller]
+    pub(super) fn restart(&mut self, nodes: impl IntoIterator<Item = usize>) {
+        nodes.into_iter().for_each(|at| self.revive(at));
+        self.until(120, Self::is_settled);
+    }
+
+    #[track_caller]
+    pub(super) fn until(&mut self, seconds: u64, holds: impl Fn(&Self) -> bool) {
+        let deadline = self.step + seconds * STEPS_PER_SECOND;
+        while !holds(self) {
+            assert!(self.step < deadline, "the condition should hold within {seconds} s");
+            self.advance();
+        }
+    }
+
+    pub(super) fn run(&mut self, seconds: u64) {
+        (0..seconds * STEPS_PER_SECOND).for_each(|_| self.advance());
+    }
+
+    pub(super) fn is_ready(&self, at: usize) -> bool {
+        self.node(at).handle.status().readiness().is_ok()
+    }
+
+    /// Whether all running nodes are ready, reach a primary, and know that they are the voters.
+    pub(super) fn is_settled(&self) -> bool {
+        let nodes = || self.processes.iter().flatten().map(|process| process.node.handle.status());
+        let standings = nodes().map(|it| it.process().election.ballot.standing.clone());
+        let Some(standings) = standings.collect::<Option<Vec<_>>>() else { return false };
+        self.primaries().len() == 1
+            && nodes().zip(&standings).all(|(status, it)| {
+                status.readiness().is_ok()
+                    && status.primary().is_some()
+                    && it.voters == standings[0].voters
+                    && it.voters.includes(&status.name, it.storage)
+                    && it.voters.names().count() == standings.len()
+            })
+    }
+
+    pub(super) fn send(&self, at: usize, command: &str) -> Option<JoinHandle<String>> {
+        self.processes[at].as_ref().map(|process| process.runtime.spawn(process.port.clone().ask(command.into())))
+    }
+
+    /// Repeats a command while the connection closes without a reply.
+    #[track_caller]
+    pub(super) fn ask(&mut self, at: usize, command: &str) -> String {
+        for _ in 0..3 {
+            let reply = self.send(at, command).unwrap();
+            self.until(20, |_| reply.is_finished());
+            if let Some(reply) = reply.now_or_never().and_then(Result::ok).filter(|reply| !reply.is_empty()) {
+                return reply;
+            }
+        }
+        panic!("{command} should have received a reply")
     }
 }
